@@ -43,13 +43,14 @@ SAME_AS_VALKEY = """BGSAVE x; BGSAVE CANCEL; BGSAVE SCHEDULE x; SAVE; MULTI; SAV
 ; SCRIPT SHOW a; SCRIPT LOAD "return 1"; SCRIPT SHOW e0e1f9fabfc9d4800c877a703b823ac0578ff8db
 ; CLIENT CAPA x; CLIENT NO-TOUCH x; CLIENT NO-TOUCH OFF; CLIENT SETINFO lib-x a
 ; CLIENT KILL MAXAGE x; CLIENT KILL MAXAGE 0; CLIENT KILL IDLE -1; CLIENT KILL FLAGS Q; CLIENT KILL DB 99
-; CLIENT KILL DB x; CLIENT KILL CAPA z; CLIENT KILL ID x; CLIENT KILL MAXAGE 1000; CLIENT KILL NOT-IDLE 1
-; CLIENT LIST ID x; CLIENT LIST ID 0; CLIENT LIST ID 1 x; CLIENT LIST NOT-ID 0; CLIENT LIST USER zz; CLIENT LIST IP x
+; CLIENT KILL DB x; CLIENT KILL CAPA z; CLIENT KILL ID 0; CLIENT KILL MAXAGE 1000; CLIENT KILL NOT-IDLE 1
+; CONFIG GET set-max-listpack-value; CLIENT LIST ID; CLIENT LIST ID 1 x; CLIENT LIST USER zz; CLIENT LIST IP x
 ; CLIENT LIST foo; CLIENT LIST foo bar; CLIENT LIST SKIPME x; CLIENT LIST NOT-TYPE x; CLIENT LIST TYPE primary"""
 FILTERS = """NAME me; NAME you; NAME me NOT-DB 0; NAME me DB 0; NAME me SKIPME yes; LIB-NAME l LIB-VER 1; LIB-VER 2
 ; NAME me NOT-LIB-NAME l; FLAGS T; FLAGS Te; NAME me NOT-FLAGS e; CAPA r; NAME me NOT-CAPA r; NAME me IP 127.0.0.1
 ; NAME me NOT-IP 127.0.0.1; NAME me MAXAGE 1000; NAME me IDLE 1000; ID 987654 {id}; NAME me NOT-ID {id}
 ; ID {id} TYPE normal; ID {id} NOT-TYPE normal; ID {id} USER default; ID {id} NOT-USER default; NAME you NAME me"""
+DENIALS = ("auth", "cmd", "key", "channel")
 
 
 def test_replies_match_valkey(node, valkey):
@@ -71,7 +72,15 @@ def test_replies_match_valkey(node, valkey):
             found.append({text: [row["name"] for row in rows(reply)] for text, reply in lists.items()})
             side("AUTH", "nobody", "x")
             found[-1]["log"] = side("ACL", "LOG")[0][::2]
-        assert found[0] == found[1]
+            for (
+                line
+            ) in "ACL SETUSER few on nopass +get +publish +info;AUTH few x;SET k v;GET k;GET k;PUBLISH c m".split(";"):
+                run(side, line)
+            found[-1]["denied"] = [info(side, "stats")[f"acl_access_denied_{it}"] for it in DENIALS]
+        assert found[0] == found[1] and found[0]["denied"] == ["1", "1", "2", "1"]
+    # Here Redis differs from Valkey.
+    assert [node("CLIENT", "LIST", "ID", id) for id in ("x", 0)] == ["ERR Invalid client ID", b""]
+    assert node("CLIENT", "KILL", "ID", "x") == "ERR client-id should be greater than 0"
 
 
 def test_the_version_is_the_same_everywhere(shared_cluster):
@@ -139,7 +148,10 @@ def test_saves_and_waitaof_with_every_replication_and_a_node_down(cluster):
         return int(info(node, "persistence")["checkpoints"])
 
     started, before = node("LASTSAVE"), checkpoints()
-    assert node("SAVE") == "OK" and checkpoints() >= before + 5
+    with node.connect() as other:
+        other.send("SAVE")
+        assert (node("SAVE"), other.read()) == ("OK", "OK") and checkpoints() >= before + 5
+    saves = int(info(node, "persistence")["rdb_saves"])
     victim.kill()
     for name in ("raft", "async"):
         wait_for(lambda name=name: node("SET", f"{name}:k", "w") == "OK", "a failover")
@@ -148,11 +160,15 @@ def test_saves_and_waitaof_with_every_replication_and_a_node_down(cluster):
     before = checkpoints()
     with node.connect() as client:
         client.socket.sendall(b"BGSAVE\nBGSAVE\nINFO persistence\n")
-        assert (client.read(), client.read()) == ("Background saving started", "ERR Background save already in progress")
+        assert (client.read(), client.read()) == (
+            "Background saving started",
+            "ERR Background save already in progress",
+        )
         assert b"rdb_bgsave_in_progress:1" in client.read()
     wait_for(lambda: info(node, "persistence")["rdb_bgsave_in_progress"] == "0", "the save")
     figures = info(node, "persistence")
-    assert (figures["rdb_last_bgsave_status"], figures["rdb_saves"]) == ("ok", "2") and checkpoints() >= before + 2
+    assert (figures["rdb_last_bgsave_status"], figures["rdb_saves"]) == ("ok", str(saves + 1))
+    assert checkpoints() >= before + 2
     assert int(figures["rdb_last_save_time"]) == node("LASTSAVE") > started
     assert node("BGREWRITEAOF") == "Background append only file rewriting started"
     wait_for(lambda: info(node, "persistence")["aof_rewrite_in_progress"] == "0", "the rewrite")
@@ -170,7 +186,11 @@ def test_shutdown_stops_one_node_cleanly(cluster):
     with second.connect() as client:
         client.send("SHUTDOWN", "NOSAVE", "NOW")
         assert client.input.read() == b""
-    assert second.process.wait(30) == 0
+    # The connection has ended, so the directory and the ports are free.
+    stopped, second.process = second.process, None
+    second.start()
+    assert stopped.wait(30) == 0
+    second.wait_ready()
     assert cluster.start().nodes[0]("GET", "k") == b"v"
 
 

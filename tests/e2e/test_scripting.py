@@ -147,7 +147,7 @@ def test_compiling_the_longest_script_causes_no_election(cluster):
 def test_monitor_and_statistics_show_a_scripts_commands(node):
     with node.connect() as monitor:
         assert monitor("MONITOR") == "OK"
-        assert b"redis_version:7.0" in node("EVAL", "redis.call('set', 'k', 'v') return redis.call('info')", 0)
+        assert b"redis_version:7.4" in node("EVAL", "redis.call('set', 'k', 'v') return redis.call('info')", 0)
         assert '"EVAL"' in monitor.read() and monitor.read().endswith('[0 lua] "set" "k" "v"')
     info = node.client().info("all")
     assert (info["cmdstat_set"]["calls"], info["rdb_changes_since_last_save"]) == (1, 1)

@@ -17,6 +17,7 @@ STORY = """SET k zero; SET app:k prefixed; SELECT 1; SET k one; SET only 1 EX 10
 ; MGET k app:k; EVAL "return redis.call('get', KEYS[1])" 1 app:k; SELECT 0; GET k; GET app:k; SET app:k other; PERSIST only
 ; MOVE only 1; DBSIZE; SWAPDB 0 9; DBSIZE; GET k; SCAN 0; SET k new; SELECT 9; GET k; SWAPDB 1 9; GET app:k; DBSIZE
 ; WATCH k; SWAPDB 9 0; MULTI; GET k; EXEC; WATCH k; SWAPDB 9 0; SWAPDB 9 0; MULTI; GET k; EXEC
+; MULTI; SWAPDB 9 0; SELECT 0; EXEC; GET k; MULTI; SWAPDB 0 9; EXEC; GET k; MULTI; SWAPDB 0 x; EXEC; SELECT 9
 ; WATCH k; SWAPDB 4 5; MULTI; GET k; EXEC; FLUSHDB; SELECT 0; GET k; GET only; FLUSHALL; SELECT 1; DBSIZE"""
 
 
@@ -25,7 +26,9 @@ def test_a_story_matches_valkey(cluster, valkey):  # noqa: F811
     with cluster.nodes[1].connect() as ours:
         replies = [(line, run(ours, line), run(valkey, line)) for line in STORY.split(";")]
         assert [row for row in replies if row[1] != row[2]] == []
-        assert [run(ours, line)[:3] for line in ("MULTI", "SWAPDB 0 1", "EXEC")] == ["OK", "ERR", "EXE"]
+        for lines in ("MULTI;SWAPDB 0 1;SET k v", "MULTI;SET k v;SWAPDB 0 1", "WATCH k;MULTI;SWAPDB 0 1"):
+            replies = [run(ours, line) for line in f"{lines};EXEC".split(";")]
+            assert "cannot share a transaction" in str(replies) and replies[-1].startswith("EXECABORT")
         assert ours("EVAL", "return redis.call('swapdb', 0, 1)", 0).startswith("UNSUPPORTED")
         assert run(ours, "ACL SETUSER reader on nopass ~* +@read") == "OK"
         assert run(ours, "ACL DRYRUN reader SWAPDB 0 1") != "OK"
@@ -44,8 +47,58 @@ def test_blocked_clients_and_notifications_follow_the_numbers(cluster):
         wait_for(lambda: info(second, "clients")["blocked_clients"] == "1")
         assert (first("SWAPDB", 0, 7), ask(third, 7, "RPUSH jobs b"), ask(third, 0, "RPUSH jobs c")) == ("OK", 1, 1)
         assert waiter.read() == [b"jobs", b"c"]
+        assert run(first, "XGROUP CREATE events readers $ MKSTREAM") == "OK"
+        waiter.send("XREADGROUP", "GROUP", "readers", "me", "BLOCK", 0, "STREAMS", "events", ">")
+        wait_for(lambda: info(second, "clients")["blocked_clients"] == "1")
+        assert first("SWAPDB", 0, 8) == "OK" and waiter.read().startswith("NOGROUP")
     assert "swap it back" in run(first, "KEYSPACE CREATE cart")
     assert "already keyspace 'default'" in run(first, "KEYSPACE CREATE other DATABASE 2")
+
+
+def test_caches_are_invalidated(cluster):
+    first, second, third = cluster.nodes
+    assert first("SET", "k", "zero") == "OK"
+    with second.connect() as reader, second.connect() as listener:
+        assert reader("CLIENT", "TRACKING", "ON", "REDIRECT", listener("CLIENT", "ID")) == "OK"
+        listener("SUBSCRIBE", "__redis__:invalidate")
+
+        def is_cached(value):
+            """Reads the key, and consumes the invalidations so far."""
+            assert reader("GET", "k") == value
+            listener.send("PING")
+            return not list(iter(listener.read, [b"pong", b""]))
+
+        # Database 0 gets no keyspace, then a new one, and then `default` again.
+        for value, change in ((b"zero", "SWAPDB 0 1"), (None, "SET k new"), (b"new", "SWAPDB 0 1")):
+            wait_for(lambda value=value: is_cached(value))
+            assert run(third, change) == "OK" and listener.read()[2] in (None, [b"k"])
+        assert reader("GET", "k") == b"zero"
+
+
+def test_a_busy_queue_loses_nothing(cluster):
+    """Woken clients take turns at the leader, and a swap must not wait for one whose attempt it holds itself."""
+    done, pushed, popped = threading.Event(), [], []
+
+    def work(index):
+        with cluster.nodes[index % 3].connect() as client:
+            assert client("SELECT", index % 2) == "OK"
+            while not done.is_set():
+                if index < 4:
+                    pushed.append(job := f"{index}-{len(pushed)}".encode())
+                    assert client("RPUSH", "jobs", job) > 0
+                elif reply := client("BLPOP", "jobs", 0.2):
+                    popped.append(reply[1])
+
+    with ThreadPoolExecutor(12) as pool:
+        workers = [pool.submit(work, index) for index in range(12)]
+        try:
+            wait_for(lambda: len(popped) > 20)
+            assert [node("SWAPDB", 0, 1) for node in cluster.nodes * 3] == ["OK"] * 9
+        finally:
+            done.set()
+        assert [worker.result() for worker in workers] == [None] * 12
+    left = [job for database in (0, 1) for job in ask(cluster.nodes[0], database, "LRANGE jobs 0 -1")]
+    assert sorted(popped + left) == sorted(pushed)
 
 
 def test_no_client_sees_the_old_numbers_after_another_has_seen_the_new(cluster):

@@ -9,6 +9,8 @@ use super::*;
 const SORT_KEYS: Keys = (1, 1, 1, Movable::Store(2));
 const SORT_PATTERNS: &str = "`BY` and `GET` patterns need a keyspace with one partition, and must begin with its prefix. `ALPHA` compares bytes.";
 const OTHER_DATABASE: ErrorReply = ErrorReply::fixed("UNSUPPORTED", "a script cannot reach another database");
+const NO_SWAP: ErrorReply =
+    ErrorReply::fixed("UNSUPPORTED", "SWAPDB is not available in a script, or at a node that is not upgraded");
 const LOCAL_ACCESSES: &str = "Counts only the accesses that the answering replica has seen.";
 
 /// `DBSIZE` leaves out at most this many keys that have expired but are not yet removed.
@@ -118,15 +120,15 @@ pub(crate) const ROWS: &[Spec] = &[
         "Creates a key from the result of DUMP.",
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         &[], Mutate(dump::restore), Data(WORD, dump::restore_cost))
-        .differs("Reads payloads up to Redis 8.8 and Valkey 9, except ziplists, module values, and types added after Redis 7.2."),
+        .differs("Reads payloads up to Redis 8.8 and Valkey 9, except arrays and module values."),
     // The node runs it as a transaction, so only a script reaches the handler.
     row!(244 "move" 3, WRITE_FAST, ONE STEP, Generic "1.0.0" "O(N)",
         "Moves a key to another database.", "key db", &[], Mutate(|_, _| Err(OTHER_DATABASE)), CONSTANT)
         .differs("Refused in scripts."),
-    // The node changes the catalog instead. Only a script, or a transaction logged by an earlier release, reaches the handler.
+    // The node changes the catalog instead. Only a script, or a node of an earlier release, reaches the handler.
     row!(245 "swapdb" 3, FLUSH.and(Flags::FAST), NONE &[], Server "4.0.0" "O(N) in partitions",
-        "Exchanges two databases.", "index1 index2", &[], Mutate(|_, _| Err(OTHER_DATABASE)), CONSTANT)
-        .differs("[Policies move with the data](keyspaces.md#swapping-databases). Refused in scripts and inside `MULTI`."),
+        "Exchanges two databases.", "index1 index2", &[], Mutate(|_, _| Err(NO_SWAP)), CONSTANT)
+        .differs("[Policies move with the data](keyspaces.md#swapping-databases). Refused in scripts, and in a transaction with other commands on data."),
 ];
 
 fn del(write: &mut Write<'_>, arguments: &Arguments) -> Reply {

@@ -131,12 +131,16 @@ pub(crate) mod topic;
 mod tracking;
 pub(crate) mod txn;
 
-/// The rows that a module of the node answers, except those that run on a partition.
+/// The rows that the server or a module of the node answers, except those that run on a partition.
 pub(crate) const OWNERS: &[(Owner, &[Spec])] = &[
     (Owner::Controller, cluster::ROWS),
     (Owner::Transactions, txn::ROWS),
     (Owner::Backup, backup::ROWS),
     (Owner::Acl, acl::ROWS),
+    (Owner::Server, server::ROWS),
+    (Owner::Server, operations::ROWS),
+    (Owner::Server, tracking::ROWS),
+    (Owner::Server, sentinel::ROWS),
 ];
 
 /// All rows, by family.

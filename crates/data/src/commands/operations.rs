@@ -23,10 +23,6 @@ pub(crate) const ROWS: &[Spec] = &[
         "O(N) in this node's data with SAVE",
         "Stops this node.", "[NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]", &[], Node)
         .differs("[Stops this node only](operations.md#stop-a-node-from-a-client), and loses nothing with `NOSAVE`."),
-    row!(1625 "waitaof" 4, Flags::NOSCRIPT, NONE &[], Generic "7.2.0" "O(1)",
-        "Waits until this connection's writes are synced to disks.", "numlocal numreplicas timeout",
-        &[SHARDS, "response_policy:agg_min"], Node)
-        .differs("The [local disk](storage.md#waiting-for-the-disk) is that of the partition's leader."),
     row!(1626 "memory|stats" 2, Flags::NONE, NONE &[], Server "4.0.0" "O(N) in clients and local replicas",
         "Breaks this node's memory use down.", "", &[VARIES, SHARDS, SPECIAL], Node)
         .differs("Has no figures of the allocator or of hash tables."),
@@ -53,6 +49,4 @@ pub(crate) const ROWS: &[Spec] = &[
         .differs("Writes, scripts and reads across partitions still count."),
     row!(1636 "client|capa" -3, CONNECTION, NONE &[], Connection "8.0.0" "O(1)",
         "Declares what the client can handle.", "capability ...", &[], Node),
-    row!(1637 "script|show" 3, Flags::NOSCRIPT.and(Flags::STALE), NONE &[], Scripting "8.0.0" "O(1)",
-        "Returns a cached script's source.", "sha1", &[], Node),
 ];

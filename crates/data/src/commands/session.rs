@@ -1,4 +1,4 @@
-//! Rows of `SELECT` and of the transaction, scripting and publish/subscribe commands: ids 512 to 639.
+//! Rows of what a connection's session or router answers: `SELECT`, transactions, scripting, publish/subscribe and waiting for replicas.
 
 use super::*;
 
@@ -138,6 +138,14 @@ pub(crate) const ROWS: &[Spec] = &[
         "Runs a command or transaction at most once; a repeat returns the first reply.",
         "token [EX seconds | PX milliseconds] [command [arg ...]]", &[], Node)
         .differs("Not in Redis; see [Transactions](transactions.md)."),
+    row!(1625 "waitaof" 4, Flags::NOSCRIPT, NONE &[], Generic "7.2.0" "O(1)",
+        "Waits until this connection's writes are synced to disks.", "numlocal numreplicas timeout",
+        &[SHARDS, "response_policy:agg_min"], Node)
+        .differs("The [local disk](storage.md#waiting-for-the-disk) is that of the partition's leader."),
+    row!(1637 "script|show" 3, Flags::NOSCRIPT.and(Flags::STALE), NONE &[], Scripting "8.0.0" "O(1)",
+        "Returns a cached script's source.", "sha1", &[], Node),
+    row!(1741 "client|caching" 3, CONNECTION, NONE &[], Connection "6.0.0" "O(1)",
+        "Says whether the keys of the next command are tracked.", "YES | NO", &[], Node),
     // A script on its way to the partition's leader. Only its effects are logged.
     row!(639 "script-call" -4, Flags::WRITE, COUNT_1 STEP, Internal "0.2.0" "Depends on the script",
         "Runs a script, or a transaction with scripts.", "", &[],

@@ -14,6 +14,8 @@ pub enum Owner {
     Backup,
     /// Users.
     Acl,
+    /// The server around the node.
+    Server,
 }
 
 static BY_ID: [Option<Owner>; MAX_IDS] = {
@@ -30,7 +32,7 @@ static BY_ID: [Option<Owner>; MAX_IDS] = {
 };
 
 impl Spec {
-    /// The module that the router hands the command to. `None` if a partition, the connection's session or the router itself answers it.
+    /// The module that answers the command. `None` if a partition, the connection's session or the router itself answers it.
     #[doc(hidden)]
     #[must_use]
     pub fn owner(&self) -> Option<Owner> {
@@ -50,6 +52,12 @@ mod tests {
                 "txn" | "entry-transaction" => Some(Owner::Transactions),
                 "backup" => Some(Owner::Backup),
                 "acl" => Some(Owner::Acl),
+                "client" if row.name == "client|caching" => None,
+                "memory" if matches!(row.name, "memory" | "memory|usage" | "memory|help") => None,
+                "ping" | "echo" | "quit" | "reset" | "hello" | "auth" | "info" | "time" | "role"
+                | "monitor" | "sync" | "replconf" | "client" | "command" | "config" | "slowlog"
+                | "commandlog" | "latency" | "memory" | "metrics" | "keypact" | "save" | "bgsave"
+                | "bgrewriteaof" | "lastsave" | "shutdown" | "sentinel" => Some(Owner::Server),
                 _ => None,
             };
             assert_eq!(row.owner(), expected, "{}", row.name);

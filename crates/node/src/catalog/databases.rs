@@ -116,6 +116,10 @@ impl Catalog {
         self.routes.map.pending
     }
 
+    pub(crate) fn is_being_swapped(&self, database: u8) -> bool {
+        self.pending_swap().is_some_and(|swap| swap.databases.contains(&database))
+    }
+
     pub(crate) fn last_finished_swap(&self) -> Option<Swap> {
         self.routes.map.finished
     }

@@ -6,7 +6,7 @@ use keypact_resp::Value;
 use super::message::Message;
 use super::uplink::CatalogLeader;
 use super::{MILLISECOND_NS, RESUME_TIMER};
-use crate::catalog::{DATABASES, Feature, Swap};
+use crate::catalog::{DATABASES, Swap};
 use crate::services::Services;
 
 /// The command's databases, or its error.
@@ -22,12 +22,6 @@ pub(super) fn databases(cx: &Services<'_>, command: &Command) -> Result<[u8; 2],
     let indices = [index(1, "first")?, index(2, "second")?];
     if !indices.iter().all(|index| (0..DATABASES as i32).contains(index)) {
         return Err(Value::error("ERR", "DB index is out of range"));
-    }
-    if !cx.catalog().supports(Feature::DatabaseSwaps) {
-        return Err(Value::error(
-            "UNSUPPORTED",
-            "this command needs cluster version 3: upgrade all nodes first",
-        ));
     }
     Ok(indices.map(|index| index as u8))
 }

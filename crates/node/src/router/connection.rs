@@ -23,12 +23,13 @@ use crate::{CATALOG, Catalog, DEFAULT, SessionId, errors};
 
 /// The module that answers a command, if the router does not.
 fn module_of(command: &Command) -> Option<Module> {
-    command.spec().owner().map(|owner| match owner {
-        Owner::Controller => Module::Controller,
-        Owner::Transactions => Module::Transactions,
-        Owner::Backup => Module::Backup,
-        Owner::Acl => Module::Acl,
-    })
+    match command.spec().owner()? {
+        Owner::Controller => Some(Module::Controller),
+        Owner::Transactions => Some(Module::Transactions),
+        Owner::Backup => Some(Module::Backup),
+        Owner::Acl => Some(Module::Acl),
+        Owner::Server => None,
+    }
 }
 
 /// What to do with a command.
@@ -499,6 +500,14 @@ fn plan_by_catalog(
         return await_version(Feature::RevisedCommands.version());
     }
     if spec.place() != Place::Partition || swaps::is_swap(command) {
+        let needed = match spec.name {
+            "swapdb" => Some(Feature::DatabaseSwaps),
+            "waitaof" => Some(Feature::SyncReports),
+            _ => None,
+        };
+        if let Some(feature) = needed.filter(|feature| !catalog.supports(*feature)) {
+            return await_version(feature.version());
+        }
         let must_confirm = shared.catalog_confirmed_ns < Some(header.arrived_ns)
             && consistency::is_ahead_of(command, catalog);
         return if must_confirm { Plan::Unconfirmed } else { Plan::Barrier };
@@ -519,7 +528,8 @@ fn plan_by_catalog(
     }
     // Checked here too, so that it is never forwarded.
     let limit = shared.options.config.command_limit_bytes();
-    if header.is_write && command.arguments().buffer.len() > limit && command.encoded_len() > limit {
+    let is_large = header.is_write && command.arguments().buffer.len() > limit && command.encoded_len() > limit;
+    if is_large && !command.needs_staging(limit) {
         return Plan::Refuse(errors::too_large);
     }
     // The group may have been chosen before a swap.

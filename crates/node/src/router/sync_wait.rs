@@ -12,7 +12,7 @@ use keypact_resp::Value;
 use super::Scope;
 use super::connection::Streams;
 use super::consistency::{deadline_ns, integer, last_writes, poll_interval_ns};
-use crate::catalog::{Durability, Feature, GroupDescriptor};
+use crate::catalog::{Durability, GroupDescriptor};
 use crate::env::Env;
 use crate::replica::keeps_own_state;
 use crate::wire::{Frame, Signal, Token};
@@ -79,12 +79,6 @@ impl SyncWait {
         let wanted = (local, replicas.ok_or(Value::error("ERR", "value is out of range, must be positive"))?);
         let (deadline_ns, began_ns, catalog) =
             (deadline_ns(command, env)?, env.now_ns(), &env.shared.catalog);
-        if !catalog.supports(Feature::SyncReports) {
-            return Err(Value::error(
-                "UNSUPPORTED",
-                "this command needs cluster version 3: upgrade all nodes first",
-            ));
-        }
         let mut wait = SyncWait {
             writes: Vec::new(),
             fixed: None,

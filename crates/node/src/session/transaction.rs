@@ -23,6 +23,8 @@ const MISPLACED_ONCE: ErrorReply = ErrorReply::fixed(
 );
 const KEYLESS_ONCE: ErrorReply =
     ErrorReply::fixed("UNSUPPORTED", "ONCE needs a command with a key; nothing was applied");
+const SWAP_NOT_ALONE: ErrorReply =
+    ErrorReply::fixed("ERR", "SWAPDB cannot share a transaction with WATCH or with other commands on data");
 
 /// The commands since `MULTI`.
 #[derive(Default)]
@@ -31,6 +33,7 @@ pub(super) struct Transaction {
     token: Option<once::Token>,
     bytes: usize,
     has_failed: bool,
+    has_swap: bool,
 }
 
 /// How to run a transaction.
@@ -75,7 +78,12 @@ impl CarriedScripts {
 }
 
 fn is_for_partition(command: &Command) -> bool {
-    command.spec().place() == Place::Partition || scripts::is_invocation(command)
+    (command.spec().place() == Place::Partition && !is_swap(command)) || scripts::is_invocation(command)
+}
+
+/// It changes the catalog, which cannot commit together with a partition.
+fn is_swap(command: &Command) -> bool {
+    command.spec().name == "swapdb"
 }
 
 /// Only the leader knows. Elsewhere the command is queued, and the leader refuses the whole transaction.
@@ -105,10 +113,12 @@ impl Transaction {
         command: Command,
     ) -> Result<Value, ErrorReply> {
         self.bytes += command.encoded_len();
-        let refusal = if command.spec().flags.contains(Flags::NO_MULTI)
-            || matches!(command.spec().name, "keyrange" | "swapdb")
-        {
+        let refusal = if command.spec().flags.contains(Flags::NO_MULTI) || command.spec().name == "keyrange" {
             ErrorReply::err("Command not allowed inside a transaction")
+        } else if (self.has_swap && (is_swap(&command) || is_for_partition(&command)))
+            || (is_swap(&command) && !self.has_failed && self.commands.iter().any(is_for_partition))
+        {
+            SWAP_NOT_ALONE
         } else if command.spec().name == "once" {
             match super::once::parse(cx, &command) {
                 Ok((token, None)) if self.len() == 0 => {
@@ -122,6 +132,7 @@ impl Transaction {
         } else if self.bytes > MAX_BYTES {
             TOO_LARGE
         } else {
+            self.has_swap |= is_swap(&command);
             self.commands.push(command);
             return Ok(Value::Simple("QUEUED"));
         };
@@ -129,9 +140,15 @@ impl Transaction {
         Err(refusal)
     }
 
-    fn check(&self, cx: &Services<'_>, selected: u8) -> Result<(), Value> {
+    fn check(&self, cx: &Services<'_>, selected: u8, watches: Option<&[Watch]>) -> Result<(), Value> {
         if self.has_failed {
             return Err(Value::error("EXECABORT", "Transaction discarded because of previous errors."));
+        }
+        if self.has_swap && watches.is_some_and(|watches| !watches.is_empty()) {
+            return Err(Value::error(
+                "EXECABORT",
+                format!("Transaction discarded because of: {SWAP_NOT_ALONE}"),
+            ));
         }
         // A repeat needs no memory, and only the partition knows whether this is one.
         if self.token.is_none() && self.commands.iter().any(|command| lacks_memory(cx, selected, command)) {
@@ -151,7 +168,7 @@ impl Transaction {
         mut selected: u8,
         watches: Option<Vec<Watch>>,
     ) -> Result<Plan, Value> {
-        self.check(cx, selected)?;
+        self.check(cx, selected, watches.as_deref())?;
         let (mut sources, mut commands, mut databases, mut bytes) =
             (VecDeque::new(), Vec::new(), Vec::new(), 0);
         sources.extend(self.token.as_ref().map(|_| Source::Known(Value::ok())));

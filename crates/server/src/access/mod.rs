@@ -187,7 +187,10 @@ impl Core {
     }
 
     fn log_denial(&mut self, id: SessionId, denial: Denial, context: &'static str) {
-        self.world.clients.statistics.counters.denied_commands += 1;
+        let counters = &mut self.world.clients.statistics.counters;
+        counters.denied_commands += 1;
+        counters.denied_keys += u64::from(denial.reason.name() == "key");
+        counters.denied_channels += u64::from(denial.reason.name() == "channel");
         let Some(connection) = self.world.clients.get(id) else { return };
         let username = Bytes::copy_from_slice(connection.profile.user_name());
         self.log_event(

@@ -92,7 +92,7 @@ impl<'a> Filter<'a> {
                     let ids: Vec<i64> =
                         (at + 1..length).map_while(|at| number(argument(command, at))).collect();
                     at += 1 + ids.len();
-                    filter.add_ids(name, &ids)?;
+                    filter.add_ids(name, &ids, is_kill)?;
                     continue;
                 }
                 ("skipme", switch @ ("yes" | "no")) => filter.skips_caller = switch == "yes",
@@ -111,15 +111,16 @@ impl<'a> Filter<'a> {
         Ok(filter)
     }
 
-    fn add_ids(&mut self, name: String, ids: &[i64]) -> Result<(), ErrorReply> {
-        if ids.iter().any(|id| *id < 1) {
+    /// Its errors are those of Redis, which differ from Valkey's.
+    fn add_ids(&mut self, name: String, ids: &[i64], is_kill: bool) -> Result<(), ErrorReply> {
+        if is_kill && (ids.is_empty() || ids.iter().any(|id| *id < 1)) {
             return Err(ErrorReply::err("client-id should be greater than 0"));
         }
         if ids.is_empty() {
-            return Err(SYNTAX);
+            return Err(ErrorReply::err("Invalid client ID"));
         }
         if let Condition::Ids(all) = self.conditions.entry(name).or_insert(Condition::Ids(Vec::new())) {
-            all.extend(ids.iter().map(|id| id.unsigned_abs()));
+            all.extend(ids.iter().map(|id| id.cast_unsigned()));
         }
         Ok(())
     }

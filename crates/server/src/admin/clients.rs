@@ -39,12 +39,6 @@ pub(super) fn execute(core: &mut Core, id: SessionId, subcommand: &str, command:
         }
         ("reply", "off" | "skip") => connection.profile.reply_mode = ReplyMode::Off,
         ("no-evict", switch @ ("on" | "off")) => connection.profile.no_evict = switch == "on",
-        ("no-touch", "on") if !core.node.has_client_controls() => {
-            return Err(ErrorReply::fixed(
-                "UNSUPPORTED",
-                "this command needs cluster version 3: upgrade all nodes first",
-            ));
-        }
         ("no-touch", switch @ ("on" | "off")) => connection.profile.no_touch = switch == "on",
         ("capa", _) => {
             connection.profile.takes_redirects |=

@@ -219,6 +219,16 @@ fn stats(info: &mut Info<'_>) {
     info.put("total_error_replies", &counters.error_replies);
     info.put("client_query_buffer_limit_disconnections", &counters.input_limit_disconnections);
     info.put("client_output_buffer_limit_disconnections", &counters.output_limit_disconnections);
+    info.put("acl_access_denied_auth", &counters.failed_logins);
+    info.put(
+        "acl_access_denied_cmd",
+        &(counters.denied_commands - counters.denied_keys - counters.denied_channels),
+    );
+    info.put("acl_access_denied_key", &counters.denied_keys);
+    info.put("acl_access_denied_channel", &counters.denied_channels);
+    let (cycles_us, cycles, _) = counters.batch_us.buckets(1.0);
+    info.put("eventloop_cycles", &cycles);
+    info.put("eventloop_duration_sum", &cycles_us);
     info.put("log_syncs", &core.log.figures().sync_us.count());
     info.put("peer_bytes_sent", &core.world.links.figures.bytes_out);
     info.put("peer_bytes_received", &core.world.links.figures.bytes_in);

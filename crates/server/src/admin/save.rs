@@ -26,8 +26,8 @@ struct Record {
 pub(super) struct Saves {
     /// With the time of its last progress.
     running: Option<(Save, u64)>,
-    /// The client that waits in `SAVE`.
-    caller: Option<Caller>,
+    /// The clients that wait in `SAVE`.
+    callers: Vec<Caller>,
     saves: Record,
     rewrites: Record,
     /// Unix time.
@@ -36,8 +36,8 @@ pub(super) struct Saves {
 
 impl Default for Saves {
     fn default() -> Saves {
-        let (running, caller, saves, rewrites) = Default::default();
-        Saves { running, caller, saves, rewrites, last_saved_seconds: clock::wall().as_secs() }
+        let (running, callers, saves, rewrites) = Default::default();
+        Saves { running, callers, saves, rewrites, last_saved_seconds: clock::wall().as_secs() }
     }
 }
 
@@ -95,12 +95,18 @@ pub(super) fn begin_save(core: &mut Core) {
     begin(core);
 }
 
+/// Redis runs one `SAVE` after the other, so only a background save makes it fail.
 pub(super) fn save(core: &Core) -> Result<Outcome, ErrorReply> {
-    if core.tasks.saves.saves.began_ns.is_some() { Err(IN_PROGRESS) } else { Ok(Outcome::Later(Task::Save)) }
+    let Saves { saves, callers, .. } = &core.tasks.saves;
+    if saves.began_ns.is_some() && callers.is_empty() {
+        Err(IN_PROGRESS)
+    } else {
+        Ok(Outcome::Later(Task::Save))
+    }
 }
 
 pub(super) fn start_for(core: &mut Core, caller: Caller) {
-    assert!(core.tasks.saves.caller.replace(caller).is_none(), "one SAVE runs at a time");
+    core.tasks.saves.callers.push(caller);
     begin_save(core);
 }
 
@@ -113,7 +119,7 @@ pub(super) fn bgsave(core: &mut Core, command: &Command) -> Reply {
             begin_save(core);
             Ok(Value::Simple("Background saving started"))
         }
-        ("cancel", 2) if is_saving && saves.caller.is_none() && core.tasks.stopping.is_none() => {
+        ("cancel", 2) if is_saving && saves.callers.is_empty() && core.tasks.stopping.is_none() => {
             // Checkpoints that have begun are finished, because their replicas wait for them.
             saves.saves.began_ns = None;
             saves.running.take_if(|_| saves.rewrites.began_ns.is_none());
@@ -156,7 +162,7 @@ pub(super) fn poll(core: &mut Core) -> Option<bool> {
     if saves.saves.end(failure.is_none(), now_ns) && failure.is_none() {
         saves.last_saved_seconds = clock::wall().as_secs();
     }
-    if let Some((id, seq)) = saves.caller.take() {
+    for (id, seq) in saves.callers.drain(..) {
         let reply =
             failure.map_or(Value::ok(), |reason| Value::error("ERR", format!("the save failed: {reason}")));
         core.world.clients.reply(id, seq, reply);

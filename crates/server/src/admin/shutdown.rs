@@ -62,6 +62,9 @@ pub(super) fn on_saved(core: &mut Core, has_saved: bool) {
     }
     core.tasks.stops_unsaved = stop.skips_checkpoints;
     core.shutdown.stop();
-    // It closes the connection.
+    if let Some(connection) = core.world.clients.get_mut(id) {
+        connection.profile.awaits_exit = true;
+    }
+    // It ends the connection without a reply.
     core.world.clients.reply(id, seq, Value::Null);
 }

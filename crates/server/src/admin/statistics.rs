@@ -22,6 +22,9 @@ pub(crate) struct Counters {
     pub(crate) failed_handshakes: u64,
     pub(crate) failed_logins: u64,
     pub(crate) denied_commands: u64,
+    /// Those that were denied because of a key, and of a channel.
+    pub(crate) denied_keys: u64,
+    pub(crate) denied_channels: u64,
     pub(crate) protocol_errors: u64,
     pub(crate) input_limit_disconnections: u64,
     pub(crate) output_limit_disconnections: u64,

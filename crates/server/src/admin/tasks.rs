@@ -1,10 +1,13 @@
 //! Server commands that take longer than one batch.
 
+use std::os::fd::OwnedFd;
+
 use keypact_data::Command;
 use keypact_node::SessionId;
 use keypact_resp::Value;
 
 use super::cluster_clients::{self, Queries};
+use super::redirects;
 use super::save::{self, Saves};
 use super::shutdown::{self, Stop};
 use crate::runtime::Core;
@@ -21,6 +24,7 @@ pub(crate) enum Task {
     Shutdown(Stop),
     /// A subcommand of `CLIENT`, for all nodes.
     Clients(Command),
+    Redirect(Box<redirects::Request>),
 }
 
 #[derive(Default)]
@@ -31,6 +35,8 @@ pub(crate) struct Tasks {
     pub(super) stopping: Option<(Caller, Stop)>,
     /// The last checkpoints are left out.
     pub(crate) stops_unsaved: bool,
+    /// The sockets of the clients that have sent `SHUTDOWN`.
+    pub(crate) awaiting_exit: Vec<OwnedFd>,
     poll_at_ns: Option<u64>,
 }
 
@@ -54,6 +60,7 @@ impl Task {
         match self {
             Task::Save => save::start_for(core, caller),
             Task::Shutdown(stop) => shutdown::start(core, caller, stop),
+            Task::Redirect(request) => redirects::start(core, caller, *request),
             Task::Clients(command) => cluster_clients::start(core, caller, &command),
         }
         core.tasks.poll_soon();
@@ -61,10 +68,15 @@ impl Task {
 
     /// `EXEC` cannot wait, so it covers only this node.
     pub(crate) fn run_in_transaction(self, core: &mut Core, id: SessionId) -> Value {
-        let Task::Clients(command) = self else {
-            unreachable!("the others are not allowed in a transaction")
-        };
-        cluster_clients::run_here(core, id, &command).unwrap_or_else(Value::Error)
+        match self {
+            Task::Clients(command) => {
+                cluster_clients::run_here(core, id, &command).unwrap_or_else(Value::Error)
+            }
+            Task::Redirect(_) => {
+                Value::error("ERR", "inside MULTI, REDIRECT needs a client of the same node")
+            }
+            _ => unreachable!("the others are not allowed in a transaction"),
+        }
     }
 }
 

@@ -59,6 +59,8 @@ pub(crate) struct Profile {
     pub(crate) is_redirect_broken: bool,
     pub(crate) no_evict: bool,
     pub(crate) no_touch: bool,
+    /// Its `SHUTDOWN` was accepted. The socket stays open until the node has stopped, which is how the client learns of that.
+    pub(crate) awaits_exit: bool,
     /// `CLIENT CAPA REDIRECT`, which is only shown: a node never redirects.
     pub(crate) takes_redirects: bool,
     pub(crate) reply_mode: ReplyMode,

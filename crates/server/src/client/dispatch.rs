@@ -273,7 +273,7 @@ impl Core {
         if connection.profile.version == Version::Resp3 {
             command.set_resp3(true);
         }
-        if connection.profile.no_touch {
+        if connection.profile.no_touch && self.node.has_client_controls() {
             command.set_no_touch();
         }
         let is_in_transaction = connection.transaction.is_some();
@@ -505,8 +505,11 @@ impl Core {
                 Class::Subscription => self.refresh_subscribed(id),
                 _ if command.spec().name == "client|tracking" => {
                     // The transaction does not wait for the leaders, and its reads have run already.
-                    let outcome = self.execute_timed(id, &command);
-                    replies.push(if let Outcome::Reply(value) = outcome { value } else { Value::ok() });
+                    replies.push(match self.execute_timed(id, &command) {
+                        Outcome::Reply(value) => value,
+                        Outcome::Later(task) => task.run_in_transaction(self, id),
+                        Outcome::Delegate(_) => Value::ok(),
+                    });
                     if from_node.len() > 0 {
                         self.node.invalidate_cache(id, self.context, &mut self.world);
                     }

@@ -258,6 +258,10 @@ impl Core {
 
     fn close_gracefully(&mut self, id: SessionId) {
         let connection = self.world.clients.current(id);
+        if connection.profile.awaits_exit {
+            self.tasks.awaiting_exit.extend(connection.socket.as_fd().try_clone_to_owned());
+            return self.close(id);
+        }
         let (socket, last_output) = (connection.socket.clone(), connection.take_last_output());
         if !connection.is_at_eof || !last_output.is_empty() {
             self.world.clients.to_linger.push((socket, last_output));

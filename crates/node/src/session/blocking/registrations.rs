@@ -157,6 +157,12 @@ impl Registrations {
                 return false;
             }
             Phase::Resolving(_) | Phase::Attempting { .. } => false,
+            // No leader would tell the consumer that its group is gone.
+            Phase::Waiting if target.is_none() && blocked.is_group_read() && blocked.is_swapped_out(cx) => {
+                blocked.leave(cx);
+                blocked.attempt(cx);
+                return true;
+            }
             Phase::Waiting => {
                 self.watch(target);
                 let needs_command =

@@ -19,7 +19,7 @@ use keypact_data::{Command, Flags, blocking};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
 
-pub use self::options::TrackingOptions;
+pub use self::options::{NO_SUCH_TARGET, TrackingOptions};
 use self::subscription::{Losses, Subscription};
 use self::table::{KeyTable, PrefixTable};
 use super::{Caller, Completion, Started, require_upgrade, scripts, tag};
@@ -280,8 +280,8 @@ impl Tracking {
         let (mut is_covered, mut last, mut spans_groups) = (true, None, false);
         // A script without keys runs in the partition of the empty key.
         let keyless = (is_script && command.keys().next().is_none()).then_some(&b""[..]);
-        // A database that does not exist yet is as reachable as database 0.
-        let locate = |key: &[u8]| cx.locate(database, key).or_else(|| cx.locate(0, key));
+        // A database that does not exist yet is as reachable as that of `default`.
+        let locate = |key: &[u8]| cx.locate(database, key).or_else(|| cx.locate(cx.catalog().default_database(), key));
         for group in command.keys().chain(keyless).filter_map(locate) {
             if last != Some(group) {
                 spans_groups |= last.replace(group).is_some();
