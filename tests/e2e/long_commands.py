@@ -47,6 +47,13 @@ def pending(key, n):
     yield from (["XREADGROUP", "GROUP", "g", "c", "COUNT", CHUNK, "STREAMS", key, ">"] for _ in range(0, n, CHUNK))
 
 
+def produced(key, n):
+    """A stream that remembers n messages for a day."""
+    yield ["XADD", key, "*", "field", 0]
+    yield ["XCFGSET", key, "IDMP-DURATION", 86_400]
+    yield from (["XADD", key, "IDMP", f"p{i // 100}", i, "*", "field", i] for i in range(n))
+
+
 def crowd(key, n):
     yield ["XGROUP", "CREATE", key, "g", 0, "MKSTREAM"]
     yield from (["XGROUP", "CREATE", key, f"g{i}", 0] for i in range(n // 10 - 1))
@@ -67,6 +74,7 @@ VALUES = {
     "geo": lambda key, n: chunked(["GEOADD", key], n, point),
     "stream": stream,
     "pending": pending,
+    "produced": produced,
     "crowd": crowd,
     "text": lambda key, n: [["SET", key, b"\xff" * (8 * n)]],
     "phrase": lambda key, n: [["SET", key, "ab" * math.isqrt(n)]],
@@ -110,6 +118,8 @@ class Case:
     needs: tuple = ()
     before: tuple = ()
     after: tuple = ()
+    # Gossip refuses conditions.
+    has_condition: bool = False
 
     @property
     def values(self):
@@ -139,6 +149,7 @@ def set_cases(n, many):
         Case("SORT set ALPHA STORE new", n),
         Case("COPY set new", 1),
         Case("UNLINK set", 1),
+        Case("DELEX set", 1),
     ]
 
 
@@ -196,6 +207,7 @@ def sorted_set_cases(n, many):
         Case("ZDIFF 2 zset zset2", half),
         Case("ZINTERCARD 2 zset zset2", half),
         Case(union, both),
+        Case(f"{union} AGGREGATE COUNT", both),
         Case("ZINTERSTORE new 2 zset zset2", half),
         Case("ZDIFFSTORE new 2 zset zset2", half),
         Case("EXEC", 1, needs=("zset", "zset2"), before=("MULTI", union)),
@@ -249,9 +261,16 @@ def stream_cases(n, many):
         Case(f"XAUTOCLAIM pending g other 0 0 COUNT {n}", 3 * n + 1),
         Case("XCLAIM pending g other 0 ... JUSTID", many, ids),
         Case("XACK pending g ...", many, ids),
+        Case(f"XDELEX pending DELREF IDS {many} ...", many, ids),
+        Case(f"XACKDEL pending g ACKED IDS {many} ...", many, ids),
+        Case(f"XNACK pending g FAIL IDS {many} ...", many, ids),
+        Case("XREADGROUP GROUP g other CLAIM 0 STREAMS pending >", 5 * n + 1),
+        Case("XTRIM pending MAXLEN 1 DELREF", n - 1),
+        Case("XTRIM pending MAXLEN 1 ACKED", 0),
         Case("XINFO STREAM pending FULL COUNT 0", AtLeast(10 * n)),
         Case("XGROUP DELCONSUMER pending g c", n),
         Case("XGROUP DESTROY pending g", 1),
+        Case("XCFGSET produced IDMP-MAXSIZE 5", "OK"),
         Case("XINFO GROUPS crowd", 12 * (n // 10)),
         Case("XINFO CONSUMERS crowd g", AtLeast(6 * (n // 10))),
     ]
@@ -264,6 +283,7 @@ def geo_cases(n, many):
         Case("GEOPOS geo ...", 2 * many, lambda _: members(0, many)),
         Case("GEOHASH geo ...", many, lambda _: members(0, many)),
         Case("GEOSEARCH geo FROMLONLAT 5 5 BYRADIUS 5000 km ASC", n),
+        Case("GEOSEARCH geo BYPOLYGON 4 -1 -1 11 -1 11 11 -1 11", n),
         Case("GEOSEARCHSTORE new geo FROMLONLAT 5 5 BYRADIUS 5000 km", n),
         Case("GEORADIUS geo 5 5 5000 km STORE new", n),
         Case("GEORADIUS_RO geo 5 5 5000 km", n),
@@ -280,6 +300,10 @@ def string_cases(n, many):
         Case("BITCOUNT text", 64 * n),
         Case("BITPOS text 0", 64 * n),
         Case("BITOP XOR new text text", 8 * n),
+        Case("BITOP ONE new text text", 8 * n),
+        Case("DIGEST text", 16),
+        Case(f"DELEX text IFDNE {'0' * 16}", 1, has_condition=True),
+        Case("DELIFEQ text ...", 1, lambda _: [b"\xff" * (8 * n)]),
         Case("BITFIELD text ...", many // 4, operations("SET", many // 4, 1)),
         Case("BITFIELD_RO text ...", many // 3, operations("GET", many // 3)),
         Case("APPEND text ...", 12 * n, lambda _: [b"x" * (4 * n)]),
@@ -317,7 +341,9 @@ def key_cases(n, many):
         Case(f"KEYRANGE big - + COUNT {n}", AtLeast(min(n, 1000)), needs=needs),
         Case("DBSIZE", AtLeast(n), needs=needs),
         Case("RANDOMKEY", AtLeast(3), needs=needs),
+        Case("SWAPDB 1 2", "OK", needs=needs, after=("SWAPDB 1 2",)),
         Case("MSET ...", "OK", strings, needs),
+        Case(f"MSETEX {pairs} ... EX 90000", 1, strings, needs),
         Case("DEL ...", many, keys, needs),
         Case("MSETNX ...", 1, new_strings, needs),
         Case("FLUSHDB", "OK", needs=needs),

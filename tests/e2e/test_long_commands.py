@@ -103,7 +103,8 @@ def run_cases(cluster, replication, n, observe, pattern=""):
     selected = [
         case
         for case in (cases(n, GOSSIP_ARGUMENTS_MAX) if is_gossip else cases(n))
-        if re.search(pattern, case.line) and (not is_gossip or (row_of(table, case)["gossip"] and not case.before))
+        if re.search(pattern, case.line)
+        and (not is_gossip or (row_of(table, case)["gossip"] and not case.before and not case.has_condition))
     ]
     assert selected
     wrong = []

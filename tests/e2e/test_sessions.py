@@ -142,7 +142,7 @@ def test_blocking_commands(shared_cluster, clients):
             ("PING", "BZPOPMIN k 0", "ZADD k 1 a", [b"k", b"a", b"1"]),
             ("XADD k 1 f old", "XREAD BLOCK 0 STREAMS none k $ $", "XADD k 2 f v", entry),
             (group, consume, "XADD k 2 f v", entry),
-            (group, consume, "DEL k", "UNBLOCKED the stream key no longer exists"),
+            (group, consume, "DEL k", "NOGROUP No such key 'k' or consumer group 'g' in XREADGROUP with GROUP option"),
         ]:
             pipeline(other, "DEL k", setup)
             block(node, client, command)

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from harness import ROOT, Connection, Error, encode, wait_for
 from ports import free_port
+from reference_servers import REDIS_8, VALKEY, reference_server
 
 DATABASES = {"raft": 1, "chain": 2, "leader-follower": 3, "gossip": 4}
 ROW = re.compile(
@@ -66,6 +67,19 @@ def reference(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
+def references(reference, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("newer")
+    with reference_server(REDIS_8, directory) as redis_8, reference_server(VALKEY, directory) as valkey:
+        yield reference, redis_8, valkey
+
+
+def expected(references, name, example):
+    """The reply of the first server that has the command."""
+    known = (server for server in references if server("COMMAND", "INFO", name.split()[0]) != [None])
+    return run(next(known), f"UNWATCH; {PREPARE}; {example}")
+
+
+@pytest.fixture(scope="module")
 def server(shared_cluster):
     node = shared_cluster.nodes[1]
     for name, database in DATABASES.items():
@@ -96,7 +110,7 @@ def test_the_table_and_the_examples_are_complete(commands):
 
 
 @pytest.mark.parametrize("replication", DATABASES)
-def test_data_commands(server, reference, replication):
+def test_data_commands(server, references, replication):
     wrong = []
     for name, example in EXAMPLES.items():
         support = TABLE[name][replication == "gossip"]
@@ -108,7 +122,7 @@ def test_data_commands(server, reference, replication):
             ok = not isinstance(actual, Error)
         else:
             # Gossip's own differences show only with concurrent writes.
-            ok = actual == run(reference, f"UNWATCH; {PREPARE}; {example}") and not isinstance(actual, Error)
+            ok = actual == expected(references, name, example) and not isinstance(actual, Error)
         if not ok:
             wrong.append((example, support, actual))
     assert wrong == []

@@ -58,7 +58,7 @@ def test_every_type_survives_killing_all_nodes(cluster, replication):
 @pytest.mark.parametrize(
     ("protocol", "expected"),
     [
-        (2, b"*2\r\n$1\r\na\r\n$19\r\n0.10000000000000001\r\n*1\r\n*-1\r\n*-1\r\n"),
+        (2, b"*2\r\n$1\r\na\r\n$3\r\n0.1\r\n*1\r\n*-1\r\n*-1\r\n"),
         (3, b"*1\r\n*2\r\n$1\r\na\r\n,0.1\r\n*1\r\n_\r\n_\r\n"),
     ],
     ids=["resp2", "resp3"],

@@ -279,8 +279,8 @@ fn consumers_notice_changes_that_add_no_entry() {
         ("XGROUP SETID s g 0", "e0"),
         ("XGROUP DESTROY s g", "-NOGROUP"),
         ("RENAME other s", "e1"),
-        ("SET s text", "-UNBLOCKED"),
-        ("FLUSHALL", "-UNBLOCKED"),
+        ("SET s text", "-WRONGTYPE"),
+        ("FLUSHALL", "-NOGROUP"),
     ];
     for (change, expected) in changes {
         let mut cluster = Cluster::current(1, |_| ());
