@@ -30,7 +30,10 @@ fn docs_of_set_tell_its_arguments() {
     let Some(Value::Array(arguments)) = field(&doc, "arguments") else { panic!("arguments") };
     let names: Vec<_> =
         arguments.iter().map(|argument| field(argument, "name").unwrap().as_bytes().unwrap()).collect();
-    assert_eq!(names[..4], [&b"key"[..], b"value", b"nx-or-xx", b"get"]);
+    assert_eq!(
+        names[..4],
+        [&b"key"[..], b"value", b"nx-or-xx-or-value-or-value-or-digest-or-digest", b"get"]
+    );
     assert_eq!(field(&arguments[2], "type"), Some(&Value::bulk("oneof")));
     let Some(Value::Array(expiries)) = field(&arguments[4], "arguments") else { panic!("a choice") };
     assert_eq!(field(&expiries[0], "name"), Some(&Value::bulk("seconds")));

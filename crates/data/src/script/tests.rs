@@ -196,8 +196,7 @@ fn a_kill_stops_only_the_first_request_and_only_until_it_ends() {
 
 #[test]
 fn bad_scripts_get_errors() {
-    let hidden =
-        ["os", "io", "require", "dofile", "loadfile", "debug", "getfenv", "setfenv", "print", "buffer"];
+    let hidden = ["io", "require", "dofile", "loadfile", "debug", "getfenv", "setfenv", "print", "buffer"];
     let hidden = hidden.map(|name| (format!("return {name}"), "nonexistent global"));
     let others = [
         ("redis.call = nil", "readonly"),

@@ -193,6 +193,8 @@ fn is_disputed(control: Control, words: &[String]) -> bool {
         // A corrupted command can turn into a newer form.
         (Control::Redis7, _) => is_newer(),
         (Control::Redis8, "BITCOUNT") => words.len() == 3,
+        // As in Redis 7, an empty string sorts as 0.
+        (Control::Redis8, "SORT" | "SORT_RO") => !words.iter().any(|word| word == "ALPHA"),
         (Control::Valkey, _) => words.iter().any(|word| word == "0x10"),
         _ => false,
     }
@@ -301,8 +303,8 @@ fn the_workload_reaches_every_later_command() {
         }
     }
     for spec in table::TABLE.iter().filter(|spec| spec.min_cluster_version() > 1) {
-        // The node runs `MOVE` as a transaction, which `tests/e2e` covers.
-        let left_out = ["move", "object", "memory", "keyrange", "dump", "restore"]
+        // The node runs `MOVE` as a transaction and `SWAPDB` in the catalog, which `tests/e2e` covers.
+        let left_out = ["move", "swapdb", "object", "memory", "keyrange", "dump", "restore"]
             .iter()
             .any(|name| spec.name.starts_with(name));
         assert!(

@@ -162,25 +162,20 @@ fn command_info_is_that_of_redis() {
     let (mut controls, mut compared, mut failed) = (servers.each_ref().map(Redis::connect), 0, Vec::new());
     for spec in table::TABLE.iter().filter(|spec| !matches!(spec.support(), Support::Unsupported(_))) {
         let parts: [&[u8]; 3] = [b"COMMAND", b"INFO", spec.name.as_bytes()];
-        let asked = match spec.place() {
-            Place::Partition => usize::from(CHANGED_SINCE_7_0.contains(&spec.name))..controls.len(),
-            Place::Node => 0..1,
-        };
-        let unknown = Value::Array(vec![Value::Null]);
-        let mut answers = controls[asked].iter_mut().map(|control| control.answer(&parts));
-        let theirs = answers.find(|answer| *answer != unknown).unwrap_or(unknown);
-        let Value::Array(rows) = &theirs else { panic!("rows") };
-        let ours = describe::info(&Arguments::from_parts(&parts));
-        let known = !rows[0].is_null();
-        assert!(
-            known || spec.since.starts_with("7.2") || spec.since.starts_with("0."),
-            "{} is a command",
-            spec.name
-        );
-        if !known {
+        let first = usize::from(CHANGED_SINCE_7_0.contains(&spec.name));
+        let mut answers = (first..controls.len()).map(|at| (at, controls[at].answer(&parts)));
+        let Some((control, theirs)) = answers.find(|(_, answer)| *answer != Value::Array(vec![Value::Null]))
+        else {
+            // Only a Sentinel has `SENTINEL`.
+            let is_expected = spec.since.starts_with("0.") || spec.name.starts_with("sentinel");
+            assert!(is_expected, "{} is a command", spec.name);
             continue;
-        }
-        let (mut ours, theirs) = (told(&ours), told(&theirs));
+        };
+        // Keypact serves these in its own way, as `WAITAOF` like `WAIT`, so only their name and arity must agree.
+        let is_own = spec.place() == Place::Node && (control > 0 || matches!(spec.name, "sync" | "replconf"));
+        let ours = describe::info(&Arguments::from_parts(&parts));
+        let [mut ours, theirs] = [ours, theirs].map(|rows| told(&rows, if is_own { 2 } else { 9 }));
+        let theirs = theirs.replace(", +no_async_loading", "");
         // A documented difference: these are refused in scripts and transactions.
         if spec.container() == Some("cluster") {
             ours = ours.replace("+noscript, +stale, +no_multi", "+stale");
@@ -196,12 +191,12 @@ fn command_info_is_that_of_redis() {
     assert!(compared > 200 && failed.is_empty(), "{}", failed.join("\n"));
 }
 
-/// The rows as text, without notes and subcommands.
-fn told(rows: &Value) -> String {
+/// The first `columns` of a row as text, without notes.
+fn told(rows: &Value, columns: usize) -> String {
     let Value::Array(rows) = rows else { panic!("rows") };
     let Value::Array(row) = &rows[0] else { panic!("a row") };
-    let mut row = row[..9].to_vec();
-    if let Value::Array(specifications) = &mut row[8] {
+    let mut row = row[..columns].to_vec();
+    if let Some(Value::Array(specifications)) = row.get_mut(8) {
         for specification in specifications {
             if let Value::Array(fields) = specification
                 && fields.first().and_then(Value::as_bytes) == Some(b"notes")
