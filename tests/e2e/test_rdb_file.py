@@ -61,6 +61,27 @@ def test_redis_and_valkey_load_every_keyspace_with_a_node_down(cluster, load, tm
     assert (control.dbsize(), control.fcall("answer", 0)) == (0, 42)
 
 
+def test_each_format_carries_field_deadlines_to_its_server(node, load, tmp_path):
+    fill(node)
+    at_ms, names = 4_000_000_000_000, [f"f{n}" for n in range(3000)]
+    with node.connect() as c:
+        run(c, *(f"HSETEX fields PXAT {at_ms + n // 2} FIELDS 1 {name} {n}" for n, name in enumerate(names)))
+        run(c, "HSET fields kept v", f"PEXPIREAT fields {at_ms}", f"HSETEX one PXAT {at_ms} FIELDS 1 f v")
+        run(c, "HSETEX fields PX 1 FIELDS 1 gone v", "HSETEX emptied PX 1 FIELDS 1 gone v")
+        wait_for(lambda: c("EXISTS", "emptied") == 0, "the fields to expire")
+    expected = contents(node)
+    assert node("CONFIG", "GET", "keypact-rdb-format")[1] == b"redis"
+    assert "redis, valkey" in node("CONFIG", "SET", "keypact-rdb-format", "json")
+    for name, program in (("redis", REDIS_8), ("valkey", "valkey-server")):
+        assert node("CONFIG", "SET", "keypact-rdb-format", name) == "OK"
+        assert download(node, tmp_path / f"{name}.rdb").returncode == 0
+        control = load(program, tmp_path / f"{name}.rdb")
+        assert contents(control) == expected
+        deadlines = control.client().hpexpiretime("fields", *names, "kept", "gone")
+        assert deadlines == [*(at_ms + n // 2 for n in range(3000)), -1, -2]
+        assert (control.client().hpexpiretime("one", "f"), control.client().fcall("answer", 0)) == ([at_ms], 42)
+
+
 def test_the_file_holds_no_half_transaction(cluster, load, tmp_path):
     create_keyspaces(cluster.leader())
     with transfers(cluster.nodes):

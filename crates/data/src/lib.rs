@@ -59,7 +59,7 @@ pub mod internal {
     pub use crate::cost::{CostClass, cost_class};
     pub use crate::demand::{Changes, Demand, Supply, Wanted};
     pub use crate::key_log::{ChangedKeys, Extent, KeyLog};
-    pub use crate::rdb::file::{FileEncoder, LibrarySource};
+    pub use crate::rdb::file::{FileEncoder, FileFormat, LibrarySource};
     pub use crate::script::call::{Program, program};
     pub use crate::script::limits::{COMPILE_NS_PER_BYTE, Capacity, KillSwitch};
     pub use crate::store::eviction::Cohort;

@@ -1,13 +1,15 @@
-//! Writes a hash with field deadlines as Redis 7.4 and later do.
+//! Writes a hash with field deadlines. Redis and Valkey each refuse the other's encoding.
 //!
 //! ```text
-//! type 24, earliest deadline u64, number of fields
-//! for each field: 0 or (its deadline - the earliest + 1), field, value
+//! Redis 7.4   type 24, earliest deadline u64, number of fields
+//!             for each field: 0 or (its deadline - the earliest + 1), field, value
+//! Valkey 9    type 22, number of fields
+//!             for each field: field, value, its deadline or -1 as i64
 //! ```
 
 use super::codec::{put_length, put_string};
-use super::seal;
-use super::tag::EXPIRING_HASH;
+use super::tag::{EXPIRING_HASH, VALKEY_EXPIRING_HASH};
+use super::{VALKEY_VERSION, seal};
 use crate::types::collection::Collection;
 use crate::types::expiring::MAX_FIELD_DEADLINE_MS;
 
@@ -27,4 +29,16 @@ pub(super) fn dump(hash: &Collection<'_>, clock_offset_ms: u64) -> Vec<u8> {
         put_string(&mut out, value);
     }
     seal(out, VERSION)
+}
+
+/// The deadlines must be in Unix time.
+pub(super) fn dump_for_valkey(hash: &Collection<'_>) -> Vec<u8> {
+    let mut out = vec![VALKEY_EXPIRING_HASH];
+    put_length(&mut out, hash.len() as u64);
+    for (field, value) in hash.fields() {
+        put_string(&mut out, field);
+        put_string(&mut out, value);
+        out.extend(hash.field_deadline(field).map_or(-1, u64::cast_signed).to_le_bytes());
+    }
+    seal(out, VALKEY_VERSION)
 }

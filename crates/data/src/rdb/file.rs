@@ -8,8 +8,6 @@ use crate::commands::internal::ONCE_RECORD;
 use crate::snapshot::records::Record;
 use crate::{Command, Limits, Partition};
 
-/// The newest version that both Redis and Valkey load. Redis 7.4 and later also accept their hashes with field deadlines in it.
-const HEADER: &[u8] = b"REDIS0011";
 const FUNCTION: u8 = 0xf5;
 const EXPIRY_MS: u8 = 0xfc;
 const SELECT: u8 = 0xfe;
@@ -22,6 +20,40 @@ const FUNCTIONS_TABLE: u64 = 1;
 /// Gives the source code of the function library that a catalog row holds.
 pub type LibrarySource = fn(&[u8]) -> Option<Vec<u8>>;
 
+/// The servers for which a file is written. No encoding of field deadlines suits both Redis and Valkey.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
+pub enum FileFormat {
+    /// Redis 7.2 and later, and Valkey. If a field has a deadline, only Redis 7.4 and later.
+    #[default]
+    Redis,
+    /// Valkey 9 and later.
+    Valkey,
+}
+
+impl FileFormat {
+    /// The name in `CONFIG`.
+    pub fn name(self) -> &'static str {
+        match self {
+            FileFormat::Redis => "redis",
+            FileFormat::Valkey => "valkey",
+        }
+    }
+
+    /// The inverse of [`FileFormat::name`].
+    pub fn from_name(name: &str) -> Option<FileFormat> {
+        [FileFormat::Redis, FileFormat::Valkey].into_iter().find(|format| format.name() == name)
+    }
+
+    fn header(self) -> &'static [u8] {
+        match self {
+            // The newest version that Valkey loads too. Redis accepts its newer types in it.
+            FileFormat::Redis => b"REDIS0011",
+            FileFormat::Valkey => b"VALKEY080",
+        }
+    }
+}
+
 /// Holds one key and one incomplete record. The time of a call grows with the size of the keys that it completes.
 pub struct FileEncoder {
     reader: Reader,
@@ -30,6 +62,7 @@ pub struct FileEncoder {
 }
 
 struct File {
+    format: FileFormat,
     library_source: LibrarySource,
     has_keys: bool,
     /// Assembles the current key, whose encoding starts with the number of its elements.
@@ -40,9 +73,10 @@ struct File {
 
 impl FileEncoder {
     /// Without `has_keys`, the file holds only the function libraries.
-    pub fn new(library_source: LibrarySource, has_keys: bool) -> FileEncoder {
+    pub fn new(format: FileFormat, library_source: LibrarySource, has_keys: bool) -> FileEncoder {
         let scratch = Partition::with_limits([0; 16], Limits { max_value_bytes: Limits::MAX_VALUE_BYTES });
-        let file = File { library_source, has_keys, scratch, key: None, unsent: HEADER.to_vec() };
+        let unsent = format.header().to_vec();
+        let file = File { format, library_source, has_keys, scratch, key: None, unsent };
         FileEncoder { reader: Reader::default(), file, checksum: 0 }
     }
 
@@ -84,7 +118,10 @@ impl File {
             self.unsent.push(EXPIRY_MS);
             self.unsent.extend(deadline_ms.to_le_bytes());
         }
-        let payload = super::dump(slot, store, 0);
+        let payload = match (self.format, slot.expiring_hash()) {
+            (FileFormat::Valkey, Some(hash)) => super::field_deadlines::dump_for_valkey(hash),
+            _ => super::dump(slot, store, 0),
+        };
         self.unsent.push(payload[0]);
         put_string(&mut self.unsent, &key);
         self.unsent.extend_from_slice(&payload[1..payload.len() - PAYLOAD_FOOTER_BYTES]);

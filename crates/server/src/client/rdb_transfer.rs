@@ -84,8 +84,10 @@ impl Core {
         if !(options.wants_only_file && options.reads_to_delimiter) {
             return self.world.clients.reply_now(id, Value::Error(NO_REPLICAS));
         }
+        let encoder =
+            FileEncoder::new(self.tunables.rdb_format, library_source, !options.wants_only_functions);
         connection.rdb_transfer = Some(Box::new(RdbTransfer {
-            encoder: Some(Box::new(FileEncoder::new(library_source, !options.wants_only_functions))),
+            encoder: Some(Box::new(encoder)),
             delimiter: random_delimiter(),
             has_started: false,
             is_encoded: false,
