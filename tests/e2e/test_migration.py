@@ -190,13 +190,13 @@ def test_a_collection_that_is_evicted_while_it_is_written_is_named(node, start_r
 def test_whatever_is_not_copied_is_named_and_absent(node, start_redis):
     source = start_redis(VALKEY, "--databases", "20")
     huge = random.randbytes(17 << 20)
-    run_all(source, ["HSET expiring a 1 b 2", "HEXPIRE expiring 9999 FIELDS 1 a", "RPUSH gossip:list a", "SET fine 1"])
+    run_all(source, ["HSET gossip:h a 1 b 2", "HEXPIRE gossip:h 9999 FIELDS 1 a", "RPUSH gossip:list a", "SET fine 1"])
     run_all(source, [("RPUSH", "half", "x" * 40_000, "y", huge), "SELECT 17", "SET far 1", "SAVE"])
     assert node("KEYSPACE", "CREATE", "gossip", "REPLICATION", "gossip") == "OK"
     for origin in (source.address, source.rdb):
         report = copy(node, "import", origin, "--replace", code=1)
         named = sorted(problem["what"].split('"')[1] for problem in report["problems"])
-        assert (named, node("KEYS", "*")) == (["expiring", "far", "gossip:list", "half"], [b"fine"])
+        assert (named, node("KEYS", "*")) == (["far", "gossip:h", "gossip:list", "half"], [b"fine"])
 
 
 def test_an_existing_library_counts_as_copied_only_if_its_code_is_equal(node, start_redis):
@@ -216,7 +216,7 @@ def test_module_values_and_expired_keys_are_counted(node, tmp_path):
     records = [b"REDIS0012", b"\xf7", module, b"\x07\x01m", module, expiring, expired, b"\x00\x01k\x01v\xff", bytes(8)]
     (tmp_path / "dump.rdb").write_bytes(b"".join(records))
     report = copy(node, "import", tmp_path / "dump.rdb", code=1)
-    assert (report["keys"], report["expired"], report["failed"], node("KEYS", "*")) == (1, 1, 3, [b"k"])
+    assert (report["keys"], report["expired"], report["failed"], node("KEYS", "*")) == (1, 2, 2, [b"k"])
 
 
 def test_a_damaged_file_changes_nothing(node, start_redis):

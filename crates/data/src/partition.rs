@@ -12,6 +12,7 @@ use keypact_resp::{Arguments, ErrorReply, Value};
 use crate::command::Command;
 use crate::commands::hash::named_fields;
 use crate::commands::internal::{EFFECTS, STAGE, STAGED_EFFECTS};
+use crate::cost::weights::FIELD_DEADLINE;
 use crate::snapshot::{Snapshot, SnapshotMeta, records};
 use crate::store::Store;
 use crate::store::listing::ListingId;
@@ -123,6 +124,18 @@ impl Partition {
         }
         self.finish_entry();
         reply
+    }
+
+    /// The estimated time, in nanoseconds, that an entry at `stamp_ms` spends on removing expired fields. A tick has no command.
+    #[doc(hidden)]
+    #[inline]
+    pub fn expiry_cost_ns(&self, stamp_ms: u64, command: Option<&Command>) -> u64 {
+        let limit = match command.map(Command::id) {
+            Some(STAGE) => 0,
+            None | Some(EFFECTS | STAGED_EFFECTS) => EXPIRED_PER_SKIP,
+            Some(_) => EXPIRED_PER_APPLY,
+        };
+        self.store.fields_to_remove(stamp_ms, limit) as u64 * FIELD_DEADLINE as u64
     }
 
     /// Executes an internal entry such as [`crate::entry::set_range`] without a log index. Every replica must do the

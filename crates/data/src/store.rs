@@ -391,6 +391,15 @@ impl Store {
         }
     }
 
+    /// About how many fields [`Store::remove_expired`] would remove.
+    #[inline]
+    pub(crate) fn fields_to_remove(&self, stamp_ms: u64, limit: usize) -> usize {
+        match self.contents.field_deadlines.len() {
+            0 => 0,
+            _ => self.due_fields(stamp_ms, limit * FIELDS_PER_KEY),
+        }
+    }
+
     /// Takes over the local settings of the store that this one replaces, and its memory, to be freed later.
     pub(crate) fn inherit(&mut self, mut old: Store) {
         old.walks().for_each(|walk| walk.release(&mut self.garbage));

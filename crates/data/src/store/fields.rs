@@ -36,6 +36,20 @@ impl Store {
         }
     }
 
+    /// About how much of `limit` [`Store::remove_expired_fields`] would use at `at_ms`.
+    pub(super) fn due_fields(&self, at_ms: u64, limit: usize) -> usize {
+        let mut count = 0;
+        for (deadline, at) in self.contents.field_deadlines.iter() {
+            if deadline > at_ms || count >= limit || self.scope.splitting {
+                break;
+            }
+            let slot = self.contents.with_first_field_deadline(deadline, at);
+            let hash = slot.expiring_hash().filter(|_| slot.is_visible(at_ms));
+            count += hash.map_or(0, |hash| hash.expired_count(at_ms)).max(FIELDS_PER_KEY);
+        }
+        count.min(limit)
+    }
+
     /// Removes those of `fields` that have expired, so that a write finds them missing.
     #[inline]
     pub(crate) fn remove_if_expired<'f>(&mut self, key: &[u8], fields: impl Iterator<Item = &'f [u8]>) {

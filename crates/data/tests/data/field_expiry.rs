@@ -107,6 +107,24 @@ fn an_entry_removes_a_bounded_number_of_fields_or_a_whole_hash() {
     );
 }
 
+/// Otherwise a batch of short writes could remove hundreds of thousands of fields in one turn of the main thread.
+#[test]
+fn the_estimate_of_an_entry_counts_the_fields_that_it_removes() {
+    let mut replica = Replica::new();
+    fill(&mut replica, "few", "f", 10, 5);
+    fill(&mut replica, "many", "f", 2000, 10);
+    replica.run("HSET few kept v");
+    replica.run("HSET many kept v");
+    let (partition, set) = (&replica.partition, command("SET k v"));
+    let each_ns = partition.expiry_cost_ns(START_MS + 5, None) / 10;
+    assert!(each_ns > 0);
+    for (at_ms, command, fields) in
+        [(4, None, 0), (5, Some(&set), 10), (10, Some(&set), 64), (10, None, 1024)]
+    {
+        assert_eq!(partition.expiry_cost_ns(START_MS + at_ms, command), fields * each_ns, "{at_ms}");
+    }
+}
+
 #[test]
 fn a_strong_read_needs_a_tick_only_for_the_fields_that_it_sees() {
     let mut replica = Replica::new();

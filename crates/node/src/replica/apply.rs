@@ -50,8 +50,9 @@ fn decode(delivery: &Delivery) -> Result<Option<Command>, String> {
 }
 
 #[inline]
-fn cost_ns(partition: &Partition, command: Option<&Command>) -> u64 {
+fn cost_ns(partition: &Partition, delivery: &Delivery, command: Option<&Command>) -> u64 {
     command.map_or(TICK_NS, |command| partition.cost_ns(command))
+        + partition.expiry_cost_ns(delivery.stamp_ms, command)
 }
 
 /// Decoding costs about this much, so a long entry is known to be long without it.
@@ -76,7 +77,7 @@ fn apply(partition: &mut Partition, delivery: &Delivery, command: Option<Command
 /// Applies an entry during recovery, and returns its estimated cost.
 pub(super) fn replay(partition: &mut Partition, delivery: &Delivery) -> Result<u64, String> {
     let command = decode(delivery)?;
-    let cost_ns = cost_ns(partition, command.as_ref());
+    let cost_ns = cost_ns(partition, delivery, command.as_ref());
     apply(partition, delivery, command);
     if partition.has_discarded() {
         _ = partition.reclaim(usize::MAX);
@@ -93,7 +94,7 @@ fn apply_in_job(partition: &mut Partition, mut rest: VecDeque<Delivery>) -> Resu
             Err(reason) if rest.len() == count => return Err((delivery.index, reason)),
             Err(_) => break,
         };
-        spent_ns = spent_ns.saturating_add(cost_ns(partition, command.as_ref()));
+        spent_ns = spent_ns.saturating_add(cost_ns(partition, delivery, command.as_ref()));
         let applied = apply(partition, delivery, command);
         results.extend(delivery.request.map(|id| (id, applied)));
         rest.pop_front();
@@ -152,7 +153,7 @@ impl Replica {
                         break;
                     }
                     let command = decode(delivery).map_err(failed)?;
-                    let cost_ns = cost_ns(partition, command.as_ref());
+                    let cost_ns = cost_ns(partition, delivery, command.as_ref());
                     // However busy the turn is, a group may do a trivial amount of work.
                     spent_ns = spent_ns.saturating_add(cost_ns);
                     if !jobs.is_trivial(spent_ns) && !jobs.try_charge(cost_ns) {
@@ -190,7 +191,7 @@ impl Replica {
         };
         let estimate_ns = match decoding_ns(first) {
             long_ns @ MS.. => 100 * long_ns,
-            _ => decode(first).map_or(0, |command| cost_ns(partition, command.as_ref())),
+            _ => decode(first).map_or(0, |command| cost_ns(partition, first, command.as_ref())),
         };
         let count = self.entries_for_job();
         let entries: VecDeque<Delivery> = self.output.deliveries.drain(..count).collect();
