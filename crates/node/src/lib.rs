@@ -88,7 +88,7 @@ pub mod internal {
     pub use crate::memory::{Budget, MemoryReport};
     pub use crate::node::operations::{Save, SaveProgress};
     pub use crate::session::library_source;
-    pub use crate::session::{TrackingOptions, TrackingStats};
+    pub use crate::session::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
 
     pub mod health {
         pub use crate::health::*;

@@ -10,8 +10,8 @@ use crate::SessionId;
 pub struct Redirect {
     /// Its `CLIENT ID`.
     pub id: i64,
-    /// The connection.
-    pub session: SessionId,
+    /// The connection, unless it is at another node.
+    pub session: Option<SessionId>,
 }
 
 /// Keys that a client must drop from its cache.

@@ -30,7 +30,7 @@ use self::kills::Kills;
 use self::scripts::Scripts;
 pub(crate) use self::scripts::put;
 use self::tracking::Tracking;
-pub use self::tracking::{TrackingOptions, TrackingStats};
+pub use self::tracking::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
 use self::transaction::{Execution, Transaction};
 use self::watch::Watches;
 use crate::catalog::Feature;
@@ -144,9 +144,10 @@ impl Sessions {
         seq: u64,
         mut command: Command,
     ) {
-        command.normalize();
         if cx.catalog().supports(Feature::RevisedCommands) {
             command.revise();
+        } else {
+            command.normalize();
         }
         let spec = command.spec();
         if spec.place() == Place::Partition

@@ -5,8 +5,8 @@ mod health;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use keypact_node::internal::JobReport;
 use keypact_node::internal::health::Health;
+use keypact_node::internal::{JobReport, TrackingStats};
 use keypact_node::{Counters, Role, TransactionStats};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet};
@@ -61,6 +61,7 @@ pub(crate) struct Report {
     clock_ahead_ms: i64,
     space: Space,
     transactions: TransactionStats,
+    tracking: TrackingStats,
     once: (u64, u64),
     memory: MemoryFigures,
     certificate_expiry: Option<u64>,
@@ -90,6 +91,7 @@ impl Core {
                 .partition_statistics()
                 .fold((0, 0), |sum, (_, each)| (sum.0 + each.tokens, sum.1 + each.token_bytes)),
             transactions: self.node.transaction_stats(),
+            tracking: self.node.tracking_stats(),
             space: self.space,
             jobs: self.node.job_report(),
             longest_turn: turns::longest(),
@@ -265,6 +267,8 @@ impl Report {
         let c = &self.clients;
         out.gauge("connections", "Client connections", self.connections)?;
         out.gauge("in_flight_bytes", "Bytes of commands in flight", self.in_flight_bytes)?;
+        out.gauge("tracking_clients", "Connections with CLIENT TRACKING on", self.tracking.clients as u64)?;
+        out.gauge("tracking_keys", "Keys in the table of client-side caches", self.tracking.keys as u64)?;
         if let Some(expiry) = self.certificate_expiry {
             out.gauge(
                 "tls_certificate_expiry_seconds",
@@ -285,6 +289,7 @@ impl Report {
             ("tls_handshake_failures", "Failed TLS handshakes on the client port", c.failed_handshakes),
             ("auth_failures", "Failed AUTH and HELLO commands", c.failed_logins),
             ("acl_denials", "Commands that their user may not run", c.denied_commands),
+            ("tracking_flushes", "Invalidations of a client's whole cache", self.tracking.flushes),
             ("client_received_bytes", "Bytes from clients", c.input_bytes),
             ("client_sent_bytes", "Bytes sent to clients", c.output_bytes),
         ] {

@@ -2,18 +2,48 @@
 
 use keypact_data::Command;
 use keypact_node::SessionId;
-use keypact_node::internal::TrackingOptions;
+use keypact_node::internal::{Redirect, TrackingOptions};
 use keypact_resp::{ErrorReply, Value};
 
-use super::Outcome;
+use super::redirects::Request;
+use super::{Outcome, Task};
+use crate::client::{Clients, is_client_of};
 use crate::runtime::Core;
 
 pub(super) fn switch(core: &mut Core, id: SessionId, command: &Command) -> Result<Outcome, ErrorReply> {
-    let find = |wanted| core.world.clients.iter().find(|c| c.number.cast_signed() == wanted).map(|c| c.id);
-    let options = TrackingOptions::parse(command, &find)?;
+    let peer_of = |target: i64| {
+        let mut peers = core.node.live_peers().filter(|_| core.node.has_client_controls());
+        peers.find(|peer| is_client_of(*peer, target.cast_unsigned()))
+    };
+    let options = TrackingOptions::parse(command, &|target| {
+        let session = find(&core.world.clients, target);
+        (session.is_some() || peer_of(target).is_some()).then_some(Redirect { id: target, session })
+    })?;
+    if let Some(options) = &options
+        && let Some(Redirect { id: target, session: None }) = options.redirect
+        && let Some(node) = peer_of(target)
+    {
+        let request = Request { node, target, options: options.clone(), command: command.clone() };
+        return Ok(Outcome::Later(Task::Redirect(Box::new(request))));
+    }
+    let must_wait = apply(core, id, options)?;
+    Ok(if must_wait { Outcome::Delegate(command.clone()) } else { Outcome::Reply(Value::ok()) })
+}
+
+/// Returns whether the node has to answer the command.
+pub(super) fn apply(
+    core: &mut Core,
+    id: SessionId,
+    options: Option<TrackingOptions>,
+) -> Result<bool, ErrorReply> {
     let must_wait = core.node.set_tracking(id, options, core.context, &mut core.world)?;
     core.world.clients.current(id).profile.is_redirect_broken = false;
-    Ok(if must_wait { Outcome::Delegate(command.clone()) } else { Outcome::Reply(Value::ok()) })
+    Ok(must_wait)
+}
+
+/// This node's connection with a `CLIENT ID`.
+pub(super) fn find(clients: &Clients, number: i64) -> Option<SessionId> {
+    clients.iter().find(|c| c.number.cast_signed() == number).map(|c| c.id)
 }
 
 /// The id of the client that gets the invalidations; 0 for the connection itself, and -1 without tracking.

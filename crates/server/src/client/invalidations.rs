@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use keypact_node::SessionId;
-use keypact_node::internal::Invalidation;
+use keypact_node::internal::{Invalidation, Redirect};
 use keypact_resp::{Value, Version};
 
 use super::Clients;
@@ -87,28 +87,44 @@ impl Clients {
     }
 
     fn send_invalidation(&mut self, id: SessionId, invalidation: Invalidation, limit_bytes: usize) {
-        let redirect = invalidation.redirect;
-        let target = redirect.map_or(id, |redirect| redirect.session);
-        match (
-            self.get(target).map(|connection| (connection.profile.version, connection.profile.is_subscribed)),
-            redirect,
-        ) {
-            (Some((Version::Resp3, _)), _) => {
-                self.push(target, invalidation.into_push(&["invalidate"]), limit_bytes)
+        match invalidation.redirect {
+            Some(Redirect { id: target, session: None }) => {
+                self.redirected.push((id, target, invalidation.keys))
             }
-            (Some((_, true)), Some(_)) => {
-                self.push(target, invalidation.into_push(&["message", CHANNEL]), limit_bytes)
+            Some(Redirect { session: Some(session), .. }) if self.get(session).is_some() => {
+                self.push_redirected(session, invalidation, limit_bytes)
             }
-            (None, Some(redirect)) => {
-                let profile = &mut self.current(id).profile;
-                profile.is_redirect_broken = true;
-                if profile.version == Version::Resp3 {
-                    let message = vec![Value::bulk("tracking-redir-broken"), Value::Integer(redirect.id)];
-                    self.push(id, Value::Push(message), limit_bytes);
-                }
+            Some(Redirect { id: target, .. }) => self.report_broken_redirect(id, target, limit_bytes),
+            None if self.current(id).profile.version == Version::Resp3 => {
+                self.push(id, invalidation.into_push(&["invalidate"]), limit_bytes)
             }
-            // RESP2 has no other way to carry it.
-            _ => {}
+            // RESP2 has no way to carry it.
+            None => {}
+        }
+    }
+
+    /// Sends another connection's invalidation to `target`.
+    pub(crate) fn push_redirected(
+        &mut self,
+        target: SessionId,
+        invalidation: Invalidation,
+        limit_bytes: usize,
+    ) {
+        let header: &[_] = match self.get(target).map(|connection| &connection.profile) {
+            Some(profile) if profile.version == Version::Resp3 => &["invalidate"],
+            Some(profile) if profile.is_subscribed => &["message", CHANNEL],
+            _ => return,
+        };
+        self.push(target, invalidation.into_push(header), limit_bytes);
+    }
+
+    /// Tells a tracking connection that its invalidations no longer reach `target`.
+    pub(crate) fn report_broken_redirect(&mut self, id: SessionId, target: i64, limit_bytes: usize) {
+        let Some(connection) = self.get_mut(id) else { return };
+        connection.profile.is_redirect_broken = true;
+        if connection.profile.version == Version::Resp3 {
+            let message = vec![Value::bulk("tracking-redir-broken"), Value::Integer(target)];
+            self.push(id, Value::Push(message), limit_bytes);
         }
     }
 }

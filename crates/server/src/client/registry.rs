@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::os::fd::AsFd;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use keypact_node::SessionId;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
@@ -41,6 +42,8 @@ pub(crate) struct Clients {
     pub(super) sent: usize,
     /// Replies to awaited commands, which the dispatcher sees before the client does.
     pub(super) completed: Vec<(SessionId, Value)>,
+    /// Invalidations for other nodes' clients: the tracking connection, the target's `CLIENT ID` and the keys.
+    pub(crate) redirected: Vec<(SessionId, i64, Option<Vec<Bytes>>)>,
     /// Connections that need a task to wait for their full socket.
     pub(super) newly_full: Vec<SessionId>,
     /// Sockets that need a task to close them gracefully, each with its last bytes.
@@ -90,7 +93,10 @@ impl Clients {
 
     /// Whether another batch is needed without any new event.
     pub(crate) fn has_work(&self) -> bool {
-        !self.scheduled.is_empty() || !self.touched.is_empty() || !self.completed.is_empty()
+        !self.scheduled.is_empty()
+            || !self.touched.is_empty()
+            || !self.completed.is_empty()
+            || !self.redirected.is_empty()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Connection> {

@@ -14,7 +14,7 @@ use keypact_storage::{FileDisk, StorageError, Witness};
 
 use super::{Shutdown, World};
 use crate::access::{Access, Users, hex};
-use crate::admin::{HealthMonitor, Tasks, Tunables};
+use crate::admin::{HealthMonitor, Redirects, Tasks, Tunables};
 use crate::client::Classes;
 use crate::disk::LogThread;
 use crate::disk::space::Space;
@@ -46,6 +46,7 @@ pub(crate) struct Core {
     pub(crate) health: HealthMonitor,
     pub(crate) sentinel: Sentinel,
     pub(crate) tasks: Tasks,
+    pub(crate) redirects: Redirects,
     /// Asked by `SHUTDOWN`. The one that the caller of `run` holds may be shared with other nodes.
     pub(crate) shutdown: Shutdown,
     pub(crate) directory: String,
@@ -96,6 +97,7 @@ impl Core {
             space: Space::default(),
             health: HealthMonitor::default(),
             tasks: Tasks::default(),
+            redirects: Redirects::default(),
             shutdown: Shutdown::new(),
             directory: settings.folder.display().to_string(),
             started_ns: clock::now_ns(),
@@ -164,6 +166,7 @@ impl Core {
             self.submit_log();
         }
         self.complete_awaited();
+        self.relay_invalidations();
         self.world.send_output(true);
         self.write_links();
         self.write_clients();
@@ -201,6 +204,7 @@ impl Core {
             .wake_at_ns
             .min(self.world.clients.paused_until_ns().unwrap_or(u64::MAX))
             .min(self.tasks.wake_at_ns())
+            .min(self.redirects.wake_at_ns())
     }
 
     pub(super) fn fire_timer(&mut self, now_ns: u64) {

@@ -6,10 +6,12 @@ use bytes::Bytes;
 use keypact_data::Command;
 use keypact_resp::ErrorReply;
 
-use crate::SessionId;
 use crate::api::invalidation::Redirect;
 
 pub(super) const SYNTAX: ErrorReply = ErrorReply::fixed("ERR", "syntax error");
+/// The refusal of a `REDIRECT`.
+pub const NO_SUCH_TARGET: ErrorReply =
+    ErrorReply::fixed("ERR", "The client ID you want redirect to does not exist");
 /// The prefixes of one connection.
 const PREFIXES_MAX: usize = 65_536;
 
@@ -37,7 +39,7 @@ impl TrackingOptions {
     /// An unknown option, or a `REDIRECT` to no client.
     pub fn parse(
         command: &Command,
-        find: &dyn Fn(i64) -> Option<SessionId>,
+        find: &dyn Fn(i64) -> Option<Redirect>,
     ) -> Result<Option<TrackingOptions>, ErrorReply> {
         let (mut options, mut words) = (TrackingOptions::default(), command.arguments().iter().skip(3));
         while let Some(word) = words.next() {
@@ -55,9 +57,7 @@ impl TrackingOptions {
                     let id = str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok());
                     let id = id.filter(|id| id.to_string().as_bytes() == text);
                     let id = id.ok_or(ErrorReply::err("value is not an integer or out of range"))?;
-                    let session = find(id)
-                        .ok_or(ErrorReply::err("The client ID you want redirect to does not exist"))?;
-                    options.redirect = Some(Redirect { id, session });
+                    options.redirect = Some(find(id).ok_or(NO_SUCH_TARGET)?);
                 }
                 _ => return Err(SYNTAX),
             }
@@ -87,7 +87,7 @@ impl TrackingOptions {
                 self.is_broadcast && (self.is_opt_in || self.is_opt_out),
                 "OPTIN and OPTOUT are not compatible with BCAST",
             ),
-            (self.is_opt_in && self.is_opt_out, "You can't use both OPTIN and OPTOUT"),
+            (self.is_opt_in && self.is_opt_out, "You can't specify both OPTIN mode and OPTOUT mode"),
             (
                 current.is_some_and(switches),
                 "You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode.",

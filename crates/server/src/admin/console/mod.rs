@@ -82,6 +82,7 @@ enum Message {
     Observation(Observation),
     Announcement(Announcement),
     Clients(super::cluster_clients::Message),
+    Redirects(super::redirects::Message),
 }
 
 pub(crate) struct Console {
@@ -210,6 +211,10 @@ pub(super) fn send_to_clients(core: &mut Core, to: NodeId, message: super::clust
     send(core, to, &Message::Clients(message));
 }
 
+pub(super) fn send_to_redirects(core: &mut Core, to: NodeId, message: super::redirects::Message) {
+    send(core, to, &Message::Redirects(message));
+}
+
 pub(super) fn broadcast_observation(core: &mut Core, observation: &Observation) {
     let bytes = encode(&Message::Observation(observation.clone()));
     // The bulk connection may be busy with the very snapshot that the observation is about.
@@ -252,6 +257,7 @@ pub(crate) fn receive(core: &mut Core, from: NodeId, payload: &[u8]) {
         }
         Ok(Message::Observation(observation)) => return core.health.receive(from, observation),
         Ok(Message::Announcement(announcement)) => return core.sentinel.receive(from, announcement),
+        Ok(Message::Redirects(message)) => return super::redirects::receive(core, from, message),
         Ok(Message::Clients(message)) => return super::cluster_clients::receive(core, from, message),
         Err(error) => return tracing::debug!(peer = from.0, %error, "ignored a console message"),
     };
