@@ -2,6 +2,7 @@
 
 import gzip
 import os
+import random
 import shutil
 import struct
 import subprocess
@@ -9,7 +10,7 @@ import subprocess
 import pytest
 import test_migration
 from harness import BINARY, Error, encode, wait_for
-from test_migration import FUTURE_MS, LIBRARY, VALKEY, contents, copy, populate, run_all
+from test_migration import FUTURE_MS, LIBRARY, VALKEY, contents, copy, fields, populate, run_all
 
 REDIS_8 = os.environ.get("KEYPACT_REDIS_8", "KEYPACT_REDIS_8 is not set")
 NEWEST = pytest.mark.parametrize("program", [REDIS_8, VALKEY], ids=["redis8", "valkey"])
@@ -133,7 +134,14 @@ def start_logging(start_redis, program, *options):
     wait_for(lambda: b"aof_rewrite_in_progress:0" in source("INFO", "persistence"), "the rewrite")
     commands = ["INCR 300", "RPUSH list:large end", "LPOP list:large", "SPOP set:large 9", "RENAME hash:large renamed"]
     commands += ["MULTI", "INCRBYFLOAT f 0.1", "SELECT 2", "SETEX other 9999 1", "EXEC", "SELECT 7", "FLUSHDB"]
-    commands += ["SELECT 0", "SWAPDB 8 9", "MOVE 007 4", "COPY zset:large copied DB 5", "DEL ints:7", "PFADD visitors d"]
+    commands += [
+        "SELECT 0",
+        "SWAPDB 8 9",
+        "MOVE 007 4",
+        "COPY zset:large copied DB 5",
+        "DEL ints:7",
+        "PFADD visitors d",
+    ]
     commands += ["XADD log * a b", "XREADGROUP GROUP g cy COUNT 3 STREAMS log >", "XACK log g 1-1"]
     commands += [("EVAL", "redis.call('incr', KEYS[1])", 1, "scripted"), "FUNCTION DELETE greetings"]
     run_all(source, [*commands, ("FUNCTION", "LOAD", LIBRARY.replace("greetings", "later"))])
@@ -155,7 +163,7 @@ def without_consumer_times(found):
 
 
 @NEWEST
-@pytest.mark.parametrize("preamble", ["yes", "no"])
+@pytest.mark.parametrize("preamble", ["yes", pytest.param("no", marks=pytest.mark.long)])
 def test_append_only_files_import_as_the_server_loads_them(node, start_redis, tmp_path, program, preamble):
     options = ["--aof-use-rdb-preamble", preamble, "--aof-timestamp-enabled", "yes", "--enable-debug-command", "yes"]
     expected = reloaded(start_logging(start_redis, program, *options))
@@ -172,6 +180,7 @@ def test_append_only_files_import_as_the_server_loads_them(node, start_redis, tm
 
     alone = tmp_path / "alone"
     alone.mkdir()
+    assert node("FUNCTION", "FLUSH") == "OK"
     assert "only one part" in node.cli("import", shutil.copy(base, alone), "--replace").stderr
     shutil.copy(increment, alone)
     assert "no manifest" in copy(node, "import", alone / base.name, "--replace", code=2)
@@ -223,3 +232,138 @@ def test_function_payloads_are_interchangeable(node, start_redis, program):
         assert isinstance(reply, Error) and str(reply) == str(other("FUNCTION", "RESTORE", *arguments))
     assert other("FUNCTION", "RESTORE", node("FUNCTION", "DUMP"), "FLUSH") == "OK"
     assert other("FCALL", "hello", 0) == b"hi"
+
+
+# Each server logs these in its own way, often as other commands.
+NEW_WRITES = """SET a 1|SET a 2 IFEQ 1 EX 999|MSETEX 2 m 1 n 2 EX 999|MSETEX 1 m 3 XX KEEPTTL|SET late 1
+PEXPIREAT late 9000000000000000|HSETEX h EX 999 FIELDS 2 f 1 g 2|HSETEX h FXX KEEPTTL FIELDS 1 f 3
+HGETEX h PERSIST FIELDS 1 g|HINCRBYFLOAT h f 0.5|HINCRBY h i 1|HSET h gone 1 far 1|HGETDEL h FIELDS 1 gone
+HEXPIRE h 999 NX FIELDS 1 i|HPEXPIREAT h 70000000000000 FIELDS 1 far|XADD t 1 a b|XADD t 2 a b|XADD t 3 a b|XADD t 4 a b
+XGROUP CREATE t g 0|XREADGROUP GROUP g c STREAMS t >|XGROUP CREATECONSUMER t g never"""
+REDIS_WRITES = """SET a 3 IFNE 1 KEEPTTL|SET d 1|DELEX d IFEQ 1|INCREX i BYINT 3 EX 999|INCREX j BYFLOAT 0.5
+BITOP DIFF b m n|ZADD z 5 a|ZUNIONSTORE y 1 z AGGREGATE COUNT|XADD s * a b|XCFGSET s IDMP-DURATION 5000
+XADD s IDMP p 1 * f v|XADD s IDMP p 1 * f v|XADD s KEEPREF IDMP q 1 MAXLEN ~ 9 * f v|XADD s IDMPAUTO p * f w
+XADD s IDMPAUTO p * f w|XNACK t g FAIL IDS 2 3 2|XACKDEL t g DELREF IDS 1 1|XADD t ACKED MAXLEN 1 5 a b
+XADD t 6 a b|XDELEX t KEEPREF IDS 1 6"""
+VALKEY_WRITES = "SET d 1|DELIFEQ d 1|HSETEX h XX FNX FIELDS 1 k 3"
+
+
+def write_new_features(server, program):
+    text = NEW_WRITES + "|" + (VALKEY_WRITES if program == VALKEY else REDIS_WRITES)
+    run_all(server, text.replace("\n", "|").split("|"))
+
+
+def new_state(server, program, has_times=True):
+    """The contents, with what only the newest servers store. It changes the streams, to see how they behave."""
+    found = contents(server) if has_times else without_consumer_times(contents(server))
+    state = [found, server("HPEXPIRETIME", "h", "FIELDS", 4, "f", "g", "i", "far")]
+    if has_times:
+        (group,) = fields(server("XINFO", "STREAM", "t", "FULL"))[b"groups"]
+        state += [[fields(consumer)[b"active-time"] for consumer in fields(group)[b"consumers"]]]
+    if program != VALKEY:
+        state += [fields(server("XINFO", "STREAM", "s"))[b"idmp-duration"]]
+        state += [server("XADD", "s", "IDMP", producer, 1, "*", "x", "y") for producer in "pq"]
+        ((_, claimed),) = server("XREADGROUP", "GROUP", "g", "c", "CLAIM", 9**9, "COUNT", 2, "STREAMS", "t", ">")
+        state += [[entry[0] for entry in claimed]]
+    return state
+
+
+@NEWEST
+@pytest.mark.parametrize("base", ["none", "rdb", "commands"])
+def test_the_newest_commands_replay(node, start_redis, tmp_path, program, base):
+    options = ["--appendfsync", "always", "--aof-use-rdb-preamble", "no" if base == "commands" else "yes"]
+    source = start_redis(program, "--appendonly", "yes", *options)
+    write_new_features(source, program)
+    if base != "none":
+        run_all(source, ["BGREWRITEAOF"])
+        wait_for(lambda: b"aof_rewrite_in_progress:0" in source("INFO", "persistence"), "the rewrite")
+        run_all(source, ["HSET h later 1", "XADD t 9 a b", "XADD s * a b"])
+    copy(node, "import", tmp_path)
+    with node.connect() as ours:
+        assert new_state(ours, program, has_times=False) == new_state(source, program, has_times=False)
+
+
+@NEWEST
+@pytest.mark.parametrize("way", ["file", "server", "migrate", "migrate-from-cluster"])
+def test_the_newest_types_arrive_whole(node, start_redis, program, way):
+    is_cluster = way == "migrate-from-cluster"
+    options = ["--cluster-enabled", "yes", "--cluster-port", str(test_migration.free_port())]
+    source = start_redis(program)
+    write_new_features(source, program)
+    if way == "file":
+        run_all(source, ["SAVE"])
+        copy(node, "import", source.rdb)
+    elif way == "server":
+        copy(node, "import", source.address)
+    else:
+        sender = start_redis(program, *options) if is_cluster else source
+        if is_cluster:
+            assert sender("CLUSTER", "ADDSLOTSRANGE", 0, 16383) == "OK"
+            wait_for(lambda: b"cluster_state:ok" in sender("CLUSTER", "INFO"), "the cluster to start")
+        for key in source("KEYS", "*"):
+            if is_cluster:
+                assert sender("RESTORE", key, 0, source("DUMP", key)) == "OK"
+            assert sender("MIGRATE", node.host, node.port, key, 0, 30_000, "COPY") == "OK", key
+            # `MIGRATE` sends a duration, which the transfer shortens.
+            if (at_ms := source("PEXPIRETIME", key)) > 0:
+                assert is_cluster or abs(node("PEXPIRETIME", key) - at_ms) < 30_000
+                assert node("PEXPIREAT", key, at_ms) == 1
+    with node.connect() as ours:
+        assert new_state(ours, program) == new_state(source, program)
+
+
+def test_new_stream_state_survives_dump_and_export(node, start_redis):
+    newest, older = start_redis(REDIS_8), start_redis()
+    with node.connect() as ours:
+        write_new_features(ours, REDIS_8)
+        before = contents(ours)
+        run_all(ours, [("RESTORE", key, 0, ours("DUMP", key), "REPLACE") for key in "st"])
+        assert contents(ours) == before
+        copy(node, "export", newest.address)
+        assert contents(newest) == before
+        assert newest("RESTORE", "t2", 0, ours("DUMP", "t")) == newest("RESTORE", "s2", 0, ours("DUMP", "s")) == "OK"
+        # An older server gets the released entries as those of a consumer without a name.
+        run_all(ours, ["DEL h"])
+        copy(node, "export", older.address)
+        assert older("XPENDING", "t", "g")[3] == [[b"", b"2"], [b"c", b"1"]]
+        *_, first, second, claimed = new_state(ours, REDIS_8)
+        assert ([first, second], claimed) == ([entry[0] for entry in before[0, b"s"][0][0][1:3]], [b"3-0", b"2-0"])
+
+
+def test_a_server_without_pexpiretime_imports(node, start_redis):
+    source = start_redis("redis-server", "--rename-command", "PEXPIRETIME", "")
+    run_all(source, ["SET expiring 1 EX 9999", "SET lasting 1"])
+    copy(node, "import", source.address)
+    assert 9000 < node("TTL", "expiring") <= 9999 and node("TTL", "lasting") == -1
+
+
+def test_a_wrong_stream_length_is_corrected(node, start_redis, tmp_path):
+    source = start_redis("redis-server", "--rdbcompression", "no")
+    run_all(source, ["XADD s 5-6 a b"])
+    # The length and the last ID follow the listpack.
+    value = source("DUMP", "s")[:-10].replace(b"\xff\x01\x05\x06", b"\xff\x03\x05\x06")
+    assert value != source("DUMP", "s")[:-10]
+    (tmp_path / "s.rdb").write_bytes(b"REDIS0010" + value[:1] + string(b"s") + value[1:] + b"\xff" + bytes(8))
+    assert imported(node, tmp_path / "s.rdb") == contents(source) and node("XLEN", "s") == 1
+
+
+@pytest.mark.parametrize("megabytes", [20, pytest.param(100, marks=pytest.mark.long)])
+def test_migrate_moves_a_collection_that_exceeds_a_log_entry(cluster, start_redis, megabytes):
+    source, elements = start_redis(VALKEY), [random.randbytes(1 << 20) for _ in range(megabytes)]
+    run_all(source, [("RPUSH", "big", element) for element in elements])
+    leader, follower = cluster.leader(), cluster.followers()[0]
+    assert source("MIGRATE", follower.host, follower.port, "big", 0, 60_000, "COPY") == "OK"
+    assert "BUSYKEY" in str(source("MIGRATE", leader.host, leader.port, "big", 0, 60_000))
+    leader.kill()
+    wait_for(lambda: follower("LLEN", "big") == megabytes, "a new leader")
+    assert all(follower("LINDEX", "big", at) == element for at, element in enumerate(elements))
+
+
+def test_only_a_payload_may_exceed_the_argument_limit(node):
+    for start in (b"$3\r\nSET\r\n$1\r\nk\r\n$1\r\n0\r\n$17000000", b"$7\r\nRESTORE\r\n$17000000"):
+        with node.connect() as client:
+            client.socket.sendall(b"*4\r\n" + start + b"\r\n")
+            assert "invalid bulk length" in str(client.read())
+    with node.connect() as client:
+        client.socket.sendall(encode("RESTORE", "k", 0, "")[:-6] + b"$%d\r\n" % ((256 << 20) + 1))
+        assert "invalid bulk length" in str(client.read())

@@ -42,6 +42,12 @@ pub struct Command {
     pub(crate) caller: Option<Arc<Caller>>,
 }
 
+/// The `MIGRATE` of a Redis Cluster node sends `RESTORE-ASKING`.
+#[cold]
+fn find_alias(name: &[u8]) -> Option<&'static Spec> {
+    table::find(b"restore").filter(|_| name.eq_ignore_ascii_case(b"restore-asking"))
+}
+
 impl Command {
     /// Finds the command of these arguments. Allocates nothing unless it fails.
     ///
@@ -50,7 +56,9 @@ impl Command {
     #[inline]
     pub fn parse(arguments: Arguments) -> Result<Command, ErrorReply> {
         let name = arguments.get(0).unwrap_or_default();
-        let Some(mut spec) = table::find(name) else { return Err(unknown(name, &arguments)) };
+        let Some(mut spec) = table::find(name).or_else(|| find_alias(name)) else {
+            return Err(unknown(name, &arguments));
+        };
         if !spec.takes(arguments.len()) {
             return Err(wrong_arity(spec.name));
         }

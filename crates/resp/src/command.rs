@@ -32,6 +32,8 @@ pub struct CommandParser {
     /// Arguments still to come.
     missing: usize,
     spans: SmallVec<[Span; 6]>,
+    /// See [`CommandParser::allow_payloads`].
+    max_payload_bytes: u32,
     #[cfg(test)]
     examined: usize,
 }
@@ -59,6 +61,7 @@ impl CommandParser {
             position: 0,
             missing: 0,
             spans: SmallVec::new(),
+            max_payload_bytes: 0,
             #[cfg(test)]
             examined: 0,
         }
@@ -71,6 +74,13 @@ impl CommandParser {
     pub fn set_limits(&mut self, limits: Limits) {
         limits.assert_valid();
         self.limits = limits;
+    }
+
+    /// Lets an authenticated client send a `RESTORE` with a payload of this length, whatever the limits. The payload holds a whole
+    /// collection, and `MIGRATE` cannot divide it.
+    #[doc(hidden)]
+    pub fn allow_payloads(&mut self, max_bytes: u32) {
+        self.max_payload_bytes = max_bytes;
     }
 
     /// The next command, taken off the front of `input`; `None` if more bytes are needed.
@@ -148,7 +158,7 @@ impl CommandParser {
                 State::Bulk(length) => length,
                 _ => {
                     self.examine(input.len() - self.position);
-                    match self.bulk_header(&input[self.position..])? {
+                    match self.bulk_header(input)? {
                         None => return Ok(false),
                         Some(length) => length,
                     }
@@ -171,9 +181,10 @@ impl CommandParser {
         Ok(true)
     }
 
-    /// Reads `$<length>\r\n` at the start of `rest` and moves past it.
+    /// Reads `$<length>\r\n` at the current position and moves past it.
     #[inline]
-    fn bulk_header(&mut self, rest: &[u8]) -> Result<Option<usize>, ProtocolError> {
+    fn bulk_header(&mut self, input: &[u8]) -> Result<Option<usize>, ProtocolError> {
+        let rest = &input[self.position..];
         match rest.first() {
             None => return Ok(None),
             Some(b'$') => {}
@@ -183,15 +194,29 @@ impl CommandParser {
             return Ok(None);
         };
         let length = usize::try_from(length).map_err(|_| ProtocolError::InvalidBulkLength)?;
-        if length > self.limits.max_bulk_bytes {
+        // The payload follows the name, the key and the time to live.
+        if length > self.limits.max_bulk_bytes
+            && (self.spans.len() != 3 || length > self.payload_limit(input))
+        {
             return Err(self.limits.too_long_bulk());
         }
         self.position += 1 + used;
-        if self.position + length + 2 > self.limits.max_command_bytes {
+        let (end, limit) = (self.position + length + 2, self.limits.max_command_bytes);
+        if end > limit && end > (limit + self.payload_limit(input)).min(u32::MAX as usize) {
             return Err(ProtocolError::TooBig);
         }
         assert!(length <= u32::MAX as usize, "argument lengths have 32 bits");
         Ok(Some(length))
+    }
+
+    /// The longest payload that the command in progress may have; 0 unless it is a `RESTORE`.
+    #[cold]
+    fn payload_limit(&self, input: &[u8]) -> usize {
+        let name =
+            self.spans.first().map_or(&[][..], |&(at, length)| &input[at as usize..][..length as usize]);
+        let is_restore =
+            name.eq_ignore_ascii_case(b"restore") || name.eq_ignore_ascii_case(b"restore-asking");
+        if is_restore && self.limits.authenticated { self.max_payload_bytes as usize } else { 0 }
     }
 
     fn finish(&mut self, input: &mut BytesMut) -> Arguments {

@@ -69,10 +69,13 @@ pub(crate) fn copy(source: &Source, target: Server, replace: bool) -> Result<Rep
     let unchanged = |error| Failure::cannot(format!("{error}; nothing was changed"));
     let mut target = Target::open(target, replace).map_err(unchanged)?;
     let max_argument_bytes = target.max_argument_bytes().map_err(unchanged)?;
+    let stream_detail = target.stream_detail().map_err(unchanged)?;
     let source = source.open().map_err(unchanged)?;
     let (batches, queue) = sync_channel(QUEUED_BATCHES);
     let sender = std::thread::spawn(move || target.run(queue));
-    let mut writer = Writer::new(batches, max_argument_bytes, replace).restricted_to(only_database);
+    let mut writer = Writer::new(batches, max_argument_bytes, replace)
+        .restricted_to(only_database)
+        .with_stream_detail(stream_detail);
     let read = match source {
         Opened::Files(files) => files.copy(&mut writer),
         Opened::Server(mut peer) => scan::copy(&mut peer, &mut writer),

@@ -93,7 +93,14 @@ impl Server {
         let user = self.credentials.user.as_deref().filter(|user| !user.is_empty());
         let password = self.credentials.password.as_deref().map(trim_secret).unwrap_or_default();
         if user.is_some() || !password.is_empty() {
-            peer.require(&[b"AUTH", user.unwrap_or("default").as_bytes(), password.as_bytes()])?;
+            match peer.call(&[b"AUTH", user.unwrap_or("default").as_bytes(), password.as_bytes()])? {
+                Ok(_) => {}
+                // Redis has users since 6.0.
+                Err(error) if user.is_none() && error.starts_with("ERR wrong number of arguments") => {
+                    peer.require(&[b"AUTH", password.as_bytes()])?;
+                }
+                Err(error) => return Err(io::Error::other(format!("AUTH failed: {error}"))),
+            }
         }
         peer.require(&[b"PING"])?;
         tcp.set_read_timeout(Some(REPLY_TIMEOUT)).map(|()| peer)

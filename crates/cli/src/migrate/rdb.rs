@@ -111,15 +111,19 @@ fn unpack_entry(mut packed: &[u8]) -> Vec<&[u8]> {
 /// No command recreates a pending entry whose message was deleted, or a consumer's idle time. So the groups are sent as a
 /// `RESTORE` of an empty stream, and the entries follow by `XADD`. RDB has the entries first, so they wait in a spool.
 fn write_stream(state: &StreamState, entries: Spool<1>, writer: &mut Writer) -> io::Result<()> {
-    let StreamState { length, last, max_deleted, added, .. } = *state;
-    writer.command("RESTORE", &[b"0", &state.payload_without_entries(), b"REPLACE"], Expect::Success)?;
-    let mut entries = entries.into_records()?;
+    let StreamState { last, max_deleted, added, .. } = *state;
+    let groups = state.payload_without_entries(writer.stream_detail());
+    writer.command("RESTORE", &[b"0", &groups, b"REPLACE"], Expect::Success)?;
+    // The entries are counted because some streams of Redis 5.0 store a wrong length.
+    let (mut entries, mut length) = (entries.into_records()?, 0);
     while !writer.is_ignoring()
         && let Some([entry]) = entries.next().transpose()?
     {
         writer.command("XADD", &unpack_entry(&entry), Expect::Entry)?;
+        length += 1;
     }
-    let (highest, added, deleted) = (id_text(last.max(max_deleted)), added.to_string(), id_text(max_deleted));
+    let (highest, added, deleted) =
+        (id_text(last.max(max_deleted)), added.max(length).to_string(), id_text(max_deleted));
     let header = [&highest, "ENTRIESADDED", &added, "MAXDELETEDID", &deleted].map(str::as_bytes);
     writer.command("XSETID", &header, Expect::Entry)?;
     // `XSETID` accepts an ID below the highest deleted one only without `MAXDELETEDID`.

@@ -7,7 +7,7 @@ use keypact_resp::encode_command;
 
 use super::peer::{Head, Peer, unexpected};
 use super::rdb;
-use super::writer::{Collection, Writer};
+use super::writer::{Collection, Writer, now_ms};
 use crate::output::note;
 
 /// The source buffers the replies of one pipeline, whose length adapts to keep them near this size.
@@ -21,6 +21,8 @@ pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
             .omit("the keys of other nodes", "this node lists only its own; repeat for each with --replace");
     }
     copy_functions(peer, writer)?;
+    // Redis has `PEXPIRETIME` since 7.0. The call is incomplete, so it needs no key.
+    let has_expire_time = !peer.call(&[b"PEXPIRETIME"])?.is_err_and(|error| is_unknown_command(&error));
     for database in peer.databases()? {
         if !writer.enter(database)? {
             note(format!(
@@ -34,7 +36,7 @@ pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
             let reply = peer.require(&[b"SCAN", &cursor, b"COUNT", b"1000"])?;
             let (next, mut keys) = reply.split_first().ok_or_else(unexpected)?;
             while let Some(part @ [_, ..]) = keys.split_off(..window.min(keys.len())) {
-                let bytes_per_key = copy_keys(peer, part, writer)? / part.len() as u64;
+                let bytes_per_key = copy_keys(peer, part, has_expire_time, writer)? / part.len() as u64;
                 window = ((WINDOW_BYTES / bytes_per_key.max(1)) as usize)
                     .clamp(1, MAX_WINDOW_KEYS.min(2 * window));
             }
@@ -47,32 +49,47 @@ pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
     Ok(())
 }
 
+fn is_unknown_command(error: &str) -> bool {
+    error.starts_with("ERR unknown command")
+}
+
 fn copy_functions(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
     match peer.call(&[b"FUNCTION", b"LIST", b"WITHCODE"])? {
         Ok(items) => {
             let is_code = |pair: &&[Vec<u8>]| pair[0] == b"library_code" && pair[1].starts_with(b"#!");
             items.windows(2).filter(is_code).try_for_each(|pair| writer.library(&pair[1]))?;
         }
+        Err(error) if is_unknown_command(&error) && is_before_functions(&peer.info("server")?) => {}
         Err(error) => writer.omit("function libraries", &error),
     }
     Ok(())
 }
 
+/// A later server that does not know `FUNCTION` has it renamed, and may hold libraries.
+fn is_before_functions(info: &str) -> bool {
+    let major = |line: &str| line.strip_prefix("redis_version:")?.split('.').next()?.parse::<u32>().ok();
+    info.lines().find_map(major).is_some_and(|major| major < 7)
+}
+
 /// Returns the size of the keys' payloads.
-fn copy_keys(peer: &mut Peer, keys: &[Vec<u8>], writer: &mut Writer) -> io::Result<u64> {
+fn copy_keys(
+    peer: &mut Peer,
+    keys: &[Vec<u8>],
+    has_expire_time: bool,
+    writer: &mut Writer,
+) -> io::Result<u64> {
     let (mut commands, mut total_bytes, mut undumpable) = (BytesMut::new(), 0_u64, Vec::new());
+    let (expiry_command, base_ms) = if has_expire_time { ("PEXPIRETIME", 0) } else { ("PTTL", now_ms()) };
     for key in keys {
-        encode_command(&[b"PEXPIRETIME", key], &mut commands);
+        encode_command(&[expiry_command.as_bytes(), key], &mut commands);
         encode_command(&[b"DUMP", key], &mut commands);
     }
     peer.send_encoded(&commands)?;
     for key in keys {
         let expiry = match peer.head()? {
+            Head::Integer(-1) => Ok(None),
             // A missing key gives -2, which counts as expired.
-            Head::Integer(at_ms) => Ok(Some(at_ms).filter(|at_ms| *at_ms != -1)),
-            Head::Error(error) if error.starts_with("ERR unknown") => {
-                return Err(io::Error::other("PEXPIRETIME is missing; Redis 7.0 or later is required"));
-            }
+            Head::Integer(ms) => Ok(Some(base_ms.saturating_add(ms))),
             Head::Error(error) => Err(error),
             _ => return Err(unexpected()),
         };

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use keypact_client::recovery::SECOND_NS;
 use keypact_client::recovery::retry::Policy;
+use keypact_data::rdb::Detail;
 use serde::Serialize;
 
 use super::ledger::{Entry, Ledger, warn_unchecked};
@@ -102,6 +103,13 @@ impl Target {
         let reply = peer.call(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?.unwrap_or_default();
         let limit = reply.last().and_then(|text| String::from_utf8_lossy(text).parse::<u32>().ok());
         Ok(limit.map_or(DEFAULT_ARGUMENT_BYTES, |limit| limit as usize))
+    }
+
+    /// A server without `XNACK` refuses the stream types of Redis 8.8.
+    pub(super) fn stream_detail(&mut self) -> io::Result<Detail> {
+        let (peer, _) = self.connection.as_mut().expect("a new target is connected");
+        let is_unknown = peer.call(&[b"COMMAND", b"INFO", b"XNACK"])?.is_ok_and(|info| info.is_empty());
+        Ok(if is_unknown { Detail::Portable } else { Detail::All })
     }
 
     pub(super) fn run(mut self, batches: Receiver<Batch>) -> io::Result<Report> {

@@ -8,6 +8,7 @@ use std::sync::mpsc::SyncSender;
 use std::time::UNIX_EPOCH;
 
 use bytes::BytesMut;
+use keypact_data::rdb::Detail;
 use keypact_resp::{encode_bulk, encode_command};
 
 use super::ledger::Check;
@@ -103,6 +104,7 @@ pub(super) struct Writer {
     max_argument_bytes: usize,
     replace: bool,
     only_database: Option<u64>,
+    stream_detail: Detail,
     in_transaction: bool,
     keeps_expired: bool,
     batch: Batch,
@@ -119,6 +121,15 @@ impl Writer {
     /// Makes [`Writer::enter`] refuse all other databases.
     pub(super) fn restricted_to(self, only_database: Option<u64>) -> Writer {
         Writer { only_database, ..self }
+    }
+
+    /// Limits streams to the state that the target can store.
+    pub(super) fn with_stream_detail(self, stream_detail: Detail) -> Writer {
+        Writer { stream_detail, ..self }
+    }
+
+    pub(super) fn stream_detail(&self) -> Detail {
+        self.stream_detail
     }
 
     /// For checking a file.
@@ -266,7 +277,7 @@ impl Writer {
 
     /// Adds a hash field, unless its deadline, in Unix milliseconds, has passed.
     pub(super) fn field(&mut self, name: &[u8], value: &[u8], deadline_ms: Option<u64>) -> io::Result<()> {
-        if deadline_ms.is_some_and(|at_ms| at_ms <= now_ms() as u64) {
+        if !self.keeps_expired && deadline_ms.is_some_and(|at_ms| at_ms <= now_ms() as u64) {
             return Ok(());
         }
         self.item(Collection::Hash, name, value)?;

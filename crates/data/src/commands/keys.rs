@@ -9,8 +9,10 @@ use super::*;
 const SORT_KEYS: Keys = (1, 1, 1, Movable::Store(2));
 const SORT_PATTERNS: &str = "`BY` and `GET` patterns need a keyspace with one partition, and must begin with its prefix. `ALPHA` compares bytes.";
 const OTHER_DATABASE: ErrorReply = ErrorReply::fixed("UNSUPPORTED", "a script cannot reach another database");
-const NO_SWAP: ErrorReply =
-    ErrorReply::fixed("UNSUPPORTED", "SWAPDB is not available in a script, or at a node that is not upgraded");
+const NO_SWAP: ErrorReply = ErrorReply::fixed(
+    "UNSUPPORTED",
+    "SWAPDB is not available in a script, or at a node that is not upgraded",
+);
 const LOCAL_ACCESSES: &str = "Counts only the accesses that the answering replica has seen.";
 
 /// `DBSIZE` leaves out at most this many keys that have expired but are not yet removed.

@@ -20,8 +20,10 @@ use crate::store::slot::Slot;
 use crate::types::Kind;
 use codec::{crc64, put_length, put_string};
 pub use codec::{crc64_update, decompress_lzf};
+pub use decode::Detail;
 pub use functions::{dump_libraries, read_libraries};
 pub use listpack::Elements as Listpack;
+pub use restore::MAX_PAYLOAD_BYTES;
 pub(crate) use restore::{Edition, Payload};
 use tag::*;
 
@@ -70,6 +72,11 @@ type Element<'a> = Cow<'a, [u8]>;
 
 /// The payload of a value as it is at `at_ms`.
 pub(crate) fn dump(slot: &Slot, store: &Store, at_ms: u64) -> Vec<u8> {
+    dump_with(slot, store, at_ms, Detail::Portable)
+}
+
+/// The same, with this much of a stream's state.
+pub(crate) fn dump_with(slot: &Slot, store: &Store, at_ms: u64, detail: Detail) -> Vec<u8> {
     let (kind, value) = (slot.kind(), slot.collection().without_expired(at_ms));
     if value.deadline_count() > 0 {
         return field_deadlines::dump(&value, store.clock_offset_ms);
@@ -87,7 +94,7 @@ pub(crate) fn dump(slot: &Slot, store: &Store, at_ms: u64) -> Vec<u8> {
             put_string(&mut out, member);
             out.extend(score.to_le_bytes());
         }),
-        Kind::Stream => stream::write(&value, store.clock_offset_ms, &mut out),
+        Kind::Stream => return stream::dump(&value, store.clock_offset_ms, detail),
     }
     seal(out, VERSION)
 }
@@ -130,13 +137,18 @@ mod tests {
             "XADD f 2 g 300",
             "XGROUP CREATE f g 0",
             "XREADGROUP GROUP g c STREAMS f >",
+            "XADD i IDMP p 1 * f v",
+            "XADD i 2 f v",
+            "XGROUP CREATE i g 0",
+            "XREADGROUP GROUP g c STREAMS i >",
+            "XNACK i g FAIL IDS 1 2",
         ];
         for (line, index) in lines.iter().zip(1..) {
             let parts: Vec<_> = line.split(' ').map(str::as_bytes).collect();
             partition.apply(index, 1, 0, &Command::from_parts(&parts).unwrap());
         }
         let (store, mut refused) = (&partition.store, 0);
-        let body = |slot: &_| unseal(&dump(slot, store, 1)).unwrap().0.to_vec();
+        let body = |slot: &_| unseal(&dump_with(slot, store, 1, Detail::All)).unwrap().0.to_vec();
         let restore =
             |body: &[u8]| Payload::verify(&seal(body.to_vec(), 12), Edition::Extended)?.restore(b"k", store);
         let mut bodies: Vec<_> = store.contents.iter().map(body).collect();

@@ -16,13 +16,20 @@ const PAYLOAD_ARGUMENT: usize = 3;
 
 impl Command {
     /// Converts the payload of a `RESTORE`, also inside `ONCE`, to the form that all releases decode alike. Every command from
-    /// a client or a script must pass through here before it is replicated.
+    /// a client or a script must pass through here before it is replicated, unless it is revised.
     #[doc(hidden)]
     #[inline]
     pub fn normalize(&mut self) {
         if self.id() == RESTORE || self.spec().name == "once" {
             self.normalize_restore();
         }
+    }
+
+    /// Whether this is a `RESTORE` that needs more than `entry_bytes` in the log, so that its leader must stage it in several entries.
+    #[doc(hidden)]
+    #[inline]
+    pub fn needs_staging(&self, entry_bytes: usize) -> bool {
+        self.id() == RESTORE && self.is_revised() && self.encoded_len() > entry_bytes
     }
 
     fn normalize_restore(&mut self) {

@@ -5,15 +5,18 @@
 
 use std::collections::BTreeMap;
 
-use super::decode::{self, Dialect, Fields, Input, Part, Rules, StreamGroup, StreamState};
+use super::decode::{self, Dialect, Fields, Idempotence, Input, Part, Rules, StreamGroup, StreamState};
 use super::tag::*;
 use super::{MAX_VERSION, VALKEY_VERSION, unseal};
 use crate::store::Store;
 use crate::store::slot::Slot;
 use crate::types::collection::Collection;
-use crate::types::stream::{Group, Header, Id, Pending};
+use crate::types::stream::producers::{Deduplication, Message};
+use crate::types::stream::{Group, Header, Id, NO_CONSUMER, Pending};
 use crate::types::{Item, Kind, packed, u64_at};
 
+/// The longest payload that a client may send. One that exceeds a log entry is staged in several.
+pub const MAX_PAYLOAD_BYTES: usize = 256 << 20;
 /// The most that a payload may expand to, by [`Edition`].
 pub(super) const ORIGINAL_MAX_BYTES: usize = 64 << 20;
 const EXTENDED_MAX_BYTES: usize = 512 << 20;
@@ -58,7 +61,7 @@ impl<'a> Payload<'a> {
             has_checksum: false,
         };
         let (mut input, mut builder) =
-            (Input::new(&mut self.body, rules), Builder::new(key, store, max_bytes));
+            (Input::new(&mut self.body, rules), Builder::new(key, store, self.edition, max_bytes));
         let tag = input.byte().ok().filter(|tag| is_extended || is_original_type(*tag))?;
         let sink = &mut |part: Part<'_>| builder.add(part).ok_or_else(decode::damaged);
         decode::read_value(&mut input, tag, self.dialect, sink).ok()?;
@@ -70,6 +73,7 @@ impl<'a> Payload<'a> {
 pub(super) struct Builder<'a> {
     key: &'a [u8],
     store: &'a Store,
+    edition: Edition,
     max_bytes: usize,
     string: Option<Slot>,
     value: Option<Collection<'static>>,
@@ -82,10 +86,11 @@ pub(super) struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    pub(super) fn new(key: &'a [u8], store: &'a Store, max_bytes: usize) -> Builder<'a> {
+    pub(super) fn new(key: &'a [u8], store: &'a Store, edition: Edition, max_bytes: usize) -> Builder<'a> {
         Builder {
             key,
             store,
+            edition,
             max_bytes,
             string: None,
             value: None,
@@ -171,12 +176,14 @@ impl<'a> Builder<'a> {
     fn set_stream_state(&mut self, state: &StreamState) -> Option<()> {
         self.flush()?;
         let stream = self.value.get_or_insert_with(|| Collection::new(Kind::Stream));
-        (state.length == stream.len() as u64 && self.last_id <= Some(state.last)).then_some(())?;
+        // Some streams of Redis 5.0 store a wrong length, and Valkey loads them.
+        let has_length = state.length == stream.len() as u64 || self.edition == Edition::Extended;
+        (has_length && self.last_id <= Some(state.last)).then_some(())?;
         stream.set_header(Header { last: state.last, max_deleted: state.max_deleted, added: state.added });
-        state
-            .groups
-            .iter()
-            .try_for_each(|group| add_group(stream, group, self.store.clock_offset_ms, self.max_bytes))
+        for group in &state.groups {
+            add_group(stream, group, self.store.clock_offset_ms, self.edition, self.max_bytes)?;
+        }
+        add_producers(stream, &state.idempotence, self.max_bytes)
     }
 }
 
@@ -185,27 +192,61 @@ fn add_group(
     stream: &mut Collection<'_>,
     from: &StreamGroup,
     clock_offset_ms: u64,
+    edition: Edition,
     max_bytes: usize,
 ) -> Option<()> {
     let stamp = |unix_ms: u64| unix_ms.saturating_add(clock_offset_ms);
+    let fits = |stream: &Collection<'_>| (stream.memory_bytes() <= max_bytes).then_some(());
     stream.group(&from.name).is_none().then_some(())?;
     let group = Group { number: stream.next_number(), last: from.last, read: from.read };
     stream.set_group(&from.name, group);
     let mut unowned = BTreeMap::new();
     unowned.extend(from.pending.iter().map(|&(id, at_ms, deliveries)| (id, (stamp(at_ms), deliveries))));
     let mut owned = Vec::with_capacity(unowned.len());
-    let consumers =
-        from.consumers.iter().map(|consumer| (&consumer.name[..], consumer.seen_ms, &consumer.pending));
-    let released = Some((&b""[..], 0, &from.released)).filter(|_| !from.released.is_empty());
-    for (name, seen_ms, ids) in consumers.chain(released) {
-        let consumer = stream.see_consumer(group, name, stamp(seen_ms));
-        for id in ids {
+    for each in &from.consumers {
+        let consumer = match edition {
+            Edition::Original => stream.see_consumer(group, &each.name, stamp(each.seen_ms)),
+            Edition::Extended => {
+                if let Some(active_ms) = each.active_ms {
+                    stream.touch_consumer(group, &each.name, stamp(active_ms), true);
+                }
+                stream.touch_consumer(group, &each.name, stamp(each.seen_ms), false)
+            }
+        };
+        for id in &each.pending {
             let (id, (delivered_ms, deliveries)) = unowned.remove_entry(id)?;
             owned.push(Pending { id, delivered_ms, deliveries, consumer });
         }
-        (stream.memory_bytes() <= max_bytes).then_some(())?;
+        fits(stream)?;
     }
     owned.sort_unstable_by_key(|pending| pending.id);
     stream.set_all_pending(group, &owned);
-    (unowned.is_empty() && stream.memory_bytes() <= max_bytes).then_some(())
+    for id in &from.released {
+        let (id, (_, deliveries)) = unowned.remove_entry(id)?;
+        // The list remembers the order of releases.
+        stream.ensure_idle_list(group);
+        stream.set_pending(group, Pending { id, delivered_ms: 0, deliveries, consumer: NO_CONSUMER });
+        fits(stream)?;
+    }
+    fits(stream).filter(|()| unowned.is_empty())
+}
+
+fn add_producers(stream: &mut Collection<'_>, from: &Idempotence, max_bytes: usize) -> Option<()> {
+    if *from == Idempotence::UNUSED {
+        return Some(());
+    }
+    let (duration_s, max_size) = (from.duration_seconds, from.max_size);
+    // The ranges of `XCFGSET`.
+    ((1..=86_400).contains(&duration_s) && (1..=10_000).contains(&max_size)).then_some(())?;
+    stream.update_deduplication(|state| (state.duration_s, state.max_size) = (duration_s, max_size));
+    for producer in &from.producers {
+        for (name, id) in &producer.messages {
+            // At time 0, no record has expired.
+            stream.record_message(Message::restored(&producer.name, name), *id, 0);
+            (stream.memory_bytes() <= max_bytes).then_some(())?;
+        }
+    }
+    let [added, duplicates] = [from.added, from.duplicates].map(|count| count.min(i64::MAX as u64));
+    stream.update_deduplication(|state| *state = Deduplication { duration_s, max_size, added, duplicates });
+    Some(())
 }

@@ -168,7 +168,6 @@ impl Host<'_> {
     ) -> Result<Value, ErrorReply> {
         let mut command = parse(arguments)?;
         command.set_resp3(resp3);
-        command.normalize();
         let spec = command.spec();
         if spec.flags.contains(Flags::NOSCRIPT) {
             return Err(NOT_ALLOWED);
@@ -180,6 +179,8 @@ impl Host<'_> {
             command.revise();
         } else if command.is_revised() {
             return Err(NEEDS_UPGRADE);
+        } else {
+            command.normalize();
         }
         if !caller.may_write && (spec.is_write() || spec.flags.contains(Flags::MAY_REPLICATE)) {
             return Err(ErrorReply::err("Write commands are not allowed from read-only scripts."));

@@ -182,7 +182,7 @@ impl Replica {
             let ending = Ending::Reply(errors::out_of_memory(), None);
             return env.shared.completions.push_back(Completion { group: self.group, ticket, ending });
         }
-        let is_held = has_log && (self.scripts.is_holding() || keypact_data::script::is_call(&command));
+        let is_held = has_log && (self.scripts.is_holding() || super::scripts::is_evaluated(&command, env));
         let (id, previous) = self.requests.begin_write(
             ticket.origin,
             Pending::Write { ticket, client, term: self.view.term, reads: Vec::new() },

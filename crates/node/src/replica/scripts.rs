@@ -187,12 +187,12 @@ impl Replica {
                 self.partition.here().is_some_and(|partition| partition.cost_ns(command) <= MS)
             };
             for (id, command) in self.scripts.held.iter().take(BATCH_REQUESTS_MAX) {
-                let joins = script::is_call(command) || (entry::can_evaluate(command) && is_short(command));
+                let joins = is_evaluated(command, env) || (entry::can_evaluate(command) && is_short(command));
                 if !joins {
                     break;
                 }
                 length += 1;
-                has_script |= script::is_call(command);
+                has_script |= is_evaluated(command, env);
                 // That read must not see a later write of its own connection.
                 if self.requests.has_reads_behind(*id) {
                     break;
@@ -409,6 +409,12 @@ impl Replica {
             self.give_back(id, command, env);
         }
     }
+}
+
+/// Whether the leader logs the command's effects instead of the command. Only effects can span several entries.
+#[inline]
+pub(super) fn is_evaluated(command: &Command, env: &Env<'_>) -> bool {
+    script::is_call(command) || command.needs_staging(env.config().command_limit_bytes())
 }
 
 fn refused() -> Value {

@@ -492,12 +492,8 @@ fn plan_by_catalog(
     if shared.awaits_catalog() {
         return Plan::Hold;
     }
-    let await_version = |needed| {
-        let is_imminent = needed <= shared.peers.common_version();
-        if is_imminent { Plan::Hold } else { Plan::Refuse(errors::needs_upgrade) }
-    };
     if !catalog.supports(Feature::RevisedCommands) && command.has_revised_part() {
-        return await_version(Feature::RevisedCommands.version());
+        return await_version(shared, Feature::RevisedCommands.version());
     }
     if spec.place() != Place::Partition || swaps::is_swap(command) {
         let needed = match spec.name {
@@ -506,7 +502,7 @@ fn plan_by_catalog(
             _ => None,
         };
         if let Some(feature) = needed.filter(|feature| !catalog.supports(*feature)) {
-            return await_version(feature.version());
+            return await_version(shared, feature.version());
         }
         let must_confirm = shared.catalog_confirmed_ns < Some(header.arrived_ns)
             && consistency::is_ahead_of(command, catalog);
@@ -515,7 +511,7 @@ fn plan_by_catalog(
     let for_database = if header.database == 0 { 1 } else { Feature::Keyspaces.version() };
     let needed = spec.min_cluster_version().max(for_database);
     if needed > catalog.version() {
-        return await_version(needed);
+        return await_version(shared, needed);
     }
     if !catalog.supports(Feature::Keyspaces) {
         return Plan::Group(DEFAULT);
@@ -528,7 +524,8 @@ fn plan_by_catalog(
     }
     // Checked here too, so that it is never forwarded.
     let limit = shared.options.config.command_limit_bytes();
-    let is_large = header.is_write && command.arguments().buffer.len() > limit && command.encoded_len() > limit;
+    let is_large =
+        header.is_write && command.arguments().buffer.len() > limit && command.encoded_len() > limit;
     if is_large && !command.needs_staging(limit) {
         return Plan::Refuse(errors::too_large);
     }
@@ -554,6 +551,12 @@ fn plan_by_catalog(
         None if offload::has_many_keys(command) => Plan::ManyKeys,
         None => plan_by_keys(command, header.database, pinned_to, catalog),
     }
+}
+
+/// The plan for a command that needs a later cluster version.
+fn await_version(shared: &Shared, needed: u32) -> Plan {
+    let is_imminent = needed <= shared.peers.common_version();
+    if is_imminent { Plan::Hold } else { Plan::Refuse(errors::needs_upgrade) }
 }
 
 fn plan_by_keys(command: &Command, database: u8, pinned_to: Option<GroupId>, catalog: &Catalog) -> Plan {

@@ -53,7 +53,8 @@ pub(super) struct ReadBuffer {
 
 /// The command of a request that was accepted before.
 pub(super) fn reparse(text: &[u8]) -> Option<Command> {
-    let limits = Limits { max_bulk_bytes: text.len(), ..Limits::default() };
+    let limits =
+        Limits { max_bulk_bytes: text.len(), max_command_bytes: u32::MAX as usize, ..Limits::default() };
     Command::parse(CommandParser::new(limits).next(&mut text.into()).ok()??).ok()
 }
 
@@ -76,7 +77,8 @@ fn is_worth_offloading(start: &[u8]) -> bool {
 
 impl Input {
     pub(super) fn new(limits: Limits) -> Input {
-        let parser = CommandParser::new(limits);
+        let mut parser = CommandParser::new(limits);
+        parser.allow_payloads(keypact_data::rdb::MAX_PAYLOAD_BYTES as u32);
         let (buffer, backlog) = Default::default();
         Input { limits, parser, buffer, backlog, backlog_bytes: 0, large: None, verdict: None }
     }

@@ -5,7 +5,8 @@ use crate::rdb;
 
 pub(super) fn dump(view: &View<'_>, arguments: &Arguments) -> Reply {
     let slot = view.slot(argument(arguments, 1)).filter(|slot| view.charge(slot.payload_bytes() as usize));
-    Ok(slot.map_or(Value::Null, |slot| Value::bulk(rdb::dump(slot, view.store, view.at_ms))))
+    let detail = if view.revised { rdb::Detail::Features } else { rdb::Detail::Portable };
+    Ok(slot.map_or(Value::Null, |slot| Value::bulk(rdb::dump_with(slot, view.store, view.at_ms, detail))))
 }
 
 #[derive(Default)]
@@ -41,7 +42,8 @@ pub(super) fn restore(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     }
     let ttl_ms =
         u64::try_from(integer_at(arguments, 2)?).map_err(|_| error("Invalid TTL value, must be >= 0"))?;
-    let payload = rdb::Payload::verify(argument(arguments, 3), rdb::Edition::Original)
+    let edition = if write.revised { rdb::Edition::Extended } else { rdb::Edition::Original };
+    let payload = rdb::Payload::verify(argument(arguments, 3), edition)
         .ok_or(error("DUMP payload version or checksum are wrong"))?;
     let slot = payload.restore(key, write.store).ok_or(error("Bad data format"))?;
     let base_ms = if options.absolute { write.store.clock_offset_ms } else { write.stamp_ms };

@@ -1,5 +1,6 @@
 //! Append-only files: an optional RDB file, then commands in RESP and comment lines such as `#TS:1700000000`.
 
+mod idempotence;
 mod manifest;
 mod replay;
 

@@ -12,14 +12,16 @@ use std::io;
 use keypact_resp::{Arguments, ErrorReply, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::idempotence::LoggedAdd;
 use crate::integer::integer;
 use crate::partition::context::Write;
 use crate::rdb::decode::{File, Key, Part, invalid};
 use crate::rdb::restore::Builder;
-use crate::rdb::{dump, read_libraries};
+use crate::rdb::{Detail, Edition, dump_with, read_libraries};
 use crate::script::{self, Call, Digest, Engine, Environment};
 use crate::store::Store;
 use crate::store::slot::Slot;
+use crate::types::Kind;
 use crate::{Command, Partition, Place};
 
 /// Commands run at this stamp, before every deadline, because no key expires while a server loads the file.
@@ -164,7 +166,7 @@ impl Replay {
     pub fn load(&mut self, file: &mut File<'_>, key: &Key) -> io::Result<()> {
         let database = self.database(key.database)?;
         let (mut builder, mut failure) =
-            (Builder::new(&key.name, &database.partition.store, usize::MAX), None);
+            (Builder::new(&key.name, &database.partition.store, Edition::Extended, usize::MAX), None);
         let malformed = "its value is malformed or too large";
         file.value(key, &mut |part| {
             match part {
@@ -212,8 +214,26 @@ impl Replay {
             b"FUNCTION" => self.change_libraries(&arguments),
             b"SCRIPT" => self.scripts.extend(second.map(|source| (script::digest(source), source.to_vec()))),
             b"PING" | b"PUBLISH" | b"SPUBLISH" => {}
+            b"XADD" if let Some(add) = LoggedAdd::parse(&arguments) => self.add_idempotently(first, add)?,
             _ => self.apply_to_keys(&name[..name.len().min(64)], arguments)?,
         }
+        Ok(())
+    }
+
+    fn add_idempotently(&mut self, key: Option<&[u8]>, add: LoggedAdd) -> io::Result<()> {
+        if let LoggedAdd::New { plain, .. } = &add {
+            self.apply_to_keys(b"XADD", plain.clone())?;
+        }
+        let (now_ms, store) = (self.now_ms, &mut self.database(self.selected)?.partition.store);
+        // If the key is no stream, the `XADD` has marked it as failed.
+        _ = Write::new(store, 0, FROZEN_MS, 0).edit(key.unwrap_or_default(), Kind::Stream, "", |stream| {
+            match add {
+                _ if !stream.exists() => {}
+                LoggedAdd::New { message, id, .. } => stream.record_message(message, id, now_ms),
+                LoggedAdd::Duplicate => stream.update_deduplication(|state| state.duplicates += 1),
+            }
+            Ok(())
+        });
         Ok(())
     }
 
@@ -251,7 +271,7 @@ impl Replay {
         if matches!(command.spec().name, "del" | "unlink") {
             command.keys().for_each(|key| drop(database.failed.remove(key)));
         }
-        command.normalize();
+        command.revise();
         Ok(database.execute(command, stamp_ms))
     }
 
@@ -363,7 +383,7 @@ impl Replay {
             database,
             key: slot.key(),
             expiry_ms: slot.deadline().map(unix_ms),
-            payload: Ok(dump(slot, store, FROZEN_MS)),
+            payload: Ok(dump_with(slot, store, FROZEN_MS, Detail::All)),
         }
     }
 }

@@ -125,7 +125,9 @@ impl<'a> File<'a> {
                 MODULE_AUX => return skip_module(input).map(Record::ModuleData),
                 SLOT_IMPORT if self.dialect == Dialect::Valkey => self.read_slot_import()?,
                 KEY_METADATA => {
-                    input.list(|input| input.skip(4).and_then(|()| skip_module_fields(input)))?;
+                    for _ in 0..input.length()? {
+                        input.skip(4).and_then(|()| skip_module_fields(input))?;
+                    }
                     return Ok(Record::ModuleData(
                         "the metadata that modules attach to keys is not supported".into(),
                     ));

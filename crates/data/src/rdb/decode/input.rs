@@ -8,6 +8,8 @@ use crate::rdb::listpack::Elements;
 
 /// A longer string gets its memory as it arrives.
 const PREALLOCATED_BYTES: u64 = 64 << 10;
+/// The most memory for the lists of one value, which are a stream's groups and producers. An item can be far larger than its encoding.
+const MAX_HELD_BYTES: usize = 256 << 20;
 
 /// What the decoder accepts.
 #[derive(Clone, Copy)]
@@ -39,11 +41,13 @@ pub(in crate::rdb) struct Input<'a> {
     pub(super) offset: u64,
     checksum: u64,
     decompressed_bytes: u64,
+    /// The memory of the current value's lists and names.
+    pub(super) held_bytes: usize,
 }
 
 impl<'a> Input<'a> {
     pub(in crate::rdb) fn new(source: &'a mut dyn BufRead, rules: Rules) -> Input<'a> {
-        Input { source, rules, offset: 0, checksum: 0, decompressed_bytes: 0 }
+        Input { source, rules, offset: 0, checksum: 0, decompressed_bytes: 0, held_bytes: 0 }
     }
 
     fn consume(&mut self, mut count: u64, mut take: impl FnMut(&[u8])) -> io::Result<()> {
@@ -116,7 +120,15 @@ impl<'a> Input<'a> {
     /// A count, and then that many items. `item` must consume input.
     pub(super) fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> io::Result<T>) -> io::Result<Vec<T>> {
         let mut items = Vec::new();
-        (0..self.length()?).try_for_each(|_| item(self).map(|item| items.push(item)))?;
+        for _ in 0..self.length()? {
+            self.held_bytes += size_of::<T>();
+            if self.held_bytes > MAX_HELD_BYTES {
+                return Err(invalid("the groups of a stream need over 256 MiB of memory"));
+            }
+            // Most lists are short, and a vector's first allocation would hold four items.
+            items.reserve_exact(usize::from(items.is_empty()));
+            items.push(item(self)?);
+        }
         Ok(items)
     }
 
@@ -146,7 +158,8 @@ impl<'a> Input<'a> {
     /// A string that the caller cannot do without.
     pub(in crate::rdb) fn name(&mut self) -> io::Result<Vec<u8>> {
         let limit = self.rules.max_string_bytes;
-        self.string()?.ok_or_else(|| invalid(format!("a name or library exceeds the limit of {limit} bytes")))
+        let name = self.string()?.inspect(|name| self.held_bytes += name.len());
+        name.ok_or_else(|| invalid(format!("a name or library exceeds the limit of {limit} bytes")))
     }
 
     pub(super) fn listpack<'b>(&self, bytes: &'b [u8]) -> io::Result<Elements<'b>> {

@@ -12,10 +12,9 @@ use std::io;
 
 use super::value::Decoder;
 use super::{Input, Part, damaged};
-use crate::rdb::codec::{put_length, put_string};
+use crate::rdb::Element;
 use crate::rdb::listpack::Elements;
 use crate::rdb::tag::*;
-use crate::rdb::{Element, seal};
 use crate::types::stream::Id;
 
 const DELETED: i64 = 1;
@@ -23,6 +22,18 @@ const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 /// Stands for an unknown count of entries read, and for a consumer that was never active.
 const NONE: u64 = u64::MAX;
+
+/// How much of a stream's state a payload keeps. The more it keeps, the fewer servers accept it.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub enum Detail {
+    /// What Redis 7.0 stores. Released entries go to an additional consumer.
+    Portable,
+    /// Everything if the stream has released entries or idempotent producers, and otherwise what Redis 7.0 stores.
+    Features,
+    /// Everything, in the oldest type that holds it.
+    #[default]
+    All,
+}
 
 /// The names and values of an entry.
 #[derive(Clone)]
@@ -92,7 +103,7 @@ pub(in crate::rdb) struct Producer {
 
 impl Idempotence {
     /// Redis's defaults.
-    const UNUSED: Idempotence =
+    pub(in crate::rdb) const UNUSED: Idempotence =
         Idempotence { duration_seconds: 100, max_size: 100, producers: Vec::new(), added: 0, duplicates: 0 };
 }
 
@@ -189,71 +200,4 @@ fn read_idempotence(input: &mut Input<'_>) -> io::Result<Idempotence> {
         added: input.length()?,
         duplicates: input.length()?,
     })
-}
-
-fn put_id(out: &mut Vec<u8>, id: Id) {
-    put_length(out, (id >> 64) as u64);
-    put_length(out, id as u64);
-}
-
-fn put_list<T>(out: &mut Vec<u8>, items: &[T], mut put: impl FnMut(&mut Vec<u8>, &T)) {
-    put_length(out, items.len() as u64);
-    items.iter().for_each(|item| put(out, item));
-}
-
-impl StreamState {
-    /// The `RESTORE` payload of a stream with these groups and producers, no entries, and the last ID 0-0.
-    /// It has the oldest type that holds them, so that as many servers as possible accept it.
-    pub fn payload_without_entries(&self) -> Vec<u8> {
-        let mut consumers = self.groups.iter().flat_map(|group| &group.consumers);
-        let (tag, version) = if self.groups.iter().any(|group| !group.released.is_empty()) {
-            (STREAM_5, 14)
-        } else if self.idempotence != Idempotence::UNUSED {
-            (STREAM_4, 13)
-        } else if consumers.any(|consumer| consumer.active_ms != Some(consumer.seen_ms)) {
-            (STREAM_3, 11)
-        } else {
-            (STREAM_2, 10)
-        };
-        // The counts of nodes and entries, and the last, first and highest deleted ID.
-        let mut out = vec![tag, 0, 0, 0, 0, 0, 0, 0, 0];
-        put_length(&mut out, self.added);
-        put_list(&mut out, &self.groups, |out, group| put_group(out, group, tag));
-        if tag >= STREAM_4 {
-            let Idempotence { duration_seconds, max_size, producers, added, duplicates } = &self.idempotence;
-            [duration_seconds, max_size].into_iter().for_each(|number| put_length(&mut out, *number));
-            put_list(&mut out, producers, |out, producer| {
-                put_string(out, &producer.name);
-                put_list(out, &producer.messages, |out, (name, id)| {
-                    put_string(out, name);
-                    put_id(out, *id);
-                });
-            });
-            [added, duplicates].into_iter().for_each(|number| put_length(&mut out, *number));
-        }
-        seal(out, version)
-    }
-}
-
-fn put_group(out: &mut Vec<u8>, group: &StreamGroup, tag: u8) {
-    let put_raw_id = |out: &mut Vec<u8>, id: &Id| out.extend(id.to_be_bytes());
-    put_string(out, &group.name);
-    put_id(out, group.last);
-    put_length(out, group.read.unwrap_or(NONE));
-    put_list(out, &group.pending, |out, (id, delivered_ms, deliveries)| {
-        put_raw_id(out, id);
-        out.extend(delivered_ms.to_le_bytes());
-        put_length(out, *deliveries);
-    });
-    put_list(out, &group.consumers, |out, consumer| {
-        put_string(out, &consumer.name);
-        out.extend(consumer.seen_ms.to_le_bytes());
-        if tag >= STREAM_3 {
-            out.extend(consumer.active_ms.unwrap_or(NONE).to_le_bytes());
-        }
-        put_list(out, &consumer.pending, put_raw_id);
-    });
-    if tag >= STREAM_5 {
-        put_list(out, &group.released, put_raw_id);
-    }
 }

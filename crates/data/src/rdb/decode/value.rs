@@ -40,6 +40,7 @@ pub(in crate::rdb) fn read_value(
     dialect: Dialect,
     sink: Sink<'_>,
 ) -> io::Result<()> {
+    input.held_bytes = 0;
     Decoder { input, sink }.value(tag, dialect)
 }
 

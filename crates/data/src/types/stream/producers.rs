@@ -17,6 +17,9 @@ use super::{Collection, Id, Joined, join, u64_at, u128_at};
 /// How many expired records each new one removes.
 pub(crate) const EXPIRED_PER_RECORD: usize = 4;
 
+/// In a payload, this prefix and a hash stand for a name that is no longer known.
+const HASHED_NAME: &[u8] = b"keypact:";
+
 /// The settings of `XCFGSET`, and the counters of `XINFO STREAM`.
 #[derive(Clone, Copy)]
 pub(crate) struct Deduplication {
@@ -53,6 +56,20 @@ impl Message {
         let hash =
             |(field, value)| xxh3_128([field, value].map(xxh3_128).map(u128::to_be_bytes).as_flattened());
         Message { producer: xxh3_128(producer), name: fields.map(hash).fold(0, u128::wrapping_add) }
+    }
+
+    /// The names of the producer and the message for a payload.
+    pub(crate) fn hashed_names(self) -> [Vec<u8>; 2] {
+        [self.producer, self.name].map(|hash| [HASHED_NAME, &hash.to_be_bytes()].concat())
+    }
+
+    /// A message whose names come from a payload, which may have been written with [`Message::hashed_names`].
+    pub(crate) fn restored(producer: &[u8], name: &[u8]) -> Message {
+        let hash = |name: &[u8]| {
+            let stored = name.strip_prefix(HASHED_NAME).and_then(|hash| hash.try_into().ok());
+            stored.map_or_else(|| xxh3_128(name), u128::from_be_bytes)
+        };
+        Message { producer: hash(producer), name: hash(name) }
     }
 
     fn producer_key(self, tag: u8, rest: &[u8]) -> Joined {
@@ -137,6 +154,14 @@ impl Collection<'_> {
             self.index.remove(self.index.with_prefix(&[tag]));
         }
         self.changed = true;
+    }
+
+    /// Each message with its id, expired or not: by producer, the oldest first.
+    pub(crate) fn records(&self) -> impl Iterator<Item = (Message, Id)> {
+        self.index.range(self.index.with_prefix(b"q")).filter_map(|(key, name)| {
+            let message = Message { producer: u128_at(key, 1), name: u128_at(name, 0) };
+            Some((message, u128_at(self.index.get(&message.key())?, 0)))
+        })
     }
 
     /// All records, expired or not.
