@@ -11,12 +11,15 @@ fn restore(payload: &[u8], is_revised: bool) -> Option<Value> {
     let mut command = Command::from_parts(&[b"RESTORE", b"k", b"0", payload]).expect("a command");
     if is_revised {
         command.revise();
+    } else {
+        command.normalize();
     }
-    command.normalize();
     let mut partition = Partition::new([0; 16]);
     partition.apply(1, 1, 0, &command).is_ok().then_some(())?;
     partition.assert_invariants();
-    Some(partition.read(1, &Command::from_parts(&[b"DUMP", b"k"]).expect("a command")))
+    let mut dump = Command::from_parts(&[b"DUMP", b"k"]).expect("a command");
+    dump.revise();
+    Some(partition.read(1, &dump))
 }
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {

@@ -4,7 +4,7 @@
 
 use std::io::{self, BufRead, BufReader};
 
-use keypact_data::rdb::decode::{File, Part, Record};
+use keypact_data::rdb::decode::{Detail, File, Part, Record};
 
 /// The number of parts, and the file's length.
 fn read(source: &mut dyn BufRead) -> io::Result<(usize, u64)> {
@@ -15,7 +15,7 @@ fn read(source: &mut dyn BufRead) -> io::Result<(usize, u64)> {
             Record::Key(key) => file.value(&key, &mut |part| {
                 parts += match part {
                     Part::Entry { fields, .. } => fields.count(),
-                    Part::StreamState(state) => state.payload_without_entries().len(),
+                    Part::StreamState(state) => state.payload_without_entries(Detail::All).len(),
                     _ => 1,
                 };
                 Ok(())

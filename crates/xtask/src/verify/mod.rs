@@ -2,6 +2,7 @@
 
 mod api;
 mod claims;
+mod fuzz;
 mod install;
 mod patterns;
 mod programs;
@@ -24,7 +25,7 @@ use crate::{e2e, ratchet};
 #[command(after_help = "Examples:\n  cargo xtask verify\n  cargo xtask verify --list\n  \
                         cargo xtask verify --only clippy --only ratchet\n  cargo xtask verify --long --only seeds")]
 pub(crate) struct Options {
-    /// Thousands of seeds instead of hundreds, and the long chaos, scale and installation tests.
+    /// Thousands of seeds instead of hundreds, and the long chaos, scale, installation and fuzz tests.
     #[arg(long)]
     long: bool,
     /// Runs this step only; may be repeated.
@@ -108,6 +109,7 @@ const STEPS: &[Step] = &[
         about: "the crates can be packaged; with --long, installed binaries serve",
         run: install::check,
     },
+    Step { name: "fuzz", about: "with --long, fuzzing finds no crash in the decoders", run: fuzz::check },
     Step {
         name: "claims",
         about: "each claim of the lab has a verdict; with --long, injected bugs refute the safety claims",
