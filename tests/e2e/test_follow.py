@@ -113,16 +113,28 @@ def follow(tmp_path, cleanup):
     return start
 
 
-def compare(source, node, code=0):
-    done = node.cli("import", "--compare", "--json", source.address, check=False)
+def compare(source, node, code=0, path=""):
+    done = node.cli("import", "--compare", "--json", f"redis://{source.address}{path}", check=False)
     assert done.returncode == code, done.stderr
     return json.loads(done.stdout)
 
 
+def replicated_contents(server):
+    """Without each consumer's `seen-time` and a HyperLogLog's cached estimate, which are not followed."""
+    with server.connect() as connection:
+        found = contents(connection)
+    for key, (value, deadline_ms) in found.items():
+        if isinstance(value, bytes) and value.startswith(b"HYLL"):
+            found[key] = value[:8] + value[16:], deadline_ms
+        groups = [part for part in value if isinstance(part, tuple)] if isinstance(value, list) else []
+        for *_, consumers in groups:
+            consumers[:] = [consumer[1] for consumer in consumers]
+    return found
+
+
 def assert_equal(source, node):
-    with source.connect() as theirs, node.connect() as ours:
-        expected = contents(theirs)
-        assert contents(ours) == expected
+    expected = replicated_contents(source)
+    assert replicated_contents(node) == expected
     assert compare(source, node)["keys"] == len(expected)
 
 
@@ -140,11 +152,30 @@ WRITES = [
     *["XADD jobs * a b", "XADD jobs * a b", "XGROUP CREATE jobs g 0", "XREADGROUP GROUP g ann COUNT 1 STREAMS jobs >"],
     *["MSET gossip:a 1 hash:a 2 a 3", "INCR gossip:n", "SUNIONSTORE members gossip:set set:small", "DEL gossip:hash"],
     *["SELECT 3", "SET gone 1", "MULTI", "FLUSHDB", "SET kept 1", "SELECT 4", "SET other 1", "EXEC", "MOVE other 5"],
-    *["SWAPDB 3 6", "SELECT 6", "INCR kept", "COPY kept copied DB 0", "PUBLISH channel message", "SELECT 0"],
+    *["SELECT 3", "INCR kept", "COPY kept copied DB 0", "PUBLISH channel message", "SELECT 0"],
     ("EVAL", "redis.call('INCR', 'x') redis.call('LPUSH', 'hash:y', math.random(9)) return 1", 0),
     "FUNCTION DELETE greetings",
     ("FUNCTION", "LOAD", LIBRARY.replace("greetings", "renamed").replace("hi", "hey")),
 ]
+SWAPS = ["SORT numbers DESC STORE sorted", "SWAPDB 0 3", "INCR kept", "SWAPDB 4 5", "SWAPDB 3 0", "INCR counter"]
+FIELD_WRITES = [
+    *["HSET f a 1 b 2 c 3 d 4 e 5", "HEXPIRE f 1000 NX FIELDS 3 a b none", "HEXPIRE f 2000 GT FIELDS 2 a c"],
+    *["HINCRBYFLOAT f a 1.5", "HINCRBY f b 1", "HGETEX f EX 3000 FIELDS 2 c d", "HPERSIST f FIELDS 1 d"],
+    *["HGETDEL f FIELDS 1 e", "HSETEX f FNX EX 1000 FIELDS 1 g 1", "HSETEX f KEEPTTL FIELDS 1 g 2", "COPY f hash:f"],
+    *["SET s 1", "SET s 2 IFEQ 1 EX 1000", "MSETEX 2 m 1 hash:m 2 EX 1000", "MSETEX 1 m 3 KEEPTTL"],
+]
+NEWER_WRITES = {
+    "redis": [],
+    "valkey": [*FIELD_WRITES, "DELIFEQ s 2", "HSETEX f XX EXAT 4000000000 FIELDS 1 a 1"],
+    "redis8": [
+        *FIELD_WRITES,
+        *["SET s 3 IFNE 9", "DELEX m IFEQ 3", "INCREX n BYINT 2 EX 1000", "HSETEX f FIELDS 1 PXAT 5 EX 1000"],
+        *[f"XADD t {n}-1 a b" for n in range(1, 6)],
+        *["XGROUP CREATE t g 0", "XREADGROUP GROUP g ann STREAMS t >", "XNACK t g FAIL IDS 1 1-1", "BITOP DIFF d s n"],
+        *["XACKDEL t g ACKED IDS 1 2-1", "XDELEX t DELREF IDS 1 3-1", "XTRIM t MAXLEN ~ 0 LIMIT 1000 DELREF"],
+        *["XCFGSET t IDMP-DURATION 1000", "XADD t IDMP p-1 m-1 MAXLEN ~ 9 LIMIT 1000 * a b", "XADD t IDMPAUTO p * a b"],
+    ],
+}
 
 
 @pytest.mark.parametrize(
@@ -163,11 +194,17 @@ def test_every_kind_of_write_is_followed(node, start_source, follow, program, op
         populate(connection)
     assert all(node("KEYSPACE", "CREATE", *words.split()) == "OK" for words in keyspaces)
     follower = follow(source, node).following()
-    source.run(*WRITES)
+    has_gossip = any("gossip" in words for words in keyspaces)
+    # A swap would move the gossip keyspace, so it leads to a new copy, which would hide mistakes in replaying the rest.
+    source.run(*WRITES, *NEWER_WRITES[program], *([] if has_gossip else SWAPS))
     status = follower.finish()
     assert (status["phase"], status["method"]) == ("done", "scan" if options == NO_PSYNC else "psync")
+    assert status["full_copies"] == 1 or options == NO_PSYNC
     assert "refused" not in follower.errors.read_text()
     assert_equal(source, node)
+    if program == "redis8":
+        repeat = "XADD t IDMP p-1 m-1 * a b".split()
+        assert node(*repeat) == source(*repeat)
     assert node("FCALL", "hello", 0) == b"hey"
     assert source("CONFIG", "GET", "notify-keyspace-events")[1] == b""
 
@@ -263,6 +300,7 @@ def test_a_new_copy_removes_deleted_keys(node, start_source, follow, options):
     assert follower.process.wait(30) == 130
     assert "holds a copy of" in node.cli("import", "--follow", start_source().address, check=False).stderr
     source.run("DEL deleted", "FUNCTION FLUSH", *[("SET", "large", "x" * 20_000)] * 20)
+    source.run(("FUNCTION", "LOAD", LIBRARY.replace("greetings", "renamed")))
     follower = follow(source, node).following()
     settle(source, node, follower)
     assert node("EXISTS", "deleted") == 0
@@ -271,20 +309,66 @@ def test_a_new_copy_removes_deleted_keys(node, start_source, follow, options):
     assert_equal(source, node)
 
 
-def test_a_key_outlives_its_deadline_until_the_source_deletes_it(node, start_source, follow):
-    source = start_source()
-    deadline_ms = int(time.time() * 1000) + 3_000
-    source.run(f"SET copied 5 PXAT {deadline_ms}")
+def test_keys_and_fields_outlive_their_deadlines_until_the_source_deletes_them(node, start_source, follow):
+    source = start_source("--enable-debug-command", "yes", program="redis8")
+    # However slow the test is, the source keeps what nothing reads.
+    source.run("DEBUG SET-ACTIVE-EXPIRE 0", "SET copied 5 PX 1", "HSETEX hash PX 1 FIELDS 1 copied 5")
     follower = follow(source, node).following()
-    source.run(*[f"SET {key} 5 PXAT {deadline_ms}" for key in ("persisted", "extended", "expired")])
+    source.run("SET replayed 5 PX 1", "HSETEX other FIELDS 1 replayed 5 PX 1")
     settle(source, node, follower)
-    compare(source, node)
     follower.kill()
-    source.run("PERSIST copied", "PERSIST persisted", "INCR extended", f"PEXPIREAT extended {FUTURE_MS}")
-    wait_for(lambda: time.time() * 1000 > deadline_ms + 200)
+    assert (node("MGET", "copied", "replayed"), node("HGET", "other", "replayed")) == ([b"5", b"5"], b"5")
+    soon_ms = int(time.time() * 1000) + 50
+    extend = ["INCR kept", f"PEXPIREAT kept {FUTURE_MS}", "HPERSIST fields FIELDS 1 kept"]
+    source.run(
+        "MULTI", f"SET kept 5 PXAT {soon_ms}", f"HSETEX fields PXAT {soon_ms} FIELDS 2 kept 1 gone 1", *extend, "EXEC"
+    )
+    wait_for(lambda: time.time() * 1000 > soon_ms)
     follower.start()
     assert follower.following().finish()["full_copies"] == 0
+    assert sorted(node("KEYS", "*")) == [b"fields", b"kept", b"marker"]
+    source.run("DEBUG SET-ACTIVE-EXPIRE 1")
+    wait_for(lambda: source("DBSIZE") == 3 and source("HLEN", "fields") == 1)
     assert_equal(source, node)
+
+
+def test_orderly_restarts_of_both_sides_need_no_new_copy(node, start_source, follow):
+    source = start_source()
+    follower = follow(source, node).following()
+    source.run("SELECT 2", "INCR counter")
+    settle(source, node, follower)
+    node.kill()
+    source.run("INCR counter")
+    node.start()
+    settle(source, node, follower)
+    with source.connect() as connection:
+        connection.socket.sendall(b"SHUTDOWN SAVE\r\n")
+        source.process.wait(60)
+    source.start()
+    source.run("INCR counter")
+    assert follower.finish()["full_copies"] == 1
+    assert_equal(source, node)
+
+
+@pytest.mark.parametrize("flags", [(), ("--scan",)], ids=["psync", "events"])
+def test_a_url_can_name_one_database(node, start_source, follow, flags):
+    source = start_source()
+    source.run("SET other 1", "SET moved 1", "SELECT 3", "SET flushed 1")
+    assert node("SET", "own", 1) == "OK"
+    follower = follow(source, node, *flags, path="/3").following()
+    source.run(
+        "FLUSHALL", "SET other 2", "SET moved 2", "MOVE moved 3", "SELECT 3", "INCR moved", "SET left 1", "MOVE left 4"
+    )
+    follower.finish()
+    assert replicated_contents(node) == {(0, b"own"): (b"1", -1), (3, b"moved"): (b"3", -1)}
+    assert compare(source, node, path="/3")["keys"] == 1
+
+
+@pytest.mark.parametrize("flag", ["--follow", "--compare"])
+def test_following_and_comparing_take_only_a_server(flag):
+    for other in ("--config", "--acl"):
+        done = subprocess.run([BINARY, "import", flag, other, "file"], capture_output=True, text=True)
+        assert (done.returncode, "cannot be used with" in done.stderr) == (2, True)
 
 
 def test_a_refused_write_is_copied_or_ends_the_import(node, start_source, follow):

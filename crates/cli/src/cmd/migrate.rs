@@ -48,13 +48,13 @@ pub(crate) struct Import {
     #[command(flatten)]
     configuration: redis_config::Flags,
     /// After the copy, apply the source's writes until Ctrl-C; with --replace, first delete the target's keys
-    #[arg(long)]
+    #[arg(long, conflicts_with = "files")]
     follow: bool,
     /// Follow by SCAN and keyspace events even if the source allows PSYNC
-    #[arg(long, requires = "follow")]
+    #[arg(long, requires = "follow", conflicts_with_all = ["compare", "files"])]
     scan: bool,
     /// Copy nothing, and compare both sides key by key
-    #[arg(long, conflicts_with_all = ["follow", "replace"])]
+    #[arg(long, conflicts_with_all = ["follow", "replace", "files"])]
     compare: bool,
     #[command(flatten)]
     shared: Shared,
@@ -108,7 +108,7 @@ impl Import {
         let Shared { replace, json, .. } = self.shared;
         match source {
             Source::Server(source) if self.follow => {
-                let (database, scan) = (None, self.scan);
+                let (database, scan) = (source.database, self.scan);
                 migrate::follow(FollowOptions { source, target, database, replace, scan, json })
             }
             Source::Server(source) if self.compare => compare(&source, &target, json),
@@ -121,7 +121,7 @@ impl Import {
 }
 
 fn compare(source: &Server, target: &Server, json: bool) -> Result<(), Failure> {
-    let result = migrate::compare(source, target, None).map_err(Failure::cannot)?;
+    let result = migrate::compare(source, target, source.database).map_err(Failure::cannot)?;
     let [keys, libraries, different, changing] =
         [result.keys, result.libraries, result.different, result.changing].map(grouped);
     if json {

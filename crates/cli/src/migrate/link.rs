@@ -116,11 +116,18 @@ pub(super) struct Link {
     slot: Option<u16>,
     timeout: Duration,
     connection: Option<Connection>,
+    has_absolute_deadlines: Option<bool>,
 }
 
 impl Link {
     pub(super) fn new(server: &Server, slot: Option<u16>) -> Link {
-        Link { server: server.clone(), slot, timeout: REPLY_TIMEOUT, connection: None }
+        Link {
+            server: server.clone(),
+            slot,
+            timeout: REPLY_TIMEOUT,
+            connection: None,
+            has_absolute_deadlines: None,
+        }
     }
 
     pub(super) fn with_timeout(self, timeout: Duration) -> Link {
@@ -204,6 +211,16 @@ impl Link {
 
     pub(super) fn info(&mut self, section: &str) -> io::Result<String> {
         self.require(&[b"INFO", section.as_bytes()]).map(|reply| text(&reply))
+    }
+
+    /// Whether the server has `PEXPIRETIME`, which came with Redis 7.0.
+    pub(super) fn has_absolute_deadlines(&mut self) -> io::Result<bool> {
+        if self.has_absolute_deadlines.is_none() {
+            let info = self.info("server")?;
+            let major = info_field(&info, "redis_version").and_then(|version| version.split('.').next());
+            self.has_absolute_deadlines = Some(!matches!(major, Some("2" | "3" | "4" | "5" | "6")));
+        }
+        Ok(self.has_absolute_deadlines == Some(true))
     }
 
     /// Holds until the next error.

@@ -54,7 +54,6 @@ enum Next {
     Entries { after: Option<Vec<u8>> },
     Header,
     Groups,
-    Consumers { group: Vec<u8> },
     Pending { group: Vec<u8>, after: Option<Vec<u8>> },
 }
 
@@ -63,6 +62,8 @@ pub(super) struct Digester {
     pub(super) hasher: RandomState,
     /// Whether an import that follows may have postponed the deadlines.
     pub(super) is_following: bool,
+    /// Otherwise the source tells only durations, and the summary only whether a key expires.
+    pub(super) has_absolute_deadlines: bool,
 }
 
 impl Digester {
@@ -75,7 +76,7 @@ impl Digester {
         let mut commands = Pipeline::default();
         for key in keys {
             commands.push(&[b"TYPE", key]);
-            commands.push(&[b"PEXPIRETIME", key]);
+            commands.push(&[if self.has_absolute_deadlines { b"PEXPIRETIME" } else { b"PTTL" }, key]);
         }
         let summary = |pair: &[Value]| Summary {
             kind: text(&pair[0]),
@@ -117,6 +118,9 @@ impl Digester {
 
     fn deadline(&self, reply: &Value) -> i64 {
         let deadline_ms = integer(reply).unwrap_or(-1);
+        if !self.has_absolute_deadlines {
+            return deadline_ms.min(0);
+        }
         original(deadline_ms).filter(|_| self.is_following).unwrap_or(deadline_ms)
     }
 
@@ -163,13 +167,9 @@ impl Digester {
                     let [name, delivered] =
                         ["name", "last-delivered-id"].map(|name| bytes(field(group, name)));
                     self.add(&mut summary.groups, ("group", name, delivered));
-                    then(Next::Consumers { group: name.to_vec() });
+                    // A consumer without pending entries does not count: Redis does not replicate all of those.
                     then(Next::Pending { group: name.to_vec(), after: None });
                 }
-            }
-            Next::Consumers { group } => {
-                let names = items(reply).iter().map(|consumer| bytes(field(consumer, "name")));
-                names.for_each(|name| self.add(&mut summary.groups, ("consumer", &group, name)));
             }
             Next::Pending { group, .. } => {
                 for entry in items(reply) {
@@ -238,7 +238,6 @@ impl Next {
             Next::Entries { after } => out.push(&[b"XRANGE", key, &from(after), b"+", b"COUNT", PAGE_TEXT]),
             Next::Header => out.push(&[b"XINFO", b"STREAM", key]),
             Next::Groups => out.push(&[b"XINFO", b"GROUPS", key]),
-            Next::Consumers { group } => out.push(&[b"XINFO", b"CONSUMERS", key, group]),
             Next::Pending { group, after } => {
                 out.push(&[b"XPENDING", key, group, &from(after), b"+", PAGE_TEXT])
             }

@@ -87,7 +87,9 @@ pub(crate) fn compare(source: &Server, target: &Server, only: Option<u64>) -> io
         (Instant::now(), Topology::discover(source)?, Link::new(target, None));
     link.select(only.unwrap_or(0))?;
     let is_following = link.require(&[b"EXISTS", &state_key(0)])? == Value::Integer(1);
-    let source_digester = Digester { hasher: Default::default(), is_following: false };
+    let has_absolute_deadlines = Link::new(source, None).has_absolute_deadlines()?;
+    let source_digester =
+        Digester { hasher: Default::default(), is_following: false, has_absolute_deadlines };
     let mut comparer = Comparer {
         sources: topology.links(source),
         topology,

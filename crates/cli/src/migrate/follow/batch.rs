@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use keypact_data::{Command, describe};
-use keypact_partitioning::hash::tag;
 
 use super::layout::Layout;
 use super::task::{Key, Task};
 use crate::migrate::link::{Pipeline, number};
 
 /// A batch is committed when it reaches one of these. A transaction of the source is divided only at several times as much.
-const FULL: Size = Size { commands: 16_384, keys: 32_768, moves: 256, bytes: 2 << 20 };
+const FULL: Size = Size { commands: 16_384, keys: 32_768, moves: 256, repeats: 4_096, bytes: 2 << 20 };
 /// Within the limits of a transaction across partitions.
-const LARGEST: Size = Size { commands: 1 << 19, keys: 131_000, moves: 1_000, bytes: 12 << 20 };
+const LARGEST: Size =
+    Size { commands: 1 << 19, keys: 131_000, moves: 1_000, repeats: 65_536, bytes: 12 << 20 };
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Size {
@@ -20,25 +20,29 @@ pub(super) struct Size {
     keys: usize,
     /// Commands that may carry data from one partition to another.
     moves: usize,
+    /// The target evaluates a transaction in one round for each move, and each round repeats the writes before it.
+    repeats: usize,
     bytes: usize,
 }
 
 impl Size {
-    pub(super) fn of(command: &Command, layout: &Layout) -> Size {
+    pub(super) fn of(database: u64, command: &Command, layout: &Layout) -> Size {
         let keys = command.key_indices().count();
-        let place = |key| (tag(key), key.split(|byte| *byte == b':').next());
-        let is_apart =
-            || command.keys().map(place).zip(command.keys().skip(1).map(place)).any(|(a, b)| a != b);
+        let is_apart = |(first, second)| layout.may_separate(database, first, second);
         let is_move = other_database(command).is_some()
-            || (keys > 1 && layout.is_partitioned && !is_key_by_key(command) && is_apart());
-        Size { commands: 1, keys, moves: is_move.into(), bytes: command.encoded_len() }
+            || (keys > 1
+                && !is_key_by_key(command)
+                && command.keys().zip(command.keys().skip(1)).any(is_apart));
+        Size { commands: 1, keys, moves: is_move.into(), repeats: 0, bytes: command.encoded_len() }
     }
 
+    /// `other` comes later.
     pub(super) fn plus(self, other: Size) -> Size {
         Size {
             commands: self.commands + other.commands,
             keys: self.keys + other.keys,
             moves: self.moves + other.moves,
+            repeats: self.repeats + other.repeats + other.moves * (self.commands + self.bytes / 1_024),
             bytes: self.bytes + other.bytes,
         }
     }
@@ -47,6 +51,7 @@ impl Size {
         self.commands > limit.commands
             || self.keys > limit.keys
             || self.moves > limit.moves
+            || self.repeats > limit.repeats
             || self.bytes > limit.bytes
     }
 
@@ -159,6 +164,16 @@ impl Dirty {
     pub(super) fn mark(&mut self, layout: &Layout, key: Key) -> bool {
         if layout.is_transactional(key.0, &key.1) { &mut self.ordered } else { &mut self.unordered }
             .insert(key)
+    }
+
+    /// All keys must be transactional.
+    pub(super) fn swap(&mut self, first: u64, second: u64) {
+        assert!(self.unordered.is_empty(), "a swap would change their keyspaces");
+        let swap =
+            |database| if [first, second].contains(&database) { first + second - database } else { database };
+        for keys in [&mut self.ordered, &mut self.retained] {
+            *keys = std::mem::take(keys).into_iter().map(|(database, key)| (swap(database), key)).collect();
+        }
     }
 
     pub(super) fn mark_copied(&mut self, key: &Key) {

@@ -1,7 +1,7 @@
 //! Keeps the target from expiring keys and fields while it follows.
 //!
 //! The target applies each command later than the source did. A key that expired in between would miss its `PERSIST`, or restart its
-//! counter at 1. So, as on a replica, only the source's deletions remove keys: deadlines are stored about 1,600 years later, and are
+//! counter at 1. So, as on a replica, only the source's deletions remove keys: deadlines are stored 1,585 years later, and are
 //! restored at the end. A postponed deadline is recognizable, so restoring can be repeated.
 
 use std::io;
@@ -10,6 +10,7 @@ use keypact_resp::{Arguments, Value};
 use serde::{Deserialize, Serialize};
 
 use crate::migrate::link::{Link, Pipeline, bytes, error_in, integer, item, items, number, permanent};
+use crate::migrate::writer::now_ms;
 
 /// The sum stays below the largest deadline of a hash field, 2^46 ms.
 const SHIFT_MS: i64 = 50_000_000_000_000;
@@ -31,6 +32,47 @@ pub(in crate::migrate) fn original(deadline_ms: i64) -> Option<i64> {
     (SHIFT_MS..SHIFT_MS + HORIZON_MS).contains(&deadline_ms).then(|| deadline_ms - SHIFT_MS)
 }
 
+/// Named after the options of `SET`.
+#[derive(Clone, Copy, PartialEq)]
+enum Unit {
+    Ex,
+    Px,
+    Exat,
+    Pxat,
+}
+
+/// The index and unit of a command's deadline.
+fn find_deadline(name: &str, command: &Arguments) -> Option<(usize, Unit)> {
+    const OPTIONS: [(&str, Unit); 4] =
+        [("PXAT", Unit::Pxat), ("EXAT", Unit::Exat), ("PX", Unit::Px), ("EX", Unit::Ex)];
+    let is =
+        |at, word: &str| command.get(at).is_some_and(|found| found.eq_ignore_ascii_case(word.as_bytes()));
+    let count = |at| command.get(at).and_then(number::<usize>).filter(|count| *count < command.len());
+    let mut at = match name {
+        "pexpireat" | "hpexpireat" => return Some((2, Unit::Pxat)),
+        "expireat" | "hexpireat" => return Some((2, Unit::Exat)),
+        "restore" if (4..command.len()).any(|at| is(at, "ABSTTL")) => return Some((2, Unit::Pxat)),
+        "pexpire" | "psetex" | "restore" => return Some((2, Unit::Px)),
+        "expire" | "setex" => return Some((2, Unit::Ex)),
+        "set" => 3,
+        "getex" | "hgetex" | "hsetex" => 2,
+        "msetex" => 2 + 2 * count(1)?,
+        _ => return None,
+    };
+    while at < command.len() {
+        if let Some((_, unit)) = OPTIONS.iter().find(|(word, _)| is(at, word)) {
+            return Some((at + 1, *unit));
+        }
+        at += if is(at, "FIELDS") {
+            // Redis also takes options after the fields.
+            2 + count(at + 1)? * if name == "hsetex" { 2 } else { 1 }
+        } else {
+            1 + usize::from(["IFEQ", "IFNE", "IFDEQ", "IFDNE"].iter().any(|word| is(at, word)))
+        };
+    }
+    None
+}
+
 /// Which kinds of deadline the target may hold postponed.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Postponed {
@@ -41,34 +83,26 @@ pub(super) struct Postponed {
 impl Postponed {
     pub(super) const ALL: Postponed = Postponed { keys: true, fields: true };
 
-    /// The command with its deadline postponed, or `None` if it has none. A primary sends only absolute deadlines.
+    /// The command with an absolute and postponed deadline in milliseconds, or `None` if it has no deadline.
+    ///
+    /// Only servers before Redis 7.0 send durations. They count from now, as on a replica.
     pub(super) fn rewrite(&mut self, name: &str, command: &Arguments) -> Option<Arguments> {
-        let is =
-            |at: usize, word: &[u8]| command.get(at).is_some_and(|found| found.eq_ignore_ascii_case(word));
-        let option = |from: usize| {
-            let mut options = (from..command.len()).take_while(|at| !is(*at, b"FIELDS"));
-            let at = options.find(|at| {
-                (is(*at, b"PXAT") || is(*at, b"EXAT")) && !is(at - 1, b"IFEQ") && !is(at - 1, b"IFNE")
-            })?;
-            Some((at + 1, if is(at, b"EXAT") { 1_000 } else { 1 }))
-        };
-        let (at, unit_ms) = match name {
-            "pexpireat" | "hpexpireat" => (2, 1),
-            "expireat" | "hexpireat" => (2, 1_000),
-            "restore" if (4..command.len()).any(|at| is(at, b"ABSTTL")) => (2, 1),
-            "set" => option(3)?,
-            "getex" | "hgetex" | "hsetex" => option(2)?,
-            "msetex" => option(number::<usize>(command.get(1)?)?.checked_mul(2)?.checked_add(2)?)?,
-            _ => return None,
-        };
-        let deadline =
-            (postpone(number::<i64>(command.get(at)?)?.checked_mul(unit_ms)?) / unit_ms).to_string();
+        let (at, unit) = find_deadline(name, command)?;
+        let given = number::<i64>(command.get(at)?).filter(|given| *given != 0 || name != "restore")?;
+        let start_ms = if matches!(unit, Unit::Ex | Unit::Px) { now_ms() } else { 0 };
+        let unit_ms = if matches!(unit, Unit::Ex | Unit::Exat) { 1_000 } else { 1 };
+        let deadline = postpone(given.checked_mul(unit_ms)?.checked_add(start_ms)?).to_string();
         *if name.starts_with('h') { &mut self.fields } else { &mut self.keys } = true;
         let mut parts: Vec<&[u8]> = command.iter().collect();
         parts[at] = deadline.as_bytes();
-        if matches!(name, "pexpireat" | "expireat") {
+        match name {
             // The source has checked the condition.
-            parts.truncate(3);
+            "expire" | "pexpire" | "expireat" | "pexpireat" => parts = vec![b"PEXPIREAT", parts[1], parts[2]],
+            "hexpireat" | "hpexpireat" => parts[0] = b"HPEXPIREAT",
+            "setex" | "psetex" => parts = vec![b"SET", parts[1], command.get(3)?, b"PXAT", parts[2]],
+            "restore" if unit == Unit::Px => parts.push(b"ABSTTL"),
+            "restore" => {}
+            _ => parts[at - 1] = b"PXAT",
         }
         Some(Arguments::from_parts(&parts))
     }
@@ -159,12 +193,14 @@ mod tests {
             ("SET k v KEEPTTL", None),
             ("PEXPIREAT k 7 GT", Some("PEXPIREAT k 50000000000007")),
             ("PEXPIREAT k 32503680000000", Some("PEXPIREAT k 32503680000000")),
-            ("MSETEX 1 EXAT 5 XX exat 7", Some("MSETEX 1 EXAT 5 XX exat 50000000007")),
+            ("MSETEX 1 EXAT 5 XX exat 7", Some("MSETEX 1 EXAT 5 XX PXAT 50000000007000")),
             ("HPEXPIREAT k 7 GT FIELDS 1 f", Some("HPEXPIREAT k 50000000000007 GT FIELDS 1 f")),
             ("HSETEX k FNX PXAT 7 FIELDS 1 f v", Some("HSETEX k FNX PXAT 50000000000007 FIELDS 1 f v")),
             ("HSETEX k KEEPTTL FIELDS 1 PXAT 7", None),
+            ("HSETEX k FIELDS 1 EX 5 PXAT 7", Some("HSETEX k FIELDS 1 EX 5 PXAT 50000000000007")),
             ("RESTORE k 7 payload ABSTTL", Some("RESTORE k 50000000000007 payload ABSTTL")),
-            ("RESTORE k 0 payload ABSTTL", Some("RESTORE k 0 payload ABSTTL")),
+            ("RESTORE k 0 payload ABSTTL", None),
+            ("SETEX k 30000000000000000 v", None),
         ] {
             let parse =
                 |text: &str| Arguments::from_parts(&text.split(' ').map(str::as_bytes).collect::<Vec<_>>());
@@ -176,5 +212,23 @@ mod tests {
             );
         }
         assert_eq!([postpone(7), 7, -1].map(original), [Some(7), None, None]);
+    }
+
+    #[test]
+    fn durations_count_from_now() {
+        for (command, expected) in [
+            ("setex k 9 v", "SET k v PXAT #"),
+            ("set k v NX px 9000", "set k v NX PXAT #"),
+            ("expire k 9", "PEXPIREAT k #"),
+            ("restore k 9000 payload", "restore k # payload ABSTTL"),
+        ] {
+            let (words, before_ms) = (command.split(' ').collect::<Vec<_>>(), now_ms());
+            let parts = Arguments::from_parts(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>());
+            let found = Postponed::default().rewrite(words[0], &parts).expect("a deadline");
+            let is_deadline = |at_ms| (before_ms..=now_ms()).contains(&(at_ms - 9_000));
+            let mask =
+                |word| if number(word).and_then(original).is_some_and(is_deadline) { b"#" } else { word };
+            assert_eq!(found.iter().map(mask).collect::<Vec<&[u8]>>().join(&b' '), expected.as_bytes());
+        }
     }
 }

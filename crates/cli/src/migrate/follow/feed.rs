@@ -166,7 +166,7 @@ impl Replica {
         }
     }
 
-    fn receive_snapshot(&mut self, peer: &mut Peer, mut position: Position) -> io::Result<()> {
+    fn receive_snapshot(&mut self, peer: &mut Peer, position: Position) -> io::Result<()> {
         self.received = None;
         let epoch = self.task.progress().begin_epoch();
         let header = self.line(peer)?;
@@ -188,9 +188,6 @@ impl Replica {
                 continue;
             }
             let bytes = self.input.split_to(length);
-            if chunks.is_empty() {
-                position.database = stream_database(&bytes).unwrap_or(0);
-            }
             chunks.push(self.store.keep(&bytes)?);
             remaining -= length;
         }
@@ -243,14 +240,4 @@ impl Replica {
 /// The replication ID and offset in the reply to `INFO`.
 pub(super) fn replication_offset(info: &str) -> Option<(&str, u64)> {
     info_field(info, "master_replid").zip(number(info_field(info, "master_repl_offset")?.as_bytes()))
-}
-
-/// A replica passes on its primary's stream without a new `SELECT`, and names the database in the file's header.
-fn stream_database(file: &[u8]) -> Option<u64> {
-    const FIELD: &[u8] = b"\xfa\x0erepl-stream-db";
-    match file[file.windows(FIELD.len()).position(|window| window == FIELD)? + FIELD.len()..] {
-        [0xc0, database, ..] => Some(database.into()),
-        [0xc1, low, high, ..] => Some(u16::from_le_bytes([low, high]).into()),
-        _ => None,
-    }
 }

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use keypact_partitioning::hash::tag;
+
 use super::state::state_key;
 use crate::migrate::link::{Link, bytes, field, integer, item, items, number};
 
@@ -13,6 +15,8 @@ struct Keyspace {
     /// Empty for the keyspace of a whole database.
     prefix: Vec<u8>,
     has_transactions: bool,
+    is_partitioned: bool,
+    is_by_range: bool,
 }
 
 pub(super) struct Layout {
@@ -21,7 +25,6 @@ pub(super) struct Layout {
     /// Whether the keyspace of the stored position has transactions. If not, no key can be written together with it.
     pub(super) has_transactions: bool,
     pub(super) is_all_transactional: bool,
-    pub(super) is_partitioned: bool,
     pub(super) max_argument_bytes: usize,
 }
 
@@ -32,6 +35,8 @@ impl Layout {
         let describe = |policy| Keyspace {
             database: integer(field(policy, "database")).unwrap_or(0) as u64,
             prefix: bytes(field(policy, "prefix")).to_vec(),
+            is_partitioned: integer(field(policy, "partitions")) != Some(1),
+            is_by_range: bytes(field(policy, "partitioning")) == b"range",
             has_transactions: match bytes(field(policy, "replication")) {
                 b"gossip" => false,
                 b"leader-follower" => {
@@ -47,7 +52,6 @@ impl Layout {
         let mut layout = Layout {
             has_transactions: true,
             is_all_transactional: keyspaces.iter().all(|keyspace| keyspace.has_transactions),
-            is_partitioned: keyspaces.len() != 1 || integer(field(item(&list, 0), "partitions")) != Some(1),
             max_argument_bytes: number(bytes(item(&limit, 1))).unwrap_or(DEFAULT_ARGUMENT_BYTES),
             keyspaces,
         };
@@ -57,9 +61,23 @@ impl Layout {
 
     /// Whether the key can be written in one transaction with the stored position.
     pub(super) fn is_transactional(&self, database: u64, key: &[u8]) -> bool {
-        let owns = |keyspace: &&Keyspace| keyspace.database == database && key.starts_with(&keyspace.prefix);
         self.is_all_transactional
-            || (self.has_transactions
-                && self.keyspaces.iter().find(owns).is_none_or(|owner| owner.has_transactions))
+            || (self.has_transactions && self.owner(database, key).is_none_or(|owner| owner.has_transactions))
+    }
+
+    /// Whether two keys may be in different partitions.
+    pub(super) fn may_separate(&self, database: u64, first: &[u8], second: &[u8]) -> bool {
+        match (self.owner(database, first), self.owner(database, second)) {
+            (Some(owner), Some(other)) if owner.prefix != other.prefix => true,
+            (Some(owner), _) if owner.is_by_range => first != second,
+            (Some(owner), _) if !owner.is_partitioned => false,
+            _ => tag(first) != tag(second),
+        }
+    }
+
+    fn owner(&self, database: u64, key: &[u8]) -> Option<&Keyspace> {
+        self.keyspaces
+            .iter()
+            .find(|keyspace| keyspace.database == database && key.starts_with(&keyspace.prefix))
     }
 }

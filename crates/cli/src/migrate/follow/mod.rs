@@ -44,6 +44,8 @@ const TICK: Duration = Duration::from_millis(20);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the last step waits for a target that does not answer.
 const CLEANUP_PATIENCE: Duration = Duration::from_secs(30);
+const ADVICE: &str = "To switch, stop the writes to the source and press Ctrl-C. \
+                      Until then, only the source expires keys, and TTL in Keypact is 1,585 years too high";
 const UNFINISHED: &str =
     "Run the same command to resume, and end it with Ctrl-C: until then, no key expires in Keypact";
 
@@ -59,7 +61,7 @@ pub(crate) fn follow(mut options: Options) -> Result<(), Failure> {
         note("catching up; press Ctrl-C again to stop at once");
     })?;
     check_sides(&mut options).map_err(|error| Failure::cannot(format!("{error}; nothing was changed")))?;
-    let mut run = Run { options, finish_at, shown: None };
+    let mut run = Run { options, finish_at, shown: None, has_advised: false };
     let unfinished = |error| Failure::cannot(format!("{error}. {UNFINISHED}"));
     let (has_caught_up, postponed, mut status) = run.follow_all().map_err(unfinished)?;
     status.phase = Phase::Finishing;
@@ -79,15 +81,15 @@ pub(crate) fn follow(mut options: Options) -> Result<(), Failure> {
 fn check_sides(options: &mut Options) -> io::Result<()> {
     let mut target = Link::new(&options.target, None);
     target.select(options.database.unwrap_or(0))?;
-    let is_resuming = State::parse(&target.require(&[b"GET", &state_key(0)])?)?.is_some();
-    if !is_resuming {
-        for database in target.databases(options.database)?.into_iter().filter(|_| !options.replace) {
-            target.select(database)?;
-            if target.require(&[b"DBSIZE"])? != keypact_resp::Value::Integer(0) {
-                return Err(permanent(format!(
+    let stored = State::parse(&target.require(&[b"GET", &state_key(0)])?)?;
+    if stored.is_none_or(|state| state.database != options.database) {
+        if !options.replace {
+            scan_all(&options.target, options.database, |_, database, keys| match keys.is_empty() {
+                true => Ok(()),
+                false => Err(permanent(format!(
                     "database {database} of the target holds keys; pass --replace to delete them and mirror the source"
-                )));
-            }
+                ))),
+            })?;
         }
         Topology::discover(&options.source)?;
         // Keypact has no replication stream, and following itself would never end.
@@ -107,6 +109,7 @@ struct Run {
     options: Options,
     finish_at: Arc<OnceLock<Instant>>,
     shown: Option<(Instant, Status)>,
+    has_advised: bool,
 }
 
 impl Run {
@@ -232,6 +235,9 @@ impl Run {
                 (true, _) => say_json(status).expect("a status has only numbers and names"),
                 (false, Phase::Done) => say(status.line()),
                 (false, _) => note(status.line()),
+            }
+            if status.is_replaying() && !std::mem::replace(&mut self.has_advised, true) {
+                note(ADVICE);
             }
             self.shown = Some((Instant::now(), status.clone()));
         }

@@ -117,6 +117,10 @@ impl Status {
         self.full_copies += shard.full_copies;
     }
 
+    pub(super) fn is_replaying(&self) -> bool {
+        self.phase == Phase::Following && self.method == "psync"
+    }
+
     pub(super) fn line(&self) -> String {
         let writes = grouped(self.writes);
         match self.phase {

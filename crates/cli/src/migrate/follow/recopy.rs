@@ -29,18 +29,22 @@ pub(super) fn cannot_copy(key: &Key, reason: &str) -> io::Error {
     permanent(format!("cannot copy key {} of database {}: {reason}", quoted(&key.1), key.0))
 }
 
-fn request(keys: &[Key], commands: &mut Pipeline) {
+/// Returns the time that the deadlines in the replies count from.
+fn request(source: &mut Link, keys: &[Key], commands: &mut Pipeline) -> io::Result<i64> {
+    let (name, start_ms) =
+        if source.has_absolute_deadlines()? { ("PEXPIRETIME", 0) } else { ("PTTL", now_ms()) };
     for (_, key) in keys {
-        commands.push(&[b"PEXPIRETIME", key]);
+        commands.push(&[name.as_bytes(), key]);
         commands.push(&[b"DUMP", key]);
     }
+    Ok(start_ms)
 }
 
-fn dumps(keys: &[Key], replies: &[Value]) -> io::Result<Vec<Dump>> {
+fn dumps(keys: &[Key], replies: &[Value], start_ms: i64) -> io::Result<Vec<Dump>> {
     let dump = |(key, pair): (&Key, &[Value])| match pair.iter().find_map(error_in) {
         Some(error) => Err(cannot_copy(key, &error)),
         None => {
-            let deadline_ms = integer(&pair[0]).filter(|at| *at >= 0);
+            let deadline_ms = integer(&pair[0]).filter(|at| *at >= 0).map(|at| at.saturating_add(start_ms));
             Ok(Dump { key: key.clone(), deadline_ms, payload: pair[1].clone() })
         }
     };
@@ -50,16 +54,16 @@ fn dumps(keys: &[Key], replies: &[Value]) -> io::Result<Vec<Dump>> {
 /// The keys are of one database.
 pub(super) fn read(source: &mut Link, keys: &[Key]) -> io::Result<Vec<Dump>> {
     let mut commands = Pipeline::default();
-    request(keys, &mut commands);
+    let start_ms = request(source, keys, &mut commands)?;
     source.select(keys[0].0)?;
-    dumps(keys, &source.exchange(&commands)?)
+    dumps(keys, &source.exchange(&commands)?, start_ms)
 }
 
 /// Reads keys of one database and slot at one instant, and returns them with its replication ID and offset.
 pub(super) fn read_atomically(source: &mut Link, keys: &[Key]) -> io::Result<(String, u64, Vec<Dump>)> {
     let mut commands = Pipeline::default();
     commands.push(&[b"MULTI"]);
-    request(keys, &mut commands);
+    let start_ms = request(source, keys, &mut commands)?;
     commands.push(&[b"INFO", b"replication"]);
     commands.push(&[b"EXEC"]);
     source.select(keys[0].0)?;
@@ -69,7 +73,7 @@ pub(super) fn read_atomically(source: &mut Link, keys: &[Key]) -> io::Result<(St
     let (id, offset) = replication_offset(&info).ok_or_else(|| {
         cannot_copy(&keys[0], &queued.iter().find_map(error_in).unwrap_or("INFO has no offset".to_owned()))
     })?;
-    Ok((id.to_owned(), offset, dumps(keys, replies)?))
+    Ok((id.to_owned(), offset, dumps(keys, replies, start_ms)?))
 }
 
 /// Passes each of a [`Writer`]'s commands to `visit`, with its deadline postponed.

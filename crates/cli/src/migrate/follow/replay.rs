@@ -3,6 +3,7 @@
 //! Invariant: at the stored position, every key that the stored state does not list as dirty equals the source's.
 
 mod repair;
+mod streams;
 mod translate;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -182,7 +183,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    fn load(&mut self, epoch: u64, position: Position, file: &[Chunk]) -> Result<(), Stop> {
+    fn load(&mut self, epoch: u64, mut position: Position, file: &[Chunk]) -> Result<(), Stop> {
         self.task.allow_full_copy(self.state)?;
         if self.position.take().is_some() {
             note("the source cannot continue from the stored position, so all keys are copied again");
@@ -192,7 +193,7 @@ impl<'a> Replay<'a> {
         self.copies.clear();
         self.state.postponed = Postponed::ALL;
         self.commit()?;
-        snapshot::load(self.task, file, self.state)?;
+        position.database = snapshot::load(self.task, file, self.state)?;
         self.task.progress().full_copies += 1;
         (self.epoch, self.received, self.position) = (epoch, position.offset, Some(position));
         self.are_libraries_stale = true;

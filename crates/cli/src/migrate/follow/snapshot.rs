@@ -1,18 +1,22 @@
 //! Replaces a shard's keys at the target with an RDB file's.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufReader};
 use std::sync::mpsc::sync_channel;
+
+use keypact_data::rdb::decode::Record;
 
 use super::deadlines::Postponed;
 use super::queue::{Chunk, Reader};
 use super::recopy::for_each_command;
 use super::state::State;
 use super::task::Task;
-use crate::migrate::link::{Pipeline, permanent};
+use crate::migrate::link::{Pipeline, number, permanent};
 use crate::migrate::target::{Target, is_fatal};
 use crate::migrate::topology::scan_all;
 use crate::migrate::writer::{Batch, Step, Writer};
-use crate::migrate::{QUEUED_BATCHES, rdb};
+use crate::migrate::{QUEUED_BATCHES, libraries, rdb};
+use crate::output::note;
 
 /// Deletes the shard's keys in one database, or in all that are followed.
 pub(super) fn purge(task: &Task, database: Option<u64>) -> io::Result<()> {
@@ -29,23 +33,25 @@ pub(super) fn purge(task: &Task, database: Option<u64>) -> io::Result<()> {
 }
 
 /// Starts again if the target is away for long.
-pub(super) fn load(task: &Task, file: &[Chunk], state: &mut State) -> io::Result<()> {
+///
+/// Returns the database in which the stream continues. A replica passes on its primary's stream without a new `SELECT`.
+pub(super) fn load(task: &Task, file: &[Chunk], state: &mut State) -> io::Result<u64> {
     task.retry(|| {
         purge(task, None)?;
+        // A function may have moved to another library, which could not be loaded beside the old one.
+        libraries::mirror(&BTreeMap::new(), &mut task.target(), &mut state.libraries)?;
         let mut target = Target::open(task.options.target.clone(), true)?;
         let max_argument_bytes = target.max_argument_bytes()?;
         let ((to_filter, decoded), (to_target, filtered)) = (sync_channel(1), sync_channel(QUEUED_BATCHES));
-        let mut writer = Writer::new(to_filter, max_argument_bytes, true);
+        let mut writer =
+            Writer::new(to_filter, max_argument_bytes, true).restricted_to(task.options.database);
         writer.keep_expired(true);
         let mut postponed = Postponed::default();
         let (read, sent) = std::thread::scope(|scope| {
             let sender = scope.spawn(move || target.run(filtered));
-            let reader = scope.spawn(move || {
-                rdb::read_file(&mut BufReader::with_capacity(1 << 16, Reader::new(file)), &mut writer)?;
-                writer.flush()
-            });
+            let reader = scope.spawn(move || copy_file(file, &mut writer));
             for batch in decoded {
-                let batch = prepare(task, batch, &mut postponed, state);
+                let batch = prepare(batch, &mut postponed, state);
                 if task.check_cancelled().is_err() || to_target.send(batch).is_err() {
                     break;
                 }
@@ -60,18 +66,34 @@ pub(super) fn load(task: &Task, file: &[Chunk], state: &mut State) -> io::Result
         let report =
             sent.map_err(|error| if is_fatal(&error.to_string()) { permanent(error) } else { error })?;
         task.check_cancelled()?;
-        read.map_err(|error| permanent(format!("cannot read the source's snapshot: {error}")))?;
+        let database =
+            read.map_err(|error| permanent(format!("cannot read the source's snapshot: {error}")))?;
         if report.failed > 0 {
             return Err(permanent(format!("{} not copied; see above", report.failed)));
         }
         state.postponed = postponed;
-        Ok(())
+        Ok(database)
     })
 }
 
-/// Postpones a batch's deadlines, or empties it if its database is not followed.
-fn prepare(task: &Task, mut batch: Batch, postponed: &mut Postponed, state: &mut State) -> Batch {
-    let mut has_library = false;
+fn copy_file(file: &[Chunk], writer: &mut Writer) -> io::Result<u64> {
+    let (mut input, mut warnings) = (BufReader::with_capacity(1 << 16, Reader::new(file)), BTreeSet::new());
+    let summary = rdb::read_records(&mut input, |file, record| match record {
+        Record::Key(key) => rdb::copy_key(file, &key, key.database, writer),
+        Record::Library(code) => writer.library(&code),
+        // A module that is merely loaded may write such data, and the user could not remove it.
+        Record::ModuleData(reason) if warnings.insert(reason.clone()) => {
+            note(format!("warning: module data is not copied: {reason}"));
+            Ok(())
+        }
+        _ => Ok(()),
+    })?;
+    writer.flush()?;
+    Ok(summary.aux.get(&b"repl-stream-db"[..]).and_then(|digits| number(digits)).unwrap_or(0))
+}
+
+/// Postpones a batch's deadlines, and records its libraries.
+fn prepare(mut batch: Batch, postponed: &mut Postponed, state: &mut State) -> Batch {
     for step in &batch.steps {
         if let Step::Library { code } = step {
             let header =
@@ -79,11 +101,7 @@ fn prepare(task: &Task, mut batch: Batch, postponed: &mut Postponed, state: &mut
             state.libraries.extend(
                 header.split_whitespace().find_map(|word| word.strip_prefix("name=")).map(str::to_owned),
             );
-            has_library = true;
         }
-    }
-    if !has_library && !task.follows(batch.database) {
-        return Batch::default();
     }
     let mut commands = Pipeline::default();
     for_each_command(batch.commands.split(), Some(postponed), |command| commands.push_all(command.iter()));

@@ -40,13 +40,16 @@ pub(super) struct State {
     pub(super) serial: u64,
     pub(super) source: String,
     pub(super) fingerprint: u64,
+    /// The only one that is followed.
+    pub(super) database: Option<u64>,
     /// `None` if only a full copy can continue.
     pub(super) position: Option<Position>,
     /// The keys that may differ from the source's at that position.
     pub(super) dirty: Vec<Key>,
     pub(super) libraries: BTreeSet<String>,
     pub(super) postponed: Postponed,
-    pub(super) has_claims: bool,
+    /// Whether some consumer group's `entries-read` must be copied at the end.
+    pub(super) has_uncounted_reads: bool,
     /// The source's own `notify-keyspace-events`, if it was changed.
     pub(super) events_setting: Option<String>,
 }
@@ -70,8 +73,7 @@ pub(super) struct Journal {
     pub(super) link: Link,
     /// Holds the key. Each transaction starts and ends in it.
     pub(super) database: u64,
-    pub(super) key: Vec<u8>,
-    /// Empty if the key does not exist.
+    key: Vec<u8>,
     stored: Vec<u8>,
     /// Otherwise the key's keyspace has no transactions, and there are no commands to commit with it.
     is_transactional: bool,
@@ -86,7 +88,8 @@ impl Journal {
         let state = task.retry(|| {
             let mut state = State::parse(&journal.watch()?)?.unwrap_or_default();
             state.serial = crate::random::number()? >> 1;
-            if std::mem::replace(&mut state.fingerprint, task.fingerprint) != task.fingerprint {
+            if (state.fingerprint, state.database) != (task.fingerprint, task.options.database) {
+                (state.fingerprint, state.database) = (task.fingerprint, task.options.database);
                 state.position = None;
             }
             match journal.execute(&Pipeline::default(), &serde_json::to_vec(&state)?)? {
@@ -97,9 +100,15 @@ impl Journal {
         Ok((journal, state))
     }
 
-    /// The key has left its database.
-    pub(super) fn forget(&mut self) {
-        self.stored.clear();
+    /// Runs `SWAPDB` once, and leaves the key where it is. After an error, the databases may or may not be swapped.
+    pub(super) fn swap(&mut self, first: u64, second: u64) -> io::Result<()> {
+        let other = [first, second].contains(&self.database).then(|| first + second - self.database);
+        if let Some(other) = other {
+            self.link.select(other)?;
+            self.link.require(&[b"SET", &self.key, &self.stored])?;
+        }
+        self.link.require(&[b"SWAPDB", first.to_string().as_bytes(), second.to_string().as_bytes()])?;
+        other.map_or(Ok(()), |_| self.link.require(&[b"DEL", &self.key]).map(drop))
     }
 
     fn watch(&mut self) -> io::Result<Value> {
@@ -107,7 +116,8 @@ impl Journal {
         if self.is_transactional {
             commands.push(&[b"WATCH", &self.key]);
         }
-        commands.push(&[b"GET", &self.key]);
+        // As a write, this is never answered by a stale replica.
+        commands.push(&[b"GETEX", &self.key]);
         Ok(self.link.require_all(self.database, &commands)?.remove(commands.count - 1))
     }
 

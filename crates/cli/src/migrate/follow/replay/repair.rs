@@ -88,7 +88,7 @@ impl Replay<'_> {
             let command =
                 Command::parse(arguments).map_err(|error| recopy::cannot_copy(key, &error.to_string()))?;
             if !matches!(command.spec().name, "multi" | "exec") {
-                let size = Size::of(&command, &self.layout);
+                let size = Size::of(key.0, &command, &self.layout);
                 if self.batch.size.plus(size).is_too_large(&self.layout) {
                     is_confirmed &= self.commit()?;
                 }
@@ -113,12 +113,12 @@ impl Replay<'_> {
             let commands = recopy::commands(&dumps, self.layout.max_argument_bytes, None)?;
             recopy::write(self.task, &mut self.journal.link, &dumps, &commands)?;
         }
-        if self.state.has_claims {
+        if self.state.has_uncounted_reads {
             let copied =
                 copy_read_counters(&mut self.source, &mut self.journal.link, self.task.options.database);
-            self.state.has_claims = self.complaints.tolerate(copied)?.is_none();
+            self.state.has_uncounted_reads = self.complaints.tolerate(copied)?.is_none();
         }
-        Ok(!self.state.has_claims && !self.are_libraries_stale && self.dirty.unordered.is_empty())
+        Ok(!self.state.has_uncounted_reads && !self.are_libraries_stale && self.dirty.unordered.is_empty())
     }
 }
 

@@ -1,16 +1,14 @@
 //! Decides what each command of the stream becomes at the target.
 
-use std::io;
-
 use keypact_data::{Command, Place};
 use keypact_resp::Arguments;
 
-use super::{Replay, Stop};
+use super::{Replay, Stop, streams};
 use crate::migrate::follow::batch::{Entry, Size, keys};
-use crate::migrate::follow::layout::DATABASES;
+use crate::migrate::follow::layout::{DATABASES, Layout};
 use crate::migrate::follow::snapshot::purge;
 use crate::migrate::follow::task::{End, Key};
-use crate::migrate::link::{Pipeline, bytes, error_in, items, number, permanent};
+use crate::migrate::link::{Pipeline, bytes, items, number, permanent};
 
 /// Payloads of this type and later ones can hold field deadlines, which a copy postpones.
 const FIRST_TYPE_WITH_DEADLINES: u8 = 22;
@@ -29,9 +27,19 @@ impl Replay<'_> {
     pub(super) fn add_unit(&mut self, commands: impl IntoIterator<Item = Arguments>) -> Result<(), Stop> {
         let mut database = self.position.as_ref().map_or(0, |position| position.database);
         let (mut actions, mut total) = (Vec::new(), Size::default());
+        let mut has_uncounted_reads = false;
         for command in commands {
-            actions.extend(self.translate(command, &mut database)?);
+            streams::track_reads(&command, &mut has_uncounted_reads);
+            match streams::split(&command) {
+                Some(commands) => {
+                    for command in commands {
+                        actions.extend(self.translate(command, &mut database)?);
+                    }
+                }
+                None => actions.extend(self.translate(command, &mut database)?),
+            }
         }
+        self.state.has_uncounted_reads |= has_uncounted_reads;
         for action in &actions {
             if let Action::Replay(_, _, size) = action {
                 total = total.plus(*size);
@@ -96,7 +104,11 @@ impl Replay<'_> {
         let is_beyond = |database: u64| database >= DATABASES && self.task.follows(database);
         match &action {
             Some(Action::Copy(keys)) if keys.iter().any(|key| is_beyond(key.0)) => {
-                Err(permanent(format!("the source wrote to a database above {}", DATABASES - 1)).into())
+                // Without a position, the next run does not stop at the same command.
+                self.tear()?;
+                let last = DATABASES - 1;
+                Err(permanent(format!("the source wrote to a database above {last}, which Keypact lacks"))
+                    .into())
             }
             _ => Ok(action),
         }
@@ -106,7 +118,7 @@ impl Replay<'_> {
         let is_replayable = |(database, key, _): (u64, &[u8], bool)| {
             database < DATABASES && self.task.follows(database) && self.layout.is_transactional(database, key)
         };
-        let (name, size) = (command.spec().name, Size::of(&command, &self.layout));
+        let (name, size) = (command.spec().name, Size::of(database, &command, &self.layout));
         // The order of `SORT ALPHA` depends on the source's locale, and its patterns read keys that it does not name.
         let needs_copy = name == "sort"
             || (name == "restore"
@@ -120,17 +132,13 @@ impl Replay<'_> {
             let written: Vec<Key> = written.map(|(database, key, _)| (database, key.to_vec())).collect();
             return (!written.is_empty()).then_some(Action::Copy(written));
         }
-        self.state.has_claims |= name == "xclaim";
-        let rewritten = match name {
-            "xadd" | "xtrim" => without_limit(command.arguments()),
-            _ => self.state.postponed.rewrite(name, command.arguments()),
-        };
+        let rewritten = self.state.postponed.rewrite(name, command.arguments());
         let command = rewritten.and_then(|arguments| Command::parse(arguments).ok()).unwrap_or(command);
         Some(Action::Replay(database, command, size))
     }
 
     /// For a command that Keypact lacks.
-    fn ask_for_keys(&mut self, command: &Arguments, database: u64) -> io::Result<Vec<Key>> {
+    fn ask_for_keys(&mut self, command: &Arguments, database: u64) -> Result<Vec<Key>, Stop> {
         let mut request = Pipeline::default();
         request.push(&[&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(command.iter()).collect::<Vec<_>>());
         let name = command.get(0).unwrap_or_default().escape_ascii();
@@ -143,12 +151,13 @@ impl Replay<'_> {
                         .map(|key| (database, bytes(key).to_vec()))
                         .collect());
                 }
-                None if !self.task.has_given_up() => {}
-                _ => {
-                    return Err(permanent(format!(
-                        "the source ran {name}, which Keypact lacks and whose keys are unknown"
-                    )));
+                Some(_) => {
+                    let reason =
+                        format!("the source ran {name}, which Keypact lacks and whose keys are unknown");
+                    return Err(Stop::NeedsFullCopy(reason));
                 }
+                None if self.task.has_given_up() => return Err(Stop::End(End::Unreachable)),
+                None => {}
             }
         }
     }
@@ -163,8 +172,9 @@ impl Replay<'_> {
         }
         let command =
             Command::from_parts(&[if database.is_some() { &b"FLUSHDB"[..] } else { b"FLUSHALL" }]).ok()?;
-        let size = Size::of(&command, &self.layout);
-        Some(Action::Replay(database.unwrap_or(self.journal.database), command, size))
+        let database = database.unwrap_or(self.journal.database);
+        let size = Size::of(database, &command, &self.layout);
+        Some(Action::Replay(database, command, size))
     }
 
     /// `SWAPDB` cannot be repeated and cannot share a transaction with the position, so any doubt leads to a full copy.
@@ -174,32 +184,17 @@ impl Replay<'_> {
         }
         self.tear()?;
         let needs_full_copy = |reason: &str| Stop::NeedsFullCopy(format!("the source ran SWAPDB, {reason}"));
-        if self.task.options.database.is_some() || !self.layout.is_all_transactional || self.dirty.len() > 0 {
+        if self.task.options.database.is_some()
+            || !self.layout.is_all_transactional
+            || !self.dirty.unordered.is_empty()
+        {
             return Err(needs_full_copy("which cannot be replayed"));
         }
-        let home = self.journal.database;
-        let (target, key) = (&mut self.journal.link, &self.journal.key);
-        let reply = target.call(&[b"SWAPDB", first.to_string().as_bytes(), second.to_string().as_bytes()]);
-        if let Some(error) = reply.map_or_else(|error| Some(error.to_string()), |reply| error_in(&reply)) {
-            return Err(needs_full_copy(&format!("which failed at the target: {error}")));
-        }
-        if home == first || home == second {
-            self.task.retry(|| {
-                target.select(first + second - home)?;
-                target.require(&[b"DEL", key])
-            })?;
-            self.journal.forget();
-        }
+        self.journal.swap(first, second).map_err(|error| needs_full_copy(&format!("and {error}")))?;
+        self.dirty.swap(first, second);
+        self.layout = self.task.retry(|| Layout::read(&mut self.journal.link, self.journal.database))?;
+        // They name their databases as these were at the time of reading.
+        self.copies.clear();
         Ok(())
     }
-}
-
-/// A primary turns approximate trimming into exact trimming but keeps its `LIMIT`, which only a replica may then receive.
-fn without_limit(command: &Arguments) -> Option<Arguments> {
-    const LAST_OPTION: usize = 12;
-    let is = |at: usize, word: &[u8]| command.get(at).is_some_and(|found| found.eq_ignore_ascii_case(word));
-    let is_id = |at: usize| command.get(at).is_some_and(|word| word.contains(&b'-')) && !is(at - 1, b"=");
-    let at = (2..command.len().min(LAST_OPTION)).take_while(|at| !is_id(*at)).find(|at| is(*at, b"LIMIT"))?;
-    let parts = command.iter().enumerate().filter(|(index, _)| !(at..=at + 1).contains(index));
-    Some(Arguments::from_parts(&parts.map(|(_, part)| part).collect::<Vec<_>>()))
 }
