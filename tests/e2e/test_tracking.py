@@ -1,16 +1,14 @@
-"""`CLIENT TRACKING`: the same messages as Valkey's, and no stale cache when the cluster changes."""
+"""`CLIENT TRACKING`: the same messages as Valkey's and Redis's, and no stale cache when the cluster changes."""
 
-import os
-import subprocess
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pytest
 import redis
 from harness import Connection, Error, encode, wait_for
-from ports import free_port
 from redis.cache import CacheConfig
+from reference_servers import REDIS_8, VALKEY, reference_server
 
-VALKEY = os.environ.get("KEYPACT_VALKEY_BIN", "valkey-server")
 EVERYTHING = None
 
 
@@ -71,17 +69,14 @@ def connect():
 
 
 @pytest.fixture(scope="module")
-def valkey(tmp_path_factory):
-    class Server:
-        host, port = "127.0.0.1", free_port()
-
-    command = [VALKEY, "--bind", Server.host, "--port", str(Server.port), "--save", "", "--logfile", "log"]
-    with subprocess.Popen(command, cwd=tmp_path_factory.mktemp("valkey")) as process:
-        try:
-            wait_for(lambda: Connection(Server.host, Server.port), "Valkey").close()
-            yield Server
-        finally:
-            process.kill()
+def controls(tmp_path_factory):
+    with ExitStack() as cleanup:
+        addresses = {}
+        for program in (VALKEY, REDIS_8):
+            connection = cleanup.enter_context(reference_server(program, tmp_path_factory.mktemp(program)))
+            host, port = connection.socket.getpeername()
+            addresses[program] = SimpleNamespace(host=host, port=port)
+        yield addresses
 
 
 # `a` tracks, `b` writes and `s` is subscribed with RESP2. `$s` is a connection's id.
@@ -101,6 +96,18 @@ SCRIPTS = {
     "scripts": """a CLIENT TRACKING ON; a EVAL redis.call('get','undeclared') 1 declared; b SET declared 1;
         b SET undeclared 1; a EVAL redis.call('incr','k') 1 k; b INCR k; a EVAL_RO redis.call('get',KEYS[1]) 1 k;
         b EVAL redis.call('incr','k') 1 k""",
+    "transactions": """a CLIENT TRACKING ON; a MULTI; a GET k; a INCR l; a EXEC; b SET l 5; b MULTI; b SET k 1; b EXEC;
+        a MULTI; a GET k; a DISCARD; b SET k 2; a LLEN q; b RPUSH q 1; a LLEN q; b BLPOP q 1; a XREAD STREAMS x 0;
+        b XADD x 1 f v; a GET k; b RENAME k m; a GET n; b COPY m n;
+        a MULTI; a EVAL redis.call('get','undeclared') 1 k; a EXEC; b SET k 3; b SET undeclared 1""",
+    "fields": """a CLIENT TRACKING ON; b HSET h f 1 g 2 i 3; a HTTL h FIELDS 1 f; b HEXPIRE h 1000 FIELDS 1 f; a HGET h f;
+        b HPERSIST h FIELDS 1 f; a HLEN h; b HGETEX h FIELDS 1 f; b HGETEX h EX 1000 FIELDS 1 f; a HEXISTS h g;
+        b HGETDEL h FIELDS 1 g; a HPEXPIRETIME h FIELDS 1 i; b HSETEX h EX 1000 FIELDS 1 g 1; a HSTRLEN h i;
+        b HEXPIRE h 0 FIELDS 1 i; a HGETEX h FIELDS 1 f; b DEL h""",
+    "conditions": """a CLIENT TRACKING ON; b SET k 1; a GET k; b SET k 2 IFEQ 0; b SET k 2 IFEQ 1; a GET k; b DELIFEQ k 1;
+        b DELIFEQ k 2; a MGET k l; b MSETEX 2 k 1 l 1 XX EX 1000; b MSETEX 2 k 1 l 1 EX 1000""",
+    "redis 8": """a CLIENT TRACKING ON; b SET k 1; a DIGEST k; b DELEX k IFEQ 2; b INCREX k; a GET k; b DELEX k IFEQ 2;
+        b XADD x 1 f v; a XLEN x; b XDELEX x IDS 1 1; b SET l a; a GET k; b BITOP ONE k l m""",
     "redirect": """a HELLO 2; a CLIENT TRACKING ON REDIRECT $s; a GET k; b SET k 1; b FLUSHALL; a CLIENT TRACKING OFF;
         a CLIENT TRACKING ON REDIRECT $b BCAST; a SET k 2; a CLIENT TRACKING OFF; a CLIENT TRACKING ON; a GET k; b DEL k""",
     "broken redirect": """a CLIENT TRACKING ON REDIRECT $s; a CLIENT GETREDIR; a GET k; b CLIENT KILL ID $s; b SET k 1;
@@ -150,8 +157,8 @@ def transcript(script, server, connect):
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_replies_and_messages_are_valkeys(shared_cluster, valkey, connect, name):
-    expected = transcript(SCRIPTS[name], valkey, connect)
+def test_replies_and_messages_are_the_controls(shared_cluster, controls, connect, name):
+    expected = transcript(SCRIPTS[name], controls[REDIS_8 if name == "redis 8" else VALKEY], connect)
     for node in (shared_cluster.leader(), shared_cluster.followers()[0]):
         connect(node, "ON").cache("warm")
         assert transcript(SCRIPTS[name], node, connect) == expected, node
@@ -181,8 +188,10 @@ def test_the_table_is_bounded_and_reported(shared_cluster, connect):
     client, broadcast = connect(node, "ON"), connect(node, "ON", "BCAST", "PREFIX", "none:", "NOLOOP")
     client.cache("bounded:0")
     client("MGET", *[f"bounded:{n}" for n in range(3_000)])
+    wait_for(lambda: node.client().info()["tracking_clients"] == 2, "earlier tests' clients to leave")
     info = node.client().info()
-    assert (info["tracking_clients"], info["tracking_total_prefixes"]) == (2, 1)
+    assert info["tracking_total_prefixes"] == 1
+    assert "\nkeypact_tracking_clients 2\n" in node.http("/metrics")[1]
     assert info["tracking_total_items"] >= info["tracking_total_keys"] >= 3_000
     assert b" flags=t " in client("CLIENT", "INFO") and b" redir=0 " in client("CLIENT", "INFO")
     assert b" flags=tB " in broadcast("CLIENT", "INFO")
@@ -199,6 +208,7 @@ def test_the_table_is_bounded_and_reported(shared_cluster, connect):
 def test_bcast_names_only_keys_that_the_user_may_read(shared_cluster, connect):
     node = shared_cluster.leader()
     assert node("ACL", "SETUSER", "narrow", "on", "nopass", "+@all", "%R~seen:*", "%W~written:*") == "OK"
+    connect(node, "ON").cache("warm")
     client = connect(node)
     wait_for(lambda: client("AUTH", "narrow", "any") == "OK")
     assert client("CLIENT", "TRACKING", "ON", "BCAST") == "OK"
@@ -235,6 +245,85 @@ def test_writes_and_expiry_at_any_node_invalidate_only_their_key(shared_cluster,
 
     wait_for(lambda: all([is_fresh(at) for at in range(3)]), "the key to leave all caches")
     assert f"{name}:kept" not in seen
+
+
+def test_an_expired_field_invalidates_its_hash(shared_cluster, connect):
+    writer, client = shared_cluster.leader(), connect(shared_cluster.followers()[0], "ON")
+    client.cache("warm")
+
+    def is_cached_before_expiry():
+        writer("HSET", "fields", "kept", 1, "brief", 1)
+        writer("HPEXPIRE", "fields", 300, "FIELDS", 1, "brief")
+        client.invalidated()
+        return client("HLEN", "fields") == 2 and not client.invalidated()
+
+    wait_for(is_cached_before_expiry)
+    client.wait_for_invalidation("fields")
+    assert client("HLEN", "fields") == 1
+
+
+def test_reads_and_writes_across_partitions_are_tracked(shared_cluster, connect):
+    writer, client = connect(shared_cluster.nodes[0]), connect(shared_cluster.nodes[1], "ON")
+    assert writer("KEYSPACE", "CREATE", "wide", "PARTITIONS", 4) == "OK"
+    keys = [f"wide:{n}" for n in range(8)]
+    wait_for(lambda: writer("MSET", *[word for key in keys for word in (key, 0)]) == "OK")
+
+    def script(command):
+        return [("MULTI",), *[("EVAL", f"redis.call('{command}', KEYS[1])", 1, key) for key in keys], ("EXEC",)]
+
+    def transaction(command):
+        return [("MULTI",), *[(command, key) for key in keys], ("EXEC",)]
+
+    def succeeds(connection, commands):
+        return not any([isinstance(connection(*command), Error) for command in commands])
+
+    for read, write in [
+        ([("MGET", *keys)], transaction("INCR")),
+        (transaction("GET"), script("INCR")),
+        ([("EXISTS", *keys)], [("DEL", *keys)]),
+    ]:
+        wait_for(lambda read=read: succeeds(client, read) and not client.invalidated(), "the keys to be cached")
+        wait_for(lambda write=write: succeeds(writer, write))
+        seen = set()
+        wait_for(lambda seen=seen: seen.update(client.invalidated()) or EVERYTHING in seen or seen == set(keys), write)
+    # No leader reports what this script reads.
+    undeclared = [("MULTI",), ("EVAL", "redis.call('get', 'undeclared')", 1, "declared"), ("GET", keys[0]), ("EXEC",)]
+    wait_for(lambda: succeeds(client, undeclared))
+    assert EVERYTHING in client.invalidated()
+
+
+def test_a_redirect_to_another_node_delivers_or_breaks(cluster, connect):
+    leader, (near, far) = cluster.leader(), cluster.followers()
+
+    def redirect():
+        listener, client = connect(far, protocol=2), connect(near)
+        target = listener("CLIENT", "ID")
+        listener("SUBSCRIBE", "__redis__:invalidate")
+        wait_for(lambda: client("CLIENT", "TRACKING", "ON", "REDIRECT", target) == "OK")
+        assert client("CLIENT", "GETREDIR") == target
+        return listener, client, target
+
+    def wait_until_broken(client, target):
+        wait_for(lambda: client("PING") and [b"tracking-redir-broken", target] in client.pushes)
+        assert b"broken_redirect" in client("CLIENT", "TRACKINGINFO")[1]
+
+    connect(near, "ON").cache("warm")
+    listener, client, target = redirect()
+    assert "does not exist" in connect(near)("CLIENT", "TRACKING", "ON", "REDIRECT", target + 1_000)
+    keys = [b"%0200d" % n for n in range(3_000)]
+    client("MGET", *keys)
+    assert leader("MSET", *[word for key in keys for word in (key, 1)]) == "OK"
+    assert [listener.read() for _ in keys] == [[b"message", b"__redis__:invalidate", [key]] for key in keys]
+    assert leader("FLUSHALL") == "OK"
+    assert listener.read() == [b"message", b"__redis__:invalidate", EVERYTHING]
+    listener.close()
+    wait_until_broken(client, target)
+    # Without heartbeats from the tracking connection's node, the listener is disconnected.
+    listener, client, target = redirect()
+    near.pause()
+    listener.input.read()
+    near.resume()
+    wait_until_broken(client, target)
 
 
 def test_eviction_splits_drops_and_new_databases_invalidate(shared_cluster, connect):
@@ -280,7 +369,7 @@ def test_a_cache_survives_a_lost_follower_but_not_a_lost_leader(cluster, connect
     client.wait_for_invalidation("k")
 
 
-def test_redis_pys_cache_follows_writes_through_a_failover(cluster, valkey):
+def test_redis_pys_cache_follows_writes_through_a_failover(cluster, controls):
     def check(reader, writer, fail_over):
         cached = redis.Redis(reader.host, reader.port, protocol=3, cache_config=CacheConfig())
         plain, statistics = redis.Redis(writer.host, writer.port), redis.Redis(reader.host, reader.port)
@@ -298,5 +387,6 @@ def test_redis_pys_cache_follows_writes_through_a_failover(cluster, valkey):
             wait_for(lambda value=value: plain.set("page", value))
             wait_for(lambda value=value: is_served_from_cache(value), f"{value} to be cached")
 
-    check(valkey, valkey, None)
+    # The cache refuses a server whose name is not `redis`.
+    check(controls[REDIS_8], controls[REDIS_8], None)
     check(*cluster.followers(), cluster.leader().kill)

@@ -272,7 +272,8 @@ impl Sessions {
     fn exec(&mut self, cx: &mut Services<'_>, caller: Caller) -> Result<Started, ErrorReply> {
         let client = self.clients.entry(caller.session).or_default();
         let transaction = client.transaction.take().ok_or(ErrorReply::err("EXEC without MULTI"))?;
-        self.tracking.observe_transaction(cx, caller.session, client.database, transaction.commands());
+        let tracks_script =
+            self.tracking.observe_transaction(cx, caller.session, client.database, transaction.commands());
         let watches = self.watches.of(caller.session, cx.catalog());
         let plan = transaction.plan(cx, &mut self.scripts, client.database, watches);
         let plan = match plan {
@@ -282,6 +283,10 @@ impl Sessions {
                 return Ok(Started::Answered(reply));
             }
         };
+        // In such a transaction, nobody reports which keys a script reads.
+        if tracks_script && plan.is_across(cx) {
+            self.tracking.flush_cache(cx, caller.session);
+        }
         if !plan.entry.as_ref().is_some_and(|(entry, _)| Request::is_carried_by(entry)) {
             self.watches.consumed(caller.session);
         }

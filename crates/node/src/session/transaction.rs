@@ -43,6 +43,16 @@ pub(super) struct Plan {
     pub(super) execution: Option<Execution>,
 }
 
+impl Plan {
+    /// Whether it runs as a transaction across partitions. O(keys).
+    pub(super) fn is_across(&self, cx: &Services<'_>) -> bool {
+        self.entry.as_ref().is_some_and(|(entry, routing)| {
+            Request::is_carried_by(entry)
+                || spans_partitions(cx, routing.database, core::slice::from_ref(entry))
+        })
+    }
+}
+
 /// Where one element of the reply comes from.
 enum Source {
     Entry,

@@ -72,8 +72,10 @@ pub(super) fn hello(core: &mut Core, id: SessionId, command: &Command) -> Reply 
     let role = if crate::sentinel::is_replica(core) { "replica" } else { "master" };
     let connection = core.world.clients.current(id);
     (connection.profile.version, connection.profile.name) = (version, name);
+    // redis-py's client-side cache, which needs RESP3, refuses a server with any other name.
+    let server = if version == Version::Resp3 { "redis" } else { "keypact" };
     let fields = [
-        ("server", Value::bulk("keypact")),
+        ("server", Value::bulk(server)),
         ("version", Value::bulk(REDIS_VERSION)),
         ("proto", Value::Integer(if version == Version::Resp3 { 3 } else { 2 })),
         ("id", integer(connection.number)),

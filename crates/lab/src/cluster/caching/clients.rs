@@ -97,19 +97,24 @@ impl CachingClients {
                 connection.send(id, "CLIENT CACHING YES", Purpose::Nothing, out);
             }
             let read = keyspace.read(&key);
-            let command = match random.below(8) {
-                0 => {
-                    connection.send(id, "MULTI", Purpose::Nothing, out);
-                    connection.send(id, &read, Purpose::Nothing, out);
-                    "EXEC".to_owned()
-                }
+            let mut command = match random.below(8) {
                 // The script reads a key that it does not declare.
-                1 => {
+                0 => {
                     let declared = keyspace.recent_key(3, now_ns, random);
                     format!("EVAL return(redis.call(unpack(ARGV))) 1 {declared} {read}")
                 }
                 _ => read,
             };
+            if random.chance(150_000) {
+                connection.send(id, "MULTI", Purpose::Nothing, out);
+                // Its key may be in another partition.
+                if random.chance(300_000) {
+                    let other = keyspace.recent_key(3, now_ns, random);
+                    connection.send(id, &keyspace.read(&other), Purpose::Nothing, out);
+                }
+                connection.send(id, &command, Purpose::Nothing, out);
+                command = "EXEC".to_owned();
+            }
             let is_from_leader = keyspace.is_read_at_leader && !connection.is_read_only;
             connection.send(id, &command, Purpose::Fill(key, is_from_leader), out);
         }

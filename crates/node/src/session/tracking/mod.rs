@@ -233,19 +233,20 @@ impl Tracking {
             "xread" if matches!(blocking::timeout_ms(command), Ok(Some(_))) => {
                 reader.blocked_read = Some(command.clone()).filter(|_| !reader.options.is_broadcast)
             }
-            _ => self.record(cx, caller.session, database, command, false),
+            _ => self.record(cx, caller.session, database, command),
         }
     }
 
-    /// Called before `EXEC` runs the queued commands.
+    /// Called before `EXEC` runs the queued commands. Returns whether the keys that a script reads must be reported.
     pub(super) fn observe_transaction(
         &mut self,
         cx: &mut Services<'_>,
         session: SessionId,
         mut database: u8,
         commands: &[Command],
-    ) {
-        let Some(reader) = self.readers.get(&session) else { return };
+    ) -> bool {
+        let Some(reader) = self.readers.get(&session) else { return false };
+        let (is_broadcast, mut has_script) = (reader.options.is_broadcast, false);
         let (mut is_tracked, mut budget) = (reader.tracks_transaction, COMMAND_KEYS_MAX);
         for command in commands {
             let options = &self.readers[&session].options;
@@ -254,37 +255,33 @@ impl Tracking {
                 "client|caching" if check_mark(options, command).is_ok() => is_tracked = options.is_opt_in,
                 _ if is_tracked && is_read(command) => {
                     let Some(left) = budget.checked_sub(command.keys().take(budget + 1).count()) else {
-                        return self.flush_cache(cx, session);
+                        self.flush_cache(cx, session);
+                        return false;
                     };
                     budget = left;
-                    self.record(cx, session, database, command, true);
+                    has_script |= scripts::is_invocation(command);
+                    self.record(cx, session, database, command);
                 }
                 _ => {}
             }
         }
+        has_script && !is_broadcast
     }
 
-    fn record(
-        &mut self,
-        cx: &mut Services<'_>,
-        session: SessionId,
-        database: u8,
-        command: &Command,
-        is_queued: bool,
-    ) {
+    fn record(&mut self, cx: &mut Services<'_>, session: SessionId, database: u8, command: &Command) {
         let Some(reader) = self.readers.get_mut(&session).filter(|_| is_read(command)) else { return };
         if command.keys().nth(COMMAND_KEYS_MAX).is_some() {
             return self.flush_cache(cx, session);
         }
         let is_script = scripts::is_invocation(command);
-        let (mut is_covered, mut last, mut spans_groups) = (true, None, false);
+        let (mut is_covered, mut last) = (true, None);
         // A script without keys runs in the partition of the empty key.
         let keyless = (is_script && command.keys().next().is_none()).then_some(&b""[..]);
         // A database that does not exist yet is as reachable as that of `default`.
-        let locate = |key: &[u8]| cx.locate(database, key).or_else(|| cx.locate(cx.catalog().default_database(), key));
+        let locate =
+            |key: &[u8]| cx.locate(database, key).or_else(|| cx.locate(cx.catalog().default_database(), key));
         for group in command.keys().chain(keyless).filter_map(locate) {
-            if last != Some(group) {
-                spans_groups |= last.replace(group).is_some();
+            if last.replace(group) != Some(group) {
                 is_covered &= self.subscription.covers(cx, group);
                 reader.groups.insert(group);
                 reader.databases.insert(database);
@@ -293,8 +290,8 @@ impl Tracking {
         reader.tracks_scripts |= is_script;
         if !is_covered {
             reader.reject(cx, session, command);
-        } else if !reader.options.is_broadcast && (!is_script || is_queued || spans_groups) {
-            // A leader reports what a script reads, unless the script runs in a transaction across partitions.
+        } else if !reader.options.is_broadcast && !is_script {
+            // A script's leader reports what it reads.
             command.keys().for_each(|key| self.insert(cx, session, key));
         }
     }
