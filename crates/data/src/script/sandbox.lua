@@ -51,6 +51,8 @@ local function caught_as_text(ok, ...)
     if ok then return ok, ... end
     local problem = normalize((...))
     if type(problem) == "table" and type(rawget(problem, "err")) == "string" then return ok, problem.err end
+    -- A line of this file would mean nothing to the script's author.
+    if type(problem) == "string" then problem = string.gsub(problem, "^sandbox:%d+: ", "") end
     return ok, problem
 end
 
