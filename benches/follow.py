@@ -45,7 +45,8 @@ def watch(target: Server, seen: list[tuple[float, int]], stop: threading.Event) 
     with socket.create_connection(("127.0.0.1", target.port)) as connection, connection.makefile("rb") as replies:
         while not stop.wait(0.02):
             connection.sendall(encode(["GET", "clock"]))
-            clock = int(replies.readline()) if replies.readline()[:2] not in (b"$-", b"-T", b"-C") else 0
+            head = replies.readline()
+            clock = int(replies.readline()) if head[1:2].isdigit() else 0
             seen.append((time.monotonic(), clock))
 
 

@@ -1,6 +1,7 @@
 """`keypact import --follow` and `--compare`, against Redis 7.0, Redis 8 and Valkey."""
 
 import json
+import math
 import os
 import signal
 import subprocess
@@ -210,8 +211,9 @@ def test_every_kind_of_write_is_followed(node, start_source, follow, program, op
 
 
 @contextmanager
-def job_queue(source):
-    """Moves jobs through a queue and counts them, until the block ends."""
+def job_queue(source, jobs=math.inf):
+    """Moves jobs through a queue and counts them, until the block ends. Pauses at `source.jobs` jobs."""
+    source.jobs = jobs
     step = [
         *["INCR produced", "LPUSH queue:waiting job", "LPUSH queue:waiting job", "XADD queue:log MAXLEN ~ 50 * a b"],
         *["MULTI", "LMOVE queue:waiting queue:active RIGHT LEFT", "DECR queue:left", "INCR right", "EXEC"],
@@ -223,8 +225,9 @@ def job_queue(source):
     def work():
         while not stop.wait(0.005):
             try:
-                source.run(*step)
-            except (OSError, AssertionError):
+                if int(source("GET", "right") or 0) < source.jobs:
+                    source.run(*step)
+            except (OSError, AssertionError, ValueError):
                 continue
 
     thread = threading.Thread(target=work)
@@ -238,7 +241,9 @@ def job_queue(source):
 
 def advance(source, node, follower):
     """Waits for further jobs to arrive, and checks that the target shows only whole transactions."""
-    goal = int(wait_for(lambda: source("GET", "right"))) + 20
+    goal = wait_for(lambda: int(source("GET", "right") or 0)) + 10
+    # More follow, so that the next fault meets writes in flight, but a slow machine can still catch up.
+    source.jobs = goal + 30
 
     def has_arrived():
         if isinstance(pair := node("MGET", "queue:left", "right"), Error):
@@ -255,7 +260,7 @@ def test_a_job_queue_moves_whole_through_kills_of_each_side(cluster, start_sourc
     source = start_source("--appendonly", "yes")
     assert not partitions or cluster.nodes[0]("KEYSPACE", "CREATE", "queue", "PARTITIONS", partitions) == "OK"
     leader, witness = cluster.leader(), cluster.followers()[0]
-    with job_queue(source):
+    with job_queue(source, jobs=30):
         follower = follow(source, leader).following()
         for _ in range(3):
             advance(source, witness, follower)
@@ -269,7 +274,7 @@ def test_a_job_queue_moves_whole_through_kills_of_each_side(cluster, start_sourc
         assert source.info("sync_full") == "1"
         source.kill()
         source.start()
-        follower.wait(lambda: follower.status()["full_copies"] == 1, "a new copy")
+        follower.wait(lambda: follower.status().get("full_copies") == 1, "a new copy")
         advance(source, witness, follower)
     follower.finish()
     assert_equal(source, witness)
@@ -482,3 +487,32 @@ def test_finishing_without_the_source_restores_the_deadlines(node, start_source,
     source.kill()
     follower.finish(code=1)
     assert (node("KEYS", "*"), node("PEXPIRETIME", "key")) == ([b"key"], FUTURE_MS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("program", ["redis8", "valkey"])
+def test_a_failover_in_a_redis_cluster_needs_no_new_copy(node, start_source, follow, program):
+    primary, replica = [start_source("--cluster-enabled", "yes", program=program) for _ in range(2)]
+    primary.run("CLUSTER ADDSLOTSRANGE 0 16383", f"CLUSTER MEET 127.0.0.1 {replica.port} {replica.port + 1}")
+    wait_for(lambda: replica("CLUSTER", "REPLICATE", primary("CLUSTER", "MYID")) == "OK")
+    wait_for(lambda: primary("INCR", "counter") == 1)
+    wait_for(lambda: len(primary("CLUSTER", "SLOTS")[0]) == 4 and replica.info("master_link_status") == "up")
+    follower = follow(primary, node).following()
+    primary.run("INCR counter", "CLIENT PAUSE 60000 WRITE")
+    wait_for(lambda: replica.info("master_repl_offset") == primary.info("master_repl_offset"))
+    primary.kill()
+    replica.run("CLUSTER FAILOVER TAKEOVER")
+    wait_for(lambda: replica("INCR", "counter") == 3)
+    follower.wait(lambda: node("GET", "counter") == b"3", "the new primary's write")
+    assert follower.finish()["full_copies"] == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("policy", ["raft --partitions 4 --reads stale", "gossip", "leader-follower --acks 0"])
+def test_large_transactions_reach_any_default_keyspace(make_cluster, start_source, follow, policy):
+    node, source = make_cluster(1, init=("--replication", *policy.split())).nodes[0], start_source()
+    follower = follow(source, node).following()
+    script = "for n = 1, 20000 do redis.call('INCR', n % 500) redis.call('PEXPIREAT', n % 500, ARGV[1]) end"
+    source.run("SET gone 1", "FLUSHALL", ("EVAL", script, 0, FUTURE_MS), *[f"RENAME {n} to:{n}" for n in range(50)])
+    assert follower.finish()["full_copies"] == 1
+    assert_equal(source, node)
