@@ -99,14 +99,9 @@ pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Outc
             Ok(Value::ok())
         }
         (name, _) if name.ends_with("subscribe") => crate::sentinel::change_subscriptions(core, id, command),
-        ("acl", subcommand) => {
-            return acl::execute(core, id, subcommand, command)
-                .unwrap_or_else(|error| Outcome::Reply(error.into()));
-        }
+        ("acl", subcommand) => return later(acl::execute(core, id, subcommand, command)),
         ("metrics", _) => Ok(verbatim(Box::new(core.report()).encode())),
-        ("client", "tracking") => {
-            return tracking::switch(core, id, command).unwrap_or_else(|error| Outcome::Reply(error.into()));
-        }
+        ("client", "tracking") => return later(tracking::switch(core, id, command)),
         ("client", "getredir") => Ok(Value::Integer(tracking::redirect(core, id))),
         ("client", "trackinginfo") => Ok(tracking::info(core, id)),
         ("client", "list" | "kill" | "unblock") => return later(cluster_clients::execute(core, id, command)),

@@ -10,6 +10,7 @@ mod world;
 
 use std::cell::RefCell;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,7 +105,8 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
         tracing::info!("using the portable platform path: no io_uring, direct I/O or CLOCK_BOOTTIME");
     }
     let opened = disk::recover(&settings, &identity, node_options, &files, folder)?;
-    let (served, awaiting_exit) = serve(settings, options, opened, identity, tls, (listeners, sentinel), shutdown)?;
+    let (served, awaiting_exit) =
+        serve(settings, options, opened, identity, tls, (listeners, sentinel), shutdown)?;
     // In this order, so that whoever has sent `SHUTDOWN` can start the node again at once.
     drop(files);
     drop(awaiting_exit);
@@ -124,7 +126,7 @@ fn serve(
     tls: Option<Arc<Tls>>,
     (listeners, sentinel): (Listeners, Option<std::net::TcpListener>),
     shutdown: &Shutdown,
-) -> Result<(Served, Vec<std::os::fd::OwnedFd>), ServeError> {
+) -> Result<(Served, Vec<OwnedFd>), ServeError> {
     let Opened { node, recovered, checkpoints, folder, witness } = opened;
     let (credentials, directory) = (credentials(&identity, &node), settings.folder.clone());
     let runtime = build_runtime().map_err(system("start the runtime"))?;
@@ -182,7 +184,10 @@ fn serve(
     // A panic of that thread has been printed.
     let _ = http.join();
     result?;
-    let mut core = Rc::into_inner(engine).expect("the tasks ended with the runtime").into_core();
+    finish(Rc::into_inner(engine).expect("the tasks ended with the runtime").into_core())
+}
+
+fn finish(mut core: Core) -> Result<(Served, Vec<OwnedFd>), ServeError> {
     let clients = &core.world.clients;
     let served = Served { connections: clients.accepted, commands: clients.statistics.lifetime_commands };
     let awaiting_exit = std::mem::take(&mut core.tasks.awaiting_exit);
