@@ -5,11 +5,14 @@ from types import SimpleNamespace
 
 import pytest
 import redis
+from conftest import cluster_factory
 from harness import Connection, Error, encode, wait_for
 from redis.cache import CacheConfig
 from reference_servers import REDIS_8, VALKEY, reference_server
 
 EVERYTHING = None
+# For tests of exact messages. On a busy machine, a needless election would invalidate everything.
+CALM = {"election_timeout_ms": 1500}
 
 
 class Push(list):
@@ -66,6 +69,12 @@ class Client(Connection):
 def connect():
     with ExitStack() as cleanup:
         yield lambda node, *args, **options: cleanup.enter_context(Client((node.host, node.port), *args, **options))
+
+
+@pytest.fixture(scope="module")
+def calm_cluster(tmp_path_factory):
+    with cluster_factory(tmp_path_factory) as make:
+        yield make(**CALM)
 
 
 @pytest.fixture(scope="module")
@@ -157,15 +166,15 @@ def transcript(script, server, connect):
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_replies_and_messages_are_the_controls(shared_cluster, controls, connect, name):
+def test_replies_and_messages_are_the_controls(calm_cluster, controls, connect, name):
     expected = transcript(SCRIPTS[name], controls[REDIS_8 if name == "redis 8" else VALKEY], connect)
-    for node in (shared_cluster.leader(), shared_cluster.followers()[0]):
+    for node in (calm_cluster.leader(), calm_cluster.followers()[0]):
         connect(node, "ON").cache("warm")
         assert transcript(SCRIPTS[name], node, connect) == expected, node
 
 
-def test_an_invalidation_follows_the_replies_in_flight_except_a_blocked_one(shared_cluster, connect):
-    node = shared_cluster.followers()[0]
+def test_an_invalidation_follows_the_replies_in_flight_except_a_blocked_one(calm_cluster, connect):
+    node = calm_cluster.followers()[0]
     client, writer = connect(node, "ON"), connect(node)
     client.cache("order")
     client.socket.sendall(b"".join(encode("GET", "order") + encode("INCR", "order") for _ in range(200)))
@@ -183,8 +192,8 @@ def test_an_invalidation_follows_the_replies_in_flight_except_a_blocked_one(shar
     assert client.read_any() == [b"nothing", b"1"]
 
 
-def test_the_table_is_bounded_and_reported(shared_cluster, connect):
-    node = shared_cluster.followers()[1]
+def test_the_table_is_bounded_and_reported(calm_cluster, connect):
+    node = calm_cluster.followers()[1]
     client, broadcast = connect(node, "ON"), connect(node, "ON", "BCAST", "PREFIX", "none:", "NOLOOP")
     client.cache("bounded:0")
     client("MGET", *[f"bounded:{n}" for n in range(3_000)])
@@ -205,8 +214,8 @@ def test_the_table_is_bounded_and_reported(shared_cluster, connect):
     wait_for(lambda: node.client().info()["tracking_total_keys"] == 0)
 
 
-def test_bcast_names_only_keys_that_the_user_may_read(shared_cluster, connect):
-    node = shared_cluster.leader()
+def test_bcast_names_only_keys_that_the_user_may_read(calm_cluster, connect):
+    node = calm_cluster.leader()
     assert node("ACL", "SETUSER", "narrow", "on", "nopass", "+@all", "%R~seen:*", "%W~written:*") == "OK"
     connect(node, "ON").cache("warm")
     client = connect(node)
@@ -292,7 +301,8 @@ def test_reads_and_writes_across_partitions_are_tracked(shared_cluster, connect)
     assert EVERYTHING in client.invalidated()
 
 
-def test_a_redirect_to_another_node_delivers_or_breaks(cluster, connect):
+def test_a_redirect_to_another_node_delivers_or_breaks(make_cluster, connect):
+    cluster = make_cluster(**CALM)
     leader, (near, far) = cluster.leader(), cluster.followers()
 
     def redirect():
@@ -310,7 +320,7 @@ def test_a_redirect_to_another_node_delivers_or_breaks(cluster, connect):
     connect(near, "ON").cache("warm")
     listener, client, target = redirect()
     assert "does not exist" in connect(near)("CLIENT", "TRACKING", "ON", "REDIRECT", target + 1_000)
-    keys = [b"%0200d" % n for n in range(3_000)]
+    keys = [b"%02000d" % n for n in range(300)]
     client("MGET", *keys)
     assert leader("MSET", *[word for key in keys for word in (key, 1)]) == "OK"
     assert [listener.read() for _ in keys] == [[b"message", b"__redis__:invalidate", [key]] for key in keys]
@@ -348,7 +358,8 @@ def test_eviction_splits_drops_and_new_databases_invalidate(shared_cluster, conn
     client.wait_for_invalidation("new")
 
 
-def test_a_cache_survives_a_lost_follower_but_not_a_lost_leader(cluster, connect):
+def test_a_cache_survives_a_lost_follower_but_not_a_lost_leader(make_cluster, connect):
+    cluster = make_cluster(**CALM)
     leader, (near, far) = cluster.leader(), cluster.followers()
     client = connect(near, "ON")
     client.cache("k")

@@ -89,6 +89,7 @@ pub mod internal {
     pub use crate::node::operations::{Save, SaveProgress};
     pub use crate::session::library_source;
     pub use crate::session::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
+    pub use crate::wire::blob::Blob;
 
     pub mod health {
         pub use crate::health::*;

@@ -13,6 +13,7 @@ use super::{Freshness, Replica};
 use crate::SessionId;
 use crate::env::{Env, MS};
 use crate::timers::{ReplicaTimer, TimerKey};
+use crate::wire::blob::Blob;
 use crate::wire::tracking::Event;
 
 /// How often a gossip replica looks for expired keys while it has deadlines. The upper limit covers jumps of the wall clock.
@@ -152,8 +153,10 @@ impl Replica {
         }
         if !log.keys.is_empty() {
             let mut writer = |cause| self.writer_of(cause).map(|(node, session)| (node.0, session.0));
-            let keys = log.keys.into_iter().map(|(cause, key)| (key, cause.and_then(&mut writer))).collect();
-            env.report(self.group, self.feed.is_read_here, Event::Changed(keys));
+            let keys =
+                log.keys.into_iter().map(|(cause, key)| (Blob(key.into()), cause.and_then(&mut writer)));
+            let event = Event::Changed(keys.collect());
+            env.report(self.group, self.feed.is_read_here, event);
         }
         self.feed.writers.clear();
     }
@@ -176,11 +179,11 @@ impl Replica {
         if reads.extent != Extent::Listed {
             return env.report(self.group, false, Event::Unknown);
         }
-        let mut by_client: BTreeMap<Client, Vec<Vec<u8>>> = BTreeMap::new();
+        let mut by_client: BTreeMap<Client, Vec<Blob>> = BTreeMap::new();
         for (place, key) in reads.keys {
             let id = place.and_then(|place| self.scripts.request_at(place as usize));
             if let Some(client) = id.and_then(|id| self.client_of(id)) {
-                by_client.entry(client).or_default().push(key);
+                by_client.entry(client).or_default().push(Blob(key.into()));
             }
         }
         for ((node, session), keys) in by_client {

@@ -5,11 +5,12 @@ use keypact_coordination::two_phase_commit::{self, Lock, Mode, TransactionId};
 use keypact_data::{Command, once};
 use keypact_protocol::{GroupId, NodeId, Wire};
 use keypact_resp::{Value, binary};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::inspect::Row;
 use crate::catalog::repr::{self, Repr};
 use crate::wire::Token;
+use crate::wire::blob::Blob;
 
 /// One attempt of one driver.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -141,21 +142,6 @@ impl Message {
             ) => replies.len() + of(messages),
             _ => 0,
         }
-    }
-}
-
-/// Bytes that are serialized in one piece.
-pub(crate) struct Blob(Bytes);
-
-impl Serialize for Blob {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for Blob {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Blob, D::Error> {
-        <&[u8]>::deserialize(deserializer).map(|bytes| Blob(Bytes::copy_from_slice(bytes)))
     }
 }
 

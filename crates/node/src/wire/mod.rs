@@ -3,6 +3,7 @@
 //! The first byte is the kind. Kinds 0 to 4 are the messages of cluster version 1 (`message.rs`). Version 1 ignores bytes after a
 //! roster, so that is where a node advertises its versions. All other kinds are sent only from cluster version 2 on.
 
+pub(crate) mod blob;
 pub(crate) mod message;
 pub(crate) mod overlay;
 pub(crate) mod parts;

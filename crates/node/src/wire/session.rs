@@ -164,10 +164,10 @@ impl Message {
     }
 
     pub(crate) fn encode(&self, command: Option<&Command>) -> Bytes {
-        let mut bytes = postcard::to_extend(self, BytesMut::new()).expect("encoding into memory cannot fail");
-        if let Some(command) = command {
-            command.encode(&mut bytes);
-        }
+        let header = Bytes::from(postcard::to_allocvec(self).expect("encoding into memory cannot fail"));
+        let Some(command) = command else { return header };
+        let mut bytes = BytesMut::from(header);
+        command.encode(&mut bytes);
         bytes.freeze()
     }
 

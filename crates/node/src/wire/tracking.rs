@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::blob::Blob;
+
 /// The ids of a client's node and session.
 pub(crate) type Writer = (u64, u64);
 
@@ -21,7 +23,7 @@ pub(crate) enum Event {
     Begin,
     End,
     /// Each key with the client that changed it, if that is known.
-    Changed(Vec<(Vec<u8>, Option<Writer>)>),
+    Changed(Vec<(Blob, Option<Writer>)>),
     /// Any key of the group may have changed.
     Unknown,
     /// `FLUSHDB` or `FLUSHALL` removed its keys.
@@ -29,7 +31,7 @@ pub(crate) enum Event {
     /// A script of one of the subscriber's clients has read these keys.
     Read {
         session: u64,
-        keys: Vec<Vec<u8>>,
+        keys: Vec<Blob>,
     },
 }
 

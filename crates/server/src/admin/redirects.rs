@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use keypact_data::Command;
-use keypact_node::internal::{Invalidation, NO_SUCH_TARGET, TrackingOptions};
+use keypact_node::internal::{Blob, Invalidation, NO_SUCH_TARGET, TrackingOptions};
 use keypact_node::{Event, SessionId};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
@@ -29,7 +29,7 @@ const MESSAGE_BYTES: usize = 256 << 10;
 
 /// A `CLIENT ID`.
 type Target = i64;
-type Invalidations = Vec<(Target, Option<Vec<Vec<u8>>>)>;
+type Invalidations = Vec<(Target, Option<Vec<Blob>>)>;
 
 /// Variants are encoded by position: only append.
 #[derive(Serialize, Deserialize)]
@@ -174,7 +174,7 @@ fn on_data(core: &mut Core, from: NodeId, stream: u64, sequence: u64, content: C
         Content::Invalidate(invalidations) => {
             for (target, keys) in invalidations {
                 let Some(&session) = inbound.targets.get(&target) else { continue };
-                let keys = keys.map(|keys| keys.into_iter().map(Bytes::from).collect());
+                let keys = keys.map(|keys| keys.into_iter().map(|Blob(key)| key).collect());
                 let invalidation = Invalidation { keys, redirect: None, is_broadcast: false };
                 clients.push_redirected(session, invalidation, limit_bytes);
             }
@@ -253,7 +253,7 @@ fn forward(core: &mut Core) {
         };
         let (bytes, batch) = batches.entry(node).or_default();
         *bytes += size_of::<Target>() + keys.iter().flatten().map(Bytes::len).sum::<usize>();
-        batch.push((target, keys.map(|keys| keys.iter().map(|key| key.to_vec()).collect())));
+        batch.push((target, keys.map(|keys| keys.into_iter().map(Blob).collect())));
         if *bytes >= MESSAGE_BYTES {
             *bytes = 0;
             send(core, node, Content::Invalidate(std::mem::take(batch)));

@@ -27,6 +27,7 @@ use crate::api::invalidation::Invalidation;
 use crate::catalog::Feature;
 use crate::env::MS;
 use crate::services::{Notice, Services};
+use crate::wire::blob::Blob;
 use crate::wire::tracking::{Event, Report, Writer};
 use crate::{SessionId, errors};
 
@@ -362,14 +363,14 @@ impl Tracking {
                 let (session, reader) = (SessionId(session), self.readers.get_mut(&SessionId(session)));
                 if let Some(reader) = reader.filter(|it| it.tracks_scripts && !it.options.is_broadcast) {
                     reader.groups.insert(group);
-                    keys.iter().for_each(|key| self.insert(cx, session, key));
+                    keys.iter().for_each(|Blob(key)| self.insert(cx, session, key));
                 }
             }
             _ => {}
         }
     }
 
-    fn on_changed(&mut self, cx: &mut Services<'_>, keys: Vec<(Vec<u8>, Option<Writer>)>) {
+    fn on_changed(&mut self, cx: &mut Services<'_>, keys: Vec<(Blob, Option<Writer>)>) {
         let mut by_prefix: BTreeMap<&Bytes, (&BTreeSet<SessionId>, Vec<_>)> = BTreeMap::new();
         let skips = |session: SessionId, writer: Option<SessionId>| {
             writer == Some(session)
@@ -379,8 +380,7 @@ impl Tracking {
         let own = |(node, session): Writer| {
             Some(SessionId(session)).filter(|session| node == cx.id().0 && !cx.has_uncertain_write(*session))
         };
-        let keys: Vec<_> =
-            keys.into_iter().map(|(key, writer)| (Bytes::from(key), writer.and_then(own))).collect();
+        let keys: Vec<_> = keys.into_iter().map(|(Blob(key), writer)| (key, writer.and_then(own))).collect();
         for (key, writer) in &keys {
             for (prefix, sessions) in self.prefixes.matches(key) {
                 by_prefix.entry(prefix).or_insert((sessions, Vec::new())).1.push((key, *writer));
