@@ -15,7 +15,7 @@ fn read(source: &mut dyn BufRead) -> io::Result<(usize, u64)> {
             Record::Key(key) => file.value(&key, &mut |part| {
                 parts += match part {
                     Part::Entry { fields, .. } => fields.count(),
-                    Part::StreamState(state) => state.payload_without_entries(Detail::All).len(),
+                    Part::StreamState(state) => state.payload_without_entries(Detail::All, 0, 0).len(),
                     _ => 1,
                 };
                 Ok(())

@@ -352,11 +352,20 @@ def test_migrate_moves_a_collection_that_exceeds_a_log_entry(cluster, start_redi
     source, elements = start_redis(VALKEY), [random.randbytes(1 << 20) for _ in range(megabytes)]
     run_all(source, [("RPUSH", "big", element) for element in elements])
     leader, follower = cluster.leader(), cluster.followers()[0]
+    source.socket.settimeout(60)
     assert source("MIGRATE", follower.host, follower.port, "big", 0, 60_000, "COPY") == "OK"
     assert "BUSYKEY" in str(source("MIGRATE", leader.host, leader.port, "big", 0, 60_000))
     leader.kill()
     wait_for(lambda: follower("LLEN", "big") == megabytes, "a new leader")
     assert all(follower("LINDEX", "big", at) == element for at, element in enumerate(elements))
+
+
+def test_groups_that_exceed_a_log_entry_import(node, start_redis):
+    source = start_redis()
+    run_all(source, ["XADD s 1 a b", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >"])
+    run_all(source, [("XGROUP", "CREATECONSUMER", "s", "g", random.randbytes(1 << 20)) for _ in range(17)])
+    is_same = imported(node, source.address) == contents(source)
+    assert is_same
 
 
 def test_only_a_payload_may_exceed_the_argument_limit(node):

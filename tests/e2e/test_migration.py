@@ -101,6 +101,7 @@ def test_every_type_survives_import_and_export(node, start_redis, program):
     if program != VALKEY:
         # Valkey refuses a last ID below the highest deleted one.
         run_all(source, ["XADD rewound 1-0 a b", "XADD rewound 10-0 a b", "XDEL rewound 10-0", "XSETID rewound 5-0"])
+        run_all(source, ["COPY rewound to-entry", "XSETID to-entry 1-0"])
     expected = contents(source)
     assert source("SAVE") == node("KEYSPACE", "CREATE", "gossip", "REPLICATION", "gossip") == "OK"
     assert node("KEYSPACE", "CREATE", "hash", "PARTITIONS", 3) == "OK"

@@ -57,17 +57,25 @@ pub(super) fn copy_key(file: &mut File<'_>, key: &Key, database: u64, writer: &m
         return file.skip_value(key);
     }
     writer.begin(key.name.clone(), key.expiry_ms);
-    let mut entries = Spool::default();
+    let mut entries = Entries::default();
     file.value(key, &mut |part| write_part(part, &mut entries, writer))?;
     writer.finish()
 }
 
 pub(super) fn read_payload(source: &mut dyn BufRead, writer: &mut Writer) -> io::Result<()> {
-    let mut entries = Spool::default();
+    let mut entries = Entries::default();
     decode::read_payload(source, &mut |part| write_part(part, &mut entries, writer))
 }
 
-fn write_part(part: Part<'_>, entries: &mut Spool<1>, writer: &mut Writer) -> io::Result<()> {
+/// The entries of a stream so far. They are counted because some streams of Redis 5.0 store a wrong length.
+#[derive(Default)]
+struct Entries {
+    spool: Spool<1>,
+    count: u64,
+    last: u128,
+}
+
+fn write_part(part: Part<'_>, entries: &mut Entries, writer: &mut Writer) -> io::Result<()> {
     match part {
         _ if writer.is_ignoring() => {}
         Part::String(value) => writer.string(value)?,
@@ -78,7 +86,8 @@ fn write_part(part: Part<'_>, entries: &mut Spool<1>, writer: &mut Writer) -> io
             writer.item(Collection::SortedSet, member, format!("{score:e}").as_bytes())?
         }
         Part::Entry { id, fields } => {
-            entries.push([&pack_entry(id, fields)]).unwrap_or_else(|error| writer.fail(error))
+            (entries.count, entries.last) = (entries.count + 1, id);
+            entries.spool.push([&pack_entry(id, fields)]).unwrap_or_else(|error| writer.fail(error))
         }
         Part::StreamState(state) => write_stream(state, std::mem::take(entries), writer)?,
         Part::Unsupported(reason) => writer.fail(reason),
@@ -110,25 +119,31 @@ fn unpack_entry(mut packed: &[u8]) -> Vec<&[u8]> {
 
 /// No command recreates a pending entry whose message was deleted, or a consumer's idle time. So the groups are sent as a
 /// `RESTORE` of an empty stream, and the entries follow by `XADD`. RDB has the entries first, so they wait in a spool.
-fn write_stream(state: &StreamState, entries: Spool<1>, writer: &mut Writer) -> io::Result<()> {
-    let StreamState { last, max_deleted, added, .. } = *state;
-    let groups = state.payload_without_entries(writer.stream_detail());
+fn write_stream(state: &StreamState, entries: Entries, writer: &mut Writer) -> io::Result<()> {
+    let (last, max_deleted, length) = (state.last, state.max_deleted, entries.count);
+    // Redis 7.0 can lower the last ID below the highest deleted one, but the `XSETID` of later servers cannot. Such a stream gets its
+    // counters from the payload, and its last ID from an entry that is deleted again.
+    let (is_rewound, added) = (last < max_deleted, state.added.max(length));
+    let needs_entry = is_rewound && entries.last < last;
+    let (initial_deleted, initial_added) = match is_rewound {
+        true => (max_deleted, added.saturating_sub(length + u64::from(needs_entry))),
+        false => (0, added),
+    };
+    let groups = state.payload_without_entries(writer.stream_detail(), initial_deleted, initial_added);
     writer.command("RESTORE", &[b"0", &groups, b"REPLACE"], Expect::Success)?;
-    // The entries are counted because some streams of Redis 5.0 store a wrong length.
-    let (mut entries, mut length) = (entries.into_records()?, 0);
+    let mut records = entries.spool.into_records()?;
     while !writer.is_ignoring()
-        && let Some([entry]) = entries.next().transpose()?
+        && let Some([entry]) = records.next().transpose()?
     {
         writer.command("XADD", &unpack_entry(&entry), Expect::Entry)?;
-        length += 1;
     }
-    let (highest, added, deleted) =
-        (id_text(last.max(max_deleted)), added.max(length).to_string(), id_text(max_deleted));
-    let header = [&highest, "ENTRIESADDED", &added, "MAXDELETEDID", &deleted].map(str::as_bytes);
-    writer.command("XSETID", &header, Expect::Entry)?;
-    // `XSETID` accepts an ID below the highest deleted one only without `MAXDELETEDID`.
-    if last < max_deleted {
-        writer.command("XSETID", &[id_text(last).as_bytes()], Expect::Entry)?;
+    let (last, added, deleted) = (id_text(last), added.to_string(), id_text(max_deleted));
+    if needs_entry {
+        writer.command("XADD", &[last.as_bytes(), b"", b""], Expect::Entry)?;
+        writer.command("XDEL", &[last.as_bytes()], Expect::Entry)?;
+    } else if !is_rewound {
+        let header = [&last, "ENTRIESADDED", &added, "MAXDELETEDID", &deleted].map(str::as_bytes);
+        writer.command("XSETID", &header, Expect::Entry)?;
     }
     writer.expect_length("XLEN", length);
     writer.command("XLEN", &[], Expect::Length(length))

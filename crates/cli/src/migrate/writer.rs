@@ -8,7 +8,7 @@ use std::sync::mpsc::SyncSender;
 use std::time::UNIX_EPOCH;
 
 use bytes::BytesMut;
-use keypact_data::rdb::Detail;
+use keypact_data::rdb::{Detail, MAX_PAYLOAD_BYTES};
 use keypact_resp::{encode_bulk, encode_command};
 
 use super::ledger::Check;
@@ -105,6 +105,8 @@ pub(super) struct Writer {
     replace: bool,
     only_database: Option<u64>,
     stream_detail: Detail,
+    /// The limit for `RESTORE`, if it is higher than `max_argument_bytes`.
+    max_payload_bytes: usize,
     in_transaction: bool,
     keeps_expired: bool,
     batch: Batch,
@@ -123,9 +125,10 @@ impl Writer {
         Writer { only_database, ..self }
     }
 
-    /// Limits streams to the state that the target can store.
+    /// Limits streams to the state that the target can store. Every server that stores all of it also takes large payloads.
     pub(super) fn with_stream_detail(self, stream_detail: Detail) -> Writer {
-        Writer { stream_detail, ..self }
+        let max_payload_bytes = if stream_detail == Detail::All { MAX_PAYLOAD_BYTES } else { 0 };
+        Writer { stream_detail, max_payload_bytes, ..self }
     }
 
     pub(super) fn stream_detail(&self) -> Detail {
@@ -210,9 +213,8 @@ impl Writer {
         self.batches.is_none() || self.current.is_expired || self.current.error.is_some()
     }
 
-    fn accepts(&mut self, arguments: &[&[u8]]) -> bool {
-        let (limit, sizes) = (self.max_argument_bytes, arguments.iter().map(|argument| argument.len()));
-        let mut sizes = sizes.chain([self.current.key.len()]);
+    fn accepts(&mut self, arguments: &[&[u8]], limit: usize) -> bool {
+        let mut sizes = arguments.iter().map(|argument| argument.len()).chain([self.current.key.len()]);
         let fits =
             sizes.clone().sum::<usize>() <= limit + COMMAND_SLACK_BYTES && sizes.all(|size| size <= limit);
         if !self.is_ignoring() && (!fits || arguments.len() + 2 > MAX_ARGUMENTS) {
@@ -233,7 +235,8 @@ impl Writer {
     /// Adds `name key arguments`.
     pub(super) fn command(&mut self, name: &str, arguments: &[&[u8]], expect: Expect) -> io::Result<()> {
         self.flush_if_full()?;
-        if self.accepts(arguments) {
+        let payload_bytes = if name == "RESTORE" { self.max_payload_bytes } else { 0 };
+        if self.accepts(arguments, self.max_argument_bytes.max(payload_bytes)) {
             // A lost entry cannot be added once a later one has raised the stream's last ID.
             let continues = self.in_transaction || self.batch.steps.is_empty();
             self.set_transaction(continues && matches!(expect, Expect::Entry));
@@ -264,7 +267,7 @@ impl Writer {
     /// Adds an element, a field with its value, or a member with its score.
     pub(super) fn item(&mut self, collection: Collection, first: &[u8], second: &[u8]) -> io::Result<()> {
         let parts = if collection == Collection::SortedSet { [second, first] } else { [first, second] };
-        if self.accepts(&parts) {
+        if self.accepts(&parts, self.max_argument_bytes) {
             if self.chunk.len() + first.len() + second.len() > CHUNK_BYTES {
                 self.send_chunk()?;
             }

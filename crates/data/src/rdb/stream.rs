@@ -48,6 +48,7 @@ pub(super) fn dump(stream: &Collection<'_>, clock_offset_ms: u64, detail: Detail
     nodes.for_each(|node| write_node(node, &mut out));
     put_length(&mut out, state.length);
     [state.last, stream.first_id(), state.max_deleted].into_iter().for_each(|id| put_id(&mut out, id));
+    put_length(&mut out, state.added);
     state.put_rest(&mut out, tag);
     seal(out, version)
 }
@@ -101,10 +102,13 @@ fn idempotence_of(stream: &Collection<'_>) -> Idempotence {
 
 impl StreamState {
     /// The `RESTORE` payload of a stream with these groups and producers, no entries, and the last ID 0-0.
-    pub fn payload_without_entries(&self, detail: Detail) -> Vec<u8> {
+    /// `max_deleted` and `added` replace the stream's own.
+    pub fn payload_without_entries(&self, detail: Detail, max_deleted: u128, added: u64) -> Vec<u8> {
         let (tag, version) = self.encoding(detail);
-        // The counts of nodes and entries, and the last, first and highest deleted ID.
-        let mut out = vec![tag, 0, 0, 0, 0, 0, 0, 0, 0];
+        // The counts of nodes and entries, and the last and first ID.
+        let mut out = vec![tag, 0, 0, 0, 0, 0, 0];
+        put_id(&mut out, max_deleted);
+        put_length(&mut out, added);
         self.put_rest(&mut out, tag);
         seal(out, version)
     }
@@ -121,9 +125,8 @@ impl StreamState {
         }
     }
 
-    /// What follows the highest deleted ID.
+    /// What follows the header.
     fn put_rest(&self, out: &mut Vec<u8>, tag: u8) {
-        put_length(out, self.added);
         put_list(out, &self.groups, |out, group| put_group(out, group, tag));
         if tag >= STREAM_4 {
             let Idempotence { duration_seconds, max_size, producers, added, duplicates } = &self.idempotence;
