@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
-use super::transfers::{current_leader, displaced_leader};
+use super::transfers::{current_leader, displaced_leader, unreported_leader};
 use super::{Shared, moves};
 use crate::catalog::{
     Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState,
@@ -14,6 +14,7 @@ use crate::catalog::{
 };
 use crate::controller::info::find_keyspace;
 use crate::controller::members::removal_obstacle;
+use crate::controller::message::Message;
 use crate::controller::placement::{Moves, has_movable_leader, host_of, target_nodes};
 use crate::controller::reply::{integer, map, node_ids, optional, text};
 use crate::services::Services;
@@ -273,7 +274,13 @@ fn failover(
     for group in groups {
         let mut eligible =
             group.staying().map(|placement| placement.node).filter(|node| shared.nodes.is_alive(*node));
-        let leader = current_leader(&shared.nodes, group).filter(|_| !force);
+        let unreported = unreported_leader(cx, &shared.nodes, group.id);
+        if let Some(to) = to.filter(|_| to == unreported) {
+            // Replaces a transfer that waits for the report.
+            shared.transfers.begin(cx, group.id, to);
+            continue;
+        }
+        let leader = current_leader(&shared.nodes, group).or(unreported).filter(|_| !force);
         let Some(successor) = eligible.find(|node| to.map_or(Some(*node) != leader, |to| *node == to)) else {
             return Err(match to {
                 Some(to) => format!("node {} is down or lacks a replica of a chosen partition", to.0),
@@ -285,6 +292,9 @@ fn failover(
     for (begun, &(group, successor)) in goals.iter().enumerate() {
         if let Some(successor) = successor {
             shared.transfers.begin(cx, group, successor);
+            if let Some(leader) = unreported_leader(cx, &shared.nodes, group) {
+                Message::Transfer(group, successor).send(cx, leader);
+            }
         } else if let Some(Err(reason)) =
             shared.roles.with(cx, group, |controller, cx| controller.failover(to, force, cx))
         {

@@ -42,6 +42,13 @@ pub(super) fn current_leader(nodes: &Nodes, group: &GroupDescriptor) -> Option<N
     }
 }
 
+/// The leader that the local replica knows, if that of a Raft group has not reported yet. In a new cluster that takes seconds.
+pub(super) fn unreported_leader(cx: &Services<'_>, nodes: &Nodes, group: GroupId) -> Option<NodeId> {
+    let is_raft = cx.catalog().group(group)?.policy.replication == Replication::Raft;
+    let leader = cx.view(group)?.leader?;
+    (is_raft && nodes.sample(group).is_none() && nodes.is_alive(leader)).then_some(leader)
+}
+
 /// The preferred leader of a group, if it is alive and does not lead.
 pub(super) fn displaced_leader(nodes: &Nodes, group: &GroupDescriptor) -> Option<NodeId> {
     let preferred = group.staying().next()?.node;
