@@ -39,7 +39,8 @@ def agreed_primary(nodes):
 def settled_primary(cluster):
     """A new cluster first moves the leadership of `default` to node 1."""
     wait_for(lambda: cluster.nodes[0]("KEYSPACE", "FAILOVER", "default", "TO", 1) == "OK")
-    return agreed_primary(cluster.nodes)
+    wait_for(lambda: agreed_primary(cluster.nodes) is cluster.nodes[0])
+    return cluster.nodes[0]
 
 
 def fields(reply):
@@ -213,7 +214,7 @@ def test_announced_addresses_replace_the_advertised_ones(make_cluster):
 
 def test_a_user_may_be_limited_to_discovery(shared_cluster):
     node = shared_cluster.nodes[0]
-    rules = "on >pw &+switch-master +subscribe +sentinel|masters +sentinel|get-master-addr-by-name"
+    rules = "on >pw &+switch-master +subscribe +sentinel|masters"
     assert node("ACL", "SETUSER", "discovery", *rules.split()) == "OK"
     login = {"username": "discovery", "password": "pw"}
     sentinel = redis.Sentinel([(node.host, node.port)], sentinel_kwargs=login)
@@ -336,8 +337,16 @@ def test_standalone_with_replica_roles(make_cluster):
             else:
                 assert (info["role"], info["master_port"], hello[11]) == ("slave", primary.port, b"replica")
                 assert role[:4] == [b"slave", primary.host.encode(), primary.port, b"connected"]
+        connections = {node: node.connect() for node in cluster.nodes}
+        assert [connection("PING") for connection in connections.values()] == ["PONG"] * 3
         assert primary("SENTINEL", "FAILOVER", "mymaster") == "OK"
         wait_for(lambda old=primary: agreed_primary(cluster.nodes) is not old)
+        # Clients learn a new role by connecting again.
+        for node in [primary, agreed_primary(cluster.nodes)]:
+            with pytest.raises(ConnectionError):
+                connections[node].read()
+        for connection in connections.values():
+            connection.close()
 
 
 @contextmanager

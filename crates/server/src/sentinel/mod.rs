@@ -164,8 +164,10 @@ impl Core {
         if previous == Choice::Undecided && choice != previous {
             self.world.clients.resume_held();
         }
-        if choice == Choice::Nobody && choice != previous {
-            self.disconnect_clients();
+        // Most clients ask a Sentinel only when they connect, and would stay with a node that is cut off from the others.
+        let had_clients = self.sentinel.own.usage != Usage::Unused && self.sentinel.primary.is_some();
+        if choice == Choice::Nobody && choice != previous && had_clients {
+            self.disconnect_clients("this node cannot serve");
         }
         if let Choice::Node(node) = choice {
             self.switch_to(node);
@@ -173,14 +175,12 @@ impl Core {
         }
     }
 
-    /// Most clients ask a Sentinel only when they connect, and would stay with a node that is cut off from the others.
-    fn disconnect_clients(&mut self) {
-        if self.sentinel.own.usage == Usage::Unused || self.sentinel.primary.is_none() || self.is_stopping {
+    /// Closes the client port's connections once their commands are answered, except those that watch the failover.
+    fn disconnect_clients(&mut self, reason: &str) {
+        if self.is_stopping {
             return;
         }
-        tracing::warn!(
-            "this node cannot serve; closing its connections so that Sentinel clients look for another"
-        );
+        tracing::info!("closing client connections, because {reason}");
         let clients = &mut self.world.clients;
         for id in clients.ids() {
             let connection = clients.current(id);
@@ -264,6 +264,11 @@ impl Core {
         self.sentinel.epoch += 1;
         tracing::info!(from = old.id, to = new.id, "Sentinel clients are sent to another node");
         let ((old_host, old_port), (host, port)) = (endpoint(&old.resp), endpoint(&new.resp));
+        // As Sentinel does, because clients read a server's role when they connect.
+        let has_new_role = old.id != new.id && [old.node_id(), node].contains(&self.node.id());
+        if self.options.replica_roles && has_new_role {
+            self.disconnect_clients("this node's role has changed");
+        }
         self.publish("+switch-master", &|name| format!("{name} {old_host} {old_port} {host} {port}"));
         let others = self.node.roster().nodes().iter().map(Member::node_id).filter(|other| *other != node);
         for other in others.collect::<Vec<_>>() {
