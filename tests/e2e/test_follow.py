@@ -355,7 +355,7 @@ def test_orderly_restarts_of_both_sides_need_no_new_copy(node, start_source, fol
     assert_equal(source, node)
 
 
-@pytest.mark.parametrize("flags", [(), ("--scan",)], ids=["psync", "events"])
+@pytest.mark.parametrize("flags", [(), pytest.param(("--scan",), marks=pytest.mark.long)], ids=["psync", "events"])
 def test_a_url_can_name_one_database(node, start_source, follow, flags):
     source = start_source()
     source.run("SET other 1", "SET moved 1", "SELECT 3", "SET flushed 1")

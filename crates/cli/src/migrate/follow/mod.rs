@@ -22,7 +22,7 @@ mod task;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -172,7 +172,7 @@ impl Run {
                 fingerprint: topology.fingerprint(),
                 finish_at: Arc::clone(&self.finish_at),
                 is_cancelled: AtomicBool::new(false),
-                progress: Default::default(),
+                progress: Mutex::new(Progress::new()),
             });
             (Arc::clone(&task), Some(std::thread::spawn(move || follow_shard(&task, is_fresh))))
         };

@@ -29,6 +29,11 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    /// For a source that has just answered.
+    pub(super) fn new() -> Progress {
+        Progress { heard_at: Some(Instant::now()), ..Progress::default() }
+    }
+
     pub(super) fn begin_epoch(&mut self) -> u64 {
         (self.epoch, self.sample, self.goal) = (self.epoch + 1, None, None);
         self.unapplied.clear();

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::mpsc::sync_channel;
 
 use bytes::BytesMut;
+use keypact_data::rdb::Detail;
 use keypact_resp::{Arguments, CommandParser, Value};
 
 use super::deadlines::Postponed;
@@ -96,7 +97,7 @@ pub(super) fn commands(
     mut postponed: Option<&mut Postponed>,
 ) -> io::Result<Vec<(usize, Arguments)>> {
     let (sender, batches) = sync_channel::<Batch>(1);
-    let mut writer = Writer::new(sender, max_argument_bytes, true);
+    let mut writer = Writer::new(sender, max_argument_bytes, true).with_stream_detail(Detail::All);
     let keeps_expired = postponed.is_some();
     writer.keep_expired(keeps_expired);
     let (written, batches) = std::thread::scope(|scope| {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufReader};
 use std::sync::mpsc::sync_channel;
 
+use keypact_data::rdb::Detail;
 use keypact_data::rdb::decode::Record;
 
 use super::deadlines::Postponed;
@@ -43,13 +44,14 @@ pub(super) fn load(task: &Task, file: &[Chunk], state: &mut State) -> io::Result
         let mut target = Target::open(task.options.target.clone(), true)?;
         let max_argument_bytes = target.max_argument_bytes()?;
         let ((to_filter, decoded), (to_target, filtered)) = (sync_channel(1), sync_channel(QUEUED_BATCHES));
-        let mut writer =
-            Writer::new(to_filter, max_argument_bytes, true).restricted_to(task.options.database);
+        let mut writer = Writer::new(to_filter, max_argument_bytes, true)
+            .restricted_to(task.options.database)
+            .with_stream_detail(Detail::All);
         writer.keep_expired(true);
         let mut postponed = Postponed::default();
         let (read, sent) = std::thread::scope(|scope| {
             let sender = scope.spawn(move || target.run(filtered));
-            let reader = scope.spawn(move || copy_file(file, &mut writer));
+            let reader = scope.spawn(move || copy_file(task, file, &mut writer));
             for batch in decoded {
                 let batch = prepare(batch, &mut postponed, state);
                 if task.check_cancelled().is_err() || to_target.send(batch).is_err() {
@@ -76,9 +78,10 @@ pub(super) fn load(task: &Task, file: &[Chunk], state: &mut State) -> io::Result
     })
 }
 
-fn copy_file(file: &[Chunk], writer: &mut Writer) -> io::Result<u64> {
+fn copy_file(task: &Task, file: &[Chunk], writer: &mut Writer) -> io::Result<u64> {
     let (mut input, mut warnings) = (BufReader::with_capacity(1 << 16, Reader::new(file)), BTreeSet::new());
     let summary = rdb::read_records(&mut input, |file, record| match record {
+        Record::Key(key) if !task.owns(key.database, &key.name) => file.skip_value(&key),
         Record::Key(key) => rdb::copy_key(file, &key, key.database, writer),
         Record::Library(code) => writer.library(&code),
         // A module that is merely loaded may write such data, and the user could not remove it.

@@ -71,7 +71,7 @@ impl Task {
         self.options.database.is_none_or(|only| only == database)
     }
 
-    /// Whether a key of the target must be deleted if this shard lacks it.
+    /// Whether this shard decides the value of a key at the target.
     pub(super) fn owns(&self, database: u64, key: &[u8]) -> bool {
         self.shard.has_key(key) && !(is_state_key(key) && database == self.options.database.unwrap_or(0))
     }

@@ -115,6 +115,10 @@ impl Replay<'_> {
     }
 
     fn translate_write(&mut self, command: Command, database: u64) -> Option<Action> {
+        // A node may delete the keys of a slot after it has moved, when another shard has already copied them.
+        if !command.keys().next().is_some_and(|key| self.task.owns(database, key)) {
+            return None;
+        }
         let is_replayable = |(database, key, _): (u64, &[u8], bool)| {
             database < DATABASES && self.task.follows(database) && self.layout.is_transactional(database, key)
         };
