@@ -43,6 +43,7 @@ impl KeyLog {
 
     /// Replaces the keys so far by an extent that includes them.
     pub(crate) fn widen(&mut self, extent: Extent) {
+        assert!(extent != Extent::Listed, "dropped keys stay covered");
         *self = KeyLog { extent, cause: self.cause, ..KeyLog::default() };
     }
 }

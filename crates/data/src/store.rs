@@ -431,6 +431,10 @@ impl Store {
             let indexed = |deadline| self.contents.field_deadlines.contains(deadline, at);
             assert!(slot.first_field_deadline().is_none_or(indexed), "a field deadline is in the index");
             slot.expiring_hash().inspect(|hash| hash.assert_deadlines());
+            if slot.kind() == Kind::Stream {
+                slot.collection().assert_idle_lists();
+                slot.collection().assert_records();
+            }
         }
         let ordered = self.scope.order.map_or(0, |_| self.contents.len());
         assert!(self.contents.ordered.len() == ordered, "a range partition indexes every key");

@@ -178,6 +178,7 @@ impl Collection<'_> {
     }
 
     pub(crate) fn assert_deadlines(&self) {
+        assert!(self.index.len() == 2 * self.deadline_count(), "a deadline is indexed twice");
         for (key, _) in self.index.range(0..self.deadline_count()) {
             let field = tail(key, ITEM_OFFSET + HASH_BYTES);
             assert!(self.field(field).is_some(), "a deadline has a field");

@@ -62,6 +62,12 @@ struct Route {
     give_up_at_ns: Option<u64>,
 }
 
+impl Route {
+    fn new(target: Target, generation: u64) -> Route {
+        Route { target, generation, next_place: 0, is_closed: false, give_up_at_ns: None }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Refusal {
     node: NodeId,
@@ -323,13 +329,7 @@ impl Stream {
             _ if !self.sent.is_empty() => return Some(request),
             route => {
                 scope.common.generation += 1;
-                route.insert(Route {
-                    target,
-                    generation: scope.common.generation,
-                    next_place: 0,
-                    is_closed: false,
-                    give_up_at_ns: None,
-                })
+                route.insert(Route::new(target, scope.common.generation))
             }
         };
         let forward = Forward {

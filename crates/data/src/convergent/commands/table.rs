@@ -62,6 +62,21 @@ pub(super) fn handler(spec: &Spec) -> Option<fn(&mut Call<'_, '_>) -> Reply> {
         "randomkey" => keys::randomkey,
         "dbsize" => keys::dbsize,
         "flushdb" | "flushall" => keys::flush,
+        "getrange" | "substr" | "lcs" | "getbit" | "bitcount" | "bitpos" | "bitfield_ro" => scratch::read,
+        "digest" | "sinter" | "sintercard" | "sunion" | "sdiff" => scratch::read,
+        "entry-batch" | "entry-growing-batch" => super::batch,
+        "entry-watch" => |_| Err(super::unsupported("watch", CONDITIONAL)),
+        "entry-once" | "entry-growing-once" | "entry-once-call" => {
+            |_| Err(super::unsupported("once", CONDITIONAL))
+        }
+        "entry-fence" => keys::check_prefix,
+        "entry-unfence" | "entry-unwatch" => |_| Ok(Value::ok()),
+        name => return collection_handler(name),
+    })
+}
+
+fn collection_handler(name: &str) -> Option<fn(&mut Call<'_, '_>) -> Reply> {
+    Some(match name {
         "hset" => collections::hset,
         "hmset" => |call| collections::hset(call).map(|_| Value::ok()),
         "hget" => collections::hget,
@@ -85,15 +100,6 @@ pub(super) fn handler(spec: &Spec) -> Option<fn(&mut Call<'_, '_>) -> Reply> {
         "sismember" => |call| collections::contains(call, Set),
         "sscan" => |call| collections::scan(call, Set),
         "srandmember" => |call| collections::random(call, Set),
-        "getrange" | "substr" | "lcs" | "getbit" | "bitcount" | "bitpos" | "bitfield_ro" => scratch::read,
-        "digest" | "sinter" | "sintercard" | "sunion" | "sdiff" => scratch::read,
-        "entry-batch" | "entry-growing-batch" => super::batch,
-        "entry-watch" => |_| Err(super::unsupported("watch", CONDITIONAL)),
-        "entry-once" | "entry-growing-once" | "entry-once-call" => {
-            |_| Err(super::unsupported("once", CONDITIONAL))
-        }
-        "entry-fence" => keys::check_prefix,
-        "entry-unfence" | "entry-unwatch" => |_| Ok(Value::ok()),
         _ => return None,
     })
 }

@@ -86,4 +86,12 @@ impl Collection<'_> {
         let listed = self.index.range(self.idle_ranks(group, until_ms)).map(|(_, id)| u128_at(id, 0));
         listed.chain(unlisted.map(|pending| pending.id))
     }
+
+    pub(crate) fn assert_idle_lists(&self) {
+        let listed = self.index.with_prefix(b"u");
+        assert!(listed.len() == self.index.with_prefix(b"t").len(), "a listed entry has one place");
+        for (key, _) in self.index.range(listed) {
+            assert!(self.index.get(&join(&[b"p", &key[1..]])).is_some(), "a listed entry is pending");
+        }
+    }
 }

@@ -174,4 +174,14 @@ impl Collection<'_> {
         let live = self.record_count() - self.expired_ranks(unix_ms).len();
         (self.index.with_prefix(b"r").len().min(live), live)
     }
+
+    pub(crate) fn assert_records(&self) {
+        let count = self.index.with_prefix(b"m").len();
+        assert!(self.records().count() == count, "a record is in its producer's queue");
+        assert!(self.record_count() == count, "a record expires");
+        assert!(count == 0 || self.deduplication().is_some(), "a stream with records has settings");
+        for (key, _) in self.index.range(self.index.with_prefix(b"r")) {
+            assert!(!self.index.with_prefix(&join(&[b"q", &key[1..]])).is_empty(), "a producer has records");
+        }
+    }
 }
