@@ -36,7 +36,7 @@ fn module(lua: &Lua, budget: &Arc<Budget>, instance: &Instance) -> Result<Table>
         move |lua: &Lua, text: LuaString| decode::decode(lua, &text.as_bytes(), own.settings(lua), &shared);
     table.set("decode", lua.create_function(decode)?)?;
     let shared = Arc::clone(budget);
-    let new = move |lua: &Lua, ()| module(lua, &shared, &Instance::Separate(Arc::default()));
+    let new = move |lua: &Lua, ()| module(lua, &shared, &Instance::separate(lua)?);
     table.set("new", lua.create_function(new)?)?;
     instance.add_functions(lua, &table)?;
     Ok(table)

@@ -1,8 +1,6 @@
 //! The settings of `cjson`, and the functions that read and change them.
 
-use std::sync::{Arc, Mutex, PoisonError};
-
-use mlua::{Error, Lua, MultiValue, Result, Table, Value};
+use mlua::{AnyUserData, Error, Lua, MultiValue, Result, Table, Value};
 
 const INTEGER_MAX: usize = i32::MAX as usize;
 
@@ -78,15 +76,21 @@ const FUNCTIONS: [(&str, &[Parameter]); 8] = [
 pub(super) enum Instance {
     /// In the interpreter, until the script ends.
     Global,
-    /// Made by `cjson.new`.
-    Separate(Arc<Mutex<Settings>>),
+    /// Made by `cjson.new`; the value holds a [`Settings`].
+    Separate(AnyUserData),
 }
 
 impl Instance {
+    pub(super) fn separate(lua: &Lua) -> Result<Instance> {
+        lua.create_any_userdata(Settings::default()).map(Instance::Separate)
+    }
+
     pub(super) fn settings(&self, lua: &Lua) -> Settings {
         match self {
             Instance::Global => lua.app_data_ref::<Settings>().map_or_else(Settings::default, |all| *all),
-            Instance::Separate(settings) => *settings.lock().unwrap_or_else(PoisonError::into_inner),
+            Instance::Separate(settings) => {
+                *settings.borrow::<Settings>().expect("no borrow outlives its statement")
+            }
         }
     }
 
@@ -96,7 +100,7 @@ impl Instance {
                 lua.set_app_data(changed);
             }
             Instance::Separate(settings) => {
-                *settings.lock().unwrap_or_else(PoisonError::into_inner) = changed
+                *settings.borrow_mut::<Settings>().expect("no borrow outlives its statement") = changed;
             }
         }
     }
