@@ -175,6 +175,7 @@ NEWER_WRITES = {
         *["XGROUP CREATE t g 0", "XREADGROUP GROUP g ann STREAMS t >", "XNACK t g FAIL IDS 1 1-1", "BITOP DIFF d s n"],
         *["XACKDEL t g ACKED IDS 1 2-1", "XDELEX t DELREF IDS 1 3-1", "XTRIM t MAXLEN ~ 0 LIMIT 1000 DELREF"],
         *["XCFGSET t IDMP-DURATION 1000", "XADD t IDMP p-1 m-1 MAXLEN ~ 9 LIMIT 1000 * a b", "XADD t IDMPAUTO p * a b"],
+        *["XADD t IDMP p-1 m-1 * a b", "XADD t IDMPAUTO p * a b"],
     ],
 }
 

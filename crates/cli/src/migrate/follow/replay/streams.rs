@@ -9,6 +9,7 @@ fn is(command: &Arguments, at: usize, word: &str) -> bool {
 /// The commands that a client would send instead, or `None` if the command needs no change.
 ///
 /// A primary turns approximate trimming into exact trimming but keeps its `LIMIT`, and fills in the ID of an `XADD` but keeps its `IDMP`.
+/// An `XADD` that still has `*` was a duplicate, and added nothing.
 pub(super) fn split(command: &Arguments) -> Option<Vec<Arguments>> {
     if !is(command, 0, "XADD") && !is(command, 0, "XTRIM") {
         return None;
@@ -30,6 +31,9 @@ pub(super) fn split(command: &Arguments) -> Option<Vec<Arguments>> {
         at += length;
     }
     dropped.first()?;
+    if is(command, at, "*") {
+        return Some(Vec::new());
+    }
     let kept = command.iter().enumerate().filter(|(index, _)| !dropped.contains(index));
     let mut commands = vec![Arguments::from_parts(&kept.map(|(_, part)| part).collect::<Vec<_>>())];
     if let Some((producer, name)) = message {
@@ -77,5 +81,6 @@ mod tests {
                 "{command}"
             );
         }
+        assert_eq!(split(&parse("XADD s IDMP p m-1 * a b")), Some(Vec::new()));
     }
 }
