@@ -204,7 +204,7 @@ impl Replica {
             if once::is_resend(&command) {
                 self.maintenance.held_resend = Some(id);
             }
-            self.scripts.hold(id, command);
+            self.scripts.hold(id, command, self.view.term);
         } else {
             self.propose_write(id, command, env);
             if self.requests.at(id).is_none() {

@@ -58,6 +58,8 @@ enum Phase {
 pub(super) struct Scripts {
     /// Scripts, and the writes behind them.
     held: VecDeque<(RequestId, Command)>,
+    /// The term in which `held` was last empty.
+    held_term: u64,
     phase: Phase,
     /// From `Staging` on. It covers the first `replies.len()` held requests.
     batch: Option<Evaluation>,
@@ -87,7 +89,10 @@ impl Scripts {
         matches!(self.phase, Phase::Staging { progress_ns, .. } if progress_ns >= since_ns)
     }
 
-    pub(super) fn hold(&mut self, id: RequestId, command: Command) {
+    pub(super) fn hold(&mut self, id: RequestId, command: Command, term: u64) {
+        if self.held.is_empty() {
+            self.held_term = term;
+        }
         self.held.push_back((id, command));
     }
 
@@ -128,7 +133,7 @@ impl Replica {
         if !matches!(self.scripts.phase, Phase::Idle) {
             return;
         }
-        if !self.leads() {
+        if !self.leads_held_term() {
             return self.give_back_held(env);
         }
         if self.can_evaluate(env)
@@ -144,11 +149,16 @@ impl Replica {
     pub(super) fn has_due_scripts(&self, env: &Env<'_>) -> bool {
         self.scripts.is_holding()
             && match self.scripts.phase {
-                Phase::Idle => !self.leads() || self.can_evaluate(env),
+                Phase::Idle => !self.leads_held_term() || self.can_evaluate(env),
                 Phase::Evaluating { .. } | Phase::Staging { .. } => !self.leads_script_term(),
                 Phase::Committing => false,
                 Phase::Ended(_) => !self.has_messages() || self.scripts.sliced_ns != env.now_ns(),
             }
+    }
+
+    /// A write from an earlier term must not be proposed: its sender may have given it up, and sent later ones to another leader.
+    fn leads_held_term(&self) -> bool {
+        self.leads() && self.view.term == self.scripts.held_term
     }
 
     fn leads_script_term(&self) -> bool {

@@ -72,6 +72,8 @@ struct Received {
     command: Command,
     conditions: Conditions,
     at_ns: u64,
+    /// The replica's term on arrival. In a later one, the sender may have sent further writes to another leader.
+    term: Option<u64>,
 }
 
 /// The current generation of one forwarded stream.
@@ -100,15 +102,17 @@ impl Stream {
 
     /// Starts the command whose turn it is, or parks it. Returns whether it started.
     fn start(&mut self, id: u64, received: Received, groups: &mut Groups, env: &mut Env<'_>) -> bool {
-        let Received { command, conditions, at_ns } = received;
+        let Received { command, conditions, at_ns, term } = received;
         let (group, place, origin) = (self.sender.key.group, self.next_place, Origin::Remote(id));
         let (is_write, freshness) =
             (command.spec().is_write(), conditions.after.map_or(Freshness::Policy, Freshness::After));
         let replica = groups.activate(group, env.shared).filter(|_| group != CATALOG && !self.is_refused);
+        let replica =
+            replica.filter(|replica| !is_write || term.is_none_or(|term| term == replica.view().term));
         let admission = replica.as_ref().map(|replica| replica.admission(&command, freshness, env));
         let Some(replica) = replica.filter(|_| admission == Some(Admission::Now)) else {
             env.shared.counters.waits_for_room += u64::from(admission == Some(Admission::Backpressured));
-            self.parked.insert(place, Received { command, conditions, at_ns });
+            self.parked.insert(place, Received { command, conditions, at_ns, term });
             self.refuse(groups, env);
             return false;
         };
@@ -118,7 +122,7 @@ impl Stream {
         let turn =
             if may_start { replica.turn_of(client, origin, &command, false, env) } else { Turn::Later };
         if turn == Turn::Later {
-            self.parked.insert(place, Received { command, conditions, at_ns });
+            self.parked.insert(place, Received { command, conditions, at_ns, term });
             return false;
         }
         self.next_place += 1;
@@ -215,6 +219,7 @@ impl Inbound {
         }
         let is_outdated = sender.is_version_1
             && replica.is_none_or(|replica| !replica.leads() || replica.view().term != term);
+        let term = replica.map(|replica| replica.view().term);
         let id = match self.stream_id(sender, env) {
             Ok(id) => id,
             Err(refusal) => return sender.reply(place, refusal, None, env),
@@ -225,7 +230,8 @@ impl Inbound {
         }
         stream.used_ns = env.now_ns();
         stream.is_refused |= is_outdated;
-        let received = Received { command, conditions: conditions.unwrap_or_default(), at_ns: env.now_ns() };
+        let received =
+            Received { command, conditions: conditions.unwrap_or_default(), at_ns: env.now_ns(), term };
         if place >= stream.end_place || place - stream.next_place >= PARKED_MAX as u64 {
             stream.end_place = stream.end_place.min(place);
             stream.parked.split_off(&place);

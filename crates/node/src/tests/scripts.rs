@@ -113,6 +113,35 @@ fn a_script_whose_leader_is_deposed_runs_at_the_next_leader() {
 }
 
 #[test]
+fn a_write_that_waited_behind_a_script_is_not_proposed_in_a_later_term() {
+    let mut cluster = Cluster::current(3, |options| options.inline_budget_ns = 0);
+    let (leader, follower) = cluster.pair();
+    cluster.hold_jobs(leader);
+    cluster.ask(leader, 1, &format!("{FILL} list"));
+    let last = |cluster: &Cluster| {
+        cluster.nodes[&leader].plane().groups.get(crate::DEFAULT).expect("it leads").view().last
+    };
+    let before = last(&cluster);
+    while last(&cluster) == before {
+        cluster.until(|cluster| cluster.held_jobs(leader) > 0);
+        cluster.run_job(leader, 0);
+    }
+    // The script's effects are committed, but the job that applies them waits.
+    let writes = ["APPEND k a", "APPEND k b"].map(|text| cluster.ask(follower, 2, text));
+    cluster.advance(20);
+    cluster.loses = Box::new(move |from, to, _| from == leader || to == leader);
+    assert_eq!(cluster.until_told(&writes), ["-UNCERTAIN"; 2]);
+    assert_eq!(cluster.call(follower, 2, "APPEND k c"), Value::Integer(1));
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.advance(1_000);
+    cluster.ask(follower, 3, &format!("KEYSPACE FAILOVER default TO {leader}"));
+    cluster.until(|cluster| cluster.leader() == Some(leader));
+    cluster.release_jobs(leader);
+    cluster.advance(1_000);
+    assert_eq!(cluster.call(follower, 2, "GET k"), Value::bulk("c"));
+}
+
+#[test]
 fn effects_larger_than_an_entry_are_staged_while_other_keys_expire() {
     let mut cluster = with_every_replication(|options| options.config.value_limit_bytes = 1_000);
     for prefix in ["", "c:", "f:"] {
