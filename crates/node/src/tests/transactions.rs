@@ -126,6 +126,33 @@ fn a_commit_request_that_was_lost_on_a_cut_link_is_repeated_through_the_relay() 
 }
 
 #[test]
+fn a_commit_does_not_wait_for_the_reports_of_deposed_participants() {
+    let Roles { mut cluster, coordinator, client, participant } = Roles::new("raft");
+    assert_eq!(cluster.call(client, 1, &format!("KEYSPACE FAILOVER a TO {participant}")), Value::ok());
+    cluster.advance(1_000);
+    let mut is_committing = false;
+    cluster.loses = Box::new(move |from, to, frame| {
+        let is_watched = matches!(frame.0, Frame::Module { module: Module::Transactions, .. });
+        is_committing |= is_watched && [from, to] == [client, coordinator];
+        is_watched && is_committing && to == client
+    });
+    let (began_ns, asked) = (cluster.now_ns, cluster.ask(client, SESSION, "MSET a:k new b:k new"));
+    cluster.advance(20);
+    for name in ["a", "b"] {
+        assert_eq!(cluster.call(client, 1, &format!("KEYSPACE FAILOVER {name} TO {client}")), Value::ok());
+    }
+    assert_eq!(cluster.told(asked), "nothing");
+    cluster.crash(coordinator, true);
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(cluster.until_told(&[asked]), ["-UNCERTAIN"]);
+    assert!(cluster.now_ns - began_ns < 2_500_000_000, "it does not wait for the forwarding timeout");
+    assert_eq!(
+        ["GET a:k", "GET b:k"].map(|text| cluster.call(client, 1, text)),
+        [(); 2].map(|()| Value::bulk("new"))
+    );
+}
+
+#[test]
 fn a_commit_that_a_partition_cannot_apply_is_not_acknowledged() {
     for policy in POLICIES {
         let mut roles = Roles::new(policy);

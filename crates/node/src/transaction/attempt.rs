@@ -41,7 +41,9 @@ struct Part {
     calls: u32,
     is_awaited: bool,
     is_reserved: bool,
-    /// When frames from its node were lost during the commit. Its report may have been among them.
+    /// The group's term when the attempt began, if this node has a replica.
+    term: Option<u64>,
+    /// When its report may have been lost during the commit: with frames from its node, or with its leadership.
     lost_ns: Option<u64>,
 }
 
@@ -124,6 +126,7 @@ impl Attempt {
                     calls: 0,
                     is_awaited: false,
                     is_reserved: false,
+                    term: cx.view(group).map(|view| view.term),
                     lost_ns: None,
                 },
             );
@@ -332,6 +335,15 @@ impl Attempt {
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, link: &mut Link, is_late: bool) -> Option<Ending> {
         if !core::mem::replace(&mut self.has_ticked, true) && !is_late {
             return None;
+        }
+        if self.is_committing() {
+            for (group, part) in &mut self.parts {
+                if cx.leader_of(*group) != Some(part.node)
+                    || cx.view(*group).map(|view| view.term) != part.term
+                {
+                    part.lost_ns.get_or_insert(cx.now_ns());
+                }
+            }
         }
         let mut reserved = self.parts.iter().filter(|(_, part)| part.is_reserved);
         if let Phase::Committing { coordinator, node, since_ns, .. } = &mut self.phase {
