@@ -99,6 +99,11 @@ impl Task {
     pub(crate) fn new(repository: &Repository, program: impl AsRef<OsStr>) -> Task {
         let mut command = Command::new(program);
         command.current_dir(&repository.root).stdin(Stdio::null());
+        // `cargo run` describes this package in the environment. `ring`'s build script watches those variables, so a cargo that
+        // inherited them would rebuild it and all its dependents, and so would the next cargo started from a shell.
+        for (name, _) in std::env::vars_os().filter(|(name, _)| describes_package(name)) {
+            command.env_remove(name);
+        }
         Task { command, limit: None }
     }
 
@@ -195,6 +200,12 @@ impl Task {
         let stdout = reader.map(|reader| reader.join().expect("the reader only collects lines"));
         Ok((status, stdout.unwrap_or_default()))
     }
+}
+
+fn describes_package(variable: &OsStr) -> bool {
+    variable
+        .to_str()
+        .is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_"))
 }
 
 fn collect(stdout: impl Read, show: bool) -> String {
@@ -304,6 +315,18 @@ mod tests {
             assert!(Instant::now() < deadline, "the sleeper lives on");
             thread::sleep(POLL);
         }
+    }
+
+    #[test]
+    fn programs_do_not_inherit_the_description_of_this_package() {
+        let repository = Repository::find().expect("the tests run in the repository");
+        let environment = Task::new(&repository, "env").output().expect("env runs");
+        let has = |name: &str| environment.lines().any(|line| line.starts_with(&format!("{name}=")));
+        for name in ["CARGO_MANIFEST_DIR", "CARGO_PKG_NAME", "CARGO_PKG_VERSION_PRE"] {
+            assert!(std::env::var_os(name).is_some(), "`cargo test` sets {name}");
+            assert!(!has(name), "{name} is inherited");
+        }
+        assert!(has("PATH"));
     }
 
     #[test]
