@@ -41,6 +41,8 @@ enum TaskName {
     /// Builds the binary with every planted bug in it, for `keypact sim --plant`.
     #[command(after_help = "Example:\n  cargo xtask plant && keypact sim --plant quorum-off-by-one")]
     Plant,
+    /// Builds the optimized binary that the end-to-end tests use, and prints its path.
+    Server,
     /// Runs the end-to-end tests against a release build. Needs Linux and root for network namespaces.
     #[command(after_help = "Examples:\n  cargo xtask e2e\n  cargo xtask e2e -- -k upgrade")]
     E2e {
@@ -132,16 +134,18 @@ fn run(task: &TaskName) -> Result<(), Failure> {
         TaskName::Verify(options) => verify::verify(&repository, options),
         TaskName::Prepare => verify::prepare(&repository),
         TaskName::Fix => fix(&repository),
-        TaskName::Plant => {
-            let binary = repository.keypact(Build::Plant)?;
-            println!("{}", binary.display());
-            Ok(())
-        }
+        TaskName::Plant => build(&repository, Build::Plant),
+        TaskName::Server => build(&repository, Build::Server),
         TaskName::E2e { more } => e2e::suite(&repository)?.arguments(more).run(),
         TaskName::Chaos { rounds, seed } => e2e::chaos(&repository, *rounds, *seed),
         TaskName::Bench { filter } => bench::bench(&repository, filter.as_deref()),
         TaskName::Peers { peer, json, rounds, more } => peers(&repository, *peer, *json, *rounds, more),
     }
+}
+
+fn build(repository: &Repository, build: Build) -> Result<(), Failure> {
+    println!("{}", repository.keypact(build)?.display());
+    Ok(())
 }
 
 fn fix(repository: &Repository) -> Result<(), Failure> {

@@ -6,6 +6,9 @@ use serde::Deserialize;
 
 use crate::process::{Failure, Task};
 
+/// Saves CPU time: a crate that is split into several units is optimized a second time, across them.
+const ONE_UNIT: &str = "codegen-units=1";
+
 /// The workspace that this task was built in.
 pub(crate) struct Repository {
     /// The folder of the workspace's `Cargo.toml`.
@@ -42,7 +45,7 @@ struct Metadata {
 /// The ways in which the binary is built.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Build {
-    /// The release profile.
+    /// The release profile, with less time spent on the simulator's scenarios.
     Server,
     /// As it is installed: profile `dist`.
     Dist,
@@ -103,17 +106,21 @@ impl Repository {
     pub(crate) fn keypact(&self, build: Build) -> Result<PathBuf, Failure> {
         let task = Task::cargo(self, ["build", "--quiet", "--bin", "keypact"]);
         let (task, folder) = match build {
-            Build::Server => self.release_in("server", task),
+            Build::Server => {
+                let task = with_setting(task, "opt-level=1", &["lab"]);
+                self.release_in("server", with_setting(task, ONE_UNIT, &["lab", "checker", "cli"]))
+            }
             Build::Dist => (task.arguments(["--profile", "dist"]), self.target.join("dist")),
             // With the features that `cargo test` selects, so that nothing is compiled again.
             Build::Debug => (
                 Task::cargo(self, ["test", "--quiet", "--no-run", "--test", "cli"]),
                 self.target.join("debug"),
             ),
-            Build::Plant => self.release_in(
-                "plant",
-                unoptimized(task, &["server", "client", "cli"]).arguments(["--features", "plant"]),
-            ),
+            Build::Plant => {
+                let task = with_setting(task, "opt-level=0", &["server", "client", "cli"]);
+                let task = with_setting(task, ONE_UNIT, &["data", "node", "lab", "checker"]);
+                self.release_in("plant", task.arguments(["--features", "plant"]))
+            }
         };
         task.run()?;
         let binary = folder.join(format!("keypact{}", std::env::consts::EXE_SUFFIX));
@@ -141,9 +148,9 @@ impl Repository {
     }
 }
 
-/// Saves the time of optimizing crates that a build hardly runs.
-fn unoptimized(task: Task, crates: &[&str]) -> Task {
+/// Overrides a setting of the release profile for some of our crates.
+fn with_setting(task: Task, setting: &str, crates: &[&str]) -> Task {
     task.arguments(
-        crates.iter().map(|name| format!("--config=profile.release.package.keypact-{name}.opt-level=0")),
+        crates.iter().map(|name| format!("--config=profile.release.package.keypact-{name}.{setting}")),
     )
 }

@@ -82,6 +82,7 @@ pub(super) fn install(repository: &Repository) -> Result<PathBuf, Failure> {
         .argument(root.join("build"))
         .arguments(["--config", r#"profile.dev.package."*".opt-level=0"#])
         .variable("CARGO_PROFILE_DEV_DEBUG", "false")
+        .variable("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false")
         .run()?;
     Ok(root.join("bin/cargo-semver-checks"))
 }

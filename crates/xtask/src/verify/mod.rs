@@ -176,11 +176,11 @@ pub(crate) fn verify(repository: &Repository, options: &Options) -> Result<(), F
     }
 }
 
-/// Compiles what the `peers`, `e2e` and `api` steps need. The releases come last: they reuse the dependencies that `cargo test` builds.
+/// Compiles what the `peers`, `e2e` and `api` steps need, in that order.
 pub(crate) fn prepare(repository: &Repository) -> Result<(), Failure> {
     peers(&Context { repository, long: false, simulates: false })?;
-    api::install(repository)?;
     RELEASES.iter().try_for_each(|release| release.binary(repository).map(drop))?;
+    api::install(repository)?;
     RELEASES.iter().try_for_each(|release| api::document(repository, release).map(drop))
 }
 
