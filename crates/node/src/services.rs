@@ -10,6 +10,7 @@ mod journal;
 mod locks;
 mod peers;
 mod progress;
+mod relocation;
 mod replicas;
 mod scripts;
 

@@ -42,6 +42,8 @@ pub(crate) enum ReplicaTimer {
     Background,
     /// Work on blocked clients, which the flush does.
     Waiters,
+    /// Commands that a relocation holds must be looked at, which the flush does.
+    Hold,
     /// The job that has the partition is overdue.
     Loan,
 }

@@ -18,13 +18,14 @@ pub(crate) const ROWS: &[Spec] = &[
         "Creates a keyspace that owns the keys `name:*`, or one database.",
         "name [REPLICATION raft|chain|leader-follower|gossip] [PARTITIONING hash|range|ring] [PARTITIONS n] [REPLICAS n] \
          [ACKS n] [READS level] [DURABILITY always|everysec|none] [DATABASE n] [MAXMEMORY size] [EVICTION policy] \
-         [ATOMICITY global|partition] [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] [SPLIT point ...]", &[], Node),
+         [ATOMICITY global|partition] [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] [SPLIT point ...] [ADOPT] [DRYRUN]", &[], Node),
     row!(642 "keyspace|alter" -4, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
-        "Changes a keyspace's policy.",
-        "name [REPLICAS n] [ACKS n] [READS level] [ATOMICITY global|partition] [MAXMEMORY size] [EVICTION policy] \
-         [SPLITSIZE size] [SPLITLOAD n]", &[], Node),
-    row!(643 "keyspace|drop" 3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
-        "Deletes a keyspace and all its keys.", "name", &[], Node),
+        "Changes a keyspace's policy while it serves, or cancels such a change.",
+        "name [REPLICATION raft|chain|leader-follower|gossip] [PARTITIONING hash|range|ring] [PARTITIONS n] [REPLICAS n] \
+         [ACKS n] [READS level] [DURABILITY always|everysec|none] [MAXMEMORY size] [EVICTION policy] \
+         [ATOMICITY global|partition] [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] [SPLIT point ...] [DRYRUN] [CANCEL]", &[], Node),
+    row!(643 "keyspace|drop" -3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
+        "Deletes a keyspace and all its keys, or returns the keys to `default`.", "name [KEEP] [DRYRUN]", &[], Node),
     row!(644 "keyspace|list" 2, INSPECT, NONE &[], Cluster "0.1.0" "O(N) in keyspaces",
         "Lists the keyspaces and their policies.", "", &[VARIES], Node),
     row!(645 "keyspace|info" 3, INSPECT, NONE &[], Cluster "0.1.0" "O(N) in replicas",
@@ -49,6 +50,8 @@ pub(crate) const ROWS: &[Spec] = &[
         "Lists the nodes with their zones, hosts and numbers of replicas.", "", &[VARIES], Node),
     row!(655 "keyspace|help" 2, ALWAYS, NONE &[], Cluster "0.1.0" "O(1)",
         "Lists the subcommands of KEYSPACE.", "", &[], Node),
+    row!(660 "keyspace|merge" -3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in keys moved",
+        "Merges the range partitions that meet at a key, or the smallest adjacent pair.", "name [point]", &[], Node),
     row!(700 "cluster" -2, Flags::CONTAINER, NONE &[], Cluster "3.0.0" "as its subcommands",
         "Describes the cluster to Redis Cluster clients.", "", &[], Node),
     row!(701 "cluster|slots" 2, INSPECT, NONE &[], Cluster "3.0.0" "O(N) in partitions",

@@ -51,6 +51,8 @@ pub(crate) enum KeyspaceState {
     Active,
     /// Its groups are gone and `default` is taking the prefix back.
     Dropping,
+    /// A relocation is copying its keys out of `default`, which still serves them. It has no groups yet.
+    Adopting,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -115,8 +117,24 @@ impl Span {
         }
     }
 
+    /// The part of a range from `at` on, if both parts hold some keys.
+    pub(crate) fn upper_part(&self, at: &RangeKey) -> Option<Span> {
+        let Span::Range { start, end } = self else { return None };
+        let is_inside = start < at && end.as_ref().is_none_or(|end| at < end);
+        is_inside.then(|| Span::Range { start: at.clone(), end: end.clone() })
+    }
+
+    /// This range and the one that follows it, as one.
+    pub(crate) fn joined(&self, next: &Span) -> Option<Span> {
+        let (Span::Range { start, end: Some(middle) }, Span::Range { start: after, end }) = (self, next)
+        else {
+            return None;
+        };
+        (middle == after).then(|| Span::Range { start: start.clone(), end: end.clone() })
+    }
+
     /// The spans of a new keyspace.
-    pub(super) fn initial(policy: &Policy, prefix: &[u8]) -> Result<Vec<Span>, PolicyError> {
+    pub(crate) fn initial(policy: &Policy, prefix: &[u8]) -> Result<Vec<Span>, PolicyError> {
         if policy.partitioning != Partitioning::Range {
             let bound = |index: u32| (index * u32::from(SLOTS)).div_ceil(policy.partitions) as u16;
             let span = |index| Span::Slots { start: bound(index), end: bound(index + 1) };
@@ -177,7 +195,7 @@ pub(crate) struct GroupDescriptor {
     pub(crate) leader: Option<NodeId>,
     /// Rises when the span, the policy or the replicas change.
     pub(crate) version: u64,
-    /// A split created the group, so its log begins with a copy of the source's keys. Never changes.
+    /// A relocation or a split created the group, so its log begins with a copy of other groups' keys. Never changes.
     pub(crate) is_split_off: bool,
 }
 
@@ -191,12 +209,31 @@ impl GroupDescriptor {
         self.replicas.iter().filter(|placement| placement.state != PlacementState::Leaving)
     }
 
+    /// False if the spans alone show that no key belongs to both groups.
+    pub(crate) fn may_share_keys(&self, other: &GroupDescriptor) -> bool {
+        match (&self.span, &other.span) {
+            (Span::Slots { start, end }, Span::Slots { start: from, end: to }) => start < to && from < end,
+            (Span::Range { start, end }, Span::Range { start: from, end: to })
+                if self.policy.order == other.policy.order =>
+            {
+                to.as_ref().is_none_or(|to| start < to) && end.as_ref().is_none_or(|end| from < end)
+            }
+            _ => true,
+        }
+    }
+
+    /// False if the group is a range partition that ends before the key.
+    pub(crate) fn is_in_range(&self, key: &[u8]) -> bool {
+        let Span::Range { end: Some(end), .. } = &self.span else { return true };
+        (KeyOrder::from(self.policy.order).number(key), key) < (end.number(), end.bytes())
+    }
+
     pub(crate) fn is_moving(&self) -> bool {
         self.replicas.iter().any(|placement| placement.state != PlacementState::Active)
     }
 }
 
-/// A range split in progress: the keys of `target`'s span are copied out of `source`.
+/// A range split of cluster version 2 in progress: the keys of `target`'s span are copied out of `source`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Split {
     #[serde(with = "repr")]

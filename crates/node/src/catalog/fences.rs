@@ -18,9 +18,13 @@ impl Fences {
         if group.keyspace != DEFAULT_KEYSPACE || !group.policy.replication.is_tunable() {
             return Fences::default();
         }
-        let claiming =
-            catalog.topology.keyspaces().filter(|keyspace| keyspace.state != KeyspaceState::Dropping);
+        let claims = |state| matches!(state, KeyspaceState::Creating | KeyspaceState::Active);
+        let claiming = catalog.topology.keyspaces().filter(|keyspace| claims(keyspace.state));
         Fences(claiming.filter_map(|keyspace| keyspace.prefix()).map(String::into_bytes).collect())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     #[inline]

@@ -11,6 +11,7 @@ mod history;
 mod options;
 mod policy;
 mod records;
+mod relocation;
 pub(crate) mod repr;
 mod routes;
 mod snapshot;
@@ -44,6 +45,7 @@ pub use policy::{
     Atomicity, Durability, Eviction, KeyOrdering, Partitioning, Policy, PolicyError, ReadPolicy, Replication,
 };
 pub(crate) use records::{RecordChange, Table, topic_of};
+pub(crate) use relocation::{Blueprint, Phase, Purpose, Reader, Relocation, RelocationStep, Transition};
 pub(crate) use snapshot::{CatalogLoader, CatalogWriter};
 pub use store::{LeaseHolder, StoreEvent, StoreRequest};
 pub(crate) use system::{SYSTEM_DATABASE, System};
@@ -55,7 +57,7 @@ use crate::roster::{NODES_MAX, Roster};
 use databases::Databases;
 use history::History;
 use records::Records;
-pub(crate) use routes::Routes;
+pub(crate) use routes::{Route, Routes};
 use topology::Topology;
 use update::Entry;
 use version::Version;
@@ -326,6 +328,11 @@ impl Catalog {
         Arc::clone(&self.routes)
     }
 
+    /// The index from key to position among these groups, which cover their keys in this order.
+    pub(crate) fn route_over(&self, keyspace: KeyspaceId, policy: &Policy, groups: &[GroupId]) -> Route {
+        Route::new(keyspace, policy, groups, &self.topology)
+    }
+
     /// Another node may learn first that a new group is active. Until this one has too, the group's keys would look foreign to a script.
     pub(crate) fn is_routed(&self, group: GroupId) -> bool {
         let keyspace = self.group(group).and_then(|descriptor| self.keyspace(descriptor.keyspace));
@@ -349,7 +356,7 @@ impl Catalog {
         }
     }
 
-    /// All groups of a database, by id. A split moves keys only to a higher id, so a scan in this order misses none.
+    /// All groups of a database, by id. Keys move only to a higher id, so a scan in this order misses none.
     pub(crate) fn database_groups(&self, database: u8) -> &[GroupId] {
         self.routes.groups(database)
     }

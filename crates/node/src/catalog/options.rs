@@ -10,8 +10,11 @@ use super::policy::{
     PARTITIONS_MAX, Partitioning, Policy, PolicyError, REPLICAS_MAX, ReadPolicy, Replication,
 };
 
-const FIXED: [&str; 7] =
+/// The options that only a copy of the keys can change, and `DATABASE`.
+const STRUCTURAL: [&str; 7] =
     ["REPLICATION", "PARTITIONING", "PARTITIONS", "DURABILITY", "DATABASE", "ORDER", "SPLIT"];
+/// The options without a value.
+const FLAGS: [&str; 2] = ["ADOPT", "DRYRUN"];
 const ALTERABLE: [&str; 8] =
     ["REPLICAS", "ACKS", "READS", "ATOMICITY", "MAXMEMORY", "EVICTION", "SPLITSIZE", "SPLITLOAD"];
 const RANGE_ONLY: [&str; 4] = ["ORDER", "SPLIT", "SPLITSIZE", "SPLITLOAD"];
@@ -25,7 +28,11 @@ pub(crate) fn quoted(word: &[u8]) -> String {
 }
 
 fn keyword(word: &[u8]) -> Option<&'static str> {
-    FIXED.into_iter().chain(ALTERABLE).find(|option| word.eq_ignore_ascii_case(option.as_bytes()))
+    STRUCTURAL
+        .into_iter()
+        .chain(ALTERABLE)
+        .chain(FLAGS)
+        .find(|option| word.eq_ignore_ascii_case(option.as_bytes()))
 }
 
 /// Options that have been told apart, but not interpreted.
@@ -39,14 +46,18 @@ impl<'a> Options<'a> {
             if options.0.len() > 2 * PARTITIONS_MAX as usize {
                 return Err(PolicyError(format!("a keyspace has at most {PARTITIONS_MAX} partitions")));
             }
+            let is_in_points = matches!(options.0.last(), Some(("SPLIT", _)));
             let pair = match keyword(word) {
+                // An ordinary word, which may well be a split point.
+                Some("ADOPT") if is_in_points && word != b"ADOPT" => Ok(("SPLIT", word)),
                 Some(option) if option != "SPLIT" && options.has(option) => {
                     Err(format!("{option} is given twice"))
                 }
+                Some(option) if FLAGS.contains(&option) => Ok((option, word)),
                 Some(option) => {
                     words.next().map(|value| (option, value)).ok_or(format!("{option} needs a value"))
                 }
-                None if matches!(options.0.last(), Some(("SPLIT", _))) => Ok(("SPLIT", word)),
+                None if is_in_points => Ok(("SPLIT", word)),
                 None => Err(format!("unknown option {}; see KEYSPACE HELP", quoted(word))),
             };
             options.0.push(pair.map_err(PolicyError)?);
@@ -69,40 +80,64 @@ impl<'a> Options<'a> {
     /// The policy of a new keyspace.
     pub(crate) fn create(&self) -> Result<Policy, PolicyError> {
         let mut policy = Policy::default();
-        if let Some((option, value)) = self.0.iter().find(|(option, _)| *option == "REPLICATION") {
-            policy.replication = named(option, value, Replication::from_name, Replication::NAMES)?;
-            policy.reads = policy.replication.read_policies()[0];
-        }
+        self.choose_replication(&mut policy)?;
         self.apply(&mut policy)?;
-        if policy.has(DEFAULT_ACKS) && policy.replication == Replication::LeaderFollower {
-            policy.acks = u8::from(policy.replicas != Some(1));
+        choose_default_acks(&mut policy);
+        policy.validate()?;
+        self.count_ranges(&mut policy)?;
+        Ok(policy)
+    }
+
+    /// An existing keyspace's policy with these options changed. The others keep their value if the new policy allows it.
+    pub(crate) fn alter(&self, current: &Policy) -> Result<Policy, PolicyError> {
+        if let Some(option) = ["DATABASE", "ADOPT"].into_iter().find(|option| self.has(option)) {
+            return Err(PolicyError(format!("{option} is an option of KEYSPACE CREATE only")));
+        }
+        let mut policy = current.clone();
+        self.choose_replication(&mut policy)?;
+        self.apply(&mut policy)?;
+        if policy.replication != current.replication {
+            choose_default_acks(&mut policy);
+        }
+        if policy.partitioning != Partitioning::Range {
+            policy.order = KeyOrdering::Bytes;
         }
         policy.validate()?;
-        if policy.partitioning == Partitioning::Range {
-            let partitions = policy.split_points.len() as u32 + 1;
-            if self.has("PARTITIONS") && policy.partitions != partitions {
-                let (wanted, points) = (policy.partitions, policy.partitions - 1);
-                return Err(PolicyError(format!(
-                    "{wanted} range partitions need exactly {points} SPLIT points"
-                )));
-            }
-            policy.partitions = partitions;
-            policy.validate()?;
-            Span::initial(&policy, b"")?;
+        let shape = |policy: &Policy| (policy.partitioning, policy.order, policy.partitions);
+        if self.has("SPLIT") || shape(&policy) != shape(current) {
+            self.count_ranges(&mut policy)?;
         }
         Ok(policy)
     }
 
-    /// An existing keyspace's policy with these options changed.
-    pub(crate) fn alter(&self, current: &Policy) -> Result<Policy, PolicyError> {
-        if let Some(option) = FIXED.into_iter().find(|option| self.has(option)) {
-            let alterable = ALTERABLE.join(", ");
-            return Err(PolicyError(format!("{option} is fixed at creation; ALTER changes {alterable}")));
+    fn choose_replication(&self, policy: &mut Policy) -> Result<(), PolicyError> {
+        let Some((option, value)) = self.0.iter().find(|(option, _)| *option == "REPLICATION") else {
+            return Ok(());
+        };
+        policy.replication = named(option, value, Replication::from_name, Replication::NAMES)?;
+        if !policy.replication.read_policies().contains(&policy.reads) {
+            policy.reads = policy.replication.read_policies()[0];
         }
-        let mut policy = current.clone();
-        self.apply(&mut policy)?;
+        if !policy.replication.is_tunable() {
+            (policy.acks, policy.durability) = (0, Durability::Always);
+            policy.set(DEFAULT_ACKS, true);
+        }
+        Ok(())
+    }
+
+    /// Range partitions follow from their boundaries.
+    fn count_ranges(&self, policy: &mut Policy) -> Result<(), PolicyError> {
+        if policy.partitioning != Partitioning::Range {
+            return Ok(());
+        }
+        let partitions = policy.split_points.len() as u32 + 1;
+        if self.has("PARTITIONS") && policy.partitions != partitions {
+            let (wanted, points) = (policy.partitions, policy.partitions - 1);
+            return Err(PolicyError(format!("{wanted} range partitions need exactly {points} SPLIT points")));
+        }
+        policy.partitions = partitions;
         policy.validate()?;
-        Ok(policy)
+        Span::initial(policy, b"").map(|_| ())
     }
 
     fn apply(&self, policy: &mut Policy) -> Result<(), PolicyError> {
@@ -119,9 +154,16 @@ impl<'a> Options<'a> {
     }
 }
 
+fn choose_default_acks(policy: &mut Policy) {
+    if policy.has(DEFAULT_ACKS) {
+        policy.acks =
+            u8::from(policy.replication == Replication::LeaderFollower && policy.replicas != Some(1));
+    }
+}
+
 fn set(policy: &mut Policy, option: &str, value: &[u8]) -> Result<(), PolicyError> {
     match option {
-        "REPLICATION" | "DATABASE" => {}
+        "REPLICATION" | "DATABASE" | "ADOPT" | "DRYRUN" => {}
         "PARTITIONING" => {
             policy.partitioning = named(option, value, Partitioning::from_name, Partitioning::NAMES)?
         }
@@ -223,8 +265,8 @@ impl Policy {
     pub fn parse(words: &[impl AsRef<[u8]>]) -> Result<Policy, PolicyError> {
         let words: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
         let options = Options::parse(&words)?;
-        if options.has("DATABASE") {
-            return Err(PolicyError("DATABASE is not part of a policy".to_owned()));
+        if let Some(option) = ["DATABASE"].into_iter().chain(FLAGS).find(|option| options.has(option)) {
+            return Err(PolicyError(format!("{option} is not part of a policy")));
         }
         options.create()
     }

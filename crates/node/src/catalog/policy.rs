@@ -345,6 +345,13 @@ impl Policy {
         Ok(self)
     }
 
+    /// Whether the keys must be copied into new groups to get from `current` to this policy.
+    pub(crate) fn needs_copy_from(&self, current: &Policy) -> bool {
+        let structure =
+            |it: &Policy| (it.replication, it.partitioning, it.partitions, it.order, it.durability);
+        structure(self) != structure(current) || !self.split_points.is_empty()
+    }
+
     /// Whether the copy that a range split makes reaches a disk.
     pub(crate) fn can_split(&self) -> bool {
         self.durability != Durability::None

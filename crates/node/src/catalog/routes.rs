@@ -7,14 +7,14 @@ use keypact_partitioning::range::{KeyOrder, RangeKey};
 use keypact_protocol::GroupId;
 
 use super::databases::Databases;
-use super::descriptor::{DEFAULT_KEYSPACE, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Span};
+use super::descriptor::{DEFAULT_KEYSPACE, KeyspaceId, KeyspaceState, Span};
 use super::topology::Topology;
-use super::{DATABASES, NAME_BYTES_MAX};
+use super::{DATABASES, NAME_BYTES_MAX, Policy};
 use crate::DEFAULT;
 
 /// The partitions of one keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Route {
+pub(crate) struct Route {
     pub(super) keyspace: KeyspaceId,
     groups: Vec<GroupId>,
     order: KeyOrder,
@@ -23,29 +23,34 @@ pub(super) struct Route {
 }
 
 impl Route {
-    fn new(keyspace: &KeyspaceDescriptor, topology: &Topology) -> Route {
-        let ends = keyspace.groups.iter().filter_map(|id| match &topology.group(*id)?.span {
+    pub(super) fn new(
+        keyspace: KeyspaceId,
+        policy: &Policy,
+        groups: &[GroupId],
+        topology: &Topology,
+    ) -> Route {
+        let ends = groups.iter().filter_map(|id| match &topology.group(*id)?.span {
             Span::Range { end, .. } => end.clone(),
             Span::Slots { .. } => None,
         });
-        Route {
-            keyspace: keyspace.id,
-            groups: keyspace.groups.clone(),
-            order: keyspace.policy.order.into(),
-            ends: ends.collect(),
-        }
+        Route { keyspace, groups: groups.to_vec(), order: policy.order.into(), ends: ends.collect() }
     }
 
     pub(super) fn group(&self, key: &[u8]) -> Option<GroupId> {
-        let index = if self.groups.len() == 1 {
+        self.groups.get(self.position(key)).copied()
+    }
+
+    /// Which of the partitions has the key.
+    #[inline]
+    pub(crate) fn position(&self, key: &[u8]) -> usize {
+        if self.groups.len() == 1 {
             0
         } else if self.ends.is_empty() {
             usize::from(Slot::of(key).number()) * self.groups.len() / usize::from(SLOTS)
         } else {
             let position = (self.order.number(key), key);
             self.ends.partition_point(|end| (end.number(), end.bytes()) <= position)
-        };
-        self.groups.get(index).copied()
+        }
     }
 }
 
@@ -100,7 +105,7 @@ impl Routes {
     pub(super) fn new(topology: &Topology, map: Databases) -> Routes {
         let mut routes = Routes { prefixed: map.number_of(0), map, ..Routes::empty() };
         for keyspace in topology.user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active) {
-            let route = Route::new(keyspace, topology);
+            let route = Route::new(keyspace.id, &keyspace.policy, &keyspace.groups, topology);
             let database = &mut routes.databases[usize::from(routes.map.number_of(keyspace.database))];
             database.groups.extend(&keyspace.groups);
             if let Some(prefix) = keyspace.prefix() {

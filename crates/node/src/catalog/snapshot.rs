@@ -1,7 +1,8 @@
 //! The catalog as checkpoint chunks.
 //!
 //! Version 1 is a single chunk: index, cluster name, nodes, keyspaces and, optionally, removed nodes. Version 2 is [`MAGIC`] followed by
-//! tagged sections, cut into chunks anywhere. From version 3 on, a last section holds the version.
+//! tagged sections, cut into chunks anywhere. From version 3 on, a section holds the version, and another the relocations,
+//! if there ever were any.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -13,7 +14,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::records::{Rows, Table};
-use super::{Catalog, Feature, Keyspace, Version};
+use super::relocation::Relocations;
+use super::{Catalog, Feature, Keyspace, Topology, Version};
 use crate::{Member, Roster};
 
 /// Version 1 cannot begin like this: its first field is a varint of at most ten bytes.
@@ -26,6 +28,7 @@ const SECTION_MEMBERS: u8 = 1;
 const SECTION_TOPOLOGY: u8 = 2;
 const SECTION_RECORDS: u8 = 3;
 const SECTION_VERSION: u8 = 4;
+const SECTION_RELOCATIONS: u8 = 5;
 
 const INVALID: DecodeError = DecodeError::new("a catalog");
 
@@ -49,7 +52,12 @@ impl Catalog {
         put(&(SECTION_TOPOLOGY, &*self.topology), out);
         put(&(SECTION_RECORDS, self.records.0.len()), out);
         writer.tables = self.records.0.clone();
-        writer.version = self.supports(Feature::StoredVersion).then_some(self.version());
+        if self.supports(Feature::StoredVersion) {
+            put(&(SECTION_VERSION, self.version()), &mut writer.last_sections);
+        }
+        if *self.topology.relocations() != Relocations::default() {
+            put(&(SECTION_RELOCATIONS, self.topology.relocations()), &mut writer.last_sections);
+        }
         writer
     }
 
@@ -60,9 +68,13 @@ impl Catalog {
     pub fn from_chunk(bytes: &[u8]) -> Result<Catalog, DecodeError> {
         let Some(mut rest) = bytes.strip_prefix(MAGIC) else { return from_version_1(bytes) };
         let (applied_index, cluster, roster) = section(SECTION_MEMBERS, &mut rest)?;
-        let topology = Arc::new(section(SECTION_TOPOLOGY, &mut rest)?);
+        let mut topology: Topology = section(SECTION_TOPOLOGY, &mut rest)?;
         let records = section(SECTION_RECORDS, &mut rest)?;
         let version = stored_version(&mut rest)?;
+        if !rest.is_empty() {
+            topology.set_relocations(section(SECTION_RELOCATIONS, &mut rest)?);
+        }
+        let topology = Arc::new(topology);
         let mut catalog =
             Catalog { applied_index, version, cluster, roster, topology, records, ..Catalog::default() };
         if !rest.is_empty()
@@ -111,7 +123,8 @@ pub(crate) struct CatalogWriter {
     /// The tables that are not fully encoded, and the last encoded key of the first.
     tables: BTreeMap<Table, Rows>,
     cursor: Option<Bytes>,
-    version: Option<u32>,
+    /// What follows the tables.
+    last_sections: BytesMut,
 }
 
 impl Iterator for CatalogWriter {
@@ -138,8 +151,8 @@ impl Iterator for CatalogWriter {
             put(&(table.revision, table.bytes), out);
             entry.remove();
         }
-        if let Some(version) = self.version.take_if(|_| self.tables.is_empty()) {
-            put(&(SECTION_VERSION, version), out);
+        if self.tables.is_empty() {
+            out.extend_from_slice(&self.last_sections.split());
         }
         (!out.is_empty()).then(|| out.split_to(out.len().min(CHUNK_BYTES)).freeze())
     }

@@ -1,5 +1,7 @@
 //! Keyspaces, groups and their placement: the state that cluster version 2 adds to the catalog.
 
+mod relocations;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -13,6 +15,7 @@ use super::descriptor::{
     PlacementState, Span, Split,
 };
 use super::policy::{PARTITIONS_MAX, Policy, ReadPolicy, Replication};
+use super::relocation::Relocations;
 use super::update::{Change, ControllerState, Layout};
 use super::{GROUPS_MAX, KEYSPACES_MAX, SYSTEM_DATABASE, founders, repr, voters_wanted};
 use crate::{DEFAULT, Member, Roster};
@@ -75,6 +78,9 @@ pub(crate) struct Topology {
     plan: BTreeMap<GroupId, Vec<NodeId>>,
     split: Option<Split>,
     default_reads: Option<ReadPolicy>,
+    /// Stored in a section of its own, because this format cannot grow.
+    #[serde(skip)]
+    relocations: Relocations,
 }
 
 impl Topology {
@@ -178,6 +184,7 @@ impl Topology {
         group.0 >= self.next_group
             || keyspace.is_some_and(|keyspace| keyspace.state == KeyspaceState::Creating)
             || self.split.is_some_and(|split| split.target == group && !split.switched)
+            || self.relocations.is_filling(group)
     }
 
     pub(super) fn is_retired(&self, group: GroupId, node: NodeId, generation: Incarnation) -> bool {
@@ -197,6 +204,7 @@ impl Topology {
             && self.keyspaces.contains_key(&DEFAULT_KEYSPACE)
             && self.keyspaces().all(is_whole)
             && self.groups().all(|group| self.keyspaces.contains_key(&group.keyspace))
+            && self.has_sound_relocations()
     }
 
     /// Applies a change, or returns why nothing changed.
@@ -234,6 +242,7 @@ impl Topology {
             Change::CancelPlan => self.plan.clear(),
             // The map is a record, because this format cannot grow. Only the revision rises here.
             Change::Swap(_) => {}
+            Change::Relocate(step) => self.relocate(step, roster)?,
             Change::StartMoves(groups) => groups.into_iter().for_each(|group| self.start_move(group, roster)),
             Change::FinishMove(group, version) => self.finish_move(group, version)?,
             Change::BeginSplit(source, at) => self.begin_split(source, at, roster)?,
@@ -261,7 +270,7 @@ impl Topology {
         if let Some(existing) = self.keyspace_named(name) {
             return Err(match existing.state {
                 KeyspaceState::Dropping => format!("keyspace '{name}' is still being dropped"),
-                KeyspaceState::Creating | KeyspaceState::Active => {
+                KeyspaceState::Creating | KeyspaceState::Active | KeyspaceState::Adopting => {
                     format!("keyspace '{name}' already exists")
                 }
             });
@@ -304,6 +313,9 @@ impl Topology {
             keyspace.groups.push(self.add_group(id, span, keyspace.policy.clone(), &members));
         }
         self.keyspaces.insert(id, keyspace);
+        if database == 0 {
+            self.thaw_default();
+        }
         Ok(())
     }
 
@@ -342,6 +354,9 @@ impl Topology {
 
     fn alter(&mut self, id: KeyspaceId, policy: Policy, sets_reads: bool) -> Result<(), String> {
         policy.validate()?;
+        if let Some(relocation) = self.replacing(id) {
+            return Err(relocations::busy(relocation));
+        }
         let splitting = self.split.and_then(|split| self.group(split.source));
         if splitting.is_some_and(|group| {
             group.keyspace == id && group.policy.is_synchronous() != policy.is_synchronous()
@@ -362,21 +377,36 @@ impl Topology {
     fn copy_policy_to_groups(&mut self, id: KeyspaceId) {
         let keyspace = self.keyspaces.get_mut(&id).expect("the caller changed this keyspace");
         keyspace.policy.partitions = keyspace.groups.len() as u32;
-        for group in self.groups.values_mut().filter(|group| group.keyspace == id) {
+        // The other groups of a relocation have a policy of their own.
+        let split_target = self.split.filter(|split| !split.switched).map(|split| split.target);
+        for group in keyspace.groups.iter().chain(&split_target) {
+            let Some(group) = self.groups.get_mut(&group.0).filter(|group| group.keyspace == id) else {
+                continue;
+            };
             group.policy = keyspace.policy.clone();
             group.version += 1;
         }
     }
 
     fn drop_keyspace(&mut self, id: KeyspaceId) -> Result<(), String> {
-        let keyspace = self.keyspaces.get_mut(&id).filter(|_| id != DEFAULT_KEYSPACE);
-        let keyspace = keyspace.ok_or("the keyspace does not exist or cannot be dropped")?;
+        let keyspace = self.keyspace(id).filter(|_| id != DEFAULT_KEYSPACE);
+        let has_prefix =
+            keyspace.ok_or("the keyspace does not exist or cannot be dropped")?.prefix().is_some();
+        if self.has_leftovers_in_default(id) {
+            return Err("'default' is still deleting its copies of the adopted keys; try again".to_owned());
+        }
+        self.cancel_relocations_of(id);
+        if has_prefix {
+            self.thaw_default();
+        }
+        let Some(keyspace) = self.keyspaces.get_mut(&id) else { return Ok(()) };
         keyspace.state = KeyspaceState::Dropping;
         keyspace.groups.clear();
         self.groups.retain(|_, group| group.keyspace != id);
         self.controllers.retain(|group, _| self.groups.contains_key(&group.0));
         self.plan.retain(|group, _| self.groups.contains_key(&group.0));
         self.split.take_if(|split| !self.groups.contains_key(&split.source.0));
+        self.relocations.automatic_starts.retain(|group| self.groups.contains_key(group));
         Ok(())
     }
 
@@ -413,7 +443,7 @@ impl Topology {
         Ok(())
     }
 
-    /// The group, if it can be split now.
+    /// The group, if a split of cluster version 2 can begin now.
     pub(crate) fn check_split(&self, id: GroupId) -> Result<&GroupDescriptor, String> {
         let group = self.group(id).ok_or("the partition no longer exists")?;
         // A new partition of `default` copies the fences of all keyspaces, so none may be changing.
@@ -426,7 +456,7 @@ impl Topology {
             Err("a split needs DURABILITY always or everysec, or a restart would undo the copy".to_owned())
         } else if group.policy.partitions >= PARTITIONS_MAX || self.groups.len() >= GROUPS_MAX {
             Err(format!("a keyspace has at most {PARTITIONS_MAX} partitions, and a cluster {GROUPS_MAX}"))
-        } else if is_busy || self.split.is_some() || group.is_moving() {
+        } else if is_busy || self.split.is_some() || group.is_moving() || !self.relocations.is_empty() {
             Err("another split, move, creation or drop is in progress; try again".to_owned())
         } else {
             Ok(group)
@@ -434,13 +464,8 @@ impl Topology {
     }
 
     fn begin_split(&mut self, source: GroupId, at: RangeKey, roster: &Roster) -> Result<(), String> {
-        let group = self.check_split(source)?;
-        let span = match &group.span {
-            Span::Range { start, end } if *start < at && end.as_ref().is_none_or(|end| at < *end) => {
-                Span::Range { start: at, end: end.clone() }
-            }
-            _ => return Err("the split point is not inside a range partition".to_owned()),
-        };
+        let span = self.check_split(source)?.span.upper_part(&at);
+        let span = span.ok_or("the split point is not inside a range partition")?;
         self.add_split_target(source, span, roster).ok_or_else(|| "the partition has no replicas".to_owned())
     }
 

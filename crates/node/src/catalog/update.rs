@@ -109,6 +109,7 @@ pub(crate) enum Change {
     /// Replaces this target group by an empty one, unless keys are routed to it.
     RestartSplit(#[serde(with = "repr")] GroupId),
     Swap(super::SwapStep),
+    Relocate(super::RelocationStep),
 }
 
 impl Update {

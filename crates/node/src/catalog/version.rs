@@ -95,6 +95,10 @@ features! {
     DatabaseSwaps = 3,
     /// Servers list and close each other's clients, and commands carry `CLIENT NO-TOUCH`.
     ClientControls = 3,
+    /// Relocations: their catalog entries and section, the commands that copy and fence, and the reports between nodes.
+    Relocations = 3,
+    /// Servers ask each other for their profiles of traffic, and measure their round trips.
+    Profiles = 3,
 }
 
 impl Feature {

@@ -15,13 +15,19 @@ pub(super) fn find_keyspace<'a>(catalog: &'a Catalog, name: &[u8]) -> Result<&'a
     catalog.keyspace_named(name).ok_or_else(|| format!("no such keyspace {}", quoted(name)))
 }
 
-/// The policy as this node applies it, with the number of replicas that the least replicated partition has.
-pub(super) fn effective_policy(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> (Policy, usize) {
+/// The policy, with the reads that `default` has until an operator chooses them.
+pub(super) fn stored_policy(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Policy {
     let mut policy = keyspace.policy.clone();
-    policy.eviction = cx.eviction_of(keyspace);
     if keyspace.id == DEFAULT_KEYSPACE {
         policy.reads = cx.catalog().default_reads().unwrap_or(cx.options().config.reads.into());
     }
+    policy
+}
+
+/// The policy as this node applies it, with the number of replicas that the least replicated partition has.
+pub(super) fn effective_policy(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> (Policy, usize) {
+    let mut policy = stored_policy(cx, keyspace);
+    policy.eviction = cx.eviction_of(keyspace);
     let groups = keyspace.groups.iter().filter_map(|group| cx.catalog().group(*group));
     let replicas = groups.map(|group| group.staying().count()).min().unwrap_or(0);
     if policy.replication == Replication::LeaderFollower && replicas > 0 {
@@ -37,6 +43,7 @@ fn summary(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Vec<(&'static st
         KeyspaceState::Creating => "creating",
         KeyspaceState::Active => "active",
         KeyspaceState::Dropping => "dropping",
+        KeyspaceState::Adopting => "adopting",
     };
     let mut fields = vec![
         ("name", text(&keyspace.name)),

@@ -5,6 +5,7 @@ use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_resp::{Limits, Value, ValueParser, Version};
 use serde::{Deserialize, Serialize};
 
+use super::relocation::report::Report;
 use crate::catalog::repr::{self, Repr};
 use crate::catalog::{Location, Options, Swap, System};
 use crate::services::Services;
@@ -80,6 +81,13 @@ pub(super) enum Message {
     },
     /// To the catalog's leader: the sender holds new commands for this swap's databases, and has none in flight.
     Drained(Swap),
+    Relocating(Vec<Report>),
+    /// From the reader of a relocation's source to its replicas: writes are to wait for this long.
+    SlowWrites {
+        #[serde(with = "repr")]
+        group: GroupId,
+        pause_ns: u64,
+    },
 }
 
 impl Message {
@@ -201,8 +209,8 @@ impl Request {
             return 0;
         }
         let options: Vec<&[u8]> = words.iter().skip(2).map(Vec::as_slice).collect();
-        let policy = Options::parse(&options).and_then(|options| options.create());
-        policy.map_or(0, |policy| {
+        let options = Options::parse(&options).ok().filter(|options| !options.has("ADOPT"));
+        options.and_then(|options| options.create().ok()).map_or(0, |policy| {
             u64::from(policy.partitions.saturating_sub(NARROW_PARTITIONS_MAX)) * EXTRA_MS_PER_PARTITION
         })
     }

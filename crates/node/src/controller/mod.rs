@@ -15,6 +15,7 @@ pub(crate) mod members;
 mod message;
 mod placement;
 mod reconfigure;
+mod relocation;
 mod reply;
 mod requests;
 mod survey;
@@ -36,6 +37,7 @@ use leader::Leader;
 use members::Members;
 use message::{Message, Request};
 use reconfigure::Reconfiguration;
+use relocation::Copier;
 use requests::{Origin, Requests};
 use survey::{Query, Statuses, Surveys};
 use uplink::{CatalogLeader, Uplink};
@@ -85,6 +87,7 @@ pub(crate) struct Controller {
     requests: Requests,
     surveys: Surveys,
     drain: swap::Drain,
+    copier: Copier,
     leader: Option<Box<Leader>>,
     /// Something arrived since the last flush.
     has_input: bool,
@@ -100,6 +103,7 @@ impl Controller {
             requests: Requests::new(seed),
             surveys: Surveys::new(seed),
             drain: swap::Drain::default(),
+            copier: Copier::default(),
             leader: None,
             has_input: false,
             is_tick_due: false,
@@ -192,7 +196,11 @@ impl Controller {
                 self.reconfiguration.leadership_changed(group);
                 self.uplink.group_changed(group);
             }
-            Notice::Returned { .. } => _ = self.uplink.observe_split(cx),
+            Notice::Returned { .. } => {
+                self.uplink.observe_split(cx);
+                // By the time of the flush, the partition may be lent again.
+                self.copier.advance(cx, self.uplink.leader().map(|leader| leader.node));
+            }
             Notice::Report { group, bytes } => self.uplink.report(cx, group, bytes),
             Notice::CatalogRequest { module, tag, bytes } => {
                 let (request, is_idempotent) = module_request(bytes);
@@ -200,6 +208,7 @@ impl Controller {
             }
             Notice::Done { tag: members::PROPOSAL_TAG, .. } => self.members.proposal_ended(),
             Notice::Done { tag, outcome, .. } => self.complete(cx, tag, outcome),
+            Notice::Reply { tag, value } if Copier::owns_tag(tag) => self.copier.on_reply(cx, tag, &value),
             Notice::Reply { tag, value } => self.complete(cx, tag, Outcome::Applied(value)),
             _ => {}
         }
@@ -220,6 +229,7 @@ impl Controller {
             self.leader.iter_mut().for_each(|leader| leader.tick(cx));
         }
         self.leader.iter_mut().for_each(|leader| leader.advance(cx));
+        self.copier.advance(cx, self.uplink.leader().map(|leader| leader.node));
         self.uplink.flush(cx);
         self.drain.flush(cx, self.uplink.leader());
         self.requests.advance(cx, self.uplink.leader());
@@ -263,6 +273,11 @@ impl Controller {
                     Message::Rejected { id }.send(cx, from);
                 }
             }
+            (Message::Relocating(reports), leader) => {
+                self.copier.on_reports(cx, from, &reports);
+                leader.iter_mut().for_each(|leader| leader.relocating(cx, from, &reports));
+            }
+            (Message::SlowWrites { group, pause_ns }, _) => cx.slow_writes(group, pause_ns.min(relocation::PAUSE_NS_MAX)),
             (Message::Join { member, ticket }, _) => self.members.join(cx, member, ticket),
             (Message::Rejected { id }, _) => self.requests.rejected(cx, id),
             (Message::Response { id, index, value }, _) => self.requests.answered(id, index, value),

@@ -86,7 +86,7 @@ impl Replica {
             && (!self.is_bypassed || self.leads())
     }
 
-    /// Whether this replica still lacks keys that a split copies to its group. No client has seen such a state.
+    /// Whether this replica still lacks keys that are copied to its group. No client has seen such a state.
     fn awaits_import(&self) -> bool {
         self.descriptor.as_ref().is_some_and(|descriptor| descriptor.is_split_off)
             && self.partition().is_some_and(|partition| !partition.has_imported())
@@ -435,6 +435,7 @@ impl Replica {
         self.abandon_reads(env);
         self.resume_lock_waiters(env);
         self.resume_loan_waiters(env);
+        self.resume_held(env);
     }
 
     pub(super) fn abandon_listings(&mut self, env: &mut Env<'_>) {

@@ -87,7 +87,10 @@ impl Replica {
         self.may_propose()
             && env.shared.catalog.supports(Feature::MaintenanceEntries)
             && !self.is_recovering()
-            && ((!self.has_locks() && self.rebase_clock(env)) || self.expire_replies(env) || self.evict(env))
+            && (self.reconcile_relocation(env)
+                || (!self.has_locks() && self.rebase_clock(env))
+                || self.expire_replies(env)
+                || self.evict(env))
     }
 
     fn may_propose(&mut self) -> bool {
@@ -171,7 +174,7 @@ impl Replica {
         match timer {
             ReplicaTimer::Protocol | ReplicaTimer::Adapter => self.step(Step::Timer, env),
             ReplicaTimer::Background => self.run_slice(env),
-            ReplicaTimer::Waiters => {}
+            ReplicaTimer::Waiters | ReplicaTimer::Hold => {}
             ReplicaTimer::Loan => self.on_loan_overdue(env),
             ReplicaTimer::Expiry => {
                 self.maintenance.expiry_timer_for_ms = None;
@@ -234,6 +237,7 @@ impl Replica {
             ReplicaTimer::Background,
             ReplicaTimer::Loan,
             ReplicaTimer::Waiters,
+            ReplicaTimer::Hold,
         ] {
             env.shared.timers.cancel(TimerKey::Replica(self.group, timer));
         }

@@ -25,6 +25,7 @@ pub(crate) mod raft;
 mod reads;
 mod redundant;
 mod reload;
+mod relocation;
 pub(crate) mod replay;
 mod reply_expiry;
 mod report;
@@ -109,6 +110,7 @@ pub(crate) struct Replica {
     /// A catalog revision from which on the group's key range has been what it is now.
     span_revision: u64,
     fences: Fences,
+    hold: relocation::Hold,
     reads: ReadPolicy,
     /// The adapter's view after its last step.
     view: View,
@@ -164,6 +166,7 @@ impl Replica {
             descriptor: None,
             span_revision: 0,
             fences: Fences::default(),
+            hold: relocation::Hold::default(),
             reads: config.reads.into(),
             view,
             flushed_view: View::default(),
@@ -234,9 +237,9 @@ impl Replica {
         self.reads
     }
 
-    /// A command for the whole partition that was routed before this revision may miss keys that were split off.
+    /// A command for the whole partition that was routed before this revision may miss keys that have left it.
     pub(crate) fn span_revision(&self) -> u64 {
-        self.span_revision
+        self.span_revision.max(self.routed_since())
     }
 
     pub(crate) fn first_led_term(&self) -> Option<u64> {
@@ -304,6 +307,7 @@ impl Replica {
     /// Follows the catalog's descriptor and policy.
     pub(crate) fn reconfigure(&mut self, env: &mut Env<'_>) {
         self.follow_memory_policy(env.shared);
+        self.follow_relocations(env.shared);
         let catalog = &env.shared.catalog;
         let Some(descriptor) = catalog.group(self.group) else { return };
         self.fences = Fences::of(catalog, descriptor);
@@ -413,7 +417,7 @@ impl Replica {
         self.publish_changes(env);
         self.update_feed(env);
         self.serve_waiters(env);
-        let has_resumed = self.advance_locks(env);
+        let has_resumed = self.advance_locks(env) | self.advance_hold(env);
         let has_proposed = self.maintain(env);
         self.account_memory(env);
         if self.has_backlog() {

@@ -117,7 +117,8 @@ impl Stream {
             return false;
         };
         let client = (self.sender.key.node, SessionId(self.sender.key.session));
-        let may_start = (!is_write || replica.admits_write(origin))
+        let may_start = replica.passes_hold(origin, client.1, &command, env)
+            && (!is_write || replica.admits_write(origin))
             && replica.is_unlocked(origin, &command, freshness, env);
         let turn =
             if may_start { replica.turn_of(client, origin, &command, false, env) } else { Turn::Later };
@@ -143,9 +144,7 @@ impl Stream {
             && conditions.revision <= env.shared.catalog.revision()
         {
             self.sender.reply(place, Resolution::Value(errors::loading()), None, env);
-        } else if (conditions.revision < replica.span_revision() && command.covers_keyspace())
-            || env.shared.catalog.is_renumbered_since(group, conditions.revision)
-        {
+        } else if replica.is_misrouted(client.1, conditions.revision, &command, env.shared) {
             self.sender.reply(place, Resolution::Value(errors::wrong_partition()), None, env);
         } else if !is_write
             && self.in_flight.is_empty()

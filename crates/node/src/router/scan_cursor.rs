@@ -1,7 +1,7 @@
 //! A `SCAN` cursor names a group and a position in it.
 //!
-//! Groups are scanned in order of id. Ids are never reused and a split moves keys only to a higher id, so a cursor stays valid whatever
-//! is created, dropped, moved or split. For JavaScript clients it stays below 2^53 for the first million groups. That leaves room for the
+//! Groups are scanned in order of id. Ids are never reused and keys move only to a higher id, so a cursor stays valid whatever
+//! is created, dropped or relocated. For JavaScript clients it stays below 2^53 for the first million groups. That leaves room for the
 //! whole position only in the first 1,024; in later ones it is rounded down, which can repeat a key but never skip one.
 
 use keypact_data::CURSOR_BITS;

@@ -240,6 +240,7 @@ impl Stream {
         let (header, origin) = (request.header, Origin::Local(queue.session));
         if !self.sent.is_empty()
             || self.backs_off(env.id(), replica.view().term, env)
+            || !replica.passes_hold(origin, queue.session, &request.command, env)
             || (header.is_write && !replica.admits_write(origin))
             || !replica.is_unlocked(origin, &request.command, freshness, env)
         {
@@ -259,9 +260,7 @@ impl Stream {
                 return None;
             }
         }
-        if (queue.revision < replica.span_revision() && request.command.covers_keyspace())
-            || env.shared.catalog.is_renumbered_since(self.group, queue.revision)
-        {
+        if replica.is_misrouted(queue.session, queue.revision, &request.command, env.shared) {
             queue.reroute(self.group, request, false, env);
             return None;
         }

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
+use super::relocations::{blueprints, commands};
 use super::transfers::{current_leader, displaced_leader, unreported_leader};
 use super::{Shared, moves};
 use crate::catalog::{
-    Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState,
-    NAME_BYTES_MAX, Options, PlacementState, Policy, Replication, SYSTEM_DATABASE, Span, Swap, SwapStep,
-    System, number, quoted,
+    Catalog, Change, DEFAULT_KEYSPACE, Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceId,
+    KeyspaceState, NAME_BYTES_MAX, Options, PlacementState, Policy, Replication, SYSTEM_DATABASE, Span, Swap,
+    SwapStep, System, number, quoted,
 };
-use crate::controller::info::find_keyspace;
+use crate::controller::info::{find_keyspace, stored_policy};
 use crate::controller::members::removal_obstacle;
 use crate::controller::message::Message;
 use crate::controller::placement::{Moves, has_movable_leader, host_of, target_nodes};
@@ -29,7 +30,8 @@ pub(super) enum Goal {
     },
     Dropped(KeyspaceId),
     Altered(KeyspaceId),
-    /// The split of this group has ended.
+    Relocated(commands::Awaited),
+    /// The split of this group, at cluster version 2, has ended.
     Split(GroupId),
     Failover(Vec<(GroupId, Option<NodeId>)>),
     Swapped(Swap),
@@ -63,12 +65,35 @@ pub(super) fn decide(
     match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
         (b"create", [name, options @ ..]) => {
             let (name, options) = (valid_name(name)?, Options::parse(options)?);
-            create(catalog, shared, name, free_home(catalog, options.database()?)?, options.create()?)
+            let (home, policy) = (free_home(catalog, options.database()?)?, options.create()?);
+            match (options.has("ADOPT"), options.has("DRYRUN")) {
+                (true, _) if options.has("DATABASE") => {
+                    Err("ADOPT takes over a prefix; a database that has keys is a keyspace already"
+                        .to_owned())
+                }
+                (true, is_dry_run) => commands::adopt(cx, shared, (&name, policy), is_dry_run),
+                (false, true) => Err("DRYRUN needs ADOPT".to_owned()),
+                (false, false) => create(catalog, shared, name, home, policy),
+            }
+        }
+        (b"alter", [name, word]) if word.eq_ignore_ascii_case(b"CANCEL") => {
+            commands::cancel(catalog, find_keyspace(catalog, name)?)
         }
         (b"alter", [name, options @ ..]) => {
-            alter(catalog, shared, active(catalog, name)?, &Options::parse(options)?)
+            alter(cx, shared, active(catalog, name)?, &Options::parse(options)?)
         }
-        (b"drop", [name]) => match find_keyspace(catalog, name)?.id {
+        (b"drop", [name, word, mode @ ..]) if word.eq_ignore_ascii_case(b"KEEP") && *name != b"default" => {
+            match Mode::parse(mode) {
+                Ok(mode @ (Mode::Run | Mode::DryRun)) => {
+                    commands::keep(cx, shared, active(catalog, name)?, mode == Mode::DryRun)
+                }
+                _ => Err("syntax error: only DRYRUN may follow KEEP".to_owned()),
+            }
+        }
+        (b"merge", [name, point @ ..]) if point.len() <= 1 => {
+            commands::merge(cx, shared, active(catalog, name)?, point.first().copied())
+        }
+        (b"drop", [name] | [name @ b"default", ..]) => match find_keyspace(catalog, name)?.id {
             DEFAULT_KEYSPACE => Err("keyspace 'default' cannot be dropped".to_owned()),
             id => Ok(Decision::change(Change::Drop(id), Goal::Dropped(id))),
         },
@@ -77,7 +102,7 @@ pub(super) fn decide(
             let keyspace = active(catalog, name)?.clone();
             failover(cx, shared, &keyspace, options)
         }
-        (b"split", [name, point]) => split(catalog, shared, active(catalog, name)?, point),
+        (b"split", [name, point]) => split(cx, shared, active(catalog, name)?, point),
         (b"move", [name, index, from, to]) => {
             let group = partition(catalog, active(catalog, name)?, index)?;
             move_replica(catalog, group, member(catalog, from)?, member(catalog, to)?)
@@ -113,7 +138,7 @@ fn valid_name(name: &[u8]) -> Result<String, String> {
 fn active<'a>(catalog: &'a Catalog, name: &[u8]) -> Result<&'a KeyspaceDescriptor, String> {
     let keyspace =
         Some(find_keyspace(catalog, name)?).filter(|keyspace| keyspace.state == KeyspaceState::Active);
-    keyspace.ok_or_else(|| format!("keyspace {} is being created or dropped", quoted(name)))
+    keyspace.ok_or_else(|| format!("keyspace {} is being created, adopted or dropped", quoted(name)))
 }
 
 fn member(catalog: &Catalog, word: &[u8]) -> Result<NodeId, String> {
@@ -161,18 +186,7 @@ fn create(
     let planner = shared.planner(catalog, None);
     let policy = policy.for_cluster(planner.nodes())?;
     let layout = planner.layout(&name, policy);
-    for nodes in &layout.nodes {
-        let alive = nodes.iter().filter(|node| shared.nodes.is_alive(**node)).count();
-        let needed = match layout.policy.replication {
-            Replication::Raft => nodes.len() / 2 + 1,
-            _ => usize::from(layout.policy.acks) + 1,
-        };
-        if alive < needed {
-            return Err(format!(
-                "the keyspace needs {needed} running nodes to accept writes, but has {alive}"
-            ));
-        }
-    }
+    shared.check_layout(&layout)?;
     let goal = Goal::Active { name: name.clone(), failure: None };
     Ok(Decision::change(Change::Create { name, database, layout }, goal))
 }
@@ -213,14 +227,34 @@ pub(super) fn create_system(catalog: &Catalog, shared: &Shared, system: System) 
 }
 
 fn alter(
-    catalog: &Catalog,
+    cx: &Services<'_>,
     shared: &Shared,
     keyspace: &KeyspaceDescriptor,
     options: &Options<'_>,
 ) -> Result<Decision, String> {
+    let (catalog, current) = (cx.catalog(), stored_policy(cx, keyspace));
+    let changed = options.alter(&current)?;
+    if changed.needs_copy_from(&current) {
+        commands::require_support(
+            catalog,
+            "a change of REPLICATION, PARTITIONING, PARTITIONS, ORDER, SPLIT or DURABILITY",
+        )?;
+        return commands::begin(
+            cx,
+            shared,
+            blueprints::alter(catalog, shared, keyspace, changed)?,
+            options.has("DRYRUN"),
+        );
+    }
     let mut policy = options.alter(&keyspace.policy)?;
     if options.has("REPLICAS") || options.has("ACKS") {
         policy = policy.for_cluster(shared.planner(catalog, None).nodes())?;
+    }
+    if options.has("DRYRUN") {
+        return Ok(Decision::reply(map(vec![
+            ("keyspace", text(&keyspace.name)),
+            ("policy", text(policy.to_string())),
+        ])));
     }
     Ok(Decision::change(
         Change::Alter { keyspace: keyspace.id, policy, sets_reads: options.has("READS") },
@@ -309,17 +343,26 @@ fn failover(
 }
 
 fn split(
-    catalog: &Catalog,
+    cx: &Services<'_>,
     shared: &Shared,
     keyspace: &KeyspaceDescriptor,
     point: &[u8],
 ) -> Result<Decision, String> {
+    let catalog = cx.catalog();
     let at =
         Span::split_point(keyspace.policy.order, keyspace.prefix().unwrap_or_default().as_bytes(), point)?;
     for group in keyspace.groups.iter().rev().filter_map(|group| catalog.group(*group)) {
         match &group.span {
             Span::Range { start, .. } if *start == at => {
                 return Err(format!("a partition already begins at {}", quoted(point)));
+            }
+            Span::Range { start, .. } if *start < at && catalog.supports(Feature::Relocations) => {
+                return commands::begin(
+                    cx,
+                    shared,
+                    blueprints::split(catalog, shared, group, at, false)?,
+                    false,
+                );
             }
             Span::Range { start, .. } if *start < at => {
                 catalog.topology().check_split(group.id)?;

@@ -15,7 +15,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::calls::Call;
-use super::splits::{is_splitting, set_range};
+use super::version_2_splits::{is_splitting, set_range};
 use super::{RETRY_NS, STRAGGLER_NS, Shared};
 use crate::LogLevel;
 use crate::catalog::{
@@ -84,9 +84,8 @@ impl Keyspaces {
         let (catalog, now_ns) = (cx.catalog(), cx.now_ns());
         self.tasks
             .retain(|id, task| catalog.keyspace(*id).is_some_and(|keyspace| keyspace.state == task.state));
-        for keyspace in
-            catalog.topology().keyspaces().filter(|keyspace| keyspace.state != KeyspaceState::Active)
-        {
+        let has_task = |state| matches!(state, KeyspaceState::Creating | KeyspaceState::Dropping);
+        for keyspace in catalog.topology().keyspaces().filter(|keyspace| has_task(keyspace.state)) {
             self.tasks.entry(keyspace.id).or_insert_with(|| Task {
                 state: keyspace.state,
                 began_ns: now_ns,
@@ -208,7 +207,7 @@ impl Task {
                 job.cursor = Bytes::copy_from_slice(cursor);
                 // A local replica answers at once, so the whole scan would otherwise run in one batch.
                 job.not_before_ns = cx.now_ns() + 1;
-                cx.set_timer(RESUME_TIMER, job.not_before_ns);
+                cx.set_timer_no_later(RESUME_TIMER, job.not_before_ns);
                 return true;
             }
             false
@@ -240,7 +239,7 @@ impl Task {
 }
 
 /// Whether a new group has its preferred leader, and all its replicas unless one of them is down.
-fn is_settled(shared: &Shared, group: &GroupDescriptor) -> bool {
+pub(super) fn is_settled(shared: &Shared, group: &GroupDescriptor) -> bool {
     let is_degraded = group.replicas.iter().any(|placement| !shared.nodes.is_alive(placement.node));
     shared.transfers.target(group.id).is_none()
         && (group.policy.replication == Replication::Raft || is_degraded || shared.roles.is_settled(group))

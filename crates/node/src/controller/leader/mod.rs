@@ -9,30 +9,38 @@ mod keyspaces;
 mod moves;
 mod nodes;
 mod operations;
+mod ranges;
+mod relocations;
 mod roles;
-mod splits;
 mod subscribers;
 mod swaps;
 mod transfers;
 mod upgrade;
+mod version_2_splits;
 
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::message::{Envelope, Heartbeat, Request};
 use super::placement::Planner;
+use super::relocation::progress::Board;
+use super::relocation::report::Report;
 use super::{MILLISECOND_NS, SECOND_NS, silence_limit_ns};
-use crate::catalog::{Catalog, CatalogCommand, Feature, Keyspace, Swap, Update};
+use crate::catalog::{
+    Catalog, CatalogCommand, Feature, GroupDescriptor, Keyspace, Layout, Policy, Replication, Swap, Update,
+};
 use crate::services::Services;
 use calls::{Call, Calls};
 use keyspaces::Keyspaces;
 use moves::Mover;
 use nodes::Nodes;
 use operations::Operations;
+use ranges::Ranges;
+use relocations::Relocations;
 use roles::Roles;
-use splits::Splits;
 use subscribers::Subscribers;
 use transfers::Transfers;
+use version_2_splits::Splits;
 
 /// The pause before a failed step is repeated.
 const RETRY_NS: u64 = 50 * MILLISECOND_NS;
@@ -45,12 +53,38 @@ struct Shared {
     nodes: Nodes,
     roles: Roles,
     transfers: Transfers,
+    board: Board,
 }
 
 impl Shared {
     fn planner<'a>(&self, catalog: &'a Catalog, excluded: Option<NodeId>) -> Planner<'a> {
         let leader = self.nodes.sample(crate::DEFAULT).map(|sample| sample.leader);
         Planner::new(catalog, &|node| self.nodes.is_alive(node), excluded).with_fixed_leader(leader)
+    }
+
+    fn check_writable(&self, policy: &Policy, nodes: &[NodeId]) -> Result<(), String> {
+        let alive = nodes.iter().filter(|node| self.nodes.is_alive(**node)).count();
+        let needed = match policy.replication {
+            Replication::Raft => nodes.len() / 2 + 1,
+            _ => usize::from(policy.acks).min(nodes.len().saturating_sub(1)) + 1,
+        };
+        let refusal =
+            || format!("the keyspace needs {needed} running nodes to accept writes, but has {alive}");
+        (alive >= needed).then_some(()).ok_or_else(refusal)
+    }
+
+    /// Refuses new groups that could not accept writes now.
+    fn check_layout(&self, layout: &Layout) -> Result<(), String> {
+        layout.nodes.iter().try_for_each(|nodes| self.check_writable(&layout.policy, nodes))
+    }
+
+    fn can_write(&self, group: &GroupDescriptor) -> bool {
+        let nodes: Vec<NodeId> = group.staying().map(|placement| placement.node).collect();
+        self.check_writable(&group.policy, &nodes).is_ok()
+    }
+
+    fn has_all_replicas(&self, group: &GroupDescriptor) -> bool {
+        group.replicas.iter().all(|placement| self.nodes.is_alive(placement.node))
     }
 }
 
@@ -68,6 +102,8 @@ pub(super) struct Leader {
     keyspaces: Keyspaces,
     mover: Mover,
     splits: Splits,
+    ranges: Ranges,
+    relocations: Relocations,
     swaps: swaps::Swaps,
     operations: Operations,
 }
@@ -85,11 +121,14 @@ impl Leader {
                 nodes: Nodes::new(cx),
                 roles: Roles::default(),
                 transfers: Transfers::default(),
+                board: Board::default(),
             },
             subscribers: Subscribers::default(),
             keyspaces: Keyspaces::default(),
             mover: Mover::default(),
             splits: Splits::default(),
+            ranges: Ranges::default(),
+            relocations: Relocations::default(),
             swaps: swaps::Swaps::default(),
             operations: Operations::default(),
         }
@@ -115,6 +154,12 @@ impl Leader {
         }
     }
 
+    pub(super) fn relocating(&mut self, cx: &mut Services<'_>, from: NodeId, reports: &[Report]) {
+        self.follow_catalog(cx);
+        self.shared.board.record(cx, reports);
+        self.relocations.record(from, reports);
+    }
+
     pub(super) fn request(&mut self, cx: &mut Services<'_>, from: NodeId, id: u64, request: Request) {
         self.operations.push(cx, from, id, request);
     }
@@ -134,7 +179,7 @@ impl Leader {
             return self.found_or_upgrade(cx);
         }
         self.follow_catalog(cx);
-        let Shared { calls, nodes, roles, transfers } = &mut self.shared;
+        let Shared { calls, nodes, roles, transfers, .. } = &mut self.shared;
         if !calls.any_running(&mut self.upgrade) {
             self.upgrade.extend(upgrade::next_step(cx).map(|update| calls.propose(cx, &update.encode())));
         }
@@ -158,8 +203,10 @@ impl Leader {
         }
         self.keyspaces.advance(cx, &mut self.shared);
         self.splits.advance(cx, &mut self.shared);
+        self.ranges.advance(cx, &mut self.shared);
+        self.relocations.advance(cx, &mut self.shared);
         self.swaps.advance(cx, &mut self.shared);
-        self.operations.advance(cx, &mut self.shared, &self.keyspaces);
+        self.operations.advance(cx, &mut self.shared, (&self.keyspaces, &self.relocations));
         self.shared.roles.flush(cx, &mut self.shared.calls);
     }
 
@@ -171,6 +218,8 @@ impl Leader {
         self.shared.nodes.forget_dropped_groups(cx);
         self.shared.roles.follow_catalog(cx);
         self.keyspaces.follow_catalog(cx);
+        self.relocations.follow_catalog(cx);
+        self.shared.board.forget_ended(cx);
         self.mover.follow_catalog(cx);
         self.mover.restore_leaders(cx, &mut self.shared);
         if !core::mem::take(&mut self.bootstrap).is_empty() {

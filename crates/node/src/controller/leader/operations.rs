@@ -9,6 +9,7 @@ use super::admin::{self, Decision, Goal};
 use super::calls::Call;
 use super::keyspaces::Keyspaces;
 use super::moves::new_locations;
+use super::relocations::Relocations;
 use super::transfers::current_leader;
 use super::{STRAGGLER_NS, Shared};
 use crate::catalog::{KeyspaceState, Replication, Update};
@@ -20,6 +21,9 @@ use crate::services::Services;
 
 /// The most requests in progress, and how many are remembered to recognize a duplicated message.
 const OPERATIONS_MAX: usize = 4_096;
+
+/// The tasks whose results requests wait for.
+type Tasks<'a> = (&'a Keyspaces, &'a Relocations);
 
 #[derive(Debug)]
 enum Stage {
@@ -86,7 +90,7 @@ impl Operations {
         self.running.iter().any(Operation::is_changing_topology)
     }
 
-    pub(super) fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared, keyspaces: &Keyspaces) {
+    pub(super) fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared, tasks: Tasks<'_>) {
         if self.running.is_empty() {
             return;
         }
@@ -102,11 +106,12 @@ impl Operations {
             }
             if matches!(operation.stage, Stage::Queued)
                 && !(is_swap && is_swapping)
+                && !operation.awaits_trim(cx)
                 && (!is_blocked || matches!(operation.request, Request::Records(_) | Request::Confirm))
             {
                 operation.start(cx, shared);
             }
-            while let Some(stage) = operation.next_stage(cx, shared, keyspaces) {
+            while let Some(stage) = operation.next_stage(cx, shared, tasks) {
                 operation.stage = stage;
             }
             is_blocked |= operation.is_changing_topology();
@@ -127,6 +132,15 @@ impl Operations {
 impl Operation {
     fn is_changing_topology(&self) -> bool {
         matches!(self.stage, Stage::Committing(..)) && !matches!(self.request, Request::Records(_))
+    }
+
+    /// A keyspace that was just adopted can be dropped once `default` has deleted its copies. That is worth half of the request's time.
+    fn awaits_trim(&self, cx: &Services<'_>) -> bool {
+        let Request::Command(words) = &self.request else { return false };
+        let [subcommand, name] = words.as_slice() else { return false };
+        let keyspace = cx.catalog().keyspace_named(name).filter(|_| subcommand.eq_ignore_ascii_case(b"drop"));
+        keyspace.is_some_and(|keyspace| cx.catalog().topology().has_leftovers_in_default(keyspace.id))
+            && cx.now_ns() + cx.options().command_timeout_ms / 2 * MILLISECOND_NS < self.deadline_ns
     }
 
     fn start(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
@@ -164,12 +178,7 @@ impl Operation {
         };
     }
 
-    fn next_stage(
-        &mut self,
-        cx: &mut Services<'_>,
-        shared: &mut Shared,
-        keyspaces: &Keyspaces,
-    ) -> Option<Stage> {
+    fn next_stage(&mut self, cx: &mut Services<'_>, shared: &mut Shared, tasks: Tasks<'_>) -> Option<Stage> {
         let (index, revision) = (cx.catalog().applied_index(), cx.catalog().revision());
         match &mut self.stage {
             Stage::Confirming(call) => {
@@ -190,7 +199,7 @@ impl Operation {
                 Some(Stage::Waiting(goal.clone()))
             }
             Stage::Waiting(goal) => {
-                if let Err(reason) = progress(cx, shared, keyspaces, goal)? {
+                if let Err(reason) = progress(cx, shared, tasks, goal)? {
                     self.reply = refusal(reason);
                 }
                 Some(Stage::Propagating { index, revision, until_ns: cx.now_ns() + STRAGGLER_NS })
@@ -208,7 +217,7 @@ impl Operation {
 fn progress(
     cx: &mut Services<'_>,
     shared: &mut Shared,
-    keyspaces: &Keyspaces,
+    (keyspaces, relocations): Tasks<'_>,
     goal: &mut Goal,
 ) -> Option<Result<(), String>> {
     let catalog = cx.catalog();
@@ -224,7 +233,8 @@ fn progress(
             (keyspace.state == KeyspaceState::Active).then_some(Ok(()))
         }
         Goal::Altered(keyspace) => {
-            let mut groups = catalog.groups().filter(|group| group.keyspace == *keyspace);
+            let ids = catalog.keyspace(*keyspace).into_iter().flat_map(|keyspace| &keyspace.groups);
+            let mut groups = ids.filter_map(|id| catalog.group(*id));
             groups.all(|group| !shared.roles.is_changing_acks(group)).then_some(Ok(()))
         }
         Goal::Swapped(swap) if catalog.pending_swap() == Some(*swap) => None,
@@ -232,6 +242,7 @@ fn progress(
         Goal::Swapped(_) => Some(Err(
             "the databases were not swapped: one of their partitions is unavailable, or busy with a long command".to_owned(),
         )),
+        Goal::Relocated(awaited) => awaited.progress(cx, relocations),
         Goal::Dropped(keyspace) => catalog.keyspace(*keyspace).is_none().then_some(Ok(())),
         Goal::Split(source) => {
             catalog.topology().split().is_none_or(|split| split.source != *source).then_some(Ok(()))

@@ -1,4 +1,4 @@
-//! Splits range partitions, one at a time, by copying the upper half into a new group.
+//! Splits range partitions in a cluster that is still at version 2, and finishes a split that began there. Later ones are relocations.
 //!
 //! ```text
 //! BeginSplit ─▶ the target answers ─▶ the source stops serving the upper half ─▶ copy ─▶ SwitchSplit ─▶ the source deletes it ─▶ FinishSplit
@@ -13,29 +13,21 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keypact_data::{Command, entry};
 use keypact_partitioning::Position;
-use keypact_partitioning::range::{KeyOrder, RangeKey, SplitPolicy, SplitReason};
+use keypact_partitioning::range::RangeKey;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::calls::Call;
 use super::keyspaces::default_has_fences;
-use super::nodes::Sample;
 use super::{RETRY_NS, Shared};
 use crate::LogLevel;
 use crate::catalog::{
-    Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceId, KeyspaceState, Partitioning,
-    SPLIT_POINT_BYTES_MAX, Span, Split,
+    Catalog, Change, DEFAULT_KEYSPACE, Feature, GroupDescriptor, KeyspaceId, KeyspaceState, Span, Split,
 };
 use crate::controller::SECOND_NS;
 use crate::controller::reply::has_code;
 use crate::services::Services;
 
-/// A partition splits when so many samples in a row exceed a limit: one may predate its last split, or show a burst.
-const SAMPLES_OVER_LIMIT: u32 = 2;
-/// Load stops causing splits at this many partitions per node: more would add no capacity.
-const LOAD_PARTITIONS_PER_NODE: usize = 2;
-/// Nor does it split a partition with fewer keys, whose load is due to hot keys.
-const LOAD_KEYS_MIN: u64 = 64;
 /// Bytes of an import command reserved for everything but the page.
 const IMPORT_HEADER_BYTES: usize = 1 << 10;
 
@@ -44,7 +36,6 @@ const SYNC_NS: u64 = SECOND_NS / 2;
 
 #[derive(Debug)]
 enum Step {
-    FindPoint(GroupId),
     Commit(Change),
     PrepareTarget,
     /// The prefixes that a new partition of `default` has yet to fence.
@@ -70,8 +61,6 @@ pub(super) struct Splits {
     copied_ns: Option<u64>,
     /// The term in which each asynchronous partition's range was last restored.
     restored: BTreeMap<GroupId, u64>,
-    /// Each range partition's previous sample, and how many in a row were over a limit.
-    history: BTreeMap<GroupId, (Sample, u32)>,
 }
 
 pub(super) fn is_splitting(catalog: &Catalog, keyspace: KeyspaceId) -> bool {
@@ -113,10 +102,9 @@ impl Splits {
             return;
         }
         let is_held = cx.holds().is_restoring || cx.now_ns() < cx.holds().splits_until_ns;
-        if self.step.is_none() && split.is_none() && !is_held {
-            self.step = self
-                .next_to_restore(cx, shared)
-                .or_else(|| self.choose(cx.catalog(), shared).map(Step::FindPoint));
+        if self.step.is_none() && split.is_none() && !is_held && !cx.catalog().supports(Feature::Relocations)
+        {
+            self.step = self.next_to_restore(cx, shared);
         }
         self.call = match &self.step {
             Some(Step::Commit(change)) => Some(shared.calls.change(cx, change.clone())),
@@ -152,7 +140,6 @@ impl Splits {
         };
         cx.log(LogLevel::Info, "split", Some(source), message);
         shared.transfers.restore(cx, &shared.nodes, target);
-        self.history.remove(&source);
     }
 
     /// The step after one that ended with `reply`.
@@ -201,64 +188,15 @@ impl Splits {
             (self.restored.get(&group.id) != Some(&term)).then_some(Step::RestoreRange(group.id, term))
         })
     }
-
-    /// The partition that has been over a limit the longest.
-    fn choose(&mut self, catalog: &Catalog, shared: &Shared) -> Option<GroupId> {
-        self.history.retain(|group, _| catalog.group(*group).is_some());
-        for group in catalog.groups().filter(|group| group.policy.partitioning == Partitioning::Range) {
-            let Some(sample) = shared.nodes.sample(group.id) else { continue };
-            let (previous, count) = self.history.entry(group.id).or_insert((*sample, 0));
-            if sample.at_ns >= previous.at_ns + SECOND_NS / 2 {
-                *count =
-                    if is_over_limit(catalog, group, previous, sample) { count.saturating_add(1) } else { 0 };
-                *previous = *sample;
-            }
-        }
-        // The upper half is unavailable until the copy ends, so a split begins only while all replicas are up.
-        let is_healthy = |group: &GroupDescriptor| {
-            group.replicas.iter().all(|placement| shared.nodes.is_alive(placement.node))
-        };
-        let due = self.history.iter().filter(|(group, (_, count))| {
-            *count >= SAMPLES_OVER_LIMIT && catalog.topology().check_split(**group).is_ok_and(is_healthy)
-        });
-        let group = *due.max_by_key(|(_, (_, count))| *count)?.0;
-        self.history.remove(&group);
-        Some(group)
-    }
 }
 
 fn is_asynchronous(catalog: &Catalog, group: GroupId) -> bool {
     catalog.group(group).is_some_and(|group| !group.policy.is_synchronous())
 }
 
-fn is_over_limit(catalog: &Catalog, group: &GroupDescriptor, previous: &Sample, sample: &Sample) -> bool {
-    let limit = |value: u64| if value == 0 { u64::MAX } else { value };
-    let limits = SplitPolicy {
-        bytes_max: limit(group.policy.split_bytes),
-        requests_per_s_max: limit(group.policy.split_load),
-        ..SplitPolicy::default()
-    };
-    let requests = if sample.leader == previous.leader {
-        sample.status.operations.saturating_sub(previous.status.operations)
-    } else {
-        0
-    };
-    match limits
-        .reason(sample.status.bytes, requests.saturating_mul(SECOND_NS) / (sample.at_ns - previous.at_ns))
-    {
-        Some(SplitReason::Size) => sample.status.keys > 1,
-        Some(SplitReason::Load) => {
-            sample.status.keys >= LOAD_KEYS_MIN
-                && (group.policy.partitions as usize) < LOAD_PARTITIONS_PER_NODE * catalog.nodes().len()
-        }
-        None => false,
-    }
-}
-
 fn command(cx: &Services<'_>, step: &Step) -> Option<(GroupId, Command)> {
     let catalog = cx.catalog();
     match *step {
-        Step::FindPoint(group) => return Some((group, entry::split_point())),
         Step::RestoreRange(group, _) => return Some((group, set_range(catalog.group(group)?)?)),
         Step::RestoreKeys(group, _) => {
             let Span::Range { end, .. } = &catalog.group(group)?.span else { return None };
@@ -278,7 +216,7 @@ fn command(cx: &Services<'_>, step: &Step) -> Option<(GroupId, Command)> {
             (target, entry::import_part(page, *offset, max_bytes))
         }
         Step::Trim => (source, entry::trim(point)),
-        Step::FindPoint(_) | Step::Commit(_) | Step::RestoreRange(..) | Step::RestoreKeys(..) => return None,
+        Step::Commit(_) | Step::RestoreRange(..) | Step::RestoreKeys(..) => return None,
     })
 }
 
@@ -288,14 +226,7 @@ fn next_step(catalog: &Catalog, step: Step, reply: Value) -> Option<Step> {
     let fence =
         |prefixes: Vec<String>| if prefixes.is_empty() { Step::NarrowSource } else { Step::Fence(prefixes) };
     Some(match (step, reply) {
-        (Step::FindPoint(group), Value::Bulk(key)) => {
-            let order = KeyOrder::from(catalog.group(group)?.policy.order);
-            Step::Commit(Change::BeginSplit(
-                group,
-                order.split_point(&key[..key.len().min(SPLIT_POINT_BYTES_MAX)]),
-            ))
-        }
-        (Step::FindPoint(_) | Step::Commit(_), _) => return None,
+        (Step::Commit(_), _) => return None,
         (Step::PrepareTarget, _)
             if is_splitting(catalog, DEFAULT_KEYSPACE) && default_has_fences(catalog) =>
         {

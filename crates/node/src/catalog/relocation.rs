@@ -1,0 +1,240 @@
+//! What the catalog records about a relocation: the copy of keys from source groups into fresh target groups.
+//!
+//! ```text
+//! Preparing ─▶ Copying ─▶ Fenced ─▶ Switched
+//!     ▲           ▲──thaw───┤
+//!     └──────restart────────┘
+//! ```
+//! Until the switch, keys are routed to the sources alone, so a relocation is cancelled by deleting its targets. Variants are stored by
+//! position: only append. See `docs/decisions/0062-relocations.md`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use keypact_data::relocation::Selector;
+use keypact_partitioning::range::RangeKey;
+use keypact_protocol::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::{KeyspaceId, Layout, Policy, Span, repr};
+
+/// What a relocation is for.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// Replaces all groups of a keyspace, under a new policy.
+    Alter,
+    /// Moves the keys from `at` on out of a range partition.
+    Split {
+        #[serde(with = "repr")]
+        source: GroupId,
+        #[serde(with = "repr")]
+        at: RangeKey,
+        is_automatic: bool,
+    },
+    /// Replaces a range partition and the next by one.
+    Merge {
+        #[serde(with = "repr")]
+        first: GroupId,
+        is_automatic: bool,
+    },
+    /// Moves a new keyspace's prefix out of `default`.
+    Adopt { prefix: String },
+    /// Replaces the groups of `default` and of this keyspace by new groups of `default`.
+    Return(KeyspaceId),
+}
+
+impl Purpose {
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Purpose::Alter => "alter",
+            Purpose::Split { .. } => "split",
+            Purpose::Merge { .. } => "merge",
+            Purpose::Adopt { .. } => "adopt",
+            Purpose::Return(_) => "keep",
+        }
+    }
+
+    /// Whether the controller began it by itself. It gives way to an operator's.
+    pub(crate) fn is_automatic(&self) -> bool {
+        matches!(self, Purpose::Split { is_automatic: true, .. } | Purpose::Merge { is_automatic: true, .. })
+    }
+
+    /// The keys that leave each source.
+    pub(crate) fn selector(&self) -> Selector {
+        match self {
+            Purpose::Split { at, .. } => Selector::From(at.clone()),
+            Purpose::Adopt { prefix } => Selector::Prefix(prefix.clone().into_bytes()),
+            Purpose::Alter | Purpose::Merge { .. } | Purpose::Return(_) => Selector::All,
+        }
+    }
+
+    /// Whether the sources go on serving their other keys. Otherwise they are retired.
+    pub(crate) fn keeps_sources(&self) -> bool {
+        matches!(self, Purpose::Split { .. } | Purpose::Adopt { .. })
+    }
+}
+
+/// A relocation before it has begun.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Blueprint {
+    pub(crate) purpose: Purpose,
+    /// The keyspace of the targets.
+    pub(crate) keyspace: String,
+    /// One for each target, in order.
+    pub(crate) spans: Vec<Span>,
+    pub(crate) layout: Layout,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    /// The targets are starting.
+    Preparing,
+    Copying,
+    /// The sources hold clients' commands while the last changes are copied.
+    Fenced,
+    /// Keys are routed to the targets, from this catalog revision on.
+    Switched(u64),
+}
+
+/// The process that copies one source.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Reader {
+    #[serde(with = "repr")]
+    pub(crate) node: NodeId,
+    pub(crate) boot_id: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Relocation {
+    /// The first target of its first attempt.
+    pub(crate) id: u64,
+    /// The catalog revision of its last transition.
+    pub(crate) version: u64,
+    pub(crate) purpose: Purpose,
+    /// The keyspace of the targets.
+    pub(crate) keyspace: KeyspaceId,
+    /// The keyspace that the operator named.
+    pub(crate) subject: String,
+    /// That of the targets.
+    pub(crate) policy: Policy,
+    #[serde(with = "repr")]
+    pub(crate) sources: Vec<GroupId>,
+    /// In the order of their spans. Their ids are consecutive, and above those of the sources.
+    #[serde(with = "repr")]
+    pub(crate) targets: Vec<GroupId>,
+    /// One for each source; none while preparing.
+    pub(crate) readers: Vec<Reader>,
+    pub(crate) phase: Phase,
+    /// The catalog revision of the latest fence; 0 before the first.
+    pub(crate) fence_epoch: u64,
+    pub(crate) restarts: u32,
+}
+
+impl Relocation {
+    /// Names the current set of targets.
+    pub(crate) fn attempt(&self) -> u64 {
+        self.targets[0].0
+    }
+
+    pub(crate) fn is_switched(&self) -> bool {
+        matches!(self.phase, Phase::Switched(_))
+    }
+
+    /// Whether sources still have to delete the keys that have left them.
+    pub(crate) fn is_trimming(&self) -> bool {
+        self.is_switched() && self.purpose.keeps_sources()
+    }
+
+    /// The epoch of the fence that is in force.
+    pub(crate) fn fence(&self) -> Option<u64> {
+        (self.phase == Phase::Fenced).then_some(self.fence_epoch)
+    }
+
+    pub(crate) fn has_target(&self, group: GroupId) -> bool {
+        self.targets.binary_search(&group).is_ok()
+    }
+}
+
+/// A catalog entry's part in a relocation.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum RelocationStep {
+    Begin(Box<Blueprint>),
+    /// Takes effect only if the relocation still has this version.
+    Advance {
+        id: u64,
+        version: u64,
+        transition: Transition,
+    },
+    /// Takes effect until the switch.
+    Cancel {
+        id: u64,
+        reason: String,
+    },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Transition {
+    Start(Vec<Reader>),
+    Fence,
+    Thaw,
+    /// Replaces the targets by empty groups on these nodes.
+    Restart(#[serde(with = "repr")] Vec<Vec<NodeId>>),
+    Switch,
+    /// Drops the retired sources, and forgets the relocation.
+    Finish,
+}
+
+/// Why a relocation was cancelled.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Cancellation {
+    pub(crate) id: u64,
+    pub(crate) subject: String,
+    pub(crate) reason: String,
+}
+
+/// The part of the topology that cluster version 3 adds.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Relocations {
+    pub(super) running: BTreeMap<u64, Relocation>,
+    /// The latest of those that operators began, until the keyspace is changed again.
+    pub(super) cancelled: VecDeque<Cancellation>,
+    /// The range partitions whose start an automatic split has chosen.
+    pub(super) automatic_starts: BTreeSet<u64>,
+}
+
+impl Relocations {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Relocation> {
+        self.running.values()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.running.is_empty()
+    }
+
+    pub(crate) fn get(&self, id: u64) -> Option<&Relocation> {
+        self.running.get(&id)
+    }
+
+    /// The relocations that copy from this group. At most one of them has yet to switch.
+    pub(crate) fn of_source(&self, group: GroupId) -> impl Iterator<Item = &Relocation> {
+        self.iter().filter(move |relocation| relocation.sources.contains(&group))
+    }
+
+    /// Whether the group is a target to which no key is routed yet.
+    pub(crate) fn is_filling(&self, group: GroupId) -> bool {
+        self.iter().any(|relocation| !relocation.is_switched() && relocation.has_target(group))
+    }
+
+    /// Whether the group is a source to which no key is routed any more.
+    pub(crate) fn has_retired(&self, group: GroupId) -> bool {
+        self.of_source(group).any(|relocation| relocation.is_switched() && !relocation.is_trimming())
+    }
+
+    pub(crate) fn cancellations(&self) -> impl Iterator<Item = &Cancellation> {
+        self.cancelled.iter()
+    }
+
+    /// Whether a merge with the partition before it would undo no operator's choice.
+    pub(crate) fn has_automatic_start(&self, group: GroupId) -> bool {
+        self.automatic_starts.contains(&group.0)
+    }
+}

@@ -1,0 +1,64 @@
+//! Drives the relocations in the catalog, and begins splits and merges when range partitions need them.
+
+pub(super) mod blueprints;
+pub(super) mod commands;
+mod evidence;
+mod round;
+mod task;
+
+use std::collections::BTreeMap;
+
+use keypact_protocol::NodeId;
+
+use self::task::Task;
+pub(super) use self::task::obstacle;
+use super::Shared;
+use crate::catalog::Relocation;
+use crate::controller::relocation::report::Report;
+use crate::services::Services;
+
+#[derive(Debug, Default)]
+pub(super) struct Relocations {
+    /// As of the catalog revision that the leader has followed.
+    running: BTreeMap<u64, (Relocation, Task)>,
+}
+
+impl Relocations {
+    pub(super) fn follow_catalog(&mut self, cx: &Services<'_>) {
+        let mut before = core::mem::take(&mut self.running);
+        for relocation in cx.catalog().topology().relocations().iter() {
+            let task = before.remove(&relocation.id).map(|(_, task)| task).unwrap_or_default();
+            self.running.insert(relocation.id, (relocation.clone(), task));
+        }
+    }
+
+    /// Whether the keys of a relocation were found fit for its targets.
+    pub(super) fn is_checked(&self, id: u64) -> bool {
+        self.running.get(&id).is_some_and(|(_, task)| task.is_checked())
+    }
+
+    pub(super) fn record(&mut self, from: NodeId, reports: &[Report]) {
+        for Report { attempt, group, finding } in reports {
+            let mut running = self.running.values_mut();
+            if let Some((relocation, task)) = running.find(|(relocation, _)| relocation.attempt() == *attempt)
+            {
+                task.record(relocation, from, *group, finding);
+            }
+        }
+    }
+
+    pub(super) fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
+        for (relocation, task) in self.running.values_mut() {
+            // On a single node, a proposal may change the catalog at once.
+            if cx
+                .catalog()
+                .topology()
+                .relocations()
+                .get(relocation.id)
+                .is_some_and(|now| now.version == relocation.version)
+            {
+                task.advance(cx, shared, relocation);
+            }
+        }
+    }
+}

@@ -1,0 +1,358 @@
+//! Takes one relocation from phase to phase. Everything here can be found out again, so a new leader starts with the current phase.
+
+use keypact_data::relocation;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::blueprints::place_again;
+use super::evidence::Evidence;
+use super::round::Round;
+use crate::LogLevel;
+use crate::catalog::{
+    Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceState, Phase, PlacementState, Purpose,
+    Reader, Relocation, RelocationStep, Replication, Span, Transition,
+};
+use crate::controller::leader::calls::Call;
+use crate::controller::leader::keyspaces::is_settled;
+use crate::controller::leader::transfers::{current_leader, unreported_leader};
+use crate::controller::leader::{RETRY_NS, STRAGGLER_NS, Shared};
+use crate::controller::relocation::is_lossy;
+use crate::controller::relocation::report::Finding;
+use crate::controller::reply::has_code;
+use crate::controller::{MILLISECOND_NS, SECOND_NS};
+use crate::replica::keeps_own_state;
+use crate::services::Services;
+
+/// The first fence is lifted after this long. Each further one may take twice as long as the last, up to the second limit.
+const FENCE_NS_MIN: u64 = 500 * MILLISECOND_NS;
+const FENCE_NS_MAX: u64 = 8 * SECOND_NS;
+/// After a fence was lifted, clients are served for this multiple of its duration.
+const REST_FACTOR: u64 = 4;
+/// After so many fences in vain, a reader that no longer leads its source is presumed to lag.
+const THAWS_PER_READER: u32 = 3;
+/// A reader that is silent for this long is replaced, at the price of starting over.
+const READER_NS: u64 = 3 * SECOND_NS;
+/// An attempt that makes no progress for this long starts over, if other nodes could do better.
+const STALL_NS: u64 = 15 * SECOND_NS;
+/// The pause before a restart, for each earlier one, and at most.
+const RESTART_NS: u64 = 100 * MILLISECOND_NS;
+const RESTART_NS_MAX: u64 = 2 * SECOND_NS;
+/// Retired sources stay for at least this long, to answer the commands that are on their way.
+const RETIRED_NS: u64 = 200 * MILLISECOND_NS;
+
+/// What belongs to one version of the relocation.
+#[derive(Debug, Default)]
+struct Stage {
+    version: u64,
+    since_ns: u64,
+    /// A figure that changes with any progress, and when it last did.
+    progress: (u64, u64),
+    checks: Round,
+    /// The phase's commands for the targets, and those for the sources.
+    opens: Round,
+    commands: Option<Round>,
+    evidence: Evidence,
+    /// When the targets were found ready, or a reader silent.
+    noticed_ns: Option<u64>,
+    must_restart: bool,
+    refusal: Option<String>,
+    commit: Vec<Call>,
+    commit_ns: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Task {
+    stage: Stage,
+    thaws: u32,
+    next_fence_ns: u64,
+}
+
+fn groups<'a>(catalog: &'a Catalog, ids: &'a [GroupId]) -> impl Iterator<Item = &'a GroupDescriptor> {
+    ids.iter().filter_map(|id| catalog.group(*id))
+}
+
+impl Task {
+    /// Whether the sources' keys were found fit for the targets.
+    pub(super) fn is_checked(&self) -> bool {
+        self.stage.version > 0 && self.stage.checks.len() == 0 && self.stage.refusal.is_none()
+    }
+
+    pub(super) fn record(
+        &mut self,
+        relocation: &Relocation,
+        from: NodeId,
+        group: GroupId,
+        finding: &Finding,
+    ) {
+        match (finding, relocation.fence()) {
+            _ if self.stage.version != relocation.version => {}
+            (Finding::Failed(Some(reason)), _) => self.stage.refusal = Some(reason.clone()),
+            (Finding::Failed(None), _) => self.stage.must_restart = true,
+            (_, Some(epoch)) => self.stage.evidence.record(epoch, from, group, finding),
+            (_, None) => {}
+        }
+    }
+
+    pub(super) fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared, relocation: &Relocation) {
+        if self.stage.version != relocation.version {
+            self.enter(cx, relocation);
+        }
+        if shared.calls.any_running(&mut self.stage.commit) || cx.now_ns() < self.stage.commit_ns {
+            return;
+        }
+        let Stage { checks, opens, refusal, .. } = &mut self.stage;
+        checks.advance(cx, &mut shared.calls, &mut |_, reply| {
+            if let (Value::Error(error), true) = (reply, has_code(reply, "UNSUPPORTED")) {
+                *refusal = Some(error.message.to_string());
+            }
+            !matches!(reply, Value::Error(_))
+        });
+        opens.advance(cx, &mut shared.calls, &mut |_, reply| reply.is_ok());
+        let (id, version) = (relocation.id, relocation.version);
+        let step = match self.stage.refusal.clone().filter(|_| !relocation.is_switched()) {
+            Some(reason) => RelocationStep::Cancel { id, reason },
+            None => match self.next_transition(cx, shared, relocation) {
+                Some(transition) => RelocationStep::Advance { id, version, transition },
+                None => return,
+            },
+        };
+        log(cx, relocation, &step);
+        self.stage.commit.push(shared.calls.change(cx, Change::Relocate(step)));
+        self.stage.commit_ns = cx.now_ns() + RETRY_NS;
+    }
+
+    fn enter(&mut self, cx: &Services<'_>, relocation: &Relocation) {
+        let (catalog, now_ns) = (cx.catalog(), cx.now_ns());
+        self.stage = Stage {
+            version: relocation.version,
+            since_ns: now_ns,
+            progress: (0, now_ns),
+            ..Stage::default()
+        };
+        if relocation.phase == Phase::Preparing && relocation.policy.replication == Replication::Gossip {
+            for source in groups(catalog, &relocation.sources).filter(|source| !keeps_own_state(source)) {
+                self.stage.checks.push(source.id, relocation::check(&relocation.purpose.selector()));
+            }
+        }
+        // Only the prefixes of `default` can have changed since the preparation.
+        let has_prefixes =
+            relocation.keyspace == DEFAULT_KEYSPACE && !relocation.policy.replication.is_tunable();
+        if relocation.phase == Phase::Preparing || (relocation.phase == Phase::Fenced && has_prefixes) {
+            let claiming = catalog.topology().keyspaces().filter(|keyspace| {
+                has_prefixes
+                    && keyspace.state == KeyspaceState::Active
+                    && relocation.purpose != Purpose::Return(keyspace.id)
+            });
+            let prefixes: Vec<_> =
+                claiming.filter_map(|keyspace| keyspace.prefix()).map(String::into_bytes).collect();
+            for target in groups(catalog, &relocation.targets) {
+                let end = if let Span::Range { end, .. } = &target.span { end.as_ref() } else { None };
+                self.stage.opens.push(target.id, relocation::open(relocation.version, end, &prefixes));
+            }
+        }
+    }
+
+    fn next_transition(
+        &mut self,
+        cx: &mut Services<'_>,
+        shared: &mut Shared,
+        relocation: &Relocation,
+    ) -> Option<Transition> {
+        match relocation.phase {
+            Phase::Preparing => self.prepare(cx, shared, relocation),
+            Phase::Copying => self.copy(cx, shared, relocation),
+            Phase::Fenced => self.fence(cx, shared, relocation),
+            Phase::Switched(revision) => self.clean_up(cx, shared, relocation, revision),
+        }
+    }
+
+    /// Whether neither `figure` has changed for long, nor one of the groups had jobs.
+    fn is_stalled(&mut self, cx: &Services<'_>, relocation: &Relocation, figure: u64) -> bool {
+        if figure != self.stage.progress.0 {
+            self.stage.progress = (figure, cx.now_ns());
+        }
+        let mut working = relocation.sources.iter().chain(&relocation.targets);
+        cx.now_ns() > self.stage.progress.1 + STALL_NS
+            && working.all(|group| cx.now_ns() > cx.job_progress_ns(*group) + STALL_NS)
+    }
+
+    fn restart(&self, cx: &Services<'_>, shared: &Shared, relocation: &Relocation) -> Option<Transition> {
+        let pause_ns = (RESTART_NS * u64::from(relocation.restarts)).min(RESTART_NS_MAX);
+        let is_due = relocation.phase == Phase::Fenced || cx.now_ns() >= self.stage.since_ns + pause_ns;
+        is_due.then(|| place_again(cx.catalog(), shared, relocation))?.map(Transition::Restart)
+    }
+
+    fn prepare(
+        &mut self,
+        cx: &Services<'_>,
+        shared: &mut Shared,
+        relocation: &Relocation,
+    ) -> Option<Transition> {
+        if self.stage.opens.len() > 0 {
+            let is_stalled = self.is_stalled(cx, relocation, self.stage.opens.len() as u64);
+            return is_stalled.then(|| self.restart(cx, shared, relocation))?;
+        }
+        if self.stage.noticed_ns.is_none() {
+            relocation.targets.iter().for_each(|group| shared.transfers.restore(cx, &shared.nodes, *group));
+        }
+        let is_patient = cx.now_ns() < *self.stage.noticed_ns.get_or_insert(cx.now_ns()) + STRAGGLER_NS;
+        let is_ready = shared.nodes.have_reached(0, relocation.version)
+            && groups(cx.catalog(), &relocation.targets).all(|target| is_settled(shared, target));
+        if (is_patient && !is_ready) || self.stage.checks.len() > 0 {
+            return None;
+        }
+        let readers = groups(cx.catalog(), &relocation.sources).map(|source| reader(cx, shared, source));
+        readers.collect::<Option<_>>().map(Transition::Start)
+    }
+
+    fn copy(&mut self, cx: &Services<'_>, shared: &Shared, relocation: &Relocation) -> Option<Transition> {
+        let (total, now_ns) = (shared.board.total(relocation), cx.now_ns());
+        let has_readers = relocation.readers.iter().all(|reader| shared.nodes.is_alive(reader.node));
+        self.stage.noticed_ns = (!has_readers).then(|| self.stage.noticed_ns.unwrap_or(now_ns));
+        let is_displaced = |(source, own): (&GroupDescriptor, &Reader)| {
+            reader(cx, shared, source).is_some_and(|best| best.node != own.node)
+        };
+        let may_lag = self.thaws > 0
+            && self.thaws.is_multiple_of(THAWS_PER_READER)
+            && groups(cx.catalog(), &relocation.sources).zip(&relocation.readers).any(is_displaced);
+        let figure = total.imported_bytes.wrapping_add(total.permille.into());
+        let is_writable = groups(cx.catalog(), &relocation.targets).all(|target| shared.can_write(target));
+        if self.stage.must_restart
+            || may_lag
+            || self.stage.noticed_ns.is_some_and(|since_ns| now_ns > since_ns + READER_NS)
+            || (self.is_stalled(cx, relocation, figure) && !(total.is_caught_up && is_writable))
+        {
+            let restart = self.restart(cx, shared, relocation);
+            self.thaws += u32::from(may_lag && restart.is_some());
+            return restart;
+        }
+        // A backup is choosing its moment, or a restore is loading the sources.
+        let is_held = cx.holds().is_restoring || now_ns < cx.holds().transactions_until_ns;
+        let may_fence =
+            total.is_caught_up && has_readers && is_writable && !is_held && now_ns >= self.next_fence_ns;
+        (may_fence
+            && obstacle(cx, shared, relocation).is_none()
+            && cx.catalog().topology().may_fence(relocation))
+        .then_some(Transition::Fence)
+    }
+
+    fn fence(
+        &mut self,
+        cx: &mut Services<'_>,
+        shared: &mut Shared,
+        relocation: &Relocation,
+    ) -> Option<Transition> {
+        let (epoch, Stage { commands, evidence, .. }) = (relocation.fence_epoch, &mut self.stage);
+        // A lossy source's next leader could lack the logged fence, so every candidate must hold commands by itself first.
+        let is_safe =
+            !groups(cx.catalog(), &relocation.sources).any(is_lossy) || shared.nodes.have_reached(0, epoch);
+        if commands.is_none() && is_safe {
+            let round = commands.insert(Round::default());
+            for source in groups(cx.catalog(), &relocation.sources).filter(|source| !keeps_own_state(source))
+            {
+                round.push(source.id, relocation::fence(epoch, &relocation.purpose.selector()));
+            }
+        }
+        if let Some(round) = commands {
+            round.advance(cx, &mut shared.calls, &mut |source, reply| {
+                let Value::Integer(mark) = reply else { return false };
+                evidence.fence_committed(source, mark.cast_unsigned());
+                true
+            });
+        }
+        let is_complete =
+            self.stage.opens.len() == 0 && self.stage.evidence.is_complete(cx, &shared.nodes, relocation);
+        if self.stage.must_restart {
+            return self.restart(cx, shared, relocation).or(Some(Transition::Thaw));
+        }
+        if is_complete && !cx.holds().is_restoring {
+            return Some(Transition::Switch);
+        }
+        let (taken_ns, limit_ns) = (cx.now_ns() - self.stage.since_ns, FENCE_NS_MIN << self.thaws.min(8));
+        let has_readers = relocation.readers.iter().all(|reader| shared.nodes.is_alive(reader.node));
+        (!has_readers || taken_ns > limit_ns.min(FENCE_NS_MAX)).then(|| {
+            (self.thaws, self.next_fence_ns) = (self.thaws + 1, cx.now_ns() + REST_FACTOR * taken_ns);
+            Transition::Thaw
+        })
+    }
+
+    fn clean_up(
+        &mut self,
+        cx: &mut Services<'_>,
+        shared: &mut Shared,
+        relocation: &Relocation,
+        revision: u64,
+    ) -> Option<Transition> {
+        let round = self.stage.commands.get_or_insert_with(|| {
+            let (mut round, selector) = (Round::default(), relocation.purpose.selector());
+            for source in groups(cx.catalog(), &relocation.sources).filter(|_| relocation.is_trimming()) {
+                let keeps_prefix = !source.policy.replication.is_tunable();
+                round.push(
+                    source.id,
+                    relocation::trim(relocation.fence_epoch, revision, &selector, keeps_prefix),
+                );
+            }
+            round
+        });
+        round.advance(cx, &mut shared.calls, &mut |_, reply| *reply == Value::Integer(0));
+        let (now_ns, since_ns) = (cx.now_ns(), self.stage.since_ns);
+        // A backup or a long read may still use a retired source.
+        let is_in_use = !relocation.is_trimming()
+            && (now_ns < (since_ns + RETIRED_NS).max(cx.holds().moves_until_ns)
+                || relocation.sources.iter().any(|source| cx.is_recent(cx.job_progress_ns(*source))));
+        let is_known = shared.nodes.have_reached(0, revision) || now_ns > since_ns + STRAGGLER_NS;
+        (round.len() == 0 && is_known && !is_in_use).then_some(Transition::Finish)
+    }
+}
+
+/// Why a relocation cannot switch until a node returns or is removed.
+pub(in crate::controller::leader) fn obstacle(
+    cx: &Services<'_>,
+    shared: &Shared,
+    relocation: &Relocation,
+) -> Option<String> {
+    let sources = groups(cx.catalog(), &relocation.sources).filter(|_| !relocation.is_switched());
+    sources.filter(|source| keeps_own_state(source)).find_map(|source| unreachable_replica(shared, source))
+}
+
+/// Any replica of a gossip group may have writes that the others lack.
+pub(super) fn unreachable_replica(shared: &Shared, source: &GroupDescriptor) -> Option<String> {
+    let down = source.replicas.iter().find(|placement| !shared.nodes.is_alive(placement.node));
+    match down {
+        Some(down) => {
+            Some(format!("node {} is down, and may have gossip writes that no other has", down.node.0))
+        }
+        None => source.is_moving().then(|| "a gossip replica is moving".to_owned()),
+    }
+}
+
+/// The process that should copy a source: its leader, or any replica of a gossip group.
+fn reader(cx: &Services<'_>, shared: &Shared, source: &GroupDescriptor) -> Option<Reader> {
+    let is_fit = |node: &NodeId| shared.nodes.is_alive(*node);
+    let node = if keeps_own_state(source) {
+        let active = source.replicas.iter().filter(|placement| placement.state == PlacementState::Active);
+        active.map(|placement| placement.node).find(is_fit)
+    } else {
+        current_leader(&shared.nodes, source)
+            .or(unreported_leader(cx, &shared.nodes, source.id))
+            .filter(is_fit)
+    }?;
+    Some(Reader { node, boot_id: if node == cx.id() { cx.boot_id() } else { cx.peers().boot_id(node)? } })
+}
+
+fn log(cx: &mut Services<'_>, relocation: &Relocation, step: &RelocationStep) {
+    let (level, event) = match step {
+        RelocationStep::Cancel { reason, .. } => (LogLevel::Warn, format!("is cancelled: {reason}")),
+        RelocationStep::Advance { transition, .. } => match transition {
+            Transition::Start(_) => (LogLevel::Info, format!("is copying keys, to {}", relocation.policy)),
+            Transition::Thaw => (LogLevel::Warn, "could not switch in time, and goes on copying".to_owned()),
+            Transition::Restart(_) => (LogLevel::Warn, "starts its copy again".to_owned()),
+            Transition::Switch => (LogLevel::Info, "switches to the new partitions".to_owned()),
+            Transition::Fence | Transition::Finish => return,
+        },
+        RelocationStep::Begin(_) => return,
+    };
+    let (name, purpose) = (&relocation.subject, relocation.purpose.name());
+    let kind = if matches!(relocation.purpose, Purpose::Split { .. }) { "split" } else { "keyspace" };
+    cx.log(level, kind, None, format!("the change of keyspace '{name}' ({purpose}) {event}"));
+}

@@ -1,0 +1,290 @@
+//! The copy of one source, at its reader.
+//!
+//! Invariant: after its seals, a copy sends nothing until the catalog has lifted that fence. So no import is in flight at the switch.
+
+use std::collections::BTreeMap;
+
+use keypact_crdt::clock::DotContext;
+use keypact_data::Command;
+use keypact_data::relocation::{CopyError, CopyStatus, Format};
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::is_lossy;
+use super::outbox::{Broken, Outbox, Seal};
+use super::report::{Finding, Progress, decode_version};
+use super::throttle::Throttle;
+use crate::catalog::{Catalog, GroupDescriptor, Purpose, Relocation, Replication, Route};
+use crate::controller::message::Message;
+use crate::replica::keeps_own_state;
+use crate::services::Services;
+
+/// The most bytes of one import.
+const IMPORT_BYTES: usize = 128 << 10;
+/// Bytes of a command reserved for everything else.
+const HEADER_BYTES: usize = 1 << 10;
+/// The most unsent bytes of one source, however many targets it has.
+const UNSENT_BYTES_MAX: usize = 2 << 20;
+/// The backlog of all sources at which a fence may begin, and the least share of one.
+const FENCE_BACKLOG_BYTES: u64 = 256 << 10;
+const FENCE_SHARE_BYTES_MIN: u64 = 8 << 10;
+
+/// What all copies of one attempt know of its targets.
+#[derive(Debug, Default)]
+pub(super) struct Targets {
+    route: Option<Route>,
+    /// How many sources feed each.
+    sources: Vec<u32>,
+}
+
+fn descriptors<'a>(catalog: &'a Catalog, groups: &'a [GroupId]) -> impl Iterator<Item = &'a GroupDescriptor> {
+    groups.iter().map(|id| catalog.group(*id).expect("a relocation has its groups until it switches"))
+}
+
+impl Targets {
+    pub(super) fn new(catalog: &Catalog, relocation: &Relocation) -> Targets {
+        let sources: Vec<_> = descriptors(catalog, &relocation.sources).collect();
+        let count = |target| sources.iter().filter(|source| source.may_share_keys(target)).count() as u32;
+        Targets {
+            route: Some(catalog.route_over(relocation.keyspace, &relocation.policy, &relocation.targets)),
+            sources: descriptors(catalog, &relocation.targets).map(count).collect(),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum State {
+    /// Other sources have their first pass.
+    Waiting,
+    Running,
+    /// Everything under the fence of this epoch and mark is in the outboxes.
+    Sealing(u64, u64),
+    Failed(Option<String>),
+}
+
+#[derive(Debug)]
+pub(super) struct Copy {
+    source: GroupDescriptor,
+    /// The prefix that another source is giving back to this one's keyspace. Keys that have it here are left over.
+    returning: Option<String>,
+    state: State,
+    /// By the target's position.
+    outboxes: BTreeMap<usize, Outbox>,
+    first_target: u64,
+    format: Format,
+    status: CopyStatus,
+    imported_bytes: u64,
+    backlog_limit: u64,
+    throttle: Throttle,
+    /// Gossip: the epoch at which each other replica last stopped taking writes, and its version then.
+    held: BTreeMap<NodeId, (u64, DotContext)>,
+    has_news: bool,
+}
+
+impl Copy {
+    pub(super) fn new(catalog: &Catalog, relocation: &Relocation, source: GroupId, is_lost: bool) -> Copy {
+        let source = catalog.group(source).expect("a relocation has its groups until it switches").clone();
+        let targets = descriptors(catalog, &relocation.targets).enumerate();
+        let fed = targets.filter(|(_, target)| source.may_share_keys(target));
+        let is_convergent = relocation.policy.replication == Replication::Gossip;
+        let returning = match relocation.purpose {
+            Purpose::Return(from) if from != source.keyspace => {
+                catalog.keyspace(from).and_then(|from| from.prefix())
+            }
+            _ => None,
+        };
+        Copy {
+            returning,
+            outboxes: fed.map(|(position, _)| (position, Outbox::default())).collect(),
+            source,
+            state: if is_lost { State::Failed(None) } else { State::Waiting },
+            first_target: relocation.attempt(),
+            format: if is_convergent { Format::Convergent } else { Format::Logged },
+            status: CopyStatus::default(),
+            imported_bytes: 0,
+            backlog_limit: (FENCE_BACKLOG_BYTES / relocation.sources.len() as u64).max(FENCE_SHARE_BYTES_MIN),
+            throttle: Throttle::default(),
+            held: BTreeMap::new(),
+            has_news: false,
+        }
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.state == State::Waiting
+    }
+
+    pub(super) fn is_in_first_pass(&self) -> bool {
+        self.state == State::Running && self.status.walked_permille < 1_000
+    }
+
+    pub(super) fn begin(&mut self, cx: &mut Services<'_>, relocation: &Relocation) {
+        let selector = relocation.purpose.selector();
+        let has_begun = cx.begin_copy(self.source.id, relocation.attempt(), selector, self.format);
+        self.state = if has_begun { State::Running } else { State::Failed(None) };
+    }
+
+    fn unsent_bytes(&self) -> usize {
+        self.outboxes.values().map(Outbox::unsent_bytes).sum()
+    }
+
+    /// Copies about `budget` bytes into the outboxes. Returns what it spent, and whether it could go on at once.
+    pub(super) fn step(
+        &mut self,
+        cx: &mut Services<'_>,
+        relocation: &Relocation,
+        targets: &Targets,
+        budget: usize,
+    ) -> (usize, bool) {
+        if matches!(self.state, State::Sealing(epoch, _) if relocation.fence() != Some(epoch)) {
+            self.state = State::Running;
+        }
+        let capacity = (IMPORT_BYTES * self.outboxes.len()).min(UNSENT_BYTES_MAX);
+        if self.state != State::Running || self.unsent_bytes() >= capacity {
+            return (0, false);
+        }
+        let route = targets.route.as_ref().expect("a reader knows the targets");
+        let (source, outboxes, mut spent) = (&self.source, &mut self.outboxes, 0);
+        // A lossy partition may have forgotten where its range ends.
+        let may_have_strays = is_lossy(source);
+        let result = cx.copy_step(source.id, relocation.attempt(), budget, &mut |key, bytes| {
+            spent += bytes.len();
+            if let Some(outbox) = outboxes.get_mut(&route.position(key))
+                && (!may_have_strays || source.is_in_range(key))
+                && self.returning.as_ref().is_none_or(|prefix| !key.starts_with(prefix.as_bytes()))
+            {
+                outbox.push(bytes);
+            }
+        });
+        match result {
+            None => return (spent, false),
+            Some(Ok(status)) => self.status = status,
+            Some(Err(CopyError::Unsupported(reason))) => self.state = State::Failed(Some(reason)),
+            Some(Err(CopyError::Lost)) => self.state = State::Failed(None),
+        }
+        if self.state != State::Running {
+            return (spent, false);
+        }
+        if !self.status.is_drained {
+            // Skipping the keys that stay takes time too.
+            return (budget, true);
+        }
+        if let Some((epoch, mark)) = relocation.fence().and_then(|epoch| Some((epoch, self.mark(cx, epoch)?)))
+        {
+            self.state = State::Sealing(epoch, mark);
+            for (position, outbox) in &mut self.outboxes {
+                outbox.seal(Seal {
+                    epoch,
+                    sources: targets.sources[*position],
+                    unix_ms: self.status.unix_ms,
+                });
+            }
+        }
+        (spent, false)
+    }
+
+    /// The fence's mark, once the local replica has every write that the source will ever take under it.
+    fn mark(&self, cx: &Services<'_>, epoch: u64) -> Option<u64> {
+        let group = cx.catalog().group(self.source.id)?;
+        if !keeps_own_state(group) {
+            let fence = cx.partition(group.id)?.relocation_fence();
+            return fence.filter(|fence| fence.epoch == epoch).map(|fence| fence.mark);
+        }
+        let is_final = cx.persisted_revision() >= epoch && cx.is_held(group.id) && !group.is_moving();
+        let own = cx.settled_gossip_version(group.id).filter(|_| is_final)?;
+        let mut others = group.replicas.iter().filter(|placement| placement.node != cx.id());
+        let has_all = others.all(|placement| {
+            self.held
+                .get(&placement.node)
+                .is_some_and(|(at, version)| *at == epoch && own.contains_all(version))
+        });
+        has_all.then_some(0)
+    }
+
+    pub(super) fn on_replica_held(&mut self, node: NodeId, epoch: u64, version: &[u8]) {
+        if let Some(version) = decode_version(version)
+            && self.held.get(&node).is_none_or(|(known, _)| *known <= epoch)
+        {
+            self.held.insert(node, (epoch, version));
+        }
+    }
+
+    /// Passes the commands that are due to `submit`, each with its target's position.
+    pub(super) fn send(
+        &mut self,
+        cx: &mut Services<'_>,
+        submit: &mut dyn FnMut(&mut Services<'_>, usize, Command),
+    ) {
+        if matches!(self.state, State::Waiting | State::Failed(_)) {
+            return;
+        }
+        let max_bytes = IMPORT_BYTES.min(cx.options().config.command_limit_bytes() - HEADER_BYTES);
+        for (position, outbox) in &mut self.outboxes {
+            if let Some(command) = outbox.next(self.source.id.0, max_bytes, cx.now_ns()) {
+                submit(cx, *position, command);
+            }
+        }
+    }
+
+    pub(super) fn on_reply(&mut self, cx: &Services<'_>, position: usize, reply: &Value) {
+        let outbox = self.outboxes.get_mut(&position).expect("only an outbox sends");
+        match outbox.on_reply(reply, self.format == Format::Logged, cx.now_ns()) {
+            Ok(bytes) => self.imported_bytes += bytes as u64,
+            Err(Broken) if matches!(self.state, State::Failed(_)) => {}
+            Err(Broken) => self.state = State::Failed(None),
+        }
+    }
+
+    fn backlog_bytes(&self) -> u64 {
+        self.status.backlog_bytes.saturating_add(self.unsent_bytes() as u64)
+    }
+
+    /// Slows the source's writers if the copy does not catch up with them.
+    pub(super) fn throttle(&mut self, cx: &mut Services<'_>) {
+        if self.state != State::Running || self.is_in_first_pass() {
+            return;
+        }
+        let (was_caught_up, backlog) = (self.throttle.is_caught_up(), self.backlog_bytes());
+        let pause = self.throttle.observe(cx.now_ns(), backlog, self.backlog_limit, self.imported_bytes);
+        self.has_news |= self.throttle.is_caught_up() != was_caught_up;
+        if let Some((pause_ns, group)) = pause.zip(cx.catalog().group(self.source.id)) {
+            for node in group.replicas.iter().map(|placement| placement.node).collect::<Vec<_>>() {
+                Message::SlowWrites { group: self.source.id, pause_ns }.send(cx, node);
+            }
+        }
+    }
+
+    /// Whether it has caught up or fallen behind since the last call.
+    pub(super) fn take_news(&mut self) -> bool {
+        core::mem::take(&mut self.has_news)
+    }
+
+    pub(super) fn progress(&self) -> Progress {
+        Progress {
+            keys: self.status.keys,
+            bytes: self.status.bytes,
+            permille: self.status.walked_permille,
+            imported_bytes: self.imported_bytes,
+            backlog_bytes: self.backlog_bytes(),
+            is_caught_up: self.throttle.is_caught_up() && !matches!(self.state, State::Failed(_)),
+            is_slowing: self.throttle.is_slowing(),
+        }
+    }
+
+    /// What the catalog's leader must know.
+    pub(super) fn outcome(&self, fence: Option<u64>) -> Option<Finding> {
+        match &self.state {
+            State::Failed(reason) => Some(Finding::Failed(reason.clone())),
+            &State::Sealing(epoch, mark) if fence == Some(epoch) => {
+                let mut versions = Vec::new();
+                for (position, outbox) in &self.outboxes {
+                    let version = Some(outbox.sealed(epoch)?).filter(|version| !version.is_empty());
+                    versions.extend(
+                        version.map(|version| (self.first_target + *position as u64, version.to_vec())),
+                    );
+                }
+                Some(Finding::Sealed { epoch, mark, versions })
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Decides when a copy has caught up with its source's writers, and how much to slow them until it does.
+
+use crate::controller::MILLISECOND_NS;
+
+/// How often the backlog is compared with the one before.
+const REVIEW_NS: u64 = 250 * MILLISECOND_NS;
+/// A backlog must shrink by this fraction in that time.
+const SHRINK_DIVISOR: u64 = 50;
+/// Writers pause for a time in this range, which doubles until the backlog shrinks.
+pub(in crate::controller) const PAUSE_NS_MAX: u64 = 64 * MILLISECOND_NS;
+const PAUSE_NS_MIN: u64 = 4 * MILLISECOND_NS;
+/// They run for this long between pauses.
+const GAP_NS: u64 = 8 * MILLISECOND_NS;
+/// A copy counts as caught up until its backlog is this multiple of the limit.
+const HYSTERESIS: u64 = 4;
+
+#[derive(Debug, Default)]
+pub(super) struct Throttle {
+    is_caught_up: bool,
+    /// The time, backlog and imported bytes of the last review.
+    reviewed: Option<(u64, u64, u64)>,
+    pause_ns: u64,
+    next_pause_ns: u64,
+}
+
+impl Throttle {
+    pub(super) fn is_caught_up(&self) -> bool {
+        self.is_caught_up
+    }
+
+    pub(super) fn is_slowing(&self) -> bool {
+        self.pause_ns > 0
+    }
+
+    /// Takes the figures of a copy after its first pass. Returns a pause that is to begin now.
+    pub(super) fn observe(&mut self, now_ns: u64, backlog: u64, limit: u64, imported: u64) -> Option<u64> {
+        self.is_caught_up = backlog <= limit * if self.is_caught_up { HYSTERESIS } else { 1 };
+        let (at_ns, earlier_backlog, earlier_imported) =
+            *self.reviewed.get_or_insert((now_ns, backlog, imported));
+        if now_ns >= at_ns + REVIEW_NS {
+            self.reviewed = Some((now_ns, backlog, imported));
+            if imported == earlier_imported {
+                // A target is unavailable, which slower writers would not cure.
+                self.pause_ns = 0;
+            } else if backlog <= limit {
+                self.pause_ns = Some(self.pause_ns / 2).filter(|half| *half >= PAUSE_NS_MIN).unwrap_or(0);
+            } else if !self.is_caught_up && backlog > earlier_backlog - earlier_backlog / SHRINK_DIVISOR {
+                self.pause_ns = (self.pause_ns * 2).clamp(PAUSE_NS_MIN, PAUSE_NS_MAX);
+            }
+        }
+        (self.is_slowing() && now_ns >= self.next_pause_ns).then(|| {
+            self.next_pause_ns = now_ns + self.pause_ns + GAP_NS;
+            self.pause_ns
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs writers and a copy at these bytes per millisecond. Returns when the copy caught up, and how long writers paused.
+    fn run(written: u64, copied: u64) -> (Option<u64>, u64) {
+        let (mut throttle, mut backlog, mut imported) = (Throttle::default(), 100_000, 0);
+        let (mut paused_until, mut paused_ms) = (0, 0);
+        for now_ms in 0..20_000 {
+            let now_ns = now_ms * MILLISECOND_NS;
+            paused_ms += u64::from(now_ns < paused_until);
+            backlog += if now_ns < paused_until { 0 } else { written };
+            (backlog, imported) = (backlog.saturating_sub(copied), imported + copied);
+            if let Some(pause_ns) = throttle.observe(now_ns, backlog, 1_000, imported) {
+                paused_until = now_ns + pause_ns;
+            }
+            if throttle.is_caught_up() {
+                return (Some(now_ms), paused_ms);
+            }
+        }
+        (None, paused_ms)
+    }
+
+    #[test]
+    fn writers_are_slowed_only_if_that_lets_the_copy_catch_up() {
+        assert!(matches!(run(50, 100), (Some(_), 0)));
+        assert!(matches!(run(400, 100), (Some(_), 1..)));
+        assert_eq!(run(400, 0), (None, 0));
+    }
+}

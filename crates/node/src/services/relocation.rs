@@ -1,0 +1,73 @@
+//! The local replicas as sources and targets of relocations.
+
+use keypact_crdt::clock::DotContext;
+use keypact_data::relocation::{CopyError, CopyStatus, Format, Selector};
+use keypact_protocol::GroupId;
+
+use super::Services;
+use crate::wire::Token;
+
+impl Services<'_> {
+    /// Starts to track the changes of a local replica's keys. Returns false if it has no replica that could start now.
+    pub(crate) fn begin_copy(&mut self, group: GroupId, id: u64, selector: Selector, format: Format) -> bool {
+        let Some(replica) = self.plane.groups.get_mut(group) else { return false };
+        if replica.adapter().own_state().is_some() {
+            replica.begin_gossip_copy(id, selector);
+        } else {
+            replica.adjust(move |partition| partition.begin_copy(id, selector, format));
+        }
+        true
+    }
+
+    pub(crate) fn end_copy(&mut self, group: GroupId, id: u64) {
+        let Some(replica) = self.plane.groups.activate(group, self.env.shared) else { return };
+        if replica.adapter().own_state().is_some() {
+            replica.end_gossip_copy(id);
+        } else {
+            replica.adjust(move |partition| partition.end_copy(id));
+        }
+    }
+
+    /// One bounded step of a copy. `None` while a job has the replica's state.
+    pub(crate) fn copy_step(
+        &mut self,
+        group: GroupId,
+        id: u64,
+        max_bytes: usize,
+        emit: &mut dyn FnMut(&[u8], &[u8]),
+    ) -> Option<Result<CopyStatus, CopyError>> {
+        let now_ms = self.wall_ms();
+        let Some(replica) = self.plane.groups.get_mut(group) else { return Some(Err(CopyError::Lost)) };
+        if replica.adapter().own_state().is_some() {
+            return replica.gossip_copy_step(id, max_bytes, now_ms, emit);
+        }
+        let status = replica.partition_mut()?.copy_step(id, max_bytes, emit);
+        if replica.partition().is_some_and(|partition| partition.has_discarded()) {
+            self.schedule_flush(group);
+        }
+        Some(status)
+    }
+
+    /// Whether the local replica holds clients' commands.
+    pub(crate) fn is_held(&self, group: GroupId) -> bool {
+        self.replica(group).is_some_and(|replica| replica.is_held())
+    }
+
+    /// The version of a gossip replica that has executed and synced all the commands that it has accepted.
+    pub(crate) fn settled_gossip_version(&self, group: GroupId) -> Option<DotContext> {
+        self.replica(group)?.settled_gossip_version()
+    }
+
+    /// Whether everything that the local replica has applied is on its disk.
+    pub(crate) fn has_synced_state(&self, group: GroupId) -> bool {
+        self.replica(group).is_some_and(|replica| {
+            let view = replica.view();
+            replica.has_synced(Token { term: view.term, index: view.applied })
+        })
+    }
+
+    /// Has the local replica's writers wait for this long.
+    pub(crate) fn slow_writes(&mut self, group: GroupId, pause_ns: u64) {
+        self.plane.with_replica(group, &mut self.env, |replica, env| replica.slow_writes(pause_ns, env));
+    }
+}
