@@ -58,7 +58,10 @@ def test_advice_follows_distance_and_range_queries(shared_cluster):
     assert node("KEYRANGE", "log", "-", "+") == [b"log:1"]
 
 
-@pytest.mark.parametrize("other", ["--reads session", "--loss none", "--range-queries", "--transactions"])
+@pytest.mark.parametrize(
+    "other",
+    ["--reads session", "--loss none", "--range-queries", "--transactions", "--use lock", "--evict", "--scripts"],
+)
 def test_a_conflict_is_named(other):
     done = keypact("advise", "--writable-when-partitioned", *other.split(), "--json", check=False)
     refusal = json.loads(done.stdout)
@@ -74,6 +77,9 @@ def test_a_conflict_is_named(other):
         ("advise --nodes 0", "--nodes"),
         ("advise --rtt-ms nan", "--rtt-ms"),
         ("advise --read-share 90", "--read-share"),
+        ("advise --survive 7", "--survive"),
+        ("advise --port 1", "--keyspace"),
+        ("advise --keyspace a --nodes 5", "--nodes"),
         ("lab compare --replication gossip --partitioning range", "gossip cannot"),
         ("lab compare --html missing/page.html", "cannot write"),
         ("lab claims 54 --html page.html", "54"),
@@ -99,7 +105,7 @@ def test_the_comparison_shows_each_trade_off(tmp_path):
     assert having(lambda row: row["staleness_max_ms"] > 0) == {"leader-follower async", "gossip"}
     assert having(lambda row: row["stale_reads_percent"] > 0) == {"leader-follower async", "gossip"}
     assert having(lambda row: row["partition_minority_availability_percent"] > 90) == {"gossip"}
-    assert "All figures are simulated" in page.read_text()
+    assert "All figures are simulated" in page.read_text() and "three- to sixfold" in page.read_text()
     # A Raft election makes only about two of 180 probes late, so one run can miss it.
     for seed in (2, 3, 4):
         rows += report("lab", "compare", "--partitioning", "hash", "--replication", "raft", "--seed", seed)["rows"]

@@ -2,8 +2,9 @@
 
 use serde::Serialize;
 
-use crate::report::{Source, Table, rounded};
+use crate::report::{RATE_CAVEAT, Source, Table, rounded};
 use crate::testbed::history::{percentile, stale_percent};
+use crate::testbed::mix::Mix;
 use crate::testbed::workload::{self, Fault, without};
 use crate::testbed::{
     Client, Cluster, Error, Launcher, MS, Model, Result, SECOND, Simulator, admin, in_parallel,
@@ -35,7 +36,7 @@ pub struct Figures {
     pub write_p50_ms: f64,
     /// Its 99th percentile.
     pub write_p99_ms: f64,
-    /// Requests per second with 48 clients.
+    /// Requests per second with 48 clients. The simulator overstates it three- to sixfold.
     pub throughput_per_s: f64,
     /// Reads of a frequently written key that missed an acknowledged write.
     pub stale_reads_percent: f64,
@@ -94,6 +95,8 @@ impl Figures {
 pub(crate) struct Trial {
     pub(crate) nodes: u64,
     pub(crate) read_share: f64,
+    /// The workload for throughput, in place of evenly spread `GET`s and `SET`s.
+    pub(crate) mix: Option<Mix>,
     /// Whether clients send `READONLY`.
     pub(crate) read_only: bool,
     pub(crate) joins: bool,
@@ -104,7 +107,7 @@ pub(crate) struct Trial {
 
 impl Trial {
     pub(crate) fn standard(source: Source) -> Trial {
-        Trial { nodes: NODES, read_share: 0.5, read_only: false, joins: true, rtt_ns: 0, source }
+        Trial { nodes: NODES, read_share: 0.5, mix: None, read_only: false, joins: true, rtt_ns: 0, source }
     }
 
     fn deadline_ns(&self) -> u64 {
@@ -123,14 +126,17 @@ impl Trial {
     pub(crate) fn legend(&self) -> Vec<String> {
         let (reads, deadline_ms) = (rounded(self.read_share * 100.0), self.deadline_ns() / MS);
         let fault_s = rounded(self.fault_ns() as f64 / SECOND as f64);
+        let plain = format!("{reads} % GET and the rest SET, 64-byte values");
+        let load = self.mix.map_or(plain, |mix| mix.describe(self.read_share));
         let text = format!(
-            "Latency: one client per node. Ops/s: {CLIENTS} clients, {reads} % GET and the rest SET, 64-byte values.\n\
+            "Latency: one client per node. Ops/s: {CLIENTS} clients, {load}.\n\
              Stale: reads of a hot key that miss an acknowledged write; the share without faults, the age in a partition.\n\
              Avail: writes acknowledged within {deadline_ms} ms while a leader's node is killed or cut off for {fault_s} s.\n\
              Partition: at the other nodes / at the isolated node.\n\
              Lost: acknowledged SADDs missing after both faults. Gossip merges these, but keeps one of concurrent SETs."
         );
-        text.lines().map(str::to_owned).collect()
+        let caveat = (self.source == Source::Simulated).then_some(RATE_CAVEAT);
+        caveat.into_iter().chain(text.lines()).map(str::to_owned).collect()
     }
 
     pub(crate) fn run(&self, launcher: &dyn Launcher, options: &str) -> Result<Figures> {
@@ -194,11 +200,22 @@ impl Trial {
         if self.source == Source::Measured {
             return Ok(workload::run(cluster, clients, self.load_ns())?.per_second());
         }
-        let clients = clients.into_iter().map(|client| client.read_only(self.read_only).times(100));
-        let run = workload::run(cluster, clients.collect(), self.load_ns() + 30 * self.rtt_ns)?;
+        let mut rounds = vec![clients];
+        if let Some(mix) = self.mix {
+            mix.fill(cluster)?;
+            // The busiest clients visit each node in turn, so that no policy wins by where its leader happens to be.
+            rounds =
+                (0..nodes.len()).map(|turn| mix.clients(nodes, turn, CLIENTS, self.read_share)).collect();
+        }
+        let (requests, mut served, mut busy_ms) = (100 / rounds.len() as u64, 0.0, 0.0);
+        for clients in rounds {
+            let clients = clients.into_iter().map(|client| client.read_only(self.read_only).times(requests));
+            let run = workload::run(cluster, clients.collect(), self.load_ns() + 30 * self.rtt_ns)?;
+            served += run.all().ok().count();
+            busy_ms += run.samples.iter().map(|sample| sample.latency_ms()).sum::<f64>();
+        }
         // Little's law.
-        let busy_ms: f64 = run.samples.iter().map(|sample| sample.latency_ms()).sum();
-        Ok(CLIENTS as f64 * 1e3 * run.all().ok().count() / busy_ms)
+        Ok(CLIENTS as f64 * 1e3 * served / busy_ms)
     }
 
     fn with_fault(&self, cluster: &mut dyn Cluster, fault: Fault, figures: &mut Figures) -> Result<()> {
@@ -273,6 +290,8 @@ pub struct Row {
 pub struct Comparison {
     /// Where the figures come from.
     pub source: Source,
+    /// How far simulated rates are from real ones.
+    pub caveat: Option<&'static str>,
     /// The seed of a simulation.
     pub seed: Option<u64>,
     /// One for each policy.
@@ -345,6 +364,7 @@ impl Comparison {
         let rows = in_parallel(rows.len(), &|index| run_row(&rows, index, &simulator, progress));
         Ok(Comparison {
             source: Source::Simulated,
+            caveat: Some(RATE_CAVEAT),
             seed: Some(seed),
             rows: rows.into_iter().collect::<Result<_>>()?,
         })
@@ -361,7 +381,12 @@ impl Comparison {
     ) -> Result<Comparison> {
         let rows = selection.rows(Source::Measured)?;
         let rows = (0..rows.len()).map(|index| run_row(&rows, index, launcher, progress));
-        Ok(Comparison { source: Source::Measured, seed: None, rows: rows.collect::<Result<_>>()? })
+        Ok(Comparison {
+            source: Source::Measured,
+            caveat: None,
+            seed: None,
+            rows: rows.collect::<Result<_>>()?,
+        })
     }
 
     /// The results, formatted.

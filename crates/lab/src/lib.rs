@@ -40,3 +40,11 @@ pub use scenarios::{
 };
 pub use sim::{Operations, Options, Progress, SimError, SimReport, SimViolation, run, with_plant};
 pub use watch::{RAFT_SOMETIMES, RaftWatch};
+
+/// Plumbing for Keypact's own crates, outside the compatibility promise.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::advice::live::Proposal;
+    pub use crate::advice::subject::Subject;
+    pub use crate::report::rate_caveat;
+}

@@ -1,21 +1,30 @@
-//! `keypact advise`: picks a keyspace policy from requirements.
+//! `keypact advise`: picks a keyspace policy from requirements, or from the traffic of a running cluster.
 
-use clap::{Args, ValueEnum};
-use keypact_lab::advice::{self, Refusal, Requirements};
+use clap::{ArgGroup, Args, ValueEnum};
+use keypact_lab::advice::{self, Advice, Refusal, Requirements};
+use keypact_lab::internal::{Proposal, Subject};
 
+use super::keyspace::render::items;
 use super::lab::say_table;
+use super::node::Target;
 use crate::failure::Failure;
 use crate::output::{note, say, say_json};
 
 const AFTER: &str = "\
 Examples:
-  keypact advise --name ledger --transactions
-  keypact advise --name cart --writable-when-partitioned
+  keypact advise --name pages --use cache
+  keypact advise --name ledger --transactions --survive 2
   keypact advise --name feed --reads session --nodes 5 --rtt-ms 40 --read-share 0.95 --json
+  keypact advise --keyspace default --port 7001
+  keypact advise --prefix cart --port 7001 --writable-when-partitioned
 
-Policies whose contracts meet the requirements are simulated and ranked. No cluster is needed, and nothing is created.
+Policies whose contracts meet the requirements are simulated and ranked. Nothing is created or changed. With --keyspace or --prefix, \
+the commands, the cluster's size and its round trips come from the running cluster; otherwise none is needed.
 
-Exit codes: 0 a policy was found; 1 the requirements conflict; 2 invalid arguments.";
+Exit codes: 0 a policy was found; 1 the requirements conflict; 2 invalid arguments, no answer from the cluster, or no traffic.";
+
+/// The most nodes that `--survive` implies: a partition has no more replicas.
+const IMPLIED_NODES_MAX: u64 = 7;
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Reads {
@@ -30,19 +39,45 @@ enum Loss {
     Some,
 }
 
-/// Recommend a keyspace policy for your requirements
+#[derive(Clone, Copy, ValueEnum)]
+enum Use {
+    Cache,
+    Queue,
+    Session,
+    Lock,
+    Counter,
+    Ledger,
+    Leaderboard,
+    Other,
+}
+
+/// Recommend a keyspace policy for your requirements, or for the traffic of a running cluster
 #[derive(Args)]
 #[command(after_help = AFTER, allow_negative_numbers = true)]
+#[command(group(ArgGroup::new("existing").args(["keyspace", "prefix"]).conflicts_with_all(["name", "nodes", "read_share"])))]
+#[command(mut_arg("port", |port| port.requires("existing")), mut_arg("host", |host| host.requires("existing")))]
 pub(crate) struct Advise {
-    /// The keyspace's name, which is the prefix of its keys
+    /// Advise on this keyspace of a running cluster, by its traffic
+    #[arg(long, value_name = "NAME")]
+    keyspace: Option<String>,
+    /// Advise on the keys `NAME:*` of a running cluster, by their traffic
+    #[arg(long, value_name = "NAME")]
+    prefix: Option<String>,
+    /// The new keyspace's name, which is the prefix of its keys
     #[arg(long, default_value_t = Requirements::default().name)]
     name: String,
+    /// What the keyspace is for; `cache` implies --evict, and defaults to --reads session --loss some [default: what the name suggests]
+    #[arg(long = "use", value_name = "USE")]
+    usage: Option<Use>,
     /// What a read must see: all acknowledged writes, the session's own, or any earlier state [default: the strongest possible]
     #[arg(long)]
     reads: Option<Reads>,
     /// Whether losing a node may lose acknowledged writes [default: none, if possible]
     #[arg(long)]
     loss: Option<Loss>,
+    /// Writes must continue while this many nodes are down [default: 1, with three nodes or more]
+    #[arg(long, value_name = "N")]
+    survive: Option<u64>,
     /// Both sides of a network partition must accept writes
     #[arg(long)]
     writable_when_partitioned: bool,
@@ -52,18 +87,23 @@ pub(crate) struct Advise {
     /// Transactions must span partitions or keyspaces
     #[arg(long)]
     transactions: bool,
-    /// Cluster size, 1 to 128; at most 7 nodes are simulated
-    #[arg(long, value_name = "N", default_value_t = Requirements::default().nodes)]
-    nodes: u64,
-    /// Round-trip time between nodes, 0 to 500
-    #[arg(long, value_name = "MS", default_value_t = Requirements::default().rtt_ms)]
-    rtt_ms: f64,
+    /// Keys must be evicted when memory runs out
+    #[arg(long)]
+    evict: bool,
+    /// The application runs scripts or functions (EVAL, FCALL)
+    #[arg(long)]
+    scripts: bool,
+    /// Cluster size, 1 to 128; at most 7 nodes are simulated [default: 3, or what --survive needs]
+    #[arg(long, value_name = "N")]
+    nodes: Option<u64>,
+    /// Round-trip time between nodes, 0 to 500 [default: 0.5, or the measured one]
+    #[arg(long, value_name = "MS")]
+    rtt_ms: Option<f64>,
     /// Share of requests that are reads, 0 to 1
     #[arg(long, value_name = "P", default_value_t = Requirements::default().read_share)]
     read_share: f64,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    target: Target,
 }
 
 impl Advise {
@@ -79,35 +119,84 @@ impl Advise {
             Loss::None => advice::Loss::None,
             Loss::Some => advice::Loss::Some,
         });
+        wanted.usage = self.usage.map(|usage| match usage {
+            Use::Cache => advice::Use::Cache,
+            Use::Queue => advice::Use::Queue,
+            Use::Session => advice::Use::Session,
+            Use::Lock => advice::Use::Lock,
+            Use::Counter => advice::Use::Counter,
+            Use::Ledger => advice::Use::Ledger,
+            Use::Leaderboard => advice::Use::Leaderboard,
+            Use::Other => advice::Use::Other,
+        });
         wanted.writable_when_partitioned = self.writable_when_partitioned;
         (wanted.range_queries, wanted.transactions) = (self.range_queries, self.transactions);
-        (wanted.nodes, wanted.rtt_ms, wanted.read_share) = (self.nodes, self.rtt_ms, self.read_share);
+        (wanted.evict, wanted.scripts, wanted.survive) = (self.evict, self.scripts, self.survive);
+        let implied =
+            (self.survive.unwrap_or(0).saturating_mul(2) | 1).clamp(wanted.nodes, IMPLIED_NODES_MAX);
+        wanted.nodes = self.nodes.unwrap_or(implied);
+        (wanted.rtt_ms, wanted.read_share) = (self.rtt_ms.unwrap_or(wanted.rtt_ms), self.read_share);
         wanted
     }
 
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let advice = match advice::advise(self.requirements(), &|step| note(step)) {
-            Ok(advice) => advice,
-            Err(refusal) => {
-                let Refusal::Conflict { conflict, relax } = &refusal else {
-                    return Err(Failure::cannot(refusal));
-                };
-                if self.json {
-                    say_json(&serde_json::json!({ "conflict": conflict, "relax": relax }))?;
-                }
-                return Err(Failure::wrong(refusal));
-            }
-        };
-        if self.json {
+        if self.keyspace.is_some() || self.prefix.is_some() {
+            return self.run_on_cluster();
+        }
+        let advice = advice::advise(self.requirements(), &|step| note(step));
+        let advice = advice.map_err(|refusal| self.refuse(refusal))?;
+        if self.target.json {
             return say_json(&advice);
         }
-        say_table(&advice.table());
-        say("\nRuled out:");
-        for excluded in &advice.excluded {
-            say(format!("  {}: {}", excluded.policy, excluded.reason));
-        }
-        say(format!("\nRecommended:\n  {}", advice.command));
-        advice.notes.iter().for_each(say);
+        say_advice(&advice, &format!("Recommended:\n  {}", advice.command));
         Ok(())
     }
+
+    fn run_on_cluster(&self) -> Result<(), Failure> {
+        let ask = |words: &[&str]| {
+            let failed =
+                |failure: Failure| Failure::cannot(format!("KEYSPACE {}: {}", words[0], failure.text));
+            self.target.keyspace(words).map_err(failed)
+        };
+        let list = ask(&["LIST"])?;
+        let subject = match &self.prefix {
+            Some(prefix) => Subject::prefix(&list, prefix),
+            None => Subject::keyspace(&list, self.keyspace.as_deref().unwrap_or_default()),
+        };
+        let subject = subject.map_err(|refusal| self.refuse(refusal))?;
+        let profile = ask(&["PROFILE", &subject.profile_name()])?;
+        let mut wanted = self.requirements();
+        // Drained nodes take no replicas. Only the catalog's leader lists them, and advice needs no quorum.
+        let nodes = ask(&["NODES"]).unwrap_or_default();
+        let drained = items(&nodes).iter().filter(|node| node["drained"] == true).count();
+        wanted.nodes = items(&profile["nodes"]).len().saturating_sub(drained).max(1) as u64;
+        let proposal = Proposal::new(subject, &profile, wanted, self.rtt_ms.is_some(), &|step| note(step));
+        let proposal = proposal.map_err(|refusal| self.refuse(refusal))?;
+        if self.target.json {
+            return say_json(&proposal.to_json());
+        }
+        let verdict = match proposal.is_present_best() {
+            true => format!("The present policy is best: {}.", proposal.present),
+            false => format!("Recommended instead of {}:\n  {}", proposal.present, proposal.advice.command),
+        };
+        say_advice(&proposal.advice, &verdict);
+        Ok(())
+    }
+
+    fn refuse(&self, refusal: Refusal) -> Failure {
+        let Refusal::Conflict { conflict, relax } = &refusal else { return Failure::cannot(refusal) };
+        let printed =
+            self.target.json.then(|| say_json(&serde_json::json!({ "conflict": conflict, "relax": relax })));
+        printed.and_then(Result::err).unwrap_or_else(|| Failure::wrong(refusal))
+    }
+}
+
+fn say_advice(advice: &Advice, verdict: &str) {
+    say_table(&advice.table());
+    say("\nRuled out:");
+    for excluded in &advice.excluded {
+        say(format!("  {}: {}", excluded.policy, excluded.reason));
+    }
+    say(format!("\n{verdict}\n"));
+    advice.notes.iter().for_each(|text| say(format!("- {text}")));
 }

@@ -234,7 +234,13 @@ fn say_report(report: &SimReport) {
         ("seeds", format!("{} ({}..={last})", grouped(report.seeds), report.first_seed)),
         ("simulated time", format!("{:.1} s", report.simulated_seconds)),
         ("speed", format!("{:.1} simulated seconds per second", report.speed)),
-        ("messages per second", grouped(report.messages_per_second as u64)),
+        (
+            "messages per second",
+            format!(
+                "{} (the simulator's own speed, not a cluster's)",
+                grouped(report.messages_per_second as u64)
+            ),
+        ),
         ("operations", grouped(report.operations)),
         (
             "  ok, failed, unknown",

@@ -3,12 +3,24 @@
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::claims::ClaimsReport;
+use crate::claims::{ClaimsReport, Measured};
 use crate::comparison::Comparison;
 
 const SCRIPT: &str = include_str!("../../vendor/uplot/uPlot.iife.min.js");
 const STYLE: &str = include_str!("../../vendor/uplot/uPlot.min.css");
 const PAGE: &str = include_str!("page.html");
+
+/// Accompanies every simulated throughput. `keypact lab calibrate` measures the error.
+pub(crate) const RATE_CAVEAT: &str = "The simulator overstates throughput three- to sixfold. Use its rates to compare policies, not to plan capacity.";
+
+/// The warning that a claim's figures need, if one of them is a simulated throughput.
+#[doc(hidden)]
+#[must_use]
+pub fn rate_caveat(claim: &Measured) -> Option<&'static str> {
+    let mut figures = claim.finding.figures.iter().chain(&claim.finding.control.figures);
+    (claim.source() == Source::Simulated && figures.any(|figure| figure.unit == "ops/s"))
+        .then_some(RATE_CAVEAT)
+}
 
 /// Where a figure comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -56,7 +68,7 @@ pub fn rounded(value: f64) -> String {
     }
 }
 
-/// The claims as JSON, with each claim's `subject` and `kind` and each figure's `source` added.
+/// The claims as JSON, with each claim's `subject`, `kind` and `caveat` and each figure's `source` added.
 #[must_use]
 pub fn annotated(report: &ClaimsReport) -> Value {
     let mut all = json!(report);
@@ -65,6 +77,7 @@ pub fn annotated(report: &ClaimsReport) -> Value {
         claim["subject"] = json!(measured.subject());
         claim["kind"] = json!(measured.kind());
         claim["source"] = json!(measured.source());
+        claim["caveat"] = json!(rate_caveat(measured));
         for path in ["/figures", "/control/figures"] {
             for figure in claim.pointer_mut(path).and_then(Value::as_array_mut).into_iter().flatten() {
                 figure["source"] = json!(measured.source());

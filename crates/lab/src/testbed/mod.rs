@@ -7,6 +7,7 @@ pub(crate) mod admin;
 mod client;
 mod connections;
 pub(crate) mod history;
+pub(crate) mod mix;
 mod model;
 mod process;
 mod simulated;

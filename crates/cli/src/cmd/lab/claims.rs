@@ -129,5 +129,8 @@ fn say_claim(measured: &Measured) {
     let result = if finding.control.differs { "as expected" } else { "FAILED" };
     say(format!("   control: {} ({result})", finding.control.what));
     say_figures(&finding.control.figures);
+    if let Some(caveat) = keypact_lab::internal::rate_caveat(measured) {
+        say(format!("   {caveat}"));
+    }
     say(format!("   seeds: {}; {:.1} s; {}\n", finding.seeds, measured.seconds, measured.command));
 }

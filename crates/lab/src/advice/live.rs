@@ -1,0 +1,368 @@
+//! Advice for keys that exist, from their policy and their traffic.
+
+use keypact_node::{Atomicity, Eviction, Partitioning, ReadPolicy, Replication};
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+
+use super::candidate::{Candidate, Extras, Layout, REPLICAS_MAX, REPLICAS_USUAL, REPLICATIONS};
+use super::notes::notes;
+use super::profile::{Boundary, Crossing, Profile, Reach};
+use super::requirements::{Need, RTT_MS_MAX};
+use super::subject::Subject;
+use super::{Advice, Entry, Excluded, Reads, Refusal, Requirements, Use, evaluate, trial};
+use crate::report::rounded;
+
+/// At most this many refused commands are named.
+const NAMED_MAX: usize = 12;
+
+/// A subject with its traffic, and what the user asks for.
+pub(super) struct Case {
+    subject: Subject,
+    profile: Profile,
+    present: Candidate,
+    wanted: Requirements,
+}
+
+impl Case {
+    /// `wanted` holds the guarantees, and `nodes`. Its round trip counts only if `keeps_rtt`, or if none was measured.
+    pub(super) fn new(
+        subject: Subject,
+        profile: &Json,
+        mut wanted: Requirements,
+        keeps_rtt: bool,
+    ) -> Result<Case, Refusal> {
+        let profile = Profile::deserialize(profile).map_err(|error| {
+            Refusal::Invalid(format!("cannot read the reply of KEYSPACE PROFILE: {error}"))
+        })?;
+        if profile.requests == 0 {
+            return Err(Refusal::Invalid(format!(
+                "{} has had no traffic since the nodes started or its profile was reset. Run the application and ask \
+                 again, or describe it with `keypact advise --use`",
+                subject.title()
+            )));
+        }
+        wanted.name.clone_from(&subject.name);
+        wanted.read_share = (profile.reads as f64 / profile.requests as f64).min(1.0);
+        wanted.range_queries |= profile.uses("keyrange");
+        if let Some(us) = profile.round_trip_us.filter(|_| !keeps_rtt) {
+            wanted.rtt_ms = (us as f64 / 1e3).min(RTT_MS_MAX);
+        }
+        wanted.validate()?;
+        let present = subject.home.candidate(wanted.nodes)?;
+        // Unless told otherwise, keep the tolerance that the present replicas were chosen for.
+        wanted.survive = wanted.survive.or(Some((present.replicas - 1) / 2).filter(|failures| *failures > 1));
+        let mut wanted = wanted.with_defaults();
+        // The commands say more than a name, and so does eviction that is in use.
+        wanted.assumed_use = wanted.assumed_use.filter(|usage| {
+            let contradicts = present.evicts() && usage.harm_of_eviction().is_some();
+            !contradicts && !matches!(usage, Use::Queue | Use::Leaderboard)
+        });
+        wanted.check_conflicts()?;
+        Ok(Case { subject, profile, present, wanted })
+    }
+
+    /// The present layout if it can occupy all nodes, since another would copy every key for little gain.
+    fn layout(&self) -> Layout {
+        let (present, spread) = (self.present.layout(), Layout::spread(&self.wanted));
+        let is_enough = u64::from(present.partitions) >= self.wanted.nodes || !spread.is_divided();
+        let is_kept =
+            present.partitioning == Partitioning::Range || (is_enough && !self.wanted.range_queries);
+        if is_kept && !self.subject.is_prefix { present } else { spread }
+    }
+
+    /// The present policy comes first, and wins ties.
+    fn candidates(&self) -> Vec<Candidate> {
+        let (present, wanted, layout) = (&self.present, &self.wanted, self.layout());
+        let never = wanted.enforced_use().and_then(Use::harm_of_eviction).is_some();
+        let kept = Some(present.policy.eviction).filter(|_| present.evicts() && !never);
+        // A new keyspace would otherwise follow the nodes' `maxmemory_policy`, which the keys may be exempt from today.
+        let exempt = self.subject.is_prefix.then_some(Eviction::NoEviction);
+        let extras = Extras {
+            eviction: kept.or(Extras::of(wanted).eviction).or(exempt),
+            divides_writes: present.policy.atomicity() == Atomicity::Partition,
+        };
+        let mut candidates = vec![present.clone()];
+        if matches!(present.policy.reads, ReadPolicy::Lease | ReadPolicy::ReadIndex | ReadPolicy::Leader) {
+            candidates.push(Candidate {
+                name: format!("{} + READONLY", present.name),
+                read_only: true,
+                ..present.clone()
+            });
+        }
+        for replication in REPLICATIONS {
+            let [divided, single] = [layout, layout.undivided()]
+                .map(|layout| Candidate::new(replication, layout, extras, wanted));
+            let may_gain = self.profile.spans_tags() || !self.refusals(&divided).is_empty();
+            let tries_single = layout.is_divided() && may_gain && self.objections(&single).is_empty();
+            let new = [Some(divided), tries_single.then_some(single)].into_iter().flatten();
+            candidates.extend(new.filter(|candidate| !self.changes(candidate).is_empty()));
+        }
+        for candidate in &mut candidates {
+            let Layout { partitioning, partitions, .. } = candidate.layout();
+            candidate.name += &format!(", {partitions} {}", partitioning.name());
+            candidate.name += if partitions == 1 { " partition" } else { " partitions" };
+            candidate.name += if candidate.is_present { " (present)" } else { "" };
+        }
+        candidates
+    }
+
+    /// Whether the policy refuses a request whose keys lie on both sides of `boundary`.
+    fn refuses(&self, candidate: &Candidate, boundary: Boundary, crossing: &Crossing) -> bool {
+        let is_beyond = crossing.reach.is_beyond(&candidate.policy);
+        match boundary {
+            Boundary::Prefix if self.subject.is_prefix => {
+                !candidate.is_present && (is_beyond || crossing.reach.is_beyond(&self.present.policy))
+            }
+            Boundary::Prefix => {
+                // Another prefix is certainly another keyspace only if this one owns a prefix. No policy joins the two.
+                let is_curable = self.subject.home.prefix.is_some() && crossing.reach != Reach::OnePartition;
+                let may_leave = self.subject.has_neighbours || self.profile.uses("move");
+                may_leave && is_beyond && (is_curable || !crossing.reach.is_beyond(&self.present.policy))
+            }
+            _ => is_beyond && Boundary::within(&candidate.policy) == Some(boundary),
+        }
+    }
+
+    /// What the candidate would refuse of the application's traffic.
+    fn refusals(&self, candidate: &Candidate) -> Vec<String> {
+        let mut refusals = Vec::new();
+        let names = if candidate.is_gossip() { self.profile.refused_by_gossip() } else { Vec::new() };
+        if !names.is_empty() {
+            let more = names.len().saturating_sub(NAMED_MAX);
+            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+            refusals.push(format!("refuses {}{more}", names[..names.len().min(NAMED_MAX)].join(", ")));
+        }
+        if candidate.is_gossip() && (self.present.evicts() || self.present.policy.max_memory > 0) {
+            refusals.push("cannot keep the EVICTION or MAXMEMORY that is in use".to_owned());
+        }
+        for boundary in [Boundary::Tag, Boundary::Key, Boundary::Prefix] {
+            for crossing in self.profile.crossings(boundary) {
+                // What the present policy would refuse as well, the application probably does not send.
+                let is_sent = crossing.is_certain || !self.refuses(&self.present, boundary, &crossing);
+                if is_sent && self.refuses(candidate, boundary, &crossing) {
+                    let verb = if crossing.is_certain { "refuses" } else { "may refuse" };
+                    refusals.push(format!("{verb} {} with {}", crossing.commands, boundary.words()));
+                }
+            }
+        }
+        refusals
+    }
+
+    fn objections(&self, candidate: &Candidate) -> Vec<String> {
+        let (mut reasons, unmet) = (self.refusals(candidate), self.wanted.objections(candidate));
+        reasons.extend((!unmet.is_empty()).then(|| format!("fails {}", unmet.join(", "))));
+        if self.wanted.writable_when_partitioned && candidate.replicas < self.wanted.nodes.min(REPLICAS_MAX) {
+            reasons
+                .push("leaves nodes without a replica, which cannot write when they are cut off".to_owned());
+        }
+        reasons
+    }
+
+    /// The options of the `ALTER` that turns the present policy into the candidate's; none if they are the same.
+    fn changes(&self, candidate: &Candidate) -> Vec<String> {
+        let (old, new, nodes) = (&self.present.policy, &candidate.policy, self.wanted.nodes);
+        let (layout, is_other) = (candidate.layout(), new.replication != old.replication);
+        let is_tunable = matches!(new.replication, Replication::LeaderFollower | Replication::Gossip);
+        let repartitions = (new.partitioning, new.partitions) != (old.partitioning, old.partitions);
+        let copies = is_other || repartitions || new.durability != old.durability;
+        let stops_splits = new.partitioning == Partitioning::Range
+            && !layout.splits
+            && (repartitions || self.present.layout().splits);
+        // Gossip is exempt from the nodes' `maxmemory_policy`, and the others are not.
+        let leaves_gossip = is_other && self.present.is_gossip();
+        // `auto` lets a small cluster's keyspace gain replicas as nodes join. For `default`, it means more than three.
+        let is_auto = nodes <= REPLICAS_USUAL;
+        let replicas = if is_auto { "auto".to_owned() } else { candidate.replicas.to_string() };
+        let changes = [
+            (copies, format!("REPLICATION {}", new.replication.name())),
+            (repartitions, format!("PARTITIONING {} PARTITIONS {}", new.partitioning.name(), new.partitions)),
+            (stops_splits, "SPLITSIZE 0 SPLITLOAD 0".to_owned()),
+            (
+                candidate.replicas != self.present.replicas || (copies && !is_auto),
+                format!("REPLICAS {replicas}"),
+            ),
+            (is_tunable && (is_other || new.acks != old.acks), format!("ACKS {}", new.acks)),
+            (is_other || new.reads != old.reads, format!("READS {}", new.reads.name())),
+            (new.durability != old.durability, format!("DURABILITY {}", new.durability.name())),
+            (new.eviction != old.eviction || leaves_gossip, format!("EVICTION {}", new.eviction.name())),
+        ];
+        changes.into_iter().filter(|change| change.0).map(|change| change.1).collect()
+    }
+
+    fn command(&self, candidate: &Candidate) -> String {
+        let name = &self.subject.name;
+        match (candidate.is_present, self.subject.is_prefix) {
+            (true, _) => String::new(),
+            (false, true) => format!("KEYSPACE CREATE {name} ADOPT {}", candidate.options),
+            (false, false) => format!("KEYSPACE ALTER {name} {}", self.changes(candidate).join(" ")),
+        }
+    }
+
+    /// What the present policy guarantees and the candidate does not.
+    fn losses(&self, candidate: &Candidate) -> Vec<String> {
+        let (present, nodes) = (&self.present, self.wanted.nodes);
+        let needs = [
+            Need::Reads(Reads::Linearizable),
+            Need::Reads(Reads::Session),
+            Need::NoLoss,
+            Need::WritableWhenPartitioned,
+            Need::RangeQueries,
+            Need::Transactions,
+            Need::Survive { failures: present.survives(nodes), nodes },
+        ];
+        let kept = needs.into_iter().filter(|need| need.objection(present).is_none());
+        let mut lost: Vec<String> = kept
+            .filter_map(|need| Some(format!("{} ({})", need.flag(), need.objection(candidate)?)))
+            .collect();
+        if present.policy.reads == ReadPolicy::ReadIndex && candidate.policy.reads != ReadPolicy::ReadIndex {
+            lost.push("reads that do not rely on clocks (READS read-index)".to_owned());
+        }
+        lost
+    }
+
+    fn notes(&self, candidate: &Candidate) -> Vec<String> {
+        let (name, present, is_change) = (&self.subject.name, &self.present, !candidate.is_present);
+        let (losses, limit) = (self.losses(candidate), present.policy.max_memory);
+        let own = [
+            (!losses.is_empty(), format!("Compared with today, this gives up {}.", losses.join(", "))),
+            (
+                present.evicts() && !candidate.evicts(),
+                "Keys are no longer evicted; at the memory limit, writes get OOM.".to_owned(),
+            ),
+            (
+                is_change && candidate.is_gossip() && !present.is_gossip(),
+                "The change is refused, naming a key, if stored data has a type that gossip cannot hold."
+                    .to_owned(),
+            ),
+            (
+                is_change && present.is_gossip() && !candidate.is_gossip(),
+                "To leave gossip, every replica must be reachable.".to_owned(),
+            ),
+            (
+                is_change && self.subject.is_prefix && limit > 0,
+                format!("The MAXMEMORY of default does not cover the new keyspace. Give {name} its own."),
+            ),
+        ];
+        let mut candidate = candidate.clone();
+        candidate.policy.max_memory = if is_change && self.subject.is_prefix { 0 } else { limit };
+        let own = own.into_iter().filter(|note| note.0).map(|note| note.1);
+        own.chain(notes(&self.wanted, &candidate)).collect()
+    }
+
+    /// How far the profile can be trusted.
+    fn basis(&self) -> Vec<String> {
+        let Profile { requests, window_ms, observed_ms, missing_nodes, round_trip_us, .. } = &self.profile;
+        let mut basis = vec![format!(
+            "The profile of {} covers {} s, at {} requests a second. Commands that did not run in that time are not considered.",
+            self.subject.title(),
+            observed_ms.div_ceil(1_000),
+            rounded(*requests as f64 * 1e3 / (*window_ms).max(1) as f64)
+        )];
+        if !missing_nodes.is_empty() {
+            let ids: Vec<String> = missing_nodes.iter().map(u64::to_string).collect();
+            basis.push(format!(
+                "Warning: node {} sent no profile. The advice may refuse commands that only its clients use.",
+                ids.join(", ")
+            ));
+        }
+        if round_trip_us.is_none() && self.wanted.nodes > 1 {
+            basis.push(format!(
+                "No round trip was measured, so {} ms is used; see --rtt-ms.",
+                self.wanted.rtt_ms
+            ));
+        }
+        basis
+    }
+
+    /// The policies to simulate, and the others.
+    pub(super) fn shortlist(&self) -> Result<(Vec<Entry>, Vec<Excluded>), Refusal> {
+        let (mut entries, mut excluded, mut refusals) = (Vec::new(), Vec::new(), Vec::new());
+        for candidate in self.candidates() {
+            let objections = self.objections(&candidate);
+            if objections.is_empty() {
+                entries.push(Entry {
+                    command: self.command(&candidate),
+                    notes: self.notes(&candidate),
+                    candidate,
+                });
+                continue;
+            }
+            let exclusion = Excluded { policy: candidate.name.clone(), reason: objections.join("; ") };
+            if candidate.is_present || self.wanted.objections(&candidate).is_empty() {
+                refusals.push(format!("\n  {}: {}", exclusion.policy, exclusion.reason));
+            }
+            excluded.push(exclusion);
+        }
+        if !entries.is_empty() {
+            return Ok((entries, excluded));
+        }
+        let relax = if self.wanted.writable_when_partitioned {
+            "drop --writable-when-partitioned"
+        } else if self.subject.is_prefix {
+            "change the whole keyspace, as `keypact advise --keyspace default` recommends"
+        } else {
+            "ask for fewer guarantees"
+        };
+        Err(Refusal::Conflict {
+            conflict: format!(
+                "no policy gives these guarantees and serves the traffic of {}{}",
+                self.subject.title(),
+                refusals.concat()
+            ),
+            relax: vec![
+                relax.to_owned(),
+                "stop using those commands and run KEYSPACE RESETPROFILE".to_owned(),
+            ],
+        })
+    }
+}
+
+/// The advice for existing keys.
+#[derive(Clone, Debug)]
+pub struct Proposal {
+    /// The command of the present policy is empty.
+    pub advice: Advice,
+    /// The name of the present policy.
+    pub present: String,
+}
+
+impl Proposal {
+    /// Ranks the present policy and those that serve the traffic in `profile`, the reply of `KEYSPACE PROFILE`.
+    ///
+    /// # Errors
+    /// [`Refusal`] if there was no traffic, a value is out of range or no policy qualifies.
+    pub fn new(
+        subject: Subject,
+        profile: &Json,
+        wanted: Requirements,
+        keeps_rtt: bool,
+        progress: &(dyn Fn(&str) + Sync),
+    ) -> Result<Proposal, Refusal> {
+        let case = Case::new(subject, profile, wanted, keeps_rtt)?;
+        let (entries, excluded) = case.shortlist()?;
+        let mix = case.profile.mix(trial(&case.wanted, None).nodes);
+        let mut advice = evaluate(case.wanted.clone(), Some(mix), entries, excluded, progress)?;
+        advice.notes.extend(case.basis());
+        Ok(Proposal { advice, present: case.candidates().swap_remove(0).name.replace(" (present)", "") })
+    }
+
+    /// Whether nothing needs to change.
+    #[must_use]
+    pub fn is_present_best(&self) -> bool {
+        self.advice.command.is_empty()
+    }
+
+    /// What `keypact advise --json` prints. The `command` of the present policy is null.
+    #[must_use]
+    pub fn to_json(&self) -> Json {
+        let mut json = json!(self.advice);
+        let command = |text: &str| json!(Some(text).filter(|text| !text.is_empty()));
+        json["command"] = command(&self.advice.command);
+        for (index, entry) in self.advice.ranking.iter().enumerate() {
+            json["ranking"][index]["command"] = command(&entry.command);
+        }
+        json["present"] = json!(self.present);
+        json["present_is_best"] = json!(self.is_present_best());
+        json
+    }
+}

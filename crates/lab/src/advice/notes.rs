@@ -1,0 +1,158 @@
+//! What the user of a policy must do or know.
+
+use keypact_node::{Atomicity, Durability, Eviction, Partitioning, ReadPolicy};
+
+use super::candidate::{Candidate, REPLICAS_MAX, REPLICAS_USUAL};
+use super::{Requirements, Use};
+use crate::testbed::{MS, election_timeout_ms};
+
+pub(super) fn notes(wanted: &Requirements, candidate: &Candidate) -> Vec<String> {
+    let timeouts = election_timeout_ms((wanted.rtt_ms * MS as f64) as u64).map(|ms| {
+        format!("Set election_timeout_ms and election_jitter_ms to {ms} on all nodes, as simulated.")
+    });
+    let fixed = [guarantees(candidate), partitions(candidate), cluster(wanted, candidate)].concat();
+    let mut notes = usage(wanted, candidate);
+    notes.extend(fixed.into_iter().filter(|note| note.0).map(|note| note.1.to_owned()));
+    notes.extend([eviction(wanted, candidate), replicas(wanted, candidate), timeouts].into_iter().flatten());
+    notes
+}
+
+fn usage(wanted: &Requirements, candidate: &Candidate) -> Vec<String> {
+    let Some(usage) = wanted.usage.or(Use::suggested_by(&wanted.name)) else { return Vec::new() };
+    let name = usage.name();
+    if let Some(objection) = usage.objection(candidate) {
+        return vec![format!("Warning: the name suggests a {name}, which this policy breaks: {objection}.")];
+    }
+    let assumed = wanted.assumed_use.map(|_| {
+        format!("The name suggests a {name}, so the advice is for one. If it is not, pass --use other.")
+    });
+    let warnings =
+        usage.warnings(candidate).into_iter().map(|warning| format!("Warning for a {name}: {warning}."));
+    assumed.into_iter().chain(warnings).collect()
+}
+
+/// Notes, each after whether it applies.
+type Notes = Vec<(bool, &'static str)>;
+
+fn guarantees(candidate: &Candidate) -> Notes {
+    vec![
+        (
+            candidate.read_only,
+            "Send READONLY on each connection. Its reads can then miss the writes of other connections; SESSION GET and \
+             SESSION SET carry its own to another.",
+        ),
+        (
+            candidate.is_eventual(),
+            "A read can miss acknowledged writes, even those of its own connection. Base no lock, limit or later write on it.",
+        ),
+        (
+            candidate.is_gossip(),
+            "Gossip stores strings, counters, hashes and sets. Of concurrent SETs the last one wins, and MULTI is not isolated.",
+        ),
+        (
+            candidate.is_gossip(),
+            "Gossip refuses lists, sorted sets, streams, scripts, WATCH, WAIT, ONCE, RENAME, APPEND and conditional writes \
+             such as SET NX. It cannot evict keys, and publishes no keyspace notifications.",
+        ),
+        (
+            candidate.is_asynchronous(),
+            "A failover can lose acknowledged writes, and with them locks and ONCE tokens; KEYSPACE LOSSES lists them.",
+        ),
+        (
+            candidate.policy.durability != Durability::Always,
+            "If all replicas crash together, the writes that were not yet synced are lost.",
+        ),
+    ]
+}
+
+fn partitions(candidate: &Candidate) -> Notes {
+    let (policy, layout) = (&candidate.policy, candidate.layout());
+    let (is_range, is_weak) = (layout.partitioning == Partitioning::Range, !policy.supports_transactions());
+    let divides_writes = policy.atomicity() == Atomicity::Partition;
+    vec![
+        (
+            is_weak && !divides_writes,
+            "MULTI and multi-key writes such as MSET are refused if their keys are in different partitions or keyspaces. \
+             Some clients wrap every pipeline in MULTI; ATOMICITY partition accepts that.",
+        ),
+        (is_weak && divides_writes, "MULTI and MSET are atomic within each partition, but not across them."),
+        (
+            layout.is_divided() && !is_range && !candidate.is_gossip(),
+            "Give the keys of one script or blocking command the same {tag}, or it gets CROSSSLOT.",
+        ),
+        (
+            layout.is_divided() && is_range,
+            "Range partitions ignore {tags}: a script or blocking command with several keys can get CROSSSLOT.",
+        ),
+        (
+            layout.splits && layout.partitions == 1,
+            "The keyspace starts as one partition, as simulated, and splits as it grows.",
+        ),
+        (
+            !layout.is_divided() && !candidate.is_gossip(),
+            "In one partition, a script or blocking command can combine any keys of the keyspace, but one node leads all \
+             writes. If the keys of each such command share a {tag}, more hash PARTITIONS spread the load.",
+        ),
+    ]
+}
+
+fn cluster(wanted: &Requirements, candidate: &Candidate) -> Notes {
+    let nodes = wanted.nodes;
+    vec![
+        (nodes < 3 && !candidate.is_gossip(), "Automatic failover needs at least three nodes."),
+        (nodes == 1, "All data is lost with the disk of the only node."),
+        (
+            wanted.writable_when_partitioned && nodes > REPLICAS_MAX,
+            "A partition has at most 7 replicas. A side that holds none of them cannot write its keys.",
+        ),
+        (
+            wanted.failures() > 1 && candidate.policy.supports_transactions(),
+            "Writes that span partitions or keyspaces survive only one failure: their coordinator has three replicas.",
+        ),
+    ]
+}
+
+fn eviction(wanted: &Requirements, candidate: &Candidate) -> Option<String> {
+    let (policy, name) = (&candidate.policy, &wanted.name);
+    if !candidate.evicts() {
+        return (wanted.assumed_use == Some(Use::Cache)).then(|| {
+            format!(
+                "To let it evict keys, pass --use cache, or run KEYSPACE ALTER {name} MAXMEMORY 1gb EVICTION allkeys-lru."
+            )
+        });
+    }
+    let limit = (policy.max_memory == 0).then(|| {
+        format!(
+            "Keys are evicted only at the nodes' maxmemory, until you set a limit: KEYSPACE ALTER {name} MAXMEMORY 1gb."
+        )
+    });
+    let ignores_reads =
+        matches!(policy.eviction, Eviction::AllKeysRandom | Eviction::VolatileRandom | Eviction::VolatileTtl);
+    let unseen = ((candidate.read_only || policy.reads == ReadPolicy::Stale) && !ignores_reads)
+        .then(|| "Only reads at a partition's leader keep a key from being evicted.".to_owned());
+    [limit, unseen].into_iter().flatten().reduce(|first, second| format!("{first} {second}"))
+}
+
+/// Why there are so many replicas, where the cluster has room for another number.
+fn replicas(wanted: &Requirements, candidate: &Candidate) -> Option<String> {
+    const COUNTS: [&str; 8] = ["no", "one", "two", "three", "four", "five", "six", "seven"];
+    let count = |number: u64, noun: &str| {
+        format!("{} {noun}{}", COUNTS[number as usize], if number == 1 { "" } else { "s" })
+    };
+    let (nodes, survives) = (wanted.nodes, candidate.survives(wanted.nodes));
+    if nodes <= REPLICAS_USUAL || wanted.writable_when_partitioned {
+        return None;
+    }
+    let mut note = format!(
+        "Each partition has {} on the {nodes} nodes, because that keeps it writable with {} down.",
+        count(candidate.replicas, "replica"),
+        count(survives, "node")
+    );
+    if candidate.replicas < nodes.min(REPLICAS_MAX) {
+        note += " More replicas would take more memory and slow every write.";
+    }
+    if 2 * (survives + 1) < nodes.min(REPLICAS_MAX) {
+        note += &format!(" To survive more failures, pass --survive {}.", survives + 1);
+    }
+    Some(note)
+}

@@ -1,0 +1,143 @@
+//! The existing keys that advice is asked for, and their present policy.
+
+use keypact_node::{Durability, Eviction, Policy, ReadPolicy, Replication};
+use serde::Deserialize;
+use serde_json::Value as Json;
+
+use super::Refusal;
+use super::candidate::{Candidate, REPLICAS_MAX};
+use super::requirements::name_problem;
+
+/// At most this many keyspaces are named in an error.
+const LISTED_MAX: usize = 12;
+
+/// A row of `KEYSPACE LIST`.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Listed {
+    name: String,
+    state: String,
+    database: u64,
+    pub(super) prefix: Option<String>,
+    replication: String,
+    partitioning: String,
+    partitions: u32,
+    replicas: u64,
+    acks: Option<u64>,
+    reads: String,
+    durability: String,
+    atomicity: String,
+    maxmemory: u64,
+    eviction: String,
+    splitsize: Option<u64>,
+    splitload: Option<u64>,
+}
+
+impl Listed {
+    pub(super) fn candidate(&self, nodes: u64) -> Result<Candidate, Refusal> {
+        let replicas = self.replicas.clamp(1, nodes.min(REPLICAS_MAX));
+        let Listed { replication, partitioning, durability, atomicity, .. } = self;
+        let acks = self.acks.map_or_else(String::new, |acks| format!(" ACKS {}", acks.min(replicas - 1)));
+        let options = format!(
+            "REPLICATION {replication}{acks} PARTITIONING {partitioning} DURABILITY {durability} ATOMICITY {atomicity}"
+        );
+        let unknown =
+            |error| Refusal::Invalid(format!("keyspace {} has an unknown policy: {error}", self.name));
+        let mut policy: Policy = options.parse().map_err(unknown)?;
+        let reads = ReadPolicy::from_name(&self.reads);
+        policy.reads =
+            reads.filter(|reads| policy.replication.read_policies().contains(reads)).unwrap_or(policy.reads);
+        (policy.partitions, policy.max_memory) = (self.partitions.max(1), self.maxmemory);
+        policy.split_bytes = self.splitsize.unwrap_or(policy.split_bytes);
+        policy.split_load = self.splitload.unwrap_or(policy.split_load);
+        if policy.replication != Replication::Gossip {
+            policy.eviction = Eviction::from_name(&self.eviction).unwrap_or(policy.eviction);
+        }
+        let mut name = format!("{replication}{acks}");
+        if policy.reads != policy.replication.read_policies()[0] {
+            name += &format!(" READS {}", policy.reads.name());
+        }
+        if policy.durability != Durability::Always {
+            name += &format!(" DURABILITY {durability}");
+        }
+        Ok(Candidate { name, options, read_only: false, policy, replicas, is_present: true })
+    }
+}
+
+/// Existing keys: a keyspace, or a prefix of `default`.
+#[derive(Clone, Debug)]
+pub struct Subject {
+    pub(super) name: String,
+    /// The keyspace that holds the keys.
+    pub(super) home: Listed,
+    /// Whether the keys are only one prefix of `home`.
+    pub(super) is_prefix: bool,
+    /// Whether the keys' database has other keyspaces.
+    pub(super) has_neighbours: bool,
+}
+
+impl Subject {
+    fn find(list: &Json, name: &str, is_prefix: bool) -> Result<Subject, Refusal> {
+        let list = Vec::<Listed>::deserialize(list)
+            .map_err(|error| Refusal::Invalid(format!("cannot read the reply of KEYSPACE LIST: {error}")))?;
+        let named = |name: &str| list.iter().find(|keyspace| keyspace.name == name);
+        let (home, is_prefix) = match named(name) {
+            Some(keyspace) if !is_prefix || keyspace.prefix.is_some() => (keyspace, false),
+            Some(_) => {
+                let text = format!(
+                    "a keyspace named {name} exists, so none can adopt {name}:*; try --keyspace {name}"
+                );
+                return Err(Refusal::Invalid(text));
+            }
+            None => {
+                named("default").filter(|_| is_prefix).map(|default| (default, true)).ok_or_else(|| {
+                    let names: Vec<&str> =
+                        list.iter().take(LISTED_MAX).map(|keyspace| &*keyspace.name).collect();
+                    Refusal::Invalid(format!(
+                        "no such keyspace {name:?}; there are {}{}. For keys in default, use --prefix",
+                        names.join(", "),
+                        if list.len() > names.len() { " and more" } else { "" }
+                    ))
+                })?
+            }
+        };
+        if home.state != "active" {
+            let Listed { name, state, .. } = home;
+            return Err(Refusal::Invalid(format!("keyspace {name} is {state}; ask again when it is active")));
+        }
+        let has_neighbours =
+            list.iter().any(|other| other.database == home.database && other.name != home.name);
+        Ok(Subject { name: name.to_owned(), home: home.clone(), is_prefix, has_neighbours })
+    }
+
+    /// The keyspace of this name in the reply of `KEYSPACE LIST`.
+    ///
+    /// # Errors
+    /// There is none, or it is not active.
+    pub fn keyspace(list: &Json, name: &str) -> Result<Subject, Refusal> {
+        Subject::find(list, name, false)
+    }
+
+    /// The keys with a prefix, given as `cart`, `cart:` or `cart:*`. If a keyspace owns them, it is the subject.
+    ///
+    /// # Errors
+    /// No keyspace can own this prefix.
+    pub fn prefix(list: &Json, prefix: &str) -> Result<Subject, Refusal> {
+        let name = prefix.strip_suffix(":*").or(prefix.strip_suffix(':')).unwrap_or(prefix);
+        match name_problem(name) {
+            Some(problem) => Err(Refusal::Invalid(format!(
+                "--prefix {problem}; it is the text before a key's first colon, and becomes a keyspace's name"
+            ))),
+            None => Subject::find(list, name, true),
+        }
+    }
+
+    /// The argument of `KEYSPACE PROFILE`.
+    #[must_use]
+    pub fn profile_name(&self) -> String {
+        format!("{}{}", self.name, if self.is_prefix { ":" } else { "" })
+    }
+
+    pub(super) fn title(&self) -> String {
+        if self.is_prefix { format!("prefix {}:", self.name) } else { format!("keyspace {}", self.name) }
+    }
+}

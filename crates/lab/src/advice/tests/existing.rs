@@ -1,0 +1,147 @@
+//! Which policies remain for existing keys, given their traffic.
+
+use serde_json::{Value as Json, json};
+
+use super::super::live::Case;
+use super::super::subject::Subject;
+use super::super::{Refusal, Requirements};
+use super::weakest;
+
+fn merged(mut base: Json, changes: Json) -> Json {
+    base.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+    base
+}
+
+/// `default`, and keyspace `app` with these changes.
+fn list(changes: Json) -> Json {
+    let default = json!({
+        "name": "default", "state": "active", "database": 0, "replication": "raft", "partitioning": "hash",
+        "partitions": 1, "replicas": 3, "reads": "lease", "durability": "always", "atomicity": "global",
+        "maxmemory": 0, "eviction": "noeviction",
+    });
+    json!([default, merged(merged(default.clone(), json!({ "name": "app", "prefix": "app:" })), changes)])
+}
+
+/// The commands of the eligible policies, empty for the present one, and the reasons against the others.
+fn shortlist(
+    subject: Subject,
+    traffic: Json,
+    change: fn(&mut Requirements),
+) -> Result<(Vec<String>, String), Refusal> {
+    let mut wanted = Requirements::default();
+    change(&mut wanted);
+    let profile = merged(json!({ "requests": 100, "reads": 50 }), traffic);
+    let (entries, excluded) = Case::new(subject, &profile, wanted, false)?.shortlist()?;
+    let reasons: Vec<String> =
+        excluded.into_iter().map(|entry| format!("{}: {}", entry.policy, entry.reason)).collect();
+    Ok((entries.into_iter().map(|entry| entry.command).collect(), reasons.join("\n")))
+}
+
+fn keyspace(policy: Json, traffic: Json) -> (Vec<String>, String) {
+    shortlist(Subject::keyspace(&list(policy), "app").unwrap(), traffic, weakest).unwrap()
+}
+
+fn any_has(commands: &[String], words: &[&str]) -> bool {
+    commands.iter().any(|command| words.iter().all(|word| command.contains(word)))
+}
+
+#[test]
+fn gossip_is_ruled_out_by_what_it_refuses() {
+    assert!(any_has(&keyspace(json!({}), json!({ "commands": { "sadd": 1, "get": 1 } })).0, &["gossip"]));
+    for (policy, traffic, named) in [
+        (json!({}), json!({ "commands": { "zadd": 1, "lpush": 2 } }), "refuses LPUSH, ZADD"),
+        (json!({}), json!({ "commands": { "xgroup|create": 0 } }), "refuses XGROUP CREATE"),
+        (
+            json!({}),
+            json!({ "commands": { "set": 1 }, "options": { "set": ["NX", "PX"] } }),
+            "refuses SET NX",
+        ),
+        (json!({}), json!({ "commands": { "evalsha": 1, "watch": 2 } }), "refuses WATCH, EVALSHA"),
+        (json!({}), json!({ "possible_commands": ["hexpire"] }), "refuses HEXPIRE"),
+        (json!({}), json!({ "possible_features": ["conditional_writes"] }), "refuses conditional writes"),
+        (json!({}), json!({ "commands": { "future": 1 } }), "refuses FUTURE"),
+        (json!({ "eviction": "allkeys-lfu" }), json!({}), "EVICTION"),
+    ] {
+        let (commands, reasons) = keyspace(policy, traffic);
+        assert!(!any_has(&commands, &["gossip"]) && !any_has(&commands, &["EVICTION"]), "{commands:?}");
+        assert!(reasons.lines().any(|line| line.starts_with("gossip") && line.contains(named)), "{reasons}");
+    }
+}
+
+#[test]
+fn requests_across_tags_limit_the_partitions() {
+    // Whether Raft, and whether an asynchronous policy, may have several partitions.
+    for (traffic, expected, named) in [
+        (json!({ "commands": { "mget": 1, "del": 1 }, "cross_tag_multi_key": 1 }), [true, true], ""),
+        (json!({ "commands": { "eval": 1, "blpop": 1 }, "scripts": 1, "multi_key": 1 }), [true, true], ""),
+        (json!({ "commands": { "mset": 1 }, "cross_tag_multi_key": 1 }), [true, false], "refuses MSET with"),
+        (
+            json!({ "commands": { "zunionstore": 1 }, "cross_tag_multi_key": 1 }),
+            [true, false],
+            "ZUNIONSTORE with",
+        ),
+        (json!({ "commands": { "xread": 1 }, "cross_tag_multi_key": 1 }), [true, false], "XREAD with"),
+        (json!({ "cross_tag_transactions": 1 }), [true, false], "refuses MULTI/EXEC with"),
+        (json!({ "commands": { "eval": 1 }, "undeclared_tags": 1 }), [false, false], "refuses EVAL with"),
+        (
+            json!({ "commands": { "brpop": 1, "del": 1 }, "cross_tag_multi_key": 1 }),
+            [false, false],
+            "may refuse BRPOP",
+        ),
+        (
+            json!({ "commands": { "sort_ro": 1 }, "options": { "sort_ro": ["BY"] }, "cross_tag_multi_key": 1 }),
+            [false, false],
+            "SORT_RO with",
+        ),
+    ] {
+        let (commands, reasons) = keyspace(json!({}), traffic.clone());
+        let divided = ["raft", "ACKS 0"].map(|word| any_has(&commands, &[word, "PARTITIONS 6"]));
+        assert_eq!(divided, expected, "{traffic}");
+        assert!(any_has(&commands, &["ACKS 0"]) && reasons.contains(named), "{traffic}: {reasons}");
+    }
+}
+
+#[test]
+fn the_present_policy_is_ruled_out_only_by_what_it_certainly_refuses() {
+    let divided = || json!({ "partitions": 8 });
+    let (commands, _) =
+        keyspace(divided(), json!({ "commands": { "brpop": 1, "del": 1 }, "cross_tag_multi_key": 1 }));
+    assert_eq!(commands[0], "");
+    let (commands, _) = keyspace(divided(), json!({ "commands": { "eval": 1 }, "cross_tag_scripts": 1 }));
+    assert_eq!(commands[0], "KEYSPACE ALTER app REPLICATION raft PARTITIONING hash PARTITIONS 1");
+}
+
+#[test]
+fn an_alter_names_what_the_present_policy_would_pass_on() {
+    let cache = json!({
+        "replication": "leader-follower", "acks": 0, "reads": "stale", "durability": "none", "partitions": 4, "replicas": 1,
+    });
+    let (commands, _) =
+        shortlist(Subject::keyspace(&list(cache), "app").unwrap(), json!({}), |_| ()).unwrap();
+    assert_eq!(
+        commands[0],
+        "KEYSPACE ALTER app REPLICATION raft REPLICAS auto READS lease DURABILITY always"
+    );
+    let (commands, _) =
+        keyspace(json!({}), json!({ "commands": { "keyrange": 1, "eval": 1 }, "scripts": 1 }));
+    assert!(
+        commands.iter().all(|command| command.contains("range PARTITIONS 1 SPLITSIZE 0")),
+        "{commands:?}"
+    );
+}
+
+#[test]
+fn a_prefix_stays_with_the_keys_that_its_requests_need() {
+    let prefix =
+        |traffic, change| shortlist(Subject::prefix(&list(json!({})), "cart:*").unwrap(), traffic, change);
+    let writable = |wanted: &mut Requirements| wanted.writable_when_partitioned = true;
+    let script = || json!({ "commands": { "eval": 1 }, "cross_prefix_scripts": 1, "cross_tag_scripts": 1 });
+    assert!(
+        prefix(json!({}), writable).unwrap().0[0]
+            .starts_with("KEYSPACE CREATE cart ADOPT REPLICATION gossip")
+    );
+    assert!(prefix(script(), weakest).unwrap().0.iter().all(String::is_empty));
+    assert!(prefix(script(), writable).unwrap_err().to_string().contains("EVAL with keys of other prefixes"));
+    let (commands, _) = prefix(json!({ "cross_prefix_transactions": 1 }), weakest).unwrap();
+    assert!(any_has(&commands, &["ADOPT", "raft"]) && !any_has(&commands, &["ACKS 0"]), "{commands:?}");
+}

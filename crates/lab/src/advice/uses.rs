@@ -1,0 +1,129 @@
+//! What a keyspace is for, and which policies would break that.
+
+use keypact_node::Eviction;
+use serde::Serialize;
+
+use super::candidate::Candidate;
+
+/// What an application keeps in a keyspace.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Use {
+    /// Data that can be rebuilt, and is evicted when memory runs out.
+    Cache,
+    /// Jobs in lists or streams, for which workers block.
+    Queue,
+    /// Login state, which the next request reads on any connection.
+    Session,
+    /// Keys that at most one client may hold.
+    Lock,
+    /// Integers that are incremented.
+    Counter,
+    /// Amounts that move between keys.
+    Ledger,
+    /// Sorted sets.
+    Leaderboard,
+    /// None of these, whatever the keyspace's name suggests.
+    Other,
+}
+
+/// Words in a keyspace's name that suggest a use, in the singular.
+const WORDS: [(Use, &[&str]); 7] = [
+    (Use::Cache, &["cache", "cached", "caching", "memo"]),
+    (Use::Queue, &["queue", "job", "task", "celery", "sidekiq", "resque", "rq", "bull", "bullmq"]),
+    (Use::Session, &["session", "sess", "login"]),
+    (Use::Lock, &["lock", "mutex", "lease", "redlock", "semaphore"]),
+    (Use::Counter, &["counter", "count", "ratelimit", "quota", "sequence"]),
+    (Use::Ledger, &["ledger", "bank", "balance", "wallet", "payment"]),
+    (Use::Leaderboard, &["leaderboard", "ranking", "score", "highscore", "scoreboard"]),
+];
+
+impl Use {
+    pub(super) fn name(self) -> &'static str {
+        WORDS.iter().find(|(usage, _)| *usage == self).map_or("other", |(_, words)| words[0])
+    }
+
+    /// The use that a name suggests. Its last known word decides: `cache-lock` is a lock.
+    pub(super) fn suggested_by(name: &str) -> Option<Use> {
+        let mut spaced = String::new();
+        for (before, letter) in " ".chars().chain(name.chars()).zip(name.chars()) {
+            spaced.extend((before.is_ascii_lowercase() && letter.is_ascii_uppercase()).then_some(' '));
+            spaced.push(letter.to_ascii_lowercase());
+        }
+        spaced.rsplit(|letter: char| !letter.is_ascii_alphabetic()).find_map(|word| {
+            let singular = word.strip_suffix('s').unwrap_or(word);
+            // `pagecache` is a cache, but `block` is no lock.
+            let is_compound = |usage: Use| usage != Use::Lock && singular.ends_with(usage.name());
+            let found = WORDS.iter().find(|(usage, words)| {
+                words.contains(&word) || words.contains(&singular) || is_compound(*usage)
+            });
+            found.map(|(usage, _)| *usage)
+        })
+    }
+
+    /// What evicting a key would do, if the use cannot bear that.
+    pub(super) fn harm_of_eviction(self) -> Option<&'static str> {
+        match self {
+            Use::Queue => Some("eviction drops waiting jobs"),
+            Use::Lock => Some("eviction releases held locks"),
+            Use::Ledger => Some("eviction deletes balances"),
+            _ => None,
+        }
+    }
+
+    /// Why the policy cannot serve this use, if it cannot.
+    pub(super) fn objection(self, candidate: &Candidate) -> Option<&'static str> {
+        let (is_gossip, is_lossy) = (candidate.is_gossip(), candidate.is_asynchronous());
+        Some(match self {
+            Use::Cache if is_gossip => "gossip cannot evict",
+            Use::Queue if is_gossip => {
+                "gossip refuses LPUSH, BRPOP, XADD and all other list and stream commands"
+            }
+            Use::Leaderboard if is_gossip => "gossip refuses ZADD and all other sorted set commands",
+            Use::Lock if is_gossip => "gossip refuses SET NX and scripts",
+            Use::Lock if is_lossy => "a failover can lose a lock, so that two clients hold it",
+            Use::Lock if candidate.has_stale_reads() => "a stale read can name the wrong holder",
+            Use::Ledger if is_gossip => "gossip has no transactions, so a balance can be spent twice",
+            Use::Ledger if is_lossy => "a failover can lose a payment",
+            Use::Ledger if candidate.has_stale_reads() => "a stale read can show half of a transfer",
+            _ if candidate.policy.eviction != Eviction::NoEviction => return self.harm_of_eviction(),
+            _ => return None,
+        })
+    }
+
+    /// What a policy that the requirements allow can still do to this use.
+    pub(super) fn warnings(self, candidate: &Candidate) -> Vec<&'static str> {
+        let (is_gossip, is_lossy) = (candidate.is_gossip(), candidate.is_asynchronous());
+        let (is_stale, evicts) = (candidate.has_stale_reads(), candidate.evicts());
+        let warnings = [
+            (Use::Cache, is_stale, "another connection can still read an entry that was deleted or replaced"),
+            (Use::Queue, is_lossy, "a failover can lose a queued job, or hand out a finished one again"),
+            (Use::Queue, is_stale, "LLEN, LRANGE and XREAD can miss the newest jobs"),
+            (
+                Use::Session,
+                is_stale,
+                "a user's next request, on another connection, can miss a login or logout",
+            ),
+            (Use::Session, is_lossy, "a failover can undo a login or logout"),
+            (Use::Session, is_gossip, "a session library that creates sessions with SET NX gets errors"),
+            (Use::Session, evicts, "eviction logs users out"),
+            (
+                Use::Counter,
+                is_gossip,
+                "two INCRs can return the same number, so use no counter for ids or limits",
+            ),
+            (Use::Counter, is_gossip, "INCRBYFLOAT and HINCRBYFLOAT are refused"),
+            (Use::Counter, is_lossy, "a failover can set a counter back, and INCR then repeats numbers"),
+            (Use::Counter, is_stale, "GET can return less than an earlier INCR did"),
+            (Use::Counter, evicts, "an evicted counter starts again from 0"),
+            (Use::Leaderboard, is_lossy, "a failover can lose the latest scores"),
+            (Use::Leaderboard, evicts, "eviction removes a whole leaderboard at once"),
+        ];
+        warnings
+            .into_iter()
+            .filter(|(usage, applies, _)| *usage == self && *applies)
+            .map(|row| row.2)
+            .collect()
+    }
+}

@@ -1,0 +1,87 @@
+"""`keypact advise` for a stated use, and for the traffic of a running cluster."""
+
+import json
+
+import pytest
+from harness import Error, keypact, wait_for
+
+
+def advise(node, *args):
+    return json.loads(node.cli("advise", *args, "--json", timeout=280).stdout)
+
+
+def run(node, *commands):
+    """Sends commands on one connection, and returns the last reply. None may fail."""
+    with node.connect() as connection:
+        replies = [connection(*command.split()) for command in commands]
+    assert not [reply for reply in replies if isinstance(reply, Error)], (commands, replies)
+    return replies[-1]
+
+
+def apply(node, command, name, **expected):
+    """Runs an advised command, and waits until the keyspace has the expected policy."""
+
+    def is_done():
+        rows = json.loads(node.cli("keyspace", "list", "--json").stdout)
+        return any(row.items() >= (expected | {"name": name, "state": "active"}).items() for row in rows)
+
+    assert run(node, command) == "OK"
+    wait_for(is_done, f"the effect of {command}", timeout=60)
+
+
+def test_an_advised_cache_evicts_and_takes_pipelines(shared_cluster):
+    node = shared_cluster.node(1)
+    advice = json.loads(keypact("advise", "--name", "pages", "--use", "cache", "--json", timeout=280).stdout)
+    assert "three- to sixfold" in advice["caveat"]
+    run(node, advice["command"], "KEYSPACE ALTER pages MAXMEMORY 100kb")
+    run(node, "MULTI", *(f"SET pages:{index} x" for index in range(20)), "EXEC")
+    run(node, *(f"SET pages:{index} {'x' * 10_000}" for index in range(40)))
+    wait_for(lambda: len(node("KEYS", "pages:*")) < 20, "eviction")
+
+
+def test_a_prefix_is_adopted_as_advised_and_then_left_alone(shared_cluster):
+    node = shared_cluster.node(2)
+    traffic = ["SADD cart:1 milk", "HINCRBY cart:2 milk 1", "SMEMBERS cart:1", "MGET cart:3 cart:4"]
+    run(node, *traffic)
+    advice = advise(shared_cluster.node(1), "--prefix", "cart:*", "--writable-when-partitioned")
+    assert advice["command"].startswith("KEYSPACE CREATE cart ADOPT REPLICATION gossip")
+    assert (advice["requirements"]["read_share"], advice["requirements"]["nodes"]) == (0.5, 3)
+    assert "gives up --reads linearizable" in " ".join(advice["notes"])
+    apply(node, advice["command"], "cart", replication="gossip", acks=0)
+    wait_for(lambda: node("SMEMBERS", "cart:1") == [b"milk"], "the adopted key")
+    run(node, *traffic)
+    again = advise(node, "--keyspace", "cart", "--writable-when-partitioned")
+    assert (again["command"], again["present_is_best"]) == (None, True)
+
+    run(node, "KEYSPACE RESETPROFILE cart")
+    assert node("LPUSH", "cart:log", "x").startswith("UNSUPPORTED")
+    conflict = node.cli("advise", "--prefix", "cart", "--writable-when-partitioned", check=False)
+    assert conflict.returncode == 1 and "refuses LPUSH" in conflict.stderr
+
+
+def test_an_altered_keyspace_serves_the_traffic_that_was_refused(shared_cluster):
+    node = shared_cluster.node(1)
+    run(node, "KEYSPACE CREATE shop REPLICATION leader-follower ACKS 0 READS stale PARTITIONS 4", "SET shop:a 1")
+    script = "EVAL redis.call('COPY',KEYS[1],KEYS[2]) 2 shop:a shop:b"
+    assert node(*script.split()).startswith("CROSSSLOT")
+    advice = advise(node, "--keyspace", "shop")
+    reasons = {entry["policy"]: entry["reason"] for entry in advice["excluded"]}
+    assert "refuses EVAL with keys of different tags" in reasons["raft, 4 hash partitions"]
+    best = advice["ranking"][0]
+    apply(node, advice["command"], "shop", replication=best["replication"], partitions=1, replicas=best["replicas"])
+    assert run(node, script, "GET shop:b") == b"1"
+    assert "stale" not in json.loads(node.cli("keyspace", "info", "shop", "--json").stdout)["reads"]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("--keyspace nothing", "no such keyspace"),
+        ("--prefix idle", "no traffic"),
+        ("--prefix a:b", "first colon"),
+        ("--prefix default", "reserved"),
+    ],
+)
+def test_without_traffic_there_is_no_advice(shared_cluster, arguments, message):
+    done = shared_cluster.node(1).cli("advise", *arguments.split(), "--json", check=False)
+    assert (done.returncode, done.stdout) == (2, "") and message in done.stderr
