@@ -76,6 +76,7 @@ impl Store {
                 return commands.map(|inner| self.cost_ns(&inner, now_ms)).fold(0, u64::saturating_add);
             }
             "keys" | "entry-fence" => self.items.keys() as u64 * KEY_NS,
+            "entry-relocation-estimate" => items * KEY_NS,
             "flushdb" | "flushall" => items.min(STEP_ITEMS) * ITEM_NS,
             "dbsize" => due().min(STEP_ITEMS) * ITEM_NS,
             "randomkey" => due() * ITEM_NS,

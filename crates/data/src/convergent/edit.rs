@@ -15,7 +15,7 @@ const DELTA_BYTES_MAX: usize = (16 << 20) + (4 << 10);
 /// Budgeted bytes for an item besides its key, field and value.
 pub(super) const ITEM_BYTES: usize = 64;
 /// Budgeted bytes for a removed dot.
-const REMOVAL_BYTES: usize = 6;
+pub(super) const REMOVAL_BYTES: usize = 6;
 /// Items removed by one sweep, unless a single key has more.
 pub(super) const SWEEP_ITEMS: usize = 2_048;
 
@@ -68,6 +68,11 @@ impl<'a> Edit<'a> {
 
     pub(super) fn items(&self) -> &Items {
         &self.store.items
+    }
+
+    /// The budgeted size of the delta so far.
+    pub(super) fn delta_bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Checks, before a command changes anything, that the delta has room for `bytes` more.

@@ -13,9 +13,9 @@ use crate::Command;
 use crate::backup::{Page, put_command};
 
 /// The fields or members of one command take at most this much, unless there is only one.
-const COMMAND_BYTES: usize = 16 << 10;
+pub(super) const COMMAND_BYTES: usize = 16 << 10;
 /// What visiting an item costs of a page's budget, besides its bytes.
-const VISIT_BYTES: usize = 128;
+pub(super) const VISIT_BYTES: usize = 128;
 
 /// Encodes a store as it was when the export was created.
 #[derive(Debug)]
@@ -109,6 +109,6 @@ impl Export {
     }
 }
 
-fn put(parts: &[&[u8]], out: &mut BytesMut) {
+pub(super) fn put(parts: &[&[u8]], out: &mut BytesMut) {
     put_command(&Command::from_parts(parts).expect("the command has at least one element"), out);
 }

@@ -82,6 +82,44 @@ impl<T: Clone> Index<T> {
         self.iter_from(ranks.start).take(ranks.len())
     }
 
+    /// Whether neither has changed since one was cloned from the other. O(1).
+    pub(super) fn is_clone_of(&self, other: &Index<T>) -> bool {
+        Arc::ptr_eq(&self.root, &other.root)
+    }
+
+    /// The subtrees that begin at `rank`, largest first, each followed by its later siblings.
+    fn subtrees_at(&self, rank: usize) -> impl Iterator<Item = &[Index<T>]> {
+        let path = std::iter::successors(Some((std::slice::from_ref(self), rank)), |&(subtrees, rank)| {
+            let page = &*subtrees[0].root;
+            let (at, within) = page.child_at(rank);
+            (!page.children.is_empty()).then(|| (&page.children[at..], within))
+        });
+        path.filter_map(|(subtrees, within)| (within == 0).then_some(subtrees))
+    }
+
+    /// The length of a run of entries that both have from these ranks on: of shared subtrees, or within one leaf. It is 0 only if
+    /// the first entries differ or are missing. O(log n).
+    pub(super) fn common_len(
+        &self,
+        rank: usize,
+        other: &Index<T>,
+        other_rank: usize,
+        is_same: impl Fn(&T, &T) -> bool,
+    ) -> usize {
+        for ours in self.subtrees_at(rank) {
+            if let Some(theirs) = other.subtrees_at(other_rank).find(|it| it[0].is_clone_of(&ours[0])) {
+                return ours
+                    .iter()
+                    .zip(theirs)
+                    .take_while(|(a, b)| a.is_clone_of(b))
+                    .map(|(a, _)| a.len)
+                    .sum();
+            }
+        }
+        let pairs = self.leaf_from(rank).iter().zip(other.leaf_from(other_rank));
+        pairs.take_while(|(a, b)| is_same(a, b)).count()
+    }
+
     pub(super) fn insert(&mut self, rank: usize, entry: T) {
         assert!(rank <= self.len, "an insertion is inside the index or at its end");
         if let Some(right) = self.insert_below(rank, entry) {

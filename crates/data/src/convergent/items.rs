@@ -156,6 +156,26 @@ impl Items {
         section_ranks(&self.by_key, self.hash(key), key, section)
     }
 
+    /// The rank in `by_key` behind the key of `entry`. No earlier key may be at `rank`, and no later one before it.
+    pub(super) fn rank_after_key(&self, rank: usize, entry: &Entry) -> usize {
+        let (hash, key) = (entry.order.0, entry.item.key());
+        let of_key = self.by_key.iter_from(rank).take_while(|it| it.order.0 == hash && it.item.key() == key);
+        match of_key.take(4).count() {
+            few @ ..4 => rank + few,
+            _ => self.by_key.rank(|it| compare_section(it, hash, key, Section::HashResets).is_le()),
+        }
+    }
+
+    /// The number and the memory of the keys that `accept` allows. O(n).
+    pub(super) fn measure(&self, accept: impl Fn(&[u8]) -> bool) -> (usize, usize) {
+        let (mut keys, mut bytes, mut previous) = (0, 0, None);
+        for item in self.by_key.iter_from(0).map(|entry| &entry.item).filter(|item| accept(item.key())) {
+            keys += usize::from(item.section.is_value() && previous.replace(item.key()) != Some(item.key()));
+            bytes += ITEM_OVERHEAD + item.bytes.len();
+        }
+        (keys, bytes)
+    }
+
     /// The number of distinct fields or members.
     pub(super) fn section_len(&self, key: &[u8], section: Section) -> usize {
         self.section_ranks(key, section).len()

@@ -16,13 +16,17 @@
 
 mod checkpoint;
 mod commands;
+mod copy;
 mod cost;
 mod delta;
 mod edit;
 mod export;
+mod import;
 mod index;
 mod item;
 mod items;
+#[doc(hidden)]
+pub mod relocation;
 mod store;
 #[cfg(test)]
 mod tests;

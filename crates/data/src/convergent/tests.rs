@@ -1,5 +1,7 @@
 //! Conflict rules as tables, and convergence under random delivery.
 
+mod relocation;
+
 use std::collections::BTreeSet;
 
 use keypact_crdt::Delta as _;

@@ -14,6 +14,7 @@ use crate::commands::SYNTAX;
 use crate::commands::expire::{Clock, Conditions, invalid_time};
 use crate::commands::scan::{ScanOptions, cursor};
 use crate::integer::integer_or_error;
+use crate::relocation::Selection;
 use crate::{Command, glob};
 
 /// `DBSIZE` examines this many passed deadlines, and assumes that each further one hides one key.
@@ -169,6 +170,16 @@ pub(super) fn check_prefix(call: &mut Call<'_, '_>) -> Reply {
         return Err(ErrorReply::fixed("NOTEMPTY", "a key with this prefix exists"));
     }
     Ok(Value::ok())
+}
+
+/// Answers a relocation's `estimate`, with the selected keys and their bytes. Expired keys count until they are deleted.
+pub(super) fn estimate(call: &mut Call<'_, '_>) -> Reply {
+    let items = call.edit.items();
+    let (keys, bytes) = match Selection::decode(call.argument(2)).ok_or(SYNTAX)? {
+        Selection::All => (items.keys(), items.bytes()),
+        selection => items.measure(|key| selection.contains(None, key)),
+    };
+    Ok(Value::Array(vec![count(keys)?, count(bytes)?]))
 }
 
 /// A `KEYS` command that runs in steps over a snapshot.

@@ -70,6 +70,10 @@ pub(super) fn handler(spec: &Spec) -> Option<fn(&mut Call<'_, '_>) -> Reply> {
             |_| Err(super::unsupported("once", CONDITIONAL))
         }
         "entry-fence" => keys::check_prefix,
+        "entry-relocation-estimate" => keys::estimate,
+        "entry-relocation-check" | "entry-relocation-open" | "entry-relocation-unfence" => {
+            |_| Ok(Value::ok())
+        }
         "entry-unfence" | "entry-unwatch" => |_| Ok(Value::ok()),
         name => return collection_handler(name),
     })

@@ -66,7 +66,8 @@ impl Retained {
         }
     }
 
-    pub(super) fn usage(&self, protocol: &Gossip<State>, now_ns: u64) -> Usage {
+    /// `copied` is what the snapshots of a relocation keep. It is not charged, since no checkpoint releases it.
+    pub(super) fn usage(&self, protocol: &Gossip<State>, copied: u64, now_ns: u64) -> Usage {
         let snapshots = self.checkpoint.into_iter().chain(self.repair.as_ref().map(|repair| repair.snapshot));
         let replaced = snapshots.map(|snapshot| snapshot.replaced_bytes(protocol)).max().unwrap_or(0);
         let progressing = self.repair.as_ref().filter(|repair| now_ns < repair.progress_ns + STALL_NS);
@@ -79,7 +80,7 @@ impl Retained {
         Usage {
             resident: self.recent_bytes,
             charged: replaced,
-            replaced,
+            replaced: replaced.max(copied),
             duplicated: repairing,
             repairing,
             work,

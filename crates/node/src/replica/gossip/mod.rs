@@ -7,6 +7,7 @@ mod expiry;
 mod memory;
 mod peers;
 mod recovery;
+mod relocation;
 mod replies;
 mod state;
 #[cfg(test)]
@@ -18,6 +19,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keypact_crdt::clock::DotContext;
 use keypact_data::Command;
+use keypact_data::convergent::relocation::{Copier, Relocation};
 use keypact_data::convergent::{CheckpointWriter, Store};
 use keypact_protocol::{Input, Lsn, NodeId, RequestId, Wire};
 use keypact_replication::gossip::{Body, Gossip, Message};
@@ -64,9 +66,14 @@ struct GossipAdapter {
     peers: Peers,
     replies: Replies,
     waits_for_sync: bool,
+    /// The node's log is synced up to here.
+    durable: Lsn,
     checkpoint: Option<CheckpointWriter>,
     checkpoint_min_bytes: usize,
     work: work::Work,
+    /// The copy that this replica makes for a relocation, and its id.
+    copy: Option<(u64, Copier)>,
+    relocation: Relocation,
     /// Takes commands while this replica does not.
     substitute: Option<NodeId>,
     /// Takes them because this node's disk is full, or was until this wall-clock time.
@@ -86,9 +93,12 @@ impl GossipAdapter {
             peers: Peers::new(protocol.config().id),
             replies: Replies::default(),
             waits_for_sync: true,
+            durable,
             checkpoint: None,
             checkpoint_min_bytes: protocol.config().checkpoint_after_bytes,
             work: work::Work::default(),
+            copy: None,
+            relocation: Relocation::default(),
             substitute: None,
             bypass: None,
             repairs_logged: 0,
@@ -152,7 +162,10 @@ impl GossipAdapter {
         if self.work.is_changing() {
             return;
         }
-        self.sweep(fx);
+        // Until the switch, an import may extend a deadline that has passed, or patch its key.
+        if self.follow_switch(fx) {
+            self.sweep(fx);
+        }
         let protocol = self.host.protocol();
         if protocol.replica().is_some() && !protocol.serves() && self.peers.all_are_joining(protocol.view()) {
             fx.log(
@@ -190,7 +203,10 @@ impl Adapter for GossipAdapter {
     fn step(&mut self, step: Step, fx: &mut Effects<'_>) {
         match &step {
             Step::Start => self.peers.start(fx.context().now_ns),
-            Step::Durable(lsn) => self.replies.synced(*lsn, fx),
+            Step::Durable(lsn) => {
+                self.durable = *lsn;
+                self.replies.synced(*lsn, fx);
+            }
             Step::Timer => {
                 let now_ns = fx.context().now_ns;
                 if let Some(until_ns) = self.quiesced_until_ns.filter(|until_ns| now_ns < *until_ns) {
@@ -350,7 +366,8 @@ impl OwnState for GossipAdapter {
     }
 
     fn usage(&self, now_ns: u64) -> crate::memory::Usage {
-        let usage = self.retained.usage(self.host.protocol(), now_ns);
+        let copied = self.copy.as_ref().map_or(0, |(_, copier)| copier.retained_bytes(self.store()));
+        let usage = self.retained.usage(self.host.protocol(), copied, now_ns);
         crate::memory::Usage { resident: usage.resident + self.work.queued_bytes(), ..usage }
     }
 

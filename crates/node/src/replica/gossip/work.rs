@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use keypact_data::Command;
+use keypact_data::convergent::relocation::Relocation;
 use keypact_data::convergent::{Delta, KeyListing, Origin, Store};
 use keypact_protocol::{NodeId, Refusal, RequestId};
 use keypact_replication::gossip::{Body, Detached, Gossip, Message, Writer};
@@ -68,6 +69,11 @@ impl Work {
         self.is_changing() || !self.queue.is_empty()
     }
 
+    /// Whether every accepted input has been handled.
+    pub(super) fn is_idle(&self) -> bool {
+        !self.is_blocked() && self.reads.is_empty()
+    }
+
     /// Whether requests wait for work that can be expected to end.
     pub(super) fn is_working(&self, now_ns: u64) -> bool {
         match self.change {
@@ -83,7 +89,7 @@ impl Work {
     }
 }
 
-fn busy() -> Value {
+pub(super) fn busy() -> Value {
     Value::error("TRYAGAIN", "the gossip replica is busy; nothing was applied")
 }
 
@@ -161,6 +167,9 @@ impl GossipAdapter {
 
     /// Executes a command, here or in a job.
     pub(super) fn run(&mut self, id: RequestId, command: &Command, fx: &mut Effects<'_>) {
+        if Relocation::takes(command) {
+            return self.run_relocation(id, command, fx);
+        }
         let cost_ns = self.store().cost_ns(command, fx.context.wall_ms);
         let acked = (self.host.protocol().config().acks > 0).then_some(id);
         let started = if fx.shared.jobs.admit_inline(cost_ns) {
@@ -229,7 +238,7 @@ impl GossipAdapter {
     }
 
     /// Like [`GossipAdapter::mutate`], but gives the result to `then`.
-    fn mutate_in_job<R: Send + 'static>(
+    pub(super) fn mutate_in_job<R: Send + 'static>(
         &mut self,
         id: Option<RequestId>,
         cost_ns: u64,
