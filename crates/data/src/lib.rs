@@ -32,6 +32,8 @@ pub mod once;
 mod partition;
 #[doc(hidden)]
 pub mod rdb;
+#[doc(hidden)]
+pub mod relocation;
 pub mod script;
 mod snapshot;
 mod store;
@@ -39,6 +41,7 @@ pub mod table;
 pub mod topic;
 pub mod transaction;
 mod types;
+mod usage;
 
 pub use command::{Command, DecodeError};
 pub use commands::key_range::KeyRangeQuery;
@@ -60,9 +63,13 @@ pub mod internal {
     pub use crate::demand::{Changes, Demand, Supply, Wanted};
     pub use crate::key_log::{ChangedKeys, Extent, KeyLog};
     pub use crate::rdb::file::{FileEncoder, FileFormat, LibrarySource};
-    pub use crate::script::call::{Program, program};
+    pub use crate::script::call::{Program, program, transaction_covers_keyspace};
     pub use crate::script::limits::{COMPILE_NS_PER_BYTE, Capacity, KillSwitch};
     pub use crate::store::eviction::Cohort;
     pub use crate::table::owner::Owner;
     pub use crate::transaction::staged::{STAGED_BYTES_MAX, Staging};
+
+    pub mod usage {
+        pub use crate::usage::*;
+    }
 }

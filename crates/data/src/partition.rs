@@ -177,7 +177,7 @@ impl Partition {
 
     #[inline]
     pub(crate) fn view(&self, wall_ms: u64) -> View<'_> {
-        let at_ms = self.applied_stamp_ms;
+        let at_ms = self.applied_stamp_ms.max(self.store.target.floor_ms);
         View {
             store: &self.store,
             at_ms,
@@ -195,10 +195,11 @@ impl Partition {
     /// If the command is another one ([`is_listing`]).
     pub fn begin_listing(&mut self, at_ms: u64, command: &Command) -> Option<ListingId> {
         assert!(is_listing(command), "{:?} lists no keys", command.spec());
-        if self.store.scope.splitting {
+        if self.is_splitting() {
             return None;
         }
-        self.store.listings.begin(argument(command.arguments(), 1), at_ms)
+        let at_ms = at_ms.max(self.store.target.floor_ms);
+        self.store.listings.begin(argument(command.arguments(), 1), at_ms, &self.store.scope)
     }
 
     /// Goes on with the oldest listing, until it has looked at so many `entries` and the rest of a bucket; its answer if
@@ -253,7 +254,8 @@ impl Partition {
     /// else is proposed; each tick removes up to 256 expired keys and 1,024 fields.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         let store = &self.store;
-        [store.contents.deadlines.first(), store.next_field_deadline(), store.tokens.next_deadline_ms()]
+        let of_key = store.contents.deadlines.first().filter(|_| !store.is_expiry_paused());
+        [of_key, store.next_field_deadline(), store.tokens.next_deadline_ms()]
             .into_iter()
             .flatten()
             .min()

@@ -35,6 +35,7 @@ use crate::key_log::Extent;
 use crate::once::streams::Streams;
 use crate::once::table::Tokens;
 use crate::partition::Limits;
+use crate::relocation;
 use crate::snapshot::Snapshot;
 use crate::snapshot::records::Records;
 use crate::transaction::state::Transactions;
@@ -121,6 +122,10 @@ pub(crate) struct Store {
     pub(crate) listings: Listings,
     pub(crate) exports: Vec<backup::export::Export>,
     pub(crate) restore: backup::restore::Progress,
+    /// The state as the target of a relocation.
+    pub(crate) target: relocation::target::Target,
+    /// A relocation's copy from this replica.
+    pub(crate) copy: Option<Box<relocation::copy::Copy>>,
     /// Script effects that wait for their last entry.
     pub(crate) staged: Option<Box<Staged>>,
     journal: Vec<journal::Frame>,
@@ -167,6 +172,8 @@ impl Store {
             listings: Listings::default(),
             exports: Vec::new(),
             restore: backup::restore::Progress::default(),
+            target: relocation::target::Target::default(),
+            copy: None,
             staged: None,
             journal: Vec::new(),
             garbage: Garbage::default(),
@@ -249,8 +256,24 @@ impl Store {
         let kind = old.as_ref().map(Slot::kind).filter(|old| *old == Kind::Stream).or(kind);
         self.local.has_stream_reset |= kind == Some(Kind::Stream);
         self.mark_changed(key, kind);
+        self.record_for_copy(at, key, false);
         self.save(at, key, old);
         existed
+    }
+
+    /// Removes a leftover. The key lives on elsewhere, so nothing is announced or counted as expired.
+    pub(crate) fn discard(&mut self, at: Location, key: &[u8]) {
+        let Some(old) = self.contents.swap(at, key, None, self.scope.order) else { return };
+        self.local.leftover_count.set(self.local.leftover_count.get().saturating_sub(1));
+        self.local.changes += 1;
+        self.changed = true;
+        self.save(at, key, Some(old));
+    }
+
+    /// Whether expired keys and fields must stay, because a relocation depends on exactly what is stored.
+    #[inline]
+    pub(crate) fn is_expiry_paused(&self) -> bool {
+        self.target.is_importing || self.scope.source.fence.is_some()
     }
 
     /// Edits an entry in place. `change` returns whether it changed anything, and so does this.
@@ -270,6 +293,7 @@ impl Store {
                 slot.kind()
             })
         });
+        self.record_for_copy(at, key, true);
         let Some(kind @ Some(_)) = changed else { return false };
         self.mark_changed(key, kind);
         true
@@ -290,6 +314,8 @@ impl Store {
             self.push_frame(Some(Box::new(flushed)));
             return;
         }
+        self.abort_copy();
+        self.local.leftover_count.set(0);
         self.local.all_ready = self.local.tracks_ready;
         self.local.changes += flushed.len() as u64;
         let flushed = Arc::new(flushed);
@@ -378,16 +404,22 @@ impl Store {
     pub(crate) fn remove_expired(&mut self, stamp_ms: u64, limit: usize) {
         self.now_ms = stamp_ms;
         self.changed |= self.watches.remove_one_expired(stamp_ms);
+        if self.is_expiry_paused() {
+            return;
+        }
         if self.contents.field_deadlines.len() > 0 {
             self.remove_expired_fields(limit * FIELDS_PER_KEY);
         }
         for _ in 0..limit {
             let Some((deadline, at)) = self.contents.deadlines.first_until(stamp_ms) else { return };
             let key = crate::types::join(&[self.contents.expiring(deadline, at).key()]);
-            if self.transactions.pins(&key) {
+            if self.scope.is_leftover(&key) {
+                self.discard(at, &key);
+            } else if self.transactions.pins(&key) {
                 return;
+            } else {
+                self.replace(at, &key, None);
             }
-            self.replace(at, &key, None);
         }
     }
 
@@ -402,6 +434,8 @@ impl Store {
 
     /// Takes over the local settings of the store that this one replaces, and its memory, to be freed later.
     pub(crate) fn inherit(&mut self, mut old: Store) {
+        old.abort_copy();
+        old.local.leftover_count.set(0);
         old.walks().for_each(|walk| walk.release(&mut self.garbage));
         self.garbage.add_contents(Arc::new(old.contents));
         self.garbage.append(old.garbage);
@@ -430,6 +464,10 @@ impl Store {
             assert!(slot.deadline().is_none_or(indexed), "a deadline is in the index");
             let indexed = |deadline| self.contents.field_deadlines.contains(deadline, at);
             assert!(slot.first_field_deadline().is_none_or(indexed), "a field deadline is in the index");
+            if self.target.is_importing {
+                // A value may be between two patches.
+                continue;
+            }
             slot.expiring_hash().inspect(|hash| hash.assert_deadlines());
             if slot.kind() == Kind::Stream {
                 slot.collection().assert_idle_lists();

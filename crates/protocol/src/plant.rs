@@ -169,6 +169,8 @@ plants! {
     (StagedPartsUnchecked, "staged-parts-unchecked", "node", "a script's effects are applied with the parts that a deposed leader staged"),
     (CacheKeptAfterFailover, "cache-kept-after-failover", "caching", "clients keep their caches when another replica takes over the reports of changed keys"),
     (FollowerReadUntracked, "follower-read-untracked", "caching", "a stale read at a follower is invalidated only by the leader's report, which may have come first"),
+    (RelocationFenceIgnored, "relocation-fence-ignored", "cluster", "a source keeps serving the moving keys although it is fenced"),
+    (ChangedKeyForgotten, "changed-key-forgotten", "cluster", "a key that is edited in place after it was copied is not copied again"),
 }
 
 impl Bug {

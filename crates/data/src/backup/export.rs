@@ -45,11 +45,12 @@ impl Partition {
         own.is_empty() || end.is_some_and(|end| *position_of(end) == **own)
     }
 
-    /// Whether this could be the target of a split that has not received all its keys.
+    /// Whether this could be the target of a split or a relocation that has not received all its keys.
     pub fn may_await_import(&self) -> bool {
         let scope = &self.store.scope;
         let is_untouched = self.is_empty() && self.store.tokens.records == 0;
-        scope.order.is_some() && !scope.imported && (is_untouched || !scope.import_cursor.is_empty())
+        self.store.target.is_importing
+            || (scope.order.is_some() && !scope.imported && (is_untouched || !scope.import_cursor.is_empty()))
     }
 
     /// Starts an export of the current state, replacing one with the same `id`. Until it ends, the old value of each

@@ -27,7 +27,7 @@ use crate::types::stream::idle::is_list_marker;
 
 const DATABASE: u8 = 0x40;
 const ROW: u8 = 0x41;
-const COMMAND: u8 = 0x42;
+pub(crate) const COMMAND: u8 = 0x42;
 
 /// A key, a field and a value of the largest size fit.
 const RECORD_BYTES_MAX: usize = 64 << 20;

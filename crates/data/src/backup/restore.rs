@@ -113,6 +113,7 @@ pub(crate) fn apply_check(write: &mut Write<'_>, arguments: &Arguments) -> Reply
 pub(crate) fn apply_clear(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     in_sequence(write, arguments, |write, _| {
         write.store.clear();
+        write.store.abort_copy();
         write.store.tokens =
             crate::once::table::Tokens::new(crate::store::KeyHasher::new(write.store.hash_key));
         Ok(())

@@ -91,9 +91,11 @@ fn keyrange(view: &View<'_>, arguments: &Arguments) -> Reply {
         .order
         .ok_or(ErrorReply::fixed("UNSUPPORTED", "KEYRANGE needs range partitioning"))?;
     let (query, ordered) = (KeyRangeQuery::of_arguments(arguments, order)?, &view.store.contents.ordered);
-    let mut positions = ordered.range(ordered.search(&query.start).0..ordered.search(&query.end).0);
+    let end = ordered.search(&query.end).0.min(crate::entry::range::leaving(view.store).start);
+    let mut positions = ordered.range(ordered.search(&query.start).0..end);
     let keys = core::iter::from_fn(|| if query.reverse { positions.next_back() } else { positions.next() })
         .map(|(position, _)| key_at(position))
+        .filter(|key| !view.store.scope.is_leftover(key))
         .filter(|key| view.store.find(key).is_some_and(|slot| slot.is_visible(view.at_ms)));
     Ok(array(keys.take(query.count).map(|key| view.bulk(key))))
 }
@@ -105,5 +107,6 @@ fn keyrange_cost(meter: &Meter<'_>) -> Estimate {
     let query = KeyRangeQuery::of_arguments(meter.arguments, order)?;
     let between = ordered.search(&query.end).0.saturating_sub(ordered.search(&query.start).0);
     let average = meter.store.contents.key_bytes() as f64 / ordered.len().max(1) as f64;
-    Ok(between.min(query.count.saturating_add(meter.expiry_backlog())) as f64 * (KEY + ITEM + average * BYTE))
+    let skipped = if meter.store.scope.source.leftovers.is_some() { between } else { meter.expiry_backlog() };
+    Ok(between.min(query.count.saturating_add(skipped)) as f64 * (KEY + ITEM + average * BYTE))
 }

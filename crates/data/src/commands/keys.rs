@@ -150,8 +150,13 @@ fn kind(view: &View<'_>, arguments: &Arguments) -> Reply {
 }
 
 fn dbsize(view: &View<'_>, _: &Arguments) -> Reply {
-    let contents = &view.store.contents;
-    Ok(number(contents.len() - contents.count_expired(view.at_ms, MAX_EXPIRED_COUNTED)))
+    let (store, contents) = (view.store, &view.store.contents);
+    let expired = match store.scope.source.leftovers {
+        None => contents.count_expired(view.at_ms, MAX_EXPIRED_COUNTED),
+        Some(_) => contents
+            .count_expired_among(view.at_ms, MAX_EXPIRED_COUNTED, &|key| !store.scope.is_leftover(key)),
+    };
+    Ok(number(contents.len() - store.count_leftovers() - expired))
 }
 
 /// `SYNC` and `ASYNC` mean the same: memory is always freed incrementally.
@@ -205,7 +210,11 @@ fn copy(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 fn dbsize_cost(meter: &Meter<'_>) -> Estimate {
     let counted = |deadlines| meter.backlog(deadlines).min(MAX_EXPIRED_COUNTED) as f64;
     let contents = &meter.store.contents;
-    Ok(counted(&contents.deadlines) * SCANNED_ITEM + counted(&contents.field_deadlines) * (KEY + TREE_READ))
+    let each_ns = if meter.store.scope.source.leftovers.is_some() { KEY } else { SCANNED_ITEM };
+    let scanned = if meter.store.must_scan_leftovers() { contents.len() } else { 0 };
+    Ok(scanned as f64 * SCANNED_KEY
+        + counted(&contents.deadlines) * each_ns
+        + counted(&contents.field_deadlines) * (KEY + TREE_READ))
 }
 
 /// A paged value is shared, and any other is copied.

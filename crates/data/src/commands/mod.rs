@@ -117,7 +117,9 @@ mod list;
 mod operations;
 pub(crate) mod parse;
 mod pop;
+mod profile;
 mod random;
+pub(crate) mod relocation;
 pub(crate) mod reply;
 pub(crate) mod scan;
 mod sentinel;
@@ -141,6 +143,7 @@ pub(crate) const OWNERS: &[(Owner, &[Spec])] = &[
     (Owner::Server, operations::ROWS),
     (Owner::Server, tracking::ROWS),
     (Owner::Server, sentinel::ROWS),
+    (Owner::Server, profile::ROWS),
 ];
 
 /// All rows, by family.
@@ -158,6 +161,7 @@ pub(crate) const FAMILIES: &[&[Spec]] = &[
     geo::ROWS,
     key_range::ROWS,
     internal::ROWS,
+    relocation::ROWS,
     server::ROWS,
     tracking::ROWS,
     operations::ROWS,
@@ -168,4 +172,5 @@ pub(crate) const FAMILIES: &[&[Spec]] = &[
     backup::ROWS,
     acl::ROWS,
     sentinel::ROWS,
+    profile::ROWS,
 ];

@@ -2,8 +2,7 @@
 //! replicas agree, and a cursor stays good whatever is written in between.
 
 use super::*;
-use crate::store::listing::is_listed;
-use crate::store::{BUCKETS, Location};
+use crate::store::{BUCKETS, Location, listing};
 
 /// A cursor of one partition is below 2 to the power of this; the bits above are the node's, for the partition.
 pub const CURSOR_BITS: u32 = 42;
@@ -16,9 +15,12 @@ const MAX_DRAWS: usize = 100;
 
 const INVALID_CURSOR: ErrorReply = ErrorReply::fixed("ERR", "invalid cursor");
 
+fn is_listed(view: &View<'_>, slot: &Slot, pattern: &[u8]) -> bool {
+    listing::is_listed(slot, view.at_ms, pattern) && !view.store.scope.is_leftover(slot.key())
+}
+
 pub(super) fn keys(view: &View<'_>, arguments: &Arguments) -> Reply {
-    let listed =
-        view.store.contents.iter().filter(|slot| is_listed(slot, view.at_ms, argument(arguments, 1)));
+    let listed = view.store.contents.iter().filter(|slot| is_listed(view, slot, argument(arguments, 1)));
     Ok(array(listed.map(|slot| view.bulk(slot.key()))))
 }
 
@@ -82,7 +84,7 @@ pub(super) fn scan(view: &View<'_>, arguments: &Arguments) -> Reply {
             return Ok(page(at.rank(), array(found)));
         }
         if options.kind.is_none_or(|kind| is(kind, slot.kind().name()))
-            && is_listed(slot, view.at_ms, options.pattern)
+            && is_listed(view, slot, options.pattern)
         {
             found.push(view.bulk(slot.key()));
         }
@@ -157,7 +159,7 @@ fn parse_unsigned(text: &[u8]) -> Option<u64> {
 pub(super) fn randomkey(view: &View<'_>, _: &Arguments) -> Reply {
     let contents = &view.store.contents;
     let picks = (0..MAX_DRAWS).map_while(|_| at_rank(view, view.draw(contents.len())));
-    let found = picks.chain(contents.iter()).find(|slot| slot.is_visible(view.at_ms));
+    let found = picks.chain(contents.iter()).find(|slot| is_listed(view, slot, b"*"));
     Ok(found.map_or(Value::Null, |slot| Value::Bulk(slot.key_bytes())))
 }
 
@@ -203,5 +205,8 @@ pub(super) fn collection_cost(meter: &Meter<'_>, kind: Kind) -> Estimate {
 pub(super) fn randomkey_cost(meter: &Meter<'_>) -> Estimate {
     let (len, expired) = (meter.store.contents.len(), meter.expiry_backlog());
     let draw = (BUCKETS + len / BUCKETS) as f64 * 2.0;
+    if meter.store.scope.source.leftovers.is_some() {
+        return Ok(draw * MAX_DRAWS as f64 + len as f64 * SCANNED_KEY);
+    }
     Ok(if expired * 10 < len * 9 { draw } else { draw * MAX_DRAWS as f64 + expired as f64 * SCANNED_ITEM })
 }

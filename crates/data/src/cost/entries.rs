@@ -240,6 +240,9 @@ pub(crate) fn fence(meter: &Meter<'_>) -> Estimate {
 }
 
 pub(crate) fn evict(meter: &Meter<'_>) -> Estimate {
+    if meter.store.scope.source.leftovers.is_some() {
+        return Ok(crate::relocation::source::deletion_ns(meter.store));
+    }
     Ok(meter.each_key(3..meter.arguments.len(), free_ns))
 }
 

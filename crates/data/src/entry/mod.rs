@@ -182,7 +182,7 @@ pub(crate) fn apply_fence(write: &mut Write<'_>, arguments: &Arguments) -> Reply
         return Err(MALFORMED);
     }
     if !store.scope.fences.contains(prefix) {
-        if store.contents.has_prefix(prefix, write.stamp_ms) {
+        if !store.scope.is_leftover_prefix(prefix) && store.contents.has_prefix(prefix, write.stamp_ms) {
             return Err(ErrorReply::new(
                 "NOTEMPTY",
                 format!("keys with the prefix '{}' exist", prefix.escape_ascii()),
@@ -237,6 +237,14 @@ pub fn victim_count(eviction: &Command) -> usize {
 
 pub(crate) fn apply_evict(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let (header, store) = (argument(arguments, 1), &mut *write.store);
+    if store.target.is_importing {
+        return Ok(Value::Integer(0));
+    }
+    // Leftovers count as used memory, so they go before any key that a client could miss.
+    if store.scope.source.leftovers.is_some() {
+        store.delete_leftovers();
+        return Ok(Value::Integer(0));
+    }
     let mut evicted = 0;
     for key in arguments.iter().skip(3) {
         if store.contents.memory_bytes() <= u64_at(header, 0) {
@@ -261,6 +269,8 @@ pub fn rebase_clock(wall_ms: u64) -> Command {
 }
 
 pub(crate) fn apply_rebase_clock(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    write.store.abort_copy();
+    write.store.rebase_import();
     write.store.clock_offset_ms = write.stamp_ms.saturating_sub(u64_at(argument(arguments, 1), 0));
     write.store.changed = true;
     Ok(Value::ok())

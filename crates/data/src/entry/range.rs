@@ -46,7 +46,7 @@ pub(crate) fn apply_set_range(write: &mut Write<'_>, arguments: &Arguments) -> R
 }
 
 impl crate::Partition {
-    /// Whether it has applied the last page of an [`import`].
+    /// Whether it has applied the last page of an [`import`], or has been activated as the target of a relocation.
     pub fn has_imported(&self) -> bool {
         self.store.scope.imported
     }

@@ -188,6 +188,7 @@ fn store_encoded(write: &mut Write<'_>, token: &Token, key: &[u8], reply: &[u8])
         key,
         reply,
     };
+    store.record_token_for_copy(record);
     if store.is_evaluating() { store.tokens.insert_trial(record) } else { store.tokens.insert(record) }
 }
 

@@ -29,7 +29,7 @@ pub(crate) type Cursor = (u64, u64);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Record<'a> {
-    pub(super) deadline_ms: u64,
+    pub(crate) deadline_ms: u64,
     /// The record is freed at the next multiple of 2^granularity milliseconds.
     pub(super) granularity: u8,
     pub(super) fingerprint: u64,
@@ -66,13 +66,17 @@ impl<'a> Record<'a> {
         [self.name, self.key, self.reply].iter().for_each(|part| out.extend_from_slice(part));
     }
 
+    pub(crate) fn with_deadline(self, deadline_ms: u64) -> Record<'a> {
+        Record { deadline_ms, ..self }
+    }
+
     pub(crate) fn encoded_len(self) -> usize {
         HEADER_BYTES + self.name.len() + self.key.len() + self.reply.len()
     }
 }
 
 /// The records in `bytes`, with their offsets.
-pub(super) fn records(bytes: &[u8]) -> impl Iterator<Item = (usize, Record<'_>)> {
+pub(crate) fn records(bytes: &[u8]) -> impl Iterator<Item = (usize, Record<'_>)> {
     let at = |offset| Some((offset, Record::parse(&bytes[offset..])?));
     core::iter::successors(at(0), move |(offset, record)| at(offset + record.encoded_len()))
 }
@@ -165,7 +169,7 @@ impl Tokens {
         self.trial.put(record.name, &bytes);
     }
 
-    pub(super) fn insert(&mut self, record: Record<'_>) {
+    pub(crate) fn insert(&mut self, record: Record<'_>) {
         assert!(self.trial.is_empty(), "the table does not change during an evaluation");
         let ((shard, tag), len) = (self.locate(record.name), record.encoded_len());
         let freed_ms =

@@ -63,6 +63,7 @@ impl<'a> View<'a> {
         let scope = &self.store.scope;
         scope.owns_everything()
             || (!(scope.splitting && command.spec().is_keyspace_wide())
+                && !scope.source.refuses(command)
                 && command.keys().all(|key| scope.owns(key)))
     }
 
@@ -179,6 +180,7 @@ pub(crate) struct Write<'a> {
 impl<'a> Write<'a> {
     #[inline]
     pub(crate) fn new(store: &'a mut Store, index: u64, stamp_ms: u64, seed: u64) -> Write<'a> {
+        let stamp_ms = stamp_ms.max(store.target.floor_ms);
         store.now_ms = stamp_ms;
         store.local.observe_time(stamp_ms);
         store.local.random.set(seed);

@@ -40,6 +40,6 @@ impl Partition {
         }
         // The copy continues the random sequence, so this partition moves to another one.
         self.store.local.random.add(1);
-        Some(Partition::restored(store, self.applied_index, self.applied_stamp_ms))
+        Some(Partition::restored(store, self.applied_index, view.at_ms))
     }
 }

@@ -36,7 +36,7 @@ impl Partition {
     /// If one is open. The other evaluation methods panic if none is.
     pub fn begin_evaluation(&mut self, stamp_ms: u64, seed: u64) {
         assert!(self.evaluation.is_none(), "one evaluation at a time");
-        let stamp_ms = stamp_ms.max(self.applied_stamp_ms);
+        let stamp_ms = stamp_ms.max(self.applied_stamp_ms).max(self.store.target.floor_ms);
         self.evaluation =
             Some(Evaluation { stamp_ms, seed, writes: Vec::new(), bytes: 0, met_deadline: false });
         self.store.push_frame(None);
@@ -51,7 +51,7 @@ impl Partition {
     pub(crate) fn evaluate_part(&mut self, command: &Command, reply_bytes: &mut u64) -> Value {
         if !entry::can_evaluate(command) {
             // A script whose declared keys have moved away is routed again.
-            if !command.keys().all(|key| self.owns(key)) {
+            if !self.serves(command) {
                 return super::context::WRONG_PARTITION.into();
             }
             return Value::error("ERR", "This Redis command is not allowed from script");
@@ -73,6 +73,11 @@ impl Partition {
             evaluation.writes.push(command.to_bytes());
         }
         reply
+    }
+
+    /// Whether the partition owns the command's keys, and no fence stops it.
+    pub(crate) fn serves(&self, command: &Command) -> bool {
+        command.keys().all(|key| self.owns(key)) && !self.store.scope.source.refuses(command)
     }
 
     /// The state as the evaluation sees it.

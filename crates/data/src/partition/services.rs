@@ -83,16 +83,17 @@ impl Partition {
         if command.spec().name != "sadd" {
             return None;
         }
-        let view = View { at_ms: wall_ms.max(self.applied_stamp_ms), ..self.view(wall_ms) };
+        let view = self.view(wall_ms);
+        let view = View { at_ms: view.now_ms, ..view };
         self.store.local.observe_time(wall_ms);
         let set = view.collection(command.argument(1)?, Kind::Set).ok()?;
         let all_exist = command.arguments().iter().skip(2).all(|member| set.field(member).is_some());
         (all_exist && view.owns(command)).then_some(Value::Integer(0))
     }
 
-    /// Whether a split is in progress, during which commands on the whole keyspace get `WRONGPARTITION`.
+    /// Whether a split or a relocation's fence is in progress, during which commands on the whole keyspace get `WRONGPARTITION`.
     pub fn is_splitting(&self) -> bool {
-        self.store.scope.splitting
+        self.store.scope.splitting || self.store.scope.source.fence.is_some()
     }
 
     /// Chooses the keyspace events that this replica collects. The caller must drain [`Partition::take_events`].

@@ -210,7 +210,7 @@ impl Engine {
         optional_records: &mut Vec<Command>,
     ) -> Option<Value> {
         // The partition itself refuses a call whose declared keys have moved away.
-        if !is_call(request) || !request.keys().all(|key| host.partition.owns(key)) {
+        if !is_call(request) || !host.partition.serves(request) {
             self.budget.disarm();
             let fits = host.partition.effects_bytes() + request.encoded_len() <= max_bytes;
             let is_long = !self.allowance.admits(|| host.partition.cost_ns(request));

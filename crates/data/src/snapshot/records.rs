@@ -25,14 +25,14 @@ use crate::types::collection::Collection;
 use crate::types::expiring::shift_deadlines;
 use crate::types::{Kind, packed, tail};
 
-pub(super) const HEADER_BYTES: usize = 17;
+pub(crate) const HEADER_BYTES: usize = 17;
 pub(crate) const STRING: u8 = 1;
 const ITEMS: u8 = 2;
 pub(crate) const INDEX: u8 = 3;
 pub(crate) const SECTION: u8 = 4;
 pub(crate) const FIELD_DEADLINES: u8 = 5;
-const PACKED: u8 = 0x10;
-const PAGED: u8 = 0x20;
+pub(crate) const PACKED: u8 = 0x10;
+pub(crate) const PAGED: u8 = 0x20;
 
 /// A record of items ends with the first item that reaches this size, or the size of the key that it repeats.
 const ITEMS_BYTES: usize = 32 * 1024;
@@ -57,6 +57,12 @@ impl<'a> Record<'a> {
         Some(Record { tag, key, value, number: header.get_u64_le() })
     }
 
+    /// The length of the record that `bytes` starts, or of its header while that is incomplete.
+    pub(crate) fn needed_bytes(bytes: &[u8]) -> usize {
+        let Some(mut lengths) = bytes.get(1..HEADER_BYTES) else { return HEADER_BYTES };
+        HEADER_BYTES + lengths.get_u32_le() as usize + lengths.get_u32_le() as usize
+    }
+
     pub(crate) fn encoded_len(self) -> usize {
         HEADER_BYTES + self.key.len() + self.value.len()
     }
@@ -66,7 +72,7 @@ impl<'a> Record<'a> {
         out.extend_from_slice(self.value);
     }
 
-    pub(super) fn encode_without_value(self, out: &mut BytesMut) {
+    pub(crate) fn encode_without_value(self, out: &mut BytesMut) {
         out.put_u8(self.tag);
         out.put_u32_le(u32::try_from(self.key.len()).expect("a key has less than 4 GiB"));
         out.put_u32_le(u32::try_from(self.value.len()).expect("an element has less than 4 GiB"));
@@ -96,27 +102,33 @@ impl<'a> Record<'a> {
 
     /// Adds the record to a store. Returns false, with no change, if it is malformed or out of place.
     pub(crate) fn load(self, store: &mut Store) -> bool {
-        let Record { tag, key, value, number } = self;
+        let Record { key, value, number, .. } = self;
         let at = store.locate(key);
         if self.is_continuation() {
             return packed::count(value).is_some() && store.modify(at, key, |slot| self.append_items(slot));
         }
-        let slot = match (tag & 0xf0, Kind::from_number(tag & 0x0f)) {
+        let Some(slot) = self.to_slot() else { return false };
+        let is_new = store.contents.find(at, key).is_none();
+        if is_new {
+            store.replace(at, key, Some(slot.with_deadline((number != 0).then_some(number))));
+        }
+        is_new
+    }
+
+    /// The entry that the record starts, without its deadline. `None` if it is malformed or starts none.
+    pub(crate) fn to_slot(self) -> Option<Slot> {
+        let Record { tag, key, value, .. } = self;
+        Some(match (tag & 0xf0, Kind::from_number(tag & 0x0f)) {
             _ if tag == STRING => Slot::inline(key, Kind::String, &[value]),
-            (_, Some(Kind::String)) | (PACKED, Some(Kind::Stream)) => return false,
+            (_, Some(Kind::String)) | (PACKED, Some(Kind::Stream)) => return None,
             (PACKED, Some(kind))
                 if packed::count(tail(value, 2)) == Some(Collection::packed(kind, value).len()) =>
             {
                 Slot::inline(key, kind, &[value])
             }
             (PAGED, Some(kind)) => Slot::of_collection(key, Collection::paged(kind)),
-            _ => return false,
-        };
-        let is_new = store.contents.find(at, key).is_none();
-        if is_new {
-            store.replace(at, key, Some(slot.with_deadline((number != 0).then_some(number))));
-        }
-        is_new
+            _ => return None,
+        })
     }
 
     fn append_items(self, slot: &mut Slot) -> bool {

@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use super::records::{Record, SECTION};
 use crate::backup::restore;
 use crate::once::streams::Streams;
+use crate::relocation;
 use crate::store::Store;
 use crate::store::scope::{encode_slots, order_name, parse_order, parse_slots};
 use crate::store::watches::Watches;
@@ -29,6 +30,7 @@ const STAGED: u64 = 8;
 
 pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
     store.restore.encode(out);
+    relocation::section::encode(store, out);
     let mut section = |number, items: &mut dyn Iterator<Item = Item<'_>>| {
         let mut value = Vec::new();
         items.for_each(|item| packed::push(&mut value, item));
@@ -98,6 +100,7 @@ pub(super) fn load(store: &mut Store, watches: &mut Watches, section: Record<'_>
         // The descriptor decides how keys are indexed, so it comes before them.
         DESCRIPTOR if store.contents.len() == 0 => items.try_for_each(|field| load_field(store, field))?,
         restore::SNAPSHOT_SECTION => store.restore = restore::Progress::decode(section.value)?,
+        relocation::section::NUMBER => items.try_for_each(|item| relocation::section::load_item(store, item))?,
         TRANSACTIONS => store.transactions = Transactions::decode(items.next()?)?,
         STREAMS => store.streams = Streams::load(items.next()?.1, items.collect())?,
         WATCHES => watches.0 = items.collect(),

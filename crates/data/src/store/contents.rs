@@ -7,6 +7,7 @@ use super::deadlines::Deadlines;
 use super::scope::{position, prefix_of};
 use super::slot::{Paged, Slot};
 use super::{BUCKETS, Location};
+use crate::relocation::suitability::may_exceed_gossip;
 use crate::types::tree::Tree;
 
 /// What a slot takes in its table at average load, with the rounding and reference count of its allocation.
@@ -30,6 +31,7 @@ pub(crate) struct Contents {
     payload_bytes: u64,
     key_bytes: u64,
     large_element_bytes: u64,
+    may_exceed_gossip: usize,
 }
 
 /// What one entry adds to [`Contents::memory_bytes`], apart from the ordered index.
@@ -64,6 +66,7 @@ impl Default for Contents {
             payload_bytes: 0,
             key_bytes: 0,
             large_element_bytes: 0,
+            may_exceed_gossip: 0,
         }
     }
 }
@@ -88,6 +91,11 @@ impl Contents {
     #[inline]
     pub(crate) fn large_element_bytes(&self) -> u64 {
         self.large_element_bytes
+    }
+
+    /// The number of entries that a gossip keyspace may be unable to hold.
+    pub(crate) fn may_exceed_gossip(&self) -> usize {
+        self.may_exceed_gossip
     }
 
     #[inline]
@@ -140,6 +148,32 @@ impl Contents {
         self.deadlines.count_until(at_ms, limit) + emptied.count()
     }
 
+    /// The same as [`Contents::count_expired`] among the keys that `counts` accepts, which takes a lookup for each.
+    pub(crate) fn count_expired_among(
+        &self,
+        at_ms: u64,
+        limit: usize,
+        counts: &dyn Fn(&[u8]) -> bool,
+    ) -> usize {
+        let count = |index: &Deadlines, is_indexed: &dyn Fn(&Slot, u64) -> bool| -> usize {
+            let due = index.iter().take_while(|(deadline, _)| *deadline <= at_ms).take(limit);
+            let gone = |(deadline, at): (u64, Location)| {
+                let slots =
+                    self.bucket(at.bucket.into()).iter_from(at.tag).take_while(|slot| slot.tag() == at.tag);
+                slots
+                    .filter(|slot| {
+                        is_indexed(slot, deadline) && !slot.is_visible(at_ms) && counts(slot.key())
+                    })
+                    .count()
+            };
+            due.map(gone).sum()
+        };
+        count(&self.deadlines, &|slot, deadline| slot.deadline() == Some(deadline))
+            + count(&self.field_deadlines, &|slot, deadline| {
+                slot.first_field_deadline() == Some(deadline) && slot.deadline().is_none_or(|own| own > at_ms)
+            })
+    }
+
     /// False if no key starts with `prefix`. O(1).
     pub(crate) fn may_have_prefix(&self, prefix: &[u8]) -> bool {
         prefix_class(prefix).is_none_or(|class| self.prefix_counts[class] > 0)
@@ -165,11 +199,13 @@ impl Contents {
             Some(slot) => {
                 self.payload_bytes += slot.payload_bytes();
                 self.large_element_bytes += large_element_bytes(&slot);
+                self.may_exceed_gossip += usize::from(may_exceed_gossip(&slot));
                 self.buckets[usize::from(at.bucket)].insert(slot.with_tag(at.tag))
             }
         };
         self.payload_bytes -= old.as_ref().map_or(0, Slot::payload_bytes);
         self.large_element_bytes -= old.as_ref().map_or(0, large_element_bytes);
+        self.may_exceed_gossip -= usize::from(old.as_ref().is_some_and(may_exceed_gossip));
         self.deadlines.replace(old.as_ref().and_then(Slot::deadline), deadline, at);
         self.field_deadlines.replace(old.as_ref().and_then(Slot::first_field_deadline), field_deadline, at);
         if exists != old.is_some() {
@@ -198,8 +234,10 @@ impl Contents {
     ) -> Option<T> {
         let slot = self.buckets[usize::from(at.bucket)].find_mut(at.tag, key)?;
         let (bytes, large, deadline) = (slot.payload_bytes(), large_element_bytes(slot), slot.deadline());
-        let field_deadline = slot.first_field_deadline();
+        let (field_deadline, exceeded) = (slot.first_field_deadline(), may_exceed_gossip(slot));
         let result = change(slot);
+        self.may_exceed_gossip =
+            self.may_exceed_gossip - usize::from(exceeded) + usize::from(may_exceed_gossip(slot));
         self.field_deadlines.replace(field_deadline, slot.first_field_deadline(), at);
         self.large_element_bytes = self.large_element_bytes - large + large_element_bytes(slot);
         self.payload_bytes = self.payload_bytes - bytes + slot.payload_bytes();
@@ -224,6 +262,10 @@ impl Contents {
         let sum = |size: fn(&Slot) -> u64| self.iter().map(size).sum::<u64>();
         assert!(sum(|slot| slot.key().len() as u64) == self.key_bytes, "key_bytes is the sum");
         assert!(sum(large_element_bytes) == self.large_element_bytes, "large_element_bytes is the sum");
+        assert!(
+            sum(|slot| may_exceed_gossip(slot).into()) == self.may_exceed_gossip as u64,
+            "unsuitable entries are counted"
+        );
         let prefixed = self.iter().filter_map(|slot| prefix_of(slot.key())).count();
         assert!(self.prefix_counts.iter().sum::<u64>() == prefixed as u64, "every prefix is counted");
     }

@@ -223,6 +223,7 @@ impl Store {
         let run = contents.iter_from(start).map(|(_, slot)| slot).chain(contents.iter()).take(contents.len());
         match self.local.policy {
             NoEviction => Vec::new(),
+            _ if self.target.is_importing => Vec::new(),
             AllKeysLru | AllKeysLfu | AllKeysRandom => run.take(count).collect(),
             // Where few keys expire, the run would be long; those that expire first are the sample.
             policy if policy == VolatileTtl || contents.deadlines.len() * 32 < contents.len() => contents

@@ -12,7 +12,7 @@ impl Store {
     /// The earliest deadline of a field that may be removed. None may during a split, whose cursor counts fields.
     #[inline]
     pub(crate) fn next_field_deadline(&self) -> Option<u64> {
-        self.contents.field_deadlines.first().filter(|_| !self.scope.splitting)
+        self.contents.field_deadlines.first().filter(|_| !self.scope.splitting && !self.is_expiry_paused())
     }
 
     /// Removes up to `limit` fields that have expired. Each hash counts as at least [`FIELDS_PER_KEY`], and one that
@@ -29,6 +29,10 @@ impl Store {
                 return;
             }
             let removed = match is_visible {
+                _ if self.scope.is_leftover(&key) => {
+                    self.discard(at, &key);
+                    1
+                }
                 true => self.expire_fields(at, &key, |hash| hash.remove_expired(now_ms, limit)),
                 false => self.replace(at, &key, None).into(),
             };
@@ -40,7 +44,7 @@ impl Store {
     pub(super) fn due_fields(&self, at_ms: u64, limit: usize) -> usize {
         let mut count = 0;
         for (deadline, at) in self.contents.field_deadlines.iter() {
-            if deadline > at_ms || count >= limit || self.scope.splitting {
+            if deadline > at_ms || count >= limit || self.next_field_deadline().is_none() {
                 break;
             }
             let slot = self.contents.with_first_field_deadline(deadline, at);
@@ -88,6 +92,7 @@ impl Store {
         let (count, watches) = (removed.unwrap_or(0), core::mem::take(&mut self.watches));
         self.mark_changed(key, None);
         self.watches = watches;
+        self.record_for_copy(at, key, true);
         self.report_expired_fields(key, count);
         count
     }

@@ -15,12 +15,14 @@ pub(crate) struct Garbage {
     trees: Vec<Tree>,
     slots: Vec<Vec<Slot>>,
     deadlines: Vec<btree_map::IntoIter<(u64, u64), u32>>,
+    /// Each step of these frees something, and may yield a slot that is freed in turn.
+    others: Vec<Box<dyn Iterator<Item = Option<Slot>> + Send + Sync>>,
 }
 
 impl Garbage {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.trees.is_empty() && self.slots.is_empty() && self.deadlines.is_empty()
+        self.trees.is_empty() && self.slots.is_empty() && self.deadlines.is_empty() && self.others.is_empty()
     }
 
     #[inline]
@@ -30,6 +32,23 @@ impl Garbage {
         {
             self.trees.extend(collection.trees_mut().into_iter().flatten().map(core::mem::take));
         }
+    }
+
+    /// Like [`Garbage::add_slot`], but also defers the pages of a string, since no cost estimate covers a clone.
+    pub(crate) fn add_clone(&mut self, slot: Slot) {
+        if !matches!(slot.paged(), Some(Paged::Text(_))) {
+            self.add_slot(slot);
+        } else if let Some(Paged::Text(text)) = slot.into_paged() {
+            self.add_each(text.into_pages().into_iter().map(|_| None));
+        }
+    }
+
+    pub(crate) fn add_tree(&mut self, tree: Tree) {
+        self.trees.push(tree);
+    }
+
+    pub(crate) fn add_each(&mut self, parts: impl Iterator<Item = Option<Slot>> + Send + Sync + 'static) {
+        self.others.push(Box::new(parts));
     }
 
     /// Takes flushed contents, unless a walk still reads them: the last walk hands them in.
@@ -44,6 +63,7 @@ impl Garbage {
     pub(super) fn append(&mut self, mut other: Garbage) {
         self.trees.append(&mut other.trees);
         self.slots.append(&mut other.slots);
+        self.others.append(&mut other.others);
         self.deadlines.append(&mut other.deadlines);
     }
 
@@ -56,6 +76,11 @@ impl Garbage {
                 match core::iter::from_fn(|| slots.pop()).find(|slot| !slot.is_vacant()) {
                     Some(slot) => self.add_slot(slot),
                     None => drop(self.slots.pop()),
+                }
+            } else if let Some(parts) = self.others.last_mut() {
+                match parts.next() {
+                    Some(slot) => slot.into_iter().for_each(|slot| self.add_clone(slot)),
+                    None => drop(self.others.pop()),
                 }
             } else if self.deadlines.is_empty() {
                 break;

@@ -3,13 +3,16 @@
 //! A listing is of the moment at which it began, whatever is written meanwhile. It goes on in slices, between which the
 //! node does all else; so ten million keys depose no leader.
 
+use keypact_partitioning::range::KeyOrder;
 use keypact_resp::{Bulks, Value};
 
 use super::contents::Contents;
 use super::garbage::Garbage;
+use super::scope::Scope;
 use super::slot::Slot;
 use super::walk::Walk;
 use crate::glob;
+use crate::relocation::Selection;
 
 /// One partition has at most so many listings under way: each keeps what writes change meanwhile.
 pub(crate) const MAX_LISTINGS: usize = 4;
@@ -22,6 +25,8 @@ pub(super) struct Listing {
     id: ListingId,
     pattern: Box<[u8]>,
     at_ms: u64,
+    /// The keys that had been given up when it began.
+    leftovers: Option<(Selection, Option<KeyOrder>)>,
     walk: Walk,
     found: Bulks,
 }
@@ -44,7 +49,7 @@ impl Listings {
     }
 
     /// A listing of this moment; `None` if [`MAX_LISTINGS`] are under way.
-    pub(crate) fn begin(&mut self, pattern: &[u8], at_ms: u64) -> Option<ListingId> {
+    pub(crate) fn begin(&mut self, pattern: &[u8], at_ms: u64, scope: &Scope) -> Option<ListingId> {
         if self.all.len() >= MAX_LISTINGS {
             return None;
         }
@@ -54,6 +59,11 @@ impl Listings {
             id,
             pattern: pattern.into(),
             at_ms,
+            leftovers: scope
+                .source
+                .leftovers
+                .as_ref()
+                .map(|leftovers| (leftovers.selection.clone(), scope.order)),
             walk: Walk::default(),
             found: Bulks::default(),
         });
@@ -67,12 +77,15 @@ impl Listings {
         live: &Contents,
         garbage: &mut Garbage,
     ) -> Option<(ListingId, Value)> {
-        let Listing { pattern, at_ms, walk, found, .. } = self.all.first_mut()?;
+        let Listing { pattern, at_ms, leftovers, walk, found, .. } = self.all.first_mut()?;
         let mut visited = 0;
         while visited < entries && !walk.is_finished() {
             walk.step(live, garbage, &mut |mut slots| {
                 visited += slots.len();
                 slots.retain(|slot| is_listed(slot, *at_ms, pattern));
+                if let Some((selection, order)) = leftovers {
+                    slots.retain(|slot| !selection.contains(*order, slot.key()));
+                }
                 slots.sort_by_key(|slot| (slot.tag(), slot.key()));
                 slots.iter().for_each(|slot| found.push(slot.key()));
             });

@@ -46,6 +46,8 @@ pub(crate) struct Local {
     pub(crate) evicted: u64,
     /// Changes to keys since the last snapshot began.
     pub(crate) changes: u64,
+    /// One more than the number of leftovers of a prefix; 0 until they are counted.
+    pub(crate) leftover_count: Counter,
     /// An empty buffer for encoding replies.
     pub(crate) scratch: Vec<u8>,
     /// The random source of commands, reseeded by every entry.

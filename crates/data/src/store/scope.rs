@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use keypact_partitioning::hash::Slot;
 use keypact_partitioning::range::{KeyOrder, RangeKey};
 
+use crate::relocation::Selection;
+use crate::relocation::source::Source;
 use crate::types::{Joined, join, tail};
 
 #[derive(Default)]
@@ -29,20 +31,56 @@ pub(crate) struct Scope {
     /// The hash of a page that arrives in parts, followed by its bytes so far.
     pub(crate) import_parts: Vec<u8>,
     pub(crate) imported: bool,
+    /// The keys that a relocation has fenced or taken.
+    pub(crate) source: Source,
 }
 
 impl Scope {
     #[inline]
     pub(crate) fn owns_everything(&self) -> bool {
-        self.order.is_none() && self.slots.is_none() && self.fences.is_empty()
+        self.order.is_none() && self.slots.is_none() && self.fences.is_empty() && self.source.is_idle()
     }
 
     pub(crate) fn owns(&self, key: &[u8]) -> bool {
+        self.holds(key) && !self.is_fenced(key)
+    }
+
+    /// Whether a relocation's fence covers the key.
+    #[inline]
+    pub(crate) fn is_fenced(&self, key: &[u8]) -> bool {
+        self.source.fence.as_ref().is_some_and(|(_, selection)| selection.contains(self.order, key))
+            && !keypact_protocol::Bug::RelocationFenceIgnored.is_planted()
+    }
+
+    /// Whether the key has been given up, but may not have been deleted yet.
+    #[inline]
+    pub(crate) fn is_leftover(&self, key: &[u8]) -> bool {
+        self.source.leftovers.as_ref().is_some_and(|leftovers| leftovers.selection.contains(self.order, key))
+    }
+
+    /// The same for all keys with a prefix.
+    pub(crate) fn is_leftover_prefix(&self, prefix: &[u8]) -> bool {
+        let leftovers = self.source.leftovers.as_ref().map(|leftovers| &leftovers.selection);
+        matches!(leftovers, Some(Selection::Prefix(own)) if own == prefix)
+    }
+
+    /// Lowers the end of a range partition to a position. Returns whether it was higher.
+    pub(crate) fn lower_end(&mut self, end: &[u8]) -> bool {
+        let is_lower = self.order.is_some() && !end.is_empty() && (self.end.is_empty() || *end < *self.end);
+        if is_lower {
+            self.end = end.to_vec();
+        }
+        is_lower
+    }
+
+    /// Whether the partition would own the key without a relocation's fence.
+    pub(crate) fn holds(&self, key: &[u8]) -> bool {
         let in_range =
             |position: Joined| *position >= *self.start && (self.end.is_empty() || *position < *self.end);
         (self.fences.is_empty() || prefix_of(key).is_none_or(|prefix| !self.fences.contains(prefix)))
             && self.slots.as_ref().is_none_or(|slots| slots.contains(&Slot::of(key).number()))
             && self.order.is_none_or(|order| in_range(position(order, key)))
+            && !self.is_leftover(key)
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use keypact_coordination::two_phase_commit::{Lock, Locks, Mode};
 
 use crate::once::{self, Token};
-use crate::{Command, entry, script};
+use crate::{Command, entry, relocation, script};
 
 const PARTITION: &[u8] = b"\0(whole partition)";
 
@@ -26,6 +26,10 @@ pub(super) fn mode_of(command: &Command) -> Mode {
 
 /// Whether it may touch keys that it does not name: scripts, flushes, splits, `SORT` with patterns. Scans take no locks.
 pub(super) fn needs_partition(command: &Command) -> bool {
+    // The other commands of a relocation touch only keys that no client can reach yet, or any more.
+    if relocation::command::is_relocation(command) {
+        return relocation::fence_epoch(command).is_some();
+    }
     let is_unbounded = || command.covers_keyspace() || !entry::can_evaluate(command);
     script::is_call(command)
         || command.reads_undeclared_keys()

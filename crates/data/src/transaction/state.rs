@@ -102,6 +102,10 @@ impl Transactions {
         !self.locks.is_empty() && super::conflicts(&self.locks, &[lock()])
     }
 
+    pub(crate) fn has_prepared(&self) -> bool {
+        self.participant.prepared_len() > 0
+    }
+
     /// What committing a prepared transaction would apply.
     pub(crate) fn prepared_work(&self, attempt: Attempt) -> Option<&two_phase_commit::Work> {
         self.participant.prepared_of(attempt.transaction).map(|prepared| &prepared.work)

@@ -56,6 +56,17 @@ fn a_prepared_key_outlives_its_deadline_until_the_outcome() {
 }
 
 #[test]
+fn a_relocations_fence_waits_for_prepared_transactions() {
+    let ((mut partition, prepare), all) = (expiring_counter(), crate::relocation::Selector::All);
+    assert!(apply(&mut partition, 60, &prepare).is_ok());
+    let fence = crate::relocation::fence(1, &all);
+    assert!(matches!(apply(&mut partition, 60, &fence), Value::Error(error) if &*error.code == "TRYAGAIN"));
+    let finish = partition.finish_entry_for(ATTEMPT, true);
+    apply(&mut partition, 60, &finish);
+    assert!(matches!(apply(&mut partition, 60, &fence), Value::Integer(_)));
+}
+
+#[test]
 fn a_prepare_is_refused_once_its_key_has_expired() {
     let (mut partition, prepare) = expiring_counter();
     assert!(!apply(&mut partition, 100, &prepare).is_ok());

@@ -13,7 +13,7 @@ use super::tree::{Cursor, MIN_BULK_ITEMS, Tree};
 use super::{Item, Joined, Kind, join, tail};
 use crate::integer::integer;
 
-pub(super) const HASH_BYTES: usize = 4;
+pub(crate) const HASH_BYTES: usize = 4;
 
 pub(crate) fn hash_of(field: &[u8]) -> u32 {
     xxh3_64(field) as u32

@@ -28,6 +28,31 @@ pub(crate) fn id_text(id: Id) -> String {
     [itoa::Buffer::new().format((id >> 64) as u64), "-", itoa::Buffer::new().format(id as u64)].concat()
 }
 
+/// Packed items of an index, with `delta_ms` added to every stamp. Times before February 1970 are a client's way to say
+/// "long ago", and stay as they are, which keeps the order of the idle lists.
+pub(crate) fn shift_times(items: &[u8], delta_ms: i64) -> Vec<u8> {
+    const LONG_AGO_MS: u64 = 1 << 32;
+    let shift = |bytes: &mut [u8], offset: usize| {
+        if let Some(time) = bytes.get_mut(offset..).and_then(<[u8]>::first_chunk_mut)
+            && let at_ms @ LONG_AGO_MS.. = u64::from_be_bytes(*time)
+        {
+            *time = at_ms.saturating_add_signed(delta_ms).max(LONG_AGO_MS).to_be_bytes();
+        }
+    };
+    let mut out = Vec::with_capacity(items.len());
+    for (key, value) in super::packed::Reader(items) {
+        let (mut key, mut value) = (join(&[key]), join(&[value]));
+        match key.first() {
+            Some(b'c') => [8, 16].into_iter().for_each(|offset| shift(&mut value, offset)),
+            Some(b'p' | b'u') => shift(&mut value, 0),
+            Some(b't') => shift(&mut key, 9),
+            _ => {}
+        }
+        super::packed::push(&mut out, (&key, &value));
+    }
+    out
+}
+
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Header {
     pub(crate) last: Id,

@@ -16,6 +16,10 @@ pub(crate) struct PagedText {
 }
 
 impl PagedText {
+    pub(crate) fn into_pages(self) -> Vec<Arc<Vec<u8>>> {
+        self.pages
+    }
+
     /// Overwrites from `offset` on, padding with zero bytes up to it.
     pub(crate) fn write(&mut self, mut offset: usize, mut bytes: &[u8]) {
         self.len = self.len.max(offset + bytes.len());
@@ -53,6 +57,12 @@ impl<'a> Text<'a> {
             Text::Flat(bytes) => bytes.len(),
             Text::Paged(text) => text.len,
         }
+    }
+
+    /// Whether both strings have this page in the same memory.
+    pub(crate) fn shares_page(self, other: Text<'_>, page: usize) -> bool {
+        let (Text::Paged(own), Text::Paged(other)) = (self, other) else { return false };
+        own.pages.get(page).zip(other.pages.get(page)).is_some_and(|(own, other)| Arc::ptr_eq(own, other))
     }
 
     pub(crate) fn whole(self) -> Cow<'a, [u8]> {

@@ -4,6 +4,7 @@
 //! to a shared tree copies one path. Page boundaries depend on history, so nothing here reveals them.
 
 mod bulk;
+mod difference;
 
 use core::cmp::Ordering;
 use core::ops::Range;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use super::packed::{self, Reader};
 use super::{Item, Joined};
 pub(crate) use bulk::{Cursor, MIN_BULK_ITEMS};
+pub(crate) use difference::{Difference, Splice};
 
 /// A leaf holds at most this many bytes, or exactly one larger item.
 const PAGE_BYTES: usize = 2048;

@@ -110,6 +110,25 @@ fn special_cases(size: usize) -> Vec<(Partition, Command)> {
     ]
 }
 
+fn relocation_cases(size: usize) -> Vec<(Partition, Command)> {
+    use keypact_data::relocation::{self, Selector};
+    let (keys, all) = (|| prepared("_ list key:*", size / 4), Selector::All);
+    let watched = || {
+        let (mut partition, names) = (keys(), (0..size).map(|index| index.to_string()).collect::<Vec<_>>());
+        let names: Vec<&[u8]> = names.iter().map(String::as_bytes).collect();
+        apply(&mut partition, &entry::watch(1, true, 9000, &names));
+        partition
+    };
+    vec![
+        (keys(), relocation::check(&all)),
+        (keys(), relocation::estimate(&all)),
+        (keys(), relocation::import(1, 0, &vec![0; size])),
+        (keys(), relocation::trim(1, 1, &all, false)),
+        (watched(), relocation::fence(1, &all)),
+        (watched(), relocation::activate(None)),
+    ]
+}
+
 /// The steps of a transaction across partitions, staged effects, and the replies kept for resends.
 fn node_cases(size: usize) -> Vec<(Partition, Command)> {
     let (list, export) = (|| prepared("_ list", size), of_row("entry-export-key", &[b"list"]));
@@ -164,7 +183,7 @@ fn the_estimate_of_every_row_that_can_be_long_grows_with_the_data() {
             (partition, command)
         }));
     }
-    for cases in [special_cases, node_cases] {
+    for cases in [special_cases, node_cases, relocation_cases] {
         cases(SMALL).into_iter().zip(cases(LARGE)).for_each(|(small, large)| check([small, large]));
     }
     let long = rows().filter(|row| cost_class(row) == CostClass::Data).map(|row| row.name);

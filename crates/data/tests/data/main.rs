@@ -12,6 +12,7 @@ mod field_expiry;
 mod large;
 mod once;
 mod redis;
+mod relocation;
 mod replica;
 mod replicas;
 mod story;

@@ -84,3 +84,31 @@ fn extending_at_either_end_keeps_the_tree_balanced_and_its_pages_filled() {
     let (height, leaves) = check(&root);
     assert!(height >= 4 && leaves <= 3 * root.bytes / PAGE_BYTES / 2, "{height} levels, {leaves} leaves");
 }
+
+/// Clustered and scattered edits, up to more differing branches than one step expands.
+#[test]
+fn the_splices_of_a_difference_turn_the_old_tree_into_the_new() {
+    let (filler, random) = ([0; 1100], crate::store::local::Counter::default());
+    for (len, edits) in [(0, 5), (3, 3), (40, 100), (2000, 1), (2000, 60), (5000, 700)] {
+        let keys: Vec<[u8; 8]> = (0..len as u64).map(u64::to_be_bytes).collect();
+        let old: Tree = keys.iter().map(|key| (&key[..], &filler[..])).collect();
+        let mut new = old.clone();
+        for _ in 0..edits {
+            let rank = random.draw(new.len() + 1);
+            match random.draw(3) {
+                0 => new.remove(rank..new.len().min(rank + random.draw(4))),
+                _ => new.insert(rank, (b"new", &filler[..random.draw(1100)])),
+            }
+        }
+        let (mut patched, mut difference, mut sent) = (old.clone(), Difference::new(&old, &new), 0);
+        while let Some((splice, _)) = difference.step() {
+            patched.remove(splice.new.start..splice.new.start + splice.old.len());
+            new.range(splice.new.clone())
+                .zip(splice.new.start..)
+                .for_each(|(item, rank)| patched.insert(rank, item));
+            sent += splice.new.len();
+        }
+        assert!(patched.iter().eq(new.iter()), "{len} items, {edits} edits");
+        assert!(sent <= 2 * edits, "{len} items, {edits} edits: {sent} sent");
+    }
+}

@@ -1,0 +1,101 @@
+//! The records that a source sends to a target. They are framed like those of a [snapshot](crate::snapshot::records).
+//!
+//! ```text
+//! tag          value                            number    effect
+//! 0x42         an encoded command               0         as in a backup: SET, HSET, SADD, PEXPIREAT; also HDEL, SREM, PERSIST
+//! 0x50         empty                            0         deletes the key
+//! 1            a string                         deadline  replaces the key
+//! 0x10 + kind  a packed collection              deadline  replaces the key
+//! 0x20 + kind  empty                            deadline  replaces the key with an empty paged string or collection
+//! 0x51, 0x52   a count u64, packed items        rank      replaces so many items (0x51) or index entries (0x52)
+//! 0x53         bytes                            offset    overwrites or extends a paged string
+//! 0x54         empty                            deadline  sets the key's deadline
+//! 0x55         a record of the token table      0         adds a `ONCE` token
+//! ```
+//! Deadlines are in Unix time, also those of fields and tokens, and so are the times of consumer groups; 0 stands for none.
+//! [`Format::Convergent`](super::Format)
+//! has only the first two kinds. A key's first record deletes or replaces it. A large value then arrives as patches, and
+//! is consistent only once the source is drained.
+
+use std::borrow::Cow;
+
+use bytes::{Buf, Bytes, BytesMut};
+use keypact_resp::ErrorReply;
+
+use crate::Command;
+pub(crate) use crate::backup::COMMAND;
+pub(crate) use crate::snapshot::records::Record;
+use crate::types::Kind;
+use crate::types::expiring::shift_deadlines;
+use crate::types::stream::shift_times;
+
+pub(crate) const DELETE: u8 = 0x50;
+pub(crate) const SPLICE_ITEMS: u8 = 0x51;
+pub(crate) const SPLICE_INDEX: u8 = 0x52;
+pub(crate) const WRITE_TEXT: u8 = 0x53;
+pub(crate) const DEADLINE: u8 = 0x54;
+pub(crate) const TOKEN: u8 = 0x55;
+
+pub(crate) const MALFORMED: ErrorReply =
+    ErrorReply::fixed("RESTART", "the stream contains a malformed record");
+pub(crate) const GAP: ErrorReply = ErrorReply::fixed("RESTART", "a failover lost part of the imported data");
+pub(crate) const ACTIVATED: ErrorReply = ErrorReply::fixed("RESTART", "the import has ended");
+
+/// Appends the record that deletes a key.
+pub(crate) fn put_delete(key: &[u8], out: &mut BytesMut) {
+    Record { tag: DELETE, key, value: &[], number: 0 }.encode(out);
+}
+
+/// The command in the value of a [`COMMAND`] record.
+pub(crate) fn parse_command(bytes: &[u8]) -> Result<Command, ErrorReply> {
+    let is_allowed = |command: &Command| {
+        matches!(command.spec().name, "set" | "hset" | "sadd" | "hdel" | "srem" | "pexpireat" | "persist")
+    };
+    Command::decode(Bytes::copy_from_slice(bytes)).ok().filter(is_allowed).ok_or(MALFORMED)
+}
+
+/// Packed entries of a collection's index, with `delta_ms` added to the stamps in them.
+pub(super) fn shift_index(kind: Kind, items: &[u8], delta_ms: i64) -> Cow<'_, [u8]> {
+    match kind {
+        Kind::Hash if delta_ms != 0 => shift_deadlines(items, delta_ms).into(),
+        Kind::Stream if delta_ms != 0 => shift_times(items, delta_ms).into(),
+        _ => items.into(),
+    }
+}
+
+/// Splits a stream that was cut anywhere into records.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Reader {
+    /// The start of a record that later bytes complete.
+    pub(crate) rest: BytesMut,
+}
+
+impl Reader {
+    /// Takes the next bytes, and passes on each record that they complete. After an error the stream cannot continue.
+    pub(crate) fn read(
+        &mut self,
+        mut bytes: &[u8],
+        visit: &mut dyn FnMut(Record<'_>) -> Result<(), ErrorReply>,
+    ) -> Result<(), ErrorReply> {
+        while !self.rest.is_empty() && !bytes.is_empty() {
+            let missing = Record::needed_bytes(&self.rest).saturating_sub(self.rest.len()).min(bytes.len());
+            self.rest.extend_from_slice(&bytes[..missing]);
+            bytes.advance(missing);
+            if Record::parse(&self.rest).is_some() {
+                let whole = core::mem::take(&mut self.rest);
+                visit(Record::parse(&whole).ok_or(MALFORMED)?)?;
+            }
+        }
+        while let Some(record) = Record::parse(bytes) {
+            visit(record)?;
+            bytes.advance(record.encoded_len());
+        }
+        self.rest.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Whether the bytes so far end with a whole record.
+    pub(crate) fn is_at_boundary(&self) -> bool {
+        self.rest.is_empty()
+    }
+}
