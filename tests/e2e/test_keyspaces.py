@@ -112,7 +112,7 @@ def test_refusals_change_nothing(shared_cluster):
         ("CREATE x REPLICAS 4", "needs 4 nodes"),
         ("CREATE x PARTITIONS 1025", "between 1 and 1024"),
         ("CREATE x DATABASE 16", "between 1 and 15"),
-        ("ALTER default REPLICATION chain", "fixed at creation"),
+        ("ALTER default DATABASE 2", "KEYSPACE CREATE only"),
         ("ALTER missing READS stale", "no such keyspace"),
         ("DROP default", "cannot be dropped"),
         ("INFO missing", "no such keyspace"),
@@ -232,7 +232,7 @@ def test_ranges_split_by_size_through_a_kill(cluster):
     seen = {next(scan) for _ in range(300)}
     with counting(node, ["r:0000n", "r:0600n", "r:0999n"]):
         assert node("KEYSPACE", "ALTER", "r", "SPLITSIZE", "400kb") == "OK"
-        wait_for(lambda: any("is being split off" in each.log() for each in cluster.nodes))
+        wait_for(lambda: any("(split) is copying keys" in each.log() for each in cluster.nodes))
         victim.kill()
         wait_for(lambda: len(layout(node, "r")) >= 2, "the next leader to finish the split")
         cluster.start()

@@ -3,6 +3,7 @@
 import threading
 
 import pytest
+from changing import groups
 from harness import Error, encode, wait_for
 
 
@@ -117,8 +118,8 @@ def test_a_follower_that_missed_a_split_still_reads_its_own_writes(cluster):
     with late.connect() as connection:
         assert (connection("READONLY"), connection("SET", "r:z", "v"), connection("GET", "r:z")) == ("OK", "OK", b"v")
         late.pause()
-        reply = leader("KEYSPACE", "SPLIT", "r", "m")
-        assert reply == "OK" or "needs all replicas" in reply
+        assert leader("KEYSPACE", "SPLIT", "r", "m") == "OK"
+        wait_for(lambda: len(groups(leader, "r")) == 2, "the switch")
         late.resume()
         assert None not in [connection("GET", "r:z") for _ in range(2000)]
 

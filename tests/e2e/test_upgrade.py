@@ -8,6 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+import changing
 import pytest
 import release_fixtures
 import release_fixtures_2
@@ -226,6 +227,61 @@ def test_newer_commands_and_behaviour_wait_for_the_last_node(make_cluster, tmp_p
     with one.connect() as c:
         run(c, *NEWER_FORMS)
         assert run(c, "XINFO CONSUMERS x idle", "ZSCORE z m") == [[], b"0.1"]
+
+
+def test_changes_of_keyspaces_wait_for_the_last_node_and_splits_do_not(make_cluster):
+    cluster = make_cluster(binary=release("9c97376"))
+    one, two, three = nodes = cluster.nodes
+    assert changing.keyspace(one, "CREATE r PARTITIONING range") == "OK"
+    with one.connect() as c:
+        run(c, *(f"SET {prefix}:{name} {name}" for prefix in ("r", "free") for name in "anz"))
+    before = changing.contents(one)
+    restart(one, BINARY)
+    changes = ["ALTER r REPLICATION chain", "MERGE r", "CREATE free ADOPT", "DROP r KEEP"]
+    for leader, point in ((two, "m"), (one, "t")):
+        leader.lead()
+        wait_for(lambda leader=leader: cluster.leader("catalog") is leader, "the catalog's leader")
+        wait_for(lambda point=point: changing.keyspace(one, f"SPLIT r {point}") == "OK", "all replicas to be up")
+        for line in changes:
+            reply = changing.keyspace(one, line)
+            # The release refuses in its own words.
+            assert isinstance(reply, Error) and (leader is two or "upgrade all nodes first" in reply), (line, reply)
+    assert changing.starts(one, "r") == [None, b"r:m", b"r:t"]
+    for node in (two, three):
+        restart(node, BINARY)
+    wait_for_newest(nodes)
+    for line in changes:
+        changing.change(one, line)
+    changing.assert_holds(nodes, before)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("event", ["is being split off", "was split off"])
+def test_a_split_that_9c97376_began_is_finished_after_the_upgrade(make_cluster, event):
+    cluster = make_cluster(binary=release("9c97376"))
+    one, *_ = nodes = cluster.nodes
+    assert changing.keyspace(one, "CREATE r PARTITIONING range") == "OK"
+    changing.run(one, "SET r:a 1", "RPUSH r:z 1 2", "ONCE token INCR r:n")
+    changing.add_ballast(one, "r", 16)
+    before, logs = changing.contents(one), changing.Logs(nodes)
+    with one.connect() as c:
+        c.send("KEYSPACE", "SPLIT", "r", "b")
+        logs.wait_for(event)
+        for node in nodes:
+            node.pause()
+    assert event == "was split off" or "was split off" not in logs.text()
+    for node in nodes:
+        node.kill()
+        node.binary = BINARY
+    cluster.start()
+    wait_for_newest(nodes)
+    wait_for(lambda: changing.starts(one, "r") == [None, b"r:b"], "the switch")
+    wait_for(lambda: changing.keyspace(one, "ALTER r REPLICATION chain DRYRUN")[0] == b"keyspace", "the split to end")
+    changing.assert_holds(nodes, before)
+    assert [row["keys"] for row in changing.layout(one, "r")] == [1, len(before) - 1]
+    changing.change(one, "MERGE r")
+    changing.assert_holds(nodes, before)
+    assert changing.run(one, "ONCE token INCR r:n", "GET r:n") == [1, b"1"]
 
 
 def test_a_node_that_joins_during_an_upgrade_with_etcd_can_be_downgraded(make_cluster, tmp_path):
