@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use keypact_protocol::{Context, DraftArena, GroupId, NodeId};
 
 use crate::budgets::Budgets;
+use crate::capacity::copies::SecondCopies;
 use crate::capacity::disks::Disks;
 use crate::capacity::limits::Limits;
 use crate::capacity::usage::Usage;
@@ -79,6 +80,8 @@ pub(crate) struct Shared {
     pub(crate) arena: DraftArena,
     /// The memory used by all replicas' data, as of their last flush.
     pub(crate) used_memory: u64,
+    /// The part of it that limits do not count.
+    pub(crate) second_copies: SecondCopies,
     pub(crate) limits: Limits,
     pub(crate) usage: Usage,
     pub(crate) disks: Disks,
@@ -113,6 +116,7 @@ impl Shared {
             holds: Holds::default(),
             arena: DraftArena::default(),
             used_memory: 0,
+            second_copies: SecondCopies::default(),
             limits: Limits::default(),
             usage: Usage::default(),
             disks: Disks::default(),
@@ -130,7 +134,7 @@ impl Shared {
     #[inline]
     pub(crate) fn counted_memory(&self) -> u64 {
         const EMPTY_NODE_BYTES: u64 = 64;
-        self.used_memory.max(EMPTY_NODE_BYTES)
+        (self.used_memory - self.second_copies.bytes()).max(EMPTY_NODE_BYTES)
     }
 
     /// Frees a reply that nobody waits for any more; a large one in a job.
@@ -165,9 +169,17 @@ impl Shared {
         let keyspace = self.keyspace_name(group);
         match self.partition_number(group) {
             Some((number, count)) => crate::catalog::partition_name(keyspace, number, count),
-            None if self.catalog.group(group).is_some() => format!("{keyspace}/new"),
+            None if self.catalog.group(group).is_some() => {
+                format!("{keyspace}/{}", self.unrouted_copy(group).unwrap_or("new"))
+            }
             None => keyspace.to_owned(),
         }
+    }
+
+    /// `new` for a relocation's target before the switch, and `old` for a retired source.
+    pub(crate) fn unrouted_copy(&self, group: GroupId) -> Option<&'static str> {
+        let relocations = self.catalog.topology().relocations();
+        relocations.is_filling(group).then_some("new").or(relocations.has_retired(group).then_some("old"))
     }
 
     /// A line for the log. One about a group begins with the partition's name.

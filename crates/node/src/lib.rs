@@ -84,9 +84,12 @@ pub mod internal {
     pub use crate::api::invalidation::{Invalidation, Redirect};
     pub use crate::api::job::{Job, JobId};
     pub use crate::capacity::disks::DiskSpace;
+    pub use crate::controller::ChangeStatus;
     pub use crate::jobs::{JOBS_MAX, JobReport};
     pub use crate::memory::{Budget, MemoryReport};
     pub use crate::node::operations::{Save, SaveProgress};
+    pub use crate::node::profile::Claims;
+    pub use crate::node::relocations::RelocationState;
     pub use crate::session::library_source;
     pub use crate::session::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
     pub use crate::wire::blob::Blob;

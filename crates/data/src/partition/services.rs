@@ -43,8 +43,9 @@ impl Partition {
     /// The current figures. O(1).
     pub fn statistics(&self) -> Statistics {
         let (local, deadlines) = (&self.store.local, &self.store.contents.deadlines);
+        let leftovers = if self.store.must_scan_leftovers() { 0 } else { self.store.count_leftovers() };
         Statistics {
-            keys: self.len() as u64,
+            keys: self.len().saturating_sub(leftovers) as u64,
             expires: deadlines.len() as u64,
             average_ttl_ms: deadlines.mean().saturating_sub(local.access_ms.get()),
             hits: local.hits.get(),

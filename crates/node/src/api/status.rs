@@ -168,6 +168,9 @@ pub struct ReplicaReport {
     pub keyspace: String,
     /// The partition's number in its keyspace, as `KEYSPACE INFO` counts. `None` for the catalog and for a partition that is being split off.
     pub partition: Option<u32>,
+    /// While a keyspace changes: `new` if the replica serves no keys yet, `old` if it serves none any more. Totals of keys leave it out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy: Option<&'static str>,
     /// The database that the keyspace belongs to.
     pub database: u8,
     /// The replication protocol.

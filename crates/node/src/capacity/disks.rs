@@ -44,6 +44,8 @@ pub(crate) struct Disks {
     pub(crate) own: DiskSpace,
     /// As last measured, less the snapshot chunks taken since.
     pub(crate) available_bytes: u64,
+    /// The free space above the reserve, if the driver measures it.
+    pub(crate) headroom_bytes: Option<u64>,
     /// The size of the entries taken since the disk became exhausted.
     overdraft_bytes: u64,
     /// Bypassing groups from which this node takes data nevertheless, because catching up frees space.

@@ -352,6 +352,14 @@ impl Policy {
         structure(self) != structure(current) || !self.split_points.is_empty()
     }
 
+    /// How many of a partition's replicas must run for it to accept writes.
+    pub(crate) fn writable_replicas(&self, replicas: usize) -> usize {
+        match self.replication {
+            Replication::Raft => replicas / 2 + 1,
+            _ => usize::from(self.acks).min(replicas.saturating_sub(1)) + 1,
+        }
+    }
+
     /// Whether the copy that a range split makes reaches a disk.
     pub(crate) fn can_split(&self) -> bool {
         self.durability != Durability::None

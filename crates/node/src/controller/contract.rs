@@ -8,9 +8,15 @@ use super::reply::{map, text};
 use crate::catalog::{Atomicity, Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication};
 
 pub(super) fn contract(name: &str, policy: &Policy, replicas: usize) -> Value {
+    let mut fields = vec![("keyspace", text(name)), ("replication", text(policy.replication.name()))];
+    fields.extend(clauses(policy, replicas));
+    fields.push(("refused", text(refused_commands(policy).join(" "))));
+    map(fields)
+}
+
+/// The fields that are prose.
+pub(super) fn clauses(policy: &Policy, replicas: usize) -> Vec<(&'static str, Value)> {
     let mut fields = vec![
-        ("keyspace", text(name)),
-        ("replication", text(policy.replication.name())),
         ("acknowledgement", text(acknowledgement(policy, replicas))),
         ("reads", text(reads(policy))),
         ("loss", text(loss(policy, replicas))),
@@ -25,8 +31,7 @@ pub(super) fn contract(name: &str, policy: &Policy, replicas: usize) -> Value {
     if policy.partitioning == Partitioning::Range {
         fields.push(("splits", text(if policy.can_split() { SPLITS } else { NO_SPLITS })));
     }
-    fields.push(("refused", text(refused_commands(policy).join(" "))));
-    map(fields)
+    fields
 }
 
 const ORDERING: &str = "Pipelined commands of one connection take effect in order within a partition. Across partitions only the replies \
@@ -34,12 +39,12 @@ const ORDERING: &str = "Pipelined commands of one connection take effect in orde
 const CONFLICTS: &str = "The last write to a string or hash field wins. Increments add up, also onto an integer written by SET. Adding a \
     set member wins against removing it. SET, deletion and expiry remove the writes they observed; concurrent writes survive. Of concurrent \
     types, a string hides a hash and a hash hides a set.";
-const SPLITS: &str = "A partition splits above SPLITSIZE or SPLITLOAD. Commands on its upper half wait while that is copied. Any two keys \
-    may end up in different partitions.";
-const NO_SPLITS: &str = "Partitions never split: that needs DURABILITY always or everysec.";
+const SPLITS: &str = "A partition splits above SPLITSIZE or SPLITLOAD, and its parts merge again when they are small and idle. It serves \
+    during the copy, and commands wait only for the switch. Any two keys may end up in different partitions.";
+const NO_SPLITS: &str = "Partitions never split or merge: that needs DURABILITY always or everysec.";
 
 /// Gossip syncs a write before any peer sees it, whatever the policy allows.
-fn durability(policy: &Policy) -> Durability {
+pub(super) fn durability(policy: &Policy) -> Durability {
     match (policy.replication, policy.durability) {
         (Replication::Gossip, _) if policy.acks > 0 => Durability::Always,
         (Replication::Gossip, Durability::None) => Durability::EverySec,
@@ -189,7 +194,7 @@ fn memory(policy: &Policy) -> String {
     }
 }
 
-fn refused_commands(policy: &Policy) -> Vec<String> {
+pub(super) fn refused_commands(policy: &Policy) -> Vec<String> {
     let refused = TABLE.iter().filter(|spec| {
         let support = if policy.replication == Replication::Gossip {
             convergent::support(spec)

@@ -3,6 +3,8 @@
 use keypact_partitioning::range::RangeKey;
 use keypact_resp::Value;
 
+use super::relocation::progress::Board;
+use super::relocation::status::{cancellation, keyspace_fields};
 use super::reply::{integer, map, optional, text};
 use super::survey::Statuses;
 use crate::catalog::{
@@ -12,7 +14,12 @@ use crate::catalog::{
 use crate::services::Services;
 
 pub(super) fn find_keyspace<'a>(catalog: &'a Catalog, name: &[u8]) -> Result<&'a KeyspaceDescriptor, String> {
-    catalog.keyspace_named(name).ok_or_else(|| format!("no such keyspace {}", quoted(name)))
+    catalog.keyspace_named(name).ok_or_else(|| match cancellation(catalog, name) {
+        Some(last) => {
+            format!("no such keyspace {}; its last change was cancelled: {}", quoted(name), last.reason)
+        }
+        None => format!("no such keyspace {}", quoted(name)),
+    })
 }
 
 /// The policy, with the reads that `default` has until an operator chooses them.
@@ -37,8 +44,9 @@ pub(super) fn effective_policy(cx: &Services<'_>, keyspace: &KeyspaceDescriptor)
     (policy, replicas)
 }
 
-fn summary(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Vec<(&'static str, Value)> {
+fn summary(cx: &Services<'_>, board: &Board, keyspace: &KeyspaceDescriptor) -> Vec<(&'static str, Value)> {
     let (policy, replicas) = effective_policy(cx, keyspace);
+    let is_adopting = keyspace.state == KeyspaceState::Adopting;
     let state = match keyspace.state {
         KeyspaceState::Creating => "creating",
         KeyspaceState::Active => "active",
@@ -52,7 +60,7 @@ fn summary(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Vec<(&'static st
         ("prefix", keyspace.prefix().map_or(Value::Null, text)),
         ("replication", text(policy.replication.name())),
         ("partitioning", text(policy.partitioning.name())),
-        ("partitions", integer(keyspace.groups.len())),
+        ("partitions", integer(if is_adopting { policy.partitions as usize } else { keyspace.groups.len() })),
         ("replicas", integer(policy.replicas.map_or(replicas, usize::from))),
         ("acks", optional(policy.replication.is_tunable().then_some(policy.acks.into()))),
         ("reads", text(policy.reads.name())),
@@ -66,20 +74,26 @@ fn summary(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Vec<(&'static st
         fields.push(("splitsize", integer(policy.split_bytes)));
         fields.push(("splitload", integer(policy.split_load)));
     }
+    fields.extend(keyspace_fields(cx, board, keyspace));
     fields
 }
 
-pub(super) fn list(cx: &Services<'_>) -> Value {
+pub(super) fn list(cx: &Services<'_>, board: &Board) -> Value {
     Value::Array(
-        cx.catalog().topology().user_keyspaces().map(|keyspace| map(summary(cx, keyspace))).collect(),
+        cx.catalog().topology().user_keyspaces().map(|keyspace| map(summary(cx, board, keyspace))).collect(),
     )
 }
 
 /// The totals are null if no replica of some partition answered.
-pub(super) fn info(cx: &Services<'_>, keyspace: &KeyspaceDescriptor, statuses: &Statuses) -> Value {
+pub(super) fn info(
+    cx: &Services<'_>,
+    board: &Board,
+    keyspace: &KeyspaceDescriptor,
+    statuses: &Statuses,
+) -> Value {
     let freshest = || keyspace.groups.iter().map(|group| statuses.freshest(*group));
     let groups = keyspace.groups.iter().filter_map(|group| cx.catalog().group(*group));
-    let mut fields = summary(cx, keyspace);
+    let mut fields = summary(cx, board, keyspace);
     fields.push(("keys", optional(freshest().map(|status| Some(status?.keys)).sum())));
     fields.push(("bytes", optional(freshest().map(|status| Some(status?.bytes)).sum())));
     fields.push((

@@ -5,6 +5,7 @@ use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_resp::{Limits, Value, ValueParser, Version};
 use serde::{Deserialize, Serialize};
 
+use super::relocation::capacity::Capacity;
 use super::relocation::report::Report;
 use crate::catalog::repr::{self, Repr};
 use crate::catalog::{Location, Options, Swap, System};
@@ -87,6 +88,14 @@ pub(super) enum Message {
         #[serde(with = "repr")]
         group: GroupId,
         pause_ns: u64,
+    },
+    /// From the catalog's leader, before a relocation.
+    AskCapacity {
+        asked_ns: u64,
+    },
+    Capacity {
+        asked_ns: u64,
+        capacity: Capacity,
     },
 }
 

@@ -8,6 +8,7 @@ mod contract;
 pub(crate) mod failover;
 mod gossip;
 mod group;
+mod guarantees;
 mod info;
 pub(crate) mod join;
 mod leader;
@@ -38,6 +39,9 @@ use members::Members;
 use message::{Message, Request};
 use reconfigure::Reconfiguration;
 use relocation::Copier;
+use relocation::capacity::Capacity;
+use relocation::progress::Board;
+pub use relocation::status::ChangeStatus;
 use requests::{Origin, Requests};
 use survey::{Query, Statuses, Surveys};
 use uplink::{CatalogLeader, Uplink};
@@ -117,6 +121,11 @@ impl Controller {
 
     pub(crate) fn asking(&self) -> &[Member] {
         self.members.asking()
+    }
+
+    /// The running changes of keyspaces.
+    pub(crate) fn changes(&self, shared: &crate::env::Shared, now_ns: u64) -> Vec<ChangeStatus> {
+        relocation::status::all(shared, &self.copier.board, now_ns)
     }
 
     pub(crate) fn execute_order(&mut self, cx: &mut Services<'_>, order: &Order) -> Result<(), OrderRefusal> {
@@ -234,7 +243,7 @@ impl Controller {
         self.drain.flush(cx, self.uplink.leader());
         self.requests.advance(cx, self.uplink.leader());
         for (query, statuses) in self.surveys.take_finished(cx) {
-            let value = answer(cx, &query.command, &statuses).unwrap_or_else(reply::refusal);
+            let value = answer(cx, &self.copier.board, &query.command, &statuses).unwrap_or_else(reply::refusal);
             cx.reply(query.session, query.seq, value);
         }
     }
@@ -278,6 +287,12 @@ impl Controller {
                 leader.iter_mut().for_each(|leader| leader.relocating(cx, from, &reports));
             }
             (Message::SlowWrites { group, pause_ns }, _) => cx.slow_writes(group, pause_ns.min(relocation::PAUSE_NS_MAX)),
+            (Message::AskCapacity { asked_ns }, _) => {
+                Message::Capacity { asked_ns, capacity: Capacity::local(cx) }.send(cx, from)
+            }
+            (Message::Capacity { asked_ns, capacity }, leader) => {
+                leader.iter_mut().for_each(|leader| leader.capacity(from, asked_ns, capacity))
+            }
             (Message::Join { member, ticket }, _) => self.members.join(cx, member, ticket),
             (Message::Rejected { id }, _) => self.requests.rejected(cx, id),
             (Message::Response { id, index, value }, _) => self.requests.answered(id, index, value),
@@ -311,7 +326,7 @@ fn module_request(bytes: Bytes) -> (Request, bool) {
 }
 
 /// Answers a command that does not need the catalog's leader.
-fn answer(cx: &Services<'_>, command: &Command, statuses: &Statuses) -> Result<Value, String> {
+fn answer(cx: &Services<'_>, board: &Board, command: &Command, statuses: &Statuses) -> Result<Value, String> {
     let argument = command.argument(2).unwrap_or_default();
     Ok(match command.spec().name {
         "cluster|slots" => SlotMap::new(cx, statuses).slots(),
@@ -334,8 +349,8 @@ fn answer(cx: &Services<'_>, command: &Command, statuses: &Statuses) -> Result<V
         "cluster|help" => describe::help("cluster"),
         "keyspace|help" => describe::help("keyspace"),
         _ if !cx.catalog().supports(Feature::Keyspaces) => requests::unavailable(cx),
-        "keyspace|list" => info::list(cx),
-        "keyspace|info" => info::info(cx, info::find_keyspace(cx.catalog(), argument)?, statuses),
+        "keyspace|list" => info::list(cx, board),
+        "keyspace|info" => info::info(cx, board, info::find_keyspace(cx.catalog(), argument)?, statuses),
         "keyspace|contract" => {
             let keyspace = info::find_keyspace(cx.catalog(), argument)?;
             let (policy, replicas) = info::effective_policy(cx, keyspace);

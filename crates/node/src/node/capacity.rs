@@ -15,6 +15,12 @@ impl Node {
         self.shared.disks.set_own(space, available_bytes);
     }
 
+    /// Reports the free disk space above the reserve, which the copy of a keyspace must fit in.
+    #[doc(hidden)]
+    pub fn set_disk_headroom(&mut self, bytes: u64) {
+        self.shared.disks.headroom_bytes = Some(bytes);
+    }
+
     /// Whether groups continue without a node whose disk is full. If not, the driver must refuse writes while any disk is full.
     #[doc(hidden)]
     #[must_use]

@@ -197,7 +197,7 @@ impl Node {
         self.shared.used_memory
     }
 
-    /// What `maxmemory` limits: [`Node::used_memory`], but never 0.
+    /// What `maxmemory` limits: [`Node::used_memory`] without the second copy of a keyspace that is changing, and never 0.
     #[must_use]
     pub fn counted_memory(&self) -> u64 {
         self.shared.counted_memory()
@@ -322,6 +322,13 @@ impl Node {
                 .any(has_quorum)
     }
 
+    /// The running changes of keyspaces, with the progress that their copiers last reported to this node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn changes(&self, context: Context) -> Vec<crate::controller::ChangeStatus> {
+        self.controller().changes(&self.shared, context.now_ns)
+    }
+
     /// The state of each local replica, by group.
     #[must_use]
     pub fn replica_reports(&self, context: Context) -> Vec<ReplicaReport> {
@@ -331,6 +338,9 @@ impl Node {
     /// The node's view of itself and the cluster.
     #[must_use]
     pub fn status(&self) -> Status {
+        let serving = || {
+            self.plane.groups.iter().filter(|replica| self.shared.unrouted_copy(replica.group()).is_none())
+        };
         Status {
             cluster: self.config().cluster.clone(),
             node: self.id().0,
@@ -345,8 +355,8 @@ impl Node {
                 .collect(),
             asking: self.asking().iter().map(|member| member.id).collect(),
             groups: self.plane.groups.iter().map(|replica| replica.status(&self.shared)).collect(),
-            keys: self.plane.groups.iter().map(Replica::keys).sum(),
-            memory_bytes: self.plane.groups.iter().map(Replica::memory_bytes).sum(),
+            keys: serving().map(Replica::keys).sum(),
+            memory_bytes: serving().map(Replica::memory_bytes).sum(),
         }
     }
 

@@ -4,6 +4,7 @@ use keypact_data::{EvictionPolicy, transaction};
 use keypact_protocol::RequestId;
 
 use super::Replica;
+use crate::capacity::copies::SecondCopy;
 use crate::capacity::usage::Sample;
 use crate::catalog::{Eviction, KeyspaceDescriptor, KeyspaceId, Replication};
 use crate::env::{Env, MS, Shared};
@@ -19,6 +20,7 @@ const STALLED_NS: u64 = 1_000 * MS;
 pub(super) struct Evictions {
     /// This replica's part of [`Shared::used_memory`].
     accounted_bytes: u64,
+    second_copy: Option<SecondCopy>,
     /// The keyspace whose usage includes `accounted_bytes`.
     counted_in: Option<KeyspaceId>,
     /// The keyspace, if it has a limit.
@@ -51,7 +53,8 @@ impl Shared {
     }
 
     pub(crate) fn eviction_of_group(&self, group: keypact_protocol::GroupId) -> Eviction {
-        self.keyspace_of_group(group).map_or(Eviction::NoEviction, |keyspace| self.eviction_of(keyspace))
+        let keyspace = self.keyspace_of_group(group).filter(|_| self.unrouted_copy(group).is_none());
+        keyspace.map_or(Eviction::NoEviction, |keyspace| self.eviction_of(keyspace))
     }
 
     pub(crate) fn keyspace_of_group(&self, group: keypact_protocol::GroupId) -> Option<&KeyspaceDescriptor> {
@@ -63,6 +66,10 @@ impl Replica {
     /// Follows the keyspace's limit and eviction policy.
     pub(super) fn follow_memory_policy(&mut self, shared: &mut Shared) {
         shared.limits.request_recount();
+        let Evictions { accounted_bytes, second_copy, .. } = &mut self.evictions;
+        shared.second_copies.account(*second_copy, *accounted_bytes, 0);
+        *second_copy = SecondCopy::of(&shared.catalog, self.group);
+        shared.second_copies.account(*second_copy, 0, *accounted_bytes);
         let Some(keyspace) = shared.keyspace_of_group(self.group) else { return };
         self.evictions.limited = (keyspace.policy.max_memory > 0).then_some(keyspace.id);
         self.evictions.sample = None;
@@ -76,6 +83,7 @@ impl Replica {
         let before = core::mem::replace(&mut self.evictions.accounted_bytes, bytes);
         if before != bytes {
             shared.used_memory = shared.used_memory - before + bytes;
+            shared.second_copies.account(self.evictions.second_copy, before, bytes);
             shared.limits.account(self.evictions.counted_in, (before, bytes), shared.counted_memory());
         }
     }
@@ -84,6 +92,11 @@ impl Replica {
     pub(crate) fn count_towards(&mut self, keyspace: Option<KeyspaceId>) -> u64 {
         self.evictions.counted_in = keyspace;
         self.evictions.accounted_bytes
+    }
+
+    /// Whether the node's limit leaves it out, so that evicting its keys would not help.
+    pub(crate) fn is_second_copy(&self) -> bool {
+        self.evictions.second_copy.is_some()
     }
 
     /// Whether its size is that of the partition, give or take the latest writes.

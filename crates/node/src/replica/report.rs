@@ -44,7 +44,7 @@ impl Replica {
         let is_stalled =
             self.stalled_ms(shared, now_ns) >= STALL_TIMEOUTS * shared.options.config.election_timeout_ms;
         let is_member = self.raft().is_none_or(|raft| raft.seat().is_some()) && self.tracks_leader();
-        (is_stalled && is_member && !self.is_bypassed).then(|| {
+        (is_stalled && is_member && !self.is_bypassed && self.is_in_service()).then(|| {
             let name = shared.partition_name(self.group);
             let state = if self.is_installing() { "its snapshot has stalled" } else { "is not catching up" };
             format!("the replica of {name} is behind and {state}")
@@ -55,9 +55,9 @@ impl Replica {
     pub(crate) fn copies(&self, token: Token, shared: &Shared) -> Option<u64> {
         // Only Raft and chain guarantee that an index keeps its entry across terms.
         let is_lost = token.index > 0 && self.adapter.has_lost(token.term, token.index);
-        let has_copy = |peer: &&PeerProgress| {
-            peer.matched >= token.index && shared.peers.is_alive(peer.node) && !is_lost
-        };
+        let index = token.index.max(self.filled_index().min(self.view.commit));
+        let has_copy =
+            |peer: &&PeerProgress| peer.matched >= index && shared.peers.is_alive(peer.node) && !is_lost;
         self.leads().then(|| self.adapter.peers().iter().filter(has_copy).count() as u64)
     }
 
@@ -68,8 +68,9 @@ impl Replica {
         };
         // Before it has followed the write's leader, a replica may have another entry at that index.
         let is_applied = self.applied_index() >= token.index && self.view.term >= token.term;
-        token.index == 0
-            || ((is_applied || tail.term_at(token.index) == Some(token.term))
+        (token.index == 0 && !self.awaits_import())
+            || (token.index > 0
+                && (is_applied || tail.term_at(token.index) == Some(token.term))
                 && !self.adapter.has_lost(token.term, token.index))
     }
 
@@ -89,7 +90,8 @@ impl Replica {
             keyspace: shared.keyspace_name(self.group).to_owned(),
             partition: shared.partition_number(self.group).map(|(number, _)| number as u32),
             database: keyspace.map_or(0, |keyspace| shared.catalog.database_of(keyspace)),
-            replication: keyspace.map_or(founding, |keyspace| keyspace.policy.replication.name()),
+            copy: shared.unrouted_copy(self.group),
+            replication: self.descriptor.as_ref().map_or(founding, |group| group.policy.replication.name()),
             role: view.role,
             term: view.term,
             leader: view.leader.map(|leader| leader.0),

@@ -8,6 +8,29 @@ use super::Services;
 use crate::wire::Token;
 
 impl Services<'_> {
+    /// For the views that a node also gives outside of an event.
+    pub(crate) fn shared(&self) -> &crate::env::Shared {
+        self.env.shared
+    }
+
+    /// The memory of the local data, without the copies that a switch has made redundant.
+    pub(crate) fn lasting_memory(&self) -> u64 {
+        self.env.shared.used_memory - self.env.shared.second_copies.redundant_bytes
+    }
+
+    /// The most data that this node can hold.
+    pub(crate) fn data_limit_bytes(&self) -> u64 {
+        self.env.shared.memory.budget().data
+    }
+
+    pub(crate) fn disk_headroom_bytes(&self) -> Option<u64> {
+        self.env.shared.disks.headroom_bytes
+    }
+
+    pub(crate) fn replica_bytes(&self, group: GroupId) -> u64 {
+        self.replica(group).map_or(0, |replica| replica.memory_bytes())
+    }
+
     /// Starts to track the changes of a local replica's keys. Returns false if it has no replica that could start now.
     pub(crate) fn begin_copy(&mut self, group: GroupId, id: u64, selector: Selector, format: Format) -> bool {
         let Some(replica) = self.plane.groups.get_mut(group) else { return false };
@@ -51,6 +74,11 @@ impl Services<'_> {
     /// Whether the local replica holds clients' commands.
     pub(crate) fn is_held(&self, group: GroupId) -> bool {
         self.replica(group).is_some_and(|replica| replica.is_held())
+    }
+
+    /// Whether keys may have left the local replica's group since the catalog had this revision, or are about to.
+    pub(crate) fn may_have_moved_since(&self, group: GroupId, revision: u64) -> bool {
+        self.replica(group).is_none_or(|replica| replica.may_have_moved_since(revision))
     }
 
     /// The version of a gossip replica that has executed and synced all the commands that it has accepted.

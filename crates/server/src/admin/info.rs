@@ -142,7 +142,7 @@ fn memory(info: &mut Info<'_>) {
     let tails: u64 = info.status.groups.iter().map(|group| group.tail_bytes).sum();
     let buffers: usize =
         clients.iter().map(|c| c.input_bytes().0 + c.input_bytes().1 + c.output_bytes()).sum();
-    let used = core.node.counted_memory();
+    let used = core.node.counted_memory().max(data);
     info.put_bytes("used_memory", used);
     info.put_bytes("used_memory_peak", clients.statistics.counters.peak_memory_bytes.max(used));
     if let Some(usage) = platform::usage() {
@@ -156,6 +156,7 @@ fn memory(info: &mut Info<'_>) {
     info.put("used_memory_dataset", &data);
     info.put_bytes("maxmemory", core.node.options().maxmemory_bytes);
     info.put("maxmemory_policy", &config::eviction(core, info.caller));
+    info.put("mem_not_counted_for_evict", &(used - core.node.counted_memory()));
     info.put("mem_clients_normal", &buffers);
     info.put("number_of_cached_scripts", &sessions.cached_scripts);
     info.put("number_of_functions", &sessions.functions);
@@ -305,7 +306,8 @@ fn keyspace(info: &mut Info<'_>) {
     let statistics: BTreeMap<u64, _> =
         node.partition_statistics().map(|(group, figures)| (group.0, figures)).collect();
     let mut databases: BTreeMap<u8, (u64, u64, u128, u64)> = BTreeMap::new();
-    for replica in node.replica_reports(info.core.context).into_iter().filter(|replica| replica.keys > 0) {
+    let replicas = node.replica_reports(info.core.context).into_iter();
+    for replica in replicas.filter(|replica| replica.keys > 0 && replica.copy.is_none()) {
         let (keys, expires, ttl_sum, hashes) = databases.entry(replica.database).or_default();
         let figures = statistics.get(&replica.group).copied().unwrap_or_default();
         *keys += replica.keys;
@@ -336,5 +338,20 @@ fn keypact(info: &mut Info<'_>) {
         let line =
             format!("term={term},leader={},commit={commit},applied={applied},lag={lag}", leader.unwrap_or(0));
         info.put(&format!("group_{name}"), &line);
+    }
+    let changes = core.node.changes(core.context);
+    info.put("keyspace_changes", &changes.len());
+    for (index, change) in changes.iter().enumerate() {
+        let line = format!(
+            "keyspace={},kind={},phase={},percent={},keys_copied={},bytes_copied={},blocked={}",
+            change.keyspace,
+            change.kind,
+            change.phase,
+            change.percent,
+            change.keys_copied,
+            change.bytes_copied,
+            u8::from(change.obstacle.is_some())
+        );
+        info.put(&format!("change{index}"), &line);
     }
 }

@@ -67,7 +67,9 @@ fn stats(core: &Core) -> Value {
     let ([logs, _, clients, peers], overhead) = (figures.shares, figures.used_bytes());
     let total = data + overhead;
     let peak = core.world.clients.statistics.counters.peak_memory_bytes.max(data) + overhead;
-    let keys: u64 = core.node.replica_reports(core.context).iter().map(|replica| replica.keys).sum();
+    let replicas = core.node.replica_reports(core.context);
+    let keys: u64 =
+        replicas.iter().filter(|replica| replica.copy.is_none()).map(|replica| replica.keys).sum();
     let ratio = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
     let mut fields = vec![
         ("peak.allocated", integer(peak)),

@@ -2,6 +2,7 @@
 
 use keypact_coordination::raft::ChangeRefusal;
 use keypact_data::Command;
+use keypact_node::internal::ChangeStatus;
 use keypact_node::internal::health::{Health, Layout, Observation};
 use keypact_node::{CATALOG, DEFAULT, GroupStatus, Member, Order, OrderRefusal, ReplicaReport, Status};
 use keypact_protocol::{GroupId, NodeId};
@@ -46,6 +47,7 @@ pub(super) struct FullStatus {
     /// Whether a restore is running or was interrupted.
     restoring: bool,
     pub(super) replicas: Vec<ReplicaReport>,
+    pub(super) changes: Vec<ChangeStatus>,
 }
 
 impl FullStatus {
@@ -68,6 +70,7 @@ impl Core {
             disk_full: self.space.level == Level::Full,
             restoring: self.node.is_restoring(),
             replicas: self.node.replica_reports(clock::context()),
+            changes: self.node.changes(clock::context()),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! A node's figures at one moment, as Prometheus wants them.
 
+mod changes;
 mod health;
 
 use std::collections::BTreeMap;
@@ -186,7 +187,8 @@ impl Report {
 
     fn encode_keyspaces(&self, out: &mut Out<'_, '_>) -> fmt::Result {
         let mut totals: BTreeMap<&str, [u64; 3]> = BTreeMap::new();
-        for replica in self.full.replicas.iter().filter(|replica| replica.group != keypact_node::CATALOG.0) {
+        let serving = self.full.replicas.iter().filter(|replica| replica.copy.is_none());
+        for replica in serving.filter(|replica| replica.group != keypact_node::CATALOG.0) {
             let total = totals.entry(&replica.keyspace).or_default();
             *total = [total[0] + replica.keys, total[1] + replica.expires, total[2] + replica.bytes];
         }
@@ -393,6 +395,7 @@ impl Collector for Report {
         self.encode_health(out)?;
         self.encode_groups(out)?;
         self.encode_keyspaces(out)?;
+        self.encode_changes(out)?;
         self.encode_transactions(out)?;
         self.encode_clients(out)?;
         self.encode_memory(out)?;

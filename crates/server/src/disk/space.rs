@@ -167,6 +167,7 @@ impl Core {
             Level::Ample | Level::Low => DiskSpace::Ample,
         };
         self.node.set_disk_space(state, available_bytes);
+        self.node.set_disk_headroom(available_bytes.saturating_sub(reserve_bytes));
         self.world.links.set_own_refusal(state.into());
 
         space.peak_data_bytes = space.peak_data_bytes.max(data_bytes);

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
-use super::relocations::{blueprints, commands};
+use super::relocations::assessment::Assessment;
+use super::relocations::{blueprints, commands, dry_run};
 use super::transfers::{current_leader, displaced_leader, unreported_leader};
 use super::{Shared, moves};
 use crate::catalog::{
@@ -42,15 +43,17 @@ pub(super) struct Decision {
     pub(super) goal: Goal,
     /// The reply if all goes well.
     pub(super) reply: Value,
+    /// Must pass first. The request is then decided again.
+    pub(super) assessment: Option<Box<Assessment>>,
 }
 
 impl Decision {
     pub(super) fn reply(reply: Value) -> Decision {
-        Decision { changes: Vec::new(), goal: Goal::Committed, reply }
+        Decision { changes: Vec::new(), goal: Goal::Committed, reply, assessment: None }
     }
 
     fn change(change: Change, goal: Goal) -> Decision {
-        Decision { changes: vec![change], goal, reply: Value::ok() }
+        Decision { changes: vec![change], goal, ..Decision::reply(Value::ok()) }
     }
 }
 
@@ -109,12 +112,10 @@ pub(super) fn decide(
         }
         (b"rebalance", mode) => Ok(rebalance(cx, shared, Mode::parse(mode)?)),
         (b"drain", [node, mode @ ..]) => drain(catalog, shared, member(catalog, node)?, Mode::parse(mode)?),
-        (b"moves", []) => Ok(Decision::reply(describe_moves(
-            catalog,
-            shared,
-            shared.planner(catalog, None).repair(),
-            false,
-        ))),
+        (b"moves", []) => {
+            let moves = describe_moves(catalog, shared, shared.planner(catalog, None).repair(), false);
+            Ok(Decision::reply(Value::Array([moves, super::relocations::rows(cx, shared)].concat())))
+        }
         (b"nodes", []) => Ok(Decision::reply(describe_nodes(cx, shared))),
         _ => Err("syntax error".to_owned()),
     }
@@ -251,10 +252,9 @@ fn alter(
         policy = policy.for_cluster(shared.planner(catalog, None).nodes())?;
     }
     if options.has("DRYRUN") {
-        return Ok(Decision::reply(map(vec![
-            ("keyspace", text(&keyspace.name)),
-            ("policy", text(policy.to_string())),
-        ])));
+        policy.reads = changed.reads;
+        let nodes = shared.planner(catalog, None).nodes();
+        return Ok(Decision::reply(dry_run::in_place(cx, keyspace, &policy, nodes)));
     }
     Ok(Decision::change(
         Change::Alter { keyspace: keyspace.id, policy, sets_reads: options.has("READS") },
@@ -423,7 +423,7 @@ fn rebalance(cx: &Services<'_>, shared: &mut Shared, mode: Mode) -> Decision {
     }
     let catalog = cx.catalog();
     let planned = shared.planner(catalog, None).rebalance();
-    let mut decision = Decision::reply(describe_moves(catalog, shared, planned.clone(), true));
+    let mut decision = Decision::reply(Value::Array(describe_moves(catalog, shared, planned.clone(), true)));
     if mode == Mode::Run {
         decision.changes = moves::queue(&planned);
         let queued = queued_with(catalog, planned);
@@ -450,7 +450,7 @@ fn drain(catalog: &Catalog, shared: &Shared, node: NodeId, mode: Mode) -> Result
         }
     }
     let planned = planner.repair();
-    let mut decision = Decision::reply(describe_moves(catalog, shared, planned.clone(), false));
+    let mut decision = Decision::reply(Value::Array(describe_moves(catalog, shared, planned.clone(), false)));
     if mode == Mode::Run {
         decision.changes = [vec![Change::Drain(node, true)], moves::queue(&planned)].concat();
     }
@@ -463,7 +463,7 @@ fn queued_with(catalog: &Catalog, planned: Moves) -> BTreeMap<GroupId, Vec<NodeI
 }
 
 /// One row for each partition that is moving, queued or `planned` to, or changing its leader.
-fn describe_moves(catalog: &Catalog, shared: &Shared, planned: Moves, restores_leaders: bool) -> Value {
+fn describe_moves(catalog: &Catalog, shared: &Shared, planned: Moves, restores_leaders: bool) -> Vec<Value> {
     let queued = queued_with(catalog, planned);
     let mut rows = Vec::new();
     for keyspace in catalog.topology().keyspaces() {
@@ -497,10 +497,11 @@ fn describe_moves(catalog: &Catalog, shared: &Shared, planned: Moves, restores_l
                 ("leader", optional(leader.map(|node| node.0))),
                 ("bytes", integer(shared.nodes.bytes(group.id).saturating_mul(added.len() as u64))),
                 ("state", text(state)),
+                ("kind", text("move")),
             ]));
         }
     }
-    Value::Array(rows)
+    rows
 }
 
 fn describe_nodes(cx: &Services<'_>, shared: &Shared) -> Value {

@@ -199,7 +199,7 @@ impl Task {
             let page = scan_page(&reply);
             if has_code(&reply, "NOTEMPTY") || page.is_some_and(|(_, has_keys)| has_keys) {
                 self.failure =
-                    Some(format!("keys with the prefix '{prefix}' already exist in keyspace 'default'"));
+                    Some(format!("keys with the prefix '{prefix}' already exist in keyspace 'default'; ADOPT takes them over"));
             } else if matches!(reply, Value::Error(_)) {
                 job.not_before_ns = cx.now_ns() + RETRY_NS;
                 return true;

@@ -23,11 +23,12 @@ use keypact_resp::Value;
 
 use super::message::{Envelope, Heartbeat, Request};
 use super::placement::Planner;
+use super::relocation::capacity::Capacity;
 use super::relocation::progress::Board;
 use super::relocation::report::Report;
 use super::{MILLISECOND_NS, SECOND_NS, silence_limit_ns};
 use crate::catalog::{
-    Catalog, CatalogCommand, Feature, GroupDescriptor, Keyspace, Layout, Policy, Replication, Swap, Update,
+    Catalog, CatalogCommand, Feature, GroupDescriptor, Keyspace, Layout, Policy, Swap, Update,
 };
 use crate::services::Services;
 use calls::{Call, Calls};
@@ -37,6 +38,7 @@ use nodes::Nodes;
 use operations::Operations;
 use ranges::Ranges;
 use relocations::Relocations;
+use relocations::assessment::Capacities;
 use roles::Roles;
 use subscribers::Subscribers;
 use transfers::Transfers;
@@ -54,6 +56,7 @@ struct Shared {
     roles: Roles,
     transfers: Transfers,
     board: Board,
+    capacities: Capacities,
 }
 
 impl Shared {
@@ -64,10 +67,7 @@ impl Shared {
 
     fn check_writable(&self, policy: &Policy, nodes: &[NodeId]) -> Result<(), String> {
         let alive = nodes.iter().filter(|node| self.nodes.is_alive(**node)).count();
-        let needed = match policy.replication {
-            Replication::Raft => nodes.len() / 2 + 1,
-            _ => usize::from(policy.acks).min(nodes.len().saturating_sub(1)) + 1,
-        };
+        let needed = policy.writable_replicas(nodes.len());
         let refusal =
             || format!("the keyspace needs {needed} running nodes to accept writes, but has {alive}");
         (alive >= needed).then_some(()).ok_or_else(refusal)
@@ -122,6 +122,7 @@ impl Leader {
                 roles: Roles::default(),
                 transfers: Transfers::default(),
                 board: Board::default(),
+                capacities: Capacities::default(),
             },
             subscribers: Subscribers::default(),
             keyspaces: Keyspaces::default(),
@@ -158,6 +159,10 @@ impl Leader {
         self.follow_catalog(cx);
         self.shared.board.record(cx, reports);
         self.relocations.record(from, reports);
+    }
+
+    pub(super) fn capacity(&mut self, from: NodeId, asked_ns: u64, capacity: Capacity) {
+        self.shared.capacities.record(from, asked_ns, capacity);
     }
 
     pub(super) fn request(&mut self, cx: &mut Services<'_>, from: NodeId, id: u64, request: Request) {

@@ -10,13 +10,14 @@ use super::calls::Call;
 use super::keyspaces::Keyspaces;
 use super::moves::new_locations;
 use super::relocations::Relocations;
+use super::relocations::assessment::{Assessment, Verdict};
 use super::transfers::current_leader;
 use super::{STRAGGLER_NS, Shared};
 use crate::catalog::{KeyspaceState, Replication, Update};
-use crate::controller::MILLISECOND_NS;
 use crate::controller::message::{Message, Request};
 use crate::controller::reply::{has_code, refusal};
 use crate::controller::requests::{awaited_progress_ns, uncertain};
+use crate::controller::{MILLISECOND_NS, RESUME_TIMER};
 use crate::services::Services;
 
 /// The most requests in progress, and how many are remembered to recognize a duplicated message.
@@ -28,6 +29,7 @@ type Tasks<'a> = (&'a Keyspaces, &'a Relocations);
 #[derive(Debug)]
 enum Stage {
     Queued,
+    Assessing(Box<Assessment>),
     /// Waits to know that this node still leads.
     Confirming(Call),
     Committing(Vec<Call>, Goal),
@@ -52,6 +54,7 @@ struct Operation {
     /// By then the sender has stopped waiting.
     deadline_ns: u64,
     stage: Stage,
+    is_assessed: bool,
     reply: Value,
 }
 
@@ -82,6 +85,7 @@ impl Operations {
             request,
             deadline_ns,
             stage: Stage::Queued,
+            is_assessed: false,
             reply: Value::ok(),
         });
     }
@@ -166,8 +170,12 @@ impl Operation {
                 return;
             }
         };
-        let Decision { changes, goal, reply } =
+        let Decision { changes, goal, reply, assessment } =
             decision.unwrap_or_else(|reason| Decision::reply(refusal(reason)));
+        if let Some(assessment) = assessment.filter(|_| !self.is_assessed) {
+            self.stage = Stage::Assessing(assessment);
+            return;
+        }
         self.reply = reply;
         self.stage = match goal {
             Goal::Committed if changes.is_empty() => Stage::Done { index: cx.catalog().applied_index() },
@@ -181,6 +189,17 @@ impl Operation {
     fn next_stage(&mut self, cx: &mut Services<'_>, shared: &mut Shared, tasks: Tasks<'_>) -> Option<Stage> {
         let (index, revision) = (cx.catalog().applied_index(), cx.catalog().revision());
         match &mut self.stage {
+            Stage::Assessing(assessment) => Some(match assessment.advance(cx, shared)? {
+                Verdict::Proceed => {
+                    self.is_assessed = true;
+                    cx.set_timer_no_later(RESUME_TIMER, cx.now_ns() + 1);
+                    Stage::Queued
+                }
+                Verdict::Reply(reply) => {
+                    self.reply = reply;
+                    Stage::Done { index }
+                }
+            }),
             Stage::Confirming(call) => {
                 Some(if shared.calls.poll(*call)?.is_ok() { Stage::Done { index } } else { Stage::Rejected })
             }

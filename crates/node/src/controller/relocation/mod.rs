@@ -2,10 +2,12 @@
 //!
 //! The decisions are made at the catalog's leader (`leader/relocations`). Reports are repeated, so any may be lost.
 
+pub(super) mod capacity;
 mod copy;
 mod outbox;
 pub(super) mod progress;
 pub(super) mod report;
+pub(super) mod status;
 mod throttle;
 
 use std::collections::BTreeMap;
@@ -26,8 +28,6 @@ use crate::services::Services;
 
 /// Marks the tags of imports. Those of the catalog's leader begin with its term.
 const TAG: u64 = 1 << 62;
-/// The most that one turn copies, of all sources together.
-const TURN_BYTES: usize = 64 << 10;
 /// The most sources of one relocation whose first pass runs at a time. The others track no changes yet.
 const FIRST_PASSES_MAX: usize = 2;
 /// How often a source is asked for new changes, and during a fence.
@@ -61,6 +61,7 @@ pub(super) struct Copier {
     last_tag: u64,
     /// The source that had the last turn.
     last_source: u64,
+    next_turn_ns: u64,
     /// The relocations as of this catalog revision, once they are past their preparation.
     relocations: (u64, Vec<Relocation>),
     pub(super) board: Board,
@@ -100,8 +101,12 @@ impl Copier {
         if self.attempts.is_empty() {
             return;
         }
-        let has_more = self.copy(cx);
-        let mut poll_ns = if has_more { 1 } else { REPORT_NS };
+        let is_paused = cx.now_ns() < self.next_turn_ns;
+        let has_more = is_paused || self.copy(cx);
+        if has_more && !is_paused {
+            self.next_turn_ns = cx.now_ns() + cx.options().copy_pause_ns;
+        }
+        let mut poll_ns = if has_more { (self.next_turn_ns - cx.now_ns()).max(1) } else { REPORT_NS };
         for relocation in &self.relocations.1 {
             let attempt = self.attempts.get_mut(&relocation.attempt()).expect("each relocation has one");
             for (source, copy) in &mut attempt.copies {
@@ -143,7 +148,7 @@ impl Copier {
             turns.extend(sources.map(|source| (*source, relocation)));
         }
         turns.sort_unstable_by_key(|(source, _)| (source.0 <= self.last_source, *source));
-        let (mut budget, mut has_more) = (TURN_BYTES, false);
+        let (mut budget, mut has_more) = (cx.options().copy_turn_bytes, false);
         for (source, relocation) in turns {
             let Attempt { targets, copies, .. } =
                 self.attempts.get_mut(&relocation.attempt()).expect("it was just listed");
@@ -202,7 +207,10 @@ impl Attempt {
         }
         let outcomes =
             self.copies.iter().filter_map(|(group, copy)| Some((*group, copy.outcome(self.fence)?)));
-        let for_leader = outcomes.chain(filled_targets(cx, relocation));
+        // Once the sources are fenced, the switch frees their memory as soon as a cancel would free that of the targets.
+        let exhaustion = capacity::exhaustion(cx, relocation).filter(|_| self.fence.is_none());
+        let exhaustion = exhaustion.map(|reason| (relocation.targets[0], Finding::Failed(Some(reason))));
+        let for_leader = outcomes.chain(filled_targets(cx, relocation)).chain(exhaustion);
         let mut found: Vec<_> =
             for_leader.filter_map(|(group, finding)| Some((leader?, group, finding))).collect();
         found.retain(|(_, group, finding)| {

@@ -3,7 +3,7 @@
 use keypact_protocol::GroupId;
 
 use crate::capacity;
-use crate::catalog::KeyspaceDescriptor;
+use crate::catalog::{KeyspaceDescriptor, Purpose};
 use crate::env::{Env, Shared};
 use crate::groups::Groups;
 
@@ -12,8 +12,11 @@ pub(super) fn counted_groups<'a>(
     keyspace: &'a KeyspaceDescriptor,
     shared: &Shared,
 ) -> impl Iterator<Item = GroupId> + use<'a> {
-    let copy = shared.catalog.topology().split().map(|split| split.target);
-    keyspace.groups.iter().copied().filter(move |group| Some(*group) != copy)
+    let topology = shared.catalog.topology();
+    let splits = topology.relocations().iter().filter(|each| matches!(each.purpose, Purpose::Split { .. }));
+    let copies: Vec<GroupId> =
+        splits.map(|split| split.targets[0]).chain(topology.split().map(|split| split.target)).collect();
+    keyspace.groups.iter().copied().filter(move |group| !copies.contains(group))
 }
 
 /// The size of a partition that has no current replica here. Without reports, it is taken to use an equal share of the limit.

@@ -97,7 +97,7 @@ impl Sampler {
         let buckets: Vec<(u64, u64)> = self.latency_us.iter().map(added).collect();
         let cpu_used = self.cpu_seconds.zip(before.cpu_seconds).map(|(now, before)| now - before);
         let mut replicas = core.node.replica_reports(context);
-        replicas.retain(|replica| replica.group != keypact_node::CATALOG.0);
+        replicas.retain(|replica| replica.group != keypact_node::CATALOG.0 && replica.copy.is_none());
         Sample {
             commands_per_second: rate(self.commands, before.commands),
             errors_per_second: rate(self.errors, before.errors),

@@ -3,6 +3,7 @@
 use keypact_partitioning::range::RangeKey;
 use keypact_resp::Value;
 
+use super::assessment::Assessment;
 use super::blueprints;
 use super::task::unreachable_replica;
 use crate::catalog::{
@@ -13,7 +14,7 @@ use crate::controller::MILLISECOND_NS;
 use crate::controller::info::stored_policy;
 use crate::controller::leader::Shared;
 use crate::controller::leader::admin::{Decision, Goal};
-use crate::controller::reply::{integer, map, text};
+use crate::controller::relocation::capacity::must_fit;
 use crate::replica::keeps_own_state;
 use crate::services::Services;
 
@@ -78,13 +79,9 @@ pub(in crate::controller::leader) fn begin(
         }
         _ => blueprint.keyspace.clone(),
     };
-    if is_dry_run {
-        return Ok(Decision::reply(map(vec![
-            ("keyspace", text(subject)),
-            ("policy", text(blueprint.layout.policy.to_string())),
-            ("bytes", integer(sources.iter().map(|source| shared.nodes.bytes(*source)).sum::<u64>())),
-        ])));
-    }
+    let assessment = must_fit(&blueprint.purpose)
+        .then(|| Box::new(Assessment::new(cx, (blueprint.clone(), sources), subject.clone(), is_dry_run)));
+    assert!(assessment.is_some() || !is_dry_run, "a dry run ends with its assessment");
     let awaited = Awaited {
         subject,
         first_id: catalog.topology().next_relocation(),
@@ -92,7 +89,7 @@ pub(in crate::controller::leader) fn begin(
         until_ns: cx.now_ns() + cx.options().command_timeout_ms / 2 * MILLISECOND_NS,
     };
     let change = Change::Relocate(RelocationStep::Begin(Box::new(blueprint)));
-    Ok(Decision { changes: vec![change], goal: Goal::Relocated(awaited), reply: Value::ok() })
+    Ok(Decision { changes: vec![change], goal: Goal::Relocated(awaited), reply: Value::ok(), assessment })
 }
 
 /// `KEYSPACE ALTER name CANCEL`.
@@ -107,7 +104,7 @@ pub(in crate::controller::leader) fn cancel(
     if changes.is_empty() {
         return Err(format!("no change of keyspace '{}' is in progress", keyspace.name));
     }
-    Ok(Decision { changes, goal: Goal::Committed, reply: Value::ok() })
+    Ok(Decision { changes, ..Decision::reply(Value::ok()) })
 }
 
 /// `KEYSPACE CREATE name ADOPT`.

@@ -1,15 +1,19 @@
 //! Drives the relocations in the catalog, and begins splits and merges when range partitions need them.
 
+pub(super) mod assessment;
 pub(super) mod blueprints;
 pub(super) mod commands;
+pub(super) mod dry_run;
 mod evidence;
 mod round;
+mod rows;
 mod task;
 
 use std::collections::BTreeMap;
 
 use keypact_protocol::NodeId;
 
+pub(super) use self::rows::rows;
 use self::task::Task;
 pub(super) use self::task::obstacle;
 use super::Shared;

@@ -1,0 +1,104 @@
+//! How the contracts of two policies differ.
+
+use std::collections::BTreeMap;
+
+use keypact_resp::Value;
+
+use super::contract::{clauses, durability, refused_commands};
+use super::reply::{map, text};
+use crate::catalog::{Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication};
+
+/// A policy as it is applied, and the replicas of each partition.
+type Terms<'a> = (&'a Policy, usize);
+
+/// Every guarantee that some policy gives, and whether this one does.
+fn guarantees((policy, replicas): Terms<'_>) -> [(&'static str, bool); 14] {
+    let has_log = policy.replication != Replication::Gossip;
+    let is_range = policy.partitioning == Partitioning::Range;
+    let is_whole = has_log && !is_range && policy.partitions == 1;
+    let is_replicated = replicas > 1 && (!policy.replication.is_tunable() || policy.acks > 0);
+    let is_linearizable = match policy.reads {
+        ReadPolicy::Lease | ReadPolicy::ReadIndex | ReadPolicy::Tail | ReadPolicy::Any => true,
+        ReadPolicy::Leader => policy.is_synchronous() || replicas == 1,
+        ReadPolicy::Local | ReadPolicy::Stale => false,
+    };
+    [
+        ("Reads are linearizable: they see every acknowledged write.", is_linearizable),
+        ("Reads are correct whatever the clocks do.", policy.reads == ReadPolicy::ReadIndex),
+        ("An acknowledged write survives the loss of a node.", is_replicated),
+        (
+            "An acknowledged write is on disk, and survives a crash of all nodes.",
+            durability(policy) == Durability::Always,
+        ),
+        (
+            "The writes to a key have one order, so that conditions such as SET NX and WATCH can be used.",
+            has_log,
+        ),
+        ("Keys can hold lists, sorted sets and streams, and scripts can run.", has_log),
+        ("ONCE applies a repeated write only once.", has_log),
+        ("Transactions can span partitions and keyspaces.", policy.supports_transactions()),
+        (
+            "MULTI and multi-key commands are atomic over all keys of the keyspace.",
+            is_whole || policy.supports_transactions(),
+        ),
+        (
+            "A script or blocking command can use any keys of the keyspace, and a script also undeclared ones.",
+            is_whole,
+        ),
+        ("Keys with the same {tag} share a partition.", !is_range),
+        ("KEYRANGE lists keys in order.", is_range),
+        ("Every replica accepts writes during a network partition.", !has_log && policy.acks == 0),
+        ("No key is evicted.", policy.eviction == Eviction::NoEviction),
+    ]
+}
+
+/// What `from` guarantees and `to` does not.
+fn given_up(from: Terms<'_>, to: Terms<'_>) -> Value {
+    let pairs = guarantees(from).into_iter().zip(guarantees(to));
+    let mut lost: Vec<Value> = pairs
+        .filter(|((_, had), (_, has))| *had && !has)
+        .map(|((guarantee, _), _)| text(guarantee))
+        .collect();
+    if from.1 > to.1 {
+        lost.push(text(format!("Each partition has {} replicas rather than {}.", from.1, to.1)));
+    }
+    Value::Array(lost)
+}
+
+/// The commands that `from` serves and `to` refuses.
+fn refused(from: Terms<'_>, to: Terms<'_>) -> Value {
+    let already = refused_commands(from.0);
+    Value::Array(
+        refused_commands(to.0).into_iter().filter(|name| !already.contains(name)).map(text).collect(),
+    )
+}
+
+pub(super) struct Difference<'a> {
+    pub(super) before: Terms<'a>,
+    pub(super) after: Terms<'a>,
+}
+
+impl Difference<'_> {
+    pub(super) fn fields(&self) -> [(&'static str, Value); 5] {
+        [
+            ("guarantees_lost", given_up(self.before, self.after)),
+            ("guarantees_gained", given_up(self.after, self.before)),
+            ("commands_refused", refused(self.before, self.after)),
+            ("commands_allowed", refused(self.after, self.before)),
+            ("contract", self.changed_clauses()),
+        ]
+    }
+
+    /// The fields of `KEYSPACE CONTRACT` whose text changes.
+    fn changed_clauses(&self) -> Value {
+        let mut before: BTreeMap<_, _> = clauses(self.before.0, self.before.1).into_iter().collect();
+        let after = clauses(self.after.0, self.after.1).into_iter();
+        let mut rows: Vec<_> = after.map(|(name, after)| (name, before.remove(name), Some(after))).collect();
+        rows.extend(before.into_iter().map(|(name, before)| (name, Some(before), None)));
+        let row = |(name, before, after): (&str, Option<Value>, Option<Value>)| {
+            let (before, after) = (before.unwrap_or(Value::Null), after.unwrap_or(Value::Null));
+            map(vec![("clause", text(name)), ("before", before), ("after", after)])
+        };
+        Value::Array(rows.into_iter().filter(|(_, before, after)| before != after).map(row).collect())
+    }
+}

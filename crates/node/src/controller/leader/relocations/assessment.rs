@@ -1,0 +1,240 @@
+//! Finds out, before a relocation begins, how much it copies and whether that fits.
+//!
+//! The leaders' samples are seconds old, so the sources and nodes are asked. Only what does not answer in time is judged by its sample.
+
+use std::collections::BTreeMap;
+
+use keypact_data::relocation;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::dry_run;
+use super::round::Round;
+use crate::catalog::{Blueprint, Eviction, Partitioning, Policy, Purpose, Replication, Span};
+use crate::controller::MILLISECOND_NS;
+use crate::controller::leader::Shared;
+use crate::controller::message::Message;
+use crate::controller::relocation::capacity::{Capacity, size};
+use crate::controller::reply::{has_code, refusal};
+use crate::replica::keeps_own_state;
+use crate::services::Services;
+
+/// How often a node is asked for its capacity.
+const ASK_NS: u64 = 200 * MILLISECOND_NS;
+/// What a key takes in gossip beyond its size in a logged partition.
+const GOSSIP_KEY_BYTES: u64 = 200;
+
+/// The latest capacity that each node has reported, with the time of the question.
+#[derive(Debug, Default)]
+pub(in crate::controller::leader) struct Capacities(BTreeMap<NodeId, (u64, Capacity)>);
+
+impl Capacities {
+    pub(in crate::controller::leader) fn record(&mut self, node: NodeId, asked_ns: u64, capacity: Capacity) {
+        self.0.insert(node, (asked_ns, capacity));
+    }
+
+    fn since(&self, node: NodeId, since_ns: u64) -> Option<Capacity> {
+        self.0.get(&node).filter(|(asked_ns, _)| *asked_ns >= since_ns).map(|(_, capacity)| *capacity)
+    }
+}
+
+/// One node's part in the copy.
+#[derive(Debug)]
+pub(super) struct Need {
+    pub(super) node: NodeId,
+    pub(super) bytes: u64,
+    /// `None` if it did not answer.
+    pub(super) capacity: Option<Capacity>,
+}
+
+impl Need {
+    pub(super) fn shortage(&self) -> Option<String> {
+        self.capacity?.shortage(self.node.0, self.bytes)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Estimate {
+    pub(super) sources: usize,
+    pub(super) keys: u64,
+    /// Of one copy, in the sources' form.
+    pub(super) bytes: u64,
+    pub(super) needs: Vec<Need>,
+    /// Why the relocation would be refused.
+    pub(super) refusal: Option<String>,
+    pub(super) notes: Vec<String>,
+}
+
+pub(in crate::controller::leader) enum Verdict {
+    Proceed,
+    Reply(Value),
+}
+
+#[derive(Debug)]
+pub(in crate::controller::leader) struct Assessment {
+    blueprint: Blueprint,
+    subject: String,
+    sources: Vec<GroupId>,
+    is_dry_run: bool,
+    began_ns: u64,
+    next_ask_ns: u64,
+    estimates: Round,
+    /// The moving keys and their bytes.
+    sizes: BTreeMap<GroupId, (u64, u64)>,
+    /// A relocation makes these checks itself, so only a dry run has any.
+    checks: Round,
+    unsupported: Option<String>,
+}
+
+impl Assessment {
+    pub(super) fn new(
+        cx: &Services<'_>,
+        (blueprint, sources): (Blueprint, Vec<GroupId>),
+        subject: String,
+        is_dry_run: bool,
+    ) -> Assessment {
+        let (mut estimates, mut checks) = (Round::default(), Round::default());
+        let selector = blueprint.purpose.selector();
+        for source in sources.iter().filter_map(|id| cx.catalog().group(*id)) {
+            estimates.push(source.id, relocation::estimate(&selector));
+            if is_dry_run
+                && blueprint.layout.policy.replication == Replication::Gossip
+                && !keeps_own_state(source)
+            {
+                checks.push(source.id, relocation::check(&selector));
+            }
+        }
+        Assessment {
+            blueprint,
+            subject,
+            sources,
+            is_dry_run,
+            began_ns: cx.now_ns(),
+            next_ask_ns: 0,
+            estimates,
+            sizes: BTreeMap::new(),
+            checks,
+            unsupported: None,
+        }
+    }
+
+    /// `None` while it waits for answers.
+    pub(in crate::controller::leader) fn advance(
+        &mut self,
+        cx: &mut Services<'_>,
+        shared: &mut Shared,
+    ) -> Option<Verdict> {
+        self.estimates.advance(cx, &mut shared.calls, &mut |source, reply| {
+            let Value::Array(figures) = reply else { return false };
+            let [Value::Integer(keys), Value::Integer(bytes)] = figures[..] else { return false };
+            self.sizes.insert(source, (keys.unsigned_abs(), bytes.unsigned_abs()));
+            true
+        });
+        self.checks.advance(cx, &mut shared.calls, &mut |_, reply| match reply {
+            Value::Error(error) if has_code(reply, "UNSUPPORTED") => {
+                self.unsupported = Some(error.message.to_string());
+                true
+            }
+            _ => !matches!(reply, Value::Error(_)),
+        });
+        let members = cx.roster().nodes().iter().map(crate::Member::node_id);
+        let is_awaited = |node: &NodeId| {
+            shared.nodes.is_alive(*node) && shared.capacities.since(*node, self.began_ns).is_none()
+        };
+        let awaited: Vec<NodeId> = members.filter(is_awaited).collect();
+        if cx.now_ns() >= self.next_ask_ns {
+            self.next_ask_ns = cx.now_ns() + ASK_NS;
+            awaited.iter().for_each(|node| Message::AskCapacity { asked_ns: cx.now_ns() }.send(cx, *node));
+        }
+        // The rest of the request's time is for the relocation's start.
+        let patience_ms = cx.options().command_timeout_ms / if self.is_dry_run { 2 } else { 4 };
+        let is_complete = awaited.is_empty() && self.estimates.len() + self.checks.len() == 0;
+        if !is_complete && cx.now_ns() < self.began_ns + patience_ms * MILLISECOND_NS {
+            return None;
+        }
+        let estimate = self.estimate(cx, shared);
+        Some(match estimate.refusal {
+            _ if self.is_dry_run => {
+                Verdict::Reply(dry_run::of_relocation(cx, &self.blueprint, &self.subject, estimate))
+            }
+            Some(reason) => {
+                Verdict::Reply(refusal(format!("keyspace '{}' was not changed: {reason}", self.subject)))
+            }
+            None => Verdict::Proceed,
+        })
+    }
+
+    fn estimate(&self, cx: &Services<'_>, shared: &Shared) -> Estimate {
+        let mut estimate = Estimate { sources: self.sources.len(), ..Estimate::default() };
+        let Blueprint { spans, layout, .. } = &self.blueprint;
+        let mut targets = vec![0_u64; spans.len()];
+        for source in self.sources.iter().filter_map(|id| cx.catalog().group(*id)) {
+            let sampled = || shared.nodes.sample(source.id).map(|each| (each.status.keys, each.status.bytes));
+            let (keys, bytes) = self.sizes.get(&source.id).copied().or_else(sampled).unwrap_or_default();
+            (estimate.keys, estimate.bytes) = (estimate.keys + keys, estimate.bytes + bytes);
+            let enters_gossip = layout.policy.replication == Replication::Gossip && !keeps_own_state(source);
+            let bytes = bytes + if enters_gossip { keys * GOSSIP_KEY_BYTES } else { 0 };
+            let fed = fed_targets((&source.policy, &source.span), &layout.policy, spans);
+            let share = bytes.div_ceil(fed.len().max(1) as u64);
+            targets[fed].iter_mut().for_each(|target| *target += share);
+        }
+        let mut nodes: BTreeMap<NodeId, u64> = BTreeMap::new();
+        for (bytes, placed) in targets.iter().zip(&layout.nodes) {
+            placed.iter().for_each(|node| *nodes.entry(*node).or_default() += bytes);
+        }
+        let need =
+            |(node, bytes)| Need { node, bytes, capacity: shared.capacities.since(node, self.began_ns) };
+        estimate.needs = nodes.into_iter().map(need).collect();
+        if self.estimates.len() + self.checks.len() > 0 {
+            estimate
+                .notes
+                .push("Some partitions did not answer in time, so their part is uncertain.".to_owned());
+        }
+        let over_limit = self.check_maxmemory(cx, &mut estimate);
+        estimate.refusal = self
+            .unsupported
+            .clone()
+            .or(over_limit)
+            .or_else(|| estimate.needs.iter().find_map(Need::shortage));
+        estimate
+    }
+
+    /// Keys must not get under a limit that they exceed, unless it evicts. A keyspace may be full at the limit that it has.
+    fn check_maxmemory(&self, cx: &Services<'_>, estimate: &mut Estimate) -> Option<String> {
+        let Blueprint { purpose, keyspace, layout, .. } = &self.blueprint;
+        let limit = layout.policy.max_memory;
+        let current = cx.catalog().keyspace_named(keyspace.as_bytes()).map_or(0, |it| it.policy.max_memory);
+        let is_new = match purpose {
+            Purpose::Alter => current == 0 || limit < current,
+            Purpose::Adopt { .. } | Purpose::Return(_) => true,
+            Purpose::Split { .. } | Purpose::Merge { .. } => false,
+        };
+        if !is_new || limit == 0 || estimate.bytes <= limit {
+            return None;
+        }
+        let figures = format!(
+            "the keys take {}, and MAXMEMORY of '{keyspace}' is {}",
+            size(estimate.bytes),
+            size(limit)
+        );
+        if layout.policy.chosen_eviction().unwrap_or(cx.options().maxmemory_policy) == Eviction::NoEviction {
+            return Some(format!("the change does not fit in memory: {figures}"));
+        }
+        estimate.notes.push(format!("Keys will be evicted after the switch: {figures}."));
+        None
+    }
+}
+
+/// The positions of the targets over which a source's keys are presumed to spread evenly.
+fn fed_targets((from, span): (&Policy, &Span), to: &Policy, targets: &[Span]) -> core::ops::Range<usize> {
+    match span {
+        Span::Range { start, end } if to.partitioning == Partitioning::Range && from.order == to.order => {
+            let ends_before =
+                |target: &Span| matches!(target, Span::Range { end: Some(end), .. } if end <= start);
+            let begins_before = |target: &Span| matches!(target, Span::Range { start, .. } if end.as_ref().is_none_or(|end| start < end));
+            let first = targets.partition_point(ends_before);
+            first..targets.partition_point(begins_before).max(first)
+        }
+        _ => 0..targets.len(),
+    }
+}

@@ -1,0 +1,102 @@
+//! The reply to `DRYRUN`: what a change copies, whether it fits, and how the contract changes.
+
+use keypact_resp::Value;
+
+use super::assessment::{Estimate, Need};
+use crate::catalog::{
+    Blueprint, DEFAULT_KEYSPACE, Eviction, KeyspaceDescriptor, Policy, Purpose, Replication,
+};
+use crate::controller::guarantees::Difference;
+use crate::controller::info::{effective_policy, stored_policy};
+use crate::controller::reply::{integer, map, optional, text};
+use crate::services::Services;
+
+/// What `REPLICAS auto` aims at.
+const AUTOMATIC_REPLICAS: usize = 3;
+
+pub(super) fn of_relocation(
+    cx: &Services<'_>,
+    blueprint: &Blueprint,
+    subject: &str,
+    mut estimate: Estimate,
+) -> Value {
+    let Blueprint { purpose, layout, spans, .. } = blueprint;
+    let named = cx.catalog().keyspace_named(subject.as_bytes());
+    let current = named.or(cx.catalog().keyspace(DEFAULT_KEYSPACE)).expect("`default` cannot be dropped");
+    match purpose {
+        Purpose::Adopt { .. } => estimate.notes.extend([
+            "In a large partition, the keys with the prefix are counted from a sample.".to_owned(),
+            "Scripts and blocking commands can no longer use these keys together with those of 'default'."
+                .to_owned(),
+        ]),
+        Purpose::Return(_) => estimate
+            .notes
+            .push("All keys of 'default' are copied too, and are included in the figures.".to_owned()),
+        Purpose::Alter | Purpose::Split { .. } | Purpose::Merge { .. } => {}
+    }
+    let replicas = layout.nodes.iter().map(Vec::len).min().unwrap_or(0);
+    reply(cx, (subject, purpose.name()), current, (&layout.policy, replicas), (estimate, spans.len()))
+}
+
+/// A change that takes effect in the existing partitions. `nodes` can hold replicas.
+pub(in crate::controller::leader) fn in_place(
+    cx: &Services<'_>,
+    keyspace: &KeyspaceDescriptor,
+    policy: &Policy,
+    nodes: usize,
+) -> Value {
+    let (mut estimate, (_, current)) = (Estimate::default(), effective_policy(cx, keyspace));
+    let replicas = match policy.replicas {
+        _ if policy.replicas == keyspace.policy.replicas => current,
+        Some(replicas) => usize::from(replicas),
+        None => AUTOMATIC_REPLICAS.max(usize::from(policy.acks) + 1).min(nodes),
+    };
+    if replicas > current {
+        estimate
+            .notes
+            .push("Each new replica receives its partition by a move; see KEYSPACE MOVES.".to_owned());
+    }
+    reply(cx, (&keyspace.name, "alter"), keyspace, (policy, replicas), (estimate, 0))
+}
+
+fn reply(
+    cx: &Services<'_>,
+    (name, kind): (&str, &str),
+    current: &KeyspaceDescriptor,
+    (policy, replicas): (&Policy, usize),
+    (estimate, new_partitions): (Estimate, usize),
+) -> Value {
+    let (before, mut after) = (effective_policy(cx, current), policy.clone());
+    after.eviction = match policy.replication {
+        Replication::Gossip => Eviction::NoEviction,
+        _ => policy.chosen_eviction().unwrap_or(cx.options().maxmemory_policy),
+    };
+    let mut fields = vec![
+        ("keyspace", text(name)),
+        ("kind", text(kind)),
+        ("current_policy", text(stored_policy(cx, current).to_string())),
+        ("policy", text(policy.to_string())),
+        ("partitions", integer(estimate.sources)),
+        ("new_partitions", integer(new_partitions)),
+        ("keys", integer(estimate.keys)),
+        ("bytes", integer(estimate.bytes)),
+        ("memory_needed_bytes", integer(estimate.needs.iter().map(|need| need.bytes).max().unwrap_or(0))),
+        ("nodes", Value::Array(estimate.needs.iter().map(node).collect())),
+        ("possible", Value::Boolean(estimate.refusal.is_none())),
+        ("refusal", estimate.refusal.map_or(Value::Null, text)),
+    ];
+    fields.extend(Difference { before: (&before.0, before.1), after: (&after, replicas) }.fields());
+    fields.push(("notes", Value::Array(estimate.notes.into_iter().map(text).collect())));
+    map(fields)
+}
+
+fn node(need: &Need) -> Value {
+    map(vec![
+        ("node", integer(need.node.0)),
+        ("needed_bytes", integer(need.bytes)),
+        ("used_bytes", optional(need.capacity.map(|capacity| capacity.used_bytes))),
+        ("limit_bytes", optional(need.capacity.and_then(|capacity| capacity.limit_bytes))),
+        ("free_disk_bytes", optional(need.capacity.and_then(|capacity| capacity.disk_bytes))),
+        ("fits", need.capacity.map_or(Value::Null, |_| Value::Boolean(need.shortage().is_none()))),
+    ])
+}

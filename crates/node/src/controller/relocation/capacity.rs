@@ -1,0 +1,93 @@
+//! How much of a second copy a node can hold.
+
+use serde::{Deserialize, Serialize};
+
+use crate::catalog::{Purpose, Relocation};
+use crate::services::Services;
+
+/// A disk that fills up is blamed on a copy only from this size on.
+const DISK_SUSPECT_BYTES: u64 = 1 << 20;
+/// The copy is in the log and in a checkpoint for a while.
+const DISK_FACTOR: u64 = 2;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(in crate::controller) struct Capacity {
+    /// The node's data, including the copies that are being made, but not those that are about to be dropped.
+    pub(in crate::controller) used_bytes: u64,
+    /// The most data that it can hold, if it knows a limit.
+    pub(in crate::controller) limit_bytes: Option<u64>,
+    /// Otherwise the limit follows from the memory of the machine or cgroup.
+    is_maxmemory: bool,
+    /// The free disk space above the reserve, if it is measured.
+    pub(in crate::controller) disk_bytes: Option<u64>,
+}
+
+impl Capacity {
+    pub(in crate::controller) fn local(cx: &Services<'_>) -> Capacity {
+        let (options, limit_bytes) = (cx.options(), cx.data_limit_bytes());
+        Capacity {
+            used_bytes: cx.lasting_memory(),
+            limit_bytes: (options.maxmemory_bytes > 0 || options.memory_limit_bytes > 0)
+                .then_some(limit_bytes),
+            is_maxmemory: limit_bytes == options.maxmemory_bytes,
+            disk_bytes: cx.disk_headroom_bytes(),
+        }
+    }
+
+    fn describe_limit(&self, limit_bytes: u64) -> String {
+        match self.is_maxmemory {
+            true => format!("its maxmemory is {}", size(limit_bytes)),
+            false => format!("its memory allows {} of data", size(limit_bytes)),
+        }
+    }
+
+    /// Why a copy of this size does not fit on the node.
+    pub(in crate::controller) fn shortage(&self, node: u64, bytes: u64) -> Option<String> {
+        let is_exceeded = |limit: &u64| bytes > 0 && self.used_bytes.saturating_add(bytes) > *limit;
+        if let Some(limit) = self.limit_bytes.filter(is_exceeded) {
+            let (needed, used, limit) = (size(bytes), size(self.used_bytes), self.describe_limit(limit));
+            return Some(format!(
+                "the change does not fit in memory: node {node} needs {needed} for the second copy, uses {used}, and {limit}"
+            ));
+        }
+        let needed = bytes.saturating_mul(DISK_FACTOR);
+        let free = self.disk_bytes.filter(|free| needed > *free)?;
+        let (needed, free) = (size(needed), size(free));
+        Some(format!(
+            "the change does not fit on disk: node {node} needs {needed}, and has {free} free above its reserve"
+        ))
+    }
+}
+
+/// Splits keep partitions small, so they go on near a limit, like the merges that undo them.
+pub(in crate::controller) fn must_fit(purpose: &Purpose) -> bool {
+    !purpose.is_automatic() && !matches!(purpose, Purpose::Split { .. })
+}
+
+/// Why this node cannot hold its part of a running copy any more. O(1) while it has room.
+pub(super) fn exhaustion(cx: &Services<'_>, relocation: &Relocation) -> Option<String> {
+    let (capacity, node) = (Capacity::local(cx), cx.id().0);
+    let exceeded = capacity.limit_bytes.filter(|limit| capacity.used_bytes > *limit);
+    if !must_fit(&relocation.purpose) || (exceeded.is_none() && !cx.has_full_disk(cx.id())) {
+        return None;
+    }
+    let bytes: u64 = relocation.targets.iter().map(|target| cx.replica_bytes(*target)).sum();
+    match exceeded {
+        Some(limit) if bytes > 0 => Some(format!(
+            "node {node} ran out of memory: it uses {}, of which the second copy takes {}, and {}",
+            size(capacity.used_bytes),
+            size(bytes),
+            capacity.describe_limit(limit)
+        )),
+        _ => (bytes >= DISK_SUSPECT_BYTES).then(|| format!("node {node} ran out of disk space")),
+    }
+}
+
+/// Such as `1.5 GiB`.
+pub(in crate::controller) fn size(bytes: u64) -> String {
+    let unit = [(30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter().find(|(shift, _)| bytes >> shift > 0);
+    unit.map_or(format!("{bytes} B"), |(shift, unit)| {
+        let tenths = (u128::from(bytes) * 10 + (1 << (shift - 1))) >> shift;
+        format!("{}.{} {unit}", tenths / 10, tenths % 10)
+    })
+}

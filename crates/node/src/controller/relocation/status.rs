@@ -1,0 +1,175 @@
+//! What operators see of relocations, at any node.
+
+use keypact_resp::Value;
+use serde::Serialize;
+
+use super::progress::Board;
+use crate::catalog::{
+    Cancellation, Catalog, GroupDescriptor, KeyspaceDescriptor, Phase, Purpose, Relocation,
+};
+use crate::controller::reply::{integer, map, optional, text};
+use crate::env::Shared;
+use crate::replica::keeps_own_state;
+use crate::services::Services;
+
+/// A running change of a keyspace.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[non_exhaustive]
+pub struct ChangeStatus {
+    /// Stays the same until the change ends, and is never used again.
+    pub id: u64,
+    /// The keyspace that the operator named.
+    pub keyspace: String,
+    /// `alter`, `adopt`, `keep`, `split` or `merge`.
+    pub kind: &'static str,
+    /// Whether the cluster began it by itself.
+    #[serde(rename = "automatic")]
+    pub is_automatic: bool,
+    /// `preparing`, `copying`, `catching-up`, `switching` or `cleaning-up`.
+    pub phase: &'static str,
+    /// 100 exactly from the switch on.
+    pub percent: u32,
+    /// The keys of the first pass so far.
+    pub keys_copied: u64,
+    /// The encoded bytes that the new partitions have committed, later writes included.
+    pub bytes_copied: u64,
+    /// An estimate of the writes that wait to be copied.
+    pub backlog_bytes: u64,
+    /// Whether writers are slowed so that the copy can catch up.
+    #[serde(rename = "writers_slowed")]
+    pub slows_writers: bool,
+    /// How often the copy has started over.
+    pub restarts: u32,
+    /// The policy of the new partitions, as options of `KEYSPACE CREATE`.
+    pub policy: String,
+    /// Why it cannot finish now.
+    pub obstacle: Option<String>,
+}
+
+impl ChangeStatus {
+    pub(in crate::controller) fn new(
+        shared: &Shared,
+        board: &Board,
+        relocation: &Relocation,
+    ) -> ChangeStatus {
+        let total = board.total(relocation);
+        let phase = match relocation.phase {
+            Phase::Preparing => "preparing",
+            Phase::Copying if total.permille < 1_000 => "copying",
+            Phase::Copying => "catching-up",
+            Phase::Fenced => "switching",
+            Phase::Switched(_) => "cleaning-up",
+        };
+        let is_switched = relocation.is_switched();
+        ChangeStatus {
+            id: relocation.id,
+            keyspace: relocation.subject.clone(),
+            kind: relocation.purpose.name(),
+            is_automatic: relocation.purpose.is_automatic(),
+            phase,
+            percent: if is_switched { 100 } else { (total.permille / 10).min(99) },
+            keys_copied: total.keys,
+            bytes_copied: total.imported_bytes,
+            backlog_bytes: if is_switched { 0 } else { total.backlog_bytes },
+            slows_writers: total.is_slowing && !is_switched,
+            restarts: relocation.restarts,
+            policy: relocation.policy.to_string(),
+            obstacle: obstacle(shared, relocation),
+        }
+    }
+
+    /// The fields that `KEYSPACE MOVES`, `INFO` and `LIST` share.
+    pub(in crate::controller) fn fields(self) -> Vec<(&'static str, Value)> {
+        vec![
+            ("kind", text(self.kind)),
+            ("id", integer(self.id)),
+            ("automatic", Value::Boolean(self.is_automatic)),
+            ("phase", text(self.phase)),
+            ("percent", integer(self.percent)),
+            ("keys_copied", integer(self.keys_copied)),
+            ("bytes_copied", integer(self.bytes_copied)),
+            ("backlog_bytes", integer(self.backlog_bytes)),
+            ("writers_slowed", Value::Boolean(self.slows_writers)),
+            ("restarts", integer(self.restarts)),
+            ("policy", text(self.policy)),
+            ("obstacle", self.obstacle.map_or(Value::Null, text)),
+        ]
+    }
+}
+
+pub(in crate::controller) fn all(shared: &Shared, board: &Board, now_ns: u64) -> Vec<ChangeStatus> {
+    let shown =
+        shared.catalog.topology().relocations().iter().filter(|each| !only_lingers(shared, each, now_ns));
+    shown.map(|relocation| ChangeStatus::new(shared, board, relocation)).collect()
+}
+
+/// As far as this node can tell which others run.
+fn obstacle(shared: &Shared, relocation: &Relocation) -> Option<String> {
+    if relocation.is_switched() {
+        return None;
+    }
+    let down = |group: &GroupDescriptor| -> Vec<u64> {
+        let nodes = group.staying().map(|placement| placement.node);
+        nodes
+            .filter(|node| *node != shared.options.config.id && !shared.peers.is_alive(*node))
+            .map(|node| node.0)
+            .collect()
+    };
+    let of_source = |source: &GroupDescriptor| match down(source).first() {
+        Some(node) if keeps_own_state(source) => {
+            Some(format!("node {node} is down, and may have gossip writes that no other has"))
+        }
+        _ => None,
+    };
+    let of_any = |group: &GroupDescriptor| {
+        let (down, replicas) = (down(group), group.staying().count());
+        let nodes = down.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+        (replicas - down.len() < group.policy.writable_replicas(replicas))
+            .then(|| format!("a partition cannot accept writes while these nodes are down: {nodes}"))
+    };
+    let sources = || relocation.sources.iter().filter_map(|id| shared.catalog.group(*id));
+    let targets = relocation.targets.iter().filter_map(|id| shared.catalog.group(*id));
+    sources().find_map(of_source).or_else(|| sources().chain(targets).find_map(of_any))
+}
+
+/// The relocation that changes a keyspace: one that an operator began rather than an automatic one, and the latest.
+fn running<'a>(catalog: &'a Catalog, keyspace: &KeyspaceDescriptor) -> Option<&'a Relocation> {
+    let own = catalog.topology().relocations().iter().filter(|relocation| {
+        relocation.keyspace == keyspace.id || relocation.purpose == Purpose::Return(keyspace.id)
+    });
+    own.max_by_key(|relocation| {
+        (!relocation.is_switched(), !relocation.purpose.is_automatic(), relocation.id)
+    })
+}
+
+/// A keyspace's running change, and its last one if that was cancelled.
+pub(in crate::controller) fn keyspace_fields(
+    cx: &Services<'_>,
+    board: &Board,
+    keyspace: &KeyspaceDescriptor,
+) -> [(&'static str, Value); 3] {
+    let change = running(cx.catalog(), keyspace)
+        .filter(|relocation| !only_lingers(cx.shared(), relocation, cx.now_ns()));
+    let change = change.map(|relocation| {
+        let mut fields = vec![("keyspace", text(&relocation.subject))];
+        fields.extend(ChangeStatus::new(cx.shared(), board, relocation).fields());
+        map(fields)
+    });
+    let cancelled = cancellation(cx.catalog(), keyspace.name.as_bytes());
+    [
+        ("change", change.unwrap_or(Value::Null)),
+        ("cancelled", cancelled.map_or(Value::Null, |each| text(&each.reason))),
+        ("cancelled_id", optional(cancelled.map(|each| each.id))),
+    ]
+}
+
+/// The last change of the keyspace with this name, if it was cancelled.
+pub(in crate::controller) fn cancellation<'a>(catalog: &'a Catalog, name: &[u8]) -> Option<&'a Cancellation> {
+    let own = catalog.topology().relocations().cancellations().filter(|each| each.subject.as_bytes() == name);
+    own.last()
+}
+
+/// Whether it is complete, except that a backup keeps its retired sources.
+pub(in crate::controller) fn only_lingers(shared: &Shared, relocation: &Relocation, now_ns: u64) -> bool {
+    relocation.is_switched() && !relocation.is_trimming() && now_ns < shared.holds.moves_until_ns
+}
