@@ -47,6 +47,9 @@ pub(crate) struct Answer {
     /// The details of `groups`, in the same order.
     #[serde(default)]
     pub(crate) replicas: Vec<Replica>,
+    /// The running changes of keyspaces.
+    #[serde(default)]
+    pub(crate) changes: Vec<serde_json::Value>,
     /// Present, like the next, if [`Asking::observing`] asked and the node's release has it.
     pub(crate) observation: Option<Observation>,
     pub(crate) layout: Option<Layout>,
@@ -61,6 +64,8 @@ pub(crate) struct Replica {
     pub(crate) group: u64,
     pub(crate) keyspace: String,
     pub(crate) partition: Option<u32>,
+    /// `new` or `old` if the replica serves no keys, during a change.
+    pub(crate) copy: Option<String>,
     pub(crate) replication: String,
     pub(crate) role: String,
     pub(crate) applied: u64,
@@ -181,6 +186,13 @@ impl Answer {
     pub(crate) fn groups_by_id(&self) -> impl Iterator<Item = (u64, &Group)> {
         let id = |at: usize| self.replicas.get(at).map_or(at as u64 + 1, |replica| replica.group);
         self.groups.iter().enumerate().map(move |(at, group)| (id(at), group))
+    }
+
+    /// Leaves out the replicas that a change of their keyspace fills, or has replaced.
+    pub(crate) fn forget_copies(&mut self) {
+        let mut replicas = self.replicas.iter();
+        self.groups.retain(|_| replicas.next().is_none_or(|replica| replica.copy.is_none()));
+        self.replicas.retain(|replica| replica.copy.is_none());
     }
 
     /// A group by its name.
@@ -409,6 +421,7 @@ pub(crate) mod tests {
             members: (1..=3).map(seat).collect(),
         };
         Answer {
+            changes: Vec::new(),
             cluster: "c".to_owned(),
             node,
             gone: Vec::new(),

@@ -3,16 +3,24 @@
 use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
 
+use self::change::{Change, Wait};
+pub(crate) use self::options::PolicyArgs;
+use self::options::{AlterArgs, option};
 use super::node::Target;
 use crate::failure::Failure;
 use crate::output::{say, say_json};
 
+pub(crate) mod change;
+mod dry_run;
+mod options;
+mod profile;
 pub(crate) mod render;
 
 const AFTER: &str = "\
 Examples:
   keypact keyspace create cart --replication gossip
   keypact keyspace create jobs --database 1
+  keypact keyspace alter cart --replication raft --partitions 8
   keypact keyspace list
   keypact keyspace contract cart
 
@@ -24,8 +32,26 @@ Examples:
   keypact keyspace create cache --replication leader-follower --acks 0 --durability none
   keypact keyspace create pages --maxmemory 1gb --eviction allkeys-lru
   keypact keyspace create order --partitioning range --order integer --split 1000 --split 2000
+  keypact keyspace create session --adopt --partitions 4
 
 The keyspace owns the keys that begin with `NAME:`, or with --database all keys of that database.";
+
+const ALTER_AFTER: &str = "\
+Examples:
+  keypact keyspace alter cache --acks 1 --maxmemory 2gb
+  keypact keyspace alter default --partitions 8 --dry-run
+  keypact keyspace alter cart --replication chain
+  keypact keyspace alter cart --cancel
+
+Clients are served while keys are copied. The cluster carries out the change: it continues if this command is interrupted or a node restarts.
+Exit codes: 0 done; 1 refused or cancelled, nothing has changed; 2 the cluster could not be reached; 130 interrupted.";
+
+const DROP_AFTER: &str = "\
+Examples:
+  keypact keyspace drop cache
+  keypact keyspace drop cart --keep --dry-run
+
+--keep copies the keys, and all keys of `default`, into new partitions of `default`. Clients are served meanwhile.";
 
 /// Create, change and inspect keyspaces
 #[derive(Args)]
@@ -39,38 +65,13 @@ pub(crate) struct Keyspace {
 enum Action {
     /// Create a keyspace and wait until every node serves it
     #[command(after_help = CREATE_AFTER)]
-    Create {
-        #[command(flatten)]
-        keyspace: Named,
-        /// Own this database (1 to 15) instead of a key prefix
-        #[arg(long, value_name = "N")]
-        database: Option<u8>,
-        /// Succeed if a keyspace of this name exists, whatever its policy
-        #[arg(long)]
-        if_not_exists: bool,
-        #[command(flatten)]
-        policy: Box<PolicyArgs>,
-    },
-    /// Change a keyspace's replicas, acknowledgements, reads or limits
-    #[command(after_help = "Example:\n  keypact keyspace alter cache --acks 1 --maxmemory 2gb")]
-    Alter {
-        #[command(flatten)]
-        keyspace: Named,
-        /// Where reads are answered; see `keypact keyspace create --help`
-        #[arg(long, value_name = "LEVEL")]
-        reads: Option<String>,
-        #[command(flatten)]
-        limits: Box<Alterable>,
-    },
-    /// Delete a keyspace and all its keys
-    #[command(after_help = "Example:\n  keypact keyspace drop cache")]
-    Drop {
-        #[command(flatten)]
-        keyspace: Named,
-        /// Succeed if there is no such keyspace
-        #[arg(long)]
-        if_exists: bool,
-    },
+    Create(Box<Create>),
+    /// Change any part of a keyspace's policy while it serves
+    #[command(after_help = ALTER_AFTER)]
+    Alter(Box<Alter>),
+    /// Delete a keyspace and all its keys, or return the keys to `default`
+    #[command(after_help = DROP_AFTER)]
+    Drop(Remove),
     /// List the keyspaces and their policies
     #[command(after_help = "Example:\n  keypact keyspace list --json")]
     List(Target),
@@ -83,6 +84,9 @@ enum Action {
     /// List the writes that failovers of a leader-follower keyspace lost
     #[command(after_help = "Example:\n  keypact keyspace losses cache")]
     Losses(Named),
+    /// Show how clients use a keyspace or a key prefix: commands, sizes, hot keys
+    #[command(after_help = profile::AFTER)]
+    Profile(profile::Profile),
     /// Change a keyspace's leaders or chain heads
     #[command(after_help = "Example:\n  keypact keyspace failover cache --to 2")]
     Failover {
@@ -106,10 +110,78 @@ enum Action {
         /// The first key of the new partition, or an integer with ORDER integer
         #[arg(allow_negative_numbers = true)]
         point: String,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Merge two adjacent range partitions
+    #[command(after_help = "Example:\n  keypact keyspace merge order 5000")]
+    Merge {
+        #[command(flatten)]
+        keyspace: Named,
+        /// Where the second one begins [default: the smallest adjacent pair]
+        #[arg(allow_negative_numbers = true)]
+        point: Option<String>,
+        #[command(flatten)]
+        wait: Wait,
     },
     /// List the nodes with their zones, hosts, replicas and leaders
     #[command(after_help = "Example:\n  keypact keyspace nodes")]
     Nodes(Target),
+}
+
+#[derive(Args)]
+struct Create {
+    #[command(flatten)]
+    keyspace: Named,
+    /// Own this database (1 to 15) instead of a key prefix
+    #[arg(long, value_name = "N")]
+    database: Option<u8>,
+    /// Succeed if a keyspace of this name exists, whatever its policy
+    #[arg(long)]
+    if_not_exists: bool,
+    /// Take over the keys that `default` has under the prefix
+    #[arg(long, conflicts_with = "database")]
+    adopt: bool,
+    /// With --adopt: show what would be copied, the memory needed and how the contract changes
+    #[arg(long, requires = "adopt")]
+    dry_run: bool,
+    #[command(flatten)]
+    wait: Wait,
+    #[command(flatten)]
+    policy: PolicyArgs,
+}
+
+#[derive(Args)]
+struct Alter {
+    #[command(flatten)]
+    keyspace: Named,
+    #[command(flatten)]
+    policy: AlterArgs,
+    /// Show what would be copied, the memory needed and how the contract changes
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    wait: Wait,
+    /// Abandon the running change; the keyspace stays as it was
+    #[arg(long, conflicts_with_all = ["dry_run", "no_wait"])]
+    cancel: bool,
+}
+
+#[derive(Args)]
+struct Remove {
+    #[command(flatten)]
+    keyspace: Named,
+    /// Succeed if there is no such keyspace
+    #[arg(long)]
+    if_exists: bool,
+    /// Return the keys to `default` instead of deleting them
+    #[arg(long)]
+    keep: bool,
+    /// With --keep: show what would be copied, the memory needed and how the contract changes
+    #[arg(long, requires = "keep")]
+    dry_run: bool,
+    #[command(flatten)]
+    wait: Wait,
 }
 
 #[derive(Args)]
@@ -120,132 +192,24 @@ struct Named {
     target: Target,
 }
 
-// The flags that choose a keyspace's policy. The policy's own parser checks their values.
-#[derive(Args, Default)]
-pub(crate) struct PolicyArgs {
-    /// raft, chain, leader-follower or gossip [default: raft]
-    #[arg(long, value_name = "NAME")]
-    replication: Option<String>,
-    /// hash, range or ring [default: hash]
-    #[arg(long, value_name = "NAME")]
-    partitioning: Option<String>,
-    /// Number of partitions [default: 1]
-    #[arg(long, value_name = "N")]
-    partitions: Option<String>,
-    /// Where reads are answered, the default first. Raft: lease, read-index, stale. Chain: tail, any, stale. Leader-follower: leader, stale
-    #[arg(long, value_name = "LEVEL")]
-    pub(crate) reads: Option<String>,
-    /// always; for leader-follower and gossip also everysec or none [default: always]
-    #[arg(long, value_name = "WHEN")]
-    durability: Option<String>,
-    /// Range: order keys by `bytes`, or by the `integer` after their last colon [default: bytes]
-    #[arg(long)]
-    order: Option<String>,
-    /// Range: begin a partition here; may be repeated
-    #[arg(long, value_name = "POINT", allow_negative_numbers = true)]
-    split: Vec<String>,
-    #[command(flatten)]
-    alterable: Alterable,
-}
-
-#[derive(Args, Default)]
-struct Alterable {
-    /// Replicas per partition: 1 to 7, or auto (up to three)
-    #[arg(long, value_name = "N")]
-    replicas: Option<String>,
-    /// Leader-follower and gossip: other replicas that hold a write before it is acknowledged
-    #[arg(long, value_name = "N")]
-    acks: Option<String>,
-    /// Keyspaces without transactions: `partition` lets MSET and MULTI span partitions, atomic in each [default: global]
-    #[arg(long, value_name = "SCOPE")]
-    atomicity: Option<String>,
-    /// Memory limit of the keyspace, such as 512mb; 0 for none
-    #[arg(long, value_name = "SIZE")]
-    maxmemory: Option<String>,
-    /// At the memory limit: noeviction, allkeys-lru, allkeys-lfu, volatile-ttl, another of Redis's policies, or auto for the nodes' maxmemory_policy
-    #[arg(long, value_name = "POLICY")]
-    eviction: Option<String>,
-    /// Range: split a partition above this size; 0 for never
-    #[arg(long, value_name = "SIZE")]
-    split_size: Option<String>,
-    /// Range: split a partition above this many requests a second; 0 for never
-    #[arg(long, value_name = "N")]
-    split_load: Option<String>,
-}
-
-fn option(name: &str, value: Option<impl ToString>) -> Vec<String> {
-    value.map_or_else(Vec::new, |value| vec![name.to_owned(), value.to_string()])
-}
-
-impl Alterable {
-    fn words(&self) -> Vec<String> {
-        [
-            option("REPLICAS", self.replicas.as_ref()),
-            option("ACKS", self.acks.as_ref()),
-            option("ATOMICITY", self.atomicity.as_ref()),
-            option("MAXMEMORY", self.maxmemory.as_ref()),
-            option("EVICTION", self.eviction.as_ref()),
-            option("SPLITSIZE", self.split_size.as_ref()),
-            option("SPLITLOAD", self.split_load.as_ref()),
-        ]
-        .concat()
-    }
-}
-
-impl PolicyArgs {
-    /// The given flags as options of `KEYSPACE CREATE`.
-    pub(crate) fn words(&self) -> Vec<String> {
-        [
-            option("REPLICATION", self.replication.as_ref()),
-            option("PARTITIONING", self.partitioning.as_ref()),
-            option("PARTITIONS", self.partitions.as_ref()),
-            option("READS", self.reads.as_ref()),
-            option("DURABILITY", self.durability.as_ref()),
-            option("ORDER", self.order.as_ref()),
-            self.alterable.words(),
-            // Each point follows its own keyword, so that it may look like one.
-            self.split.iter().flat_map(|point| option("SPLIT", Some(point))).collect(),
-        ]
-        .concat()
-    }
-}
-
 impl Keyspace {
     pub(crate) fn run(self) -> Result<(), Failure> {
         match self.action {
-            Action::Create { keyspace, database, if_not_exists, policy } => {
-                match keyspace.change(
-                    "CREATE",
-                    &[option("DATABASE", database), policy.words()].concat(),
-                    "created",
-                ) {
-                    Err(failure) if if_not_exists && failure.text.ends_with("already exists") => {
-                        keyspace.report("exists")
-                    }
-                    result => result,
-                }
-            }
-            Action::Alter { keyspace, reads, limits } => {
-                let words = [option("READS", reads), limits.words()].concat();
-                if words.is_empty() {
-                    return Err(Failure::cannot(
-                        "name something to change; see `keypact keyspace alter --help`",
-                    ));
-                }
-                keyspace.change("ALTER", &words, "altered")
-            }
-            Action::Drop { keyspace, if_exists } => match keyspace.change("DROP", &[], "dropped") {
-                Err(failure) if if_exists && failure.text.starts_with("refused: no such keyspace") => {
-                    keyspace.report("absent")
-                }
-                result => result,
-            },
+            Action::Create(create) => create.run(),
+            Action::Alter(alter) => alter.run(),
+            Action::Drop(remove) => remove.run(),
             Action::Failover { keyspace, partition, to, force } => {
                 let mut words = [option("PARTITION", partition), option("TO", to)].concat();
                 words.extend(force.then(|| "FORCE".to_owned()));
                 keyspace.change("FAILOVER", &words, "failed over")
             }
-            Action::Split { keyspace, point } => keyspace.change("SPLIT", &[point], "split"),
+            Action::Split { keyspace, point, wait } => {
+                keyspace.copying("SPLIT", vec![point], "split", "split").run(&wait)
+            }
+            Action::Merge { keyspace, point, wait } => {
+                keyspace.copying("MERGE", point.into_iter().collect(), "merge", "merged").run(&wait)
+            }
+            Action::Profile(profile) => profile.run(),
             Action::List(target) => show(&target, &["LIST"], render::keyspaces),
             Action::Nodes(target) => show(&target, &["NODES"], render::nodes),
             Action::Info(Named { name, target }) => show(&target, &["INFO", &name], render::info),
@@ -255,12 +219,80 @@ impl Keyspace {
     }
 }
 
+impl Create {
+    fn run(self) -> Result<(), Failure> {
+        let (keyspace, policy) = (&self.keyspace, self.policy.words());
+        let result = if self.adopt {
+            let change =
+                keyspace.copying("CREATE", [vec!["ADOPT".to_owned()], policy].concat(), "adopt", "created");
+            if self.dry_run { change.dry_run() } else { change.run(&self.wait) }
+        } else {
+            keyspace.change("CREATE", &[option("DATABASE", self.database), policy].concat(), "created")
+        };
+        match result {
+            Err(failure) if self.if_not_exists && failure.text.ends_with("already exists") => {
+                keyspace.report("exists")
+            }
+            result => result,
+        }
+    }
+}
+
+impl Alter {
+    fn run(self) -> Result<(), Failure> {
+        let (keyspace, may_copy) = (&self.keyspace, self.policy.may_copy());
+        let words = self.policy.into_words();
+        match (self.cancel, words.is_empty()) {
+            (true, true) => keyspace.change("ALTER", &["CANCEL".to_owned()], "unchanged"),
+            (true, false) => Err(Failure::cannot("--cancel takes no options of a policy")),
+            (false, true) => {
+                Err(Failure::cannot("name something to change; see `keypact keyspace alter --help`"))
+            }
+            _ if self.dry_run => keyspace.copying("ALTER", words, "alter", "altered").dry_run(),
+            _ if may_copy => keyspace.copying("ALTER", words, "alter", "altered").run(&self.wait),
+            _ => keyspace.change("ALTER", &words, "altered"),
+        }
+    }
+}
+
+impl Remove {
+    fn run(self) -> Result<(), Failure> {
+        let keyspace = &self.keyspace;
+        let result = if self.keep {
+            let change = keyspace.copying("DROP", vec!["KEEP".to_owned()], "keep", "dropped");
+            if self.dry_run { change.dry_run() } else { change.run(&self.wait) }
+        } else {
+            keyspace.change("DROP", &[], "dropped")
+        };
+        match result {
+            Err(failure) if self.if_exists && failure.text.starts_with("refused: no such keyspace") => {
+                keyspace.report("absent")
+            }
+            result => result,
+        }
+    }
+}
+
 impl Named {
-    fn change(&self, subcommand: &str, options: &[String], result: &str) -> Result<(), Failure> {
+    fn send(&self, subcommand: &str, options: &[String]) -> Result<Json, Failure> {
         let words: Vec<&str> =
             [subcommand, &self.name].into_iter().chain(options.iter().map(String::as_str)).collect();
-        self.target.keyspace(&words)?;
+        self.target.keyspace(&words)
+    }
+
+    fn change(&self, subcommand: &str, options: &[String], result: &str) -> Result<(), Failure> {
+        self.send(subcommand, options)?;
         self.report(result)
+    }
+
+    fn copying(
+        &self,
+        subcommand: &'static str,
+        options: Vec<String>,
+        kind: &'static str,
+        result: &'static str,
+    ) -> Change<'_> {
+        Change { keyspace: self, subcommand, options, kind, result }
     }
 
     fn report(&self, result: &str) -> Result<(), Failure> {

@@ -40,7 +40,8 @@ impl Rebalance {
         if self.cancel {
             return self.moves.cancel(&["REBALANCE"], "queued moves are discarded; running ones will finish");
         }
-        self.moves.run(&["REBALANCE"], |_| true, "replicas and leaders are balanced")
+        // Changes of keyspaces are listed with the moves, and may follow each other for ever.
+        self.moves.run(&["REBALANCE"], |row| row["phase"].is_null(), "replicas and leaders are balanced")
     }
 }
 

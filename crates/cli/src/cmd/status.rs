@@ -7,6 +7,7 @@ use clap::Args;
 use keypact_node::internal::health::{Health, Kind, Layout, Severity, Snapshot};
 use serde::Serialize;
 
+use super::keyspace::change::describe;
 use crate::connect::Connect;
 use crate::failure::Failure;
 use crate::health::{self, Answers};
@@ -66,6 +67,7 @@ struct View {
     /// What `--check` fails on.
     problems: Vec<String>,
     health: Health,
+    changes: Vec<serde_json::Value>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -77,6 +79,9 @@ struct GroupRow {
     id: u64,
     keyspace: String,
     partition: Option<u32>,
+    /// `new` or `old` if no keys are routed to it, during a change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    copy: Option<String>,
     /// The partition's name for people.
     #[serde(skip)]
     label: String,
@@ -116,8 +121,8 @@ impl Status {
             true => say_json(&view)?,
             false => view.say(),
         }
-        let mut default =
-            view.groups.iter().filter(|row| row.keyspace == DEFAULT_GROUP).map(|row| &row.group);
+        let serving = view.groups.iter().filter(|row| row.copy.is_none());
+        let mut default = serving.filter(|row| row.keyspace == DEFAULT_GROUP).map(|row| &row.group);
         if default.clone().next().is_none() || default.any(|group| group.leader.is_none()) {
             return Err(Failure::wrong(format!(
                 "keyspace {DEFAULT_GROUP} has no leader: {} of {} nodes answer, and a majority must reach each other to elect one",
@@ -135,12 +140,13 @@ impl Status {
 /// Partitions share their keyspace's name. Where there are several, appends the group id, as the JSON field `name` always has.
 fn name_groups(answers: &mut Answers) {
     let mut ids: BTreeMap<String, BTreeSet<u64>> = BTreeMap::new();
-    for replica in answers.values().flatten().flat_map(|answer| &answer.replicas) {
+    let replicas = || answers.values().flatten().flat_map(|answer| &answer.replicas);
+    for replica in replicas().filter(|replica| replica.copy.is_none()) {
         ids.entry(replica.keyspace.clone()).or_default().insert(replica.group);
     }
     for answer in answers.values_mut().flatten() {
         for (group, replica) in answer.groups.iter_mut().zip(&answer.replicas) {
-            if ids[&replica.keyspace].len() > 1 {
+            if ids.get(&replica.keyspace).is_none_or(|ids| ids.len() > 1 || !ids.contains(&replica.group)) {
                 group.name = format!("{}/{}", group.name, replica.group);
             }
         }
@@ -162,7 +168,14 @@ fn group_rows(told: &[&Answer], layout: &Layout) -> Vec<GroupRow> {
     let row = |(id, name): (u64, &str)| {
         let mut row = GroupRow::new(name, told)?;
         row.id = id;
-        if let Some((_, keyspace, at)) = places.get(&id) {
+        let mut replicas =
+            told.iter().flat_map(|answer| &answer.replicas).filter(|replica| replica.group == id);
+        let place = places.get(&id);
+        row.copy = place.is_none().then(|| replicas.find_map(|replica| replica.copy.clone())).flatten();
+        if let Some(copy) = &row.copy {
+            row.label = format!("{}/{copy}", row.keyspace);
+        }
+        if let Some((_, keyspace, at)) = place {
             (row.partition, row.label) = (keyspace.number(*at), keyspace.partition_name(*at));
         }
         Some(row)
@@ -185,7 +198,7 @@ impl GroupRow {
         let keyspace = name.split('/').next().unwrap_or(name).to_owned();
         // A partition that is being created or split off has no number yet.
         let label = format!("{keyspace}/new");
-        let mut row = GroupRow { group, replication, id: 0, keyspace, partition: None, label };
+        let mut row = GroupRow { group, replication, id: 0, keyspace, partition: None, copy: None, label };
         row.group.lag = told.iter().map(|answer| row.lag_of(answer)).fold(row.group.lag, u64::max);
         Some(row)
     }
@@ -238,6 +251,7 @@ impl View {
             problems: problems.map(|row| row.message).collect(),
             health,
             groups,
+            changes: first.changes.clone(),
         }
     }
 
@@ -287,7 +301,15 @@ impl View {
         say("");
         let header = ["partition", "term", "leader", "commit", "applied", "lag", "replication"];
         say(table(&header, &["term", "leader", "commit", "applied", "lag"], &rows));
+        self.say_changes();
         health::say(&self.health);
+    }
+
+    fn say_changes(&self) {
+        for change in &self.changes {
+            let word = |name| change[name].as_str().unwrap_or("?");
+            say(format!("\n{} of keyspace {}: {}", word("kind"), word("keyspace"), describe(change)));
+        }
     }
 }
 

@@ -103,7 +103,7 @@ impl Plan {
         self.before_loading.push(command);
     }
 
-    /// `default` cannot be dropped, so it keeps the options that are fixed at creation.
+    /// `default` cannot be dropped, and a restore does not copy it, so it keeps the options that need a copy.
     fn alter_default(&mut self, saved: &Policy, existing: &Policy) -> Result<(), Failure> {
         let (wanted, found) = (fixed_flags(saved), fixed_flags(existing));
         if existing.replication == Replication::Gossip && saved.replication != Replication::Gossip {
@@ -137,7 +137,7 @@ impl Plan {
     }
 }
 
-/// The flags of `keypact init` and `keypact up` for what `KEYSPACE ALTER` cannot change.
+/// The flags of `keypact init` and `keypact up` for what `KEYSPACE ALTER` changes only by a copy.
 fn fixed_flags(policy: &Policy) -> String {
     let layout = match policy.partitioning {
         Partitioning::Range => format!("--order {}", policy.order.name()),

@@ -30,6 +30,7 @@ fn string(bytes: &[u8]) -> String {
 pub(crate) fn to_json(value: &Value) -> Json {
     match value {
         Value::Integer(number) => Json::from(*number),
+        Value::Double(number) => Json::from(*number),
         Value::Boolean(flag) => Json::from(*flag),
         Value::Array(items) => items.iter().map(to_json).collect(),
         Value::Map(fields) => fields
@@ -77,7 +78,20 @@ pub(crate) fn rows(columns: &[&str], rows: &[Json]) -> String {
 }
 
 pub(super) fn keyspaces(list: &Json) -> String {
-    rows(&POLICY_COLUMNS, items(list))
+    // A change that returns keys to `default` is in two rows.
+    let named = items(list).iter().filter(|row| row["change"]["keyspace"] == row["name"]);
+    let changes: String = named.map(running_change).collect();
+    format!("{}{}{changes}", rows(&POLICY_COLUMNS, items(list)), if changes.is_empty() { "" } else { "\n" })
+}
+
+/// A line with its line break in front, or nothing.
+fn running_change(keyspace: &Json) -> String {
+    let (change, field) = (&keyspace["change"], |name| cell(name, &keyspace["change"][name]));
+    if !change.is_object() {
+        return String::new();
+    }
+    let progress = super::change::describe(change);
+    format!("\n{} of {}: {progress}\n  to {}", field("kind"), field("keyspace"), field("policy"))
 }
 
 pub(super) fn nodes(list: &Json) -> String {
@@ -98,8 +112,12 @@ pub(super) fn info(info: &Json) -> String {
     } else {
         format!(" of {} ({})", field("maxmemory"), field("eviction"))
     };
+    let change = match info["cancelled"] {
+        Json::Null => running_change(info),
+        _ => format!("\nthe last change was cancelled: {}{}", field("cancelled"), running_change(info)),
+    };
     format!(
-        "{}\n\n{}\n\n{} keys, {}{limit}",
+        "{}\n\n{}\n\n{} keys, {}{limit}{change}",
         rows(&POLICY_COLUMNS, std::slice::from_ref(info)),
         rows(&["partition", "start", "end", "keys", "bytes", "replicas"], &partitions),
         field("keys"),

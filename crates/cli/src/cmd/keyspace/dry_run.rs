@@ -1,0 +1,70 @@
+//! The reply to `DRYRUN` as text for people.
+
+use serde_json::{Value as Json, json};
+
+use super::render::{fields, items, rows, size};
+use crate::output::grouped;
+
+pub(super) fn render(plan: &Json) -> String {
+    let number = |name| plan[name].as_u64().unwrap_or(0);
+    let copies = match number("partitions") {
+        0 => "nothing; the change takes effect in place".to_owned(),
+        sources => format!(
+            "{} keys, {}, from {} into {}",
+            grouped(number("keys")),
+            size(number("bytes")),
+            partitions(sources),
+            partitions(number("new_partitions"))
+        ),
+    };
+    let mut parts =
+        vec![fields(&json!({ "from": plan["current_policy"], "to": plan["policy"], "copies": copies }))];
+    if !items(&plan["nodes"]).is_empty() {
+        let nodes: Vec<Json> = items(&plan["nodes"]).iter().map(node).collect();
+        let table = rows(&["node", "needed", "used", "limit", "free disk", "fits"], &nodes);
+        parts.push(format!("Memory needed during the change:\n{table}"));
+    }
+    parts.push(
+        list("Guarantees lost", &plan["guarantees_lost"]).unwrap_or("No guarantee is lost.".to_owned()),
+    );
+    parts.extend(list("Guarantees gained", &plan["guarantees_gained"]));
+    let refused = commands("Commands that will be refused", &plan["commands_refused"]);
+    parts.push(refused.unwrap_or("No further command will be refused.".to_owned()));
+    parts.extend(commands("Commands that become available", &plan["commands_allowed"]));
+    let changed = items(&plan["contract"]).iter().filter(|row| row["after"].is_string());
+    let clauses: Json =
+        changed.filter_map(|row| Some((row["clause"].as_str()?, row["after"].clone()))).collect();
+    if clauses.as_object().is_some_and(|clauses| !clauses.is_empty()) {
+        parts.push(format!("What the contract will say instead:\n{}", fields(&clauses)));
+    }
+    parts.extend(list("Notes", &plan["notes"]));
+    parts.push("This was a dry run; nothing has changed.".to_owned());
+    parts.join("\n\n")
+}
+
+fn partitions(count: u64) -> String {
+    format!("{count} partition{}", if count == 1 { "" } else { "s" })
+}
+
+fn node(row: &Json) -> Json {
+    let amount = |name| row[name].as_u64().map(size);
+    json!({
+        "node": row["node"],
+        "needed": amount("needed_bytes"),
+        "used": amount("used_bytes"),
+        "limit": amount("limit_bytes"),
+        "free disk": amount("free_disk_bytes"),
+        "fits": row["fits"],
+    })
+}
+
+fn list(title: &str, sentences: &Json) -> Option<String> {
+    let lines: Vec<String> =
+        items(sentences).iter().filter_map(Json::as_str).map(|it| format!(" - {it}")).collect();
+    (!lines.is_empty()).then(|| format!("{title}:\n{}", lines.join("\n")))
+}
+
+fn commands(title: &str, names: &Json) -> Option<String> {
+    let names: Vec<&str> = items(names).iter().filter_map(Json::as_str).collect();
+    (!names.is_empty()).then(|| format!("{title}:\n{}", fields(&json!({ "": names.join(" ") }))))
+}
