@@ -8,11 +8,37 @@ const COMMANDS_SHOWN = 5;
 /** Other fields of a transaction give the same partitions by name. */
 const GROUP_ID_FIELDS = new Set(["groups", "pending"]);
 /** @type {Map<string, string[]>} */
-const EVENT_KINDS = new Map([["elections", ["election", "failover"]], ["moves", ["move", "split", "membership", "snapshot"]]]);
+const EVENT_KINDS = new Map([["elections", ["election", "failover"]], ["moves", ["move", "split", "keyspace", "membership", "snapshot"]]]);
+
+/** @param {Move} row @returns {row is Move & Change} */
+function isChange(row) {
+  return "phase" in row;
+}
+
+/** Nothing while no change runs. @param {Change[]} changes */
+export function changeCard(changes) {
+  const headings = ["Keyspace", "Change", "Phase", "Progress", "#Keys copied", "#Copied", "#Backlog", "New policy"];
+  return changes.length > 0 && card("Changes", "keys are copied while clients are served", table("changes", headings, changes, (change) => [
+    keyspaceLink(change.keyspace), change.automatic ? `automatic ${change.kind}` : change.kind,
+    [
+      badge(change.obstacle ? { tone: "bad", label: "blocked" } : { tone: change.writers_slowed ? "warn" : "plain", label: change.phase }),
+      [change.obstacle, change.writers_slowed && "Writers are slowed.", change.restarts > 0 && `Attempt ${change.restarts + 1}.`]
+        .map((remark) => remark && html("div", {}, remark)),
+    ],
+    [html("progress", { max: 100, value: change.percent, "aria-label": `progress of ${change.keyspace}` }), ` ${change.percent}%`],
+    count(change.keys_copied), bytes(change.bytes_copied), bytes(change.backlog_bytes), html("code", {}, change.policy),
+  ], ""));
+}
+
+/** All running changes. */
+export function changesCard() {
+  const { value, error } = read("moves");
+  return changeCard(error ? [] : (value ?? []).flatMap((row) => (isChange(row) ? [row] : [])));
+}
 
 function moveCard() {
   const headings = ["Keyspace", "#Partition", "State", "Add", "Remove", "Leader", "#To copy"];
-  return card("Moves", "", loaded(read("moves"), (moves) => table("moves", headings, moves, (move) => [
+  return card("Moves", "", loaded(read("moves"), (moves) => table("moves", headings, moves.filter((move) => !isChange(move)), (move) => [
     keyspaceLink(move.keyspace), move.partition, badge({ tone: move.state === "blocked" ? "bad" : "plain", label: move.state }),
     move.add.map((node) => nodeLabel(node)), move.remove.map((node) => nodeLabel(node)),
     move.leader === null ? UNKNOWN : nodeLabel(move.leader), bytes(move.bytes),
@@ -81,7 +107,7 @@ export function eventCard(cluster) {
 /** @param {Cluster} cluster @returns {Child} */
 export function activityPage(cluster) {
   return [
-    html("h1", {}, "Activity"), moveCard(), listCard("Transactions in doubt", "transactions", "No transaction is in doubt."),
+    html("h1", {}, "Activity"), changesCard(), moveCard(), listCard("Transactions in doubt", "transactions", "No transaction is in doubt."),
     loaded(read("keyspaces"), lossCard), eventCard(cluster),
   ];
 }

@@ -1,13 +1,14 @@
 // The list of keyspaces, and the page of one.
 
-import { lossCard } from "./activity.js";
+import { changeCard, lossCard } from "./activity.js";
 import { conditionCard } from "./conditions.js";
-import { badge, card, html, keyspaceLink, linkWith, loaded, nodeLabel, parameter, table, tabs, tiles } from "./dom.js";
+import { badge, card, html, keyspaceLink, linkWith, loaded, nodeLabel, note, parameter, table, tabs, tiles } from "./dom.js";
 import { bytes, count, heading, UNKNOWN } from "./format.js";
 import { keyspaceHealth, partitionHealth } from "./health.js";
 import { owner, partitionMap, span } from "./partitions.js";
 import { read } from "./store.js";
 import { topology } from "./topology.js";
+import { trafficLink } from "./traffic.js";
 
 /** @param {Keyspace} keyspace */
 function scope({ prefix, database }) {
@@ -67,14 +68,16 @@ function drawings(keyspace) {
 export function keyspacePage(name) {
   const info = read("info", name);
   return [
-    html("h1", {}, name, info.value && !info.error && badge(keyspaceHealth(info.value))),
+    html("h1", {}, name, info.value && !info.error && badge(keyspaceHealth(info.value)),
+      html("span", { class: "tabs" }, trafficLink(name, "Commands and hot keys"))),
     loaded(info, (keyspace) => [
       tiles([
         [keyspace.acks === null ? "Replication" : `Replication, acks ${keyspace.acks}`, keyspace.replication],
         ["Partitions", `${count(keyspace.partitions)} ${keyspace.partitioning}`], ["Reads", keyspace.reads],
         ["Durability", keyspace.durability], ["Keys", count(keyspace.keys)], ["Size", bytes(keyspace.bytes)],
       ]),
-      conditionCard((condition) => condition.keyspace === name),
+      conditionCard((condition) => condition.keyspace === name), changeCard(keyspace.change ? [keyspace.change] : []),
+      keyspace.cancelled && note(`The last change was cancelled: ${keyspace.cancelled}.`),
       drawings(keyspace), contract(name), partitionTable(keyspace), keyspace.replication === "leader-follower" && lossCard([keyspace]),
     ]),
   ];

@@ -1,5 +1,6 @@
 // The overview and metrics pages.
 
+import { changesCard } from "./activity.js";
 import { conditionCard } from "./conditions.js";
 import { html, tiles } from "./dom.js";
 import { compact, count, microseconds } from "./format.js";
@@ -42,7 +43,7 @@ function mainPlots(cluster) {
 /** @param {Cluster} cluster @returns {Child} */
 export function overviewPage(cluster) {
   return [
-    html("h1", {}, "Overview", windowTabs()), summary(cluster), conditionCard(() => true),
+    html("h1", {}, "Overview", windowTabs()), summary(cluster), conditionCard(() => true), changesCard(),
     html("div", { class: "grid" }, mainPlots(cluster)), nodeList(cluster), keyspaceList(),
   ];
 }

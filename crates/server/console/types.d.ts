@@ -35,6 +35,7 @@ interface Placement { node: number; zone: string; drained: boolean }
 interface Keyspace {
   name: string; state: string; database: number; prefix: string | null; replication: string; partitioning: string;
   partitions: number; replicas: number; acks: number | null; reads: string; durability: string;
+  change?: Change | null; cancelled?: string | null;
 }
 
 interface Replica { node: number; role: string; state: string; lag: number | null; keys: number | null; position?: number | null }
@@ -48,9 +49,32 @@ interface KeyspaceInfo extends Keyspace { keys: number | null; bytes: number | n
 
 interface Move { keyspace: string; partition: number; add: number[]; remove: number[]; leader: number | null; bytes: number; state: string }
 
+interface Change {
+  keyspace: string; kind: string; automatic: boolean; phase: string; percent: number; keys_copied: number; bytes_copied: number;
+  backlog_bytes: number; writers_slowed: boolean; restarts: number; policy: string; obstacle: string | null;
+}
+
 interface Loss { partition: number; epoch: number; node: number; count: string; entries: number; commands: string[][] }
 
+interface Load { name: string; requests: number; requests_per_second: number; read_share: number }
+
+/** What all replies of KEYSPACE PROFILE have. */
+interface Gathered {
+  nodes: { id: number; zone: string; answered: number; requests: number; requests_per_second: number }[];
+  missing_nodes: number[]; round_trip_us: number | null;
+}
+
+type Feature = `${"" | "cross_tag_" | "cross_prefix_"}${"multi_key" | "scripts" | "transactions"}` | `undeclared_${"keys" | "tags" | "prefixes"}` |
+  "watches" | "blocking" | "deadlines" | "conditional_writes" | "once";
+
+interface Profile extends Load, Gathered, Record<Feature, number> {
+  kind: string; window_ms: number; commands: Record<string, number | undefined>; script_commands: Record<string, number | undefined>;
+  options: Record<string, string[] | undefined>; possible_commands: string[]; possible_features: string[]; types: Record<string, number>;
+  value_bytes: { samples: number; p50: number; p99: number }; hot_keys: { key: string; requests: number; share: number }[]; hidden_hot_keys: number;
+}
+
 interface Replies {
+  profile: Profile; profiles: Gathered & { keyspaces: Load[]; prefixes: Load[] };
   keyspaces: Keyspace[]; nodes: Placement[]; moves: Move[]; transactions: Record<string, unknown>[]; topics: Record<string, unknown>[];
   info: KeyspaceInfo; contract: Record<string, string>; losses: Loss[]; health: ClusterHealth;
 }
