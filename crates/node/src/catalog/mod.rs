@@ -45,7 +45,9 @@ pub use policy::{
     Atomicity, Durability, Eviction, KeyOrdering, Partitioning, Policy, PolicyError, ReadPolicy, Replication,
 };
 pub(crate) use records::{RecordChange, Table, topic_of};
-pub(crate) use relocation::{Blueprint, Phase, Purpose, Reader, Relocation, RelocationStep, Transition};
+pub(crate) use relocation::{
+    Blueprint, Cancellation, Phase, Purpose, Reader, Relocation, RelocationStep, Transition,
+};
 pub(crate) use snapshot::{CatalogLoader, CatalogWriter};
 pub use store::{LeaseHolder, StoreEvent, StoreRequest};
 pub(crate) use system::{SYSTEM_DATABASE, System};
