@@ -15,8 +15,8 @@ from test_keyspaces import keyspace
 KEYS, VALUE = 500, "v" * 1000
 
 
-def fill(node, prefix, keys=KEYS):
-    run(node, *[("SET", f"{prefix}:{n}", VALUE) for n in range(keys)])
+def fill(node, prefix, keys=KEYS, value=VALUE):
+    run(node, *[("SET", f"{prefix}:{n}", value) for n in range(keys)])
 
 
 def info(node, section):
@@ -54,6 +54,14 @@ def test_a_dry_run_states_the_copy_and_the_contract(shared_cluster):
     plan = keyspace(node, "DROP", "dry", "KEEP", "DRYRUN")
     assert plan["keys"] == node("DBSIZE") and "'default' are copied too" in plan["notes"][0]
     assert keyspace(node, "MOVES") == [] and keyspace(node, "INFO", "dry")["partitions"] == 1
+
+
+def test_the_estimate_allows_for_the_form_of_gossip(node):
+    run(node, *[("HSET", f"k{n}", *[word for f in range(20) for word in (f, "v" * 10)]) for n in range(100)])
+    for replication in ("gossip", "raft"):
+        plan = keyspace(node, "ALTER", "default", "REPLICATION", replication, "DRYRUN")
+        command_line(node, f"alter default --replication {replication}")
+        assert plan["memory_needed_bytes"] == pytest.approx(keyspace(node, "INFO", "default")["bytes"], rel=0.3)
 
 
 def test_the_command_line_waits_for_each_kind_of_change(shared_cluster):
@@ -153,7 +161,7 @@ def test_the_command_line_reports_how_a_change_ended(cluster, end, code):
     node = cluster.leader("catalog")
     other = cluster.followers("catalog")[0]
     for batch in range(20):
-        fill(node, f"k{batch}", 5000)
+        fill(node, f"k{batch}", 5000, "v")
     arguments = f"keyspace alter default --partitions 3 --port {node.port}".split()
     with subprocess.Popen([BINARY, *arguments], stderr=subprocess.PIPE, text=True) as process:
         assert re.match("preparing|copying", process.stderr.readline())

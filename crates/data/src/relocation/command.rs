@@ -69,7 +69,8 @@ pub fn check(selector: &Selector) -> Command {
     build(CHECK, &[], &Selection::from(selector).encode())
 }
 
-/// A read of a source. Replies with the number of selected keys and their bytes, estimated from a bounded sample.
+/// A read of a source. Replies with the number of selected keys, their bytes and their items, estimated from a bounded sample. A
+/// hash or set has an item for each element, and any other key has one.
 pub fn estimate(selector: &Selector) -> Command {
     build(ESTIMATE, &[], &Selection::from(selector).encode())
 }

@@ -96,25 +96,31 @@ pub(crate) fn check_cost(meter: &Meter<'_>) -> Estimate {
     Ok(if contents.may_exceed_gossip() == 0 { 0.0 } else { contents.len() as f64 * SCANNED_KEY })
 }
 
-/// The selected keys and their memory. Exact in a small partition. Keys are in hash order, so the first are a random sample.
-fn estimate(store: &Store, selection: &Selection) -> (u64, u64) {
+/// The selected keys, their memory, and their items. Exact in a small partition. Keys are in hash order, so the first are a random
+/// sample.
+fn estimate(store: &Store, selection: &Selection) -> [u64; 3] {
     let contents = &store.contents;
     let sampled = if may_select(store, selection) { contents.len().min(SAMPLES) } else { 0 };
-    let (mut keys, mut bytes, mut sampled_bytes) = (0, 0, 0);
+    let (mut keys, mut bytes, mut items, mut sampled_bytes) = (0, 0, 0, 0);
     for slot in contents.iter().take(sampled) {
         let (size, is_selected) = (entry_bytes(slot), is_moving(store, selection, slot));
         sampled_bytes += size;
-        (keys, bytes) = if is_selected { (keys + 1, bytes + size) } else { (keys, bytes) };
+        if is_selected {
+            let is_map = matches!(slot.kind(), Kind::Hash | Kind::Set);
+            items += if is_map { slot.collection().len() as u64 } else { 1 };
+            (keys, bytes) = (keys + 1, bytes + size);
+        }
     }
     let scale = |part: u64, of: u64, total: u64| {
         (u128::from(total) * u128::from(part) / u128::from(of.max(1))) as u64
     };
-    (scale(keys, sampled as u64, contents.len() as u64), scale(bytes, sampled_bytes, contents.memory_bytes()))
+    let by_keys = |part| scale(part, sampled as u64, contents.len() as u64);
+    [by_keys(keys), scale(bytes, sampled_bytes, contents.memory_bytes()), by_keys(items)]
 }
 
 pub(crate) fn read_estimate(view: &View<'_>, arguments: &Arguments) -> Reply {
-    let (keys, bytes) = estimate(view.store, &Selection::decode(argument(arguments, 2)).ok_or(MALFORMED)?);
-    Ok(Value::Array(vec![Value::Integer(keys as i64), Value::Integer(bytes as i64)]))
+    let figures = estimate(view.store, &Selection::decode(argument(arguments, 2)).ok_or(MALFORMED)?);
+    Ok(Value::Array(figures.map(|figure| Value::Integer(figure as i64)).into()))
 }
 
 pub(crate) fn estimate_cost(meter: &Meter<'_>) -> Estimate {
@@ -125,6 +131,7 @@ impl Partition {
     /// The number of keys with a prefix that ends with its only colon, and their bytes, from a sample of 4,096 keys.
     #[doc(hidden)]
     pub fn prefix_estimate(&self, prefix: &[u8]) -> (u64, u64) {
-        estimate(&self.store, &Selection::Prefix(prefix.to_vec()))
+        let [keys, bytes, _] = estimate(&self.store, &Selection::Prefix(prefix.to_vec()));
+        (keys, bytes)
     }
 }

@@ -172,14 +172,15 @@ pub(super) fn check_prefix(call: &mut Call<'_, '_>) -> Reply {
     Ok(Value::ok())
 }
 
-/// Answers a relocation's `estimate`, with the selected keys and their bytes. Expired keys count until they are deleted.
+/// Answers a relocation's `estimate`, with the selected keys, their bytes and their items. Expired keys count until they are deleted.
 pub(super) fn estimate(call: &mut Call<'_, '_>) -> Reply {
     let items = call.edit.items();
     let (keys, bytes) = match Selection::decode(call.argument(2)).ok_or(SYNTAX)? {
         Selection::All => (items.keys(), items.bytes()),
         selection => items.measure(|key| selection.contains(None, key)),
     };
-    Ok(Value::Array(vec![count(keys)?, count(bytes)?]))
+    let share = items.by_key().len() as u128 * bytes as u128 / items.bytes().max(1) as u128;
+    Ok(Value::Array(vec![count(keys)?, count(bytes)?, count(share as usize)?]))
 }
 
 /// A `KEYS` command that runs in steps over a snapshot.

@@ -270,7 +270,7 @@ fn a_trim_deletes_the_prefix_at_all_replicas_and_waits_for_their_writes() {
     let (trim, now_ms) = (relocation::trim(4, 5, &selector, false), replicas.now_ms);
     let estimate = relocate(&mut replicas, &mut state, &relocation::estimate(&selector), 0);
     let bytes = replicas.stores[0].memory_bytes() as i64 / 2;
-    assert_eq!(estimate, Value::Array(vec![Value::Integer(40), Value::Integer(bytes)]));
+    assert_eq!(estimate, Value::Array([40, bytes, 40].map(Value::Integer).into()));
     for step in 0..25 {
         assert_eq!(relocate(&mut replicas, &mut state, &trim, now_ms - 1), Value::Integer(1));
         assert!(step > 0 || replicas.stores[0].key_count() >= 72, "one command examines 8 keys");

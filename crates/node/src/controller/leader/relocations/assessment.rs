@@ -21,8 +21,11 @@ use crate::services::Services;
 
 /// How often a node is asked for its capacity.
 const ASK_NS: u64 = 200 * MILLISECOND_NS;
-/// What a key takes in gossip beyond its size in a logged partition.
-const GOSSIP_KEY_BYTES: u64 = 200;
+/// What a key, and each of its further elements, takes in gossip beyond its size in a logged partition.
+const GOSSIP_KEY_BYTES: u64 = 64;
+const GOSSIP_ELEMENT_BYTES: u64 = 160;
+/// What a key takes in the index of a range partition.
+const ORDERED_KEY_BYTES: u64 = 16;
 
 /// The latest capacity that each node has reported, with the time of the question.
 #[derive(Debug, Default)]
@@ -79,8 +82,8 @@ pub(in crate::controller::leader) struct Assessment {
     began_ns: u64,
     next_ask_ns: u64,
     estimates: Round,
-    /// The moving keys and their bytes.
-    sizes: BTreeMap<GroupId, (u64, u64)>,
+    /// The moving keys, their bytes and their items.
+    sizes: BTreeMap<GroupId, [u64; 3]>,
     /// A relocation makes these checks itself, so only a dry run has any.
     checks: Round,
     unsupported: Option<String>,
@@ -126,8 +129,10 @@ impl Assessment {
     ) -> Option<Verdict> {
         self.estimates.advance(cx, &mut shared.calls, &mut |source, reply| {
             let Value::Array(figures) = reply else { return false };
-            let [Value::Integer(keys), Value::Integer(bytes)] = figures[..] else { return false };
-            self.sizes.insert(source, (keys.unsigned_abs(), bytes.unsigned_abs()));
+            let [Value::Integer(keys), Value::Integer(bytes), Value::Integer(items)] = figures[..] else {
+                return false;
+            };
+            self.sizes.insert(source, [keys, bytes, items].map(i64::unsigned_abs));
             true
         });
         self.checks.advance(cx, &mut shared.calls, &mut |_, reply| match reply {
@@ -169,11 +174,12 @@ impl Assessment {
         let Blueprint { spans, layout, .. } = &self.blueprint;
         let mut targets = vec![0_u64; spans.len()];
         for source in self.sources.iter().filter_map(|id| cx.catalog().group(*id)) {
-            let sampled = || shared.nodes.sample(source.id).map(|each| (each.status.keys, each.status.bytes));
-            let (keys, bytes) = self.sizes.get(&source.id).copied().or_else(sampled).unwrap_or_default();
+            let sampled =
+                || shared.nodes.sample(source.id).map(|each| [each.status.keys, each.status.bytes, 0]);
+            let [keys, bytes, items] =
+                self.sizes.get(&source.id).copied().or_else(sampled).unwrap_or_default();
             (estimate.keys, estimate.bytes) = (estimate.keys + keys, estimate.bytes + bytes);
-            let enters_gossip = layout.policy.replication == Replication::Gossip && !keeps_own_state(source);
-            let bytes = bytes + if enters_gossip { keys * GOSSIP_KEY_BYTES } else { 0 };
+            let bytes = converted_bytes([keys, bytes, items], &source.policy, &layout.policy);
             let fed = fed_targets((&source.policy, &source.span), &layout.policy, spans);
             let share = bytes.div_ceil(fed.len().max(1) as u64);
             targets[fed].iter_mut().for_each(|target| *target += share);
@@ -190,7 +196,7 @@ impl Assessment {
                 .notes
                 .push("Some partitions did not answer in time, so their part is uncertain.".to_owned());
         }
-        let over_limit = self.check_maxmemory(cx, &mut estimate);
+        let over_limit = self.check_maxmemory(cx, targets.iter().sum(), &mut estimate.notes);
         estimate.refusal = self
             .unsupported
             .clone()
@@ -200,7 +206,7 @@ impl Assessment {
     }
 
     /// Keys must not get under a limit that they exceed, unless it evicts. A keyspace may be full at the limit that it has.
-    fn check_maxmemory(&self, cx: &Services<'_>, estimate: &mut Estimate) -> Option<String> {
+    fn check_maxmemory(&self, cx: &Services<'_>, bytes: u64, notes: &mut Vec<String>) -> Option<String> {
         let Blueprint { purpose, keyspace, layout, .. } = &self.blueprint;
         let limit = layout.policy.max_memory;
         let current = cx.catalog().keyspace_named(keyspace.as_bytes()).map_or(0, |it| it.policy.max_memory);
@@ -209,20 +215,29 @@ impl Assessment {
             Purpose::Adopt { .. } | Purpose::Return(_) => true,
             Purpose::Split { .. } | Purpose::Merge { .. } => false,
         };
-        if !is_new || limit == 0 || estimate.bytes <= limit {
+        if !is_new || limit == 0 || bytes <= limit {
             return None;
         }
-        let figures = format!(
-            "the keys take {}, and MAXMEMORY of '{keyspace}' is {}",
-            size(estimate.bytes),
-            size(limit)
-        );
+        let figures =
+            format!("the keys take {}, and MAXMEMORY of '{keyspace}' is {}", size(bytes), size(limit));
         if layout.policy.chosen_eviction().unwrap_or(cx.options().maxmemory_policy) == Eviction::NoEviction {
             return Some(format!("the change does not fit in memory: {figures}"));
         }
-        estimate.notes.push(format!("Keys will be evicted after the switch: {figures}."));
+        notes.push(format!("Keys will be evicted after the switch: {figures}."));
         None
     }
+}
+
+/// The size of keys under another policy.
+fn converted_bytes([keys, bytes, items]: [u64; 3], from: &Policy, to: &Policy) -> u64 {
+    let overhead = |policy: &Policy| match (policy.replication, policy.partitioning) {
+        (Replication::Gossip, _) => {
+            keys * GOSSIP_KEY_BYTES + items.saturating_sub(keys) * GOSSIP_ELEMENT_BYTES
+        }
+        (_, Partitioning::Range) => keys * ORDERED_KEY_BYTES,
+        _ => 0,
+    };
+    (bytes + overhead(to)).saturating_sub(overhead(from)).max(bytes / 8)
 }
 
 /// The positions of the targets over which a source's keys are presumed to spread evenly.
