@@ -21,10 +21,8 @@ def pipeline(connection, commands):
     commands = [command.split() if isinstance(command, str) else command for command in commands]
     connection.socket.sendall(b"".join(encode(*command) for command in commands))
     replies = [connection.read() for _ in commands]
-    failed = [
-        (command[:3], reply) for command, reply in zip(commands, replies, strict=True) if isinstance(reply, Error)
-    ]
-    assert not failed, failed[:3]
+    for command, reply in zip(commands, replies, strict=True):
+        assert not isinstance(reply, Error), (reply, command[:2])
     return replies
 
 

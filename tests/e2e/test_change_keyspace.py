@@ -278,13 +278,14 @@ def test_only_automatic_boundaries_are_merged_automatically(nodes):
 def test_a_cancelled_change_leaves_everything_as_it_was(nodes, begin):
     node, name = nodes[0], create(nodes[0])
     add_ballast(node, name, 8)
-    before = groups(node, name), policy(node, name)
+    old_groups, old_policy = groups(node, name), policy(node, name)
     with unharmed(nodes, name), node.connect() as c:
         for line in (begin.format(name), f"ALTER {name} CANCEL"):
             c.send("KEYSPACE", *line.split())
         assert [c.read(), c.read()] == ["OK", "OK"]
         wait_for_end(node)
-    assert (groups(node, name), policy(node, name)) == before
+    assert groups(node, name) == old_groups
+    assert policy(node, name) == old_policy | {"cancelled": b"an operator cancelled it"}
     assert "no change" in keyspace(node, f"ALTER {name} CANCEL")
     for each in nodes:
         wait_for(lambda each=each: sum(name in group["name"] for group in each.status()["groups"]) == 1, "no targets")

@@ -131,14 +131,29 @@ class Books:
         client.close()
 
 
+def prepare(node, options, mib, **data):
+    """Creates and fills keyspace `k`, and returns its contents. A busy machine may cause an election meanwhile."""
+    assert keyspace(node, f"CREATE k {options}") == "OK"
+
+    def attempt():
+        try:
+            run(node, "FLUSHDB")
+            fill(node, "k", **data)
+            add_ballast(node, "k", mib)
+            return contents(node)
+        except AssertionError as error:
+            if "UNCERTAIN" not in str(error):
+                raise
+            raise ConnectionError(error) from error
+
+    return wait_for(attempt, "the first data", timeout=60)
+
+
 @contextmanager
 def business(cluster, options="", mib=2):
     """Creates keyspace `k`, works in it meanwhile, and audits it. Yields a wait for progress of every workload."""
     node = next(node for node in cluster.nodes if node.running)
-    assert keyspace(node, f"CREATE k {options}") == "OK"
-    fill(node, "k")
-    add_ballast(node, "k", mib)
-    books, stop, before = Books(), threading.Event(), contents(node)
+    books, stop, before = Books(), threading.Event(), prepare(node, options, mib)
 
     def progress():
         for step, goal in [(step, count + 5) for step, count in books.steps.items()]:
@@ -292,10 +307,7 @@ def test_a_node_is_down_throughout(cluster):
 )
 def test_a_policy_that_loses_recent_writes_does_not_lose_the_copy(cluster, options, phase):
     node = cluster.nodes[0]
-    assert keyspace(node, "CREATE k") == "OK"
-    fill(node, "k", for_gossip=True)
-    add_ballast(node, "k", 8)
-    before = contents(node)
+    before = prepare(node, "", 8, for_gossip=True)
     change_through(cluster, lambda: None, options, "kill", "all", phase, None)
     wait_for_equal_replicas(node)
     assert_holds(cluster.nodes, before)

@@ -15,11 +15,19 @@ pub(crate) struct Fences(BTreeSet<Vec<u8>>);
 
 impl Fences {
     pub(crate) fn of(catalog: &Catalog, group: &GroupDescriptor) -> Fences {
+        Fences::claimed(catalog, group, &[KeyspaceState::Creating, KeyspaceState::Active])
+    }
+
+    /// The prefixes whose keys are served by other keyspaces. A creation may still fail.
+    pub(crate) fn served_elsewhere(catalog: &Catalog, group: &GroupDescriptor) -> Fences {
+        Fences::claimed(catalog, group, &[KeyspaceState::Active])
+    }
+
+    fn claimed(catalog: &Catalog, group: &GroupDescriptor, states: &[KeyspaceState]) -> Fences {
         if group.keyspace != DEFAULT_KEYSPACE || !group.policy.replication.is_tunable() {
             return Fences::default();
         }
-        let claims = |state| matches!(state, KeyspaceState::Creating | KeyspaceState::Active);
-        let claiming = catalog.topology.keyspaces().filter(|keyspace| claims(keyspace.state));
+        let claiming = catalog.topology.keyspaces().filter(|keyspace| states.contains(&keyspace.state));
         Fences(claiming.filter_map(|keyspace| keyspace.prefix()).map(String::into_bytes).collect())
     }
 
@@ -27,12 +35,13 @@ impl Fences {
         self.0.is_empty()
     }
 
+    pub(crate) fn covers(&self, key: &[u8]) -> bool {
+        let colon = key.iter().take(NAME_BYTES_MAX + 1).position(|byte| *byte == b':');
+        colon.is_some_and(|colon| self.0.contains(&key[..=colon]))
+    }
+
     #[inline]
     pub(crate) fn block(&self, command: &Command) -> bool {
-        let is_fenced = |key: &[u8]| {
-            let colon = key.iter().take(NAME_BYTES_MAX + 1).position(|byte| *byte == b':');
-            colon.is_some_and(|colon| self.0.contains(&key[..=colon]))
-        };
-        !self.0.is_empty() && command.keys().any(is_fenced)
+        !self.0.is_empty() && command.keys().any(|key| self.covers(key))
     }
 }

@@ -10,17 +10,18 @@ use keypact_data::convergent::relocation::Relocation;
 use keypact_data::convergent::{Delta, KeyListing, Origin, Store};
 use keypact_protocol::{NodeId, Refusal, RequestId};
 use keypact_replication::gossip::{Body, Detached, Gossip, Message, Writer};
-use keypact_resp::Value;
+use keypact_resp::{Bulks, Value};
 
 use super::GossipAdapter;
 use super::state::State;
 use crate::api::job::JobId;
-use crate::catalog::DEFAULT_KEYSPACE;
+use crate::catalog::{DEFAULT_KEYSPACE, Fences};
 use crate::env::Env;
 use crate::jobs::{Lane, Output, Owner};
 use crate::replica::Replica;
 use crate::replica::adapter::{Effects, Step};
 use crate::replica::host::admit_to_disk;
+use crate::wire::resp_value;
 
 /// Limits the queue, as does the memory budget. Further commands are refused; further messages are dropped, and a later round repairs
 /// the loss.
@@ -129,6 +130,37 @@ fn read(mut store: Store, command: &Command, writer: Writer, wall_ms: u64) -> Va
     }
 }
 
+/// The prefixes that a listing must leave out. A replica of `default` holds adopted keys until their deletion has reached it.
+fn unlisted(command: &Command, fx: &Effects<'_>) -> Option<Fences> {
+    if !matches!(command.spec().name, "keys" | "scan") {
+        return None;
+    }
+    let catalog = &fx.shared.catalog;
+    Some(Fences::served_elsewhere(catalog, catalog.group(fx.group)?)).filter(|prefixes| !prefixes.is_empty())
+}
+
+/// Removes keys from the reply of `KEYS` or `SCAN`. A cursor has no colon, so it stays.
+fn without(reply: Value, unlisted: Option<&Fences>) -> Value {
+    let Some(prefixes) = unlisted else { return reply };
+    match reply {
+        Value::Array(elements) => {
+            let listed =
+                elements.into_iter().filter(|it| !matches!(it, Value::Bulk(key) if prefixes.covers(key)));
+            Value::Array(listed.map(|element| without(element, unlisted)).collect())
+        }
+        Value::Bulks(keys) => {
+            let mut listed = Bulks::default();
+            if let Some(Value::Array(keys)) = resp_value::parse(keys.into_reply()) {
+                let keys =
+                    keys.iter().filter_map(|key| if let Value::Bulk(key) = key { Some(key) } else { None });
+                keys.filter(|key| !prefixes.covers(key)).for_each(|key| listed.push(key));
+            }
+            Value::Bulks(listed)
+        }
+        other => other,
+    }
+}
+
 impl GossipAdapter {
     /// Queues an input behind a change. Unless one is running, the oldest input is handled, so the queue grows only during jobs.
     pub(super) fn enqueue(&mut self, input: Input, fx: &mut Effects<'_>) {
@@ -174,7 +206,10 @@ impl GossipAdapter {
         let acked = (self.host.protocol().config().acks > 0).then_some(id);
         let started = if fx.shared.jobs.admit_inline(cost_ns) {
             let executed = self.mutate(acked, fx, |store, origin| execute(store, id, command, origin));
-            executed.map(|executed| self.answer(id, acked.is_some(), executed, fx))
+            executed.map(|(value, changed)| {
+                let value = without(value, unlisted(command, fx).as_ref());
+                self.answer(id, acked.is_some(), (value, changed), fx);
+            })
         } else if command.spec().is_write() {
             let command = command.clone();
             let change = move |store: &mut Store, origin| execute(store, id, &command, origin);
@@ -218,7 +253,9 @@ impl GossipAdapter {
         }
         let writer = self.host.protocol_mut().admit_command(fx.context)?;
         let (store, wall_ms) = (self.store().clone(), fx.context.wall_ms);
-        let (job, overdue_ns) = submit(true, cost_ns, fx, move || read(store, &command, writer, wall_ms));
+        let prefixes = unlisted(&command, fx);
+        let work = move || without(read(store, &command, writer, wall_ms), prefixes.as_ref());
+        let (job, overdue_ns) = submit(true, cost_ns, fx, work);
         self.work.reads.insert(job, (id, overdue_ns));
         Ok(())
     }
