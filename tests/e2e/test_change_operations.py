@@ -102,20 +102,24 @@ def test_a_change_must_fit_but_a_full_cache_and_a_split_go_ahead(node):
     wait_for(lambda: keyspace(node, "INFO", "cache")["bytes"] <= 300 << 10, "the evictions")
     keys = keyspace(node, "INFO", "cache")["keys"]
     command_line(node, "alter cache --replication chain")
-    assert keyspace(node, "INFO", "cache")["keys"] == keys > 100
+    # The last eviction may have been in flight. Counting the second copy would cost half of the keys.
+    assert keyspace(node, "INFO", "cache")["keys"] >= keys - 5 > 100
 
 
 def block_a_change(cluster):
     """Begins a change out of gossip, and pauses a replica before it can end. Returns a running node and the paused one."""
-    node, paused = cluster.leader("catalog"), cluster.followers("catalog")[-1]
+    node = cluster.leader("catalog")
     assert keyspace(node, "CREATE", "cart", "REPLICATION", "gossip", "ACKS", 2) == "OK"
     fill(node, "cart")
     while True:
+        # The first replica is the one that is read. Without it, the copy would start over.
+        replicas = keyspace(node, "INFO", "cart")["layout"][0]["replicas"][1:]
+        paused = next(cluster.node(row["node"]) for row in replicas if row["node"] != node.id)
         assert keyspace(node, "ALTER", "cart", "REPLICATION", "raft") == "OK"
         paused.pause()
         wait_for(lambda: all(row["state"] == "blocked" for row in keyspace(node, "MOVES")), "the obstacle")
         if keyspace(node, "INFO", "cart")["replication"] == "gossip":
-            wait_for(lambda: keyspace(node, "MOVES")[0]["percent"] == 99, "the first pass")
+            wait_for(lambda: keyspace(node, "MOVES")[0]["phase"] == "catching-up", "the first pass")
             wait_for(lambda: info(node, "memory")["mem_not_counted_for_evict"] > KEYS * len(VALUE), "the copy")
             return node, paused
         paused.resume()
