@@ -26,8 +26,6 @@ const RECORD_BYTES: usize = 16 << 10;
 const BLOCK_BYTES: usize = 256;
 /// The time to look at a node or an item, as bytes.
 const VISIT_WORK: usize = 8;
-/// A gossip target may have let a key expire whose deadline was this near, so a new deadline sends the key whole.
-const NEAR_DEADLINE_MS: u64 = 60_000;
 
 pub(super) struct Transfer {
     /// What the target had.
@@ -58,11 +56,8 @@ fn is_sent_flat(slot: &Slot) -> bool {
 }
 
 fn can_patch(old: &Slot, new: &Slot, out: &Output<'_>) -> bool {
-    let may_have_expired = old.deadline() != new.deadline()
-        && old.deadline().is_some_and(|deadline_ms| deadline_ms <= out.stamp_ms + NEAR_DEADLINE_MS);
     match out.format {
         _ if old.kind() != new.kind() => false,
-        Format::Convergent if may_have_expired => false,
         _ if new.kind() != Kind::String => true,
         _ if is_same_string(old, new) => true,
         Format::Convergent => false,
