@@ -255,10 +255,7 @@ impl Partition {
     pub fn next_deadline_ms(&self) -> Option<u64> {
         let store = &self.store;
         let of_key = store.contents.deadlines.first().filter(|_| !store.is_expiry_paused());
-        [of_key, store.next_field_deadline(), store.tokens.next_deadline_ms()]
-            .into_iter()
-            .flatten()
-            .min()
+        [of_key, store.next_field_deadline(), store.tokens.next_deadline_ms()].into_iter().flatten().min()
     }
 
     /// Index of the last applied entry; 0 before the first.

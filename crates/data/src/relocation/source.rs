@@ -58,7 +58,8 @@ impl Source {
 
     /// Whether the fence stops a command whatever its keys are.
     pub(crate) fn refuses(&self, command: &Command) -> bool {
-        let fence = self.fence.as_ref().filter(|_| !keypact_protocol::Bug::RelocationFenceIgnored.is_planted());
+        let fence =
+            self.fence.as_ref().filter(|_| !keypact_protocol::Bug::RelocationFenceIgnored.is_planted());
         fence.is_some_and(|(_, selection)| {
             command.covers_keyspace()
                 || command.reads_undeclared_keys()

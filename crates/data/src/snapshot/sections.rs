@@ -100,7 +100,9 @@ pub(super) fn load(store: &mut Store, watches: &mut Watches, section: Record<'_>
         // The descriptor decides how keys are indexed, so it comes before them.
         DESCRIPTOR if store.contents.len() == 0 => items.try_for_each(|field| load_field(store, field))?,
         restore::SNAPSHOT_SECTION => store.restore = restore::Progress::decode(section.value)?,
-        relocation::section::NUMBER => items.try_for_each(|item| relocation::section::load_item(store, item))?,
+        relocation::section::NUMBER => {
+            items.try_for_each(|item| relocation::section::load_item(store, item))?
+        }
         TRANSACTIONS => store.transactions = Transactions::decode(items.next()?)?,
         STREAMS => store.streams = Streams::load(items.next()?.1, items.collect())?,
         WATCHES => watches.0 = items.collect(),

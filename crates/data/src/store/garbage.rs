@@ -1,6 +1,7 @@
 //! Deleted data that is freed a little at a time.
 
 use std::collections::btree_map;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use super::contents::Contents;
@@ -10,13 +11,20 @@ use crate::types::tree::Tree;
 /// Smaller collections are freed at once.
 pub(crate) const MIN_DEFERRED_BYTES: usize = 64 * 1024;
 
+/// Each step frees something, and may yield a slot that is freed in turn. The other bounds are those of a partition.
+pub(crate) trait Parts:
+    Iterator<Item = Option<Slot>> + Send + Sync + UnwindSafe + RefUnwindSafe
+{
+}
+
+impl<T: Iterator<Item = Option<Slot>> + Send + Sync + UnwindSafe + RefUnwindSafe> Parts for T {}
+
 #[derive(Default)]
 pub(crate) struct Garbage {
     trees: Vec<Tree>,
     slots: Vec<Vec<Slot>>,
     deadlines: Vec<btree_map::IntoIter<(u64, u64), u32>>,
-    /// Each step of these frees something, and may yield a slot that is freed in turn.
-    others: Vec<Box<dyn Iterator<Item = Option<Slot>> + Send + Sync>>,
+    others: Vec<Box<dyn Parts>>,
 }
 
 impl Garbage {
@@ -47,7 +55,7 @@ impl Garbage {
         self.trees.push(tree);
     }
 
-    pub(crate) fn add_each(&mut self, parts: impl Iterator<Item = Option<Slot>> + Send + Sync + 'static) {
+    pub(crate) fn add_each(&mut self, parts: impl Parts + 'static) {
         self.others.push(Box::new(parts));
     }
 

@@ -35,7 +35,8 @@ fn a_fence_stops_the_selected_keys_until_its_epoch_is_closed() {
     for line in ["GET p:0", "MSET a 2 p:9 2", "DBSIZE", "FLUSHALL", "SORT list BY w*"] {
         run(&mut source, line, "-WRONGPARTITION");
     }
-    let call = Call::new(&command("EVAL return 0"), &script::digest(b"return"), b"return").expect("a call");
+    let (eval, digest) = (command("EVAL return 0"), script::digest(b"return"));
+    let call = Call::new(&eval, &digest, b"return").expect("a call");
     source.partition.begin_evaluation(0, 0);
     assert!(entry::is_wrong_partition(&source.partition.evaluate(&call.to_command())));
     assert!(source.partition.end_evaluation().is_none());
@@ -79,7 +80,7 @@ fn leftovers_are_invisible_and_go_without_a_trace() {
         }
         source.partition.begin_listing(source.now_ms, &command("KEYS p*"));
         let listed = source.partition.go_on_listing(usize::MAX).expect("a whole listing").1;
-        assert!(!crate::story::render(&listed, false).contains("p:"));
+        assert_eq!(listed, Value::Bulks(Default::default()));
         expect(&mut source, &fence(7, &Selector::All), "-TRYAGAIN");
         expect(&mut source, &trim, ":0");
         assert_eq!((source.partition.len(), source.partition.statistics().expired), (2, 0));
