@@ -164,3 +164,15 @@ def test_the_console_needs_the_password_and_changes_nothing(network, make_cluste
     assert node.http("/console/api/cluster?x")[0] == 400
     page = visit(node, http_credentials={"username": "default", "password": node.password})
     expect(card(page, "Keyspaces")).to_contain_text("healthy")
+
+
+def test_the_traffic_page_leads_from_a_prefix_to_its_commands_and_hot_keys(node, visit):
+    with node.connect() as client:
+        for _ in range(3):
+            client("SET", f"a/{MARKUP}:1", "value", "NX")
+    page = visit(node, "view=traffic")
+    card(page, "Busiest prefixes of default").get_by_role("link", name=f"a/{MARKUP}:*").click()
+    expect(card(page, "Commands").locator("tbody tr")).to_have_text("setNX3–")
+    expect(card(page, "Hot keys")).to_contain_text(f"a/{MARKUP}:1")
+    expect(card(page, "Features")).to_contain_text("Conditional writes")
+    screenshot(page, "traffic")

@@ -9,6 +9,7 @@ import { nodeList, nodePage, resourcePlots } from "./node.js";
 import { metricsPage, overviewPage } from "./overview.js";
 import { followPointer, windowTabs } from "./plot.js";
 import { start, track } from "./store.js";
+import { trafficPage } from "./traffic.js";
 
 /** @returns {Child} */
 function keyspacesPage() {
@@ -25,7 +26,8 @@ function nodesPage(cluster) {
 
 /** @type {Map<string, (cluster: Cluster) => Child>} */
 const PAGES = new Map([
-  ["overview", overviewPage], ["nodes", nodesPage], ["keyspaces", keyspacesPage], ["metrics", metricsPage], ["activity", activityPage],
+  ["overview", overviewPage], ["nodes", nodesPage], ["keyspaces", keyspacesPage], ["traffic", trafficPage], ["metrics", metricsPage],
+  ["activity", activityPage],
 ]);
 
 /** @param {Cluster} cluster @param {string | undefined} error */

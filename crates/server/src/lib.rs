@@ -9,6 +9,7 @@
 //! | `peer` | handshake, probes, send queues | the caller's; `dns` |
 //! | `disk` | identity, recovery, log and checkpoint writing | `log`, `checkpoint` |
 //! | `admin` | server commands, statistics, HTTP | the caller's; `http` |
+//! | `profile` | what clients do with each keyspace and prefix; `HOTKEYS` | the caller's |
 //! | `sentinel` | discovery and failover events for Sentinel clients | the caller's |
 //! | `join` | admission of nodes with a join token | the caller's |
 //! | `etcd` | the catalog's log and the node's lease in etcd | `etcd` |
@@ -29,6 +30,7 @@ mod offline;
 mod options;
 mod peer;
 mod platform;
+mod profile;
 mod runtime;
 mod sentinel;
 mod settings;

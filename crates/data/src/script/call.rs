@@ -139,6 +139,16 @@ pub(crate) fn unpack_transaction(command: &Command) -> Option<(Option<u128>, Vec
     }
 }
 
+/// Whether the command is a transaction with scripts, with or without a token, that also has a flush, a `DBSIZE` or a scan.
+#[inline]
+pub fn transaction_covers_keyspace(command: &Command) -> bool {
+    let covers = |command: &Command| {
+        unpack_transaction(command).is_some_and(|(_, commands)| commands.iter().any(Command::covers_keyspace))
+    };
+    super::is_call(command)
+        && crate::once::unwrap(command).map_or_else(|| covers(command), |(_, inner)| covers(&inner))
+}
+
 /// Gives every call of a transaction its source, so that the calls can go to different partitions. `None` if that
 /// would take too much memory.
 pub(crate) fn restore_sources<'a>(commands: impl Iterator<Item = &'a mut Command>) -> Option<()> {

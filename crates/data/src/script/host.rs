@@ -8,6 +8,7 @@ use super::source::ScriptFlags;
 use crate::acl::{DISK_FULL, Denial, Origin, Restrictions};
 use crate::command::revision::REVISED_VERSION;
 use crate::key_log::KeyLog;
+use crate::usage::{Declared, ScriptUsage};
 use crate::{Command, CommandId, Flags, Partition, Place, entry};
 
 pub(super) const OUT_OF_MEMORY: ErrorReply =
@@ -103,6 +104,9 @@ pub struct Called {
     /// How many more calls this record stands for. Only a script with tens of thousands of calls has such records.
     #[doc(hidden)]
     pub repeats: u32,
+    /// For the traffic profile.
+    #[doc(hidden)]
+    pub usage: ScriptUsage,
 }
 
 /// The partition under evaluation, and what scripts have produced beside its writes.
@@ -126,7 +130,8 @@ pub(super) struct Host<'a> {
 }
 
 /// The state of one running script.
-pub(super) struct Caller {
+pub(super) struct Caller<'a> {
+    declared: Declared<'a>,
     restrictions: Option<Restrictions>,
     database: u8,
     may_write: bool,
@@ -145,7 +150,11 @@ impl Host<'_> {
     }
 
     /// A script with flags is admitted or refused as a whole; one without is checked command by command.
-    pub(super) fn admit(&self, flags: Option<ScriptFlags>, call: &Call<'_>) -> Result<Caller, ErrorReply> {
+    pub(super) fn admit<'c>(
+        &self,
+        flags: Option<ScriptFlags>,
+        call: &'c Call<'_>,
+    ) -> Result<Caller<'c>, ErrorReply> {
         let has_memory = !self.environment.is_out_of_memory();
         let (may_write, may_grow) = match flags {
             None => (!call.read_only, has_memory),
@@ -157,14 +166,15 @@ impl Host<'_> {
             Some(_) => return Err(OUT_OF_MEMORY),
         };
         let restrictions = (!call.user.is_empty()).then(|| Restrictions::decode(call.user));
-        Ok(Caller { restrictions, database: self.environment.database(), may_write, may_grow })
+        let declared = Declared::new(&call.keys);
+        Ok(Caller { declared, restrictions, database: self.environment.database(), may_write, may_grow })
     }
 
     pub(super) fn call(
         &mut self,
         arguments: Option<Arguments>,
         resp3: bool,
-        caller: &mut Caller,
+        caller: &mut Caller<'_>,
     ) -> Result<Value, ErrorReply> {
         let mut command = parse(arguments)?;
         command.set_resp3(resp3);
@@ -195,6 +205,7 @@ impl Host<'_> {
             self.traced_bytes += command.encoded_len();
             Box::new(command.clone())
         });
+        let usage = ScriptUsage::of(&command, &caller.declared);
         let reply = match spec.place() {
             Place::Partition if caller.database == self.environment.database() => {
                 if self.partition.changed_keys().is_enabled() && spec.flags.contains(Flags::READONLY) {
@@ -212,6 +223,7 @@ impl Host<'_> {
             has_failed,
             command: traced,
             repeats: 0,
+            usage,
         });
         Ok(reply)
     }
@@ -219,7 +231,10 @@ impl Host<'_> {
     fn record(&mut self, call: Called) {
         let is_equal = |other: &&mut Called| (other.id, other.has_failed) == (call.id, call.has_failed);
         match self.called.iter_mut().skip(MAX_CALLED).find(is_equal) {
-            Some(other) => other.repeats = other.repeats.saturating_add(1),
+            Some(other) => {
+                other.repeats = other.repeats.saturating_add(1);
+                other.usage.merge(&call.usage);
+            }
             None => self.called.push(call),
         }
     }
@@ -242,7 +257,7 @@ impl Host<'_> {
     pub(super) fn check_permission(
         &self,
         arguments: Option<Arguments>,
-        caller: &Caller,
+        caller: &Caller<'_>,
     ) -> Result<Value, ErrorReply> {
         let command = parse(arguments)?;
         let allows = |restrictions: &Restrictions| restrictions.permissions.check(&command, b"").is_ok();
@@ -263,7 +278,7 @@ impl Host<'_> {
         })
     }
 
-    fn answer(&mut self, command: Command, caller: &mut Caller) -> Result<Value, ErrorReply> {
+    fn answer(&mut self, command: Command, caller: &mut Caller<'_>) -> Result<Value, ErrorReply> {
         let number = |number: u64| Value::bulk(number.to_string());
         match (command.spec().name, command.argument(1)) {
             ("ping", None) => Ok(Value::Simple("PONG")),

@@ -154,7 +154,7 @@ impl Vm {
         body: &Function,
         call: &Call<'_>,
         host: &mut Host<'_>,
-        mut caller: Caller,
+        mut caller: Caller<'_>,
     ) -> mlua::Result<Reply> {
         let (lua, budget) = (&self.lua, &*self.budget);
         let inputs = ToLua { lua, budget, resp3: false };

@@ -48,6 +48,7 @@ mod tests {
     fn administrative_commands_have_an_owner_and_no_others() {
         for row in &crate::table::ROWS {
             let expected = match row.container().unwrap_or(row.name) {
+                "keyspace" if row.name.ends_with("profile") => Some(Owner::Server),
                 "keyspace" | "cluster" => Some(Owner::Controller),
                 "txn" | "entry-transaction" => Some(Owner::Transactions),
                 "backup" => Some(Owner::Backup),
@@ -57,7 +58,7 @@ mod tests {
                 "ping" | "echo" | "quit" | "reset" | "hello" | "auth" | "info" | "time" | "role"
                 | "monitor" | "sync" | "replconf" | "client" | "command" | "config" | "slowlog"
                 | "commandlog" | "latency" | "memory" | "metrics" | "keypact" | "save" | "bgsave"
-                | "bgrewriteaof" | "lastsave" | "shutdown" | "sentinel" => Some(Owner::Server),
+                | "bgrewriteaof" | "lastsave" | "shutdown" | "sentinel" | "hotkeys" => Some(Owner::Server),
                 _ => None,
             };
             assert_eq!(row.owner(), expected, "{}", row.name);

@@ -68,7 +68,7 @@ impl Default for Tunables {
 type Numeric = (&'static str, i64, i64, fn(&Core) -> i64, fn(&mut Core, i64));
 
 #[rustfmt::skip]
-const NUMERIC: [Numeric; 13] = [
+const NUMERIC: [Numeric; 14] = [
     ("acllog-max-len", 0, 10_000,
         |core| core.access.log.capacity as i64, |core, n| core.access.log.capacity = n as usize),
     ("maxmemory", 0, i64::MAX,
@@ -81,6 +81,8 @@ const NUMERIC: [Numeric; 13] = [
         |core| core.tunables.keepalive_seconds as i64, |core, n| core.tunables.keepalive_seconds = n as u64),
     ("timeout", 0, i32::MAX as i64,
         |core| core.tunables.idle_timeout_seconds as i64, |core, n| core.tunables.idle_timeout_seconds = n as u64),
+    ("keypact-profile", 0, 1,
+        |core| core.world.clients.profiler.is_on.into(), |core, n| core.switch_profile(n == 1)),
     log_threshold::<SLOW>("commandlog-execution-slower-than"),
     log_threshold::<LARGE_REQUEST>("commandlog-request-larger-than"),
     log_threshold::<LARGE_REPLY>("commandlog-reply-larger-than"),

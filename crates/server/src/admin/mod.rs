@@ -67,8 +67,16 @@ pub(crate) fn answers(spec: &Spec) -> bool {
 
 pub(crate) fn is_allowed_in_transaction(command: &Command) -> bool {
     match command.spec().name {
-        "monitor" | "sync" | "save" | "shutdown" | "client|reply" | "acl|setuser" | "acl|deluser"
-        | "sentinel|failover" => false,
+        "monitor"
+        | "sync"
+        | "save"
+        | "shutdown"
+        | "client|reply"
+        | "acl|setuser"
+        | "acl|deluser"
+        | "sentinel|failover"
+        | "keyspace|profile"
+        | "keyspace|resetprofile" => false,
         "config|set" => !config::changes_catalog(command),
         _ => true,
     }
@@ -105,6 +113,7 @@ pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Outc
         ("client", "getredir") => Ok(Value::Integer(tracking::redirect(core, id))),
         ("client", "trackinginfo") => Ok(tracking::info(core, id)),
         ("client", "list" | "kill" | "unblock") => return later(cluster_clients::execute(core, id, command)),
+        ("keyspace" | "hotkeys", _) => return later(crate::profile::execute(core, id, command)),
         ("save", _) => return later(save::save(core)),
         ("shutdown", _) => return later(shutdown::execute(core, command)),
         ("bgsave", _) => save::bgsave(core, command),
@@ -124,13 +133,7 @@ pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Outc
         }
         ("info", _) => Ok(verbatim(info::info(core, id, command))),
         ("role", _) => Ok(info::role(core, id)),
-        ("time", _) => {
-            let now = clock::wall();
-            Ok(Value::Array(vec![
-                Value::bulk(now.as_secs().to_string()),
-                Value::bulk(now.subsec_micros().to_string()),
-            ]))
-        }
+        ("time", _) => Ok(time()),
         ("slowlog" | "commandlog", subcommand) => {
             core.world.clients.statistics.command_logs.execute(subcommand, command)
         }
@@ -145,6 +148,11 @@ pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Outc
 
 fn later(outcome: Result<Outcome, ErrorReply>) -> Outcome {
     outcome.unwrap_or_else(|error| Outcome::Reply(error.into()))
+}
+
+fn time() -> Value {
+    let now = clock::wall();
+    Value::Array(vec![Value::bulk(now.as_secs().to_string()), Value::bulk(now.subsec_micros().to_string())])
 }
 
 fn ping(core: &mut Core, id: SessionId, command: &Command) -> Reply {

@@ -66,6 +66,12 @@ pub(crate) fn feed_monitors(world: &mut World, id: SessionId, command: &Command)
 /// Counts the commands that scripts ran on this node, and shows them to all monitors.
 pub(crate) fn report_script_commands(world: &mut World, called: Vec<keypact_data::script::Called>) {
     for call in called {
+        if world.clients.profiler.is_on {
+            world.clients.profiler.record_called(&call);
+        }
+        if call.usage.is_tentative {
+            continue;
+        }
         world.clients.statistics.count_calls_by_script(call.id, call.has_failed, 1 + u64::from(call.repeats));
         if let Some(command) = &call.command {
             show(world, None, &format!("{} lua", call.database), command);

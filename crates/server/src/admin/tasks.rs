@@ -10,6 +10,7 @@ use super::cluster_clients::{self, Queries};
 use super::redirects;
 use super::save::{self, Saves};
 use super::shutdown::{self, Stop};
+use crate::profile::{self, Asker};
 use crate::runtime::Core;
 
 /// The time between two looks at unfinished tasks.
@@ -25,12 +26,14 @@ pub(crate) enum Task {
     /// A subcommand of `CLIENT`, for all nodes.
     Clients(Command),
     Redirect(Box<redirects::Request>),
+    Profile(Box<profile::Query>),
 }
 
 #[derive(Default)]
 pub(crate) struct Tasks {
     pub(super) saves: Saves,
     pub(super) queries: Queries,
+    pub(crate) profiles: profile::Gathering,
     /// A `SHUTDOWN` that waits for its save.
     pub(super) stopping: Option<(Caller, Stop)>,
     /// The last checkpoints are left out.
@@ -45,7 +48,7 @@ impl Tasks {
         self.poll_at_ns.unwrap_or(u64::MAX)
     }
 
-    pub(super) fn poll_soon(&mut self) {
+    pub(crate) fn poll_soon(&mut self) {
         self.poll_at_ns = Some(0);
     }
 }
@@ -62,6 +65,7 @@ impl Task {
             Task::Shutdown(stop) => shutdown::start(core, caller, stop),
             Task::Redirect(request) => redirects::start(core, caller, *request),
             Task::Clients(command) => cluster_clients::start(core, caller, &command),
+            Task::Profile(query) => profile::start(core, Asker::Client(caller), *query),
         }
         core.tasks.poll_soon();
     }
@@ -89,7 +93,9 @@ impl Core {
                 shutdown::on_saved(self, has_saved);
             }
             cluster_clients::poll(self);
-            let is_busy = self.tasks.saves.is_running() || !self.tasks.queries.is_empty();
+            profile::poll(self);
+            let tasks = &self.tasks;
+            let is_busy = tasks.saves.is_running() || !tasks.queries.is_empty() || !tasks.profiles.is_empty();
             self.tasks.poll_at_ns = is_busy.then_some(self.context.now_ns + POLL_NS);
         }
     }

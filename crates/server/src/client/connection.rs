@@ -26,6 +26,7 @@ use super::transaction::Transaction;
 use crate::access::Account;
 use crate::disk::space::Refusal;
 use crate::platform::listen::canonical;
+use crate::profile::{Observed, Trail};
 use crate::settings::Limits;
 use crate::tls::Session;
 
@@ -64,6 +65,7 @@ pub(crate) struct Profile {
     /// `CLIENT CAPA REDIRECT`, which is only shown: a node never redirects.
     pub(crate) takes_redirects: bool,
     pub(crate) reply_mode: ReplyMode,
+    pub(crate) trail: Trail,
     /// Present if, and only if, it came through the Sentinel port, which has no `RESET`.
     pub(crate) sentinel: Option<Box<crate::sentinel::Subscriptions>>,
 }
@@ -90,6 +92,7 @@ pub(super) struct Request {
     /// The clock is read for its reply, because it may take long.
     pub(super) is_timed: bool,
     pub(super) is_read: bool,
+    pub(super) observed: Option<Box<Observed>>,
 }
 
 /// A position in the order of replies.

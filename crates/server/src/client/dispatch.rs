@@ -296,6 +296,7 @@ impl Core {
             };
         }
         self.world.clients.statistics.count_call(spec.id);
+        self.world.clients.observe(id, &command);
         if !self.world.clients.monitors.is_empty() {
             admin::feed_monitors(&mut self.world, id, &command);
         }
@@ -342,13 +343,15 @@ impl Core {
         follow_up: Option<FollowUp>,
     ) -> u64 {
         let clients = &mut self.world.clients;
+        let is_timed = is_timed || clients.hotkeys.is_active();
         if is_timed {
             clients.now_ns = clock::now_ns();
         }
         let text = resp_text(command.arguments());
         clients.in_flight_bytes += text.len();
         let is_read = command.spec().flags.contains(Flags::READONLY);
-        let request = Request { id: command.id(), text, started_ns: clients.now_ns, is_timed, is_read };
+        let (started_ns, observed) = (clients.now_ns, clients.observed.take());
+        let request = Request { id: command.id(), text, started_ns, is_timed, is_read, observed };
         let connection = clients.current(id);
         let seq = connection.begin(request);
         connection.awaited = follow_up.map(|follow_up| (seq, follow_up));
@@ -446,6 +449,7 @@ impl Core {
     fn abort(&mut self, id: SessionId, error: ErrorReply) {
         self.world.clients.current(id).transaction.as_mut().expect("the caller has checked").failure =
             Some(error);
+        self.world.clients.current(id).profile.trail.end_transaction();
         let discard = Command::from_parts(&[b"DISCARD"]).expect("it is in the table");
         self.submit(id, discard, false, Some(FollowUp::Exec));
     }

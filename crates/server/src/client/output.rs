@@ -15,7 +15,7 @@ const SMALL_BYTES: usize = 32 << 10;
 /// An empty buffer up to this capacity is reused.
 const KEPT_BYTES: usize = 64 << 10;
 /// Estimated bytes of one value's framing.
-const FRAMING_BYTES: usize = 16;
+pub(super) const FRAMING_BYTES: usize = 16;
 /// The elements from which a large reply's length is estimated.
 const SAMPLES: usize = 4_096;
 /// A reply that is being sent to an evicted client is finished only within these bounds.

@@ -5,6 +5,7 @@ use std::os::fd::AsFd;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use keypact_data::Command;
 use keypact_node::SessionId;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
@@ -18,6 +19,8 @@ use super::output::{self, Garbage};
 use crate::admin::{Measures, Statistics};
 use crate::platform::clock;
 use crate::platform::sockets::Call;
+use crate::profile::hotkeys::HotKeys;
+use crate::profile::{Observed, Profiler};
 
 const INDEX_BITS: u32 = 16;
 /// Upper bound on connections, whatever the settings say.
@@ -66,6 +69,10 @@ pub(crate) struct Clients {
     /// The node is stopping, and the server has answered all commands itself.
     pub(super) ignores_replies: bool,
     pub(crate) statistics: Statistics,
+    pub(crate) profiler: Profiler,
+    pub(crate) hotkeys: HotKeys,
+    /// For the request of the command that is being dispatched.
+    pub(super) observed: Option<Box<Observed>>,
 }
 
 fn index_of(id: SessionId) -> usize {
@@ -172,6 +179,18 @@ impl Clients {
         }
     }
 
+    /// Shows a command that is about to run to the profile and to `HOTKEYS`.
+    #[inline]
+    pub(super) fn observe(&mut self, id: SessionId, command: &Command) {
+        let sample = find(&mut self.table, id).filter(|_| self.profiler.is_on).and_then(|connection| {
+            let (is_queued, settings) = (connection.transaction.is_some(), &mut connection.profile);
+            self.profiler.record(command, settings.database, is_queued, &mut settings.trail)
+        });
+        let tracked = if self.hotkeys.is_active() { self.hotkeys.begin(command) } else { None };
+        self.observed =
+            (sample.is_some() || tracked.is_some()).then(|| Box::new(Observed { sample, tracked }));
+    }
+
     /// Takes the node's reply to a command.
     #[inline]
     pub(crate) fn reply(&mut self, id: SessionId, seq: u64, value: Value) {
@@ -201,6 +220,15 @@ impl Clients {
         let measures = [elapsed_ns / 1_000, request.text.len() as u64, connection.last_reply_bytes as u64];
         if self.statistics.command_logs.wants(measures) {
             self.statistics.command_logs.record(&loggable_text(&request), measures, connection);
+        }
+        let observed = request.observed.as_deref();
+        if let Some(sample) = observed.and_then(|observed| observed.sample) {
+            self.profiler
+                .record_size(sample, connection.last_reply_bytes.saturating_sub(output::FRAMING_BYTES));
+        }
+        if self.hotkeys.is_active() {
+            let tracked = observed.and_then(|observed| observed.tracked.as_ref());
+            self.hotkeys.finish(tracked, [elapsed_ns, measures[1] + measures[2]]);
         }
         let has_invalidations = !connection.invalidations.is_empty();
         // A blocking command that was queued behind this one could not be cancelled until now.

@@ -145,6 +145,7 @@ impl Core {
         self.follow_users();
         self.complete_awaited();
         self.review_primary_if_due();
+        self.update_profile_claims();
         self.dispatch_clients(readable);
         self.poll_tasks();
         // The leader waits for a follower's disk, not for what the follower applies.
@@ -158,7 +159,7 @@ impl Core {
         if let Some(reason) = self.node.fatal() {
             return Err(ServeError::replica_failed(reason));
         }
-        let called = self.node.take_script_commands(!self.world.clients.monitors.is_empty());
+        let called = self.node.take_all_script_commands(!self.world.clients.monitors.is_empty());
         crate::admin::report_script_commands(&mut self.world, called);
         self.world.checkpoints.hurry(self.node.wants_checkpoint());
         self.inbox.append(&mut self.world.deferred);

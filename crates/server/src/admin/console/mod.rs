@@ -10,6 +10,7 @@ mod sampler;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +22,9 @@ use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::access::Account;
 use crate::platform::clock;
+use crate::profile::{self, Asker};
 use crate::runtime::{Core, Engine};
 use crate::sentinel::Announcement;
 use history::History;
@@ -43,6 +46,8 @@ pub(crate) enum Request {
     Cluster(BTreeMap<u64, u64>, oneshot::Sender<Overview>),
     Health(oneshot::Sender<Health>),
     Command(Command, oneshot::Sender<Value>),
+    /// `KEYSPACE PROFILE`, with the user whose key patterns apply.
+    Profile(Command, Option<Arc<Account>>, oneshot::Sender<Value>),
 }
 
 #[derive(Serialize)]
@@ -83,6 +88,7 @@ enum Message {
     Announcement(Announcement),
     Clients(super::cluster_clients::Message),
     Redirects(super::redirects::Message),
+    Profiles(profile::Message),
 }
 
 pub(crate) struct Console {
@@ -143,10 +149,17 @@ impl Engine {
                     let sample = sampler.sample(core);
                     core.world.console.own.add_sample(clock::wall_ms(), sample);
                     core.share_observation();
+                    core.tick_profile();
                 }
                 Some(Request::Health(answer)) => _ = answer.send(core.health()),
                 Some(Request::Cluster(cursors, answer)) => _ = answer.send(overview(core, &cursors)),
                 Some(Request::Command(command, answer)) => submit(core, command, answer),
+                Some(Request::Profile(command, account, answer)) => {
+                    match profile::parse(core, &command, account) {
+                        Ok(query) => profile::start(core, Asker::Console(answer), query),
+                        Err(error) => _ = answer.send(error.into()),
+                    }
+                }
             }
             self.touch();
         }
@@ -215,6 +228,11 @@ pub(super) fn send_to_redirects(core: &mut Core, to: NodeId, message: super::red
     send(core, to, &Message::Redirects(message));
 }
 
+pub(crate) fn send_to_profiles(core: &mut Core, to: NodeId, traffic: Traffic, message: profile::Message) {
+    let frame = PeerFrame::for_driver(encode(&Message::Profiles(message)));
+    core.node.send_to_peer(to, traffic, frame, &mut core.world);
+}
+
 pub(super) fn broadcast_observation(core: &mut Core, observation: &Observation) {
     let bytes = encode(&Message::Observation(observation.clone()));
     // The bulk connection may be busy with the very snapshot that the observation is about.
@@ -258,6 +276,7 @@ pub(crate) fn receive(core: &mut Core, from: NodeId, payload: &[u8]) {
         Ok(Message::Observation(observation)) => return core.health.receive(from, observation),
         Ok(Message::Announcement(announcement)) => return core.sentinel.receive(from, announcement),
         Ok(Message::Redirects(message)) => return super::redirects::receive(core, from, message),
+        Ok(Message::Profiles(message)) => return profile::receive(core, from, message),
         Ok(Message::Clients(message)) => return super::cluster_clients::receive(core, from, message),
         Err(error) => return tracing::debug!(peer = from.0, %error, "ignored a console message"),
     };

@@ -1,19 +1,21 @@
 //! The console's HTTP routes. All are `GET`, and each runs a fixed read-only command.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::{Path, RawQuery, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use keypact_data::Command;
 use keypact_resp::Value;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Request, json};
+use crate::access::Account;
 
 const REQUESTS_MAX: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -39,6 +41,7 @@ const FILES: &[(&str, &str)] = files!(
     "node.js",
     "conditions.js",
     "keyspace.js",
+    "traffic.js",
     "activity.js"
 );
 
@@ -56,6 +59,8 @@ pub(crate) fn routes() -> (Router, mpsc::Receiver<Request>) {
         .route("/console/{file}", get(file))
         .route("/console/api/cluster", get(cluster))
         .route("/console/api/health", get(health))
+        .route("/console/api/profiles", get(profile))
+        .route("/console/api/profile/{name}", get(profile))
         .route("/console/api/{list}", get(list))
         .route("/console/api/{view}/{keyspace}", get(keyspace))
         .with_state(requests);
@@ -121,14 +126,35 @@ async fn health(State(requests): State<Requests>) -> Result<Response, Failure> {
 }
 
 async fn execute(requests: &Requests, words: &[&str]) -> Result<serde_json::Value, Failure> {
+    execute_as(requests, words, Request::Command).await
+}
+
+async fn execute_as(
+    requests: &Requests,
+    words: &[&str],
+    request: impl FnOnce(Command, oneshot::Sender<Value>) -> Request,
+) -> Result<serde_json::Value, Failure> {
     let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     let command =
         Command::from_parts(&words).map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
-    match ask(requests, |answer| Request::Command(command, answer)).await? {
+    match ask(requests, |answer| request(command, answer)).await? {
+        Value::Error(error) if error.code == "NOPERM" => Err((StatusCode::FORBIDDEN, error.to_string())),
         Value::Error(error) if error.code == "ERR" => Err((StatusCode::NOT_FOUND, error.to_string())),
         Value::Error(error) => Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string())),
         value => Ok(json::from_reply(&value)),
     }
+}
+
+/// There is no account if the port needs no credentials.
+async fn profile(
+    State(requests): State<Requests>,
+    name: Option<Path<String>>,
+    account: Option<Extension<Arc<Account>>>,
+) -> Result<Response, Failure> {
+    let words: Vec<&str> =
+        ["KEYSPACE", "PROFILE"].into_iter().chain(name.as_ref().map(|name| &name[..])).collect();
+    let request = |command, answer| Request::Profile(command, account.map(|account| account.0), answer);
+    Ok(respond_json(&execute_as(&requests, &words, request).await?))
 }
 
 async fn list(State(requests): State<Requests>, Path(list): Path<String>) -> Result<Response, Failure> {

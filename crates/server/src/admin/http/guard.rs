@@ -22,7 +22,7 @@ pub(super) struct Guard {
     pub(super) is_local: bool,
 }
 
-pub(super) async fn authorize(State(guard): State<Guard>, request: Request, next: Next) -> Response {
+pub(super) async fn authorize(State(guard): State<Guard>, mut request: Request, next: Next) -> Response {
     let users = guard.users.borrow().clone();
     if guard.is_local && !users.are_stored {
         return next.run(request).await;
@@ -32,7 +32,10 @@ pub(super) async fn authorize(State(guard): State<Guard>, request: Request, next
         None => users.anonymous().filter(|account| account.may_read_metrics()),
     };
     match account {
-        Some(account) if account.may_read_metrics() => next.run(request).await,
+        Some(account) if account.may_read_metrics() => {
+            request.extensions_mut().insert(account);
+            next.run(request).await
+        }
         Some(_) => (StatusCode::FORBIDDEN, "this user lacks the +metrics permission\n").into_response(),
         None => {
             let challenges = AppendHeaders(CHALLENGES.map(|challenge| (header::WWW_AUTHENTICATE, challenge)));

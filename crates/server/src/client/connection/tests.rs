@@ -15,7 +15,8 @@ fn connection(runtime: &Runtime) -> (Connection, std::net::TcpStream) {
 }
 
 fn request(bytes: usize) -> Request {
-    Request { id: CommandId(1), text: vec![0; bytes].into(), started_ns: 1, is_timed: false, is_read: false }
+    let text = vec![0; bytes].into();
+    Request { id: CommandId(1), text, started_ns: 1, is_timed: false, is_read: false, observed: None }
 }
 
 #[test]

@@ -1,0 +1,228 @@
+//! `KEYSPACE PROFILE` and `KEYSPACE RESETPROFILE`: asks every live node, and answers once each has replied or fallen silent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use keypact_data::Command;
+use keypact_data::internal::usage::PREFIX_BYTES_MAX;
+use keypact_node::{SessionId, Traffic};
+use keypact_protocol::NodeId;
+use keypact_resp::{ErrorReply, Value};
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+
+use super::reply::{self, Member, Viewer};
+use super::round_trips::{self, RoundTrips};
+use super::summary::{self, Row, Summary};
+use super::table::Subject;
+use crate::access::Account;
+use crate::admin::console::send_to_profiles;
+use crate::platform::{clock, random};
+use crate::runtime::Core;
+
+/// A node that has not answered after this long is reported as missing.
+const PATIENCE_NS: u64 = 2_000_000_000;
+/// Of the console, whose requests no connection limits.
+const CONSOLE_QUERIES_MAX: usize = 256;
+
+/// Variants are encoded by position: only append.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Message {
+    Ask {
+        id: u64,
+        question: Question,
+    },
+    /// Without an answer if the sender's profile is off.
+    Answer {
+        id: u64,
+        answer: Option<Box<Answer>>,
+    },
+    Probe {
+        sent_ns: u64,
+        is_bulk: bool,
+    },
+    Echo {
+        sent_ns: u64,
+    },
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Question {
+    List,
+    Show(Subject),
+    Reset(Option<Subject>),
+}
+
+/// Only the parts that the question asks for are filled.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Answer {
+    pub(super) summary: Summary,
+    pub(super) rows: Vec<Row>,
+    pub(super) round_trips: Vec<(u64, u64)>,
+}
+
+/// A command whose arguments are valid.
+pub(crate) struct Query {
+    question: Question,
+    name: Vec<u8>,
+    is_keyspace: bool,
+    viewer: Viewer,
+}
+
+pub(crate) enum Asker {
+    /// A connection, and the number of its command.
+    Client((SessionId, u64)),
+    Console(oneshot::Sender<Value>),
+}
+
+struct Pending {
+    asker: Asker,
+    query: Query,
+    answers: BTreeMap<NodeId, Box<Answer>>,
+    awaited: BTreeSet<NodeId>,
+    deadline_ns: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Gathering {
+    /// At most one for each connection.
+    pending: BTreeMap<u64, Pending>,
+    pub(super) round_trips: RoundTrips,
+}
+
+impl Gathering {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+}
+
+/// Without an account, no key is hidden.
+pub(crate) fn parse(
+    core: &mut Core,
+    command: &Command,
+    account: Option<Arc<Account>>,
+) -> Result<Query, ErrorReply> {
+    let (name, viewer) = (command.spec().name, Viewer(account));
+    if command.arguments().len() > 3 {
+        return Err(ErrorReply::err(format!("wrong number of arguments for '{name}' command")));
+    }
+    if !core.world.clients.profiler.is_on {
+        return Err(ErrorReply::err("the profile is off at this node; use CONFIG SET keypact-profile 1"));
+    }
+    core.update_profile_claims();
+    let is_reset = name == "keyspace|resetprofile";
+    let Some(given) = command.argument(2) else {
+        let question = if is_reset { Question::Reset(None) } else { Question::List };
+        return Ok(Query { question, name: Vec::new(), is_keyspace: false, viewer });
+    };
+    let name = given.strip_suffix(b":*").or(given.strip_suffix(b":")).unwrap_or(given);
+    if !(1..=PREFIX_BYTES_MAX).contains(&name.len()) || name.contains(&b':') {
+        return Err(ErrorReply::err(format!(
+            "expected a keyspace, or a prefix: the 1 to {PREFIX_BYTES_MAX} bytes before a key's first colon"
+        )));
+    }
+    let keyspace = core.world.clients.profiler.table.subject_of_keyspace(name);
+    let keyspace = keyspace.filter(|subject| name == given || matches!(subject, Subject::Prefix(_)));
+    let is_keyspace = keyspace.is_some();
+    if !is_keyspace && !viewer.sees_prefix(name) {
+        return Err(ErrorReply::fixed("NOPERM", "No permissions to access the keys with this prefix"));
+    }
+    let subject = keyspace.unwrap_or_else(|| Subject::Prefix(name.to_vec()));
+    let question = if is_reset { Question::Reset(Some(subject)) } else { Question::Show(subject) };
+    Ok(Query { question, name: name.to_vec(), is_keyspace, viewer })
+}
+
+/// The reply follows from [`poll`].
+pub(crate) fn start(core: &mut Core, asker: Asker, query: Query) {
+    if matches!(asker, Asker::Console(_)) && core.tasks.profiles.pending.len() >= CONSOLE_QUERIES_MAX {
+        return;
+    }
+    let awaited: BTreeSet<NodeId> = core.node.live_peers().filter(|_| core.node.shares_profiles()).collect();
+    // Random, so that an answer to an earlier process matches nothing.
+    let id = random::number();
+    for &peer in &awaited {
+        // On the question's connection, so that even a node that has just started has a reading when the answer arrives.
+        round_trips::probe(core, peer, Traffic::Bulk);
+        send_to_profiles(core, peer, Traffic::Bulk, Message::Ask { id, question: query.question.clone() });
+    }
+    let answers = answer(core, &query.question).map(|own| (core.node.id(), own)).into_iter().collect();
+    let deadline_ns = clock::now_ns() + PATIENCE_NS;
+    core.tasks.profiles.pending.insert(id, Pending { asker, query, answers, awaited, deadline_ns });
+    core.tasks.poll_soon();
+}
+
+fn answer(core: &mut Core, question: &Question) -> Option<Box<Answer>> {
+    core.update_profile_claims();
+    let (profiler, now_ns) = (&mut core.world.clients.profiler, clock::now_ns());
+    let mut answer = Answer { round_trips: core.tasks.profiles.round_trips.all(), ..Answer::default() };
+    match question {
+        _ if !profiler.is_on => return None,
+        Question::List => answer.rows = summary::rows(&mut profiler.table, now_ns),
+        Question::Show(subject) => answer.summary = summary::summarize(&mut profiler.table, subject, now_ns),
+        Question::Reset(subject) => profiler.table.reset(subject.as_ref(), now_ns),
+    }
+    Some(Box::new(answer))
+}
+
+pub(crate) fn receive(core: &mut Core, from: NodeId, message: Message) {
+    match message {
+        Message::Ask { id, question } => {
+            let answer = answer(core, &question);
+            send_to_profiles(core, from, Traffic::Bulk, Message::Answer { id, answer });
+        }
+        Message::Answer { id, answer } => {
+            if let Some(pending) = core.tasks.profiles.pending.get_mut(&id)
+                && pending.awaited.remove(&from)
+            {
+                pending.answers.extend(answer.map(|answer| (from, answer)));
+                core.tasks.poll_soon();
+            }
+        }
+        Message::Probe { sent_ns, is_bulk } => {
+            let traffic = if is_bulk { Traffic::Bulk } else { Traffic::Control };
+            send_to_profiles(core, from, traffic, Message::Echo { sent_ns });
+        }
+        Message::Echo { sent_ns } => {
+            let now_ns = clock::now_ns();
+            if (core.started_ns..now_ns).contains(&sent_ns) {
+                core.tasks.profiles.round_trips.record(from, now_ns - sent_ns);
+            }
+        }
+    }
+}
+
+/// Answers the queries that wait for no node any more.
+pub(crate) fn poll(core: &mut Core) {
+    let (live, now_ns): (Vec<NodeId>, _) = (core.node.live_peers().collect(), core.context.now_ns);
+    let is_done = |_: &u64, pending: &mut Pending| {
+        now_ns >= pending.deadline_ns || !pending.awaited.iter().any(|node| live.contains(node))
+    };
+    let done: Vec<_> = core.tasks.profiles.pending.extract_if(.., is_done).collect();
+    for (_, mut pending) in done {
+        if let Some(own) = pending.answers.get_mut(&core.node.id()) {
+            own.round_trips = core.tasks.profiles.round_trips.all();
+        }
+        let value = finish(core, &pending);
+        match pending.asker {
+            Asker::Client((id, seq)) => core.world.clients.reply(id, seq, value),
+            // The browser may have left.
+            Asker::Console(sender) => _ = sender.send(value),
+        }
+    }
+}
+
+fn finish(core: &Core, Pending { query, answers, .. }: &Pending) -> Value {
+    let roster = core.node.roster().nodes().iter().map(|member| member.node_id());
+    let ids: BTreeSet<NodeId> = roster.chain([core.node.id()]).collect();
+    let member = |id: NodeId| Member {
+        id: id.0,
+        zone: core.node.zone_of(id),
+        answer: answers.get(&id).map(|it| &**it),
+    };
+    let members: Vec<Member<'_>> = ids.into_iter().map(member).collect();
+    match query.question {
+        Question::List => reply::list(&members, &query.viewer),
+        Question::Show(_) => reply::profile(&query.name, query.is_keyspace, &members, &query.viewer),
+        Question::Reset(_) => reply::reset(&members),
+    }
+}

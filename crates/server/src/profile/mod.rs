@@ -1,0 +1,92 @@
+//! A profile of what this node's clients do with each keyspace and prefix, and `HOTKEYS`.
+//!
+//! ```text
+//! command -> recorder -> table: one entry per keyspace or prefix -> usage (exact), samples (hot keys, sizes)
+//! KEYSPACE PROFILE -> gather: asks every node for a summary -> reply
+//! ```
+//!
+//! A command is counted at the node that its client is connected to, and a script's commands where the script ran.
+//!
+//! Invariant: a command or feature that was used with a prefix since the last reset is in that prefix's counts or in its possible uses.
+
+mod gather;
+pub(crate) mod hotkeys;
+mod recorder;
+mod reply;
+mod round_trips;
+mod samples;
+mod scope;
+mod summary;
+mod table;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use keypact_data::Command;
+use keypact_node::SessionId;
+use keypact_resp::ErrorReply;
+
+pub(crate) use gather::{Asker, Gathering, Message, Query, parse, poll, receive, start};
+pub(crate) use recorder::{Profiler, Trail};
+
+use crate::admin::{Outcome, Task};
+use crate::platform::{clock, random};
+use crate::runtime::Core;
+
+/// Goes with a command whose reply the profile or `HOTKEYS` wants to know about.
+#[derive(Debug)]
+pub(crate) struct Observed {
+    pub(crate) sample: Option<recorder::Sample>,
+    pub(crate) tracked: Option<hotkeys::Tracked>,
+}
+
+impl Default for Profiler {
+    fn default() -> Profiler {
+        Profiler::new(random::number(), clock::now_ns())
+    }
+}
+
+/// `KEYSPACE PROFILE`, `KEYSPACE RESETPROFILE` and `HOTKEYS`.
+pub(crate) fn execute(core: &mut Core, id: SessionId, command: &Command) -> Result<Outcome, ErrorReply> {
+    let account = core.world.clients.current(id).profile.account.clone();
+    match command.spec().name.strip_prefix("hotkeys|") {
+        Some(subcommand) => core
+            .world
+            .clients
+            .hotkeys
+            .execute(subcommand, command, account, core.options.standalone)
+            .map(Outcome::Reply),
+        None => parse(core, command, account).map(|query| Outcome::Later(Task::Profile(Box::new(query)))),
+    }
+}
+
+impl Core {
+    /// Follows the keyspaces. Runs once a batch, before the clients' commands.
+    #[inline]
+    pub(crate) fn update_profile_claims(&mut self) {
+        let revision = Some(self.node.claims_revision());
+        let profiler = &mut self.world.clients.profiler;
+        if std::mem::replace(&mut profiler.claims_revision, revision) != revision {
+            let claims = self.node.claims();
+            profiler.table.set_claims(claims.homes, &claims.keyspaces);
+        }
+    }
+
+    /// Runs once a second.
+    pub(crate) fn tick_profile(&mut self) {
+        let clients = &mut self.world.clients;
+        clients.hotkeys.expire(clock::now_ns());
+        if clients.profiler.is_on {
+            clients.profiler.table.tick(clock::now_ns());
+            round_trips::probe_some(self);
+        }
+    }
+
+    /// The parameter `keypact-profile`. A profile with a gap would miss commands, so each change starts a new one.
+    pub(crate) fn switch_profile(&mut self, is_on: bool) {
+        let profiler = &mut self.world.clients.profiler;
+        if std::mem::replace(&mut profiler.is_on, is_on) != is_on {
+            profiler.table.reset(None, clock::now_ns());
+        }
+    }
+}
