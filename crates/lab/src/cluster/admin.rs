@@ -17,6 +17,13 @@ pub(super) enum Task {
     Drop(usize),
     /// A change that may be refused, with the counter of its successes.
     Change(&'static str),
+    /// A request that may replace the keyspace's groups, and one that asks for its weak policy.
+    Relocate(usize),
+    Weaken(usize),
+    /// Asks which policy is in force.
+    Observe(usize),
+    /// A change out of gossip would wait for ever for a node whose disk is corrupt.
+    Cancel(usize),
     /// Every move must end, unless it needs a node that stays down.
     AwaitMoves,
     FinalRead(usize, usize),
@@ -37,6 +44,8 @@ pub(super) struct Admin {
     /// What further keyspaces may use. If this is empty, nothing is changed after the first ones.
     pub(super) replications: Vec<Replication>,
     pub(super) loses_disks: bool,
+    /// The share of requests that relocate keys, in parts per million.
+    pub(super) relocation_ppm: u32,
     /// Each of these is repeated until its reply is satisfactory.
     pub(super) audit: Option<VecDeque<Task>>,
     pub(super) counters: Counters,
@@ -65,7 +74,9 @@ impl Admin {
         random: &mut Random,
     ) -> Option<(Task, String)> {
         if let Some(replication) = self.wanted.pop() {
-            keyspaces.push(Keyspace::draw(keyspaces.len(), replication, self.loses_disks, random));
+            let later =
+                (self.relocation_ppm > 0 && random.chance(700_000)).then(|| random.pick(&self.replications));
+            keyspaces.push(Keyspace::draw(keyspaces.len(), replication, later, self.loses_disks, random));
             return unfinished(keyspaces);
         }
         if self.replications.is_empty() {
@@ -75,14 +86,21 @@ impl Admin {
             (0..keyspaces.len()).filter(|at| keyspaces[*at].state == State::Active).collect();
         let at = random.pick(&active);
         let keyspace = &mut keyspaces[at];
+        if random.chance(self.relocation_ppm)
+            && let Some((task, words)) = self.draw_relocation((at, keyspace), now_ns, random)
+        {
+            return Some((task, format!("KEYSPACE {words}")));
+        }
         let (name, [from, to]) = (&keyspace.name, [(); 2].map(|()| random.between(1, self.nodes)));
         let (counter, words) = match random.below(20) {
-            0 if at > 0 => {
+            0 if at > 0 && !keyspace.may_be_in_default => {
                 (keyspace.state, keyspace.dropped_ns) = (State::Dropping, now_ns);
                 self.wanted.push(random.pick(&self.replications));
                 return unfinished(keyspaces);
             }
-            1..=8 if keyspace.can_split => ("split", format!("SPLIT {name} k{}", random.between(1, 3))),
+            1..=6 if keyspace.is_ranged && keyspace.contract.weak.is_none() => {
+                ("split", format!("SPLIT {name} {}", keyspace.draw_point(random)))
+            }
             9 | 10 => {
                 let replicas = random.between(2 + u64::from(self.loses_disks), self.nodes.min(4));
                 ("replicas-altered", format!("ALTER {name} REPLICAS {replicas}"))
@@ -97,22 +115,24 @@ impl Admin {
 
     /// The next request of the audit; `None` when it is complete.
     pub(super) fn next_audit(&mut self, keyspaces: &[Keyspace]) -> Option<(Task, String)> {
-        let task = *self.audit.get_or_insert_with(|| plan_audit(keyspaces)).front()?;
+        let task = *self.audit.get_or_insert_with(|| plan_audit(keyspaces, self.loses_disks)).front()?;
         let command = match task {
             Task::FinalRead(at, key) | Task::ReadDropped(at, key) => keyspaces[at].keys[key].read_command(),
             Task::ListKeys(at) => format!("KEYS {}:k?", keyspaces[at].name),
             Task::Losses(at) => format!("KEYSPACE LOSSES {}", keyspaces[at].name),
             Task::ReadDeleted(at, key) => format!("EXISTS {}", keyspaces[at].removals[key].key),
+            Task::Cancel(at) => format!("KEYSPACE ALTER {} CANCEL", keyspaces[at].name),
             Task::AwaitMoves => "KEYSPACE MOVES".to_owned(),
             other => unreachable!("{other:?} is not part of the audit"),
         };
         Some((task, command))
     }
 
-    pub(super) fn answered(&mut self, task: Task, reply: &Value, keyspaces: &mut [Keyspace]) {
+    pub(super) fn answered(&mut self, task: Task, reply: &Value, keyspaces: &mut [Keyspace], now_ns: u64) {
         let is_error = matches!(reply, Value::Error(_));
         let is_unknown =
             matches!(reply, Value::Error(error) if error.message.starts_with("no such keyspace"));
+        let is_definite = !matches!(reply, Value::Error(error) if error.code != "ERR");
         match task {
             Task::Create(at) | Task::Inspect(at) if reply.is_ok() || has_state(reply, "active") => {
                 keyspaces[at].state = State::Active;
@@ -125,6 +145,12 @@ impl Admin {
                 self.counters.add("keyspace-dropped", 1);
             }
             Task::Change(counter) => self.counters.add(counter, u64::from(!is_error)),
+            Task::Relocate(at) => {
+                keyspaces[at].is_in_default |= is_unknown && keyspaces[at].may_be_in_default
+            }
+            Task::Weaken(at) if is_definite => keyspaces[at].contract.weakening_answered(),
+            Task::Observe(at) => keyspaces[at].contract.observe(reply, now_ns),
+            Task::Cancel(_) if is_definite => _ = self.audit.as_mut().and_then(VecDeque::pop_front),
             _ if !is_error && passes_audit(task, reply, keyspaces) => {
                 self.audit.as_mut().and_then(VecDeque::pop_front);
             }
@@ -133,8 +159,11 @@ impl Admin {
     }
 }
 
-fn plan_audit(keyspaces: &[Keyspace]) -> VecDeque<Task> {
-    let mut tasks = VecDeque::from([Task::AwaitMoves]);
+fn plan_audit(keyspaces: &[Keyspace], loses_disks: bool) -> VecDeque<Task> {
+    let may_be_blocked =
+        |at: &usize| loses_disks && keyspaces[*at].contract.may_have_been(Replication::Gossip);
+    let cancels = (0..keyspaces.len()).filter(may_be_blocked).map(Task::Cancel);
+    let mut tasks: VecDeque<Task> = cancels.chain([Task::AwaitMoves]).collect();
     for (at, keyspace) in keyspaces.iter().enumerate() {
         let keys = 0..keyspace.keys.len();
         if keyspace.state == State::Dropped {
@@ -142,7 +171,7 @@ fn plan_audit(keyspaces: &[Keyspace]) -> VecDeque<Task> {
             continue;
         }
         tasks.extend(keys.map(|key| Task::FinalRead(at, key)));
-        let may_lose = keyspace.replication == Replication::Asynchronous;
+        let may_lose = keyspace.contract.may_have_been(Replication::Asynchronous);
         let deleted =
             (0..keyspace.removals.len()).filter(|key| keyspace.removals[*key].is_deleted && !may_lose);
         tasks.extend(deleted.map(|key| Task::ReadDeleted(at, key)));
@@ -156,7 +185,8 @@ fn passes_audit(task: Task, reply: &Value, keyspaces: &mut [Keyspace]) -> bool {
         Task::AwaitMoves => items(reply).is_some_and(|rows| rows.iter().all(|row| has_state(row, "blocked"))),
         // A gossip replica may need more time.
         Task::FinalRead(at, key) => {
-            keyspaces[at].replication != Replication::Gossip || keyspaces[at].keys[key].missing().is_empty()
+            !keyspaces[at].contract.may_have_been(Replication::Gossip)
+                || keyspaces[at].keys[key].missing().is_empty()
         }
         Task::ListKeys(at) => {
             let listed = if let Value::Bulks(keys) = reply {
@@ -184,5 +214,6 @@ fn passes_audit(task: Task, reply: &Value, keyspaces: &mut [Keyspace]) -> bool {
             size <= late.len() as u64 && elements.iter().all(|element| late.contains(element))
         }
         Task::Create(_) | Task::Inspect(_) | Task::Drop(_) | Task::Change(_) => false,
+        Task::Relocate(_) | Task::Weaken(_) | Task::Observe(_) | Task::Cancel(_) => false,
     }
 }

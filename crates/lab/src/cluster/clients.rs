@@ -130,11 +130,11 @@ impl ClusterClients {
             return;
         }
         let keys = [(); 2].map(|()| random.pick(&open));
-        let Keyspace { name, removals, replication, .. } = &mut self.keyspaces[keys[0].0];
+        let has_field_expiry = !self.keyspaces[keys[0].0].may_use_gossip();
+        let Keyspace { name, removals, .. } = &mut self.keyspaces[keys[0].0];
         if self.healed_ns.is_none()
             && random.chance(500_000)
-            && let Some((index, step, command)) =
-                removals::draw(name, *replication != Replication::Gossip, removals, random)
+            && let Some((index, step, command)) = removals::draw(name, has_field_expiry, removals, random)
         {
             self.send(
                 id,
@@ -148,7 +148,8 @@ impl ClusterClients {
             self.elements += 1;
             let element = (self.healed_ns.is_some() || random.chance(600_000)).then_some(self.elements);
             let awaited = self.record(id, (at, index), element, now_ns);
-            let (key, replication) = (&self.keyspaces[at].keys[index], self.keyspaces[at].replication);
+            let (key, is_strong) =
+                (&self.keyspaces[at].keys[index], self.keyspaces[at].contract.weak.is_none());
             let command = element.map_or_else(|| key.read_command(), |element| key.write_command(element));
             match random.below(10) {
                 0 if element.is_some() => {
@@ -156,12 +157,10 @@ impl ClusterClients {
                     self.send(id, command, Awaited::default(), out);
                     self.send(id, "EXEC".to_owned(), awaited, out);
                 }
-                1 if replication.is_linearizable() => {
+                1 if is_strong => {
                     self.send(id, format!("EVAL {SCRIPT} 1 {} {command}", key.name), awaited, out);
                 }
-                2 if replication.is_linearizable()
-                    && let Some(rewrite) = key.rewrite_command() =>
-                {
+                2 if is_strong && let Some(rewrite) = key.rewrite_command() => {
                     self.send(id, rewrite, Awaited::default(), out);
                     self.send(id, command, awaited, out);
                 }
@@ -277,12 +276,12 @@ impl Clients<ClusterProcess> for ClusterClients {
         if let Some((at, index, step)) = awaited.removal
             && self.keyspaces[at].state == State::Active
             && let Err(violation) = self.keyspaces[at].removals[index].answered(step, &reply.value)
-            && self.keyspaces[at].replication.is_linearizable()
+            && self.keyspaces[at].contract.was_always_linearizable()
         {
             self.unexpected.get_or_insert(violation);
         }
         if let Some(task) = awaited.task {
-            self.admin.answered(task, &reply.value, &mut self.keyspaces);
+            self.admin.answered(task, &reply.value, &mut self.keyspaces, now_ns);
         }
         client.last_reply = Some(reply.value);
         if client.awaited.is_empty() {

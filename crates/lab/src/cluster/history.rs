@@ -168,8 +168,18 @@ impl Key {
 
     /// The history as it was known at `end_ns`.
     pub(super) fn until(&self, end_ns: u64) -> Key {
+        self.without(|operation| operation.returned_ns >= end_ns)
+    }
+
+    /// The history in which nothing is known of the operations that were sent before `start_ns`.
+    pub(super) fn since(&self, start_ns: u64) -> Key {
+        self.without(|operation| operation.invoked_ns < start_ns)
+    }
+
+    /// The history without the replies to some operations.
+    pub(super) fn without(&self, is_unanswered: impl Fn(&Operation) -> bool) -> Key {
         let mut key = self.clone();
-        for operation in key.operations.iter_mut().filter(|operation| operation.returned_ns >= end_ns) {
+        for operation in key.operations.iter_mut().filter(|operation| is_unanswered(operation)) {
             (operation.outcome, operation.returned_ns) = (Outcome::Unknown, u64::MAX);
         }
         key

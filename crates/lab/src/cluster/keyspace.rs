@@ -3,6 +3,7 @@
 use keypact_resp::Value;
 use keypact_simulator::{Random, Violation};
 
+use super::contract::Contract;
 use super::history::{Key, Kind};
 use super::judge::{check_integrity, check_linearizable, check_losses};
 use super::removals::Removal;
@@ -38,11 +39,11 @@ impl Replication {
         }
     }
 
-    fn draw_options(self, loses_disks: bool, random: &mut Random) -> String {
+    pub(super) fn draw_options(self, loses_disks: bool, random: &mut Random) -> String {
         match self {
             Self::Raft => format!("raft READS {}", random.pick(&["lease", "read-index"])),
             Self::Chain => format!("chain READS {}", random.pick(&["tail", "any"])),
-            Self::Synchronous => "leader-follower ACKS 1".to_owned(),
+            Self::Synchronous => "leader-follower ACKS 1 DURABILITY always".to_owned(),
             Self::Asynchronous => {
                 format!(
                     "leader-follower ACKS 0 DURABILITY {}",
@@ -68,10 +69,18 @@ pub(super) enum State {
 #[derive(Debug)]
 pub(super) struct Keyspace {
     pub(super) name: String,
+    /// The replication that it is created with.
     pub(super) replication: Replication,
+    pub(super) contract: Contract,
     /// The options of `KEYSPACE CREATE`.
     pub(super) options: String,
-    pub(super) can_split: bool,
+    /// Its groups are never replaced, so that `KEYSPACE LOSSES` must account for all its writes.
+    pub(super) is_fixed: bool,
+    /// Whether the last request asked for range partitions, and whether it gave the keys to `default`. It may have failed.
+    pub(super) is_ranged: bool,
+    pub(super) is_in_default: bool,
+    /// A `KEEP` was sent, after which a `DROP` might not delete the keys.
+    pub(super) may_be_in_default: bool,
     pub(super) state: State,
     pub(super) keys: Vec<Key>,
     pub(super) removals: Vec<Removal>,
@@ -90,7 +99,11 @@ impl Keyspace {
             name,
             replication,
             options: String::new(),
-            can_split: false,
+            contract: Contract::default(),
+            is_fixed: false,
+            is_ranged: false,
+            is_in_default: false,
+            may_be_in_default: false,
             state: State::Planned,
             dropped_ns: u64::MAX,
             losses: Value::Array(Vec::new()),
@@ -105,24 +118,41 @@ impl Keyspace {
         }
     }
 
+    /// A linearizable keyspace may get the replication `later` for a while.
     pub(super) fn draw(
         number: usize,
         replication: Replication,
+        later: Option<Replication>,
         loses_disks: bool,
         random: &mut Random,
     ) -> Keyspace {
-        let is_gossip = replication == Replication::Gossip;
-        let kinds = [(); 4].map(|()| random.pick(if is_gossip { &Kind::CONVERGENT[..] } else { &Kind::ALL }));
+        let weak = [Some(replication), later].into_iter().flatten().find(|each| !each.is_linearizable());
+        let kinds = if weak == Some(Replication::Gossip) { &Kind::CONVERGENT[..] } else { &Kind::ALL };
+        let (kinds, is_gossip) = ([(); 4].map(|()| random.pick(kinds)), replication == Replication::Gossip);
         let layouts = ["hash", "hash PARTITIONS 2", "ring PARTITIONS 2", "range", "range SPLIT k2"];
         let layout = random.pick(if is_gossip { &layouts[..3] } else { &layouts });
+        let options =
+            format!("REPLICATION {} PARTITIONING {layout}", replication.draw_options(loses_disks, random));
+        let mut contract = Contract::new(replication, &options);
+        contract.weak = weak;
         Keyspace {
-            options: format!(
-                "REPLICATION {} PARTITIONING {layout}",
-                replication.draw_options(loses_disks, random)
-            ),
-            can_split: layout.starts_with("range") && replication.is_linearizable(),
+            options,
+            contract,
+            is_fixed: replication == Replication::Asynchronous && random.chance(600_000),
+            is_ranged: layout.starts_with("range"),
             ..Keyspace::new(format!("s{number}"), replication, &kinds)
         }
+    }
+
+    /// A split point among its keys. `default` also holds those of other keyspaces.
+    pub(super) fn draw_point(&self, random: &mut Random) -> String {
+        let prefix = if self.name == "default" { random.pick(&["default:", "s1:", "s2:"]) } else { "" };
+        format!("{prefix}k{}", random.between(1, 3))
+    }
+
+    /// Whether its clients must keep to the commands that gossip has.
+    pub(super) fn may_use_gossip(&self) -> bool {
+        self.contract.weak == Some(Replication::Gossip)
     }
 
     pub(super) fn check_linearizable(&self) -> Result<(), Violation> {
@@ -131,11 +161,12 @@ impl Keyspace {
 
     /// Judges the histories by the keyspace's contract.
     pub(super) fn judge(&self) -> Result<(), Violation> {
-        self.keys.iter().try_for_each(|key| check_integrity(&key.until(self.dropped_ns)))?;
-        if self.replication.is_linearizable() {
-            self.check_linearizable()?;
+        for key in self.keys.iter().map(|key| key.until(self.dropped_ns)) {
+            check_integrity(&key)?;
+            self.contract.check_order(&key)?;
         }
-        // Only an asynchronous keyspace is asked for its losses; for the others none is allowed.
-        if self.state == State::Active { check_losses(&self.keys, &self.losses) } else { Ok(()) }
+        // Only a keyspace that may have been asynchronous is asked for its losses; for the others none is allowed.
+        let keys: Vec<Key> = self.keys.iter().map(|key| self.contract.accountable(key)).collect();
+        if self.state == State::Active { check_losses(&keys, &self.losses) } else { Ok(()) }
     }
 }

@@ -1,4 +1,4 @@
-//! Scenario `cluster`: whole nodes serve keyspaces of every replication, which are created, moved, split and dropped under faults.
+//! Scenario `cluster`: whole nodes serve keyspaces of every replication, which are created, altered, moved, split and dropped under faults.
 //!
 //! | keyspace | judged by |
 //! |---|---|
@@ -7,16 +7,20 @@
 //! | leader-follower with `ACKS 0` | every lost write is covered by `KEYSPACE LOSSES` |
 //! | gossip | every acknowledged write reaches every replica |
 //!
+//! A keyspace whose replication changes is judged as [`contract`] describes.
 //! As a control, asynchronous histories also go to the linearizability check, which must reject some of them.
 
 mod admin;
 pub(crate) mod caching;
+mod changes;
 mod clients;
+mod contract;
 mod history;
 mod judge;
 mod keyspace;
 pub(crate) mod partial_partitions;
 mod process;
+mod relocations;
 mod removals;
 #[cfg(test)]
 mod tests;
@@ -38,6 +42,12 @@ use admin::Admin;
 use clients::{ClusterClients, Workload};
 use keyspace::{Keyspace, Replication};
 use process::{ClusterProcess, ClusterWatch};
+pub(crate) use relocations::AimedFaults;
+use relocations::CopyPace;
+
+pub(crate) fn tune(name: &str, default: u64) -> u64 {
+    std::env::var(format!("KP_{name}")).map_or(default, |value| value.parse().unwrap())
+}
 
 type ClusterSetup = Setup<ClusterProcess, ClusterClients, ClusterWatch>;
 
@@ -45,7 +55,7 @@ type ClusterSetup = Setup<ClusterProcess, ClusterClients, ClusterWatch>;
 const DAMAGE: FaultSet =
     FaultSet::of(&[FaultKind::BitRot, FaultKind::DiskLost, FaultKind::MisdirectedWrite, FaultKind::DiskFull]);
 
-const SOMETIMES: [&str; 35] = [
+const SOMETIMES: [&str; 48] = [
     "read-on-clones",
     "job-completed",
     "crash-during-job",
@@ -61,6 +71,19 @@ const SOMETIMES: [&str; 35] = [
     "keyspace-dropped",
     "move-accepted",
     "split",
+    "switch-for-alter",
+    "switch-for-split",
+    "switch-for-merge",
+    "switch-for-adopt",
+    "switch-for-keep",
+    "change-cancelled",
+    "fence-lifted",
+    "copy-restarted",
+    "crash-during-fence",
+    "switch-to-gossip",
+    "switch-from-gossip",
+    "switch-to-asynchronous",
+    "switch-from-asynchronous",
     "key-deleted",
     "key-expired",
     "field-expired",
@@ -93,6 +116,18 @@ fn assemble<C>(swarm: Swarm, clients: C) -> Setup<ClusterProcess, C, ClusterWatc
     let configs = (1..=swarm.nodes as u64).map(config).collect();
     let disks = (0..swarm.nodes).map(|_| NodeDisk::current()).collect();
     Setup { swarm, configs, disks, clients, observer: ClusterWatch::default() }
+}
+
+/// Draws how fast relocations copy, and which faults aim at them.
+fn draw_relocations<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &mut Random) {
+    let (pace, faults) = (CopyPace::draw(random), AimedFaults::draw(&setup.swarm, random));
+    setup.configs.iter_mut().for_each(|(options, _)| pace.configure(options));
+    setup.disks.iter_mut().for_each(|disk| disk.aimed_faults = faults);
+}
+
+/// The share of the administrator's requests that relocate keys. With none, groups live long enough for long histories.
+fn draw_relocation_ppm(random: &mut Random) -> u32 {
+    random.pick(&[0, 200_000, 400_000, 700_000]) / 100 * tune("RELOC", 100) as u32
 }
 
 /// In one run of four the cluster is in a rolling upgrade from version 2, which ends when its first node restarts.
@@ -189,6 +224,7 @@ impl Scenario for ClusterScenario {
             wanted: replications[random.index(replications.len() - 1)..].to_vec(),
             replications,
             loses_disks: swarm.faults.and(DAMAGE) != FaultSet::NONE,
+            relocation_ppm: draw_relocation_ppm(random),
             ..Admin::default()
         };
         let workload = Workload {
@@ -209,6 +245,7 @@ impl Scenario for ClusterScenario {
         let mut setup = assemble(swarm, ClusterClients::new(workload, admin, vec![Keyspace::initial()]));
         draw_upgrade(&mut setup.disks, random);
         WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
+        draw_relocations(&mut setup, random);
         let full_disks = if may_fill_disks { random.pick(&[0, 0, 0, 1, 1, 2]) } else { 0 };
         for _ in 0..full_disks {
             let (node, start_ns) = (random.index(setup.disks.len()), random.between(1, 4) * SECOND_NS);

@@ -8,6 +8,7 @@ use keypact_simulator::{
 };
 use keypact_storage::WalOptions;
 
+use super::relocations::{Injector, RelocationWatch, is_relocating};
 use crate::node::disk::NodeDisk;
 use crate::node::driver::NodeDriver;
 use crate::node::process::{NodeReply, NodeRequest};
@@ -22,6 +23,7 @@ pub(crate) struct ClusterProcess {
     /// Steps after which writes had to wait for the memory budget.
     paced_steps: u64,
     samples: Samples,
+    injector: Injector,
 }
 
 impl ClusterProcess {
@@ -73,6 +75,7 @@ impl Process for ClusterProcess {
             .map_err(|why| StartRefused { why })?;
         driver.end_batch(context, |frame| frame, out);
         Ok(ClusterProcess {
+            injector: Injector::new(&driver.node, seed),
             driver,
             context,
             started_ns: context.now_ns,
@@ -89,10 +92,12 @@ impl Process for ClusterProcess {
         out: &mut Effects<Self>,
     ) {
         self.measure_disk(disk, context);
+        self.injector.pass_time(&mut disk.aimed_faults, context.now_ns.saturating_sub(self.context.now_ns));
         self.context = context;
         self.samples.begin_batch();
         for input in batch.drain(..) {
             match input {
+                ProcessInput::Peer { .. } if self.injector.drops_messages() => {}
                 ProcessInput::Peer { from, message } => {
                     if self.driver.receive(from, message, context).is_some() {
                         self.admit(from);
@@ -111,6 +116,9 @@ impl Process for ClusterProcess {
         self.driver.end_batch(context, |frame| frame, out);
         self.samples.take(&self.driver.node);
         self.paced_steps += u64::from(self.node().memory_report().is_pacing);
+        if self.injector.stepped(&disk.aimed_faults, &self.driver.node) {
+            out.stop("a crash aimed at a relocation");
+        }
     }
 
     fn connection_of(request: &NodeRequest) -> Option<u64> {
@@ -131,7 +139,8 @@ impl Process for ClusterProcess {
     }
 
     fn is_at_rest(&self) -> bool {
-        self.data_replicas().all(|report| !self.node().is_lent(GroupId(report.group)))
+        !is_relocating(self.node())
+            && self.data_replicas().all(|report| !self.node().is_lent(GroupId(report.group)))
     }
 
     /// Never, so that a run damages one disk at most: no single node knows when all groups have their copies again.
@@ -144,7 +153,9 @@ impl Process for ClusterProcess {
     }
 
     fn describe(&self) -> Vec<String> {
-        self.node().replica_reports(self.context).iter().map(|report| format!("{report:?}")).collect()
+        let replicas =
+            self.node().replica_reports(self.context).into_iter().map(|report| format!("{report:?}"));
+        replicas.chain(self.node().relocation_states().map(|state| format!("{state:?}"))).collect()
     }
 
     fn count(&self, counters: &mut Counters) {
@@ -177,6 +188,7 @@ impl Process for ClusterProcess {
 #[derive(Debug, Default)]
 pub(crate) struct ClusterWatch {
     states: StateWatch,
+    relocations: RelocationWatch,
 }
 
 impl Observer<ClusterProcess> for ClusterWatch {
@@ -204,15 +216,18 @@ impl Observer<ClusterProcess> for ClusterWatch {
         process: &ClusterProcess,
         _: &NodeDisk,
     ) -> Result<(), Violation> {
+        self.relocations.stepped(node, process.node());
         self.states.stepped(node, &process.samples, process.driver.has_jobs())
     }
 
     fn crashed(&mut self, _: u64, node: NodeId, _: &NodeDisk) -> Result<(), Violation> {
         self.states.crashed(node);
+        self.relocations.crashed(node);
         Ok(())
     }
 
     fn count(&self, counters: &mut Counters) {
         self.states.count(counters);
+        counters.merge(&self.relocations.counters);
     }
 }

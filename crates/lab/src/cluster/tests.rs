@@ -12,7 +12,7 @@ type Cluster = World<ClusterProcess, ClusterClients, ClusterWatch>;
 fn calm(nodes: usize, clients: u32, policies: &[(Replication, String)]) -> Cluster {
     let keyspaces = policies.iter().enumerate().map(|(number, (replication, options))| Keyspace {
         options: options.clone(),
-        ..Keyspace::draw(number, *replication, false, &mut Random::new(1))
+        ..Keyspace::draw(number, *replication, None, false, &mut Random::new(1))
     });
     let workload = Workload {
         clients,

@@ -4,6 +4,7 @@ use keypact_protocol::Lsn;
 use keypact_simulator::{Disk, DiskDamage, Loss, Random};
 use keypact_storage::MemoryDisk;
 
+use crate::cluster::AimedFaults;
 use crate::node::workers::WorkerModel;
 
 /// The node's folder: what survives.
@@ -27,6 +28,7 @@ pub struct NodeDisk {
     pub(crate) full_during_ns: core::ops::Range<u64>,
     /// The machine's workers. Like the directory, they outlast a process.
     pub(crate) workers: WorkerModel,
+    pub(crate) aimed_faults: AimedFaults,
 }
 
 impl NodeDisk {
@@ -44,6 +46,7 @@ impl NodeDisk {
             old_version: 1,
             full_during_ns: 0..0,
             workers: WorkerModel::default(),
+            aimed_faults: AimedFaults::default(),
         }
     }
 

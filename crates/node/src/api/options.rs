@@ -68,6 +68,12 @@ pub struct NodeOptions {
     /// A script's effects that are larger than this are staged in several entries of this size.
     #[doc(hidden)]
     pub entry_part_bytes: usize,
+    /// The most that relocations copy in one turn, of all sources together.
+    #[doc(hidden)]
+    pub copy_turn_bytes: usize,
+    /// The pause after a turn that left more to copy. The simulator sets it to make a few keys take as long as many.
+    #[doc(hidden)]
+    pub copy_pause_ns: u64,
 }
 
 impl NodeOptions {
@@ -100,6 +106,8 @@ impl NodeOptions {
             inline_budget_ns: 2_000_000,
             job_timeout_ms: 60_000,
             entry_part_bytes: 1 << 20,
+            copy_turn_bytes: 64 << 10,
+            copy_pause_ns: 0,
         }
     }
 

@@ -1,5 +1,5 @@
 //! Scenario `caching`: clients with `CLIENT TRACKING` cache keys of every replication, under faults, expiry, eviction, moves,
-//! splits, flushes and drops.
+//! splits, changes of policy, flushes and drops.
 //!
 //! Each key is written during a fraction of a second and never again, so a missed invalidation is not hidden by a later one. Clients
 //! compare cached values with fresh reads. A difference must be followed by an invalidation: within five seconds if the read was
@@ -62,6 +62,7 @@ impl Scenario for CachingScenario {
         let clients = CachingClients::new(swarm.nodes as u64, random);
         let mut setup = assemble(swarm, clients);
         WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
+        super::draw_relocations(&mut setup, random);
         let quiesce_all_above_groups = random.pick(&[0, usize::MAX]);
         for (options, _) in &mut setup.configs {
             options.config.checkpoint_after_bytes = 4_000;
@@ -85,6 +86,7 @@ impl Scenario for CachingScenario {
             "key-evicted",
             "field-expired",
             "job-completed",
+            "switch-for-alter",
         ]
     }
 }

@@ -86,7 +86,7 @@ impl Keyspace {
     /// A change that may be refused.
     pub(super) fn change(&mut self, nodes: u64, now_ns: u64, random: &mut Random) -> String {
         let (name, [from, to]) = (&self.name, [(); 2].map(|()| random.between(1, nodes)));
-        match random.below(12) {
+        match random.below(13) {
             0 => "FLUSHALL".to_owned(),
             1 => {
                 self.must_be_created = true;
@@ -94,6 +94,13 @@ impl Keyspace {
             }
             2..=4 => format!("KEYSPACE SPLIT {name} {}", self.recent_key(WRITTEN_KEYS, now_ns, random)),
             5..=8 => format!("KEYSPACE FAILOVER {name}"),
+            9 | 10 => {
+                // Reads that are judged as a leader's must remain so.
+                let fitting = REPLICATIONS.iter().filter(|each| each.1 || !self.is_read_at_leader);
+                let replication = random.pick(&fitting.map(|each| each.0).collect::<Vec<_>>());
+                let layout = random.pick(&["hash PARTITIONS 1", "hash PARTITIONS 2", "range"]);
+                format!("KEYSPACE ALTER {name} REPLICATION {replication} PARTITIONING {layout}")
+            }
             _ => format!("KEYSPACE MOVE {name} 0 {from} {to}"),
         }
     }

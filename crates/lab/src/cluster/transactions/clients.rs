@@ -30,6 +30,8 @@ pub(super) struct Pace {
     pub(super) clients: u32,
     /// The longest pause between two transactions.
     pub(super) think_max_ns: u64,
+    /// All clients end their pauses at about the same moments.
+    pub(super) is_in_step: bool,
     /// The longest pause between two changes by the administrator.
     pub(super) admin_max_ns: u64,
 }
@@ -115,7 +117,7 @@ impl TransactionClients {
         Some((awaited(order), commands))
     }
 
-    fn answered(&mut self, id: ClientId, reply: Value, random: &mut Random) {
+    fn answered(&mut self, id: ClientId, reply: Value, now_ns: u64, random: &mut Random) {
         let is_quiet = self.unfinished_client().is_none();
         let client = &mut self.clients[id.0 as usize];
         match client.awaited.take() {
@@ -124,7 +126,7 @@ impl TransactionClients {
                 self.workload.answered(order, &reply, random);
                 client.final_jobs += u32::from(items(&reply).is_some());
             }
-            Some(Awaited::Task(task)) => self.admin.answered(task, &reply, &mut self.keyspaces),
+            Some(Awaited::Task(task)) => self.admin.answered(task, &reply, &mut self.keyspaces, now_ns),
             Some(Awaited::Doubts) => {
                 self.admin.counters.add("listed-in-doubt", items(&reply).map_or(0, |rows| rows.len() as u64));
                 self.is_audited |= is_quiet && items(&reply).is_some_and(<[Value]>::is_empty);
@@ -152,6 +154,9 @@ impl TransactionClients {
         let client = &mut self.clients[id.0 as usize];
         let wait_ns = if client.awaited.is_some() {
             TIMEOUT_NS << u8::from(self.is_healed)
+        } else if self.pace.is_in_step && id != ADMIN && pause_max_ns == self.pace.think_max_ns {
+            pause_max_ns - now_ns % pause_max_ns
+                + random.below(crate::cluster::tune("JITTER", 5) * MILLISECOND_NS)
         } else {
             random.between(1, pause_max_ns)
         };
@@ -175,7 +180,7 @@ impl Clients<ClusterProcess> for TransactionClients {
             return;
         }
         if self.clients[at].awaited.is_some() {
-            self.answered(id, Value::error("UNCERTAIN", "no reply"), random);
+            self.answered(id, Value::error("UNCERTAIN", "no reply"), now_ns, random);
         }
         let is_watching = matches!(self.clients[at].next, Some((Job::Transfer(_), _)));
         let next =
@@ -219,7 +224,7 @@ impl Clients<ClusterProcess> for TransactionClients {
         if client.node.is_some()
             && (reply.connection, reply.place + 1) == (client.connection, client.next_place)
         {
-            self.answered(id, reply.value, random);
+            self.answered(id, reply.value, now_ns, random);
             self.schedule(id, now_ns, random, out);
         }
     }

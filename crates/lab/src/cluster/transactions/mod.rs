@@ -1,4 +1,4 @@
-//! Scenario `transactions`: whole nodes commit across partitions and keyspaces, which move, split and are dropped under faults.
+//! Scenario `transactions`: whole nodes commit across partitions and keyspaces, which are altered, moved, split and dropped under faults.
 //! See [`workload`] for what is checked.
 
 mod clients;
@@ -11,7 +11,7 @@ use super::keyspace::{Keyspace, Replication};
 use super::{Admin, ClusterProcess, ClusterWatch, DAMAGE, assemble, draw_faults};
 use crate::node::workers::WorkerModel;
 
-const SOMETIMES: [&str; 17] = [
+const SOMETIMES: [&str; 26] = [
     "job-completed",
     "crash-during-job",
     "leader-change-during-job",
@@ -26,6 +26,15 @@ const SOMETIMES: [&str; 17] = [
     "keyspace-dropped",
     "move-accepted",
     "split",
+    "switch-for-alter",
+    "switch-for-split",
+    "switch-for-merge",
+    "switch-for-adopt",
+    "switch-for-keep",
+    "change-cancelled",
+    "fence-lifted",
+    "copy-restarted",
+    "crash-during-fence",
     "manual-failover",
     "snapshot-installed",
     "lost-disk-rebuilt",
@@ -52,10 +61,14 @@ impl Scenario for TransactionsScenario {
         let loses_disks = swarm.faults.and(DAMAGE) != FaultSet::NONE;
         let mut keyspaces = vec![Keyspace::initial()];
         for number in 1..=workload::SCRATCH {
-            keyspaces.push(Keyspace::draw(number, random.pick(&replications), loses_disks, random));
+            keyspaces.push(Keyspace::draw(number, random.pick(&replications), None, loses_disks, random));
         }
-        let admin = Admin { nodes: swarm.nodes as u64, replications, loses_disks, ..Admin::default() };
+        let (nodes, relocation_ppm) = (swarm.nodes as u64, super::draw_relocation_ppm(random));
+        let admin = Admin { nodes, replications, loses_disks, relocation_ppm, ..Admin::default() };
+        // A transaction, a rival for its locks and a job then often meet at one partition.
+        let is_crowded = random.chance(super::tune("SHARE", 333_333) as u32);
         let pace = Pace {
+            is_in_step: is_crowded && super::tune("STEP", 1) == 1,
             clients: random.between(3, 7) as u32,
             think_max_ns: random.pick(&[30, 100, 300]) * MILLISECOND_NS,
             admin_max_ns: random.pick(&[200, 1_000]) * MILLISECOND_NS,
@@ -65,7 +78,14 @@ impl Scenario for TransactionsScenario {
         let memory_budget_bytes = super::draw_memory_budget(random);
         let mut setup = assemble(swarm, TransactionClients::new(pace, admin, keyspaces));
         super::draw_upgrade(&mut setup.disks, random);
-        WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
+        let workers = WorkerModel::draw(&setup.swarm, random);
+        let workers = if is_crowded && super::tune("STALLS", 0) == 1 {
+            workers.with_frequent_stalls(random)
+        } else {
+            workers
+        };
+        if is_crowded { workers.with_slow_jobs() } else { workers }.install(&mut setup.disks);
+        super::draw_relocations(&mut setup, random);
         for (options, _) in &mut setup.configs {
             (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
             options.config.checkpoint_after_bytes = checkpoint_after_bytes;

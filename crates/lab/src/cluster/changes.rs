@@ -1,0 +1,94 @@
+//! The administrator's requests that relocate keys: `ALTER`, `CANCEL`, `ADOPT`, `KEEP`, `SPLIT` and `MERGE`. Any may be refused.
+
+use keypact_simulator::Random;
+
+use super::admin::{Admin, Task};
+use super::history::{Kind, Operation};
+use super::keyspace::{Keyspace, Replication};
+
+impl Admin {
+    /// A request about the keyspace with index `at`; `None` if none is allowed now.
+    pub(super) fn draw_relocation(
+        &self,
+        (at, keyspace): (usize, &mut Keyspace),
+        now_ns: u64,
+        random: &mut Random,
+    ) -> Option<(Task, String)> {
+        let (name, contract) = (keyspace.name.clone(), &mut keyspace.contract);
+        if keyspace.is_fixed {
+            return None;
+        }
+        if contract.may_be_weak() && random.chance(400_000) {
+            return Some((Task::Observe(at), format!("INFO {name}")));
+        }
+        contract.relocate();
+        let may_leave = at > 0 && contract.weak.is_none();
+        let words = match random.below(16) {
+            0 => return Some((Task::Change("change-cancelled"), format!("ALTER {name} CANCEL"))),
+            _ if keyspace.is_in_default => {
+                keyspace.is_in_default = false;
+                format!(
+                    "CREATE {name} ADOPT {}",
+                    self.draw_policy(keyspace, self.draw_strong(random)?, random)
+                )
+            }
+            1..=3 if may_leave => {
+                (keyspace.is_in_default, keyspace.may_be_in_default) = (true, true);
+                format!("DROP {name} KEEP")
+            }
+            4..=6 if keyspace.is_ranged => format!("MERGE {name}"),
+            7 | 8 if keyspace.is_ranged => format!("SPLIT {name} {}", keyspace.draw_point(random)),
+            9 if at > 0 && has_list(keyspace) => {
+                // If it were accepted, the list's commands would get unexpected replies.
+                format!("ALTER {name} REPLICATION gossip PARTITIONING hash")
+            }
+            _ => return self.draw_alter((at, keyspace), now_ns, random),
+        };
+        Some((Task::Relocate(at), words))
+    }
+
+    fn draw_alter(
+        &self,
+        (at, keyspace): (usize, &mut Keyspace),
+        now_ns: u64,
+        random: &mut Random,
+    ) -> Option<(Task, String)> {
+        let strong = self.draw_strong(random).filter(|_| keyspace.contract.may_strengthen());
+        let weak_ppm = if keyspace.contract.was_always_linearizable() { 800_000 } else { 200_000 };
+        let weak = keyspace.contract.available_weak().filter(|_| strong.is_none() || random.chance(weak_ppm));
+        let options = self.draw_policy(keyspace, weak.or(strong)?, random);
+        let task = if let Some(weak) = weak {
+            keyspace.contract.weaken(weak, &options, now_ns);
+            Task::Weaken(at)
+        } else {
+            keyspace.contract.strengthen();
+            Task::Relocate(at)
+        };
+        Some((task, format!("ALTER {} {options}", keyspace.name)))
+    }
+
+    fn draw_strong(&self, random: &mut Random) -> Option<Replication> {
+        let strong: Vec<_> =
+            self.replications.iter().copied().filter(|each| each.is_linearizable()).collect();
+        (!strong.is_empty()).then(|| random.pick(&strong))
+    }
+
+    /// Options that replace every structural option of the current policy.
+    fn draw_policy(&self, keyspace: &mut Keyspace, replication: Replication, random: &mut Random) -> String {
+        let layout = match random.below(if replication == Replication::Gossip { 3 } else { 7 }) {
+            0 | 1 => format!("hash PARTITIONS {}", random.pick(&[1, 1, 2, 3])),
+            2 => format!("ring PARTITIONS {}", random.between(1, 2)),
+            3 => "range ORDER bytes".to_owned(),
+            4 => format!("range ORDER integer SPLIT {}", random.between(1, 6)),
+            _ => format!("range ORDER bytes SPLIT {}", keyspace.draw_point(random)),
+        };
+        keyspace.is_ranged = layout.starts_with("range");
+        format!("REPLICATION {} PARTITIONING {layout}", replication.draw_options(self.loses_disks, random))
+    }
+}
+
+/// Whether the keyspace certainly holds a list.
+fn has_list(keyspace: &Keyspace) -> bool {
+    let mut lists = keyspace.keys.iter().filter(|key| key.kind == Kind::List);
+    keyspace.contract.weak.is_none() && lists.any(|key| key.operations.iter().any(Operation::is_acknowledged))
+}
