@@ -312,6 +312,11 @@ impl Cluster {
         cluster
     }
 
+    /// A new cluster that stays at this version.
+    pub(super) fn at_version(count: u64, version: u32) -> Cluster {
+        Cluster::current(count, |options| (options.format, options.highest_version) = (version, version))
+    }
+
     pub(super) fn until_ready(&mut self) {
         self.until(|cluster| cluster.nodes.values().all(|node| node.readiness(cluster.context()).is_ok()));
     }
@@ -520,7 +525,7 @@ impl Cluster {
         panic!("the nodes never come to rest");
     }
 
-    fn settle_step(&mut self) -> bool {
+    pub(super) fn settle_step(&mut self) -> bool {
         if let Some(at) = self.frames.iter().position(|(_, to, _)| !self.paused.contains(to)) {
             let (from, to, bytes) = self.frames.remove(at).expect("its position was just found");
             let frame = match self.options.contains_key(&to) {
@@ -587,6 +592,15 @@ impl Cluster {
         }
         self.pass_to(end_ns);
         self.settle();
+    }
+
+    /// Lets time pass until the next node wakes, and does nothing else.
+    pub(super) fn wake_next(&mut self) {
+        let wakes = self.nodes.keys().filter_map(|id| Some((self.worlds[id].wake_at_ns?, *id)));
+        let (at_ns, id) = wakes.min().expect("a node has a timer");
+        self.pass_to(at_ns.max(self.now_ns));
+        self.worlds.get_mut(&id).expect("every node has a data directory").wake_at_ns = None;
+        self.input(id, NodeInput::Wake);
     }
 
     fn pass_to(&mut self, now_ns: u64) {

@@ -22,6 +22,7 @@ mod pipelines;
 mod reads;
 mod recovery;
 mod relay;
+mod relocations;
 mod replication;
 mod resend;
 mod restart;

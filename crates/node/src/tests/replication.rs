@@ -143,9 +143,9 @@ fn chain_positions_and_replication_offsets_are_shown() {
     assert_eq!(find(&cluster.call(2, 1, "CLUSTER SHARDS"), "replication-offset"), [before[0] + 1; 3]);
 }
 
-/// Starts to split database 1. Returns its group, that group's leader, and a node that leads nothing, where connection 2 has selected it.
+/// Starts to split database 1, at cluster version 2. Returns its group, that group's leader, and a node that leads nothing, where connection 2 has selected it.
 fn begin_split() -> (Cluster, GroupId, u64, u64) {
-    let mut cluster = Cluster::current(3, |_| ());
+    let mut cluster = Cluster::at_version(3, 2);
     assert!(cluster.call(1, 1, "KEYSPACE CREATE r DATABASE 1 PARTITIONING range").is_ok());
     assert!(cluster.call(1, 1, "SELECT 1").is_ok());
     let left = cluster.nodes[&1].catalog().resolve(1, b"a").expect("it exists");

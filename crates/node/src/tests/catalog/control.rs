@@ -26,6 +26,7 @@ fn until_quiet(cluster: &mut Cluster) {
         cluster.nodes.values().all(|node| node.catalog() == catalog)
             && topology.keyspaces().all(|keyspace| keyspace.state == KeyspaceState::Active)
             && topology.split().is_none()
+            && topology.relocations().is_empty()
             && topology.plan().is_empty()
             && !catalog.groups().any(|group| group.is_moving())
     });
@@ -71,8 +72,10 @@ fn an_interrupted_create_or_drop_leaves_the_prefix_with_one_owner() {
 
 #[test]
 fn an_interrupted_split_keeps_every_key() {
-    for replication in ["raft", "chain", "leader-follower"] {
-        let mut cluster = Cluster::current(3, |_| ());
+    for (version, replication) in
+        [2, 3].into_iter().flat_map(|version| ["raft", "chain", "leader-follower"].map(|it| (version, it)))
+    {
+        let mut cluster = Cluster::at_version(3, version);
         let mut resumed = 0;
         for frames in (1..120).step_by(7) {
             ok(&mut cluster, 1, &format!("KEYSPACE CREATE k REPLICATION {replication} PARTITIONING range"));
@@ -96,8 +99,8 @@ fn an_interrupted_split_keeps_every_key() {
 
 /// The partition's leader is cut off from its followers, then from everyone, so that the failover undoes steps of the split.
 #[test]
-fn an_asynchronous_split_survives_the_loss_of_its_steps() {
-    let mut cluster = Cluster::current(3, |_| ());
+fn an_asynchronous_split_of_version_2_survives_the_loss_of_its_steps() {
+    let mut cluster = Cluster::at_version(3, 2);
     let mut restarts = 0;
     for (leader, delay_ms) in
         (1..=3).flat_map(|leader| [0, 100, 400, 1_200].map(|delay_ms| (leader, delay_ms)))

@@ -1,0 +1,249 @@
+//! Relocations on whole nodes: under writers, across crashes, and with a node that learns of the switch late.
+
+use keypact_resp::Value;
+
+use super::cluster::{Asked, Cluster};
+use crate::catalog::{Phase, Relocation};
+use crate::wire::Frame;
+use crate::{CATALOG, Catalog};
+
+const COUNTERS: [&str; 4] = ["k:a", "k:m", "k:z", "other"];
+
+fn ok(cluster: &mut Cluster, text: &str) {
+    let node = *cluster.nodes.keys().next().expect("a node runs");
+    assert_eq!(cluster.call(node, 1, text), Value::ok(), "{text}");
+}
+
+fn relocation(cluster: &Cluster, node: u64) -> Option<&Relocation> {
+    cluster.nodes[&node].catalog().topology().relocations().iter().next()
+}
+
+fn has_phase(cluster: &Cluster, is_wanted: impl Fn(Phase) -> bool) -> bool {
+    cluster.nodes.keys().any(|node| relocation(cluster, *node).is_some_and(|each| is_wanted(each.phase)))
+}
+
+fn catalog_leader(cluster: &Cluster) -> u64 {
+    let leads = |id: &&u64| cluster.nodes[id].plane().groups.get(CATALOG).is_some_and(|it| it.leads());
+    *cluster.nodes.keys().find(leads).expect("the catalog has a leader")
+}
+
+/// Waits for the end of all relocations, and checks that they have left nothing behind.
+fn until_done(cluster: &mut Cluster) {
+    cluster.until(|cluster| !has_phase(cluster, |_| true));
+    cluster.until(|cluster| {
+        let mut partitions = cluster.nodes.values().flat_map(|node| node.partitions());
+        partitions.all(|(_, partition)| partition.relocation_fence().is_none() && !partition.has_leftovers())
+    });
+    for catalog in cluster.nodes.values().map(|node| node.catalog()) {
+        let routed: usize = catalog.topology().keyspaces().map(|keyspace| keyspace.groups.len()).sum();
+        assert_eq!(catalog.groups().len(), routed);
+    }
+}
+
+/// Increments every counter at every node, in pipelines.
+fn increment(cluster: &mut Cluster, asked: &mut Vec<Asked>) {
+    for node in cluster.nodes.keys().copied().collect::<Vec<_>>() {
+        asked.extend(COUNTERS.map(|key| cluster.ask(node, 2, &format!("INCR {key}"))));
+    }
+}
+
+/// Runs a change under writers, and returns how often each counter was incremented.
+fn under_writers(cluster: &mut Cluster, change: &str) -> usize {
+    let (begun, mut asked) = (cluster.ask(*cluster.nodes.keys().next().unwrap(), 9, change), Vec::new());
+    while cluster.told(begun) == "nothing" || has_phase(cluster, |phase| !matches!(phase, Phase::Switched(_)))
+    {
+        increment(cluster, &mut asked);
+        // Each step of the change meets commands in flight.
+        for _ in 0..200 {
+            if cluster.settle_step()
+                && has_phase(cluster, |phase| phase == Phase::Fenced)
+                && asked.len() < 400
+            {
+                increment(cluster, &mut asked);
+            }
+        }
+        cluster.advance(if has_phase(cluster, |phase| phase == Phase::Fenced) { 1 } else { 20 });
+    }
+    assert_eq!(cluster.answer(begun), Some(&Value::ok()), "{change}");
+    let replies = cluster.until_told(&asked);
+    assert!(replies.iter().all(|reply| reply.starts_with(':')), "{change}: {replies:?}");
+    until_done(cluster);
+    asked.len() / COUNTERS.len()
+}
+
+fn assert_counters(cluster: &mut Cluster, expected: usize, context: &str) {
+    for (node, key) in cluster.nodes.keys().copied().collect::<Vec<_>>().into_iter().cycle().zip(COUNTERS) {
+        let value = cluster.call(node, 1, &format!("GET {key}"));
+        assert_eq!(value, Value::bulk(expected.to_string()), "{key} after {context}");
+        assert_eq!(cluster.call(node, 1, "DBSIZE"), Value::Integer(4), "after {context}");
+    }
+}
+
+fn assert_exact_through(cluster: &mut Cluster, changes: &[&str]) {
+    let mut total = 0;
+    for change in changes {
+        total += under_writers(cluster, &format!("KEYSPACE {change}"));
+        cluster.advance(300);
+        assert_counters(cluster, total, change);
+    }
+}
+
+#[test]
+fn every_kind_of_change_keeps_counters_exact_and_shows_no_error() {
+    let changes = [
+        "CREATE k ADOPT REPLICATION chain PARTITIONS 2",
+        "ALTER k REPLICATION leader-follower DURABILITY everysec PARTITIONING ring PARTITIONS 3",
+        "ALTER k REPLICATION gossip PARTITIONS 1",
+        "ALTER k REPLICATION raft PARTITIONING range",
+        "SPLIT k m",
+        "MERGE k m",
+        "DROP k KEEP",
+        "ALTER default REPLICATION gossip",
+        "CREATE k ADOPT",
+        "DROP k KEEP",
+    ];
+    assert_exact_through(&mut Cluster::current(3, |_| ()), &changes);
+}
+
+#[test]
+fn changes_run_on_one_node_and_with_a_node_down() {
+    let changes = ["CREATE k ADOPT PARTITIONS 2", "ALTER k REPLICATION chain", "DROP k KEEP"];
+    assert_exact_through(&mut Cluster::current(1, |_| ()), &changes);
+    let mut cluster = Cluster::current(3, |_| ());
+    cluster.crash(3, true);
+    cluster.advance(3_000);
+    assert_exact_through(&mut cluster, &changes);
+}
+
+/// Runs single steps, so that a phase is seen however short it is.
+fn until_phase(cluster: &mut Cluster, is_wanted: impl Fn(Phase) -> bool) {
+    for _ in 0..100_000 {
+        if has_phase(cluster, &is_wanted) {
+            return;
+        }
+        if !cluster.settle_step() {
+            cluster.wake_next();
+        }
+    }
+    panic!("the phase does not come");
+}
+
+#[test]
+fn a_change_survives_a_crash_of_any_nodes_in_any_phase() {
+    let phases: [fn(Phase) -> bool; 3] =
+        [|it| it == Phase::Copying, |it| it == Phase::Fenced, |it| matches!(it, Phase::Switched(_))];
+    let mut cluster = Cluster::current(3, |_| ());
+    ok(&mut cluster, "MSET k:a 7 k:m 7 k:z 7 other 7");
+    let changes = ["CREATE k ADOPT REPLICATION leader-follower DURABILITY everysec", "DROP k KEEP"];
+    let cases = phases.into_iter().flat_map(|phase| [(phase, true), (phase, false)]);
+    for ((phase, is_everyone), change) in cases.flat_map(|case| changes.map(|change| (case, change))) {
+        cluster.advance(1_000);
+        let leader = catalog_leader(&cluster);
+        cluster.ask(leader, 9, &format!("KEYSPACE {change}"));
+        until_phase(&mut cluster, phase);
+        let catalog = cluster.nodes[&leader].catalog();
+        assert_eq!(Catalog::from_chunk(&catalog.to_chunk()).as_ref(), Ok(catalog));
+        let victims = if is_everyone { vec![1, 2, 3] } else { vec![leader] };
+        victims.iter().for_each(|node| cluster.crash(*node, true));
+        cluster.advance(1_000);
+        victims.iter().for_each(|node| cluster.start(*node));
+        cluster.until_ready();
+        until_done(&mut cluster);
+        let has_keyspace = cluster.nodes[&1].catalog().keyspace_named(b"k").is_some();
+        assert_eq!(has_keyspace, change.contains("ADOPT"), "{change}");
+        assert_counters(&mut cluster, 7, change);
+    }
+}
+
+#[test]
+fn commands_that_a_failed_fence_has_held_run_in_order() {
+    let mut cluster = Cluster::current(3, |_| ());
+    ok(&mut cluster, "MSET k:a 0 other 0");
+    cluster.ask(1, 9, "KEYSPACE CREATE k ADOPT");
+    until_phase(&mut cluster, |phase| phase == Phase::Fenced);
+    let target = relocation(&cluster, catalog_leader(&cluster)).expect("it is fenced").targets[0];
+    cluster.loses = Box::new(move |_, _, frame| frame.0.group() == Some(target));
+    cluster.advance(50);
+    let pipeline = ["MSET k:a 5 other 5", "INCR other", "INCR k:a", "DBSIZE"];
+    let asked = pipeline.map(|text| cluster.ask(2, 2, text));
+    cluster.advance(100);
+    assert_eq!(asked.map(|each| cluster.told(each)), ["nothing"; 4]);
+    assert_eq!(cluster.until_told(&asked), ["+OK", ":6", ":6", ":2"]);
+    assert!(has_phase(&cluster, |phase| phase == Phase::Copying));
+    ok(&mut cluster, "KEYSPACE ALTER k CANCEL");
+    until_done(&mut cluster);
+    assert_eq!(cluster.nodes[&1].catalog().keyspaces().len(), 1);
+    assert_eq!(cluster.call(3, 1, "INCR k:a"), Value::Integer(7));
+}
+
+#[test]
+fn a_node_that_misses_the_switch_neither_hides_keys_nor_reorders_commands() {
+    let mut cluster = Cluster::current(3, |_| ());
+    ok(&mut cluster, "MSET k:a 0 other 0");
+    cluster.advance(1_000);
+    let busy = [catalog_leader(&cluster), cluster.key_leader("other")];
+    let late = (1..=3).find(|node| !busy.contains(node)).expect("three nodes");
+    cluster.ask(busy[0], 9, "KEYSPACE CREATE k ADOPT REPLICAS 3");
+    until_phase(&mut cluster, |phase| phase == Phase::Fenced);
+    cluster.loses = Box::new(move |_, to, frame| to == late && frame.0.group() == Some(CATALOG));
+    until_phase(&mut cluster, |phase| matches!(phase, Phase::Switched(_)));
+    cluster.advance(50);
+    assert_eq!(cluster.nodes[&late].catalog().keyspaces().len(), 1);
+    let asked = ["DBSIZE", "MSET k:a 5 other 5", "INCR other"].map(|text| cluster.ask(late, 2, text));
+    cluster.advance(100);
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(cluster.until_told(&asked), [":2", "+OK", ":6"]);
+}
+
+#[test]
+fn a_gossip_write_that_only_a_cut_off_replica_has_is_kept() {
+    let mut cluster = Cluster::current(3, |_| ());
+    ok(&mut cluster, "KEYSPACE CREATE k REPLICATION gossip");
+    let source = cluster.group_of("k:a");
+    cluster.loses = Box::new(move |_, _, frame| frame.0.group() == Some(source));
+    (1..=3).for_each(|node| assert_eq!(cluster.call(node, 2, "INCR k:a"), Value::Integer(1)));
+    ok(&mut cluster, "KEYSPACE ALTER k REPLICATION raft");
+    cluster.advance(3_000);
+    assert_eq!(cluster.group_of("k:a"), source);
+    cluster.loses = Box::new(|_, _, _| false);
+    until_done(&mut cluster);
+    assert_ne!(cluster.group_of("k:a"), source);
+    assert_eq!(cluster.call(1, 1, "GET k:a"), Value::bulk("3"));
+}
+
+/// The source's leader is cut off from its followers, so that the failover undoes the fence, and in the second case the trim.
+#[test]
+fn an_asynchronous_source_that_loses_its_steps_ends_with_each_key_once() {
+    let phases: [fn(Phase) -> bool; 2] = [|it| it == Phase::Fenced, |it| matches!(it, Phase::Switched(_))];
+    let mut cluster = Cluster::current(3, |_| ());
+    ok(&mut cluster, "SET other 7");
+    for phase in phases {
+        ok(&mut cluster, "KEYSPACE CREATE k REPLICATION leader-follower ACKS 0 PARTITIONING range");
+        ok(&mut cluster, "MSET k:a 7 k:m 7 k:z 7");
+        cluster.advance(600);
+        let (source, leader) = (cluster.group_of("k:a"), cluster.key_leader("k:a"));
+        cluster.loses = Box::new(move |from, _, frame| from == leader && frame.0.group() == Some(source));
+        cluster.ask(leader % 3 + 1, 9, "KEYSPACE SPLIT k m");
+        until_phase(&mut cluster, phase);
+        cluster.crash(leader, true);
+        cluster.advance(8_000);
+        cluster.loses = Box::new(|_, _, _| false);
+        cluster.start(leader);
+        until_done(&mut cluster);
+        assert_ne!(cluster.group_of("k:z"), source);
+        assert_counters(&mut cluster, 7, "a failover");
+        ok(&mut cluster, "KEYSPACE DROP k");
+    }
+}
+
+impl Frame {
+    /// The group whose protocol sent the frame.
+    fn group(&self) -> Option<keypact_protocol::GroupId> {
+        match self {
+            Frame::Replica { group, .. } | Frame::Message(crate::PeerMessage::Group { group, .. }) => {
+                Some(*group)
+            }
+            _ => None,
+        }
+    }
+}
