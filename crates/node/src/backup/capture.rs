@@ -191,7 +191,10 @@ impl Capture {
             let reason = format!("the snapshot of {partition} on node {node} is no longer available");
             self.reply = Some(Value::error("TRYAGAIN", reason));
         } else {
-            self.retry(cx, format!("{partition} on node {node} is unavailable or has transactions in doubt"));
+            let reason = "is unavailable or has transactions in doubt";
+            let is_fenced = cx.catalog().topology().relocations().is_fenced(group);
+            let reason = if is_fenced { "is switching to new partitions" } else { reason };
+            self.retry(cx, format!("{partition} on node {node} {reason}"));
         }
     }
 

@@ -25,7 +25,7 @@ use self::restore::Restore;
 pub(crate) use self::restore::is_unfinished as is_restore_unfinished;
 pub use self::salvage::{Loss, PartitionReport, Salvage, Salvaged, TransactionReport};
 use self::sources::Sources;
-use crate::catalog::Feature;
+use crate::catalog::{Feature, KeyspaceState};
 use crate::services::{Notice, Services};
 use crate::{LogLevel, SessionId, errors};
 
@@ -218,8 +218,11 @@ fn follow_marker(cx: &mut Services<'_>) {
 fn info(cx: &Services<'_>) -> Value {
     let catalog = cx.catalog();
     let nodes = catalog.nodes().iter().filter(|member| !catalog.topology().is_draining(member.node_id()));
+    // A keyspace that is being adopted is one of the relocations.
+    let is_unsettled = |state| matches!(state, KeyspaceState::Creating | KeyspaceState::Dropping);
     let is_changing = catalog.topology().split().is_some()
-        || catalog.topology().user_keyspaces().count() > layout::keyspaces(catalog).count();
+        || catalog.topology().user_keyspaces().any(|keyspace| is_unsettled(keyspace.state))
+        || restore::awaits_relocation(catalog);
     let fields = [
         ("restoring", Value::Integer(cx.holds().is_restoring.into())),
         ("backing_up", Value::Integer((cx.holds().moves_until_ns > cx.now_ns()).into())),

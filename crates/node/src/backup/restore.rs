@@ -102,6 +102,12 @@ pub(crate) fn is_unfinished(catalog: &Catalog) -> bool {
     catalog.record(Table::Backup, MARKER).is_some()
 }
 
+/// Whether a new restore must wait for a relocation. One that began too late for that waits for the restore instead.
+pub(super) fn awaits_relocation(catalog: &Catalog) -> bool {
+    let mut relocations = catalog.topology().relocations().iter();
+    !is_unfinished(catalog) && relocations.any(|each| !each.is_switched() || each.is_trimming())
+}
+
 fn state(catalog: &Catalog) -> Option<&[u8]> {
     catalog.record(Table::Backup, MARKER).map(|marker| marker.get(size_of::<u64>()..).unwrap_or_default())
 }
@@ -125,6 +131,9 @@ impl Restore {
         let [check, clear] = [Operation::Check, Operation::Clear].map(Step::Everywhere);
         let steps = match (state(cx.catalog()), aborts) {
             (None, true) => return Err(ErrorReply::err("there is no unfinished restore")),
+            (None, false) if awaits_relocation(cx.catalog()) => {
+                return Err(ErrorReply::fixed("TRYAGAIN", "a keyspace is being changed; see KEYSPACE MOVES"));
+            }
             (Some(LOADING), _) => {
                 // A gossip replica deletes only the writes that have reached it.
                 let mut steps = vec![mark(Some(LOADING)), Step::Survey, Step::Replicate, clear];

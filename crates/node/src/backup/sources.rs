@@ -31,6 +31,8 @@ enum Data {
 struct Source {
     data: Data,
     span: Span,
+    /// Of the coordinator's catalog.
+    revision: u64,
     /// Decides which keys belong to the partition, whatever is split or created later.
     catalog: Arc<Catalog>,
     opened_round: u64,
@@ -175,6 +177,9 @@ impl Sources {
         if cx.catalog().revision() < revision {
             return None;
         }
+        if cx.may_have_moved_since(group, revision) {
+            return Some(Answer::Lost);
+        }
         let (data, keys) = if let Some(store) = cx.gossip_store(group) {
             let export = has_reached(store, &version)
                 .then(|| convergent::Export::new(store, cx.group_wall_ms(group)))?;
@@ -192,7 +197,7 @@ impl Sources {
         };
         lease.catalog.take_if(|catalog| catalog.revision() < revision);
         let catalog = lease.catalog.get_or_insert_with(|| Arc::new(cx.catalog().clone())).clone();
-        lease.sources.insert(group, Source { data, span, catalog, opened_round: round, keys });
+        lease.sources.insert(group, Source { data, span, revision, catalog, opened_round: round, keys });
         Some(Answer::Opened { keys })
     }
 
@@ -218,6 +223,10 @@ impl Sources {
 
 impl Source {
     fn check(&self, cx: &Services<'_>, Subject { job, group, .. }: Subject) -> Answer {
+        // Otherwise a transaction on the moved keys could be in another partition's snapshot.
+        if cx.may_have_moved_since(group, self.revision) {
+            return Answer::Lost;
+        }
         let Data::Log { prepares } = self.data else { return Answer::Confirmed };
         match cx
             .partition(group)

@@ -229,6 +229,11 @@ impl Relocations {
         self.of_source(group).any(|relocation| relocation.is_switched() && !relocation.is_trimming())
     }
 
+    /// Whether the group is a source that holds clients' commands.
+    pub(crate) fn is_fenced(&self, group: GroupId) -> bool {
+        self.of_source(group).any(|relocation| relocation.fence().is_some())
+    }
+
     pub(crate) fn cancellations(&self) -> impl Iterator<Item = &Cancellation> {
         self.cancelled.iter()
     }

@@ -124,12 +124,17 @@ impl Members {
                 return Ok(());
             }
             Order::Transfer { group, to } => {
-                let raft = cx.raft(*group).ok_or(OrderRefusal::NoGroup)?;
+                let group = match super::cluster::default_groups(cx)[..] {
+                    // An alteration may have replaced group 2.
+                    [only] if *group == DEFAULT => only,
+                    _ => *group,
+                };
+                let raft = cx.raft(group).ok_or(OrderRefusal::NoGroup)?;
                 // Raft would count a disconnected peer as alive for another election timeout, and pause writes for it.
                 if raft.peers().any(|peer| peer.id == *to && peer.seat.votes()) && !cx.is_reachable(*to) {
                     return Err(ChangeRefusal::NotCaughtUp { node: to.0, missing: 0 }.into());
                 }
-                return Ok(cx.ask_raft(*group, Body::Transfer { to: *to })?);
+                return Ok(cx.ask_raft(group, Body::Transfer { to: *to })?);
             }
             Order::Add(member) => self.check_leader(cx).and_then(|()| admission(cx, member))?,
             Order::Remove(node) => self.check_leader(cx).and_then(|()| dismissal(cx, *node))?,
@@ -307,7 +312,9 @@ fn dismissal(cx: &Services<'_>, node: NodeId) -> Result<CatalogCommand, OrderRef
 /// Why removing a node now would lose data that need not be lost.
 pub(super) fn removal_obstacle(cx: &Services<'_>, node: NodeId) -> Option<String> {
     let is_up = |node: NodeId| node == cx.id() || cx.is_reachable(node);
-    cx.catalog().groups().filter(|group| group.placement(node).is_some()).find_map(|group| {
+    let relocations = cx.catalog().topology().relocations();
+    let placed = cx.catalog().groups().filter(|group| group.placement(node).is_some());
+    placed.filter(|group| !relocations.has_retired(group.id)).find_map(|group| {
         let others = || group.staying().filter(|placement| placement.node != node);
         let name = &cx.catalog().keyspace(group.keyspace)?.name;
         let is_raft = group.policy.replication == Replication::Raft;

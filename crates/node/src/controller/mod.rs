@@ -243,7 +243,8 @@ impl Controller {
         self.drain.flush(cx, self.uplink.leader());
         self.requests.advance(cx, self.uplink.leader());
         for (query, statuses) in self.surveys.take_finished(cx) {
-            let value = answer(cx, &self.copier.board, &query.command, &statuses).unwrap_or_else(reply::refusal);
+            let value =
+                answer(cx, &self.copier.board, &query.command, &statuses).unwrap_or_else(reply::refusal);
             cx.reply(query.session, query.seq, value);
         }
     }
@@ -286,7 +287,9 @@ impl Controller {
                 self.copier.on_reports(cx, from, &reports);
                 leader.iter_mut().for_each(|leader| leader.relocating(cx, from, &reports));
             }
-            (Message::SlowWrites { group, pause_ns }, _) => cx.slow_writes(group, pause_ns.min(relocation::PAUSE_NS_MAX)),
+            (Message::SlowWrites { group, pause_ns }, _) => {
+                cx.slow_writes(group, pause_ns.min(relocation::PAUSE_NS_MAX))
+            }
             (Message::AskCapacity { asked_ns }, _) => {
                 Message::Capacity { asked_ns, capacity: Capacity::local(cx) }.send(cx, from)
             }

@@ -210,7 +210,9 @@ pub(super) fn unavailable(cx: &Services<'_>) -> Value {
 /// When a data group that the controller is waiting for last had jobs: `default` while it must change its fences, or a half of a split.
 pub(super) fn awaited_progress_ns(cx: &Services<'_>) -> u64 {
     let (catalog, topology) = (cx.catalog(), cx.catalog().topology());
-    let is_changing = topology.keyspaces().any(|keyspace| matches!(keyspace.state, KeyspaceState::Creating | KeyspaceState::Dropping));
+    let is_changing = topology
+        .keyspaces()
+        .any(|keyspace| matches!(keyspace.state, KeyspaceState::Creating | KeyspaceState::Dropping));
     let fenced = catalog.keyspace(DEFAULT_KEYSPACE).filter(|_| is_changing).into_iter();
     let halves = topology.split().into_iter().flat_map(|split| [split.source, split.target]);
     let groups = fenced.flat_map(|default| default.groups.iter().copied()).chain(halves);

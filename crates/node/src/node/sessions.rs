@@ -49,6 +49,14 @@ impl Node {
     /// The commands that committed scripts ran on this node since the last call, for statistics and `MONITOR`.
     /// Collection starts with the first call, and includes arguments while `is_monitored`.
     pub fn take_script_commands(&mut self, is_monitored: bool) -> Vec<Called> {
+        let mut called = self.take_all_script_commands(is_monitored);
+        called.retain(|call| !call.usage.is_tentative);
+        called
+    }
+
+    /// Also the commands of scripts in transactions across partitions, which may not have committed.
+    #[doc(hidden)]
+    pub fn take_all_script_commands(&mut self, is_monitored: bool) -> Vec<Called> {
         self.shared.interpreters.take_called(is_monitored)
     }
 

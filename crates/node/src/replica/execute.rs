@@ -87,7 +87,7 @@ impl Replica {
     }
 
     /// Whether this replica still lacks keys that are copied to its group. No client has seen such a state.
-    fn awaits_import(&self) -> bool {
+    pub(super) fn awaits_import(&self) -> bool {
         self.descriptor.as_ref().is_some_and(|descriptor| descriptor.is_split_off)
             && self.partition().is_some_and(|partition| !partition.has_imported())
     }

@@ -88,6 +88,7 @@ impl Replica {
         let keyspace = self.descriptor.as_ref().and_then(|own| env.shared.catalog.keyspace(own.keyspace));
         let is_source = self.leads()
             && self.group != crate::CATALOG
+            && self.is_in_service()
             && env.shared.feeds.has_subscribers()
             && keyspace.is_some_and(|keyspace| !keyspace.is_system());
         let was_logging = self.feed.is_logging;

@@ -44,6 +44,8 @@ pub(super) struct Hold {
     revision: u64,
     /// The revision of the last switch that took keys from this group, as far as this process has seen.
     switched_at: u64,
+    /// In a target, the end of the log at the switch. A replica that has it has the imported keys.
+    filled_index: u64,
     /// Writes wait until then, so that a copy can catch up.
     slowed_until_ns: u64,
     /// The streams that wait, in order of arrival, and the same as a set.
@@ -58,6 +60,9 @@ impl Replica {
     pub(super) fn follow_relocations(&mut self, shared: &Shared) {
         let (relocations, hold) = (shared.catalog.topology().relocations(), &mut self.hold);
         hold.revision = shared.catalog.revision();
+        if hold.role == Role::Filling {
+            hold.filled_index = self.view.last;
+        }
         hold.role = if relocations.is_filling(self.group) { Role::Filling } else { Role::Serving };
         for relocation in relocations.of_source(self.group) {
             match relocation.phase {
@@ -76,7 +81,6 @@ impl Replica {
     pub(crate) fn is_held(&self) -> bool {
         match self.hold.role {
             Role::Retired => false,
-            _ if Bug::RelocationFenceIgnored.is_planted() => false,
             Role::Fenced(_) => true,
             // The sender has seen the switch, which may have given a prefix back.
             Role::Filling => !self.fences.is_empty(),
@@ -97,7 +101,8 @@ impl Replica {
             // Commands must be held before the partition begins to refuse them.
             relocation::fence_epoch(command).is_some_and(|epoch| epoch > self.hold.revision)
         } else {
-            self.is_held() || (env.now_ns() < self.hold.slowed_until_ns && command.spec().is_write())
+            (self.is_held() && !Bug::RelocationFenceIgnored.is_planted())
+                || (env.now_ns() < self.hold.slowed_until_ns && command.spec().is_write())
         };
         if must_wait {
             self.wait_at_hold(origin, env.now_ns());
@@ -125,6 +130,21 @@ impl Replica {
         self.hold.switched_at.max(self.partition().map_or(0, |partition| partition.routed_since()))
     }
 
+    /// Whether keys are routed to the group, as far as this node knows. Otherwise it is a target before the switch, or a retired source.
+    pub(super) fn is_in_service(&self) -> bool {
+        !matches!(self.hold.role, Role::Filling | Role::Retired)
+    }
+
+    /// Whether keys may have left the group since the catalog had this revision, or are about to. In a target, they have yet to arrive.
+    pub(crate) fn may_have_moved_since(&self, revision: u64) -> bool {
+        let has_moved = !self.is_in_service() || revision < self.routed_since();
+        self.is_held() || (has_moved && !Bug::RelocationFenceIgnored.is_planted())
+    }
+
+    pub(super) fn filled_index(&self) -> u64 {
+        self.hold.filled_index
+    }
+
     /// Whether a command that was routed by this catalog revision must be routed again.
     ///
     /// After a switch that is so for all keys, also those that stay. Otherwise a command could overtake one that spans both kinds.
@@ -140,7 +160,7 @@ impl Replica {
             return true;
         }
         let has_moved = self.hold.role == Role::Retired || revision < self.routed_since();
-        (has_moved && session != Module::Controller.session() && !Bug::RelocationFenceIgnored.is_planted())
+        (has_moved && session != Module::Controller.session())
             || (revision < self.span_revision && command.covers_keyspace())
             || shared.catalog.is_renumbered_since(self.group, revision)
     }
@@ -159,6 +179,10 @@ impl Replica {
     /// Resumes the waiting streams if anything has changed for them, and returns whether it did.
     #[inline]
     pub(super) fn advance_hold(&mut self, env: &mut Env<'_>) -> bool {
+        if !self.listings.is_empty() && !env.shared.catalog.topology().relocations().is_empty() {
+            // A retired source is kept while it shows progress.
+            env.shared.note_progress(self.group, Cause::Jobs, env.context.now_ns);
+        }
         if self.hold.waiting.0.is_empty() {
             return false;
         }

@@ -3,7 +3,9 @@
 mod offload;
 mod swaps;
 
-use keypact_data::internal::Owner;
+use std::collections::BTreeSet;
+
+use keypact_data::internal::{Owner, transaction_covers_keyspace};
 use keypact_data::{Command, Partition, Place, transaction};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -85,6 +87,19 @@ impl Streams {
         self.streams.iter()
     }
 
+    /// The connection's writes to a group that was replaced count as writes to its heirs.
+    fn forget_dropped(&mut self, catalog: &Catalog) {
+        self.groups.retain(|group| catalog.group(*group).is_some());
+        let dropped = self.streams.extract_if(.., |stream| catalog.group(stream.group()).is_none());
+        let written = dropped.filter_map(|stream| stream.token.and(stream.keyspace));
+        for keyspace in written.collect::<BTreeSet<_>>() {
+            for heir in consistency::heirs(catalog, keyspace) {
+                let stream = self.of(heir);
+                stream.set_token(stream.token.or(Some(Token::default())), catalog);
+            }
+        }
+    }
+
     fn busy(&mut self) -> impl Iterator<Item = &mut Stream> {
         self.streams.iter_mut().filter(|stream| stream.len() > 0)
     }
@@ -140,8 +155,8 @@ impl Connection {
         self.streams.streams.iter_mut().for_each(|stream| stream.token = None);
     }
 
-    pub(super) fn last_write(&mut self, group: GroupId) -> &mut Option<Token> {
-        &mut self.streams.of(group).token
+    pub(super) fn stream(&mut self, group: GroupId) -> &mut Stream {
+        self.streams.of(group)
     }
 
     pub(super) fn note_progress(&mut self, at_ns: u64) {
@@ -170,7 +185,7 @@ impl Connection {
             routed_ns: now_ns,
             recipient,
             database: routing.database,
-            is_pinned: routing.group.is_some(),
+            is_pinned: routing.group.is_some() && matches!(recipient, Recipient::Module(_)),
             is_write: command.spec().is_write(),
             needs_leader: false,
         };
@@ -257,8 +272,7 @@ impl Connection {
         let (queue, catalog) = (&mut self.queue, &shared.catalog);
         if queue.revision != catalog.revision() && queue.routed == 0 {
             (queue.revision, queue.is_stalled) = (catalog.revision(), false);
-            self.streams.groups.retain(|group| catalog.group(*group).is_some());
-            self.streams.streams.retain(|stream| catalog.group(stream.group()).is_some());
+            self.streams.forget_dropped(catalog);
         }
         queue.revision == catalog.revision() && !queue.is_stalled
     }
@@ -543,8 +557,10 @@ fn plan_by_catalog(
     if transaction::names_database(command) {
         return Plan::Transaction;
     }
-    if FanOut::is_needed(command, header.database, shared) {
-        return Plan::Barrier;
+    if FanOut::is_needed(command, header.database, shared) || FanOut::is_ahead_of(command, catalog) {
+        let must_confirm =
+            FanOut::is_ahead_of(command, catalog) && shared.catalog_confirmed_ns < Some(header.arrived_ns);
+        return if must_confirm { Plan::Unconfirmed } else { Plan::Barrier };
     }
     match catalog.sole_group(header.database) {
         Some(group) => Plan::Group(pinned_to.unwrap_or(group)),
@@ -572,6 +588,7 @@ fn plan_by_keys(command: &Command, database: u8, pinned_to: Option<GroupId>, cat
     let leaves_keyspace =
         || command.sort_prefixes().iter().any(|prefix| catalog.resolve(database, prefix) != Some(group));
     if command.covers_keyspace()
+        || transaction_covers_keyspace(command)
         || (command.reads_undeclared_keys() && (is_partitioned() || leaves_keyspace()))
     {
         return Plan::Transaction;

@@ -1,5 +1,7 @@
 //! `READONLY`, `READWRITE`, `SESSION` and `WAIT`. They rest on the position of the connection's last write in each group.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
@@ -7,7 +9,7 @@ use keypact_resp::Value;
 use super::connection::Streams;
 use super::queue::Queue;
 use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
-use crate::catalog::{Feature, GROUPS_MAX};
+use crate::catalog::{DEFAULT_KEYSPACE, Feature, GROUPS_MAX, KeyspaceId};
 use crate::env::{Env, MS};
 use crate::replica::keeps_own_state;
 use crate::wire::{Frame, Signal, Token};
@@ -42,7 +44,7 @@ pub(super) fn answer(
             queue.has_session = true;
             for (group, token) in tokens.into_iter().filter(|(group, _)| catalog.group(*group).is_some()) {
                 let stream = streams.of(group);
-                stream.token = stream.token.max(Some(token));
+                stream.set_token(stream.token.max(Some(token)), catalog);
             }
         }
         name => return Value::error("ERR", format!("'{name}' is a command of the server, not of a node")),
@@ -99,6 +101,32 @@ pub(super) fn last_writes(streams: &Streams, database: u8, catalog: &Catalog) ->
     writes
 }
 
+/// The logged groups that a relocation may have given the keys of one of this keyspace's groups.
+pub(super) fn heirs(catalog: &Catalog, keyspace: KeyspaceId) -> impl Iterator<Item = GroupId> {
+    // A keyspace that is gone may have returned its keys to `default`.
+    let keyspace = catalog.keyspace(keyspace).or_else(|| catalog.keyspace(DEFAULT_KEYSPACE));
+    let groups =
+        keyspace.into_iter().flat_map(|keyspace| &keyspace.groups).filter_map(|id| catalog.group(*id));
+    groups.filter(|group| group.is_split_off && !keeps_own_state(group)).map(|group| group.id)
+}
+
+/// The keyspaces of the groups that are waited for.
+pub(super) struct Written(BTreeMap<GroupId, KeyspaceId>);
+
+impl Written {
+    pub(super) fn new(groups: impl Iterator<Item = GroupId>, catalog: &Catalog) -> Written {
+        Written(groups.filter_map(|id| Some((id, catalog.group(id)?.keyspace))).collect())
+    }
+
+    /// Replaces the groups that are gone by their heirs, and returns the new ones.
+    pub(super) fn take_heirs(&mut self, catalog: &Catalog) -> Vec<GroupId> {
+        let gone = self.0.extract_if(.., |group, _| catalog.group(*group).is_none());
+        let keyspaces: BTreeSet<KeyspaceId> = gone.map(|(_, keyspace)| keyspace).collect();
+        let all = keyspaces.into_iter().flat_map(|id| heirs(catalog, id).map(move |heir| (heir, id)));
+        all.filter(|(heir, id)| self.0.insert(*heir, *id).is_none()).map(|(heir, _)| heir).collect()
+    }
+}
+
 /// The pause before replicas are asked again, which grows with the wait.
 pub(super) fn poll_interval_ns(waited_ns: u64) -> u64 {
     (waited_ns / 2).clamp(FAST_SWEEP_NS / 5, SWEEP_NS)
@@ -107,6 +135,7 @@ pub(super) fn poll_interval_ns(waited_ns: u64) -> u64 {
 /// A `WAIT` in progress. Its reply is the lowest number of followers that have the connection's last write to a group.
 pub(super) struct Wait {
     writes: Vec<(GroupId, Token, Option<u64>)>,
+    written: Written,
     wanted: i64,
     began_ns: u64,
     deadline_ns: u64,
@@ -135,8 +164,8 @@ impl Wait {
                 "WAIT cannot count copies in a gossip keyspace; set its ACKS instead",
             ));
         }
-        let began_ns = env.now_ns();
-        Ok(Wait { writes, wanted, began_ns, deadline_ns, next_poll_ns: began_ns })
+        let (began_ns, written) = (env.now_ns(), Written::new(writes.iter().map(|write| write.0), catalog));
+        Ok(Wait { writes, written, wanted, began_ns, deadline_ns, next_poll_ns: began_ns })
     }
 
     pub(super) fn record(&mut self, group: GroupId, token: Token, count: u64) {
@@ -152,6 +181,8 @@ impl Wait {
         if now_ns >= self.next_poll_ns {
             self.next_poll_ns = now_ns + poll_interval_ns(now_ns - self.began_ns);
             self.writes.retain(|(group, ..)| scope.env.shared.catalog.group(*group).is_some());
+            let heirs = self.written.take_heirs(&scope.env.shared.catalog);
+            self.writes.extend(heirs.into_iter().map(|group| (group, Token::default(), None)));
             for (group, token, copies) in &mut self.writes {
                 match scope.common.leaders.leader(*group, scope.groups, scope.env.shared) {
                     Some((leader, _)) if leader == scope.env.id() => {

@@ -86,6 +86,15 @@ impl FanOut {
         }
     }
 
+    /// Whether it is a `SCAN` whose cursor comes from a node that has seen a switch which this catalog lacks.
+    #[inline]
+    pub(super) fn is_ahead_of(command: &Command, catalog: &Catalog) -> bool {
+        let is_filling = |cursor| catalog.topology().relocations().is_filling(scan_cursor::decode(cursor).0);
+        command.spec().flags.contains(Flags::KEYSPACE)
+            && command.spec().name == "scan"
+            && command.argument(1).and_then(number).is_some_and(is_filling)
+    }
+
     /// Whether the command may be divided by key: only where a keyspace's contract rules out atomicity across partitions anyway.
     pub(super) fn may_go_key_by_key(command: &Command, database: u8, catalog: &Catalog) -> bool {
         goes_key_by_key(command)

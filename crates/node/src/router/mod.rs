@@ -83,7 +83,7 @@ impl Scope<'_, '_> {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Routing {
     pub(crate) database: u8,
-    /// `None` routes by keys. With a group, `WRONGPARTITION` is the reply rather than a reason to route again.
+    /// `None` routes by keys. A module gets `WRONGPARTITION` from that group as the reply; a client's command is routed again.
     pub(crate) group: Option<GroupId>,
     /// The reply comes as `Notice::ClientReply` instead of going to the client.
     pub(crate) capture: bool,
@@ -236,13 +236,19 @@ impl Router {
 
     /// The position of the connection's last write to a group.
     pub(crate) fn last_write(&mut self, session: SessionId, group: GroupId) -> Option<Token> {
-        *self.connections.get_mut(&session)?.last_write(group)
+        self.connections.get_mut(&session)?.stream(group).token
     }
 
     /// Records a write that a module made for the connection, for `WAIT` and session tokens.
-    pub(crate) fn note_write(&mut self, session: SessionId, group: GroupId, position: Option<Token>) {
+    pub(crate) fn note_write(
+        &mut self,
+        session: SessionId,
+        group: GroupId,
+        position: Option<Token>,
+        catalog: &Catalog,
+    ) {
         if let Some(connection) = self.connections.get_mut(&session).filter(|_| position.is_some()) {
-            *connection.last_write(group) = position;
+            connection.stream(group).set_token(position, catalog);
         }
     }
 

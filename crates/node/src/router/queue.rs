@@ -39,7 +39,7 @@ pub(super) struct Header {
     pub(super) routed_ns: u64,
     pub(super) recipient: Recipient,
     pub(super) database: u8,
-    /// Its group was given, not derived from its keys.
+    /// Its sender chose the group, and deals with `WRONGPARTITION`.
     pub(super) is_pinned: bool,
     pub(super) is_write: bool,
     /// A replica other than the leader could not answer it.
@@ -149,7 +149,9 @@ impl Queue {
         for earlier in
             self.unrouted.iter_mut().take_while(|queued| queued.request.header.order < header.order)
         {
-            earlier.is_overtaken |= earlier.rejected_by == Some(group);
+            // The parts of a fan-out are numbered late, but precede every unrouted command.
+            earlier.is_overtaken |=
+                earlier.rejected_by == Some(group) && header.recipient != Recipient::FanOut;
         }
         self.reply(header, value, env);
         self.leave_stream(env);

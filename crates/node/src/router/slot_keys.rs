@@ -22,6 +22,8 @@ pub(super) struct SlotScan {
     /// The next page: a position in the first group that has at least this id.
     group: GroupId,
     cursor: Vec<u8>,
+    /// Those of the last page. If they change, keys may have moved, so the scan starts over.
+    groups: Vec<GroupId>,
     counts: Vec<i64>,
     keys: Vec<Value>,
     /// A page has arrived since [`SlotScan::take_progress`].
@@ -41,6 +43,7 @@ impl SlotScan {
             question: parse(command).map_err(|reason| Value::error("ERR", reason))?,
             group: GroupId(0),
             cursor: b"0".to_vec(),
+            groups: Vec::new(),
             counts: vec![0; usize::from(SLOTS)],
             keys: Vec::new(),
             has_progressed: false,
@@ -49,6 +52,11 @@ impl SlotScan {
 
     /// The `SCAN` for the next page, unless the answer is complete. `groups` is sorted.
     pub(super) fn next_page(&mut self, groups: &[GroupId]) -> Option<(GroupId, Command)> {
+        if core::mem::replace(&mut self.groups, groups.to_vec()) != groups {
+            self.group = GroupId(0);
+            self.keys.clear();
+            self.counts.fill(0);
+        }
         if matches!(self.question, Question::Keys { limit, .. } if self.keys.len() >= limit) {
             return None;
         }

@@ -18,7 +18,7 @@ pub(super) use self::resend::RETENTION_MARGIN_MS;
 use super::leaders::Target;
 use super::queue::{Header, Queue, Request};
 use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
-use crate::catalog::{Feature, ReadPolicy};
+use crate::catalog::{Catalog, Feature, KeyspaceId, ReadPolicy};
 use crate::env::{Env, MS, Resume};
 use crate::replica::requests::{Ending, Origin, Ticket};
 use crate::replica::waiters::Turn;
@@ -98,6 +98,8 @@ pub(super) struct Stream {
     last_local: Option<Box<Request>>,
     /// The connection's last write to this group.
     pub(super) token: Option<Token>,
+    /// Known once there is a token. The catalog may forget the group.
+    pub(super) keyspace: Option<KeyspaceId>,
 }
 
 impl Stream {
@@ -116,11 +118,20 @@ impl Stream {
             epoch,
             last_local,
             token: None,
+            keyspace: None,
         }
     }
 
     pub(super) fn group(&self) -> GroupId {
         self.group
+    }
+
+    #[inline]
+    pub(super) fn set_token(&mut self, token: Option<Token>, catalog: &Catalog) {
+        self.token = token;
+        if token.is_some() && self.keyspace.is_none() {
+            self.keyspace = catalog.group(self.group).map(|group| group.keyspace);
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -397,11 +408,9 @@ impl Stream {
     ) {
         self.answered_ns = env.now_ns();
         // A loss is reported once; the session then continues from the surviving history.
-        self.token = if errors::has_code(&value, "LOST") { None } else { token.or(self.token) };
-        if header.is_write && self.token.is_none() {
-            // Gossip has no log positions, but `WAIT` must know of the write.
-            self.token = Some(Token::default());
-        }
+        let token = if errors::has_code(&value, "LOST") { None } else { token.or(self.token) };
+        // Gossip has no log positions, but `WAIT` must know of the write.
+        self.set_token(token.or(header.is_write.then(Token::default)), &env.shared.catalog);
         queue.answer(self.group, header, value, env);
         if self.len() == 0 {
             self.waiting.shrink_to(IDLE_CAPACITY);

@@ -11,12 +11,12 @@ use keypact_resp::Value;
 
 use super::Scope;
 use super::connection::Streams;
-use super::consistency::{deadline_ns, integer, last_writes, poll_interval_ns};
+use super::consistency::{Written, deadline_ns, integer, last_writes, poll_interval_ns};
 use crate::catalog::{Durability, GroupDescriptor};
 use crate::env::Env;
 use crate::replica::keeps_own_state;
 use crate::wire::{Frame, Signal, Token};
-use crate::{SessionId, Traffic};
+use crate::{Catalog, SessionId, Traffic};
 
 /// The disks of leaders (0 or 1) and of other replicas.
 type Disks = (i64, i64);
@@ -29,9 +29,16 @@ struct Write {
     is_at_leader: bool,
 }
 
+impl From<(GroupId, Token)> for Write {
+    fn from((group, token): (GroupId, Token)) -> Write {
+        Write { group, token, synced: BTreeSet::new(), is_at_leader: false }
+    }
+}
+
 /// Its reply has the lowest counts among the groups.
 pub(super) struct SyncWait {
     writes: Vec<Write>,
+    written: Written,
     /// The lowest counts among the groups whose policy decides them.
     fixed: Option<Disks>,
     wanted: Disks,
@@ -79,24 +86,26 @@ impl SyncWait {
         let wanted = (local, replicas.ok_or(Value::error("ERR", "value is out of range, must be positive"))?);
         let (deadline_ns, began_ns, catalog) =
             (deadline_ns(command, env)?, env.now_ns(), &env.shared.catalog);
+        let writes = last_writes(streams, database, catalog);
         let mut wait = SyncWait {
             writes: Vec::new(),
+            written: Written::new(writes.iter().map(|write| write.0), catalog),
             fixed: None,
             wanted,
             began_ns,
             deadline_ns,
             next_poll_ns: began_ns,
         };
-        for (group, token) in last_writes(streams, database, catalog) {
-            match catalog.group(group).map(|descriptor| by_policy(descriptor, wanted)).transpose()?.flatten()
-            {
-                Some(disks) => wait.fixed = Some(lowest(disks, wait.fixed.unwrap_or(disks))),
-                None => {
-                    wait.writes.push(Write { group, token, synced: BTreeSet::new(), is_at_leader: false })
-                }
-            }
-        }
+        writes.into_iter().try_for_each(|write| wait.add(write.into(), catalog))?;
         Ok(wait)
+    }
+
+    fn add(&mut self, write: Write, catalog: &Catalog) -> Result<(), Value> {
+        match catalog.group(write.group).map(|group| by_policy(group, self.wanted)).transpose()?.flatten() {
+            Some(disks) => self.fixed = Some(lowest(disks, self.fixed.unwrap_or(disks))),
+            None => self.writes.push(write),
+        }
+        Ok(())
     }
 
     pub(super) fn record(&mut self, from: NodeId, group: GroupId, token: Token, leads: bool) {
@@ -112,6 +121,11 @@ impl SyncWait {
         let now_ns = scope.env.now_ns();
         if now_ns >= self.next_poll_ns {
             self.next_poll_ns = now_ns + poll_interval_ns(now_ns - self.began_ns);
+            for heir in self.written.take_heirs(&scope.env.shared.catalog) {
+                if let Err(refusal) = self.add((heir, Token::default()).into(), &scope.env.shared.catalog) {
+                    return Some(refusal);
+                }
+            }
             self.writes.retain_mut(|write| write.ask(session, scope));
         }
         let counted = self.writes.iter().map(|write| {

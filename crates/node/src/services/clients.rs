@@ -91,7 +91,7 @@ impl Services<'_> {
 
     /// Records a write made for the connection, for `WAIT` and session tokens.
     pub(crate) fn note_write(&mut self, session: SessionId, group: GroupId, position: Option<Token>) {
-        self.plane.router.note_write(session, group, position);
+        self.plane.router.note_write(session, group, position, &self.env.shared.catalog);
     }
 
     /// Sends an error and closes the connection.

@@ -37,6 +37,8 @@ impl Services<'_> {
 
     pub(crate) fn return_runner(&mut self, runner: Runner, evaluation: &mut Evaluation) {
         self.env.return_runner(runner, evaluation);
+        evaluation.called.iter_mut().for_each(|call| call.usage.is_tentative = true);
+        self.env.shared.interpreters.record_called(&mut evaluation.called);
     }
 
     /// The scripts on this node's workers, oldest first.

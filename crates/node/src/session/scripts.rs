@@ -12,7 +12,7 @@ use super::compiler::Compiler;
 use super::functions::{self, Functions, Loaded};
 use super::{Caller, Completion, Started, require_upgrade, tag};
 use crate::SessionId;
-use crate::catalog::{Catalog, RecordChange, Table, Update};
+use crate::catalog::{Catalog, DEFAULT_KEYSPACE, RecordChange, Table, Update};
 use crate::env::MS;
 use crate::jobs::{Lane, Output};
 use crate::services::Services;
@@ -147,7 +147,10 @@ impl Scripts {
         command: Command,
     ) -> Result<Started, ErrorReply> {
         require_upgrade(cx)?;
-        if command.spec().flags.contains(Flags::DENYOOM) && cx.is_out_of_memory(crate::DEFAULT) {
+        let default = cx.catalog().keyspace(DEFAULT_KEYSPACE).map_or(&[][..], |default| &default.groups);
+        if command.spec().flags.contains(Flags::DENYOOM)
+            && default.iter().any(|group| cx.is_out_of_memory(*group))
+        {
             return Ok(Started::Answered(crate::errors::out_of_memory()));
         }
         let request = Request { caller, command, libraries: Ok(Vec::new()), retries: 0 };

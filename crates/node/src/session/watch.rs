@@ -73,7 +73,7 @@ impl Watches {
         (self.by_session.len(), self.by_session.values().map(Watcher::key_count).sum())
     }
 
-    /// The connection's registrations; `None` if one of them failed, or its database was swapped.
+    /// The connection's registrations; `None` if one of them failed, its database was swapped, or its keys have moved.
     pub(super) fn of(&self, session: SessionId, catalog: &Catalog) -> Option<Vec<Watch>> {
         let Some(watcher) = self.by_session.get(&session) else { return Some(Vec::new()) };
         let watches = watcher.registrations.iter().map(|((database, _), registration)| {
@@ -82,11 +82,11 @@ impl Watches {
             watch.keys.extend(registration.keys.iter().cloned());
             watch
         });
-        let is_swapped = watcher
-            .registrations
-            .iter()
-            .any(|((database, _), it)| catalog.is_swapped_since(*database, it.revision));
-        (!watcher.is_incomplete && !is_swapped).then(|| watches.collect())
+        let is_lost = watcher.registrations.iter().any(|(&(database, group), it)| {
+            let has_moved = |key: &Bytes| group.is_some() && catalog.resolve(database, key) != group;
+            catalog.is_swapped_since(database, it.revision) || it.keys.first().is_some_and(has_moved)
+        });
+        (!watcher.is_incomplete && !is_lost).then(|| watches.collect())
     }
 
     pub(super) fn watch(

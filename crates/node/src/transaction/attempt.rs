@@ -403,6 +403,12 @@ impl Attempt {
         }
     }
 
+    /// Whether a relocation holds the commands of one of its partitions.
+    pub(super) fn meets_fence(&self, cx: &Services<'_>) -> bool {
+        let relocations = cx.catalog().topology().relocations();
+        !relocations.is_empty() && self.parts.keys().any(|group| relocations.is_fenced(*group))
+    }
+
     /// Whether the coordinator was asked to commit.
     pub(super) fn is_committing(&self) -> bool {
         matches!(self.phase, Phase::Committing { .. })

@@ -93,8 +93,10 @@ impl Barriers {
             let position = cx.last_submitted_write(barrier.group);
             cx.note_write(session, barrier.group, position);
             Progress::Applied
-        } else if cx.catalog().group(barrier.group).is_none() {
-            // The keyspace was dropped, and its share with it.
+        } else if cx.catalog().group(barrier.group).is_none()
+            || cx.catalog().topology().relocations().has_retired(barrier.group)
+        {
+            // The keyspace was dropped, or the commit preceded a fence, and so is part of the copy that every read of a target sees.
             Progress::Applied
         } else {
             // A split may have moved the key since.

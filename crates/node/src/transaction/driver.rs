@@ -26,6 +26,9 @@ const BACKOFF_DOUBLINGS: u16 = 5;
 /// From this many failed attempts on, progress no longer extends the deadline, which then counts from the first failure.
 const FAILURES_MAX: u16 = 5;
 
+/// Waiting for a relocation's fence extends the deadline for this long, like that of a held command.
+const FENCE_PATIENCE_NS: u64 = 10_000 * MS;
+
 /// How an attempt ends.
 pub(super) enum Ending {
     Committed(Value),
@@ -55,6 +58,8 @@ enum State {
 pub(super) struct Driver {
     id: AttemptId,
     caller: Caller,
+    /// Set if it runs a share of another driver's request, which gets the reply under this tag.
+    parent_tag: Option<u64>,
     request: Arc<Request>,
     /// A job's plan for the next attempt.
     planned: Option<Box<Planned>>,
@@ -66,6 +71,8 @@ pub(super) struct Driver {
     leaderless: Option<(GroupId, u64)>,
     /// How many attempts have failed, and when the first did.
     failures: Option<(u16, u64)>,
+    /// The last attempt that a relocation stopped. The pauses between later ones start from the shortest.
+    fenced_attempt: u16,
     /// Only the first plan counts as progress, because every retry makes another.
     has_planned: bool,
     is_ordered: bool,
@@ -73,10 +80,17 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(cx: &Services<'_>, number: u64, caller: Caller, request: Request) -> Driver {
+    pub(super) fn new(
+        cx: &Services<'_>,
+        number: u64,
+        caller: Caller,
+        parent_tag: Option<u64>,
+        request: Request,
+    ) -> Driver {
         Driver {
             id: AttemptId { node: cx.id(), boot_id: cx.boot_id(), driver: number, attempt: 0 },
             caller,
+            parent_tag,
             request: Arc::new(request),
             planned: None,
             state: State::Waiting { until_ns: 0 },
@@ -84,6 +98,7 @@ impl Driver {
             progress_ns: cx.now_ns(),
             leaderless: None,
             failures: None,
+            fenced_attempt: 0,
             has_planned: false,
             is_ordered: false,
             needs_coordinator: false,
@@ -92,6 +107,22 @@ impl Driver {
 
     pub(super) fn is_done(&self) -> bool {
         matches!(self.state, State::Done)
+    }
+
+    pub(super) fn caller(&self) -> Caller {
+        self.caller
+    }
+
+    /// The catalog has changed, so what waits for it need not wait longer.
+    pub(super) fn follow_catalog(&mut self, cx: &mut Services<'_>, common: &mut Common) {
+        match &mut self.state {
+            State::Waiting { until_ns } => {
+                *until_ns = 0;
+                self.wake(cx, common);
+            }
+            State::Applying(barriers) => barriers.submit(cx),
+            _ => {}
+        }
     }
 
     /// Starts the next attempt, if it is due.
@@ -207,7 +238,9 @@ impl Driver {
 
     pub(super) fn replied(&mut self, cx: &mut Services<'_>, common: &mut Common, tag: u64, reply: Value) {
         let ending = match &mut self.state {
-            State::Divided(shares) => shares.replied(cx, self.caller.session, tag, reply),
+            State::Divided(shares) => {
+                shares.replied(cx, self.caller.session, tag, reply, &mut common.remainders)
+            }
             State::Applying(barriers) => barriers.replied(cx, self.caller.session, tag, &reply),
             _ => None,
         };
@@ -251,6 +284,13 @@ impl Driver {
         self.end(cx, common, ending);
     }
 
+    /// Waits for the switch or the thaw. This node's catalog may be behind, so it also tries again from time to time.
+    fn await_fence(&mut self, cx: &mut Services<'_>) {
+        self.progress_ns = self.progress_ns.max(cx.now_ns().min(self.arrived_ns + FENCE_PATIENCE_NS));
+        (self.failures, self.fenced_attempt) = (None, self.id.attempt);
+        self.wait(cx, cx.now_ns() + super::TICK_NS);
+    }
+
     /// Counts a failed attempt. Returns whether to stop retrying.
     fn note_failure(&mut self, cx: &Services<'_>) -> bool {
         let (count, first_ns) = self.failures.get_or_insert((0, cx.now_ns()));
@@ -273,6 +313,9 @@ impl Driver {
         assert!(!self.is_done(), "a transaction is answered once");
         if let State::Locked(attempt) = core::mem::replace(&mut self.state, State::Done) {
             attempt.release(cx, &mut common.link);
+            if matches!(ending, Ending::Failed) && attempt.meets_fence(cx) {
+                return self.await_fence(cx);
+            }
             match attempt.barriers(&ending) {
                 barriers if barriers.is_empty() => {}
                 _ if self.is_late(cx) => ending = unapplied(cx),
@@ -302,7 +345,8 @@ impl Driver {
             }
             Ending::Failed => {
                 stats.retries += 1;
-                return self.wait(cx, cx.now_ns() + (MS << (self.id.attempt - 1).min(BACKOFF_DOUBLINGS)));
+                let doublings = (self.id.attempt - 1).saturating_sub(self.fenced_attempt);
+                return self.wait(cx, cx.now_ns() + (MS << doublings.min(BACKOFF_DOUBLINGS)));
             }
             Ending::Conflict | Ending::NoCoordinator => {
                 stats.retries += 1;
@@ -312,6 +356,9 @@ impl Driver {
                 return self.wake(cx, common);
             }
         };
+        if let Some(tag) = self.parent_tag {
+            return cx.notify(Module::Transactions, Notice::Reply { tag, value: reply });
+        }
         *counter += 1;
         cx.reply(self.caller.session, self.caller.seq, reply);
     }

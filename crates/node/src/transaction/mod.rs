@@ -77,6 +77,8 @@ struct Common {
     link: Link,
     stats: TransactionStats,
     is_creating_coordinator: bool,
+    /// Shares that need drivers of their own.
+    remainders: Vec<shares::Remainder>,
 }
 
 #[derive(Default)]
@@ -116,16 +118,28 @@ impl Transactions {
             _ if !cx.catalog().supports(Feature::Transactions) => errors::needs_upgrade(),
             ("txn|list" | "txn|info", _) => return self.survey(cx, caller, command.argument(2)),
             _ => match Request::of(command, database) {
-                Some(request) => {
-                    self.last_driver += 1;
-                    self.drivers.insert(self.last_driver, Driver::new(cx, self.last_driver, caller, request));
-                    self.keep_ticking(cx);
-                    return self.with_driver(self.last_driver, |driver, common| driver.wake(cx, common));
-                }
+                Some(request) => return self.start_driver(cx, caller, None, request),
                 None => Value::NullArray,
             },
         };
         cx.reply(caller.session, caller.seq, reply);
+    }
+
+    fn start_driver(&mut self, cx: &mut Services<'_>, caller: Caller, parent: Option<u64>, request: Request) {
+        self.last_driver += 1;
+        self.drivers.insert(self.last_driver, Driver::new(cx, self.last_driver, caller, parent, request));
+        self.keep_ticking(cx);
+        self.with_driver(self.last_driver, |driver, common| driver.wake(cx, common));
+    }
+
+    /// Takes the reply to a share or a barrier.
+    fn replied(&mut self, cx: &mut Services<'_>, tag: u64, value: Value) {
+        let number = tag >> shares::POSITION_BITS;
+        let Some(caller) = self.drivers.get(&number).map(Driver::caller) else { return };
+        self.with_driver(number, |driver, common| driver.replied(cx, common, tag, value));
+        for (tag, request) in core::mem::take(&mut self.common.remainders) {
+            self.start_driver(cx, caller, Some(tag), request);
+        }
     }
 
     pub(crate) fn stats<'a>(
@@ -236,10 +250,9 @@ impl Transactions {
             Notice::Leadership { group } => _ = self.check_site(cx, group),
             Notice::Done { group, tag, outcome } => self.done(cx, group, tag, &outcome),
             Notice::Reply { tag: tag::CREATE, .. } => self.common.is_creating_coordinator = false,
-            Notice::Reply { tag, value } => {
-                self.with_driver(tag >> shares::POSITION_BITS, |driver, common| {
-                    driver.replied(cx, common, tag, value)
-                });
+            Notice::Reply { tag, value } => self.replied(cx, tag, value),
+            Notice::CatalogChanged => {
+                self.for_each_driver(&mut |driver, common| driver.follow_catalog(cx, common))
             }
             Notice::Timer(tag::RETRY) => self.for_each_driver(&mut |driver, common| driver.wake(cx, common)),
             Notice::Timer(tag::TICK) => self.tick(cx),

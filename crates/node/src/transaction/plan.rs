@@ -9,7 +9,7 @@ use keypact_resp::Value;
 
 use super::message::Claim;
 use super::{DEPENDENT_COMMANDS_MAX, LOCKS_MAX, PARTITIONS_MAX};
-use crate::catalog::{Atomicity, DATABASES, GroupDescriptor};
+use crate::catalog::{Atomicity, DATABASES, Feature, GroupDescriptor};
 use crate::router::goes_key_by_key;
 use crate::{Catalog, MANIFEST, Partitioning, Replication};
 
@@ -95,6 +95,11 @@ pub(super) fn plan(request: &Request, catalog: &Catalog) -> Result<Plan, Obstacl
     Ok(Plan { program, claims, needs_locks })
 }
 
+/// Whether it has a flush, a `DBSIZE` or a scan.
+pub(super) fn covers_keyspace(request: &Request) -> bool {
+    request.commands.iter().any(|(_, command)| command.spec().is_keyspace_wide())
+}
+
 fn needs_locks(
     request: &Request,
     program: &Program,
@@ -111,11 +116,18 @@ fn needs_locks(
     let conditions: usize =
         claims.values().map(|claim| claim.watches.len().max(claim.token.iter().len())).sum();
     // Each share records the token under its first key, so a repeat must divide into the same shares, each with a key.
-    let may_split =
+    let relocates = catalog.supports(Feature::Relocations);
+    let is_range =
         |id: GroupId| catalog.group(id).is_some_and(|group| group.policy.partitioning == Partitioning::Range);
+    let may_split = |id: GroupId| relocates || is_range(id);
     let may_miss_token =
         request.token.is_some() && claims.iter().any(|(id, claim)| claim.keys.is_empty() || may_split(*id));
-    let is_divisible = program.is_independent() && conditions <= 1 && !may_miss_token;
+    // A share that a relocation turns away is divided again, which would repeat a flush in the other partitions.
+    let may_repeat_flush = relocates
+        && claims.len() > 1
+        && covers_keyspace(request)
+        && weak.iter().all(|group| group.policy.replication != Replication::Gossip);
+    let is_divisible = program.is_independent() && conditions <= 1 && !may_miss_token && !may_repeat_flush;
     if weak.is_empty() {
         return Ok(claims.len() > 1 || !is_divisible || request.token.is_some());
     }

@@ -66,6 +66,7 @@ impl Reservation {
                 let span_revision = cx.span_revision(group).ok_or(Response::Failed)?;
                 if (claim.is_whole && claim.revision < span_revision)
                     || cx.catalog().is_renumbered_since(group, claim.revision)
+                    || cx.may_have_moved_since(group, claim.revision)
                     || cx.holds().is_restoring
                 {
                     return Err(Response::Failed);

@@ -1,4 +1,6 @@
 //! `ATOMICITY partition`: each partition's share of a request is one ordinary entry, and nothing is locked.
+//!
+//! If a partition turns its share away because keys have moved, and others have applied theirs, that share becomes a request of its own.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +10,37 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::driver::Ending;
-use super::plan::Plan;
+use super::plan::{Plan, covers_keyspace};
 use crate::services::Services;
 use crate::{SessionId, errors};
 
 /// A submitted share's tag is its driver's number, followed by this many bits of its position.
 pub(super) const POSITION_BITS: u32 = 16;
 
+/// A share that must be planned again, with the tag for its reply.
+pub(super) type Remainder = (u64, Request);
+
+struct Share {
+    group: GroupId,
+    database: u8,
+    commands: Vec<Command>,
+    /// Until it is submitted.
+    entry: Option<Command>,
+    is_remainder: bool,
+}
+
 pub(super) struct Shares {
     program: Program,
     order: Vec<GroupId>,
     /// Ordered by group, except that the share with the watch or the token is first, and runs before the others.
-    shares: Vec<(GroupId, Option<Command>)>,
+    shares: Vec<Share>,
     replies: BTreeMap<GroupId, std::vec::IntoIter<Value>>,
     failure: Option<Value>,
+    /// The positions of the shares whose keys have moved.
+    rejected: Vec<usize>,
+    /// Whether a share means the same in any partition that has its keys.
+    is_movable: bool,
+    is_single: bool,
     awaited: usize,
     driver: u64,
 }
@@ -38,7 +57,7 @@ impl Shares {
             order.push(group);
             commands.entry(group).or_default().push(command);
         }
-        let (mut shares, mut first_wave) = (Vec::new(), claims.len());
+        let (mut shares, mut first_wave, catalog) = (Vec::new(), claims.len(), cx.catalog());
         for (group, claim) in claims {
             let commands = commands.remove(&group).unwrap_or_default();
             let build = if commands.iter().any(script::is_call) { script::transaction } else { entry::batch };
@@ -47,22 +66,34 @@ impl Shares {
                 // Each partition records the token, so that a repeat applies only the missing shares.
                 share = once::wrap(token, &share);
             }
-            shares.push((group, Some(share)));
+            let keyspace = catalog.group(group).and_then(|group| catalog.keyspace(group.keyspace));
+            let database = keyspace.map_or(0, |keyspace| catalog.database_of(keyspace));
+            shares.push(Share { group, database, commands, entry: Some(share), is_remainder: false });
             if claim.token.is_some() || !claim.watches.is_empty() {
                 shares.rotate_right(1);
                 first_wave = 1;
             }
         }
-        let mut shares =
-            Shares { program, order, shares, replies: BTreeMap::new(), failure: None, awaited: 0, driver };
+        let mut shares = Shares {
+            program,
+            order,
+            shares,
+            replies: BTreeMap::new(),
+            failure: None,
+            rejected: Vec::new(),
+            is_movable: request.token.is_none() && !covers_keyspace(request),
+            is_single: request.is_single,
+            awaited: 0,
+            driver,
+        };
         shares.submit(cx, first_wave);
         shares
     }
 
     fn submit(&mut self, cx: &mut Services<'_>, count: usize) {
-        for (position, (group, share)) in (0..).zip(&mut self.shares[..count]) {
-            if let Some(share) = share.take() {
-                cx.submit(*group, self.driver << POSITION_BITS | position, share);
+        for (position, share) in (0..).zip(&mut self.shares[..count]) {
+            if let Some(entry) = share.entry.take() {
+                cx.submit(share.group, self.driver << POSITION_BITS | position, entry);
                 self.awaited += 1;
             }
         }
@@ -74,14 +105,23 @@ impl Shares {
         session: SessionId,
         tag: u64,
         reply: Value,
+        remainders: &mut Vec<Remainder>,
     ) -> Option<Ending> {
-        let group = self.shares[(tag % (1 << POSITION_BITS)) as usize].0;
+        let position = (tag % (1 << POSITION_BITS)) as usize;
+        let Share { group, is_remainder, .. } = self.shares[position];
         self.awaited -= 1;
         match reply {
+            reply if is_remainder && self.is_single && !matches!(reply, Value::Error(_)) => {
+                self.replies.insert(group, vec![reply].into_iter());
+            }
             Value::Array(replies) => {
                 self.replies.insert(group, replies.into_iter());
-                let position = cx.last_submitted_write(group);
+                // A remainder's driver has recorded its writes.
+                let position = (!is_remainder).then(|| cx.last_submitted_write(group)).flatten();
                 cx.note_write(session, group, position);
+            }
+            failure if self.is_movable && !is_remainder && entry::is_wrong_partition(&failure) => {
+                self.rejected.push(position)
             }
             failure if self.failure.is_none() || errors::has_code(&failure, "UNCERTAIN") => {
                 self.failure = Some(failure)
@@ -89,9 +129,23 @@ impl Shares {
             _ => {}
         }
         if self.awaited == 0 && self.failure.is_none() {
+            if self.replies.is_empty() {
+                return Some(Ending::Failed);
+            }
             self.submit(cx, self.shares.len());
+            self.take_remainders(remainders);
         }
         (self.awaited == 0).then(|| self.ending())
+    }
+
+    fn take_remainders(&mut self, remainders: &mut Vec<Remainder>) {
+        for position in self.rejected.drain(..) {
+            let (share, mut request) = (&mut self.shares[position], Request::default());
+            request.commands.extend(share.commands.drain(..).map(|command| (share.database, command)));
+            (request.is_single, share.is_remainder) = (self.is_single, true);
+            remainders.push((self.driver << POSITION_BITS | position as u64, request));
+            self.awaited += 1;
+        }
     }
 
     /// When a partition that has yet to apply its share last showed progress.
@@ -99,8 +153,8 @@ impl Shares {
         let awaited = self
             .shares
             .iter()
-            .filter(|(group, unsent)| unsent.is_none() && !self.replies.contains_key(group));
-        awaited.map(|(group, _)| cx.progress_ns(*group)).max().unwrap_or(0)
+            .filter(|share| share.entry.is_none() && !self.replies.contains_key(&share.group));
+        awaited.map(|share| cx.progress_ns(share.group)).max().unwrap_or(0)
     }
 
     fn ending(&mut self) -> Ending {

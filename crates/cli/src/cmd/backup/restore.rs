@@ -158,7 +158,7 @@ fn settled_info(session: &mut Session) -> Result<Info, Failure> {
     while info.is_changing {
         if began.elapsed() > SETTLE_TIMEOUT {
             return Err(Failure::cannot(
-                "a keyspace is still being created, dropped or split; try again later",
+                "a keyspace is still being created, dropped, split or altered; try again later",
             ));
         }
         std::thread::sleep(Duration::from_millis(50));

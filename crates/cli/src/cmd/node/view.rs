@@ -68,16 +68,19 @@ pub(super) enum Standing {
 }
 
 impl View {
-    pub(super) fn new(first: &Answer, answers: BTreeMap<u64, Result<Answer, String>>) -> View {
+    pub(super) fn new(first: &Answer, mut answers: BTreeMap<u64, Result<Answer, String>>) -> View {
+        answers.values_mut().flatten().for_each(Answer::forget_copies);
         let told: Vec<&Answer> = answers.values().flatten().collect();
         // Whoever knows the most recent catalog names the nodes.
         let newest =
             told.iter().max_by_key(|answer| answer.group("catalog").map_or(0, |group| group.applied));
         let newest = newest.copied().unwrap_or(first);
-        // With a policy of its own, `default` is any number of groups, which `keypact keyspace info` shows.
-        let mut replicas = told.iter().flat_map(|answer| &answer.replicas);
-        let has_own_policy = replicas
-            .any(|replica| replica.keyspace == DEFAULT_GROUP && replica.group != keypact_node::DEFAULT.0);
+        // Unless `default` is one Raft group, `keypact keyspace info` shows it.
+        let replicas = told.iter().flat_map(|answer| &answer.replicas);
+        let default: Vec<_> = replicas.filter(|replica| replica.keyspace == DEFAULT_GROUP).collect();
+        let has_own_policy = default.iter().any(|replica| {
+            replica.replication != "raft" || replica.group != default[0].group || replica.partition > Some(0)
+        });
         let best = |name: &str| best_view(name, &told).filter(|_| name != DEFAULT_GROUP || !has_own_policy);
         // A removed node still lists itself.
         let rows = newest.nodes.iter().filter(|member| !newest.is_gone(member.id, member.incarnation)).map(

@@ -3,6 +3,7 @@
 //! Of each group, the most advanced log is applied to its end. A survivor cannot tell which of its last entries were
 //! acknowledged, and applying one that was not is a legal outcome of an uncertain write. Gossip copies are merged.
 
+mod suppliers;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -19,7 +20,7 @@ use serde::Serialize;
 pub use self::transactions::TransactionReport;
 use super::{KeyspaceSummary, PAGE_BYTES, layout};
 use crate::catalog::{Change, Feature, GroupDescriptor, PlacementState, Update};
-use crate::{CATALOG, Catalog, Durability, Member, Partitioning, Replication};
+use crate::{CATALOG, Catalog, Durability, Member, Replication};
 
 /// What a partition may have lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -92,8 +93,8 @@ pub struct Salvaged {
     /// The transactions that were in doubt, or remain incomplete.
     pub transactions: Vec<TransactionReport>,
     catalog: Catalog,
-    /// Whose copy supplies each partition's keys.
-    suppliers: BTreeMap<GroupId, GroupId>,
+    /// Pairs of a group, and a partition whose keys its copy supplies.
+    suppliers: BTreeSet<(GroupId, GroupId)>,
     unread: VecDeque<(GroupId, Source)>,
     unsent: BytesMut,
     finished_keys: u64,
@@ -157,12 +158,15 @@ impl Salvage {
         self.logs.retain(|group, _| self.catalog.group(*group).is_some());
         let lossy = self.catalog.groups().filter(|group| self.loss(group) != Loss::Nothing);
         let lossy = lossy.map(|group| group.id).collect();
-        let evidence = transactions::cut(&mut self.logs, &lossy);
+        let relocations = self.catalog.topology().relocations();
+        let is_replaced = |group| self.catalog.group(group).is_none() || relocations.has_retired(group);
+        let evidence = transactions::cut(&mut self.logs, &lossy, &is_replaced);
         self.logs.iter_mut().try_for_each(|(group, log)| log.apply(*group))?;
         let transactions = evidence.settle(&mut self.logs, &self.catalog);
         if let Some(split) = self.catalog.topology().split().filter(|split| self.has_copy(split.target)) {
             self.update(&Update::Topology(Change::SwitchSplit(split.target)));
         }
+        self.complete_switches();
         let (suppliers, partitions) = (self.suppliers(), self.reports());
         let keyspaces = layout::summaries(&self.catalog, &|group| self.keys(group));
         let Salvage { catalog, logs, stores, replicas } = self;
@@ -177,6 +181,8 @@ impl Salvage {
         let stores = stores
             .iter()
             .map(|(group, store)| (*group, Source::Gossip(Box::new(convergent::Export::new(store, now_ms)))));
+        let is_supplier =
+            |group: GroupId| suppliers.range((group, GroupId(0))..).next().is_some_and(|it| it.0 == group);
         let mut salvaged = Salvaged {
             members: catalog.nodes().to_vec(),
             has_catalog_majority: 2 * voters().filter(has_survived).count() > voters().count(),
@@ -184,7 +190,7 @@ impl Salvage {
             keyspaces,
             partitions,
             transactions,
-            unread: logs.chain(stores).filter(|(group, _)| suppliers.get(group) == Some(group)).collect(),
+            unread: logs.chain(stores).filter(|(group, _)| is_supplier(*group)).collect(),
             unsent: layout::rows(&catalog),
             finished_keys: 0,
             suppliers,
@@ -214,25 +220,6 @@ impl Salvage {
     fn update(&mut self, update: &Update) {
         let index = self.catalog.applied_index() + 1;
         self.catalog.apply_entry(index, &update.encode()).expect("it was just encoded");
-    }
-
-    fn has_copy(&self, group: GroupId) -> bool {
-        self.stores.contains_key(&group)
-            || self.logs.get(&group).is_some_and(|log| !log.partition.may_await_import())
-    }
-
-    /// The keys of a range that was being split off may still be in the range before it.
-    fn suppliers(&self) -> BTreeMap<GroupId, GroupId> {
-        let mut suppliers = BTreeMap::new();
-        for keyspace in layout::keyspaces(&self.catalog) {
-            let mut supplier = None;
-            for &group in &keyspace.groups {
-                let previous = supplier.filter(|_| keyspace.policy.partitioning == Partitioning::Range);
-                supplier = self.has_copy(group).then_some(group).or(previous);
-                suppliers.extend(supplier.map(|supplier| (group, supplier)));
-            }
-        }
-        suppliers
     }
 
     fn keys(&self, group: GroupId) -> u64 {
@@ -321,7 +308,7 @@ impl Salvaged {
         let (group, source) = self.unread.front_mut()?;
         let database = layout::database(&self.catalog, *group);
         let owns = |key: &[u8]| {
-            self.catalog.resolve(database, key).and_then(|owner| self.suppliers.get(&owner)) == Some(&*group)
+            self.catalog.resolve(database, key).is_some_and(|owner| self.suppliers.contains(&(*group, owner)))
         };
         let page = match source {
             Source::Log(partition) => {

@@ -63,7 +63,7 @@ fn transactions_are_whole_or_reported() {
     ];
     for (scripts, keys, outcomes) in rows {
         let mut logs: BTreeMap<GroupId, Log> = WRITERS.into_iter().zip(scripts.map(log)).collect();
-        let evidence = transactions::cut(&mut logs, &WRITERS.into());
+        let evidence = transactions::cut(&mut logs, &WRITERS.into(), &|_| false);
         logs.iter_mut().try_for_each(|(group, log)| log.apply(*group)).expect("valid entries");
         let reports = evidence.settle(&mut logs, &Catalog::default());
         assert_eq!(

@@ -55,10 +55,17 @@ impl Trace {
 }
 
 /// Cuts the logs of `lossy` groups. Call it before the entries are applied.
-pub(super) fn cut(logs: &mut BTreeMap<GroupId, Log>, lossy: &BTreeSet<GroupId>) -> Evidence {
+///
+/// A group is dropped with its keys, or replaced when it has no transaction in doubt, so such a one lacks no share.
+pub(super) fn cut(
+    logs: &mut BTreeMap<GroupId, Log>,
+    lossy: &BTreeSet<GroupId>,
+    is_replaced: &dyn Fn(GroupId) -> bool,
+) -> Evidence {
     let mut evidence = Evidence::default();
     logs.iter().for_each(|(group, log)| evidence.read_log(*group, log));
     evidence.read_checkpoints(logs);
+    evidence.0.values_mut().for_each(|trace| trace.writers.retain(|writer| !is_replaced(*writer)));
     let earliest_ms: BTreeMap<GroupId, u64> = lossy
         .iter()
         .filter_map(|group| {

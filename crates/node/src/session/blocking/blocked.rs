@@ -179,8 +179,16 @@ impl Blocked {
         }
     }
 
+    /// Whether no leader will wake it, so that only an attempt can tell it why: its consumer group is gone, or its keys use gossip now.
+    pub(super) fn is_stranded(&self, cx: &Services<'_>, target: Target) -> bool {
+        match target {
+            Some((group, _)) => cx.catalog().group(group).is_some_and(crate::replica::keeps_own_state),
+            None => self.is_group_read() && self.is_swapped_out(cx),
+        }
+    }
+
     /// Whether it is registered at a group that `SWAPDB` has given to another database.
-    pub(super) fn is_swapped_out(&self, cx: &Services<'_>) -> bool {
+    fn is_swapped_out(&self, cx: &Services<'_>) -> bool {
         let catalog = cx.catalog();
         let keyspace =
             self.registered.and_then(|(group, _)| catalog.keyspace(catalog.group(group)?.keyspace));

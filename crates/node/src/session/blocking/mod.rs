@@ -347,8 +347,12 @@ impl Blocking {
     }
 
     /// Keys may have moved to other groups.
-    pub(super) fn catalog_changed(&mut self, cx: &Services<'_>) {
+    pub(super) fn catalog_changed(&mut self, cx: &mut Services<'_>) {
         self.registrations.follow_catalog(cx);
+        if !self.blocked.is_empty() {
+            self.registrations.begin_pass_if_due(cx);
+            self.set_timer(cx);
+        }
     }
 
     pub(super) fn flush(&mut self, cx: &mut Services<'_>) {

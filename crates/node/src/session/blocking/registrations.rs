@@ -96,7 +96,7 @@ impl Registrations {
         }
     }
 
-    fn begin_pass_if_due(&mut self, cx: &Services<'_>) {
+    pub(super) fn begin_pass_if_due(&mut self, cx: &Services<'_>) {
         let renews = cx.now_ns() >= self.renew_at_ns;
         if self.pass.is_none() && (std::mem::take(&mut self.is_outdated) || renews) {
             self.pass = Some(Pass { due_ns: cx.now_ns(), next_id: 0, renews });
@@ -157,8 +157,7 @@ impl Registrations {
                 return false;
             }
             Phase::Resolving(_) | Phase::Attempting { .. } => false,
-            // No leader would tell the consumer that its group is gone.
-            Phase::Waiting if target.is_none() && blocked.is_group_read() && blocked.is_swapped_out(cx) => {
+            Phase::Waiting if blocked.is_stranded(cx, target) => {
                 blocked.leave(cx);
                 blocked.attempt(cx);
                 return true;

@@ -115,7 +115,7 @@ pub(in crate::controller::leader) fn merge(
     beside(catalog, shared, Purpose::Merge { first: first.id, is_automatic }, first, span)
 }
 
-/// The nodes of a further attempt's targets: the same, unless too many of them are down. `None` if no nodes would do.
+/// The nodes of a further attempt's targets: the same, unless one is drained or too many are down. `None` if no nodes would do.
 pub(super) fn place_again(
     catalog: &Catalog,
     shared: &Shared,
@@ -124,10 +124,18 @@ pub(super) fn place_again(
     let targets = relocation.targets.iter().filter_map(|id| catalog.group(*id));
     let nodes = targets.map(|target| target.staying().map(|placement| placement.node).collect());
     let mut layout = Layout { policy: relocation.policy.clone(), nodes: nodes.collect() };
-    if shared.check_layout(&layout).is_err() {
+    if shared.check_layout(&layout).is_err() || has_drained_target(catalog, relocation) {
         layout.policy.partitions = layout.nodes.len() as u32;
         layout =
             shared.planner(catalog, None).layout(&catalog.keyspace(relocation.keyspace)?.name, layout.policy);
     }
     shared.check_layout(&layout).ok().map(|()| layout.nodes)
+}
+
+/// Targets do not move before the switch, so only a restart takes them off a node.
+pub(super) fn has_drained_target(catalog: &Catalog, relocation: &Relocation) -> bool {
+    let targets = relocation.targets.iter().filter_map(|id| catalog.group(*id));
+    targets
+        .flat_map(|target| &target.replicas)
+        .any(|placement| catalog.topology().is_draining(placement.node))
 }

@@ -4,7 +4,7 @@ use keypact_data::relocation;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
-use super::blueprints::place_again;
+use super::blueprints::{has_drained_target, place_again};
 use super::evidence::Evidence;
 use super::round::Round;
 use crate::LogLevel;
@@ -37,8 +37,8 @@ const STALL_NS: u64 = 15 * SECOND_NS;
 /// The pause before a restart, for each earlier one, and at most.
 const RESTART_NS: u64 = 100 * MILLISECOND_NS;
 const RESTART_NS_MAX: u64 = 2 * SECOND_NS;
-/// Retired sources stay for at least this long, to answer the commands that are on their way.
-const RETIRED_NS: u64 = 200 * MILLISECOND_NS;
+/// Retired sources stay for at least this long, to answer the commands that are on their way and to report long reads.
+const RETIRED_NS: u64 = 300 * MILLISECOND_NS;
 
 /// What belongs to one version of the relocation.
 #[derive(Debug, Default)]
@@ -225,6 +225,13 @@ impl Task {
             let restart = self.restart(cx, shared, relocation);
             self.thaws += u32::from(may_lag && restart.is_some());
             return restart;
+        }
+        // Where no other nodes would do, the replicas move after the switch.
+        if has_drained_target(cx.catalog(), relocation)
+            && let Some(nodes) = place_again(cx.catalog(), shared, relocation)
+            && !nodes.iter().flatten().any(|node| cx.catalog().topology().is_draining(*node))
+        {
+            return Some(Transition::Restart(nodes));
         }
         // A backup is choosing its moment, or a restore is loading the sources.
         let is_held = cx.holds().is_restoring || now_ns < cx.holds().transactions_until_ns;
