@@ -176,7 +176,8 @@ impl Copy {
         if let Some(transfer) = self.transfer.take_if(|_| !has_more) {
             let value = transfer.finish(garbage);
             self.transfer_weight = 0;
-            if value.payload_bytes() > LARGE_BYTES {
+            // Gossip writes each element separately, so a patch pays for any paged collection.
+            if value.payload_bytes() > LARGE_BYTES || out.format == Format::Convergent {
                 self.sent.insert(value.key_bytes(), value);
             }
         }

@@ -213,6 +213,29 @@ fn a_large_value_is_sent_in_steps_and_then_only_its_changes() {
 }
 
 #[test]
+fn a_hot_hash_is_patched_although_its_earlier_deadlines_have_passed() {
+    let (mut source, mut target) = (Group::new(Format::Logged), Group::new(Format::Convergent));
+    assert_eq!(source.run(0, &format!("hset h {}", members(1_200))), "600");
+    source.partition.as_mut().unwrap().begin_copy(1, Selector::All, Format::Convergent);
+    let mut streams = Vec::new();
+    for round in 0..5 {
+        source.run(0, &format!("hset h m0 {round}"));
+        source.run(0, "pexpire h 4000");
+        let (partition, mut stream) = (source.partition.as_mut().unwrap(), Vec::<u8>::new());
+        let emit = &mut |_: &[u8], bytes: &[u8]| stream.extend_from_slice(bytes);
+        while !partition.copy_step(1, 1 << 16, emit).unwrap().is_drained {}
+        assert!(round == 0 || stream.len() < 300, "round {round}: {} bytes", stream.len());
+        streams.push(stream);
+        source.replicas.now_ms += 3_000;
+    }
+    target.replicas.now_ms = source.replicas.now_ms;
+    import_all(&mut target, &streams.iter().map(Vec::as_slice).collect::<Vec<_>>());
+    target.replicas.repair(0, 1);
+    assert_eq!(target.run(1, "hlen h"), "600");
+    assert_eq!(target.describe(1, "h"), source.describe(0, "h"));
+}
+
+#[test]
 fn imported_counters_keep_adding_up() {
     let (mut source, mut target) = (Replicas::new(), Group::new(Format::Convergent));
     let increment = |replicas: &mut Replicas| {
