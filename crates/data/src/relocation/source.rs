@@ -144,9 +144,12 @@ fn give_up(store: &mut Store, epoch: u64, revision: u64, selection: Selection, k
     };
     store.changed |= fence.is_some();
     store.begin_leftovers(epoch, selection);
-    if !was_fenced && (has_narrowed || store.may_have_leftovers()) {
-        store.scope_narrowed();
+    if has_narrowed || store.may_have_leftovers() {
+        // A replica that lags may have begun the copy of a later relocation, with these keys.
         store.abort_copy();
+        if !was_fenced {
+            store.scope_narrowed();
+        }
     }
 }
 

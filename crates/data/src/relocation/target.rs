@@ -75,6 +75,7 @@ pub(crate) fn apply_open(write: &mut Write<'_>, arguments: &Arguments) -> Reply 
             (scope.fence_epoch, scope.fences) = (epoch, prefixes.into_iter().map(<[u8]>::to_vec).collect());
         }
         write.store.changed = true;
+        write.store.abort_copy();
     }
     Ok(Value::ok())
 }
@@ -93,6 +94,8 @@ fn in_sequence(
         next if number > next => return Err(GAP),
         _ => {}
     }
+    // A replica that lags may have begun the copy of a later relocation, which would miss the imported tokens.
+    store.abort_copy();
     let mut input = store.target.inputs.remove(&source).unwrap_or_default();
     let result = apply(store, &mut input);
     store.target.inputs.insert(source, Input { next: number + 1, ..input });

@@ -120,6 +120,18 @@ fn only_the_selected_keys_are_copied() {
 }
 
 #[test]
+fn the_entries_of_an_earlier_relocation_end_a_copy() {
+    for late in [trim(5, 6, &prefix(), true), open(1, None, &[]), import(1, 0, b"")] {
+        let mut source = source(3);
+        expect(&mut source, &fence(5, &prefix()), ":");
+        source.partition.begin_copy(COPY, Selector::All, Format::Logged);
+        assert!(source.partition.copy_step(COPY, 1 << 16, &mut |_, _| {}).is_ok());
+        expect(&mut source, &late, "");
+        assert!(source.partition.copy_step(COPY, 1, &mut |_, _| {}).is_err(), "{:?}", late.spec());
+    }
+}
+
+#[test]
 fn an_import_refuses_gaps_and_bad_records() {
     let record = |tag: u8, value: &[u8], number: u64| {
         [
