@@ -39,12 +39,14 @@ fn has_room(edit: &Edit<'_>, bytes: usize) -> Result<bool, ErrorReply> {
 impl Import {
     /// Takes the next bytes of the stream.
     pub(super) fn read(&mut self, bytes: &[u8]) -> Result<(), ErrorReply> {
-        self.reader.read(bytes, &mut |record| {
-            self.records.push_back(match record.tag {
-                DELETE => Command::from_parts(&[b"DEL", record.key]).map_err(|_| MALFORMED)?,
-                COMMAND => parse_command(record.value)?,
-                _ => return Err(MALFORMED),
-            });
+        self.reader.read(bytes, &mut |records| {
+            for record in records {
+                self.records.push_back(match record.tag {
+                    DELETE => Command::from_parts(&[b"DEL", record.key]).map_err(|_| MALFORMED)?,
+                    COMMAND => parse_command(record.value)?,
+                    _ => return Err(MALFORMED),
+                });
+            }
             Ok(())
         })
     }

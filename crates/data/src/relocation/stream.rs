@@ -25,6 +25,7 @@ use keypact_resp::ErrorReply;
 use crate::Command;
 pub(crate) use crate::backup::COMMAND;
 pub(crate) use crate::snapshot::records::Record;
+use crate::store::PREFETCH;
 use crate::types::Kind;
 use crate::types::expiring::shift_deadlines;
 use crate::types::stream::shift_times;
@@ -71,11 +72,11 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// Takes the next bytes, and passes on each record that they complete. After an error the stream cannot continue.
+    /// Takes the next bytes, and passes on the records that they complete, a few at a time. After an error the stream cannot continue.
     pub(crate) fn read(
         &mut self,
         mut bytes: &[u8],
-        visit: &mut dyn FnMut(Record<'_>) -> Result<(), ErrorReply>,
+        visit: &mut dyn FnMut(&[Record<'_>]) -> Result<(), ErrorReply>,
     ) -> Result<(), ErrorReply> {
         while !self.rest.is_empty() && !bytes.is_empty() {
             let missing = Record::needed_bytes(&self.rest).saturating_sub(self.rest.len()).min(bytes.len());
@@ -83,13 +84,19 @@ impl Reader {
             bytes.advance(missing);
             if Record::parse(&self.rest).is_some() {
                 let whole = core::mem::take(&mut self.rest);
-                visit(Record::parse(&whole).ok_or(MALFORMED)?)?;
+                visit(&[Record::parse(&whole).ok_or(MALFORMED)?])?;
             }
         }
+        let mut records = Vec::with_capacity(PREFETCH);
         while let Some(record) = Record::parse(bytes) {
-            visit(record)?;
-            bytes.advance(record.encoded_len());
+            if records.len() == PREFETCH {
+                visit(&records)?;
+                records.clear();
+            }
+            records.push(record);
+            bytes = &bytes[record.encoded_len()..];
         }
+        visit(&records)?;
         self.rest.extend_from_slice(bytes);
         Ok(())
     }

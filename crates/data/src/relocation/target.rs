@@ -114,7 +114,10 @@ pub(crate) fn apply_import(write: &mut Write<'_>, arguments: &Arguments) -> Repl
         let classes = core::mem::take(&mut store.local.classes);
         let fences = core::mem::take(&mut store.scope.fences);
         let mut write = Write { store, stamp_ms: 0, index, resp3: false, revised: false };
-        let result = input.reader.read(bytes, &mut |record| load(&mut write, record));
+        let result = input.reader.read(bytes, &mut |records| {
+            write.store.prefetch(records.iter().map(|record| record.key));
+            records.iter().try_for_each(|record| load(&mut write, *record))
+        });
         (store.now_ms, store.local.classes, store.scope.fences) = (now_ms, classes, fences);
         input.seal = (0, 0);
         result
