@@ -108,7 +108,7 @@ impl Plan {
         let (wanted, found) = (fixed_flags(saved), fixed_flags(existing));
         if existing.replication == Replication::Gossip && saved.replication != Replication::Gossip {
             return Err(Failure::cannot(format!(
-                "keyspace 'default' uses gossip here but not in the backup; restore into a cluster created with `{wanted}`"
+                "keyspace 'default' uses gossip here but not in the backup; first run `keypact keyspace alter default {wanted}`"
             )));
         }
         if wanted != found {
