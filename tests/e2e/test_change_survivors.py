@@ -356,6 +356,23 @@ def test_tools_work_once_the_first_group_of_default_is_gone(cluster):
 
 
 @long
+def test_the_sentinel_primary_outlasts_a_change_of_default(cluster):
+    first = cluster.nodes[0]
+
+    def wait_for_primary(primary):
+        question, address = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"), [primary.host, str(primary.port)]
+        for node in cluster.nodes:
+            wait_for(lambda node=node: node(*question) == [part.encode() for part in address], "the primary")
+
+    for primary in cluster.nodes:
+        primary.lead()
+        wait_for_primary(primary)
+        for partitions in (2, 1):
+            change(first, f"ALTER default PARTITIONS {partitions}")
+            wait_for_primary(primary)
+
+
+@long
 def test_a_node_is_drained_and_removed_during_a_change(make_cluster):
     cluster = make_cluster(4)
     first, leaving = cluster.nodes[0], cluster.nodes[3]

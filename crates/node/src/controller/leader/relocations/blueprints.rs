@@ -72,6 +72,19 @@ pub(in crate::controller::leader) fn give_back(
     place(catalog, shared, (Purpose::Return(keyspace.id), &default.name), policy, spans_of(catalog, default))
 }
 
+/// Has `node` lead the first partition, if the placement allows that.
+pub(super) fn prefer_first_leader(layout: &mut Layout, node: NodeId) {
+    // On a ring, a partition's number decides its nodes.
+    let is_free = layout.policy.partitioning != Partitioning::Ring;
+    if let Some(at) = layout.nodes.iter().position(|nodes| is_free && nodes.first() == Some(&node)) {
+        layout.nodes.swap(0, at);
+    } else if let Some(nodes) = layout.nodes.first_mut()
+        && let Some(at) = nodes.iter().position(|other| *other == node)
+    {
+        nodes.swap(0, at);
+    }
+}
+
 /// One new range partition, on the nodes of `model`.
 fn beside(
     catalog: &Catalog,

@@ -61,7 +61,7 @@ pub(in crate::controller::leader) fn require_support(catalog: &Catalog, what: &s
 pub(in crate::controller::leader) fn begin(
     cx: &Services<'_>,
     shared: &Shared,
-    blueprint: Blueprint,
+    mut blueprint: Blueprint,
     is_dry_run: bool,
 ) -> Result<Decision, String> {
     let catalog = cx.catalog();
@@ -72,6 +72,15 @@ pub(in crate::controller::leader) fn begin(
     let gossip = sources.iter().filter_map(|id| catalog.group(*id)).filter(|source| keeps_own_state(source));
     if let Some(reason) = gossip.into_iter().find_map(|source| unreachable_replica(shared, source)) {
         return Err(format!("copying from gossip needs every replica: {reason}"));
+    }
+    // Another primary would make Sentinel clients reconnect.
+    if cx.keeps_default_leader()
+        && !blueprint.purpose.keeps_sources()
+        && let Some(first) = catalog.keyspace(DEFAULT_KEYSPACE).and_then(|default| default.groups.first())
+        && sources.contains(first)
+        && let Some(primary) = cx.leader_of(*first)
+    {
+        blueprints::prefer_first_leader(&mut blueprint.layout, primary);
     }
     let subject = match blueprint.purpose {
         Purpose::Return(from) => {
