@@ -34,6 +34,14 @@ impl Case {
         let profile = Profile::deserialize(profile).map_err(|error| {
             Refusal::Invalid(format!("cannot read the reply of KEYSPACE PROFILE: {error}"))
         })?;
+        if profile.requests == 0 && !profile.missing_nodes.is_empty() {
+            return Err(Refusal::Invalid(format!(
+                "{} has had no traffic at the nodes that answered, and node {} sent no profile. Ask again when all \
+                 nodes answer, or describe the application with `keypact advise --use`",
+                subject.title(),
+                profile.missing_ids()
+            )));
+        }
         if profile.requests == 0 {
             return Err(Refusal::Invalid(format!(
                 "{} has had no traffic since the nodes started or its profile was reset. Run the application and ask \
@@ -259,10 +267,9 @@ impl Case {
             rounded(*requests as f64 * 1e3 / (*window_ms).max(1) as f64)
         )];
         if !missing_nodes.is_empty() {
-            let ids: Vec<String> = missing_nodes.iter().map(u64::to_string).collect();
             basis.push(format!(
                 "Warning: node {} sent no profile. The advice may refuse commands that only its clients use.",
-                ids.join(", ")
+                self.profile.missing_ids()
             ));
         }
         if round_trip_us.is_none() && self.wanted.nodes > 1 {

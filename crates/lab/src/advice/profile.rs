@@ -131,6 +131,11 @@ impl Profile {
             || self.possible_commands.iter().any(|possible| possible == name)
     }
 
+    /// The nodes that sent no profile, for a message.
+    pub(super) fn missing_ids(&self) -> String {
+        self.missing_nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+    }
+
     fn count(&self, counter: &str) -> u64 {
         self.others.get(counter).and_then(serde_json::Value::as_u64).unwrap_or(0)
     }

@@ -145,3 +145,10 @@ fn a_prefix_stays_with_the_keys_that_its_requests_need() {
     let (commands, _) = prefix(json!({ "cross_prefix_transactions": 1 }), weakest).unwrap();
     assert!(any_has(&commands, &["ADOPT", "raft"]) && !any_has(&commands, &["ACKS 0"]), "{commands:?}");
 }
+
+#[test]
+fn an_empty_profile_names_the_nodes_that_did_not_answer() {
+    let subject = Subject::keyspace(&list(json!({})), "app").unwrap();
+    let refusal = shortlist(subject, json!({ "requests": 0, "missing_nodes": [2, 3] }), weakest).unwrap_err();
+    assert!(refusal.to_string().contains("node 2, 3 sent no profile"), "{refusal}");
+}
