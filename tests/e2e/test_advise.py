@@ -43,7 +43,7 @@ def test_a_prefix_is_adopted_as_advised_and_then_left_alone(shared_cluster):
     node = shared_cluster.node(2)
     traffic = ["SADD cart:1 milk", "HINCRBY cart:2 milk 1", "SMEMBERS cart:1", "MGET cart:3 cart:4"]
     run(node, *traffic)
-    advice = advise(shared_cluster.node(1), "--prefix", "cart:*", "--writable-when-partitioned")
+    advice = advise(node, "--prefix", "cart:*", "--writable-when-partitioned")
     assert advice["command"].startswith("KEYSPACE CREATE cart ADOPT REPLICATION gossip")
     assert (advice["requirements"]["read_share"], advice["requirements"]["nodes"]) == (0.5, 3)
     assert "gives up --reads linearizable" in " ".join(advice["notes"])
