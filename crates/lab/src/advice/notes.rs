@@ -143,8 +143,10 @@ fn replicas(wanted: &Requirements, candidate: &Candidate) -> Option<String> {
     if nodes <= REPLICAS_USUAL || wanted.writable_when_partitioned {
         return None;
     }
+    // The present number may be more than that takes.
+    let link = if candidate.is_present { "which" } else { "because that" };
     let mut note = format!(
-        "Each partition has {} on the {nodes} nodes, because that keeps it writable with {} down.",
+        "Each partition has {} on the {nodes} nodes, {link} keeps it writable with {} down.",
         count(candidate.replicas, "replica"),
         count(survives, "node")
     );
