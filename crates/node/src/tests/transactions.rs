@@ -198,3 +198,14 @@ fn wait_counts_the_partition_with_the_fewest_copies() {
         }
     }
 }
+
+#[test]
+fn a_cache_that_loses_a_token_does_not_let_a_repeat_write_elsewhere() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let create = "KEYSPACE CREATE cache REPLICATION leader-follower ACKS 0 ATOMICITY partition";
+    let write = "ONCE token MSET cache:k first k first";
+    for text in [create, write, "SET k second", "KEYSPACE DROP cache", create, write] {
+        assert_eq!(cluster.call(1, 1, text), Value::ok(), "{text}");
+    }
+    assert_eq!(cluster.call(1, 1, "GET k"), Value::bulk("second"));
+}

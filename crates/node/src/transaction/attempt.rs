@@ -86,9 +86,9 @@ pub(super) struct Attempt {
     computing_until_ns: Option<u64>,
     /// Locks are taken one group at a time, waiting for each. Otherwise all at once, and a conflict ends the attempt.
     is_ordered: bool,
-    /// The group that has the token, until it has said that the token is new.
-    unchecked_token: Option<GroupId>,
-    token_group: Option<GroupId>,
+    /// The groups that have yet to say that the token is new.
+    unchecked_token: Vec<GroupId>,
+    token_keys: Vec<(GroupId, Bytes)>,
     /// A refusal, which counts only if the token is new.
     refusal: Option<Value>,
     reply: Option<Value>,
@@ -108,8 +108,6 @@ impl Attempt {
         plan: Plan,
         is_ordered: bool,
     ) -> Result<Attempt, GroupId> {
-        let token_group =
-            plan.claims.iter().find(|(_, claim)| claim.token.is_some()).map(|(group, _)| *group);
         let mut parts = BTreeMap::new();
         for (group, claim) in plan.claims {
             let key = claim.keys.first().map(|lock| lock.key.clone());
@@ -142,8 +140,8 @@ impl Attempt {
             awaited: 0,
             computing_until_ns: None,
             is_ordered,
-            unchecked_token: token_group,
-            token_group,
+            unchecked_token: plan.token_keys.iter().map(|(group, _)| *group).collect(),
+            token_keys: plan.token_keys,
             refusal: None,
             reply: None,
             messages: Vec::new(),
@@ -170,7 +168,7 @@ impl Attempt {
         link: &mut Link,
         request: &Request,
     ) -> Option<Ending> {
-        if let Some(refusal) = self.refusal.take_if(|_| self.unchecked_token.is_none()) {
+        if let Some(refusal) = self.refusal.take_if(|_| self.unchecked_token.is_empty()) {
             return Some(Ending::Aborted(refusal));
         }
         while self.awaited == 0 && !self.send_round(cx, link) {
@@ -222,16 +220,14 @@ impl Attempt {
     }
 
     fn next_round(&mut self, cx: &mut Services<'_>, request: &Request) -> Option<Ending> {
-        let record =
-            request.token.clone().zip(self.token_group).filter(|_| !Bug::TokenNotRecorded.is_planted());
+        let token = request.token.clone().filter(|_| !Bug::TokenNotRecorded.is_planted());
         let computation = Computation {
             program: core::mem::take(&mut self.program),
             order: core::mem::take(&mut self.order),
             replies: core::mem::take(&mut self.replies),
-            record: record.map(|(token, group)| TokenRecord {
-                group,
+            record: token.map(|token| TokenRecord {
                 token,
-                key: Bytes::copy_from_slice(request.first_key().unwrap_or_default().1),
+                keys: self.token_keys.clone(),
                 room_bytes: cx.options().config.value_limit_bytes,
             }),
         };
@@ -260,7 +256,7 @@ impl Attempt {
             "a commit starts with all locks held"
         );
         assert!(
-            self.reply.is_some() && self.unchecked_token.is_none(),
+            self.reply.is_some() && self.unchecked_token.is_empty(),
             "a commit starts with its reply known and its token new"
         );
         let Some((coordinator, node)) =
@@ -326,7 +322,7 @@ impl Attempt {
             Response::Conflict => return Some(Ending::Conflict),
             _ => return Some(Ending::Failed),
         }
-        self.unchecked_token.take_if(|unchecked| *unchecked == group);
+        self.unchecked_token.retain(|unchecked| *unchecked != group);
         self.awaited -= usize::from(core::mem::take(&mut part.is_awaited));
         None
     }

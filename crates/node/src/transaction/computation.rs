@@ -19,9 +19,8 @@ const ELEMENT_BYTES: usize = 16;
 
 /// Where the client's reply is stored under its token.
 pub(super) struct TokenRecord {
-    pub(super) group: GroupId,
     pub(super) token: Token,
-    pub(super) key: Bytes,
+    pub(super) keys: Vec<(GroupId, Bytes)>,
     pub(super) room_bytes: usize,
 }
 
@@ -76,8 +75,10 @@ impl Computation {
         let next_reply = |group| replies.get_mut(group).and_then(Iterator::next).unwrap_or(Value::Null);
         let mut steps = program.advance(order.iter().map(next_reply).collect());
         let reply = program.take_reply();
-        if let (Some(reply), Some(TokenRecord { group, token, key, room_bytes })) = (&reply, record) {
-            steps.push((group, once::record(room_bytes, &token, &key, reply)));
+        if let (Some(reply), Some(TokenRecord { token, keys, room_bytes })) = (&reply, record) {
+            steps.extend(
+                keys.iter().map(|(group, key)| (*group, once::record(room_bytes, &token, key, reply))),
+            );
         }
         Some(Computed { program, steps, reply })
     }

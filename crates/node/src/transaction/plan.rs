@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use keypact_coordination::two_phase_commit::{Lock, Mode};
 use keypact_data::transaction::{Layout, Program, Request};
 use keypact_protocol::GroupId;
@@ -18,6 +19,8 @@ pub(super) struct Plan {
     pub(super) claims: BTreeMap<GroupId, Claim>,
     /// Otherwise each partition gets its share as one entry of its own.
     pub(super) needs_locks: bool,
+    /// The groups that check and record the token, each with the key that the record belongs to.
+    pub(super) token_keys: Vec<(GroupId, Bytes)>,
 }
 
 pub(super) enum Obstacle {
@@ -52,6 +55,24 @@ impl Layout for Routes<'_> {
     }
 }
 
+impl Routes<'_> {
+    fn is_durable(&self, group: GroupId) -> bool {
+        self.catalog.group(group).is_some_and(|group| group.policy.supports_transactions())
+    }
+
+    fn first_durable_key(&mut self, request: &Request) -> Option<(GroupId, Bytes)> {
+        for (database, command) in &request.commands {
+            for key in command.keys() {
+                let group = self.group_of(*database, key);
+                if self.is_durable(group) {
+                    return Some((group, Bytes::copy_from_slice(key)));
+                }
+            }
+        }
+        None
+    }
+}
+
 pub(super) fn plan(request: &Request, catalog: &Catalog) -> Result<Plan, Obstacle> {
     let mut routes = Routes { catalog, missing: None };
     let program = Program::new(request, &mut routes).map_err(|error| Obstacle::Refused(error.into()))?;
@@ -71,13 +92,25 @@ pub(super) fn plan(request: &Request, catalog: &Catalog) -> Result<Plan, Obstacl
             }
         }
     }
+    let mut token_keys = Vec::new();
     if let Some((token, (database, key))) = request.token.as_ref().zip(request.first_key()) {
-        claims.entry(routes.group_of(database, key)).or_default().token = Some(token.clone());
+        let group = routes.group_of(database, key);
+        claims.entry(group).or_default().token = Some(token.clone());
+        token_keys.push((group, Bytes::copy_from_slice(key)));
     }
     if let Some(database) = routes.missing {
         return Err(Obstacle::NoDatabase(database));
     }
     let needs_locks = needs_locks(request, &program, &claims, catalog).map_err(Obstacle::Refused)?;
+    // An asynchronous failover can lose the token, and a repeat must not apply the other partitions' writes again.
+    if needs_locks
+        && token_keys.first().is_some_and(|(group, _)| !routes.is_durable(*group))
+        && let Some((group, key)) = routes.first_durable_key(request)
+        && let Some(claim) = claims.get_mut(&group)
+    {
+        claim.token.clone_from(&request.token);
+        token_keys.push((group, key));
+    }
     for claim in claims.values_mut().filter(|_| needs_locks) {
         claim.keys.sort_unstable_by(|a, b| (&a.key, b.mode).cmp(&(&b.key, a.mode)));
         claim.keys.dedup_by(|later, first| later.key == first.key);
@@ -92,7 +125,7 @@ pub(super) fn plan(request: &Request, catalog: &Catalog) -> Result<Plan, Obstacl
         );
         return Err(Obstacle::Refused(Value::error("ERR", text)));
     }
-    Ok(Plan { program, claims, needs_locks })
+    Ok(Plan { program, claims, needs_locks, token_keys })
 }
 
 /// Whether it has a flush, a `DBSIZE` or a scan.
