@@ -15,7 +15,6 @@ use super::plan::Obstacle;
 use super::planning::{self, Planned};
 use super::shares::Shares;
 use super::{Common, tag};
-use crate::catalog::System;
 use crate::env::MS;
 use crate::services::{Module, Notice, Services};
 use crate::session::Caller;
@@ -186,9 +185,7 @@ impl Driver {
         }
         if self.needs_coordinator {
             let Some(coordinator) = super::coordinator(cx) else {
-                if !core::mem::replace(&mut common.is_creating_coordinator, true) {
-                    cx.change_catalog(tag::CREATE, System::Transactions.request());
-                }
+                common.create_coordinator(cx);
                 return Err(CATALOG);
             };
             live_leader(cx, coordinator).ok_or(coordinator)?;

@@ -96,6 +96,23 @@ pub(crate) struct Transactions {
     is_ticking: bool,
 }
 
+impl Common {
+    fn create_coordinator(&mut self, cx: &mut Services<'_>) {
+        if !core::mem::replace(&mut self.is_creating_coordinator, true) {
+            cx.change_catalog(tag::CREATE, System::Transactions.request());
+        }
+    }
+}
+
+/// Whether a relocation is about to spread keys over more partitions. Transactions on them should not then wait for a coordinator's election.
+fn is_dividing_keys(cx: &Services<'_>) -> bool {
+    cx.catalog().topology().relocations().iter().any(|relocation| {
+        !relocation.is_switched()
+            && relocation.policy.supports_transactions()
+            && (relocation.targets.len() > 1 || relocation.purpose.keeps_sources())
+    })
+}
+
 fn coordinator(cx: &Services<'_>) -> Option<GroupId> {
     cx.catalog().system_groups(System::Transactions).first().copied()
 }
@@ -252,7 +269,10 @@ impl Transactions {
             Notice::Reply { tag: tag::CREATE, .. } => self.common.is_creating_coordinator = false,
             Notice::Reply { tag, value } => self.replied(cx, tag, value),
             Notice::CatalogChanged => {
-                self.for_each_driver(&mut |driver, common| driver.follow_catalog(cx, common))
+                if is_dividing_keys(cx) && coordinator(cx).is_none() {
+                    self.common.create_coordinator(cx);
+                }
+                self.for_each_driver(&mut |driver, common| driver.follow_catalog(cx, common));
             }
             Notice::Timer(tag::RETRY) => self.for_each_driver(&mut |driver, common| driver.wake(cx, common)),
             Notice::Timer(tag::TICK) => self.tick(cx),
