@@ -51,8 +51,8 @@ impl Round {
                 job.not_before_ns = now_ns + job.pause_ns;
                 job.pause_ns = (job.pause_ns * 2).min(RETRY_NS_MAX);
             } else {
-                // A local replica may answer at once, and other work needs its turn.
-                (job.not_before_ns, job.pause_ns) = (now_ns + 1, RETRY_NS_MIN);
+                // A gossip replica answers at once while it waits for its peers.
+                (job.not_before_ns, job.pause_ns) = (now_ns + RETRY_NS_MIN, RETRY_NS_MIN);
             }
             !is_final(job.group, &reply) && cx.catalog().group(job.group).is_some()
         });
