@@ -28,6 +28,8 @@ const UNSENT_BYTES_MAX: usize = 2 << 20;
 /// The backlog of all sources at which a fence may begin, and the least share of one.
 const FENCE_BACKLOG_BYTES: u64 = 256 << 10;
 const FENCE_SHARE_BYTES_MIN: u64 = 8 << 10;
+/// A gossip target takes longer for each byte, because it versions every field.
+const GOSSIP_FENCE_BACKLOG_BYTES: u64 = 64 << 10;
 
 /// What all copies of one attempt know of its targets.
 #[derive(Debug, Default)]
@@ -93,6 +95,7 @@ impl Copy {
             }
             _ => None,
         };
+        let backlog_limit = if is_convergent { GOSSIP_FENCE_BACKLOG_BYTES } else { FENCE_BACKLOG_BYTES };
         Copy {
             returning,
             outboxes: fed.map(|(position, _)| (position, Outbox::default())).collect(),
@@ -102,7 +105,7 @@ impl Copy {
             format: if is_convergent { Format::Convergent } else { Format::Logged },
             status: CopyStatus::default(),
             imported_bytes: 0,
-            backlog_limit: (FENCE_BACKLOG_BYTES / relocation.sources.len() as u64).max(FENCE_SHARE_BYTES_MIN),
+            backlog_limit: (backlog_limit / relocation.sources.len() as u64).max(FENCE_SHARE_BYTES_MIN),
             throttle: Throttle::default(),
             held: BTreeMap::new(),
             has_news: false,
