@@ -40,10 +40,10 @@ pub(crate) use descriptor::{
 };
 pub(crate) use fences::Fences;
 pub(crate) use options::{Options, number, quoted};
-pub(crate) use policy::SPLIT_POINT_BYTES_MAX;
 pub use policy::{
     Atomicity, Durability, Eviction, KeyOrdering, Partitioning, Policy, PolicyError, ReadPolicy, Replication,
 };
+pub(crate) use policy::{REPLICAS_MAX, SPLIT_POINT_BYTES_MAX};
 pub(crate) use records::{RecordChange, Table, topic_of};
 pub(crate) use relocation::{
     Blueprint, Cancellation, Phase, Purpose, Reader, Relocation, RelocationStep, Transition,

@@ -15,7 +15,7 @@ use crate::catalog::{
 use crate::{DEFAULT, Member};
 
 /// Replicas per partition, unless the policy names a number.
-const DEFAULT_REPLICAS: usize = 3;
+pub(super) const DEFAULT_REPLICAS: usize = 3;
 /// Keeps the ring of the largest cluster within one small catalog entry.
 const TOKENS_PER_NODE: u32 = 16;
 /// 2^64 divided by the golden ratio: any number of its multiples is spread evenly around the ring.

@@ -3,7 +3,7 @@
 use keypact_resp::Value;
 
 use super::cluster::{Asked, Cluster};
-use crate::catalog::{Phase, Relocation};
+use crate::catalog::{DEFAULT_KEYSPACE, Phase, Relocation, System};
 use crate::wire::Frame;
 use crate::{CATALOG, Catalog};
 
@@ -246,4 +246,31 @@ impl Frame {
             _ => None,
         }
     }
+}
+
+#[test]
+fn a_copy_of_default_keeps_its_number_of_replicas() {
+    let mut cluster = Cluster::current(5, |_| ());
+    for change in ["CREATE k ADOPT", "DROP k KEEP", "ALTER default PARTITIONS 2"] {
+        ok(&mut cluster, &format!("KEYSPACE {change}"));
+        until_done(&mut cluster);
+        let catalog = cluster.nodes[&1].catalog();
+        for group in catalog.database_groups(0).iter().filter_map(|id| catalog.group(*id)) {
+            let wanted = if group.keyspace == DEFAULT_KEYSPACE { 5 } else { 3 };
+            assert_eq!(group.replicas.len(), wanted, "after {change}");
+        }
+    }
+}
+
+#[test]
+fn the_coordinator_is_created_before_keys_are_divided() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let has_coordinator =
+        |cluster: &Cluster| !cluster.nodes[&1].catalog().system_groups(System::Transactions).is_empty();
+    ok(&mut cluster, "KEYSPACE ALTER default REPLICATION chain");
+    until_done(&mut cluster);
+    assert!(!has_coordinator(&cluster));
+    ok(&mut cluster, "KEYSPACE ALTER default PARTITIONS 2");
+    until_done(&mut cluster);
+    assert!(has_coordinator(&cluster));
 }

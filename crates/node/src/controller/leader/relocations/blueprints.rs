@@ -3,11 +3,13 @@
 use keypact_partitioning::range::RangeKey;
 use keypact_protocol::NodeId;
 
+use crate::DEFAULT;
 use crate::catalog::{
     Blueprint, Catalog, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, Layout, Partitioning, Policy,
-    Purpose, Relocation, Span,
+    Purpose, REPLICAS_MAX, Relocation, Span,
 };
 use crate::controller::leader::Shared;
+use crate::controller::placement::DEFAULT_REPLICAS;
 
 const NEEDS_DURABILITY: &str =
     "a split or merge needs DURABILITY always or everysec, or a restart would undo the copy";
@@ -26,6 +28,14 @@ fn place(
 ) -> Result<Blueprint, String> {
     policy.partitions = spans.len() as u32;
     let planner = shared.planner(catalog, None);
+    // The first group of `default` grows with the cluster. Its successors must tolerate as many failures.
+    if policy.replicas.is_none()
+        && let Some(first) = catalog.group(DEFAULT)
+        && catalog.topology().keyspace_named(name).is_some_and(|keyspace| keyspace.groups == [DEFAULT])
+    {
+        let count = first.staying().count().min(planner.nodes()).min(REPLICAS_MAX.into());
+        policy.replicas = (count > DEFAULT_REPLICAS.max(usize::from(policy.acks))).then_some(count as u8);
+    }
     let policy = policy.for_cluster(planner.nodes())?;
     let layout = planner.layout(name, policy);
     shared.check_layout(&layout)?;

@@ -8,11 +8,9 @@ use crate::catalog::{
 };
 use crate::controller::guarantees::Difference;
 use crate::controller::info::{effective_policy, stored_policy};
+use crate::controller::placement::DEFAULT_REPLICAS;
 use crate::controller::reply::{integer, map, optional, text};
 use crate::services::Services;
-
-/// What `REPLICAS auto` aims at.
-const AUTOMATIC_REPLICAS: usize = 3;
 
 pub(super) fn of_relocation(
     cx: &Services<'_>,
@@ -49,7 +47,7 @@ pub(in crate::controller::leader) fn in_place(
     let replicas = match policy.replicas {
         _ if policy.replicas == keyspace.policy.replicas => current,
         Some(replicas) => usize::from(replicas),
-        None => AUTOMATIC_REPLICAS.max(usize::from(policy.acks) + 1).min(nodes),
+        None => DEFAULT_REPLICAS.max(usize::from(policy.acks) + 1).min(nodes),
     };
     if replicas > current {
         estimate
