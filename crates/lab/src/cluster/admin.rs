@@ -46,6 +46,8 @@ pub(super) struct Admin {
     pub(super) loses_disks: bool,
     /// The share of requests that relocate keys, in parts per million.
     pub(super) relocation_ppm: u32,
+    /// The keyspace of the last request, if that may have begun a relocation.
+    pub(super) relocated: Option<usize>,
     /// Each of these is repeated until its reply is satisfactory.
     pub(super) audit: Option<VecDeque<Task>>,
     pub(super) counters: Counters,
@@ -76,19 +78,29 @@ impl Admin {
         if let Some(replication) = self.wanted.pop() {
             let later =
                 (self.relocation_ppm > 0 && random.chance(700_000)).then(|| random.pick(&self.replications));
-            keyspaces.push(Keyspace::draw(keyspaces.len(), replication, later, self.loses_disks, random));
+            let mut keyspace = Keyspace::draw(keyspaces.len(), replication, later, self.loses_disks, random);
+            if self.relocation_ppm > 0 && keyspace.contract.weak.is_none() && random.chance(300_000) {
+                keyspace.begin_in_default();
+            }
+            keyspaces.push(keyspace);
             return unfinished(keyspaces);
         }
         if self.replications.is_empty() {
             return None;
         }
+        if let Some(at) = self.relocated.take().filter(|_| random.chance(200_000)) {
+            let command = format!("KEYSPACE ALTER {} CANCEL", keyspaces[at].name);
+            return Some((Task::Change("change-cancelled"), command));
+        }
         let active: Vec<usize> =
             (0..keyspaces.len()).filter(|at| keyspaces[*at].state == State::Active).collect();
-        let at = random.pick(&active);
+        let adoptable = active.iter().copied().find(|at| keyspaces[*at].is_in_default);
+        let at = adoptable.filter(|_| random.chance(300_000)).unwrap_or_else(|| random.pick(&active));
         let keyspace = &mut keyspaces[at];
         if random.chance(self.relocation_ppm)
             && let Some((task, words)) = self.draw_relocation((at, keyspace), now_ns, random)
         {
+            self.relocated = matches!(task, Task::Relocate(_) | Task::Weaken(_)).then_some(at);
             return Some((task, format!("KEYSPACE {words}")));
         }
         let (name, [from, to]) = (&keyspace.name, [(); 2].map(|()| random.between(1, self.nodes)));

@@ -24,7 +24,6 @@ impl Admin {
         contract.relocate();
         let may_leave = at > 0 && contract.weak.is_none();
         let words = match random.below(16) {
-            0 => return Some((Task::Change("change-cancelled"), format!("ALTER {name} CANCEL"))),
             _ if keyspace.is_in_default => {
                 keyspace.is_in_default = false;
                 format!(
@@ -32,12 +31,12 @@ impl Admin {
                     self.draw_policy(keyspace, self.draw_strong(random)?, random)
                 )
             }
-            1..=3 if may_leave => {
+            0..=3 if may_leave => {
                 (keyspace.is_in_default, keyspace.may_be_in_default) = (true, true);
                 format!("DROP {name} KEEP")
             }
-            4..=6 if keyspace.is_ranged => format!("MERGE {name}"),
-            7 | 8 if keyspace.is_ranged => format!("SPLIT {name} {}", keyspace.draw_point(random)),
+            4..=7 if keyspace.is_ranged => format!("MERGE {name}"),
+            8 if keyspace.is_ranged => format!("SPLIT {name} {}", keyspace.draw_point(random)),
             9 if at > 0 && has_list(keyspace) => {
                 // If it were accepted, the list's commands would get unexpected replies.
                 format!("ALTER {name} REPLICATION gossip PARTITIONING hash")

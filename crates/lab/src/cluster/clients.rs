@@ -19,6 +19,12 @@ use crate::node::process::{NodeReply, NodeRequest};
 type Out = ClientEffects<ClusterProcess>;
 
 const ADMIN: ClientId = ClientId(0);
+/// After some requests for a relocation, this client writes to that keyspace without long pauses. Otherwise few writes would meet the
+/// end of a copy, or a fence.
+const BURST_CLIENT: ClientId = ClientId(1);
+const BURST_NS: u64 = 1_200 * MILLISECOND_NS;
+const BURST_THINK_NS_MAX: u64 = 8 * MILLISECOND_NS;
+const BURSTS_MAX: u32 = 3;
 /// A connection is given up after waiting this long.
 const TIMEOUT_NS: u64 = 2 * SECOND_NS;
 /// Runs its arguments as a command. It has no spaces, which separate the words of a command here.
@@ -65,6 +71,9 @@ pub(crate) struct ClusterClients {
     clients: Vec<Client>,
     pub(super) keyspaces: Vec<Keyspace>,
     elements: u64,
+    /// The keyspace and the end of the latest burst.
+    burst: Option<(usize, u64)>,
+    bursts: u32,
     /// When the faults ended.
     healed_ns: Option<u64>,
     unexpected: Option<Violation>,
@@ -73,7 +82,17 @@ pub(crate) struct ClusterClients {
 impl ClusterClients {
     pub(super) fn new(workload: Workload, admin: Admin, keyspaces: Vec<Keyspace>) -> ClusterClients {
         let clients = (0..=workload.clients).map(|_| Client::default()).collect();
-        ClusterClients { workload, admin, clients, keyspaces, elements: 0, healed_ns: None, unexpected: None }
+        ClusterClients {
+            workload,
+            admin,
+            clients,
+            keyspaces,
+            elements: 0,
+            burst: None,
+            bursts: 0,
+            healed_ns: None,
+            unexpected: None,
+        }
     }
 
     /// The keys that may be used now: all active ones, and after the faults those that have not taken a write since.
@@ -169,6 +188,19 @@ impl ClusterClients {
         }
     }
 
+    /// The keyspace that this client writes to in a burst.
+    fn burst_keyspace(&self, id: ClientId, now_ns: u64) -> Option<usize> {
+        let (at, until_ns) = self.burst.filter(|_| id == BURST_CLIENT && self.healed_ns.is_none())?;
+        (now_ns < until_ns && self.keyspaces[at].state == State::Active).then_some(at)
+    }
+
+    fn send_write(&mut self, id: ClientId, at: usize, now_ns: u64, random: &mut Random, out: &mut Out) {
+        let index = random.index(self.keyspaces[at].keys.len());
+        self.elements += 1;
+        let awaited = self.record(id, (at, index), Some(self.elements), now_ns);
+        self.send(id, self.keyspaces[at].keys[index].write_command(self.elements), awaited, out);
+    }
+
     fn administer(&mut self, now_ns: u64, random: &mut Random, out: &mut Out) {
         let is_quiet =
             self.open_keys().is_empty() && self.clients.iter().all(|client| client.awaited.is_empty());
@@ -183,6 +215,16 @@ impl ClusterClients {
             _ => Awaited::default(),
         };
         self.send(ADMIN, command, Awaited { task: Some(task), ..awaited }, out);
+        if let Task::Relocate(at) = task
+            && self.bursts < BURSTS_MAX
+            && self.burst_keyspace(BURST_CLIENT, now_ns).is_none()
+            && self.keyspaces[at].contract.was_always_linearizable()
+        {
+            (self.burst, self.bursts) = (Some((at, now_ns + BURST_NS)), self.bursts + 1);
+            if self.clients[BURST_CLIENT.0 as usize].awaited.is_empty() {
+                self.schedule(BURST_CLIENT, now_ns, random, out);
+            }
+        }
     }
 
     fn schedule(&mut self, id: ClientId, now_ns: u64, random: &mut Random, out: &mut Out) {
@@ -190,6 +232,7 @@ impl ClusterClients {
             _ if self.healed_ns.is_some() => 20 * MILLISECOND_NS,
             ADMIN if !self.admin.wanted.is_empty() => 20 * MILLISECOND_NS,
             ADMIN => self.workload.admin_max_ns,
+            _ if self.burst_keyspace(id, now_ns).is_some() => BURST_THINK_NS_MAX,
             _ => self.workload.think_max_ns,
         };
         let client = &mut self.clients[id.0 as usize];
@@ -229,9 +272,10 @@ impl Clients<ClusterProcess> for ClusterClients {
             client.next_place = 0;
             client.awaited.clear();
         }
-        match id {
-            ADMIN => self.administer(now_ns, random, out),
-            _ => self.send_pipeline(id, now_ns, random, out),
+        match self.burst_keyspace(id, now_ns) {
+            Some(at) => self.send_write(id, at, now_ns, random, out),
+            None if id == ADMIN => self.administer(now_ns, random, out),
+            None => self.send_pipeline(id, now_ns, random, out),
         }
         self.schedule(id, now_ns, random, out);
     }

@@ -144,6 +144,12 @@ impl Keyspace {
         }
     }
 
+    /// It is not created, so its keys are in `default` until it adopts them.
+    pub(super) fn begin_in_default(&mut self) {
+        (self.state, self.replication, self.is_ranged) = (State::Active, Replication::Raft, false);
+        (self.is_in_default, self.may_be_in_default) = (true, true);
+    }
+
     /// A split point among its keys. `default` also holds those of other keyspaces.
     pub(super) fn draw_point(&self, random: &mut Random) -> String {
         let prefix = if self.name == "default" { random.pick(&["default:", "s1:", "s2:"]) } else { "" };

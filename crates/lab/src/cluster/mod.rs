@@ -45,10 +45,6 @@ use process::{ClusterProcess, ClusterWatch};
 pub(crate) use relocations::AimedFaults;
 use relocations::CopyPace;
 
-pub(crate) fn tune(name: &str, default: u64) -> u64 {
-    std::env::var(format!("KP_{name}")).map_or(default, |value| value.parse().unwrap())
-}
-
 type ClusterSetup = Setup<ClusterProcess, ClusterClients, ClusterWatch>;
 
 /// Faults that destroy synced data, and the two that [`NodeDisk`] does not model.
@@ -127,7 +123,7 @@ fn draw_relocations<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, rando
 
 /// The share of the administrator's requests that relocate keys. With none, groups live long enough for long histories.
 fn draw_relocation_ppm(random: &mut Random) -> u32 {
-    random.pick(&[0, 200_000, 400_000, 700_000]) / 100 * tune("RELOC", 100) as u32
+    random.pick(&[0, 200_000, 400_000, 700_000])
 }
 
 /// In one run of four the cluster is in a rolling upgrade from version 2, which ends when its first node restarts.

@@ -66,11 +66,7 @@ impl WorkerModel {
 
     /// The same, with every command in a job that takes about as long as a step of a two-phase commit.
     pub(crate) fn with_slow_jobs(self) -> WorkerModel {
-        WorkerModel {
-            inline_budget_ns: Some(crate::cluster::tune("BUDGET", 0)),
-            spread_ns: crate::cluster::tune("SPREAD", 2000) * MICROSECOND_NS,
-            ..self
-        }
+        WorkerModel { inline_budget_ns: Some(0), spread_ns: 2_000 * MICROSECOND_NS, ..self }
     }
 
     pub(crate) fn install(self, disks: &mut [NodeDisk]) {

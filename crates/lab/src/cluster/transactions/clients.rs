@@ -155,8 +155,7 @@ impl TransactionClients {
         let wait_ns = if client.awaited.is_some() {
             TIMEOUT_NS << u8::from(self.is_healed)
         } else if self.pace.is_in_step && id != ADMIN && pause_max_ns == self.pace.think_max_ns {
-            pause_max_ns - now_ns % pause_max_ns
-                + random.below(crate::cluster::tune("JITTER", 5) * MILLISECOND_NS)
+            pause_max_ns - now_ns % pause_max_ns + random.below(5 * MILLISECOND_NS)
         } else {
             random.between(1, pause_max_ns)
         };

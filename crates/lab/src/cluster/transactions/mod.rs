@@ -66,9 +66,9 @@ impl Scenario for TransactionsScenario {
         let (nodes, relocation_ppm) = (swarm.nodes as u64, super::draw_relocation_ppm(random));
         let admin = Admin { nodes, replications, loses_disks, relocation_ppm, ..Admin::default() };
         // A transaction, a rival for its locks and a job then often meet at one partition.
-        let is_crowded = random.chance(super::tune("SHARE", 333_333) as u32);
+        let is_crowded = random.chance(333_333);
         let pace = Pace {
-            is_in_step: is_crowded && super::tune("STEP", 1) == 1,
+            is_in_step: is_crowded,
             clients: random.between(3, 7) as u32,
             think_max_ns: random.pick(&[30, 100, 300]) * MILLISECOND_NS,
             admin_max_ns: random.pick(&[200, 1_000]) * MILLISECOND_NS,
@@ -79,11 +79,6 @@ impl Scenario for TransactionsScenario {
         let mut setup = assemble(swarm, TransactionClients::new(pace, admin, keyspaces));
         super::draw_upgrade(&mut setup.disks, random);
         let workers = WorkerModel::draw(&setup.swarm, random);
-        let workers = if is_crowded && super::tune("STALLS", 0) == 1 {
-            workers.with_frequent_stalls(random)
-        } else {
-            workers
-        };
         if is_crowded { workers.with_slow_jobs() } else { workers }.install(&mut setup.disks);
         super::draw_relocations(&mut setup, random);
         for (options, _) in &mut setup.configs {
