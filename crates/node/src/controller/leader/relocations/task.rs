@@ -10,7 +10,7 @@ use super::round::Round;
 use crate::LogLevel;
 use crate::catalog::{
     Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceState, Phase, PlacementState, Purpose,
-    Reader, Relocation, RelocationStep, Replication, Span, Transition,
+    Reader, Relocation, RelocationStep, Replication, Span, System, Transition,
 };
 use crate::controller::leader::calls::Call;
 use crate::controller::leader::keyspaces::is_settled;
@@ -34,6 +34,8 @@ const THAWS_PER_READER: u32 = 3;
 const READER_NS: u64 = 3 * SECOND_NS;
 /// An attempt that makes no progress for this long starts over, if other nodes could do better.
 const STALL_NS: u64 = 15 * SECOND_NS;
+/// A fence waits this long at most for the coordinator that transactions will need after the switch.
+const COORDINATOR_NS: u64 = 5 * SECOND_NS;
 /// The pause before a restart, for each earlier one, and at most.
 const RESTART_NS: u64 = 100 * MILLISECOND_NS;
 const RESTART_NS_MAX: u64 = 2 * SECOND_NS;
@@ -238,6 +240,7 @@ impl Task {
         let may_fence =
             total.is_caught_up && has_readers && is_writable && !is_held && now_ns >= self.next_fence_ns;
         (may_fence
+            && !(is_creating_coordinator(cx.catalog()) && now_ns < self.stage.since_ns + COORDINATOR_NS)
             && obstacle(cx, shared, relocation).is_none()
             && cx.catalog().topology().may_fence(relocation))
         .then_some(Transition::Fence)
@@ -310,6 +313,11 @@ impl Task {
         let is_known = shared.nodes.have_reached(0, revision) || now_ns > since_ns + STRAGGLER_NS;
         (round.len() == 0 && is_known && !is_in_use).then_some(Transition::Finish)
     }
+}
+
+fn is_creating_coordinator(catalog: &Catalog) -> bool {
+    let keyspace = catalog.topology().keyspace_named(System::Transactions.name());
+    keyspace.is_some_and(|keyspace| keyspace.state == KeyspaceState::Creating)
 }
 
 /// Why a relocation cannot switch until a node returns or is removed.
