@@ -188,8 +188,10 @@ pub(crate) struct Declared<'a> {
     index: Option<Box<[BTreeSet<&'a [u8]>; 3]>>,
 }
 
+type Part = fn(&[u8]) -> &[u8];
+
 /// The parts of a key that [`Undeclared`] is about.
-const PARTS: [fn(&[u8]) -> &[u8]; 3] = [|key| key, tag, prefix];
+const PARTS: [Part; 3] = [|key| key, tag, prefix];
 
 impl<'a> Declared<'a> {
     pub(crate) fn new(keys: &'a [&'a [u8]]) -> Declared<'a> {

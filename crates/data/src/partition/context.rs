@@ -61,10 +61,9 @@ impl<'a> View<'a> {
     #[inline]
     pub(crate) fn owns(&self, command: &Command) -> bool {
         let scope = &self.store.scope;
-        scope.owns_everything()
-            || (!(scope.splitting && command.spec().is_keyspace_wide())
-                && !scope.source.refuses(command)
-                && command.keys().all(|key| scope.owns(key)))
+        let is_refused =
+            || scope.source.refuses(command) || (scope.splitting && command.spec().is_keyspace_wide());
+        scope.owns_everything() || (!is_refused() && command.keys().all(|key| scope.owns(key)))
     }
 
     #[inline]
