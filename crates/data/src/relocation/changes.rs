@@ -52,6 +52,8 @@ impl Changes {
         let weight = self.weights.remove(&key).expect("every key has a weight");
         self.total_weight -= weight;
         self.memory_bytes -= key.len() as u64 + ENTRY_BYTES;
+        assert!(self.order.len() == self.weights.len(), "each key is queued once");
+        assert!(!self.is_empty() || self.total_weight == 0, "the total is the sum of the weights");
         Some((key, weight))
     }
 

@@ -112,6 +112,7 @@ impl Copy {
     fn send_new_token(&mut self, out: &mut Output<'_>) -> bool {
         let Some(encoded) = self.new_tokens.pop_front() else { return false };
         self.new_token_bytes -= (encoded.len() + KEY_WORK) as u64;
+        assert!(!self.new_tokens.is_empty() || self.new_token_bytes == 0, "the bytes are those of the queue");
         tokens::records(&encoded).for_each(|(_, token)| out.token(token));
         true
     }
@@ -119,6 +120,7 @@ impl Copy {
     /// Passes a few entries. Those at one location stay together, since the cursor cannot tell them apart.
     fn walk(&mut self, store: &Store, out: &mut Output<'_>) -> Result<(), CopyError> {
         let (mut slots, mut previous) = (smallvec::SmallVec::<[&Slot; PREFETCH]>::new(), None);
+        assert!(self.deferred.is_empty(), "deferred keys are sent before the walk goes on");
         let start = Location::of_rank(core::mem::replace(&mut self.cursor, END));
         for (at, slot) in store.contents.iter_from(start) {
             if previous.replace(at) != Some(at) && slots.len() >= PREFETCH {
@@ -154,6 +156,8 @@ impl Copy {
         weight: u64,
         out: &mut Output<'_>,
     ) -> Result<(), CopyError> {
+        assert!(self.transfer.is_none(), "one value is sent at a time");
+        assert!(self.unsent.is_none(), "nothing is emitted inside another record");
         let mut old = self.sent.remove(key);
         let result = match store.find(key).filter(|slot| out.is_wanted(slot)) {
             None => {
@@ -185,6 +189,7 @@ impl Copy {
     }
 
     fn status(&self, unix_ms: u64) -> CopyStatus {
+        assert!(self.is_first_pass || self.cursor == END, "the first pass includes the whole walk");
         let is_sending = self.transfer.is_some() || self.unsent.is_some();
         let unsent =
             self.unsent.as_ref().map_or(0, |(_, rest)| rest.len()) + usize::from(is_sending) * KEY_WORK;

@@ -75,6 +75,7 @@ impl<'a> Output<'a> {
 
     /// Emits a record whose value continues with `rest`, and leaves `rest` to [`Output::resume`].
     pub(super) fn begin_record(&mut self, record: Record<'_>, rest: Bytes) -> Unsent {
+        assert!(self.buffer.is_empty(), "each record is emitted before the next begins");
         self.buffer.put_u8(record.tag);
         for len in [record.key.len(), record.value.len() + rest.len()] {
             self.buffer.put_u32_le(u32::try_from(len).expect("a key or an element has less than 4 GiB"));
@@ -101,6 +102,7 @@ impl<'a> Output<'a> {
 
     /// Skips a token that has expired.
     pub(super) fn token(&mut self, token: Token<'_>) {
+        assert!(self.format == Format::Logged, "gossip has no tokens");
         self.spend(KEY_WORK / 4);
         if token.deadline_ms > self.stamp_ms {
             let mut value = Vec::new();
@@ -134,6 +136,7 @@ impl<'a> Output<'a> {
 
     /// Emits an entry that is not paged.
     pub(super) fn small_value(&mut self, slot: &Slot) -> Result<(), CopyError> {
+        assert!(slot.paged().is_none(), "a paged value needs a transfer");
         let (key, value, kind) = (slot.key(), slot.inline_value(), slot.kind());
         self.spend(KEY_WORK / 4);
         if self.format == Format::Logged {
