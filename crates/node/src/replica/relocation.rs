@@ -46,6 +46,8 @@ pub(super) struct Hold {
     switched_at: u64,
     /// In a target, the end of the log at the switch. A replica that has it has the imported keys.
     filled_index: u64,
+    /// The end of the log when the last fence was lifted. Up to there, an entry may still fence the partition.
+    thawed_index: u64,
     /// Writes wait until then, so that a copy can catch up.
     slowed_until_ns: u64,
     /// The streams that wait, in order of arrival, and the same as a set.
@@ -62,6 +64,9 @@ impl Replica {
         hold.revision = shared.catalog.revision();
         if hold.role == Role::Filling {
             hold.filled_index = self.view.last;
+        }
+        if matches!(hold.role, Role::Fenced(_)) {
+            hold.thawed_index = self.view.last;
         }
         hold.role = if relocations.is_filling(self.group) { Role::Filling } else { Role::Serving };
         for relocation in relocations.of_source(self.group) {
@@ -84,8 +89,13 @@ impl Replica {
             Role::Fenced(_) => true,
             // The sender has seen the switch, which may have given a prefix back.
             Role::Filling => !self.fences.is_empty(),
+            Role::Serving if self.hold.thawed_index > 0 && self.may_have_unapplied_fence() => true,
             _ => self.partition().is_some_and(|partition| partition.relocation_fence().is_some()),
         }
+    }
+
+    fn may_have_unapplied_fence(&self) -> bool {
+        self.leads() && self.view().applied < self.hold.thawed_index.min(self.view.last)
     }
 
     /// Whether a command of this connection may go on. If not, its stream is resumed later.

@@ -289,6 +289,14 @@ impl Connection {
         let plan = match plan {
             // The fan-out would include the group that has already executed a later command.
             Plan::Barrier | Plan::Transaction if next.is_overtaken => Plan::Refuse(errors::repartitioning),
+            // A switch rejects all keys alike. So a fence rejected this one and was lifted, and the later command may have the same key.
+            Plan::Group(group)
+                if next.is_overtaken
+                    && next.rejected_by != Some(group)
+                    && is_relocation_target(group, scope.env.shared) =>
+            {
+                Plan::Refuse(errors::repartitioning)
+            }
             plan => plan,
         };
         let must_wait = match plan {
@@ -487,6 +495,11 @@ impl Connection {
     }
 }
 
+fn is_relocation_target(group: GroupId, shared: &Shared) -> bool {
+    let catalog = &shared.catalog;
+    catalog.supports(Feature::Relocations) && catalog.group(group).is_some_and(|group| group.is_split_off)
+}
+
 #[inline]
 fn plan(request: &Request, pinned_to: Option<GroupId>, shared: &Shared) -> Plan {
     let plan = plan_by_catalog(request, pinned_to, shared);
@@ -503,6 +516,7 @@ fn plan_by_catalog(
     shared: &Shared,
 ) -> Plan {
     let (spec, catalog) = (command.spec(), &shared.catalog);
+    let is_unconfirmed = || shared.catalog_confirmed_ns < Some(header.arrived_ns);
     if shared.awaits_catalog() {
         return Plan::Hold;
     }
@@ -518,8 +532,7 @@ fn plan_by_catalog(
         if let Some(feature) = needed.filter(|feature| !catalog.supports(*feature)) {
             return await_version(shared, feature.version());
         }
-        let must_confirm = shared.catalog_confirmed_ns < Some(header.arrived_ns)
-            && consistency::is_ahead_of(command, catalog);
+        let must_confirm = is_unconfirmed() && consistency::is_ahead_of(command, catalog);
         return if must_confirm { Plan::Unconfirmed } else { Plan::Barrier };
     }
     let for_database = if header.database == 0 { 1 } else { Feature::Keyspaces.version() };
@@ -550,17 +563,16 @@ fn plan_by_catalog(
     // Other writes create the database, and so learn of one that exists.
     if catalog.database_groups(header.database).is_empty()
         && (!header.is_write || command.covers_keyspace())
-        && shared.catalog_confirmed_ns < Some(header.arrived_ns)
+        && is_unconfirmed()
     {
         return Plan::Unconfirmed;
     }
     if transaction::names_database(command) {
         return Plan::Transaction;
     }
-    if FanOut::is_needed(command, header.database, shared) || FanOut::is_ahead_of(command, catalog) {
-        let must_confirm =
-            FanOut::is_ahead_of(command, catalog) && shared.catalog_confirmed_ns < Some(header.arrived_ns);
-        return if must_confirm { Plan::Unconfirmed } else { Plan::Barrier };
+    let is_ahead = FanOut::is_ahead_of(command, catalog);
+    if is_ahead || FanOut::is_needed(command, header.database, shared) {
+        return if is_ahead && is_unconfirmed() { Plan::Unconfirmed } else { Plan::Barrier };
     }
     match catalog.sole_group(header.database) {
         Some(group) => Plan::Group(pinned_to.unwrap_or(group)),

@@ -274,3 +274,25 @@ fn the_coordinator_is_created_before_keys_are_divided() {
     until_done(&mut cluster);
     assert!(has_coordinator(&cluster));
 }
+
+/// Otherwise the fence rejects a command, and the next one of its pipeline overtakes it once the fence is lifted.
+#[test]
+fn nothing_is_logged_behind_a_fence_that_commits_after_its_thaw() {
+    let mut cluster = Cluster::current(3, |_| ());
+    ok(&mut cluster, "KEYSPACE CREATE k REPLICATION chain");
+    ok(&mut cluster, "SET k:a 0");
+    let (source, leader) = (cluster.group_of("k:a"), cluster.key_leader("k:a"));
+    cluster.ask(1, 9, "KEYSPACE ALTER k REPLICATION leader-follower");
+    until_phase(&mut cluster, |phase| phase == Phase::Fenced);
+    cluster.loses = Box::new(move |_, _, frame| frame.0.group() == Some(source));
+    let view = |cluster: &Cluster| cluster.nodes[&leader].plane().groups.get(source).unwrap().view();
+    cluster.until(|cluster| view(cluster).last > view(cluster).applied);
+    cluster.until(|cluster| relocation(cluster, leader).is_some_and(|each| each.phase == Phase::Copying));
+    let last = view(&cluster).last;
+    let asked = ["INCR k:a", "GET k:a", "INCR k:a"].map(|text| cluster.ask(leader, 2, text));
+    cluster.advance(10);
+    assert_eq!(view(&cluster).last, last);
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(cluster.until_told(&asked), [":1", "1", ":2"]);
+    until_done(&mut cluster);
+}
