@@ -50,7 +50,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Lists the nodes with their zones, hosts and numbers of replicas.", "", &[VARIES], Node),
     row!(655 "keyspace|help" 2, ALWAYS, NONE &[], Cluster "0.1.0" "O(1)",
         "Lists the subcommands of KEYSPACE.", "", &[], Node),
-    row!(660 "keyspace|merge" -3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in keys moved",
+    row!(1730 "keyspace|merge" -3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in keys moved",
         "Merges the range partitions that meet at a key, or the smallest adjacent pair.", "name [point]", &[], Node),
     row!(700 "cluster" -2, Flags::CONTAINER, NONE &[], Cluster "3.0.0" "as its subcommands",
         "Describes the cluster to Redis Cluster clients.", "", &[], Node),
