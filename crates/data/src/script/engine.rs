@@ -352,7 +352,7 @@ fn run_transaction(
             let source = *sources.entry(call.digest).or_insert(call.source);
             vm.call(&Call { source, ..call }, host).unwrap_or_else(Value::Error)
         } else {
-            host.evaluate(command, &mut reply_bytes)
+            host.evaluate_queued(command, &mut reply_bytes)
         });
         if host.check().is_err() {
             break;

@@ -211,7 +211,7 @@ impl Host<'_> {
                 if self.partition.changed_keys().is_enabled() && spec.flags.contains(Flags::READONLY) {
                     command.keys().for_each(|key| self.reads.record(key));
                 }
-                self.evaluate(&command, &mut 0)
+                self.evaluate(&command, false, &mut 0)
             }
             Place::Partition => self.violation.insert(OTHER_PARTITION).clone().into(),
             Place::Node => self.answer(command, caller)?,
@@ -264,14 +264,20 @@ impl Host<'_> {
         Ok(Value::Integer(caller.restrictions.as_ref().is_none_or(allows).into()))
     }
 
-    /// `reply_bytes` is the total of the replies that travel together with this one.
-    pub(super) fn evaluate(&mut self, command: &Command, reply_bytes: &mut u64) -> Value {
+    /// A transaction's command beside its scripts. `reply_bytes` is the total of the replies that travel together with this one.
+    pub(super) fn evaluate_queued(&mut self, command: &Command, reply_bytes: &mut u64) -> Value {
+        // A transaction gives each partition its own part of `DBSIZE` or a flush, whereas a script would see only one.
+        let is_part = matches!(command.spec().name, "dbsize" | "flushdb" | "flushall");
+        self.evaluate(command, is_part, reply_bytes)
+    }
+
+    fn evaluate(&mut self, command: &Command, is_part: bool, reply_bytes: &mut u64) -> Value {
         if self.budget.expect(|| self.partition.cost_ns(command)).is_err() {
             // The caller's next check of the budget ends the request.
             return Value::Null;
         }
-        let reply =
-            self.environment.is_local(command).then(|| self.partition.evaluate_part(command, reply_bytes));
+        let is_local = is_part || self.environment.is_local(command);
+        let reply = is_local.then(|| self.partition.evaluate_part(command, reply_bytes));
         reply.filter(|reply| !entry::is_wrong_partition(reply)).unwrap_or_else(|| {
             self.violation = Some(OTHER_PARTITION);
             OTHER_PARTITION.into()
