@@ -68,14 +68,14 @@ function drawings(keyspace) {
 export function keyspacePage(name) {
   const info = read("info", name);
   return [
-    html("h1", {}, name, info.value && !info.error && badge(keyspaceHealth(info.value)),
-      html("span", { class: "tabs" }, trafficLink(name, "Commands and hot keys"))),
+    html("h1", {}, name, info.value && !info.error && badge(keyspaceHealth(info.value))),
     loaded(info, (keyspace) => [
       tiles([
         [keyspace.acks === null ? "Replication" : `Replication, acks ${keyspace.acks}`, keyspace.replication],
         ["Partitions", `${count(keyspace.partitions)} ${keyspace.partitioning}`], ["Reads", keyspace.reads],
         ["Durability", keyspace.durability], ["Keys", count(keyspace.keys)], ["Size", bytes(keyspace.bytes)],
       ]),
+      html("p", {}, trafficLink(name, "Commands and hot keys")),
       conditionCard((condition) => condition.keyspace === name), changeCard(keyspace.change ? [keyspace.change] : []),
       keyspace.cancelled && note(`The last change was cancelled: ${keyspace.cancelled}.`),
       drawings(keyspace), contract(name), partitionTable(keyspace), keyspace.replication === "leader-follower" && lossCard([keyspace]),
