@@ -285,7 +285,9 @@ def test_a_cancelled_change_leaves_everything_as_it_was(nodes, begin):
         assert [c.read(), c.read()] == ["OK", "OK"]
         wait_for_end(node)
     assert groups(node, name) == old_groups
-    assert policy(node, name) == old_policy | {"cancelled": b"an operator cancelled it"}
+    new_policy = policy(node, name)
+    cancellation = {"cancelled": b"an operator cancelled it", "cancelled_id": new_policy["cancelled_id"]}
+    assert new_policy == old_policy | cancellation and isinstance(new_policy["cancelled_id"], int)
     assert "no change" in keyspace(node, f"ALTER {name} CANCEL")
     for each in nodes:
         wait_for(lambda each=each: sum(name in group["name"] for group in each.status()["groups"]) == 1, "no targets")
