@@ -191,7 +191,9 @@ fn a_split_of_default_keeps_its_fences() {
     ok(&mut cluster, 2, "KEYSPACE SPLIT default m");
     let upper_owns = |cluster: &mut Cluster| {
         cluster.advance(200);
-        cluster.nodes[&1].partitions().last().expect("the new partition").1.owns(b"x:1")
+        let upper = cluster.group_of("z");
+        let mut partitions = cluster.nodes[&1].partitions();
+        partitions.find(|(group, _)| *group == upper).expect("the new partition").1.owns(b"x:1")
     };
     assert!(!upper_owns(&mut cluster));
     ok(&mut cluster, 3, "KEYSPACE DROP x");
