@@ -211,3 +211,15 @@ fn a_failed_expectation_undoes_the_whole_change() {
         assert_eq!(catalog.record(table, b"key"), Some(&Bytes::from("first")));
     }
 }
+
+/// A leader that has yet to apply a switch derives such a change from the old policy.
+#[test]
+fn an_alter_in_place_cannot_replace_the_replication() {
+    let mut catalog = Catalog::of_nodes(1);
+    let keyspace = catalog.add_keyspace("k", 0, on_node_1("REPLICATION chain")).id;
+    for (options, is_accepted) in [("REPLICAS 1", false), ("REPLICATION chain REPLICAS 1", true)] {
+        let change = Change::Alter { keyspace, policy: on_node_1(options).policy, sets_reads: false };
+        assert_eq!(catalog.commit(&Update::Topology(change).encode()).is_ok(), is_accepted, "{options}");
+        assert_eq!(catalog.keyspace(keyspace).expect("it exists").policy.replication, Replication::Chain);
+    }
+}

@@ -363,8 +363,13 @@ impl Topology {
         }) {
             return Err("a split is in progress; try again".to_owned());
         }
-        let reads = policy.reads;
-        self.advance(id, KeyspaceState::Active)?.policy = policy;
+        let (reads, keyspace) = (policy.reads, self.advance(id, KeyspaceState::Active)?);
+        // It was derived from the policy before a switch, and would make the groups' files unreadable.
+        let structure = |it: &Policy| (it.replication, it.partitioning, it.order, it.durability);
+        if structure(&policy) != structure(&keyspace.policy) {
+            return Err("the keyspace's policy has changed meanwhile; try again".to_owned());
+        }
+        keyspace.policy = policy;
         if id == DEFAULT_KEYSPACE && sets_reads {
             self.default_reads = Some(reads);
         }
