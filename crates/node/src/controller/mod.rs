@@ -42,6 +42,7 @@ use relocation::Copier;
 use relocation::capacity::Capacity;
 use relocation::progress::Board;
 pub use relocation::status::ChangeStatus;
+pub(crate) use relocation::status::ClusterView;
 use requests::{Origin, Requests};
 use survey::{Query, Statuses, Surveys};
 use uplink::{CatalogLeader, Uplink};
@@ -124,8 +125,8 @@ impl Controller {
     }
 
     /// The running changes of keyspaces.
-    pub(crate) fn changes(&self, shared: &crate::env::Shared, now_ns: u64) -> Vec<ChangeStatus> {
-        relocation::status::all(shared, &self.copier.board, now_ns)
+    pub(crate) fn changes(&self, view: ClusterView<'_>) -> Vec<ChangeStatus> {
+        relocation::status::all(view, &self.copier.board)
     }
 
     pub(crate) fn execute_order(&mut self, cx: &mut Services<'_>, order: &Order) -> Result<(), OrderRefusal> {

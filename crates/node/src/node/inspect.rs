@@ -326,7 +326,13 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn changes(&self, context: Context) -> Vec<crate::controller::ChangeStatus> {
-        self.controller().changes(&self.shared, context.now_ns)
+        self.controller().changes(crate::controller::ClusterView {
+            id: self.shared.options.config.id,
+            catalog: &self.shared.catalog,
+            peers: &self.shared.peers,
+            holds: self.shared.holds,
+            now_ns: context.now_ns,
+        })
     }
 
     /// The state of each local replica, by group.

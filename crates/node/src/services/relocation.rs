@@ -8,11 +8,6 @@ use super::Services;
 use crate::wire::Token;
 
 impl Services<'_> {
-    /// For the views that a node also gives outside of an event.
-    pub(crate) fn shared(&self) -> &crate::env::Shared {
-        self.env.shared
-    }
-
     /// The memory of the local data, without the copies that a switch has made redundant.
     pub(crate) fn lasting_memory(&self) -> u64 {
         self.env.shared.used_memory - self.env.shared.second_copies.redundant_bytes

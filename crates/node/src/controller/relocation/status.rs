@@ -1,5 +1,6 @@
 //! What operators see of relocations, at any node.
 
+use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use serde::Serialize;
 
@@ -8,9 +9,32 @@ use crate::catalog::{
     Cancellation, Catalog, GroupDescriptor, KeyspaceDescriptor, Phase, Purpose, Relocation,
 };
 use crate::controller::reply::{integer, map, optional, text};
-use crate::env::Shared;
+use crate::holds::Holds;
+use crate::peers::Peers;
 use crate::replica::keeps_own_state;
 use crate::services::Services;
+
+/// The state from which a change's status is derived. A node also provides it between events, when there is no [`Services`].
+#[derive(Clone, Copy)]
+pub(crate) struct ClusterView<'a> {
+    pub(crate) id: NodeId,
+    pub(crate) catalog: &'a Catalog,
+    pub(crate) peers: &'a Peers,
+    pub(crate) holds: Holds,
+    pub(crate) now_ns: u64,
+}
+
+impl<'a> ClusterView<'a> {
+    pub(in crate::controller) fn of(cx: &'a Services<'_>) -> ClusterView<'a> {
+        ClusterView {
+            id: cx.id(),
+            catalog: cx.catalog(),
+            peers: cx.peers(),
+            holds: cx.holds(),
+            now_ns: cx.now_ns(),
+        }
+    }
+}
 
 /// A running change of a keyspace.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -48,7 +72,7 @@ pub struct ChangeStatus {
 
 impl ChangeStatus {
     pub(in crate::controller) fn new(
-        shared: &Shared,
+        view: ClusterView<'_>,
         board: &Board,
         relocation: &Relocation,
     ) -> ChangeStatus {
@@ -74,7 +98,7 @@ impl ChangeStatus {
             slows_writers: total.is_slowing && !is_switched,
             restarts: relocation.restarts,
             policy: relocation.policy.to_string(),
-            obstacle: obstacle(shared, relocation),
+            obstacle: obstacle(view, relocation),
         }
     }
 
@@ -97,23 +121,19 @@ impl ChangeStatus {
     }
 }
 
-pub(in crate::controller) fn all(shared: &Shared, board: &Board, now_ns: u64) -> Vec<ChangeStatus> {
-    let shown =
-        shared.catalog.topology().relocations().iter().filter(|each| !only_lingers(shared, each, now_ns));
-    shown.map(|relocation| ChangeStatus::new(shared, board, relocation)).collect()
+pub(in crate::controller) fn all(view: ClusterView<'_>, board: &Board) -> Vec<ChangeStatus> {
+    let shown = view.catalog.topology().relocations().iter().filter(|each| !only_lingers(view, each));
+    shown.map(|relocation| ChangeStatus::new(view, board, relocation)).collect()
 }
 
 /// As far as this node can tell which others run.
-fn obstacle(shared: &Shared, relocation: &Relocation) -> Option<String> {
+fn obstacle(view: ClusterView<'_>, relocation: &Relocation) -> Option<String> {
     if relocation.is_switched() {
         return None;
     }
     let down = |group: &GroupDescriptor| -> Vec<u64> {
         let nodes = group.staying().map(|placement| placement.node);
-        nodes
-            .filter(|node| *node != shared.options.config.id && !shared.peers.is_alive(*node))
-            .map(|node| node.0)
-            .collect()
+        nodes.filter(|node| *node != view.id && !view.peers.is_alive(*node)).map(|node| node.0).collect()
     };
     let of_source = |source: &GroupDescriptor| match down(source).first() {
         Some(node) if keeps_own_state(source) => {
@@ -127,8 +147,8 @@ fn obstacle(shared: &Shared, relocation: &Relocation) -> Option<String> {
         (replicas - down.len() < group.policy.writable_replicas(replicas))
             .then(|| format!("a partition cannot accept writes while these nodes are down: {nodes}"))
     };
-    let sources = || relocation.sources.iter().filter_map(|id| shared.catalog.group(*id));
-    let targets = relocation.targets.iter().filter_map(|id| shared.catalog.group(*id));
+    let sources = || relocation.sources.iter().filter_map(|id| view.catalog.group(*id));
+    let targets = relocation.targets.iter().filter_map(|id| view.catalog.group(*id));
     sources().find_map(of_source).or_else(|| sources().chain(targets).find_map(of_any))
 }
 
@@ -148,11 +168,11 @@ pub(in crate::controller) fn keyspace_fields(
     board: &Board,
     keyspace: &KeyspaceDescriptor,
 ) -> [(&'static str, Value); 3] {
-    let change = running(cx.catalog(), keyspace)
-        .filter(|relocation| !only_lingers(cx.shared(), relocation, cx.now_ns()));
+    let change =
+        running(cx.catalog(), keyspace).filter(|relocation| !only_lingers(ClusterView::of(cx), relocation));
     let change = change.map(|relocation| {
         let mut fields = vec![("keyspace", text(&relocation.subject))];
-        fields.extend(ChangeStatus::new(cx.shared(), board, relocation).fields());
+        fields.extend(ChangeStatus::new(ClusterView::of(cx), board, relocation).fields());
         map(fields)
     });
     let cancelled = cancellation(cx.catalog(), keyspace.name.as_bytes());
@@ -170,6 +190,6 @@ pub(in crate::controller) fn cancellation<'a>(catalog: &'a Catalog, name: &[u8])
 }
 
 /// Whether it is complete, except that a backup keeps its retired sources.
-pub(in crate::controller) fn only_lingers(shared: &Shared, relocation: &Relocation, now_ns: u64) -> bool {
-    relocation.is_switched() && !relocation.is_trimming() && now_ns < shared.holds.moves_until_ns
+pub(in crate::controller) fn only_lingers(view: ClusterView<'_>, relocation: &Relocation) -> bool {
+    relocation.is_switched() && !relocation.is_trimming() && view.now_ns < view.holds.moves_until_ns
 }

@@ -7,14 +7,14 @@ use keypact_resp::Value;
 
 use crate::catalog::{Purpose, Relocation};
 use crate::controller::leader::Shared;
-use crate::controller::relocation::status::{ChangeStatus, only_lingers};
+use crate::controller::relocation::status::{ChangeStatus, ClusterView, only_lingers};
 use crate::controller::reply::{integer, map, node_ids, text};
 use crate::services::Services;
 
 pub(in crate::controller::leader) fn rows(cx: &Services<'_>, shared: &Shared) -> Vec<Value> {
     let relocations = cx.catalog().topology().relocations().iter();
     relocations
-        .filter(|each| !only_lingers(cx.shared(), each, cx.now_ns()))
+        .filter(|each| !only_lingers(ClusterView::of(cx), each))
         .map(|each| row(cx, shared, each))
         .collect()
 }
@@ -36,7 +36,7 @@ fn row(cx: &Services<'_>, shared: &Shared, relocation: &Relocation) -> Value {
     let is_partial = matches!(relocation.purpose, Purpose::Split { .. } | Purpose::Merge { .. });
     let keyspace = catalog.keyspace(relocation.keyspace).filter(|_| is_partial);
     let partition = keyspace.and_then(|keyspace| keyspace.groups.iter().position(|group| *group == first));
-    let mut status = ChangeStatus::new(cx.shared(), &shared.board, relocation);
+    let mut status = ChangeStatus::new(ClusterView::of(cx), &shared.board, relocation);
     status.obstacle = super::obstacle(cx, shared, relocation).or(status.obstacle);
     let mut fields = vec![
         ("keyspace", text(&relocation.subject)),
