@@ -106,8 +106,8 @@ fn cluster(wanted: &Requirements, candidate: &Candidate) -> Notes {
             "A partition has at most 7 replicas. A side that holds none of them cannot write its keys.",
         ),
         (
-            wanted.failures() > 1 && candidate.policy.supports_transactions(),
-            "Writes that span partitions or keyspaces survive only one failure: their coordinator has three replicas.",
+            wanted.failures() > 2 && nodes > REPLICAS_MAX && candidate.policy.supports_transactions(),
+            "Writes that span partitions or keyspaces survive only two failures: their coordinator has five replicas.",
         ),
     ]
 }

@@ -31,7 +31,7 @@ impl Catalog {
 
     pub(crate) fn add_keyspace(&mut self, name: &str, database: u8, layout: Layout) -> KeyspaceDescriptor {
         self.change(Change::Create { name: name.to_owned(), database, layout });
-        let keyspace = self.keyspace_named(name.as_bytes()).expect("just created").clone();
+        let keyspace = self.topology().keyspace_named(name).expect("just created").clone();
         self.change(Change::Activate(keyspace.id));
         keyspace
     }

@@ -97,6 +97,8 @@ features! {
     ClientControls = 3,
     /// Relocations: their catalog entries and section, the commands that copy and fence, and the reports between nodes.
     Relocations = 3,
+    /// The transaction coordinator grows with the cluster. An earlier controller would shrink it to three replicas again.
+    CoordinatorGrowth = 3,
     /// Servers ask each other for their profiles of traffic, and measure their round trips.
     Profiles = 3,
 }

@@ -9,8 +9,8 @@ use keypact_partitioning::ring::{Point, Ring, RingConfig};
 use keypact_protocol::{GroupId, NodeId, Wire};
 
 use crate::catalog::{
-    Catalog, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Layout, Location, Partitioning,
-    PlacementState, Policy, Replication, voters_wanted,
+    Catalog, Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Layout, Location, Partitioning,
+    PlacementState, Policy, Replication, System, voters_wanted,
 };
 use crate::{DEFAULT, Member};
 
@@ -187,7 +187,7 @@ impl<'a> Planner<'a> {
         let mut nodes = Vec::new();
         for index in 0..policy.partitions as usize {
             let mut partition = Partition {
-                wanted: wanted_replicas(&policy, DEFAULT_REPLICAS),
+                wanted: wanted_replicas(&policy, self.automatic_replicas(name)),
                 order: self.ring_order(name, &policy, index),
                 has_movable_leader: true,
                 ..Partition::default()
@@ -217,7 +217,9 @@ impl<'a> Planner<'a> {
         let active =
             catalog.topology().keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active);
         let mut keyspaces: Vec<(_, Vec<Partition>)> = active
-            .map(|keyspace| (keyspace, groups(keyspace).map(|group| self.partition(group)).collect()))
+            .map(|keyspace| {
+                (keyspace, groups(keyspace).map(|group| self.partition(keyspace, group)).collect())
+            })
             .collect();
         // Wide keyspaces must spread anyway. Narrow ones then move only for the imbalance that remains.
         keyspaces.sort_by_key(|(_, partitions)| core::cmp::Reverse(partitions.len()));
@@ -280,11 +282,25 @@ impl<'a> Planner<'a> {
         any_changed
     }
 
-    fn partition(&self, group: &GroupDescriptor) -> Partition {
+    /// Replicas per partition of a keyspace whose policy names no number.
+    fn automatic_replicas(&self, keyspace: &str) -> usize {
+        if keyspace != System::Transactions.name() || !self.catalog.supports(Feature::CoordinatorGrowth) {
+            return DEFAULT_REPLICAS;
+        }
+        // Prepared keys in any keyspace stay locked without the coordinator, so it survives as many failures as the catalog.
+        let failures = voters_wanted(self.catalog.nodes().len()).saturating_sub(1) / 2;
+        DEFAULT_REPLICAS.max(2 * failures + 1)
+    }
+
+    fn partition(&self, keyspace: &KeyspaceDescriptor, group: &GroupDescriptor) -> Partition {
         let nodes = target_nodes(self.catalog, group);
         // Group 2 grows with the cluster, as the catalog's own group does.
         let voters = voters_wanted(self.catalog.nodes().len());
-        let automatic = if group.id == DEFAULT { nodes.len().max(voters) } else { DEFAULT_REPLICAS };
+        let automatic = if group.id == DEFAULT {
+            nodes.len().max(voters)
+        } else {
+            self.automatic_replicas(&keyspace.name)
+        };
         let leaving = group.replicas.iter().filter(|placement| placement.state == PlacementState::Leaving);
         Partition {
             nodes: self.indexes(nodes),

@@ -296,3 +296,19 @@ fn nothing_is_logged_behind_a_fence_that_commits_after_its_thaw() {
     assert_eq!(cluster.until_told(&asked), [":1", "1", ":2"]);
     until_done(&mut cluster);
 }
+
+/// A fence waits for prepared transactions, and those wait for the coordinator.
+#[test]
+fn transactions_and_changes_go_on_without_two_of_five_nodes() {
+    let mut cluster = Cluster::current(5, |_| ());
+    ok(&mut cluster, "KEYSPACE CREATE k REPLICAS 5");
+    ok(&mut cluster, "MSET k:a 1 other 1");
+    let catalog = cluster.nodes[&1].catalog();
+    let coordinator = catalog.group(catalog.system_groups(System::Transactions)[0]).expect("it exists");
+    for victim in [0, 1].map(|at| coordinator.replicas[at].node.0) {
+        cluster.crash(victim, true);
+    }
+    cluster.advance(3_000);
+    ok(&mut cluster, "MSET k:a 0 other 0");
+    assert_exact_through(&mut cluster, &["ALTER k PARTITIONS 2"]);
+}

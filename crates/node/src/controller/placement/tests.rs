@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::catalog::tests::member;
-use crate::catalog::{CatalogCommand, Change};
+use crate::catalog::{CatalogCommand, Change, SYSTEM_DATABASE, Update};
 
 fn planner(catalog: &Catalog) -> Planner<'_> {
     Planner::new(catalog, &|_| true, None)
@@ -123,5 +123,24 @@ fn leaders_are_balanced_around_that_of_default_and_without_gossip_groups() {
             movable().filter(|group| group.replicas[0].node.0 == id).count() + usize::from(id == fixed)
         });
         assert!(led.iter().all(|count| (2..=3).contains(count)), "{led:?}");
+    }
+}
+
+#[test]
+fn the_coordinator_survives_as_many_failures_as_the_catalog() {
+    for (nodes, replicas) in [(1, 1), (2, 2), (3, 3), (4, 3), (5, 5), (6, 5), (7, 7), (12, 5)] {
+        let mut catalog = Catalog::of_nodes(nodes);
+        let name = System::Transactions.name();
+        catalog.add_keyspace(name, SYSTEM_DATABASE, planner(&catalog).layout(name, Policy::default()));
+        assert_eq!(planner(&catalog).repair(), [], "version 2 has at most three");
+        assert_eq!(partitions(&catalog)[0].len(), replicas.min(3));
+
+        let upgrade = Update::RaiseVersion { version: 3, nodes: catalog.nodes().to_vec() };
+        assert!(catalog.commit(&upgrade.encode()).is_ok());
+        assert_eq!(planner(&catalog).layout(name, Policy::default()).nodes[0].len(), replicas);
+        for (group, nodes) in planner(&catalog).repair() {
+            catalog.complete_move(group, nodes);
+        }
+        assert_eq!(partitions(&catalog)[0].len(), replicas, "{nodes} nodes");
     }
 }
