@@ -68,7 +68,7 @@ pub struct NodeOptions {
     /// A script's effects that are larger than this are staged in several entries of this size.
     #[doc(hidden)]
     pub entry_part_bytes: usize,
-    /// The most that relocations copy in one turn, of all sources together.
+    /// The most that relocations copy in one turn, of all sources together. An import holds up to two turns' bytes.
     #[doc(hidden)]
     pub copy_turn_bytes: usize,
     /// The pause after a turn that left more to copy. The simulator sets it to make a few keys take as long as many.

@@ -11,7 +11,7 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use super::is_lossy;
-use super::outbox::{Broken, Outbox, Seal};
+use super::outbox::{Broken, Outbox, Seal, Sent};
 use super::report::{Finding, Progress, decode_version};
 use super::throttle::Throttle;
 use crate::catalog::{Catalog, GroupDescriptor, Purpose, Relocation, Replication, Route};
@@ -19,8 +19,8 @@ use crate::controller::message::Message;
 use crate::replica::keeps_own_state;
 use crate::services::Services;
 
-/// The most bytes of one import.
-const IMPORT_BYTES: usize = 128 << 10;
+/// The most unconfirmed imports of one source. With more targets than that, each has one.
+const IMPORTS_MAX: usize = 8;
 /// Bytes of a command reserved for everything else.
 const HEADER_BYTES: usize = 1 << 10;
 /// The most unsent bytes of one source, however many targets it has.
@@ -41,6 +41,11 @@ pub(super) struct Targets {
 
 fn descriptors<'a>(catalog: &'a Catalog, groups: &'a [GroupId]) -> impl Iterator<Item = &'a GroupDescriptor> {
     groups.iter().map(|id| catalog.group(*id).expect("a relocation has its groups until it switches"))
+}
+
+/// The most bytes of one import.
+fn import_bytes(cx: &Services<'_>) -> usize {
+    (2 * cx.options().copy_turn_bytes).min(cx.options().config.command_limit_bytes() - HEADER_BYTES)
 }
 
 impl Targets {
@@ -96,13 +101,14 @@ impl Copy {
             _ => None,
         };
         let backlog_limit = if is_convergent { GOSSIP_FENCE_BACKLOG_BYTES } else { FENCE_BACKLOG_BYTES };
+        let format = if is_convergent { Format::Convergent } else { Format::Logged };
         Copy {
             returning,
-            outboxes: fed.map(|(position, _)| (position, Outbox::default())).collect(),
+            outboxes: fed.map(|(position, _)| (position, Outbox::new(source.id.0, format))).collect(),
             source,
             state: if is_lost { State::Failed(None) } else { State::Waiting },
             first_target: relocation.attempt(),
-            format: if is_convergent { Format::Convergent } else { Format::Logged },
+            format,
             status: CopyStatus::default(),
             imported_bytes: 0,
             backlog_limit: (backlog_limit / relocation.sources.len() as u64).max(FENCE_SHARE_BYTES_MIN),
@@ -141,7 +147,7 @@ impl Copy {
         if matches!(self.state, State::Sealing(epoch, _) if relocation.fence() != Some(epoch)) {
             self.state = State::Running;
         }
-        let capacity = (IMPORT_BYTES * self.outboxes.len()).min(UNSENT_BYTES_MAX);
+        let capacity = (import_bytes(cx) * self.outboxes.len()).min(UNSENT_BYTES_MAX);
         if self.state != State::Running || self.unsent_bytes() >= capacity {
             return (0, false);
         }
@@ -215,22 +221,22 @@ impl Copy {
     pub(super) fn send(
         &mut self,
         cx: &mut Services<'_>,
-        submit: &mut dyn FnMut(&mut Services<'_>, usize, Command),
+        submit: &mut dyn FnMut(&mut Services<'_>, usize, Sent, Command),
     ) {
         if matches!(self.state, State::Waiting | State::Failed(_)) {
             return;
         }
-        let max_bytes = IMPORT_BYTES.min(cx.options().config.command_limit_bytes() - HEADER_BYTES);
+        let (max_bytes, window) = (import_bytes(cx), IMPORTS_MAX.div_ceil(self.outboxes.len().max(1)));
         for (position, outbox) in &mut self.outboxes {
-            if let Some(command) = outbox.next(self.source.id.0, max_bytes, cx.now_ns()) {
-                submit(cx, *position, command);
+            while let Some((sent, command)) = outbox.next(max_bytes, window, cx.now_ns()) {
+                submit(cx, *position, sent, command);
             }
         }
     }
 
-    pub(super) fn on_reply(&mut self, cx: &Services<'_>, position: usize, reply: &Value) {
+    pub(super) fn on_reply(&mut self, cx: &Services<'_>, position: usize, sent: Sent, reply: &Value) {
         let outbox = self.outboxes.get_mut(&position).expect("only an outbox sends");
-        match outbox.on_reply(reply, self.format == Format::Logged, cx.now_ns()) {
+        match outbox.on_reply(sent, reply, cx.now_ns()) {
             Ok(bytes) => self.imported_bytes += bytes as u64,
             Err(Broken) if matches!(self.state, State::Failed(_)) => {}
             Err(Broken) => self.state = State::Failed(None),

@@ -16,6 +16,7 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use self::copy::{Copy, Targets};
+use self::outbox::Sent;
 use self::progress::Board;
 use self::report::{Finding, Report, encode_version};
 pub(super) use self::throttle::PAUSE_NS_MAX;
@@ -57,7 +58,7 @@ struct Attempt {
 pub(super) struct Copier {
     attempts: BTreeMap<u64, Attempt>,
     /// The attempt, source and target of each import in flight.
-    imports: BTreeMap<u64, (u64, GroupId, usize)>,
+    imports: BTreeMap<u64, (u64, GroupId, usize, Sent)>,
     last_tag: u64,
     /// The source that had the last turn.
     last_source: u64,
@@ -74,10 +75,10 @@ impl Copier {
     }
 
     pub(super) fn on_reply(&mut self, cx: &Services<'_>, tag: u64, reply: &Value) {
-        if let Some((attempt, source, target)) = self.imports.remove(&tag)
+        if let Some((attempt, source, target, sent)) = self.imports.remove(&tag)
             && let Some(copy) = self.attempts.get_mut(&attempt).and_then(|each| each.copies.get_mut(&source))
         {
-            copy.on_reply(cx, target, reply);
+            copy.on_reply(cx, target, sent, reply);
         }
     }
 
@@ -110,9 +111,9 @@ impl Copier {
         for relocation in &self.relocations.1 {
             let attempt = self.attempts.get_mut(&relocation.attempt()).expect("each relocation has one");
             for (source, copy) in &mut attempt.copies {
-                copy.send(cx, &mut |cx, target, command| {
+                copy.send(cx, &mut |cx, target, sent, command| {
                     self.last_tag += 1;
-                    self.imports.insert(TAG | self.last_tag, (relocation.attempt(), *source, target));
+                    self.imports.insert(TAG | self.last_tag, (relocation.attempt(), *source, target, sent));
                     cx.submit(relocation.targets[target], TAG | self.last_tag, command);
                 });
                 copy.throttle(cx);
