@@ -202,9 +202,8 @@ impl Store {
         let places: SmallVec<[Location; PREFETCH]> = keys.map(|key| self.locate(key)).collect();
         let buckets = places.iter().map(|at| (self.contents.bucket(at.bucket.into()), at.tag));
         core::hint::black_box(buckets.clone().fold(0, |sum, (bucket, tag)| sum ^ bucket.prefetch(tag)));
-        let slots: SmallVec<[&Slot; PREFETCH]> = buckets
-            .filter_map(|(bucket, tag)| bucket.iter_from(tag).next().filter(|slot| slot.tag() == tag))
-            .collect();
+        let slots: SmallVec<[&Slot; PREFETCH]> =
+            buckets.filter_map(|(bucket, tag)| bucket.first_with(tag)).collect();
         slot::prefetch(&slots);
     }
 

@@ -2,12 +2,19 @@
 //!
 //! A tag's home position rises with the tag, and collisions are kept sorted by tag and key. The table is therefore
 //! in `SCAN` order, and its size need not be a power of two, which keeps it between 2/3 and 5/6 full as it grows.
+//!
+//! Snapshots, relocations and `SCAN` deliver keys in that order too. They crowd one end of a table that is still too small
+//! for them, so neither a search nor an insertion may take time in proportion to a run of occupied slots.
 
 use super::slot::Slot;
 
 /// Smaller tables double; larger ones grow by a quarter.
 const DOUBLE_BELOW: usize = 32;
 const MIN_HOMES: usize = 5;
+/// A probe that has passed this many slots continues by exponential search.
+const LINEAR_PROBES: usize = 24;
+/// A table that is over 2/5 full grows rather than shift more slots. Random keys hardly ever form such a run.
+const MAX_SHIFT: usize = 512;
 
 #[derive(Default)]
 pub(crate) struct Bucket {
@@ -30,11 +37,25 @@ impl Bucket {
     /// The first position from the home of `tag` that does not hold a lower tag.
     #[inline]
     fn probe(&self, tag: u32) -> usize {
-        let mut index = self.home(tag);
+        let home = self.home(tag);
+        let mut index = home;
         while self.slots.get(index).is_some_and(|slot| slot.tag() < tag) {
             index += 1;
+            if index == home + LINEAR_PROBES {
+                return self.gallop(index, tag);
+            }
         }
         index
+    }
+
+    /// Exponential search from `start`, which is at or after the home of `tag`. From there on, no lower tag follows a vacancy.
+    #[cold]
+    fn gallop(&self, mut start: usize, tag: u32) -> usize {
+        let mut step = LINEAR_PROBES;
+        while self.slots.get(start + step).is_some_and(|slot| slot.tag() < tag) {
+            (start, step) = (start + step, step * 4);
+        }
+        start + self.slots[start..self.slots.len().min(start + step)].partition_point(|slot| slot.tag() < tag)
     }
 
     /// The position of a key, or where it would be inserted.
@@ -66,6 +87,12 @@ impl Bucket {
         self.slots.iter().skip(self.home(tag)).take(3).fold(0, |sum, slot| sum ^ slot.tag())
     }
 
+    /// The first entry with this tag.
+    #[inline]
+    pub(super) fn first_with(&self, tag: u32) -> Option<&Slot> {
+        self.slots.get(self.probe(tag)).filter(|slot| slot.tag() == tag && !slot.is_vacant())
+    }
+
     /// The entries from `tag` on, by tag and key.
     pub(crate) fn iter_from(&self, tag: u32) -> impl Iterator<Item = &Slot> {
         self.slots[self.probe(tag)..].iter().filter(|slot| !slot.is_vacant())
@@ -78,12 +105,12 @@ impl Bucket {
             Err(index) => index,
         };
         let homes = self.homes as usize;
-        if (self.len() + 1) * 6 > homes * 5 {
+        let vacancy =
+            self.slots[index..].iter().position(Slot::is_vacant).map_or(self.slots.len(), |run| index + run);
+        if (self.len() + 1) * 6 > homes * 5 || (vacancy - index > MAX_SHIFT && self.len() * 5 > homes * 2) {
             self.resize(if homes < DOUBLE_BELOW { MIN_HOMES.max(homes * 2) } else { homes + homes / 4 });
             return self.insert(slot);
         }
-        let vacancy =
-            self.slots[index..].iter().position(Slot::is_vacant).map_or(self.slots.len(), |run| index + run);
         self.place(vacancy, slot);
         self.slots[index..=vacancy].rotate_right(1);
         self.len += 1;
@@ -129,5 +156,36 @@ impl Bucket {
     /// All slots, vacant ones included.
     pub(super) fn into_slots(self) -> Vec<Slot> {
         self.slots
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Kind;
+
+    const KEYS: u32 = 5_000;
+
+    /// The ascending tags of one of several sources.
+    fn tags(source: u32) -> impl Iterator<Item = u32> {
+        (0..KEYS).map(move |rank| rank * (u32::MAX / KEYS) + 2 * source)
+    }
+
+    #[test]
+    fn keys_that_arrive_in_order_are_found_and_shift_few_others() {
+        let mut bucket = Bucket::default();
+        for (source, tag) in (0..3).flat_map(|source| tags(source).map(move |tag| (source, tag))) {
+            let key = tag.to_be_bytes();
+            assert!(bucket.first_with(tag).is_none());
+            assert!(bucket.insert(Slot::inline(&key, Kind::String, &[]).with_tag(tag)).is_none());
+            let behind = &bucket.slots[bucket.search(tag, &key).unwrap() + 1..];
+            let shifted = behind.iter().take_while(|slot| !slot.is_vacant()).count();
+            // The insertion may have joined two runs.
+            assert!(shifted <= MAX_SHIFT + 8, "{shifted} slots in pass {source}");
+            let earlier = tags(source).nth((tag / (u32::MAX / KEYS) / 2) as usize).unwrap();
+            assert!(bucket.first_with(earlier).is_some() && bucket.first_with(earlier + 1).is_none());
+        }
+        assert!(bucket.iter_from(0).map(Slot::tag).is_sorted());
+        assert!(bucket.len() == 3 * KEYS as usize && bucket.slots.len() < 2 * bucket.len());
     }
 }
