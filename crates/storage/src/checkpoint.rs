@@ -227,7 +227,9 @@ impl<D: Disk> Checkpoints<D> {
         }
         found.old.push(Arc::downgrade(&before.inner));
         self.remove(&checkpoint_name(group, before.id()))?;
-        self.write_inventory()
+        self.write_inventory()?;
+        before.inner.file.retire();
+        Ok(())
     }
 
     /// Durably removes the group's checkpoint, if it has one.
@@ -235,7 +237,9 @@ impl<D: Disk> Checkpoints<D> {
         let Some(found) = self.groups.remove(&group) else { return Ok(()) };
         self.write_inventory()?;
         self.remove(&checkpoint_name(group, found.newest.id()))?;
-        self.sync_directory()
+        self.sync_directory()?;
+        found.newest.inner.file.retire();
+        Ok(())
     }
 
     /// Each group with the id of its newest checkpoint.

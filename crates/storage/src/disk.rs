@@ -48,6 +48,10 @@ pub trait File: std::fmt::Debug {
     }
     /// Makes all bytes written so far, and the length, durable (`fdatasync`).
     fn sync(&self) -> io::Result<()>;
+    /// Declares that the file's removal is durable, and that no other handle reads it. Once this handle is
+    /// dropped, the file's space may be freed gradually.
+    #[doc(hidden)]
+    fn retire(&self) {}
     /// The file's length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Whether the file has no bytes.

@@ -128,6 +128,7 @@
 mod batch;
 mod checkpoint;
 mod checkpoint_layout;
+mod deletion;
 mod disk;
 mod double_write;
 mod error;

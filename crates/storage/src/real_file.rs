@@ -24,7 +24,7 @@ use rustix::io::{Errno, pread, retry_on_intr};
 
 use crate::disk::File;
 use crate::layout::PAGE_BYTES;
-use crate::platform;
+use crate::{deletion, platform};
 
 const PAGE: u64 = PAGE_BYTES as u64;
 /// The maximum size of one direct write in bytes: one huge page.
@@ -66,11 +66,26 @@ struct Open {
     is_direct: bool,
     /// Direct I/O is unavailable for this file.
     is_refused: bool,
+    /// See [`File::retire`].
+    is_retired: bool,
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        if self.is_retired {
+            deletion::free_gradually(&self.file);
+        }
+    }
 }
 
 impl RealFile {
     pub(crate) fn new(file: fs::File) -> RealFile {
-        RealFile(Mutex::new(Open { file, is_direct: false, is_refused: platform::is_portable() }))
+        RealFile(Mutex::new(Open {
+            file,
+            is_direct: false,
+            is_refused: platform::is_portable(),
+            is_retired: false,
+        }))
     }
 
     pub(crate) fn supports_direct_io(&self) -> bool {
@@ -112,6 +127,10 @@ impl File for RealFile {
 
     fn sync(&self) -> io::Result<()> {
         self.open().file.sync_data()
+    }
+
+    fn retire(&self) {
+        self.open().is_retired = true;
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -211,12 +211,17 @@ impl<D: Disk> Wal<D> {
         assert!(sequence < self.current.sequence, "the current segment is never dropped");
         let file = self.disk.open(&name).map_err(|e| self.named_error("open", &name, e))?;
         let len = file.len().map_err(|e| self.named_error("read the length of", &name, e))?;
-        if len <= self.options.segment_bytes && self.spares.names.len() < self.options.spares_max {
+        let is_recycled =
+            len <= self.options.segment_bytes && self.spares.names.len() < self.options.spares_max;
+        if is_recycled {
             self.spares.recycle(&self.disk, &name)?;
         } else {
             self.disk.remove(&name).map_err(|e| self.named_error("remove", &name, e))?;
         }
         self.disk.sync_directory().map_err(|e| self.named_error("sync the directory of", &name, e))?;
+        if !is_recycled {
+            file.retire();
+        }
         let dropped = self.segments.pop_front().expect("the oldest segment was found");
         assert_eq!(dropped.sequence, sequence, "segments are dropped in order");
         Ok(())
