@@ -73,6 +73,18 @@ def test_an_altered_keyspace_serves_the_traffic_that_was_refused(shared_cluster)
     assert "stale" not in json.loads(node.cli("keyspace", "info", "shop", "--json").stdout)["reads"]
 
 
+def test_a_prefix_that_a_script_or_transaction_lists_stays_in_default(node):
+    for prefix, named, *commands in [
+        ("a", "KEYS", "EVAL return(redis.call('KEYS','a:*')) 0"),
+        ("b", "SCAN", "MULTI", "SCAN 0 COUNT 5 MATCH b:*", "EXEC"),
+        ("c", "a script", "EVAL return(redis.call('SORT',KEYS[1],'BY','c:*')) 1 ids"),
+    ]:
+        run(node, f"SET {prefix}:1 1", *commands)
+        advice = advise(node, "--prefix", prefix)
+        assert advice["present_is_best"]
+        assert f"refuses {named} with keys of other prefixes" in str(advice["excluded"])
+
+
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [

@@ -24,6 +24,17 @@ pub fn prefix(key: &[u8]) -> &[u8] {
     &key[..head.iter().position(|byte| *byte == b':').unwrap_or(0)]
 }
 
+/// The patterns by which `KEYS`, `SCAN` or `SORT` selects keys, or their beginnings.
+pub fn key_patterns(command: &Command) -> Vec<Vec<u8>> {
+    let is_match = |at: &usize| command.argument(*at).is_some_and(|word| word.eq_ignore_ascii_case(b"MATCH"));
+    let at = match command.spec().name {
+        "keys" => Some(1),
+        "scan" => (2..command.arguments().len()).step_by(2).rfind(is_match).map(|at| at + 1),
+        _ => return command.sort_prefixes(),
+    };
+    at.and_then(|at| command.argument(at)).map(<[u8]>::to_vec).into_iter().collect()
+}
+
 /// Whether argument 1 is the only key of every call.
 pub fn has_one_key(spec: &Spec) -> bool {
     (spec.first_key, spec.last_key) == (1, 1) && spec.movable == Movable::None
@@ -150,6 +161,10 @@ impl ScriptUsage {
             }
             if spec.is_keyspace_wide() || (usage.options != Options(0) && command.reads_undeclared_keys()) {
                 usage.undeclared.add(Undeclared { key: true, tag: true, prefix: false });
+                for pattern in key_patterns(command) {
+                    usage.add_prefix(prefix(&pattern));
+                    usage.undeclared.add(declared.check(&pattern));
+                }
             }
         }
         // What the script does outside its keys matters to the keyspace that it runs in.

@@ -42,6 +42,12 @@ impl Case {
                 profile.missing_ids()
             )));
         }
+        if profile.requests == 0
+            && subject.is_prefix
+            && let Some(reason) = profile.uncounted_traffic(&subject.name)
+        {
+            return Err(Refusal::Invalid(format!("{} {reason}", subject.title())));
+        }
         if profile.requests == 0 {
             return Err(Refusal::Invalid(format!(
                 "{} has had no traffic since the nodes started or its profile was reset. Run the application and ask \
@@ -231,7 +237,15 @@ impl Case {
     fn notes(&self, candidate: &Candidate) -> Vec<String> {
         let (name, present, is_change) = (&self.subject.name, &self.present, !candidate.is_present);
         let (losses, limit) = (self.losses(candidate), present.policy.max_memory);
+        let inspections = self.profile.inspections();
         let own = [
+            (
+                candidate.is_gossip() && !inspections.is_empty(),
+                format!(
+                    "Gossip refuses {}, which is assumed to come from a tool such as redis-cli.",
+                    inspections.join(" and ")
+                ),
+            ),
             (!losses.is_empty(), format!("Compared with today, this gives up {}.", losses.join(", "))),
             (
                 present.evicts() && !candidate.evicts(),
@@ -258,7 +272,7 @@ impl Case {
     }
 
     /// How far the profile can be trusted.
-    fn basis(&self) -> Vec<String> {
+    pub(super) fn basis(&self) -> Vec<String> {
         let Profile { requests, window_ms, observed_ms, missing_nodes, round_trip_us, .. } = &self.profile;
         let mut basis = vec![format!(
             "The profile of {} covers {} s, at {} requests a second. Commands that did not run in that time are not considered.",
@@ -272,6 +286,10 @@ impl Case {
                 self.profile.missing_ids()
             ));
         }
+        basis.extend(self.profile.short_observations().map(|(node, ms)| format!(
+            "Warning: the profile of node {node} covers only {} s. The advice may refuse commands that only its clients use.",
+            ms.div_ceil(1_000)
+        )));
         if round_trip_us.is_none() && self.wanted.nodes > 1 {
             basis.push(format!(
                 "No round trip was measured, so {} ms is used; see --rtt-ms.",

@@ -17,11 +17,15 @@ const REFUSED_BY_GOSSIP: [&str; 13] = [
 ];
 /// These run key by key where there are no transactions.
 const KEY_BY_KEY: [&str; 5] = ["mget", "del", "unlink", "exists", "touch"];
+/// `redis-cli --memkeys` and `--hotkeys` send these for every key, so they say nothing about the application.
+const INSPECTING: [&str; 2] = ["memory|usage", "object|freq"];
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct NodeTraffic {
+    id: u64,
     requests: u64,
+    observed_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -136,6 +140,31 @@ impl Profile {
         self.missing_nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
     }
 
+    /// The nodes whose profiles cover less than half of the time, with the milliseconds that they do cover.
+    pub(super) fn short_observations(&self) -> impl Iterator<Item = (u64, u64)> {
+        let answered = self.nodes.iter().filter(|node| !self.missing_nodes.contains(&node.id));
+        answered.filter_map(|node| Some((node.id, node.observed_ms.filter(|ms| *ms < self.observed_ms / 2)?)))
+    }
+
+    /// The commands of inspection tools that were seen.
+    pub(super) fn inspections(&self) -> Vec<String> {
+        INSPECTING.into_iter().filter(|name| self.uses(name)).map(upper).collect()
+    }
+
+    /// Why there may be traffic although no request was counted.
+    pub(super) fn uncounted_traffic(&self, name: &str) -> Option<String> {
+        if !self.script_commands.is_empty() {
+            return Some(
+                "is used only by scripts that do not declare its keys, so it must stay with their keys"
+                    .to_owned(),
+            );
+        }
+        (!self.possible_commands.is_empty()).then(|| format!(
+            "has had no traffic that was counted: only the busiest prefixes have a profile. Run `keypact keyspace profile {name} --reset` \
+             to give it one, then run the application and ask again"
+        ))
+    }
+
     fn count(&self, counter: &str) -> u64 {
         self.others.get(counter).and_then(serde_json::Value::as_u64).unwrap_or(0)
     }
@@ -159,7 +188,11 @@ impl Profile {
     pub(super) fn refused_by_gossip(&self) -> Vec<String> {
         let is_refused = |support| matches!(support, Support::Unsupported(_));
         let mut refused = Vec::new();
-        for spec in self.specs().into_iter().filter(|spec| !is_refused(spec.support())) {
+        for spec in self
+            .specs()
+            .into_iter()
+            .filter(|spec| !is_refused(spec.support()) && !INSPECTING.contains(&spec.name))
+        {
             // WAITAOF is served only up to ACKS, and its arguments are not recorded.
             if is_refused(convergent::support(spec)) || spec.name == "waitaof" {
                 refused.push(upper(spec.name));
@@ -224,7 +257,11 @@ impl Profile {
         let mut add =
             |commands: String, reach, is_certain| crossings.push(Crossing { commands, reach, is_certain });
         if scripts || undeclared {
-            let calls = self.specs().into_iter().filter(|spec| spec.family() == Family::Scripting);
+            let lists_keys = |spec: &Spec| undeclared && matches!(spec.name, "keys" | "scan" | "randomkey");
+            let calls = self
+                .specs()
+                .into_iter()
+                .filter(|spec| spec.family() == Family::Scripting || lists_keys(spec));
             let names: Vec<String> = calls.map(|spec| upper(spec.name)).collect();
             add(
                 if names.is_empty() { "a script".to_owned() } else { names.join(", ") },

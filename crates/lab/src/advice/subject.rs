@@ -16,7 +16,6 @@ const LISTED_MAX: usize = 12;
 pub(super) struct Listed {
     name: String,
     state: String,
-    database: u64,
     pub(super) prefix: Option<String>,
     replication: String,
     partitioning: String,
@@ -71,7 +70,7 @@ pub struct Subject {
     pub(super) home: Listed,
     /// Whether the keys are only one prefix of `home`.
     pub(super) is_prefix: bool,
-    /// Whether the keys' database has other keyspaces.
+    /// Whether there are other keyspaces. A transaction can reach those of any database.
     pub(super) has_neighbours: bool,
 }
 
@@ -104,8 +103,7 @@ impl Subject {
             let Listed { name, state, .. } = home;
             return Err(Refusal::Invalid(format!("keyspace {name} is {state}; ask again when it is active")));
         }
-        let has_neighbours =
-            list.iter().any(|other| other.database == home.database && other.name != home.name);
+        let has_neighbours = list.len() > 1;
         Ok(Subject { name: name.to_owned(), home: home.clone(), is_prefix, has_neighbours })
     }
 

@@ -157,7 +157,11 @@ fn answer(core: &mut Core, question: &Question) -> Option<Box<Answer>> {
     let mut answer = Answer { round_trips: core.tasks.profiles.round_trips.all(), ..Answer::default() };
     match question {
         _ if !profiler.is_on => return None,
-        Question::List => answer.rows = summary::rows(&mut profiler.table, now_ns),
+        Question::List => {
+            answer.rows = summary::rows(&mut profiler.table, now_ns);
+            answer.summary.observed_ms =
+                summary::observed_ms(&profiler.table.entries[super::table::REST], now_ns);
+        }
         Question::Show(subject) => answer.summary = summary::summarize(&mut profiler.table, subject, now_ns),
         Question::Reset(subject) => profiler.table.reset(subject.as_ref(), now_ns),
     }

@@ -1,6 +1,6 @@
 //! Turns commands into counts. A command with one key usually costs a hash of its prefix and one addition.
 
-use keypact_data::internal::usage::{Options, has_one_key, tag};
+use keypact_data::internal::usage::{Options, has_one_key, key_patterns, tag};
 use keypact_data::script::Called;
 use keypact_data::table::{MAX_IDS, TABLE};
 use keypact_data::{Command, Family, Flags, Place, Spec, once};
@@ -342,6 +342,11 @@ impl Profiler {
             used.features |= span.features(usage::SCRIPT);
         } else if (count > 1 || is_indirect) && used.features & usage::WATCH == 0 {
             used.features |= span.features(usage::MULTI_KEY);
+        }
+        // Inside `MULTI` these need a database with one partition, like a script that declares no keys.
+        if is_queued && matches!(command.spec().name, "keys" | "scan" | "randomkey") {
+            used.features |= spanning(usage::UNDECLARED, true, true);
+            key_patterns(command).iter().for_each(|it| span.add_scope(table.resolve_key(database, it).0));
         }
         span.count(table, used);
         if is_queued || used.features & usage::WATCH != 0 {

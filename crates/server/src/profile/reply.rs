@@ -147,6 +147,7 @@ fn cluster_fields(members: &[Member<'_>], load: fn(&Answer) -> (u64, u64)) -> Fi
             ("requests", integer(requests)),
             ("requests_per_second", rounded(rate(requests, window_ms))),
             ("window_ms", integer(window_ms)),
+            ("observed_ms", integer(member.answer.map_or(0, |answer| answer.summary.observed_ms))),
             ("round_trips", Value::Array(trips.collect())),
         ])
     };

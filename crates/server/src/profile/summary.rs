@@ -42,6 +42,10 @@ impl Summary {
     }
 }
 
+pub(super) fn observed_ms(entry: &Entry, now_ns: u64) -> u64 {
+    now_ns.saturating_sub(entry.started_ns) / MS
+}
+
 fn window_ms(entry: &Entry, now_ns: u64) -> u64 {
     now_ns.saturating_sub(entry.window_start_ns) / MS
 }
@@ -57,7 +61,7 @@ pub(super) fn summarize(table: &mut Table, subject: &Subject, now_ns: u64) -> Su
     let first = entries.first().copied().unwrap_or(&table.entries[REST]);
     let mut summary = Summary {
         window_ms: window_ms(first, now_ns),
-        observed_ms: now_ns.saturating_sub(first.started_ns) / MS,
+        observed_ms: observed_ms(first, now_ns),
         // For `default`, whatever a prefix used before it had an entry was counted in the first one.
         possible: match subject {
             Subject::Prefix(prefix) if entries.is_empty() => table.shared_set(prefix).clone(),

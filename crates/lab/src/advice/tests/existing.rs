@@ -152,3 +152,37 @@ fn an_empty_profile_names_the_nodes_that_did_not_answer() {
     let refusal = shortlist(subject, json!({ "requests": 0, "missing_nodes": [2, 3] }), weakest).unwrap_err();
     assert!(refusal.to_string().contains("node 2, 3 sent no profile"), "{refusal}");
 }
+
+#[test]
+fn a_transaction_across_databases_needs_a_policy_with_transactions() {
+    let database = || json!({ "database": 1, "prefix": null });
+    assert!(any_has(&keyspace(database(), json!({})).0, &["ACKS 0"]));
+    assert!(!any_has(&keyspace(database(), json!({ "cross_prefix_transactions": 1 })).0, &["ACKS 0"]));
+}
+
+#[test]
+fn inspection_tools_do_not_rule_out_gossip() {
+    let traffic = json!({ "commands": { "get": 1, "memory|usage": 1, "object|freq": 1 } });
+    assert!(any_has(&keyspace(json!({}), traffic).0, &["gossip"]));
+}
+
+#[test]
+fn a_prefix_with_uncounted_traffic_is_not_called_idle() {
+    for (traffic, expected) in [
+        (json!({ "requests": 0, "possible_commands": ["set"] }), "profile cart --reset"),
+        (json!({ "requests": 0, "script_commands": { "get": 1 } }), "only by scripts"),
+    ] {
+        let refusal =
+            shortlist(Subject::prefix(&list(json!({})), "cart").unwrap(), traffic, weakest).unwrap_err();
+        assert!(refusal.to_string().contains(expected), "{refusal}");
+    }
+}
+
+#[test]
+fn a_node_that_restarted_is_named_in_a_warning() {
+    let nodes = json!([{ "id": 1, "observed_ms": 90_000 }, { "id": 2, "observed_ms": 3_000 }]);
+    let profile = json!({ "requests": 1, "observed_ms": 90_000, "nodes": nodes });
+    let subject = Subject::keyspace(&list(json!({})), "app").unwrap();
+    let basis = Case::new(subject, &profile, Requirements::default(), false).unwrap().basis().join(" ");
+    assert!(basis.contains("node 2 covers only 3 s") && !basis.contains("node 1"), "{basis}");
+}
