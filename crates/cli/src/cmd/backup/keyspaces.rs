@@ -113,7 +113,7 @@ impl Plan {
         }
         if wanted != found {
             self.warnings.push(format!(
-                "keyspace 'default' keeps this cluster's `{found}`; the backup has `{wanted}`"
+                "keyspace 'default' keeps this cluster's `{found}`; for the backup's, run `keypact keyspace alter default {wanted}`"
             ));
         }
         let same_protocol = saved.replication == existing.replication;
