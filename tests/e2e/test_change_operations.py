@@ -10,6 +10,7 @@ from changing import run, wait_for_end
 from harness import BINARY, Error, wait_for
 from playwright.sync_api import expect
 from test_console import card, screenshot, visit  # noqa: F401
+from test_disk_space import MIB, leave_free, on_small_disk  # noqa: F401
 from test_keyspaces import keyspace
 
 KEYS, VALUE = 500, "v" * 1000
@@ -104,6 +105,28 @@ def test_a_change_must_fit_but_a_full_cache_and_a_split_go_ahead(node):
     command_line(node, "alter cache --replication chain")
     # The last eviction may have been in flight. Counting the second copy would cost half of the keys.
     assert keyspace(node, "INFO", "cache")["keys"] >= keys - 5 > 100
+
+
+def test_a_change_must_fit_on_every_disk(make_cluster, on_small_disk):  # noqa: F811
+    cluster = make_cluster(start=False)
+    node, small = cluster.nodes[0], cluster.nodes[2]
+    filler = on_small_disk(small)
+    small.configure(disk_reserve="8mb")
+    cluster.start()
+    fill(node, "k", 30, "v" * 100_000)
+    wait_for(lambda: info(small, "memory")["used_memory"] > 3_000_000, "the replication")
+
+    def is_possible():
+        return keyspace(node, "ALTER", "default", "PARTITIONS", 2, "DRYRUN")["possible"]
+
+    leave_free(filler, 12 * MIB)
+    wait_for(lambda: not is_possible(), "the node to measure its disk")
+    assert f"does not fit on disk: node {small.id}" in node("KEYSPACE", "ALTER", "default", "PARTITIONS", 2)
+    assert keyspace(node, "MOVES") == []
+    filler.unlink()
+    wait_for(is_possible, "the node to measure its disk again")
+    command_line(node, "alter default --partitions 2")
+    assert (keyspace(node, "INFO", "default")["partitions"], node("DBSIZE")) == (2, 30)
 
 
 def block_a_change(cluster):
