@@ -10,7 +10,7 @@ mod purity;
 mod simulation;
 mod stray;
 
-use std::process::Command;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -46,12 +46,18 @@ pub(crate) struct Options {
 struct Context<'a> {
     repository: &'a Repository,
     long: bool,
-    /// Whether one of [`SIMULATING_STEPS`] is chosen.
-    simulates: bool,
+    /// Set once the `e2e` step no longer needs cargo's lock.
+    e2e_built: OnceLock<()>,
 }
 
-/// The steps that need the binary with injected bugs.
-const SIMULATING_STEPS: [&str; 4] = ["claims", "plants", "seeds", "determinism"];
+impl Context<'_> {
+    fn new(repository: &Repository, long: bool) -> Context<'_> {
+        Context { repository, long, e2e_built: OnceLock::new() }
+    }
+}
+
+/// The end-to-end tests leave the CPUs mostly idle, so these steps run meanwhile, at the lowest priority. None has a time budget.
+const BACKGROUND_STEPS: [&str; 7] = ["clippy", "alone", "peers", "docs", "api", "claims", "determinism"];
 
 /// One thing that must hold.
 struct Step {
@@ -101,7 +107,7 @@ const STEPS: &[Step] = &[
     Step {
         name: "e2e",
         about: "real processes serve real clients through faults, upgrades and a short chaos run",
-        run: end_to_end,
+        run: |c| e2e::test(c.repository, c.long, || _ = c.e2e_built.set(())),
     },
     Step { name: "api", about: "the public Rust API of each release still compiles", run: api::check },
     Step {
@@ -152,20 +158,17 @@ pub(crate) fn verify(repository: &Repository, options: &Options) -> Result<(), F
     if options.ratchet_update {
         println!("{}", ratchet::write_improved(repository)?);
     }
-    let simulates = SIMULATING_STEPS.iter().any(|name| is_chosen(name, options));
-    let context = Context { repository, long: options.long, simulates };
-    let chosen: Vec<&Step> = STEPS.iter().filter(|step| is_chosen(step.name, options)).collect();
+    let context = Context::new(repository, options.long);
+    let (background, foreground): (Vec<&Step>, Vec<&Step>) = STEPS
+        .iter()
+        .filter(|step| is_chosen(step.name, options))
+        .partition(|step| is_chosen("e2e", options) && BACKGROUND_STEPS.contains(&step.name));
     let mut outcomes = Vec::new();
-    for (index, step) in chosen.iter().enumerate() {
-        println!("\n[{}/{}] {}: {}", index + 1, chosen.len(), step.name, step.about);
-        let start = Instant::now();
-        let result = (step.run)(&context);
-        let took = start.elapsed();
-        match &result {
-            Ok(summary) => println!("  ok, {:.1} s: {summary}", took.as_secs_f64()),
-            Err(failure) => println!("  FAILED, {:.1} s\n{}", took.as_secs_f64(), indented(failure)),
+    for step in foreground {
+        match step.name {
+            "e2e" => outcomes.extend(run_with_background(step, &background, &context)),
+            _ => outcomes.push(run(step, &context)),
         }
-        outcomes.push(Outcome { name: step.name, took, result });
     }
     print!("\n{}", table(&outcomes));
     let failed: Vec<&str> = outcomes.iter().filter(|o| o.result.is_err()).map(|o| o.name).collect();
@@ -176,9 +179,40 @@ pub(crate) fn verify(repository: &Repository, options: &Options) -> Result<(), F
     }
 }
 
+fn run(step: &Step, context: &Context) -> Outcome {
+    let Step { name, about, run } = *step;
+    println!("\n{name}: {about}");
+    let start = Instant::now();
+    let result = run(context);
+    let took = start.elapsed();
+    match &result {
+        Ok(summary) => println!("  {name} ok, {:.1} s: {summary}", took.as_secs_f64()),
+        Err(failure) => println!("  {name} FAILED, {:.1} s\n{}", took.as_secs_f64(), indented(failure)),
+    }
+    Outcome { name, took, result }
+}
+
+fn run_with_background(e2e: &Step, background: &[&Step], context: &Context) -> Vec<Outcome> {
+    std::thread::scope(|scope| {
+        let thread = scope.spawn(|| {
+            context.e2e_built.wait();
+            // On Linux this applies to the calling thread, and to the programs that it starts.
+            if let Err(error) = rustix::process::nice(19) {
+                eprintln!("warning: the background steps keep their priority: {error}");
+            }
+            background.iter().map(|step| run(step, context)).collect::<Vec<_>>()
+        });
+        let mut outcomes = vec![run(e2e, context)];
+        // Its build may have failed.
+        _ = context.e2e_built.set(());
+        outcomes.extend(thread.join().expect("a step does not panic"));
+        outcomes
+    })
+}
+
 /// Compiles what the `peers`, `e2e` and `api` steps need, in that order.
 pub(crate) fn prepare(repository: &Repository) -> Result<(), Failure> {
-    peers(&Context { repository, long: false, simulates: false })?;
+    peers(&Context::new(repository, false))?;
     RELEASES.iter().try_for_each(|release| release.binary(repository).map(drop))?;
     api::install(repository)?;
     RELEASES.iter().try_for_each(|release| api::document(repository, release).map(drop))
@@ -228,20 +262,6 @@ fn console(context: &Context) -> Result<String, Failure> {
             .run()?;
     }
     Ok(String::new())
-}
-
-/// The tests leave the CPUs mostly idle, so the binary with injected bugs compiles meanwhile, at the lowest priority. The first step that
-/// needs it waits for cargo's lock, repeats the build and reports any failure.
-fn end_to_end(context: &Context) -> Result<String, Failure> {
-    e2e::test(context.repository, context.long, || {
-        if context.simulates
-            && let Ok(xtask) = std::env::current_exe()
-        {
-            let mut build = Command::new("nice");
-            build.args(["-n", "19"]).arg(xtask).arg("plant");
-            std::thread::spawn(move || build.output());
-        }
-    })
 }
 
 fn edges(context: &Context) -> Result<String, Failure> {
@@ -329,6 +349,21 @@ test result: ok. 11 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; fin
         for (options, chosen) in rows {
             assert_eq!(is_chosen("docs", &options), chosen);
         }
+    }
+
+    #[test]
+    fn background_steps_report_even_if_the_end_to_end_build_fails() {
+        let repository = Repository { root: ".".into(), target: "target".into(), packages: Vec::new() };
+        let e2e = Step { name: "e2e", about: "fails", run: |_| Err(Failure::found("no binary")) };
+        let other = Step {
+            name: "other",
+            about: "prints its priority",
+            run: |c| Task::new(c.repository, "nice").output(),
+        };
+        let outcomes = run_with_background(&e2e, &[&other], &Context::new(&repository, false));
+        assert!(outcomes[0].result.is_err());
+        assert_eq!(outcomes[1].result.as_ref().unwrap().trim(), "19");
+        assert!(BACKGROUND_STEPS.iter().all(|name| step_names().contains(name)));
     }
 
     #[test]
