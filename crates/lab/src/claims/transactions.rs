@@ -36,7 +36,7 @@ fn writer(node: u64, index: u64, second: &'static str) -> Client {
     })
 }
 
-/// Five nodes, of which three hold the coordinator and two an unreplicated participant each.
+/// Eight nodes, of which five hold the coordinator and two an unreplicated participant each.
 struct Separated {
     bed: Testbed,
     /// The leader first.
@@ -45,10 +45,10 @@ struct Separated {
 }
 
 fn separated(seed: u64) -> Result<Separated> {
-    let mut bed = cluster(5, 1, seed)?;
+    let mut bed = cluster(8, 1, seed)?;
     let (mut coordinators, participants): (Vec<u64>, Vec<u64>) =
-        (1..=5).partition(|node| !bed.replicas_of(COORDINATOR, *node).is_empty());
-    ensure(participants.len() == 2, "the coordinator has three replicas")?;
+        (1..=8).partition(|node| !bed.replicas_of(COORDINATOR, *node).is_empty());
+    ensure(coordinators.len() == 5, "the coordinator has five replicas")?;
     for (index, partition) in admin::layout(&mut bed, 1)?.iter().enumerate() {
         let (from, to) = (partition.replicas[0].0, participants[index]);
         if from != to {
@@ -119,7 +119,7 @@ fn atomic(effort: Effort) -> Result<Finding> {
 pub(super) const BLOCKS: Claim = claim!(
     28,
     "Two-phase commit blocks while its coordinator is dead",
-    "As soon as a participant has prepared, the coordinator's leader, or all three of its replicas, are killed for 4 s. It \
+    "As soon as a participant has prepared, the coordinator's leader, or all five of its replicas, are killed for 4 s. It \
      blocks if a write to the prepared key waits that long.",
     blocks
 );
@@ -141,7 +141,7 @@ fn locked_ms(killed: usize, key: &str, seed: u64) -> Result<[f64; 1]> {
 
 fn blocks(effort: Effort) -> Result<Finding> {
     let locked = |killed, key| effort.median(&|seed| locked_ms(killed, key, seed));
-    let ([leader], [all], [other]) = (locked(1, "lab:a")?, locked(3, "lab:a")?, locked(3, SAME_PARTITION)?);
+    let ([leader], [all], [other]) = (locked(1, "lab:a")?, locked(5, "lab:a")?, locked(5, SAME_PARTITION)?);
     let is_blocked = |ms: f64| ms >= (OUTAGE_NS / MS) as f64;
     Ok(Finding::new(
         is_blocked(leader),
