@@ -62,6 +62,9 @@ struct File {
     #[serde(deserialize_with = "reads")]
     reads: Option<Reads>,
     #[serde(deserialize_with = "label")]
+    region: String,
+    edge: bool,
+    #[serde(deserialize_with = "label")]
     zone: String,
     #[serde(deserialize_with = "label")]
     host: String,
@@ -259,7 +262,8 @@ impl File {
         options.etcd = self.etcd(base)?;
         settings.bind = Bind { resp: self.resp, peer: self.peer, http: self.http, listeners: None };
         settings.node.reads = self.reads.unwrap_or(settings.node.reads);
-        options.location = Location::new(&self.zone, &self.host);
+        options.location =
+            Location::new(&self.zone, &self.host).with_region(&self.region).with_edge(self.edge);
         options.maxmemory_bytes = self.maxmemory.map_or(0, u64::from);
         options.maxmemory_policy = self.maxmemory_policy.unwrap_or(options.maxmemory_policy);
         options.disk_reserve_bytes = self.disk_reserve.map(u64::from);

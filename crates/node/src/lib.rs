@@ -64,7 +64,7 @@ pub use api::status::{
 };
 pub use catalog::{
     Atomicity, CLUSTER_NODES_MAX, Catalog, CatalogCommand, Durability, Eviction, KeyOrdering, Keyspace,
-    Location, Partitioning, Policy, PolicyError, ReadPolicy, Replication,
+    Location, Partitioning, Policy, PolicyError, ReadPolicy, Replication, Survive,
 };
 pub use catalog::{LeaseHolder, StoreEvent, StoreRequest};
 pub use compat::{GROUPS, NodeInput, Outside};
@@ -84,6 +84,7 @@ pub mod internal {
     pub use crate::api::invalidation::{Invalidation, Redirect};
     pub use crate::api::job::{Job, JobId};
     pub use crate::capacity::disks::DiskSpace;
+    pub use crate::catalog::check_region_name;
     pub use crate::controller::ChangeStatus;
     pub use crate::jobs::{JOBS_MAX, JobReport};
     pub use crate::memory::{Budget, MemoryReport};

@@ -34,6 +34,7 @@ struct Peer {
     versions: Versions,
     /// Its wall clock, and this node's monotonic clock when that arrived.
     clock: Option<Context>,
+    round_trip_ns: Option<u64>,
     assembly: Assembly,
     part_received_ns: u64,
 }
@@ -139,6 +140,11 @@ impl Peers {
 
     pub(crate) fn boot_id(&self, id: NodeId) -> Option<u64> {
         self.peers.get(&id)?.boot_id
+    }
+
+    /// The smoothed round trip, once it has been measured.
+    pub(crate) fn round_trip_ns(&self, id: NodeId) -> Option<u64> {
+        self.peers.get(&id)?.round_trip_ns
     }
 
     /// Since when the peer is reachable.

@@ -10,33 +10,6 @@ use super::options::quoted;
 use super::policy::{KeyOrdering, Partitioning, Policy, PolicyError, SPLIT_POINT_BYTES_MAX};
 use super::repr;
 
-/// The failure domains of a node. Replicas of a partition are placed in distinct zones and on distinct hosts where possible.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Location {
-    zone: String,
-    host: String,
-}
-
-impl Location {
-    /// An empty `host` stands for the host of the node's peer address. Only the first 255 characters of each name count.
-    #[must_use]
-    pub fn new(zone: &str, host: &str) -> Location {
-        Location { zone: zone.chars().take(255).collect(), host: host.chars().take(255).collect() }
-    }
-
-    /// The zone; empty if none was given.
-    #[must_use]
-    pub fn zone(&self) -> &str {
-        &self.zone
-    }
-
-    /// The host; empty if none was given.
-    #[must_use]
-    pub fn host(&self) -> &str {
-        &self.host
-    }
-}
-
 /// Identifies a keyspace. Never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct KeyspaceId(pub(crate) u32);

@@ -6,8 +6,12 @@
 mod command;
 mod databases;
 mod descriptor;
+mod distances;
+mod extensions;
 mod fences;
+mod geography;
 mod history;
+mod location;
 mod options;
 mod policy;
 mod records;
@@ -32,16 +36,18 @@ use keypact_resp::Value;
 
 pub use command::{CatalogCommand, Keyspace};
 pub(crate) use databases::{Swap, SwapStep};
-pub use descriptor::Location;
 pub use descriptor::partition_name;
 pub(crate) use descriptor::{
     DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Placement,
     PlacementState, Span, Split,
 };
 pub(crate) use fences::Fences;
+pub use geography::check_region_name;
+pub use location::Location;
 pub(crate) use options::{Options, number, quoted};
 pub use policy::{
     Atomicity, Durability, Eviction, KeyOrdering, Partitioning, Policy, PolicyError, ReadPolicy, Replication,
+    Survive,
 };
 pub(crate) use policy::{REPLICAS_MAX, SPLIT_POINT_BYTES_MAX};
 pub(crate) use records::{RecordChange, Table, topic_of};

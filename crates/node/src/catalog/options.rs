@@ -3,12 +3,12 @@
 use core::fmt;
 use core::str::FromStr;
 
-use super::DATABASES;
 use super::descriptor::Span;
 use super::policy::{
     Atomicity, DEFAULT_ACKS, Durability, Eviction, KeyOrdering, NEVER_EVICTS, PARTITION_ATOMICITY,
     PARTITIONS_MAX, Partitioning, Policy, PolicyError, REPLICAS_MAX, ReadPolicy, Replication,
 };
+use super::{DATABASES, geography};
 
 /// The options that only a copy of the keys can change, and `DATABASE`.
 const STRUCTURAL: [&str; 7] =
@@ -31,8 +31,14 @@ fn keyword(word: &[u8]) -> Option<&'static str> {
     STRUCTURAL
         .into_iter()
         .chain(ALTERABLE)
+        .chain(geography::OPTIONS)
         .chain(FLAGS)
         .find(|option| word.eq_ignore_ascii_case(option.as_bytes()))
+}
+
+/// Whether releases without this option took its name for a split point.
+fn is_recent(option: &str) -> bool {
+    option == "ADOPT" || geography::OPTIONS.contains(&option)
 }
 
 /// Options that have been told apart, but not interpreted.
@@ -49,7 +55,9 @@ impl<'a> Options<'a> {
             let is_in_points = matches!(options.0.last(), Some(("SPLIT", _)));
             let pair = match keyword(word) {
                 // An ordinary word, which may well be a split point.
-                Some("ADOPT") if is_in_points && word != b"ADOPT" => Ok(("SPLIT", word)),
+                Some(option) if is_in_points && is_recent(option) && word != option.as_bytes() => {
+                    Ok(("SPLIT", word))
+                }
                 Some(option) if option != "SPLIT" && options.has(option) => {
                     Err(format!("{option} is given twice"))
                 }
@@ -200,7 +208,7 @@ fn set(policy: &mut Policy, option: &str, value: &[u8]) -> Result<(), PolicyErro
             policy.eviction = named(option, value, Eviction::from_name, Eviction::NAMES)?;
             policy.set(NEVER_EVICTS, policy.eviction == Eviction::NoEviction);
         }
-        _ => unreachable!("every keyword has an arm"),
+        _ => policy.geography_mut().set(option, value)?,
     }
     Ok(())
 }
@@ -217,7 +225,7 @@ fn reads(replication: Replication, value: &[u8]) -> Result<ReadPolicy, PolicyErr
     named("READS", value, ReadPolicy::from_name, &names)
 }
 
-fn named<T>(
+pub(super) fn named<T>(
     option: &str,
     value: &[u8],
     parse: fn(&str) -> Option<T>,
@@ -314,6 +322,7 @@ impl fmt::Display for Policy {
         if let Some(eviction) = self.chosen_eviction() {
             write!(f, " EVICTION {}", eviction.name())?;
         }
+        write!(f, "{}", self.geography())?;
         if self.partitioning == Partitioning::Range {
             write!(
                 f,

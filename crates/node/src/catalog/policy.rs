@@ -5,6 +5,7 @@ use core::fmt;
 use keypact_partitioning::range::{KeyOrder, SplitPolicy};
 use serde::{Deserialize, Serialize};
 
+use super::extensions::Extensions;
 use crate::Reads;
 
 /// The most partitions of one keyspace.
@@ -163,6 +164,16 @@ named_enum! {
     }
 }
 
+named_enum! {
+    /// The largest failure that a keyspace's placement must withstand.
+    Survive {
+        /// The voters are in the zones of the home region, so writes stay local.
+        Zone = "zone",
+        /// The voters are spread so that any one region can be lost.
+        Region = "region",
+    }
+}
+
 impl Replication {
     /// The read policies it supports, its default first.
     #[must_use]
@@ -239,7 +250,8 @@ pub struct Policy {
     pub max_memory: u64,
     /// What happens at the memory limit. If none was [chosen](Policy::chosen_eviction), the nodes' `maxmemory_policy` applies.
     pub eviction: Eviction,
-    pub(super) flags: u8,
+    #[serde(rename = "flags")]
+    pub(super) extensions: Extensions,
 }
 
 impl Default for Policy {
@@ -259,18 +271,19 @@ impl Default for Policy {
             split_load: split.requests_per_s_max,
             max_memory: 0,
             eviction: Eviction::NoEviction,
-            flags: DEFAULT_ACKS,
+            extensions: Extensions::new(DEFAULT_ACKS),
         }
     }
 }
 
 impl Policy {
     pub(super) fn has(&self, flag: u8) -> bool {
-        self.flags & flag != 0
+        self.extensions.flags & flag != 0
     }
 
     pub(super) fn set(&mut self, flag: u8, is_set: bool) {
-        self.flags = if is_set { self.flags | flag } else { self.flags & !flag };
+        let flags = &mut self.extensions.flags;
+        *flags = if is_set { *flags | flag } else { *flags & !flag };
     }
 
     /// The option `ATOMICITY`. It has no effect while the keyspace [supports transactions](Policy::supports_transactions).
@@ -319,6 +332,8 @@ impl Policy {
             format!("READS for {replication} must be one of: {}", names.join(", "))
         } else if is_gossip && (self.max_memory > 0 || self.eviction != Eviction::NoEviction) {
             "gossip has no leader to choose evictions, so it takes neither MAXMEMORY nor EVICTION".to_owned()
+        } else if let Some(conflict) = self.geography().conflict(self) {
+            conflict
         } else {
             return Ok(());
         };

@@ -24,11 +24,14 @@ pub(crate) enum Table {
     Joins,
     /// One row, once `SWAPDB` has been used.
     Databases,
+    /// Round trips between regions, and the timeouts that follow from measured distances.
+    Distances,
 }
 
 impl Table {
     /// The tables that a node must know after a restart, before it reaches the catalog. It stores them with its manifest.
-    pub(super) const NEEDED_AT_START: [Table; 3] = [Table::Users, Table::Topics, Table::Backup];
+    pub(super) const NEEDED_AT_START: [Table; 4] =
+        [Table::Users, Table::Topics, Table::Backup, Table::Distances];
 }
 
 /// One part of an atomic change.

@@ -11,9 +11,10 @@ use keypact_protocol::{GroupId, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::descriptor::{
-    DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Location, Placement,
+    DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Placement,
     PlacementState, Span, Split,
 };
+use super::location::Location;
 use super::policy::{PARTITIONS_MAX, Policy, ReadPolicy, Replication};
 use super::relocation::Relocations;
 use super::update::{Change, ControllerState, Layout};

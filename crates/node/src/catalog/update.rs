@@ -8,7 +8,8 @@ use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{DecodeError, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::descriptor::{KeyspaceId, Location};
+use super::descriptor::KeyspaceId;
+use super::location::Location;
 use super::policy::Policy;
 use super::records::RecordChange;
 use super::{CatalogCommand, repr};

@@ -101,6 +101,18 @@ features! {
     CoordinatorGrowth = 3,
     /// Servers ask each other for their profiles of traffic, and measure their round trips.
     Profiles = 3,
+    /// The regions of nodes, edge nodes, the policy options that name regions, and readers.
+    Regions = 3,
+    /// Probes of round trips, the catalog's table of distances, and the timeouts that follow from it.
+    Distances = 3,
+    /// Compressed frames between regions.
+    Compression = 3,
+    /// Publishes, reads of empty databases and transactions that wait for no other region.
+    RegionalWork = 3,
+    /// Gossip's sorted sets, lists, floats and HyperLogLogs, its eviction, and deadlines that belong to the key.
+    GossipTypes = 3,
+    /// Gossip changes that one replica passes on within its region.
+    GossipRelays = 3,
 }
 
 impl Feature {

@@ -6,6 +6,7 @@ mod discovery;
 mod inspect;
 pub(crate) mod operations;
 pub(crate) mod profile;
+mod regions;
 mod relay;
 pub(crate) mod relocations;
 mod sessions;

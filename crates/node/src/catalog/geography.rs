@@ -1,0 +1,171 @@
+//! The options of a policy that concern regions.
+
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::options::{named, number, quoted};
+use super::policy::{Policy, PolicyError, Replication, Survive};
+
+pub(super) const OPTIONS: [&str; 5] = ["HOME", "REGIONS", "SURVIVE", "READERS", "MAXSTALENESS"];
+const REGION_BYTES_MAX: usize = 63;
+/// The most regions in one option.
+const LISTED_MAX: usize = 32;
+/// One year.
+const STALENESS_MS_MAX: u64 = 365 * 24 * 3_600_000;
+/// The values that remove an option.
+const UNSET: [&str; 4] = ["none", "any", "auto", "off"];
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Geography {
+    pub(crate) home: Option<String>,
+    /// Empty if every region may hold copies.
+    pub(crate) regions: Vec<String>,
+    pub(crate) survive: Option<Survive>,
+    pub(crate) readers: Vec<String>,
+    pub(crate) max_staleness_ms: Option<u64>,
+}
+
+fn is_unset(value: &[u8]) -> bool {
+    UNSET.iter().any(|word| value.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// Checks that keyspace options can name this region.
+///
+/// # Errors
+/// The rule for names.
+pub fn check_region_name(name: &str) -> Result<(), &'static str> {
+    let is_valid = (1..=REGION_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+        && !is_unset(name.as_bytes());
+    is_valid.then_some(()).ok_or(
+        "a region's name has 1 to 63 letters, digits, '-', '_' or '.', and is not none, any, auto or off",
+    )
+}
+
+fn region(option: &str, value: &[u8]) -> Result<String, PolicyError> {
+    let name = str::from_utf8(value).unwrap_or_default().trim();
+    check_region_name(name).map_err(|rule| PolicyError(format!("{option} {}: {rule}", quoted(value))))?;
+    Ok(name.to_owned())
+}
+
+fn region_list(option: &str, value: &[u8]) -> Result<Vec<String>, PolicyError> {
+    let mut names = Vec::new();
+    for word in value.split(|byte| *byte == b',') {
+        let name = region(option, word)?;
+        if names.contains(&name) {
+            return Err(PolicyError(format!("{option} names {name} twice")));
+        }
+        if names.len() == LISTED_MAX {
+            return Err(PolicyError(format!("{option} takes at most {LISTED_MAX} regions")));
+        }
+        names.push(name);
+    }
+    Ok(names)
+}
+
+impl Geography {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Geography::default()
+    }
+
+    /// Whether `REGIONS` lets this region hold copies.
+    pub(crate) fn allows(&self, region: &str) -> bool {
+        self.regions.is_empty() || self.regions.iter().any(|allowed| allowed == region)
+    }
+
+    /// Takes one of [`OPTIONS`].
+    pub(super) fn set(&mut self, option: &str, value: &[u8]) -> Result<(), PolicyError> {
+        let value = Some(value).filter(|value| !is_unset(value));
+        let list = || value.map_or(Ok(Vec::new()), |value| region_list(option, value));
+        match option {
+            "HOME" => self.home = value.map(|value| region(option, value)).transpose()?,
+            "REGIONS" => self.regions = list()?,
+            "READERS" => self.readers = list()?,
+            "SURVIVE" => {
+                let parse = |value| named(option, value, Survive::from_name, Survive::NAMES);
+                self.survive = value.map(parse).transpose()?;
+            }
+            "MAXSTALENESS" => {
+                let parse = |value| number(option, value, 0, STALENESS_MS_MAX);
+                self.max_staleness_ms = value.map(parse).transpose()?;
+            }
+            _ => unreachable!("every option has an arm"),
+        }
+        Ok(())
+    }
+
+    /// The first conflict among these options, or with the rest of their policy.
+    pub(super) fn conflict(&self, policy: &Policy) -> Option<String> {
+        let is_gossip = policy.replication == Replication::Gossip;
+        let excluded = |region: &&String| !self.allows(region);
+        if let Some(home) = self.home.iter().find(excluded) {
+            Some(format!("HOME {home} is not among REGIONS {}", self.regions.join(",")))
+        } else if let Some(reader) = self.readers.iter().find(excluded) {
+            Some(format!("READERS {reader} would store a copy outside REGIONS {}", self.regions.join(",")))
+        } else if is_gossip && self.max_staleness_ms.is_some() {
+            Some("gossip has no leader to ask for a fresher value; use MAXSTALENESS none".to_owned())
+        } else if self.survive == Some(Survive::Zone) && self.home.is_none() && self.regions.len() != 1 {
+            Some("SURVIVE zone keeps the voters in one region; name it with HOME".to_owned())
+        } else if self.survive == Some(Survive::Region) && self.regions.len() == 1 {
+            Some(format!("SURVIVE region needs copies outside {}, which REGIONS forbids", self.regions[0]))
+        } else {
+            None
+        }
+    }
+}
+
+impl fmt::Display for Geography {
+    /// Writes each option that is set, after a space.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let values = [
+            self.home.clone().unwrap_or_default(),
+            self.regions.join(","),
+            self.survive.map_or("", Survive::name).to_owned(),
+            self.readers.join(","),
+            self.max_staleness_ms.map(|ms| ms.to_string()).unwrap_or_default(),
+        ];
+        let mut given = OPTIONS.iter().zip(values).filter(|(_, value)| !value.is_empty());
+        given.try_for_each(|(option, value)| write!(f, " {option} {value}"))
+    }
+}
+
+impl Policy {
+    pub(crate) fn geography(&self) -> &Geography {
+        &self.extensions.geography
+    }
+
+    pub(crate) fn geography_mut(&mut self) -> &mut Geography {
+        &mut self.extensions.geography
+    }
+
+    /// The option `HOME`: the region of the leaders and chain heads.
+    #[must_use]
+    pub fn home(&self) -> Option<&str> {
+        self.geography().home.as_deref()
+    }
+
+    /// The option `REGIONS`: the only regions that may store a copy. Empty if all may.
+    #[must_use]
+    pub fn regions(&self) -> &[String] {
+        &self.geography().regions
+    }
+
+    /// The option `SURVIVE`, if it was given.
+    #[must_use]
+    pub fn survive(&self) -> Option<Survive> {
+        self.geography().survive
+    }
+
+    /// The option `READERS`: the regions that get a replica without a vote.
+    #[must_use]
+    pub fn readers(&self) -> &[String] {
+        &self.geography().readers
+    }
+
+    /// The option `MAXSTALENESS`: how old a stale read may be.
+    #[must_use]
+    pub fn max_staleness_ms(&self) -> Option<u64> {
+        self.geography().max_staleness_ms
+    }
+}
