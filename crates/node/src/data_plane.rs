@@ -136,6 +136,10 @@ impl DataPlane {
                 _ = self
                     .with_replica(group, env, |replica, env| replica.step(Step::Message { from, bytes }, env))
             }
+            Frame::Reader { group, frame } => {
+                _ = self
+                    .with_replica(group, env, |replica, env| replica.receive_reader_frame(from, frame, env))
+            }
             Frame::Module { module, bytes } => env.notify(module, Notice::Message { from, bytes }),
             Frame::Forward { .. } if !env.shared.peers.is_reachable(from) => {}
             Frame::Forward { group, conditions, forward } => {

@@ -46,6 +46,8 @@ pub(crate) enum ReplicaTimer {
     Hold,
     /// The job that has the partition is overdue.
     Loan,
+    /// Data for a reader, or a probe of staleness, is due. The flush sends it.
+    Readers,
 }
 
 /// Timers that are set. Setting one replaces its earlier setting. O(log n) each.

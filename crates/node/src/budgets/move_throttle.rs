@@ -26,10 +26,13 @@ impl MoveThrottle {
     }
 }
 
-/// Reads a chunk for a peer, at once unless its replica is joining.
+/// Reads a chunk for a peer, at once unless its replica is joining or is a reader.
 pub(crate) fn read(group: GroupId, read: SnapshotRead, env: &mut Env<'_>) {
-    let placement = env.shared.catalog.group(group).and_then(|group| group.placement(read.to));
-    if placement.is_none_or(|placement| placement.state != PlacementState::Joining) {
+    let is_throttled = env.shared.catalog.group(group).is_some_and(|group| {
+        group.placement(read.to).is_some_and(|placement| placement.state == PlacementState::Joining)
+            || group.reader(read.to).is_some()
+    });
+    if !is_throttled {
         return env.io.checkpoint_read(group, read.to, read.chunk);
     }
     env.shared.budgets.moves.waiting.push_back((group, read));

@@ -170,11 +170,23 @@ pub(crate) struct GroupDescriptor {
     pub(crate) version: u64,
     /// A relocation or a split created the group, so its log begins with a copy of other groups' keys. Never changes.
     pub(crate) is_split_off: bool,
+    /// Copies that are no members of the protocol. Stored in a section of their own, because this format cannot grow.
+    #[serde(skip)]
+    pub(crate) readers: Vec<Placement>,
 }
 
 impl GroupDescriptor {
     pub(crate) fn placement(&self, node: NodeId) -> Option<&Placement> {
         self.replicas.iter().find(|placement| placement.node == node)
+    }
+
+    pub(crate) fn reader(&self, node: NodeId) -> Option<&Placement> {
+        self.readers.iter().find(|placement| placement.node == node)
+    }
+
+    /// The members, then the readers. A node has at most one of them.
+    pub(crate) fn copies(&self) -> impl Iterator<Item = &Placement> {
+        self.replicas.iter().chain(&self.readers)
     }
 
     /// The replicas that remain when the current move ends.

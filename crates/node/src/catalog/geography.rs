@@ -4,6 +4,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Location;
 use super::options::{named, number, quoted};
 use super::policy::{Policy, PolicyError, Replication, Survive};
 
@@ -69,9 +70,24 @@ impl Geography {
         *self == Geography::default()
     }
 
+    /// Whether any option but `MAXSTALENESS` is set.
+    pub(crate) fn places_replicas(&self) -> bool {
+        self.home.is_some() || self.survive.is_some() || !self.regions.is_empty() || !self.readers.is_empty()
+    }
+
     /// Whether `REGIONS` lets this region hold copies.
     pub(crate) fn allows(&self, region: &str) -> bool {
         self.regions.is_empty() || self.regions.iter().any(|allowed| allowed == region)
+    }
+
+    /// Whether `REGIONS` and `SURVIVE` let this region hold replicas that take writes.
+    pub(crate) fn admits(&self, region: &str) -> bool {
+        let is_away = self.home.as_ref().is_some_and(|home| home != region);
+        self.allows(region) && !(is_away && self.survive == Some(Survive::Zone))
+    }
+
+    pub(crate) fn has_readers_in(&self, region: &str) -> bool {
+        self.readers.iter().any(|reader| reader == region)
     }
 
     /// Takes one of [`OPTIONS`].
@@ -137,6 +153,23 @@ impl Policy {
 
     pub(crate) fn geography_mut(&mut self) -> &mut Geography {
         &mut self.extensions.geography
+    }
+
+    /// Whether a node may have one of the replicas that `REPLICAS` counts. Those of gossip in `READERS` and on edge nodes come on top.
+    pub(crate) fn admits_member(&self, location: &Location) -> bool {
+        let (geography, region) = (self.geography(), location.region());
+        let is_extra = self.replication == Replication::Gossip
+            && geography.has_readers_in(region)
+            && self.home() != Some(region);
+        geography.admits(region) && !location.is_edge() && !is_extra
+    }
+
+    /// Whether a partition takes writes again by itself after losing any `lost` of its replicas.
+    pub(crate) fn continues_without(&self, lost: usize, replicas: usize) -> bool {
+        let acks = usize::from(self.acks);
+        // A failover must reach a replica that has each acknowledged write.
+        let can_fail_over = self.replication != Replication::LeaderFollower || acks == 0 || lost <= acks;
+        can_fail_over && lost + self.writable_replicas(replicas) <= replicas
     }
 
     /// The option `HOME`: the region of the leaders and chain heads.

@@ -101,6 +101,11 @@ impl Catalog {
     }
 
     pub(crate) fn is_edge(&self, node: NodeId) -> bool {
-        self.topology.location(node).is_some_and(Location::is_edge)
+        self.topology.is_edge(node)
+    }
+
+    /// The number of members that are no edge nodes.
+    pub(crate) fn voting_nodes(&self) -> usize {
+        self.nodes().iter().filter(|member| !self.is_edge(member.node_id())).count()
     }
 }

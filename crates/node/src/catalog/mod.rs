@@ -431,7 +431,9 @@ impl Catalog {
         node: NodeId,
         incarnation: Incarnation,
     ) -> impl Iterator<Item = (&GroupDescriptor, &Placement)> {
-        let placed = self.groups().filter_map(move |group| Some((group, group.placement(node)?)));
+        let placed = self
+            .groups()
+            .filter_map(move |group| Some((group, group.copies().find(|copy| copy.node == node)?)));
         placed.filter(move |(_, placement)| placement.incarnation == incarnation)
     }
 

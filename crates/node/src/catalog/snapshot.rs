@@ -1,8 +1,8 @@
 //! The catalog as checkpoint chunks.
 //!
 //! Version 1 is a single chunk: index, cluster name, nodes, keyspaces and, optionally, removed nodes. Version 2 is [`MAGIC`] followed by
-//! tagged sections, cut into chunks anywhere. From version 3 on, a section holds the version, and another the relocations,
-//! if there ever were any.
+//! tagged sections, cut into chunks anywhere. From version 3 on, a section holds the version, and others the relocations
+//! and the readers, if there are any.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -29,6 +29,7 @@ const SECTION_TOPOLOGY: u8 = 2;
 const SECTION_RECORDS: u8 = 3;
 const SECTION_VERSION: u8 = 4;
 const SECTION_RELOCATIONS: u8 = 5;
+const SECTION_READERS: u8 = 6;
 
 const INVALID: DecodeError = DecodeError::new("a catalog");
 
@@ -58,6 +59,10 @@ impl Catalog {
         if *self.topology.relocations() != Relocations::default() {
             put(&(SECTION_RELOCATIONS, self.topology.relocations()), &mut writer.last_sections);
         }
+        let readers = self.topology.stored_readers();
+        if !readers.is_empty() {
+            put(&(SECTION_READERS, readers), &mut writer.last_sections);
+        }
         writer
     }
 
@@ -71,8 +76,11 @@ impl Catalog {
         let mut topology: Topology = section(SECTION_TOPOLOGY, &mut rest)?;
         let records = section(SECTION_RECORDS, &mut rest)?;
         let version = stored_version(&mut rest)?;
-        if !rest.is_empty() {
+        if rest.first() == Some(&SECTION_RELOCATIONS) {
             topology.set_relocations(section(SECTION_RELOCATIONS, &mut rest)?);
+        }
+        if !rest.is_empty() {
+            topology.load_readers(section(SECTION_READERS, &mut rest)?).ok_or(INVALID)?;
         }
         let topology = Arc::new(topology);
         let mut catalog =

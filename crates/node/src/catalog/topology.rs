@@ -1,5 +1,6 @@
 //! Keyspaces, groups and their placement: the state that cluster version 2 adds to the catalog.
 
+mod regions;
 mod relocations;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -192,7 +193,7 @@ impl Topology {
         let Some(descriptor) = self.group(group) else {
             return (DEFAULT.0..self.next_group).contains(&group.0);
         };
-        descriptor.placement(node).is_none_or(|placement| placement.generation != generation)
+        descriptor.copies().all(|copy| (copy.node, copy.generation) != (node, generation))
             && self.generations.was_allocated(group, node, generation)
     }
 
@@ -226,7 +227,10 @@ impl Topology {
             Change::Locate(node, _) | Change::Drain(node, _) if roster.node(node).is_none() => {
                 return Err(format!("node {} is not a member", node.0));
             }
-            Change::Locate(node, location) => _ = self.locations.insert(node.0, location),
+            Change::Locate(node, location) => self.locate(node, location, roster),
+            Change::Readers(groups) => {
+                groups.iter().for_each(|(id, nodes)| self.place_readers(*id, nodes, roster))
+            }
             Change::Drain(node, true) => {
                 self.draining.insert(node.0);
                 self.plan.retain(|_, nodes| !nodes.contains(&node));
@@ -342,6 +346,7 @@ impl Topology {
             leader: None,
             version: 1,
             is_split_off: false,
+            readers: Vec::new(),
         };
         assert!(self.groups.insert(id.0, group).is_none(), "group ids are never reused");
         id
@@ -432,6 +437,7 @@ impl Topology {
         let leaving = group.replicas.iter().filter(|placement| !nodes.contains(&placement.node));
         let leaving = leaving.map(|placement| Placement { state: PlacementState::Leaving, ..*placement });
         group.replicas = staying.chain(leaving).collect();
+        group.readers.retain(|reader| !nodes.contains(&reader.node));
         group.version += 1;
     }
 
@@ -523,6 +529,7 @@ impl Topology {
             }
             group.version += 1;
         }
+        self.remove_readers_on(node);
         self.fill_voters(roster);
         self.revision += 1;
     }
@@ -542,15 +549,22 @@ impl Topology {
         self.locations.remove(&node.0);
         self.draining.remove(&node.0);
         self.voters.remove(&node.0);
+        self.remove_readers_on(node);
         self.fill_voters(roster);
         self.revision += 1;
     }
 
     fn fill_voters(&mut self, roster: &Roster) {
-        for member in roster.nodes() {
-            if self.voters.len() < voters_wanted(roster.nodes().len()) {
+        let members: Vec<&Member> =
+            roster.nodes().iter().filter(|each| !self.is_edge(each.node_id())).collect();
+        for member in &members {
+            if self.voters.len() < voters_wanted(members.len()) {
                 self.voters.insert(member.id);
             }
+        }
+        if self.voters.is_empty() {
+            // Some node must keep the catalog, even if all are edges.
+            self.voters.extend(roster.nodes().first().map(|member| member.id));
         }
     }
 }

@@ -111,6 +111,8 @@ pub(crate) enum Change {
     RestartSplit(#[serde(with = "repr")] GroupId),
     Swap(super::SwapStep),
     Relocate(super::RelocationStep),
+    /// The nodes on which each group is to have readers.
+    Readers(#[serde(with = "repr")] Vec<(GroupId, Vec<NodeId>)>),
 }
 
 impl Update {

@@ -131,7 +131,7 @@ impl Groups {
     pub(crate) fn partitions_not_led_elsewhere(&self) -> impl Iterator<Item = (GroupId, &Partition)> {
         self.ids()
             .filter_map(|group| self.get(group))
-            .filter(|replica| replica.leads() || replica.view().leader.is_none())
+            .filter(|replica| replica.leads() || (replica.view().leader.is_none() && !replica.is_reader()))
             .filter_map(|replica| Some((replica.group(), replica.partition()?)))
     }
 

@@ -13,6 +13,8 @@ use crate::NodeOptions;
 
 /// The most that one gossip replica keeps of its recent deltas.
 const RECENT_BYTES_MAX: u64 = 4 << 20;
+/// The most entries that a member keeps for readers that are not connected to it.
+const BACKLOG_RESERVE_BYTES: u64 = 16 << 20;
 /// Bounds on the limit of one gossip replica's queue.
 const GOSSIP_QUEUE_BYTES: (u64, u64) = (128 << 10, 64 << 20);
 
@@ -33,6 +35,8 @@ pub(crate) struct Usage {
     pub(crate) duplicated: u64,
     /// The part of it that belongs to gossip repairs.
     pub(crate) repairing: u64,
+    /// The part of it that is entries kept for readers.
+    pub(crate) backlog: u64,
     /// Data that a snapshot too large for that will replace, and the part of it that was already dropped.
     pub(crate) outdated: u64,
     pub(crate) dropped: u64,
@@ -49,6 +53,7 @@ impl Usage {
         self.replaced = self.replaced - old.replaced + new.replaced;
         self.duplicated = self.duplicated - old.duplicated + new.duplicated;
         self.repairing = self.repairing - old.repairing + new.repairing;
+        self.backlog = self.backlog - old.backlog + new.backlog;
         self.outdated = self.outdated - old.outdated + new.outdated;
         self.dropped = self.dropped - old.dropped + new.dropped;
         self.replicas = self.replicas - old.replicas + new.replicas;
@@ -175,6 +180,14 @@ impl Memory {
     /// Whether this much more data may exist twice.
     pub(crate) fn may_duplicate(&self, bytes: u64) -> bool {
         self.usage.duplicated + self.admitted_bytes + bytes <= self.budget.snapshots
+    }
+
+    /// How large a backlog that has `own` bytes may be. It gets what its readers still need from the free part of the snapshots' share, and
+    /// a small reserve for readers that reconnect.
+    pub(crate) fn backlog_limit(&self, own: u64, needed: u64) -> u64 {
+        let share = self.budget.snapshots.min(self.budget.logs);
+        let reserve = (share / 4 / self.usage.replicas.max(1)).min(BACKLOG_RESERVE_BYTES);
+        needed.min(share.saturating_sub(self.usage.duplicated - own)).max(reserve)
     }
 
     /// Whether a gossip replica of this size may begin to receive a repair. One that is larger than the share has it alone.

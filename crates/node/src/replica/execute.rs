@@ -50,7 +50,8 @@ impl Replica {
     pub(crate) fn admission(&self, command: &Command, freshness: Freshness, env: &Env<'_>) -> Admission {
         let needs_entry = || command.spec().is_write() || self.needs_tick(command, freshness, env);
         if !self.leads() {
-            let serves = self.view.reader == Some(self.node) || self.is_relaxed(freshness);
+            let serves = (self.view.reader == Some(self.node) || self.is_relaxed(freshness))
+                && !self.may_miss_outcome(command);
             return if serves && !needs_entry() { Admission::Now } else { Admission::Elsewhere };
         }
         // Clients' writes are admitted because the other members have space, so they must wait for one of those to lead.
@@ -82,6 +83,7 @@ impl Replica {
     pub(crate) fn is_relaxed(&self, freshness: Freshness) -> bool {
         self.view.serves_stale
             && (freshness != Freshness::Policy || self.reads == ReadPolicy::Stale)
+            && !self.staleness.is_exceeded
             && !self.awaits_import()
             && (!self.is_bypassed || self.leads())
     }
@@ -100,6 +102,10 @@ impl Replica {
             {
                 ReadLevel::Linearizable
             }
+            (Freshness::After(Token { term, index }), _) if self.adapter.has_lost(term, index) => {
+                ReadLevel::Session { epoch: term, index }
+            }
+            _ if self.staleness.is_exceeded => self.barrier_level(),
             (Freshness::After(Token { term, index }), _) => ReadLevel::Session { epoch: term, index },
             _ if self.is_relaxed(freshness) => ReadLevel::Stale,
             (_, ReadPolicy::ReadIndex | ReadPolicy::Stale) => ReadLevel::Linearizable,
@@ -327,6 +333,7 @@ impl Replica {
                 }
                 return self.scripts.end(Outcome::Applied(value));
             }
+            Some(Pending::Probe { from, probe }) => return self.answer_probe(from, probe, env),
             Some(Pending::Maintenance) | None => return,
             Some(Pending::Read { .. }) => unreachable!("a read is never proposed"),
         };
@@ -414,7 +421,7 @@ impl Replica {
                 return env.notify(module, Notice::Done { group: self.group, tag, outcome });
             }
             Some(Pending::Scripts) => return self.scripts.end(outcome),
-            Some(Pending::Maintenance) | None => return,
+            Some(Pending::Maintenance | Pending::Probe { .. }) | None => return,
         };
         for (ticket, command) in reads {
             // If a later write of the stream entered the log, a retry might see it, and a redirect would send it again.

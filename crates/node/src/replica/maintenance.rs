@@ -174,7 +174,7 @@ impl Replica {
         match timer {
             ReplicaTimer::Protocol | ReplicaTimer::Adapter => self.step(Step::Timer, env),
             ReplicaTimer::Background => self.run_slice(env),
-            ReplicaTimer::Waiters | ReplicaTimer::Hold => {}
+            ReplicaTimer::Waiters | ReplicaTimer::Hold | ReplicaTimer::Readers => {}
             ReplicaTimer::Loan => self.on_loan_overdue(env),
             ReplicaTimer::Expiry => {
                 self.maintenance.expiry_timer_for_ms = None;
@@ -238,6 +238,7 @@ impl Replica {
             ReplicaTimer::Loan,
             ReplicaTimer::Waiters,
             ReplicaTimer::Hold,
+            ReplicaTimer::Readers,
         ] {
             env.shared.timers.cancel(TimerKey::Replica(self.group, timer));
         }

@@ -126,6 +126,11 @@ impl Replica {
         shared.memory.account(&old, &usage, &shared.options, shared.used_memory);
     }
 
+    /// The size of the readers' backlog at the last flush.
+    pub(super) fn backlog_usage(&self) -> u64 {
+        self.account.usage.backlog
+    }
+
     fn usage(&self, now_ns: u64) -> Usage {
         let mut usage = Usage { replicas: 1, ..self.snapshots.usage(self.view.log_bytes) };
         if let Some(tail) = self.adapter.tail() {
@@ -139,6 +144,8 @@ impl Replica {
             let own = state.usage(now_ns);
             usage = Usage { work: usage.work + own.work, replicas: 1, ..own };
         }
+        usage.backlog = self.shipping.bytes();
+        usage.duplicated += usage.backlog;
         usage.work += u64::from(self.marks.is_pending());
         if self.account.catch_up_work > 0 {
             // Room must be left for the checkpoint that follows.

@@ -22,6 +22,7 @@ mod maintenance;
 pub(crate) mod marks;
 mod memory;
 pub(crate) mod raft;
+mod readers;
 mod reads;
 mod redundant;
 mod reload;
@@ -44,7 +45,7 @@ use keypact_partitioning::Position;
 use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{Context, GroupId, Incarnation, Lsn, NodeId, RequestId};
 
-use crate::catalog::{Fences, GroupDescriptor, PlacementState, ReadPolicy, Replication, Span};
+use crate::catalog::{Feature, Fences, GroupDescriptor, PlacementState, ReadPolicy, Replication, Span};
 use crate::env::{Env, Shared};
 use crate::notices::{Module, Notice};
 use crate::{CATALOG, DEFAULT, NodeConfig};
@@ -59,7 +60,11 @@ use snapshots::Snapshots;
 
 /// Begins to build the protocol that the group's policy names.
 pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Recovering>, String> {
+    let reader = setup.descriptor.reader(setup.options.config.id);
     match setup.descriptor.policy.replication {
+        _ if reader.is_some_and(|reader| reader.generation == setup.generation) => {
+            readers::adapter::begin(setup, meta)
+        }
         Replication::Chain => chain::begin(setup, meta),
         Replication::LeaderFollower => leader_follower::begin(setup, meta),
         Replication::Raft => raft::begin(setup, meta),
@@ -145,6 +150,8 @@ pub(crate) struct Replica {
     applied_cost_ns: u64,
     waiters: waiters::Waiters,
     feed: feed::Feed,
+    shipping: readers::shipping::Shipping,
+    staleness: readers::staleness::Staleness,
 }
 
 impl Replica {
@@ -193,6 +200,8 @@ impl Replica {
             marks,
             waiters: waiters::Waiters::default(),
             feed: feed::Feed::default(),
+            shipping: readers::shipping::Shipping::default(),
+            staleness: readers::staleness::Staleness::default(),
         };
         replica.follow_voters();
         replica
@@ -321,7 +330,13 @@ impl Replica {
             self.span_revision = catalog.revision();
         }
         if self.descriptor.as_ref() != Some(descriptor) {
-            let descriptor = descriptor.clone();
+            let (descriptor, is_reader) = (descriptor.clone(), self.is_reader());
+            self.staleness.follow(&descriptor, is_reader);
+            self.shipping.is_enabled =
+                !descriptor.policy.readers().is_empty() && !is_reader && self.partition.exists();
+            if !self.shipping.is_enabled {
+                self.shipping.reset();
+            }
             self.drive(env, |adapter, fx| adapter.reconfigure(&descriptor, fx));
             self.descriptor = Some(descriptor);
             self.follow_voters();
@@ -333,6 +348,13 @@ impl Replica {
     }
 
     pub(crate) fn receive_raft(&mut self, from: NodeId, message: Message, env: &mut Env<'_>) {
+        // An edge node can be invited before the catalog knows what it is. One that never catches up is never given a vote.
+        if env.shared.options.location.is_edge()
+            && Feature::Regions.is_in(env.shared.peers.directory_version())
+            && self.raft().is_some_and(|raft| raft.seat().is_none() && raft.last().index == 0)
+        {
+            return;
+        }
         self.drive(env, |adapter, fx| as_raft(adapter).map(|raft| raft.receive(from, message, fx)));
     }
 
@@ -370,11 +392,14 @@ impl Replica {
         env: &mut Env<'_>,
         call: impl FnOnce(&mut dyn Adapter, &mut Effects<'_>) -> R,
     ) -> R {
-        let context = self.context(env.context);
+        let (context, delivered) = (self.context(env.context), self.output.deliveries.len());
         let mut fx =
             Effects { group: self.group, context, io: env.io, shared: env.shared, output: &mut self.output };
         let result = call(&mut *self.adapter, &mut fx);
         self.view = self.adapter.view();
+        if self.shipping.is_enabled {
+            self.extend_backlog(delivered);
+        }
         if self.reload.is_some() {
             self.view = self.without_service(self.view);
         }
@@ -419,6 +444,12 @@ impl Replica {
         self.serve_waiters(env);
         let has_resumed = self.advance_locks(env) | self.advance_hold(env);
         let has_proposed = self.maintain(env);
+        if self.shipping.is_enabled {
+            self.ship(env);
+        }
+        if self.staleness.is_measured {
+            self.measure_staleness(env);
+        }
         self.account_memory(env);
         if self.has_backlog() {
             self.lend_for_backlog(env);

@@ -31,6 +31,10 @@ impl Replica {
         }
     }
 
+    fn staleness_ns(&self, now_ns: u64) -> Option<u64> {
+        self.staleness.age_ns(now_ns).filter(|_| !self.leads()).or_else(|| self.adapter.staleness_ns(now_ns))
+    }
+
     fn stalled_ms(&self, shared: &Shared, now_ns: u64) -> u64 {
         let since_ns =
             self.behind_since_ns.filter(|_| self.adapter.own_state().is_none() && !self.is_working(now_ns));
@@ -100,7 +104,7 @@ impl Replica {
             applied: view.applied,
             lag: self.lag(&peers),
             stalled_ms: self.stalled_ms(shared, now_ns),
-            staleness_ms: self.adapter.staleness_ns(now_ns).map(|ns| ns / MS),
+            staleness_ms: self.staleness_ns(now_ns).map(|ns| ns / MS),
             keys: self.keys(),
             expires: match self.statistics() {
                 Some(statistics) => statistics.expires,

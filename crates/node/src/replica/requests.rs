@@ -7,11 +7,12 @@
 use std::collections::VecDeque;
 
 use keypact_data::Command;
-use keypact_protocol::RequestId;
+use keypact_protocol::{NodeId, RequestId};
 
 pub(crate) use crate::completion::{Completion, Ending, Origin, Ticket};
 use crate::env::Table;
 use crate::notices::Module;
+use crate::wire::readers::Probe;
 
 pub(super) type Read = (Ticket, Command);
 
@@ -25,6 +26,8 @@ pub(super) enum Pending {
     Read { read: Read, is_relaxed: bool },
     /// A proposal or read barrier of another module.
     Module { module: Module, tag: u64 },
+    /// The read barrier before the answer to a probe of staleness.
+    Probe { from: NodeId, probe: Probe },
     /// The last entry or the read barrier of a batch of scripts.
     Scripts,
     /// An entry that no client waits for: expiry, eviction, clock rebase, state hash, a part of staged effects.

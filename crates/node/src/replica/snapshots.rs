@@ -238,6 +238,9 @@ impl Replica {
         if to == self.node {
             return self.on_reload_chunk(chunk, env);
         }
+        if self.shipping.take_read(to) {
+            return self.ship_chunk(to, chunk, env);
+        }
         self.follow_transfer(to, chunk.as_ref(), env.now_ns());
         if chunk.as_ref().is_none_or(|chunk| chunk.last) {
             env.shared.budgets.end_snapshot(self.group, to);
@@ -293,6 +296,8 @@ impl Replica {
         partition.replace(*self.partition.take().expect("only log-based protocols send snapshots"));
         self.partition = Holding::Here(partition);
         self.abandon_listings(env);
+        self.shipping.reset();
+        self.staleness.forget();
     }
 
     pub(super) fn finish_install(&mut self, meta: Bytes, env: &mut Env<'_>) {

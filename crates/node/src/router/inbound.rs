@@ -104,12 +104,19 @@ impl Stream {
     fn start(&mut self, id: u64, received: Received, groups: &mut Groups, env: &mut Env<'_>) -> bool {
         let Received { command, conditions, at_ns, term } = received;
         let (group, place, origin) = (self.sender.key.group, self.next_place, Origin::Remote(id));
-        let (is_write, freshness) =
-            (command.spec().is_write(), conditions.after.map_or(Freshness::Policy, Freshness::After));
+        let is_write = command.spec().is_write();
+        let freshness = match conditions.after {
+            None => Freshness::Policy,
+            Some(Token { index: 0, .. }) => Freshness::Stale,
+            Some(token) => Freshness::After(token),
+        };
         let replica = groups.activate(group, env.shared).filter(|_| group != CATALOG && !self.is_refused);
-        let replica =
+        let mut replica =
             replica.filter(|replica| !is_write || term.is_none_or(|term| term == replica.view().term));
-        let admission = replica.as_ref().map(|replica| replica.admission(&command, freshness, env));
+        let admission = replica.as_mut().map(|replica| {
+            replica.check_staleness(env);
+            replica.admission(&command, freshness, env)
+        });
         let Some(replica) = replica.filter(|_| admission == Some(Admission::Now)) else {
             env.shared.counters.waits_for_room += u64::from(admission == Some(Admission::Backpressured));
             self.parked.insert(place, Received { command, conditions, at_ns, term });

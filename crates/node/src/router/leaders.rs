@@ -1,13 +1,15 @@
 //! Finds the node that serves a group.
 //!
 //! A local replica knows its leader. For other groups the router guesses, starting from the descriptor, and learns from redirects.
+//! Every gossip replica leads, so the first guess for such a group is the nearest.
 
 use keypact_protocol::{GroupId, NodeId};
 
-use crate::catalog::Feature;
+use crate::DEFAULT;
+use crate::catalog::{Feature, Placement, PlacementState};
 use crate::env::{Shared, Table};
 use crate::groups::Groups;
-use crate::{Catalog, DEFAULT};
+use crate::replica::keeps_own_state;
 
 /// Where commands are forwarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,11 +44,16 @@ impl Target {
     }
 }
 
+/// Whether it is the edge node of another site, and the round trip to its region in milliseconds.
+type Distance = (bool, u32);
+
 #[derive(Debug, Default)]
 pub(super) struct Leaders {
     /// The guess, and the leader that the descriptor named at the time.
     guesses: Table<GroupId, (NodeId, Option<NodeId>)>,
     revision: u64,
+    /// From this node to each member; empty in a cluster without regions.
+    distances: Table<NodeId, Distance>,
 }
 
 impl Leaders {
@@ -61,8 +68,29 @@ impl Leaders {
         let guess =
             self.guesses.get(&group).filter(|(_, named)| *named == descriptor.leader).map(|(node, _)| *node);
         let members = descriptor.replicas.iter().map(|placement| placement.node);
-        let mut candidates = guess.into_iter().chain(descriptor.leader).chain(members);
+        let nearest =
+            self.nearest(descriptor.replicas.iter().filter(|_| keeps_own_state(descriptor)), shared);
+        let mut candidates = guess.into_iter().chain(descriptor.leader).chain(nearest).chain(members);
         candidates.find(|node| shared.peers.is_alive(*node)).map(|node| (node, 0))
+    }
+
+    pub(super) fn distance(&self, node: NodeId) -> Distance {
+        self.distances.get(&node).copied().unwrap_or((false, u32::MAX))
+    }
+
+    /// The nearest live peer that has the data; `None` in a cluster without regions.
+    #[inline]
+    pub(super) fn nearest<'a>(
+        &self,
+        copies: impl Iterator<Item = &'a Placement>,
+        shared: &Shared,
+    ) -> Option<NodeId> {
+        if self.distances.is_empty() {
+            return None;
+        }
+        let serving =
+            copies.filter(|copy| copy.state != PlacementState::Joining && shared.peers.is_alive(copy.node));
+        serving.map(|copy| copy.node).min_by_key(|node| self.distance(*node))
     }
 
     /// `from` refused a command and named `leader`. If that is of no use, the next member is tried.
@@ -81,11 +109,27 @@ impl Leaders {
         }
     }
 
-    pub(super) fn follow_catalog(&mut self, catalog: &Catalog) {
-        if core::mem::replace(&mut self.revision, catalog.revision()) != catalog.revision() {
-            self.guesses.retain(|group, (node, _)| {
-                catalog.group(*group).is_some_and(|group| group.placement(*node).is_some())
-            });
+    pub(super) fn follow_catalog(&mut self, shared: &Shared) {
+        let (catalog, own) = (&shared.catalog, shared.options.location.region());
+        if !self.distances.is_empty() {
+            // A nearer gossip replica may serve again.
+            self.guesses.retain(|group, _| !catalog.group(*group).is_some_and(keeps_own_state));
         }
+        if core::mem::replace(&mut self.revision, catalog.revision()) == catalog.revision() {
+            return;
+        }
+        self.guesses.retain(|group, (node, _)| {
+            catalog.group(*group).is_some_and(|group| group.placement(*node).is_some())
+        });
+        let distance = |node: NodeId| {
+            let region = catalog.region_of(node);
+            (
+                catalog.is_edge(node) && region != own,
+                catalog.region_round_trip_ms(own, region).unwrap_or(u32::MAX),
+            )
+        };
+        let members = if catalog.topology().has_regions() { catalog.nodes() } else { &[] };
+        self.distances =
+            members.iter().map(|member| (member.node_id(), distance(member.node_id()))).collect();
     }
 }

@@ -299,7 +299,7 @@ impl Router {
 
     /// A leader, a peer or the partition map changed.
     pub(crate) fn on_routes_changed(&mut self, groups: &mut Groups, env: &mut Env<'_>) {
-        self.common.leaders.follow_catalog(&env.shared.catalog);
+        self.common.leaders.follow_catalog(env.shared);
         self.for_each_busy(groups, env, &|connection, scope| connection.on_routes_changed(scope));
     }
 

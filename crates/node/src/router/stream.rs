@@ -6,6 +6,7 @@
 
 mod deadlines;
 mod resend;
+mod target;
 mod tracking;
 
 use std::collections::VecDeque;
@@ -207,6 +208,7 @@ impl Stream {
         };
         let (header, freshness) = (request.header, self.freshness(replica.read_policy(), queue));
         let leads = replica.leads();
+        replica.check_staleness(scope.env);
         let admission = match replica.admission(&request.command, freshness, scope.env) {
             _ if header.needs_leader && !leads => Admission::Elsewhere,
             // The leader can answer it without waiting for the replies to the commands before it.
@@ -318,11 +320,8 @@ impl Stream {
             queue.reroute(group, request, false, scope.env);
             return None;
         }
-        let target = scope.common.leaders.leader(group, scope.groups, shared).and_then(|(leader, term)| {
-            let is_at_leader =
-                !self.sent.is_empty() && self.route.is_some_and(|route| route.target.node == leader);
-            Target::of(reader.filter(|_| !is_at_leader).unwrap_or(leader), term, group, scope.groups, shared)
-        });
+        let nearest = descriptor.and_then(|descriptor| self.nearest_copy(descriptor, &request, queue, scope));
+        let target = self.target(nearest, reader, scope);
         let Some(target) = target
             .filter(|target| self.local.is_empty() && !self.backs_off(target.node, target.term, scope.env))
         else {
@@ -330,8 +329,8 @@ impl Stream {
         };
         let is_relaxed = descriptor
             .is_some_and(|descriptor| self.freshness(descriptor.policy.reads, queue) != Freshness::Policy);
-        let conditions =
-            Conditions { revision: queue.revision, after: self.last_write().filter(|_| is_relaxed) };
+        let after = self.last_write().or(nearest.map(|_| Token::default())).filter(|_| is_relaxed);
+        let conditions = Conditions { revision: queue.revision, after };
         let envelope = self.envelope(&request, queue, scope.env);
         let has_envelope = envelope.is_some();
         let route = match &mut self.route {

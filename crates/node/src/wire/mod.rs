@@ -7,6 +7,7 @@ pub(crate) mod blob;
 pub(crate) mod message;
 pub(crate) mod overlay;
 pub(crate) mod parts;
+pub(crate) mod readers;
 pub(crate) mod resp_value;
 pub(crate) mod session;
 pub(crate) mod tracking;
@@ -29,6 +30,7 @@ const PART: u8 = 10;
 const DRIVER: u8 = 11;
 const OVERLAY: u8 = 12;
 const CAPACITY: u8 = 16;
+const READER: u8 = 20;
 
 /// A message between nodes. Its first encoded byte is below 64.
 #[derive(Clone, Debug)]
@@ -157,6 +159,10 @@ pub(crate) enum Frame {
         token: Option<Token>,
         reply: ForwardReply,
     },
+    Reader {
+        group: GroupId,
+        frame: readers::ReaderFrame,
+    },
     Part(parts::Part),
     Driver(Bytes),
     Overlay(overlay::OverlayFrame),
@@ -245,6 +251,10 @@ impl Wire for PeerFrame {
                 encode_head(&(REPLY, group.0, token), out);
                 message::encode_reply(reply, value::encode, out);
             }
+            Frame::Reader { group, frame } => {
+                encode_head(&(READER, group.0, &frame.message), out);
+                out.extend_from_slice(&frame.payload);
+            }
             Frame::Driver(payload) => {
                 out.push(DRIVER);
                 out.extend_from_slice(payload);
@@ -284,6 +294,13 @@ impl Wire for PeerFrame {
                     group: GroupId(group),
                     token,
                     reply: message::decode_reply(bytes, value::decode)?,
+                }
+            }
+            READER => {
+                let (group, message) = take_head(&mut bytes)?;
+                Frame::Reader {
+                    group: GroupId(group),
+                    frame: readers::ReaderFrame { message, payload: bytes },
                 }
             }
             DRIVER => Frame::Driver(bytes),

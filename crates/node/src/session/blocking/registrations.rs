@@ -78,7 +78,9 @@ impl Registrations {
         }
         // A node without a replica finds a new leader by routing a write. An attempt would overtake older waiters.
         for group in lost {
-            if cx.view(group).is_none() {
+            if cx.view(group).is_none()
+                || cx.catalog().group(group).is_some_and(|it| it.reader(cx.id()).is_some())
+            {
                 cx.submit(group, tag::BLOCKING, entry::unwatch(0));
             }
         }

@@ -1,0 +1,274 @@
+//! The members' side: every member keeps a backlog, and the leader sends it, or its checkpoint, to the readers that pull.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_log::CheckpointMeta;
+use keypact_protocol::{NodeId, SnapshotChunk, SnapshotRead};
+
+use super::backlog::Backlog;
+use crate::Traffic;
+use crate::budgets::{CHUNK_BYTES, move_throttle};
+use crate::env::{Env, MS};
+use crate::replica::Replica;
+use crate::wire::Token;
+use crate::wire::readers::{ChunkHead, Pull, ReaderFrame, ReaderMessage, Sent, Status};
+
+/// The most unacknowledged data per reader: 40 MiB a second at a round trip of 400 ms.
+const WINDOW_BYTES: u64 = 16 << 20;
+/// Chunks wait in the reader's memory until they are on its disk.
+pub(super) const WINDOW_CHUNKS: u32 = ((8 << 20) / CHUNK_BYTES) as u32;
+/// Nothing is sent to a reader while this much is queued for its node, whose replies share the connection.
+const QUEUED_BYTES_MAX: usize = 2 << 20;
+/// The pause after a full queue, or while other snapshots have their turn.
+const RETRY_NS: u64 = 10 * MS;
+/// A reader that has not pulled for this long is forgotten.
+const SILENCE_NS: u64 = 10_000 * MS;
+/// The pause between checkpoints for one reader doubles within these bounds, in case it can never catch up.
+const CHECKPOINT_GAP_NS: (u64, u64) = (250 * MS, 60_000 * MS);
+
+#[derive(Debug)]
+struct Subscription {
+    pull: Pull,
+    heard_ns: u64,
+    owes_status: bool,
+    sent: Sent,
+    has_last_chunk: bool,
+    /// The backlog keeps the entries after this index, as far as memory allows.
+    needed_after: u64,
+    next_read_ns: u64,
+    checkpoint_gap_ns: u64,
+}
+
+impl Subscription {
+    /// Chooses between entries and a snapshot. Returns whether there may be something to send.
+    fn choose_source(&mut self, backlog: &Backlog) -> bool {
+        let Pull { last, snapshot, .. } = self.pull;
+        let first_kept = backlog.segment_after(0).map_or(backlog.last(), |first| first.previous).index;
+        let sent = match self.sent {
+            Sent::Entries(index) if index.max(last.index) >= first_kept => {
+                Sent::Entries(index.max(last.index))
+            }
+            _ if backlog.continues(last) => Sent::Entries(last.index),
+            Sent::Chunks(position, _) if position > last => self.sent,
+            _ => snapshot.map_or(Sent::Nothing, |(position, count)| Sent::Chunks(position, count)),
+        };
+        self.has_last_chunk &= sent == self.sent;
+        self.sent = sent;
+        self.needed_after = match sent {
+            Sent::Entries(_) => last.index,
+            Sent::Chunks(position, _) => position.index,
+            Sent::Nothing => self.needed_after,
+        };
+        // A reader may be ahead of a new leader for a moment, and of a deposed one for good.
+        last < backlog.last() && !self.pull.is_paused
+    }
+
+    fn next_chunk(&self) -> Option<u32> {
+        let Sent::Chunks(position, count) = self.sent else { return Some(0) };
+        let written = self.pull.snapshot.filter(|(of, _)| *of == position).map_or(0, |(_, written)| written);
+        (!self.has_last_chunk && count < written.saturating_add(WINDOW_CHUNKS)).then_some(count)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(in crate::replica) struct Shipping {
+    /// Whether this is a member of a group whose policy names readers.
+    pub(in crate::replica) is_enabled: bool,
+    backlog: Option<Backlog>,
+    subscriptions: BTreeMap<NodeId, Subscription>,
+    /// The readers for which a chunk is being read.
+    reading: BTreeSet<NodeId>,
+}
+
+impl Shipping {
+    pub(in crate::replica) fn bytes(&self) -> u64 {
+        self.backlog.as_ref().map_or(0, Backlog::bytes)
+    }
+
+    /// The backlog no longer leads up to the replica's state.
+    pub(in crate::replica) fn reset(&mut self) {
+        self.backlog = None;
+        self.subscriptions.clear();
+    }
+
+    /// Whether the chunk that was read for this node is for its reader.
+    pub(in crate::replica) fn take_read(&mut self, to: NodeId) -> bool {
+        self.reading.remove(&to)
+    }
+}
+
+impl Replica {
+    /// Adds the deliveries from this place in the queue on to the backlog.
+    pub(in crate::replica) fn extend_backlog(&mut self, first: usize) {
+        let (Some(tail), shipping) = (self.adapter.tail(), &mut self.shipping) else { return };
+        for delivery in self.output.deliveries.iter().skip(first) {
+            let index = delivery.index - 1;
+            let previous = tail.term_at(index).map(|term| Token { term, index });
+            if shipping.backlog.as_ref().is_some_and(|backlog| Some(backlog.last()) != previous) {
+                shipping.reset();
+            }
+            if let Some((previous, slot)) = previous.zip(tail.slot(delivery.index)) {
+                shipping.backlog.get_or_insert_with(|| Backlog::after(previous)).push(&slot.entry);
+            }
+        }
+    }
+
+    pub(super) fn on_pull(&mut self, from: NodeId, pull: Pull, env: &mut Env<'_>) {
+        if !self.ships_to(from) {
+            return self.send_status(from, pull.stream, Sent::Nothing, env);
+        }
+        let (heard_ns, needed_after) = (env.now_ns(), self.applied_index());
+        let subscription = self.shipping.subscriptions.entry(from).or_insert(Subscription {
+            pull,
+            heard_ns,
+            owes_status: true,
+            sent: Sent::Nothing,
+            has_last_chunk: false,
+            needed_after,
+            next_read_ns: 0,
+            checkpoint_gap_ns: CHECKPOINT_GAP_NS.0,
+        });
+        if subscription.pull.stream != pull.stream {
+            (subscription.sent, subscription.has_last_chunk) = (Sent::Nothing, false);
+        }
+        (subscription.pull, subscription.heard_ns, subscription.owes_status) = (pull, heard_ns, true);
+    }
+
+    /// Only the catalog decides who gets a copy.
+    fn ships_to(&self, node: NodeId) -> bool {
+        let is_placed = self.descriptor.as_ref().is_some_and(|group| group.reader(node).is_some());
+        is_placed && self.shipping.is_enabled && self.leads()
+    }
+
+    fn send_status(&self, to: NodeId, stream: u64, sent: Sent, env: &mut Env<'_>) {
+        let (leader, term, commit) = (self.view.leader.map(|node| node.0), self.view.term, self.view.commit);
+        let status = ReaderMessage::Status(Status { stream, leader, term, commit, sent });
+        self.send_reader_frame(to, Traffic::Bulk, status.into(), env);
+    }
+
+    /// Sends what the readers lack, and trims the backlog. Called in a flush.
+    pub(in crate::replica) fn ship(&mut self, env: &mut Env<'_>) {
+        let Some(mut backlog) = self.shipping.backlog.take().or_else(|| self.empty_backlog()) else { return };
+        backlog.seal();
+        let mut subscriptions = core::mem::take(&mut self.shipping.subscriptions);
+        subscriptions.retain(|&to, subscription| {
+            if !self.ships_to(to) || env.now_ns() > subscription.heard_ns + SILENCE_NS {
+                self.send_status(to, subscription.pull.stream, Sent::Nothing, env);
+                return false;
+            }
+            if subscription.choose_source(&backlog) {
+                self.send_entries(to, subscription, &backlog, env);
+                self.read_chunk(to, subscription, env);
+            }
+            if core::mem::take(&mut subscription.owes_status) {
+                self.send_status(to, subscription.pull.stream, subscription.sent, env);
+            }
+            true
+        });
+        let needed = subscriptions.values().map(|each| backlog.bytes_after(each.needed_after)).max();
+        backlog.trim(env.shared.memory.backlog_limit(self.backlog_usage(), needed.unwrap_or(0)));
+        (self.shipping.backlog, self.shipping.subscriptions) = (Some(backlog), subscriptions);
+    }
+
+    fn empty_backlog(&self) -> Option<Backlog> {
+        let index = self.delivered_state().filter(|_| !self.is_installing())?.applied_index();
+        Some(Backlog::after(Token { term: self.adapter.tail()?.term_at(index)?, index }))
+    }
+
+    fn send_entries(
+        &self,
+        to: NodeId,
+        subscription: &mut Subscription,
+        backlog: &Backlog,
+        env: &mut Env<'_>,
+    ) {
+        let Sent::Entries(sent) = &mut subscription.sent else { return };
+        let unacknowledged = backlog.bytes_after(subscription.pull.last.index);
+        while let Some(segment) = backlog.segment_after(*sent) {
+            if unacknowledged - backlog.bytes_after(*sent) >= WINDOW_BYTES {
+                return;
+            }
+            if env.io.queued_bytes(to) >= QUEUED_BYTES_MAX {
+                return self.flush_no_later(env.now_ns() + RETRY_NS, env);
+            }
+            let message = ReaderMessage::Entries { previous: segment.previous };
+            let frame = ReaderFrame { message, payload: segment.bytes.clone() };
+            self.send_reader_frame(to, Traffic::Bulk, frame, env);
+            *sent = segment.last.index;
+        }
+        subscription.checkpoint_gap_ns = CHECKPOINT_GAP_NS.0;
+    }
+
+    fn read_chunk(&mut self, to: NodeId, subscription: &Subscription, env: &mut Env<'_>) {
+        let is_busy = matches!(subscription.sent, Sent::Entries(_)) || self.shipping.reading.contains(&to);
+        let Some(chunk) = subscription.next_chunk().filter(|_| !is_busy) else { return };
+        let now_ns = env.now_ns();
+        // The checkpoint in progress would replace the one that the transfer begins with.
+        if (chunk == 0 && self.is_checkpointing())
+            || now_ns < subscription.next_read_ns
+            || env.io.queued_bytes(to) >= QUEUED_BYTES_MAX
+            || !env.shared.budgets.may_send_snapshot(self.group, to, now_ns)
+        {
+            return self.flush_no_later(subscription.next_read_ns.max(now_ns + RETRY_NS), env);
+        }
+        self.shipping.reading.insert(to);
+        move_throttle::read(self.group, SnapshotRead { to, chunk }, env);
+    }
+
+    /// Sends a chunk, or starts over if the checkpoint is of no use to the reader.
+    pub(in crate::replica) fn ship_chunk(
+        &mut self,
+        to: NodeId,
+        chunk: Option<SnapshotChunk>,
+        env: &mut Env<'_>,
+    ) {
+        let applied = self.applied_index();
+        let Shipping { backlog: Some(backlog), subscriptions, .. } = &mut self.shipping else { return };
+        let Some(subscription) = subscriptions.get_mut(&to) else { return };
+        let (expected, number) = match subscription.sent {
+            Sent::Entries(_) => return,
+            Sent::Chunks(position, count) => (Some(position), count),
+            Sent::Nothing => (None, 0),
+        };
+        if chunk.as_ref().is_some_and(|chunk| chunk.chunk != number) {
+            return;
+        }
+        backlog.seal();
+        let meta = chunk.as_ref().and_then(|chunk| CheckpointMeta::decode(&chunk.meta)).filter(|meta| {
+            let position = Token::from(meta.position);
+            expected.map_or(backlog.continues(position), |expected| expected == position)
+                && position > subscription.pull.last
+        });
+        let Some((chunk, meta)) = chunk.zip(meta) else {
+            (subscription.sent, subscription.pull.snapshot) = (Sent::Nothing, None);
+            env.shared.budgets.end_snapshot(self.group, to);
+            if expected.is_none() {
+                let gap_ns = subscription.checkpoint_gap_ns;
+                subscription.checkpoint_gap_ns = (2 * gap_ns).min(CHECKPOINT_GAP_NS.1);
+                (subscription.needed_after, subscription.next_read_ns) = (applied, env.now_ns() + gap_ns);
+                self.compact(env);
+            }
+            return;
+        };
+        let head = ChunkHead {
+            position: meta.position.into(),
+            stamp_ms: meta.stamp_ms,
+            number,
+            is_last: chunk.last,
+        };
+        (subscription.sent, subscription.has_last_chunk) =
+            (Sent::Chunks(head.position, number + 1), chunk.last);
+        if number == 0 {
+            env.log_group(
+                "snapshot",
+                self.group,
+                format_args!("sending a snapshot to the reader on node {}", to.0),
+            );
+        }
+        if chunk.last {
+            env.shared.budgets.end_snapshot(self.group, to);
+        }
+        let frame = ReaderFrame { message: ReaderMessage::Chunk(head), payload: chunk.bytes };
+        self.send_reader_frame(to, Traffic::Bulk, frame, env);
+    }
+}

@@ -1,0 +1,61 @@
+//! Chooses the node that a command is forwarded to.
+
+use keypact_protocol::NodeId;
+
+use super::Stream;
+use crate::catalog::{GroupDescriptor, ReadPolicy, Replication};
+use crate::router::Scope;
+use crate::router::leaders::Target;
+use crate::router::queue::{Queue, Request};
+
+impl Stream {
+    /// The replica that is nearer than the leader, for a read that any replica may answer.
+    #[inline]
+    pub(super) fn nearest_copy(
+        &self,
+        group: &GroupDescriptor,
+        request: &Request,
+        queue: &Queue,
+        scope: &Scope<'_, '_>,
+    ) -> Option<NodeId> {
+        let (header, shared, leaders) = (&request.header, &*scope.env.shared, &scope.common.leaders);
+        let is_stale = queue.is_read_only || group.policy.reads == ReadPolicy::Stale;
+        // If the local replica is too stale, others of its kind probably are.
+        if !(is_stale || group.policy.reads == ReadPolicy::Any)
+            || header.is_write
+            || header.needs_leader
+            || group.policy.replication == Replication::Gossip
+            || scope.groups.get(group.id).is_some()
+        {
+            return None;
+        }
+        let nearest = leaders
+            .nearest(group.replicas.iter().chain(group.readers.iter().filter(|_| is_stale)), shared)?;
+        let leader = leaders.leader(group.id, scope.groups, shared);
+        leader
+            .is_none_or(|(leader, _)| leaders.distance(nearest) < leaders.distance(leader))
+            .then_some(nearest)
+    }
+
+    /// `nearest`, or else a chain's `tail`, or else the leader. A read behind commands at the leader follows them there.
+    #[inline]
+    pub(super) fn target(
+        &self,
+        nearest: Option<NodeId>,
+        tail: Option<NodeId>,
+        scope: &Scope<'_, '_>,
+    ) -> Option<Target> {
+        let (group, shared) = (self.group, &*scope.env.shared);
+        let (leader, term) =
+            scope.common.leaders.leader(group, scope.groups, shared).or(nearest.zip(Some(0)))?;
+        let is_at_leader =
+            !self.sent.is_empty() && self.route.is_some_and(|route| route.target.node == leader);
+        Target::of(
+            nearest.or(tail).filter(|_| !is_at_leader).unwrap_or(leader),
+            term,
+            group,
+            scope.groups,
+            shared,
+        )
+    }
+}

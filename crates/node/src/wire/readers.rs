@@ -1,0 +1,90 @@
+//! Messages between a group's leader and the replicas that serve its stale reads. Variants are encoded by position: only append.
+
+use bytes::Bytes;
+use keypact_log::Position;
+use serde::{Deserialize, Serialize};
+
+use super::Token;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum ReaderMessage {
+    Pull(Pull),
+    /// The answer to a pull. It follows what was sent before, so the reader can tell whether any of that was lost.
+    Status(Status),
+    /// The payload is committed entries, which follow `previous`.
+    Entries {
+        previous: Token,
+    },
+    /// The payload is a chunk of the leader's checkpoint.
+    Chunk(ChunkHead),
+    Probe(Probe),
+    /// Every write that was acknowledged before the probe was sent is at or before this position.
+    Fresh(Probe, Token),
+}
+
+/// Opens a stream, or acknowledges its data.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Pull {
+    /// A new number makes the leader send again whatever this pull does not acknowledge.
+    pub(crate) stream: u64,
+    pub(crate) last: Token,
+    /// The position of the snapshot being received, and the number of its chunks that are on disk.
+    pub(crate) snapshot: Option<(Token, u32)>,
+    /// The reader has no memory or disk space for more.
+    pub(crate) is_paused: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Status {
+    pub(crate) stream: u64,
+    pub(crate) leader: Option<u64>,
+    pub(crate) term: u64,
+    pub(crate) commit: u64,
+    pub(crate) sent: Sent,
+}
+
+/// How far the leader has got with a stream.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Sent {
+    Nothing,
+    /// Up to this index.
+    Entries(u64),
+    /// This many chunks of the checkpoint at this position.
+    Chunks(Token, u32),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ChunkHead {
+    pub(crate) position: Token,
+    pub(crate) stamp_ms: u64,
+    pub(crate) number: u32,
+    pub(crate) is_last: bool,
+}
+
+/// Asks the leader how far a replica must have applied the log to be up to date.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Probe {
+    /// The sender's process and its monotonic clock.
+    pub(crate) boot_id: u64,
+    pub(crate) asked_ns: u64,
+    /// Reads will rely on the answer, so the leader must confirm that it still leads.
+    pub(crate) is_binding: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ReaderFrame {
+    pub(crate) message: ReaderMessage,
+    pub(crate) payload: Bytes,
+}
+
+impl From<ReaderMessage> for ReaderFrame {
+    fn from(message: ReaderMessage) -> ReaderFrame {
+        ReaderFrame { message, payload: Bytes::new() }
+    }
+}
+
+impl From<Position> for Token {
+    fn from(Position { term, index }: Position) -> Token {
+        Token { term, index }
+    }
+}
