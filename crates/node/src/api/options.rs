@@ -50,7 +50,7 @@ pub struct NodeOptions {
     pub move_bytes_per_second: u64,
     /// In a cluster with more groups than this, chain, leader-follower and gossip groups quiesce too, after twice that time.
     pub quiesce_all_above_groups: usize,
-    /// The node's zone and host, for replica placement.
+    /// The node's region, zone and host, for replica placement.
     pub location: Location,
     /// The policy of keyspace `default`, used when the cluster is founded.
     pub default_policy: Option<Policy>,
@@ -140,6 +140,11 @@ impl NodeOptions {
                 "the command timeout must be between 1 ms and two hours",
             ),
             (self.move_bytes_per_second >= 1 << 20, "move_bytes_per_second must be at least 1 MiB"),
+            (
+                Feature::Regions.is_in(self.highest_version)
+                    || self.default_policy.as_ref().is_none_or(|policy| policy.geography().is_empty()),
+                "a default policy that names regions needs cluster version 3",
+            ),
             (self.log_segment_bytes > 0, "log_segment_bytes must be at least 1"),
         ];
         checks.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, what)| Err(ConfigError { what }))

@@ -7,9 +7,10 @@ use keypact_resp::Value;
 use super::reply::{map, text};
 use crate::catalog::{Atomicity, Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication};
 
-pub(super) fn contract(name: &str, policy: &Policy, replicas: usize) -> Value {
+pub(super) fn contract(name: &str, policy: &Policy, replicas: usize, region_loss: Option<Value>) -> Value {
     let mut fields = vec![("keyspace", text(name)), ("replication", text(policy.replication.name()))];
     fields.extend(clauses(policy, replicas));
+    fields.extend(region_loss.map(|clause| ("region_loss", clause)));
     fields.push(("refused", text(refused_commands(policy).join(" "))));
     map(fields)
 }
@@ -18,7 +19,7 @@ pub(super) fn contract(name: &str, policy: &Policy, replicas: usize) -> Value {
 pub(super) fn clauses(policy: &Policy, replicas: usize) -> Vec<(&'static str, Value)> {
     let mut fields = vec![
         ("acknowledgement", text(acknowledgement(policy, replicas))),
-        ("reads", text(reads(policy))),
+        ("reads", text(reads(policy).to_owned() + &super::region_loss::stale_reads(policy))),
         ("loss", text(loss(policy, replicas))),
         ("network_partition", text(network_partition(policy, replicas))),
         ("atomicity", text(atomicity(policy))),
@@ -94,6 +95,9 @@ fn reads(policy: &Policy) -> &'static str {
         }
         ReadPolicy::Local => {
             "At one replica: a read may miss writes taken by other replicas. Replicas converge once they can reach each other."
+        }
+        ReadPolicy::Stale if policy.max_staleness_ms().is_some() => {
+            "At any replica: a read may miss acknowledged writes."
         }
         ReadPolicy::Stale => {
             "At any replica: a read may miss acknowledged writes, without bound while that replica is cut off."

@@ -6,13 +6,13 @@ use keypact_resp::Value;
 
 use super::contract::{clauses, durability, refused_commands};
 use super::reply::{map, text};
-use crate::catalog::{Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication};
+use crate::catalog::{Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication, Survive};
 
 /// A policy as it is applied, and the replicas of each partition.
 type Terms<'a> = (&'a Policy, usize);
 
 /// Every guarantee that some policy gives, and whether this one does.
-fn guarantees((policy, replicas): Terms<'_>) -> [(&'static str, bool); 14] {
+fn guarantees((policy, replicas): Terms<'_>) -> [(&'static str, bool); 17] {
     let has_log = policy.replication != Replication::Gossip;
     let is_range = policy.partitioning == Partitioning::Range;
     let is_whole = has_log && !is_range && policy.partitions == 1;
@@ -49,6 +49,9 @@ fn guarantees((policy, replicas): Terms<'_>) -> [(&'static str, bool); 14] {
         ("KEYRANGE lists keys in order.", is_range),
         ("Every replica accepts writes during a network partition.", !has_log && policy.acks == 0),
         ("No key is evicted.", policy.eviction == Eviction::NoEviction),
+        ("Writes continue after the loss of any one region.", policy.survive() == Some(Survive::Region)),
+        ("Copies are stored only in the regions named.", !policy.regions().is_empty()),
+        ("The age of a stale read is bounded.", policy.max_staleness_ms().is_some()),
     ]
 }
 

@@ -75,6 +75,14 @@ fn summary(cx: &Services<'_>, board: &Board, keyspace: &KeyspaceDescriptor) -> V
         fields.push(("splitload", integer(policy.split_load)));
     }
     fields.extend(keyspace_fields(cx, board, keyspace));
+    let list = |regions: &[String]| Value::Array(regions.iter().map(text).collect());
+    fields.extend([
+        ("home", policy.home().map_or(Value::Null, text)),
+        ("regions", list(policy.regions())),
+        ("survive", policy.survive().map_or(Value::Null, |survive| text(survive.name()))),
+        ("readers", list(policy.readers())),
+        ("maxstaleness", optional(policy.max_staleness_ms())),
+    ]);
     fields
 }
 
@@ -98,12 +106,17 @@ pub(super) fn info(
     fields.push(("bytes", optional(freshest().map(|status| Some(status?.bytes)).sum())));
     fields.push((
         "layout",
-        Value::Array(groups.enumerate().map(|(index, group)| partition(index, group, statuses)).collect()),
+        Value::Array(
+            groups
+                .enumerate()
+                .map(|(index, group)| partition(cx.catalog(), index, group, statuses))
+                .collect(),
+        ),
     ));
     map(fields)
 }
 
-fn partition(index: usize, group: &GroupDescriptor, statuses: &Statuses) -> Value {
+fn partition(catalog: &Catalog, index: usize, group: &GroupDescriptor, statuses: &Statuses) -> Value {
     let (start, end) = match &group.span {
         Span::Slots { start, end } => (integer(*start), integer(*end)),
         Span::Range { start, end } => (bound(start), end.as_ref().map_or(Value::Null, bound)),
@@ -122,7 +135,7 @@ fn partition(index: usize, group: &GroupDescriptor, statuses: &Statuses) -> Valu
         (
             "replicas",
             Value::Array(
-                group.replicas.iter().map(|placement| replica(group, placement, statuses)).collect(),
+                group.copies().map(|placement| replica(catalog, group, placement, statuses)).collect(),
             ),
         ),
     ])
@@ -135,7 +148,7 @@ fn bound(key: &RangeKey) -> Value {
     }
 }
 
-fn replica(group: &GroupDescriptor, placement: &Placement, statuses: &Statuses) -> Value {
+fn replica(catalog: &Catalog, group: &GroupDescriptor, placement: &Placement, statuses: &Statuses) -> Value {
     let status = statuses.replica(group.id, placement.node);
     let lag = match group.policy.replication {
         Replication::Gossip => statuses.missing_events(group.id, placement.node),
@@ -156,5 +169,7 @@ fn replica(group: &GroupDescriptor, placement: &Placement, statuses: &Statuses) 
         ("staleness_ms", optional(status.and_then(|status| status.staleness_ms))),
         ("keys", optional(status.map(|status| status.keys))),
         ("position", optional(status.and_then(|status| status.chain_position))),
+        ("region", text(catalog.region_of(placement.node))),
+        ("reader", Value::Boolean(group.reader(placement.node).is_some())),
     ])
 }

@@ -16,6 +16,7 @@ pub(crate) mod members;
 mod message;
 mod placement;
 mod reconfigure;
+mod region_loss;
 mod relocation;
 mod reply;
 mod requests;
@@ -358,7 +359,7 @@ fn answer(cx: &Services<'_>, board: &Board, command: &Command, statuses: &Status
         "keyspace|contract" => {
             let keyspace = info::find_keyspace(cx.catalog(), argument)?;
             let (policy, replicas) = info::effective_policy(cx, keyspace);
-            contract::contract(&keyspace.name, &policy, replicas)
+            contract::contract(&keyspace.name, &policy, replicas, region_loss::clause(cx, keyspace))
         }
         other => unreachable!("{other} goes to the catalog's leader"),
     })

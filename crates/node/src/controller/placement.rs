@@ -1,16 +1,18 @@
 //! Chooses the nodes of each partition.
 //!
-//! A candidate is ranked by whether it is alive, then by how many of the partition's replicas share its host, then its zone, and last by
-//! load: replicas of the same keyspace first, then all replicas. In a ring-partitioned keyspace the ring's order replaces load.
+//! A candidate is ranked by its [region](regions) and whether it is alive, then by how many of the partition's replicas share its host, then
+//! its zone, and last by load: replicas of the same keyspace first, then all replicas. In a ring-partitioned keyspace the ring's order replaces load.
+
+mod regions;
 
 use std::collections::BTreeMap;
 
 use keypact_partitioning::ring::{Point, Ring, RingConfig};
-use keypact_protocol::{GroupId, NodeId, Wire};
+use keypact_protocol::{Bug, GroupId, NodeId, Wire};
 
 use crate::catalog::{
     Catalog, Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Layout, Location, Partitioning,
-    PlacementState, Policy, Replication, System, voters_wanted,
+    PlacementState, Policy, REPLICAS_MAX, Replication, Survive, System, voters_wanted,
 };
 use crate::{DEFAULT, Member};
 
@@ -43,6 +45,7 @@ impl Load {
 #[derive(Debug)]
 struct Candidate {
     id: NodeId,
+    location: Location,
     zone: usize,
     host: usize,
     is_alive: bool,
@@ -55,6 +58,9 @@ struct Candidate {
 struct Partition {
     nodes: Vec<usize>,
     wanted: usize,
+    policy: Policy,
+    /// Gossip replicas that `wanted` does not count.
+    extra: Vec<NodeId>,
     /// Nodes that are giving this partition up, and cannot take it until they have.
     barred: Vec<usize>,
     /// A rank for each candidate, which replaces its load. On a ring, the distance from the partition's point.
@@ -69,6 +75,7 @@ pub(super) struct Planner<'a> {
     /// By id.
     candidates: Vec<Candidate>,
     tokens: Vec<(Point, usize)>,
+    has_regions: bool,
 }
 
 /// The host that a node counts as being on.
@@ -77,9 +84,9 @@ pub(super) fn host_of<'a>(member: &'a Member, location: Option<&'a Location>) ->
     configured.unwrap_or_else(|| member.peer.rsplit_once(':').map_or(member.peer.as_str(), |(host, _)| host))
 }
 
-/// Whether the controller spreads this group's leadership. That of group 2 belongs to `keypact node transfer`.
+/// Whether the controller spreads this group's leadership. That of group 2 belongs to `keypact node transfer`, unless it has a home.
 pub(super) fn has_movable_leader(group: &GroupDescriptor) -> bool {
-    group.id != DEFAULT && group.policy.replication != Replication::Gossip
+    (group.id != DEFAULT || group.policy.home().is_some()) && group.policy.replication != Replication::Gossip
 }
 
 /// The nodes of a group once its running and queued moves have ended.
@@ -111,11 +118,13 @@ impl<'a> Planner<'a> {
     ) -> Planner<'a> {
         let (mut zones, mut hosts) = (BTreeMap::new(), BTreeMap::new());
         let candidates = members.iter().enumerate().map(|(index, &(member, location))| {
-            let zone = *zones.entry(location.map_or("", Location::zone)).or_insert(index);
+            let zone =
+                *zones.entry(location.map_or(("", ""), |it| (it.region(), it.zone()))).or_insert(index);
             let host = *hosts.entry((zone, host_of(member, location))).or_insert(index);
             let id = member.node_id();
             Candidate {
                 id,
+                location: location.cloned().unwrap_or_default(),
                 zone,
                 host,
                 is_alive: is_alive(id),
@@ -123,7 +132,10 @@ impl<'a> Planner<'a> {
                 leaders: Load::default(),
             }
         });
-        let mut planner = Planner { catalog, candidates: candidates.collect(), tokens: Vec::new() };
+        let has_regions =
+            members.iter().any(|(_, location)| location.is_some_and(|it| !it.region().is_empty()));
+        let mut planner =
+            Planner { catalog, candidates: candidates.collect(), tokens: Vec::new(), has_regions };
         planner.candidates.sort_unstable_by_key(|candidate| candidate.id);
         for group in catalog.groups() {
             let nodes = planner.indexes(target_nodes(catalog, group));
@@ -131,6 +143,7 @@ impl<'a> Planner<'a> {
                 &Partition { nodes, has_movable_leader: has_movable_leader(group), ..Partition::default() },
                 1,
             );
+            planner.count_extra_copies(group.readers.iter().map(|reader| reader.node));
         }
         planner
     }
@@ -167,18 +180,20 @@ impl<'a> Planner<'a> {
 
     /// Other nodes for a group that was bootstrapped before any location was known, if they separate its failure domains better or replace
     /// drained nodes. Load is no reason.
-    pub(super) fn separate(&self, current: &[NodeId]) -> Option<Vec<NodeId>> {
+    pub(super) fn separate(&self, current: &[NodeId], wanted: usize, policy: Policy) -> Option<Vec<NodeId>> {
         let order = Some(vec![0; self.nodes()]);
         let mut partition = Partition {
-            nodes: self.indexes(current.to_vec()),
-            wanted: current.len(),
+            nodes: self.members(&policy, current.to_vec()),
+            wanted,
+            policy,
             order,
             ..Partition::default()
         };
         self.resize(&mut partition);
         self.improve(&mut partition, &|_| true);
         Some(self.ids(&partition))
-            .filter(|nodes| nodes.len() == current.len() && nodes.iter().any(|node| !current.contains(node)))
+            .filter(|nodes| nodes.len() == wanted)
+            .filter(|nodes| wanted != current.len() || nodes.iter().any(|node| !current.contains(node)))
     }
 
     /// Places a new keyspace.
@@ -187,13 +202,17 @@ impl<'a> Planner<'a> {
         let mut nodes = Vec::new();
         for index in 0..policy.partitions as usize {
             let mut partition = Partition {
-                wanted: wanted_replicas(&policy, self.automatic_replicas(name)),
+                wanted: self.wanted_replicas(&policy, self.automatic_replicas(name)),
+                policy: policy.clone(),
+                extra: self.extra_copies(&policy, &[], &|_| policy.replication == Replication::Gossip),
                 order: self.ring_order(name, &policy, index),
                 has_movable_leader: true,
                 ..Partition::default()
             };
             self.resize(&mut partition);
             self.choose_leader(&mut partition);
+            self.order_chain(&mut partition);
+            self.count_extra_copies(partition.extra.clone());
             self.count(&partition, 1);
             nodes.push(self.ids(&partition));
         }
@@ -226,7 +245,10 @@ impl<'a> Planner<'a> {
         for _ in 0..PASSES_MAX {
             let mut changed = false;
             for (keyspace, partitions) in &mut keyspaces {
-                if optimize || partitions.iter().any(|partition| partition.nodes.len() != partition.wanted) {
+                if optimize
+                    || self.has_regions
+                    || partitions.iter().any(|partition| partition.nodes.len() != partition.wanted)
+                {
                     changed |= self.plan_keyspace(keyspace, partitions, optimize);
                 }
             }
@@ -264,12 +286,18 @@ impl<'a> Planner<'a> {
                     before.iter().copied().find(|node| Some(self.candidates[*node].replicas) == most);
                 self.count(partition, -1);
                 self.resize(partition);
+                if self.follows_regions(&keyspace.policy) {
+                    self.follow_regions(partition);
+                }
                 if optimize {
                     self.improve(partition, &|node| !fullest_only || Some(node) == fullest);
                 }
-                if partition.has_movable_leader && (optimize || partition.nodes != before) {
+                let is_away =
+                    partition.nodes.first().is_some_and(|first| self.is_away(&keyspace.policy, *first));
+                if partition.has_movable_leader && (optimize || is_away || partition.nodes != before) {
                     self.choose_leader(partition);
                 }
+                self.order_chain(partition);
                 self.count(partition, 1);
                 changed |= partition.nodes != before;
             }
@@ -282,29 +310,58 @@ impl<'a> Planner<'a> {
         any_changed
     }
 
+    /// Whether a keyspace moves to better regions without an operator's rebalance. Gossip is to serve in each.
+    fn follows_regions(&self, policy: &Policy) -> bool {
+        let is_everywhere = policy.replication == Replication::Gossip && policy.replicas.is_none();
+        self.has_regions && (policy.geography().places_replicas() || is_everywhere)
+    }
+
+    /// The members of each partition, as far as nodes are eligible.
+    pub(super) fn wanted_replicas(&self, policy: &Policy, mut automatic: usize) -> usize {
+        automatic = automatic.max(usize::from(policy.acks) + 1);
+        if policy.replication == Replication::Gossip {
+            automatic = automatic.max(self.eligible_regions(policy).len());
+        }
+        if policy.survive() == Some(Survive::Region) {
+            let mut counts =
+                (DEFAULT_REPLICAS..=automatic).rev().chain(automatic..=usize::from(REPLICAS_MAX));
+            automatic = counts.find(|count| self.can_spread(policy, *count)).unwrap_or(automatic);
+        }
+        policy.replicas.map_or(automatic, usize::from).min(self.eligible(policy).count())
+    }
+
     /// Replicas per partition of a keyspace whose policy names no number.
     fn automatic_replicas(&self, keyspace: &str) -> usize {
         if keyspace != System::Transactions.name() || !self.catalog.supports(Feature::CoordinatorGrowth) {
             return DEFAULT_REPLICAS;
         }
         // Prepared keys in any keyspace stay locked without the coordinator, so it survives as many failures as the catalog.
-        let failures = voters_wanted(self.catalog.nodes().len()).saturating_sub(1) / 2;
+        let failures = voters_wanted(self.catalog.voting_nodes()).saturating_sub(1) / 2;
         DEFAULT_REPLICAS.max(2 * failures + 1)
     }
 
     fn partition(&self, keyspace: &KeyspaceDescriptor, group: &GroupDescriptor) -> Partition {
         let nodes = target_nodes(self.catalog, group);
-        // Group 2 grows with the cluster, as the catalog's own group does.
-        let voters = voters_wanted(self.catalog.nodes().len());
-        let automatic = if group.id == DEFAULT {
+        // Group 2 grows with the cluster, as the catalog's own group does, until it is told where to be.
+        let voters = voters_wanted(self.catalog.voting_nodes());
+        let automatic = if group.id == DEFAULT && !group.policy.geography().places_replicas() {
             nodes.len().max(voters)
         } else {
             self.automatic_replicas(&keyspace.name)
         };
         let leaving = group.replicas.iter().filter(|placement| placement.state == PlacementState::Leaving);
+        let mut policy = group.policy.clone();
+        if Bug::RegionsIgnoredByMoves.is_planted() {
+            policy.geography_mut().regions.clear();
+        }
+        // A move waits for the nodes that it adds, and an edge node may be away for long.
+        let may_add = |candidate: &Candidate| candidate.is_alive && group.placement(candidate.id).is_none();
+        let is_gossip = policy.replication == Replication::Gossip;
         Partition {
-            nodes: self.indexes(nodes),
-            wanted: wanted_replicas(&group.policy, automatic).min(self.nodes()),
+            extra: if is_gossip { self.extra_copies(&policy, &nodes, &may_add) } else { Vec::new() },
+            nodes: self.members(&policy, nodes),
+            wanted: self.wanted_replicas(&policy, automatic),
+            policy,
             barred: self.indexes(leaving.map(|placement| placement.node).collect()),
             order: None,
             has_movable_leader: has_movable_leader(group),
@@ -330,7 +387,7 @@ impl<'a> Planner<'a> {
     }
 
     /// What it costs to have a replica on `node`, beside the partition's other replicas. Lower is better.
-    fn cost(&self, partition: &Partition, node: usize) -> (bool, usize, usize, Load) {
+    fn cost(&self, partition: &Partition, node: usize) -> impl Ord + use<> {
         let candidate = &self.candidates[node];
         let others =
             || partition.nodes.iter().filter(|other| **other != node).map(|other| &self.candidates[*other]);
@@ -340,13 +397,15 @@ impl<'a> Planner<'a> {
             .map_or(candidate.replicas, |order| Load { keyspace: order[node], total: 0 });
         let in_zone = others().filter(|other| other.zone == candidate.zone).count();
         let on_host = others().filter(|other| other.host == candidate.host).count();
-        (!candidate.is_alive, on_host, in_zone, load)
+        let misfit = if self.has_regions { self.misfit(partition, node) } else { regions::Misfit::default() };
+        (misfit.demands, !candidate.is_alive, misfit.preferences, on_host, in_zone, load)
     }
 
     fn best_addition(&self, partition: &Partition) -> Option<usize> {
         let free = (0..self.nodes())
             .filter(|node| !partition.nodes.contains(node) && !partition.barred.contains(node));
-        free.min_by_key(|node| self.cost(partition, *node))
+        free.filter(|node| self.is_eligible(&partition.policy, *node))
+            .min_by_key(|node| self.cost(partition, *node))
     }
 
     fn resize(&self, partition: &mut Partition) {
@@ -378,10 +437,13 @@ impl<'a> Planner<'a> {
     }
 
     fn choose_leader(&self, partition: &mut Partition) {
-        let costs = partition
-            .nodes
-            .iter()
-            .map(|node| (!self.candidates[*node].is_alive, self.candidates[*node].leaders));
+        let costs = partition.nodes.iter().map(|node| {
+            (
+                self.is_away(&partition.policy, *node),
+                !self.candidates[*node].is_alive,
+                self.candidates[*node].leaders,
+            )
+        });
         if let Some((place, _)) = costs.enumerate().min_by_key(|(_, cost)| *cost) {
             // A rotation also spreads the tails of chains.
             partition.nodes.rotate_left(place);
@@ -412,13 +474,19 @@ impl<'a> Planner<'a> {
         nodes.into_iter().filter_map(|node| self.index(node)).collect()
     }
 
-    fn ids(&self, partition: &Partition) -> Vec<NodeId> {
-        partition.nodes.iter().map(|node| self.candidates[*node].id).collect()
+    /// Those of the nodes that may stay members.
+    fn members(&self, policy: &Policy, nodes: Vec<NodeId>) -> Vec<usize> {
+        self.indexes(nodes).into_iter().filter(|node| self.is_eligible(policy, *node)).collect()
     }
-}
 
-fn wanted_replicas(policy: &Policy, automatic: usize) -> usize {
-    policy.replicas.map_or(automatic.max(usize::from(policy.acks) + 1), usize::from)
+    fn ids(&self, partition: &Partition) -> Vec<NodeId> {
+        partition
+            .nodes
+            .iter()
+            .map(|node| self.candidates[*node].id)
+            .chain(partition.extra.iter().copied())
+            .collect()
+    }
 }
 
 #[cfg(test)]

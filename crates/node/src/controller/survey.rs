@@ -78,7 +78,10 @@ impl Surveys {
     pub(super) fn begin(&mut self, cx: &mut Services<'_>, query: Query, groups: &[GroupId]) {
         let mut hosted: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
         for group in groups.iter().filter_map(|group| cx.catalog().group(*group)) {
-            for placement in group.replicas.iter().filter(|placement| placement.node != cx.id()) {
+            for placement in group
+                .copies()
+                .filter(|placement| placement.node != cx.id() && !is_absent_edge(cx, placement.node))
+            {
                 hosted.entry(placement.node).or_default().push(group.id);
             }
         }
@@ -106,6 +109,10 @@ impl Surveys {
         });
         finished.map(|(_, survey)| (survey.query, survey.statuses)).collect()
     }
+}
+
+fn is_absent_edge(cx: &Services<'_>, node: NodeId) -> bool {
+    cx.catalog().is_edge(node) && !cx.is_alive(node)
 }
 
 pub(super) fn local_statuses(cx: &Services<'_>, groups: &[GroupId]) -> Vec<ReplicaStatus> {

@@ -8,7 +8,7 @@ use keypact_protocol::{GroupId, NodeId};
 
 use super::message::{Envelope, Heartbeat, LedGroup, Message, send_batched};
 use super::{SECOND_NS, heartbeat_interval_ns, reconfigure, silence_limit_ns};
-use crate::catalog::{Catalog, GroupDescriptor, Partitioning, Replication, Span};
+use crate::catalog::{Catalog, Feature, GroupDescriptor, Location, Partitioning, Replication, Span};
 use crate::services::Services;
 use crate::{CATALOG, LogLevel};
 
@@ -121,7 +121,7 @@ impl Uplink {
         }
         self.heartbeat_due_ns = cx.now_ns() + heartbeat_interval_ns(cx);
         let (catalog_index, started_revision) = self.acknowledged;
-        let (incarnation, location) = (cx.options().config.incarnation.0, cx.options().location.clone());
+        let (incarnation, location) = (cx.options().config.incarnation.0, reported_location(cx));
         Message::Heartbeat(Heartbeat {
             incarnation,
             location,
@@ -155,6 +155,17 @@ impl Uplink {
                 Err(error) => cx.log(LogLevel::Error, "catalog", None, format!("snapshot {index}: {error}")),
             }
         }
+    }
+}
+
+/// Without the region, until every member can store it.
+fn reported_location(cx: &Services<'_>) -> Location {
+    let location = &cx.options().location;
+    let version = if cx.catalog().is_founded() { cx.catalog().version() } else { cx.options().format };
+    if Feature::Regions.is_in(version) {
+        location.clone()
+    } else {
+        Location::new(location.zone(), location.host())
     }
 }
 

@@ -67,6 +67,10 @@ impl Snapshot {
         let mut grants_leases = true;
         for (keyspace, at, partition) in self.layout.partitions() {
             health.partitions += 1;
+            let is_away = |node: u64| self.layout.edges.contains(&node) && !self.is_up(node);
+            if partition.holders().next().is_some() && partition.holders().all(is_away) {
+                continue;
+            }
             let verdicts = match self.outage(partition, grants_leases) {
                 Some(outage) => {
                     grants_leases &= partition.group != CATALOG.0 || outage.0 == Kind::NoSpace;
@@ -100,6 +104,7 @@ impl Snapshot {
         }
         for (id, state) in &self.nodes {
             let texts = match state {
+                NodeState::Down(_) if self.layout.edges.contains(id) => Vec::new(),
                 NodeState::Down(error) => {
                     let cause = error.as_ref().map_or(String::new(), |error| format!(": {error}"));
                     vec![(
@@ -108,7 +113,7 @@ impl Snapshot {
                     )]
                 }
                 NodeState::Unobserved => Vec::new(),
-                NodeState::Observed(observation) => self.own_conditions(observation),
+                NodeState::Observed(observation) => self.own_conditions(*id, observation),
             };
             let condition = |(kind, text)| Condition::new(kind, Some(*id), format!("node {id} {text}"));
             conditions.extend(texts.into_iter().map(condition));
@@ -116,7 +121,7 @@ impl Snapshot {
         conditions
     }
 
-    fn own_conditions(&self, observation: &Observation) -> Vec<(Kind, String)> {
+    fn own_conditions(&self, node: u64, observation: &Observation) -> Vec<(Kind, String)> {
         let flags = [
             (
                 observation.is_disk_full,
@@ -140,10 +145,11 @@ impl Snapshot {
         texts.extend(
             observation.not_ready.iter().map(|why| (Kind::NodeNotReady, format!("is not ready: {why}"))),
         );
-        for peer in observation.unreachable.iter().filter(|peer| self.is_up(**peer)) {
+        let needs_link = |peer: &u64| !self.layout.edges.iter().any(|edge| *edge == node || edge == peer);
+        for peer in observation.unreachable.iter().filter(|peer| self.is_up(**peer) && needs_link(peer)) {
             texts.push((Kind::LinkDown, format!("cannot reach node {peer}; check the network between them")));
         }
-        for (peer, via) in &observation.relayed {
+        for (peer, via) in observation.relayed.iter().filter(|(peer, _)| needs_link(peer)) {
             let text = format!("reaches node {peer} only through node {via}; check the network between them");
             texts.push((Kind::LinkRelayed, text));
         }

@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{
-    Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, PlacementState, Replication, partition_name,
+    Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Location, Placement, PlacementState,
+    Replication, partition_name,
 };
 use crate::{CATALOG, DEFAULT, Node};
 
@@ -94,6 +95,9 @@ pub struct Layout {
     pub revision: u64,
     pub nodes: Vec<u64>,
     pub drained: Vec<u64>,
+    /// Nodes that may be away. A partition lists their replicas only if it has no others.
+    #[serde(default)]
+    pub edges: Vec<u64>,
     /// Whether partitions continue without replicas whose disks are full.
     pub tolerates_full_disks: bool,
     /// The catalog, then the active keyspaces.
@@ -110,7 +114,11 @@ impl Layout {
 
     /// A warning for each keyspace that could not keep its replicas if `node` were drained or removed.
     pub fn warnings_without(&self, node: u64) -> Vec<String> {
-        let remaining = self.nodes.iter().filter(|id| **id != node && !self.drained.contains(id)).count();
+        let remaining = self
+            .nodes
+            .iter()
+            .filter(|id| **id != node && !self.drained.contains(id) && !self.edges.contains(id))
+            .count();
         let short = self.keyspaces.iter().filter(|keyspace| keyspace.replicas > remaining);
         let warning = |KeyspaceLayout { name, replicas, .. }: &KeyspaceLayout| {
             format!(
@@ -123,6 +131,13 @@ impl Layout {
 }
 
 impl Node {
+    fn eligible_nodes(&self, keyspace: &KeyspaceDescriptor, drained: &[u64]) -> usize {
+        let unknown = Location::default();
+        let members = self.roster().nodes().iter().filter(|member| !drained.contains(&member.id));
+        let locations = members.map(|member| self.catalog().topology().location(member.node_id()));
+        locations.filter(|location| keyspace.policy.admits_member(location.unwrap_or(&unknown))).count()
+    }
+
     /// The layout by this node's catalog. O(partitions).
     #[doc(hidden)]
     #[must_use]
@@ -132,6 +147,7 @@ impl Node {
         let nodes: Vec<u64> = ids().map(|id| id.0).collect();
         let drained: Vec<u64> =
             ids().filter(|id| catalog.topology().is_draining(*id)).map(|id| id.0).collect();
+        let edges: Vec<u64> = ids().filter(|id| catalog.is_edge(*id)).map(|id| id.0).collect();
         let founding = |name: &str, group: u64, quorum: Quorum| {
             let is_member = |id: &_| quorum == Quorum::External || catalog.is_voter(*id);
             let active: Vec<u64> = ids().filter(is_member).map(|id| id.0).collect();
@@ -147,17 +163,20 @@ impl Node {
             keyspaces.push(founding("default", DEFAULT.0, Quorum::Majority));
         }
         let describe = |keyspace: &KeyspaceDescriptor| {
-            let replicas = |nodes: usize| {
+            let replicas = |drained: &[u64]| {
+                let nodes = self.eligible_nodes(keyspace, drained);
                 let automatic = AUTO_REPLICAS.min(nodes).max(usize::from(keyspace.policy.acks) + 1);
-                keyspace.policy.replicas.map_or(automatic, usize::from)
+                let wanted = keyspace.policy.replicas.map_or(automatic, usize::from);
+                // Edge nodes may make up the number.
+                let has_edges = keyspace.policy.replication == Replication::Gossip && !edges.is_empty();
+                if has_edges { wanted.min(nodes) } else { wanted }
             };
             let groups = keyspace.groups.iter().filter_map(|group| catalog.group(*group));
+            let wanted = replicas(&drained);
             KeyspaceLayout {
                 name: keyspace.name.clone(),
-                replicas: replicas(nodes.len()),
-                partitions: groups
-                    .map(|group| partition(group, replicas(nodes.len() - drained.len())))
-                    .collect(),
+                replicas: replicas(&[]),
+                partitions: groups.map(|group| partition(group, wanted, &edges)).collect(),
             }
         };
         let active =
@@ -167,18 +186,21 @@ impl Node {
             revision: catalog.revision(),
             nodes,
             drained,
+            edges,
             tolerates_full_disks: catalog.supports(Feature::CapacityReports),
             keyspaces,
         }
     }
 }
 
-fn partition(group: &GroupDescriptor, replicas: usize) -> PartitionLayout {
+fn partition(group: &GroupDescriptor, replicas: usize, edges: &[u64]) -> PartitionLayout {
+    let has_only_edges = group.replicas.iter().all(|placement| edges.contains(&placement.node.0));
+    let counts = |placement: &&Placement| has_only_edges || !edges.contains(&placement.node.0);
     let nodes = |state: PlacementState| {
-        let placements = group.replicas.iter().filter(|placement| placement.state == state);
+        let placements = group.replicas.iter().filter(counts).filter(|placement| placement.state == state);
         placements.map(|placement| placement.node.0).collect()
     };
-    let staying = group.staying().count();
+    let staying = group.staying().filter(counts).count();
     PartitionLayout {
         group: group.id.0,
         quorum: Quorum::of(group.policy.replication.name(), group.policy.acks.into(), staying),

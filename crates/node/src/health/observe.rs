@@ -100,6 +100,10 @@ impl Observer {
         for (group, _) in shared.catalog.placed_on(node.id(), node.config().incarnation) {
             pass.report_if(node.plane.groups.get(group.id).is_none(), group.id, node.id(), Fault::Rebuilding);
         }
+        if node.options().location.is_edge() {
+            // What an edge node has yet to deliver is no fault of the others.
+            pass.findings.retain(|finding| finding.node == node.id().0);
+        }
         let unreachable = shared.peers.others().filter(|peer| !shared.peers.is_alive(*peer));
         Observation {
             is_restoring: node.is_restoring(),
@@ -134,8 +138,9 @@ impl Pass<'_> {
     }
 
     fn is_isolated(&self) -> bool {
-        let nodes = self.shared.peers.roster().nodes();
-        2 * nodes.iter().filter(|member| self.is_up(member.node_id())).count() <= nodes.len()
+        let nodes = self.shared.peers.roster().nodes().iter().map(|member| member.node_id());
+        let nodes = nodes.filter(|node| !self.shared.catalog.is_edge(*node));
+        2 * nodes.clone().filter(|node| self.is_up(*node)).count() <= nodes.count()
     }
 
     fn is_overdue(&self, since_ns: u64) -> bool {

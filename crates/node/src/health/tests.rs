@@ -28,7 +28,14 @@ fn cluster(quorum: Quorum) -> Cluster {
     let keyspaces =
         vec![keyspace("catalog", 1, RAFT, nodes.clone()), keyspace("k", GROUP, quorum, vec![1, 2, 3])];
     Cluster {
-        layout: Layout { revision: 1, nodes, drained: Vec::new(), tolerates_full_disks: true, keyspaces },
+        layout: Layout {
+            revision: 1,
+            nodes,
+            drained: Vec::new(),
+            edges: Vec::new(),
+            tolerates_full_disks: true,
+            keyspaces,
+        },
         nodes: vec![NodeState::Observed(Observation::default()); 5],
     }
 }

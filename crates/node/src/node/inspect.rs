@@ -260,7 +260,7 @@ impl Node {
 
     /// Whether clients should be sent here: the node is a member, reaches keyspace `default`, and none of its replicas has stalled. Other
     /// keyspaces need no leader, or one unavailable partition would take every node out of service. For the same reason, a node that reaches
-    /// most of the cluster stays ready when `default` has lost its quorum, if another keyspace can serve.
+    /// most of the cluster stays ready when `default` has lost its quorum, if another keyspace can serve. An edge node is ready alone.
     ///
     /// # Errors
     /// The reason why the node is not ready.
@@ -283,7 +283,9 @@ impl Node {
             (self.catalog().is_founded(), "the catalog has no leader yet"),
             (self.is_admitted(), "this node has not been admitted to the cluster yet"),
             (
-                self.default_groups().iter().any(is_served) || self.serves_without_default(),
+                self.default_groups().iter().any(is_served)
+                    || self.serves_without_default()
+                    || self.catalog().is_edge(self.id()),
                 "keyspace default has no reachable leader",
             ),
             (!is_upgrading, "the cluster is moving to version 2"),
@@ -311,8 +313,9 @@ impl Node {
                     >= quorum.size(holders.count())
             })
         };
-        let nodes = self.roster().nodes();
-        2 * nodes.iter().filter(|member| is_up(member.node_id())).count() > nodes.len()
+        let nodes = self.roster().nodes().iter().map(|member| member.node_id());
+        let nodes = nodes.filter(|node| !self.catalog().is_edge(*node));
+        2 * nodes.clone().filter(|node| is_up(*node)).count() > nodes.count()
             && !self.default_groups().iter().any(has_quorum)
             && self
                 .catalog()

@@ -185,7 +185,8 @@ fn create(
 ) -> Result<Decision, String> {
     catalog.topology().check_create(&name, database, policy.partitions)?;
     let planner = shared.planner(catalog, None);
-    let policy = policy.for_cluster(planner.nodes())?;
+    // The cluster's own keyspaces make do with the nodes that exist.
+    let policy = if database == SYSTEM_DATABASE { policy } else { planner.fit(policy)? };
     let layout = planner.layout(&name, policy);
     shared.check_layout(&layout)?;
     let goal = Goal::Active { name: name.clone(), failure: None };
@@ -216,6 +217,15 @@ pub(super) fn create_database(cx: &Services<'_>, shared: &Shared, database: u8) 
     }
     let mut policy = Policy::default();
     policy.reads = cx.options().config.reads.into();
+    if let Some(default) = catalog.keyspace(DEFAULT_KEYSPACE).filter(|it| !it.policy.geography().is_empty()) {
+        // No operator chose where this database is, so it must not leave the regions of `default`.
+        (policy.replicas, *policy.geography_mut()) =
+            (default.policy.replicas, default.policy.geography().clone());
+        if shared.planner(catalog, None).fit(policy.clone()).is_err() {
+            (policy.replicas, *policy.geography_mut()) = Default::default();
+            policy.geography_mut().regions = default.policy.regions().to_vec();
+        }
+    }
     create(catalog, shared, name, home, policy)
 }
 
@@ -248,12 +258,12 @@ fn alter(
         );
     }
     let mut policy = options.alter(&keyspace.policy)?;
-    if options.has("REPLICAS") || options.has("ACKS") {
-        policy = policy.for_cluster(shared.planner(catalog, None).nodes())?;
+    if options.has("REPLICAS") || options.has("ACKS") || policy.geography() != keyspace.policy.geography() {
+        policy = shared.planner(catalog, None).fit(policy)?;
     }
     if options.has("DRYRUN") {
         policy.reads = changed.reads;
-        let nodes = shared.planner(catalog, None).nodes();
+        let nodes = shared.planner(catalog, None).capacity(&policy);
         return Ok(Decision::reply(dry_run::in_place(cx, keyspace, &policy, nodes)));
     }
     Ok(Decision::change(
@@ -303,6 +313,14 @@ fn failover(
         Replication::LeaderFollower | Replication::Chain => false,
         Replication::Gossip => return Err("gossip keyspaces have no leader".to_owned()),
     };
+    if let Some((to, home)) =
+        to.zip(keyspace.policy.home()).filter(|(to, home)| !force && catalog.region_of(*to) != *home)
+    {
+        return Err(format!(
+            "node {} is outside HOME {home}, where leaders return; alter HOME instead",
+            to.0
+        ));
+    }
     groups.retain(|group| to.is_none() || current_leader(&shared.nodes, group) != to);
     let mut goals = Vec::new();
     for group in groups {
@@ -392,6 +410,15 @@ fn move_replica(
     if catalog.topology().is_draining(to) {
         return Err(format!("node {} is drained", to.0));
     }
+    if !group.policy.admits_member(&catalog.topology().location(to).cloned().unwrap_or_default()) {
+        return Err(format!("node {} is an edge node, or is in a region that the policy excludes", to.0));
+    }
+    if group.policy.geography().places_replicas() && catalog.region_of(from) != catalog.region_of(to) {
+        return Err(
+            "the policy chooses the regions of this keyspace; move within one, or use KEYSPACE ALTER"
+                .to_owned(),
+        );
+    }
     *nodes
         .iter_mut()
         .find(|node| **node == from)
@@ -439,8 +466,14 @@ fn drain(catalog: &Catalog, shared: &Shared, node: NodeId, mode: Mode) -> Result
         return Ok(Decision::change(Change::Drain(node, false), Goal::Committed));
     }
     let mut planner = shared.planner(catalog, Some(node));
-    let remaining = planner.nodes();
-    for keyspace in catalog.topology().keyspaces() {
+    let before = shared.planner(catalog, None);
+    for keyspace in catalog.topology().user_keyspaces() {
+        if let (Ok(()), Err(reason)) =
+            (before.check_survival(&keyspace.policy), planner.check_survival(&keyspace.policy))
+        {
+            return Err(format!("keyspace '{}' cannot do without the node: {reason}", keyspace.name));
+        }
+        let remaining = planner.capacity(&keyspace.policy);
         let needed = usize::from(keyspace.policy.replicas.unwrap_or(keyspace.policy.acks + 1));
         if needed > remaining {
             let name = &keyspace.name;
@@ -509,7 +542,7 @@ fn describe_nodes(cx: &Services<'_>, shared: &Shared) -> Value {
     let (mut replicas, mut leaders) =
         (BTreeMap::<NodeId, u64>::new(), BTreeMap::<Option<NodeId>, u64>::new());
     for group in catalog.groups() {
-        group.replicas.iter().for_each(|placement| *replicas.entry(placement.node).or_default() += 1);
+        group.copies().for_each(|placement| *replicas.entry(placement.node).or_default() += 1);
         *leaders.entry(current_leader(&shared.nodes, group)).or_default() += 1;
     }
     let rows = catalog.nodes().iter().map(|member| {
@@ -533,6 +566,8 @@ fn describe_nodes(cx: &Services<'_>, shared: &Shared) -> Value {
             ("replicas", integer(replicas.get(&node).copied().unwrap_or(0))),
             ("leaders", integer(leaders.get(&Some(node)).copied().unwrap_or(0))),
             ("removal_obstacle", removal_obstacle(cx, node).map_or(Value::Null, text)),
+            ("region", text(catalog.region_of(node))),
+            ("edge", Value::Boolean(catalog.is_edge(node))),
         ])
     });
     Value::Array(rows.collect())

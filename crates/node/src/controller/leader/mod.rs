@@ -265,8 +265,9 @@ impl Leader {
             }
             // A policy that needs more nodes gets its remaining replicas when they join.
             let policy = policy.clone().for_cluster(nodes.len()).unwrap_or_else(|_| policy.clone());
-            default =
-                Some(Planner::with_members(cx.catalog(), &members, &|_| true).layout("default", policy));
+            let layout = Planner::with_members(cx.catalog(), &members, &|_| true).layout("default", policy);
+            // No node of its regions has started yet.
+            default = Some(Some(layout).filter(|layout| layout.nodes.iter().all(|nodes| !nodes.is_empty()))?);
         }
         let update = match Feature::StoredVersion.is_in(options.format) {
             true => Update::FoundAt { version: options.format, cluster, nodes, reads, default },

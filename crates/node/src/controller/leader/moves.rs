@@ -71,7 +71,7 @@ impl Mover {
         }
         let mut changes = new_locations(cx.catalog(), shared);
         if changes.is_empty() && self.checked_index != cx.catalog().applied_index() {
-            changes = repairs(cx.catalog(), shared);
+            changes = repairs(cx.catalog(), shared, cx.id());
         }
         if changes.is_empty() {
             self.checked_index = cx.catalog().applied_index();
@@ -146,7 +146,7 @@ impl Mover {
     }
 }
 
-/// Records the zones and hosts that nodes report.
+/// Records the locations that nodes report.
 pub(super) fn new_locations(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
     let unset = Location::default();
     let reported = catalog
@@ -158,7 +158,7 @@ pub(super) fn new_locations(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
     changed.map(|(node, location)| Change::Locate(node, location.clone())).collect()
 }
 
-fn repairs(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
+fn repairs(catalog: &Catalog, shared: &Shared, leader: NodeId) -> Vec<Change> {
     let mut planner = shared.planner(catalog, None);
     if catalog.topology().keyspaces().any(|keyspace| keyspace.policy.partitioning == Partitioning::Ring) {
         let mut ring = Vec::new();
@@ -168,12 +168,24 @@ fn repairs(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
         }
     }
     let mut changes = queue(&planner.repair());
+    if changes.is_empty() {
+        changes.extend(
+            planner.place_readers().chunks(MOVES_PER_ENTRY).map(|groups| Change::Readers(groups.to_vec())),
+        );
+    }
     let members = || catalog.nodes().iter().map(|member| member.node_id());
-    if changes.is_empty() && members().all(|node| shared.nodes.location(node).is_some()) {
-        let voters: Vec<NodeId> = members().filter(|node| catalog.is_voter(*node)).collect();
-        changes.extend(planner.separate(&voters).map(Change::Voters));
+    if changes.is_empty()
+        && members().all(|node| shared.nodes.location(node).is_some() || catalog.is_edge(node))
+    {
+        let mut voters: Vec<NodeId> = members().filter(|node| catalog.is_voter(*node)).collect();
+        // Of equal voters the last are replaced, and replacing the leader would interrupt requests.
+        voters.sort_by_key(|node| *node != leader);
+        changes.extend(planner.place_voters(&voters).map(Change::Voters));
         let founded = catalog.group(DEFAULT).filter(|group| group.version == 1);
-        let separated = founded.and_then(|group| planner.separate(&target_nodes(catalog, group)));
+        let separated = founded.and_then(|group| {
+            let nodes = target_nodes(catalog, group);
+            planner.separate(&nodes, nodes.len(), group.policy.clone())
+        });
         changes.extend(separated.map(|nodes| Change::Plan(vec![(DEFAULT, nodes)])));
     }
     changes

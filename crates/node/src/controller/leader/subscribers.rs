@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use keypact_protocol::NodeId;
 
 use super::nodes::Nodes;
+use crate::catalog::Feature;
 use crate::controller::message::Message;
 use crate::controller::{SECOND_NS, heartbeat_interval_ns};
 use crate::services::Services;
@@ -32,7 +33,13 @@ impl Subscribers {
         let (now_ns, index) = (cx.now_ns(), cx.catalog().applied_index());
         if now_ns >= self.announce_ns {
             self.announce_ns = now_ns + heartbeat_interval_ns(cx);
-            subscribers.iter().for_each(|node| Message::Leader { term }.send(cx, *node));
+            // A new edge node ignores Raft, and counts as a voter until its first heartbeat says what it is.
+            let members = cx.catalog().nodes().iter().map(|member| member.node_id());
+            let is_unknown =
+                |node: &NodeId| nodes.location(*node).is_none() && cx.catalog().supports(Feature::Regions);
+            let told: Vec<NodeId> =
+                members.filter(|node| subscribers.contains(node) || is_unknown(node)).collect();
+            told.into_iter().for_each(|node| Message::Leader { term }.send(cx, node));
         }
         self.in_flight.retain(|node, sent| {
             now_ns < sent.resend_ns && nodes.catalog_index(*node).is_some_and(|has| has < sent.index)

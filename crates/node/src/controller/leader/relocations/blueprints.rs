@@ -30,13 +30,14 @@ fn place(
     let planner = shared.planner(catalog, None);
     // The first group of `default` grows with the cluster. Its successors must tolerate as many failures.
     if policy.replicas.is_none()
+        && !policy.geography().places_replicas()
         && let Some(first) = catalog.group(DEFAULT)
         && catalog.topology().keyspace_named(name).is_some_and(|keyspace| keyspace.groups == [DEFAULT])
     {
-        let count = first.staying().count().min(planner.nodes()).min(REPLICAS_MAX.into());
+        let count = first.staying().count().min(planner.capacity(&policy)).min(REPLICAS_MAX.into());
         policy.replicas = (count > DEFAULT_REPLICAS.max(usize::from(policy.acks))).then_some(count as u8);
     }
-    let policy = policy.for_cluster(planner.nodes())?;
+    let policy = planner.fit(policy)?;
     let layout = planner.layout(name, policy);
     shared.check_layout(&layout)?;
     Ok(Blueprint { purpose, keyspace: name.to_owned(), spans, layout })
@@ -89,6 +90,7 @@ pub(super) fn prefer_first_leader(layout: &mut Layout, node: NodeId) {
     if let Some(at) = layout.nodes.iter().position(|nodes| is_free && nodes.first() == Some(&node)) {
         layout.nodes.swap(0, at);
     } else if let Some(nodes) = layout.nodes.first_mut()
+        && layout.policy.home().is_none()
         && let Some(at) = nodes.iter().position(|other| *other == node)
     {
         nodes.swap(0, at);
@@ -109,7 +111,7 @@ fn beside(
     let mut nodes: Vec<NodeId> = model.staying().map(|placement| placement.node).collect();
     if matches!(purpose, Purpose::Split { .. }) && !nodes.is_empty() {
         // The two halves get different leaders.
-        nodes.rotate_left(1);
+        nodes = shared.planner(catalog, None).with_next_leader(&model.policy, nodes);
     }
     let layout = Layout { policy: model.policy.clone(), nodes: vec![nodes] };
     shared.check_layout(&layout)?;

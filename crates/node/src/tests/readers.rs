@@ -1,0 +1,144 @@
+//! Readers and `MAXSTALENESS`, for every protocol with a log. Node 4 has the reader, and node 5 is its neighbor.
+
+use keypact_resp::Value;
+
+use super::cluster::Cluster;
+use super::regional_placement::{cut_off, groups, located, ok, until_placed};
+use crate::replica::Replica;
+use crate::wire::Frame;
+
+const PROTOCOLS: [&str; 3] = ["raft", "chain", "leader-follower"];
+
+fn with_keyspace(options: &str) -> Cluster {
+    let mut cluster = located("us us us eu eu", |options| {
+        options.memory_budget_bytes = Some(16 << 20);
+        options.config.checkpoint_after_bytes = 256 << 10;
+    });
+    ok(&mut cluster, 1, &format!("KEYSPACE CREATE k HOME us SURVIVE zone READS stale REPLICATION {options}"));
+    until_placed(&mut cluster);
+    cluster
+}
+
+fn replica(cluster: &Cluster, node: u64) -> Option<&Replica> {
+    cluster.nodes.get(&node)?.plane().groups.get(groups(cluster, "k")[0].id)
+}
+
+fn leader(cluster: &Cluster) -> Option<u64> {
+    (1..=3).find(|node| replica(cluster, *node).is_some_and(Replica::leads))
+}
+
+fn until_copied(cluster: &mut Cluster) {
+    cluster.until(|cluster| {
+        let pair = replica(cluster, 4).zip(leader(cluster).and_then(|node| replica(cluster, node)));
+        pair.is_some_and(|(reader, leader)| {
+            let view = reader.view();
+            view.serves_stale
+                && view.applied == leader.view().applied
+                && reader.state_hash() == leader.state_hash()
+        })
+    });
+}
+
+fn fill(cluster: &mut Cluster, prefix: &str) {
+    for number in 0..40 {
+        ok(cluster, 1, &format!("SET k:{prefix}{number} {}", "x".repeat(1_000 + 2_000 * number)));
+    }
+}
+
+fn snapshots(cluster: &Cluster) -> u64 {
+    cluster.nodes[&4].counters().snapshots_installed
+}
+
+#[test]
+fn a_reader_catches_up_through_lost_frames_restarts_and_absence() {
+    for protocol in PROTOCOLS {
+        let mut cluster = with_keyspace(protocol);
+        fill(&mut cluster, "a");
+        let mut random = 1u32;
+        cluster.loses = Box::new(move |_, _, frame| {
+            random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+            matches!(frame.0, Frame::Reader { .. }) && random >> 29 == 0
+        });
+        ok(&mut cluster, 1, "KEYSPACE ALTER k READERS eu");
+        until_copied(&mut cluster);
+        fill(&mut cluster, "b");
+        until_copied(&mut cluster);
+        assert_eq!(snapshots(&cluster), 1, "{protocol}");
+        cut_off(&mut cluster, &[4]);
+        cluster.crash(4, true);
+        cluster.start(4);
+        assert_eq!(cluster.call(4, 1, "STRLEN k:b39"), Value::Integer(79_000), "{protocol}");
+        cluster.advance(11_000);
+        fill(&mut cluster, "c");
+        for node in 1..=3 {
+            assert!(cluster.nodes[&node].memory_report().snapshot_bytes <= 512 << 10, "{protocol}");
+        }
+        cut_off(&mut cluster, &[]);
+        until_copied(&mut cluster);
+        assert_eq!(snapshots(&cluster), 1, "{protocol}: one since the restart");
+    }
+}
+
+#[test]
+fn a_reader_follows_a_new_leader_without_a_snapshot() {
+    for protocol in PROTOCOLS {
+        let mut cluster = with_keyspace(&format!("{protocol} READERS eu"));
+        ok(&mut cluster, 1, "SET k:a 1");
+        cluster.crash(leader(&cluster).expect("one leads"), true);
+        cluster.advance(4_000);
+        ok(&mut cluster, 4, "SET k:a 2");
+        until_copied(&mut cluster);
+        assert_eq!(snapshots(&cluster), 0, "{protocol}");
+    }
+}
+
+#[test]
+fn a_reader_gives_up_writes_that_a_failover_lost() {
+    let mut cluster = with_keyspace("leader-follower ACKS 0 READERS eu");
+    until_copied(&mut cluster);
+    let old = leader(&cluster).expect("one leads");
+    cut_off(&mut cluster, &[old, 4]);
+    (0..5).for_each(|_| ok(&mut cluster, old, "SET k:lost 1"));
+    assert_eq!(cluster.call(4, 1, "GET k:lost"), Value::bulk("1"));
+    cluster.crash(old, true);
+    cut_off(&mut cluster, &[]);
+    until_copied(&mut cluster);
+    cut_off(&mut cluster, &[4]);
+    cluster.crash(4, true);
+    cluster.start(4);
+    assert_eq!(cluster.call(4, 1, "GET k:lost"), Value::Null);
+}
+
+#[test]
+fn stale_reads_stay_in_the_region_until_they_would_be_too_old() {
+    for protocol in PROTOCOLS {
+        let mut cluster = with_keyspace(&format!("{protocol} READERS eu MAXSTALENESS 500"));
+        ok(&mut cluster, 1, "SET k:a 1");
+        until_copied(&mut cluster);
+        cluster.advance(500);
+        cluster.loses = Box::new(|_, to, frame| to == 4 && matches!(frame.0, Frame::Reader { .. }));
+        ok(&mut cluster, 4, "READONLY");
+        ok(&mut cluster, 4, "SET k:a 2");
+        assert_eq!([4, 5].map(|node| cluster.run(node, 2, "GET k:a")), ["1", "1"], "{protocol}");
+        assert_eq!(cluster.call(4, 1, "GET k:a"), Value::bulk("2"), "{protocol}: the writer sees its write");
+        cluster.advance(500);
+        for node in [4, 5] {
+            assert_eq!(cluster.call(node, 2, "GET k:a"), Value::bulk("2"), "{protocol}");
+        }
+    }
+}
+
+#[test]
+fn members_that_are_cut_off_keep_to_the_bound_too() {
+    for (protocol, node) in
+        PROTOCOLS.into_iter().flat_map(|protocol| (1..=3).map(move |node| (protocol, node)))
+    {
+        let mut cluster = with_keyspace(&format!("{protocol} MAXSTALENESS 500"));
+        ok(&mut cluster, 1, "SET k:a 1");
+        cluster.advance(500);
+        cut_off(&mut cluster, &[node]);
+        assert_eq!(cluster.run(node, 2, "GET k:a"), "1", "{protocol} at {node}");
+        cluster.advance(3_000);
+        assert!(matches!(cluster.call(node, 2, "GET k:a"), Value::Error(_)), "{protocol} at {node}");
+    }
+}
