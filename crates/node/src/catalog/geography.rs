@@ -172,6 +172,14 @@ impl Policy {
         can_fail_over && lost + self.writable_replicas(replicas) <= replicas
     }
 
+    /// Removes the options that name or need regions, and returns their text if there were any.
+    #[doc(hidden)]
+    pub fn take_regional_options(&mut self) -> Option<String> {
+        let mut taken = core::mem::take(self.geography_mut());
+        self.geography_mut().max_staleness_ms = taken.max_staleness_ms.take();
+        taken.places_replicas().then(|| taken.to_string().trim_start().to_owned())
+    }
+
     /// The option `HOME`: the region of the leaders and chain heads.
     #[must_use]
     pub fn home(&self) -> Option<&str> {

@@ -11,8 +11,18 @@ pub(super) const DEFAULT: &str = "default";
 /// A subcommand of `KEYSPACE` and its arguments, or a whole `SWAPDB`.
 pub(super) type Words = Vec<Vec<u8>>;
 
+/// What becomes of `HOME`, `REGIONS`, `SURVIVE` and `READERS`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Regions {
+    Keep,
+    Ignore,
+}
+
 #[derive(Default)]
 pub(super) struct Plan {
+    pub(super) names_regions: bool,
+    /// `default` must first leave the regions that may not store its keys.
+    pub(super) awaits_moves: bool,
     pub(super) before_loading: Vec<Words>,
     /// Memory limits come last: a keyspace that was at its limit would refuse or evict part of its data.
     pub(super) after_loading: Vec<Words>,
@@ -29,9 +39,21 @@ fn parse(keyspace: &Keyspace) -> Result<Policy, Failure> {
 }
 
 /// The keyspace's policy, with `REPLICAS` and `ACKS` lowered to what so many nodes allow.
-pub(super) fn fit(keyspace: &Keyspace, nodes: usize, warnings: &mut Vec<String>) -> Result<Policy, Failure> {
+pub(super) fn fit(
+    keyspace: &Keyspace,
+    nodes: usize,
+    regions: Regions,
+    warnings: &mut Vec<String>,
+) -> Result<Policy, Failure> {
     let (mut policy, most) = (parse(keyspace)?, u8::try_from(nodes).unwrap_or(u8::MAX));
     let (name, reason) = (&keyspace.name, "the cluster has too few nodes");
+    if regions == Regions::Ignore
+        && let Some(options) = policy.take_regional_options()
+    {
+        warnings.push(format!(
+            "keyspace '{name}' may now be stored in any region; `KEYSPACE ALTER {name} {options}` places it as before"
+        ));
+    }
     if let Some(replicas) = policy.replicas.take_if(|replicas| *replicas > most) {
         warnings.push(format!("keyspace '{name}': REPLICAS {replicas} becomes auto, because {reason}"));
     }
@@ -58,7 +80,7 @@ fn unswap(keyspaces: &[Keyspace]) -> (Vec<Keyspace>, Option<Words>) {
 }
 
 impl Plan {
-    pub(super) fn new(saved: &[Keyspace], cluster: &Info) -> Result<Plan, Failure> {
+    pub(super) fn new(saved: &[Keyspace], cluster: &Info, regions: Regions) -> Result<Plan, Failure> {
         // Keyspaces with a prefix can be created only while `default` is database 0.
         let ((saved, swap_back), (present, swap)) = (unswap(saved), unswap(&cluster.keyspaces));
         let mut plan = Plan { before_loading: swap.into_iter().collect(), ..Plan::default() };
@@ -72,7 +94,8 @@ impl Plan {
             }
         }
         for keyspace in &saved {
-            let policy = fit(keyspace, cluster.nodes, &mut plan.warnings)?;
+            let policy = fit(keyspace, cluster.nodes, regions, &mut plan.warnings)?;
+            plan.names_regions |= policy.clone().take_regional_options().is_some();
             if policy.max_memory > 0 || policy.eviction != Eviction::NoEviction {
                 let (name, bytes) = (&keyspace.name, policy.max_memory);
                 let eviction = policy.chosen_eviction().map(|chosen| format!(" EVICTION {}", chosen.name()));
@@ -119,7 +142,14 @@ impl Plan {
         let same_protocol = saved.replication == existing.replication;
         let are_ranges = [saved, existing].iter().all(|policy| policy.partitioning == Partitioning::Range);
         let replicas = saved.replicas.map_or(String::from("auto"), |replicas| replicas.to_string());
+        let regional = saved.clone().take_regional_options();
+        self.awaits_moves = !saved.regions().is_empty();
         let options = [
+            (regional.is_some(), regional.unwrap_or_default()),
+            (
+                saved.max_staleness_ms().is_some(),
+                format!("MAXSTALENESS {}", saved.max_staleness_ms().unwrap_or(0)),
+            ),
             (true, format!("MAXMEMORY 0 ATOMICITY {}", saved.atomicity().name())),
             (
                 existing.eviction != Eviction::NoEviction || saved.chosen_eviction().is_some(),

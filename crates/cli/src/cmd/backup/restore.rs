@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use keypact_backup::{Location, Reader};
 use keypact_node::backup::FORMAT;
+use keypact_resp::{ErrorReply, Value};
 
-use super::keyspaces::{Plan, Words};
+use super::keyspaces::{Plan, Regions, Words};
 use super::progress::Progress;
 use super::session::{Error, Info, Session};
 use super::users::UserFilter;
@@ -47,6 +48,9 @@ pub(crate) struct Restore {
     /// Keep the cluster's users and passwords, and restore none from the backup
     #[arg(long, conflicts_with_all = ["check", "abort", "allow_no_password"])]
     skip_users: bool,
+    /// Drop HOME, REGIONS, SURVIVE and READERS, for a cluster that lacks the backup's regions
+    #[arg(long, conflicts_with_all = ["check", "abort"])]
+    ignore_regions: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -76,7 +80,9 @@ impl Restore {
                  Pass --skip-users to keep the cluster's users, or --allow-no-password"
             )));
         }
-        let mut warnings = restore(&mut Session::open(&self.connect)?, &backup, self.skip_users, RERUN)?;
+        let regions = if self.ignore_regions { Regions::Ignore } else { Regions::Keep };
+        let mut warnings =
+            restore(&mut Session::open(&self.connect)?, &backup, self.skip_users, regions, RERUN)?;
         // A node without a configured password is also opened by a default user that relies on one.
         let is_opened = || was_protected && !self.requires_password();
         if let Some(open) = if open.is_empty() { is_opened().then_some("default") } else { Some(&*open) } {
@@ -128,13 +134,14 @@ pub(super) fn restore(
     session: &mut Session,
     backup: &Reader,
     skip_users: bool,
+    regions: Regions,
     advice: &str,
 ) -> Result<Vec<String>, Failure> {
     let mut attempt = 0;
     loop {
         attempt += 1;
         let info = settled_info(session)?;
-        let plan = Plan::new(&backup.manifest().keyspaces, &info)?;
+        let plan = Plan::new(&backup.manifest().keyspaces, &info, regions)?;
         match load(session, backup, &plan, skip_users, LOAD_BYTES.min(info.value_limit)) {
             Ok(()) => return Ok(plan.warnings),
             Err(error) if error.is_failover() && attempt < ATTEMPTS => {
@@ -145,6 +152,10 @@ pub(super) fn restore(
                     "the cluster is not empty: {}; nothing was restored",
                     reply.message
                 )));
+            }
+            Err(Error::Refused(reply)) if plan.names_regions && reply.code == "ERR" => {
+                let hint = "If this cluster cannot place the keyspaces in the backup's regions, pass --ignore-regions.";
+                return Err(Failure::cannot(format!("{}\n{advice} {hint}", reply.message)));
             }
             Err(error) => return Err(Failure { text: format!("{error}\n{advice}"), ..error.into() }),
         }
@@ -177,6 +188,9 @@ fn load(
     session.call(&[b"BACKUP", b"RESTORE", FORMAT.as_bytes()])?;
     plan.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
     change_keyspaces(session, &plan.before_loading)?;
+    if plan.awaits_moves {
+        await_moves(session)?;
+    }
     let (mut progress, mut done) = (Progress::bytes("restoring", backup.manifest().bytes), 0);
     let mut filter = UserFilter::default();
     for file in backup.files() {
@@ -190,6 +204,18 @@ fn load(
     }
     change_keyspaces(session, &plan.after_loading)?;
     session.call(&[b"BACKUP", b"FINISH"]).map(drop)
+}
+
+fn await_moves(session: &mut Session) -> Result<(), Error> {
+    let began = Instant::now();
+    while session.call(&[b"KEYSPACE", b"MOVES"])? != Value::Array(Vec::new()) {
+        if began.elapsed() > SETTLE_TIMEOUT {
+            let reason = "keyspace 'default' has not moved into its REGIONS yet; see KEYSPACE MOVES";
+            return Err(Error::Refused(ErrorReply::new("ERR", reason)));
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    Ok(())
 }
 
 fn change_keyspaces(session: &mut Session, commands: &[Words]) -> Result<(), Error> {

@@ -12,7 +12,7 @@ use keypact_server::{Identity, Listeners, ServeError, Served, Shutdown};
 
 use super::cluster_id;
 use super::survivors::Survivor;
-use crate::cmd::backup::keyspaces::{DEFAULT, fit};
+use crate::cmd::backup::keyspaces::{DEFAULT, Regions, fit};
 use crate::cmd::backup::progress::Progress;
 use crate::cmd::backup::restore::restore;
 use crate::cmd::backup::session::{REPLY_TIMEOUT, Session};
@@ -57,6 +57,7 @@ pub(super) fn stage(survivors: &[Survivor], old: &[Identity], salvaged: Salvaged
                 &mut session,
                 &backup,
                 false,
+                Regions::Ignore,
                 "The survivors' data is unchanged; run the same command again.",
             )
         },
@@ -82,7 +83,7 @@ fn save(mut salvaged: Salvaged, survivor: &Survivor) -> Result<Reader, Failure> 
 /// `None` if a cluster founded without a policy has the right kind of `default`.
 fn founding_policy(backup: &Reader, nodes: usize) -> Result<Option<Policy>, Failure> {
     let default = backup.manifest().keyspaces.iter().find(|keyspace| keyspace.name == DEFAULT);
-    let policy = default.map(|default| fit(default, nodes, &mut Vec::new())).transpose()?;
+    let policy = default.map(|default| fit(default, nodes, Regions::Ignore, &mut Vec::new())).transpose()?;
     let plain = (Replication::Raft, Partitioning::Hash, 1);
     Ok(policy.filter(|policy| {
         (policy.replication, policy.partitioning, policy.partitions) != plain || policy.replicas.is_some()

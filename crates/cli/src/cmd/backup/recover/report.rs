@@ -8,7 +8,7 @@ use keypact_server::Identity;
 use serde::Serialize;
 
 use super::{cluster_id, rebuild};
-use crate::cmd::backup::keyspaces::fit;
+use crate::cmd::backup::keyspaces::{Regions, fit};
 use crate::failure::Failure;
 use crate::output::{grouped, table};
 
@@ -58,7 +58,7 @@ impl Report {
         let survivors: Vec<u64> = members.iter().map(|identity| identity.node).collect();
         let mut warnings = Vec::new();
         for keyspace in rebuild::keyspaces(salvaged) {
-            fit(&keyspace, members.len(), &mut warnings)?;
+            fit(&keyspace, members.len(), Regions::Ignore, &mut warnings)?;
         }
         if salvaged.has_unfinished_restore {
             warnings.push("A restore was unfinished, so the data may be only part of its backup.".to_owned());
