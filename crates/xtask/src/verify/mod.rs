@@ -103,7 +103,7 @@ const STEPS: &[Step] = &[
     },
     Step { name: "programs", about: "tests that need redis, etcd and Python pass", run: programs::check },
     Step { name: "python", about: "Python files pass ruff and mypy", run: |c| e2e::lint(c.repository) },
-    Step { name: "console", about: "the console passes oxlint and tsc", run: console },
+    Step { name: "console", about: "the console and the editor example pass oxlint and tsc", run: console },
     Step {
         name: "e2e",
         about: "real processes serve real clients through faults, upgrades and a short chaos run",
@@ -254,12 +254,17 @@ fn clippy(context: &Context) -> Result<String, Failure> {
 }
 
 fn console(context: &Context) -> Result<String, Failure> {
+    let editor = "examples/editor";
+    // tsc needs the types of the editor's dependencies.
+    Task::new(context.repository, "npm").arguments(["ci", "--include=dev", "--prefix", editor]).run()?;
     for tool in [["oxlint@1.99.0", "oxlint", "--deny-warnings"], ["typescript@7.1.2", "tsc", "--project"]] {
-        Task::new(context.repository, "npx")
-            .arguments(["--yes", "--package"])
-            .arguments(tool)
-            .argument("crates/server/console")
-            .run()?;
+        for directory in ["crates/server/console", editor] {
+            Task::new(context.repository, "npx")
+                .arguments(["--yes", "--package"])
+                .arguments(tool)
+                .argument(directory)
+                .run()?;
+        }
     }
     Ok(String::new())
 }
