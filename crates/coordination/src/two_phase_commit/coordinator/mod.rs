@@ -390,28 +390,10 @@ impl Coordinator {
             self.nominated = nominated.filter(|nominated| *nominated > epoch);
             return;
         }
-        let member = |participant: &GroupId| Member {
-            participant: *participant,
-            work: None,
-            writes: true,
-            voted: None,
-            confirmed: false,
-            done: false,
-            by_hand: false,
-            answer: None,
-        };
         let mut active = BTreeMap::new();
-        for committed in self.table.committed() {
-            let taken_over = Active {
-                request: None,
-                attempt: committed.attempt,
-                phase: Phase::Committed,
-                members: committed.writers.iter().map(member).collect(),
-                deadline_ns: now_ns,
-                answer_by_ns: now_ns,
-                resend_at_ns: now_ns,
-            };
-            active.insert(committed.attempt.transaction, taken_over);
+        for Committed { attempt, writers } in self.table.committed() {
+            active
+                .insert(attempt.transaction, Active::inherited(*attempt, writers, Phase::Committed, now_ns));
         }
         assert!(active.len() == self.table.len(), "the new leader takes over every commit");
         assert!(self.table.epoch() == epoch, "the table is in the new epoch");

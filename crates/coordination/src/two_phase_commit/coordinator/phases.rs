@@ -5,13 +5,36 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use keypact_protocol::{GroupId, Plant, RequestId, planted};
 
-use super::{Active, Coordinator, Outcome, Phase, Voted, Why};
+use super::{Active, Coordinator, Member, Outcome, Phase, Voted, Why};
 use crate::two_phase_commit::Outlet;
 use crate::two_phase_commit::config::ms;
 use crate::two_phase_commit::message::{Attempt, Body, Message, Refusal, TransactionId};
 use crate::two_phase_commit::record::{CoordinatorBody, CoordinatorRecord};
 
 impl Active {
+    /// A commit that an earlier leader began.
+    pub(super) fn inherited(attempt: Attempt, writers: &[GroupId], phase: Phase, now_ns: u64) -> Active {
+        let member = |participant: &GroupId| Member {
+            participant: *participant,
+            work: None,
+            writes: true,
+            voted: None,
+            confirmed: false,
+            done: false,
+            by_hand: false,
+            answer: None,
+        };
+        Active {
+            request: None,
+            attempt,
+            phase,
+            members: writers.iter().map(member).collect(),
+            deadline_ns: now_ns,
+            answer_by_ns: now_ns,
+            resend_at_ns: now_ns,
+        }
+    }
+
     pub(super) fn writers(&self) -> impl Iterator<Item = GroupId> {
         self.members.iter().filter(|member| member.writes).map(|member| member.participant)
     }
@@ -143,6 +166,42 @@ impl Coordinator {
         let active = self.active(attempt.transaction);
         if active.members.iter().all(|member| member.writes || member.confirmed) {
             self.decide(attempt.transaction, now_ns, out);
+        }
+    }
+
+    /// Whether an earlier leader began the transaction, and this leader knows of no commit. It would presume an abort.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_orphan(&self, transaction: TransactionId) -> bool {
+        transaction.coordinator == self.config.group
+            && self.table.committed_of(transaction).is_none()
+            && self.leading.as_ref().is_some_and(|leading| {
+                transaction.epoch < leading.epoch && !leading.active.contains_key(&transaction)
+            })
+    }
+
+    /// Logs and announces the commit of an orphan that a writer has committed early. Does nothing at the limit on transactions.
+    #[doc(hidden)]
+    pub fn adopt(
+        &mut self,
+        attempt: Attempt,
+        writers: Vec<GroupId>,
+        now_ns: u64,
+        out: &mut impl Outlet<CoordinatorRecord>,
+    ) {
+        let limit = self.config.max_transactions;
+        if self.is_orphan(attempt.transaction)
+            && self.active_len() < limit
+            && self.table.len() < 2 * limit
+            && let Some(leading) = &mut self.leading
+        {
+            leading
+                .active
+                .insert(attempt.transaction, Active::inherited(attempt, &writers, Phase::Deciding, now_ns));
+            out.append(CoordinatorRecord {
+                epoch: leading.epoch,
+                body: CoordinatorBody::Commit { attempt, writers },
+            });
         }
     }
 

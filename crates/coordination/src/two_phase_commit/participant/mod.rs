@@ -3,6 +3,7 @@
 //! Only its table is replicated. All other state is local to the leader, and is discarded when the leader
 //! changes.
 
+mod early;
 mod reads;
 mod table;
 mod votes;
@@ -65,6 +66,8 @@ enum Appending {
     Finish,
     /// A `Once` record.
     Once,
+    /// An early commit. `is_decided` is set if the coordinator's commit has arrived since.
+    Early { is_decided: bool },
     /// A `Refuse` record. Once it is applied, group `to` gets a `No` vote with reason `why`, or an abort
     /// outcome if `why` is `None`.
     Refuse { to: GroupId, why: Option<Refusal> },
@@ -456,6 +459,7 @@ impl Participant {
                 };
                 out.send(to, Message { attempt, body });
             }
+            (Appending::Early { is_decided }, _) => self.committed_early(attempt, is_decided, out),
             (_, Effect::Void) => self.on_void_record(transaction),
             (appending, effect) => {
                 unreachable!("{appending:?} produced {effect:?}, but a transaction has one pending record")
@@ -531,7 +535,10 @@ impl Leading {
         by_hand: bool,
         out: &mut impl Outlet<ParticipantRecord>,
     ) {
-        if self.appending.contains_key(&attempt.transaction) {
+        if let Some((_, pending)) = self.appending.get_mut(&attempt.transaction) {
+            if let Appending::Early { is_decided } = pending {
+                *is_decided |= commit;
+            }
             return;
         }
         self.appending.insert(attempt.transaction, (attempt, Appending::Finish));

@@ -22,6 +22,15 @@ pub struct Prepared {
     pub work: Work,
 }
 
+impl Prepared {
+    /// Whether its operations were executed before the decision was logged; see `Participant::commit_early`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_committed_early(&self) -> bool {
+        !self.work.writes()
+    }
+}
+
 /// How a transaction ended at a participant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum End {
@@ -208,6 +217,15 @@ impl ParticipantTable {
                 self.finish(attempt, commit, by_hand, store)
             }
             ParticipantBody::Once { attempt, work } => {
+                if let Some(prepared) = self.prepared.get_mut(&attempt.transaction)
+                    && prepared.attempt == attempt
+                    && !prepared.is_committed_early()
+                    && !work.writes()
+                {
+                    // An early commit. A one-phase commit is logged only if it writes.
+                    let work = core::mem::replace(&mut prepared.work, work);
+                    return Effect::Ran { attempt, answer: store.apply(&work.operations), work };
+                }
                 if self.is_void(attempt) {
                     return Effect::Void;
                 }
