@@ -1,9 +1,12 @@
 //! Keyspaces for the cluster's own state. They are placed, repaired and moved like any other, but no client can address them.
 
+mod coordinators;
+
 use bytes::Bytes;
 use keypact_protocol::GroupId;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::coordinators::RegionalCoordinator;
 use super::{Catalog, DATABASES, KeyspaceState};
 
 /// The database of all system keyspaces, which `SELECT` cannot reach.

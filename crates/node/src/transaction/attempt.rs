@@ -259,8 +259,10 @@ impl Attempt {
             self.reply.is_some() && self.unchecked_token.is_empty(),
             "a commit starts with its reply known and its token new"
         );
-        let Some((coordinator, node)) =
-            super::coordinator(cx).and_then(|group| Some((group, live_leader(cx, group)?)))
+        let Some((coordinator, node)) = cx
+            .catalog()
+            .coordinator_for(self.parts.keys().copied())
+            .and_then(|group| Some((group, live_leader(cx, group)?)))
         else {
             return Some(Ending::NoCoordinator);
         };

@@ -184,7 +184,7 @@ impl Driver {
             return Ok(None);
         }
         if self.needs_coordinator {
-            let Some(coordinator) = super::coordinator(cx) else {
+            let Some(coordinator) = cx.catalog().coordinator_for(plan.claims.keys().copied()) else {
                 common.create_coordinator(cx);
                 return Err(CATALOG);
             };

@@ -1,7 +1,7 @@
 //! What the transaction modules of two nodes send each other.
 
 use bytes::{Bytes, BytesMut};
-use keypact_coordination::two_phase_commit::{self, Lock, Mode, TransactionId};
+use keypact_coordination::two_phase_commit::{self, Attempt, Lock, Mode, TransactionId};
 use keypact_data::{Command, once};
 use keypact_protocol::{GroupId, NodeId, Wire};
 use keypact_resp::{Value, binary};
@@ -123,6 +123,31 @@ pub(super) enum Message {
     /// For `TXN`: which transactions are unfinished at the receiver?
     Survey(u64),
     Rows(u64, Vec<Row>),
+    /// Between the leaders of a coordinator that commits early and of a participant. Needs `Feature::RegionalWork`.
+    Early {
+        #[serde(with = "repr")]
+        from: GroupId,
+        #[serde(with = "repr")]
+        to: GroupId,
+        #[serde(with = "repr")]
+        attempt: Attempt,
+        body: Early,
+    },
+}
+
+/// What early commits add to two-phase commit.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Early {
+    /// All participants have voted, and the coordinator has proposed the commit.
+    Commit,
+    /// From a later leader of the coordinator: accept no [`Early::Commit`] from now on, and report.
+    Fence,
+    /// The answer to [`Early::Fence`]. `writers` is empty unless the attempt is prepared.
+    Report {
+        has_committed: bool,
+        #[serde(with = "repr")]
+        writers: Vec<GroupId>,
+    },
 }
 
 impl Message {
@@ -156,6 +181,20 @@ impl Repr for Command {
 
     fn from_raw(raw: Blob) -> Option<Command> {
         Command::decode(raw.0).ok()
+    }
+}
+
+impl Repr for Attempt {
+    type Raw = ([u64; 3], u32);
+
+    fn to_raw(&self) -> Self::Raw {
+        let TransactionId { coordinator, epoch, number } = self.transaction;
+        ([coordinator.0, epoch, number], self.number)
+    }
+
+    fn from_raw(([group, epoch, number], attempt): Self::Raw) -> Option<Attempt> {
+        let transaction = TransactionId { coordinator: GroupId(group), epoch, number };
+        (attempt > 0).then_some(Attempt { transaction, number: attempt })
     }
 }
 

@@ -6,6 +6,7 @@
 //!                           barriers.rs      the commit's log positions    computation.rs  between two rounds
 //! at a group's leader       reservations.rs  locks and evaluation          site.rs     participant or coordinator
 //!                           round.rs         one round                     runs.rs     inline or in a job
+//!                           site/early.rs    commits in two rounds         orphans.rs  their recovery
 //! ```
 //! The lock queue is in `replica/locks.rs`, because ordinary commands wait in it too.
 
@@ -16,6 +17,7 @@ mod driver;
 mod inspect;
 mod link;
 mod message;
+mod orphans;
 mod plan;
 mod planning;
 mod proposals;
@@ -111,10 +113,6 @@ fn is_dividing_keys(cx: &Services<'_>) -> bool {
             && relocation.policy.supports_transactions()
             && (relocation.targets.len() > 1 || relocation.purpose.keeps_sources())
     })
-}
-
-fn coordinator(cx: &Services<'_>) -> Option<GroupId> {
-    cx.catalog().system_groups(System::Transactions).first().copied()
 }
 
 /// Writes above this size are staged in parts of this size: 1 MiB with the default value limit.
@@ -269,7 +267,7 @@ impl Transactions {
             Notice::Reply { tag: tag::CREATE, .. } => self.common.is_creating_coordinator = false,
             Notice::Reply { tag, value } => self.replied(cx, tag, value),
             Notice::CatalogChanged => {
-                if is_dividing_keys(cx) && coordinator(cx).is_none() {
+                if is_dividing_keys(cx) && cx.catalog().system_groups(System::Transactions).is_empty() {
                     self.common.create_coordinator(cx);
                 }
                 self.for_each_driver(&mut |driver, common| driver.follow_catalog(cx, common));
@@ -335,6 +333,13 @@ impl Transactions {
                 cx.learn_leader(from, peer, Some(peer));
                 match self.site(cx, to) {
                     Some((site, _)) => site.receive(from, message),
+                    None => self.redirect(cx, peer, to),
+                }
+            }
+            Message::Early { from, to, attempt, body } => {
+                cx.learn_leader(from, peer, Some(peer));
+                match self.site(cx, to) {
+                    Some((site, _)) => site.receive_early(from, attempt, body),
                     None => self.redirect(cx, peer, to),
                 }
             }

@@ -3,6 +3,8 @@
 //! Every replica applies the records to the table in its partition. The leader also runs the library's state machine, on a copy of that
 //! table. If a proposal fails or leadership changes, the site is dropped, and the next one starts a new epoch from the partition's table.
 
+mod early;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
@@ -16,11 +18,12 @@ use keypact_protocol::{GroupId, Incarnation, NodeId, RequestId};
 
 use super::inspect::Tables;
 use super::link::Link;
-use super::message::{AttemptId, Call, Message, Response};
+use super::message::{AttemptId, Call, Early, Message, Response};
+use super::orphans::Orphans;
 use super::proposals::{Proposals, Queue, ended};
 use super::reservations::Reservations;
 use super::{LOCKS_MAX, PARTITIONS_MAX};
-use crate::catalog::Feature;
+use crate::catalog::{Feature, RegionalCoordinator};
 use crate::services::{Cause, Outcome, Services};
 use crate::wire::Token;
 
@@ -37,6 +40,14 @@ enum Machine {
 enum Task {
     Message(GroupId, protocol::Message),
     Commit(AttemptId, Vec<GroupId>),
+    Early(GroupId, Attempt, Early),
+}
+
+/// The driver of a prepared transaction.
+struct Waiting {
+    id: AttemptId,
+    /// The transaction may no longer commit early.
+    is_fenced: bool,
 }
 
 /// A state machine's effects.
@@ -44,6 +55,7 @@ enum Task {
 struct Output {
     records: Queue,
     messages: Vec<(GroupId, protocol::Message)>,
+    early: Vec<(GroupId, Attempt, Early)>,
     answers: Vec<(RequestId, protocol::Outcome)>,
 }
 
@@ -105,7 +117,10 @@ pub(super) struct Site {
     /// At the coordinator, the drivers that wait for an outcome.
     requests: BTreeMap<RequestId, AttemptId>,
     /// At a participant, the drivers of the transactions that this site has logged and not yet finished.
-    drivers: BTreeMap<TransactionId, AttemptId>,
+    drivers: BTreeMap<TransactionId, Waiting>,
+    /// At the coordinator: its participants commit while it logs its decision.
+    commits_early: bool,
+    orphans: Orphans,
     last_request: u64,
     /// Even records that can wait are proposed at the next flush.
     has_ticked: bool,
@@ -125,6 +140,8 @@ impl Site {
             proposals,
             requests,
             drivers: BTreeMap::new(),
+            commits_early: false,
+            orphans: Orphans::default(),
             last_request: 0,
             has_ticked: false,
         }
@@ -155,6 +172,7 @@ impl Site {
         !(self.reservations.is_empty()
             && self.backlog.is_empty()
             && self.requests.is_empty()
+            && self.orphans.is_empty()
             && self.output.records.is_empty())
             || cx.is_lent(self.group)
             || has_unfinished(cx, self.group)
@@ -197,6 +215,7 @@ impl Site {
         self.reservations.expire(cx, link);
         self.step_participant(cx, Input::Tick);
         self.step_coordinator(cx, Input::Tick);
+        self.fence_orphans(cx);
     }
 
     fn position(&self, cx: &Services<'_>) -> Token {
@@ -231,7 +250,9 @@ impl Site {
                 Response::Aborted
             }
         };
-        if let Some(id) = transaction.and_then(|transaction| self.drivers.remove(&transaction)) {
+        if let Some(Waiting { id, .. }) =
+            transaction.and_then(|transaction| self.drivers.remove(&transaction))
+        {
             link.respond(cx, self.group, id, response);
         }
     }
@@ -263,7 +284,7 @@ impl Site {
         for record in proposal.records {
             match record {
                 Record::Participant(record) => self.apply(cx, link, record),
-                Record::Coordinator(record) => self.step_coordinator(cx, Input::Applied(record)),
+                Record::Coordinator(record) => self.apply_decision(cx, record),
                 _ => unreachable!("a site proposes only these"),
             }
         }
@@ -321,6 +342,7 @@ impl Site {
             "a site logs nothing before it starts"
         );
         if keyspace.is_system() {
+            self.commits_early = RegionalCoordinator::commits_early(keyspace);
             // A retry needs a new evaluation, so it is the driver's.
             let config = CoordinatorConfig {
                 max_participants: PARTITIONS_MAX,
@@ -358,9 +380,10 @@ impl Site {
             }
             (Task::Commit(id, _), _) => link.respond(cx, self.group, id, Response::Failed),
             (Task::Message(from, message), Some(Machine::Coordinator(_))) => {
-                self.step_coordinator(cx, Input::Message { from, message })
+                self.coordinate(cx, from, message)
             }
             (Task::Message(from, message), _) => self.participate(cx, from, message),
+            (Task::Early(from, attempt, body), _) => self.run_early(cx, from, attempt, body),
         }
     }
 
@@ -385,7 +408,7 @@ impl Site {
         };
         *replaces = Some(id.owner());
         self.proposals.stagings.extend(staging.map(|staging| (id.owner(), staging)));
-        self.drivers.insert(transaction, id);
+        self.drivers.insert(transaction, Waiting { id, is_fenced: false });
     }
 
     /// A failover that loses writes can lose a prepare, and the coordinator would repeat its commit forever. A deposed leader
@@ -407,12 +430,15 @@ impl Site {
     }
 
     fn send(&mut self, cx: &Services<'_>, link: &mut Link) {
+        for (to, attempt, body) in self.output.early.drain(..) {
+            if let Some(leader) = cx.leader_of(to) {
+                link.send(cx, leader, Message::Early { from: self.group, to, attempt, body });
+            }
+        }
         for (to, mut message) in self.output.messages.drain(..) {
             if let Some(leader) = cx.leader_of(to) {
                 link.send(cx, leader, Message::Protocol { from: self.group, to, message });
-            } else if cx.catalog().group(to).is_none()
-                && cx.catalog().is_retired(to, NodeId(0), Incarnation(0))
-            {
+            } else if is_gone(cx, to) {
                 // The keyspace was dropped, and its share of the transaction with it.
                 message.body = match message.body {
                     Body::Commit => Body::Applied { answer: None },
@@ -449,6 +475,11 @@ impl Site {
             self.proposals.propose(cx, self.group, queue, last_tag);
         }
     }
+}
+
+/// Whether the group was dropped or replaced.
+fn is_gone(cx: &Services<'_>, group: GroupId) -> bool {
+    cx.catalog().group(group).is_none() && cx.catalog().is_retired(group, NodeId(0), Incarnation(0))
 }
 
 /// Whether the group's log holds a prepare, staged operations or a decision that someone must follow up. While the partition is lent, that is unknown:
