@@ -1,8 +1,11 @@
 //! Publish/subscribe across nodes. Outside [`topics`], nothing is logged and delivery is at most once.
 //!
-//! A node knows only its own subscribers. `PUBLISH` and `PUBSUB` go to every reachable node and the answers are
-//! added up, so a confirmed subscription is never missed for lack of propagation.
+//! A node delivers to its own subscribers. `PUBLISH` and `PUBSUB` go to every reachable node and the answers are
+//! added up, so a confirmed subscription is never missed for lack of propagation. [Distant](distance) nodes get every
+//! message too, but are not awaited: the [`census`] stands in for their answers.
 
+mod census;
+mod distance;
 mod notifications;
 mod subscriptions;
 mod topics;
@@ -14,6 +17,7 @@ use keypact_data::{Command, glob};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 
+use self::census::Census;
 pub(crate) use self::notifications::Notifications;
 use self::subscriptions::{Kind, Subscriptions};
 pub(crate) use self::topics::is_totally_ordered;
@@ -61,6 +65,7 @@ pub(crate) struct PubSub {
     topics: Topics,
     delayed: BTreeMap<SessionId, VecDeque<Delayed>>,
     subscriptions: Subscriptions,
+    census: Census,
     queries: BTreeMap<u64, Query>,
     last_id: u64,
     /// Nodes that missed a deadline. They still get messages, but are not awaited until they answer one.
@@ -75,6 +80,7 @@ impl PubSub {
             topics: Topics::default(),
             delayed: BTreeMap::new(),
             subscriptions: Subscriptions::default(),
+            census: Census::default(),
             queries: BTreeMap::new(),
             last_id: seed >> 1,
             silent: BTreeSet::new(),
@@ -99,11 +105,12 @@ impl PubSub {
 
     /// Sees every notice of the session module first. Returns whether it has consumed it.
     pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: &mut Notice) -> bool {
-        self.topics.notice(cx, notice)
+        self.census.notice(cx, &self.subscriptions, notice) || self.topics.notice(cx, notice)
     }
 
     /// Call it until it returns `None`.
     pub(crate) fn flush(&mut self, cx: &mut Services<'_>) -> Option<Vec<Completion>> {
+        self.census.send_changes(cx, &self.subscriptions);
         self.subscriptions.report_changes(cx);
         let mut done = self.topics.flush(cx, &mut self.subscriptions, !self.delayed.is_empty())?;
         for session in self.delayed.keys().copied().collect::<Vec<_>>() {
@@ -170,7 +177,7 @@ impl PubSub {
         command: &Command,
     ) -> Result<Started, ErrorReply> {
         if let Some(order) = topics::order_of(cx.catalog(), command) {
-            return self.topics.publish(cx, order, caller, command);
+            return self.topics.publish(cx, &self.census, order, caller, command);
         }
         let name = command.spec().name;
         if name.starts_with("topic") {
@@ -190,11 +197,20 @@ impl PubSub {
         }
         self.last_id += 1;
         let mut awaited = peers(cx);
+        let unasked: Vec<NodeId> = awaited.extract_if(.., |node| !distance::is_awaited(cx, *node)).collect();
+        if name.ends_with("publish") {
+            Message::Ask { id: None }.send(cx, &unasked, Some(command));
+        }
         Message::Ask { id: Some(self.last_id) }.send(cx, &awaited, Some(command));
         awaited.retain(|node| !self.silent.contains(node));
         let deadline_ns = cx.now_ns() + ANSWER_NS;
-        let query =
-            Query { caller, command: command.clone(), tally: self.run(cx, command), awaited, deadline_ns };
+        let query = Query {
+            caller,
+            command: command.clone(),
+            tally: self.run(cx, command, &unasked),
+            awaited,
+            deadline_ns,
+        };
         if query.awaited.is_empty() {
             return Ok(Started::Answered(query.finish().1));
         }
@@ -223,7 +239,7 @@ impl PubSub {
     }
 
     pub(crate) fn asked(&self, cx: &mut Services<'_>, from: NodeId, id: Option<u64>, command: &Command) {
-        let tally = self.run(cx, command);
+        let tally = self.run(cx, command, &[]);
         if let Some(id) = id {
             Message::Answer { id, tally }.send(cx, &[from], None);
         }
@@ -263,26 +279,36 @@ impl PubSub {
         done
     }
 
-    /// This node's part of a publish or `PUBSUB` command.
-    fn run(&self, cx: &mut Services<'_>, command: &Command) -> Tally {
+    /// This node's part of a publish or `PUBSUB` command, and what it knows of the parts of the `unasked` peers.
+    fn run(&self, cx: &mut Services<'_>, command: &Command, unasked: &[NodeId]) -> Tally {
         let name = command.spec().name;
         let kind = if name.contains("shard") { Kind::Shard } else { Kind::Channel };
+        let names = |kind| {
+            self.subscriptions
+                .names(kind)
+                .chain(self.census.of(unasked).flat_map(move |peer| peer.names(kind)))
+        };
         let mut tally = Tally::default();
         match name {
-            "publish" | "spublish" => tally.counts.push(self.deliver(cx, command)),
-            "pubsub|numpat" => {
-                tally.names.extend(self.subscriptions.names(Kind::Pattern).map(<[u8]>::to_vec))
+            "publish" | "spublish" => {
+                let expected = self.census.receivers(
+                    unasked,
+                    Kind::of(command),
+                    command.argument(1).unwrap_or_default(),
+                );
+                tally.counts.push(self.deliver(cx, command).saturating_add(expected));
             }
+            "pubsub|numpat" => tally.names.extend(names(Kind::Pattern).map(<[u8]>::to_vec)),
             "pubsub|numsub" | "pubsub|shardnumsub" => {
-                let channels = command.arguments().iter().skip(2);
-                tally
-                    .counts
-                    .extend(channels.map(|channel| self.subscriptions.subscribers(kind, channel) as u32));
+                tally.counts.extend(command.arguments().iter().skip(2).map(|channel| {
+                    let distant = self.census.of(unasked).map(|peer| peer.subscribers(kind, channel));
+                    distant.fold(self.subscriptions.subscribers(kind, channel) as u32, u32::saturating_add)
+                }));
             }
             _ => {
                 let matches =
                     |name: &&[u8]| command.argument(2).is_none_or(|pattern| glob::matches(pattern, name));
-                tally.names.extend(self.subscriptions.names(kind).filter(matches).map(<[u8]>::to_vec));
+                tally.names.extend(names(kind).filter(matches).map(<[u8]>::to_vec));
             }
         }
         tally

@@ -1,6 +1,7 @@
 //! The subscriptions of this node's clients, indexed by name and by connection.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use keypact_data::{Command, glob};
@@ -13,6 +14,7 @@ use crate::services::Services;
 /// What one connection's subscriptions may take, each counted as its name plus [`OVERHEAD_BYTES`].
 const MAX_BYTES: usize = 64 << 20;
 const OVERHEAD_BYTES: usize = 128;
+pub(super) const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Shard];
 
 type Index = BTreeMap<Bytes, BTreeSet<SessionId>>;
 
@@ -69,6 +71,21 @@ impl Subscriptions {
 
     pub(super) fn subscribers(&self, kind: Kind, name: &[u8]) -> usize {
         self.by_name[kind as usize].get(name).map_or(0, BTreeSet::len)
+    }
+
+    /// All names from this one on, ordered by kind and name.
+    pub(super) fn names_from(&self, kind: Kind, first: &[u8]) -> impl Iterator<Item = (Kind, Bytes)> {
+        let starts = [Bound::Included(first), Bound::Unbounded, Bound::Unbounded];
+        KINDS.into_iter().skip(kind as usize).zip(starts).flat_map(|(kind, start)| {
+            self.by_name[kind as usize]
+                .range::<[u8], _>((start, Bound::Unbounded))
+                .map(move |(name, _)| (kind, name.clone()))
+        })
+    }
+
+    /// What the next [`Subscriptions::report_changes`] passes on.
+    pub(super) fn changed(&self) -> &[(Kind, Bytes)] {
+        &self.changed
     }
 
     /// Passes on what has changed since the last call.
@@ -170,14 +187,15 @@ impl Subscriptions {
 
     pub(super) fn close(&mut self, session: SessionId) {
         let Some(subscriber) = self.by_session.remove(&session) else { return };
-        for (kind, names) in [Kind::Channel, Kind::Pattern, Kind::Shard].into_iter().zip(subscriber.names) {
+        for (kind, names) in KINDS.into_iter().zip(subscriber.names) {
             names.iter().for_each(|name| unlist(&mut self.by_name[kind as usize], name, session));
             self.changed.extend(names.into_iter().map(|name| (kind, name)));
         }
     }
 }
 
-fn weight(name: &[u8]) -> usize {
+/// About the memory that a name takes in an index.
+pub(super) fn weight(name: &[u8]) -> usize {
     name.len() + OVERHEAD_BYTES
 }
 

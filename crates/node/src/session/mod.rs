@@ -51,6 +51,7 @@ pub(crate) mod tag {
     pub(crate) const KILLS: u64 = 5;
     pub(crate) const COMPILER: u64 = 6;
     pub(crate) const EVENTS: u64 = 7;
+    pub(crate) const CENSUS: u64 = 8;
     pub(crate) const TRACKING: u64 = 14;
     pub(crate) const EVICTIONS: u64 = 15;
     pub(crate) const FIRST_FREE: u64 = 16;

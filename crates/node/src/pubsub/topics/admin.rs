@@ -14,6 +14,7 @@ use super::{TICK_NS, deadline_ns, live_peers, tag};
 use crate::Catalog;
 use crate::catalog::{RecordChange, System, Table, Update};
 use crate::env::MS;
+use crate::pubsub::distance::is_edge;
 use crate::services::Services;
 use crate::session::{Caller, Completion, put};
 
@@ -162,7 +163,9 @@ impl Admin {
             Stage::Committed { revision } => {
                 let has_adopted = |state: Option<&(u64, bool)>| state >= Some(&(revision, true));
                 let is_spread = has_adopted(Some(&(definitions::revision(cx.catalog()), is_ready)))
-                    && live_peers(cx).iter().all(|node| has_adopted(self.states.get(node)));
+                    && live_peers(cx)
+                        .iter()
+                        .all(|node| is_edge(cx, *node) || has_adopted(self.states.get(node)));
                 if !is_spread && !is_late {
                     self.probe(cx);
                     return None;
@@ -185,8 +188,10 @@ impl Admin {
         self.states.insert(from, (revision, is_ready));
     }
 
-    /// Whether a majority of the nodes, this one included, has reported its revision.
+    /// Whether a majority of the nodes, this one included, has reported its revision. Edges do not count.
     pub(super) fn has_heard_majority(&self, cx: &Services<'_>) -> bool {
-        2 * (self.states.len() + 1) > cx.roster().nodes().len() && cx.catalog().is_founded()
+        let heard = self.states.keys().copied().chain([cx.id()]).filter(|node| !is_edge(cx, *node));
+        let members = cx.roster().nodes().iter().filter(|member| !is_edge(cx, member.node_id()));
+        2 * heard.count() > members.count() && cx.catalog().is_founded()
     }
 }

@@ -31,6 +31,8 @@ use self::publishes::Publishes;
 use self::tokens::Tokens;
 use self::total::TotalOrder;
 use self::wire::{Batch, Frame};
+use super::census::Census;
+use super::distance;
 use super::subscriptions::Subscriptions;
 use crate::env::MS;
 use crate::services::{Notice, Services};
@@ -112,7 +114,8 @@ impl Topics {
                     .any(|channel| definitions::involves(cx.catalog(), order, channel, name == "psubscribe"))
             };
             let mut behind = Order::ALL.into_iter().filter(|order| self.is_behind(*order));
-            return behind.any(is_involved).then_some(Delay::CatchingUp);
+            // An isolated site may be unable to catch up for weeks.
+            return (behind.any(is_involved) && !distance::is_isolated(cx)).then_some(Delay::CatchingUp);
         }
         let order = order_of(cx.catalog(), command)?;
         let token = self
@@ -149,6 +152,7 @@ impl Topics {
     pub(super) fn publish(
         &mut self,
         cx: &Services<'_>,
+        census: &Census,
         order: Order,
         caller: Caller,
         publish: &Command,
@@ -165,7 +169,7 @@ impl Topics {
         if is_removed(cx) {
             return Err(ErrorReply::fixed("CLUSTERDOWN", "this node was removed; nothing was published"));
         }
-        self.publishes.add(cx, order, caller, publish);
+        self.publishes.add(cx, census, order, caller, publish);
         self.has_input = true;
         Ok(Started::Pending)
     }

@@ -1,7 +1,7 @@
 //! This node's unanswered publishes, gathered into batches.
 //!
 //! A publish is answered once its batch is durable and every live node has reported its receivers. That also keeps publishers from
-//! outrunning the slowest live node.
+//! outrunning the slowest live node. Distant nodes are not awaited, and their receivers are taken from the census.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,7 +12,9 @@ use keypact_resp::Value;
 use super::definitions::Order;
 use super::wire::{Batch, put_part};
 use super::{batch_bytes, deadline_ns, is_alive, live_peers, takes_broadcasts};
-use crate::pubsub::ANSWER_NS;
+use crate::pubsub::census::Census;
+use crate::pubsub::subscriptions::Kind;
+use crate::pubsub::{ANSWER_NS, distance};
 use crate::services::Services;
 use crate::session::{Caller, Completion};
 
@@ -25,6 +27,8 @@ struct Pending {
     callers: Vec<(Caller, u32)>,
     bytes: usize,
     awaited: Vec<NodeId>,
+    /// The live nodes that are too distant to be awaited.
+    distant: Vec<NodeId>,
     is_durable: bool,
     deadline_ns: u64,
 }
@@ -55,7 +59,14 @@ impl Publishes {
         self.pending.values().filter(|batch| batch.order == order).map(|batch| batch.callers.len()).sum()
     }
 
-    pub(super) fn add(&mut self, cx: &Services<'_>, order: Order, caller: Caller, publish: &Command) {
+    pub(super) fn add(
+        &mut self,
+        cx: &Services<'_>,
+        census: &Census,
+        order: Order,
+        caller: Caller,
+        publish: &Command,
+    ) {
         let unsent = &mut self.unsent[order as usize];
         if unsent.back().is_none_or(|(_, bytes)| bytes.len() + publish.encoded_len() > batch_bytes(cx)) {
             // The boot id keeps receipts for batches from before a restart apart.
@@ -63,18 +74,27 @@ impl Publishes {
             let id = (cx.boot_id() >> 1) + self.batches;
             unsent.push_back((id, Batch::header(cx.id(), id)));
             let mut awaited = live_peers(cx);
+            let distant = awaited.extract_if(.., |node| !distance::is_awaited(cx, *node)).collect();
             awaited.push(cx.id());
             awaited.retain(|node| !self.silent[order as usize].contains(node));
             awaited.retain(|node| order == Order::Total || takes_broadcasts(cx, *node));
             let deadline_ns = deadline_ns(cx);
-            let batch =
-                Pending { order, callers: Vec::new(), bytes: 0, awaited, is_durable: false, deadline_ns };
+            let batch = Pending {
+                order,
+                callers: Vec::new(),
+                bytes: 0,
+                awaited,
+                distant,
+                is_durable: false,
+                deadline_ns,
+            };
             self.pending.insert(id, batch);
         }
         let (id, bytes) = unsent.back_mut().expect("a batch is open");
         publish.arguments().iter().skip(1).for_each(|part| put_part(bytes, part));
         let batch = self.pending.get_mut(id).expect("an unsent batch is pending");
-        batch.callers.push((caller, 0));
+        let channel = publish.argument(1).unwrap_or_default();
+        batch.callers.push((caller, census.receivers(&batch.distant, Kind::Channel, channel)));
         self.bytes[order as usize] += bytes.len() - std::mem::replace(&mut batch.bytes, bytes.len());
     }
 
