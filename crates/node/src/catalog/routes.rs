@@ -133,6 +133,17 @@ impl Routes {
         }
     }
 
+    /// The groups that can hold keys which begin with `start`, by id. O(keyspaces + result · log result).
+    pub(crate) fn groups_under(&self, database: u8, start: &[u8]) -> Vec<GroupId> {
+        // Until the first colon, the rest of a key can still complete the name of a keyspace.
+        let named =
+            self.prefixes.iter().filter(|(name, _)| database == self.prefixed && name.starts_with(start));
+        let routes = named.map(|(_, route)| route).chain(self.find(database, start));
+        let mut groups: Vec<GroupId> = routes.flat_map(|route| &route.groups).copied().collect();
+        groups.sort_unstable();
+        groups
+    }
+
     pub(super) fn find(&self, database: u8, key: &[u8]) -> Option<&Route> {
         if database == self.prefixed
             && key.first().is_some_and(|byte| self.first_bytes[usize::from(*byte)])

@@ -7,7 +7,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::{Bulks, Value};
 
 use super::slot_keys::SlotScan;
-use super::{Scope, scan_cursor};
+use super::{Scope, pattern, scan_cursor};
 use crate::catalog::{DATABASES, KeyspaceState, Partitioning, Span};
 use crate::env::{MS, Shared};
 use crate::wire::value;
@@ -206,15 +206,22 @@ impl FanOut {
             }
             None => scope.groups.get(*group).is_some_and(|replica| replica.leads()),
         };
-        let groups = databases.flat_map(|database| shared.catalog.database_groups(database)).copied();
+        // Chosen anew in each round: keys that change their keyspace move to higher ids, which a cursor has yet to reach.
+        let mut groups = match pattern::literal_prefix(&self.command) {
+            Some(prefix) => shared.catalog.routes().groups_under(self.database, &prefix),
+            None => {
+                databases.flat_map(|database| shared.catalog.database_groups(database)).copied().collect()
+            }
+        };
         let is_local = shared.options.local_scans && self.database == 0 && !spec.is_write();
         let default = shared.catalog.database(shared.catalog.default_database());
-        let Some(default) = default.filter(|_| is_local) else { return groups.collect() };
+        let Some(default) = default.filter(|_| is_local) else { return groups };
         // Cluster clients ask only the leaders of `default`, so the first of those answers for the other keyspaces.
         let covers_others = default.groups.first().is_some_and(is_led_here);
         let is_default =
             |group: &GroupId| shared.catalog.group(*group).is_some_and(|group| group.keyspace == default.id);
-        groups.filter(|group| if is_default(group) { is_led_here(group) } else { covers_others }).collect()
+        groups.retain(|group| if is_default(group) { is_led_here(group) } else { covers_others });
+        groups
     }
 
     fn advance_broadcast(&mut self, mut replies: Vec<Value>, round: &Round) -> Progress {

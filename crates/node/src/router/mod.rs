@@ -14,6 +14,7 @@ mod consistency;
 mod fan_out;
 pub(crate) mod inbound;
 mod leaders;
+mod pattern;
 mod queue;
 mod scan_cursor;
 mod slot_keys;
