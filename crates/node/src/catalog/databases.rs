@@ -7,7 +7,8 @@ use bytes::Bytes;
 use keypact_protocol::GroupId;
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, DATABASES, KeyspaceDescriptor, RecordChange, Table};
+use super::{Catalog, DATABASES, Feature, KeyspaceDescriptor, RecordChange, Table};
+use crate::{NodeOptions, Reads};
 
 const KEY: &[u8] = b"map";
 
@@ -74,6 +75,25 @@ impl Swap {
 }
 
 impl Catalog {
+    /// For this long after a node has asked to confirm its catalog, no database that is [unused](Catalog::is_unused) there gets keys.
+    pub(crate) const DATABASE_LEASE_NS: u64 = 2_000_000_000;
+
+    /// Whether this node holds leases on unused databases. An edge holds none, because others would have to wait for it.
+    pub(crate) fn leases_databases_to(&self, node: &NodeOptions) -> bool {
+        !node.location.region().is_empty()
+            && !node.location.is_edge()
+            && node.config.reads != Reads::ReadIndex
+            && self.supports(Feature::RegionalWork)
+            && !self.region_of(node.config.id).is_empty()
+    }
+
+    /// Whether the database has no keyspace, and is not about to get one. O(keyspaces).
+    pub(crate) fn is_unused(&self, database: u8) -> bool {
+        let home = self.home_of(database);
+        !self.is_being_swapped(database)
+            && self.topology.keyspaces().all(|keyspace| keyspace.database != home)
+    }
+
     /// The caller raises the revision next.
     pub(super) fn apply_swap_step(&mut self, step: SwapStep) -> Result<(), String> {
         let mut databases = self.routes.map.clone();

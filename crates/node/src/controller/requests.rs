@@ -6,7 +6,7 @@ use super::MILLISECOND_NS;
 use super::message::{Message, Request};
 use super::uplink::CatalogLeader;
 use crate::SessionId;
-use crate::catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceState};
+use crate::catalog::{Catalog, DEFAULT_KEYSPACE, Feature, KeyspaceState};
 use crate::services::{Module, Notice, Services};
 
 /// The most requests that wait at one node.
@@ -24,6 +24,8 @@ pub(super) enum Origin {
     Database(u8),
     /// The router, which waits to know that a database or group does not exist.
     Confirmation,
+    /// The renewal of the lease on unused databases.
+    Lease,
 }
 
 impl Origin {
@@ -31,7 +33,7 @@ impl Origin {
         match self {
             Origin::Client(session, seq) => cx.reply(session, seq, value),
             Origin::Module(module, tag) => cx.notify(module, Notice::Reply { tag, value }),
-            Origin::Database(_) | Origin::Confirmation => {}
+            Origin::Database(_) | Origin::Confirmation | Origin::Lease => {}
         }
     }
 }
@@ -70,11 +72,12 @@ pub(super) struct Requests {
     pending: Vec<Pending>,
     /// Starts at a random number, so that a response to an earlier process matches nothing.
     last_id: u64,
+    renew_lease_ns: u64,
 }
 
 impl Requests {
     pub(super) fn new(seed: u64) -> Requests {
-        Requests { pending: Vec::new(), last_id: seed }
+        Requests { pending: Vec::new(), last_id: seed, renew_lease_ns: 0 }
     }
 
     pub(super) fn contains(&self, origin: Origin) -> bool {
@@ -126,11 +129,19 @@ impl Requests {
 
     /// Sends what can be sent, and answers what is complete or overdue.
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, leader: Option<CatalogLeader>) {
+        // Renewals overlap, so that a lost one does not end the lease.
+        if cx.now_ns() >= self.renew_lease_ns
+            && leader.is_some()
+            && cx.catalog().leases_databases_to(cx.options())
+        {
+            self.renew_lease_ns = cx.now_ns() + Catalog::DATABASE_LEASE_NS / 4;
+            self.push(cx, Origin::Lease, Request::Confirm, true);
+        }
         self.pending.retain_mut(|pending| {
             let Some(value) = pending.advance(cx, leader, &mut self.last_id) else { return true };
             let is_reached =
                 matches!(pending.stage, Stage::Answered { index, .. } if cx.catalog().applied_index() >= index);
-            if pending.origin == Origin::Confirmation && is_reached {
+            if matches!(pending.request, Request::Confirm) && is_reached && cx.catalog_confirmed_ns() <= Some(pending.began_ns) {
                 cx.set_catalog_confirmed(pending.began_ns);
             }
             pending.origin.answer(cx, value);

@@ -562,8 +562,8 @@ fn plan_by_catalog(
     });
     // Other writes create the database, and so learn of one that exists.
     if catalog.database_groups(header.database).is_empty()
-        && (!header.is_write || command.covers_keyspace())
         && is_unconfirmed()
+        && if header.is_write { command.covers_keyspace() } else { !is_leased(header, shared) }
     {
         return Plan::Unconfirmed;
     }
@@ -579,6 +579,15 @@ fn plan_by_catalog(
         None if offload::has_many_keys(command) => Plan::ManyKeys,
         None => plan_by_keys(command, header.database, pinned_to, catalog),
     }
+}
+
+/// Whether a lease proves that the command's database is empty.
+fn is_leased(header: &Header, shared: &Shared) -> bool {
+    shared.catalog.leases_databases_to(&shared.options)
+        && shared
+            .catalog_confirmed_ns
+            .is_some_and(|at_ns| header.arrived_ns < at_ns + Catalog::DATABASE_LEASE_NS)
+        && shared.catalog.is_unused(header.database)
 }
 
 /// The plan for a command that needs a later cluster version.

@@ -158,6 +158,7 @@ impl Operation {
             Request::System(system) => admin::create_system(cx.catalog(), shared, *system),
             Request::Swap(databases) => Ok(admin::swap(cx.catalog(), *databases)),
             Request::Confirm => {
+                shared.database_leases.grant(cx, self.from);
                 self.stage = Stage::Confirming(shared.calls.confirm_leadership(cx));
                 return;
             }
@@ -224,8 +225,15 @@ impl Operation {
                 Some(Stage::Propagating { index, revision, until_ns: cx.now_ns() + STRAGGLER_NS })
             }
             Stage::Propagating { index, revision, until_ns } => {
-                (shared.nodes.have_reached(*index, *revision) || cx.now_ns() >= *until_ns)
-                    .then_some(Stage::Done { index: *index })
+                let is_known = match self.request {
+                    // An edge may have left without notice.
+                    Request::Records(_) => shared
+                        .nodes
+                        .lagging(*index, *revision)
+                        .all(|node| node != self.from && cx.catalog().is_edge(node)),
+                    _ => shared.nodes.have_reached(*index, *revision),
+                };
+                (is_known || cx.now_ns() >= *until_ns).then_some(Stage::Done { index: *index })
             }
             Stage::Queued | Stage::Done { .. } | Stage::Rejected => None,
         }

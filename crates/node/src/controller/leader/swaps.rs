@@ -16,6 +16,7 @@ use keypact_data::entry;
 use keypact_protocol::{GroupId, NodeId};
 
 use super::calls::Call;
+use super::database_leases::Announcement;
 use super::{RETRY_NS, Shared};
 use crate::catalog::{Change, Swap, SwapStep};
 use crate::controller::MILLISECOND_NS;
@@ -31,6 +32,8 @@ struct Task {
     swap: Swap,
     /// A revision that has the swap.
     revision: u64,
+    /// Set if one of the databases is unused, so that nodes may hold leases on it.
+    announcement: Option<Announcement>,
     cancel_at_ns: u64,
     drained: BTreeSet<NodeId>,
     /// The groups that lack their entry, each with its call or the time for the next.
@@ -53,6 +56,11 @@ impl Swaps {
             Task {
                 swap,
                 revision: catalog.revision(),
+                announcement: swap
+                    .databases
+                    .iter()
+                    .any(|database| catalog.database_groups(*database).is_empty())
+                    .then(|| Announcement::now(cx)),
                 // Early enough that the commands which it holds do not time out.
                 cancel_at_ns: cx.now_ns() + cx.options().command_timeout_ms / 2 * MILLISECOND_NS,
                 drained: BTreeSet::new(),
@@ -77,8 +85,9 @@ impl Swaps {
         // Checked again after the entries, in case a node has returned meanwhile.
         let members = cx.roster().nodes().iter().map(Member::node_id);
         let mut live = members.filter(|node| shared.nodes.is_alive(*node) || cx.is_alive(*node));
-        let is_drained =
-            live.all(|node| task.drained.contains(&node)) && shared.nodes.have_reached(0, task.revision);
+        let is_drained = live.all(|node| task.drained.contains(&node))
+            && shared.nodes.have_reached(0, task.revision)
+            && task.announcement.is_none_or(|it| shared.database_leases.are_revoked(cx, &shared.nodes, it));
         if is_drained {
             task.write_entries(cx, shared);
         }
