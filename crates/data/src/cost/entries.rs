@@ -201,7 +201,10 @@ pub(crate) fn transaction_records(meter: &Meter<'_>) -> Estimate {
                 sequence.total_ns += work.locks.len() as f64 * KEY;
                 prepared.push((attempt.transaction, work));
             }
-            ParticipantBody::Once { work, .. } => sequence.add_work(&work),
+            // An early commit executes what is prepared.
+            ParticipantBody::Once { attempt, work } => {
+                sequence.add_work(meter.store.transactions.prepared_work(attempt).unwrap_or(&work))
+            }
             ParticipantBody::Finish { attempt, commit, .. } => {
                 let here = prepared.iter().find(|(id, _)| *id == attempt.transaction).map(|(_, work)| work);
                 match here.or_else(|| meter.store.transactions.prepared_work(attempt)) {

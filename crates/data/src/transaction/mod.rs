@@ -23,6 +23,6 @@ mod trial;
 pub use locks::{conflicts, locks_of, partition_lock, spare, token_lock};
 pub use program::{Layout, Program, Step};
 pub use request::{Request, Watch, names_database};
-pub use state::{Record, TABLE_LIMITS, records_entry, records_of};
+pub use state::{Record, TABLE_LIMITS, placeholder_for, records_entry, records_of};
 pub(crate) use trial::rounds_of;
 pub use trial::{Trial, evaluated_at_ms};

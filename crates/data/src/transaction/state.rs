@@ -142,6 +142,14 @@ impl Transactions {
                     self.prepares_applied += 1;
                 }
                 Effect::Finished { attempt, .. } => self.locks.release(attempt.transaction),
+                // An early commit, which leaves a placeholder.
+                Effect::Ran { attempt, .. }
+                    if let Some(prepared) = self.participant.prepared_of(attempt.transaction) =>
+                {
+                    self.locks.release(attempt.transaction);
+                    let taken = self.locks.take(attempt.transaction, &prepared.work.locks);
+                    assert!(taken.is_ok(), "a placeholder conflicts with no transaction");
+                }
                 _ => {}
             },
         }
@@ -257,6 +265,15 @@ impl Partition {
             body,
         })])
     }
+}
+
+/// What stays prepared after `work` is committed early. It writes nothing, and delays only what needs the whole partition, such as the
+/// switch of a relocation.
+#[doc(hidden)]
+pub fn placeholder_for(work: &two_phase_commit::Work) -> two_phase_commit::Work {
+    let lock = two_phase_commit::Lock { mode: two_phase_commit::Mode::Shared, ..super::partition_lock() };
+    let header = [u64::MAX, trial::evaluated_at_ms(&work.operations)].map(u64::to_be_bytes);
+    two_phase_commit::Work { locks: vec![lock], operations: header.concat().into() }
 }
 
 /// The inverse of [`records_entry`]; empty for any other command.

@@ -56,7 +56,7 @@ pub(crate) use relocation::{
 };
 pub(crate) use snapshot::{CatalogLoader, CatalogWriter};
 pub use store::{LeaseHolder, StoreEvent, StoreRequest};
-pub(crate) use system::{SYSTEM_DATABASE, System};
+pub(crate) use system::{RegionalCoordinator, SYSTEM_DATABASE, System};
 pub(crate) use update::{Change, ControllerState, Layout, Update};
 pub(crate) use version::Feature;
 

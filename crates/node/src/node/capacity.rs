@@ -59,7 +59,7 @@ impl Node {
             // The write creates its database, wherever there are nodes.
             0 => return self.disk_spaces().min().unwrap_or_default(),
             1 => {}
-            _ => groups.extend(catalog.system_groups(System::Transactions)),
+            _ => groups.extend(catalog.coordinator_for(groups.iter().copied())),
         }
         groups.into_iter().map(|group| self.shared.group_disk_space(group)).max().unwrap_or_default()
     }

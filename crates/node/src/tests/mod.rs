@@ -21,6 +21,7 @@ mod payloads;
 mod pipelines;
 mod reads;
 mod recovery;
+mod regional_work;
 mod relay;
 mod relocations;
 mod replication;

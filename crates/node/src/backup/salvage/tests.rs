@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use keypact_coordination::two_phase_commit::{
     Attempt, Lock, Mode, ParticipantBody, ParticipantRecord, TransactionId, Work,
 };
-use keypact_data::transaction::{Record, Trial, records_entry};
+use keypact_data::transaction::{Record, Trial, placeholder_for, records_entry};
 use keypact_data::{Command, Partition};
 use keypact_log::{Entry, EntryHeader, Kind};
 use keypact_protocol::{Draft, GroupId};
@@ -14,11 +14,11 @@ use crate::Catalog;
 
 const WRITERS: [GroupId; 2] = [GroupId(2), GroupId(3)];
 
-/// `p1`, `c1` and `a1` prepare, commit and abort transaction 1, which creates one key in each partition.
+/// `p1`, `c1` and `a1` prepare, commit and abort transaction 1, which creates one key in each partition. `e1` commits it early.
 fn record(word: &[u8]) -> ParticipantBody {
     let transaction = TransactionId { coordinator: GroupId(9), epoch: 1, number: word[1].into() };
     let attempt = Attempt { transaction, number: 1 };
-    if word[0] != b'p' {
+    if b"ca".contains(&word[0]) {
         return ParticipantBody::Finish { attempt, commit: word[0] == b'c', by_hand: false };
     }
     let locks = vec![Lock { key: Bytes::copy_from_slice(word), mode: Mode::Exclusive }];
@@ -26,6 +26,9 @@ fn record(word: &[u8]) -> ParticipantBody {
     let mut trial = Trial::new(&partition, 1, &locks);
     trial.evaluate(&mut partition, 0, &[Command::from_parts(&[b"INCR", word]).expect("a known command")]);
     let work = Work { locks, operations: trial.operations(&partition) };
+    if word[0] == b'e' {
+        return ParticipantBody::Once { attempt, work: placeholder_for(&work) };
+    }
     ParticipantBody::Prepare { attempt, writers: WRITERS.to_vec(), work }
 }
 
@@ -55,6 +58,9 @@ fn transactions_are_whole_or_reported() {
         (["p1 c1 |", "p1 c1"], [1, 1], ""),
         (["p1 c1", "p1"], [1, 1], "committed"),
         (["p1 c1 |", "p1 |"], [1, 1], "committed"),
+        (["p1 e1", "p1"], [1, 1], "committed"),
+        (["p1 e1 |", "p1"], [1, 1], "committed"),
+        (["p1 e1 c1", ""], [0, 0], "aborted"),
         (["p1", "p1"], [0, 0], "aborted"),
         (["p1 a1", "p1"], [0, 0], "aborted"),
         (["p1 c1", ""], [0, 0], "aborted"),

@@ -109,9 +109,18 @@ impl Evidence {
         trace.prepares.push(at);
     }
 
+    fn commit(&mut self, attempt: Attempt, at: (GroupId, u64, u64)) {
+        let trace = self.trace(attempt);
+        trace.commits.push(at);
+        trace.is_decided = true;
+    }
+
     fn read_log(&mut self, group: GroupId, log: &Log) {
         for prepared in log.partition.prepared() {
             self.prepare(prepared.attempt, prepared.writers.clone(), (group, 0));
+            if prepared.is_committed_early() {
+                self.commit(prepared.attempt, (group, 0, 0));
+            }
         }
         for entry in &log.entries {
             for record in Command::decode(payload(entry)).iter().flat_map(records_of) {
@@ -131,10 +140,9 @@ impl Evidence {
             ParticipantBody::Prepare { attempt, writers, .. } => {
                 self.prepare(attempt, writers, (group, index))
             }
-            ParticipantBody::Finish { attempt, commit: true, .. } => {
-                self.trace(attempt).commits.push(at);
-                self.trace(attempt).is_decided = true;
-            }
+            ParticipantBody::Finish { attempt, commit: true, .. } => self.commit(attempt, at),
+            // An early commit.
+            ParticipantBody::Once { attempt, work } if !work.writes() => self.commit(attempt, at),
             ParticipantBody::Finish { attempt, .. } => {
                 self.trace(attempt).prepares.retain(|(other, _)| *other != group)
             }

@@ -15,6 +15,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::calls::Call;
+use super::database_leases::Announcement;
 use super::version_2_splits::{is_splitting, set_range};
 use super::{RETRY_NS, STRAGGLER_NS, Shared};
 use crate::LogLevel;
@@ -58,6 +59,7 @@ struct Job {
 #[derive(Debug)]
 struct Task {
     state: KeyspaceState,
+    announcement: Announcement,
     /// When it began, or a group that it waited for last had jobs.
     began_ns: u64,
     step: Step,
@@ -88,6 +90,7 @@ impl Keyspaces {
         for keyspace in catalog.topology().keyspaces().filter(|keyspace| has_task(keyspace.state)) {
             self.tasks.entry(keyspace.id).or_insert_with(|| Task {
                 state: keyspace.state,
+                announcement: Announcement::now(cx),
                 began_ns: now_ns,
                 step: Step::Propagate(catalog.revision()),
                 step_began_ns: now_ns,
@@ -149,6 +152,13 @@ impl Task {
             Step::Propagate(revision) if is_patient && !shared.nodes.have_reached(0, revision) => None,
             Step::Propagate(_) if self.state == KeyspaceState::Creating => Some(Step::Probe),
             Step::Probe => Some(Step::Settle),
+            Step::Settle
+                if keyspace.database > 0
+                    && !keyspace.is_system()
+                    && !shared.database_leases.are_revoked(cx, &shared.nodes, self.announcement) =>
+            {
+                None
+            }
             Step::Settle if is_patient && !groups.all(|group| is_settled(shared, group)) => None,
             Step::Propagate(_) | Step::Settle if keyspace.prefix().is_none() => Some(Step::Commit),
             // A partition that is being split off would miss the change of fences.

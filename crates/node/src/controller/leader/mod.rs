@@ -5,6 +5,8 @@
 
 mod admin;
 mod calls;
+mod coordinators;
+mod database_leases;
 mod keyspaces;
 mod moves;
 mod nodes;
@@ -57,6 +59,7 @@ struct Shared {
     transfers: Transfers,
     board: Board,
     capacities: Capacities,
+    database_leases: database_leases::DatabaseLeases,
 }
 
 impl Shared {
@@ -105,6 +108,7 @@ pub(super) struct Leader {
     ranges: Ranges,
     relocations: Relocations,
     swaps: swaps::Swaps,
+    coordinators: coordinators::Coordinators,
     operations: Operations,
 }
 
@@ -123,6 +127,7 @@ impl Leader {
                 transfers: Transfers::default(),
                 board: Board::default(),
                 capacities: Capacities::default(),
+                database_leases: database_leases::DatabaseLeases::new(cx),
             },
             subscribers: Subscribers::default(),
             keyspaces: Keyspaces::default(),
@@ -131,6 +136,7 @@ impl Leader {
             ranges: Ranges::default(),
             relocations: Relocations::default(),
             swaps: swaps::Swaps::default(),
+            coordinators: coordinators::Coordinators::default(),
             operations: Operations::default(),
         }
     }
@@ -211,6 +217,7 @@ impl Leader {
         self.ranges.advance(cx, &mut self.shared);
         self.relocations.advance(cx, &mut self.shared);
         self.swaps.advance(cx, &mut self.shared);
+        self.coordinators.advance(cx, &mut self.shared);
         self.operations.advance(cx, &mut self.shared, (&self.keyspaces, &self.relocations));
         self.shared.roles.flush(cx, &mut self.shared.calls);
     }

@@ -84,8 +84,17 @@ impl Nodes {
 
     /// Whether every live node has applied the catalog up to `index` and started the replicas of `revision`.
     pub(super) fn have_reached(&self, index: u64, revision: u64) -> bool {
-        let has_reached = |last: &Heartbeat| last.catalog_index >= index && last.started_revision >= revision;
-        self.peers.values().all(|peer| peer.last.as_ref().is_some_and(has_reached))
+        self.lagging(index, revision).next().is_none()
+    }
+
+    /// The live nodes that keep [`Nodes::have_reached`] from holding.
+    pub(super) fn lagging(&self, index: u64, revision: u64) -> impl Iterator<Item = NodeId> {
+        let has_reached =
+            move |last: &Heartbeat| last.catalog_index >= index && last.started_revision >= revision;
+        self.peers
+            .iter()
+            .filter(move |(_, peer)| !peer.last.as_ref().is_some_and(has_reached))
+            .map(|(node, _)| *node)
     }
 
     /// Whether every live node with disk space has its share of the split into `target`.
