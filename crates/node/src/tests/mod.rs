@@ -23,6 +23,7 @@ mod readers;
 mod reads;
 mod recovery;
 mod regional_placement;
+mod regional_work;
 mod relay;
 mod relocations;
 mod replication;
