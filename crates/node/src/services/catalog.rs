@@ -36,6 +36,11 @@ impl Services<'_> {
         self.env.shared.calls.push_back(Call::EnsureDatabase(database));
     }
 
+    /// Has the controller advance [`Services::catalog_confirmed_ns`].
+    pub(crate) fn confirm_catalog(&mut self) {
+        self.env.shared.calls.push_back(Call::ConfirmCatalog);
+    }
+
     /// The catalog holds every change that was committed before this time.
     pub(crate) fn catalog_confirmed_ns(&self) -> Option<u64> {
         self.env.shared.catalog_confirmed_ns

@@ -121,6 +121,8 @@ pub(super) struct Site {
     /// At the coordinator: its participants commit while it logs its decision.
     commits_early: bool,
     orphans: Orphans,
+    /// When the coordinator's state machine was built.
+    started_ns: u64,
     last_request: u64,
     /// Even records that can wait are proposed at the next flush.
     has_ticked: bool,
@@ -142,6 +144,7 @@ impl Site {
             drivers: BTreeMap::new(),
             commits_early: false,
             orphans: Orphans::default(),
+            started_ns: 0,
             last_request: 0,
             has_ticked: false,
         }
@@ -342,6 +345,7 @@ impl Site {
             "a site logs nothing before it starts"
         );
         if keyspace.is_system() {
+            self.started_ns = cx.now_ns();
             self.commits_early = RegionalCoordinator::commits_early(keyspace);
             // A retry needs a new evaluation, so it is the driver's.
             let config = CoordinatorConfig {

@@ -30,6 +30,7 @@ impl Site {
         match body {
             Early::Commit => self.commit_early(attempt),
             Early::Fence => self.fence(cx, from, attempt),
+            Early::Report { has_committed: true, writers } if self.may_miss_drop(cx, &writers) => {}
             Early::Report { has_committed, writers } => {
                 self.take_report(cx, from, attempt, has_committed && !is_gone(cx, from), writers)
             }
@@ -94,7 +95,18 @@ impl Site {
         }
     }
 
-    pub(super) fn fence_orphans(&mut self, cx: &Services<'_>) {
+    /// An earlier leader may have aborted because the only writer with evidence was dropped. This one must know of that drop before it
+    /// believes the writer, or it would commit in the keyspaces that the abort has not reached.
+    fn may_miss_drop(&self, cx: &Services<'_>, writers: &[GroupId]) -> bool {
+        let keyspace = |group: GroupId| cx.catalog().group(group).map(|group| group.keyspace);
+        cx.catalog_confirmed_ns() < Some(self.started_ns)
+            && writers.windows(2).any(|pair| keyspace(pair[0]) != keyspace(pair[1]))
+    }
+
+    pub(super) fn fence_orphans(&mut self, cx: &mut Services<'_>) {
+        if !self.orphans.is_empty() && cx.catalog_confirmed_ns() < Some(self.started_ns) {
+            cx.confirm_catalog();
+        }
         for (group, attempt) in self.orphans.awaited().collect::<Vec<_>>() {
             if is_gone(cx, group) {
                 // A placeholder prevents a relocation's switch. So the group had none, or its keys were dropped.
