@@ -351,6 +351,10 @@ impl<'a> Planner<'a> {
         };
         let leaving = group.replicas.iter().filter(|placement| placement.state == PlacementState::Leaving);
         let mut policy = group.policy.clone();
+        if keyspace.is_system() && self.eligible(&policy).next().is_none() {
+            // A regional coordinator holds no keys, and must not keep the last node of its region from leaving.
+            policy.take_regional_options();
+        }
         if Bug::RegionsIgnoredByMoves.is_planted() {
             policy.geography_mut().regions.clear();
         }

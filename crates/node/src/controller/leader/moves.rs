@@ -146,8 +146,19 @@ impl Mover {
     }
 }
 
+/// Whether placement must wait until the catalog knows where the running nodes are. A distant node's first report takes a while.
+pub(super) fn awaits_locations(cx: &Services<'_>, shared: &Shared) -> bool {
+    let (catalog, nodes) = (cx.catalog(), &shared.nodes);
+    let is_unreported = |node: NodeId| {
+        nodes.is_alive(node) && nodes.location(node).or(catalog.topology().location(node)).is_none()
+    };
+    !new_locations(catalog, shared).is_empty()
+        || (catalog.topology().has_regions()
+            && catalog.nodes().iter().any(|member| is_unreported(member.node_id())))
+}
+
 /// Records the locations that nodes report.
-pub(super) fn new_locations(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
+fn new_locations(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
     let unset = Location::default();
     let reported = catalog
         .nodes()

@@ -8,7 +8,7 @@ use keypact_resp::Value;
 use super::admin::{self, Decision, Goal};
 use super::calls::Call;
 use super::keyspaces::Keyspaces;
-use super::moves::new_locations;
+use super::moves::awaits_locations;
 use super::relocations::Relocations;
 use super::relocations::assessment::{Assessment, Verdict};
 use super::transfers::current_leader;
@@ -99,7 +99,7 @@ impl Operations {
             return;
         }
         // Decisions about the topology are made in order, each on the result of the one before.
-        let mut is_blocked = !new_locations(cx.catalog(), shared).is_empty();
+        let mut is_blocked = awaits_locations(cx, shared);
         let extended_ns = awaited_progress_ns(cx) + cx.options().command_timeout_ms * MILLISECOND_NS;
         // A swap waits until the one before has been answered, by when every node has routed the commands that it held.
         let mut is_swapping = cx.catalog().pending_swap().is_some();

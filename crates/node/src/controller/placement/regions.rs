@@ -170,7 +170,11 @@ impl Planner<'_> {
     /// The catalog's voters, if they must change. While any keyspace is to survive a region, no region has a majority of them.
     pub(in crate::controller) fn place_voters(&self, current: &[NodeId]) -> Option<Vec<NodeId>> {
         let mut policy = Policy::default();
-        let must_survive = self.catalog.groups().any(|group| group.policy.survive() == Some(Survive::Region));
+        let must_survive = self
+            .catalog
+            .topology()
+            .user_keyspaces()
+            .any(|keyspace| keyspace.policy.survive() == Some(Survive::Region));
         let most = voters_wanted(self.catalog.voting_nodes()).max(current.len());
         if !must_survive || self.eligible_regions(&policy).len() < MAJORITY_REGIONS {
             return self.separate(current, most, policy);
