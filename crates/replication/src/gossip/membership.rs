@@ -62,6 +62,7 @@ impl<L: Replicated> Gossip<L> {
         self.fresh.clear();
         self.incoming = None;
         self.outgoing.clear();
+        self.relay.enter_view();
         self.streams.abort(&mut self.state, |_, _| true);
         self.target = None;
         assert!(before < self.view.number, "views are entered in order");

@@ -55,18 +55,20 @@
 //!
 //! `config`, `view`, `message`, `record` and `change` define the data. This file dispatches inputs to
 //! `write`, `round`, `transfer`, `stream` and `membership`. `recovery` rebuilds a replica and `status`
-//! exposes its state. `roster` is the catalog's side.
+//! exposes its state. `roster` is the catalog's side. `links` and `relay` serve groups that span regions.
 
 mod change;
 mod config;
 mod detached;
 pub mod invariants;
+mod links;
 mod membership;
 mod message;
 mod progress;
 mod recent;
 mod record;
 mod recovery;
+mod relay;
 mod roster;
 mod round;
 mod status;
@@ -91,6 +93,7 @@ use keypact_protocol::{
 use progress::Progress;
 use recent::Recent;
 use record::Meta;
+use relay::Relay;
 use round::Pace;
 use stream::Streams;
 use transfer::{Incoming, Outgoing};
@@ -101,6 +104,8 @@ pub use config::{Config, ConfigError, DELTAS_MAX, FORGETS_KEPT, FORGETS_MAX, MEM
 #[doc(hidden)]
 pub use detached::Detached;
 pub use invariants::{GossipInvariants, Violation};
+#[doc(hidden)]
+pub use links::Link;
 pub use message::{Ask, Body, Message};
 pub use record::Record;
 pub use recovery::Recovering;
@@ -151,6 +156,7 @@ pub struct Gossip<L: Replicated> {
     outgoing: BTreeMap<NodeId, Outgoing>,
     streams: Streams<L>,
     progress: Progress,
+    relay: Relay,
     /// The ID of the latest outgoing transfer.
     transfers_begun: u64,
     /// The first version that a serving member reported. A joining replica serves once it has all of it.
@@ -211,8 +217,9 @@ impl<L: Replicated> Protocol for Gossip<L> {
         }
     }
 
-    fn flush(&mut self, _context: Context, out: &mut impl Sink<Self>) {
+    fn flush(&mut self, context: Context, out: &mut impl Sink<Self>) {
         self.push_fresh(out);
+        self.remember_version(context.now_ns);
         self.flush_checkpoint(out);
     }
 

@@ -13,7 +13,7 @@ use super::membership::Spent;
 use super::recent::Recent;
 use super::record::{Meta, Record};
 use super::round::Pace;
-use super::{Config, Counters, Gossip, Log, Progress, Streams, View};
+use super::{Config, Counters, Gossip, Log, Progress, Relay, Streams, View};
 
 /// A [`Gossip`] replica during recovery. Replay its records with [`Recover::replay`], then call
 /// [`Recover::finish`].
@@ -160,6 +160,7 @@ fn blank<L: Replicated>(config: Config, seed: u64) -> Gossip<L> {
         outgoing: BTreeMap::new(),
         streams: Streams::default(),
         progress: Progress::default(),
+        relay: Relay::default(),
         // A restarted replica must not reuse its transfer IDs.
         transfers_begun: seed >> 16,
         target: None,

@@ -71,7 +71,10 @@ impl<L: Replicated> Gossip<L> {
         let peers = match self.incoming.as_ref().map(|incoming| incoming.from).or(self.streams.source()) {
             // Continue with the current sender. Another peer would start the same transfer again.
             Some(source) => Vec::from([source]),
-            None => self.pick_peers(self.config.fan_out),
+            None => match &self.relay.links {
+                Some(links) => links.digest_recipients(self.counters.rounds),
+                None => self.pick_peers(self.config.fan_out),
+            },
         };
         for peer in peers {
             self.send_digest(peer, ask, out);
@@ -79,7 +82,9 @@ impl<L: Replicated> Gossip<L> {
     }
 
     fn peers_are_current(&self) -> bool {
-        let mut peers = self.view.members.iter().filter(|row| row.node != self.config.id);
+        let is_absent = |node| self.relay.links.as_ref().is_some_and(|links| links.is_absent_edge(node));
+        let mut peers =
+            self.view.members.iter().filter(|row| row.node != self.config.id && !is_absent(row.node));
         peers.all(|row| self.progress.peer(row.node).is_some_and(|known| known.contains_all(&self.version)))
     }
 
@@ -130,8 +135,12 @@ impl<L: Replicated> Gossip<L> {
             self.target = Some(version.clone());
             self.serve_if_caught_up(out);
         }
-        let they_lack = if L::STREAMED {
+        if L::STREAMED {
             self.progress.record(from, version);
+        }
+        let they_lack = if self.relay.is_long(from) {
+            self.overdue_at(from, version, context.now_ns)
+        } else if L::STREAMED {
             self.progress
                 .overdue(&self.version, context.now_ns, ns(self.config.interval_ms))
                 .difference(version)
@@ -143,7 +152,7 @@ impl<L: Replicated> Gossip<L> {
             self.pace.reset_backoff();
         }
         self.close_transfer(from, version);
-        if !they_lack.is_empty() {
+        if self.claim_repair(from, version, &they_lack, context.now_ns) {
             self.send_missing(from, version, &they_lack, context.now_ns, out);
         }
         assert!(!they_lack.meets(version), "missing events are not in the digest");
@@ -182,6 +191,7 @@ impl<L: Replicated> Gossip<L> {
     pub(super) fn log_delta(&mut self, events: &DotContext, bytes: Bytes, out: &mut impl Sink<Self>) {
         self.version = self.state.version();
         self.recent.insert(events, bytes.clone());
+        self.relay.note_received(events, &bytes);
         self.write_applied(bytes.clone(), 0, out);
         self.deliver_or_hold(self.index, Change::Join(bytes), None, None, out);
         assert!(self.held.len() <= self.config.held_max, "capacity was checked");
@@ -199,15 +209,28 @@ impl<L: Replicated> Gossip<L> {
         out: &mut impl Sink<Self>,
     ) {
         self.observe(stamp, context.wall_ms);
+        let is_complete = self.apply_deltas(deltas, out);
+        self.pass_on(from, answer, out);
+        if !is_complete {
+            return;
+        }
+        self.serve_if_caught_up(out);
+        if answer {
+            self.send_digest(from, Ask::No, out);
+        }
+    }
+
+    /// Returns whether none was refused.
+    fn apply_deltas(&mut self, deltas: Vec<Bytes>, out: &mut impl Sink<Self>) -> bool {
         for bytes in deltas {
             if self.held.len() >= self.config.held_max {
                 // A later round repairs the dropped deltas.
                 self.counters.refused_full += 1;
-                return;
+                return false;
             }
             let Ok(delta) = L::Delta::decode(bytes.clone()) else {
                 self.counters.refused_undecodable += 1;
-                return;
+                return false;
             };
             let events = delta.events();
             if self.version.contains_all(&events) {
@@ -218,9 +241,6 @@ impl<L: Replicated> Gossip<L> {
             self.state.apply(delta);
             self.log_delta(&events, bytes, out);
         }
-        self.serve_if_caught_up(out);
-        if answer {
-            self.send_digest(from, Ask::No, out);
-        }
+        true
     }
 }

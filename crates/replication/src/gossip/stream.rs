@@ -102,7 +102,7 @@ fn build_part<L: Replicated>(
 }
 
 impl<L: Replicated> Gossip<L> {
-    /// Starts a repair, or retransmits its current part at most once per round interval.
+    /// Starts a repair, or retransmits its current part once that should have arrived.
     pub(super) fn send_stream(
         &mut self,
         to: NodeId,
@@ -110,11 +110,13 @@ impl<L: Replicated> Gossip<L> {
         now_ns: u64,
         out: &mut impl Sink<Self>,
     ) {
+        let wait_ns =
+            if self.relay.is_long(to) { self.flight_ns(Some(to)) } else { ns(self.config.interval_ms) };
         if let Some(sending) = self.streams.sending.get_mut(&to) {
             sending.seen.merge(seen);
             // An oversized part takes proportionally longer to arrive.
             let rounds = (sending.part.len() / self.config.budget_bytes).clamp(1, 16) as u64;
-            if now_ns.saturating_sub(sending.sent_ns) < ns(self.config.interval_ms).saturating_mul(rounds) {
+            if now_ns.saturating_sub(sending.sent_ns) < wait_ns.saturating_mul(rounds) {
                 return;
             }
         } else if self.streams.sending.len() >= self.config.transfers_max {

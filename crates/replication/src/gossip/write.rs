@@ -295,20 +295,31 @@ impl<L: Replicated> Gossip<L> {
         assert!(self.held.is_empty(), "no change is still held");
     }
 
-    /// Pushes the local writes since the last flush to a few random peers.
+    /// How many peers should be asked to acknowledge a write.
+    pub(super) fn answers_wanted(&self) -> usize {
+        if self.config.acks == 0 {
+            return 0;
+        }
+        // Draining members do not acknowledge.
+        self.config.acks + self.view.members.iter().filter(|row| row.draining).count() + SPARE_PEERS
+    }
+
+    /// Pushes the local writes since the last flush along the links, or else to a few random peers.
     pub(super) fn push_fresh(&mut self, out: &mut impl Sink<Self>) {
         if self.fresh.is_empty() {
             return;
         }
         assert!(self.row().is_some(), "only a member writes");
-        let mut count = self.config.push_to;
-        if self.config.acks > 0 {
-            // Draining members do not acknowledge.
-            let draining = self.view.members.iter().filter(|row| row.draining).count();
-            count = count.max(self.config.acks + draining + SPARE_PEERS);
-        }
-        let peers = self.pick_peers(count);
-        let (stamp, answer) = (self.clock.last(), self.wants_acknowledgement());
+        let (stamp, answer, wanted) =
+            (self.clock.last(), self.wants_acknowledgement(), self.answers_wanted());
+        let peers = match &self.relay.links {
+            Some(links) => links.recipients(None, if answer { wanted } else { 0 }),
+            None => self
+                .pick_peers(self.config.push_to.max(wanted))
+                .into_iter()
+                .map(|peer| (peer, answer))
+                .collect(),
+        };
         let fresh = core::mem::take(&mut self.fresh);
         let mut rest = fresh.as_slice();
         while !rest.is_empty() {
@@ -320,7 +331,7 @@ impl<L: Replicated> Gossip<L> {
             let (deltas, later) = rest.split_at(fits.count().clamp(1, DELTAS_MAX));
             // Digests find what exceeds the budget. A streamed replica delays such repairs, so it pushes everything.
             rest = if L::STREAMED { later } else { &[] };
-            for &peer in &peers {
+            for &(peer, answer) in &peers {
                 self.counters.pushed += 1;
                 out.send(peer, self.message(Body::Deltas { stamp, deltas: deltas.to_vec(), answer }));
             }

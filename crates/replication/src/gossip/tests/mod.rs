@@ -13,6 +13,7 @@ use super::{
     Ask, Body, Change, Config, ConfigError, Forget, Gossip, Member, Message, Record, RosterRecord, View,
 };
 
+mod regions;
 mod roster;
 
 type Set = OrSet<Bytes>;
