@@ -8,7 +8,7 @@
 //! No transaction is cut in half. If one is in the snapshot of partition A, it was prepared in B before that snapshot, and so
 //! before B's check. The check found no prepare since B's snapshot, and that was taken with none pending.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
 use keypact_data::backup::put_database;
@@ -147,7 +147,13 @@ impl Capture {
         (self.groups, self.deadline_ns) = (layout::groups(cx.catalog()), cx.now_ns() + ATTEMPT_NS);
         (self.parts, self.versions) = Default::default();
         self.swap_revision = cx.catalog().swap_revision();
-        self.enter(Phase::Survey, to_replicas(cx, &self.groups, &|_| Question::Position));
+        let mut questions = to_replicas(cx, &self.groups, &|_| Question::Position);
+        // An edge may disconnect at any time, or have weeks of writes to send. It is asked only where no other replica runs.
+        let is_dependable = |node| node == cx.id() || !cx.catalog().is_edge(node);
+        let covered: BTreeSet<GroupId> =
+            questions.keys().filter(|(_, node)| is_dependable(*node)).map(|(group, _)| *group).collect();
+        questions.retain(|(group, node), _| is_dependable(*node) || !covered.contains(group));
+        self.enter(Phase::Survey, questions);
     }
 
     fn open(&mut self, cx: &Services<'_>) {

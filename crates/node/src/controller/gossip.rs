@@ -2,19 +2,23 @@
 
 use bytes::Bytes;
 use keypact_protocol::{DecodeError, NodeId, Wire};
-use keypact_replication::gossip::{Member, Message, Roster, RosterConfig, RosterRecord};
+use keypact_replication::gossip::{Body, Member, Message, Roster, RosterConfig, RosterRecord};
 
 use super::group::{GroupContext, GroupController};
 use crate::catalog::{GroupDescriptor, Placement, PlacementState};
 use crate::replica::gossip::first_view;
 
 /// Replica identities whose writes one group can hold. Each move or replaced directory uses one, until its writes are overwritten.
-const IDENTITIES_MAX: usize = 4_096;
+pub(super) const IDENTITIES_MAX: usize = 4_096;
 
 struct GossipController {
     roster: Roster,
     /// The number of the view that was saved last.
     saved: u64,
+    /// The joining edges that are offline. No move waits for them: each is admitted when it reports.
+    absent: Vec<NodeId>,
+    /// The descriptor's version and the view that were last found to agree.
+    followed: (u64, u64),
 }
 
 pub(crate) fn new(
@@ -34,13 +38,22 @@ pub(crate) fn new(
     if let Some(saved) = saved {
         roster.resume(RosterRecord::decode(saved.clone())?);
     }
-    Ok(Box::new(GossipController { saved: roster.view().number, roster }))
+    Ok(Box::new(GossipController {
+        saved: roster.view().number,
+        absent: Vec::new(),
+        followed: (0, 0),
+        roster,
+    }))
 }
 
 fn encoded(value: &dyn Fn(&mut Vec<u8>)) -> Bytes {
     let mut bytes = Vec::new();
     value(&mut bytes);
     bytes.into()
+}
+
+fn joining(descriptor: &GroupDescriptor) -> impl Iterator<Item = &Placement> {
+    descriptor.replicas.iter().filter(|placement| placement.state == PlacementState::Joining)
 }
 
 impl GossipController {
@@ -50,10 +63,16 @@ impl GossipController {
             row.is_some_and(|row| row.folder == placement.generation)
                 && self.roster.is_serving(placement.node)
         };
-        descriptor.replicas.iter().filter(|placement| placement.state == PlacementState::Joining).all(serves)
+        joining(descriptor).filter(|placement| !self.absent.contains(&placement.node)).all(serves)
     }
 
-    fn follow(&mut self, descriptor: &GroupDescriptor) {
+    fn follow(&mut self, cx: &GroupContext<'_>) {
+        let (descriptor, current) = (cx.descriptor, (cx.descriptor.version, self.roster.view().number));
+        if std::mem::replace(&mut self.followed, current) == current && !descriptor.is_moving() {
+            return;
+        }
+        self.absent = joining(descriptor).map(|placement| placement.node).collect();
+        self.absent.retain(|node| cx.catalog.is_edge(*node) && !cx.is_alive(*node));
         self.roster.set_acks(descriptor.policy.acks.into());
         let is_gone =
             |row: &&Member| descriptor.placement(row.node).is_none_or(|it| it.generation != row.folder);
@@ -61,7 +80,9 @@ impl GossipController {
             self.roster.evict(node);
         }
         for placement in &descriptor.replicas {
-            if placement.state != PlacementState::Leaving {
+            if placement.state != PlacementState::Leaving
+                || cx.catalog.topology().relocations().needs_for_handover(descriptor.id, placement.node)
+            {
                 self.roster.join(placement.node);
                 self.roster.cancel_drain(placement.node);
             } else if self.joiners_serve(descriptor) {
@@ -91,19 +112,25 @@ impl GossipController {
 
 impl GroupController for GossipController {
     fn report(&mut self, from: NodeId, report: Bytes, cx: &mut GroupContext<'_>) {
-        let Ok(message) = Message::decode(report) else {
+        let Ok(mut message) = Message::decode(report) else {
             return cx.log(format!("ignored a malformed gossip report from node {}", from.0));
         };
         if message.view < self.saved {
             self.send_view(from, cx);
         }
-        self.follow(cx.descriptor);
+        // A handover brings back retired writers' items, unless both sides remember which of them were removed.
+        if let Body::Report { spent, .. } = &mut message.body
+            && cx.catalog.topology().relocations().keeps_history_of(cx.descriptor.id)
+        {
+            spent.clear();
+        }
+        self.follow(cx);
         self.roster.hear(from, &message, cx.now_ns);
         self.publish(cx);
     }
 
     fn tick(&mut self, cx: &mut GroupContext<'_>) {
-        self.follow(cx.descriptor);
+        self.follow(cx);
         self.publish(cx);
     }
 

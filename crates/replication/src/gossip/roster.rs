@@ -79,6 +79,8 @@ struct Report {
 #[derive(Clone, Debug)]
 pub struct Roster {
     config: RosterConfig,
+    /// The incarnation in the founders' replica IDs. Later members count on from it.
+    first_life: u64,
     view: View,
     nodes: BTreeMap<NodeId, NodeRecord>,
     heard: BTreeMap<NodeId, Report>,
@@ -108,6 +110,7 @@ impl Roster {
         assert!(config.replicas_max >= nodes.len(), "replicas_max covers the founders");
         Roster {
             config,
+            first_life: first_view.members.iter().map(|row| row.replica.life().1.0).min().unwrap_or(0),
             view: first_view,
             nodes,
             heard: BTreeMap::new(),
@@ -157,8 +160,11 @@ impl Roster {
 
     /// Marks `node` as wanted, so that it is admitted when it next reports. The view does not change yet.
     pub fn join(&mut self, node: NodeId) {
-        let unknown =
-            || NodeRecord { replica: ReplicaId(node.0 << 16), folder: Incarnation(0), wanted: true };
+        let unknown = || NodeRecord {
+            replica: ReplicaId(node.0 << 16 | self.first_life),
+            folder: Incarnation(0),
+            wanted: true,
+        };
         self.nodes.entry(node).or_insert_with(unknown).wanted = true;
     }
 

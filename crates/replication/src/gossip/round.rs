@@ -70,6 +70,7 @@ impl<L: Replicated> Gossip<L> {
         let ask = if self.serving && !self.wants_acknowledgement() { Ask::Back } else { Ask::Always };
         let peers = match self.incoming.as_ref().map(|incoming| incoming.from).or(self.streams.source()) {
             // Continue with the current sender. Another peer would start the same transfer again.
+            Some(source) if source == self.config.id => Vec::new(),
             Some(source) => Vec::from([source]),
             None => match &self.relay.links {
                 Some(links) => links.digest_recipients(self.counters.rounds),

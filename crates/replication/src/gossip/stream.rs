@@ -219,6 +219,38 @@ impl<L: Replicated> Gossip<L> {
         }
     }
 
+    /// How many parts of an unfinished [local repair](Gossip::repair_locally) are merged. It returns to 0 if the repair is interrupted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn local_parts(&self) -> u32 {
+        self.streams.receiving.as_ref().filter(|it| it.from == self.config.id).map_or(0, |it| it.parts)
+    }
+
+    /// Takes a part of a whole state that the host has from elsewhere. Peers get its events by anti-entropy. Part 0 replaces any
+    /// repair in progress; one out of turn is ignored.
+    #[doc(hidden)]
+    pub fn repair_locally(
+        &mut self,
+        (index, is_last): (u32, bool),
+        part: Bytes,
+        context: Context,
+        out: &mut impl Sink<Self>,
+    ) {
+        assert!(L::STREAMED, "only a streamed state is staged");
+        if index == 0 {
+            self.stop_receiving();
+        }
+        if self.row().is_some() && index == self.local_parts() && index < PARTS_MAX {
+            self.on_stream_part(
+                self.config.id,
+                (0, index, index + 1 + u32::from(!is_last)),
+                part,
+                context,
+                out,
+            );
+        }
+    }
+
     /// Whether a received part is only partly merged. The host should call [`Gossip::continue_repair`] in its
     /// next batch.
     #[must_use]
@@ -243,8 +275,11 @@ impl<L: Replicated> Gossip<L> {
         let (from, transfer, parts) = (receiving.from, receiving.transfer, receiving.parts);
         if !last {
             self.append(Record::Part { delta: part.clone() }, part.len(), out);
-            // Waiting for the sync limits a repair to the speed of this disk.
-            return out.send(from, self.message(Body::Next { transfer, index: parts }));
+            if from != self.config.id {
+                // Waiting for the sync limits a repair to the speed of this disk.
+                out.send(from, self.message(Body::Next { transfer, index: parts }));
+            }
+            return;
         }
         core::mem::swap(&mut self.state, &mut receiving.staged);
         self.stop_receiving();
@@ -256,6 +291,8 @@ impl<L: Replicated> Gossip<L> {
         self.counters.transfers_joined += 1;
         self.pace.reset_backoff();
         self.serve_if_caught_up(out);
-        self.send_digest(from, Ask::No, out);
+        if from != self.config.id {
+            self.send_digest(from, Ask::No, out);
+        }
     }
 }

@@ -123,8 +123,10 @@ impl<L: Replicated> Gossip<L> {
     ) {
         self.counters.writes += 1;
         self.pace.reset_backoff();
+        // A streamed state may also import the history of another group, whose writers are no members.
+        let is_imported = |replica| L::STREAMED && !self.view.has_replica(replica);
         assert!(
-            events.spans().all(|span| Some(span.replica) == self.replica),
+            events.spans().all(|span| Some(span.replica) == self.replica || is_imported(span.replica)),
             "a command creates only local events"
         );
         assert!(events.is_empty() || !self.version.contains_all(&events), "a local event is new");
