@@ -127,6 +127,9 @@ pub(crate) struct Relocation {
     /// The catalog revision of the latest fence; 0 before the first.
     pub(crate) fence_epoch: u64,
     pub(crate) restarts: u32,
+    /// The edges that have yet to hand their writes over, which they do after the switch. If there are any, the copy keeps history.
+    #[serde(with = "repr")]
+    pub(crate) edges: Vec<NodeId>,
 }
 
 impl Relocation {
@@ -169,6 +172,12 @@ pub(crate) enum RelocationStep {
         id: u64,
         reason: String,
     },
+    /// The targets of this attempt have the writes of an edge, which no longer needs the sources.
+    HandedOver {
+        attempt: u64,
+        #[serde(with = "repr")]
+        edge: NodeId,
+    },
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -179,8 +188,10 @@ pub(crate) enum Transition {
     /// Replaces the targets by empty groups on these nodes.
     Restart(#[serde(with = "repr")] Vec<Vec<NodeId>>),
     Switch,
-    /// Drops the retired sources, and forgets the relocation.
+    /// Drops the retired sources, and forgets the relocation, except where edges have yet to hand over.
     Finish,
+    /// Like `Start`, but the switch will not wait for these edges.
+    StartWithHistory(Vec<Reader>, #[serde(with = "repr")] Vec<NodeId>),
 }
 
 /// Why a relocation was cancelled.
@@ -199,6 +210,8 @@ pub(crate) struct Relocations {
     pub(super) cancelled: VecDeque<Cancellation>,
     /// The range partitions whose start an automatic split has chosen.
     pub(super) automatic_starts: BTreeSet<u64>,
+    /// Finished relocations whose sources remain on the edges that have yet to hand over.
+    pub(super) handovers: Vec<Relocation>,
 }
 
 impl Relocations {
@@ -216,7 +229,7 @@ impl Relocations {
 
     /// The relocations that copy from this group. At most one of them has yet to switch.
     pub(crate) fn of_source(&self, group: GroupId) -> impl Iterator<Item = &Relocation> {
-        self.iter().filter(move |relocation| relocation.sources.contains(&group))
+        self.iter().chain(&self.handovers).filter(move |relocation| relocation.sources.contains(&group))
     }
 
     /// Whether the group is a target to which no key is routed yet.
@@ -232,6 +245,25 @@ impl Relocations {
     /// Whether the group is a source that holds clients' commands.
     pub(crate) fn is_fenced(&self, group: GroupId) -> bool {
         self.of_source(group).any(|relocation| relocation.fence().is_some())
+    }
+
+    /// The relocations, running or finished, to which an edge has yet to hand over.
+    pub(crate) fn with_history(&self) -> impl Iterator<Item = &Relocation> {
+        self.iter().chain(&self.handovers).filter(|relocation| !relocation.edges.is_empty())
+    }
+
+    pub(crate) fn keeps_history_of(&self, group: GroupId) -> bool {
+        self.with_history().any(|each| each.has_target(group) || each.sources.contains(&group))
+    }
+
+    pub(crate) fn edges_owing_to(&self, target: GroupId) -> &[NodeId] {
+        self.with_history().find(|each| each.has_target(target)).map_or(&[], |each| &each.edges)
+    }
+
+    /// Whether a replica must stay. Until the fence, that of a source can still leave its writes to its peers.
+    pub(crate) fn needs_for_handover(&self, group: GroupId, node: NodeId) -> bool {
+        self.edges_owing_to(group).contains(&node)
+            || self.of_source(group).any(|each| each.phase != Phase::Copying && each.edges.contains(&node))
     }
 
     pub(crate) fn cancellations(&self) -> impl Iterator<Item = &Cancellation> {

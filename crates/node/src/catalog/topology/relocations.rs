@@ -8,8 +8,8 @@ use crate::catalog::relocation::{
     Blueprint, Cancellation, Phase, Purpose, Relocation, RelocationStep, Relocations, Transition,
 };
 use crate::catalog::{
-    DEFAULT_KEYSPACE, GROUPS_MAX, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Policy,
-    Span,
+    DEFAULT_KEYSPACE, GROUPS_MAX, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState,
+    PlacementState, Policy, Span,
 };
 use crate::{Member, Roster};
 
@@ -32,7 +32,7 @@ impl Topology {
 
     /// Whether the decoded relocations are safe to index.
     pub(super) fn has_sound_relocations(&self) -> bool {
-        self.relocations.iter().all(|relocation| {
+        self.relocations.iter().chain(&self.relocations.handovers).all(|relocation| {
             let mut groups = relocation.sources.iter().chain(&relocation.targets);
             let readers = if relocation.phase == Phase::Preparing { 0 } else { relocation.sources.len() };
             !relocation.targets.is_empty()
@@ -49,6 +49,14 @@ impl Topology {
                 let relocation = self.relocations.get(id).filter(|relocation| !relocation.is_switched());
                 relocation.ok_or("the change has already ended")?;
                 self.cancel_relocation(id, reason);
+                Ok(())
+            }
+            RelocationStep::HandedOver { attempt, edge } => {
+                let mut all = self.relocations.running.values_mut().chain(&mut self.relocations.handovers);
+                let relocation =
+                    all.find(|it| it.attempt() == attempt && it.is_switched() && it.edges.contains(&edge));
+                relocation.ok_or("the step is out of date")?.edges.retain(|other| *other != edge);
+                self.prune_handovers();
                 Ok(())
             }
             RelocationStep::Advance { id, version, transition } => {
@@ -153,6 +161,7 @@ impl Topology {
             phase: Phase::Preparing,
             fence_epoch: 0,
             restarts: 0,
+            edges: Vec::new(),
         };
         self.relocations.running.insert(relocation.id, relocation);
         Ok(())
@@ -190,6 +199,26 @@ impl Topology {
         }
     }
 
+    /// Drops the replicas of finished relocations' sources, except on the edges that have yet to hand over.
+    pub(super) fn prune_handovers(&mut self) {
+        for mut relocation in core::mem::take(&mut self.relocations.handovers) {
+            for source in &relocation.sources {
+                let Some(group) = self.groups.get_mut(&source.0) else { continue };
+                group.replicas.retain(|placement| relocation.edges.contains(&placement.node));
+                group.replicas.iter_mut().for_each(|placement| placement.state = PlacementState::Active);
+                group.version += 1;
+                if group.replicas.is_empty() {
+                    self.remove_groups(&[*source]);
+                }
+            }
+            let sources = || relocation.sources.iter().filter_map(|source| self.group(*source));
+            relocation.edges.retain(|edge| sources().any(|source| source.placement(*edge).is_some()));
+            if !relocation.edges.is_empty() {
+                self.relocations.handovers.push(relocation);
+            }
+        }
+    }
+
     fn cancel_relocation(&mut self, id: u64, reason: String) {
         let Some(relocation) = self.relocations.running.remove(&id) else { return };
         assert!(!relocation.is_switched(), "targets that serve clients are never deleted");
@@ -216,6 +245,12 @@ impl Topology {
                 relocation.readers = readers;
                 Phase::Copying
             }
+            (Phase::Preparing, Transition::StartWithHistory(readers, edges))
+                if readers.len() == relocation.sources.len() =>
+            {
+                (relocation.readers, relocation.edges) = (readers, edges);
+                Phase::Copying
+            }
             (Phase::Copying, Transition::Fence) if self.may_fence(&relocation) => {
                 relocation.fence_epoch = revision;
                 Phase::Fenced
@@ -235,13 +270,15 @@ impl Topology {
                     self.add_targets(relocation.keyspace, spans, &relocation.policy, &members);
                 (relocation.readers, relocation.restarts) =
                     (Vec::new(), relocation.restarts.saturating_add(1));
+                relocation.edges.clear();
                 Phase::Preparing
             }
             (Phase::Switched(_), Transition::Finish) => {
-                if !relocation.purpose.keeps_sources() {
-                    self.remove_groups(&relocation.sources);
-                }
                 self.relocations.running.remove(&relocation.id);
+                if !relocation.purpose.keeps_sources() {
+                    self.relocations.handovers.push(relocation);
+                    self.prune_handovers();
+                }
                 return Ok(());
             }
             _ => return Err("the step is out of date".to_owned()),

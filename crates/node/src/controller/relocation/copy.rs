@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use keypact_crdt::clock::DotContext;
 use keypact_data::Command;
+use keypact_data::convergent::history::{HistoryCopier, Renaming};
 use keypact_data::relocation::{CopyError, CopyStatus, Format};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -86,6 +87,8 @@ pub(super) struct Copy {
     /// Gossip: the epoch at which each other replica last stopped taking writes, and its version then.
     held: BTreeMap<NodeId, (u64, DotContext)>,
     has_news: bool,
+    /// Takes the place of the replica's own copier if edges hand over later.
+    history: Option<HistoryCopier>,
 }
 
 impl Copy {
@@ -104,6 +107,7 @@ impl Copy {
         let format = if is_convergent { Format::Convergent } else { Format::Logged };
         Copy {
             returning,
+            history: (!relocation.edges.is_empty()).then(|| HistoryCopier::new(Renaming(source.id.0))),
             outboxes: fed.map(|(position, _)| (position, Outbox::new(source.id.0, format))).collect(),
             source,
             state: if is_lost { State::Failed(None) } else { State::Waiting },
@@ -128,7 +132,8 @@ impl Copy {
 
     pub(super) fn begin(&mut self, cx: &mut Services<'_>, relocation: &Relocation) {
         let selector = relocation.purpose.selector();
-        let has_begun = cx.begin_copy(self.source.id, relocation.attempt(), selector, self.format);
+        let has_begun = self.history.is_some()
+            || cx.begin_copy(self.source.id, relocation.attempt(), selector, self.format);
         self.state = if has_begun { State::Running } else { State::Failed(None) };
     }
 
@@ -155,15 +160,26 @@ impl Copy {
         let (source, outboxes, mut spent) = (&self.source, &mut self.outboxes, 0);
         // A lossy partition may have forgotten where its range ends.
         let may_have_strays = is_lossy(source);
-        let result = cx.copy_step(source.id, relocation.attempt(), budget, &mut |key, bytes| {
+        let mut emit = |key: Option<&[u8]>, bytes: &[u8]| {
             spent += bytes.len();
+            let Some(key) = key else { return outboxes.values_mut().for_each(|outbox| outbox.push(bytes)) };
             if let Some(outbox) = outboxes.get_mut(&route.position(key))
                 && (!may_have_strays || source.is_in_range(key))
                 && self.returning.as_ref().is_none_or(|prefix| !key.starts_with(prefix.as_bytes()))
             {
                 outbox.push(bytes);
             }
-        });
+        };
+        let result = match (&mut self.history, cx.gossip_store(source.id)) {
+            (None, _) => cx
+                .copy_step(source.id, relocation.attempt(), budget, &mut |key, bytes| emit(Some(key), bytes)),
+            (Some(_), None) => Some(Err(CopyError::Lost)),
+            (Some(history), Some(store)) => {
+                let (status, obsolete) = history.step(store, budget, &mut emit);
+                obsolete.into_iter().for_each(|snapshot| cx.discard(snapshot));
+                Some(Ok(status))
+            }
+        };
         match result {
             None => return (spent, false),
             Some(Ok(status)) => self.status = status,
@@ -177,8 +193,7 @@ impl Copy {
             // Skipping the keys that stay takes time too.
             return (budget, true);
         }
-        if let Some((epoch, mark)) = relocation.fence().and_then(|epoch| Some((epoch, self.mark(cx, epoch)?)))
-        {
+        if let Some((epoch, mark)) = relocation.fence().zip(self.mark(cx, relocation)) {
             self.state = State::Sealing(epoch, mark);
             for (position, outbox) in &mut self.outboxes {
                 outbox.seal(Seal {
@@ -192,7 +207,8 @@ impl Copy {
     }
 
     /// The fence's mark, once the local replica has every write that the source will ever take under it.
-    fn mark(&self, cx: &Services<'_>, epoch: u64) -> Option<u64> {
+    fn mark(&self, cx: &Services<'_>, relocation: &Relocation) -> Option<u64> {
+        let epoch = relocation.fence()?;
         let group = cx.catalog().group(self.source.id)?;
         if !keeps_own_state(group) {
             let fence = cx.partition(group.id)?.relocation_fence();
@@ -200,7 +216,9 @@ impl Copy {
         }
         let is_final = cx.persisted_revision() >= epoch && cx.is_held(group.id) && !group.is_moving();
         let own = cx.settled_gossip_version(group.id).filter(|_| is_final)?;
-        let mut others = group.replicas.iter().filter(|placement| placement.node != cx.id());
+        // An edge that hands over need not be awaited. A connected one is, so that all its writes are visible from the switch on.
+        let is_awaited = |node| node != cx.id() && (cx.is_alive(node) || !relocation.edges.contains(&node));
+        let mut others = group.replicas.iter().filter(|placement| is_awaited(placement.node));
         let has_all = others.all(|placement| {
             self.held
                 .get(&placement.node)

@@ -4,6 +4,7 @@
 
 pub(super) mod capacity;
 mod copy;
+mod handover;
 mod outbox;
 pub(super) mod progress;
 pub(super) mod report;
@@ -16,6 +17,7 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use self::copy::{Copy, Targets};
+use self::handover::Handovers;
 use self::outbox::Sent;
 use self::progress::Board;
 use self::report::{Finding, Report, encode_version};
@@ -65,6 +67,7 @@ pub(super) struct Copier {
     next_turn_ns: u64,
     /// The relocations as of this catalog revision, once they are past their preparation.
     relocations: (u64, Vec<Relocation>),
+    handovers: Handovers,
     pub(super) board: Board,
 }
 
@@ -99,6 +102,7 @@ impl Copier {
         if self.relocations.0 != cx.catalog().revision() {
             self.follow_catalog(cx);
         }
+        self.handovers.advance(cx, leader);
         if self.attempts.is_empty() {
             return;
         }
@@ -132,6 +136,7 @@ impl Copier {
         let copying = all.filter(|relocation| matches!(relocation.phase, Phase::Copying | Phase::Fenced));
         self.relocations = (cx.catalog().revision(), copying.cloned().collect());
         self.board.forget_ended(cx);
+        self.handovers.follow_catalog(cx);
         let is_over = |id: &u64, _: &mut Attempt| self.relocations.1.iter().all(|each| each.attempt() != *id);
         for (id, attempt) in self.attempts.extract_if(.., is_over) {
             attempt.copies.into_keys().for_each(|source| cx.end_copy(source, id));

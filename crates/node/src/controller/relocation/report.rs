@@ -31,6 +31,8 @@ pub(in crate::controller) enum Finding {
     /// From a replica of a gossip source to its reader: it takes no more writes. From a replica of a lossy target to the catalog's
     /// leader: it has all seals on disk. Gossip replicas give their version.
     Settled { epoch: u64, version: Vec<u8> },
+    /// From an edge to the catalog's leader, after the switch: the targets have all that its replicas of the sources had.
+    HandedOver,
 }
 
 /// How far the copy of one source has come.

@@ -4,12 +4,13 @@ pub(super) mod assessment;
 pub(super) mod blueprints;
 pub(super) mod commands;
 pub(super) mod dry_run;
+mod edges;
 mod evidence;
 mod round;
 mod rows;
 mod task;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keypact_protocol::NodeId;
 
@@ -17,14 +18,18 @@ pub(super) use self::rows::rows;
 use self::task::Task;
 pub(super) use self::task::obstacle;
 use super::Shared;
-use crate::catalog::Relocation;
-use crate::controller::relocation::report::Report;
+use super::calls::Call;
+use crate::catalog::{Change, Relocation, RelocationStep};
+use crate::controller::relocation::report::{Finding, Report};
 use crate::services::Services;
 
 #[derive(Debug, Default)]
 pub(super) struct Relocations {
     /// As of the catalog revision that the leader has followed.
     running: BTreeMap<u64, (Relocation, Task)>,
+    /// The attempts and edges whose handovers were reported, and the entries that record such reports.
+    handed_over: BTreeSet<(u64, NodeId)>,
+    commits: Vec<Call>,
 }
 
 impl Relocations {
@@ -43,6 +48,9 @@ impl Relocations {
 
     pub(super) fn record(&mut self, from: NodeId, reports: &[Report]) {
         for Report { attempt, group, finding } in reports {
+            if *finding == Finding::HandedOver {
+                self.handed_over.insert((*attempt, from));
+            }
             let mut running = self.running.values_mut();
             if let Some((relocation, task)) = running.find(|(relocation, _)| relocation.attempt() == *attempt)
             {
@@ -52,6 +60,13 @@ impl Relocations {
     }
 
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
+        if !shared.calls.any_running(&mut self.commits) {
+            for (attempt, edge) in core::mem::take(&mut self.handed_over) {
+                self.commits.push(
+                    shared.calls.change(cx, Change::Relocate(RelocationStep::HandedOver { attempt, edge })),
+                );
+            }
+        }
         for (relocation, task) in self.running.values_mut() {
             // On a single node, a proposal may change the catalog at once.
             if cx

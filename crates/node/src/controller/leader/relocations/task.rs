@@ -5,6 +5,7 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use super::blueprints::{has_drained_target, place_again};
+use super::edges;
 use super::evidence::Evidence;
 use super::round::Round;
 use crate::LogLevel;
@@ -26,6 +27,10 @@ use crate::services::Services;
 /// The first fence is lifted after this long. Each further one may take twice as long as the last, up to the second limit.
 const FENCE_NS_MIN: u64 = 500 * MILLISECOND_NS;
 const FENCE_NS_MAX: u64 = 8 * SECOND_NS;
+/// The first fence gets at least this many round trips to the farthest node: for its entry, the last writes, the seals and the reports.
+const FENCE_ROUND_TRIPS: u64 = 6;
+/// A change that needs an edge is cancelled once that has been missing for this long.
+const EDGE_NS: u64 = 10 * SECOND_NS;
 /// After a fence was lifted, clients are served for this multiple of its duration.
 const REST_FACTOR: u64 = 4;
 /// After so many fences in vain, a reader that no longer leads its source is presumed to lag.
@@ -57,6 +62,8 @@ struct Stage {
     /// When the targets were found ready, or a reader silent.
     noticed_ns: Option<u64>,
     must_restart: bool,
+    /// Since when an edge is missing that the switch needs.
+    edge_missing_ns: Option<u64>,
     refusal: Option<String>,
     commit: Vec<Call>,
     commit_ns: u64,
@@ -204,10 +211,36 @@ impl Task {
             return None;
         }
         let readers = groups(cx.catalog(), &relocation.sources).map(|source| reader(cx, shared, source));
-        readers.collect::<Option<_>>().map(Transition::Start)
+        let (readers, edges) =
+            (readers.collect::<Option<_>>()?, edges::deferrable_in(cx.catalog(), relocation));
+        // History enlarges the targets' versions, so it is kept only if an edge is missing, or may have caused a restart.
+        let is_needed = relocation.restarts > 0
+            || edges::missing(cx.catalog(), shared, &relocation.sources, &[]).next().is_some();
+        Some(if is_needed && !edges.is_empty() {
+            Transition::StartWithHistory(readers, edges)
+        } else {
+            Transition::Start(readers)
+        })
+    }
+
+    /// An edge may stay away for weeks. If the switch needs a missing one, the copy starts again with history, or is cancelled.
+    fn watch_edges(&mut self, cx: &Services<'_>, shared: &Shared, relocation: &Relocation) {
+        let (catalog, stage) = (cx.catalog(), &mut self.stage);
+        let mut missing = edges::missing(catalog, shared, &relocation.sources, &relocation.edges);
+        let Some(edge) = missing.find(|node| catalog.is_edge(*node)) else {
+            stage.edge_missing_ns = None;
+            return;
+        };
+        let missing_ns = cx.now_ns() - *stage.edge_missing_ns.get_or_insert(cx.now_ns());
+        if missing_ns > READER_NS && edges::deferrable_in(catalog, relocation).contains(&edge) {
+            stage.must_restart = true;
+        } else if missing_ns > EDGE_NS {
+            stage.refusal = Some(edges::describe_missing(catalog, edge));
+        }
     }
 
     fn copy(&mut self, cx: &Services<'_>, shared: &Shared, relocation: &Relocation) -> Option<Transition> {
+        self.watch_edges(cx, shared, relocation);
         let (total, now_ns) = (shared.board.total(relocation), cx.now_ns());
         let has_readers = relocation.readers.iter().all(|reader| shared.nodes.is_alive(reader.node));
         self.stage.noticed_ns = (!has_readers).then(|| self.stage.noticed_ns.unwrap_or(now_ns));
@@ -278,7 +311,10 @@ impl Task {
         if is_complete && !cx.holds().is_restoring {
             return Some(Transition::Switch);
         }
-        let (taken_ns, limit_ns) = (cx.now_ns() - self.stage.since_ns, FENCE_NS_MIN << self.thaws.min(8));
+        let live = cx.peers().others().filter(|node| cx.is_alive(*node));
+        let round_trip_ns = live.filter_map(|node| cx.peers().round_trip_ns(node)).max().unwrap_or(0);
+        let first_ns = FENCE_NS_MIN.max(FENCE_ROUND_TRIPS * round_trip_ns);
+        let (taken_ns, limit_ns) = (cx.now_ns() - self.stage.since_ns, first_ns << self.thaws.min(8));
         let has_readers = relocation.readers.iter().all(|reader| shared.nodes.is_alive(reader.node));
         (!has_readers || taken_ns > limit_ns.min(FENCE_NS_MAX)).then(|| {
             (self.thaws, self.next_fence_ns) = (self.thaws + 1, cx.now_ns() + REST_FACTOR * taken_ns);
@@ -326,19 +362,8 @@ pub(in crate::controller::leader) fn obstacle(
     shared: &Shared,
     relocation: &Relocation,
 ) -> Option<String> {
-    let sources = groups(cx.catalog(), &relocation.sources).filter(|_| !relocation.is_switched());
-    sources.filter(|source| keeps_own_state(source)).find_map(|source| unreachable_replica(shared, source))
-}
-
-/// Any replica of a gossip group may have writes that the others lack.
-pub(super) fn unreachable_replica(shared: &Shared, source: &GroupDescriptor) -> Option<String> {
-    let down = source.replicas.iter().find(|placement| !shared.nodes.is_alive(placement.node));
-    match down {
-        Some(down) => {
-            Some(format!("node {} is down, and may have gossip writes that no other has", down.node.0))
-        }
-        None => source.is_moving().then(|| "a gossip replica is moving".to_owned()),
-    }
+    (!relocation.is_switched())
+        .then(|| edges::obstacle(cx.catalog(), shared, &relocation.sources, &relocation.edges))?
 }
 
 /// The process that should copy a source: its leader, or any replica of a gossip group.
@@ -346,7 +371,7 @@ fn reader(cx: &Services<'_>, shared: &Shared, source: &GroupDescriptor) -> Optio
     let is_fit = |node: &NodeId| shared.nodes.is_alive(*node);
     let node = if keeps_own_state(source) {
         let active = source.replicas.iter().filter(|placement| placement.state == PlacementState::Active);
-        active.map(|placement| placement.node).find(is_fit)
+        active.map(|placement| placement.node).filter(is_fit).min_by_key(|node| cx.catalog().is_edge(*node))
     } else {
         current_leader(&shared.nodes, source)
             .or(unreported_leader(cx, &shared.nodes, source.id))
@@ -359,13 +384,15 @@ fn log(cx: &mut Services<'_>, relocation: &Relocation, step: &RelocationStep) {
     let (level, event) = match step {
         RelocationStep::Cancel { reason, .. } => (LogLevel::Warn, format!("is cancelled: {reason}")),
         RelocationStep::Advance { transition, .. } => match transition {
-            Transition::Start(_) => (LogLevel::Info, format!("is copying keys, to {}", relocation.policy)),
+            Transition::Start(_) | Transition::StartWithHistory(..) => {
+                (LogLevel::Info, format!("is copying keys, to {}", relocation.policy))
+            }
             Transition::Thaw => (LogLevel::Warn, "could not switch in time, and goes on copying".to_owned()),
             Transition::Restart(_) => (LogLevel::Warn, "starts its copy again".to_owned()),
             Transition::Switch => (LogLevel::Info, "switches to the new partitions".to_owned()),
             Transition::Fence | Transition::Finish => return,
         },
-        RelocationStep::Begin(_) => return,
+        RelocationStep::Begin(_) | RelocationStep::HandedOver { .. } => return,
     };
     let (name, purpose) = (&relocation.subject, relocation.purpose.name());
     let kind = if matches!(relocation.purpose, Purpose::Split { .. }) { "split" } else { "keyspace" };

@@ -1,0 +1,64 @@
+//! An edge's replica of a relocation's target, which receives the edge's copy of the sources.
+
+use core::any::Any;
+
+use bytes::Bytes;
+use keypact_crdt::clock::DotContext;
+use keypact_protocol::{Lsn, NodeId};
+
+use super::GossipAdapter;
+use crate::env::Env;
+use crate::replica::Replica;
+
+/// What a handover needs to know about a local gossip replica.
+#[derive(Clone, Copy)]
+pub(crate) struct HandoverState<'a> {
+    adapter: &'a GossipAdapter,
+    pub(crate) last_lsn: Lsn,
+}
+
+impl HandoverState<'_> {
+    pub(crate) fn has_synced(self, lsn: Lsn) -> bool {
+        lsn <= self.adapter.durable
+    }
+
+    /// Whether it has executed and synced every command that it has accepted.
+    pub(crate) fn is_settled(self) -> bool {
+        self.adapter.work.is_idle() && self.has_synced(self.last_lsn)
+    }
+
+    pub(crate) fn has(self, events: &DotContext) -> bool {
+        self.adapter.host.protocol().has_seen(events)
+    }
+
+    pub(crate) fn peer_has(self, peer: NodeId, events: &DotContext) -> bool {
+        self.adapter.host.protocol().peer_version(peer).is_some_and(|version| version.contains_all(events))
+    }
+
+    /// The index of the part that it expects; `None` while it can take none.
+    pub(crate) fn next_part(self) -> Option<u32> {
+        let protocol = self.adapter.host.protocol();
+        (!self.adapter.work.is_changing() && protocol.replica().is_some()).then(|| protocol.local_parts())
+    }
+}
+
+impl Replica {
+    pub(crate) fn handover_state(&self) -> Option<HandoverState<'_>> {
+        Some(HandoverState {
+            adapter: (self.adapter() as &dyn Any).downcast_ref()?,
+            last_lsn: self.last_lsn(),
+        })
+    }
+
+    /// `place` is the part's index, and whether it is the last. A part that cannot be taken now is dropped.
+    pub(crate) fn take_handover_part(&mut self, place: (u32, bool), part: Bytes, env: &mut Env<'_>) {
+        self.drive(env, |adapter, fx| {
+            let Some(adapter) = (adapter as &mut dyn Any).downcast_mut::<GossipAdapter>() else { return };
+            if !adapter.work.is_changing() && !fx.shared.disks.is_own_exhausted() {
+                adapter.resume(fx);
+                adapter.host.with(fx, |protocol, now, sink| protocol.repair_locally(place, part, now, sink));
+                adapter.merge_in_job(fx);
+            }
+        });
+    }
+}
