@@ -5,6 +5,7 @@
 mod catalog;
 mod clients;
 mod feeds;
+mod handover;
 mod jobs;
 mod journal;
 mod locks;

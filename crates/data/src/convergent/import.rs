@@ -26,6 +26,7 @@ pub(super) struct Import {
     records: VecDeque<Command>,
     /// The applied elements of the first record.
     applied: usize,
+    pub(super) inherited: super::history::Inherited,
 }
 
 /// Whether the delta takes so many more bytes. An empty one takes all that a client could write.
@@ -41,6 +42,10 @@ impl Import {
     pub(super) fn read(&mut self, bytes: &[u8]) -> Result<(), ErrorReply> {
         self.reader.read(bytes, &mut |records| {
             for record in records {
+                if record.tag == super::history::DELTA {
+                    self.inherited.push(record.value)?;
+                    continue;
+                }
                 self.records.push_back(match record.tag {
                     DELETE => Command::from_parts(&[b"DEL", record.key]).map_err(|_| MALFORMED)?,
                     COMMAND => parse_command(record.value)?,

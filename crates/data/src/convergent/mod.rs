@@ -21,6 +21,8 @@ mod cost;
 mod delta;
 mod edit;
 mod export;
+#[doc(hidden)]
+pub mod history;
 mod import;
 mod index;
 mod item;

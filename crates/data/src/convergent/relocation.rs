@@ -98,7 +98,11 @@ impl Change {
             }
             Work::Trim(trim) => trim.advance(&mut edit),
         }
-        edit.finish()
+        let mut delta = edit.finish();
+        if let Work::Import { source, .. } = &mut self.0 {
+            source.import.inherited.apply(store, origin.replica, &mut delta);
+        }
+        delta
     }
 }
 

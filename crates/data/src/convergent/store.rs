@@ -24,7 +24,7 @@ pub struct Store {
     /// Applied events. One without a live item was removed, so a deletion leaves no tombstone.
     pub(super) version: DotContext,
     /// Dots whose removal arrived before they did. Sorted, disjoint, and outside `version`.
-    removed_early: Index<Span>,
+    pub(super) removed_early: Index<Span>,
     discarded: Vec<Index<Entry>>,
 }
 

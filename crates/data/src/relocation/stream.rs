@@ -11,6 +11,7 @@
 //! 0x53         bytes                            offset    overwrites or extends a paged string
 //! 0x54         empty                            deadline  sets the key's deadline
 //! 0x55         a record of the token table      0         adds a `ONCE` token
+//! 0x60         a gossip delta                   0         joins it; only in a copy with history
 //! ```
 //! Deadlines are in Unix time, also those of fields and tokens, and so are the times of consumer groups; 0 stands for none.
 //! [`Format::Convergent`](super::Format)

@@ -413,6 +413,7 @@ impl Topology {
         self.plan.retain(|group, _| self.groups.contains_key(&group.0));
         self.split.take_if(|split| !self.groups.contains_key(&split.source.0));
         self.relocations.automatic_starts.retain(|group| self.groups.contains_key(group));
+        self.prune_handovers();
         Ok(())
     }
 
@@ -539,6 +540,7 @@ impl Topology {
             group.version += 1;
         }
         self.plan.retain(|_, nodes| !nodes.contains(&node));
+        self.prune_handovers();
         self.locations.remove(&node.0);
         self.draining.remove(&node.0);
         self.voters.remove(&node.0);

@@ -93,7 +93,7 @@ pub(super) fn obstacle(cx: &Services<'_>, member: &Member) -> Option<JoinProgres
 
 /// A group that would be lost with the node's directory. That may only be unmounted, and replacing it makes it useless.
 fn dependent_group(catalog: &Catalog, node: NodeId) -> Option<&GroupDescriptor> {
-    catalog.groups().find(|group| {
+    catalog.groups().filter(|group| !catalog.topology().relocations().has_retired(group.id)).find(|group| {
         let holders = || group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
         // One of two Raft voters is no majority.
         let needed = if group.policy.replication == Replication::Raft { 2 } else { 1 };

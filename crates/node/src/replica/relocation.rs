@@ -56,12 +56,16 @@ pub(super) struct Hold {
     reasons: Reasons,
     /// The term in which the end of the range was last logged again.
     repaired_term: u64,
+    /// In a target at an edge: whether the catalog expects its handover, and whether the local sources are merged.
+    owes_handover: bool,
+    has_handed_over: bool,
 }
 
 impl Replica {
     pub(super) fn follow_relocations(&mut self, shared: &Shared) {
         let (relocations, hold) = (shared.catalog.topology().relocations(), &mut self.hold);
         hold.revision = shared.catalog.revision();
+        hold.owes_handover = relocations.edges_owing_to(self.group).contains(&shared.options.config.id);
         if hold.role == Role::Filling {
             hold.filled_index = self.view.last;
         }
@@ -89,9 +93,15 @@ impl Replica {
             Role::Fenced(_) => true,
             // The sender has seen the switch, which may have given a prefix back.
             Role::Filling => !self.fences.is_empty(),
+            // Clients would miss their own earlier writes.
+            Role::Serving if self.hold.owes_handover && !self.hold.has_handed_over => true,
             Role::Serving if self.hold.thawed_index > 0 && self.may_have_unapplied_fence() => true,
             _ => self.partition().is_some_and(|partition| partition.relocation_fence().is_some()),
         }
+    }
+
+    pub(crate) fn end_handover(&mut self) {
+        self.hold.has_handed_over = true;
     }
 
     fn may_have_unapplied_fence(&self) -> bool {

@@ -8,6 +8,7 @@ mod deadlines;
 mod disk_space;
 mod eviction;
 mod forwarding;
+mod gossip_edges;
 mod gossip_jobs;
 mod groups;
 mod job_lanes;

@@ -211,6 +211,7 @@ fn has_lease(cx: &Services<'_>) -> bool {
 fn context<'a>(cx: &'a Services<'_>, group: GroupId) -> Option<GroupContext<'a>> {
     Some(GroupContext {
         descriptor: cx.catalog().group(group)?,
+        catalog: cx.catalog(),
         config: &cx.options().config,
         now_ns: cx.now_ns(),
         peers: cx.peers(),

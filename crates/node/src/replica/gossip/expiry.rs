@@ -6,6 +6,8 @@
 //! |---|---|
 //! | half | keys written after the peers fell silent, which they cannot have extended |
 //! | three quarters | all expired keys, and the resets of silent peers' counts, unless this replica is in a minority |
+//!
+//! An offline edge always deletes the first kind, and at three quarters all expired keys that only its own site wrote.
 
 use keypact_crdt::clock::{Dot, DotContext, ReplicaId};
 use keypact_protocol::NodeId;
@@ -31,6 +33,14 @@ pub(super) struct Silence {
 }
 
 impl Silence {
+    /// Treats all events of these writers as unseen. After each restart, everything counts as seen again.
+    fn disregard(&mut self, is_local: impl Fn(ReplicaId) -> bool) {
+        if self.seen.spans().any(|span| is_local(span.replica)) {
+            (self.seen, self.cursor) =
+                (self.seen.spans().filter(|span| !is_local(span.replica)).collect(), None);
+        }
+    }
+
     fn update(&mut self, silent: &[NodeId], version: &DotContext) {
         if silent.iter().any(|node| !self.peers.contains(node)) {
             (self.seen, self.cursor) = (version.clone(), None);
@@ -58,7 +68,13 @@ impl GossipAdapter {
             others.filter(|node| has_started && !fx.shared.peers.is_alive(*node)).collect();
         self.silence.update(&silent, self.host.protocol().version());
         let is_short = used >= capacity / 4 * 3;
-        let ignores_silent = is_short && silent.len() <= view.members.len() / 2;
+        let is_cut_off = self.peers.is_cut_off(&view, &silent);
+        let (ignores_silent, is_offline_edge) = (is_short && !is_cut_off, is_cut_off && self.peers.is_edge());
+        if is_offline_edge && is_short {
+            self.silence.disregard(|writer| view.has_replica(writer) && !silent.contains(&writer.life().0));
+        }
+        // An edge may still be counting under its identity in the previous partitions.
+        let is_owed = !fx.shared.catalog.topology().relocations().edges_owing_to(fx.group).is_empty();
         let connected_ms = self.peers.all_synced_ms(&view, &silent, now);
         let grace_ms = if is_short { SHORT_GRACE_MS } else { EXPIRY_GRACE_MS };
         let before_ms = self.peers.expiry_horizon_ms(&view, grace_ms, now).max(if ignores_silent {
@@ -70,7 +86,7 @@ impl GossipAdapter {
         let is_settled = move |replica: ReplicaId| {
             let is_silent =
                 || view.members.iter().any(|row| row.replica == replica && silent.contains(&row.node));
-            Some(replica) == own || !view.has_replica(replica) || (ignores_silent && is_silent())
+            Some(replica) == own || !(is_owed || view.has_replica(replica)) || (ignores_silent && is_silent())
         };
         let budget_ns = fx.shared.options.inline_budget_ns;
         if self.store().needs_sweep(before_ms, &is_settled) {
@@ -81,7 +97,10 @@ impl GossipAdapter {
                 |adapter, ((), changed), fx| adapter.continue_sweep(changed, fx),
             );
         }
-        if used < capacity / 2 || !has_silent || !self.store().needs_sweep(connected_ms, &|_| false) {
+        if (used < capacity / 2 && !is_offline_edge)
+            || !has_silent
+            || !self.store().needs_sweep(connected_ms, &|_| false)
+        {
             return;
         }
         let (seen, mut cursor) = (self.silence.seen.clone(), self.silence.cursor);

@@ -4,6 +4,8 @@
 //! `everysec` and `none` only let the reply leave earlier.
 
 mod expiry;
+mod handover;
+mod links;
 mod memory;
 mod peers;
 mod recovery;
@@ -35,6 +37,7 @@ use peers::Peers;
 use replies::Replies;
 use state::State;
 
+pub(crate) use handover::HandoverState;
 pub(crate) use recovery::{begin, first_view};
 
 /// A quiesced replica's timers fire at multiples of this, together with those of the node's other groups.
@@ -64,6 +67,8 @@ impl Hosted for Gossip<State> {
 struct GossipAdapter {
     host: Host<Gossip<State>>,
     peers: Peers,
+    /// The view and the interval of time in which the links were last described.
+    links_period: (u64, u64),
     replies: Replies,
     waits_for_sync: bool,
     /// The node's log is synced up to here.
@@ -91,6 +96,7 @@ impl GossipAdapter {
     fn new(protocol: Gossip<State>, durable: Lsn) -> GossipAdapter {
         GossipAdapter {
             peers: Peers::new(protocol.config().id),
+            links_period: (0, 0),
             replies: Replies::default(),
             waits_for_sync: true,
             durable,
@@ -180,7 +186,7 @@ impl GossipAdapter {
     /// Whether every peer is known to hold exactly what this replica holds.
     fn is_converged(&self) -> bool {
         let protocol = self.host.protocol();
-        let mut others = self.peers.others(protocol.view());
+        let mut others = self.peers.present(protocol.view());
         self.accepts_commands()
             && others.all(|row| !row.draining && protocol.peer_version(row.node) == Some(protocol.version()))
     }
@@ -219,6 +225,7 @@ impl Adapter for GossipAdapter {
             Step::Order(_) | Step::Unreachable(_) => self.resume(fx),
             _ => {}
         }
+        self.follow_links(fx);
         match step {
             Step::Message { .. } | Step::Order(_) if self.work.is_blocked() => {
                 self.enqueue(work::Input::Step(step), fx)
@@ -233,6 +240,7 @@ impl Adapter for GossipAdapter {
         let threshold = self.checkpoint_min_bytes.max(self.store().encoded_bytes() / 2);
         self.host.protocol_mut().set_checkpoint_after_bytes(threshold);
         let checkpoints = self.host.protocol().counters().checkpoints;
+        self.follow_links(fx);
         self.host.flush(fx);
         self.replies.collect(fx);
         let (protocol, now_ns) = (self.host.protocol(), fx.context().now_ns);

@@ -13,8 +13,11 @@ use crate::replica::adapter::{Adapter, Recovering, Setup};
 
 /// The view with which a group starts; `None` if a node id is too large for a replica identity.
 pub(crate) fn first_view(descriptor: &GroupDescriptor) -> Option<View> {
+    // A relocation's target may inherit list positions, which contain their writers' dots. So its identities differ from its sources':
+    // the factor is 2^15 divided by the golden ratio, which keeps nearby groups far apart.
+    let life = if descriptor.is_split_off { descriptor.id.0.wrapping_mul(20_251) % (1 << 15) } else { 0 };
     let founder = |&(node, folder): &(NodeId, Incarnation)| {
-        Some(Member { node, folder, replica: ReplicaId::of_life(node, Incarnation(0))?, draining: false })
+        Some(Member { node, folder, replica: ReplicaId::of_life(node, Incarnation(life))?, draining: false })
     };
     let mut members = descriptor.founders.iter().map(founder).collect::<Option<Vec<_>>>()?;
     members.sort_by_key(|member| member.node);

@@ -5,7 +5,6 @@ use keypact_resp::Value;
 
 use super::assessment::Assessment;
 use super::blueprints;
-use super::task::unreachable_replica;
 use crate::catalog::{
     Blueprint, Catalog, Change, DEFAULT_KEYSPACE, Feature, GroupDescriptor, KeyspaceDescriptor, Partitioning,
     Phase, Policy, Purpose, RelocationStep, Span, quoted,
@@ -15,7 +14,6 @@ use crate::controller::info::stored_policy;
 use crate::controller::leader::Shared;
 use crate::controller::leader::admin::{Decision, Goal};
 use crate::controller::relocation::capacity::must_fit;
-use crate::replica::keeps_own_state;
 use crate::services::Services;
 
 /// A request that waits for its relocation.
@@ -69,8 +67,7 @@ pub(in crate::controller::leader) fn begin(
         return Err("a restore is in progress".to_owned());
     }
     let sources = catalog.topology().check_relocation(&blueprint)?;
-    let gossip = sources.iter().filter_map(|id| catalog.group(*id)).filter(|source| keeps_own_state(source));
-    if let Some(reason) = gossip.into_iter().find_map(|source| unreachable_replica(shared, source)) {
+    if let Some(reason) = super::edges::refusal(catalog, shared, &blueprint, &sources) {
         return Err(format!("copying from gossip needs every replica: {reason}"));
     }
     // Another primary would make Sentinel clients reconnect.
