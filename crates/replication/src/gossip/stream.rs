@@ -102,7 +102,7 @@ fn build_part<L: Replicated>(
 }
 
 impl<L: Replicated> Gossip<L> {
-    /// Starts a repair, or retransmits its current part at most once per round interval.
+    /// Starts a repair, or retransmits its current part once that should have arrived.
     pub(super) fn send_stream(
         &mut self,
         to: NodeId,
@@ -110,11 +110,13 @@ impl<L: Replicated> Gossip<L> {
         now_ns: u64,
         out: &mut impl Sink<Self>,
     ) {
+        let wait_ns =
+            if self.relay.is_long(to) { self.flight_ns(Some(to)) } else { ns(self.config.interval_ms) };
         if let Some(sending) = self.streams.sending.get_mut(&to) {
             sending.seen.merge(seen);
             // An oversized part takes proportionally longer to arrive.
             let rounds = (sending.part.len() / self.config.budget_bytes).clamp(1, 16) as u64;
-            if now_ns.saturating_sub(sending.sent_ns) < ns(self.config.interval_ms).saturating_mul(rounds) {
+            if now_ns.saturating_sub(sending.sent_ns) < wait_ns.saturating_mul(rounds) {
                 return;
             }
         } else if self.streams.sending.len() >= self.config.transfers_max {
@@ -217,6 +219,38 @@ impl<L: Replicated> Gossip<L> {
         }
     }
 
+    /// How many parts of an unfinished [local repair](Gossip::repair_locally) are merged. It returns to 0 if the repair is interrupted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn local_parts(&self) -> u32 {
+        self.streams.receiving.as_ref().filter(|it| it.from == self.config.id).map_or(0, |it| it.parts)
+    }
+
+    /// Takes a part of a whole state that the host has from elsewhere. Peers get its events by anti-entropy. Part 0 replaces any
+    /// repair in progress; one out of turn is ignored.
+    #[doc(hidden)]
+    pub fn repair_locally(
+        &mut self,
+        (index, is_last): (u32, bool),
+        part: Bytes,
+        context: Context,
+        out: &mut impl Sink<Self>,
+    ) {
+        assert!(L::STREAMED, "only a streamed state is staged");
+        if index == 0 {
+            self.stop_receiving();
+        }
+        if self.row().is_some() && index == self.local_parts() && index < PARTS_MAX {
+            self.on_stream_part(
+                self.config.id,
+                (0, index, index + 1 + u32::from(!is_last)),
+                part,
+                context,
+                out,
+            );
+        }
+    }
+
     /// Whether a received part is only partly merged. The host should call [`Gossip::continue_repair`] in its
     /// next batch.
     #[must_use]
@@ -241,8 +275,11 @@ impl<L: Replicated> Gossip<L> {
         let (from, transfer, parts) = (receiving.from, receiving.transfer, receiving.parts);
         if !last {
             self.append(Record::Part { delta: part.clone() }, part.len(), out);
-            // Waiting for the sync limits a repair to the speed of this disk.
-            return out.send(from, self.message(Body::Next { transfer, index: parts }));
+            if from != self.config.id {
+                // Waiting for the sync limits a repair to the speed of this disk.
+                out.send(from, self.message(Body::Next { transfer, index: parts }));
+            }
+            return;
         }
         core::mem::swap(&mut self.state, &mut receiving.staged);
         self.stop_receiving();
@@ -254,6 +291,8 @@ impl<L: Replicated> Gossip<L> {
         self.counters.transfers_joined += 1;
         self.pace.reset_backoff();
         self.serve_if_caught_up(out);
-        self.send_digest(from, Ask::No, out);
+        if from != self.config.id {
+            self.send_digest(from, Ask::No, out);
+        }
     }
 }
