@@ -123,9 +123,10 @@ impl Mover {
             let Some(group) = catalog.group(*id) else { continue };
             let added: Vec<NodeId> =
                 nodes.iter().copied().filter(|node| group.placement(*node).is_none()).collect();
-            // A node that was just admitted gets its seat in group 2 before it has started, as it does in the catalog.
+            // A node that was just admitted gets its seat in group 2 before it has started, as it does in the catalog. No move
+            // waits for an edge to join.
             let can_receive = |node: &NodeId| {
-                (shared.nodes.is_alive(*node) || *id == DEFAULT)
+                (shared.nodes.is_alive(*node) || *id == DEFAULT || catalog.is_edge(*node))
                     && receivers.iter().filter(|receiver| *receiver == node).count() < MOVES_PER_NODE_MAX
                     && self.paid_ns <= now_ns + SECOND_NS / 10
             };
