@@ -5,8 +5,9 @@
 //! staged copy then replaces the state. An interrupted repair changes nothing; `transfer` explains why that matters.
 //!
 //! The number of parts is not known in advance, so `count` in a part is `index + 1` for the last and `index + 2` for the others.
+//! Within a region one part is in flight. Over a long link each acknowledgement releases two, up to a window.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -16,6 +17,9 @@ use keypact_protocol::{Context, NodeId, Sink, Wire};
 use super::change::Replicated;
 use super::config::{PARTS_MAX, ns};
 use super::{Ask, Body, Gossip, Record};
+
+/// The most unacknowledged parts on a long link.
+const WINDOW_PARTS: usize = 64;
 
 /// The streamed repairs of one replica.
 #[derive(Debug, Default)]
@@ -30,10 +34,11 @@ struct Sending<L> {
     snapshot: L,
     /// Everything the receiver has reported as applied.
     seen: DotContext,
-    /// The current part, kept for retransmission, and its index.
-    part: Bytes,
+    /// The unacknowledged parts, the index of the first, and how many of them are in flight.
+    parts: VecDeque<Bytes>,
     index: u32,
-    /// Where the next part starts; `None` if the current one is the last.
+    in_flight: usize,
+    /// Where the next part starts; `None` if the last one is built.
     cursor: Option<Dot>,
     sent_ns: u64,
 }
@@ -47,6 +52,8 @@ struct Receiving<L> {
     parts: u32,
     /// A part that is not fully merged yet, and whether it is the last.
     merging: Option<(Bytes, bool)>,
+    /// Later parts that have arrived, by index.
+    ahead: BTreeMap<u32, (Bytes, bool)>,
     progress_ns: u64,
 }
 
@@ -102,7 +109,7 @@ fn build_part<L: Replicated>(
 }
 
 impl<L: Replicated> Gossip<L> {
-    /// Starts a repair, or retransmits its current part once that should have arrived.
+    /// Starts a repair, or retransmits its oldest unacknowledged part once that should have arrived.
     pub(super) fn send_stream(
         &mut self,
         to: NodeId,
@@ -115,10 +122,11 @@ impl<L: Replicated> Gossip<L> {
         if let Some(sending) = self.streams.sending.get_mut(&to) {
             sending.seen.merge(seen);
             // An oversized part takes proportionally longer to arrive.
-            let rounds = (sending.part.len() / self.config.budget_bytes).clamp(1, 16) as u64;
+            let rounds = (sending.parts[0].len() / self.config.budget_bytes).clamp(1, 16) as u64;
             if now_ns.saturating_sub(sending.sent_ns) < wait_ns.saturating_mul(rounds) {
                 return;
             }
+            sending.in_flight = 0;
         } else if self.streams.sending.len() >= self.config.transfers_max {
             self.counters.refused_full += 1;
             return;
@@ -129,17 +137,40 @@ impl<L: Replicated> Gossip<L> {
             self.counters.transfers_in_parts += u64::from(cursor.is_some());
             self.transfers_begun = self.transfers_begun.wrapping_add(1);
             let transfer = self.transfers_begun;
-            let sending = Sending { transfer, snapshot, seen, part, index: 0, cursor, sent_ns: now_ns };
+            let sending = Sending {
+                transfer,
+                snapshot,
+                seen,
+                parts: [part].into(),
+                index: 0,
+                in_flight: 0,
+                cursor,
+                sent_ns: now_ns,
+            };
             self.streams.sending.insert(to, sending);
         }
         self.send_stream_part(to, now_ns, out);
     }
 
+    /// Sends the first part that is not in flight, if there is one and the window has room.
     fn send_stream_part(&mut self, to: NodeId, now_ns: u64, out: &mut impl Sink<Self>) {
         let sending = self.streams.sending.get_mut(&to).expect("the caller has a repair for this peer");
         sending.sent_ns = now_ns;
-        let (transfer, index, delta) = (sending.transfer, sending.index, sending.part.clone());
-        let count = index + 1 + u32::from(sending.cursor.is_some());
+        let (transfer, index) = (sending.transfer, sending.index + sending.in_flight as u32);
+        if sending.in_flight == sending.parts.len() {
+            if sending.cursor.is_none() || sending.parts.len() == WINDOW_PARTS || index > PARTS_MAX - 2 {
+                return;
+            }
+            let (part, cursor) =
+                build_part(&sending.snapshot, &sending.seen, sending.cursor, self.config.budget_bytes);
+            sending.parts.push_back(part);
+            sending.cursor = cursor;
+        }
+        let delta = sending.parts[sending.in_flight].clone();
+        sending.in_flight += 1;
+        assert!(sending.in_flight <= WINDOW_PARTS, "the window is bounded");
+        let count =
+            index + 1 + u32::from(sending.cursor.is_some() || sending.in_flight < sending.parts.len());
         self.counters.parts_sent += 1;
         out.send(to, self.message(Body::Part { stamp: self.clock.last(), transfer, index, count, delta }));
     }
@@ -159,11 +190,15 @@ impl<L: Replicated> Gossip<L> {
             self.counters.transfers_given_up += 1;
             self.counters.refused_too_large += u64::from(index > 0);
             self.stop_sending(from);
-        } else if index == sending.index + 1 && sending.cursor.is_some() {
-            (sending.part, sending.cursor) =
-                build_part(&sending.snapshot, &sending.seen, sending.cursor, self.config.budget_bytes);
-            sending.index = index;
+        } else if let acknowledged @ 1.. = index.saturating_sub(sending.index) as usize
+            && acknowledged < sending.parts.len() + usize::from(sending.cursor.is_some())
+        {
+            sending.parts.drain(..acknowledged);
+            (sending.index, sending.in_flight) = (index, sending.in_flight.saturating_sub(acknowledged));
             self.send_stream_part(from, now_ns, out);
+            if self.relay.is_long(from) {
+                self.send_stream_part(from, now_ns, out);
+            }
         }
     }
 
@@ -206,13 +241,22 @@ impl<L: Replicated> Gossip<L> {
             }
             self.stop_receiving();
             let (staged, progress_ns) = (self.state.clone(), context.now_ns);
-            self.streams.receiving =
-                Some(Receiving { from, transfer, staged, parts: 0, merging: None, progress_ns });
+            self.streams.receiving = Some(Receiving {
+                from,
+                transfer,
+                staged,
+                parts: 0,
+                merging: None,
+                ahead: BTreeMap::new(),
+                progress_ns,
+            });
         }
         let receiving = self.streams.receiving.as_mut().expect("found or created above");
         if index == receiving.parts {
             receiving.merging = Some((part, index + 1 == count));
             self.continue_repair(context, out);
+        } else if index.checked_sub(receiving.parts).is_some_and(|gap| (gap as usize) < WINDOW_PARTS) {
+            receiving.ahead.insert(index, (part, index + 1 == count));
         } else {
             let index = receiving.parts;
             out.send(from, self.message(Body::Next { transfer, index }));
@@ -270,8 +314,8 @@ impl<L: Replicated> Gossip<L> {
         if !receiving.staged.apply_step(delta) {
             return;
         }
-        receiving.merging = None;
         receiving.parts += 1;
+        receiving.merging = receiving.ahead.remove(&receiving.parts);
         let (from, transfer, parts) = (receiving.from, receiving.transfer, receiving.parts);
         if !last {
             self.append(Record::Part { delta: part.clone() }, part.len(), out);
