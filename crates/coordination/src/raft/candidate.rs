@@ -51,8 +51,11 @@ impl Raft {
         // A start counts as contact with a leader. The previous process may have acknowledged a leader just
         // now, and that leader's lease assumes that this member does not vote for a full election timeout.
         self.last_contact_ns = now_ns;
+        // It may also have promised an extension, but only after it had stored a term.
+        let extension_ns = if self.hard.term > 0 { ns(self.distances.promise_limit_ms()) } else { 0 };
+        self.promise(extension_ns, now_ns);
         self.timeout_ns = self.draw_timeout_ns();
-        self.election_due_ns = now_ns + self.timeout_ns;
+        self.election_due_ns = now_ns + self.timeout_ns + extension_ns;
         out.set_timer(Timer::Election, self.election_due_ns);
         if self.is_sole_voter() {
             self.campaign(now_ns, out);
@@ -68,10 +71,14 @@ impl Raft {
         self.active.is_alone() && self.active.index <= self.commit
     }
 
-    /// Returns a new randomized election timeout.
+    /// Returns a new election timeout. Ranks alone order the first campaigns after the loss of a leader. Later
+    /// ones are randomized too, because members may disagree about the ranks.
     pub(super) fn draw_timeout_ns(&mut self) -> u64 {
-        let jitter_ns = self.rng.up_to(ns(self.config.election_jitter_ms));
-        self.config.election_timeout_ns() + jitter_ns
+        let delay_ns = match self.stagger_ns() {
+            Some(stagger_ns) if self.has_other_leader() => stagger_ns,
+            stagger_ns => stagger_ns.unwrap_or(0) + self.rng.up_to(ns(self.config.election_jitter_ms)),
+        };
+        self.election_timeout_ns() + delay_ns
     }
 
     /// Whether the last contact with a leader (on a leader: with a quorum) was less than an election timeout
@@ -79,9 +86,9 @@ impl Raft {
     pub(super) fn has_recent_leader(&self, now_ns: u64) -> bool {
         match &self.state {
             State::Leader(leader) => {
-                leader.heard_quorum_ns(now_ns, &self.active) + self.config.election_timeout_ns() > now_ns
+                leader.heard_quorum_ns(now_ns, &self.active) + self.quorum_timeout_ns() > now_ns
             }
-            _ => now_ns < self.last_contact_ns + self.config.election_timeout_ns(),
+            _ => now_ns < self.withholds_until_ns(),
         }
     }
 
@@ -98,7 +105,7 @@ impl Raft {
         // fires.
         let mut due_ns = self.election_due_ns;
         if !self.is_sole_voter() {
-            due_ns = due_ns.max(self.last_contact_ns + self.config.election_timeout_ns());
+            due_ns = due_ns.max(self.withholds_until_ns());
         }
         let waits_from_ns = self.last_contact_ns + self.allowance.at(now_ns);
         if self.leader.is_some() && now_ns < waits_from_ns + self.timeout_ns {
@@ -144,7 +151,7 @@ impl Raft {
         }
         assert!(!self.is_leader(), "a leader does not campaign");
         assert!(
-            self.is_sole_voter() || now_ns >= self.last_contact_ns + self.config.election_timeout_ns(),
+            self.is_sole_voter() || now_ns >= self.withholds_until_ns(),
             "no campaign starts while a lease may be valid"
         );
         self.counters.pre_votes += u64::from(self.config.pre_vote);
@@ -152,9 +159,7 @@ impl Raft {
         self.leader = None;
         let mut ballot = match self.state {
             // Granted pre-votes expire, because their senders may have found a leader since.
-            State::PreCandidate(ballot) if now_ns < ballot.since_ns + self.config.election_timeout_ns() => {
-                ballot
-            }
+            State::PreCandidate(ballot) if now_ns < ballot.since_ns + self.election_timeout_ns() => ballot,
             _ => Ballot::new(now_ns),
         };
         if let Some(place) = self.own_position() {
@@ -242,6 +247,9 @@ impl Raft {
         // Early: a pre-vote reply is not a commitment either. If a crash loses the term in it, the receiver
         // has merely seen a term that is too high.
         out.send_early(from, reply);
+        if granted {
+            self.yield_to(from, now_ns, out);
+        }
     }
 
     /// Counts a granted pre-vote, and starts the election once they form a quorum.
@@ -346,11 +354,15 @@ impl Raft {
         // A leader that is merely busy keeps its connections open, so cancel the extra time for large
         // entries.
         self.allowance = Allowance::default();
+        self.extension.presumed_until_ns = 0;
         // The hint may be wrong and the leader's lease still valid, so wait a full election timeout after the
         // last contact.
-        let jitter_ns = self.rng.up_to(ns(HINT_JITTER_MS));
-        self.timeout_ns = self.config.election_timeout_ns() + jitter_ns;
-        self.election_due_ns = now_ns.max(self.last_contact_ns + self.timeout_ns);
+        let stagger_ns = self.stagger_ns();
+        let delay_ns = stagger_ns.unwrap_or_else(|| self.rng.up_to(ns(HINT_JITTER_MS)));
+        self.timeout_ns = self.election_timeout_ns() + delay_ns;
+        // After quiescence that timeout is long over, so ranks count from the hint. A repeated hint postpones nothing.
+        let earliest_ns = self.election_due_ns.clamp(now_ns, now_ns + stagger_ns.unwrap_or(0));
+        self.election_due_ns = earliest_ns.max(self.last_contact_ns + self.timeout_ns);
         out.set_timer(Timer::Election, self.election_due_ns);
     }
 

@@ -88,7 +88,7 @@ impl Raft {
     ) -> Result<(), ChangeRefusal> {
         let State::Leader(leader) = &self.state else { unreachable!("checked by the caller") };
         let peer = |node: NodeId| leader.peers.iter().find(|peer| peer.id() == node);
-        let window_ns = self.config.election_timeout_ns() * 2;
+        let window_ns = self.election_timeout_ns() * 2;
         let alive = |peer: &Progress| peer.heard_ns() + window_ns > now_ns;
         for node in change.promoted() {
             let peer = peer(node).expect("a learner is a peer");
@@ -234,7 +234,7 @@ impl Raft {
     /// Starts transferring leadership to `to`, which must be a live, caught-up voter. The transfer is
     /// abandoned after an election timeout.
     fn on_transfer(&mut self, to: NodeId, now_ns: u64) -> Result<(), ChangeRefusal> {
-        let window_ns = self.config.election_timeout_ns();
+        let window_ns = self.election_timeout_ns();
         let own = self.config.id;
         let follows = self.leader.map_or(0, |leader| leader.0);
         let seat = self.active.membership.member(to).map(|member| member.seat);
@@ -303,10 +303,14 @@ impl Raft {
     }
 
     /// Called at each heartbeat. Advances the index that each peer must reach to count as caught up.
-    pub(super) fn tick_catch_up(&mut self) {
+    pub(super) fn tick_catch_up(&mut self, now_ns: u64) {
         let last = self.tail.last().index;
         let State::Leader(leader) = &mut self.state else { return };
-        leader.peers.iter_mut().for_each(|peer| peer.advance_goal(last));
+        // Under load, even a peer that keeps up is a round trip behind.
+        if now_ns >= leader.goals_due_ns {
+            leader.goals_due_ns = now_ns + self.distances.extension_ns();
+            leader.peers.iter_mut().for_each(|peer| peer.advance_goal(last));
+        }
     }
 
     /// Handles the leader's `TimeoutNow` by starting an election immediately, without a pre-vote.

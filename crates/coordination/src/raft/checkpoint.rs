@@ -190,7 +190,7 @@ impl Raft {
     /// not block compaction.
     fn sends_snapshot(&self, now_ns: u64) -> bool {
         let State::Leader(leader) = &self.state else { return false };
-        let window_ns = self.config.election_timeout_ns() * 2;
+        let window_ns = self.election_timeout_ns() * 2;
         let receives = |peer: &Progress| peer.outgoing.as_ref().is_some_and(Outgoing::has_begun);
         leader.peers.iter().any(|peer| receives(peer) && peer.heard_ns() + window_ns > now_ns)
     }

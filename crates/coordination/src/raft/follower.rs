@@ -43,6 +43,7 @@ impl Raft {
         }
         assert!(matches!(self.state, State::Follower), "a member with a leader is a follower");
         self.last_contact_ns = now_ns;
+        self.promise(self.extension.requested_ns, now_ns);
         true
     }
 

@@ -40,6 +40,8 @@ pub(super) struct Leader {
     pub(super) lease_void: bool,
     /// When the heartbeat timer was last set.
     pub(super) heartbeat_ns: u64,
+    /// When the peers' catch-up goals next advance.
+    pub(super) goals_due_ns: u64,
     /// The commit index at the last heartbeat, and the number of heartbeats for which it has not advanced
     /// although entries were pending.
     pub(super) commit_wait: (u64, u64),
@@ -111,6 +113,7 @@ impl Raft {
             transfer: None,
             lease_void: false,
             heartbeat_ns: now_ns,
+            goals_due_ns: 0,
             commit_wait: (self.commit, 0),
             pause: (0, 0),
         }));
@@ -207,7 +210,7 @@ impl Raft {
     pub(super) fn on_heartbeat_timer(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         let State::Leader(leader) = &mut self.state else { return };
         let silent_ns = leader.silence_ns(now_ns, self.config.heartbeat_ns(), &self.active);
-        if silent_ns > self.config.election_timeout_ns() + self.allowance.at(now_ns) {
+        if silent_ns > self.quorum_timeout_ns() + self.allowance.at(now_ns) {
             return self.step_down(StepDown::NoQuorum, now_ns, out);
         }
         if self.disk_hangs(now_ns) {
@@ -224,7 +227,7 @@ impl Raft {
         }
         out.set_timer(Timer::Heartbeat, now_ns + self.config.heartbeat_ns());
         self.want_round();
-        self.tick_catch_up();
+        self.tick_catch_up(now_ns);
         self.tick_transfer(now_ns);
         self.resend_snapshots(now_ns, out);
     }

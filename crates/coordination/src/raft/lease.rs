@@ -6,13 +6,14 @@
 //!
 //! No member of that quorum votes for another candidate within an election timeout on its own clock. The
 //! leader therefore holds a lease for one election timeout, minus the clock drift bound, measured from when
-//! the round *began*.
+//! the round *began*. Distant members promise, and lease, more than that (`distance`).
 
 use alloc::collections::VecDeque;
 
 use keypact_log::Position;
 use keypact_protocol::{NodeId, Plant, Sink, planted};
 
+use super::config::ns;
 use super::{Body, Raft, State};
 
 /// The maximum number of unconfirmed rounds tracked. At the limit, reads wait for the next heartbeat's round.
@@ -29,6 +30,8 @@ pub(super) struct Rounds {
     confirmed: u64,
     /// The start time of the latest confirmed round, from which the lease is measured.
     confirmed_since_ns: Option<u64>,
+    /// The extension that a quorum has promised with that round or a later one.
+    extension_ms: u64,
     /// A read is waiting for the next flush to start a round.
     wanted: bool,
     /// A heartbeat is due, so the next flush starts a round even at `ROUNDS_MAX`.
@@ -42,6 +45,7 @@ impl Rounds {
             open: VecDeque::with_capacity(ROUNDS_MAX),
             confirmed: 0,
             confirmed_since_ns: None,
+            extension_ms: 0,
             wanted: false,
             due: false,
         }
@@ -132,7 +136,7 @@ impl Raft {
         if !leader.rounds.begin(now_ns) {
             return;
         }
-        let round = leader.rounds.newest;
+        let round = self.distances.request(leader.rounds.newest);
         for peer in &leader.peers {
             // A stalled peer receives no appends, so the heartbeat tells it that it is behind.
             let index = if peer.is_stalled() { self.commit } else { self.commit.min(peer.matched()) };
@@ -156,7 +160,7 @@ impl Raft {
         now_ns: u64,
         out: &mut impl Sink<Raft>,
     ) {
-        let resend_ns = self.config.resend_ns().saturating_add(self.allowance.at(now_ns));
+        let resend_ns = self.resend_ns().saturating_add(self.allowance.at(now_ns));
         let State::Leader(leader) = &mut self.state else { return };
         let newest = leader.rounds.newest;
         let Some(peer) = leader.peer_mut(from) else { return };
@@ -170,7 +174,17 @@ impl Raft {
         let State::Leader(leader) = &mut self.state else { return };
         let answered = leader.peers.iter().map(|peer| (peer.seat(), peer.round()));
         let round = self.active.reached(leader.rounds.newest, answered);
-        if leader.rounds.confirm(round) {
+        let has_advanced = leader.rounds.confirm(round);
+        // Recomputed with every reply, because a new configuration's quorum may have promised less.
+        leader.rounds.extension_ms = match self.distances.promise_limit_ms() {
+            0 => 0,
+            limit_ms => {
+                let confirmed = leader.rounds.confirmed;
+                let promises = leader.peers.iter().map(|peer| (peer.seat(), peer.promised_ms(confirmed)));
+                self.active.reached(limit_ms, promises).min(limit_ms)
+            }
+        };
+        if has_advanced {
             self.answer_confirmed_reads(out);
         }
     }
@@ -183,7 +197,7 @@ impl Raft {
             return None;
         }
         let since_ns = leader.rounds.confirmed_since_ns?;
-        let timeout_ns = self.config.election_timeout_ns();
+        let timeout_ns = self.config.election_timeout_ns() + ns(leader.rounds.extension_ms);
         let margin_ns = timeout_ns / 1_000_000 * self.config.drift_bound_ppm;
         assert!(margin_ns < timeout_ns, "the drift bound leaves a lease");
         Some(since_ns + (timeout_ns - margin_ns))

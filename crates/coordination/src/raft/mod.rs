@@ -38,14 +38,15 @@
 //! Start with `config`, `message`, `record` and the dispatch in this module. The roles are in `candidate`,
 //! `follower` and `leader`; log replication in `replication` and `group_commit`; reads in `read` and `lease`;
 //! storage in `disk`, `checkpoint`, `snapshot` and `recovery`; reconfiguration and leadership transfer in
-//! `membership` and `change`. `stall`, `quiesce` and `divergence` are extensions, and `status` has the
-//! accessors.
+//! `membership` and `change`. `stall`, `quiesce`, `distance` and `divergence` are extensions, and `status`
+//! has the accessors.
 
 mod candidate;
 mod change;
 mod checkpoint;
 mod config;
 mod disk;
+mod distance;
 mod divergence;
 mod follower;
 mod group_commit;
@@ -80,6 +81,7 @@ use keypact_protocol::{
 use candidate::Ballot;
 use checkpoint::Checkpoint;
 use disk::Disk;
+use distance::Extension;
 use leader::Leader;
 use membership::Active;
 use quiesce::Quiescence;
@@ -88,6 +90,8 @@ use snapshot::Incoming;
 use stall::{Allowance, Lag};
 
 pub use config::{Config, ConfigError, MEMBERS_MAX};
+#[doc(hidden)]
+pub use distance::Distances;
 pub use divergence::Divergence;
 pub use invariants::{RaftInvariants, Violation};
 pub use membership::{Change, ChangeRefusal, LEARNERS_MAX, Member, Membership, Seat};
@@ -158,6 +162,8 @@ pub struct Raft {
     needs_reset_record: bool,
     /// The temporary extension of timeouts for large entries.
     allowance: Allowance,
+    distances: Distances,
+    extension: Extension,
     lag: Lag,
     quiescence: Quiescence,
     /// Set if the leader contradicted a committed entry, after which all inputs are ignored.
@@ -312,12 +318,14 @@ impl Raft {
                 self.on_vote_reply(from, granted, candidate, context, out);
             }
             Body::Append { prev, entries, commit, shared, round } => {
+                let round = self.accept_extension(round);
                 if self.follow(from, now_ns, out) {
                     self.shared_index = shared;
                     self.on_append(from, prev, entries, commit, round, now_ns, out);
                 }
             }
             Body::Heartbeat { commit, round } => {
+                let round = self.accept_extension(round);
                 if self.follow(from, now_ns, out) {
                     self.on_heartbeat(from, commit, round, now_ns, out);
                 }

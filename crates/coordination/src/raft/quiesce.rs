@@ -50,7 +50,7 @@ impl Raft {
     /// whole log for the idle time. Returns whether it did.
     pub(super) fn try_quiesce(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) -> bool {
         let State::Leader(leader) = &self.state else { return false };
-        let (last, timeout_ns) = (self.tail.last(), self.config.election_timeout_ns());
+        let (last, timeout_ns) = (self.tail.last(), self.election_timeout_ns());
         // A voter that returns wakes the group with its pre-vote; a learner would not.
         let needs_nothing = |peer: &Progress| {
             peer.seat() == Seat::Voter
@@ -123,7 +123,12 @@ impl Raft {
         }
         if !matches!(input, Input::Unreachable(_)) {
             // The host has not reported the leader unreachable, so one member's pre-vote must not depose it.
-            self.last_contact_ns = now_ns;
+            if self.follows_distant_leader() {
+                // The members' hosts notice a failure at different times, and this one's report may still come.
+                self.extension.presumed_until_ns = now_ns + self.election_timeout_ns();
+            } else {
+                self.last_contact_ns = now_ns;
+            }
         }
         self.rearm_election(now_ns, out);
     }

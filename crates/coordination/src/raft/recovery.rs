@@ -12,6 +12,7 @@ use keypact_protocol::{Lsn, Recover, RecoveryError};
 
 use super::checkpoint::Checkpoint;
 use super::disk::Disk;
+use super::distance::{Distances, Extension};
 use super::membership::Active;
 use super::quiesce::Quiescence;
 use super::rng::Rng;
@@ -202,6 +203,8 @@ impl Recover<Raft> for Recovering {
             checkpoint: Checkpoint::of(base.index),
             shared_index: 0,
             allowance: Allowance::default(),
+            distances: Distances::default(),
+            extension: Extension::default(),
             lag: Lag::default(),
             quiescence: Quiescence::default(),
             divergence: None,

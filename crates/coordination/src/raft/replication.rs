@@ -18,6 +18,7 @@ use alloc::vec::Vec;
 use keypact_log::{Outgoing, Position, Tail};
 use keypact_protocol::{NodeId, Sink, SnapshotRead};
 
+use super::distance::split_round;
 use super::membership::Active;
 use super::{AppendOutcome, Body, Config, Member, Raft, Seat, State, Timer};
 
@@ -87,6 +88,8 @@ pub(super) struct Progress {
     heard_ns: u64,
     /// The latest confirmation round that the peer acknowledged.
     round: u64,
+    /// The extension of the election timeout that it promised with that round.
+    promised_ms: u64,
     /// The number of consecutive heartbeats for which the peer has lacked entries and acknowledged nothing.
     unacknowledged: u64,
     is_stalled: bool,
@@ -114,6 +117,7 @@ impl Progress {
             probe_sent_ns: None,
             heard_ns: now_ns,
             round: 0,
+            promised_ms: 0,
             unacknowledged: 0,
             is_stalled: false,
             outgoing: None,
@@ -190,9 +194,15 @@ impl Progress {
     /// `newest`.
     pub(super) fn heard(&mut self, round: u64, newest: u64, now_ns: u64) {
         self.heard_ns = self.heard_ns.max(now_ns);
-        if round <= newest {
-            self.round = self.round.max(round);
+        let (round, promised_ms) = split_round(round);
+        if (self.round..=newest).contains(&round) {
+            (self.round, self.promised_ms) = (round, promised_ms);
         }
+    }
+
+    /// The extension that the peer has promised since `round` began.
+    pub(super) fn promised_ms(&self, round: u64) -> u64 {
+        if self.round >= round { self.promised_ms } else { 0 }
     }
 
     /// Enters the `Probe` state at index `next`, discarding in-flight appends and any snapshot transfer.
@@ -431,24 +441,24 @@ impl Raft {
     /// they are compacted.
     pub(super) fn flush_appends(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         let State::Leader(leader) = &mut self.state else { return };
-        let round = leader.rounds.newest();
+        let round = self.distances.request(leader.rounds.newest());
         let (base, last) = (self.tail.base(), self.tail.last());
         let config = &self.config;
+        let (has_spares, max_inflight) = (self.distances.has_spares(config), self.distances.window(config));
         self.shared_index = leader.peers.iter().map(Progress::matched).min().unwrap_or(last.index);
         let batch_ns = leader.group_commit.waits_until(last.index, now_ns, config.gather_ns()).unwrap_or(0);
-        let is_idle =
-            config.spare_us > 0 && sent_index(&self.active, last.index, &leader.peers) == last.index;
+        let is_idle = has_spares && sent_index(&self.active, last.index, &leader.peers) == last.index;
         let spare = if is_idle { Need::SpareWhenIdle } else { Need::Spare };
         let mut due_ns = u64::MAX;
         for at in 0..leader.peers.len() {
             if leader.peers[at].next > last.index {
                 continue;
             }
-            let is_spare = config.spare_us > 0 && is_spare(&self.active, last.index, &leader.peers, at);
+            let is_spare = has_spares && is_spare(&self.active, last.index, &leader.peers, at);
             let need = if is_spare { spare } else { Need::Required };
             let peer = &mut leader.peers[at];
             for _ in 0..FRAMES_PER_FLUSH {
-                if peer.next > last.index || !peer.may_send(config.max_inflight, config.max_inflight_bytes) {
+                if peer.next > last.index || !peer.may_send(max_inflight, config.max_inflight_bytes) {
                     break;
                 }
                 if let Some(until_ns) =

@@ -103,7 +103,7 @@ impl Raft {
     /// Called at each heartbeat. Rereads the chunks whose acknowledgement is overdue, in order to retransmit
     /// them.
     pub(super) fn resend_snapshots(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
-        let resend_ns = self.config.resend_ns();
+        let resend_ns = self.resend_ns();
         // A live peer's last contact may be its reply to the previous heartbeat.
         let window_ns = resend_ns.max(2 * self.config.heartbeat_ns());
         let State::Leader(leader) = &mut self.state else { return };

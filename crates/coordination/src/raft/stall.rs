@@ -72,7 +72,8 @@ impl Raft {
     /// The number of heartbeats without progress after which replication counts as stalled.
     fn stall_heartbeats(&self) -> u64 {
         let config = &self.config;
-        let limit_ms = config.election_timeout_ms.saturating_mul(STALL_TIMEOUTS).max(config.disk_hang_ms);
+        let limit_ms =
+            (self.election_timeout_ns() / ns(1)).saturating_mul(STALL_TIMEOUTS).max(config.disk_hang_ms);
         limit_ms / config.heartbeat_ms
     }
 
@@ -108,7 +109,7 @@ impl Raft {
     /// timeouts.
     #[must_use]
     pub fn is_stalled(&self, now_ns: u64) -> bool {
-        let limit_ns = self.config.election_timeout_ns() * STALL_TIMEOUTS / 2 + self.allowance.at(now_ns);
+        let limit_ns = self.election_timeout_ns() * STALL_TIMEOUTS / 2 + self.allowance.at(now_ns);
         self.lag.leader_commit > self.commit
             && self.lag.since_ns.is_some_and(|since_ns| now_ns > since_ns + limit_ns)
     }

@@ -1,6 +1,7 @@
 //! Raft unit tests. They use a small driver with queues for a network and disks that sync on command, and run
 //! all cluster-wide invariants after every step.
 
+mod distance;
 mod driver;
 mod elections;
 mod limits;

@@ -203,6 +203,10 @@ impl World {
     }
 
     pub(super) fn restart(&mut self, id: u64) {
+        self.restart_with(id, crate::raft::Distances::default());
+    }
+
+    pub(super) fn restart_with(&mut self, id: u64, distances: crate::raft::Distances) {
         let mut config = self.config.clone();
         config.id = NodeId(id);
         let seed = self.seed;
@@ -219,7 +223,7 @@ impl World {
         }
         node.gate = Gate::new(node.durable);
         node.effects.next_lsn = node.durable.0;
-        node.raft = Some(recovering.finish());
+        node.raft.insert(recovering.finish()).set_distances(distances);
         let _ = now_ns;
         self.invariants.restarted(NodeId(id));
         self.step(id, Input::Start);
