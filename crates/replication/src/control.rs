@@ -18,18 +18,31 @@ use serde::{Deserialize, Serialize};
 pub struct Lease {
     pub(crate) duration_ns: u64,
     drift_bound_ppm: u64,
+    /// When the last lease of an earlier, longer duration has expired.
+    longer_until_ns: u64,
 }
 
 impl Lease {
     /// A lease of `duration_ns`, where one clock runs at most `drift_bound_ppm` parts per million faster than another.
     #[must_use]
     pub fn new(duration_ns: u64, drift_bound_ppm: u64) -> Lease {
-        Lease { duration_ns, drift_bound_ppm }
+        Lease { duration_ns, drift_bound_ppm, longer_until_ns: 0 }
+    }
+
+    /// Changes the duration of later grants. Those made until `now_ns` keep theirs.
+    pub(crate) fn resize(&mut self, duration_ns: u64, now_ns: u64) {
+        let granted_until_ns = self.expiry_ns(now_ns);
+        if duration_ns < self.duration_ns {
+            self.longer_until_ns = granted_until_ns;
+        }
+        self.duration_ns = duration_ns;
+        assert!(self.expiry_ns(now_ns) >= granted_until_ns, "no grant is cut short");
     }
 
     /// When a lease granted at `granted_ns` has expired on every clock.
     pub(crate) fn expiry_ns(self, granted_ns: u64) -> u64 {
-        granted_ns + self.duration_ns + self.duration_ns / 1_000_000 * self.drift_bound_ppm + 1
+        let margin_ns = self.duration_ns / 1_000_000 * self.drift_bound_ppm;
+        (granted_ns + self.duration_ns + margin_ns + 1).max(self.longer_until_ns)
     }
 }
 

@@ -97,9 +97,37 @@ impl Controller {
         Ok(self.tick(now_ns))
     }
 
+    /// Takes one step towards `order`: a member leaves, and returns as the tail. It does nothing unless exactly these members serve, so
+    /// repeated calls move one member at a time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reorder(&self, order: &[NodeId]) -> Decisions {
+        let mut out = Decisions::default();
+        let serving = || self.layout.serving().map(|member| member.node);
+        if self.next_head.is_some()
+            || serving().count() != order.len()
+            || !serving().all(|node| order.contains(&node))
+        {
+            return out;
+        }
+        // The longest prefix of `order` that is a subsequence of the chain can stay.
+        let mut rest = serving();
+        if let Some(node) = order.iter().find(|wanted| !rest.any(|node| node == **wanted)) {
+            assert!(*node != order[0], "the next head keeps serving");
+            out.signal(*node, self.layout.epoch, Signal::Drain { successor: None });
+        }
+        out
+    }
+
     /// Counts every lease as granted at `now_ns`, which only postpones failovers. For a driver that has suspended ticks and renewals.
     pub fn restart_timeouts(&mut self, now_ns: u64) {
         self.contacts.values_mut().for_each(|contact| contact.granted_ns = now_ns);
+    }
+
+    /// Changes the duration of later grants. The next controller must be created with a lease at least as long as any that was granted.
+    #[doc(hidden)]
+    pub fn resize_lease(&mut self, duration_ns: u64, now_ns: u64) {
+        self.lease.resize(duration_ns, now_ns);
     }
 
     /// Advances time. Call it at least five times per lease.

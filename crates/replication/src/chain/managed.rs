@@ -163,6 +163,12 @@ impl Managed {
         self.member.weigh_state(bytes);
     }
 
+    /// Adapts retransmission timeouts and windows to the round trip to the farthest peer. It affects only liveness.
+    #[doc(hidden)]
+    pub fn set_round_trip(&mut self, round_trip_ms: u64) {
+        self.member.distance.round_trip_ms = round_trip_ms;
+    }
+
     /// Whether a proposal would be accepted now, provided that it fits in the in-memory log.
     #[must_use]
     #[inline]
@@ -187,7 +193,9 @@ impl Managed {
             self.report(Signal::Stopping, out);
         }
         let member = &self.member;
-        now_ns < *self.stopping_ns.get_or_insert(now_ns) + STOP_RENEWALS * member.config.renew_ns()
+        now_ns
+            < *self.stopping_ns.get_or_insert(now_ns)
+                + member.distance.timeout_ns(STOP_RENEWALS * member.config.renew_ns())
             && member.state <= MemberState::Syncing
             && member.serving().any(|node| node != member.config.id)
     }

@@ -82,6 +82,7 @@ use keypact_protocol::{
     RequestId, Sink, planted,
 };
 
+use crate::shared::config::Distance;
 use crate::shared::snapshot::Transfer;
 use predecessor::Successor;
 use read::Reads;
@@ -119,6 +120,7 @@ pub enum Timer {
 #[derive(Debug)]
 pub struct Chain {
     config: Config,
+    distance: Distance,
     life: Life,
     /// The in-memory log since the last checkpoint.
     tail: Tail,
@@ -260,6 +262,7 @@ impl Chain {
         assert!(life.copy > 0 && life.start > 0, "recovery assigns a valid life");
         let base = tail.base().index;
         Chain {
+            distance: Distance::default(),
             disk: Disk {
                 durable: last,
                 last_append: last,

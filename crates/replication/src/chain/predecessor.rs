@@ -36,6 +36,8 @@ pub(super) struct Successor {
     next_at_heartbeat: u64,
     /// Whether the successor has reported a gap since the last heartbeat.
     gap_since: bool,
+    /// Heartbeats before this time do not look for lost entries, because acknowledgements may be on their way.
+    next_check_ns: u64,
     /// The watermark and commit index last sent to it.
     last_sent: (u64, u64),
     /// Whether commits wait for this syncing member for the rest of the epoch.
@@ -61,6 +63,7 @@ impl Successor {
             received_at_heartbeat: 0,
             next_at_heartbeat: 0,
             gap_since: false,
+            next_check_ns: 0,
             last_sent: (0, 0),
             counted: false,
             outgoing: None,
@@ -193,7 +196,7 @@ impl Chain {
         }
         for _ in 0..FRAMES_PER_FLUSH {
             let unanswered = next - 1 - successor.received.min(next - 1);
-            if next > last.index || unanswered >= self.config.max_inflight_entries {
+            if next > last.index || unanswered >= self.distance.window(self.config.max_inflight_entries) {
                 break;
             }
             let entries = batch(&self.tail, next, self.config.max_append_bytes);
@@ -238,7 +241,10 @@ impl Chain {
         if successor.outgoing.is_some() {
             return;
         }
-        successor.rewind_if_lost(&mut self.counters);
+        if now_ns >= successor.next_check_ns {
+            successor.next_check_ns = self.distance.timeout_ns(now_ns);
+            successor.rewind_if_lost(&mut self.counters);
+        }
         let next = successor.next.unwrap_or(last_index + 1);
         if next <= self.tail.base().index {
             return;

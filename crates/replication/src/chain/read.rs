@@ -170,7 +170,7 @@ impl Chain {
         }
         let since_ns =
             if self.reads.asked.is_empty() { self.reads.next_since_ns } else { self.reads.asked_since_ns };
-        if now_ns.saturating_sub(since_ns) > self.config.read_timeout_ns() {
+        if now_ns.saturating_sub(since_ns) > self.distance.timeout_ns(self.config.read_timeout_ns()) {
             self.counters.reads_given_up += 1;
             for id in self.reads.take_all() {
                 // Early: a refused read has changed nothing.

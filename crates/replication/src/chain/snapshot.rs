@@ -110,7 +110,7 @@ impl Chain {
 
     /// Rereads the current snapshot chunk, to resend it, if its reply is overdue.
     pub(super) fn resend_snapshot(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
-        let resend_ns = self.config.resend_ns();
+        let resend_ns = self.distance.timeout_ns(self.config.resend_ns());
         let Some(successor) = &mut self.successor else { return };
         let to = successor.id;
         if let Some(chunk) = successor.outgoing.as_mut().and_then(|sent| sent.overdue(now_ns, resend_ns)) {

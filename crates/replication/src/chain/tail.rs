@@ -21,7 +21,7 @@ impl Chain {
             assert!(syncing.state == MemberState::Syncing, "the tail's successor is syncing");
             // Once counted, the member stays counted for the epoch: the catalog may make it the tail at any
             // moment, and it must then have every committed entry.
-            let near = syncing.durable + self.config.sync_lag_entries >= read_index;
+            let near = syncing.durable + self.distance.window(self.config.sync_lag_entries) >= read_index;
             // A small lag may still need a large snapshot, and commits must not wait for that.
             let needs_snapshot = syncing.received() < self.tail.base().index;
             if !syncing.counted && syncing.has_responded() && near && !needs_snapshot {

@@ -191,6 +191,12 @@ impl Controller {
         self.granted_ns = now_ns;
     }
 
+    /// Changes the duration of later grants. The next controller must be created with a lease at least as long as any that was granted.
+    #[doc(hidden)]
+    pub fn resize_lease(&mut self, duration_ns: u64, now_ns: u64) {
+        self.lease.resize(duration_ns, now_ns);
+    }
+
     /// Advances time. Call it at least five times per lease.
     pub fn tick(&mut self, now_ns: u64) -> Decisions {
         let mut out = Decisions::default();

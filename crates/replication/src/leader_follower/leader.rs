@@ -489,7 +489,10 @@ impl LeaderFollower {
     pub(super) fn synced_members(&self, now_ns: u64, silence_ns: u64) -> impl Iterator<Item = NodeId> {
         let start = self.epoch_start().unwrap_or(u64::MAX);
         let needed =
-            start.max(self.commit.saturating_sub(self.config.max_inflight_entries.saturating_mul(4)));
+            start
+                .max(self.commit.saturating_sub(
+                    self.distance.window(self.config.max_inflight_entries).saturating_mul(4),
+                ));
         let keeps_up = move |peer: &&Peer| {
             peer.matched >= needed && !peer.probing && now_ns < peer.last_contact_ns + silence_ns
         };
@@ -534,7 +537,7 @@ impl LeaderFollower {
                 let waits = if peer.probing {
                     peer.probe_sent
                 } else {
-                    peer.next - peer.matched > self.config.max_inflight_entries
+                    peer.next - peer.matched > self.distance.window(self.config.max_inflight_entries)
                 };
                 if peer.outgoing.is_some() || peer.next > last.index || waits {
                     break;

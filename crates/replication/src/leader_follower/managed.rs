@@ -201,6 +201,12 @@ impl Managed {
         self.member.weigh_state(bytes);
     }
 
+    /// Adapts retransmission timeouts and windows to the round trip to the farthest peer. It affects only liveness.
+    #[doc(hidden)]
+    pub fn set_round_trip(&mut self, round_trip_ms: u64) {
+        self.member.distance.round_trip_ms = round_trip_ms;
+    }
+
     /// Whether a proposal would be accepted now, provided that it fits in the in-memory log.
     #[must_use]
     #[inline]
@@ -252,7 +258,8 @@ impl Managed {
         }
         let member = &self.member;
         // With no leader known, the controller still needs this replica's log position.
-        let transfers = now_ns < *self.stopping_ns.get_or_insert(now_ns) + self.slow_ns()
+        let transfers = now_ns
+            < *self.stopping_ns.get_or_insert(now_ns) + member.distance.timeout_ns(self.slow_ns())
             && self.reported_synced.len() > 1
             && member.leader.is_none_or(|leader| leader == member.config.id);
         transfers || (unlogged && (member.wants_checkpoint() || member.checkpoint_pending))
@@ -310,7 +317,7 @@ impl Managed {
                 self.report_progress(context.now_ns, out);
             }
             Signal::Drain { successor } if epoch == self.member.epoch() && self.member.leads() => {
-                let until_ns = context.now_ns + self.slow_ns();
+                let until_ns = context.now_ns + self.member.distance.timeout_ns(self.slow_ns());
                 self.drain = Some(Drain { successor: successor.map(NodeId), until_ns, reported: false });
             }
             _ => self.member.counters.refused_stale += 1,

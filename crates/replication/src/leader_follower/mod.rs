@@ -79,6 +79,7 @@ use keypact_protocol::{
     Request, RequestId, Sink, planted,
 };
 
+use crate::shared::config::Distance;
 use epochs::Epochs;
 use follower::Append;
 use leader::Leader;
@@ -116,6 +117,7 @@ pub enum Timer {
 #[derive(Debug)]
 pub struct LeaderFollower {
     config: Config,
+    distance: Distance,
     durability: Durability,
     hard: HardState,
     /// The in-memory log since the last checkpoint.

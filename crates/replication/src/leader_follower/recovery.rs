@@ -10,6 +10,7 @@ use keypact_protocol::{Lsn, Plant, Recover, RecoveryError, planted};
 
 use super::epochs::Epochs;
 use super::{Config, Counters, Disk, Durability, HardState, LeaderFollower, Record};
+use crate::shared::config::Distance;
 
 /// A [`LeaderFollower`] member during recovery. Replay its records with [`Recover::replay`], then call
 /// [`Recover::finish`].
@@ -159,6 +160,7 @@ impl Recover<LeaderFollower> for Recovering {
             seed: self.seed,
             token: self.seed,
             counters: Counters::default(),
+            distance: Distance::default(),
             config: self.config,
         }
     }

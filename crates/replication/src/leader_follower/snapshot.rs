@@ -91,7 +91,7 @@ impl LeaderFollower {
         // A new checkpoint restarts a snapshot transfer in progress, so postpone it while the log has
         // capacity.
         let room = self.tail.len_bytes() < self.config.tail_limit_bytes / 4 * 3;
-        let patience_ns = self.config.resend_ns() * 4;
+        let patience_ns = self.distance.timeout_ns(self.config.resend_ns()) * 4;
         let is_sending =
             self.leading.as_ref().is_some_and(|leader| leader.sends_snapshot(now_ns, patience_ns));
         if room && self.tail.is_retained_or(is_sending) {
@@ -168,7 +168,7 @@ impl LeaderFollower {
 
     /// Rereads, in order to resend them, the snapshot chunks whose replies are overdue.
     pub(super) fn resend_snapshots(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
-        let resend_ns = self.config.resend_ns();
+        let resend_ns = self.distance.timeout_ns(self.config.resend_ns());
         let Some(leader) = &mut self.leading else { return };
         for peer in leader.peers_mut() {
             if let Some(chunk) =

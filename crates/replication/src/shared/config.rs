@@ -38,3 +38,23 @@ pub(crate) const fn ns(ms: u64) -> u64 {
     assert!(ms > 0, "the configuration was validated");
     ms.saturating_mul(1_000_000)
 }
+
+/// The round trip to a group's farthest member, by which its timeouts and windows grow; 0 within one data centre.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Distance {
+    pub(crate) round_trip_ms: u64,
+}
+
+impl Distance {
+    /// A timeout with room for an exchange and the retransmission of lost packets.
+    pub(crate) fn timeout_ns(self, configured_ns: u64) -> u64 {
+        const ROUND_TRIPS: u64 = 4;
+        configured_ns.saturating_add(self.round_trip_ms.saturating_mul(ROUND_TRIPS * 1_000_000))
+    }
+
+    /// A limit on entries in flight that allows the same throughput at any distance.
+    pub(crate) fn window(self, configured: u64) -> u64 {
+        const WINDOW_MS: u64 = 50;
+        configured.saturating_mul(1 + self.round_trip_ms / WINDOW_MS)
+    }
+}

@@ -74,3 +74,29 @@ fn a_leaving_member_stays_until_its_replacement_serves_and_it_gives_up_its_lease
     assert_eq!(serving(&controller), [2, 3, 4]);
     assert!(controller.is_settled());
 }
+
+#[test]
+fn a_shorter_lease_does_not_cut_earlier_grants_short() {
+    let mut controller = chain();
+    controller.resize_lease(3_000 * MS, 0);
+    renew(&mut controller, 3, 1, 100);
+    controller.resize_lease(1_000 * MS, 100 * MS);
+    renew(&mut controller, 3, 1, 200);
+    renew(&mut controller, 1, 1, 3_000);
+    renew(&mut controller, 2, 1, 3_000);
+    controller.tick(3_100 * MS);
+    assert_eq!(serving(&controller), [1, 2, 3]);
+    controller.tick(3_101 * MS);
+    assert_eq!(serving(&controller), [1, 2]);
+}
+
+#[test]
+fn reordering_moves_one_member_and_only_from_a_complete_chain() {
+    let cases: [(&[u64], &[u64]); 5] =
+        [(&[1, 2, 3], &[]), (&[1, 3, 2], &[2]), (&[3, 2, 1], &[2]), (&[2, 1], &[]), (&[3, 2, 1, 4], &[])];
+    for (order, expected) in cases {
+        let order: Vec<NodeId> = order.iter().copied().map(NodeId).collect();
+        let drained: Vec<u64> = chain().reorder(&order).orders.iter().map(|(node, _)| node.0).collect();
+        assert_eq!(drained, expected, "{order:?}");
+    }
+}

@@ -120,3 +120,15 @@ fn frames_survive_the_wire_and_truncation_is_an_error() {
         assert_eq!(Frame::decode(bytes.into()), Ok(frame));
     }
 }
+
+#[test]
+fn a_promotion_waits_for_a_grant_from_before_the_lease_was_shortened() {
+    let mut controller = group(1, Durability::Synced);
+    controller.resize_lease(200 * MS, 0);
+    controller.tick(300 * MS);
+    sealed(&mut controller, 2, 1, true, 1_000);
+    sealed(&mut controller, 3, 1, true, 1_000);
+    assert_eq!(controller.leader(), None);
+    controller.tick(1_001 * MS);
+    assert_eq!(controller.leader(), Some(NodeId(2)));
+}
