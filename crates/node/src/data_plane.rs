@@ -197,15 +197,13 @@ impl DataPlane {
         match signal {
             Signal::Ping { boot_id, wall_ms, wants_frequent } => {
                 env.shared.peers.record_clock(from, wall_ms, env.context.now_ns);
-                let previous = env.shared.peers.record_ping(from, boot_id, wants_frequent);
-                if previous != Some(boot_id) {
-                    env.shared.peers.ping(from, env.context.wall_ms, env.io);
-                    env.shared.routes_changed = true;
-                    self.wake_quiesced(from, false, env);
-                }
-                if previous.is_some_and(|previous| previous != boot_id) {
-                    self.on_frames_lost(from, env);
-                }
+                self.on_ping(from, boot_id, wants_frequent, env);
+            }
+            Signal::Probe { boot_id, sent_ns } => {
+                env.send(from, Traffic::Control, Frame::Signal(Signal::Echo { boot_id, sent_ns }))
+            }
+            Signal::Echo { boot_id, sent_ns } => {
+                env.shared.peers.record_echo(from, boot_id, sent_ns, env.context.now_ns)
             }
             // Its sender counts on one step for each MiB.
             Signal::Busy { bytes } => {
@@ -261,6 +259,18 @@ impl DataPlane {
         }
     }
 
+    fn on_ping(&mut self, from: NodeId, boot_id: u64, wants_frequent: bool, env: &mut Env<'_>) {
+        let previous = env.shared.peers.record_ping(from, boot_id, wants_frequent);
+        if previous != Some(boot_id) {
+            env.shared.peers.ping(from, env.context.wall_ms, env.io);
+            env.shared.routes_changed = true;
+            self.wake_quiesced(from, false, env);
+        }
+        if previous.is_some_and(|previous| previous != boot_id) {
+            self.on_frames_lost(from, env);
+        }
+    }
+
     #[inline]
     fn on_peer_heard(&mut self, peer: NodeId, env: &mut Env<'_>) {
         let was_reachable = env.shared.peers.is_reachable(peer);
@@ -289,7 +299,7 @@ impl DataPlane {
     /// A quiesced group has no timers, so it must be told when a member falls silent, returns or restarts.
     fn wake_quiesced(&mut self, peer: NodeId, only_leaders: bool, env: &mut Env<'_>) {
         let is_affected = |replica: &Replica| {
-            replica.raft().is_some_and(raft::Raft::is_quiesced)
+            replica.raft().is_some_and(|raft| raft.is_quiesced() || raft.follows_distant_leader())
                 && replica.involves(peer)
                 && (replica.leads() || !only_leaders)
         };
@@ -340,6 +350,10 @@ impl DataPlane {
             self.update_routes(silence_limit_ns, env);
         }
         env.shared.peers.ping_round(version, env.context.wall_ms, env.io);
+        env.shared.peers.probe_round(version, now_ns, env.io);
+        if self.lifecycle.persisted_revision() == env.shared.catalog.revision() {
+            env.shared.peers.follow_durable_catalog(&env.shared.catalog);
+        }
         for group in env.shared.budgets.next_campaigns() {
             self.with_replica(group, env, |replica, env| replica.on_timer(ReplicaTimer::Protocol, env));
         }

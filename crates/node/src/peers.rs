@@ -1,5 +1,8 @@
 //! What this node knows about the other nodes: membership, liveness, clocks and versions.
 
+mod distances;
+mod round_trip;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -13,11 +16,17 @@ use crate::wire::message::HEARTBEATS_LIMIT;
 use crate::wire::parts::{Assembly, Part};
 use crate::wire::{Frame, Signal, Versions};
 use crate::{Member, NodeIo, NodeOptions, PeerFrame, PeerMessage, Roster, Traffic};
+use round_trip::RoundTrip;
+pub(crate) use round_trip::distance_ms;
 
 /// Peers that share no group with this node get one ping in this many rounds.
 const RARE_PING_ROUNDS: u64 = 10;
 /// A clock reading that is later than expected by at most this much is ignored.
 const CLOCK_JITTER_MS: u64 = 5;
+/// A peer may be silent for this many round trips more: a lost packet holds up its connection until it is retransmitted.
+const SILENCE_ROUND_TRIPS: u64 = 2;
+/// One for an exchange, and three for two retransmissions with backoff.
+pub(crate) const PATIENCE_ROUND_TRIPS: u64 = 4;
 
 #[derive(Debug, Default)]
 struct Peer {
@@ -34,7 +43,7 @@ struct Peer {
     versions: Versions,
     /// Its wall clock, and this node's monotonic clock when that arrived.
     clock: Option<Context>,
-    round_trip_ns: Option<u64>,
+    round_trip: RoundTrip,
     assembly: Assembly,
     part_received_ns: u64,
 }
@@ -50,6 +59,11 @@ pub(crate) struct Peers {
     peers: BTreeMap<NodeId, Peer>,
     /// The peers that share a data group with this node.
     neighbors: BTreeSet<NodeId>,
+    /// The edge nodes and the longest distance in the durable catalog, and its revision.
+    edges: BTreeSet<NodeId>,
+    durable_distance_ms: u64,
+    catalog_revision: u64,
+    distance_revision: u64,
     overlay: Overlay,
     /// Frames that this node has passed on for others.
     relayed_frames: u64,
@@ -69,6 +83,10 @@ impl Peers {
             roster,
             peers: BTreeMap::new(),
             neighbors: BTreeSet::new(),
+            edges: BTreeSet::new(),
+            durable_distance_ms: 0,
+            catalog_revision: 0,
+            distance_revision: 0,
             overlay: Overlay::new(options.config.id, options.config.incarnation.0, boot_id),
             relayed_frames: 0,
             clock_revision: 0,
@@ -115,7 +133,8 @@ impl Peers {
         // Shorter than in `detect_silence`, so that a relay is in use before the peer counts as silent.
         let rare_ns = timeout_ns + RARE_PING_ROUNDS * timeout_ns / 4;
         let limit_ns = |id| if self.neighbors.contains(&id) { timeout_ns } else { rare_ns };
-        let peers = self.others().map(|id| (id, limit_ns(id))).collect();
+        // A long link gets more time, because it stalls whenever a packet is lost, and leaving it loses the frames in flight.
+        let peers = self.others().map(|id| (id, limit_ns(id) + self.patience_ms(id) * MS)).collect();
         self.overlay.round(&peers, now_ns)
     }
 
@@ -142,11 +161,6 @@ impl Peers {
         self.peers.get(&id)?.boot_id
     }
 
-    /// The smoothed round trip, once it has been measured.
-    pub(crate) fn round_trip_ns(&self, id: NodeId) -> Option<u64> {
-        self.peers.get(&id)?.round_trip_ns
-    }
-
     /// Since when the peer is reachable.
     pub(crate) fn connected_ns(&self, id: NodeId) -> Option<u64> {
         self.peers.get(&id).filter(|peer| peer.is_reachable).map(|peer| peer.connected_ns)
@@ -170,10 +184,11 @@ impl Peers {
         true
     }
 
-    /// The peer may come back as another process or release, so only its clock is remembered.
+    /// The peer may come back as another process or release, so only its clock and distance are remembered.
     pub(crate) fn disconnected(&mut self, id: NodeId, now_ns: u64) {
         let peer = self.peers.entry(id).or_default();
-        *peer = Peer { clock: peer.clock, disconnected_ns: now_ns, ..Peer::default() };
+        let round_trip = core::mem::take(&mut peer.round_trip);
+        *peer = Peer { clock: peer.clock, round_trip, disconnected_ns: now_ns, ..Peer::default() };
     }
 
     pub(crate) fn record_clock(&mut self, id: NodeId, wall_ms: u64, now_ns: u64) {
@@ -248,6 +263,7 @@ impl Peers {
         for (id, peer) in &mut self.peers {
             let limit_ns =
                 if self.neighbors.contains(id) { timeout_ns } else { RARE_PING_ROUNDS / 2 * timeout_ns };
+            let limit_ns = limit_ns + SILENCE_ROUND_TRIPS * peer.round_trip.distance_ms() * MS;
             if peer.is_reachable && !peer.is_silent && now_ns.saturating_sub(peer.heard_ns) > limit_ns {
                 peer.is_silent = true;
                 silent.push(*id);
@@ -288,10 +304,11 @@ impl Peers {
         }
     }
 
-    /// 0 while a member is disconnected or has advertised nothing.
+    /// 0 while a member is disconnected or has advertised nothing. An absent edge does not count.
     fn lowest_advertised(&self, field: fn(Versions) -> u32) -> u32 {
         let advertised = |id| self.peers.get(&id).map_or(0, |peer| field(peer.versions));
-        self.others().map(advertised).fold(field(self.versions), u32::min)
+        let counts = |id: &NodeId| !self.edges.contains(id) || self.is_alive(*id);
+        self.others().filter(counts).map(advertised).fold(field(self.versions), u32::min)
     }
 
     /// The highest cluster version that all members are known to support.

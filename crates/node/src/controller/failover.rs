@@ -11,19 +11,38 @@ use keypact_replication::control::{Decisions, Lease, Phase, Placement};
 
 use super::group::{GroupContext, GroupController};
 use crate::catalog::{GroupDescriptor, PlacementState, Replication};
+use crate::env::MS;
+use crate::peers::PATIENCE_ROUND_TRIPS;
 use crate::replica::leader_follower::RENEW_MS;
 
-/// Not configurable: a new catalog leader must know how long its predecessor's leases last.
+/// The lease among close nodes. Not configurable: a new catalog leader must know how long its predecessor's leases last.
 const LEASE_NS: u64 = 4 * RENEW_MS * 1_000_000;
-/// A manual failover that has not finished by then is reported as failed.
-const TRANSFER_TIMEOUT_NS: u64 = 6 * LEASE_NS;
+/// A manual failover that has not finished after this many leases is reported as failed.
+const TRANSFER_LEASES: u64 = 6;
+
+fn lease_ns_at(distance_ms: u64) -> u64 {
+    LEASE_NS + PATIENCE_ROUND_TRIPS * distance_ms * MS
+}
+
+/// The round trip that a group's leases allow for. It never exceeds what the next catalog leader will assume.
+fn distance_ms(cx: &GroupContext<'_>) -> u64 {
+    let limit_ms = cx.peers.durable_distance_ms();
+    if limit_ms == 0 {
+        return 0;
+    }
+    let replicas_ms = cx.peers.farthest_ms(cx.descriptor.replicas.iter().map(|replica| replica.node));
+    // Even orders for close replicas wait for up to two commits of the catalog.
+    let voters_ms = cx.peers.farthest_ms(cx.peers.others().filter(|node| cx.catalog.is_voter(*node)));
+    replicas_ms.max(voters_ms / 2).min(limit_ms)
+}
 
 /// The controller of a chain or leader-follower group, restored from `saved` if the group has run before.
 pub(crate) fn new(
     cx: &mut GroupContext<'_>,
     saved: Option<&Bytes>,
 ) -> Result<Box<dyn GroupController>, DecodeError> {
-    let lease = Lease::new(LEASE_NS, cx.config.drift_bound_ppm);
+    // The longest that a predecessor may have granted. The monitor shortens later grants.
+    let lease = Lease::new(lease_ns_at(cx.catalog.longest_distance_ms()), cx.config.drift_bound_ppm);
     if saved.is_none() && cx.descriptor.replicas.is_empty() {
         return Err(DecodeError::new("a group with a replica"));
     }
@@ -39,15 +58,17 @@ fn nodes(descriptor: &GroupDescriptor) -> Vec<NodeId> {
     descriptor.replicas.iter().map(|replica| replica.node).collect()
 }
 
-fn placements(descriptor: &GroupDescriptor) -> Vec<Placement> {
+/// In order of preference as a successor: those in `HOME` come first.
+fn placements(cx: &GroupContext<'_>) -> Vec<Placement> {
     let phase = |state| match state {
         PlacementState::Joining => Phase::Joining,
         PlacementState::Active => Phase::Active,
         PlacementState::Leaving => Phase::Leaving,
     };
-    descriptor
-        .replicas
-        .iter()
+    let mut replicas: Vec<_> = cx.descriptor.replicas.iter().collect();
+    replicas.sort_by_key(|replica| cx.catalog.is_outside_home(cx.descriptor, replica.node));
+    replicas
+        .into_iter()
         .map(|replica| Placement::new(replica.node, replica.generation.0, phase(replica.state)))
         .collect()
 }
@@ -78,8 +99,13 @@ struct Transfer {
 }
 
 impl Transfer {
-    fn new(from: Option<NodeId>, to: Option<NodeId>, now_ns: u64) -> Transfer {
-        Transfer { from, to, deadline_ns: now_ns + TRANSFER_TIMEOUT_NS, overdue: false }
+    fn new(from: Option<NodeId>, to: Option<NodeId>, cx: &GroupContext<'_>) -> Transfer {
+        Transfer {
+            from,
+            to,
+            deadline_ns: cx.now_ns + TRANSFER_LEASES * lease_ns_at(distance_ms(cx)),
+            overdue: false,
+        }
     }
 
     fn tick(&mut self, now_ns: u64) {

@@ -7,7 +7,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use crate::NodeConfig;
-use crate::catalog::GroupDescriptor;
+use crate::catalog::{Catalog, GroupDescriptor};
 use crate::peers::Peers;
 
 /// Runs at the catalog's leader. Each new leader rebuilds it from the state that was saved last.
@@ -44,6 +44,9 @@ pub(crate) trait GroupController: Send + Sync + UnwindSafe + RefUnwindSafe {
         None
     }
 
+    /// Takes one step towards a chain that passes through the regions of these members, in their order.
+    fn reorder(&mut self, _order: &[NodeId], _cx: &mut GroupContext<'_>) {}
+
     /// One map for each loss of acknowledged writes.
     fn losses(&self) -> Vec<Value> {
         Vec::new()
@@ -64,6 +67,7 @@ pub(crate) struct GroupContext<'a> {
     pub(crate) config: &'a NodeConfig,
     pub(crate) now_ns: u64,
     pub(super) peers: &'a Peers,
+    pub(super) catalog: &'a Catalog,
     pub(super) effects: GroupEffects,
 }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::relocation::capacity::Capacity;
 use super::relocation::report::Report;
 use crate::catalog::repr::{self, Repr};
-use crate::catalog::{Location, Options, Swap, System};
+use crate::catalog::{Feature, Location, Options, Swap, System};
 use crate::services::Services;
 use crate::{Member, Traffic};
 
@@ -97,6 +97,8 @@ pub(super) enum Message {
         asked_ns: u64,
         capacity: Capacity,
     },
+    /// To the catalog's leader, after a heartbeat: the sender's round trips in milliseconds, by node id.
+    RoundTrips(std::collections::BTreeMap<u64, u64>),
 }
 
 impl Message {
@@ -168,6 +170,15 @@ pub(super) struct Envelope {
     pub(super) generation: Incarnation,
     #[serde(with = "repr")]
     pub(super) bytes: Bytes,
+}
+
+/// Reports this node's round trips to the catalog's leader, unless it has no region and only close peers.
+pub(super) fn send_round_trips(cx: &mut Services<'_>, leader: NodeId) {
+    let peers = cx.peers();
+    let has_region = !cx.options().location.region().is_empty();
+    if cx.catalog().supports(Feature::Distances) && (has_region || peers.farthest_ms(peers.others()) > 0) {
+        Message::RoundTrips(peers.settled_round_trips_ms().collect()).send(cx, leader);
+    }
 }
 
 /// Sends envelopes in as few messages as fit the control connection.

@@ -107,6 +107,11 @@ impl ChainAdapter {
 impl Adapter for ChainAdapter {
     fn step(&mut self, step: Step, fx: &mut Effects<'_>) {
         self.now_ns = fx.context().now_ns;
+        if matches!(step, Step::Order(_)) {
+            let round_trip_ms =
+                fx.shared.peers.farthest_ms(self.member().members().iter().map(|member| member.node));
+            self.host.protocol_mut().set_round_trip(round_trip_ms);
+        }
         self.quiescence.step(&mut self.host, step, fx);
     }
 

@@ -114,6 +114,10 @@ impl Adapter for LeaderFollowerAdapter {
         if matches!(step, Step::Timer) && self.host.protocol().is_isolated() {
             fx.report(Bytes::from_static(hint::ISOLATED));
         }
+        if matches!(step, Step::Order(_)) {
+            // A planned change of leaders also waits for the catalog, which may be anywhere.
+            self.host.protocol_mut().set_round_trip(fx.shared.peers.durable_distance_ms());
+        }
         self.quiescence.step(&mut self.host, step, fx);
     }
 

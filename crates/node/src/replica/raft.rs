@@ -1,5 +1,7 @@
 //! The adapter for Raft.
 
+mod distances;
+
 use bytes::Bytes;
 use keypact_coordination::raft::{self, Body, ChangeRefusal, Message, Raft, Role, Seat};
 use keypact_protocol::{Incarnation, Input, Lsn, NodeId, Protocol, ReadLevel, Recover, RecoveryError, Wire};
@@ -39,6 +41,7 @@ impl Recovering for raft::Recovering {
             logged_membership: raft.membership_index(),
             is_leaving: false,
             announced: 0,
+            distances_as_of: None,
             host: Host::new(raft, durable),
         }))
     }
@@ -97,6 +100,8 @@ pub(crate) struct RaftAdapter {
     is_leaving: bool,
     /// In the catalog's group, the sum of the commit indexes last announced to the peers.
     announced: u64,
+    /// The distance revision and membership index from which Raft's distances were derived.
+    distances_as_of: Option<(u64, u64)>,
 }
 
 impl RaftAdapter {
@@ -132,6 +137,26 @@ impl RaftAdapter {
         }
     }
 
+    #[inline]
+    fn follow_distances(&mut self, fx: &Effects<'_>) {
+        let current = (fx.shared.peers.distance_revision(), self.raft().membership_index());
+        if self.distances_as_of.replace(current) != Some(current) {
+            let distances = distances::of(fx.group, self.raft(), fx.shared);
+            self.host.protocol_mut().set_distances(distances);
+        }
+    }
+
+    /// The previous process promised no more than its manifest allowed, and the catalog is at least as recent as that.
+    fn start(&mut self, fx: &mut Effects<'_>) {
+        let mut distances = distances::of(fx.group, self.raft(), fx.shared);
+        distances.durable_round_trip_ms = fx.shared.catalog.longest_distance_ms();
+        self.host.protocol_mut().set_distances(distances);
+        self.host.step(Step::Start, fx);
+        // New promises need a bound that is known to be on disk.
+        self.distances_as_of = None;
+        self.follow_distances(fx);
+    }
+
     fn log_membership(&mut self, fx: &mut Effects<'_>) {
         self.logged_membership = self.raft().membership_index();
         let members = self.raft().membership().members().iter();
@@ -143,6 +168,12 @@ impl RaftAdapter {
 
 impl Adapter for RaftAdapter {
     fn step(&mut self, step: Step, fx: &mut Effects<'_>) {
+        match step {
+            Step::Start => return self.start(fx),
+            // A quiesced replica is not flushed.
+            Step::Unreachable(_) => self.follow_distances(fx),
+            _ => {}
+        }
         self.host.step(step, fx);
     }
 
@@ -150,6 +181,7 @@ impl Adapter for RaftAdapter {
         if fx.group == crate::CATALOG && fx.shared.catalog.supports(Feature::Keyspaces) {
             self.announce_commits();
         }
+        self.follow_distances(fx);
         self.host.flush(fx);
         if let Some(divergence) = self.raft().divergence() {
             fx.fatal(divergence.to_string());
@@ -243,6 +275,9 @@ impl Adapter for RaftAdapter {
             // Groups prefer different successors. One that lacks entries is refused, and is tried again by the next call.
             let first = fx.group.0 as usize % successors.len();
             successors.rotate_left(first);
+            if let Some(group) = fx.shared.catalog.group(fx.group) {
+                successors.sort_by_key(|node| fx.shared.catalog.is_outside_home(group, *node));
+            }
             let _ = successors.into_iter().any(|to| self.ask(Body::Transfer { to }, fx).is_ok());
         }
         self.is_leaving = true;

@@ -8,6 +8,7 @@ use keypact_data::Command;
 use keypact_protocol::{Context, GroupId, Incarnation, Lsn, NodeId, SnapshotChunk, Wire};
 use keypact_resp::{Arguments, Value, Version};
 
+use super::wan::Wan;
 use crate::internal::Job;
 use crate::{
     DEFAULT, Event, LogEvent, Member, Node, NodeConfig, NodeInput, NodeIo, NodeOptions, NodeRecovery,
@@ -246,6 +247,8 @@ pub(super) struct Cluster {
     frames: VecDeque<(u64, u64, Bytes)>,
     /// Whether a frame from one node to another is lost.
     pub(super) loses: FrameRule,
+    /// Delays the frames; without it they arrive at once.
+    pub(super) wan: Option<Wan>,
     pub(super) sent_bytes: usize,
     pub(super) now_ns: u64,
     pub(super) wall_ms: u64,
@@ -343,6 +346,7 @@ impl Cluster {
             options: BTreeMap::new(),
             frames: VecDeque::new(),
             loses: Box::new(|_, _, _| false),
+            wan: None,
             sent_bytes: 0,
             now_ns: 1_000_000_000,
             wall_ms: 1_700_000_000_000,
@@ -446,7 +450,10 @@ impl Cluster {
             } else if !(self.loses)(id, to.0, &frame) {
                 let bytes = encoded(&frame);
                 self.sent_bytes += bytes.len();
-                self.frames.push_back((id, to.0, bytes));
+                match &mut self.wan {
+                    Some(wan) => wan.send((id, to.0, bytes), self.now_ns),
+                    None => self.frames.push_back((id, to.0, bytes)),
+                }
             }
         }
         for (session, seq, value) in world.replies.drain(..) {
@@ -526,6 +533,9 @@ impl Cluster {
     }
 
     pub(super) fn settle_step(&mut self) -> bool {
+        if let Some(wan) = &mut self.wan {
+            self.frames.extend(wan.take_arrived(self.now_ns));
+        }
         if let Some(at) = self.frames.iter().position(|(_, to, _)| !self.paused.contains(to)) {
             let (from, to, bytes) = self.frames.remove(at).expect("its position was just found");
             let frame = match self.options.contains_key(&to) {
@@ -584,6 +594,14 @@ impl Cluster {
                 .filter(|id| !self.paused.contains(id))
                 .filter_map(|id| self.worlds[id].wake_at_ns.map(|at_ns| (at_ns, *id)))
                 .min();
+            let until_ns = due.map_or(end_ns, |(at_ns, _)| at_ns.min(end_ns));
+            if let Some(at_ns) =
+                self.wan.as_ref().and_then(Wan::next_arrival_ns).filter(|at_ns| *at_ns <= until_ns)
+            {
+                self.pass_to(at_ns.max(self.now_ns));
+                self.settle();
+                continue;
+            }
             let Some((at_ns, id)) = due.filter(|(at_ns, _)| *at_ns <= end_ns) else { break };
             self.pass_to(at_ns.max(self.now_ns));
             self.worlds.get_mut(&id).expect("every node has a folder").wake_at_ns = None;

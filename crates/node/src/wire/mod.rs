@@ -97,6 +97,16 @@ pub(crate) enum Signal {
         token: Token,
         leads: bool,
     },
+    /// Measures the round trip. `sent_ns` is on the monotonic clock of the sender's process.
+    Probe {
+        boot_id: u64,
+        sent_ns: u64,
+    },
+    /// Returns a probe's fields.
+    Echo {
+        boot_id: u64,
+        sent_ns: u64,
+    },
 }
 
 /// Asks about the oldest unanswered command of a forwarded stream.

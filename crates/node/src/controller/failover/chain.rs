@@ -28,9 +28,9 @@ impl ChainController {
         Ok(ChainController { controller, version: None, transfer: None })
     }
 
-    fn follow(&mut self, descriptor: &GroupDescriptor) {
-        if self.version.replace(descriptor.version) != Some(descriptor.version) {
-            self.controller.set_target(placements(descriptor));
+    fn follow(&mut self, cx: &GroupContext<'_>) {
+        if self.version.replace(cx.descriptor.version) != Some(cx.descriptor.version) {
+            self.controller.set_target(placements(cx));
         }
     }
 
@@ -65,6 +65,10 @@ impl Leasing for ChainController {
         self.controller.restart_timeouts(now_ns);
     }
 
+    fn resize_lease(&mut self, duration_ns: u64, now_ns: u64) {
+        self.controller.resize_lease(duration_ns, now_ns);
+    }
+
     fn is_transferring(&self) -> bool {
         self.transfer.as_ref().is_some_and(|transfer| transfer.result(self.leader()).is_none())
     }
@@ -72,7 +76,7 @@ impl Leasing for ChainController {
 
 impl GroupController for ChainController {
     fn report(&mut self, from: NodeId, report: Bytes, cx: &mut GroupContext<'_>) {
-        self.follow(cx.descriptor);
+        self.follow(cx);
         match Frame::decode(report) {
             Ok(frame) => {
                 let decisions = self.controller.report(from, &frame, cx.now_ns);
@@ -83,7 +87,7 @@ impl GroupController for ChainController {
     }
 
     fn tick(&mut self, cx: &mut GroupContext<'_>) {
-        self.follow(cx.descriptor);
+        self.follow(cx);
         let decisions = self.controller.tick(cx.now_ns);
         self.apply(&decisions, cx);
         if let Some(transfer) = &mut self.transfer {
@@ -105,8 +109,8 @@ impl GroupController for ChainController {
         _force: bool,
         cx: &mut GroupContext<'_>,
     ) -> Result<(), String> {
-        self.follow(cx.descriptor);
-        let transfer = Transfer::new(self.leader(), to, cx.now_ns);
+        self.follow(cx);
+        let transfer = Transfer::new(self.leader(), to, cx);
         let decisions = self.controller.failover(to, cx.now_ns).map_err(|error| match error {
             FailoverError::WouldLoseWrites => format!("{}; a chain cannot be forced", self.describe()),
             error => error.to_string(),
@@ -114,6 +118,14 @@ impl GroupController for ChainController {
         self.transfer = Some(transfer);
         self.apply(&decisions, cx);
         Ok(())
+    }
+
+    fn reorder(&mut self, order: &[NodeId], cx: &mut GroupContext<'_>) {
+        // The order within a region is not worth a member's absence.
+        let regions = self.controller.layout().serving().map(|member| cx.catalog.region_of(member.node));
+        if regions.ne(order.iter().map(|node| cx.catalog.region_of(*node))) {
+            send_orders(&self.controller.reorder(order), cx);
+        }
     }
 
     fn failover_result(&mut self) -> Option<Result<NodeId, String>> {

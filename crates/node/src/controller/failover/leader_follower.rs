@@ -53,8 +53,7 @@ impl LeaderFollowerController {
         let GroupDescriptor { version, policy, .. } = cx.descriptor;
         if self.version.replace(*version) != Some(*version) {
             let (acks, durability) = (usize::from(policy.acks), durability(policy.durability));
-            let decisions =
-                self.controller.set_target(placements(cx.descriptor), acks, durability, cx.now_ns);
+            let decisions = self.controller.set_target(placements(cx), acks, durability, cx.now_ns);
             self.apply(&decisions, cx);
         }
     }
@@ -92,6 +91,10 @@ impl LeaderFollowerController {
 impl Leasing for LeaderFollowerController {
     fn restart_timeouts(&mut self, now_ns: u64) {
         self.controller.restart_timeouts(now_ns);
+    }
+
+    fn resize_lease(&mut self, duration_ns: u64, now_ns: u64) {
+        self.controller.resize_lease(duration_ns, now_ns);
     }
 
     fn is_transferring(&self) -> bool {
@@ -134,7 +137,7 @@ impl GroupController for LeaderFollowerController {
 
     fn failover(&mut self, to: Option<NodeId>, force: bool, cx: &mut GroupContext<'_>) -> Result<(), String> {
         self.follow(cx);
-        let transfer = Transfer::new(self.leader(), to, cx.now_ns);
+        let transfer = Transfer::new(self.leader(), to, cx);
         let decisions = self.controller.failover(to, force, cx.now_ns).map_err(|error| match error {
             FailoverError::WouldLoseWrites => {
                 format!("{error}; wait for more replicas, or add FORCE to accept the loss")

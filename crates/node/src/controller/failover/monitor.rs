@@ -11,21 +11,25 @@ use bytes::Bytes;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
-use super::LEASE_NS;
+use super::{LEASE_NS, distance_ms, lease_ns_at};
 use crate::catalog::{GroupDescriptor, Replication};
 use crate::controller::group::{GroupContext, GroupController};
+use crate::env::MS;
 use crate::replica::leader_follower::quiescence::hint;
 
 /// One and a half renewal intervals.
 const RECENT_NS: u64 = LEASE_NS * 3 / 8;
-/// Reports this soon after a suspension were sent before the replicas heard of it.
+/// Reports this soon after a suspension, plus two round trips, were sent before the replicas heard of it.
 const IN_FLIGHT_NS: u64 = LEASE_NS / 5;
-/// The longest that an isolated leader is ignored.
-const IGNORE_NS: u64 = 3 * LEASE_NS;
+/// The longest that an isolated leader is ignored, in leases.
+const IGNORE_LEASES: u64 = 3;
 
 pub(super) trait Leasing: GroupController {
     /// Counts every lease as granted now.
     fn restart_timeouts(&mut self, now_ns: u64);
+
+    /// Changes the duration of later grants.
+    fn resize_lease(&mut self, duration_ns: u64, now_ns: u64);
 
     /// Whether a manual failover has yet to succeed or time out.
     fn is_transferring(&self) -> bool;
@@ -46,6 +50,9 @@ pub(super) struct Monitor {
     /// The first and last of a run of complaints by a leader that could be replaced.
     isolated_ns: (u64, u64),
     ignored: Option<(NodeId, u64)>,
+    /// The round trip that the lease allows for, and the distance revision that it was derived from.
+    distance_ms: u64,
+    distance_revision: Option<u64>,
 }
 
 fn all_are_alive(cx: &GroupContext<'_>) -> bool {
@@ -61,9 +68,20 @@ impl Monitor {
             suspended: None,
             isolated_ns: (0, 0),
             ignored: None,
+            distance_ms: 0,
+            distance_revision: None,
         };
+        monitor.follow_distances(cx);
         monitor.resume_silent_holders(cx);
         monitor
+    }
+
+    fn follow_distances(&mut self, cx: &GroupContext<'_>) {
+        let revision = cx.peers.distance_revision();
+        if self.distance_revision.replace(revision) != Some(revision) {
+            self.distance_ms = distance_ms(cx);
+            self.controller.resize_lease(lease_ns_at(self.distance_ms), cx.now_ns);
+        }
     }
 
     fn lease_holders<'a>(&self, descriptor: &'a GroupDescriptor) -> impl Iterator<Item = NodeId> + use<'a> {
@@ -121,7 +139,7 @@ impl Monitor {
         self.isolated_ns = (first_ns, cx.now_ns);
         if cx.now_ns >= first_ns + LEASE_NS {
             cx.log(format!("node {} cannot reach enough followers; its lease is not renewed", from.0));
-            self.ignored = Some((from, cx.now_ns + IGNORE_NS));
+            self.ignored = Some((from, cx.now_ns + IGNORE_LEASES * lease_ns_at(self.distance_ms)));
         }
     }
 }
@@ -135,7 +153,10 @@ impl GroupController for Monitor {
         if self.ignored.is_some_and(|(node, _)| node == from) {
             return;
         }
-        if self.suspended.is_some_and(|(since_ns, _)| cx.now_ns >= since_ns + IN_FLIGHT_NS) {
+        if self
+            .suspended
+            .is_some_and(|(since_ns, _)| cx.now_ns >= since_ns + IN_FLIGHT_NS + 2 * self.distance_ms * MS)
+        {
             self.resume(cx);
         }
         let contact = self.contacts.entry(from).or_default();
@@ -156,6 +177,7 @@ impl GroupController for Monitor {
     }
 
     fn tick(&mut self, cx: &mut GroupContext<'_>) {
+        self.follow_distances(cx);
         if self.suspended.is_some_and(|(_, version)| version == cx.descriptor.version && all_are_alive(cx)) {
             return;
         }
@@ -183,6 +205,13 @@ impl GroupController for Monitor {
 
     fn failover_result(&mut self) -> Option<Result<NodeId, String>> {
         self.controller.failover_result()
+    }
+
+    fn reorder(&mut self, order: &[NodeId], cx: &mut GroupContext<'_>) {
+        self.controller.reorder(order, cx);
+        if !cx.effects.orders.is_empty() {
+            self.resume(cx);
+        }
     }
 
     fn losses(&self) -> Vec<Value> {

@@ -6,11 +6,13 @@ use keypact_protocol::{GroupId, NodeId};
 
 use crate::catalog::Location;
 use crate::controller::message::{Heartbeat, LedGroup};
-use crate::controller::silence_limit_ns;
+use crate::controller::{MILLISECOND_NS, silence_limit_ns};
 use crate::services::Services;
 
 #[derive(Debug)]
 struct Peer {
+    /// Since when it has been alive, in this term.
+    since_ns: u64,
     heard_ns: u64,
     /// `None` until its first heartbeat in this term.
     last: Option<Heartbeat>,
@@ -36,7 +38,9 @@ impl Nodes {
     pub(super) fn new(cx: &Services<'_>) -> Nodes {
         let members = cx.roster().nodes().iter().map(|member| member.node_id());
         let alive = members.filter(|node| *node == cx.id() || cx.is_reachable(*node));
-        let peers = alive.map(|node| (node, Peer { heard_ns: cx.now_ns(), last: None })).collect();
+        let peers = alive
+            .map(|node| (node, Peer { since_ns: cx.now_ns(), heard_ns: cx.now_ns(), last: None }))
+            .collect();
         Nodes { peers, samples: BTreeMap::new() }
     }
 
@@ -55,13 +59,14 @@ impl Nodes {
         if cx.roster().node(from).is_none_or(|member| member.incarnation != heartbeat.incarnation) {
             return false;
         }
-        self.peers.insert(from, Peer { heard_ns: cx.now_ns(), last: Some(heartbeat) }).is_none()
+        let since_ns = self.alive_since_ns(from).unwrap_or(cx.now_ns());
+        self.peers.insert(from, Peer { since_ns, heard_ns: cx.now_ns(), last: Some(heartbeat) }).is_none()
     }
 
     /// Forgets nodes that are silent or disconnected.
     pub(super) fn expire(&mut self, cx: &Services<'_>) {
-        let limit_ns = silence_limit_ns(cx);
         self.peers.retain(|node, peer| {
+            let limit_ns = silence_limit_ns(cx) + cx.peers().patience_ms(*node) * MILLISECOND_NS;
             *node == cx.id() || (cx.is_reachable(*node) && cx.now_ns() < peer.heard_ns + limit_ns)
         });
     }
@@ -72,6 +77,10 @@ impl Nodes {
 
     pub(super) fn is_alive(&self, node: NodeId) -> bool {
         self.peers.contains_key(&node)
+    }
+
+    pub(super) fn alive_since_ns(&self, node: NodeId) -> Option<u64> {
+        self.peers.get(&node).map(|peer| peer.since_ns)
     }
 
     pub(super) fn location(&self, node: NodeId) -> Option<&Location> {

@@ -1,4 +1,6 @@
 //! Moves the leadership of groups to chosen nodes. Best effort: each attempt has a deadline, and none outlives this catalog leader.
+//!
+//! Leaders outside their `HOME` and chains out of order are found by comparison with the catalog, so those attempts are repeated.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +8,7 @@ use keypact_protocol::{GroupId, NodeId};
 
 use super::nodes::Nodes;
 use super::roles::Roles;
-use crate::catalog::{GroupDescriptor, Replication};
+use crate::catalog::{GroupDescriptor, PlacementState, Replication};
 use crate::controller::SECOND_NS;
 use crate::controller::cluster::default_groups;
 use crate::controller::message::Message;
@@ -17,6 +19,10 @@ const TRANSFER_NS: u64 = 5 * SECOND_NS;
 /// A node that returns gets its Raft leaderships back once it has stayed up this long.
 const STABLE_NS: u64 = 30 * SECOND_NS;
 const AT_ONCE: u64 = 0;
+/// How often groups are compared with their regions.
+const RECONCILE_NS: u64 = SECOND_NS / 4;
+/// A leader or chain stays out of place for this long, so that a manual failover can report its result and a flapping node gets no role.
+const GRACE_NS: u64 = 2 * SECOND_NS;
 /// The most transfers requested per tick.
 const BATCH: usize = 256;
 
@@ -33,6 +39,17 @@ pub(super) struct Transfers {
     running: BTreeMap<GroupId, Transfer>,
     /// When each node is to get the leaderships that prefer it, if it is alive by then.
     returned: BTreeMap<NodeId, u64>,
+    tenures: BTreeMap<GroupId, Tenure>,
+    reconcile_due_ns: u64,
+}
+
+/// A chain's head, or a leader outside its `HOME`.
+#[derive(Clone, Copy, Debug)]
+struct Tenure {
+    leader: NodeId,
+    since_ns: u64,
+    /// The transfers to `HOME` that were begun. Each tries the next member, in case one has not caught up.
+    attempts: usize,
 }
 
 pub(super) fn current_leader(nodes: &Nodes, group: &GroupDescriptor) -> Option<NodeId> {
@@ -87,6 +104,55 @@ impl Transfers {
         self.returned = cx.catalog().nodes().iter().map(|member| (member.node_id(), AT_ONCE)).collect();
     }
 
+    /// Returns leaders to their `HOME`, and chains to their order.
+    fn reconcile(&mut self, cx: &mut Services<'_>, nodes: &Nodes, roles: &mut Roles) {
+        let (catalog, now_ns, before) = (cx.catalog(), cx.now_ns(), core::mem::take(&mut self.tenures));
+        if catalog.nodes().iter().all(|member| catalog.region_of(member.node_id()).is_empty()) {
+            return;
+        }
+        let is_stable =
+            |node: &NodeId| nodes.alive_since_ns(*node).is_some_and(|since_ns| now_ns >= since_ns + GRACE_NS);
+        let mut chains = Vec::new();
+        for group in catalog.groups().filter(|group| group.policy.replication != Replication::Gossip) {
+            let is_chain = group.policy.replication == Replication::Chain;
+            let is_away = |node: &NodeId| catalog.is_outside_home(group, *node);
+            let Some(leader) = current_leader(nodes, group).filter(|leader| is_chain || is_away(leader))
+            else {
+                continue;
+            };
+            let known = before.get(&group.id).copied().filter(|tenure| tenure.leader == leader);
+            let tenure = self.tenures.entry(group.id).or_insert(known.unwrap_or(Tenure {
+                leader,
+                since_ns: now_ns,
+                attempts: 0,
+            }));
+            if now_ns < tenure.since_ns + GRACE_NS || self.running.contains_key(&group.id) {
+                continue;
+            }
+            let active = group.replicas.iter().filter(|replica| replica.state == PlacementState::Active);
+            let mut members: Vec<NodeId> = active
+                .map(|replica| replica.node)
+                .filter(|node| nodes.is_alive(*node) && !cx.has_full_disk(*node))
+                .collect();
+            if !is_chain {
+                members.retain(|node| is_stable(node) && !is_away(node));
+                if let Some(at) = tenure.attempts.checked_rem(members.len()) {
+                    tenure.attempts += 1;
+                    self.begin(cx, group.id, members[at]);
+                }
+            } else if let Some(head) = members.iter().position(|node| !is_away(node))
+                && members.iter().all(is_stable)
+                && !group.is_moving()
+            {
+                members[..=head].rotate_right(1);
+                chains.push((group.id, members));
+            }
+        }
+        for (group, order) in chains {
+            roles.with(cx, group, |controller, context| controller.reorder(&order, context));
+        }
+    }
+
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, nodes: &Nodes, roles: &mut Roles) {
         let now_ns = cx.now_ns();
         // A node with a full disk would hand its leaderships straight back.
@@ -107,6 +173,10 @@ impl Transfers {
             for group in movable.filter(|group| displaced_leader(nodes, group) == Some(node)) {
                 self.begin(cx, group.id, node);
             }
+        }
+        if now_ns >= self.reconcile_due_ns {
+            self.reconcile_due_ns = now_ns + RECONCILE_NS;
+            self.reconcile(cx, nodes, roles);
         }
         self.running.retain(|group, transfer| {
             let is_pending = |group| current_leader(nodes, group) != Some(transfer.to);

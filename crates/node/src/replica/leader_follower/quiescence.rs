@@ -110,7 +110,8 @@ impl Quiescence {
     fn resume(&mut self, host: &mut Host<impl Leased>, fx: &mut Effects<'_>) {
         self.active_ns = fx.context().now_ns;
         if self.state == State::Quiesced {
-            self.state = State::Resuming { until_ns: self.active_ns + LEASE_WAIT_NS };
+            let wait_ns = LEASE_WAIT_NS + fx.shared.peers.cluster_patience_ms() * MS;
+            self.state = State::Resuming { until_ns: self.active_ns + wait_ns };
             host.protocol_mut().on_resume(self.active_ns);
             host.step(Step::Timer, fx);
         }
