@@ -297,6 +297,11 @@ impl Controller {
             (Message::Capacity { asked_ns, capacity }, leader) => {
                 leader.iter_mut().for_each(|leader| leader.capacity(from, asked_ns, capacity))
             }
+            (Message::RoundTrips(round_trips_ms), leader) => {
+                if let Some(leader) = leader {
+                    leader.round_trips(from, round_trips_ms);
+                }
+            }
             (Message::Join { member, ticket }, _) => self.members.join(cx, member, ticket),
             (Message::Rejected { id }, _) => self.requests.rejected(cx, id),
             (Message::Response { id, index, value }, _) => self.requests.answered(id, index, value),

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, NodeId};
 
-use super::message::{Envelope, Heartbeat, LedGroup, Message, send_batched};
-use super::{SECOND_NS, heartbeat_interval_ns, reconfigure, silence_limit_ns};
+use super::message::{Envelope, Heartbeat, LedGroup, Message, send_batched, send_round_trips};
+use super::{MILLISECOND_NS, SECOND_NS, heartbeat_interval_ns, reconfigure, silence_limit_ns};
 use crate::catalog::{Catalog, GroupDescriptor, Partitioning, Replication, Span};
 use crate::services::Services;
 use crate::{CATALOG, LogLevel};
@@ -58,7 +58,9 @@ impl Uplink {
     pub(super) fn refresh(&mut self, cx: &Services<'_>) {
         let elected =
             cx.view(CATALOG).and_then(|view| Some(CatalogLeader { node: view.leader?, term: view.term }));
-        let announced = self.announced.filter(|(_, at_ns)| cx.now_ns() < at_ns + silence_limit_ns(cx));
+        let announced = self.announced.filter(|(leader, at_ns)| {
+            cx.now_ns() < at_ns + silence_limit_ns(cx) + cx.peers().patience_ms(leader.node) * MILLISECOND_NS
+        });
         let leader =
             elected.into_iter().chain(announced.map(|(leader, _)| leader)).max_by_key(|leader| leader.term);
         let leader = leader.filter(|leader| leader.node == cx.id() || cx.is_reachable(leader.node));
@@ -132,6 +134,7 @@ impl Uplink {
             led,
         })
         .send(cx, leader.node);
+        send_round_trips(cx, leader.node);
     }
 
     pub(super) fn take_snapshot_chunk(

@@ -5,6 +5,7 @@
 
 mod admin;
 mod calls;
+mod distances;
 mod keyspaces;
 mod moves;
 mod nodes;
@@ -105,6 +106,7 @@ pub(super) struct Leader {
     ranges: Ranges,
     relocations: Relocations,
     swaps: swaps::Swaps,
+    distances: distances::Distances,
     operations: Operations,
 }
 
@@ -131,6 +133,7 @@ impl Leader {
             ranges: Ranges::default(),
             relocations: Relocations::default(),
             swaps: swaps::Swaps::default(),
+            distances: distances::Distances::default(),
             operations: Operations::default(),
         }
     }
@@ -161,6 +164,10 @@ impl Leader {
         self.relocations.record(from, reports);
     }
 
+    pub(super) fn round_trips(&mut self, from: NodeId, round_trips_ms: std::collections::BTreeMap<u64, u64>) {
+        self.distances.report(from, round_trips_ms);
+    }
+
     pub(super) fn capacity(&mut self, from: NodeId, asked_ns: u64, capacity: Capacity) {
         self.shared.capacities.record(from, asked_ns, capacity);
     }
@@ -189,6 +196,7 @@ impl Leader {
             self.upgrade.extend(upgrade::next_step(cx).map(|update| calls.propose(cx, &update.encode())));
         }
         nodes.expire(cx);
+        self.distances.tick(cx, nodes, calls);
         roles.tick(cx, calls);
         transfers.tick(cx, nodes, roles);
         // A plan made now could overwrite one that an operator's request is committing.

@@ -23,7 +23,8 @@ impl Stream {
     /// Enforces the timeouts.
     pub(in crate::router) fn sweep(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
         self.follow_progress(queue, scope);
-        let (hold_ms, progress_ns) = (scope.env.config().hold_ms, self.progress_ns);
+        let hold_ms = scope.env.config().hold_ms + scope.env.shared.peers.cluster_patience_ms();
+        let progress_ns = self.progress_ns;
         while let Some(request) = self.waiting.pop_front_if(|request| {
             (scope.has_passed(request.header.routed_ns.max(self.answered_ns).max(progress_ns), hold_ms)
                 && !queue.is_resent(&request.header))
@@ -67,7 +68,9 @@ impl Stream {
         let is_late = |sent: &&Sent| {
             let progress_ns = if sent.is_overtaken { progress_ns } else { progress_ns.max(self.answered_ns) };
             let mebibytes = sent.request.command.arguments().buffer.len() as u64 >> 20;
-            let timeout_ms = scope.env.config().forward_timeout_ms + mebibytes * TIMEOUT_MS_PER_MIB;
+            let timeout_ms = scope.env.config().forward_timeout_ms
+                + mebibytes * TIMEOUT_MS_PER_MIB
+                + scope.env.shared.peers.cluster_patience_ms();
             is_given_up
                 || scope.has_passed(sent.sent_ns.max(progress_ns), timeout_ms)
                 || scope.is_past_deadline(sent.request.header.arrived_ns.max(self.progress_ns))
