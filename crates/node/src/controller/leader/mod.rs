@@ -7,6 +7,7 @@ mod admin;
 mod calls;
 mod coordinators;
 mod database_leases;
+mod distances;
 mod keyspaces;
 mod moves;
 mod nodes;
@@ -109,6 +110,7 @@ pub(super) struct Leader {
     relocations: Relocations,
     swaps: swaps::Swaps,
     coordinators: coordinators::Coordinators,
+    distances: distances::Distances,
     operations: Operations,
 }
 
@@ -137,6 +139,7 @@ impl Leader {
             relocations: Relocations::default(),
             swaps: swaps::Swaps::default(),
             coordinators: coordinators::Coordinators::default(),
+            distances: distances::Distances::default(),
             operations: Operations::default(),
         }
     }
@@ -167,6 +170,10 @@ impl Leader {
         self.relocations.record(from, reports);
     }
 
+    pub(super) fn round_trips(&mut self, from: NodeId, round_trips_ms: std::collections::BTreeMap<u64, u64>) {
+        self.distances.report(from, round_trips_ms);
+    }
+
     pub(super) fn capacity(&mut self, from: NodeId, asked_ns: u64, capacity: Capacity) {
         self.shared.capacities.record(from, asked_ns, capacity);
     }
@@ -195,6 +202,7 @@ impl Leader {
             self.upgrade.extend(upgrade::next_step(cx).map(|update| calls.propose(cx, &update.encode())));
         }
         nodes.expire(cx);
+        self.distances.tick(cx, nodes, calls);
         roles.tick(cx, calls);
         transfers.tick(cx, nodes, roles);
         // A plan made now could overwrite one that an operator's request is committing.
