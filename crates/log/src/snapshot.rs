@@ -124,6 +124,42 @@ pub struct Outgoing {
     chunk: u32,
     /// When the chunk was sent or its read failed; `None` while the host is reading it.
     waiting_since_ns: Option<u64>,
+    window: Option<Window>,
+}
+
+/// The chunks in flight, for a receiver that acknowledges each and buffers those that arrive early.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Window {
+    /// The first chunk that is unacknowledged, and the first that is unsent.
+    start: u32,
+    end: u32,
+    has_last: bool,
+    /// An acknowledgement has arrived since the last check for a timeout.
+    has_moved: bool,
+}
+
+#[doc(hidden)]
+impl Outgoing {
+    /// [`Outgoing::wanted`] with up to `size` chunks in flight. Call [`Outgoing::slide`] after sending each.
+    pub fn acknowledged(&mut self, index: u64, chunk: u32, size: u32) -> Option<u32> {
+        if self.index() != Some(index) || chunk == 0 || (size <= 1 && self.window.is_none()) {
+            return self.wanted(index, chunk);
+        }
+        match self.window.as_mut().filter(|window| (window.start..=window.end).contains(&chunk)) {
+            Some(window) => window.has_moved |= core::mem::replace(&mut window.start, chunk) < chunk,
+            None => self.window = Some(Window { start: chunk, end: chunk, has_last: false, has_moved: true }),
+        }
+        self.slide(size)
+    }
+
+    /// The next chunk to read, if none is being read and the window has room.
+    pub fn slide(&mut self, size: u32) -> Option<u32> {
+        let window = self.window.filter(|window| !window.has_last && window.end - window.start < size)?;
+        self.waiting_since_ns.take()?;
+        self.chunk = window.end;
+        self.assert_invariants();
+        Some(self.chunk)
+    }
 }
 
 impl Default for Outgoing {
@@ -136,7 +172,7 @@ impl Outgoing {
     /// Starts a transfer. The caller must ask the host to read chunk 0.
     #[must_use]
     pub fn new() -> Outgoing {
-        Outgoing { begun: None, chunk: 0, waiting_since_ns: None }
+        Outgoing { begun: None, chunk: 0, waiting_since_ns: None, window: None }
     }
 
     /// Whether chunk 0 has been sent since the transfer last started or restarted.
@@ -170,6 +206,9 @@ impl Outgoing {
             return ChunkRead::TooOld;
         }
         self.begun = Some((chunk.meta.clone(), meta.position.index));
+        if let Some(window) = self.window.as_mut().filter(|window| window.end == chunk.chunk) {
+            (window.end, window.has_last) = (chunk.chunk + 1, chunk.last);
+        }
         self.waiting_since_ns = Some(now_ns);
         self.assert_invariants();
         ChunkRead::Send
@@ -219,9 +258,15 @@ impl Outgoing {
     /// failed. The caller must then request that read.
     pub fn overdue(&mut self, now_ns: u64, resend_ns: u64) -> Option<u32> {
         let since_ns = self.waiting_since_ns?;
+        if self.window.as_mut().is_some_and(|window| core::mem::take(&mut window.has_moved)) {
+            self.waiting_since_ns = Some(now_ns);
+            return None;
+        }
         if now_ns.saturating_sub(since_ns) <= resend_ns {
             return None;
         }
+        // Only the oldest is sent again, since the link may merely be slow.
+        self.chunk = self.window.map_or(self.chunk, |window| window.start);
         self.waiting_since_ns = None;
         self.assert_invariants();
         Some(self.chunk)
@@ -229,6 +274,10 @@ impl Outgoing {
 
     fn assert_invariants(&self) {
         assert!(self.chunk == 0 || self.begun.is_some(), "a transfer starts with chunk 0");
+        assert!(
+            self.window.is_none_or(|it| (1..=it.end).contains(&it.start)),
+            "a window opens after chunk 0"
+        );
         if let Some((meta, index)) = &self.begun {
             assert!(!meta.is_empty(), "a started transfer has metadata");
             assert!(*index <= COUNT_MAX, "the snapshot's index is valid");

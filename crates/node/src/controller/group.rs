@@ -64,7 +64,6 @@ pub(crate) struct GroupEffects {
 /// A controller's view of the cluster during one call.
 pub(crate) struct GroupContext<'a> {
     pub(crate) descriptor: &'a GroupDescriptor,
-    pub(crate) catalog: &'a crate::Catalog,
     pub(crate) config: &'a NodeConfig,
     pub(crate) now_ns: u64,
     pub(super) peers: &'a Peers,

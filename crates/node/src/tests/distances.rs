@@ -19,6 +19,7 @@ fn start(regions: &[&str], wan: Wan) -> Cluster {
     for (id, region) in (1..).zip(regions) {
         let mut options = NodeOptions::new(cluster.configs[&id].clone());
         options.location = Location::default().with_region(region).with_edge(*region == "edge");
+        options.config.checkpoint_after_bytes = 4 << 20;
         cluster.options.insert(id, options);
         cluster.start(id);
     }
@@ -273,5 +274,22 @@ fn leaders_follow_an_altered_home_and_a_chain_regains_its_order() {
         cluster.until(|cluster| matches!(leadership(cluster, CATALOG), (next, Some(_)) if next > term));
         cluster.advance(1_000);
         until_led_from(&mut cluster, &[raft, chain, leader_follower, DEFAULT], home);
+    }
+}
+
+/// At one chunk per round trip of 180 ms, 16 MiB would take over eleven seconds.
+#[test]
+fn a_distant_replica_gets_many_chunks_per_round_trip() {
+    for keyspace in KEYSPACES.into_iter().chain([("g", "gossip")]) {
+        let mut cluster = continents(&["us", "us", "ap"]);
+        let (group, name) = (create(&mut cluster, keyspace, "REGIONS us"), keyspace.0);
+        for number in 0..256 {
+            assert!(cluster.call(1, 1, &format!("SET {name}:{number} {}", "x".repeat(64 << 10))).is_ok());
+        }
+        assert!(cluster.call(1, 1, &format!("KEYSPACE ALTER {name} REGIONS us,ap")).is_ok());
+        let began_ns = cluster.now_ns;
+        cluster.until(|cluster| cluster.nodes[&3].plane.groups.get(group).is_some_and(|it| it.keys() == 256));
+        assert!(name == "g" || cluster.nodes[&3].counters().snapshots_installed > 0, "{name}");
+        assert!(cluster.now_ns - began_ns < 6_000 * MS, "{name}: {} ms", (cluster.now_ns - began_ns) / MS);
     }
 }

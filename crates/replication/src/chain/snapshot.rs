@@ -103,6 +103,10 @@ impl Chain {
         if !should_send(outgoing.read(&chunk, needed, now_ns), to, &mut self.compact_wanted, out) {
             return;
         }
+        let window = self.distance.chunks();
+        if let Some(chunk) = self.outgoing_mut(to).and_then(|outgoing| outgoing.slide(window)) {
+            out.snapshot_out(SnapshotRead { to, chunk });
+        }
         self.counters.snapshot_chunks_sent += 1;
         // Early: a readable checkpoint is durable, and covers only committed entries.
         out.send_early(to, self.message(Body::Snapshot(chunk)));
@@ -130,7 +134,7 @@ impl Chain {
         let Some(outgoing) = &mut successor.outgoing else { return };
         match outcome {
             SnapshotOutcome::Next { chunk } => {
-                if let Some(chunk) = outgoing.wanted(index, chunk) {
+                if let Some(chunk) = outgoing.acknowledged(index, chunk, self.distance.chunks()) {
                     out.snapshot_out(SnapshotRead { to, chunk });
                 }
             }
@@ -206,8 +210,12 @@ impl Chain {
     fn on_chunk_taken(&mut self, chunk: u32, out: &mut impl Sink<Self>) {
         let Some(incoming) = &mut self.incoming else { return };
         let Some((index, next)) = incoming.stored(chunk) else { return };
+        let early = incoming.take_early();
         if !self.skips_snapshot(index, out) {
             self.answer_chunk(index, next, out);
+            if let Some(chunk) = early {
+                self.on_snapshot_chunk(chunk, out);
+            }
         }
     }
 

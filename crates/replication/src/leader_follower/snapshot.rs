@@ -23,6 +23,8 @@ use crate::shared::snapshot::{Arrival, Transfer, should_send};
 pub(super) struct Incoming {
     /// The epoch whose leader sends it.
     epoch: u64,
+    /// The end of the leader's log, according to the latest chunk.
+    log_end: u64,
     transfer: Transfer,
     /// The last chunk, held back until the write-ahead log is durable up to this LSN, including any
     /// [`Record::Reset`].
@@ -32,7 +34,7 @@ pub(super) struct Incoming {
 impl Incoming {
     fn begun(epoch: u64, meta: Bytes, position: Position) -> Incoming {
         assert!(epoch > 0, "a snapshot comes from the leader of an epoch");
-        Incoming { epoch, transfer: Transfer::new(meta, position), last: None }
+        Incoming { epoch, log_end: 0, transfer: Transfer::new(meta, position), last: None }
     }
 
     pub(super) fn is_installing(&self) -> bool {
@@ -160,6 +162,10 @@ impl LeaderFollower {
         if !should_send(outgoing.read(&chunk, needed_index, now_ns), to, &mut self.compact_wanted, out) {
             return;
         }
+        let window = self.distance.chunks();
+        if let Some(chunk) = self.outgoing_mut(to).and_then(|outgoing| outgoing.slide(window)) {
+            out.snapshot_out(SnapshotRead { to, chunk });
+        }
         self.counters.snapshot_chunks_sent += 1;
         // Early: a readable checkpoint is durable, and covers only committed entries.
         let log_end = self.tail.last().index;
@@ -191,7 +197,7 @@ impl LeaderFollower {
         let Some(outgoing) = &mut peer.outgoing else { return };
         match outcome {
             SnapshotOutcome::Next { chunk } => {
-                if let Some(chunk) = outgoing.wanted(index, chunk) {
+                if let Some(chunk) = outgoing.acknowledged(index, chunk, self.distance.chunks()) {
                     out.snapshot_out(SnapshotRead { to: from, chunk });
                 }
             }
@@ -260,6 +266,7 @@ impl LeaderFollower {
             self.incoming = Some(Incoming::begun(self.hard.epoch, chunk.meta.clone(), position));
         }
         let incoming = self.incoming.as_mut().expect("a transfer is in progress");
+        incoming.log_end = log_end;
         if incoming.last.is_some() {
             return;
         }
@@ -297,8 +304,13 @@ impl LeaderFollower {
     fn on_chunk_taken(&mut self, chunk: u32, out: &mut impl Sink<Self>) {
         let Some(incoming) = &mut self.incoming else { return };
         let Some((index, next)) = incoming.transfer.stored(chunk) else { return };
+        let early = incoming.transfer.take_early().filter(|_| incoming.epoch == self.hard.epoch);
+        let log_end = incoming.log_end;
         if let Some(leader) = self.leader {
             self.answer_chunk(leader, index, next, out);
+            if let Some(chunk) = early {
+                self.on_snapshot_chunk(leader, log_end, chunk, out);
+            }
         }
     }
 

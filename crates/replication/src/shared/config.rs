@@ -52,6 +52,11 @@ impl Distance {
         configured_ns.saturating_add(self.round_trip_ms.saturating_mul(ROUND_TRIPS * 1_000_000))
     }
 
+    /// How many chunks of a snapshot may be in flight.
+    pub(crate) fn chunks(self) -> u32 {
+        if self.round_trip_ms == 0 { 1 } else { super::snapshot::WINDOW_CHUNKS }
+    }
+
     /// A limit on entries in flight that allows the same throughput at any distance.
     pub(crate) fn window(self, configured: u64) -> u64 {
         const WINDOW_MS: u64 = 50;

@@ -1,9 +1,14 @@
-//! Stop-and-wait snapshot transfer: the receiver requests each chunk once its host has stored the previous
-//! one. When a snapshot may be installed is left to each protocol.
+//! Snapshot transfer: the receiver requests each chunk once its host has stored the previous one. A distant
+//! sender runs ahead of those requests. When a snapshot may be installed is left to each protocol.
+
+use alloc::collections::BTreeMap;
 
 use bytes::Bytes;
 use keypact_log::{ChunkRead, Position};
 use keypact_protocol::{NodeId, Protocol, Sink, SnapshotChunk, SnapshotRead};
+
+/// The most chunks in flight to a distant member: 8 MiB.
+pub(crate) const WINDOW_CHUNKS: u32 = 32;
 
 /// The receiver's progress through one snapshot.
 #[derive(Debug)]
@@ -15,6 +20,8 @@ pub(crate) struct Transfer {
     /// The number of the chunk expected next.
     next: u32,
     stage: Stage,
+    /// Chunks that arrived before their turn, by number.
+    early: BTreeMap<u32, SnapshotChunk>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,7 +48,7 @@ impl Transfer {
     /// Starts receiving the snapshot that has this metadata and ends at `position`.
     pub(crate) fn new(meta: Bytes, position: Position) -> Transfer {
         assert!(!meta.is_empty(), "a snapshot is identified by its metadata");
-        Transfer { meta, position, next: 0, stage: Stage::Receiving }
+        Transfer { meta, position, next: 0, stage: Stage::Receiving, early: BTreeMap::new() }
     }
 
     /// Whether `chunk` belongs to this snapshot.
@@ -61,8 +68,12 @@ impl Transfer {
     }
 
     /// Decides what to do with a chunk of this snapshot.
-    pub(crate) fn classify(&self, chunk: &SnapshotChunk) -> Arrival {
+    pub(crate) fn classify(&mut self, chunk: &SnapshotChunk) -> Arrival {
         assert!(self.includes(chunk), "the chunk belongs to this snapshot");
+        if (1..WINDOW_CHUNKS).contains(&chunk.chunk.saturating_sub(self.next)) {
+            self.early.insert(chunk.chunk, chunk.clone());
+        }
+        assert!(self.early.len() <= WINDOW_CHUNKS as usize, "at most one window is buffered");
         match self.stage {
             Stage::Receiving if chunk.chunk == self.next => Arrival::Expected,
             // A request for chunk 0 would only make the sender start over.
@@ -88,6 +99,11 @@ impl Transfer {
         self.stage = Stage::Receiving;
         self.next += 1;
         Some((self.position.index, self.next))
+    }
+
+    /// The next chunk, if it arrived early. The protocol handles it as if it arrived now.
+    pub(crate) fn take_early(&mut self) -> Option<SnapshotChunk> {
+        self.early.remove(&self.next)
     }
 
     /// Ends the transfer, after the host reported that it installed the snapshot with this metadata.

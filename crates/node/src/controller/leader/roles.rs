@@ -215,7 +215,6 @@ fn context<'a>(cx: &'a Services<'_>, group: GroupId) -> Option<GroupContext<'a>>
         config: &cx.options().config,
         now_ns: cx.now_ns(),
         peers: cx.peers(),
-        catalog: cx.catalog(),
         effects: GroupEffects::default(),
     })
 }
