@@ -141,6 +141,20 @@ macro_rules! widened_codec {
 widened_codec!(u64: u8, u16, u32);
 widened_codec!(i64: i8, i16, i32);
 
+impl Codec for char {
+    fn put(&self, out: &mut Vec<u8>) {
+        u32::from(*self).put(out);
+    }
+
+    fn take(input: &mut Reader) -> Result<char, DecodeError> {
+        char::from_u32(u32::take(input)?).ok_or(DecodeError::new("a Unicode scalar value"))
+    }
+
+    fn encoded_len(&self) -> usize {
+        u32::from(*self).encoded_len()
+    }
+}
+
 /// Maps signed to unsigned integers so that small magnitudes stay small.
 const fn zigzag(value: i64) -> u64 {
     (value << 1 ^ value >> 63) as u64

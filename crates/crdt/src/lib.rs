@@ -16,6 +16,9 @@
 //! | [`EnableWinsFlag`], [`DisableWinsFlag`] | a boolean | enable wins; disable wins |
 //! | [`OrSet`] | a set | add wins over remove |
 //! | [`OrMap`] | a map of nested CRDTs | an update wins over the removal of its key |
+//! | [`Sequence`] | a list or a text | all insertions are kept, and do not interleave |
+//! | [`SortedSet`] | members with scores | the latest assignment wins, and increments add up |
+//! | [`HyperLogLog`] | an estimate of distinct elements | all are counted, each element once |
 //!
 //! # Example
 //!
@@ -54,6 +57,7 @@
 //! | store | acts as |
 //! |---|---|
 //! | [`Tally`] | a counter |
+//! | [`Score`] | a fractional counter that can also be assigned |
 //! | [`Latest`] | a last-writer-wins register |
 //! | [`DotFunction`](causal::DotFunction) | a multi-value register |
 //! | [`EnableWins`], [`DisableWins`] | a flag |
@@ -71,21 +75,33 @@ extern crate alloc;
 pub mod causal;
 pub mod codec;
 mod counter;
+mod decimal;
 mod delegate;
 mod flag;
+#[doc(hidden)]
+pub mod hyperloglog;
 mod lattice;
 mod lww_register;
 mod mv_register;
 mod or_map;
+mod position;
+mod score;
+mod sequence;
 #[cfg(test)]
 mod tests;
 
 pub use counter::{CounterFull, GCounter, PnCounter, Tally};
+pub use decimal::Decimal;
 pub use flag::{DisableWins, DisableWinsFlag, EnableWins, EnableWinsFlag};
+#[doc(inline)]
+pub use hyperloglog::HyperLogLog;
 pub use lattice::{Delta, Lattice};
 pub use lww_register::{Latest, LwwRegister};
 pub use mv_register::MvRegister;
 pub use or_map::{OrMap, OrSet};
+pub use position::Position;
+pub use score::{Score, SortedSet};
+pub use sequence::{Elements, Sequence};
 
 /// Replica ids, dots, causal contexts and hybrid clocks, re-exported from `keypact-ordering`.
 pub use keypact_ordering::clock::{self, ReplicaId};

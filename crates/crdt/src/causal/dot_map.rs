@@ -45,6 +45,10 @@ impl<K: Ord + Clone + Debug + Codec, S: DotStore> DotMap<K, S> {
         self.entries.iter()
     }
 
+    pub(crate) fn nth(&self, index: usize) -> Option<&(K, S)> {
+        self.entries.nth(index)
+    }
+
     /// The number of keys.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -97,6 +97,11 @@ impl<K, V> SortedMap<K, V> {
         self.chunks.iter().flatten().map(|(key, value)| (key, value))
     }
 
+    /// The entry with `index` entries before it. O(chunks).
+    pub(super) fn nth(&self, index: usize) -> Option<&(K, V)> {
+        self.chunks.iter().flatten().nth(index)
+    }
+
     /// The highest key.
     pub(super) fn last_key(&self) -> Option<&K> {
         let (key, _) = self.chunks.last()?.last()?;

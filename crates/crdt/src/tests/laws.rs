@@ -12,12 +12,15 @@ use proptest::prelude::*;
 
 use crate::causal::{DotFunction, DotMap, DotSet};
 use crate::{
-    Delta, DisableWinsFlag, EnableWins, EnableWinsFlag, GCounter, Latest, Lattice, LwwRegister, MvRegister,
-    OrMap, OrSet, PnCounter, Tally,
+    Decimal, Delta, DisableWinsFlag, EnableWins, EnableWinsFlag, GCounter, HyperLogLog, Latest, Lattice,
+    LwwRegister, MvRegister, OrMap, OrSet, PnCounter, Sequence, SortedSet, Tally,
 };
 
 /// A type under test, whose mutations are selected by small numbers.
 pub(super) trait Subject: Lattice {
+    /// A part of this size has room for any one value.
+    const PART_BYTES: usize = 60;
+
     fn mutate(&mut self, what: u8, value: u8, time: u64, replica: ReplicaId) -> Self::Delta;
 }
 
@@ -128,6 +131,40 @@ impl Subject for OrMap<u64, DotFunction<u64>> {
             0 => self.remove(&key, replica),
             _ => self.update(key, replica, |register, event| register.replace_all(time, event)),
         }
+    }
+}
+
+impl Subject for Sequence<char> {
+    const PART_BYTES: usize = 300;
+
+    fn mutate(&mut self, what: u8, value: u8, _: u64, replica: ReplicaId) -> Self::Delta {
+        let start = usize::from(value) % (self.len() + 1);
+        let end = self.len().min(start + usize::from(what % 2));
+        self.splice(start..end, "aé".chars().take(usize::from(what / 2)), replica)
+    }
+}
+
+impl Subject for SortedSet<u64> {
+    const PART_BYTES: usize = 150;
+
+    fn mutate(&mut self, what: u8, value: u8, time: u64, replica: ReplicaId) -> Self::Delta {
+        let (member, stamp) = (u64::from(value % 3), HybridStamp { wall_ms: time / 4, count: 0 });
+        let number = Decimal::from_f64((f64::from(value) - 3.0) / 10.0).expect("finite");
+        match what {
+            0 => self.remove(&member, replica),
+            1 | 2 => self.update(member, replica, |score, event| score.assign(number, stamp, event)),
+            _ => self.update(member, replica, |score, event| score.add(&number, event)),
+        }
+    }
+}
+
+impl Subject for HyperLogLog {
+    fn mutate(&mut self, what: u8, value: u8, _: u64, _: ReplicaId) -> HyperLogLog {
+        // Elements of few registers, so that they compete.
+        let mut elements = (0..u16::MAX).map(|salt| [what, value, salt as u8, (salt >> 8) as u8]);
+        self.add(
+            &elements.find(|element| crate::hyperloglog::observe(element).0 < 64).expect("one in 256 fits"),
+        )
     }
 }
 
@@ -263,9 +300,9 @@ fn check_split<L: Subject>(from: &L, to: &L, shuffle: &[usize]) {
         let delta = from.delta_since(&seen);
         let whole = with(to, &delta);
         assert_eq!(whole, join(to, from));
-        for bytes_max in [1, 60, 150] {
+        for bytes_max in [1, L::PART_BYTES, L::PART_BYTES + 90] {
             let parts = delta.clone().split(bytes_max);
-            assert!(bytes_max < 60 || parts.iter().all(|part| part.encoded_len() <= bytes_max));
+            assert!(bytes_max < L::PART_BYTES || parts.iter().all(|part| part.encoded_len() <= bytes_max));
             let mut grown = to.clone();
             assert_eq!(parts.is_empty(), delta.is_empty());
             let Some((last, others)) = parts.split_last() else { continue };
@@ -301,6 +338,9 @@ laws! {
     enable_wins_flag: EnableWinsFlag,
     disable_wins_flag: DisableWinsFlag,
     or_set: OrSet<u64>,
+    sequence: Sequence<char>,
+    sorted_set: SortedSet<u64>,
+    hyperloglog: HyperLogLog,
     or_map_nested: Nested,
     or_map_of_tallies: OrMap<u64, Tally>,
     or_map_of_latest: OrMap<u64, Latest<u64>>,

@@ -1,7 +1,9 @@
 //! Tests of the lattice laws and of each type's semantics.
 
 mod laws;
+mod numbers;
 mod refusals;
+mod sequences;
 
 use alloc::vec::Vec;
 
