@@ -97,6 +97,32 @@ pub struct Changes {
     pub is_total: bool,
 }
 
+/// The data of a replica at which clients wait.
+pub trait Supplier {
+    /// See [`Partition::supply`].
+    fn supply(&self, key: &[u8], wanted: &Wanted, wall_ms: u64) -> Supply;
+
+    /// See [`Partition::take_changes`].
+    fn take_changes(&mut self) -> Changes;
+
+    /// Itself, if it can try a command out.
+    fn partition(&mut self) -> Option<&mut Partition>;
+}
+
+impl Supplier for Partition {
+    fn supply(&self, key: &[u8], wanted: &Wanted, wall_ms: u64) -> Supply {
+        Partition::supply(self, key, wanted, wall_ms)
+    }
+
+    fn take_changes(&mut self) -> Changes {
+        Partition::take_changes(self)
+    }
+
+    fn partition(&mut self) -> Option<&mut Partition> {
+        Some(self)
+    }
+}
+
 impl Partition {
     /// O(log N). Counts as no access to the key.
     #[doc(hidden)]

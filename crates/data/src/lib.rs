@@ -60,7 +60,7 @@ pub use table::{CommandId, Family, Flags, Group, Place, Spec, Support};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::cost::{CostClass, cost_class};
-    pub use crate::demand::{Changes, Demand, Supply, Wanted};
+    pub use crate::demand::{Changes, Demand, Supplier, Supply, Wanted};
     pub use crate::key_log::{ChangedKeys, Extent, KeyLog};
     pub use crate::rdb::file::{FileEncoder, FileFormat, LibrarySource};
     pub use crate::script::call::{Program, program, transaction_covers_keyspace};

@@ -64,7 +64,8 @@ pub fn has_idle_list(record: &[u8]) -> bool {
 
 fn parse_command(bytes: &[u8]) -> Result<Command, ErrorReply> {
     let is_allowed = |command: &Command| {
-        command.id() == ONCE_RECORD || matches!(command.spec().name, "set" | "hset" | "sadd" | "pexpireat")
+        command.id() == ONCE_RECORD
+            || matches!(command.spec().name, "set" | "hset" | "sadd" | "zadd" | "rpush" | "pexpireat")
     };
     Command::decode(Bytes::copy_from_slice(bytes)).ok().filter(is_allowed).ok_or(MALFORMED)
 }

@@ -3,9 +3,9 @@
 use super::*;
 use crate::types::hyperloglog::{self as sketch, REGISTERS, STALE_MARK};
 
-const NOT_A_SKETCH: ErrorReply =
+pub(crate) const NOT_A_SKETCH: ErrorReply =
     ErrorReply::fixed("WRONGTYPE", "Key is not a valid HyperLogLog string value.");
-const CORRUPT: ErrorReply = ErrorReply::fixed("INVALIDOBJ", "Corrupted HLL object detected");
+pub(crate) const CORRUPT: ErrorReply = ErrorReply::fixed("INVALIDOBJ", "Corrupted HLL object detected");
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[

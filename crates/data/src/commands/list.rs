@@ -6,7 +6,7 @@ use crate::blocking::parse_timeout;
 
 const LEFT: bool = false;
 const RIGHT: bool = true;
-const ENDS: [&str; 2] = ["left", "right"];
+pub(crate) const ENDS: [&str; 2] = ["left", "right"];
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
@@ -254,7 +254,7 @@ fn lrem(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 }
 
 /// The `RANK`, `COUNT` and `MAXLEN` of `LPOS`.
-fn parse_lpos(arguments: &Arguments) -> Result<(i64, Option<usize>, usize), ErrorReply> {
+pub(crate) fn parse_lpos(arguments: &Arguments) -> Result<(i64, Option<usize>, usize), ErrorReply> {
     let (mut words, mut rank, mut count, mut limit) = (Words::new(arguments, 3), 1, None, 0);
     while !words.is_empty() {
         if words.keyword("rank", 1) {

@@ -7,15 +7,15 @@ use crate::blocking::parse_timeout;
 use crate::partition::context::typed;
 
 /// The keys of `BLPOP` or `BZPOPMIN`, or the arguments of `LMPOP`, `ZMPOP` or their blocking forms.
-pub(super) struct MultiPop {
+pub(crate) struct MultiPop {
     keys: Range<usize>,
-    pub(super) from_tail: bool,
-    pub(super) count: usize,
+    pub(crate) from_tail: bool,
+    pub(crate) count: usize,
 }
 
 impl MultiPop {
     /// `key ... timeout`
-    pub(super) fn single(
+    pub(crate) fn single(
         arguments: &Arguments,
         from_tail: bool,
         revised: bool,
@@ -25,7 +25,7 @@ impl MultiPop {
     }
 
     /// `[timeout] numkeys key ... end [COUNT count]`, with `numkeys` at index `at`.
-    pub(super) fn counted(
+    pub(crate) fn counted(
         arguments: &Arguments,
         at: usize,
         ends: [&str; 2],

@@ -6,7 +6,7 @@ use super::*;
 use crate::partition::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
 
 /// Parses `[count [keyword]]` after the key. Returns the count and whether the keyword was given.
-pub(super) fn parse_count(arguments: &Arguments, keyword: &str) -> Result<(Option<i64>, bool), ErrorReply> {
+pub(crate) fn parse_count(arguments: &Arguments, keyword: &str) -> Result<(Option<i64>, bool), ErrorReply> {
     let mut words = Words::new(arguments, 2);
     let (count, paired) = (words.next().map(symmetric).transpose()?, words.flag(keyword));
     words.finish()?;

@@ -1,7 +1,7 @@
 //! Sorted set commands.
 
 mod combine;
-mod range;
+pub(crate) mod range;
 
 use super::pop::MultiPop;
 use super::set::Operation::{Difference, Intersection, Union};
@@ -169,16 +169,26 @@ fn members_reply<'a>(view: &View<'_>, members: impl Iterator<Item = Scored<'a>>,
 
 /// The flags of `ZADD`, by their names.
 #[derive(Default)]
-pub(super) struct AddOptions {
-    pub(super) nx: bool,
-    pub(super) xx: bool,
-    pub(super) gt: bool,
-    pub(super) lt: bool,
-    pub(super) ch: bool,
-    pub(super) incr: bool,
+pub(crate) struct AddOptions {
+    pub(crate) nx: bool,
+    pub(crate) xx: bool,
+    pub(crate) gt: bool,
+    pub(crate) lt: bool,
+    pub(crate) ch: bool,
+    pub(crate) incr: bool,
 }
 
 fn add(write: &mut Write<'_>, arguments: &Arguments, increment: bool) -> Reply {
+    let (options, members) = parse_add(arguments, increment)?;
+    add_members(write, argument(arguments, 1), &members, options)
+}
+
+/// The arguments of `ZADD`, or with `increment` of `ZINCRBY`.
+#[inline]
+pub(crate) fn parse_add(
+    arguments: &Arguments,
+    increment: bool,
+) -> Result<(AddOptions, smallvec::SmallVec<[Scored<'_>; 4]>), ErrorReply> {
     let mut words = Words::new(arguments, 2);
     let [nx, xx, gt, lt, ch, incr] = words.flags(["nx", "xx", "gt", "lt", "ch", "incr"]);
     if words.is_empty() || !words.left().is_multiple_of(2) {
@@ -194,12 +204,7 @@ fn add(write: &mut Write<'_>, arguments: &Arguments, increment: bool) -> Reply {
     while let Some((score, member)) = words.pair() {
         members.push((member, float::parse(score).ok_or(NOT_A_FLOAT)?));
     }
-    add_members(
-        write,
-        argument(arguments, 1),
-        &members,
-        AddOptions { nx, xx, gt, lt, ch, incr: incr || increment },
-    )
+    Ok((AddOptions { nx, xx, gt, lt, ch, incr: incr || increment }, members))
 }
 
 pub(super) fn add_members(

@@ -11,10 +11,11 @@ use bytes::BytesMut;
 use keypact_ordering::clock::DotContext;
 
 use super::Store;
-use super::export::{COMMAND_BYTES, VISIT_BYTES, put};
-use super::item::{Cell, Deadline, Item, Section, keep_latest, resolve};
+use super::export::{COMMAND_BYTES, VISIT_BYTES, command_names, push_element, put};
+use super::item::{Cell, Deadline, Item, Section, keep_latest};
 use super::items::{Entry, Items};
-use crate::relocation::stream::put_delete;
+use super::value::Parts;
+use crate::relocation::stream::{ListSplice, put_delete};
 use crate::relocation::{CopyStatus, Selection, Selector};
 
 /// What a deletion counts in the backlog.
@@ -83,6 +84,15 @@ impl Output<'_> {
         self.send(key);
     }
 
+    /// Leaves an empty splice behind the elements that it has sent.
+    fn splice(&mut self, key: &[u8], splice: &mut ListSplice) {
+        if splice.removed > 0 || !splice.elements.is_empty() {
+            splice.encode(key, &mut self.buffer);
+            self.send(key);
+            *splice = ListSplice { rank: splice.rank + splice.elements.len(), ..ListSplice::default() };
+        }
+    }
+
     fn command(&mut self, name: &[u8], key: &[u8], arguments: &[Cow<'_, [u8]>]) {
         let parts: Vec<&[u8]> = [name, key].into_iter().chain(arguments.iter().map(|part| &**part)).collect();
         put(&parts, &mut self.buffer);
@@ -113,18 +123,19 @@ fn next_difference<'a, K: Ord>(
 
 /// The value of a cell without what a `passed` deadline has removed. A member's value is empty.
 fn visible<'a>(items: &'a Items, cell: Cell<'_>, passed: Option<&Deadline>) -> Option<Cow<'a, [u8]>> {
-    let has_expired = |item: &Item| passed.is_some_and(|deadline| deadline.observed.contains(item.dot));
+    let has_expired = |item: &Item| passed.is_some_and(|deadline| deadline.covers(item));
     let mut live = items.of_cell(cell).filter(|item| !has_expired(item));
     if cell.section == Section::Set {
         return live.next().map(|_| Cow::default());
     }
-    resolve(live, || {
+    Parts::of(live, || {
         let mut resets = items.counts(cell.resets());
         let expired = items.of_cell(cell).filter(|item| has_expired(item)).filter_map(|item| item.count());
         let scheduled = passed.filter(|_| cell.section == Section::String).map_or(&[][..], |it| &it.counts);
         expired.chain(scheduled).for_each(|count| keep_latest(&mut resets, count));
         resets
     })
+    .shown(cell.section)
 }
 
 /// The part of a round that sends one key.
@@ -141,6 +152,8 @@ struct KeyCopy {
     /// The visible type, once it is known.
     section: Option<Section>,
     passed: Option<Deadline>,
+    /// The change of a list that is not sent yet.
+    splice: ListSplice,
 }
 
 impl KeyCopy {
@@ -159,17 +172,27 @@ impl KeyCopy {
             None => Vec::new(),
             Some(section) if is_patch => {
                 // A reset changes the value of a field without touching its counts.
-                let sections = (section == Section::Hash).then_some(Section::HashResets).into_iter();
+                let sections = matches!(section, Section::Hash | Section::SortedSet)
+                    .then(|| section.counter().1)
+                    .into_iter();
                 sections.chain([section]).map(|section| (ranks(old, section), ranks(new, section))).collect()
             }
             // A value that the deadline has not observed may have another type.
             Some(section) if passed.is_some() => {
-                vec![(0..0, ranks(new, section).start..ranks(new, Section::Set).end)]
+                vec![(0..0, ranks(new, section).start..ranks(new, Section::LAST_VALUE).end)]
             }
             Some(section) => vec![(0..0, ranks(new, section))],
         };
         let (section, is_stale) = (is.filter(|_| is_patch), was.is_some() && !is_patch);
-        Some(KeyCopy { item: item.clone(), parts, is_patch, is_stale, section, passed })
+        Some(KeyCopy {
+            item: item.clone(),
+            parts,
+            is_patch,
+            is_stale,
+            section,
+            passed,
+            splice: ListSplice::default(),
+        })
     }
 
     /// Sends at most one command's worth of fields. Returns whether the key is complete.
@@ -201,25 +224,24 @@ impl KeyCopy {
             }
             let (field, cell) = (entry.item.field(), Cell::new(key, section, entry.item.field()));
             let value = visible(new, cell, self.passed.as_ref());
-            if value == self.is_patch.then(|| visible(old, cell, None)).flatten() {
+            let before = self.is_patch.then(|| visible(old, cell, None)).flatten();
+            if value == before {
                 continue;
             }
             if self.section.replace(section).is_none() && section != Section::String {
                 out.delete(key);
             }
             bytes += key.len() + field.len() + value.as_deref().map_or(0, <[u8]>::len);
-            match (value, section) {
-                (None, _) => removed.push(Cow::from(field)),
-                (Some(value), Section::String) => added.push(value),
-                (Some(value), Section::Hash) => added.extend([field.into(), value]),
-                (Some(_), _) => added.push(field.into()),
+            match value {
+                _ if section == Section::List => {
+                    self.splice_element(new, cell, before.is_some(), value.as_deref(), out)
+                }
+                None => removed.push(Cow::from(field)),
+                Some(value) => push_element(cell, value, &mut added),
             }
         }
-        let names: [&[u8]; 2] = match self.section {
-            Some(Section::Hash) => [b"HSET", b"HDEL"],
-            Some(Section::Set) => [b"SADD", b"SREM"],
-            _ => [b"SET", b""],
-        };
+        out.splice(key, &mut self.splice);
+        let names = command_names(self.section.unwrap_or(Section::String));
         for (name, arguments) in names.into_iter().zip([added, removed]).filter(|(_, it)| !it.is_empty()) {
             out.command(name, key, &arguments);
         }
@@ -227,6 +249,26 @@ impl KeyCopy {
             self.finish(old, new, out);
         }
         self.parts.is_empty()
+    }
+
+    /// Elements are compared in order, so the target already has the new ones before this.
+    fn splice_element(
+        &mut self,
+        new: &Items,
+        cell: Cell<'_>,
+        existed: bool,
+        value: Option<&[u8]>,
+        out: &mut Output<'_>,
+    ) {
+        if self.is_patch {
+            let rank = new.ranking(cell.key, Section::List).rank(|entry| entry.item.field() < cell.field);
+            if rank != self.splice.rank + self.splice.elements.len() {
+                out.splice(cell.key, &mut self.splice);
+                self.splice.rank = rank;
+            }
+        }
+        self.splice.removed += usize::from(existed);
+        self.splice.elements.extend(value.map(<[u8]>::to_vec));
     }
 
     fn finish(&self, old: &Items, new: &Items, out: &mut Output<'_>) {

@@ -3,16 +3,22 @@
 use bytes::Bytes;
 use keypact_ordering::clock::{Dot, DotContext};
 
+use super::commands::{lists, pops, sorted_sets};
 use super::edit::SWEEP_ITEMS;
 use super::item::{Cell, Section};
 use super::{Delta, Store};
+use crate::commands::parse::{rank_range, zero_is_all};
 use crate::integer::integer;
-use crate::{Command, entry};
+use crate::{Command, Family, entry};
 
 /// Looking up, inserting or removing one item.
-const ITEM_NS: u64 = 1_500;
+pub(super) const ITEM_NS: u64 = 1_500;
 /// Visiting one key in order.
 const KEY_NS: u64 = 200;
+/// Merging the sketches of a HyperLogLog.
+const SKETCH_NS: u64 = 20_000;
+/// A search in a list is short if it ends within this many elements.
+const PROBED: usize = 32;
 /// An encoded item has at least about this many bytes.
 const ITEM_BYTES_MIN: u64 = 24;
 /// Keys with up to this many items count as trivial.
@@ -20,10 +26,17 @@ const FEW_ITEMS: usize = 16;
 /// A flush removes up to this many items one by one, and `DBSIZE` examines as many deadlines.
 const STEP_ITEMS: u64 = 4_096;
 
-/// Whether the command touches only the fields that it names. Every other command is charged for its keys' whole values.
+/// Whether the command touches only the fields that it names, or the elements that [`Store::elements`] counts.
+/// Every other command is charged for its keys' whole values.
 fn is_point(command: &Command) -> bool {
     match command.spec().name {
         "spop" | "srandmember" | "hrandfield" => command.argument(2).is_none(),
+        // Any other time deletes the key.
+        "expire" | "pexpire" => command.argument(2).and_then(integer).is_some_and(i64::is_positive),
+        "zunion" | "zinter" | "zdiff" | "zintercard" => false,
+        _ if matches!(command.spec().family(), Family::List | Family::SortedSet | Family::HyperLogLog) => {
+            true
+        }
         name => matches!(
             name,
             "get"
@@ -43,6 +56,7 @@ fn is_point(command: &Command) -> bool {
                 | "hmget"
                 | "hstrlen"
                 | "hincrby"
+                | "hincrbyfloat"
                 | "hdel"
                 | "hlen"
                 | "hexists"
@@ -80,19 +94,57 @@ impl Store {
             "flushdb" | "flushall" => items.min(STEP_ITEMS) * ITEM_NS,
             "dbsize" => due().min(STEP_ITEMS) * ITEM_NS,
             "randomkey" => due() * ITEM_NS,
-            "scan" | "hscan" | "sscan" => {
+            "scan" | "hscan" | "sscan" | "zscan" => {
                 let options = arguments.iter().zip(arguments.iter().skip(1));
                 let counts = options.filter(|(option, _)| option.eq_ignore_ascii_case(b"count"));
                 counts.map(|(_, count)| magnitude(count)).max().unwrap_or(0).min(items) * KEY_NS
             }
-            "srandmember" | "hrandfield" => command.argument(2).map_or(0, magnitude).saturating_mul(KEY_NS),
+            "srandmember" | "hrandfield" | "zrandmember" => {
+                command.argument(2).map_or(0, magnitude).saturating_mul(KEY_NS)
+            }
             "lcs" => command.keys().map(string_bytes).fold(4, u64::saturating_mul),
             "digest" | "getrange" | "substr" | "getbit" | "bitcount" | "bitpos" | "bitfield_ro" => {
                 command.keys().map(string_bytes).sum::<u64>()
             }
-            _ => 0,
+            "pfadd" | "pfcount" | "pfmerge" => command.keys().count() as u64 * SKETCH_NS,
+            _ => self.elements(command).map_or(0, |count| {
+                let copy_ns = self.items.payload_bytes() as u64 / items.max(1) / 2;
+                (count as u64).min(items)
+                    * (copy_ns + if command.spec().is_write() { 2 * ITEM_NS } else { KEY_NS })
+            }),
         };
         own_ns.saturating_add(further_ns).saturating_add(self.values_ns(command, now_ms))
+    }
+
+    /// How many elements of a list or sorted set the command visits; `None` if only those that it names.
+    fn elements(&self, command: &Command) -> Option<usize> {
+        let section = match command.spec().family() {
+            Family::List => Section::List,
+            Family::SortedSet => Section::SortedSet,
+            _ => return None,
+        };
+        let (key, number) = (command.argument(1)?, |at| integer(command.argument(at)?));
+        let ranking = || self.items.ranking(key, section);
+        let search = |wanted: &[u8], count: i64| {
+            let (list, matches) = (ranking(), zero_is_all(count.unsigned_abs() as usize));
+            let is_near = wanted.len() <= 16 << 10
+                && lists::occurrences(&list, wanted, count < 0, PROBED).count() >= matches;
+            if is_near { matches } else { list.len() }
+        };
+        Some(match command.spec().name {
+            "lpop" | "rpop" | "zpopmin" | "zpopmax" => number(2)?.try_into().ok()?,
+            "lmpop" | "blmpop" | "zmpop" | "bzmpop" => pops::parse_multi_pop(command, section).ok()?.count,
+            "lrange" => rank_range(number(2)?, number(3)?, ranking().len()).len(),
+            "ltrim" => ranking().len() - rank_range(number(2)?, number(3)?, ranking().len()).len(),
+            "linsert" => search(command.argument(3)?, 1),
+            "lrem" => search(command.argument(3)?, number(2)?),
+            "lpos" => ranking().len(),
+            name if name.starts_with("zremrange") => {
+                sorted_sets::parse_bounds(command).ok()?.ranks(&ranking()).len()
+            }
+            name if name.contains("range") => sorted_sets::parse_query(command).ok()?.ranks(&ranking()).len(),
+            _ => return None,
+        })
     }
 
     /// The time for the items of the command's keys that it does not name.
@@ -112,8 +164,9 @@ impl Store {
                 ..=FEW_ITEMS => return copy_ns,
                 _ if is_whole => len,
                 // A write deletes the hidden values of other types.
-                _ if items.kind(key) == Some(Section::Hash) => items.section_ranks(key, Section::Set).len(),
-                _ => 0,
+                _ => items.kind(key).map_or(0, |kind| {
+                    items.section_ranks(key, Section::LAST_VALUE).end - items.section_ranks(key, kind).end
+                }),
             };
             touched as u64 * (ITEM_NS + copy_ns)
         };

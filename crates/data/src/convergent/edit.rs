@@ -2,18 +2,24 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+use keypact_crdt::{Decimal, Position};
 use keypact_ordering::clock::{Dot, DotContext, HybridStamp, ReplicaId, Span};
 use keypact_resp::ErrorReply;
 
 use super::delta::item_len;
 use super::item::{Cell, Count, Deadline, Item, NEVER, Payload, Section};
-use super::items::Items;
+use super::items::{Entry, Items};
 use super::{Delta, Store};
+use crate::events::Class;
+use crate::{EventClasses, EvictionPolicy, KeyEvent};
 
 /// The largest delta that one command or transaction may ask for, in bytes.
 const DELTA_BYTES_MAX: usize = (16 << 20) + (4 << 10);
 /// Budgeted bytes for an item besides its key, field and value.
 pub(super) const ITEM_BYTES: usize = 64;
+/// Budgeted bytes by which a position is longer than its neighbours'.
+const POSITION_STEP_BYTES: usize = 16;
 /// Budgeted bytes for a removed dot.
 pub(super) const REMOVAL_BYTES: usize = 6;
 /// Items removed by one sweep, unless a single key has more.
@@ -22,6 +28,18 @@ pub(super) const SWEEP_ITEMS: usize = 2_048;
 const TOO_LARGE: ErrorReply =
     ErrorReply::fixed("ERR", "the change exceeds 16 MiB, the limit in a gossip keyspace; split the command");
 
+/// What a replica's node asks of its commands.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// Whether only the items of cluster version 2 may be written.
+    pub is_version_2: bool,
+    /// The keyspace events to record.
+    pub classes: EventClasses,
+    /// The policy for which accesses are recorded.
+    pub eviction: EvictionPolicy,
+}
+
 /// Who executes a command, and when.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin {
@@ -29,13 +47,21 @@ pub struct Origin {
     pub(super) stamp: HybridStamp,
     pub(super) now_ms: u64,
     pub(super) seed: u64,
+    pub(super) settings: Settings,
 }
 
 impl Origin {
     /// `stamp` orders concurrent writes, `now_ms` is the Unix time for expiry, and `seed` drives random choices.
     #[must_use]
     pub fn new(replica: ReplicaId, stamp: HybridStamp, now_ms: u64, seed: u64) -> Origin {
-        Origin { replica, stamp, now_ms, seed }
+        Origin { replica, stamp, now_ms, seed, settings: Settings::default() }
+    }
+
+    /// The same with other than the default settings.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with(self, settings: Settings) -> Origin {
+        Origin { settings, ..self }
     }
 }
 
@@ -85,7 +111,7 @@ impl<'a> Edit<'a> {
         if self.items().of_key(key, Section::Deadline).nth(1).is_none() {
             return REMOVAL_BYTES;
         }
-        let end = self.items().section_ranks(key, Section::Set).end;
+        let end = self.items().section_ranks(key, Section::LAST_VALUE).end;
         REMOVAL_BYTES * (end - self.items().section_ranks(key, Section::Deadline).start)
     }
 
@@ -119,7 +145,7 @@ impl<'a> Edit<'a> {
             if let Payload::Count(count) = &item.payload
                 && count.dot.replica != self.origin.replica
             {
-                self.reset(item.cell(), **count);
+                self.reset(item.cell(), Count::clone(count));
             }
         }
     }
@@ -146,7 +172,7 @@ impl<'a> Edit<'a> {
 
     /// Deletes a key's deadline and values from the given section on. Returns whether there was a value.
     pub(super) fn delete_from(&mut self, key: &[u8], from: Section) -> bool {
-        let items = self.items().of_key(key, from).take_while(|item| item.section <= Section::Set);
+        let items = self.items().of_key(key, from).take_while(|item| item.section <= Section::LAST_VALUE);
         let items: Vec<_> = items.cloned().collect();
         self.delete(&items);
         items.last().is_some_and(|item| item.section.is_value())
@@ -169,23 +195,111 @@ impl<'a> Edit<'a> {
 
     /// Writes a register or a set member. The caller deletes what it replaces.
     pub(super) fn put(&mut self, cell: Cell<'_>, value: &[u8]) {
-        let stamp = self.origin.stamp;
-        self.add(cell, value, |_| {
-            if cell.section == Section::Set { Payload::Member } else { Payload::Register(stamp) }
-        });
+        let is_unstamped = cell.section == Section::Set && self.origin.settings.is_version_2;
+        let payload = if is_unstamped { Payload::Member } else { Payload::Register(self.origin.stamp) };
+        self.add(cell, value, |_| payload);
     }
 
-    pub(super) fn increment(&mut self, cell: Cell<'_>, by: i64) {
-        let own = |item: &&Arc<Item>| item.dot.replica == self.origin.replica;
-        let previous =
-            self.items().of_cell(cell).filter(own).find_map(|item| Some((item.dot, *item.count()?)));
-        if let Some((dot, _)) = previous {
+    pub(super) fn assign_score(&mut self, cell: Cell<'_>, score: f64) {
+        self.delete_cell(cell);
+        // Adding zero turns -0 into 0.
+        self.put(cell, &(score + 0.0).to_be_bytes());
+    }
+
+    pub(super) fn replace_sketches(&mut self, key: &[u8], replaced: &[Arc<Item>], value: &[u8]) {
+        let stamp = self.origin.stamp;
+        self.delete(replaced);
+        self.add(Cell::string(key), value, |_| Payload::Sketch(stamp));
+    }
+
+    /// The positions on both sides of the place before a list's `rank`.
+    fn neighbours(&self, key: &[u8], rank: usize) -> [Option<&[u8]>; 2] {
+        let list = self.items().ranking(key, Section::List);
+        assert!(rank <= list.len(), "an insertion is inside the list or at its end");
+        [rank.checked_sub(1), Some(rank)].map(|rank| Some(list.get(rank?)?.item.field()))
+    }
+
+    /// The budgeted size of a new list element besides its value.
+    pub(super) fn insertion_bytes(&self, key: &[u8], rank: usize) -> usize {
+        let longest = self.neighbours(key, rank).into_iter().flatten().map(<[u8]>::len).max();
+        key.len() + longest.unwrap_or(0) + POSITION_STEP_BYTES + ITEM_BYTES
+    }
+
+    pub(super) fn insert_elements(&mut self, key: &[u8], rank: usize, elements: &[&[u8]]) {
+        let parse = |bytes| Position::from_bytes(bytes).expect("positions are checked when they are decoded");
+        let [mut left, mut right] = self.neighbours(key, rank).map(|bytes| bytes.map(parse));
+        // Growing away from the head continues one run, which keeps the positions short.
+        let (is_backward, mut elements) = (left.is_none() && right.is_some(), elements.iter());
+        while let Some(element) = if is_backward { elements.next_back() } else { elements.next() } {
+            let dot = Dot::new(self.origin.replica, self.store.version.max(self.origin.replica) + 1);
+            let position = Position::between(left.as_ref(), right.as_ref(), dot);
+            self.put(Cell::new(key, Section::List, position.as_bytes()), element);
+            *if is_backward { &mut right } else { &mut left } = Some(position);
+        }
+    }
+
+    /// Deletes the cells of a ranking's entries. Returns whether there were any.
+    pub(super) fn delete_elements(&mut self, elements: &[Entry]) -> bool {
+        let items: Vec<_> =
+            elements.iter().flat_map(|it| self.items().of_cell(it.item.cell())).cloned().collect();
+        self.delete(&items);
+        !items.is_empty()
+    }
+
+    /// Adds an integer, a float or both to this replica's count.
+    pub(super) fn increment(&mut self, cell: Cell<'_>, by: i64, float: Option<Decimal>) {
+        let Origin { replica, now_ms, settings, .. } = self.origin;
+        let (mut own, mut since_ms) = (None, if settings.is_version_2 { 0 } else { now_ms });
+        for item in self.items().of_cell(cell) {
+            since_ms = since_ms.min(item.written_ms());
+            own = own
+                .or_else(|| Some((item.dot, item.count().filter(|_| item.dot.replica == replica)?.clone())));
+        }
+        if let Some((dot, _)) = own {
             self.remove(dot);
         }
         self.add(cell, b"", |dot| {
-            let (run, total) = previous.map_or((dot.counter, 0), |(_, count)| (count.run, count.total));
-            Payload::Count(Box::new(Count { dot, run, total: total.wrapping_add(by.into()) }))
+            let first = Count { dot, run: dot.counter, total: 0, float_total: None, since_ms };
+            let mut count = own.map_or(first, |(_, count)| Count { dot, ..count });
+            count.total = count.total.wrapping_add(by.into());
+            if let Some(float) = float {
+                count.float_total =
+                    Some(Arc::new(float + count.float_total.as_deref().unwrap_or(&Decimal::default())));
+            }
+            Payload::Count(Box::new(count))
         });
+    }
+
+    pub(super) fn notify(&mut self, class: Class, name: &'static str, key: &[u8]) {
+        if self.origin.settings.notifies(class) {
+            self.store.events.push(KeyEvent { name, key: Bytes::copy_from_slice(key) });
+        }
+    }
+
+    /// [`Edit::update`] for a command. `change` returns whether Redis would publish `event`.
+    pub(super) fn change(
+        &mut self,
+        key: &[u8],
+        section: Section,
+        event: &'static str,
+        change: impl FnOnce(&mut Self) -> bool,
+    ) {
+        let is_new = self.origin.settings.notifies(Class::New) && self.items().kind(key).is_none();
+        let has_changed = self.update(key, section, change);
+        if is_new && has_changed {
+            self.notify(Class::New, "new", key);
+        }
+        self.conclude(key, section, event, has_changed);
+    }
+
+    /// Records a command's event, and `del` if it has removed the last element.
+    pub(super) fn conclude(&mut self, key: &[u8], section: Section, event: &'static str, has_changed: bool) {
+        if has_changed {
+            self.notify(section.class(), event, key);
+            if self.origin.settings.notifies(Class::Generic) && self.items().kind(key).is_none() {
+                self.notify(Class::Generic, "del", key);
+            }
+        }
     }
 
     /// Changes part of a key's value. Deletes hidden values of other types, and extends the key's deadline to the new writes.
@@ -196,9 +310,13 @@ impl<'a> Edit<'a> {
         change: impl FnOnce(&mut Self) -> R,
     ) -> R {
         let (expires_at, added) = (self.items().expires_at(key), self.added.len());
+        // A deadline that was concurrent with its key's deletion must not pass to a new key.
+        if expires_at.is_none() && self.items().deadline(key).is_some_and(|deadline| deadline.covers_key) {
+            self.replace_deadline(key, None);
+        }
         let result = change(self);
-        if section != Section::Set {
-            self.delete_from(key, if section == Section::String { Section::Hash } else { Section::Set });
+        if let Some(hidden) = section.first_hidden() {
+            self.delete_from(key, hidden);
         }
         let wrote = self.added[added..].iter().any(|item| item.section.is_value());
         if !wrote && self.items().kind(key).is_none() {
@@ -209,10 +327,11 @@ impl<'a> Edit<'a> {
         result
     }
 
-    /// Schedules the removal of everything now under the key. `NEVER` cancels it.
+    /// Schedules the removal of the key. `NEVER` cancels it.
     pub(super) fn set_deadline(&mut self, key: &[u8], at_ms: u64) {
         let mut deadline = Deadline { at_ms, ..Deadline::default() };
         if at_ms != NEVER {
+            deadline.covers_key = !self.origin.settings.is_version_2;
             for span in self.store.version.spans() {
                 deadline.observed.observe(Dot::new(span.replica, span.last));
             }
@@ -229,14 +348,14 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// Removes what a passed deadline observed.
+    /// Removes what a passed deadline covers.
     pub(super) fn expire(&mut self, key: &[u8], deadline: &Deadline) {
-        let observed = self.items().values(key).filter(|item| deadline.observed.contains(item.dot));
+        let observed = self.items().values(key).filter(|item| deadline.covers(item));
         self.delete(&observed.cloned().collect::<Vec<_>>());
         let survivors = self.items().counts(Cell::string(key));
         for count in &deadline.counts {
             if survivors.iter().any(|survivor| survivor.same_run(count)) {
-                self.reset(Cell::string(key), *count);
+                self.reset(Cell::string(key), count.clone());
             }
         }
         self.replace_deadline(key, None);

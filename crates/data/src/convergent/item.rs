@@ -1,11 +1,12 @@
-//! Items, the immutable writes that make up a key, and how concurrent ones combine into a value.
+//! Items, the immutable writes that make up a key.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
+use keypact_crdt::Decimal;
 use keypact_ordering::clock::{Dot, HybridStamp, VectorClock};
 
-use crate::integer::integer;
+use super::eviction::Access;
+use crate::events::Class;
 
 /// The part of a key that an item belongs to. Of concurrently written types, the first in this order is visible.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -14,29 +15,54 @@ pub(super) enum Section {
     String,
     Hash,
     Set,
+    SortedSet,
+    List,
     StringResets,
+    ScoreResets,
     HashResets,
 }
 
 impl Section {
-    pub(super) const ALL: [Section; 6] = [
+    pub(super) const LAST_VALUE: Section = Section::List;
+
+    /// By their number in the encoding.
+    pub(super) const ALL: [Section; 9] = [
         Section::Deadline,
         Section::String,
         Section::Hash,
         Section::Set,
         Section::StringResets,
         Section::HashResets,
+        Section::SortedSet,
+        Section::ScoreResets,
+        Section::List,
     ];
 
     /// Whether an item here makes its key exist.
     pub(super) fn is_value(self) -> bool {
-        matches!(self, Section::String | Section::Hash | Section::Set)
+        (Section::String..=Section::LAST_VALUE).contains(&self)
+    }
+
+    /// The first of the types that this one hides.
+    pub(super) fn first_hidden(self) -> Option<Section> {
+        Section::ALL.into_iter().filter(|other| other.is_value() && *other > self).min()
+    }
+
+    pub(super) fn class(self) -> Class {
+        match self {
+            Section::Hash => Class::Hash,
+            Section::Set => Class::Set,
+            Section::SortedSet => Class::SortedSet,
+            Section::List => Class::List,
+            _ => Class::String,
+        }
     }
 
     /// The sections of a counter's counts and of its resets, given either.
     pub(super) fn counter(self) -> (Section, Section) {
         match self {
             Section::Hash | Section::HashResets => (Section::Hash, Section::HashResets),
+            Section::SortedSet | Section::ScoreResets => (Section::SortedSet, Section::ScoreResets),
             _ => (Section::String, Section::StringResets),
         }
     }
@@ -46,19 +72,25 @@ impl Section {
             Section::String => "string",
             Section::Hash => "hash",
             Section::Set => "set",
+            Section::SortedSet => "zset",
+            Section::List => "list",
             _ => "none",
         }
     }
 }
 
 /// The running total of one replica's increments, as of one of them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Count {
     /// The latest increment included.
     pub(super) dot: Dot,
     /// The counter of the first increment included. A replica starts a new run once it has seen its count removed.
     pub(super) run: u64,
     pub(super) total: i128,
+    /// The total of its float increments, if it has had any.
+    pub(super) float_total: Option<Arc<Decimal>>,
+    /// When the oldest item that the run adds to was written, or else when it began. 0 if that is unknown.
+    pub(super) since_ms: u64,
 }
 
 impl Count {
@@ -70,27 +102,39 @@ impl Count {
 /// The deadline written by `PERSIST`. It wins against concurrent deadlines.
 pub(super) const NEVER: u64 = u64::MAX;
 
-/// A scheduled removal of the writes that its author had observed.
+/// A scheduled removal of a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Deadline {
     pub(super) at_ms: u64,
     pub(super) observed: VectorClock,
     /// The observed counts of a string counter. They become resets if their runs continue concurrently.
     pub(super) counts: Vec<Count>,
+    /// Whether it also removes what was written concurrently before `at_ms`. Those of cluster version 2 do not.
+    pub(super) covers_key: bool,
+}
+
+impl Deadline {
+    /// A later write belongs to a new key of that name. Otherwise a replica that returns after weeks would delete it.
+    pub(super) fn covers(&self, item: &Item) -> bool {
+        (self.covers_key && item.written_ms() <= self.at_ms) || self.observed.contains(item.dot)
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Payload {
-    /// A string or the value of a hash field.
+    /// A string, the value of a hash field, a score, a list element, or a set member with an empty value.
     Register(HybridStamp),
+    /// A set member of cluster version 2.
     Member,
+    /// Some registers of a HyperLogLog, in its string format.
+    Sketch(HybridStamp),
     Count(Box<Count>),
     /// A removed count of another replica. If that replica continues the run concurrently, this much is subtracted.
     Reset(Box<Count>),
     Deadline(Box<Deadline>),
 }
 
-/// The address of a string, hash field or set member. A string's field is empty.
+/// The address of a string, hash field or member. A string's field is empty, and a list element's is its position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Cell<'a> {
     pub(super) key: &'a [u8],
@@ -122,6 +166,7 @@ pub(super) struct Item {
     pub(super) bytes: Box<[u8]>,
     key_end: u32,
     field_end: u32,
+    pub(super) access: Access,
 }
 
 impl Item {
@@ -135,6 +180,7 @@ impl Item {
             bytes,
             key_end: cell.key.len() as u32,
             field_end,
+            access: Access::default(),
         })
     }
 
@@ -161,6 +207,15 @@ impl Item {
         }
     }
 
+    /// 0 if it is unknown. A count is as old as the value that it adds to, so that the two expire together.
+    pub(super) fn written_ms(&self) -> u64 {
+        match &self.payload {
+            Payload::Register(stamp) | Payload::Sketch(stamp) => stamp.wall_ms,
+            Payload::Count(count) => count.since_ms,
+            _ => 0,
+        }
+    }
+
     /// The count of a count or a reset.
     pub(super) fn count(&self) -> Option<&Count> {
         match &self.payload {
@@ -180,33 +235,8 @@ impl Item {
 /// Keeps the latest count of each run. An older one is present while the increment that replaced it is in transit.
 pub(super) fn keep_latest(counts: &mut Vec<Count>, count: &Count) {
     match counts.iter_mut().find(|kept| kept.same_run(count)) {
-        Some(kept) if kept.dot < count.dot => *kept = *count,
+        Some(kept) if kept.dot < count.dot => kept.clone_from(count),
         Some(_) => {}
-        None => counts.push(*count),
+        None => counts.push(count.clone()),
     }
-}
-
-/// The value of a cell: the register with the latest stamp, plus all counts unless that register is not an integer.
-pub(super) fn resolve<'a>(
-    items: impl Iterator<Item = &'a Arc<Item>>,
-    resets: impl FnOnce() -> Vec<Count>,
-) -> Option<Cow<'a, [u8]>> {
-    let (mut winner, mut counts) = (None, Vec::new());
-    for item in items {
-        match &item.payload {
-            Payload::Register(stamp) => winner = winner.max(Some((*stamp, item.dot, item.value()))),
-            Payload::Count(count) => keep_latest(&mut counts, count),
-            _ => {}
-        }
-    }
-    let text = winner.map(|(.., text)| text);
-    let base = if counts.is_empty() { None } else { text.map_or(Some(0), integer) };
-    let Some(base) = base else { return text.map(Cow::Borrowed) };
-    let resets = resets();
-    let remaining = counts.iter().map(|count| match resets.iter().find(|reset| reset.same_run(count)) {
-        Some(reset) if reset.dot >= count.dot => 0,
-        Some(reset) => count.total.wrapping_sub(reset.total),
-        None => count.total,
-    });
-    Some(Cow::Owned(remaining.fold(i128::from(base), i128::wrapping_add).to_string().into_bytes()))
 }

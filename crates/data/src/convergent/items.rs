@@ -10,7 +10,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::delta::header;
 use super::index::Index;
-use super::item::{Cell, Count, Deadline, Item, NEVER, Section, keep_latest, resolve};
+use super::item::{Cell, Count, Deadline, Item, NEVER, Section, keep_latest};
+use super::value::Parts;
 use crate::key_log::{ChangedKeys, Extent};
 
 /// An item with the leading part of its sort key, so that most comparisons do not follow the pointer.
@@ -21,13 +22,13 @@ pub(super) struct Entry {
 }
 
 /// Approximate bytes per item besides its key, field and value: the allocation and its index entries.
-const ITEM_OVERHEAD: usize = size_of::<Item>() + 16 + 3 * size_of::<Entry>();
+pub(super) const ITEM_OVERHEAD: usize = size_of::<Item>() + 16 + 3 * size_of::<Entry>();
 
-/// All fields but the last two are functions of the seed and the set of live items.
+/// All fields but the last three are functions of the seed and the set of live items.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Items {
     seed: u64,
-    /// By key hash, key, section, field hash, field and dot. `order` holds both hashes.
+    /// By key hash, key, section, field hash, field and dot. `order` holds both hashes. Positions are not hashed.
     by_key: Index<Entry>,
     /// The entries of `by_key` that are not the first of their cell. Subtracting them gives the size of a collection.
     duplicates: Index<Entry>,
@@ -37,6 +38,8 @@ pub(super) struct Items {
     deadlines: Index<Entry>,
     /// Resets whose run has no live count, by the run's replica and their own dot.
     unused_resets: Index<Entry>,
+    /// One entry for each element of a list or sorted set. Sorted like `by_key`, with the score in place of the field hash.
+    pub(super) ranked: Index<Entry>,
     resets: usize,
     keys: usize,
     bytes: usize,
@@ -44,17 +47,19 @@ pub(super) struct Items {
     /// The total size of the items removed so far.
     pub(super) removed_bytes: u64,
     pub(super) changed_keys: ChangedKeys,
+    /// The lists and sorted sets that may have gained elements.
+    pub(super) ready_keys: ChangedKeys,
 }
 
 fn dot_order(dot: Dot) -> (u64, u64) {
     (dot.replica.0, dot.counter)
 }
 
-fn compare_section(entry: &Entry, hash: u64, key: &[u8], section: Section) -> Ordering {
+pub(super) fn compare_section(entry: &Entry, hash: u64, key: &[u8], section: Section) -> Ordering {
     entry.order.0.cmp(&hash).then_with(|| (entry.item.key(), entry.item.section).cmp(&(key, section)))
 }
 
-fn compare_cell(entry: &Entry, order: (u64, u64), cell: Cell<'_>) -> Ordering {
+pub(super) fn compare_cell(entry: &Entry, order: (u64, u64), cell: Cell<'_>) -> Ordering {
     compare_section(entry, order.0, cell.key, cell.section)
         .then_with(|| (entry.order.1, entry.item.field()).cmp(&(order.1, cell.field)))
 }
@@ -64,7 +69,7 @@ fn key_rank(index: &Index<Entry>, order: (u64, u64), item: &Item) -> usize {
     index.rank(|entry| compare_cell(entry, order, cell).then_with(|| entry.item.dot.cmp(&item.dot)).is_lt())
 }
 
-fn section_ranks(index: &Index<Entry>, hash: u64, key: &[u8], section: Section) -> Range<usize> {
+pub(super) fn section_ranks(index: &Index<Entry>, hash: u64, key: &[u8], section: Section) -> Range<usize> {
     index.rank(|entry| compare_section(entry, hash, key, section).is_lt())
         ..index.rank(|entry| compare_section(entry, hash, key, section).is_le())
 }
@@ -93,8 +98,8 @@ impl Items {
         Items { removed_bytes: self.removed_bytes + self.bytes as u64, changed_keys, ..Items::new(self.seed) }
     }
 
-    pub(super) fn into_indexes(self) -> [Index<Entry>; 5] {
-        [self.by_key, self.duplicates, self.by_dot, self.deadlines, self.unused_resets]
+    pub(super) fn into_indexes(self) -> [Index<Entry>; 6] {
+        [self.by_key, self.duplicates, self.by_dot, self.deadlines, self.unused_resets, self.ranked]
     }
 
     pub(super) fn by_key(&self) -> &Index<Entry> {
@@ -137,12 +142,12 @@ impl Items {
     }
 
     /// Also the scan cursor of a key or field.
-    fn hash(&self, bytes: &[u8]) -> u64 {
+    pub(super) fn hash(&self, bytes: &[u8]) -> u64 {
         if bytes.is_empty() { 0 } else { xxh3_64_with_seed(bytes, self.seed) >> (64 - crate::CURSOR_BITS) }
     }
 
     fn order(&self, cell: Cell<'_>) -> (u64, u64) {
-        (self.hash(cell.key), self.hash(cell.field))
+        (self.hash(cell.key), if cell.section == Section::List { 0 } else { self.hash(cell.field) })
     }
 
     /// The ranks in `by_dot` of the items in a span.
@@ -228,15 +233,23 @@ impl Items {
     /// The visible type of a key, given that its deadline may have passed.
     pub(super) fn kind_at(&self, key: &[u8], now_ms: u64) -> Option<Section> {
         let Some(deadline) = self.passed_deadline(key, now_ms) else { return self.kind(key) };
-        self.values(key).find(|item| !deadline.observed.contains(item.dot)).map(|item| item.section)
+        self.values(key).find(|item| !deadline.covers(item)).map(|item| item.section)
     }
 
     pub(super) fn contains(&self, cell: Cell<'_>) -> bool {
         self.of_cell(cell).next().is_some()
     }
 
+    /// The value of a cell as a client reads it.
     pub(super) fn value(&self, cell: Cell<'_>) -> Option<Cow<'_, [u8]>> {
-        resolve(self.of_cell(cell), || if self.resets == 0 { Vec::new() } else { self.counts(cell.resets()) })
+        self.parts(cell).shown(cell.section)
+    }
+
+    pub(super) fn parts(&self, cell: Cell<'_>) -> Parts<'_> {
+        Parts::of(
+            self.of_cell(cell),
+            || if self.resets == 0 { Vec::new() } else { self.counts(cell.resets()) },
+        )
     }
 
     /// The latest count of each run in a cell.
@@ -256,8 +269,12 @@ impl Items {
         for deadline in deadlines {
             merged.at_ms = merged.at_ms.max(deadline.at_ms);
             merged.observed.merge(&deadline.observed);
+            merged.covers_key |= deadline.covers_key;
             deadline.counts.iter().for_each(|count| keep_latest(&mut merged.counts, count));
         }
+        // `SET` removes a deadline, and like `PERSIST` wins against a concurrent one.
+        merged.covers_key = merged.covers_key
+            && self.winning_string(key).is_none_or(|item| merged.observed.contains(item.dot));
         (merged.at_ms != NEVER).then_some(merged)
     }
 
@@ -280,18 +297,15 @@ impl Items {
         self.deadline(key).filter(|deadline| deadline.at_ms < now_ms)
     }
 
+    fn winning_string(&self, key: &[u8]) -> Option<&Arc<Item>> {
+        self.of_cell(Cell::string(key)).filter(|item| item.stamp().is_some()).max_by_key(|item| item.stamp())
+    }
+
     /// When the visible value, or a part of it, expires.
     pub(super) fn expires_at(&self, key: &[u8]) -> Option<u64> {
         let deadline = self.deadline(key)?;
-        let observed = |item: &Arc<Item>| deadline.observed.contains(item.dot);
-        let applies = match self
-            .of_cell(Cell::string(key))
-            .filter(|item| item.stamp().is_some())
-            .max_by_key(|item| item.stamp())
-        {
-            Some(winner) => observed(winner),
-            None => self.values(key).any(observed),
-        };
+        let is_covered = |item: &Arc<Item>| deadline.covers(item);
+        let applies = self.winning_string(key).map_or_else(|| self.values(key).any(is_covered), is_covered);
         let continues = |count: &Count| deadline.counts.iter().any(|seen| seen.same_run(count));
         (applies || self.counts(Cell::string(key)).iter().any(continues)).then_some(deadline.at_ms)
     }
@@ -306,6 +320,7 @@ impl Items {
     }
 
     pub(super) fn insert(&mut self, item: &Arc<Item>) {
+        self.set_ranked(item.cell(), false);
         let order = dot_order(item.dot);
         self.by_dot
             .insert(self.by_dot.rank(|entry| entry.order < order), Entry { order, item: item.clone() });
@@ -318,7 +333,7 @@ impl Items {
         }
         self.keys += usize::from(is_only_value);
         self.bytes += ITEM_OVERHEAD + item.bytes.len();
-        self.resets += usize::from(item.section > Section::Set);
+        self.resets += usize::from(item.section > Section::LAST_VALUE);
         self.update_secondary(item, true);
     }
 
@@ -330,6 +345,7 @@ impl Items {
     /// Removes the item at a rank of `by_dot`.
     pub(super) fn remove_at(&mut self, rank: usize) -> Arc<Item> {
         let item = self.by_dot.remove(rank).item;
+        self.set_ranked(item.cell(), false);
         let rank = key_rank(&self.by_key, self.order(item.cell()), &item);
         let entry = self.by_key.remove(rank);
         assert!(entry.item.dot == item.dot, "both indexes hold the same items");
@@ -340,7 +356,7 @@ impl Items {
         self.keys -= usize::from(was_only_value);
         self.bytes -= ITEM_OVERHEAD + item.bytes.len();
         self.removed_bytes += (ITEM_OVERHEAD + item.bytes.len()) as u64;
-        self.resets -= usize::from(item.section > Section::Set);
+        self.resets -= usize::from(item.section > Section::LAST_VALUE);
         self.update_secondary(&item, false);
         item
     }
@@ -364,6 +380,7 @@ impl Items {
     }
 
     fn update_secondary(&mut self, item: &Arc<Item>, live: bool) {
+        self.set_ranked(item.cell(), true);
         self.changed_keys.record(item.key());
         let mut seed = 0_u64;
         header(item, &mut |number| {

@@ -5,8 +5,9 @@
 //!
 //! | item | written by | concurrent items |
 //! |---|---|---|
-//! | register | `SET`, `HSET` | the latest hybrid stamp wins |
-//! | count | `INCRBY`, `HINCRBY` | are added to each other and to an integer register |
+//! | register | `SET`, `HSET`, `ZADD`, `RPUSH` | the latest hybrid stamp wins |
+//! | count | `INCRBY`, `HINCRBY`, their float forms, `ZINCRBY` | are added to each other and to a numeric register |
+//! | sketch | `PFADD` | their union counts |
 //! | member | `SADD` | any of them keeps the member |
 //! | deadline | `EXPIRE`, `PERSIST` | the latest time wins |
 //! | reset | deleting another replica's count | is subtracted if that count continues |
@@ -20,20 +21,28 @@ mod copy;
 mod cost;
 mod delta;
 mod edit;
+mod eviction;
 mod export;
 mod import;
 mod index;
 mod item;
 mod items;
+mod observers;
+mod ranking;
 #[doc(hidden)]
 pub mod relocation;
 mod store;
 #[cfg(test)]
 mod tests;
+mod value;
 
 pub use checkpoint::{CheckpointLoader, CheckpointWriter};
 pub use commands::{KeyListing, support};
 pub use delta::Delta;
 pub use edit::Origin;
+#[doc(hidden)]
+pub use edit::Settings;
+#[doc(hidden)]
+pub use eviction::Victims;
 pub use export::Export;
 pub use store::Store;

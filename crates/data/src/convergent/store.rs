@@ -26,12 +26,20 @@ pub struct Store {
     /// Dots whose removal arrived before they did. Sorted, disjoint, and outside `version`.
     removed_early: Index<Span>,
     discarded: Vec<Index<Entry>>,
+    /// Keyspace events that are not published yet. A clone starts without them, and gets them if it replaces this store.
+    pub(super) events: Vec<crate::KeyEvent>,
 }
 
 impl Clone for Store {
     fn clone(&self) -> Store {
         let (items, version) = (self.items.clone(), self.version.clone());
-        Store { items, version, removed_early: self.removed_early.clone(), discarded: Vec::new() }
+        Store {
+            items,
+            version,
+            removed_early: self.removed_early.clone(),
+            discarded: Vec::new(),
+            events: Vec::new(),
+        }
     }
 }
 
@@ -270,6 +278,7 @@ impl Store {
     pub fn discard(&mut self, other: Store) {
         self.discarded.extend(other.items.into_indexes());
         self.discarded.extend(other.discarded);
+        self.events.splice(..0, other.events);
     }
 
     /// Whether [`Store::reclaim`] has work.

@@ -1,5 +1,6 @@
 //! Conflict rules as tables, and convergence under random delivery.
 
+mod alone;
 mod relocation;
 
 use std::collections::BTreeSet;
@@ -12,7 +13,7 @@ use proptest::prelude::*;
 
 use super::index::Index;
 use super::item::Section;
-use super::{CheckpointLoader, CheckpointWriter, Delta, Origin, Store};
+use super::{CheckpointLoader, CheckpointWriter, Delta, Origin, Settings, Store};
 use crate::Command;
 
 const HASH_KEY: [u8; 16] = [7; 16];
@@ -21,6 +22,7 @@ struct Replicas {
     stores: [Store; 3],
     deltas: Vec<Delta>,
     now_ms: u64,
+    settings: Settings,
 }
 
 fn show(value: &Value) -> String {
@@ -39,6 +41,22 @@ fn show(value: &Value) -> String {
         Value::Bulk(bytes) => String::from_utf8_lossy(bytes).into(),
         other => format!("{other:?}"),
     }
+}
+
+/// Keeps the order of lists and sorted sets.
+fn show_reply(line: &str, value: &Value) -> String {
+    match value {
+        Value::Array(values) if line.starts_with(['l', 'z']) => {
+            values.iter().map(show).collect::<Vec<_>>().join(",")
+        }
+        other => show(other),
+    }
+}
+
+fn parse(line: &str) -> Command {
+    let mut command = Command::from_parts(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()).unwrap();
+    command.revise();
+    command
 }
 
 fn round_trip(delta: &Delta) -> Delta {
@@ -67,21 +85,23 @@ impl Replicas {
             stores: std::array::from_fn(|_| Store::new(HASH_KEY)),
             deltas: Vec::new(),
             now_ms: 1_000_000,
+            settings: Settings::default(),
         }
     }
 
     fn origin(&self, at: usize) -> Origin {
         let stamp = HybridStamp { wall_ms: self.now_ms, count: self.deltas.len() as u32 };
         Origin::new(ReplicaId(at as u64 + 1), stamp, self.now_ms, self.deltas.len() as u64)
+            .with(self.settings)
     }
 
     fn run(&mut self, at: usize, line: &str) -> String {
-        let command = Command::from_parts(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()).unwrap();
+        let command = parse(line);
         let origin = self.origin(at);
         let (reply, delta) = self.stores[at].execute(&command, origin);
         assert!(command.spec().is_write() || delta.is_empty());
         self.deltas.push(round_trip(&delta));
-        show(&reply)
+        show_reply(line, &reply)
     }
 
     fn sweep(&mut self, at: usize) {
@@ -141,19 +161,46 @@ const CONFLICTS: &[(&str, &str, &str)] = &[
     ("a set k v ex 5; sync; wait", "dbsize", "0"),
     ("a set k old ex 5; b set k new", "ttl k", "-1"),
     ("a set k old ex 5; b set k new; sync; wait", "get k", "new"),
-    ("a sadd k x; sync; a expire k 5; b sadd k y; wait", "smembers k", "y"),
     ("a sadd k x; a expire k 5; sync; b sadd k y; wait", "exists k", "0"),
-    ("a incrby k 5; sync; b expire k 5; a incr k; wait", "get k", "1"),
     ("a set k v; sync; a expire k 50; b expire k 5; wait", "ttl k", "40"),
     ("a set k v ex 5; sync; a expire k 50; wait; b get k", "get k", "v"),
     ("a set k 1 ex 5; sync; a persist k; b incr k; wait", "get k", "2"),
+    ("a sadd k x; sync; a expire k 5; b sadd k y; wait", "exists k", "0"),
+    ("a hset k f 1; a expire k 5; b hset k g 1; b hincrby k f 1; wait", "exists k", "0"),
+    ("a sadd k x; a expire k 5; wait; b sadd k y", "smembers k", "y"),
+    ("a incr k; sync; a expire k 5; b incr k; wait; b incr k", "exists k", "0"),
+    ("a incr k; a expire k 5; wait; b incrby k 7", "get k", "7"),
+    ("a set k 1 ex 5; b set k 10; b incr k; wait", "get k", "11"),
+    ("a set k v; sync; a expire k 5; b del k; sync; b sadd k x", "ttl k", "-1"),
+    ("a rpush k x; a expire k 5; b rpush k y; wait; b rpush k z", "lrange k 0 -1", "z"),
+    ("b zadd k 2 m; a zadd k 1 m 3 n", "zrange k 0 -1 withscores", "m,1,n,3"),
+    ("a zadd k 1 m 3 n; sync; a zincrby k 1.5 m; b zincrby k 1 m", "zrange k 0 -1 withscores", "n,3,m,3.5"),
+    ("a zincrby k 4 m; sync; b zrem k m; a zincrby k 2 m", "zrange k 0 -1 withscores", "m,2"),
+    ("a zadd k 1 m 2 n; sync; a del k; b zadd k 1 m", "zrange k 0 -1", "m"),
+    ("a zadd k inf m; b zincrby k -1 m", "zscore k m", "inf"),
+    ("a rpush k x; sync; a rpush k 1; b rpush k 3; a rpush k 2; b rpush k 4", "lrange k 0 -1", "x,1,2,3,4"),
+    ("a rpush k x y; sync; a lpop k; b lpop k", "lrange k 0 -1", "y"),
+    ("a rpush k x y; sync; a del k; b linsert k after x z", "lrange k 0 -1", "z"),
+    ("a rpush k x y; sync; b lset k 0 1; a lset k 0 2", "lrange k 0 -1", "2,y"),
+    ("a rpush k x; b zadd k 1 m; sync; a zpopmin k", "exists k", "0"),
+    ("a set k 1; sync; a incrbyfloat k 0.1; b incr k; b incrbyfloat k 0.2", "get k", "2.3"),
+    ("a hincrbyfloat k f 1e15; sync; b hdel k f; a hincrbyfloat k f 0.5", "hget k f", "0.5"),
+    ("a pfadd k x y; b pfadd k y z", "pfcount k", "3"),
+    ("a pfadd k x; b set k text", "get k", "text"),
+];
+
+/// The deadlines of cluster version 2 keep their meaning after an upgrade.
+const VERSION_2_CONFLICTS: &[(&str, &str, &str)] = &[
+    ("a sadd k x; sync; a expire k 5; b sadd k y; wait", "smembers k", "y"),
+    ("a incrby k 5; sync; b expire k 5; a incr k; wait", "get k", "1"),
     ("a set k v; sync; a expire k 5; b del k; b sadd k x", "ttl k", "-1"),
 ];
 
 #[test]
 fn conflicts_resolve_as_documented() {
-    for (steps, read, expected) in CONFLICTS {
+    for conflict @ (steps, read, expected) in CONFLICTS.iter().chain(VERSION_2_CONFLICTS) {
         let mut replicas = Replicas::new();
+        replicas.settings.is_version_2 = VERSION_2_CONFLICTS.contains(conflict);
         for step in steps.split("; ") {
             match step.split_once(' ') {
                 Some((at, line)) => drop(replicas.run(usize::from(at == "b"), line)),
@@ -161,6 +208,7 @@ fn conflicts_resolve_as_documented() {
                 None => replicas.now_ms += 10_000,
             }
         }
+        replicas.settings.is_version_2 = false;
         for converge in [Replicas::sync, Replicas::settle] {
             converge(&mut replicas);
             (0..3).for_each(|at| assert_eq!(replicas.run(at, read), *expected, "{steps}"));
@@ -201,6 +249,20 @@ const WRITES: &[&str] = &[
     "hincrby K a 2",
     "hdel K a",
     "mset K 1 k0 2",
+    "rpush K a b c",
+    "lpush K d a",
+    "linsert K after a e",
+    "lset K 1 f",
+    "lpop K",
+    "lrem K -1 a",
+    "zadd K 1 a 2.5 b 0 c",
+    "zincrby K 0.1 a",
+    "zincrby K -3 b",
+    "zpopmin K",
+    "zrem K a",
+    "incrbyfloat K 0.25",
+    "hincrbyfloat K a 1.5",
+    "pfadd K a b",
 ];
 
 fn assert_sizes(store: &Store) {
@@ -208,10 +270,16 @@ fn assert_sizes(store: &Store) {
         || store.items.by_dot().iter_from(0).map(|entry| &entry.item).filter(|item| item.section.is_value());
     let keys: BTreeSet<_> = items().map(|item| item.key()).collect();
     assert_eq!(store.key_count(), keys.len());
-    for (key, section) in keys.into_iter().flat_map(|key| [(key, Section::Set), (key, Section::Hash)]) {
+    for (key, section) in keys
+        .into_iter()
+        .flat_map(|key| [Section::Set, Section::Hash, Section::SortedSet, Section::List].map(|it| (key, it)))
+    {
         let fields =
             items().filter(|item| item.key() == key && item.section == section).map(|item| item.field());
         assert_eq!(store.items.section_len(key, section), fields.collect::<BTreeSet<_>>().len());
+        if section > Section::Set {
+            assert_eq!(store.items.ranking(key, section).len(), store.items.section_len(key, section));
+        }
     }
 }
 
@@ -243,6 +311,12 @@ proptest! {
         for store in &replicas.stores {
             prop_assert!(store.items.by_dot().iter_from(0).map(|entry| &entry.item).eq(&all.items));
             prop_assert!(store == &replicas.stores[0] && store.state_hash() == replicas.stores[0].state_hash());
+        }
+        for read in ["get K", "hgetall K", "lrange K 0 -1", "zrange K 0 -1 withscores", "pttl K"] {
+            for key in ["k0", "k1", "k2"] {
+                let [a, b, c] = [0, 1, 2].map(|at| replicas.run(at, &read.replace('K', key)));
+                prop_assert!(a == b && b == c, "{read}: {a}, {b}, {c}");
+            }
         }
         replicas.run(0, "del k0 k1 k2");
         replicas.settle();

@@ -2,14 +2,14 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::stream::{DELETE, Record, TOKEN};
+use super::stream::{DELETE, ListSplice, Record, TOKEN};
 use super::{CopyError, Format, suitability};
 use crate::Command;
 use crate::backup::put_command;
 use crate::once::table::Record as Token;
 use crate::snapshot::records::{PACKED, STRING};
 use crate::store::slot::Slot;
-use crate::types::{Item, Kind};
+use crate::types::{Item, Kind, sorted_set};
 
 /// The time that a key takes besides its bytes, as bytes.
 pub(super) const KEY_WORK: usize = 100;
@@ -117,10 +117,27 @@ impl<'a> Output<'a> {
         self.flush(parts[1]);
     }
 
-    /// Adds fields to a hash or members to a set, if there are any.
+    /// Adds fields to a hash, members to a set, or members with their encoded scores to a sorted set, if there are any.
     pub(super) fn add_fields(&mut self, slot: &Slot, fields: &[Item<'_>]) {
-        let (name, width): (&[u8], _) = if slot.kind() == Kind::Hash { (b"HSET", 2) } else { (b"SADD", 1) };
-        let arguments = fields.iter().flat_map(|(field, value)| [*field, *value].into_iter().take(width));
+        let scores: Vec<String>;
+        let (name, arguments): (&[u8], Vec<&[u8]>) = match slot.kind() {
+            Kind::Hash => (b"HSET", fields.iter().flat_map(|(field, value)| [*field, *value]).collect()),
+            Kind::SortedSet => {
+                scores = fields
+                    .iter()
+                    .map(|(_, score)| crate::float::format_shortest(sorted_set::decode(score)))
+                    .collect();
+                (
+                    b"ZADD",
+                    fields
+                        .iter()
+                        .zip(&scores)
+                        .flat_map(|((member, _), score)| [score.as_bytes(), member])
+                        .collect(),
+                )
+            }
+            _ => (b"SADD", fields.iter().map(|(member, _)| *member).collect()),
+        };
         if !fields.is_empty() {
             self.command(&[name, slot.key()].into_iter().chain(arguments).collect::<Vec<_>>());
         }
@@ -146,10 +163,20 @@ impl<'a> Output<'a> {
             suitability::require(slot)?;
             if kind == Kind::String {
                 self.command(&[b"SET", key, value]);
+            } else if kind == Kind::List {
+                self.delete(key);
+                let elements = slot.collection().iter().map(|(element, _)| element.to_vec()).collect();
+                ListSplice { rank: 0, removed: 0, elements }.encode(key, &mut self.buffer);
+                self.flush(key);
             } else {
                 self.delete(key);
                 let collection = slot.collection();
-                let fields: Vec<Item<'_>> = collection.iter().collect();
+                let fields: Vec<Item<'_>> = match kind {
+                    Kind::SortedSet => {
+                        collection.iter().map(|(scored, _)| (&scored[8..], &scored[..8])).collect()
+                    }
+                    _ => collection.iter().collect(),
+                };
                 let per_command = (suitability::COMMAND_BYTES / (key.len() + 1)).max(1);
                 fields.chunks(per_command).for_each(|fields| self.add_fields(slot, fields));
             }

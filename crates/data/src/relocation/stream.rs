@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! tag          value                            number    effect
-//! 0x42         an encoded command               0         as in a backup: SET, HSET, SADD, PEXPIREAT; also HDEL, SREM, PERSIST
+//! 0x42         an encoded command               0         as in a backup: SET, HSET, SADD, ZADD, PEXPIREAT; also HDEL, SREM, ZREM, PERSIST
 //! 0x50         empty                            0         deletes the key
+//! 0x56         a count u64, packed elements     rank      replaces so many elements of a list, which it may create or delete
 //! 1            a string                         deadline  replaces the key
 //! 0x10 + kind  a packed collection              deadline  replaces the key
 //! 0x20 + kind  empty                            deadline  replaces the key with an empty paged string or collection
@@ -14,7 +15,7 @@
 //! ```
 //! Deadlines are in Unix time, also those of fields and tokens, and so are the times of consumer groups; 0 stands for none.
 //! [`Format::Convergent`](super::Format)
-//! has only the first two kinds. A key's first record deletes or replaces it. A large value then arrives as patches, and
+//! has only the first three kinds. A key's first record deletes or replaces it. A large value then arrives as patches, and
 //! is consistent only once the source is drained.
 
 use std::borrow::Cow;
@@ -26,9 +27,9 @@ use crate::Command;
 pub(crate) use crate::backup::COMMAND;
 pub(crate) use crate::snapshot::records::Record;
 use crate::store::PREFETCH;
-use crate::types::Kind;
 use crate::types::expiring::shift_deadlines;
 use crate::types::stream::shift_times;
+use crate::types::{Kind, packed};
 
 pub(crate) const DELETE: u8 = 0x50;
 pub(crate) const SPLICE_ITEMS: u8 = 0x51;
@@ -36,6 +37,7 @@ pub(crate) const SPLICE_INDEX: u8 = 0x52;
 pub(crate) const WRITE_TEXT: u8 = 0x53;
 pub(crate) const DEADLINE: u8 = 0x54;
 pub(crate) const TOKEN: u8 = 0x55;
+pub(crate) const SPLICE_LIST: u8 = 0x56;
 
 pub(crate) const MALFORMED: ErrorReply =
     ErrorReply::fixed("RESTART", "the stream contains a malformed record");
@@ -47,10 +49,44 @@ pub(crate) fn put_delete(key: &[u8], out: &mut BytesMut) {
     Record { tag: DELETE, key, value: &[], number: 0 }.encode(out);
 }
 
+/// The contents of a [`SPLICE_LIST`] record.
+#[derive(Debug, Default)]
+pub(crate) struct ListSplice {
+    pub(crate) rank: usize,
+    pub(crate) removed: usize,
+    pub(crate) elements: Vec<Vec<u8>>,
+}
+
+impl ListSplice {
+    pub(crate) fn encode(&self, key: &[u8], out: &mut BytesMut) {
+        let mut value = (self.removed as u64).to_be_bytes().to_vec();
+        self.elements.iter().for_each(|element| packed::push(&mut value, (element, &[])));
+        Record { tag: SPLICE_LIST, key, value: &value, number: self.rank as u64 }.encode(out);
+    }
+
+    pub(crate) fn decode(record: &Record<'_>) -> Option<ListSplice> {
+        let (removed, items) =
+            record.value.split_first_chunk().filter(|(_, items)| packed::count(items).is_some())?;
+        Some(ListSplice {
+            rank: record.number.try_into().ok()?,
+            removed: u64::from_be_bytes(*removed).try_into().ok()?,
+            elements: packed::Reader(items).map(|(element, _)| element.to_vec()).collect(),
+        })
+    }
+
+    /// The ranks that it removes, if a list of this length has them.
+    pub(crate) fn ranks(&self, len: usize) -> Option<core::ops::Range<usize>> {
+        Some(self.rank..self.rank.checked_add(self.removed).filter(|end| *end <= len)?)
+    }
+}
+
 /// The command in the value of a [`COMMAND`] record.
 pub(crate) fn parse_command(bytes: &[u8]) -> Result<Command, ErrorReply> {
     let is_allowed = |command: &Command| {
-        matches!(command.spec().name, "set" | "hset" | "sadd" | "hdel" | "srem" | "pexpireat" | "persist")
+        matches!(
+            command.spec().name,
+            "set" | "hset" | "sadd" | "hdel" | "srem" | "zadd" | "zrem" | "pexpireat" | "persist"
+        )
     };
     Command::decode(Bytes::copy_from_slice(bytes)).ok().filter(is_allowed).ok_or(MALFORMED)
 }

@@ -14,7 +14,9 @@ use crate::store::slot::{Paged, Slot};
 use crate::types::Kind;
 
 /// The elements of a set or hash in a gossip keyspace.
-const MAX_ELEMENTS: usize = 250_000;
+pub(crate) const MAX_ELEMENTS: usize = 250_000;
+/// Those of a list or sorted set.
+pub(crate) const MAX_RANKED_ELEMENTS: usize = 1_000_000;
 /// What one gossip delta has room for: a string, or a field with its value, and twice the key.
 const MAX_ELEMENT_BYTES: usize = (16 << 20) + (4 << 10) - 128;
 /// The elements of one command take about this much, unless there is only one.
@@ -34,8 +36,9 @@ fn fits(key: &[u8], element_bytes: usize) -> bool {
 #[inline]
 fn obstacle(slot: &Slot) -> Option<&'static str> {
     match (slot.kind(), slot.paged()) {
-        (Kind::List, _) => Some("is a list"),
-        (Kind::SortedSet, _) => Some("is a sorted set"),
+        (Kind::List | Kind::SortedSet, Some(Paged::Collection(ranked))) => {
+            (ranked.len() > MAX_RANKED_ELEMENTS).then_some("has over 1,000,000 elements")
+        }
         (Kind::Stream, _) => Some("is a stream"),
         (_, Some(Paged::Collection(map))) if map.len() > MAX_ELEMENTS => Some("has over 250,000 elements"),
         (_, Some(Paged::Collection(map))) => (map.deadline_count() > 0).then_some("has fields that expire"),
@@ -106,8 +109,8 @@ fn estimate(store: &Store, selection: &Selection) -> [u64; 3] {
         let (size, is_selected) = (entry_bytes(slot), is_moving(store, selection, slot));
         sampled_bytes += size;
         if is_selected {
-            let is_map = matches!(slot.kind(), Kind::Hash | Kind::Set);
-            items += if is_map { slot.collection().len() as u64 } else { 1 };
+            let has_elements = !matches!(slot.kind(), Kind::String | Kind::Stream);
+            items += if has_elements { slot.collection().len() as u64 } else { 1 };
             (keys, bytes) = (keys + 1, bytes + size);
         }
     }

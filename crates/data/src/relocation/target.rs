@@ -164,6 +164,20 @@ pub(crate) fn apply_activate(write: &mut Write<'_>, arguments: &Arguments) -> Re
     Ok(Value::ok())
 }
 
+fn splice_list(write: &mut Write<'_>, record: Record<'_>) -> Option<()> {
+    let splice = ListSplice::decode(&record)?;
+    let edited = write.edit(record.key, crate::types::Kind::List, "linsert", |list| {
+        list.remove(splice.ranks(list.len()).ok_or(MISFIT)?);
+        splice
+            .elements
+            .iter()
+            .zip(splice.rank..)
+            .for_each(|(element, rank)| list.insert(rank, (element, &[])));
+        Ok(())
+    });
+    edited.ok()
+}
+
 fn load(write: &mut Write<'_>, record: Record<'_>) -> Result<(), ErrorReply> {
     if record.tag == COMMAND {
         return match write.execute(&parse_command(record.value)?) {
@@ -182,6 +196,7 @@ fn load(write: &mut Write<'_>, record: Record<'_>) -> Result<(), ErrorReply> {
     match record.tag {
         DELETE => _ = store.replace(at, key, None),
         SPLICE_ITEMS | SPLICE_INDEX => splice(store, at, record).ok_or(MISFIT)?,
+        SPLICE_LIST => splice_list(write, record).ok_or(MISFIT)?,
         WRITE_TEXT => write_text(store, at, record)?,
         DEADLINE => {
             store.contents.find(at, key).ok_or(MISFIT)?;

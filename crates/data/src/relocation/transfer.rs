@@ -4,7 +4,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::output::{KEY_WORK, Output, Unsent};
-use super::stream::{DEADLINE, Record, SPLICE_INDEX, SPLICE_ITEMS, WRITE_TEXT, shift_index};
+use super::stream::{DEADLINE, Record, SPLICE_INDEX, SPLICE_ITEMS, SPLICE_LIST, WRITE_TEXT, shift_index};
 use super::suitability::{self, COMMAND_BYTES};
 use super::{CopyError, Format};
 use crate::Command;
@@ -109,6 +109,8 @@ impl Transfer {
         transfer.phase = match kind {
             Kind::String if is_whole => Phase::Done,
             Kind::String => Phase::Text(0),
+            // Its index maps members to scores, as a hash does.
+            Kind::SortedSet if out.format == Format::Convergent => transfer.tree_phase(SPLICE_INDEX),
             _ => transfer.tree_phase(SPLICE_ITEMS),
         };
         Ok(transfer)
@@ -152,6 +154,14 @@ impl Transfer {
             },
             Phase::Tree(tag, difference, splice) => match out.format {
                 Format::Logged => *unsent = send_items(&self.new, *tag, &difference.trees()[1], splice, out),
+                Format::Convergent if self.new.kind() == Kind::List => {
+                    let list = &difference.trees()[1];
+                    // A large element is always the first of its record.
+                    let first_bytes =
+                        list.range(splice.new.clone()).next().map_or(0, |(element, _)| element.len());
+                    suitability::require_element(self.new.key(), first_bytes)?;
+                    *unsent = send_items(&self.new, SPLICE_LIST, list, splice, out);
+                }
                 Format::Convergent if splice.old.is_empty() => {
                     add_fields(&self.new, difference, splice, out)?
                 }
@@ -236,7 +246,12 @@ fn send_items(slot: &Slot, tag: u8, tree: &Tree, splice: &mut Splice, out: &mut 
 /// Removes some of the splice's old fields, unless the new version has them elsewhere.
 fn remove_fields(slot: &Slot, difference: &Difference, splice: &mut Splice, out: &mut Output<'_>) {
     let ([old, new], mut bytes) = (difference.trees(), 0);
-    let mut parts = vec![if slot.kind() == Kind::Hash { &b"HDEL"[..] } else { b"SREM" }, slot.key()];
+    let name: &[u8] = match slot.kind() {
+        Kind::Hash => b"HDEL",
+        Kind::SortedSet => b"ZREM",
+        _ => b"SREM",
+    };
+    let mut parts = vec![name, slot.key()];
     for (key, _) in old.range(splice.old.clone()) {
         bytes += key.len() + KEY_WORK;
         if bytes > COMMAND_BYTES && bytes > key.len() + KEY_WORK {

@@ -8,14 +8,14 @@ use super::{BUCKETS, Location, Store};
 const MAX_VICTIMS: usize = 1024;
 /// The total length of the keys after which an eviction entry takes no more.
 const MAX_VICTIM_KEY_BYTES: usize = 256 * 1024;
-const SAMPLES_PER_VICTIM: usize = 10;
+pub(crate) const SAMPLES_PER_VICTIM: usize = 10;
 const ACCESS_MASK: u32 = (1 << ACCESS_BITS) - 1;
 /// The logarithmic access counter of a new key, and its growth factor: Redis's defaults.
 const INITIAL_FREQUENCY: u32 = 5;
 const FREQUENCY_FACTOR: u32 = 10;
 
 /// The keys sampled for [`Store::cohorts`].
-const COHORT_SAMPLES: usize = 64;
+pub(crate) const COHORT_SAMPLES: usize = 64;
 /// The age that stands for a new key's access counter. It halves with each step of the counter.
 const INITIAL_FREQUENCY_AGE_MS: u64 = 30_000;
 
@@ -92,45 +92,74 @@ impl EvictionPolicy {
 }
 
 /// Seconds since the last access, modulo 48 days.
-pub(crate) fn idle_seconds(slot: &Slot, now_ms: u64) -> u32 {
-    ((now_ms / 1000) as u32).wrapping_sub(slot.access()) & ACCESS_MASK
+pub(crate) fn idle_seconds(access: u32, now_ms: u64) -> u32 {
+    ((now_ms / 1000) as u32).wrapping_sub(access) & ACCESS_MASK
 }
 
 /// Under LFU the access information is a minute and an 8-bit counter, which loses one for every idle minute.
-pub(crate) fn frequency(slot: &Slot, now_ms: u64) -> u32 {
-    (slot.access() & 0xff).saturating_sub(idle_minutes(slot, now_ms))
+pub(crate) fn frequency(access: u32, now_ms: u64) -> u32 {
+    (access & 0xff).saturating_sub(idle_minutes(access, now_ms))
 }
 
-fn idle_minutes(slot: &Slot, now_ms: u64) -> u32 {
-    ((now_ms / 60_000) as u32).wrapping_sub(slot.access() >> 8) & (ACCESS_MASK >> 8)
+fn idle_minutes(access: u32, now_ms: u64) -> u32 {
+    ((now_ms / 60_000) as u32).wrapping_sub(access >> 8) & (ACCESS_MASK >> 8)
 }
 
 /// How long ago a key was used, on one scale for all policies. Under LFU the order is that of the counters.
-fn age_ms(slot: &Slot, policy: EvictionPolicy, now_ms: u64) -> u64 {
+pub(crate) fn age_ms(access: u32, policy: EvictionPolicy, now_ms: u64) -> u64 {
     if !policy.is_lfu() {
-        return u64::from(idle_seconds(slot, now_ms)) * 1000 + now_ms % 1000;
+        return u64::from(idle_seconds(access, now_ms)) * 1000 + now_ms % 1000;
     }
     let at_zero_ms = INITIAL_FREQUENCY_AGE_MS << INITIAL_FREQUENCY;
-    match frequency(slot, now_ms) {
-        0 => at_zero_ms.max(u64::from(idle_minutes(slot, now_ms)) * 60_000),
+    match frequency(access, now_ms) {
+        0 => at_zero_ms.max(u64::from(idle_minutes(access, now_ms)) * 60_000),
         count => at_zero_ms.checked_shr(count).unwrap_or(0),
     }
+}
+
+/// The access information of a key that is used now. `draw` returns a random number below its argument.
+#[inline]
+pub(crate) fn accessed(
+    previous: Option<u32>,
+    policy: EvictionPolicy,
+    now_ms: u64,
+    draw: impl FnOnce(usize) -> usize,
+) -> u32 {
+    if !policy.is_lfu() {
+        return (now_ms / 1000) as u32;
+    }
+    let count = previous.map_or(INITIAL_FREQUENCY, |previous| {
+        let count = frequency(previous, now_ms);
+        let odds = count.saturating_sub(INITIAL_FREQUENCY) * FREQUENCY_FACTOR + 1;
+        count + u32::from(count < 0xff && draw(odds as usize) == 0)
+    });
+    ((now_ms / 60_000) as u32) << 8 | count
+}
+
+/// Groups sampled keys, best candidates first. Cohorts double in size, since the first ones decide.
+pub(crate) fn into_cohorts(mut keys: Vec<Cohort>, policy: EvictionPolicy) -> Vec<Cohort> {
+    if policy != VolatileTtl {
+        keys.sort_by_key(|key| !key.age_ms);
+    }
+    let (mut cohorts, mut start) = (Vec::new(), 0);
+    while start < keys.len() {
+        let end = (2 * start).clamp(1, keys.len());
+        cohorts.extend(keys[start..end].iter().copied().reduce(|sum, key| Cohort {
+            bytes: sum.bytes + key.bytes,
+            age_ms: sum.age_ms.min(key.age_ms),
+            ttl_ms: sum.ttl_ms.max(key.ttl_ms),
+        }));
+        start = end;
+    }
+    cohorts
 }
 
 impl Local {
     /// Records an access to `slot`, which continues the history of `previous`.
     #[inline]
     pub(crate) fn touch(&self, slot: &Slot, previous: Option<&Slot>) {
-        let now_ms = self.access_ms.get();
-        if !self.policy.is_lfu() {
-            return slot.set_access((now_ms / 1000) as u32);
-        }
-        let count = previous.map_or(INITIAL_FREQUENCY, |previous| {
-            let count = frequency(previous, now_ms);
-            let odds = count.saturating_sub(INITIAL_FREQUENCY) * FREQUENCY_FACTOR + 1;
-            count + u32::from(count < 0xff && self.sampling.draw(odds as usize) == 0)
-        });
-        slot.set_access(((now_ms / 60_000) as u32) << 8 | count);
+        let draw = |odds| self.sampling.draw(odds);
+        slot.set_access(accessed(previous.map(Slot::access), self.policy, self.access_ms.get(), draw));
     }
 
     /// Moves the access clock forward. It never goes back, or a recent access would look 48 days old.
@@ -162,9 +191,9 @@ impl Store {
         let mut sample = self.sample(wanted * SAMPLES_PER_VICTIM);
         let now_ms = self.local.access_ms.get();
         match self.local.policy {
-            AllKeysLru | VolatileLru => sample.sort_by_key(|slot| !idle_seconds(slot, now_ms)),
+            AllKeysLru | VolatileLru => sample.sort_by_key(|slot| !idle_seconds(slot.access(), now_ms)),
             AllKeysLfu | VolatileLfu => {
-                sample.sort_by_key(|slot| (frequency(slot, now_ms), !entry_bytes(slot)))
+                sample.sort_by_key(|slot| (frequency(slot.access(), now_ms), !entry_bytes(slot)))
             }
             _ => {}
         }
@@ -182,7 +211,7 @@ impl Store {
             .collect()
     }
 
-    /// Estimates what the policy could evict, best candidates first. Cohorts double in size, since the first ones decide.
+    /// Estimates what the policy could evict, best candidates first.
     pub(crate) fn cohorts(&self) -> Vec<Cohort> {
         let (policy, now_ms) = (self.local.policy, self.local.access_ms.get());
         let sample = self.sample(COHORT_SAMPLES);
@@ -195,25 +224,12 @@ impl Store {
         let cohort = |slot: &Slot| Cohort {
             bytes: (u128::from(all_bytes) * u128::from(entry_bytes(slot))).div_ceil(sampled_bytes.into())
                 as u64,
-            age_ms: age_ms(slot, policy, now_ms),
+            age_ms: age_ms(slot.access(), policy, now_ms),
             ttl_ms: slot.deadline().map_or(u64::MAX, |deadline_ms| deadline_ms.saturating_sub(now_ms)),
         };
-        let mut keys: Vec<Cohort> =
+        let keys: Vec<Cohort> =
             sample.into_iter().filter(|slot| self.scope.owns(slot.key())).map(cohort).collect();
-        if policy != VolatileTtl {
-            keys.sort_by_key(|key| !key.age_ms);
-        }
-        let (mut cohorts, mut start) = (Vec::new(), 0);
-        while start < keys.len() {
-            let end = (2 * start).clamp(1, keys.len());
-            cohorts.extend(keys[start..end].iter().copied().reduce(|sum, key| Cohort {
-                bytes: sum.bytes + key.bytes,
-                age_ms: sum.age_ms.min(key.age_ms),
-                ttl_ms: sum.ttl_ms.max(key.ttl_ms),
-            }));
-            start = end;
-        }
-        cohorts
+        into_cohorts(keys, policy)
     }
 
     fn sample(&self, count: usize) -> Vec<&Slot> {

@@ -250,7 +250,7 @@ impl Slot {
     }
 
     #[inline]
-    pub(super) fn access(&self) -> u32 {
+    pub(crate) fn access(&self) -> u32 {
         self.meta.load(Relaxed) >> ACCESS_SHIFT
     }
 

@@ -6,9 +6,8 @@
 //! sparse   00xxxxxx  x+1 zero registers;  01xxxxxx xxxxxxxx  the same;  1vvvvvxx  x+1 registers of value v+1
 //! ```
 
-const INDEX_BITS: u32 = 14;
-pub(crate) const REGISTERS: usize = 1 << INDEX_BITS;
-const HASH_BITS: usize = 64 - INDEX_BITS as usize;
+pub(crate) use keypact_crdt::hyperloglog::{REGISTERS, estimate, observe};
+
 const HEADER_BYTES: usize = 16;
 pub(crate) const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * 6 / 8;
 const MAX_SPARSE_BYTES: usize = 3000;
@@ -23,27 +22,6 @@ pub(crate) fn is_dense(value: &[u8]) -> Option<bool> {
         1 => (value.len() >= HEADER_BYTES).then_some(false),
         _ => None,
     }
-}
-
-/// The register of an element, and the least value that it gives the register.
-pub(crate) fn observe(element: &[u8]) -> (usize, u8) {
-    let hash = murmur64a(element);
-    (hash as usize % REGISTERS, (hash >> INDEX_BITS | 1 << HASH_BITS).trailing_zeros() as u8 + 1)
-}
-
-/// Austin Appleby's MurmurHash64A, with Redis's seed.
-fn murmur64a(bytes: &[u8]) -> u64 {
-    let multiply = |value: u64| value.wrapping_mul(0xc6a4_a793_5bd1_e995);
-    let fold = |value: u64| value ^ value >> 47;
-    let (words, rest) = bytes.as_chunks();
-    let mut hash = 0xadc8_3b19 ^ multiply(bytes.len() as u64);
-    for word in words {
-        hash = multiply(hash ^ multiply(fold(multiply(u64::from_le_bytes(*word)))));
-    }
-    if !rest.is_empty() {
-        hash = multiply(hash ^ rest.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)));
-    }
-    fold(multiply(fold(hash)))
 }
 
 /// Three bytes hold four registers.
@@ -116,34 +94,4 @@ pub(crate) fn encode(registers: &[u8; REGISTERS], dense: bool) -> Vec<u8> {
         rest = &rest[run..];
     }
     out
-}
-
-/// Otmar Ertl's improved raw estimator, which Redis also uses.
-pub(crate) fn estimate(registers: &[u8; REGISTERS]) -> i64 {
-    let mut counts = [0u32; 64];
-    registers.iter().for_each(|register| counts[usize::from(*register)] += 1);
-    let (counts, m) = (counts.map(f64::from), REGISTERS as f64);
-    let saturated = m * tau(1.0 - counts[HASH_BITS + 1] / m);
-    let sum = counts[1..=HASH_BITS].iter().rev().fold(saturated, |sum, count| (sum + count) / 2.0);
-    (core::f64::consts::LOG2_E / 2.0 * m * m / (sum + m * sigma(counts[0] / m))).round() as i64
-}
-
-/// Both series reach double precision well within this many terms.
-const TERMS: u32 = 60;
-
-/// x + sum of 2^(k-1) x^(2^k)
-fn sigma(mut x: f64) -> f64 {
-    (0..TERMS).fold(x, |sum, k| {
-        x *= x;
-        sum + x * (1u64 << k) as f64
-    })
-}
-
-/// (1 - x - sum of (1 - x^(2^-k))^2 / 2^k) / 3
-fn tau(mut x: f64) -> f64 {
-    let series = (1..TERMS).fold(1.0 - x, |sum, k| {
-        x = x.sqrt();
-        sum - (1.0 - x) * (1.0 - x) / (1u64 << k) as f64
-    });
-    series / 3.0
 }

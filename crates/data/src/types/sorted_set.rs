@@ -14,7 +14,7 @@ const SIGN: u64 = 1 << 63;
 /// Redis returns a sorted set of up to this many members in one `ZSCAN` call, in score order.
 const SCAN_WHOLE: usize = 128;
 
-fn encode(score: f64) -> u64 {
+pub(crate) fn encode(score: f64) -> u64 {
     // Adding zero turns -0 into 0, so that the two sort as equal.
     let bits = (score + 0.0).to_bits();
     if bits & SIGN == 0 { bits | SIGN } else { !bits }

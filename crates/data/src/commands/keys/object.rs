@@ -39,14 +39,14 @@ pub(super) fn idletime(view: &View<'_>, arguments: &Arguments) -> Reply {
     let local = &view.store.local;
     inspect(view, arguments, &|slot| match local.policy.is_lfu() {
         true => Err(policy_error("selected, idle time")),
-        false => Ok(Value::Integer(eviction::idle_seconds(slot, local.access_ms.get()).into())),
+        false => Ok(Value::Integer(eviction::idle_seconds(slot.access(), local.access_ms.get()).into())),
     })
 }
 
 pub(super) fn freq(view: &View<'_>, arguments: &Arguments) -> Reply {
     let local = &view.store.local;
     inspect(view, arguments, &|slot| match local.policy.is_lfu() {
-        true => Ok(Value::Integer(eviction::frequency(slot, local.access_ms.get()).into())),
+        true => Ok(Value::Integer(eviction::frequency(slot.access(), local.access_ms.get()).into())),
         false => Err(policy_error("not selected, access frequency")),
     })
 }

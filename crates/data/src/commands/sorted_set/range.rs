@@ -5,14 +5,37 @@ use core::ops::Range;
 use super::*;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum By {
+pub(crate) enum By {
     Rank,
     Score,
     Member,
 }
 
+/// A sorted set in which bounds can be found.
+pub(crate) trait Ranked {
+    fn member_count(&self) -> usize;
+    /// The number of members with a score below `score`, or also equal to it.
+    fn below_score(&self, score: f64, or_equal: bool) -> usize;
+    /// The same by member.
+    fn below_member(&self, member: &[u8], or_equal: bool) -> usize;
+}
+
+impl Ranked for Collection<'_> {
+    fn member_count(&self) -> usize {
+        self.len()
+    }
+
+    fn below_score(&self, score: f64, or_equal: bool) -> usize {
+        self.count_below_score(score, or_equal)
+    }
+
+    fn below_member(&self, member: &[u8], or_equal: bool) -> usize {
+        self.count_below_member(member, or_equal)
+    }
+}
+
 /// A place between two members. The flag puts it after those that equal the value.
-enum Cut<'a> {
+pub(crate) enum Cut<'a> {
     Start,
     End,
     Score(f64, bool),
@@ -33,32 +56,32 @@ impl<'a> Cut<'a> {
         }
     }
 
-    fn rank(&self, set: &Collection<'_>) -> usize {
+    fn rank(&self, set: &impl Ranked) -> usize {
         match *self {
             Cut::Start => 0,
-            Cut::End => set.len(),
-            Cut::Score(score, after) => set.count_below_score(score, after),
-            Cut::Member(member, after) => set.count_below_member(member, after),
+            Cut::End => set.member_count(),
+            Cut::Score(score, after) => set.below_score(score, after),
+            Cut::Member(member, after) => set.below_member(member, after),
         }
     }
 }
 
-enum Bounds<'a> {
+pub(crate) enum Bounds<'a> {
     Ranks(i64, i64),
     Cuts(Cut<'a>, Cut<'a>),
 }
 
 impl<'a> Bounds<'a> {
-    fn parse(by: By, min: &'a [u8], max: &'a [u8]) -> Result<Bounds<'a>, ErrorReply> {
+    pub(crate) fn parse(by: By, min: &'a [u8], max: &'a [u8]) -> Result<Bounds<'a>, ErrorReply> {
         Ok(match by {
             By::Rank => Bounds::Ranks(integer_or_error(min)?, integer_or_error(max)?),
             _ => Bounds::Cuts(Cut::parse(by, min, false)?, Cut::parse(by, max, true)?),
         })
     }
 
-    fn ranks(&self, set: &Collection<'_>) -> Range<usize> {
+    pub(crate) fn ranks(&self, set: &impl Ranked) -> Range<usize> {
         match self {
-            Bounds::Ranks(start, stop) => rank_range(*start, *stop, set.len()),
+            Bounds::Ranks(start, stop) => rank_range(*start, *stop, set.member_count()),
             Bounds::Cuts(min, max) => {
                 let start = min.rank(set);
                 start..max.rank(set).max(start)
@@ -67,17 +90,21 @@ impl<'a> Bounds<'a> {
     }
 }
 
-struct Query<'a> {
+pub(crate) struct Query<'a> {
     bounds: Bounds<'a>,
-    descending: bool,
-    with_scores: bool,
+    pub(crate) descending: bool,
+    pub(crate) with_scores: bool,
     offset: i64,
     count: i64,
 }
 
 impl<'a> Query<'a> {
     /// `fixed` is what an older command's name implies; it then refuses `BYSCORE`, `BYLEX` and `REV`.
-    fn parse(mut words: Words<'a>, fixed: Option<(By, bool)>, stores: bool) -> Result<Query<'a>, ErrorReply> {
+    pub(crate) fn parse(
+        mut words: Words<'a>,
+        fixed: Option<(By, bool)>,
+        stores: bool,
+    ) -> Result<Query<'a>, ErrorReply> {
         let (first, second) = (words.value()?, words.value()?);
         let ((mut by, mut descending), mut with_scores, mut offset, mut count) =
             (fixed.unzip(), false, 0, -1);
@@ -107,10 +134,10 @@ impl<'a> Query<'a> {
         Ok(Query { bounds: Bounds::parse(by, min, max)?, descending, with_scores, offset, count })
     }
 
-    fn ranks(&self, set: &Collection<'_>) -> Range<usize> {
+    pub(crate) fn ranks(&self, set: &impl Ranked) -> Range<usize> {
         let ranks = self.bounds.ranks(set);
         let (within, skip, take) = match self.bounds {
-            Bounds::Ranks(..) => (0..set.len(), ranks.start, ranks.len()),
+            Bounds::Ranks(..) => (0..set.member_count(), ranks.start, ranks.len()),
             Bounds::Cuts(..) => {
                 // A negative offset selects nothing, a negative count everything.
                 let [offset, count] =

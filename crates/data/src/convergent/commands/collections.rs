@@ -1,4 +1,4 @@
-//! Hashes and sets. A set member is stored like a hash field without a value.
+//! Hashes and sets, and what other collections share with them. A set member is stored like a hash field without a value.
 
 use std::sync::Arc;
 
@@ -7,27 +7,40 @@ use keypact_resp::{ErrorReply, Value};
 use super::super::edit::ITEM_BYTES;
 use super::super::item::{Cell, Item, Section};
 use super::{Call, Reply, count, keys, scratch, strings};
-use crate::commands::SYNTAX;
 use crate::commands::scan::{ScanOptions, cursor};
+use crate::commands::{NOT_A_FLOAT, SYNTAX, error, require};
+use crate::extended::Extended;
 use crate::integer::{integer, integer_or_error};
+use crate::relocation::suitability::{MAX_ELEMENTS, MAX_RANKED_ELEMENTS};
+use crate::types::Kind;
 
-/// Deleting a collection is one delta and one step of the event loop, so its size is limited.
-const ELEMENTS_MAX: usize = 250_000;
+/// Deleting a collection is one delta, so its size is limited.
+pub(super) fn check_len(section: Section, len: usize) -> Result<(), ErrorReply> {
+    let (types, limit) = match section {
+        Section::Hash | Section::Set => ("set or hash", MAX_ELEMENTS),
+        _ => ("list or sorted set", MAX_RANKED_ELEMENTS),
+    };
+    if len > limit {
+        return Err(ErrorReply::err(format!(
+            "a {types} in a gossip keyspace holds at most {limit} elements"
+        )));
+    }
+    Ok(())
+}
 
-fn check_growth<'a>(
+pub(super) fn check_growth<'a>(
     call: &Call<'_, '_>,
     section: Section,
     fields: impl Iterator<Item = &'a [u8]>,
 ) -> Result<(), ErrorReply> {
     let (items, key) = (call.edit.items(), call.argument(1));
-    let room = ELEMENTS_MAX.saturating_sub(items.section_len(key, section));
-    let new = fields.filter(|field| !items.contains(Cell::new(key, section, field)));
-    if call.command.arguments().len() > room && new.count() > room {
-        return Err(ErrorReply::err(format!(
-            "a set or hash in a gossip keyspace holds at most {ELEMENTS_MAX} elements"
-        )));
-    }
-    Ok(())
+    let len = items.section_len(key, section);
+    check_len(section, len + call.command.arguments().len()).or_else(|_| {
+        match fields.filter(|field| !items.contains(Cell::new(key, section, field))).count() {
+            0 => Ok(()),
+            new => check_len(section, len + new),
+        }
+    })
 }
 
 fn put(call: &mut Call<'_, '_>, section: Section, pairs: &[(&[u8], &[u8])]) -> Reply {
@@ -36,16 +49,17 @@ fn put(call: &mut Call<'_, '_>, section: Section, pairs: &[(&[u8], &[u8])]) -> R
         pairs.iter().map(|(field, value)| key.len() + field.len() + value.len() + ITEM_BYTES).sum();
     call.edit.check_room(key.len() + bytes)?;
     check_growth(call, section, pairs.iter().map(|(field, _)| *field))?;
-    count(call.edit.update(key, section, |edit| {
-        let mut added = 0;
+    let mut added = 0;
+    call.edit.change(key, section, if section == Section::Hash { "hset" } else { "sadd" }, |edit| {
         // An existing member gets a new dot too, so that it survives a concurrent removal.
         for (field, value) in pairs {
             let cell = Cell::new(key, section, field);
             added += usize::from(!edit.delete_cell(cell));
             edit.put(cell, value);
         }
-        added
-    }))
+        added > 0 || section == Section::Hash
+    });
+    count(added)
 }
 
 pub(super) fn hset(call: &mut Call<'_, '_>) -> Reply {
@@ -59,9 +73,12 @@ pub(super) fn sadd(call: &mut Call<'_, '_>) -> Reply {
 pub(super) fn remove(call: &mut Call<'_, '_>, section: Section) -> Reply {
     let (key, fields) = (call.typed_key(section)?, call.arguments(2));
     call.edit.check_room(call.command.arguments().len() * ITEM_BYTES)?;
-    count(call.edit.update(key, section, |edit| {
-        fields.filter(|field| edit.delete_cell(Cell::new(key, section, field))).count()
-    }))
+    let (event, mut removed) = (call.name(), 0);
+    call.edit.change(key, section, event, |edit| {
+        removed = fields.filter(|field| edit.delete_cell(Cell::new(key, section, field))).count();
+        removed > 0
+    });
+    count(removed)
 }
 
 fn cell<'a>(call: &Call<'a, '_>, section: Section) -> Result<Cell<'a>, ErrorReply> {
@@ -73,6 +90,14 @@ pub(super) fn hincrby(call: &mut Call<'_, '_>) -> Reply {
     let cell = cell(call, Section::Hash)?;
     check_growth(call, Section::Hash, std::iter::once(cell.field))?;
     strings::increment(call, cell, by, ErrorReply::fixed("ERR", "hash value is not an integer"))
+}
+
+pub(super) fn hincrbyfloat(call: &mut Call<'_, '_>) -> Reply {
+    let by = Extended::parse(call.argument(3)).ok_or(NOT_A_FLOAT)?;
+    require(by.is_finite(), "value is NaN or Infinity")?;
+    let cell = cell(call, Section::Hash)?;
+    check_growth(call, Section::Hash, std::iter::once(cell.field))?;
+    strings::increment_float(call, cell, by, error("hash value is not a float"))
 }
 
 pub(super) fn hget(call: &mut Call<'_, '_>) -> Reply {
@@ -135,14 +160,18 @@ pub(super) fn scan(call: &mut Call<'_, '_>, section: Section) -> Reply {
     if call.edit.items().kind(key).is_none() {
         return keys::scan_reply(0, found);
     }
-    let kind = if section == Section::Hash { crate::types::Kind::Hash } else { crate::types::Kind::Set };
+    let kind = match section {
+        Section::Hash => Kind::Hash,
+        Section::Set => Kind::Set,
+        _ => Kind::SortedSet,
+    };
     let options = ScanOptions::parse(call.command.arguments(), Some(kind), call.command.is_revised())?;
     let cells =
         call.edit.items().fields(key, section, cursor).map(|entry| (entry.order.1, entry.item.cell()));
     let next = keys::page(cells, options.count, |cell| {
         if keys::matches(options.pattern, cell.field) {
             found.push(call.bulk(cell.field));
-            found.extend((section == Section::Hash && !options.omits_values).then(|| call.value(cell)));
+            found.extend((section != Section::Set && !options.omits_values).then(|| call.value(cell)));
         }
     });
     keys::scan_reply(next, found)
@@ -177,5 +206,6 @@ pub(super) fn spop(call: &mut Call<'_, '_>) -> Reply {
         call.edit.update(key, Section::Set, |edit| edit.delete_cell(item.cell()));
         popped.push(Value::bulk(item.field().to_vec()));
     }
+    call.edit.conclude(key, Section::Set, "spop", !popped.is_empty());
     Ok(if requested.is_some() { Value::Set(popped) } else { popped.pop().unwrap_or(Value::Null) })
 }

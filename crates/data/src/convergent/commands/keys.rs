@@ -13,6 +13,7 @@ use super::{Call, Reply, count, table, unsupported};
 use crate::commands::SYNTAX;
 use crate::commands::expire::{Clock, Conditions, invalid_time};
 use crate::commands::scan::{ScanOptions, cursor};
+use crate::events::Class;
 use crate::integer::integer_or_error;
 use crate::relocation::Selection;
 use crate::{Command, glob};
@@ -20,9 +21,18 @@ use crate::{Command, glob};
 /// `DBSIZE` examines this many passed deadlines, and assumes that each further one hides one key.
 const DEADLINES_EXAMINED: usize = 4_096;
 
+/// Returns whether the key existed.
+pub(super) fn delete(call: &mut Call<'_, '_>, key: &[u8]) -> bool {
+    let existed = call.edit.delete_key(key);
+    if existed {
+        call.edit.notify(Class::Generic, "del", key);
+    }
+    existed
+}
+
 pub(super) fn del(call: &mut Call<'_, '_>) -> Reply {
     call.edit.check_room(call.arguments(1).map(|key| call.edit.removal_bytes(key)).sum())?;
-    count(call.arguments(1).filter(|key| call.edit.delete_key(key)).count())
+    count(call.arguments(1).filter(|key| delete(call, key)).count())
 }
 
 pub(super) fn exists(call: &mut Call<'_, '_>) -> Reply {
@@ -50,10 +60,11 @@ pub(super) fn expire_at(call: &mut Call<'_, '_>, at_ms: u64) -> Reply {
     }
     if at_ms <= call.now_ms() {
         call.edit.check_room(call.edit.removal_bytes(key))?;
-        call.edit.delete_key(key);
+        delete(call, key);
     } else {
         call.edit.check_room(key.len() + ITEM_BYTES)?;
         call.edit.set_deadline(key, at_ms);
+        call.edit.notify(Class::Generic, if at_ms == NEVER { "persist" } else { "expire" }, key);
     }
     count(1)
 }

@@ -2,7 +2,11 @@
 
 mod collections;
 mod keys;
+pub(super) mod lists;
+pub(super) mod pops;
 mod scratch;
+mod sketches;
+pub(super) mod sorted_sets;
 mod strings;
 mod table;
 
@@ -12,9 +16,11 @@ use keypact_resp::{ErrorReply, Value};
 
 use super::edit::Edit;
 use super::item::{Cell, Section};
+use super::ranking::Ranking;
 use super::{Delta, Origin, Store};
 use crate::commands::{SYNTAX, WRONG_TYPE};
-use crate::{Command, entry};
+use crate::store::eviction::accessed;
+use crate::{Command, EvictionPolicy, entry};
 
 pub use keys::KeyListing;
 pub use table::support;
@@ -57,12 +63,24 @@ impl<'a> Call<'a, '_> {
 
     /// The first argument, if it is absent or has this type.
     fn typed_key(&self, section: Section) -> Result<&'a [u8], ErrorReply> {
-        let key = self.argument(1);
-        if self.edit.items().kind(key).is_none_or(|kind| kind == section) { Ok(key) } else { Err(WRONG_TYPE) }
+        self.has(self.argument(1), section).map(|_| self.argument(1))
+    }
+
+    /// Whether the key exists; an error if it has another type.
+    fn has(&self, key: &[u8], section: Section) -> Result<bool, ErrorReply> {
+        self.edit
+            .items()
+            .kind(key)
+            .map_or(Ok(false), |kind| if kind == section { Ok(true) } else { Err(WRONG_TYPE) })
+    }
+
+    /// The list or sorted set in the first argument.
+    fn ranking(&self, section: Section) -> Result<Ranking<'_>, ErrorReply> {
+        Ok(self.edit.items().ranking(self.typed_key(section)?, section))
     }
 
     fn charge(&self, bytes: usize) -> Result<(), ErrorReply> {
-        self.read_bytes.set(self.read_bytes.get() + bytes + size_of::<Value>());
+        self.read_bytes.set(self.read_bytes.get().saturating_add(bytes).saturating_add(size_of::<Value>()));
         if self.read_bytes.get() > READ_BYTES_MAX {
             return Err(ErrorReply::fixed("ERR", "the command would read more than 512 MiB"));
         }
@@ -109,8 +127,32 @@ impl Store {
 }
 
 fn run(call: &mut Call<'_, '_>) -> Reply {
+    let (command, policy, now_ms) = (call.command, call.edit.origin.settings.eviction, call.now_ms());
+    let is_inspection =
+        || matches!(call.name(), "exists" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime");
+    if policy == EvictionPolicy::NoEviction
+        || command.no_touch
+        || command.spec().family() == crate::Family::Internal
+        || is_inspection()
+    {
+        return dispatch(call);
+    }
+    // The command may replace the item that holds a key's history.
+    let before: smallvec::SmallVec<[_; 2]> = command
+        .keys()
+        .map(|key| policy.is_lfu().then(|| call.edit.items().access(key, policy, now_ms)).flatten())
+        .collect();
+    let reply = dispatch(call);
+    for (key, before) in command.keys().zip(before) {
+        let access = accessed(before, policy, now_ms, |odds| call.random_below(odds));
+        call.edit.items().set_access(key, access);
+    }
+    reply
+}
+
+fn dispatch(call: &mut Call<'_, '_>) -> Reply {
     let spec = call.command.spec();
-    let Some(handler) = table::handler(spec) else { return Err(unsupported(spec.name, table::reason(spec))) };
+    let handler = table::admit(spec, call.edit.origin.settings)?;
     let has_expired = |key| call.edit.items().passed_deadline(key, call.now_ms()).is_some();
     if spec.family() == crate::Family::Internal || !call.command.keys().any(has_expired) {
         return handler(call);
@@ -143,8 +185,8 @@ fn batch(call: &mut Call<'_, '_>) -> Reply {
     if watch.is_some() {
         return Err(unsupported("watch", table::CONDITIONAL));
     }
-    if let Some(refused) = commands.iter().map(Command::spec).find(|spec| table::handler(spec).is_none()) {
-        return Err(unsupported(refused.name, table::reason(refused)));
+    for command in &commands {
+        table::admit(command.spec(), call.edit.origin.settings)?;
     }
     let replies = commands.iter().map(|command| {
         run(&mut Call { edit: call.edit, command, read_bytes: call.read_bytes }).unwrap_or_else(Value::Error)

@@ -21,6 +21,8 @@ pub(super) fn read(call: &mut Call<'_, '_>) -> Reply {
             let write = match section {
                 Section::Hash => Command::from_parts(&[b"hset", key, cell.field, &value]),
                 Section::Set => Command::from_parts(&[b"sadd", key, cell.field]),
+                Section::SortedSet => Command::from_parts(&[b"zadd", key, &value, cell.field]),
+                Section::List => Command::from_parts(&[b"rpush", key, &value]),
                 _ => Command::from_parts(&[b"set", key, &value]),
             };
             if let Value::Error(error) = scratch.apply(scratch.applied_index() + 1, now_ms, seed, &write?) {

@@ -4,12 +4,15 @@ use keypact_resp::{ErrorReply, Value};
 
 use super::super::edit::ITEM_BYTES;
 use super::super::item::{Cell, Section};
+use super::super::value::decimal;
 use super::{Call, Reply, count, keys, table, unsupported};
 use crate::commands::expire::{Clock, Expiry};
-use crate::commands::parse::wrong_arity;
+use crate::commands::parse::{NOT_A_FLOAT, NOT_FINITE, wrong_arity};
 use crate::commands::string::increx::{IncrEx, Step};
 use crate::commands::string::msetex::MSetEx;
 use crate::commands::string::options::{Accepts, Condition, Options};
+use crate::events::Class;
+use crate::extended::Extended;
 use crate::integer::{NOT_AN_INTEGER, integer, integer_or_error};
 
 pub(super) fn get(call: &mut Call<'_, '_>) -> Reply {
@@ -35,20 +38,30 @@ fn replacement_bytes(call: &Call<'_, '_>, key: &[u8], value: &[u8]) -> usize {
     call.edit.removal_bytes(key) + key.len() + value.len() + ITEM_BYTES
 }
 
-fn replace(call: &mut Call<'_, '_>, value: &[u8], deadline: Option<u64>) -> Reply {
+fn replace(call: &mut Call<'_, '_>, value: &[u8], deadline: Option<u64>, keep_ttl: bool) -> Reply {
     let key = call.argument(1);
-    call.edit.check_room(replacement_bytes(call, key, value) + deadline.map_or(0, |_| key.len()))?;
-    put(call, key, value, deadline);
+    let deadline_bytes = if deadline.is_some() || keep_ttl { key.len() } else { 0 };
+    call.edit.check_room(replacement_bytes(call, key, value) + deadline_bytes)?;
+    put(call, key, value, deadline, keep_ttl);
     Ok(Value::ok())
 }
 
-fn put(call: &mut Call<'_, '_>, key: &[u8], value: &[u8], deadline: Option<u64>) {
-    call.edit.delete_key(key);
-    if deadline.is_none_or(|at_ms| at_ms >= call.now_ms()) {
-        call.edit.put(Cell::string(key), value);
-        if let Some(at_ms) = deadline {
-            call.edit.set_deadline(key, at_ms);
-        }
+fn put(call: &mut Call<'_, '_>, key: &[u8], value: &[u8], deadline: Option<u64>, keep_ttl: bool) {
+    if deadline.is_some_and(|at_ms| at_ms < call.now_ms()) {
+        keys::delete(call, key);
+        return;
+    }
+    let kept = keep_ttl.then(|| call.edit.items().expires_at(key)).flatten();
+    if !call.edit.delete_key(key) {
+        call.edit.notify(Class::New, "new", key);
+    }
+    call.edit.put(Cell::string(key), value);
+    call.edit.notify(Class::String, "set", key);
+    if let Some(at_ms) = deadline.or(kept) {
+        call.edit.set_deadline(key, at_ms);
+    }
+    if deadline.is_some() {
+        call.edit.notify(Class::Generic, "expire", key);
     }
 }
 
@@ -59,28 +72,24 @@ fn requested_deadline(call: &Call<'_, '_>, expiry: Expiry) -> Result<Option<u64>
 
 pub(super) fn set(call: &mut Call<'_, '_>) -> Reply {
     let options = Options::parse(call.command.arguments(), 3, Accepts::set(call.command.is_revised()))?;
-    let mut deadline = requested_deadline(call, options.expiry)?;
+    let deadline = requested_deadline(call, options.expiry)?;
     match options.condition {
         Condition::Always => {}
         Condition::Compare(..) => return Err(unsupported("set ifeq|ifne|ifdeq|ifdne", table::CONDITIONAL)),
         Condition::Missing | Condition::Present => return Err(unsupported("set nx|xx", table::CONDITIONAL)),
     }
-    if options.keep_ttl {
-        deadline = call.edit.items().expires_at(call.argument(1));
-    }
     let reply = if options.get { get(call)? } else { Value::ok() };
-    replace(call, call.argument(2), deadline).map(|_| reply)
+    replace(call, call.argument(2), deadline, options.keep_ttl).map(|_| reply)
 }
 
 pub(super) fn setex(call: &mut Call<'_, '_>, clock: Clock) -> Reply {
-    replace(call, call.argument(3), requested_deadline(call, Expiry::At(clock, 2))?)
+    replace(call, call.argument(3), requested_deadline(call, Expiry::At(clock, 2))?, false)
 }
 
 pub(super) fn mset(call: &mut Call<'_, '_>) -> Reply {
     call.edit.check_room(call.pairs(1)?.map(|(key, value)| replacement_bytes(call, key, value)).sum())?;
     for (key, value) in call.pairs(1)? {
-        call.edit.delete_key(key);
-        call.edit.put(Cell::string(key), value);
+        put(call, key, value, None, false);
     }
     Ok(Value::ok())
 }
@@ -95,8 +104,7 @@ pub(super) fn msetex(call: &mut Call<'_, '_>) -> Reply {
     let bytes = pairs.iter().map(|(key, value)| replacement_bytes(call, key, value) + key.len() + ITEM_BYTES);
     call.edit.check_room(bytes.sum())?;
     for (key, value) in pairs {
-        let kept = parsed.options.keep_ttl.then(|| call.edit.items().expires_at(key)).flatten();
-        put(call, key, value, deadline.or(kept));
+        put(call, key, value, deadline, parsed.options.keep_ttl);
     }
     count(1)
 }
@@ -120,7 +128,7 @@ pub(super) fn increx(call: &mut Call<'_, '_>) -> Reply {
         Step::Integer { .. } => {
             return Err(unsupported("increx lbound|ubound|saturate|enx", table::CONDITIONAL));
         }
-        Step::Float { .. } => return Err(unsupported("increx byfloat", "Only integer counters are merged.")),
+        Step::Float { .. } => return Err(unsupported("increx byfloat", "Use INCRBYFLOAT.")),
     };
     let (deadline, key) = (requested_deadline(call, parsed.expiry)?, call.typed_key(Section::String)?);
     let before = call.edit.items().value(Cell::string(key)).map_or(Ok(0), |text| integer_or_error(&text))?;
@@ -139,7 +147,7 @@ pub(super) fn increx(call: &mut Call<'_, '_>) -> Reply {
 
 pub(super) fn getset(call: &mut Call<'_, '_>) -> Reply {
     let old = get(call)?;
-    replace(call, call.argument(2), None).map(|_| old)
+    replace(call, call.argument(2), None, false).map(|_| old)
 }
 
 pub(super) fn getdel(call: &mut Call<'_, '_>) -> Reply {
@@ -185,6 +193,38 @@ pub(super) fn increment(
     let after =
         before.checked_add(by).ok_or(ErrorReply::fixed("ERR", "increment or decrement would overflow"))?;
     call.edit.check_room(2 * cell.key.len() + cell.field.len() + ITEM_BYTES)?;
-    call.edit.update(cell.key, cell.section, |edit| edit.increment(cell, by));
+    call.edit.change(
+        cell.key,
+        cell.section,
+        if cell.section == Section::Hash { "hincrby" } else { "incrby" },
+        |edit| {
+            edit.increment(cell, by, None);
+            true
+        },
+    );
     Ok(Value::Integer(after))
+}
+
+pub(super) fn incrbyfloat(call: &mut Call<'_, '_>) -> Reply {
+    let cell = Cell::string(call.typed_key(Section::String)?);
+    increment_float(call, cell, Extended::parse(call.argument(2)).ok_or(NOT_A_FLOAT)?, NOT_A_FLOAT)
+}
+
+/// Rounds the sum as Redis does, and counts the exact difference that this makes.
+pub(super) fn increment_float(
+    call: &mut Call<'_, '_>,
+    cell: Cell<'_>,
+    by: Extended,
+    not_a_float: ErrorReply,
+) -> Reply {
+    let (parts, event) = (call.edit.items().parts(cell), call.name());
+    let before = parts.shown(cell.section).map_or(Some(Extended::ZERO), |text| Extended::parse(&text));
+    let after = before.ok_or(not_a_float)?.add(by).and_then(decimal).ok_or(NOT_FINITE)?;
+    let (text, difference) = (after.to_string(), after - &parts.exact_number().ok_or(NOT_FINITE)?);
+    call.edit.check_room(2 * (cell.key.len() + text.len()) + cell.field.len() + ITEM_BYTES)?;
+    call.edit.change(cell.key, cell.section, event, |edit| {
+        edit.increment(cell, 0, Some(difference));
+        true
+    });
+    Ok(Value::bulk(text))
 }

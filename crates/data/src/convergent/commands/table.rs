@@ -1,11 +1,14 @@
 //! Which commands a gossip keyspace serves. Dispatch and the published support table both come from here.
 
-use keypact_resp::Value;
+use keypact_resp::{ErrorReply, Value};
 
-use super::super::item::Section::{Hash, Set};
-use super::{Call, Reply, collections, keys, scratch, strings};
+use super::super::Settings;
+use super::super::item::Section::{Hash, List, Set, SortedSet};
+use super::{Call, Reply, collections, keys, lists, pops, scratch, sketches, sorted_sets, strings};
 use crate::commands::expire::Clock;
 use crate::{Family, Place, Spec, Support};
+
+type Handler = fn(&mut Call<'_, '_>) -> Reply;
 
 pub(super) const CONDITIONAL: &str = "A condition checked at one replica may be false at another.";
 
@@ -13,7 +16,7 @@ pub(super) const CONDITIONAL: &str = "A condition checked at one replica may be 
 #[must_use]
 pub fn support(spec: &Spec) -> Support {
     let served = match spec.place() {
-        Place::Partition => handler(spec).is_some() || spec.name == "swapdb",
+        Place::Partition => admit(spec, Settings::default()).is_ok() || spec.name == "swapdb",
         _ => !matches!(
             spec.name,
             "once" | "wait" | "watch" | "eval" | "evalsha" | "eval_ro" | "evalsha_ro" | "fcall" | "fcall_ro"
@@ -26,7 +29,14 @@ pub fn support(spec: &Spec) -> Support {
     }
 }
 
-pub(super) fn handler(spec: &Spec) -> Option<fn(&mut Call<'_, '_>) -> Reply> {
+pub(super) fn admit(spec: &Spec, settings: Settings) -> Result<Handler, ErrorReply> {
+    handler(spec).map(Ok).unwrap_or_else(|| match version_3_handler(spec.name) {
+        Some(_) if settings.is_version_2 => Err(super::unsupported(spec.name, "Upgrade all nodes first.")),
+        found => found.ok_or_else(|| super::unsupported(spec.name, reason(spec))),
+    })
+}
+
+fn handler(spec: &Spec) -> Option<Handler> {
     Some(match spec.name {
         "get" => strings::get,
         "set" => strings::set,
@@ -79,7 +89,7 @@ pub(super) fn handler(spec: &Spec) -> Option<fn(&mut Call<'_, '_>) -> Reply> {
     })
 }
 
-fn collection_handler(name: &str) -> Option<fn(&mut Call<'_, '_>) -> Reply> {
+fn collection_handler(name: &str) -> Option<Handler> {
     Some(match name {
         "hset" => collections::hset,
         "hmset" => |call| collections::hset(call).map(|_| Value::ok()),
@@ -108,20 +118,78 @@ fn collection_handler(name: &str) -> Option<fn(&mut Call<'_, '_>) -> Reply> {
     })
 }
 
+/// The commands whose items need cluster version 3.
+fn version_3_handler(name: &str) -> Option<Handler> {
+    Some(match name {
+        "incrbyfloat" => strings::incrbyfloat,
+        "hincrbyfloat" => collections::hincrbyfloat,
+        "pfadd" => sketches::pfadd,
+        "pfcount" => sketches::pfcount,
+        "pfmerge" => sketches::pfmerge,
+        "lpush" => |call| lists::push(call, false),
+        "rpush" => |call| lists::push(call, true),
+        "lpushx" => |call| lists::push_existing(call, false),
+        "rpushx" => |call| lists::push_existing(call, true),
+        "lpop" => |call| pops::pop(call, List, false),
+        "rpop" => |call| pops::pop(call, List, true),
+        "blpop" => |call| pops::blocking_pop(call, List, false),
+        "brpop" => |call| pops::blocking_pop(call, List, true),
+        "lmpop" | "blmpop" => |call| pops::multi_pop(call, List),
+        "lmove" | "blmove" => lists::lmove,
+        "rpoplpush" | "brpoplpush" => |call| lists::move_element(call, true, false, 3),
+        "llen" => |call| collections::len(call, List),
+        "lindex" => lists::lindex,
+        "lset" => lists::lset,
+        "lrange" => lists::lrange,
+        "ltrim" => lists::ltrim,
+        "linsert" => lists::linsert,
+        "lrem" => lists::lrem,
+        "lpos" => lists::lpos,
+        "zadd" | "zincrby" => sorted_sets::add,
+        "zrem" => |call| collections::remove(call, SortedSet),
+        "zcard" => |call| collections::len(call, SortedSet),
+        "zscan" => |call| collections::scan(call, SortedSet),
+        "zscore" => |call| Ok(sorted_sets::scores(call)?.swap_remove(0)),
+        "zmscore" => |call| sorted_sets::scores(call).map(Value::Array),
+        "zrank" => |call| sorted_sets::rank(call, false),
+        "zrevrank" => |call| sorted_sets::rank(call, true),
+        "zcount" | "zlexcount" => sorted_sets::count_range,
+        "zrange" | "zrangebyscore" | "zrangebylex" => sorted_sets::range,
+        "zrevrange" | "zrevrangebyscore" | "zrevrangebylex" => sorted_sets::range,
+        "zremrangebyrank" | "zremrangebyscore" | "zremrangebylex" => sorted_sets::remove_range,
+        "zpopmin" => |call| pops::pop(call, SortedSet, false),
+        "zpopmax" => |call| pops::pop(call, SortedSet, true),
+        "bzpopmin" => |call| pops::blocking_pop(call, SortedSet, false),
+        "bzpopmax" => |call| pops::blocking_pop(call, SortedSet, true),
+        "zmpop" | "bzmpop" => |call| pops::multi_pop(call, SortedSet),
+        "zrandmember" => sorted_sets::random,
+        "zunion" | "zinter" | "zdiff" | "zintercard" => scratch::read,
+        _ => return None,
+    })
+}
+
 fn difference(name: &str) -> Option<&'static str> {
     Some(match name {
         "set" | "msetex" => "The last of concurrent writes wins. NX, XX and other conditions are refused.",
         "delex" => "Concurrent writes survive. Conditions are refused.",
         "increx" => "Concurrent increments add up. BYFLOAT, bounds, SATURATE and ENX are refused.",
-        "mset" | "setex" | "psetex" | "hset" | "hmset" => "The last of concurrent writes wins.",
-        "getset" | "getdel" | "spop" => "Clients of different replicas may receive the same value.",
-        "incr" | "decr" | "incrby" | "decrby" | "hincrby" => {
+        "mset" | "setex" | "psetex" | "hset" | "hmset" | "lset" => "The last of concurrent writes wins.",
+        "getset" | "getdel" | "spop" | "lpop" | "rpop" | "blpop" | "brpop" | "lmpop" | "blmpop" | "lmove"
+        | "blmove" | "rpoplpush" | "brpoplpush" | "zpopmin" | "zpopmax" | "bzpopmin" | "bzpopmax"
+        | "zmpop" | "bzmpop" => "Clients of different replicas may receive the same value.",
+        "incr" | "decr" | "incrby" | "decrby" | "hincrby" | "incrbyfloat" | "hincrbyfloat" | "zincrby" => {
             "Concurrent increments add up, but replies are not unique."
         }
+        "lpush" | "rpush" | "lpushx" | "rpushx" | "linsert" => {
+            "Concurrent insertions all survive, in one order."
+        }
+        "zadd" => "The last of concurrent writes wins. NX, XX, GT and LT compare with one replica's copy.",
+        "pfadd" | "pfmerge" => "Concurrent additions all count, and may undo a concurrent deletion.",
         "sadd" => "Wins against a concurrent removal.",
-        "del" | "unlink" | "hdel" | "srem" | "flushdb" | "flushall" => "Concurrent writes survive.",
+        "del" | "unlink" | "hdel" | "srem" | "flushdb" | "flushall" | "ltrim" | "lrem" | "zrem"
+        | "zremrangebyrank" | "zremrangebyscore" | "zremrangebylex" => "Concurrent writes survive.",
         "expire" | "pexpire" | "expireat" | "pexpireat" => {
-            "Concurrent writes do not expire. NX, XX, GT and LT are refused."
+            "Of concurrent deadlines the latest wins, and a concurrent SET does not expire. NX, XX, GT and LT are refused."
         }
         "getex" | "persist" => "Of concurrent deadlines the latest wins; none is the latest.",
         "waitaof" => "Needs DURABILITY always, and counts at most ACKS replicas.",
@@ -131,21 +199,18 @@ fn difference(name: &str) -> Option<&'static str> {
 }
 
 /// Why a command without a handler is refused.
-pub(super) fn reason(spec: &Spec) -> &'static str {
+fn reason(spec: &Spec) -> &'static str {
     if let Support::Unsupported(everywhere) = spec.support() {
         return everywhere;
     }
     match (spec.name, spec.family()) {
         ("delifeq" | "setnx" | "msetnx" | "hsetnx" | "renamenx" | "watch" | "once", _) => CONDITIONAL,
-        ("incrbyfloat" | "hincrbyfloat", _) => "Only integer counters are merged.",
         ("hgetdel", _) => "Use HMGET and HDEL.",
         (_, Family::Hash) => "Only whole keys expire.",
         ("wait", _) => "Set the keyspace's ACKS instead.",
         ("keyrange", _) => "It needs range partitioning.",
         (_, Family::Scripting) => "A script needs a single order of writes.",
-        (_, Family::List | Family::SortedSet | Family::Stream | Family::Geo | Family::HyperLogLog) => {
-            "Only strings, counters, sets and hashes are merged."
-        }
+        (_, Family::Stream | Family::Geo) => "Streams and geospatial indexes are not merged.",
         _ if spec.is_write() => "It derives a value from the local copy, which would lose concurrent writes.",
         _ => "It depends on the storage of the other replications.",
     }

@@ -4,18 +4,14 @@ use keypact_crdt::protocol::Wire;
 use keypact_ordering::clock::{DotContext, ReplicaId};
 use keypact_resp::Value;
 
-use super::{Replicas, WRITES, round_trip, show};
+use super::{Replicas, WRITES, parse, round_trip, show, show_reply};
 use crate::convergent::relocation::{Context, Copier, Next, Relocation};
 use crate::relocation::{self, Format, Selector};
 use crate::{Command, Partition};
 
 const KEYS: [&str; 6] = ["k0", "k1", "a:0", "a:1", "a:2", "a:3"];
 
-fn parse(line: &str) -> Command {
-    Command::from_parts(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()).unwrap()
-}
-
-fn draw(random: &mut u64, bound: usize) -> usize {
+pub(super) fn draw(random: &mut u64, bound: usize) -> usize {
     *random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
     (*random >> 33) as usize % bound
 }
@@ -66,13 +62,22 @@ impl Group {
     }
 
     fn run(&mut self, at: usize, line: &str) -> String {
-        if self.partition.is_some() { show(&self.apply(&parse(line))) } else { self.replicas.run(at, line) }
+        if self.partition.is_some() {
+            show_reply(line, &self.apply(&parse(line)))
+        } else {
+            self.replicas.run(at, line)
+        }
     }
 
     fn describe(&mut self, at: usize, key: &str) -> [String; 2] {
         let read = match &*self.run(at, &format!("type {key}")) {
             "hash" => "hgetall",
             "set" => "smembers",
+            "list" | "zset" => {
+                let reads = ["lrange K 0 -1", "zrange K 0 -1 withscores"]
+                    .map(|line| self.run(at, &line.replace('K', key)));
+                return [reads.concat(), self.run(at, &format!("pexpiretime {key}"))];
+            }
             _ => "get",
         };
         [read, "pexpiretime"].map(|name| format!("{name} {}", self.run(at, &format!("{name} {key}"))))
@@ -91,7 +96,7 @@ impl Group {
             6 if is_gossip => return replicas.sweep(at),
             7 => format!(
                 "{} K {}",
-                ["sadd", "srem", "hset", "hdel"][draw(random, 4)],
+                ["sadd", "srem", "hset", "hdel", "rpush", "lpush"][draw(random, 6)],
                 members(2 + 2 * draw(random, 15))
             ),
             8 => "expire K 1".into(),
@@ -193,6 +198,36 @@ fn every_conflict_arrives_as_its_result() {
         target.replicas.now_ms = source.now_ms;
         import_all(&mut target, &streams.iter().map(Vec::as_slice).collect::<Vec<_>>());
         assert_eq!(target.run(0, read), *expected, "{steps}");
+    }
+}
+
+#[test]
+fn large_lists_and_sorted_sets_are_patched_in_both_directions() {
+    let scored: Vec<_> = (0..1_500).map(|number| format!("{number}.5 m{number}")).collect();
+    let fill = format!("rpush k0 {}; zadd k1 {}; expire k0 99", members(4_000), scored.join(" "));
+    let changes =
+        "lpop k0 3; rpush k0 x y; linsert k0 after m2000 z; lset k0 9 w; zincrby k1 -900 m999; zrem k1 m5";
+    for (from, to) in [(Format::Logged, Format::Convergent), (Format::Convergent, Format::Logged)] {
+        let (mut source, mut target, mut copier) =
+            (Group::new(from), Group::new(to), Copier::new(&Selector::All));
+        source.partition.iter_mut().for_each(|partition| partition.begin_copy(1, Selector::All, to));
+        let [first, patch] = [&fill, changes].map(|lines| {
+            lines.split("; ").for_each(|line| drop(source.run(0, line)));
+            let Some(partition) = &mut source.partition else {
+                return drain(&mut copier, &mut source.replicas).0;
+            };
+            let mut stream = Vec::new();
+            while !partition
+                .copy_step(1, 8 << 10, &mut |_, bytes| stream.extend_from_slice(bytes))
+                .unwrap()
+                .is_drained
+            {}
+            stream
+        });
+        assert!(patch.len() < first.len() / 8, "{} of {} bytes", patch.len(), first.len());
+        assert!(target.apply(&relocation::open(1, None, &[])).is_ok());
+        import_all(&mut target, &[&first, &patch]);
+        KEYS.iter().for_each(|key| assert_eq!(target.describe(0, key), source.describe(0, key)));
     }
 }
 

@@ -177,7 +177,7 @@ fn gossip_gets_commands_and_only_the_changed_fields() {
     assert!(relocation.drain() < 1000);
     assert!(contents(&relocation.sources) == contents(&relocation.targets));
     for (line, reason) in
-        [("HEXPIRE small 100 FIELDS 1 f", "has fields that expire"), ("RPUSH small x", "is a list")]
+        [("HEXPIRE small 100 FIELDS 1 f", "has fields that expire"), ("XADD small * f v", "is a stream")]
     {
         let source = &mut relocation.sources[0];
         source.partition.begin_copy(COPY, Selector::All, Format::Convergent);
