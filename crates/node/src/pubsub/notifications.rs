@@ -1,4 +1,5 @@
-//! Keyspace notifications. A partition's leader publishes the events of the entries it applies.
+//! Keyspace notifications. A partition's leader publishes the events of the entries it applies, and a gossip replica those of its
+//! own commands.
 //!
 //! The setting is cluster-wide. A change goes straight to the other nodes, so that it precedes the client's next
 //! write, and into the catalog, which settles concurrent changes and informs nodes that were away.
@@ -83,14 +84,17 @@ impl Notifications {
     pub(crate) fn configure(&self, cx: &mut Services<'_>, group: GroupId) {
         let classes = if leads(cx, group) { self.classes } else { EventClasses::default() };
         cx.adjust(group, move |partition| partition.set_notifications(classes));
+        cx.set_gossip_notifications(group, self.classes);
     }
 
     /// Takes the events of the entries that a partition has applied.
     pub(crate) fn collect(&mut self, cx: &mut Services<'_>, group: GroupId, pubsub: &PubSub) {
-        let Some(partition) = cx.partition_mut(group).filter(|partition| partition.has_events()) else {
+        let logged = cx.partition_mut(group).map(|partition| partition.take_events());
+        let Some(events) =
+            logged.or_else(|| cx.take_gossip_events(group)).filter(|events| !events.is_empty())
+        else {
             return;
         };
-        let events = partition.take_events();
         let keyspace =
             cx.catalog().group(group).and_then(|descriptor| cx.catalog().keyspace(descriptor.keyspace));
         let count = events.len();

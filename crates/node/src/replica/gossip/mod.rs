@@ -3,6 +3,8 @@
 //! A write reaches peers only after it is synced, whatever the durability setting: a crash could otherwise give its dot to another write.
 //! `everysec` and `none` only let the reply leave earlier.
 
+mod events;
+pub(super) mod eviction;
 mod expiry;
 mod memory;
 mod peers;
@@ -17,10 +19,10 @@ mod work;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use keypact_crdt::clock::DotContext;
+use keypact_crdt::clock::{Dot, DotContext};
 use keypact_data::Command;
 use keypact_data::convergent::relocation::{Copier, Relocation};
-use keypact_data::convergent::{CheckpointWriter, Store};
+use keypact_data::convergent::{CheckpointWriter, Settings, Store};
 use keypact_protocol::{Input, Lsn, NodeId, RequestId, Wire};
 use keypact_replication::gossip::{Body, Gossip, Message};
 
@@ -41,9 +43,17 @@ pub(crate) use recovery::{begin, first_view};
 const QUIESCED_ROUND_NS: u64 = 10_000_000_000;
 
 impl super::Replica {
+    fn gossip(&self) -> Option<&GossipAdapter> {
+        (self.adapter() as &dyn core::any::Any).downcast_ref()
+    }
+
+    fn gossip_mut(&mut self) -> Option<&mut GossipAdapter> {
+        (&mut *self.adapter as &mut dyn core::any::Any).downcast_mut()
+    }
+
     /// How many events of each writer a gossip replica holds.
     pub(crate) fn gossip_events(&self) -> BTreeMap<u64, u64> {
-        let adapter = (self.adapter() as &dyn core::any::Any).downcast_ref::<GossipAdapter>();
+        let adapter = self.gossip();
         let mut events = BTreeMap::new();
         for span in adapter.iter().flat_map(|adapter| adapter.host.protocol().version().spans()) {
             *events.entry(span.replica.0).or_default() += span.last - span.first + 1;
@@ -81,6 +91,10 @@ struct GossipAdapter {
     repairs_logged: u64,
     retained: memory::Retained,
     silence: expiry::Silence,
+    settings: Settings,
+    evictor: eviction::Evictor,
+    /// The last deadline that was examined for an `expired` event, while those are wanted.
+    announced: Option<(u64, Option<Dot>)>,
     /// When the replica last had something to do.
     active_ns: u64,
     /// Timers are postponed until then.
@@ -104,6 +118,9 @@ impl GossipAdapter {
             repairs_logged: 0,
             retained: memory::Retained::default(),
             silence: expiry::Silence::default(),
+            settings: Settings::default(),
+            evictor: eviction::Evictor::default(),
+            announced: None,
             active_ns: 0,
             quiesced_until_ns: None,
             host: Host::new(protocol, durable),
@@ -147,6 +164,7 @@ impl GossipAdapter {
     }
 
     fn handle(&mut self, step: Step, fx: &mut Effects<'_>) {
+        self.announce_expired(fx);
         if let Step::Message { from, bytes } = &step
             && let Ok(message) = Message::decode(bytes.clone())
         {
@@ -164,6 +182,7 @@ impl GossipAdapter {
         }
         // Until the switch, an import may extend a deadline that has passed, or patch its key.
         if self.follow_switch(fx) {
+            self.announce_expired(fx);
             self.sweep(fx);
         }
         let protocol = self.host.protocol();
@@ -229,6 +248,7 @@ impl Adapter for GossipAdapter {
     }
 
     fn flush(&mut self, fx: &mut Effects<'_>) {
+        self.announce_expired(fx);
         // A threshold proportional to the state bounds write amplification.
         let threshold = self.checkpoint_min_bytes.max(self.store().encoded_bytes() / 2);
         self.host.protocol_mut().set_checkpoint_after_bytes(threshold);

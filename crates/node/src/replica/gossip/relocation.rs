@@ -1,7 +1,5 @@
 //! A gossip replica as a source or a target of a relocation.
 
-use core::any::Any;
-
 use keypact_crdt::clock::DotContext;
 use keypact_data::Command;
 use keypact_data::convergent::relocation::{Context, Copier, Next};
@@ -16,10 +14,6 @@ use crate::replica::Replica;
 use crate::replica::adapter::Effects;
 
 impl Replica {
-    fn gossip_mut(&mut self) -> Option<&mut GossipAdapter> {
-        (&mut *self.adapter as &mut dyn Any).downcast_mut()
-    }
-
     /// Replaces an earlier copy. The stream suits both kinds of target.
     pub(crate) fn begin_gossip_copy(&mut self, id: u64, selector: Selector) {
         if let Some(adapter) = self.gossip_mut() {
@@ -61,7 +55,7 @@ impl Replica {
     /// If one replica's result contains another's, it has all of the other's writes: a deletion is an event too, and a repair
     /// changes the version only as a whole. Forgotten events are included, since replicas forget them at different times.
     pub(crate) fn settled_gossip_version(&self) -> Option<DotContext> {
-        let adapter: &GossipAdapter = (self.adapter() as &dyn Any).downcast_ref()?;
+        let adapter = self.gossip()?;
         let protocol = adapter.host.protocol();
         let is_settled = protocol.serves() && adapter.work.is_idle() && self.last_lsn() <= adapter.durable;
         let forgotten = protocol.view().forgets.iter().map(|forget| forget.events);
@@ -70,7 +64,7 @@ impl Replica {
 }
 
 /// Whether the catalog routes keys to the group, which a target does not before the switch.
-fn is_routed(fx: &Effects<'_>) -> bool {
+pub(super) fn is_routed(fx: &Effects<'_>) -> bool {
     let catalog = &fx.shared.catalog;
     let keyspace = catalog.group(fx.group).and_then(|group| catalog.keyspace(group.keyspace));
     keyspace.is_some_and(|it| it.state != KeyspaceState::Creating && it.groups.contains(&fx.group))

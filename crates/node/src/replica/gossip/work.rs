@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use keypact_data::Command;
 use keypact_data::convergent::relocation::Relocation;
-use keypact_data::convergent::{Delta, KeyListing, Origin, Store};
+use keypact_data::convergent::{Delta, KeyListing, Origin, Settings, Store};
 use keypact_protocol::{NodeId, Refusal, RequestId};
 use keypact_replication::gossip::{Body, Detached, Gossip, Message, Writer};
 use keypact_resp::{Bulks, Value};
@@ -15,7 +15,7 @@ use keypact_resp::{Bulks, Value};
 use super::GossipAdapter;
 use super::state::State;
 use crate::api::job::JobId;
-use crate::catalog::{DEFAULT_KEYSPACE, Fences};
+use crate::catalog::{DEFAULT_KEYSPACE, Feature, Fences};
 use crate::env::Env;
 use crate::jobs::{Lane, Output, Owner};
 use crate::replica::Replica;
@@ -94,8 +94,8 @@ pub(super) fn busy() -> Value {
     Value::error("TRYAGAIN", "the gossip replica is busy; nothing was applied")
 }
 
-fn origin(writer: Writer, wall_ms: u64) -> Origin {
-    Origin::new(writer.replica, writer.stamp, wall_ms, writer.seed)
+fn origin(writer: Writer, wall_ms: u64, settings: Settings) -> Origin {
+    Origin::new(writer.replica, writer.stamp, wall_ms, writer.seed).with(settings)
 }
 
 /// Returns the job and the time at which it becomes overdue.
@@ -119,9 +119,9 @@ fn execute(store: &mut Store, id: RequestId, command: &Command, origin: Origin) 
     result
 }
 
-fn read(mut store: Store, command: &Command, writer: Writer, wall_ms: u64) -> Value {
+fn read(mut store: Store, command: &Command, origin: Origin, wall_ms: u64) -> Value {
     let Some(mut listing) = KeyListing::new(&store, command, wall_ms) else {
-        return store.execute(command, origin(writer, wall_ms)).0;
+        return store.execute(command, origin).0;
     };
     loop {
         if let Some((keys, _)) = listing.step() {
@@ -162,6 +162,16 @@ fn without(reply: Value, unlisted: Option<&Fences>) -> Value {
 }
 
 impl GossipAdapter {
+    fn settings(&self, fx: &Effects<'_>) -> Settings {
+        let mut settings = self.settings;
+        settings.is_version_2 = !fx.shared.catalog.supports(Feature::GossipTypes);
+        // Subscribers must not learn of keys that cannot be read yet.
+        if fx.shared.holds.is_restoring {
+            settings.classes = keypact_data::EventClasses::default();
+        }
+        settings
+    }
+
     /// Queues an input behind a change. Unless one is running, the oldest input is handled, so the queue grows only during jobs.
     pub(super) fn enqueue(&mut self, input: Input, fx: &mut Effects<'_>) {
         if self.work.queue.len() < QUEUED_MAX
@@ -201,6 +211,10 @@ impl GossipAdapter {
     pub(super) fn run(&mut self, id: RequestId, command: &Command, fx: &mut Effects<'_>) {
         if Relocation::takes(command) {
             return self.run_relocation(id, command, fx);
+        }
+        self.announce_expired(fx);
+        if command.spec().has_keys() || command.spec().is_write() {
+            self.evictor.note_use(fx.context.now_ns);
         }
         let cost_ns = self.store().cost_ns(command, fx.context.wall_ms);
         let acked = (self.host.protocol().config().acks > 0).then_some(id);
@@ -254,7 +268,8 @@ impl GossipAdapter {
         let writer = self.host.protocol_mut().admit_command(fx.context)?;
         let (store, wall_ms) = (self.store().clone(), fx.context.wall_ms);
         let prefixes = unlisted(&command, fx);
-        let work = move || without(read(store, &command, writer, wall_ms), prefixes.as_ref());
+        let origin = origin(writer, wall_ms, self.settings(fx));
+        let work = move || without(read(store, &command, origin, wall_ms), prefixes.as_ref());
         let (job, overdue_ns) = submit(true, cost_ns, fx, work);
         self.work.reads.insert(job, (id, overdue_ns));
         Ok(())
@@ -267,9 +282,10 @@ impl GossipAdapter {
         fx: &mut Effects<'_>,
         change: impl FnOnce(&mut Store, Origin) -> (R, Delta),
     ) -> Result<(R, bool), Refusal> {
+        let settings = self.settings(fx);
         self.host.with(fx, |protocol, context, sink| {
             protocol.execute(id, context, sink, |state, writer| {
-                change(&mut state.0, origin(writer, context.wall_ms))
+                change(&mut state.0, origin(writer, context.wall_ms, settings))
             })
         })
     }
@@ -283,7 +299,11 @@ impl GossipAdapter {
         change: impl FnOnce(&mut Store, Origin) -> (R, Delta) + Send + 'static,
         then: impl FnOnce(&mut GossipAdapter, (R, bool), &mut Effects<'_>) + Send + 'static,
     ) -> Result<(), Refusal> {
-        let origin = origin(self.host.protocol_mut().admit_command(fx.context)?, fx.context.wall_ms);
+        let origin = origin(
+            self.host.protocol_mut().admit_command(fx.context)?,
+            fx.context.wall_ms,
+            self.settings(fx),
+        );
         self.change_in_job(cost_ns, fx, move |copy| {
             let result = copy.execute(|state| change(&mut state.0, origin));
             Box::new(move |adapter, copy, fx| {
