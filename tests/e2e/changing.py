@@ -108,10 +108,11 @@ def fill(node, prefix, *, for_gossip=False, database=0):
     for p in (f"{prefix}:a", f"{prefix}:n", f"{prefix}:z"):
         commands += [f"SET {p}ttl v EX 5000", f"INCRBY {p}count 7", f"SADD {p}set {many}", f"PEXPIRE {p}set 7000123"]
         commands += [f"HSET {p}hash {many}", f"EXPIRE {p}hash 9000", f"HINCRBY {p}h f 2"]
+        commands += [f"ZADD {p}zset {many} -inf low 0.1 tenth", f"RPUSH {p}list {many}", f"EXPIRE {p}list 6000"]
+        commands += [f"PFADD {p}hll a b c", f"INCRBYFLOAT {p}float 0.1"]
         if not for_gossip:
-            commands += [f"ZADD {p}zset {many} -inf low 0.1 tenth", f"RPUSH {p}list {many}", f"EXPIRE {p}list 6000"]
             commands += [f"HSET {p}fields a 1 b 2 c 3", f"HPEXPIRE {p}fields 8000123 FIELDS 2 a c"]
-            commands += [f"PFADD {p}hll a b c", f"SETBIT {p}bits 999 1", f"GEOADD {p}geo 13.3 38.1 p"]
+            commands += [f"SETBIT {p}bits 999 1", f"GEOADD {p}geo 13.3 38.1 p"]
             commands += [*(f"XADD {p}x {n} f {n}" for n in range(1, 6)), f"XGROUP CREATE {p}x g 0"]
             commands += [f"XREADGROUP GROUP g c COUNT 3 STREAMS {p}x >", f"XACK {p}x g 1", f"XDEL {p}x 5"]
             commands += [f"XGROUP CREATE {p}empty g $ MKSTREAM"]

@@ -40,8 +40,9 @@ def fill(node):
         for p in ("plain", "chain", "lf", "range", "gossip"):
             run(c, ("SET", p.encode() + b":\xff\r\n", b""), f"SET {p}:ttl v EX 5000", f"INCRBY {p}:count 7")
             run(c, f"HSET {p}:hash {many}", f"EXPIRE {p}:hash 9000", f"SADD {p}:set a b", f"HINCRBY {p}:h f 2")
+            run(c, f"ZADD {p}:zset {many}", f"RPUSH {p}:list {many}", f"PFADD {p}:hll a", f"INCRBYFLOAT {p}:f 0.1")
             if p != "gossip":
-                run(c, f"ZADD {p}:zset {many}", f"RPUSH {p}:list {many}", f"ONCE t EX 5000 INCR {p}:once")
+                run(c, f"ONCE t EX 5000 INCR {p}:once")
                 run(c, f"XADD {p}:x * f v", f"XGROUP CREATE {p}:x g 0", f"XREADGROUP GROUP g c STREAMS {p}:x >")
         run(c, "KEYSPACE SPLIT range t", "SELECT 3", "SET chain:elsewhere 3")
         run(c, ("FUNCTION", "LOAD", LIBRARY), ("SCRIPT", "LOAD", SCRIPT))

@@ -54,9 +54,9 @@ def test_a_prefix_is_adopted_as_advised_and_then_left_alone(shared_cluster):
     assert (again["command"], again["present_is_best"]) == (None, True)
 
     run(node, "KEYSPACE RESETPROFILE cart")
-    assert node("LPUSH", "cart:log", "x").startswith("UNSUPPORTED")
+    assert node("APPEND", "cart:log", "x").startswith("UNSUPPORTED")
     conflict = node.cli("advise", "--prefix", "cart", "--writable-when-partitioned", check=False)
-    assert conflict.returncode == 1 and "refuses LPUSH" in conflict.stderr
+    assert conflict.returncode == 1 and "refuses APPEND" in conflict.stderr
 
 
 def test_an_altered_keyspace_serves_the_traffic_that_was_refused(shared_cluster):

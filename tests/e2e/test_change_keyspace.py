@@ -293,7 +293,7 @@ def test_a_cancelled_change_leaves_everything_as_it_was(nodes, begin):
         wait_for(lambda each=each: sum(name in group["name"] for group in each.status()["groups"]) == 1, "no targets")
 
 
-UNFIT_FOR_GOSSIP = ["RPUSH {} a", "ZADD {} 1 a", "XADD {} * f v", "HSETEX {} EX 5000 FIELDS 1 f v"]
+UNFIT_FOR_GOSSIP = ["XADD {} * f v", "HSETEX {} EX 5000 FIELDS 1 f v"]
 
 
 def test_gossip_is_refused_with_the_name_of_a_key_that_it_cannot_hold(nodes):
@@ -302,10 +302,10 @@ def test_gossip_is_refused_with_the_name_of_a_key_that_it_cannot_hold(nodes):
         run(node, f"DEL {name}:unfit", write.format(f"{name}:unfit"))
         reply = keyspace(nodes[1], f"ALTER {name} REPLICATION gossip")
         assert isinstance(reply, Error) and f"{name}:unfit" in reply, (write, reply)
-    run(node, "RPUSH jobs:unfit a")
+    run(node, "XADD jobs:unfit * f v")
     assert "jobs:unfit" in keyspace(node, "CREATE jobs ADOPT REPLICATION gossip")
     assert has_policy(node, name, "REPLICATION raft") and policy(node, "jobs") is None
-    assert run(node, "LLEN jobs:unfit", f"HLEN {name}:unfit") == [1, 1]
+    assert run(node, "XLEN jobs:unfit", f"HLEN {name}:unfit") == [1, 1]
 
 
 @long

@@ -42,13 +42,13 @@ def test_a_dry_run_states_the_copy_and_the_contract(shared_cluster):
     assert plan["commands_refused"] == []
 
     text = command_line(node, "alter dry --replication gossip --dry-run").stdout
-    assert all(word in text for word in ["500 keys", "linearizable", "ONCE", "LPUSH", "nothing has changed"]), text
+    assert all(word in text for word in ["500 keys", "linearizable", "ONCE", "XADD", "nothing has changed"]), text
     plan = keyspace(node, "ALTER", "dry", "REPLICAS", 1, "DRYRUN")
     assert plan["bytes"] == 0 and "Each partition has 3 replicas rather than 1." in plan["guarantees_lost"]
 
-    assert node("RPUSH", "dry:list", "x") == 1
+    assert node("XADD", "dry:log", "1-0", "f", "v") == b"1-0"
     done = command_line(node, "alter dry --replication gossip --dry-run --json", check=False)
-    assert done.returncode == 1 and "'dry:list' is a list" in json.loads(done.stdout)["refusal"]
+    assert done.returncode == 1 and "'dry:log' is a stream" in json.loads(done.stdout)["refusal"]
 
     fill(node, "loose", 70)
     assert keyspace(node, "CREATE", "loose", "ADOPT", "DRYRUN")["keys"] == 70

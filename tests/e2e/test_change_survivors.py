@@ -220,13 +220,16 @@ def test_blocked_clients_follow_their_keys(nodes, name):
             block()
 
 
-def test_a_blocked_client_is_told_that_gossip_has_no_lists(nodes, name):
+def test_gossip_keeps_the_blocked_clients_of_lists_and_refuses_those_of_streams(nodes, name):
     create(nodes[0], name)
-    with nodes[1].connect() as waiter:
+    with nodes[1].connect() as waiter, nodes[1].connect() as reader:
         waiter.send("BLPOP", f"{name}:q", 0)
-        wait_for(lambda: blocked_clients(nodes[1]) == 1, "a blocked client")
+        reader.send("XREAD", "BLOCK", 0, "STREAMS", f"{name}:x", "$")
+        wait_for(lambda: blocked_clients(nodes[1]) == 2, "two blocked clients")
         change(nodes[0], f"ALTER {name} REPLICATION gossip")
-        assert waiter.read().startswith("UNSUPPORTED")
+        assert reader.read().startswith("UNSUPPORTED")
+        run(nodes[0], f"RPUSH {name}:q job")
+        assert waiter.read()[1] == b"job"
 
 
 def test_caches_and_subscribers_hear_of_changes_and_not_of_copies(nodes, name):

@@ -60,7 +60,7 @@ def test_advice_follows_distance_and_range_queries(shared_cluster):
 
 @pytest.mark.parametrize(
     "other",
-    ["--reads session", "--loss none", "--range-queries", "--transactions", "--use lock", "--evict", "--scripts"],
+    ["--reads session", "--loss none", "--range-queries", "--transactions", "--use lock", "--scripts"],
 )
 def test_a_conflict_is_named(other):
     done = keypact("advise", "--writable-when-partitioned", *other.split(), "--json", check=False)

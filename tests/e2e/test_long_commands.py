@@ -84,6 +84,7 @@ class Values:
             if self.can_copy and name != "keys":
                 assert self.call("COPY", f"saved-{name}", name, "REPLACE") == 1
             elif name != "keys" or not self.call("EXISTS", "key:0"):
+                self.call("DEL", name)
                 self.loaded.remove(name)
 
     def call(self, *words):

@@ -53,6 +53,7 @@ def populate(server):
     commands += ["XGROUP CREATE log g 0", "XREADGROUP GROUP g ann COUNT 5 STREAMS log >", "XCLAIM log g ben 0 3-3"]
     commands += ["XDEL log 2-2 259-0", "XGROUP CREATECONSUMER log g idle", "XGROUP CREATE empty g $ MKSTREAM"]
     commands += ["XADD trimmed MAXLEN 0 5-5 a b", "PFADD visitors a b c", "GEOADD places 13.4 52.5 berlin"]
+    commands += ["RPUSH gossip:list b a b", "ZADD gossip:zset 0.5 a -inf b"]
     commands += ["SET gossip:n 5", "SADD gossip:set a b", "HSET gossip:hash a 1 b 2", ("FUNCTION", "LOAD", LIBRARY)]
     commands += [("PEXPIREAT", key, FUTURE_MS) for key in ("007", "log", "list:large", "gossip:set")]
     run_all(server, [*commands, "SELECT 15", "SET last 1", "SELECT 0"])
@@ -191,13 +192,13 @@ def test_a_collection_that_is_evicted_while_it_is_written_is_named(node, start_r
 def test_whatever_is_not_copied_is_named_and_absent(node, start_redis):
     source = start_redis(VALKEY, "--databases", "20")
     huge = random.randbytes(17 << 20)
-    run_all(source, ["HSET gossip:h a 1 b 2", "HEXPIRE gossip:h 9999 FIELDS 1 a", "RPUSH gossip:list a", "SET fine 1"])
+    run_all(source, ["HSET gossip:h a 1 b 2", "HEXPIRE gossip:h 9999 FIELDS 1 a", "XADD gossip:x * a b", "SET fine 1"])
     run_all(source, [("RPUSH", "half", "x" * 40_000, "y", huge), "SELECT 17", "SET far 1", "SAVE"])
     assert node("KEYSPACE", "CREATE", "gossip", "REPLICATION", "gossip") == "OK"
     for origin in (source.address, source.rdb):
         report = copy(node, "import", origin, "--replace", code=1)
         named = sorted(problem["what"].split('"')[1] for problem in report["problems"])
-        assert (named, node("KEYS", "*")) == (["far", "gossip:h", "gossip:list", "half"], [b"fine"])
+        assert (named, node("KEYS", "*")) == (["far", "gossip:h", "gossip:x", "half"], [b"fine"])
 
 
 def test_an_existing_library_counts_as_copied_only_if_its_code_is_equal(node, start_redis):

@@ -137,6 +137,12 @@ fn copy_gossip_value(peer: &mut Peer, key: &[u8], writer: &mut Writer) -> io::Re
     let (scan, collection) = match &peer.require(&[b"TYPE", key])?.concat()[..] {
         b"set" => (b"SSCAN", Collection::Set),
         b"hash" => (b"HSCAN", Collection::Hash),
+        b"zset" => (b"ZSCAN", Collection::SortedSet),
+        // In one command, because a concurrent pop would shift the indexes.
+        b"list" => {
+            let elements = peer.require(&[b"LRANGE", key, b"0", b"-1"])?;
+            return elements.iter().try_for_each(|element| writer.item(Collection::List, element, &[]));
+        }
         _ => return peer.require(&[b"GET", key])?.iter().try_for_each(|value| writer.string(value)),
     };
     let mut cursor = b"0".to_vec();

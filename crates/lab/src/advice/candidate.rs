@@ -143,7 +143,10 @@ impl Candidate {
         if extras.divides_writes && !base.supports_transactions() {
             options += " ATOMICITY partition";
         }
-        if let Some(eviction) = extras.eviction.filter(|_| base.replication != Replication::Gossip) {
+        // Gossip evicts only if it is told to.
+        let is_implied =
+            |eviction| base.replication == Replication::Gossip && eviction == Eviction::NoEviction;
+        if let Some(eviction) = extras.eviction.filter(|eviction| !is_implied(*eviction)) {
             options += &format!(" EVICTION {}", eviction.name());
         }
         let mut policy = parse(&options);

@@ -146,9 +146,6 @@ impl Case {
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
             refusals.push(format!("refuses {}{more}", names[..names.len().min(NAMED_MAX)].join(", ")));
         }
-        if candidate.is_gossip() && (self.present.evicts() || self.present.policy.max_memory > 0) {
-            refusals.push("cannot keep the EVICTION or MAXMEMORY that is in use".to_owned());
-        }
         for boundary in [Boundary::Tag, Boundary::Key, Boundary::Prefix] {
             for crossing in self.profile.crossings(boundary) {
                 // What the present policy would refuse as well, the application probably does not send.
@@ -183,7 +180,8 @@ impl Case {
             && !layout.splits
             && (repartitions || self.present.layout().splits);
         // Gossip is exempt from the nodes' `maxmemory_policy`, and the others are not.
-        let leaves_gossip = is_other && self.present.is_gossip();
+        let pins_eviction =
+            is_other && (self.present.is_gossip() || (candidate.is_gossip() && candidate.evicts()));
         // `auto` lets a small cluster's keyspace gain replicas as nodes join. For `default`, it means more than three.
         let is_auto = nodes <= REPLICAS_USUAL;
         let replicas = if is_auto { "auto".to_owned() } else { candidate.replicas.to_string() };
@@ -198,7 +196,7 @@ impl Case {
             (is_tunable && (is_other || new.acks != old.acks), format!("ACKS {}", new.acks)),
             (is_other || new.reads != old.reads, format!("READS {}", new.reads.name())),
             (new.durability != old.durability, format!("DURABILITY {}", new.durability.name())),
-            (new.eviction != old.eviction || leaves_gossip, format!("EVICTION {}", new.eviction.name())),
+            (new.eviction != old.eviction || pins_eviction, format!("EVICTION {}", new.eviction.name())),
         ];
         changes.into_iter().filter(|change| change.0).map(|change| change.1).collect()
     }

@@ -47,12 +47,13 @@ fn guarantees(candidate: &Candidate) -> Notes {
         ),
         (
             candidate.is_gossip(),
-            "Gossip stores strings, counters, hashes and sets. Of concurrent SETs the last one wins, and MULTI is not isolated.",
+            "Gossip stores strings, counters, hashes, sets, sorted sets, lists and HyperLogLogs. Of concurrent SETs the last one wins, \
+             two nodes can pop the same element, and MULTI is not isolated.",
         ),
         (
             candidate.is_gossip(),
-            "Gossip refuses lists, sorted sets, streams, scripts, WATCH, WAIT, ONCE, RENAME, APPEND and conditional writes \
-             such as SET NX. It cannot evict keys, and publishes no keyspace notifications.",
+            "Gossip refuses streams, scripts, WATCH, WAIT, ONCE, RENAME, APPEND and conditional writes \
+             such as SET NX.",
         ),
         (
             candidate.is_asynchronous(),

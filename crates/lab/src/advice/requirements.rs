@@ -198,10 +198,7 @@ impl Need {
             Need::Transactions if is_gossip => "gossip has no agreed order of writes",
             Need::Transactions if is_asynchronous => "a failover can lose a prepared transaction",
             Need::Transactions if candidate.has_stale_reads() => "follower reads are not serializable",
-            Need::Evict if is_gossip => "gossip cannot evict",
-            Need::Evict | Need::Use(Use::Cache) if !is_gossip && !candidate.evicts() => {
-                "it has no eviction policy"
-            }
+            Need::Evict | Need::Use(Use::Cache) if !candidate.evicts() => "it has no eviction policy",
             Need::Scripts if is_gossip => "gossip refuses EVAL and FCALL",
             Need::Survive { failures, nodes } if candidate.survives(nodes) < failures => {
                 "too few replicas or catalog voters would remain"

@@ -1,6 +1,6 @@
 //! The existing keys that advice is asked for, and their present policy.
 
-use keypact_node::{Durability, Eviction, Policy, ReadPolicy, Replication};
+use keypact_node::{Durability, Eviction, Policy, ReadPolicy};
 use serde::Deserialize;
 use serde_json::Value as Json;
 
@@ -48,9 +48,7 @@ impl Listed {
         (policy.partitions, policy.max_memory) = (self.partitions.max(1), self.maxmemory);
         policy.split_bytes = self.splitsize.unwrap_or(policy.split_bytes);
         policy.split_load = self.splitload.unwrap_or(policy.split_load);
-        if policy.replication != Replication::Gossip {
-            policy.eviction = Eviction::from_name(&self.eviction).unwrap_or(policy.eviction);
-        }
+        policy.eviction = Eviction::from_name(&self.eviction).unwrap_or(policy.eviction);
         let mut name = format!("{replication}{acks}");
         if policy.reads != policy.replication.read_policies()[0] {
             name += &format!(" READS {}", policy.reads.name());

@@ -78,7 +78,7 @@ fn the_filter_agrees_with_the_contracts_that_nodes_state() {
             );
         }
         for (need, command) in
-            [(Need::Scripts, "eval"), (Need::Use(Use::Queue), "brpop"), (Need::Use(Use::Leaderboard), "zadd")]
+            [(Need::Scripts, "eval"), (Need::Use(Use::Queue), "xadd"), (Need::Use(Use::Leaderboard), "zadd")]
         {
             let is_refused = stated("refused").split(' ').any(|name| name == command);
             assert_eq!(need.objection(candidate).is_some(), is_refused, "{}: {command}", candidate.name);
@@ -137,11 +137,9 @@ fn names_suggest_uses() {
 fn a_stated_or_assumed_use_rules_out_what_breaks_it() {
     // What no command may contain, and what all must.
     for (usage, never, always) in [
-        (Use::Cache, &["gossip"][..], "REPLICATION"),
-        (Use::Queue, &["gossip"], "PARTITIONS 1 EVICTION noeviction"),
+        (Use::Queue, &["gossip"][..], "PARTITIONS 1 EVICTION noeviction"),
         (Use::Lock, &["gossip", "ACKS 0", "stale"], "EVICTION noeviction"),
         (Use::Ledger, &["gossip", "ACKS 0", "stale"], "EVICTION noeviction"),
-        (Use::Leaderboard, &["gossip"], "REPLICATION"),
     ] {
         for is_stated in [true, false] {
             let commands = commands(&wanted(|wanted| {
@@ -163,8 +161,8 @@ fn a_stated_or_assumed_use_rules_out_what_breaks_it() {
 #[test]
 fn a_name_that_contradicts_the_flags_gets_a_warning() {
     let notes = |change: fn(&mut Requirements)| shortlist(&wanted(change)).0.remove(0).notes.join(" ");
-    let cache = notes(|wanted| (wanted.name, wanted.writable_when_partitioned) = ("cache".into(), true));
-    assert!(cache.contains("suggests a cache, which this policy breaks: gossip cannot evict"), "{cache}");
+    let queue = notes(|wanted| (wanted.name, wanted.writable_when_partitioned) = ("queue".into(), true));
+    assert!(queue.contains("suggests a queue, which this policy breaks: under gossip"), "{queue}");
     let lock = notes(|wanted| (wanted.name, wanted.evict) = ("lock".into(), true));
     assert!(lock.contains("eviction releases held locks"), "{lock}");
     let counter =

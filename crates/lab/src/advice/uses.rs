@@ -76,11 +76,9 @@ impl Use {
     pub(super) fn objection(self, candidate: &Candidate) -> Option<&'static str> {
         let (is_gossip, is_lossy) = (candidate.is_gossip(), candidate.is_asynchronous());
         Some(match self {
-            Use::Cache if is_gossip => "gossip cannot evict",
             Use::Queue if is_gossip => {
-                "gossip refuses LPUSH, BRPOP, XADD and all other list and stream commands"
+                "under gossip, workers at different nodes can pop the same job, and XADD is refused"
             }
-            Use::Leaderboard if is_gossip => "gossip refuses ZADD and all other sorted set commands",
             Use::Lock if is_gossip => "gossip refuses SET NX and scripts",
             Use::Lock if is_lossy => "a failover can lose a lock, so that two clients hold it",
             Use::Lock if candidate.has_stale_reads() => "a stale read can name the wrong holder",
@@ -113,7 +111,7 @@ impl Use {
                 is_gossip,
                 "two INCRs can return the same number, so use no counter for ids or limits",
             ),
-            (Use::Counter, is_gossip, "INCRBYFLOAT and HINCRBYFLOAT are refused"),
+            (Use::Leaderboard, is_gossip, "of concurrent ZADDs the last one wins, even with GT or LT"),
             (Use::Counter, is_lossy, "a failover can set a counter back, and INCR then repeats numbers"),
             (Use::Counter, is_stale, "GET can return less than an earlier INCR did"),
             (Use::Counter, evicts, "an evicted counter starts again from 0"),

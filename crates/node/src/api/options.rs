@@ -20,7 +20,7 @@ pub struct NodeOptions {
     pub command_timeout_ms: u64,
     /// The memory limit for the data of all local replicas; 0 means none.
     pub maxmemory_bytes: u64,
-    /// The eviction policy of keyspaces that chose no `EVICTION`. Gossip keyspaces never evict.
+    /// The eviction policy of keyspaces that chose no `EVICTION`. It does not apply to gossip keyspaces.
     pub maxmemory_policy: Eviction,
     /// The memory that the process may use in all, such as its cgroup's limit; 0 means unknown.
     #[doc(hidden)]

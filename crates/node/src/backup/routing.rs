@@ -97,6 +97,14 @@ impl Sink for Dividing<'_> {
                 "stream {key} uses XNACK or CLAIM; upgrade all nodes first"
             )));
         }
+        let is_ranked =
+            |command: &Command| matches!(command.spec().family(), Family::List | Family::SortedSet);
+        if command.is_some_and(is_ranked) && !self.catalog.supports(Feature::GossipTypes) {
+            let key = quoted(key);
+            return Err(ErrorReply::err(format!(
+                "{key} is a gossip list or sorted set; upgrade all nodes first"
+            )));
+        }
         if !layout::is_gossip(self.catalog, group) {
             self.shares.records.entry(group).or_default().extend_from_slice(record);
             return Ok(());

@@ -143,7 +143,7 @@ impl Limits {
     }
 
     #[inline]
-    fn of(&self, keyspace: Option<KeyspaceId>) -> impl Iterator<Item = &Limit> {
+    pub(crate) fn of(&self, keyspace: Option<KeyspaceId>) -> impl Iterator<Item = &Limit> {
         core::iter::once(&self.node).chain(keyspace.and_then(|id| self.keyspaces.get(&id)))
     }
 

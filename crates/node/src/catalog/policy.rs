@@ -330,8 +330,6 @@ impl Policy {
             let names: Vec<&str> =
                 self.replication.read_policies().iter().map(|reads| reads.name()).collect();
             format!("READS for {replication} must be one of: {}", names.join(", "))
-        } else if is_gossip && (self.max_memory > 0 || self.eviction != Eviction::NoEviction) {
-            "gossip has no leader to choose evictions, so it takes neither MAXMEMORY nor EVICTION".to_owned()
         } else if let Some(conflict) = self.geography().conflict(self) {
             conflict
         } else {

@@ -56,7 +56,6 @@ fn illegal_policies_are_refused_with_the_reason() {
         ("COLOUR red", "unknown option 'COLOUR'"),
         ("REPLICAS 1 replicas 2", "given twice"),
         ("REPLICATION gossip PARTITIONING range", "gossip cannot use range"),
-        ("REPLICATION gossip MAXMEMORY 1mb", "neither MAXMEMORY"),
         ("REPLICATION chain DURABILITY none", "requires DURABILITY always"),
         ("ACKS 0", "fixed quorum"),
         ("REPLICATION leader-follower REPLICAS 2 ACKS 2", "less than REPLICAS"),

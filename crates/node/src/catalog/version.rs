@@ -147,6 +147,19 @@ impl Catalog {
         feature.is_in(self.version())
     }
 
+    /// Refuses a gossip policy with a limit or with eviction, which a member of version 2 would reject.
+    pub(crate) fn check_gossip_eviction(&self, policy: &super::Policy) -> Result<(), String> {
+        let is_limited = policy.max_memory > 0 || policy.eviction != super::Eviction::NoEviction;
+        if is_limited
+            && policy.replication == super::Replication::Gossip
+            && !self.supports(Feature::GossipTypes)
+        {
+            return Err("MAXMEMORY and EVICTION with gossip need cluster version 3: upgrade all nodes first"
+                .to_owned());
+        }
+        Ok(())
+    }
+
     /// Refuses a user whose record some member could not parse. That member would treat the user as off.
     pub(crate) fn check_user(&self, user: &User) -> Result<(), ErrorReply> {
         match user.version_3_rule().filter(|_| !self.supports(Feature::LaterAclNames)) {

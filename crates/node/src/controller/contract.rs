@@ -36,9 +36,10 @@ pub(super) fn clauses(policy: &Policy, replicas: usize) -> Vec<(&'static str, Va
 
 const ORDERING: &str = "Pipelined commands of one connection take effect in order within a partition. Across partitions only the replies \
     are ordered; commands that span partitions, SELECT and PUBLISH wait for all earlier ones.";
-const CONFLICTS: &str = "The last write to a string or hash field wins. Increments add up, also onto an integer written by SET. Adding a \
-    set member wins against removing it. SET, deletion and expiry remove the writes they observed; concurrent writes survive. Of concurrent \
-    types, a string hides a hash and a hash hides a set.";
+const CONFLICTS: &str = "The last write to a string, hash field or score wins. Increments add up, also onto a number written by SET. Adding a \
+    member wins against removing it. Concurrent list insertions all survive, and two replicas may pop the same element. SET and deletion remove \
+    the writes they observed; concurrent writes survive. From cluster version 3, expiry also removes concurrent writes other than SET. Of \
+    concurrent types, the first of string, hash, set, sorted set and list hides the others.";
 const SPLITS: &str = "A partition splits above SPLITSIZE or SPLITLOAD, and its parts merge again when they are small and idle. It serves \
     during the copy, and commands wait only for the switch. Any two keys may end up in different partitions.";
 const NO_SPLITS: &str = "Partitions never split or merge: that needs DURABILITY always or everysec.";

@@ -34,7 +34,7 @@ fn guarantees((policy, replicas): Terms<'_>) -> [(&'static str, bool); 14] {
             "The writes to a key have one order, so that conditions such as SET NX and WATCH can be used.",
             has_log,
         ),
-        ("Keys can hold lists, sorted sets and streams, and scripts can run.", has_log),
+        ("Keys can hold streams, an element is popped only once, and scripts can run.", has_log),
         ("ONCE applies a repeated write only once.", has_log),
         ("Transactions can span partitions and keyspaces.", policy.supports_transactions()),
         (

@@ -154,7 +154,9 @@ impl Node {
     /// The figures of the local partitions, including those that are lent to jobs.
     #[doc(hidden)]
     pub fn partition_statistics(&self) -> impl Iterator<Item = (GroupId, keypact_data::Statistics)> {
-        self.plane.groups.iter().filter_map(|replica| Some((replica.group(), replica.statistics()?)))
+        self.plane.groups.iter().filter_map(|replica| {
+            Some((replica.group(), replica.statistics().or_else(|| replica.gossip_statistics())?))
+        })
     }
 
     /// Whether a job has the group's partition, which [`Node::partition`] and [`Node::partitions`] then leave out.

@@ -384,6 +384,7 @@ impl Node {
     /// Resets the hit, miss, expiry and eviction counts of all local partitions.
     pub fn reset_statistics(&mut self) {
         self.plane.groups.unordered_mut().for_each(|replica| replica.adjust(Partition::reset_statistics));
+        self.plane.groups.unordered_mut().for_each(|replica| replica.reset_gossip_statistics());
     }
 }
 

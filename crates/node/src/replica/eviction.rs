@@ -4,6 +4,7 @@ use keypact_data::{EvictionPolicy, transaction};
 use keypact_protocol::RequestId;
 
 use super::Replica;
+use super::gossip::eviction::Progress;
 use crate::capacity::copies::SecondCopy;
 use crate::capacity::usage::Sample;
 use crate::catalog::{Eviction, KeyspaceDescriptor, KeyspaceId, Replication};
@@ -46,9 +47,10 @@ impl Shared {
 
     /// The same, whether or not a restore is in progress.
     pub(crate) fn configured_eviction(&self, keyspace: &KeyspaceDescriptor) -> Eviction {
-        match keyspace.is_system() || keyspace.policy.replication == Replication::Gossip {
-            true => Eviction::NoEviction,
-            false => keyspace.policy.chosen_eviction().unwrap_or(self.options.maxmemory_policy),
+        match keyspace.policy.replication {
+            _ if keyspace.is_system() => Eviction::NoEviction,
+            Replication::Gossip => keyspace.policy.eviction,
+            _ => keyspace.policy.chosen_eviction().unwrap_or(self.options.maxmemory_policy),
         }
     }
 
@@ -75,6 +77,7 @@ impl Replica {
         self.evictions.sample = None;
         let policy = EvictionPolicy::parse(shared.configured_eviction(keyspace).name().as_bytes());
         let policy = policy.expect("both enums use Redis's names");
+        self.set_gossip_eviction(policy);
         self.adjust(move |partition| partition.set_eviction_policy(policy));
     }
 
@@ -127,6 +130,10 @@ impl Replica {
         let is_outdated =
             |sample: &Sample| now_ns >= sample.at_ns + SAMPLE_LASTS_NS || sample.cohorts.is_empty();
         self.evictions.sample.take_if(|sample| !is_lent && is_outdated(sample));
+        if self.evictions.sample.is_none() {
+            self.evictions.sample =
+                self.gossip_cohorts(wall_ms).map(|cohorts| Sample { cohorts, at_ns: now_ns });
+        }
         self.evictions.sample.get_or_insert_with(|| Sample {
             cohorts: self
                 .partition
@@ -173,6 +180,24 @@ impl Replica {
         if !self.leads() {
             self.evictions.owed_bytes = 0;
         }
+    }
+
+    /// Has a gossip replica evict a part of what is owed. Returns whether it must be flushed again.
+    pub(super) fn evict_without_log(&mut self, env: &mut Env<'_>) -> bool {
+        let surplus_bytes =
+            env.shared.limits.of(self.evictions.limited).map(|limit| limit.surplus_bytes()).max();
+        let progress = self.evict_from_gossip(self.evictions.owed_bytes, surplus_bytes.unwrap_or(0), env);
+        if progress == Progress::Failed {
+            self.evictions.retry_ns = env.now_ns() + RETRY_NS;
+        }
+        if progress != Progress::Waiting {
+            (self.evictions.owed_bytes, self.evictions.sample) = (0, None);
+            self.account(self.memory_bytes(), env.shared);
+            // The next step belongs to a later turn.
+            env.shared.limits.next_plan_ns = env.shared.limits.next_plan_ns.max(env.now_ns() + 1);
+            env.shared.limits.request_plan();
+        }
+        progress == Progress::Done
     }
 
     /// Proposes the next part of what is owed. Returns whether the protocol accepted an entry.

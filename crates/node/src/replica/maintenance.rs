@@ -68,7 +68,7 @@ impl Replica {
     pub(super) fn maintain(&mut self, env: &mut Env<'_>) -> bool {
         self.account(self.memory_bytes(), env.shared);
         self.settle_evictions(env.shared);
-        let Some(partition) = self.partition.here() else { return false };
+        let Some(partition) = self.partition.here() else { return self.evict_without_log(env) };
         assert!(self.listings.is_empty() != partition.is_listing(), "each listing has a client");
         let is_urgent = partition.is_listing() || partition.is_hashing();
         if is_urgent || partition.has_discarded() {

@@ -443,7 +443,8 @@ impl Replica {
             self.behind_since_ns.get_or_insert(env.now_ns());
         }
         let has_events = self.partition().is_some_and(Partition::has_events);
-        if view.applied != before.applied && has_events {
+        let has_gossip_events = self.adapter.convergent_store().is_some_and(|store| store.has_events());
+        if (view.applied != before.applied && has_events) || has_gossip_events {
             env.notify(Module::Session, Notice::Applied { group });
         }
     }

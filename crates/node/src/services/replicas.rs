@@ -53,6 +53,18 @@ impl Services<'_> {
         self.replica(group)?.adapter().convergent_store()
     }
 
+    pub(crate) fn set_gossip_notifications(&mut self, group: GroupId, classes: keypact_data::EventClasses) {
+        if self.gossip_store(group).is_some()
+            && let Some(replica) = self.plane.groups.activate(group, self.env.shared)
+        {
+            replica.set_gossip_notifications(classes);
+        }
+    }
+
+    pub(crate) fn take_gossip_events(&mut self, group: GroupId) -> Option<Vec<keypact_data::KeyEvent>> {
+        self.plane.groups.get_mut(group)?.take_gossip_events()
+    }
+
     /// The local partitions that no other node leads.
     pub(crate) fn partitions_not_led_elsewhere(&self) -> impl Iterator<Item = (GroupId, &Partition)> {
         self.plane.groups.partitions_not_led_elsewhere()

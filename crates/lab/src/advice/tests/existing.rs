@@ -47,9 +47,14 @@ fn any_has(commands: &[String], words: &[&str]) -> bool {
 
 #[test]
 fn gossip_is_ruled_out_by_what_it_refuses() {
-    assert!(any_has(&keyspace(json!({}), json!({ "commands": { "sadd": 1, "get": 1 } })).0, &["gossip"]));
+    assert!(any_has(
+        &keyspace(json!({}), json!({ "commands": { "sadd": 1, "zadd": 1, "get": 1 } })).0,
+        &["gossip"]
+    ));
+    let (commands, _) = keyspace(json!({ "eviction": "allkeys-lfu" }), json!({}));
+    assert!(any_has(&commands, &["gossip", "EVICTION allkeys-lfu"]), "{commands:?}");
     for (policy, traffic, named) in [
-        (json!({}), json!({ "commands": { "zadd": 1, "lpush": 2 } }), "refuses LPUSH, ZADD"),
+        (json!({}), json!({ "commands": { "xadd": 1, "append": 2 } }), "refuses APPEND, XADD"),
         (json!({}), json!({ "commands": { "xgroup|create": 0 } }), "refuses XGROUP CREATE"),
         (
             json!({}),
@@ -60,7 +65,6 @@ fn gossip_is_ruled_out_by_what_it_refuses() {
         (json!({}), json!({ "possible_commands": ["hexpire"] }), "refuses HEXPIRE"),
         (json!({}), json!({ "possible_features": ["conditional_writes"] }), "refuses conditional writes"),
         (json!({}), json!({ "commands": { "future": 1 } }), "refuses FUTURE"),
-        (json!({ "eviction": "allkeys-lfu" }), json!({}), "EVICTION"),
     ] {
         let (commands, reasons) = keyspace(policy, traffic);
         assert!(!any_has(&commands, &["gossip"]) && !any_has(&commands, &["EVICTION"]), "{commands:?}");

@@ -35,7 +35,7 @@ pub(super) struct Keyspace {
 impl Keyspace {
     pub(super) fn draw(number: usize, random: &mut Random) -> Keyspace {
         let (replication, is_read_at_leader) = random.pick(&REPLICATIONS);
-        // Gossip has no ranges, no eviction and no field expiry.
+        // Gossip has no ranges and no field expiry, and runs without eviction here.
         let has_log = !replication.starts_with("gossip");
         let layout = random.pick(&["hash", "hash PARTITIONS 2", "range"][..if has_log { 3 } else { 2 }]);
         let limit = if has_log && random.chance(250_000) { MEMORY_LIMIT } else { "" };

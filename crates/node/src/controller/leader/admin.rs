@@ -184,6 +184,7 @@ fn create(
     policy: Policy,
 ) -> Result<Decision, String> {
     catalog.topology().check_create(&name, database, policy.partitions)?;
+    catalog.check_gossip_eviction(&policy)?;
     let planner = shared.planner(catalog, None);
     let policy = policy.for_cluster(planner.nodes())?;
     let layout = planner.layout(&name, policy);
@@ -248,6 +249,7 @@ fn alter(
         );
     }
     let mut policy = options.alter(&keyspace.policy)?;
+    catalog.check_gossip_eviction(&policy)?;
     if options.has("REPLICAS") || options.has("ACKS") {
         policy = policy.for_cluster(shared.planner(catalog, None).nodes())?;
     }

@@ -140,7 +140,9 @@ impl Replica {
         let since_ms = ticket.since_ms.max(table.map_or(0, |table| table.last_ms));
         let position = self.waiters.next_position(since_ms);
         let demand = demand.filter(|demand| {
-            self.partition_mut().is_none_or(|partition| may_queue(partition, &command, demand.count))
+            // A gossip store cannot try a command out.
+            self.partition.exists()
+                && self.partition_mut().is_none_or(|partition| may_queue(partition, &command, demand.count))
         });
         let Some(demand) = demand else {
             return send(env, ticket.node, &Message::Arrived { ticket, position, is_queued: false });
@@ -211,7 +213,8 @@ impl Replica {
 
     #[inline]
     fn follow_term(&mut self, now_ns: u64) {
-        let term = (self.leads() && self.partition.exists()).then_some(self.view.term);
+        let has_keys = self.partition.exists() || self.adapter.own_state().is_some();
+        let term = (self.leads() && has_keys).then_some(self.view.term);
         if core::mem::replace(&mut self.waiters.term, term) != term && term > Some(1) {
             (self.waiters.led_since_ns, self.waiters.recovered_ns) = (now_ns, now_ns + RECOVERY_NS);
         }
@@ -238,11 +241,16 @@ impl Replica {
         table.advance_turns(is_lent, env);
         if let Some(partition) = self.partition.here_mut().filter(|_| leads) {
             table.serve(partition, now_ns >= waiters.recovered_ns, wall_ms, env);
+        } else if let Some(state) = self.adapter.own_state_mut().filter(|_| leads) {
+            state.with_store(&mut |store| table.serve(store, now_ns >= waiters.recovered_ns, wall_ms, env));
         }
         table.sweep(leads, env);
         if table.is_empty() {
             waiters.table = None;
             env.shared.timers.cancel(timer);
+            if let Some(state) = self.adapter.own_state_mut() {
+                state.with_store(&mut |store| store.stop_tracking_ready_keys());
+            }
             return self.adjust(|partition| partition.track_ready_keys(false));
         }
         let due_ns = table.due_ns((leads && !is_lent).then_some(waiters.recovered_ns));

@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use keypact_data::Partition;
-use keypact_data::internal::{Supply, Wanted};
+use keypact_data::internal::{Supplier, Supply, Wanted};
 
 use crate::budgets::Allowance;
 use crate::env::MS;
@@ -124,7 +123,7 @@ impl Queues {
     }
 
     /// Notes which queues the partition's latest entries, or the passing of time, may serve.
-    pub(super) fn follow(&mut self, partition: &mut Partition, now_ns: u64) {
+    pub(super) fn follow(&mut self, partition: &mut dyn Supplier, now_ns: u64) {
         if self.poll_due_ns().is_some_and(|due_ns| due_ns <= now_ns) {
             (self.unpolled, self.poll_at_ns) = (self.unpolled.or(Some(0)), now_ns + POLL_NS);
         }
@@ -162,7 +161,7 @@ impl Queues {
     /// The next queue to examine and what there is for it, if the allowance reaches that far.
     pub(super) fn next_dirty(
         &mut self,
-        partition: &Partition,
+        partition: &dyn Supplier,
         wall_ms: u64,
         allowance: &mut Allowance,
     ) -> Option<(QueueId, Supply)> {

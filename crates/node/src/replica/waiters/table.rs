@@ -10,8 +10,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use keypact_data::internal::{Demand, Supply};
-use keypact_data::{Command, Partition, blocking, once};
+use keypact_data::internal::{Demand, Supplier, Supply};
+use keypact_data::{Command, blocking, once};
 use keypact_protocol::{GroupId, NodeId};
 
 use super::queues::{QueueId, Queues, Rank};
@@ -327,7 +327,7 @@ impl Table {
     /// Follows the partition's changes. With `may_wake`, wakes as many waiters as the allowance permits.
     pub(super) fn serve(
         &mut self,
-        partition: &mut Partition,
+        partition: &mut dyn Supplier,
         may_wake: bool,
         wall_ms: u64,
         env: &mut Env<'_>,
@@ -337,7 +337,7 @@ impl Table {
             let (ticket, command) = self.unchecked.pop_front().expect("it is not empty");
             let Some(waiter) = self.waiters.get(&ticket) else { continue };
             env.waiter_allowance().spend_on_waiter(waiter.queues.len());
-            if !super::may_queue(partition, &command, waiter.count) {
+            if !partition.partition().is_some_and(|it| super::may_queue(it, &command, waiter.count)) {
                 self.remove(ticket, env);
                 send(env, ticket.node, &Message::Wake { ticket, key_is_gone: false });
             }

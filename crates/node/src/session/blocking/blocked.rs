@@ -179,10 +179,13 @@ impl Blocked {
         }
     }
 
-    /// Whether no leader will wake it, so that only an attempt can tell it why: its consumer group is gone, or its keys use gossip now.
+    /// Whether no leader will wake it, so that only an attempt can tell it why: its consumer group is gone, or its streams use gossip now.
     pub(super) fn is_stranded(&self, cx: &Services<'_>, target: Target) -> bool {
         match target {
-            Some((group, _)) => cx.catalog().group(group).is_some_and(crate::replica::keeps_own_state),
+            Some((group, _)) => {
+                self.command.spec().family() == keypact_data::Family::Stream
+                    && cx.catalog().group(group).is_some_and(crate::replica::keeps_own_state)
+            }
             None => self.is_group_read() && self.is_swapped_out(cx),
         }
     }

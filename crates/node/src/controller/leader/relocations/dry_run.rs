@@ -3,9 +3,7 @@
 use keypact_resp::Value;
 
 use super::assessment::{Estimate, Need};
-use crate::catalog::{
-    Blueprint, DEFAULT_KEYSPACE, Eviction, KeyspaceDescriptor, Policy, Purpose, Replication,
-};
+use crate::catalog::{Blueprint, DEFAULT_KEYSPACE, KeyspaceDescriptor, Policy, Purpose, Replication};
 use crate::controller::guarantees::Difference;
 use crate::controller::info::{effective_policy, stored_policy};
 use crate::controller::placement::DEFAULT_REPLICAS;
@@ -66,7 +64,7 @@ fn reply(
 ) -> Value {
     let (before, mut after) = (effective_policy(cx, current), policy.clone());
     after.eviction = match policy.replication {
-        Replication::Gossip => Eviction::NoEviction,
+        Replication::Gossip => policy.eviction,
         _ => policy.chosen_eviction().unwrap_or(cx.options().maxmemory_policy),
     };
     let mut fields = vec![
