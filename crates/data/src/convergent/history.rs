@@ -50,7 +50,7 @@ impl Renaming {
     fn item(self, item: &Item) -> Arc<Item> {
         let mut payload = item.payload.clone();
         match &mut payload {
-            Payload::Register(_) | Payload::Member => {}
+            Payload::Register(_) | Payload::Member | Payload::Sketch(_) => {}
             Payload::Count(count) | Payload::Reset(count) => count.dot = self.dot(count.dot),
             Payload::Deadline(deadline) => {
                 for (replica, counter) in std::mem::take(&mut deadline.observed).iter() {
