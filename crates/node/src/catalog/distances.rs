@@ -25,9 +25,9 @@ impl Catalog {
         str::from_utf8(self.record(Table::Distances, key.as_bytes())?).ok()?.parse().ok()
     }
 
-    /// The round trip between two regions: 0 within one, `None` until it has been measured.
+    /// The round trip between two regions: 0 only within one, `None` until it has been measured.
     pub(crate) fn region_round_trip_ms(&self, a: &str, b: &str) -> Option<u32> {
-        if a == b { Some(0) } else { self.distance_row(&distance_key(a, b)) }
+        if a == b { Some(0) } else { self.distance_row(&distance_key(a, b)).map(|ms| ms.max(1)) }
     }
 
     /// No lease in this cluster allows for a longer round trip. 0 if its nodes, other than edges, have always been close.

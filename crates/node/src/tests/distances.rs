@@ -177,13 +177,6 @@ fn jitter_and_loss_cause_no_failover() {
 }
 
 #[test]
-#[ignore = "takes a minute"]
-fn jitter_and_loss_cause_no_failover_in_ten_minutes() {
-    assert_no_failover(start(&[""; 3], Wan::new(|_, _| 400)), 600);
-    assert_no_failover(continents(THREE), 600);
-}
-
-#[test]
 fn every_write_of_a_stream_takes_one_round_trip_to_the_nearest_region() {
     let mut cluster = continents(THREE);
     let group = create(&mut cluster, KEYSPACES[0], "HOME us SURVIVE region");

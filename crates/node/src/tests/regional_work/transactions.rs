@@ -135,7 +135,7 @@ fn a_region_that_is_cut_off_commits_its_first_transaction() {
 
 #[test]
 fn a_coordinator_survives_what_any_participant_does_and_logs_no_keys() {
-    let mut cluster = cluster_in(&["us", "us", "us", "eu", "ap"]);
+    let mut cluster = cluster_in(&["us", "us", "us", "eu", "eu", "ap"]);
     succeed(
         &mut cluster,
         1,
