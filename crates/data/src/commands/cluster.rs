@@ -18,12 +18,14 @@ pub(crate) const ROWS: &[Spec] = &[
         "Creates a keyspace that owns the keys `name:*`, or one database.",
         "name [REPLICATION raft|chain|leader-follower|gossip] [PARTITIONING hash|range|ring] [PARTITIONS n] [REPLICAS n] \
          [ACKS n] [READS level] [DURABILITY always|everysec|none] [DATABASE n] [MAXMEMORY size] [EVICTION policy] \
-         [ATOMICITY global|partition] [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] [SPLIT point ...] [ADOPT] [DRYRUN]", &[], Node),
+         [ATOMICITY global|partition] [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] \
+         [HOME region] [REGIONS a,b] [SURVIVE zone|region] [READERS a,b] [MAXSTALENESS ms] [SPLIT point ...] [ADOPT] [DRYRUN]", &[], Node),
     row!(642 "keyspace|alter" -4, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
         "Changes a keyspace's policy while it serves, or cancels such a change.",
         "name [REPLICATION raft|chain|leader-follower|gossip] [PARTITIONING hash|range|ring] [PARTITIONS n] [REPLICAS n] \
          [ACKS n] [READS level] [DURABILITY always|everysec|none] [MAXMEMORY size] [EVICTION policy] \
-         [ATOMICITY global|partition] [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] [SPLIT point ...] [DRYRUN] [CANCEL]", &[], Node),
+         [ATOMICITY global|partition] [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] \
+         [HOME region] [REGIONS a,b] [SURVIVE zone|region] [READERS a,b] [MAXSTALENESS ms] [SPLIT point ...] [DRYRUN] [CANCEL]", &[], Node),
     row!(643 "keyspace|drop" -3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
         "Deletes a keyspace and all its keys, or returns the keys to `default`.", "name [KEEP] [DRYRUN]", &[], Node),
     row!(644 "keyspace|list" 2, INSPECT, NONE &[], Cluster "0.1.0" "O(N) in keyspaces",
