@@ -121,6 +121,23 @@ def test_each_policy_is_drawn_and_keys_stay_text(cluster, visit):
     expect(page.get_by_role("heading", level=1)).to_have_text(MARKUP)
 
 
+def test_regions_show_round_trips_and_readers_and_an_absent_edge_is_no_alarm(make_cluster, visit):
+    cluster = make_cluster(4, init=("--regions", "us,eu,us,shop"), start=False, simulated_rtt_ms=20)
+    server, _, _, edge = cluster.nodes
+    edge.configure(edge=True)
+    cluster.start()
+    wait_for(lambda: server("KEYSPACE", "CREATE", "prices", "HOME", "us", "READERS", "shop") == "OK", "all regions")
+    page = visit(server)
+    expect(card(page, "Nodes").locator("td:first-child")).to_have_text(["eu", "us", "us", "shop"])
+    expect(card(page, "Regions").locator("tbody tr").first).to_have_text(re.compile(r"euliven2[\d.]+ m?s"))
+    expect(card(page, "Readers").locator("tbody tr")).to_have_text(re.compile(r"pricesn4shop1[\d.]+ m?s"))
+    screenshot(page, "regions")
+    edge.kill()
+    expect(card(page, "Regions")).to_contain_text("shopabsent")
+    expect(page.get_by_role("alert")).to_have_text("")
+    expect(page.locator(".bad")).to_have_count(0)
+
+
 def test_a_thousand_partitions_are_mapped_and_paged(node, visit):
     assert node("KEYSPACE", "CREATE", "wide", "PARTITIONS", 1000) == "OK"
     page = visit(node, "view=keyspaces&name=wide")

@@ -55,7 +55,8 @@ def test_any_node_answers_for_the_clients_of_all(cluster):
     assert pick(cart, "scripts undeclared_tags undeclared_prefixes possible_commands") == [1, 1, 0, []]
     assert cart["hot_keys"][0] == {"key": "cart:0", "requests": 41, "share": pytest.approx(41 / 65, abs=0.001)}
     assert pick(cart["value_bytes"], "samples p50 max") == [62, 100, 100]
-    assert [node["requests"] for node in cart["nodes"]] == [60, 4, 1] and cart["round_trip_us"] > 0
+    assert [node["requests"] for node in cart["nodes"]] == [60, 4, 1]
+    assert wait_for(lambda: complete(one, "cart")["round_trip_us"], "a measured round trip") > 0
 
     jobs = complete(one, "jobs:*")
     assert pick(jobs, "kind blocking cross_tag_multi_key cross_tag_transactions") == ["keyspace", 1, 1, 1]

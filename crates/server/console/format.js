@@ -21,6 +21,7 @@ function scaled(base, units) {
 export const compact = scaled(1000, ["", "k", "M", "G"]);
 export const bytes = scaled(1024, [" B", " KiB", " MiB", " GiB", " TiB"]);
 export const microseconds = scaled(1000, [" µs", " ms", " s"]);
+export const milliseconds = scaled(1000, [" ms", " s"]);
 
 /** @param {number | null | undefined} value */
 export function percent(value) {

@@ -6,6 +6,7 @@ import { badge, card, html, keyspaceLink, linkWith, loaded, nodeLabel, note, par
 import { bytes, count, heading, UNKNOWN } from "./format.js";
 import { keyspaceHealth, partitionHealth } from "./health.js";
 import { owner, partitionMap, span } from "./partitions.js";
+import { placementFigures, readerCard } from "./regions.js";
 import { read } from "./store.js";
 import { topology } from "./topology.js";
 import { trafficLink } from "./traffic.js";
@@ -64,8 +65,8 @@ function drawings(keyspace) {
       html("p", { class: "legend" }, badge(partitionHealth(keyspace, selected)), " ", html("code", {}, span(keyspace, selected)))));
 }
 
-/** @param {string} name @returns {Child} */
-export function keyspacePage(name) {
+/** @param {Cluster} cluster @param {string} name @returns {Child} */
+export function keyspacePage(cluster, name) {
   const info = read("info", name);
   return [
     html("h1", {}, name, info.value && !info.error && badge(keyspaceHealth(info.value))),
@@ -73,12 +74,13 @@ export function keyspacePage(name) {
       tiles([
         [keyspace.acks === null ? "Replication" : `Replication, acks ${keyspace.acks}`, keyspace.replication],
         ["Partitions", `${count(keyspace.partitions)} ${keyspace.partitioning}`], ["Reads", keyspace.reads],
-        ["Durability", keyspace.durability], ["Keys", count(keyspace.keys)], ["Size", bytes(keyspace.bytes)],
+        ["Durability", keyspace.durability], ["Keys", count(keyspace.keys)], ["Size", bytes(keyspace.bytes)], ...placementFigures(keyspace),
       ]),
       html("p", {}, trafficLink(name, "Commands and hot keys")),
       conditionCard((condition) => condition.keyspace === name), changeCard(keyspace.change ? [keyspace.change] : []),
       keyspace.cancelled && note(`The last change was cancelled: ${keyspace.cancelled}.`),
-      drawings(keyspace), contract(name), partitionTable(keyspace), keyspace.replication === "leader-follower" && lossCard([keyspace]),
+      drawings(keyspace), readerCard(cluster, [keyspace]), contract(name), partitionTable(keyspace),
+      keyspace.replication === "leader-follower" && lossCard([keyspace]),
     ]),
   ];
 }

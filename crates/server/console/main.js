@@ -8,20 +8,21 @@ import { keyspaceList, keyspacePage } from "./keyspace.js";
 import { nodeList, nodePage, resourcePlots } from "./node.js";
 import { metricsPage, overviewPage } from "./overview.js";
 import { followPointer, windowTabs } from "./plot.js";
+import { regionCard } from "./regions.js";
 import { start, track } from "./store.js";
 import { trafficPage } from "./traffic.js";
 
-/** @returns {Child} */
-function keyspacesPage() {
+/** @param {Cluster} cluster @returns {Child} */
+function keyspacesPage(cluster) {
   const name = parameter("name");
-  return name ? keyspacePage(name) : [html("h1", {}, "Keyspaces"), keyspaceList(), listCard("Topics", "topics", "No ordered topics.")];
+  return name ? keyspacePage(cluster, name) : [html("h1", {}, "Keyspaces"), keyspaceList(), listCard("Topics", "topics", "No ordered topics.")];
 }
 
 /** @param {Cluster} cluster @returns {Child} */
 function nodesPage(cluster) {
   const name = parameter("name");
   if (name) return nodePage(cluster, name);
-  return [html("h1", {}, "Nodes", windowTabs()), nodeList(cluster), html("div", { class: "grid" }, resourcePlots(cluster))];
+  return [html("h1", {}, "Nodes", windowTabs()), regionCard(cluster), nodeList(cluster), html("div", { class: "grid" }, resourcePlots(cluster))];
 }
 
 /** @type {Map<string, (cluster: Cluster) => Child>} */
@@ -36,7 +37,7 @@ function problem(cluster, error) {
     return `Node ${cluster.node}, which serves this page, is unreachable (${error}). The data below is from ${clock(cluster.now_ms)}. ` +
       "Every node serves the console on its admin port.";
   }
-  const down = cluster.nodes.filter((node) => !node.alive).map((node) => node.id);
+  const down = cluster.nodes.filter((node) => !node.alive && !node.edge).map((node) => node.id);
   return down.length > 0 && (down.length === 1 ? `Node ${down[0]} is down.` : `Nodes ${down.join(", ")} are down.`);
 }
 

@@ -6,6 +6,7 @@ import { badge, card, html, keyspaceLink, loaded, nodeLink, note, table, tiles }
 import { bytes, compact, count, duration, microseconds, percent, UNKNOWN } from "./format.js";
 import { current, nodeHealth, partitionHealth } from "./health.js";
 import { plot, windowTabs } from "./plot.js";
+import { byRegion, hasRegions } from "./regions.js";
 import { read } from "./store.js";
 
 /** @param {number} id */
@@ -13,16 +14,19 @@ const placementOf = (id) => read("nodes").value?.find((each) => each.node === id
 
 /** @param {Cluster} cluster @param {Member} node @returns {Child} */
 function badges(cluster, node) {
-  return [badge(nodeHealth(cluster, node)), placementOf(node.id)?.drained && badge({ tone: "plain", label: "drained" })];
+  const marks = [node.edge && "edge", placementOf(node.id)?.drained && "drained"];
+  return [badge(nodeHealth(cluster, node)), marks.map((label) => label && badge({ tone: "plain", label }))];
 }
 
 /** @param {Cluster} cluster */
 export function nodeList(cluster) {
   const headings = ["Node", "Status", "Address", "#Uptime", "#Replicas", "#Leaders", "#Keys", "#Data", "#Memory", "#Disk free", "#CPU", "#Clients"];
-  const downFirst = cluster.nodes.toSorted((a, b) => Number(a.alive) - Number(b.alive));
-  return card("Nodes", `as seen by n${cluster.node}`, table("nodes", headings, downFirst, (node) => {
+  const isGrouped = hasRegions(cluster);
+  const sorted = cluster.nodes.toSorted((a, b) => byRegion(a, b) || Number(a.alive) - Number(b.alive));
+  return card("Nodes", `as seen by n${cluster.node}`, table("nodes", isGrouped ? ["Region", ...headings] : headings, sorted, (node) => {
     const sample = current(cluster, node);
     return [
+      ...(isGrouped ? [node.region || UNKNOWN] : []),
       nodeLink(node.id, placementOf(node.id)?.zone), badges(cluster, node), html("code", {}, node.address), duration(sample?.uptime_s),
       count(sample?.replicas), count(sample?.leaders), count(sample?.keys), bytes(sample?.data_bytes), bytes(sample?.resident_bytes),
       bytes(sample?.resources?.disk_available_bytes), percent(sample?.resources?.cpu_percent), count(sample?.connections),
@@ -66,7 +70,7 @@ export function nodePage(cluster, name) {
   const resources = sample?.resources;
   return [
     html("h1", {}, `Node ${node.id}`, badges(cluster, node), html("code", {}, node.address),
-      html("small", {}, placementOf(node.id)?.zone), windowTabs()),
+      html("small", {}, [node.region, placementOf(node.id)?.zone].filter(Boolean).join(" / ")), windowTabs()),
     tiles([
       ["Uptime", duration(sample?.uptime_s)], ["CPU", percent(resources?.cpu_percent)], ["Resident memory", bytes(sample?.resident_bytes)],
       [resources?.maxmemory_bytes ? `Data, of ${bytes(resources.maxmemory_bytes)}` : "Data", bytes(sample?.data_bytes)],

@@ -8,6 +8,7 @@ import { current } from "./health.js";
 import { keyspaceList } from "./keyspace.js";
 import { nodeList, resourcePlots } from "./node.js";
 import { plot, windowTabs } from "./plot.js";
+import { readerCard, regionCard } from "./regions.js";
 import { read } from "./store.js";
 
 /** @param {Cluster} cluster */
@@ -20,7 +21,7 @@ function summary(cluster) {
   /** The total includes the catalog and the system keyspaces. @param {number | undefined} part */
   const share = (part) => (part ? `${count(part)} of ${count(health?.partitions)}` : count(part));
   return tiles([
-    ["Live nodes", `${live} of ${cluster.nodes.length}`, live === cluster.nodes.length ? "good" : "bad"],
+    ["Live nodes", `${live} of ${cluster.nodes.length}`, cluster.nodes.every(({ alive, edge }) => alive || edge) ? "good" : "bad"],
     ["Commands a second", count(samples.reduce((sum, sample) => sum + sample.commands_per_second, 0))],
     ["p99, slowest node", microseconds(latencies.length > 0 ? Math.max(...latencies) : null)],
     ["Partitions", count(read("keyspaces").value?.reduce((sum, keyspace) => sum + keyspace.partitions, 0))],
@@ -44,7 +45,8 @@ function mainPlots(cluster) {
 export function overviewPage(cluster) {
   return [
     html("h1", {}, "Overview", windowTabs()), summary(cluster), conditionCard(() => true), changesCard(),
-    html("div", { class: "grid" }, mainPlots(cluster)), nodeList(cluster), keyspaceList(),
+    html("div", { class: "grid" }, mainPlots(cluster)), regionCard(cluster), nodeList(cluster), keyspaceList(),
+    readerCard(cluster, read("keyspaces").value ?? []),
   ];
 }
 

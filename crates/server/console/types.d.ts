@@ -26,19 +26,28 @@ interface ClusterHealth { partitions: number; unavailable_partitions: number; un
 
 interface LogEvent { kind: string; warning: boolean; group: number | null; message: string }
 
-interface Member { id: number; address: string; alive: boolean; sequence: number; samples: Entry<Sample>[]; events: Entry<LogEvent>[] }
+interface Member {
+  id: number; address: string; alive: boolean; region: string; edge: boolean;
+  sequence: number; samples: Entry<Sample>[]; events: Entry<LogEvent>[];
+}
 
-interface Cluster { cluster: string; version: string; node: number; now_ms: number; nodes: Member[] }
+interface Cluster {
+  cluster: string; version: string; node: number; now_ms: number; nodes: Member[]; round_trips: { from: string; to: string; ms: number }[];
+}
 
 interface Placement { node: number; zone: string; drained: boolean }
 
 interface Keyspace {
   name: string; state: string; database: number; prefix: string | null; replication: string; partitioning: string;
   partitions: number; replicas: number; acks: number | null; reads: string; durability: string;
+  home?: string | null; regions?: string[]; survive?: string | null; readers?: string[]; maxstaleness?: number | null;
   change?: Change | null; cancelled?: string | null;
 }
 
-interface Replica { node: number; role: string; state: string; lag: number | null; keys: number | null; position?: number | null }
+interface Replica {
+  node: number; role: string; state: string; lag: number | null; keys: number | null; position?: number | null;
+  reader?: boolean; staleness_ms?: number | null;
+}
 
 interface Partition {
   partition: number; group: number; start: string | number | null; end: string | number | null; leader: number | null;

@@ -31,6 +31,7 @@ mod options;
 mod peer;
 mod platform;
 mod profile;
+mod regions;
 mod runtime;
 mod sentinel;
 mod settings;

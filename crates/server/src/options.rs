@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use keypact_node::internal::JOBS_MAX;
+use keypact_node::internal::{JOBS_MAX, check_region_name};
 use keypact_node::{Location, Policy};
 
 use crate::ServeError;
@@ -11,8 +11,12 @@ use crate::ServeError;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
-    /// The node's zone and host, by which replicas are spread.
+    /// The node's region, zone and host, by which replicas are spread.
     pub location: Location,
+    /// Whether what this node sends to other regions is compressed.
+    pub region_compression: bool,
+    /// For trials on one machine: what arrives from another region is delayed by half of this. At most 1000.
+    pub simulated_rtt_ms: u64,
     /// The policy of keyspace `default`. Used only when the cluster is founded.
     pub default_policy: Option<Policy>,
     /// The etcd that holds the catalog. Required if, and only if, the [identity says so](crate::Identity::uses_etcd).
@@ -139,6 +143,8 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             location: Location::new("", ""),
+            region_compression: true,
+            simulated_rtt_ms: 0,
             default_policy: None,
             etcd: None,
             join_token: None,
@@ -178,7 +184,14 @@ impl Options {
 
     pub(crate) fn validate(&self) -> Result<(), ServeError> {
         let is_sane = |ms: u64| (100..=3_600_000).contains(&ms);
+        let has_region = !self.location.region().is_empty();
+        if has_region {
+            check_region_name(self.location.region()).map_err(|what| ServeError::Limits { what })?;
+        }
         let checks = [
+            (has_region || !self.location.is_edge(), "edge needs a region, which names the site"),
+            (has_region || self.simulated_rtt_ms == 0, "simulated_rtt_ms needs a region"),
+            (self.simulated_rtt_ms <= 1_000, "simulated_rtt_ms must be at most 1000"),
             (is_sane(self.command_timeout_ms), "command_timeout_ms must be from 100 to 3600000"),
             (is_sane(self.drain_ms), "drain_ms must be from 100 to 3600000"),
             (is_sane(self.client_stall_ms), "client_stall_ms must be from 100 to 3600000"),

@@ -19,6 +19,8 @@ use crate::runtime::Core;
 
 /// A node that sends nothing for this long is left out.
 const SILENCE_NS: u64 = 1_000_000_000;
+/// Between regions it gets this many round trips more, which covers two retransmissions.
+const SILENCE_ROUND_TRIPS: u64 = 4;
 /// Lines in one message, which keeps it below 1 MiB even with the longest names.
 const PART_LINES: usize = 64;
 /// The longest command that is sent to other nodes.
@@ -211,8 +213,9 @@ impl Tally {
 /// Answers the queries that wait for no node any more.
 pub(super) fn poll(core: &mut Core) {
     let (live, now_ns): (Vec<NodeId>, _) = (core.node.live_peers().collect(), core.context.now_ns);
+    let silence_ns = SILENCE_NS + SILENCE_ROUND_TRIPS * core.longest_round_trip().as_nanos() as u64;
     let is_done = |_: &u64, query: &mut Query| {
-        query.awaited.retain(|node, heard_ns| live.contains(node) && now_ns < *heard_ns + SILENCE_NS);
+        query.awaited.retain(|node, heard_ns| live.contains(node) && now_ns < *heard_ns + silence_ns);
         query.awaited.is_empty()
     };
     for (_, query) in core.tasks.queries.0.extract_if(.., is_done) {

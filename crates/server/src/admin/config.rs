@@ -155,6 +155,8 @@ fn parameters(core: &Core, id: SessionId) -> BTreeMap<String, String> {
         (RDB_FORMAT, &core.tunables.rdb_format.name()),
         ("keypact-cluster", &config.cluster),
         ("keypact-node", &config.id.0),
+        ("keypact-region", &options.location.region()),
+        ("keypact-edge", &if options.location.is_edge() { "yes" } else { "no" }),
         ("keypact-zone", &options.location.zone()),
         ("keypact-reads", &config.reads.name()),
         ("keypact-heartbeat-ms", &config.heartbeat_ms),

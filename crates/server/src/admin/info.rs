@@ -329,6 +329,8 @@ fn keypact(info: &mut Info<'_>) {
     info.put("cluster", &status.cluster.escape_debug());
     info.put("cluster_version", &core.node.cluster_version());
     info.put("node", &status.node);
+    info.put("region", &core.options.location.region());
+    info.put("edge", &u8::from(core.options.location.is_edge()));
     info.put("members", &status.nodes.len());
     info.put("connected_peers", &core.world.links.connected());
     info.put("ready", &u8::from(core.readiness().is_ok()));

@@ -13,6 +13,7 @@ use super::{Reply, keyword};
 use crate::disk::space::Level;
 use crate::join::{self, Token};
 use crate::platform::clock;
+use crate::regions::{self, NodeLocation, RoundTrip};
 use crate::runtime::Core;
 
 const NODE_USAGE: &str =
@@ -48,6 +49,8 @@ pub(super) struct FullStatus {
     restoring: bool,
     pub(super) replicas: Vec<ReplicaReport>,
     pub(super) changes: Vec<ChangeStatus>,
+    locations: Vec<NodeLocation>,
+    region_round_trips: Vec<RoundTrip>,
 }
 
 impl FullStatus {
@@ -71,6 +74,8 @@ impl Core {
             restoring: self.node.is_restoring(),
             replicas: self.node.replica_reports(clock::context()),
             changes: self.node.changes(clock::context()),
+            locations: regions::locations(&self.node),
+            region_round_trips: regions::round_trips(&self.node),
         }
     }
 }

@@ -2,9 +2,11 @@
 
 mod changes;
 mod health;
+mod regions;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use keypact_node::internal::health::Health;
 use keypact_node::internal::{JobReport, TrackingStats};
@@ -52,6 +54,9 @@ pub(crate) struct Report {
     commands: Vec<(&'static str, u64)>,
     latency_us: Log2,
     links: LinkFigures,
+    is_edge: bool,
+    /// To each peer, by its id and region.
+    round_trips: Vec<(u64, String, Duration)>,
     connected_peers: u64,
     relayed_peers: u64,
     relayed_frames: u64,
@@ -98,6 +103,10 @@ impl Core {
             longest_turn: turns::longest(),
             certificate_expiry: self.tls.as_ref().map(|tls| tls.configs().expiry),
             links: self.world.links.figures.clone(),
+            is_edge: self.options.location.is_edge(),
+            round_trips: crate::regions::peer_round_trips(&self.node)
+                .map(|(peer, time)| (peer.0, self.node.region_of(peer).to_owned(), time))
+                .collect(),
             connected_peers: self.world.links.connected() as u64,
             relayed_peers: self.node.relayed_peers().len() as u64,
             relayed_frames: self.node.relayed_frames(),
@@ -401,6 +410,7 @@ impl Collector for Report {
         self.encode_memory(out)?;
         self.encode_threads(out)?;
         self.encode_log(out)?;
+        self.encode_regions(out)?;
         self.encode_links(out)
     }
 }

@@ -12,6 +12,8 @@ const LENGTH_BYTES: usize = 4;
 const PROBE: u8 = 0xf0;
 /// First byte of [`Frame::DiskFull`].
 const DISK_FULL: u8 = 0xf1;
+/// The only byte of [`Frame::Compressed`].
+const COMPRESSED: u8 = 0xf2;
 /// For an incomplete frame, up to this multiple of what has arrived is reserved. A length alone allocates nothing.
 const RESERVE_FACTOR: usize = 8;
 /// After a frame of this size the read buffer is replaced, so that its memory is freed with the message.
@@ -24,6 +26,13 @@ pub(super) enum Frame {
     Probe(Lsn),
     /// Whether the sender is short of disk space. Holds until the next one, or the end of the connection.
     DiskFull(Refusal),
+    /// All that follows on this connection is [compressed](super::compression).
+    Compressed,
+}
+
+pub(super) fn encode_compressed(out: &mut Vec<u8>) {
+    out.extend_from_slice(&1u32.to_le_bytes());
+    out.push(COMPRESSED);
 }
 
 pub(super) fn encode_disk_full(refusal: Refusal, out: &mut Vec<u8>) {
@@ -76,6 +85,9 @@ pub(super) fn next(input: &mut BytesMut, limit_bytes: usize) -> Result<Option<Fr
         let known = [Refusal::Nothing, Refusal::Writes, Refusal::Appends].get(usize::from(number));
         return Ok(Some(Frame::DiskFull(*known.ok_or(Cut::BadMessage)?)));
     }
+    if content[..] == [COMPRESSED] {
+        return Ok(Some(Frame::Compressed));
+    }
     PeerFrame::decode(content).map(|message| Some(Frame::Message(message))).map_err(|error| {
         tracing::warn!(%error, "cannot decode a peer's message");
         Cut::BadMessage
@@ -92,6 +104,7 @@ mod tests {
         let mut bytes = Vec::new();
         for number in 0..3 {
             encode_disk_full(Refusal::Appends, &mut bytes);
+            encode_compressed(&mut bytes);
             encode_probe(Lsn(number), &mut bytes);
             encode_message(&message(number), 1_000, &mut bytes).unwrap();
         }
@@ -102,6 +115,7 @@ mod tests {
                 while let Some(frame) = next(&mut input, 1_000).unwrap() {
                     match frame {
                         Frame::DiskFull(refusal) => encode_disk_full(refusal, &mut again),
+                        Frame::Compressed => encode_compressed(&mut again),
                         Frame::Probe(lsn) => encode_probe(lsn, &mut again),
                         Frame::Message(message) => {
                             assert!(encode_message(&message, 1_000, &mut again).is_some())

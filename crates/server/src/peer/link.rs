@@ -11,6 +11,7 @@ use keypact_protocol::{Incarnation, Lsn, NodeId};
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::task::AbortHandle;
 
+use super::compression::{self, Compressor};
 use super::{Cut, frame};
 use crate::disk::space::Refusal;
 use crate::platform::sockets::Call;
@@ -32,6 +33,9 @@ pub(crate) struct LinkFigures {
     pub(crate) bytes_out: u64,
     pub(crate) messages_in: u64,
     pub(crate) bytes_in: u64,
+    /// The part of `bytes_out` that was compressed, with probes, and what it became.
+    pub(crate) compression_input_bytes: u64,
+    pub(crate) compression_output_bytes: u64,
     pub(crate) dropped_unconnected: u64,
     pub(crate) dropped_full: u64,
     pub(crate) dropped_long: u64,
@@ -53,6 +57,7 @@ pub(super) struct Link {
     id: LinkId,
     pub(super) socket: Rc<OwnedWriteHalf>,
     pub(super) tls: Option<Session>,
+    compressor: Option<Compressor>,
     /// What the peer was last told about this node's disk; `None` if it would not understand.
     pub(super) told_refusal: Option<Refusal>,
     peer_refusal: Refusal,
@@ -228,6 +233,7 @@ impl Links {
             id,
             socket,
             tls: None,
+            compressor: None,
             told_refusal: None,
             peer_refusal: Refusal::Nothing,
             reader: None,
@@ -312,6 +318,17 @@ impl Links {
         silent
     }
 
+    /// From now on, compresses what is sent on the present connections to these peers.
+    pub(super) fn compress(&mut self, is_chosen: impl Fn(NodeId) -> bool) {
+        for peer in self.peers.iter_mut().filter(|peer| is_chosen(peer.id)) {
+            for link in peer.links.iter_mut().flatten().filter(|link| link.compressor.is_none()) {
+                frame::encode_compressed(&mut link.tail);
+                link.compressor = Some(Compressor::after(link.queued_bytes()));
+                peer.is_touched = true;
+            }
+        }
+    }
+
     /// Queues a message.
     pub(crate) fn send(&mut self, to: NodeId, traffic: Traffic, message: &PeerFrame) {
         let (figures, share_bytes) = (&mut self.figures, self.budget_bytes / self.peers.len().max(1));
@@ -355,7 +372,7 @@ impl Links {
             .filter(|peer| peer.is_touched)
             .flat_map(|peer| peer.links.iter_mut().flatten());
         links.filter_map(|link| {
-            link.encrypt();
+            link.encode();
             Some(Call::Send((*link.socket).as_ref().as_fd(), link.unsent()?))
         })
     }
@@ -383,6 +400,11 @@ impl Links {
                         self.newly_full.push(link.id);
                     }
                     Err(error) => failed.push((link.id, error)),
+                }
+                if let Some(compressor) = &mut link.compressor {
+                    let (input, output) = std::mem::take(&mut compressor.totals);
+                    self.figures.compression_input_bytes += input;
+                    self.figures.compression_output_bytes += output;
                 }
             }
         }
@@ -433,16 +455,23 @@ impl Link {
         }
     }
 
-    /// With TLS, turns the next queued bytes into records.
-    fn encrypt(&mut self) {
-        let Some(tls) = &mut self.tls else { return };
-        let taken = tls.encrypt(&self.segments.front().unwrap_or(&self.tail)[self.written..]);
-        self.dequeue(taken);
+    /// Passes the next queued bytes through compression and TLS, where those are used.
+    fn encode(&mut self) {
+        if let Some(compressor) = &mut self.compressor {
+            let taken = compressor.fill(&self.segments.front().unwrap_or(&self.tail)[self.written..]);
+            self.dequeue(taken);
+        }
+        if let Some(tls) = &mut self.tls {
+            let queued = &self.segments.front().unwrap_or(&self.tail)[self.written..];
+            let taken = tls.encrypt(self.compressor.as_ref().map_or(queued, Compressor::unsent));
+            self.advance_plaintext(taken);
+        }
     }
 
     fn unsent(&self) -> Option<&[u8]> {
         let queued = &self.segments.front().unwrap_or(&self.tail)[self.written..];
-        let unsent = self.tls.as_ref().map_or(queued, Session::unsent);
+        let plaintext = self.compressor.as_ref().map_or(queued, Compressor::unsent);
+        let unsent = self.tls.as_ref().map_or(plaintext, Session::unsent);
         (!unsent.is_empty() && !self.is_full).then_some(&unsent[..unsent.len().min(WRITE_BYTES)])
     }
 
@@ -450,9 +479,18 @@ impl Link {
         if bytes > 0 {
             self.blocked_ticks = 0;
         }
-        let Some(tls) = &mut self.tls else { return self.dequeue(bytes) };
-        tls.advance(bytes);
-        self.encrypt();
+        match &mut self.tls {
+            Some(tls) => tls.advance(bytes),
+            None => self.advance_plaintext(bytes),
+        }
+        self.encode();
+    }
+
+    fn advance_plaintext(&mut self, bytes: usize) {
+        match &mut self.compressor {
+            Some(compressor) => compressor.advance(bytes),
+            None => self.dequeue(bytes),
+        }
     }
 
     fn dequeue(&mut self, bytes: usize) {
@@ -468,17 +506,15 @@ impl Link {
     }
 
     fn write(&mut self) -> io::Result<()> {
-        self.encrypt();
-        let mut total = 0;
-        while total < WRITE_BYTES
+        self.encode();
+        let limit_bytes = if self.compressor.is_some() { compression::TURN_BYTES } else { WRITE_BYTES };
+        let queued_bytes = self.queued_bytes();
+        while queued_bytes - self.queued_bytes() < limit_bytes
             && let Some(unsent) = self.unsent()
         {
             match self.socket.try_write(unsent) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(bytes) => {
-                    self.advance(bytes);
-                    total += bytes;
-                }
+                Ok(bytes) => self.advance(bytes),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }

@@ -3,9 +3,12 @@
 //! The node with the lower id dials. Both connections are probed, and when either fails both are reset: otherwise heartbeats could
 //! keep a leader in office whose entries no longer arrive.
 
+mod compression;
+mod delay;
 mod frame;
 mod handshake;
 mod link;
+mod reader;
 mod resolver;
 mod tasks;
 mod transport;

@@ -1,4 +1,4 @@
-//! Tasks that dial, accept, read and probe peer connections.
+//! Tasks that dial, accept and probe peer connections.
 
 use std::cell::Cell;
 use std::fmt::Display;
@@ -7,17 +7,13 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use keypact_node::{Event, Traffic};
 use keypact_protocol::NodeId;
 use keypact_storage::{Fence, PeerPosition};
-use tokio::io::AsyncReadExt;
-use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::frame::{self, Frame};
 use super::handshake::{self, Cut, Failed, Hello};
 use super::link::{CLASSES, LinkId};
 use super::resolver::Resolver;
@@ -33,14 +29,10 @@ const BACKOFF_MAX_MS: u64 = 200;
 const LOGGED_ATTEMPTS: u32 = 16;
 /// Independent of `peer_silence_ms`, which may differ between nodes.
 const PROBE_INTERVAL_MS: u64 = 250;
-/// The read buffer grows by this much.
-const READ_BYTES: usize = 64 << 10;
-/// Less spare capacity than this is not worth a read.
-const READ_BYTES_MIN: usize = 8 << 10;
-/// A reader lets other tasks run after this many bytes.
-const READ_TURN_BYTES: usize = 2 << 20;
-/// A frame counts as this many bytes more, for the time that the node takes to handle it.
-const FRAME_WEIGHT_BYTES: usize = 1 << 10;
+/// Added to the backoff between an edge node and a peer that it has not reached for a while. An edge has no vote to guard.
+const ABSENCE_PAUSE: Duration = Duration::from_secs(1);
+/// A node with a region allows a handshake this multiple of `handshake_ms`. With TLS it takes four round trips, and more after a loss.
+const REGION_HANDSHAKE_FACTOR: u32 = 3;
 
 /// Exponential, less a random half, so that nodes do not dial in step.
 fn backoff(attempt: u32, random: u64) -> Duration {
@@ -83,6 +75,7 @@ impl Engine {
         loop {
             sleep(Duration::from_millis(PROBE_INTERVAL_MS)).await;
             let core = &mut *self.core.borrow_mut();
+            core.compress_between_regions();
             for id in core.world.links.tick(PROBE_INTERVAL_MS, limit_ms) {
                 core.link_failed(id, &format_args!("silent for {limit_ms} ms"));
             }
@@ -108,6 +101,12 @@ impl Engine {
                 Err(Failed::Tls(error)) => {
                     self.core.borrow_mut().world.links.cut(&address, Cut::Tls, Some(&error))
                 }
+                Err(Failed::Io(error)) if attempt >= LOGGED_ATTEMPTS && self.involves_edge(peer) => {
+                    if attempt == LOGGED_ATTEMPTS {
+                        tracing::info!(%peer, address, %error, "an edge link is down; still trying");
+                    }
+                    sleep(ABSENCE_PAUSE).await;
+                }
                 Err(Failed::Io(error)) if attempt >= LOGGED_ATTEMPTS && attempt.is_power_of_two() => {
                     tracing::warn!(%peer, address, %error, attempt, "cannot reach a peer; still trying");
                 }
@@ -116,6 +115,11 @@ impl Engine {
             sleep(backoff(attempt, random::number())).await;
             attempt = attempt.saturating_add(1);
         }
+    }
+
+    fn involves_edge(&self, peer: NodeId) -> bool {
+        let node = &self.core.borrow().node;
+        node.is_edge(peer) || node.is_edge(node.id())
     }
 
     /// Where to dial a peer; `None` once it is removed and not needed.
@@ -153,7 +157,7 @@ impl Engine {
         address: SocketAddr,
         traffic: Traffic,
     ) -> Result<Established, Failed> {
-        let limit = self.handshake_limit();
+        let limit = self.connect_limit();
         let stream = timeout(limit, TcpStream::connect(address)).await.map_err(io::Error::from)??;
         platform::prepare_peer(&stream, self.core.borrow().options.peer_silence_ms)?;
         let tls = self.core.borrow().tls.clone();
@@ -172,10 +176,15 @@ impl Engine {
             }
             Ok(Established { hello, transport, position })
         };
-        timeout(limit, exchange).await.map_err(|_| Failed::Cut(Cut::Silent))?
+        timeout(self.handshake_limit(), exchange).await.map_err(|_| Failed::Cut(Cut::Silent))?
     }
 
     fn handshake_limit(&self) -> Duration {
+        let has_region = !self.core.borrow().options.location.region().is_empty();
+        self.connect_limit().saturating_mul(if has_region { REGION_HANDSHAKE_FACTOR } else { 1 })
+    }
+
+    fn connect_limit(&self) -> Duration {
         Duration::from_millis(self.core.borrow().limits.handshake_ms)
     }
 
@@ -273,51 +282,10 @@ impl Engine {
         if CLASSES.into_iter().all(|traffic| links.has(peer, traffic)) {
             tracing::info!(%peer, "connected");
             core.inbox.push(Event::Reachable(peer));
+            core.compress_between_regions();
         }
         self.touch();
         closed
-    }
-
-    /// Reads frames until the connection ends, and returns why it did.
-    async fn read_link(
-        &self,
-        id: LinkId,
-        mut read: OwnedReadHalf,
-        is_encrypted: bool,
-        position: Option<PeerPosition>,
-    ) -> String {
-        let (mut input, mut bytes, mut turn_bytes) = (BytesMut::new(), 0, 0);
-        let mut records = BytesMut::with_capacity(if is_encrypted { READ_BYTES } else { 0 });
-        // Frames come first, because some may have arrived with the TLS handshake.
-        loop {
-            if is_encrypted && let Err(error) = self.core.borrow_mut().decrypt(id, &mut records, &mut input) {
-                return error.to_string();
-            }
-            let queued = self.core.borrow().inbox.len();
-            let taken = self.core.borrow_mut().take_frames(id, &mut input, bytes, position.as_ref());
-            if let Err(cut) = taken {
-                self.core.borrow_mut().world.links.cut(&id.peer.to_string(), cut, None);
-                return cut.to_string();
-            }
-            if !self.core.borrow().inbox.is_empty() {
-                self.touch();
-            }
-            turn_bytes += bytes + FRAME_WEIGHT_BYTES * (self.core.borrow().inbox.len() - queued);
-            if turn_bytes >= READ_TURN_BYTES {
-                turn_bytes = 0;
-                tokio::task::yield_now().await;
-            }
-            // Growing would move a large frame whose last bytes still fit.
-            let spare = input.capacity() - input.len();
-            if spare == 0 || (spare < READ_BYTES_MIN && input.len() < READ_BYTES) {
-                input.reserve(READ_BYTES);
-            }
-            bytes = match read.read_buf(if is_encrypted { &mut records } else { &mut input }).await {
-                Ok(0) => return "closed by the peer".to_owned(),
-                Ok(bytes) => bytes,
-                Err(error) => return error.to_string(),
-            };
-        }
     }
 
     /// Starts the tasks that the last batch asked for.
@@ -337,34 +305,12 @@ impl Engine {
 }
 
 impl Core {
-    fn decrypt(&mut self, id: LinkId, records: &mut BytesMut, input: &mut BytesMut) -> io::Result<()> {
-        let session = self.world.links.link(id).and_then(|link| link.tls.as_mut());
-        session.ok_or(io::ErrorKind::NotConnected)?.decrypt(records, input).map(|()| records.clear())
-    }
-
-    fn take_frames(
-        &mut self,
-        id: LinkId,
-        input: &mut BytesMut,
-        new_bytes: usize,
-        position: Option<&PeerPosition>,
-    ) -> Result<(), Cut> {
-        let links = &mut self.world.links;
-        links.figures.bytes_in += new_bytes as u64;
-        if let Some(link) = links.link(id) {
-            link.silent_ms = 0;
+    /// A peer's region may become known, and the cluster's version may rise, after it has connected.
+    fn compress_between_regions(&mut self) {
+        let node = &self.node;
+        if self.options.region_compression && node.supports_compression() {
+            self.world.links.compress(|peer| crate::regions::is_remote(node, peer));
         }
-        while let Some(frame) = frame::next(input, self.limits.frame_bytes)? {
-            match frame {
-                Frame::Probe(synced) => position.ok_or(Cut::BadMessage)?.announce(synced),
-                Frame::DiskFull(refusal) => links.set_peer_refusal(id, refusal),
-                Frame::Message(message) => {
-                    links.figures.messages_in += 1;
-                    self.inbox.push(Event::Peer { from: id.peer, frame: message });
-                }
-            }
-        }
-        Ok(())
     }
 
     pub(crate) fn write_links(&mut self) {

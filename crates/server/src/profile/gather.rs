@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use keypact_data::Command;
 use keypact_data::internal::usage::PREFIX_BYTES_MAX;
-use keypact_node::{SessionId, Traffic};
+use keypact_node::SessionId;
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::reply::{self, Member, Viewer};
-use super::round_trips::{self, RoundTrips};
 use super::summary::{self, Row, Summary};
 use super::table::Subject;
 use crate::access::Account;
 use crate::admin::console::send_to_profiles;
 use crate::platform::{clock, random};
+use crate::regions::peer_round_trips;
 use crate::runtime::Core;
 
 /// A node that has not answered after this long is reported as missing.
@@ -36,13 +36,6 @@ pub(crate) enum Message {
     Answer {
         id: u64,
         answer: Option<Box<Answer>>,
-    },
-    Probe {
-        sent_ns: u64,
-        is_bulk: bool,
-    },
-    Echo {
-        sent_ns: u64,
     },
 }
 
@@ -87,7 +80,6 @@ struct Pending {
 pub(crate) struct Gathering {
     /// At most one for each connection.
     pending: BTreeMap<u64, Pending>,
-    pub(super) round_trips: RoundTrips,
 }
 
 impl Gathering {
@@ -141,9 +133,7 @@ pub(crate) fn start(core: &mut Core, asker: Asker, query: Query) {
     // Random, so that an answer to an earlier process matches nothing.
     let id = random::number();
     for &peer in &awaited {
-        // On the question's connection, so that even a node that has just started has a reading when the answer arrives.
-        round_trips::probe(core, peer, Traffic::Bulk);
-        send_to_profiles(core, peer, Traffic::Bulk, Message::Ask { id, question: query.question.clone() });
+        send_to_profiles(core, peer, Message::Ask { id, question: query.question.clone() });
     }
     let answers = answer(core, &query.question).map(|own| (core.node.id(), own)).into_iter().collect();
     let deadline_ns = clock::now_ns() + PATIENCE_NS;
@@ -154,7 +144,9 @@ pub(crate) fn start(core: &mut Core, asker: Asker, query: Query) {
 fn answer(core: &mut Core, question: &Question) -> Option<Box<Answer>> {
     core.update_profile_claims();
     let (profiler, now_ns) = (&mut core.world.clients.profiler, clock::now_ns());
-    let mut answer = Answer { round_trips: core.tasks.profiles.round_trips.all(), ..Answer::default() };
+    let trips =
+        peer_round_trips(&core.node).map(|(peer, time)| (peer.0, time.as_nanos().div_ceil(1_000) as u64));
+    let mut answer = Answer { round_trips: trips.collect(), ..Answer::default() };
     match question {
         _ if !profiler.is_on => return None,
         Question::List => {
@@ -172,7 +164,7 @@ pub(crate) fn receive(core: &mut Core, from: NodeId, message: Message) {
     match message {
         Message::Ask { id, question } => {
             let answer = answer(core, &question);
-            send_to_profiles(core, from, Traffic::Bulk, Message::Answer { id, answer });
+            send_to_profiles(core, from, Message::Answer { id, answer });
         }
         Message::Answer { id, answer } => {
             if let Some(pending) = core.tasks.profiles.pending.get_mut(&id)
@@ -180,16 +172,6 @@ pub(crate) fn receive(core: &mut Core, from: NodeId, message: Message) {
             {
                 pending.answers.extend(answer.map(|answer| (from, answer)));
                 core.tasks.poll_soon();
-            }
-        }
-        Message::Probe { sent_ns, is_bulk } => {
-            let traffic = if is_bulk { Traffic::Bulk } else { Traffic::Control };
-            send_to_profiles(core, from, traffic, Message::Echo { sent_ns });
-        }
-        Message::Echo { sent_ns } => {
-            let now_ns = clock::now_ns();
-            if (core.started_ns..now_ns).contains(&sent_ns) {
-                core.tasks.profiles.round_trips.record(from, now_ns - sent_ns);
             }
         }
     }
@@ -202,10 +184,7 @@ pub(crate) fn poll(core: &mut Core) {
         now_ns >= pending.deadline_ns || !pending.awaited.iter().any(|node| live.contains(node))
     };
     let done: Vec<_> = core.tasks.profiles.pending.extract_if(.., is_done).collect();
-    for (_, mut pending) in done {
-        if let Some(own) = pending.answers.get_mut(&core.node.id()) {
-            own.round_trips = core.tasks.profiles.round_trips.all();
-        }
+    for (_, pending) in done {
         let value = finish(core, &pending);
         match pending.asker {
             Asker::Client((id, seq)) => core.world.clients.reply(id, seq, value),

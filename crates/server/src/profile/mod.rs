@@ -13,7 +13,6 @@ mod gather;
 pub(crate) mod hotkeys;
 mod recorder;
 mod reply;
-mod round_trips;
 mod samples;
 mod scope;
 mod summary;
@@ -78,7 +77,6 @@ impl Core {
         clients.hotkeys.expire(clock::now_ns());
         if clients.profiler.is_on {
             clients.profiler.table.tick(clock::now_ns());
-            round_trips::probe_some(self);
         }
     }
 

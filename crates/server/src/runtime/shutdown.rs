@@ -13,7 +13,7 @@ use crate::platform::clock;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Longest wait for leadership to move.
 const TRANSFER_MAX: Duration = Duration::from_secs(3);
-/// A former leader stays this long, to redirect peers that have not heard of its successor.
+/// A former leader stays this long and a round trip, to redirect peers that have not heard of its successor.
 const REDIRECT_TIME: Duration = Duration::from_millis(50);
 /// Clients get at least this long to read their last replies.
 const CLOSE_MIN: Duration = Duration::from_millis(500);
@@ -94,7 +94,8 @@ impl Engine {
         if !self.poll_until(TRANSFER_MAX, &mut transfer).await {
             tracing::warn!("stopping: leadership could not be transferred in time");
         }
-        let stay_until = Instant::now() + if has_led { REDIRECT_TIME } else { Duration::ZERO };
+        let redirect_time = REDIRECT_TIME + self.core.borrow().longest_round_trip();
+        let stay_until = Instant::now() + if has_led { redirect_time } else { Duration::ZERO };
         let mut is_done = |core: &mut Core| {
             // Leadership may come back while clients are closing.
             !core.node.transfer_leadership(core.context, &mut core.world)

@@ -14,14 +14,16 @@ pub(super) enum Choice {
 }
 
 pub(super) struct Situation<'a> {
-    /// The members that are alive and accept clients.
+    /// The members that are alive, accept clients and are near enough to be named.
     pub(super) usable: &'a BTreeSet<NodeId>,
     /// When a member's process started, if it has announced that.
     pub(super) started_ms: &'a dyn Fn(NodeId) -> Option<u64>,
-    /// The leader of `default`, if it is usable.
+    /// The leader of `default`, if it accepts clients. It may be in another region.
     pub(super) leader: Option<NodeId>,
     /// The replicas of `default`, if it has no leader by design.
     pub(super) gossip_holders: Option<Vec<NodeId>>,
+    /// An edge site serves its clients whether or not it reaches a leader.
+    pub(super) is_edge: bool,
     pub(super) previous: Option<NodeId>,
     /// Whether the leader has been missing for no longer than an election takes.
     pub(super) expects_leader: bool,
@@ -39,10 +41,13 @@ pub(super) fn choose(situation: &Situation<'_>) -> Choice {
     };
     let preferred = match &situation.gossip_holders {
         Some(holders) => oldest(&|node| holders.contains(node)),
-        None => situation.leader,
+        None => situation.leader.filter(is_usable),
     };
     match preferred {
         Some(node) => Choice::Node(node),
+        None if situation.is_edge || situation.leader.is_some() => {
+            oldest(&|_| true).map_or(Choice::Nobody, Choice::Node)
+        }
         None if situation.expects_leader => {
             situation.previous.filter(is_usable).map_or(Choice::Undecided, Choice::Node)
         }
@@ -61,6 +66,8 @@ mod tests {
         // Leader, gossip holders, previous primary, whether a leader is expected, whether this node is ready.
         let cases = [
             (Some(3), None, 2, false, true, node(3)),
+            // The leader is in another region.
+            (Some(9), None, 2, false, true, node(4)),
             (None, None, 3, true, false, node(3)),
             (None, None, 1, true, true, Choice::Undecided),
             (None, None, 3, false, true, node(4)),
@@ -75,6 +82,7 @@ mod tests {
                 gossip_holders: holders.map(|holders| holders.map(NodeId).into()),
                 previous: Some(NodeId(previous)),
                 expects_leader,
+                is_edge: false,
                 can_serve: &|| is_ready,
             };
             assert_eq!(choose(&situation), expected, "{leader:?} {holders:?} {previous} {expects_leader}");

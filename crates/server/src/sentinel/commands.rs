@@ -4,7 +4,7 @@ use keypact_data::{Command, glob};
 use keypact_node::{Member, SessionId};
 use keypact_resp::{ErrorReply, Value};
 
-use super::{Choice, endpoint};
+use super::{Choice, endpoint, is_nearby, quorum};
 use crate::admin::Outcome;
 use crate::runtime::Core;
 
@@ -87,14 +87,19 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn replicas(&self) -> impl Iterator<Item = &'a Member> {
-        let primary = self.named().id;
-        self.core.node.roster().nodes().iter().filter(move |member| member.id != primary)
+        let (node, primary) = (&self.core.node, self.named().id);
+        node.roster()
+            .nodes()
+            .iter()
+            .filter(move |member| member.id != primary && is_nearby(node, member.node_id()))
     }
 
     /// The other nodes, each with its address of the kind that this connection uses: the client has the password for that kind.
     pub(super) fn sentinels(&self) -> impl Iterator<Item = (&'a Member, &'a str)> {
         let View { core, is_on_sentinel_port } = *self;
         let others = core.node.roster().nodes().iter().filter(|member| member.node_id() != core.node.id());
+        // A client that learned of a distant Sentinel might ask it, and be sent to that region.
+        let others = others.filter(|member| is_nearby(&core.node, member.node_id()));
         others.filter_map(move |member| match is_on_sentinel_port {
             true => Some((member, core.sentinel.peers.get(&member.node_id())?.address.as_deref()?)),
             false => Some((member, core.client_address(member))),
@@ -103,10 +108,6 @@ impl<'a> View<'a> {
 
     pub(super) fn is_usable(&self, member: &Member) -> bool {
         self.core.sentinel.usable.contains(&member.node_id())
-    }
-
-    fn quorum(&self) -> usize {
-        self.core.node.roster().nodes().len() / 2 + 1
     }
 
     /// The fields that all kinds of instance have. Clients parse the timers, for which there is no counterpart.
@@ -139,7 +140,7 @@ impl<'a> View<'a> {
             ("config-epoch", sentinel.epoch.to_string()),
             ("num-slaves", self.replicas().count().to_string()),
             ("num-other-sentinels", self.sentinels().count().to_string()),
-            ("quorum", self.quorum().to_string()),
+            ("quorum", quorum(&self.core.node).to_string()),
             ("failover-timeout", self.core.options.command_timeout_ms.to_string()),
             ("parallel-syncs", "1".to_owned()),
         ]);
@@ -180,8 +181,8 @@ impl<'a> View<'a> {
     }
 
     fn check_quorum(&self) -> Value {
-        let usable = self.core.sentinel.usable.len();
-        if usable >= self.quorum() {
+        let usable = self.core.sentinel.usable_voters(&self.core.node);
+        if usable >= quorum(&self.core.node) {
             let text =
                 format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");
             return Value::Status(text.into());

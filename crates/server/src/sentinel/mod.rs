@@ -2,6 +2,7 @@
 //!
 //! Each node derives it from the leadership of keyspace `default` (`choice`), and publishes Sentinel's events to its own
 //! subscribers. Nodes announce to each other what their replicas do not show: who leads, who stops, and where clients reach them.
+//! With regions, each region has a primary of its own.
 //! See `docs/decisions/0055-sentinel-without-sentinels.md`.
 
 mod choice;
@@ -12,7 +13,7 @@ mod roles;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use keypact_node::Member;
+use keypact_node::{Member, Node};
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -121,6 +122,10 @@ impl Sentinel {
     /// The primary, unless it is being replaced or this node knows of none that can serve.
     fn serving(&self) -> Option<&Member> {
         self.primary.as_ref().filter(|primary| self.choice == Choice::Node(primary.node_id()))
+    }
+
+    fn usable_voters(&self, node: &Node) -> usize {
+        self.usable.iter().filter(|id| !node.is_edge(**id)).count()
     }
 
     fn is_primary(&self, member: &Member) -> bool {
@@ -233,7 +238,13 @@ impl Core {
         let election_ns = (node.config().election_timeout_ms + node.config().election_jitter_ms) * MS;
         // A leader that stops answers its clients before it hands over, which can take seconds.
         let is_draining = newest.is_some_and(|(_, leader)| node.is_alive(leader));
-        let is_cut_off = sentinel.usable.len() <= node.roster().nodes().len() / 2;
+        let is_cut_off = sentinel.usable_voters(node) < quorum(node);
+        let mut candidates: BTreeSet<NodeId> =
+            sentinel.usable.iter().copied().filter(|id| is_nearby(node, *id)).collect();
+        if candidates.is_empty() {
+            // This node is the last of its region, and is stopping.
+            candidates.extend(sentinel.usable.iter().filter(|id| !node.is_edge(**id)));
+        }
         let patience_ns = if is_draining || is_cut_off { election_ns } else { 4 * election_ns };
         let started_ms = |id: NodeId| match id == node.id() {
             true => sentinel.own.started_ms.filter(|_| node.shares_announcements()),
@@ -241,7 +252,8 @@ impl Core {
         };
         let situation = Situation {
             started_ms: &started_ms,
-            usable: &sentinel.usable,
+            usable: &candidates,
+            is_edge: node.is_edge(node.id()),
             leader: leader.map(|(_, leader)| leader),
             gossip_holders: node.default_gossip_holders(),
             previous: sentinel.primary.as_ref().map(Member::node_id),
@@ -282,6 +294,9 @@ impl Core {
         else {
             return;
         };
+        if member.id != primary.id && !is_nearby(&self.node, node) {
+            return;
+        }
         let address = self.client_address(member);
         let ((primary_host, primary_port), (host, port)) = (endpoint(&primary.resp), endpoint(address));
         let subject = match member.id == primary.id {
@@ -303,6 +318,17 @@ impl Core {
             port::publish(&mut self.world, &channel, &payload);
         }
     }
+}
+
+/// Whether this node's clients are sent to a member. Edge nodes are a site of their own, even in a region that has other nodes.
+fn is_nearby(node: &Node, member: NodeId) -> bool {
+    let region = node.region_of(node.id());
+    node.is_edge(member) == node.is_edge(node.id()) && (region.is_empty() || node.region_of(member) == region)
+}
+
+/// A majority of the members that are not edge nodes.
+fn quorum(node: &Node) -> usize {
+    node.roster().nodes().iter().filter(|member| !node.is_edge(member.node_id())).count() / 2 + 1
 }
 
 /// The host, without the brackets of an IPv6 address, and the port.

@@ -25,6 +25,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::access::Account;
 use crate::platform::clock;
 use crate::profile::{self, Asker};
+use crate::regions::{self, RoundTrip};
 use crate::runtime::{Core, Engine};
 use crate::sentinel::Announcement;
 use history::History;
@@ -57,6 +58,7 @@ pub(crate) struct Overview {
     node: u64,
     now_ms: u64,
     nodes: Vec<NodeOverview>,
+    round_trips: Vec<RoundTrip>,
 }
 
 #[derive(Serialize)]
@@ -64,6 +66,8 @@ struct NodeOverview {
     id: u64,
     address: String,
     alive: bool,
+    region: String,
+    edge: bool,
     #[serde(flatten)]
     history: History,
 }
@@ -201,7 +205,9 @@ fn overview(core: &mut Core, cursors: &BTreeMap<u64, u64>) -> Overview {
             if node.id == status.node { Some(&console.own) } else { console.peers.get(&NodeId(node.id)) };
         let cursor = cursors.get(&node.id).copied().unwrap_or(0);
         let history = history.map(|history| history.after(cursor)).unwrap_or_default();
-        NodeOverview { id: node.id, address: node.resp, alive: node.alive, history }
+        let (region, edge) =
+            (core.node.region_of(NodeId(node.id)).to_owned(), core.node.is_edge(NodeId(node.id)));
+        NodeOverview { id: node.id, address: node.resp, alive: node.alive, region, edge, history }
     });
     Overview {
         cluster: status.cluster,
@@ -209,6 +215,7 @@ fn overview(core: &mut Core, cursors: &BTreeMap<u64, u64>) -> Overview {
         node: status.node,
         now_ms: clock::wall_ms(),
         nodes: nodes.collect(),
+        round_trips: regions::round_trips(&core.node),
     }
 }
 
@@ -228,9 +235,8 @@ pub(super) fn send_to_redirects(core: &mut Core, to: NodeId, message: super::red
     send(core, to, &Message::Redirects(message));
 }
 
-pub(crate) fn send_to_profiles(core: &mut Core, to: NodeId, traffic: Traffic, message: profile::Message) {
-    let frame = PeerFrame::for_driver(encode(&Message::Profiles(message)));
-    core.node.send_to_peer(to, traffic, frame, &mut core.world);
+pub(crate) fn send_to_profiles(core: &mut Core, to: NodeId, message: profile::Message) {
+    send(core, to, &Message::Profiles(message));
 }
 
 pub(super) fn broadcast_observation(core: &mut Core, observation: &Observation) {

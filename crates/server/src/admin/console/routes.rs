@@ -39,6 +39,7 @@ const FILES: &[(&str, &str)] = files!(
     "partitions.js",
     "overview.js",
     "node.js",
+    "regions.js",
     "conditions.js",
     "keyspace.js",
     "traffic.js",

@@ -120,3 +120,19 @@ fn a_new_address_disconnects_the_old_process() {
     assert!(links.link(id).is_none());
     assert_eq!(links.address(PEER, number).as_deref(), Some("elsewhere:1"));
 }
+
+#[test]
+fn a_long_queue_is_compressed_over_many_turns() {
+    let runtime = runtime();
+    let mut links = links(&Limits::default());
+    let _bulk = connect(&runtime, &mut links, Traffic::Bulk);
+    links.compress(|peer| peer == PEER);
+    links.send(PEER, Traffic::Bulk, &PeerFrame::for_driver(vec![0; 8 * compression::TURN_BYTES].into()));
+    while links.has_work() {
+        let before = links.queued_bytes();
+        assert!(links.write().is_empty());
+        assert!(before - links.queued_bytes() < 2 * compression::TURN_BYTES);
+    }
+    assert_eq!(links.figures.compression_input_bytes, links.figures.bytes_out);
+    assert!(links.figures.compression_output_bytes < links.figures.bytes_out / 100);
+}
