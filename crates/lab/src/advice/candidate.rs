@@ -137,7 +137,10 @@ impl Candidate {
         let fewest =
             (REPLICAS_USUAL..REPLICAS_MAX).find(suffices).filter(|_| !wanted.writable_when_partitioned);
         let replicas = fewest.unwrap_or(REPLICAS_MAX).min(wanted.nodes);
-        if (replicas > REPLICAS_USUAL || wanted.writable_when_partitioned) && replicas > base.acks.into() {
+        // `REPLICAS auto` gives gossip a replica in every region.
+        let is_explicit =
+            !wanted.spans_regions && (replicas > REPLICAS_USUAL || wanted.writable_when_partitioned);
+        if is_explicit && replicas > base.acks.into() {
             options += &format!(" REPLICAS {replicas}");
         }
         if extras.divides_writes && !base.supports_transactions() {

@@ -20,7 +20,7 @@ pub(super) struct Case {
     subject: Subject,
     profile: Profile,
     present: Candidate,
-    wanted: Requirements,
+    pub(super) wanted: Requirements,
 }
 
 impl Case {
@@ -165,7 +165,8 @@ impl Case {
     fn objections(&self, candidate: &Candidate) -> Vec<String> {
         let (mut reasons, unmet) = (self.refusals(candidate), self.wanted.objections(candidate));
         reasons.extend((!unmet.is_empty()).then(|| format!("fails {}", unmet.join(", "))));
-        if self.wanted.writable_when_partitioned && candidate.replicas < self.wanted.nodes.min(REPLICAS_MAX) {
+        let needs_all_nodes = self.wanted.writable_when_partitioned && !self.wanted.spans_regions;
+        if needs_all_nodes && candidate.replicas < self.wanted.nodes.min(REPLICAS_MAX) {
             reasons
                 .push("leaves nodes without a replica, which cannot write when they are cut off".to_owned());
         }
@@ -185,7 +186,7 @@ impl Case {
         // Gossip is exempt from the nodes' `maxmemory_policy`, and the others are not.
         let leaves_gossip = is_other && self.present.is_gossip();
         // `auto` lets a small cluster's keyspace gain replicas as nodes join. For `default`, it means more than three.
-        let is_auto = nodes <= REPLICAS_USUAL;
+        let is_auto = nodes <= REPLICAS_USUAL || (self.wanted.spans_regions && candidate.is_gossip());
         let replicas = if is_auto { "auto".to_owned() } else { candidate.replicas.to_string() };
         let changes = [
             (copies, format!("REPLICATION {}", new.replication.name())),
@@ -290,7 +291,7 @@ impl Case {
             "Warning: the profile of node {node} covers only {} s. The advice may refuse commands that only its clients use.",
             ms.div_ceil(1_000)
         )));
-        if round_trip_us.is_none() && self.wanted.nodes > 1 {
+        if round_trip_us.is_none() && self.wanted.nodes > 1 && !self.wanted.spans_regions {
             basis.push(format!(
                 "No round trip was measured, so {} ms is used; see --rtt-ms.",
                 self.wanted.rtt_ms

@@ -4,6 +4,7 @@ mod candidate;
 pub(crate) mod live;
 mod notes;
 mod profile;
+pub(crate) mod regions;
 mod requirements;
 pub(crate) mod subject;
 #[cfg(test)]
@@ -18,8 +19,8 @@ use crate::report::{RATE_CAVEAT, Source, Table, rounded};
 use crate::testbed::mix::Mix;
 use crate::testbed::{MS, Model, Simulator, in_parallel};
 use candidate::Candidate;
+use requirements::Need;
 pub use requirements::{Loss, Reads, Refusal, Requirements};
-use requirements::{Need, name_problem};
 pub use uses::Use;
 
 /// Larger clusters are simulated at this size, which bounds the running time.
@@ -215,12 +216,7 @@ fn shortlist(wanted: &Requirements) -> (Vec<Entry>, Vec<Excluded>) {
 /// # Errors
 /// [`Refusal`] if a value is out of range or no policy qualifies.
 pub fn advise(requirements: Requirements, progress: &(dyn Fn(&str) + Sync)) -> Result<Advice, Refusal> {
-    if let Some(problem) = name_problem(&requirements.name) {
-        return Err(Refusal::Invalid(format!("--name {problem}")));
-    }
-    requirements.validate()?;
-    let requirements = requirements.with_defaults();
-    requirements.check_conflicts()?;
+    let requirements = requirements.for_new_keyspace()?;
     let (entries, excluded) = shortlist(&requirements);
     evaluate(requirements, None, entries, excluded, progress)
 }

@@ -140,7 +140,7 @@ fn replicas(wanted: &Requirements, candidate: &Candidate) -> Option<String> {
         format!("{} {noun}{}", COUNTS[number as usize], if number == 1 { "" } else { "s" })
     };
     let (nodes, survives) = (wanted.nodes, candidate.survives(wanted.nodes));
-    if nodes <= REPLICAS_USUAL || wanted.writable_when_partitioned {
+    if nodes <= REPLICAS_USUAL || wanted.writable_when_partitioned || wanted.spans_regions {
         return None;
     }
     // The present number may be more than that takes.

@@ -84,6 +84,9 @@ pub struct Requirements {
     pub survive: Option<u64>,
     /// What the name suggests, unless that conflicts with the other fields.
     pub(super) assumed_use: Option<Use>,
+    /// Whether the number of replicas follows from regions, and not from `survive`.
+    #[serde(skip)]
+    pub(super) spans_regions: bool,
 }
 
 impl Default for Requirements {
@@ -103,6 +106,7 @@ impl Default for Requirements {
             scripts: false,
             survive: None,
             assumed_use: None,
+            spans_regions: false,
         }
     }
 }
@@ -226,6 +230,16 @@ fn conflict(conflict: String, relax: Vec<String>) -> Result<(), Refusal> {
 }
 
 impl Requirements {
+    /// Checks them, and fills in the defaults.
+    pub(super) fn for_new_keyspace(self) -> Result<Requirements, Refusal> {
+        if let Some(problem) = name_problem(&self.name) {
+            return Err(Refusal::Invalid(format!("--name {problem}")));
+        }
+        self.validate()?;
+        let wanted = self.with_defaults();
+        wanted.check_conflicts().map(|()| wanted)
+    }
+
     pub(super) fn validate(&self) -> Result<(), Refusal> {
         Err(Refusal::Invalid(if !(1..=CLUSTER_NODES_MAX as u64).contains(&self.nodes) {
             format!("--nodes must be between 1 and {CLUSTER_NODES_MAX}")

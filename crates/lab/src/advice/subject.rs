@@ -29,9 +29,21 @@ pub(super) struct Listed {
     eviction: String,
     splitsize: Option<u64>,
     splitload: Option<u64>,
+    #[serde(flatten)]
+    others: serde_json::Map<String, Json>,
 }
 
 impl Listed {
+    /// The value of an option that concerns regions, as a command gives it; empty if it is not set.
+    pub(super) fn option(&self, name: &str) -> String {
+        match self.others.get(&name.to_ascii_lowercase()) {
+            Some(Json::Array(names)) => names.iter().filter_map(Json::as_str).collect::<Vec<_>>().join(","),
+            Some(Json::String(text)) => text.clone(),
+            Some(Json::Number(number)) => number.to_string(),
+            _ => String::new(),
+        }
+    }
+
     pub(super) fn candidate(&self, nodes: u64) -> Result<Candidate, Refusal> {
         let replicas = self.replicas.clamp(1, nodes.min(REPLICAS_MAX));
         let Listed { replication, partitioning, durability, atomicity, .. } = self;

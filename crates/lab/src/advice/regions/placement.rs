@@ -1,0 +1,136 @@
+//! Where a policy's replicas would be, and the round trips that its requests would wait for.
+
+use keypact_node::{ReadPolicy, Replication, Survive};
+
+use super::Geography;
+use crate::advice::candidate::{Candidate, REPLICAS_USUAL};
+
+/// The most regions that `READERS` takes.
+const READERS_MAX: usize = 32;
+
+pub(super) struct Placement<'a> {
+    geography: &'a Geography,
+    candidate: &'a Candidate,
+    /// The regions of the protocol's members: the home, then the others by distance.
+    members: Vec<&'a str>,
+    readers: Vec<&'a str>,
+}
+
+/// The busiest regions that have no member and may hold a copy, by name.
+fn readers<'a>(geography: &'a Geography, members: &[&str]) -> Vec<&'a str> {
+    let mut clients: Vec<_> = geography.clients().collect();
+    clients.sort_by(|a, b| b.weight.total_cmp(&a.weight));
+    let names = clients.into_iter().map(|region| &*region.name);
+    let mut readers: Vec<&str> =
+        names.filter(|name| !members.contains(name) && geography.allows(name)).take(READERS_MAX).collect();
+    readers.sort_unstable();
+    readers
+}
+
+impl<'a> Placement<'a> {
+    /// One for each possible home. Gossip has no home, and a replica in every region.
+    pub(super) fn all(geography: &'a Geography, candidate: &'a Candidate) -> Vec<Placement<'a>> {
+        if candidate.is_gossip() {
+            let members: Vec<&str> = geography.voting().map(|region| &*region.name).collect();
+            let is_enough =
+                members.len() > 1 + usize::from(candidate.policy.acks) || !geography.homes().is_empty();
+            let readers = Vec::new();
+            return Vec::from_iter(is_enough.then_some(Placement { geography, candidate, members, readers }));
+        }
+        let regions = match geography.survival() {
+            // One remaining replica suffices, so two may share a region.
+            Survive::Region
+                if candidate.policy.replication == Replication::LeaderFollower
+                    && candidate.policy.acks == 0 =>
+            {
+                2
+            }
+            Survive::Region => REPLICAS_USUAL as usize,
+            _ => 1,
+        };
+        let place = |home| {
+            let mut members = geography.nearest(home);
+            members.truncate(regions);
+            let readers = if candidate.has_stale_reads() { readers(geography, &members) } else { Vec::new() };
+            Placement { geography, candidate, members, readers }
+        };
+        geography.homes().into_iter().map(place).collect()
+    }
+
+    pub(super) fn home(&self) -> Option<&'a str> {
+        (!self.candidate.is_gossip()).then(|| self.members[0])
+    }
+
+    fn max_staleness_ms(&self) -> Option<u64> {
+        self.geography.max_staleness_ms.filter(|_| self.candidate.has_stale_reads())
+    }
+
+    /// An empty value stands for `none`.
+    pub(super) fn options(&self) -> [(&'static str, String); 5] {
+        let survive = self.home().map_or("", |_| self.geography.survival().name());
+        [
+            ("HOME", self.home().unwrap_or_default().to_owned()),
+            ("REGIONS", self.geography.allowed.join(",")),
+            ("SURVIVE", survive.to_owned()),
+            ("READERS", self.readers.join(",")),
+            ("MAXSTALENESS", self.max_staleness_ms().map(|ms| ms.to_string()).unwrap_or_default()),
+        ]
+    }
+
+    fn nearest_member(&self, from: &str) -> &'a str {
+        let distance = |to: &&str| self.geography.rtt_ms(from, to);
+        self.members
+            .iter()
+            .copied()
+            .min_by(|a, b| distance(a).total_cmp(&distance(b)))
+            .expect("a group has members")
+    }
+
+    /// From the leader's receipt of a write to its reply.
+    fn commit_ms(&self) -> f64 {
+        let mut hops = self.members.windows(2).map(|pair| self.geography.rtt_ms(pair[0], pair[1]));
+        match self.candidate.policy.replication {
+            Replication::Chain => hops.fold(0.0, |sum, ms| sum + ms),
+            Replication::LeaderFollower if self.candidate.policy.acks == 0 => 0.0,
+            _ => hops.next().unwrap_or(0.0),
+        }
+    }
+
+    /// A read and a write of one key, by a client of a node in this region.
+    pub(super) fn latency_ms(&self, from: &str) -> (f64, f64) {
+        let (geography, policy) = (self.geography, &self.candidate.policy);
+        let to = |region| geography.rtt_ms(from, region);
+        let Some(home) = self.home() else {
+            let replica = if geography.allows(from) { from } else { self.nearest_member(from) };
+            let others = geography.nearest(replica).into_iter().filter(|other| *other != replica);
+            let last_ack = others.take(policy.acks.into()).last();
+            return (
+                to(replica),
+                to(replica) + last_ack.map_or(0.0, |other| geography.rtt_ms(replica, other)),
+            );
+        };
+        let copy = if self.readers.contains(&from) { from } else { self.nearest_member(from) };
+        // A replica cannot show that it is fresher than its round trip to the leader, and asks five times within the bound.
+        let is_fresh =
+            self.max_staleness_ms().is_none_or(|ms| 0.8 * ms as f64 > geography.rtt_ms(copy, home));
+        let read_ms = match policy.reads {
+            _ if self.candidate.has_stale_reads() && is_fresh => to(copy),
+            ReadPolicy::Any => to(self.nearest_member(from)),
+            ReadPolicy::Tail => to(self.members[self.members.len() - 1]),
+            ReadPolicy::ReadIndex => to(home) + self.commit_ms(),
+            _ => to(home),
+        };
+        (read_ms, to(home) + self.commit_ms())
+    }
+
+    /// What the loss of a region does.
+    pub(super) fn note(&self) -> String {
+        match self.home() {
+            None => "Each region serves its own replica, also while another region is lost.".to_owned(),
+            Some(home) if self.members.len() == 1 => format!(
+                "All voters are in {home}; give its nodes three different zones. While {home} is lost, the keyspace takes no writes."
+            ),
+            Some(_) => format!("The voters are in {}. Any one region can be lost.", self.members.join(", ")),
+        }
+    }
+}
