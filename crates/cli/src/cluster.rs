@@ -24,6 +24,7 @@ use crate::config::{self, FILE_NAME as CONFIG, Template};
 use crate::failure::Failure;
 use crate::output::note;
 use crate::ports;
+use crate::regions::{Site, Spread};
 
 #[cfg(test)]
 mod tests;
@@ -72,6 +73,15 @@ impl Place {
         is_lost(&self.folder)
     }
 
+    /// Its region by its configuration; none if that cannot be read.
+    pub(crate) fn site(&self) -> Site {
+        let location = config::load(&self.config()).map(|config| config.options.location).unwrap_or_default();
+        Site {
+            region: Some(location.region().to_owned()).filter(|name| !name.is_empty()),
+            edge: location.is_edge(),
+        }
+    }
+
     /// What its process says.
     pub(crate) fn log(&self) -> PathBuf {
         self.folder.join("node.log")
@@ -84,6 +94,7 @@ pub(crate) struct Plan<'a> {
     pub(crate) name: &'a str,
     /// Its members.
     pub(crate) members: &'a [Member],
+    pub(crate) regions: Spread<'a>,
     /// How it answers reads.
     pub(crate) reads: Reads,
     /// The policy of keyspace `default`; `None`: one Raft partition.
@@ -148,6 +159,7 @@ pub(crate) fn form_with(
             directory.display()
         )));
     }
+    plan.regions.check(plan.members.len())?;
     let (etcd, catalog_keys) = config::catalog_from(&founding.catalog)?;
     let policy = plan.policy.as_ref().map(Policy::to_string);
     let mut keys: Vec<(&str, &str)> =
@@ -200,7 +212,8 @@ fn write_node(
         reads: plan.reads,
         password: plan.password,
     };
-    write_private(&directory.join(CONFIG), &template.text_with(keys))
+    let index = plan.members.iter().position(|member| member.id == *id).expect("a founder is a member");
+    write_private(&directory.join(CONFIG), &plan.regions.configure(index, &template.text_with(keys)))
 }
 
 /// Creates a directory that only its owner can read: a node's identity holds the cluster's secret.
@@ -426,10 +439,16 @@ const LOST: &str = "lost-node-";
 ///
 /// `model` is another node's place in the same cluster: its identity has the secret, its configuration file the settings. The node gets the life
 /// of `member`, or a later one: a folder that was made here before may still be somewhere, even if its node was never let in, and no life comes twice.
+/// A `site` with a region replaces the model's.
 ///
 /// # Errors
 /// The model can't be read, or the folder can't be written.
-pub(crate) fn furnish(model: &Path, member: &Member, contacts: &[Member]) -> Result<Furnished, Failure> {
+pub(crate) fn furnish(
+    model: &Path,
+    member: &Member,
+    site: &Site,
+    contacts: &[Member],
+) -> Result<Furnished, Failure> {
     let failed =
         |path: &Path, error: io::Error| Failure::cannot(format!("cannot write {}: {error}", path.display()));
     let known =
@@ -455,7 +474,7 @@ pub(crate) fn furnish(model: &Path, member: &Member, contacts: &[Member]) -> Res
     note_lives(cluster, std::slice::from_ref(&member))?;
     keypact_server::init(&making.join("data"), &known.of_joining(&member, contacts))
         .map_err(Failure::cannot)?;
-    write_private(&making.join(CONFIG), &config_for(&text, &member))?;
+    write_private(&making.join(CONFIG), &site.configure(&config_for(&text, &member)))?;
     certificates::issue_for_node(cluster, &making, &[&member.resp])?;
     Ok(Furnished { place: Place { member, folder }, making: Some(making) })
 }

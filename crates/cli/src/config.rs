@@ -61,9 +61,11 @@ struct File {
     tls_client_auth: bool,
     #[serde(deserialize_with = "reads")]
     reads: Option<Reads>,
-    #[serde(deserialize_with = "label")]
+    #[serde(deserialize_with = "region")]
     region: String,
     edge: bool,
+    region_compression: Option<bool>,
+    simulated_rtt_ms: u64,
     #[serde(deserialize_with = "label")]
     zone: String,
     #[serde(deserialize_with = "label")]
@@ -258,12 +260,13 @@ impl File {
         options.join_token = read_secret(base, "join_token", &self.join_token, &self.join_token_file)?
             .map(|text| text.parse())
             .transpose()?;
+        options.location = self.location()?;
         options.tls = self.tls(base)?;
         options.etcd = self.etcd(base)?;
         settings.bind = Bind { resp: self.resp, peer: self.peer, http: self.http, listeners: None };
         settings.node.reads = self.reads.unwrap_or(settings.node.reads);
-        options.location =
-            Location::new(&self.zone, &self.host).with_region(&self.region).with_edge(self.edge);
+        options.region_compression = self.region_compression.unwrap_or(options.region_compression);
+        options.simulated_rtt_ms = self.simulated_rtt_ms;
         options.maxmemory_bytes = self.maxmemory.map_or(0, u64::from);
         options.maxmemory_policy = self.maxmemory_policy.unwrap_or(options.maxmemory_policy);
         options.disk_reserve_bytes = self.disk_reserve.map(u64::from);
@@ -291,6 +294,13 @@ impl File {
             config.options.command_timeout_ms = config.settings.default_command_timeout_ms();
         }
         Ok(config)
+    }
+
+    fn location(&self) -> Result<Location, &'static str> {
+        if self.edge && self.region.is_empty() {
+            return Err("edge needs a region, which names the site");
+        }
+        Ok(Location::new(&self.zone, &self.host).with_region(&self.region).with_edge(self.edge))
     }
 
     fn tls(&self, base: &Path) -> Result<Option<TlsFiles>, String> {
@@ -440,6 +450,13 @@ fn eviction<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Evictio
     let name = String::deserialize(deserializer)?;
     let unknown = || format!("{name:?} is not an eviction policy; use one of {}", Eviction::NAMES.join(", "));
     Eviction::from_name(name.trim()).map(Some).ok_or_else(|| de::Error::custom(unknown()))
+}
+
+fn region<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    match String::deserialize(deserializer)?.trim() {
+        "" => Ok(String::new()),
+        name => crate::regions::parse_name(name).map_err(de::Error::custom),
+    }
 }
 
 fn label<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {

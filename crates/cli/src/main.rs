@@ -22,6 +22,7 @@ mod private;
 mod probe;
 mod random;
 mod redis_config;
+mod regions;
 mod signals;
 mod tls;
 

@@ -13,6 +13,7 @@ use crate::config::PASSWORD_VARIABLE;
 use crate::connect::Credentials;
 use crate::failure::Failure;
 use crate::output::note;
+use crate::regions::Site;
 
 /// If a node does not answer, those whose ports are at most so far away are asked.
 const NEIGHBOURS: u16 = 2;
@@ -50,12 +51,32 @@ pub(crate) struct Answer {
     /// The running changes of keyspaces.
     #[serde(default)]
     pub(crate) changes: Vec<serde_json::Value>,
+    /// The members that have a region.
+    #[serde(default)]
+    pub(crate) locations: Vec<Located>,
+    #[serde(default)]
+    pub(crate) region_round_trips: Vec<RoundTrip>,
     /// Present, like the next, if [`Asking::observing`] asked and the node's release has it.
     pub(crate) observation: Option<Observation>,
     pub(crate) layout: Option<Layout>,
     /// The address at which it answered.
     #[serde(skip)]
     pub(crate) address: String,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Located {
+    node: u64,
+    #[serde(flatten)]
+    site: Site,
+}
+
+/// Between two regions, in either direction.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RoundTrip {
+    pub(crate) from: String,
+    pub(crate) to: String,
+    pub(crate) ms: u64,
 }
 
 /// A replica on the answering node.
@@ -148,6 +169,15 @@ pub(crate) struct Gone {
 pub(crate) const DEFAULT_GROUP: &str = "default";
 
 impl Answer {
+    pub(crate) fn site(&self, node: u64) -> Site {
+        self.locations.iter().find(|row| row.node == node).map(|row| row.site.clone()).unwrap_or_default()
+    }
+
+    /// Whether a member is an edge node that the answering node does not hear. Asking it would only wait for a timeout.
+    pub(crate) fn is_absent(&self, member: &Member) -> bool {
+        !member.alive && self.site(member.id).edge
+    }
+
     /// This node's own word on its part in `default`.
     pub(crate) fn role(&self) -> Option<&str> {
         self.nodes.iter().find(|member| member.id == self.node).map(|member| member.role.as_str())
@@ -305,9 +335,11 @@ impl Asking {
 
     /// What all nodes say that `first` knows of, itself included; each must be the one that is expected there.
     pub(crate) fn ask_cluster(&self, first: &Answer) -> BTreeMap<u64, Result<Answer, String>> {
-        let others = || first.nodes.iter().filter(|node| node.id != first.node);
+        let others = || first.nodes.iter().filter(|node| node.id != first.node && !first.is_absent(node));
         let addresses: Vec<String> = others().map(|node| node.resp.clone()).collect();
-        let mut answers: BTreeMap<u64, Result<Answer, String>> = BTreeMap::new();
+        let absent = first.nodes.iter().filter(|node| first.is_absent(node));
+        let mut answers: BTreeMap<_, _> =
+            absent.map(|node| (node.id, Err("the edge node is absent".to_owned()))).collect();
         for (node, answer) in others().zip(self.ask_all(&addresses)) {
             answers.insert(node.id, answer.and_then(|answer| expected(answer, node.id, &first.cluster)));
         }
@@ -422,6 +454,8 @@ pub(crate) mod tests {
         };
         Answer {
             changes: Vec::new(),
+            locations: Vec::new(),
+            region_round_trips: Vec::new(),
             cluster: "c".to_owned(),
             node,
             gone: Vec::new(),

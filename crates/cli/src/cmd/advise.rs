@@ -1,8 +1,9 @@
 //! `keypact advise`: picks a keyspace policy from requirements, or from the traffic of a running cluster.
 
 use clap::{ArgGroup, Args, ValueEnum};
-use keypact_lab::advice::{self, Advice, Refusal, Requirements};
-use keypact_lab::internal::{Proposal, Subject};
+use keypact_lab::advice::{self, Advice, Excluded, Refusal, Requirements};
+use keypact_lab::internal::{Geography, Proposal, RegionalAdvice, Subject};
+use keypact_node::Survive;
 
 use super::keyspace::render::items;
 use super::lab::say_table;
@@ -10,21 +11,36 @@ use super::node::Target;
 use crate::failure::Failure;
 use crate::output::{note, say, say_json};
 
+mod regions;
+
 const AFTER: &str = "\
 Examples:
   keypact advise --name pages --use cache
   keypact advise --name ledger --transactions --survive 2
   keypact advise --name feed --reads session --nodes 5 --rtt-ms 40 --read-share 0.95 --json
+  keypact advise --name orders --clients us=70,eu=20,ap=10 --survive region --region-rtt-ms us:eu=80,us:ap=180,eu:ap=260
   keypact advise --keyspace default --port 7001
   keypact advise --prefix cart --port 7001 --writable-when-partitioned
 
 Policies whose contracts meet the requirements are simulated and ranked. Nothing is created or changed. With --keyspace or --prefix, \
 the commands, the cluster's size and its round trips come from the running cluster; otherwise none is needed.
+With regions, policies are ranked by the latency that their round trips add.
 
 Exit codes: 0 a policy was found; 1 the requirements conflict; 2 invalid arguments, no answer from the cluster, or no traffic.";
 
 /// The most nodes that `--survive` implies: a partition has no more replicas.
 const IMPLIED_NODES_MAX: u64 = 7;
+
+#[derive(Clone, Copy)]
+enum Failures {
+    Nodes(u64),
+    Domain(Survive),
+}
+
+fn parse_failures(text: &str) -> Result<Failures, &'static str> {
+    let parsed = text.parse().ok().map(Failures::Nodes).or(Survive::from_name(text).map(Failures::Domain));
+    parsed.ok_or("expected a number of nodes, `zone` or `region`")
+}
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Reads {
@@ -75,9 +91,9 @@ pub(crate) struct Advise {
     /// Whether losing a node may lose acknowledged writes [default: none, if possible]
     #[arg(long)]
     loss: Option<Loss>,
-    /// Writes must continue while this many nodes are down [default: 1, with three nodes or more]
-    #[arg(long, value_name = "N")]
-    survive: Option<u64>,
+    /// Writes must continue without this many nodes, a zone or a region [default: 1 of three nodes or more; a region of three or more]
+    #[arg(long, value_name = "N|zone|region", value_parser = parse_failures)]
+    survive: Option<Failures>,
     /// Both sides of a network partition must accept writes
     #[arg(long)]
     writable_when_partitioned: bool,
@@ -96,7 +112,7 @@ pub(crate) struct Advise {
     /// Cluster size, 1 to 128; at most 7 nodes are simulated [default: 3, or what --survive needs]
     #[arg(long, value_name = "N")]
     nodes: Option<u64>,
-    /// Round-trip time between nodes, 0 to 500 [default: 0.5, or the measured one]
+    /// Round-trip time between nodes or regions, 0 to 500 [default: 0.5, or the measured one]
     #[arg(long, value_name = "MS")]
     rtt_ms: Option<f64>,
     /// Share of requests that are reads, 0 to 1
@@ -104,17 +120,20 @@ pub(crate) struct Advise {
     read_share: f64,
     #[command(flatten)]
     target: Target,
+    #[command(flatten)]
+    places: regions::RegionArgs,
 }
 
 impl Advise {
     fn requirements(&self) -> Requirements {
         let mut wanted = Requirements::default();
         wanted.name.clone_from(&self.name);
-        wanted.reads = self.reads.map(|reads| match reads {
-            Reads::Linearizable => advice::Reads::Linearizable,
-            Reads::Session => advice::Reads::Session,
-            Reads::Eventual => advice::Reads::Eventual,
-        });
+        wanted.reads =
+            self.reads.or(self.places.max_staleness.map(|_| Reads::Eventual)).map(|reads| match reads {
+                Reads::Linearizable => advice::Reads::Linearizable,
+                Reads::Session => advice::Reads::Session,
+                Reads::Eventual => advice::Reads::Eventual,
+            });
         wanted.loss = self.loss.map(|loss| match loss {
             Loss::None => advice::Loss::None,
             Loss::Some => advice::Loss::Some,
@@ -131,17 +150,54 @@ impl Advise {
         });
         wanted.writable_when_partitioned = self.writable_when_partitioned;
         (wanted.range_queries, wanted.transactions) = (self.range_queries, self.transactions);
-        (wanted.evict, wanted.scripts, wanted.survive) = (self.evict, self.scripts, self.survive);
+        (wanted.evict, wanted.scripts) = (self.evict, self.scripts);
+        if let Some(Failures::Nodes(nodes)) = self.survive {
+            wanted.survive = Some(nodes);
+        }
         let implied =
-            (self.survive.unwrap_or(0).saturating_mul(2) | 1).clamp(wanted.nodes, IMPLIED_NODES_MAX);
+            (wanted.survive.unwrap_or(0).saturating_mul(2) | 1).clamp(wanted.nodes, IMPLIED_NODES_MAX);
         wanted.nodes = self.nodes.unwrap_or(implied);
         (wanted.rtt_ms, wanted.read_share) = (self.rtt_ms.unwrap_or(wanted.rtt_ms), self.read_share);
         wanted
     }
 
+    /// If the question is about regions, the part of it that `--survive` and `--rtt-ms` give.
+    fn geography(&self) -> Result<Option<Geography>, Failure> {
+        let mut geography = Geography::default();
+        geography.default_rtt_ms = self.rtt_ms;
+        match self.survive {
+            Some(Failures::Domain(domain)) => geography.survive = Some(domain),
+            _ if !self.places.is_given() => return Ok(None),
+            Some(Failures::Nodes(_)) => {
+                return Err(Failure::cannot("with regions, --survive takes `zone` or `region`"));
+            }
+            None => {}
+        }
+        Ok(Some(geography))
+    }
+
+    fn say_regional(&self, advice: Result<RegionalAdvice, Refusal>) -> Result<(), Failure> {
+        let advice = advice.map_err(|refusal| self.refuse(refusal))?;
+        if self.target.json {
+            return say_json(&advice);
+        }
+        let verdict = advice.command.as_ref().map(|command| format!("Recommended:\n  {command}"));
+        say_table(&advice.table());
+        say_verdict(
+            &advice.excluded,
+            verdict.as_deref().unwrap_or("The present policy and placement are best."),
+            &advice.notes,
+        );
+        Ok(())
+    }
+
     pub(crate) fn run(self) -> Result<(), Failure> {
         if self.keyspace.is_some() || self.prefix.is_some() {
             return self.run_on_cluster();
+        }
+        if let Some(geography) = self.geography()? {
+            let geography = self.places.describe(geography, self.nodes)?;
+            return self.say_regional(RegionalAdvice::new(self.requirements(), &geography));
         }
         let advice = advice::advise(self.requirements(), &|step| note(step));
         let advice = advice.map_err(|refusal| self.refuse(refusal))?;
@@ -166,9 +222,14 @@ impl Advise {
         let subject = subject.map_err(|refusal| self.refuse(refusal))?;
         let profile = ask(&["PROFILE", &subject.profile_name()])?;
         let mut wanted = self.requirements();
-        // Drained nodes take no replicas. Only the catalog's leader lists them, and advice needs no quorum.
+        // Drained and edge nodes take no voters. Only the catalog's leader lists them, and advice needs no quorum.
         let nodes = ask(&["NODES"]).unwrap_or_default();
-        let drained = items(&nodes).iter().filter(|node| node["drained"] == true).count();
+        if let Some(geography) = self.geography()? {
+            let geography = self.places.observe(geography, &self.target.status()?, &profile, &nodes)?;
+            return self.say_regional(RegionalAdvice::for_existing(&subject, &profile, wanted, geography));
+        }
+        let drained =
+            items(&nodes).iter().filter(|node| node["drained"] == true || node["edge"] == true).count();
         wanted.nodes = items(&profile["nodes"]).len().saturating_sub(drained).max(1) as u64;
         let proposal = Proposal::new(subject, &profile, wanted, self.rtt_ms.is_some(), &|step| note(step));
         let proposal = proposal.map_err(|refusal| self.refuse(refusal))?;
@@ -193,10 +254,14 @@ impl Advise {
 
 fn say_advice(advice: &Advice, verdict: &str) {
     say_table(&advice.table());
+    say_verdict(&advice.excluded, verdict, &advice.notes);
+}
+
+fn say_verdict(ruled_out: &[Excluded], verdict: &str, notes: &[String]) {
     say("\nRuled out:");
-    for excluded in &advice.excluded {
+    for excluded in ruled_out {
         say(format!("  {}: {}", excluded.policy, excluded.reason));
     }
     say(format!("\n{verdict}\n"));
-    advice.notes.iter().for_each(|text| say(format!("- {text}")));
+    notes.iter().for_each(|text| say(format!("- {text}")));
 }

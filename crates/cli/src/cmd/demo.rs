@@ -18,18 +18,23 @@ use crate::failure::Failure;
 use crate::fleet::{Event, Fleet};
 use crate::load::{Load, Promised, Recorded, longest_gap_ns, quantile};
 use crate::output::{grouped, note, say, say_json, table};
+use crate::regions::{LOCAL_RTT_MS, Spread};
 use crate::{ports, probe, random, signals};
+
+mod regions;
 
 const AFTER: &str = "\
 Examples:
   keypact demo
   keypact demo --replication chain
+  keypact demo --regions
   keypact demo --json
   keypact demo --seconds 20 --clients 64
 
 Three nodes run in a temporary directory (TMPDIR chooses the disk) on free ports. Clients read and write while the leader (a chain's \
 head, or one gossip replica) is killed with SIGKILL and later restarted. The exit code is 0 if no acknowledged write is missing and the \
-history is linearizable (gossip: if the replicas converge). Otherwise it is 1, and the directory is kept.";
+history is linearizable (gossip: if the replicas converge). Otherwise it is 1, and the directory is kept.
+With --regions, each region has one node. The home region is lost, and returns only after the others have acknowledged writes.";
 
 const NODES: u16 = 3;
 /// How long the checker may take.
@@ -59,6 +64,14 @@ pub(crate) struct Demo {
     /// raft, chain, leader-follower (with one follower's acknowledgement) or gossip
     #[arg(long, value_name = "NAME", default_value = "raft", value_parser = parse_replication)]
     replication: Replication,
+    /// Run in these regions, and lose the first [default names: us,eu,ap]
+    #[arg(long, value_name = "NAME,..", num_args = 0..=1, default_missing_value = "us,eu,ap")]
+    #[arg(value_delimiter = ',', value_parser = crate::regions::parse_name)]
+    regions: Vec<String>,
+    /// The simulated round trip between the regions
+    #[arg(long, value_name = "MS", requires = "regions", default_value_t = LOCAL_RTT_MS)]
+    #[arg(value_parser = clap::value_parser!(u16).range(..=400))]
+    rtt_ms: u16,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -93,6 +106,8 @@ struct Figures {
     keys: usize,
     clients: u16,
     killed_node: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lost_region: Option<String>,
     seconds: f64,
     check_ms: f64,
     /// Where the history and the nodes' folders are, if something was wrong.
@@ -101,19 +116,22 @@ struct Figures {
 
 impl Demo {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        self.check_regions()?;
         let (sender, events) = channel();
         let signals = sender.clone();
         signals::watch(move |name| {
             let _ = signals.send(Event::Signal(name));
         })?;
         let folder = Temporary::new()?;
-        let members = ports::free_members(NODES)?;
+        let members = ports::free_members(NODES.max(self.regions.len() as u16))?;
+        let regions = Spread { names: &self.regions, rtt_ms: self.rtt_ms };
         let policy = Policy::parse(&["REPLICATION", self.replication.name()]).map_err(Failure::cannot)?;
         let policy = (self.replication != Replication::Raft).then_some(policy);
-        let plan = Plan { name: "demo", members: &members, reads: self.reads, policy, password: None };
+        let plan =
+            Plan { name: "demo", members: &members, regions, reads: self.reads, policy, password: None };
         let places = cluster::form(&folder.path, &plan)?;
         let mut fleet = Fleet::new(places, sender)?;
-        for index in 0..usize::from(NODES) {
+        for index in 0..members.len() {
             fleet.start(index)?;
         }
         let ran = self.run_on(&mut fleet, &events);
@@ -136,9 +154,12 @@ impl Demo {
     /// The load, the kill, the restart, the reading back.
     fn run_on(&self, fleet: &mut Fleet, events: &Receiver<Event>) -> Result<Seen, Failure> {
         fleet.wait_until_serving(events)?;
+        self.place(fleet, events)?;
         self.tell(format!(
-            "{NODES} nodes are ready; {} clients read and write for {} s",
-            self.clients, self.seconds
+            "{} nodes are ready; {} clients read and write for {} s",
+            fleet.running(),
+            self.clients,
+            self.seconds
         ));
         let addresses: Vec<String> = fleet.places().map(|place| place.member.resp.clone()).collect();
         let mut load = Load::new(addresses.clone(), fleet.asking.password.clone(), OPERATIONS_MAX);
@@ -159,7 +180,7 @@ impl Demo {
         let killed = told?;
         let mut seen = Seen::new(recorded?, killed, load.now_ns());
         if self.replication == Replication::Gossip {
-            seen.converged = Some(converges(&load, &seen.keys(), events)?);
+            seen.converged = Some(converges(&load, addresses.len(), &seen.keys(), events)?);
         }
         seen.read_back(&load, addresses.len())?;
         Ok(seen)
@@ -178,6 +199,9 @@ impl Demo {
         let answers = fleet.asking.ask_all(addresses);
         let leader = probe::best_view(probe::DEFAULT_GROUP, &answers.iter().flatten().collect::<Vec<_>>())
             .and_then(|group| group.leader);
+        // Every gossip replica calls itself the leader.
+        let has_no_home = self.replication == Replication::Gossip && !self.regions.is_empty();
+        let leader = if has_no_home { Some(fleet.place(0).member.id) } else { leader };
         let node =
             leader.ok_or_else(|| Failure::wrong("there is no leader, although all nodes are running"))?;
         let index = fleet.places().position(|place| place.member.id == node).expect("the leader is a member");
@@ -195,20 +219,21 @@ impl Demo {
             grouped(load.operations())
         ));
         wait_for_end(fleet, events, index, pid)?;
+        let region = self.regions.get(index).cloned();
+        if let Some(region) = &region {
+            self.tell(format!("region {region} is lost"));
+            // Replies that were on their way prove nothing.
+            wait_for_write(load, load.now_ns() + 2 * u64::from(self.rtt_ms) * 1_000_000, events)?;
+            self.tell("the other regions acknowledge writes");
+        }
         pass(events, third)?;
         fleet.start(index)?;
         self.tell(format!("restarted node {node}"));
         let restarted = Instant::now();
         fleet.wait_until_serving(events)?;
         pass(events, third.saturating_sub(restarted.elapsed()))?;
-        let deadline = Instant::now() + WRITES_AGAIN_LIMIT;
-        while load.last_write_ns() < killed_ns {
-            if Instant::now() > deadline {
-                return Err(Failure::wrong("no write was acknowledged after the leader was killed"));
-            }
-            pass(events, Duration::from_millis(10))?;
-        }
-        Ok(Killed { node, from_ns: killed_ns })
+        wait_for_write(load, killed_ns, events)?;
+        Ok(Killed { node, region, from_ns: killed_ns })
     }
 
     fn judge(&self, mut seen: Seen, folder: &Temporary) -> Result<(), Failure> {
@@ -251,13 +276,24 @@ impl Demo {
     }
 }
 
+fn wait_for_write(load: &Load, after_ns: u64, events: &Receiver<Event>) -> Result<(), Failure> {
+    let deadline = Instant::now() + WRITES_AGAIN_LIMIT;
+    while load.last_write_ns() < after_ns {
+        if Instant::now() > deadline {
+            return Err(Failure::wrong("no write was acknowledged after the leader was killed"));
+        }
+        pass(events, Duration::from_millis(10))?;
+    }
+    Ok(())
+}
+
 /// Whether all nodes come to give the same values for these keys.
-fn converges(load: &Load, keys: &[String], events: &Receiver<Event>) -> Result<bool, Failure> {
+fn converges(load: &Load, nodes: usize, keys: &[String], events: &Receiver<Event>) -> Result<bool, Failure> {
     let deadline = Instant::now() + READ_BACK_LIMIT;
     let values = |node| load.read_back(node, keys).map(|(values, _)| values);
     while Instant::now() < deadline {
         let first = values(0);
-        if first.is_ok() && (1..usize::from(NODES)).all(|node| values(node) == first) {
+        if first.is_ok() && (1..nodes).all(|node| values(node) == first) {
             return Ok(true);
         }
         pass(events, Duration::from_millis(100))?;
@@ -299,6 +335,7 @@ fn wait_for_end(fleet: &mut Fleet, events: &Receiver<Event>, index: usize, pid: 
 
 struct Killed {
     node: u64,
+    region: Option<String>,
     from_ns: u64,
 }
 
@@ -388,6 +425,7 @@ impl Seen {
             keys: report.keys,
             clients: demo.clients,
             killed_node: self.killed.node,
+            lost_region: self.killed.region.clone(),
             seconds: (self.end_ns as f64 / 1e7).round() / 100.0,
             check_ms: (report.elapsed_ms * 10.0).round() / 10.0,
             kept,

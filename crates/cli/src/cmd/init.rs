@@ -14,11 +14,13 @@ use crate::failure::Failure;
 use crate::output::say;
 use crate::ports::{self, HTTP_OFFSET, PEER_OFFSET};
 use crate::random;
+use crate::regions::{self, Spread};
 
 const AFTER: &str = "\
 Examples:
   keypact init --nodes db1:7001,db2:7001,db3:7001 --out cluster
   keypact init --nodes 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --out cluster --name shop
+  keypact init --nodes db1:7001,db2:7001,db3:7001 --regions us,eu,ap --out cluster
 
 Writes DIR/node-N for each node, with its configuration (keypact.toml) and data directory. Move each to its host, and run \
 `keypact serve --config node-N/keypact.toml` there. Deploy each directory once, and keep it private: it holds the cluster's secret.
@@ -32,6 +34,9 @@ pub(crate) struct Init {
     /// Where clients will reach each node; peers use the port 100 above, the admin HTTP 200 above
     #[arg(long, value_name = "HOST:PORT,..", num_args = 1.., required = true)]
     nodes: Vec<String>,
+    /// The nodes' regions, in the order of --nodes; one name stands for all
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = regions::parse_name)]
+    regions: Vec<String>,
     /// Directory to write; it must be empty or missing
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
@@ -60,13 +65,27 @@ fn parse_name(text: &str) -> Result<String, String> {
 impl Init {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let members = members(&self.nodes)?;
+        if self.regions.len() > 1 && self.regions.len() != members.len() {
+            return Err(Failure::cannot(format!(
+                "--regions needs one name, or one for each of the {} nodes",
+                members.len()
+            )));
+        }
+        let regions = Spread { names: &self.regions, rtt_ms: 0 };
         let given = config::password_from_environment()?;
         let is_generated = given.is_none() && !members.iter().all(is_loopback);
         let generated = is_generated.then(random::password).transpose();
         let password =
             given.or(generated.map_err(|error| Failure::cannot(format!("no random bytes: {error}")))?);
         let (reads, policy) = default_keyspace::from_flags(&self.policy, members.len())?;
-        let plan = Plan { name: &self.name, members: &members, reads, policy, password: password.as_deref() };
+        let plan = Plan {
+            name: &self.name,
+            members: &members,
+            regions,
+            reads,
+            policy,
+            password: password.as_deref(),
+        };
         let places = cluster::form_with(&self.out, &plan, &self.founding)?;
         say(format!("Cluster {} of {} nodes, in {}:", self.name, members.len(), self.out.display()));
         for place in &places {

@@ -5,7 +5,7 @@ use serde_json::{Value as Json, json};
 
 use self::change::{Change, Wait};
 pub(crate) use self::options::PolicyArgs;
-use self::options::{AlterArgs, option};
+use self::options::{AlterArgs, RegionArgs, option};
 use super::node::Target;
 use crate::failure::Failure;
 use crate::output::{say, say_json};
@@ -33,6 +33,7 @@ Examples:
   keypact keyspace create pages --maxmemory 1gb --eviction allkeys-lru
   keypact keyspace create order --partitioning range --order integer --split 1000 --split 2000
   keypact keyspace create session --adopt --partitions 4
+  keypact keyspace create product --home us --readers eu,ap --reads stale --max-staleness 2000
 
 The keyspace owns the keys that begin with `NAME:`, or with --database all keys of that database.";
 
@@ -124,7 +125,7 @@ enum Action {
         #[command(flatten)]
         wait: Wait,
     },
-    /// List the nodes with their zones, hosts, replicas and leaders
+    /// List the nodes with their regions, zones, hosts, replicas and leaders
     #[command(after_help = "Example:\n  keypact keyspace nodes")]
     Nodes(Target),
 }
@@ -149,6 +150,8 @@ struct Create {
     wait: Wait,
     #[command(flatten)]
     policy: PolicyArgs,
+    #[command(flatten)]
+    placement: RegionArgs,
 }
 
 #[derive(Args)]
@@ -165,6 +168,8 @@ struct Alter {
     /// Abandon the running change; the keyspace stays as it was
     #[arg(long, conflicts_with_all = ["dry_run", "no_wait"])]
     cancel: bool,
+    #[command(flatten)]
+    placement: RegionArgs,
 }
 
 #[derive(Args)]
@@ -221,7 +226,7 @@ impl Keyspace {
 
 impl Create {
     fn run(self) -> Result<(), Failure> {
-        let (keyspace, policy) = (&self.keyspace, self.policy.words());
+        let (keyspace, policy) = (&self.keyspace, [self.placement.words(), self.policy.words()].concat());
         let result = if self.adopt {
             let change =
                 keyspace.copying("CREATE", [vec!["ADOPT".to_owned()], policy].concat(), "adopt", "created");
@@ -241,7 +246,7 @@ impl Create {
 impl Alter {
     fn run(self) -> Result<(), Failure> {
         let (keyspace, may_copy) = (&self.keyspace, self.policy.may_copy());
-        let words = self.policy.into_words();
+        let words = [self.placement.words(), self.policy.into_words()].concat();
         match (self.cancel, words.is_empty()) {
             (true, true) => keyspace.change("ALTER", &["CANCEL".to_owned()], "unchanged"),
             (true, false) => Err(Failure::cannot("--cancel takes no options of a policy")),

@@ -12,7 +12,8 @@ use crate::connect::Connect;
 use crate::failure::Failure;
 use crate::health::{self, Answers};
 use crate::output::{grouped, say, say_json, table};
-use crate::probe::{Answer, Asking, DEFAULT_GROUP, Group, best_view};
+use crate::probe::{Answer, Asking, DEFAULT_GROUP, Group, RoundTrip, best_view};
+use crate::regions::{Site, node_table};
 
 const AFTER: &str = "\
 Examples:
@@ -68,6 +69,7 @@ struct View {
     problems: Vec<String>,
     health: Health,
     changes: Vec<serde_json::Value>,
+    region_round_trips: Vec<RoundTrip>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -108,6 +110,8 @@ struct Node {
     ready: bool,
     /// Committed entries that its replicas have not applied, summed over all groups.
     lag: Option<u64>,
+    #[serde(flatten)]
+    site: Site,
 }
 
 impl Status {
@@ -234,6 +238,7 @@ impl View {
                 peer: member.peer.clone(),
                 http: member.http.clone(),
                 alive: own.is_some(),
+                site: first.site(member.id),
                 incarnation: member.incarnation,
                 seat: seats.next().map(|seat| seat.seat.clone()),
                 role: own.and_then(|told| told.role().map(ToOwned::to_owned)),
@@ -252,6 +257,7 @@ impl View {
             health,
             groups,
             changes: first.changes.clone(),
+            region_round_trips: first.region_round_trips.clone(),
         }
     }
 
@@ -261,7 +267,7 @@ impl View {
             .nodes
             .iter()
             .map(|node| {
-                let alive = if node.alive { "yes".to_owned() } else { "no".to_owned() };
+                let alive = node.site.liveness(node.alive).to_owned();
                 let applied = node.applied.map_or_else(dash, grouped);
                 let role = node.role.clone().unwrap_or_else(dash);
                 let (resp, peer) = (node.resp.clone(), node.peer.clone());
@@ -282,7 +288,8 @@ impl View {
             .collect();
         let header = ["node", "RESP", "peer", "HTTP", "alive", "member", "role", "applied", "lag"];
         say(format!("cluster {}, version {}\n", self.cluster, self.cluster_version));
-        say(table(&header, &["node", "applied", "lag"], &rows));
+        say(node_table(&header, &["node", "applied", "lag"], rows, self.nodes.iter().map(|node| &node.site)));
+        self.say_round_trips();
         let rows: Vec<Vec<String>> = self
             .groups
             .iter()
@@ -303,6 +310,14 @@ impl View {
         say(table(&header, &["term", "leader", "commit", "applied", "lag"], &rows));
         self.say_changes();
         health::say(&self.health);
+    }
+
+    fn say_round_trips(&self) {
+        let row = |trip: &RoundTrip| vec![trip.from.clone(), trip.to.clone(), format!("{} ms", trip.ms)];
+        let rows: Vec<_> = self.region_round_trips.iter().map(row).collect();
+        if !rows.is_empty() {
+            say(format!("\n{}", table(&["between", "and", "round trip"], &["round trip"], &rows)));
+        }
     }
 
     fn say_changes(&self) {

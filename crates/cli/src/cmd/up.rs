@@ -13,9 +13,10 @@ use crate::config;
 use crate::default_keyspace;
 use crate::failure::Failure;
 use crate::fleet::{Event, Fleet};
-use crate::output::{note, say, say_json, table};
+use crate::output::{note, say, say_json};
 use crate::ports::{self, NODES_MAX};
 use crate::probe::{Answer, is_stranger};
+use crate::regions::{self, LOCAL_RTT_MS, Site, Spread, node_table};
 use crate::signals;
 use watch::Watch;
 
@@ -27,9 +28,10 @@ Examples:
   keypact up --nodes 5 --dir five --port 7601
   keypact up --no-restart                     a node that you kill stays down
   keypact up --tls                            with generated certificates
+  keypact up --regions us,eu,ap --rtt-ms 120  one node in each, with delayed links between them
   keypact up --replication chain --partitions 4
 
-The first start creates the cluster; later starts keep its data, ports, nodes and policies.
+The first start creates the cluster; later starts keep its data, ports, nodes, regions and policies.
 Peer ports are 100 above the client ports, admin HTTP ports 200 above. Ctrl-C stops all nodes cleanly.
 A node whose data directory is lost gets an empty one, and catches up before it votes again. `keypact node` adds and removes nodes.
 If KEYPACT_PASSWORD is set, clients must authenticate with it.";
@@ -45,9 +47,15 @@ const NODES: u16 = 3;
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(crate) struct Up {
-    /// How many nodes a new cluster gets [default: 3]
+    /// How many nodes a new cluster gets [default: 3, or one for each name in --regions]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: Option<u16>,
+    /// The regions of a new cluster. Its nodes take the names in turn; a name may repeat
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = regions::parse_name)]
+    regions: Vec<String>,
+    /// The simulated round trip between those regions [default: 80]
+    #[arg(long, value_name = "MS", requires = "regions", value_parser = clap::value_parser!(u16).range(..=400))]
+    rtt_ms: Option<u16>,
     /// The cluster's directory
     #[arg(long, default_value = "./keypact-data", value_name = "DIR")]
     dir: PathBuf,
@@ -141,15 +149,40 @@ impl Up {
         note(format!("node {}: {} is missing; {then}", place.member.id, place.folder.display()));
     }
 
+    fn spread(&self) -> Spread<'_> {
+        Spread { names: &self.regions, rtt_ms: self.rtt_ms.unwrap_or(LOCAL_RTT_MS) }
+    }
+
+    /// The number of nodes in a new cluster.
+    fn size(&self) -> Result<u16, Failure> {
+        self.spread().check(self.nodes.unwrap_or(NODES_MAX).into())?;
+        Ok(self.nodes.unwrap_or(if self.regions.is_empty() { NODES } else { self.regions.len() as u16 }))
+    }
+
+    /// Whether an existing node's configuration contradicts `--regions` or `--rtt-ms`.
+    fn has_other_region(&self, place: &Place) -> bool {
+        let Ok(config) = config::load(&place.config()) else { return false };
+        let asked =
+            self.spread().site(place.member.id.saturating_sub(1) as usize % self.regions.len().max(1));
+        asked.region.is_some_and(|region| region != config.options.location.region())
+            || self.rtt_ms.is_some_and(|ms| u64::from(ms) != config.options.simulated_rtt_ms)
+    }
+
     /// The nodes' folders, made if nothing is there; and nothing is made if a port is taken.
     fn prepare(&self) -> Result<Found, Failure> {
         if cluster::is_empty(&self.dir)? {
-            let members =
-                ports::members("127.0.0.1", self.port.unwrap_or(PORT), self.nodes.unwrap_or(NODES))?;
+            let members = ports::members("127.0.0.1", self.port.unwrap_or(PORT), self.size()?)?;
             ports::check_free(&members, "Stop the process that uses it, or choose other ports with --port.")?;
             let (reads, policy) = default_keyspace::from_flags(&self.policy, members.len())?;
             self.founding.check_catalog(None)?;
-            let plan = Plan { name: "keypact", members: &members, reads, policy, password: None };
+            let plan = Plan {
+                name: "keypact",
+                members: &members,
+                regions: self.spread(),
+                reads,
+                policy,
+                password: None,
+            };
             note(format!("creating a new cluster in {}", self.place()));
             if members.len() == 2 {
                 note(ports::TWO_NODES);
@@ -188,6 +221,11 @@ impl Up {
                 places.len()
             ));
         }
+        if places.iter().any(|place| self.has_other_region(place)) {
+            note(format!(
+                "the cluster in {shown} keeps its regions: see `region` and `simulated_rtt_ms` in each node's keypact.toml"
+            ));
+        }
         let (reads, policy) = default_keyspace::from_flags(&self.policy, CLUSTER_NODES_MAX)?;
         if policy.is_some() {
             note(format!("the cluster in {shown} keeps its policy: see `keypact keyspace info default`"));
@@ -223,7 +261,12 @@ impl Up {
             );
         }
         let rows: Vec<Vec<String>> = nodes.iter().map(|node| node.row(scheme)).collect();
-        say(table(&["node", "process", "RESP", "peer", "HTTP", "role"], &["node", "process"], &rows));
+        say(node_table(
+            &["node", "process", "RESP", "peer", "HTTP", "role"],
+            &["node", "process"],
+            rows,
+            nodes.iter().map(|node| &node.site),
+        ));
         say(format!("\nConsole: {console}"));
         self.say_what_next(
             &nodes,
@@ -244,6 +287,9 @@ impl Up {
             && let Some(pid) = leader.pid
         {
             say(format!("  kill -9 {pid}                            the leader; another node takes over"));
+        }
+        if let Some(region) = &nodes[0].site.region {
+            say(format!("  {binary} keyspace create orders --home {region} --port {first}"));
         }
         say(format!("  {binary} status --port {first}"));
         say(format!("Data and logs are in {}. Ctrl-C stops all nodes.", self.place()));
@@ -271,6 +317,8 @@ struct Started<'a> {
     role: &'a str,
     dir: &'a Path,
     log: PathBuf,
+    #[serde(flatten)]
+    site: Site,
 }
 
 impl<'a> Started<'a> {
@@ -278,7 +326,17 @@ impl<'a> Started<'a> {
         let role = answer.and_then(Answer::role).unwrap_or("unknown");
         let member = &place.member;
         let (resp, peer, http) = (member.resp.as_str(), member.peer.as_str(), member.http.as_str());
-        Started { id: member.id, pid, resp, peer, http, role, dir: &place.folder, log: place.log() }
+        Started {
+            id: member.id,
+            pid,
+            resp,
+            peer,
+            http,
+            role,
+            dir: &place.folder,
+            log: place.log(),
+            site: place.site(),
+        }
     }
 
     fn row(&self, scheme: &str) -> Vec<String> {

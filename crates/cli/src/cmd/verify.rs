@@ -65,6 +65,8 @@ struct Report {
     catalog: Option<Comparison>,
     /// Nodes that did not answer, with the reason.
     unreachable: BTreeMap<u64, String>,
+    /// Edge nodes that did not answer. They are left out, and do not affect `ok`.
+    absent: Vec<u64>,
 }
 
 type Answers = BTreeMap<u64, Result<Answer, String>>;
@@ -108,7 +110,7 @@ fn compare(group: u64, replicas: &[(u64, &Replica)], stale: u64) -> Comparison {
 
 /// Asks every node to start hashing in the groups that it leads. A node that does not answer is reported by the polling.
 fn request_hashes(asking: &Asking, first: &Answer) -> Result<(), Failure> {
-    for node in &first.nodes {
+    for node in first.nodes.iter().filter(|node| !first.is_absent(node)) {
         let Ok(mut connection) = asking.open(first.address_of(node)) else { continue };
         if let Ok(Value::Error(error)) = connection.call(&[b"KEYPACT", b"VERIFY"]) {
             return Err(Failure::cannot(format!("node {} cannot verify: {error}", node.id)));
@@ -172,7 +174,12 @@ impl Verify {
             let done = groups.values().filter(|comparison| comparison.result != Verdict::Incomplete).count();
             if done == groups.len() || began.elapsed().as_secs() >= self.timeout {
                 let catalog = groups.remove(&CATALOG.0);
+                let absent = unreachable
+                    .extract_if(.., |node, _| first.site(*node).edge)
+                    .map(|(node, _)| node)
+                    .collect();
                 return Ok(Report {
+                    absent,
                     ok: false,
                     catalog,
                     groups: groups.into_values().collect(),
@@ -216,6 +223,9 @@ impl Report {
             &["partition", "index"],
             &rows,
         ));
+        for node in &self.absent {
+            note(format!("edge node {node} is absent, and was not compared"));
+        }
         for (node, error) in &self.unreachable {
             note(format!("node {node} does not answer: {error}"));
         }

@@ -64,7 +64,7 @@ table! {
         hold_ms: u64 => settings.node, "A command waits this long for a leader or for space in the log, and is then refused.";
         forward_timeout_ms: u64 => settings.node, "A forwarded write without a reply or progress in this time is resent or answered with UNCERTAIN.";
         command_timeout_ms: u64 => options, "Every command that does not block is answered within this time of its arrival or last progress.";
-        handshake_ms: u64 => settings.limits, "Limit on connecting to a peer, and on the handshake. DNS look-ups do not count.";
+        handshake_ms: u64 => settings.limits, "Limit on connecting to a peer, and on the handshake (times three with a region). DNS look-ups do not count.";
         peer_silence_ms: u64 => options, "Both connections to a peer are reset when either is silent this long.";
         client_stall_ms: u64 => options, "A client at output_bytes that neither reads nor sends for this long is disconnected.";
         script_time_limit_ms: u64 => options, "How long a script may run; 0 for one minute.";

@@ -55,6 +55,40 @@ struct Alterable {
     split_load: Option<String>,
 }
 
+// Apart from `PolicyArgs`, because a cluster that is being founded does not know its nodes' regions yet.
+#[derive(Args)]
+#[command(next_help_heading = "Regions (`none` removes an option)")]
+pub(super) struct RegionArgs {
+    /// The region of the leaders and chain heads
+    #[arg(long, value_name = "REGION")]
+    home: Option<String>,
+    /// Store no copy outside these regions
+    #[arg(long, value_name = "REGION,..")]
+    regions: Option<String>,
+    /// `zone` keeps the voters in the home region; `region` spreads them, so that any one region can be lost
+    #[arg(long, value_name = "WHAT")]
+    survive: Option<String>,
+    /// Regions that get a replica without a vote, for --reads stale and READONLY
+    #[arg(long, value_name = "REGION,..")]
+    readers: Option<String>,
+    /// A stale read is at most this old, or goes to the leader
+    #[arg(long, alias = "maxstaleness", value_name = "MS")]
+    max_staleness: Option<String>,
+}
+
+impl RegionArgs {
+    pub(super) fn words(&self) -> Vec<String> {
+        [
+            option("HOME", self.home.as_ref()),
+            option("REGIONS", self.regions.as_ref()),
+            option("SURVIVE", self.survive.as_ref()),
+            option("READERS", self.readers.as_ref()),
+            option("MAXSTALENESS", self.max_staleness.as_ref()),
+        ]
+        .concat()
+    }
+}
+
 pub(super) fn option(name: &str, value: Option<impl ToString>) -> Vec<String> {
     value.map_or_else(Vec::new, |value| vec![name.to_owned(), value.to_string()])
 }

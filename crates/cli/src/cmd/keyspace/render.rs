@@ -19,6 +19,8 @@ const POLICY_COLUMNS: [&str; 11] = [
     "durability",
     "state",
 ];
+/// Shown only where some keyspace sets them.
+const REGION_COLUMNS: [&str; 5] = ["home", "regions", "survive", "readers", "maxstaleness"];
 /// Prose is wrapped at this column.
 const WIDTH: u16 = 100;
 
@@ -77,11 +79,22 @@ pub(crate) fn rows(columns: &[&str], rows: &[Json]) -> String {
     table(columns, &numeric, &cells)
 }
 
+/// As [`rows`], with those `optional` columns that are set in some row.
+fn rows_with(columns: &[&str], optional: &[&str], list: &[Json]) -> String {
+    let is_set =
+        |column: &&&str| list.iter().any(|row| row[column] != false && cell(column, &row[column]) != "-");
+    rows(&columns.iter().chain(optional.iter().filter(is_set)).copied().collect::<Vec<_>>(), list)
+}
+
 pub(super) fn keyspaces(list: &Json) -> String {
     // A change that returns keys to `default` is in two rows.
     let named = items(list).iter().filter(|row| row["change"]["keyspace"] == row["name"]);
     let changes: String = named.map(running_change).collect();
-    format!("{}{}{changes}", rows(&POLICY_COLUMNS, items(list)), if changes.is_empty() { "" } else { "\n" })
+    format!(
+        "{}{}{changes}",
+        rows_with(&POLICY_COLUMNS, &REGION_COLUMNS, items(list)),
+        if changes.is_empty() { "" } else { "\n" }
+    )
 }
 
 /// A line with its line break in front, or nothing.
@@ -95,8 +108,9 @@ fn running_change(keyspace: &Json) -> String {
 }
 
 pub(super) fn nodes(list: &Json) -> String {
-    rows(
+    rows_with(
         &["node", "address", "zone", "host", "alive", "catalog", "drained", "replicas", "leaders"],
+        &["region", "edge"],
         items(list),
     )
 }
@@ -118,7 +132,7 @@ pub(super) fn info(info: &Json) -> String {
     };
     format!(
         "{}\n\n{}\n\n{} keys, {}{limit}{change}",
-        rows(&POLICY_COLUMNS, std::slice::from_ref(info)),
+        rows_with(&POLICY_COLUMNS, &REGION_COLUMNS, std::slice::from_ref(info)),
         rows(&["partition", "start", "end", "keys", "bytes", "replicas"], &partitions),
         field("keys"),
         field("bytes"),
@@ -133,6 +147,9 @@ fn replica(replica: &Json) -> String {
     }
     if replica["lag"].as_u64().is_some_and(|lag| lag > 0) {
         text += &format!(" (lag {})", field("lag"));
+    }
+    if let Some(ms) = replica["staleness_ms"].as_u64() {
+        text += &format!(" ({} ms old)", grouped(ms));
     }
     text
 }

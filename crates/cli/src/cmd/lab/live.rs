@@ -56,7 +56,14 @@ impl Launcher for Processes {
         for (member, address) in members.iter_mut().zip(addresses.unwrap_or_default()) {
             member.peer = address.to_string();
         }
-        let plan = Plan { name: "lab", members: &members, reads: Reads::Lease, policy: None, password: None };
+        let plan = Plan {
+            name: "lab",
+            members: &members,
+            regions: Default::default(),
+            reads: Reads::Lease,
+            policy: None,
+            password: None,
+        };
         let places = cluster::form(&directory.0, &plan)?;
         for (place, address) in places.iter().zip(&listening) {
             listen_for_peers_at(place, address).map_err(Error::new)?;

@@ -14,6 +14,7 @@ use crate::cmd::keyspace::render::items;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::ports;
+use crate::regions::{self, Site};
 
 const CATCH_UP_SECONDS: u64 = 60;
 /// Ports that are tried for a new local node.
@@ -30,6 +31,12 @@ pub(super) struct Add {
     /// Where clients will reach it; peers use the port 100 above, the admin HTTP 200 above [default: the next free local port]
     #[arg(long, value_name = "HOST:PORT", value_parser = crate::address::parse)]
     at: Option<(String, u16)>,
+    /// Its region [default: that of the node in --dir]
+    #[arg(long, value_name = "NAME", value_parser = regions::parse_name)]
+    region: Option<String>,
+    /// Make it an edge node, which never votes and may be offline for weeks
+    #[arg(long, requires = "region")]
+    edge: bool,
     /// Its id [default: one that was never used]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     id: Option<u64>,
@@ -147,7 +154,12 @@ impl Add {
                 directory.display()
             )));
         }
-        cluster::furnish(model, &member, &view.members())
+        cluster::furnish(
+            model,
+            &member,
+            &Site { region: self.region.clone(), edge: self.edge },
+            &view.members(),
+        )
     }
 
     /// The directory of a member, whatever its name: `--dir` itself, or else the one in it with the lowest id.

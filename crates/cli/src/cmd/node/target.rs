@@ -78,6 +78,12 @@ impl Target {
         Ok(View::new(&first, asking.ask_cluster(&first)))
     }
 
+    /// The status of one node.
+    #[cfg(feature = "lab")]
+    pub(crate) fn status(&self) -> Result<Answer, Failure> {
+        self.first_answer(&self.connect.asking(STATUS_TIMEOUT)?)
+    }
+
     /// The cluster's health as it is now.
     pub(super) fn snapshot(&self) -> Result<Snapshot, Failure> {
         let asking = self.connect.asking(STATUS_TIMEOUT)?.observing();

@@ -109,6 +109,7 @@ fn an_addition_whose_answer_got_lost_keeps_the_folder() {
         let port = leader(false, deeds);
         let members = ports::members("127.0.0.1", port, 1).expect("a port that has others above it");
         let plan = cluster::Plan {
+            regions: Default::default(),
             name: "c",
             members: &members,
             reads: keypact_node::Reads::Lease,
@@ -123,7 +124,8 @@ fn an_addition_whose_answer_got_lost_keeps_the_folder() {
             peer: String::from("p"),
             http: String::from("h"),
         };
-        let furnished = cluster::furnish(&places[0].folder, &member, &members).expect("it can be made");
+        let furnished = cluster::furnish(&places[0].folder, &member, &Default::default(), &members)
+            .expect("it can be made");
 
         let failure = parsed::<Add>(port, &[]).admit(furnished, soon()).err();
         assert_eq!(failure.as_ref().map(|failure| failure.code), code, "{failure:?}");

@@ -6,8 +6,9 @@ use keypact_node::Member;
 use serde::Serialize;
 
 use crate::failure::Failure;
-use crate::output::{grouped, note, say, say_json, table};
+use crate::output::{grouped, note, say, say_json};
 use crate::probe::{Answer, DEFAULT_GROUP, Gone, best_view};
+use crate::regions::{Site, node_table};
 
 /// The groups that a cluster starts with, unless `default` has a policy of its own.
 pub(super) const GROUPS: [&str; 2] = ["catalog", DEFAULT_GROUP];
@@ -41,6 +42,8 @@ struct Row {
     alive: bool,
     /// Its part in each group, by name.
     groups: BTreeMap<String, Part>,
+    #[serde(flatten)]
+    site: Site,
 }
 
 /// A node's part in a group.
@@ -104,6 +107,7 @@ impl View {
                     peer: member.peer.clone(),
                     http: member.http.clone(),
                     alive: answers.get(&member.id).is_some_and(Result::is_ok),
+                    site: newest.site(member.id),
                     groups: GROUPS.iter().map(|name| ((*name).to_owned(), part(name))).collect(),
                 }
             },
@@ -222,17 +226,18 @@ impl View {
             .nodes
             .iter()
             .map(|row| {
-                let alive = if row.alive { "yes" } else { "no" };
+                let alive = row.site.liveness(row.alive);
                 let life = row.incarnation.to_string();
                 let head = vec![row.id.to_string(), life, row.resp.clone(), alive.to_owned()];
                 head.into_iter().chain(GROUPS.iter().map(|name| part(&row.groups[*name]))).collect()
             })
             .collect();
         say(format!("cluster {}\n", self.cluster));
-        say(table(
+        say(node_table(
             &["node", "incarnation", "RESP", "alive", GROUPS[0], GROUPS[1]],
             &["node", "incarnation"],
-            &rows,
+            rows,
+            self.nodes.iter().map(|row| &row.site),
         ));
         if !self.gone.is_empty() {
             let gone =

@@ -282,7 +282,8 @@ impl<'a> Watch<'a> {
         let contacts: Vec<Member> = newest.into_iter().flat_map(|answer| &answer.nodes).map(member).collect();
         let next = Member { incarnation, ..place.member.clone() };
         cluster::put_remains_aside(&place)?;
-        let place = cluster::furnish(&model.folder, &next, &contacts)?.settle()?;
+        let site = newest.map(|answer| answer.site(id)).unwrap_or_default();
+        let place = cluster::furnish(&model.folder, &next, &site, &contacts)?.settle()?;
         let incarnation = place.member.incarnation;
         assert!(incarnation > self.fleet.place(index).member.incarnation, "no life comes twice");
         self.fleet.replace(index, place);
