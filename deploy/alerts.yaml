@@ -28,7 +28,7 @@ groups:
             The cluster needs attention: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }}
             in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do.
       - alert: KeypactNodeDown
-        expr: up{job="keypact"} == 0
+        expr: up{job="keypact", edge!="true"} == 0
         for: 1m
         labels: {severity: critical}
         annotations:

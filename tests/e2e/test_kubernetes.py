@@ -40,6 +40,15 @@ def test_the_chart_passes_lint_and_matches_the_kubernetes_schemas(tmp_path):
     assert (done.returncode, (done.stdout + done.stderr).count("passed")) == (0, 4 + 5), done.stdout + done.stderr
 
 
+def test_regions_come_from_the_machines_and_are_the_only_strict_spread():
+    manifests = render("store", {"regions": {"enabled": True}, "zones": {"enabled": True}})
+    pod, label = find(manifests, "StatefulSet", "store")["spec"]["template"]["spec"], "topology.kubernetes.io/region"
+    spreads = pod["topologySpreadConstraints"]
+    assert [spread["topologyKey"] for spread in spreads if spread["whenUnsatisfiable"] == "DoNotSchedule"] == [label]
+    source = {"fieldRef": {"fieldPath": f"metadata.labels['{label}']"}}
+    assert {"name": "KEYPACT_REGION", "valueFrom": source} in pod["containers"][0]["env"]
+
+
 @pytest.mark.parametrize(
     ("values", "error"),
     [
@@ -52,6 +61,8 @@ def test_the_chart_passes_lint_and_matches_the_kubernetes_schemas(tmp_path):
         ({"sentinel": {"names": ["a,b"]}}, "names"),
         ({"sentinel": {"passwordKey": "discovery"}}, "needs sentinel.enabled"),
         ({"zones": {"names": ["a"]}}, "needs zones.enabled"),
+        ({"regions": {"enabled": True}, "settings": {"region": "eu"}}, "conflicts with regions.enabled"),
+        ({"settings": {"region": "shop", "edge": True}}, "without a voter"),
     ],
 )
 def test_bad_values_are_refused(values, error):

@@ -16,6 +16,10 @@ secretName: ""
 # their own namespace. It cannot change later.
 clusterDomain: cluster.local
 
+regions:
+  # Tells each node the region of its machine, and spreads the pods evenly over regions.
+  enabled: false
+
 zones:
   # Spreads the pods evenly over zones, and tells each node its zone.
   enabled: false

@@ -38,6 +38,8 @@
 {{- fail (printf "resources.limits.memory must be at least %dMi: 1.5 times maxmemory plus 256 MiB" (div (add $needed 1048575) 1048576)) }}
 {{- end }}
 {{- if and .Values.zones.names (not .Values.zones.enabled) }}{{ fail "zones.names needs zones.enabled" }}{{ end }}
+{{- if and (.Values.regions).enabled .Values.settings.region }}{{ fail "settings.region conflicts with regions.enabled" }}{{ end }}
+{{- if .Values.settings.edge }}{{ fail "settings.edge would leave the cluster without a voter; run edge nodes outside the chart" }}{{ end }}
 {{- if and .Values.tls.clientAuth (not .Values.tls.enabled) }}{{ fail "tls.clientAuth needs tls.enabled" }}{{ end }}
 {{- if and .Values.sentinel.passwordKey (not .Values.sentinel.enabled) }}{{ fail "sentinel.passwordKey needs sentinel.enabled" }}{{ end }}
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" .Release.Name) }}

@@ -53,10 +53,18 @@ spec:
                   - {key: topology.kubernetes.io/zone, operator: In, values: {{ toJson . }}}
       {{- end }}
       topologySpreadConstraints:
+        {{- if (.Values.regions).enabled }}
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/region
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {{ include "keypact.selector" . }}
+        {{- end }}
         {{- if .Values.zones.enabled }}
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
-          whenUnsatisfiable: DoNotSchedule
+          whenUnsatisfiable: {{ if (.Values.regions).enabled }}ScheduleAnyway{{ else }}DoNotSchedule{{ end }}
           nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {{ include "keypact.selector" . }}
@@ -64,7 +72,7 @@ spec:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           {{- /* Where zones differ in size, two strict constraints can exclude every machine. */}}
-          whenUnsatisfiable: {{ ternary "ScheduleAnyway" "DoNotSchedule" .Values.zones.enabled }}
+          whenUnsatisfiable: {{ if or .Values.zones.enabled (.Values.regions).enabled }}ScheduleAnyway{{ else }}DoNotSchedule{{ end }}
           nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {{ include "keypact.selector" . }}
@@ -103,6 +111,11 @@ spec:
             - name: KEYPACT_ZONE
               valueFrom:
                 fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
+            {{- end }}
+            {{- if (.Values.regions).enabled }}
+            - name: KEYPACT_REGION
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/region']"}
             {{- end }}
             {{- if .Values.tls.enabled }}
             - {name: KEYPACT_TLS_CERT, value: /tls/tls.crt}
