@@ -65,7 +65,7 @@ def test_up_keeps_its_regions_through_a_restart_and_a_lost_directory(tmp_path):
         wait_for(lambda: [node["region"] for node in status(port)["nodes"]] == ["us", "eu", "ap", "us"], "regions")
     shutil.rmtree(tmp_path / "keypact-data/node-2")
     with up(tmp_path, port=port):
-        assert wait_for(lambda: regions(port), "node 2 to return") == [b"us", b"eu", b"ap", b"us"]
+        wait_for(lambda: regions(port) == [b"us", b"eu", b"ap", b"us"], "node 2 to return in its region")
         wait_for(lambda: [trip["ms"] >= 25 for trip in status(port)["region_round_trips"]] == 3 * [True], "delays")
 
 
@@ -139,7 +139,8 @@ def test_flags_and_advice_place_a_keyspace(make_cluster):
     question = ("advise", "--keyspace", "shop", "--reads", "eventual")
     advice = as_json(us, *question, "--survive", "zone")
     [remote] = [row for row in advice["latencies"] if row["region"] == "eu"]
-    assert remote["read_ms"] == 0 < remote["write_ms"] and advice["command"].endswith("READERS eu")
+    assert remote["read_ms"] == 0 < remote["write_ms"]
+    assert advice["command"] == "KEYSPACE ALTER shop READS stale READERS eu"
     assert us(*advice["command"].split()) == "OK"
     assert as_json(us, *question, "--survive", "zone")["command"] is None
     refused = us.cli(*question, "--survive", "region", check=False)

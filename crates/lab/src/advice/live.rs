@@ -78,7 +78,10 @@ impl Case {
     /// The present layout if it can occupy all nodes, since another would copy every key for little gain.
     fn layout(&self) -> Layout {
         let (present, spread) = (self.present.layout(), Layout::spread(&self.wanted));
-        let is_enough = u64::from(present.partitions) >= self.wanted.nodes || !spread.is_divided();
+        // Advice for regions is about latency, which more partitions do not lower.
+        let is_enough = self.wanted.spans_regions
+            || u64::from(present.partitions) >= self.wanted.nodes
+            || !spread.is_divided();
         let is_kept =
             present.partitioning == Partitioning::Range || (is_enough && !self.wanted.range_queries);
         if is_kept && !self.subject.is_prefix { present } else { spread }
