@@ -145,3 +145,14 @@ def test_flags_and_advice_place_a_keyspace(make_cluster):
     assert as_json(us, *question, "--survive", "zone")["command"] is None
     refused = us.cli(*question, "--survive", "region", check=False)
     assert refused.returncode == 1 and "three regions" in refused.stderr
+
+
+def test_an_added_edge_joins_without_a_vote(tmp_path):
+    with up(tmp_path, "--regions", "us,eu,ap", "--rtt-ms", 10) as port:
+
+        def added():
+            return json.loads(keypact("node", "list", "--json", "--port", port).stdout)["nodes"][3]
+
+        keypact("node", "add", "--region", "shop", "--edge", "--port", port, cwd=tmp_path)
+        wait_for(lambda: [group["seat"] for group in added()["groups"].values()] == [None, None], "no seat")
+        assert (added()["region"], added()["edge"]) == ("shop", True)
