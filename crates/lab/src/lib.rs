@@ -45,6 +45,7 @@ pub use watch::{RAFT_SOMETIMES, RaftWatch};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::advice::live::Proposal;
+    pub use crate::advice::regions::{Geography, Region, RegionalAdvice};
     pub use crate::advice::subject::Subject;
     pub use crate::report::rate_caveat;
 }

@@ -161,7 +161,8 @@ impl Uplink {
 /// Without the region, until every member can store it.
 fn reported_location(cx: &Services<'_>) -> Location {
     let location = &cx.options().location;
-    let version = if cx.catalog().is_founded() { cx.catalog().version() } else { cx.options().format };
+    let version =
+        if cx.catalog().is_founded() { cx.catalog().version() } else { cx.peers().directory_version() };
     if Feature::Regions.is_in(version) {
         location.clone()
     } else {
