@@ -2,7 +2,7 @@
 
 use keypact_protocol::NodeId;
 
-use crate::{ClientId, Counters, Process, Random, Violation};
+use crate::{ClientId, Counters, Outage, Process, Random, Violation};
 
 /// A workload: one value that drives all clients of a world and checks their results.
 ///
@@ -114,11 +114,19 @@ pub struct ClientEffects<P: Process> {
     pub(crate) requests: Vec<(ClientId, NodeId, P::Request)>,
     pub(crate) wakes: Vec<(u64, ClientId, u64)>,
     pub(crate) cut_links: Option<Vec<(NodeId, NodeId)>>,
+    pub(crate) outages: Vec<(u64, Outage, Vec<NodeId>, u64)>,
+    pub(crate) link_delays: Vec<(NodeId, NodeId, (u64, u64))>,
 }
 
 impl<P: Process> Default for ClientEffects<P> {
     fn default() -> Self {
-        ClientEffects { requests: Vec::new(), wakes: Vec::new(), cut_links: None }
+        ClientEffects {
+            requests: Vec::new(),
+            wakes: Vec::new(),
+            cut_links: None,
+            outages: Vec::new(),
+            link_delays: Vec::new(),
+        }
     }
 }
 
@@ -139,5 +147,17 @@ impl<P: Process> ClientEffects<P> {
     #[doc(hidden)]
     pub fn set_cut_links(&mut self, links: Vec<(NodeId, NodeId)>) {
         self.cut_links = Some(links);
+    }
+
+    /// Schedules an outage of `nodes`, in either phase. The end of the safety phase ends one that has begun.
+    #[doc(hidden)]
+    pub fn outage_at(&mut self, at_ns: u64, outage: Outage, nodes: Vec<NodeId>, length_ns: u64) {
+        self.outages.push((at_ns, outage, nodes, length_ns));
+    }
+
+    /// Adds a random delay within these bounds to every later message in one direction.
+    #[doc(hidden)]
+    pub fn set_link_delay(&mut self, from: NodeId, to: NodeId, delay_ns: (u64, u64)) {
+        self.link_delays.push((from, to, delay_ns));
     }
 }

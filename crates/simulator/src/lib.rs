@@ -169,4 +169,4 @@ pub use random::Random;
 pub use record_disk::{Checkpoint, Origin, RecordDisk, Standing};
 pub use scenario::{Failure, Judged, Report, Scenario, run_seed, run_seeds};
 pub use trace::{Counters, TraceHash};
-pub use world::{Printer, Setup, Work, World};
+pub use world::{Outage, Printer, Setup, Work, World};

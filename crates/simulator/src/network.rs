@@ -14,6 +14,8 @@ pub(crate) struct Network {
     classes_used: [bool; 2],
     /// The latest arrival time for each direction and traffic class, to keep ordered connections FIFO.
     last_arrival_ns: Vec<[u64; 2]>,
+    /// The least and the greatest further delay of each direction that has one.
+    delays_ns: Vec<Option<(u64, u64)>>,
 }
 
 /// A network partition, as the (from, to) directions that it blocks.
@@ -36,6 +38,7 @@ impl Network {
             nodes,
             cuts: vec![0; nodes * nodes],
             class_cuts: vec![[0; 2]; nodes * nodes],
+            delays_ns: vec![None; nodes * nodes],
             classes_used: [false; 2],
             last_arrival_ns: vec![[0; 2]; nodes * nodes],
         }
@@ -74,6 +77,9 @@ impl Network {
         }
         let delayed = dice >= swarm.loss_ppm && dice < swarm.loss_ppm + swarm.reorder_ppm;
         let mut at_ns = now_ns + swarm.delay_min_ns + random.below(swarm.delay_spread_ns + 1);
+        if let Some((least_ns, most_ns)) = self.delays_ns[from * self.nodes + to] {
+            at_ns += random.between(least_ns, most_ns);
+        }
         if delayed {
             counts.add(FaultKind::Reorder);
             at_ns += random.below(swarm.delay_tail_ns + 1);
@@ -88,6 +94,10 @@ impl Network {
             return Route::Twice(at_ns, at_ns + random.below(swarm.delay_tail_ns + 1));
         }
         Route::Once(at_ns)
+    }
+
+    pub(crate) fn set_delay(&mut self, (from, to): (usize, usize), delay_ns: (u64, u64)) {
+        self.delays_ns[from * self.nodes + to] = Some(delay_ns);
     }
 
     /// Blocks these directions until [`Network::mend`].

@@ -74,6 +74,15 @@ pub trait Process: Sized {
         true
     }
 
+    /// Checks what must hold eventually. The liveness phase waits for it.
+    ///
+    /// # Errors
+    /// The property that does not hold yet.
+    #[doc(hidden)]
+    fn check_settled(&self) -> Result<(), crate::Violation> {
+        Ok(())
+    }
+
     /// Returns whether the process has recovered everything that its damaged disk lost. Until then, it counts
     /// towards the minority of disks that may be damaged.
     fn caught_up(&self) -> bool {

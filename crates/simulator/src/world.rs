@@ -3,6 +3,7 @@
 mod experiment;
 mod faults;
 mod nodes;
+mod outages;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,6 +21,7 @@ use crate::{
 pub use experiment::Work;
 use faults::Active;
 use nodes::Node;
+pub use outages::Outage;
 
 /// The maximum number of queued inputs per process. Further peer messages are dropped, and client requests
 /// refused.
@@ -58,6 +60,7 @@ enum Event<P: Process> {
     Unreachable { node: u16, peer: u16 },
     Restart { node: u16 },
     Fault,
+    Outage { outage: Outage, nodes: Vec<NodeId>, length_ns: u64 },
     FaultEnd { slot: u32 },
 }
 
@@ -207,6 +210,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         }
         while !self.has_converged() {
             if self.now_ns > deadline_ns {
+                self.compared().try_for_each(P::check_settled)?;
                 let states: Vec<_> =
                     self.nodes.iter().map(|node| (node.id, node.applied_by_group())).collect();
                 return Err(Violation::new("convergence", format!("applied states differ: {states:?}")));
@@ -237,7 +241,8 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
     fn has_converged(&self) -> bool {
         // A node that has yet to restart may be the only one with the latest state.
         let is_coming = |node: &Node<P>| node.process.is_none() && !node.refused;
-        if self.nodes.iter().any(is_coming) {
+        if self.nodes.iter().any(is_coming) || self.compared().any(|process| process.check_settled().is_err())
+        {
             return false;
         }
         let mut seen: BTreeMap<GroupId, Applied> = BTreeMap::new();
@@ -300,6 +305,8 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
                 let peer = self.nodes[usize::from(peer)].id;
                 self.input(node.into(), ProcessInput::Unreachable(peer))
             }
+            Event::Outage { outage, nodes, length_ns } => self.begin_outage(outage, &nodes, length_ns),
+            Event::Restart { node } if self.is_kept_down(node.into()) => Ok(()),
             Event::Restart { node } => self.start_node(node.into()),
             Event::Fault => self.strike(),
             Event::FaultEnd { slot } => self.end_fault(slot as usize),
@@ -360,6 +367,12 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         }
         for (at_ns, client, token) in wanted.wakes.drain(..) {
             self.queue.push(at_ns.max(self.now_ns), Event::ClientWake { client, token });
+        }
+        for (at_ns, outage, nodes, length_ns) in wanted.outages.drain(..) {
+            self.queue.push(at_ns.max(self.now_ns), Event::Outage { outage, nodes, length_ns });
+        }
+        for (from, to, delay_ns) in wanted.link_delays.drain(..) {
+            self.network.set_delay((from.0 as usize - 1, to.0 as usize - 1), delay_ns);
         }
         if let Some(links) = wanted.cut_links.take() {
             assert!(!self.faulty, "clients cut links only after the injected faults have ended");

@@ -13,6 +13,7 @@ use crate::{
 pub(super) enum Active {
     Cut(Cut),
     ClassCut(Cut, Traffic),
+    Down(Vec<usize>),
     Stopped { node: usize, asleep: bool },
     Slow { node: usize },
     SlowDisk { node: usize },
@@ -239,6 +240,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             Active::Cut(cut) => self.network.mend(&cut),
             Active::ClassCut(cut, traffic) => self.network.cut_class(&cut, traffic, -1),
             Active::Stopped { node, asleep } => self.change_stopped(node, -1, asleep)?,
+            Active::Down(nodes) => nodes.into_iter().for_each(|node| self.restart_at(node, self.now_ns)),
             Active::Slow { node } => self.nodes[node].slow = 1,
             Active::SlowDisk { node } => self.nodes[node].disk_slow = 1,
             Active::HungDisk { node, boot } => {
