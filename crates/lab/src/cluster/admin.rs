@@ -7,6 +7,7 @@ use keypact_simulator::{Counters, Random};
 
 use super::history::{Outcome, field, items};
 use super::keyspace::{Keyspace, Replication, State};
+use super::regions::geography::Geography;
 
 /// One request. The numbers are indices of a keyspace and of a key in it.
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +40,7 @@ pub(super) enum Task {
 #[derive(Debug, Default)]
 pub(super) struct Admin {
     pub(super) nodes: u64,
+    pub(super) geography: Option<Geography>,
     /// Keyspaces to create before anything else.
     pub(super) wanted: Vec<Replication>,
     /// What further keyspaces may use. If this is empty, nothing is changed after the first ones.
@@ -55,19 +57,34 @@ pub(super) struct Admin {
 
 /// The request that advances a creation or a drop.
 pub(super) fn unfinished(keyspaces: &[Keyspace]) -> Option<(Task, String)> {
-    keyspaces.iter().enumerate().find_map(|(at, Keyspace { name, options, state, .. })| match state {
-        State::Planned => Some((Task::Create(at), format!("KEYSPACE CREATE {name} {options}"))),
-        State::Creating => Some((Task::Inspect(at), format!("KEYSPACE INFO {name}"))),
-        State::Dropping => Some((Task::Drop(at), format!("KEYSPACE DROP {name}"))),
-        State::Active | State::Dropped => None,
-    })
+    keyspaces.iter().enumerate().find_map(
+        |(at, Keyspace { name, options, placement, state, .. })| match state {
+            State::Planned => {
+                Some((Task::Create(at), format!("KEYSPACE CREATE {name} {options} {placement}")))
+            }
+            State::Creating => Some((Task::Inspect(at), format!("KEYSPACE INFO {name}"))),
+            State::Dropping => Some((Task::Drop(at), format!("KEYSPACE DROP {name}"))),
+            State::Active | State::Dropped => None,
+        },
+    )
 }
 
-fn has_state(row: &Value, state: &str) -> bool {
+pub(super) fn has_state(row: &Value, state: &str) -> bool {
     field(row, "state").and_then(Value::as_bytes) == Some(state.as_bytes())
 }
 
 impl Admin {
+    /// A client's timeout, given the one for a cluster without distances.
+    pub(super) fn timeout_ns(&self, local_ns: u64) -> u64 {
+        self.geography.as_ref().map_or(local_ns, |geography| geography.stretch(local_ns, 12))
+    }
+
+    /// Regional options, if the cluster has regions.
+    pub(super) fn draw_placement(&self, keyspace: &Keyspace, random: &mut Random) -> String {
+        let draw = |geography: &Geography| geography.draw_options(None, keyspace.may_use_gossip(), random);
+        self.geography.as_ref().map(draw).unwrap_or_default()
+    }
+
     /// A random change.
     pub(super) fn draw(
         &mut self,
@@ -82,6 +99,7 @@ impl Admin {
             if self.relocation_ppm > 0 && keyspace.contract.weak.is_none() && random.chance(300_000) {
                 keyspace.begin_in_default();
             }
+            keyspace.placement = self.draw_placement(&keyspace, random);
             keyspaces.push(keyspace);
             return unfinished(keyspaces);
         }
@@ -112,6 +130,9 @@ impl Admin {
             }
             1..=6 if keyspace.is_ranged && keyspace.contract.weak.is_none() => {
                 ("split", format!("SPLIT {name} {}", keyspace.draw_point(random)))
+            }
+            1..=8 | 15 if self.geography.is_some() => {
+                ("regions-altered", format!("ALTER {name} {}", self.draw_placement(keyspace, random)))
             }
             9 | 10 => {
                 let replicas = random.between(2 + u64::from(self.loses_disks), self.nodes.min(4));
@@ -150,7 +171,12 @@ impl Admin {
                 keyspaces[at].state = State::Active;
                 self.counters.add("keyspace-created", 1);
             }
-            Task::Create(at) => keyspaces[at].state = State::Creating,
+            Task::Create(at) => {
+                keyspaces[at].state = State::Creating;
+                if matches!(reply, Value::Error(error) if error.message.starts_with("SURVIVE")) {
+                    keyspaces[at].placement.clear();
+                }
+            }
             Task::Inspect(at) if is_unknown => keyspaces[at].state = State::Planned,
             Task::Drop(at) if reply.is_ok() || is_unknown => {
                 keyspaces[at].state = State::Dropped;

@@ -82,7 +82,11 @@ impl Admin {
             _ => format!("range ORDER bytes SPLIT {}", keyspace.draw_point(random)),
         };
         keyspace.is_ranged = layout.starts_with("range");
-        format!("REPLICATION {} PARTITIONING {layout}", replication.draw_options(self.loses_disks, random))
+        let placement = self.draw_placement(keyspace, random);
+        format!(
+            "REPLICATION {} PARTITIONING {layout} {placement}",
+            replication.draw_options(self.loses_disks, random)
+        )
     }
 }
 

@@ -236,7 +236,11 @@ impl ClusterClients {
             _ => self.workload.think_max_ns,
         };
         let client = &mut self.clients[id.0 as usize];
-        let wait_ns = if client.awaited.is_empty() { random.between(1, pause_max_ns) } else { TIMEOUT_NS };
+        let wait_ns = if client.awaited.is_empty() {
+            random.between(1, pause_max_ns)
+        } else {
+            self.admin.timeout_ns(TIMEOUT_NS)
+        };
         client.token += 1;
         out.wake_at(now_ns + wait_ns, id, client.token);
     }
@@ -368,11 +372,7 @@ impl Clients<ClusterProcess> for ClusterClients {
     fn tally(&self) -> Tally {
         let mut tally = Tally::default();
         for (_, operation) in self.operations() {
-            match operation.outcome {
-                Outcome::Unknown => tally.unknown += 1,
-                Outcome::Refused => tally.failed += 1,
-                Outcome::Written(_) | Outcome::Read(..) => tally.ok += 1,
-            }
+            operation.count(&mut tally);
         }
         tally
     }

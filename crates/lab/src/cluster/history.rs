@@ -4,6 +4,7 @@
 //! and a history can be judged without a search.
 
 use keypact_resp::Value;
+use keypact_simulator::Tally;
 
 /// The data type of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,6 +70,14 @@ pub(super) struct Operation {
 }
 
 impl Operation {
+    pub(super) fn count(&self, tally: &mut Tally) {
+        match self.outcome {
+            Outcome::Unknown => tally.unknown += 1,
+            Outcome::Refused => tally.failed += 1,
+            Outcome::Written(_) | Outcome::Read(..) => tally.ok += 1,
+        }
+    }
+
     pub(super) fn is_acknowledged(&self) -> bool {
         matches!(self.outcome, Outcome::Written(_))
     }

@@ -23,6 +23,7 @@ pub(super) enum Replication {
 impl Replication {
     pub(super) const ALL: [Replication; 5] =
         [Self::Raft, Self::Chain, Self::Synchronous, Self::Asynchronous, Self::Gossip];
+    pub(super) const LINEARIZABLE: [Replication; 3] = [Self::Raft, Self::Chain, Self::Synchronous];
 
     pub(super) fn is_linearizable(self) -> bool {
         !matches!(self, Self::Asynchronous | Self::Gossip)
@@ -74,6 +75,8 @@ pub(super) struct Keyspace {
     pub(super) contract: Contract,
     /// The options of `KEYSPACE CREATE`.
     pub(super) options: String,
+    /// Its regional options, which are left out once the cluster has refused them.
+    pub(super) placement: String,
     /// Its groups are never replaced, so that `KEYSPACE LOSSES` must account for all its writes.
     pub(super) is_fixed: bool,
     /// Whether the last request asked for range partitions, and whether it gave the keys to `default`. It may have failed.
@@ -99,6 +102,7 @@ impl Keyspace {
             name,
             replication,
             options: String::new(),
+            placement: String::new(),
             contract: Contract::default(),
             is_fixed: false,
             is_ranged: false,

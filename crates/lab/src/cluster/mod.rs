@@ -20,6 +20,7 @@ mod judge;
 mod keyspace;
 pub(crate) mod partial_partitions;
 mod process;
+pub(crate) mod regions;
 mod relocations;
 mod removals;
 #[cfg(test)]

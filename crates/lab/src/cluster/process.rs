@@ -51,6 +51,10 @@ impl ClusterProcess {
         &self.driver.node
     }
 
+    pub(super) fn logged(&self, kind: &str) -> u64 {
+        self.driver.logged(kind)
+    }
+
     pub(super) fn data_replicas(&self) -> impl Iterator<Item = ReplicaReport> {
         self.node().replica_reports(self.context).into_iter().filter(|report| report.group != CATALOG.0)
     }
@@ -141,6 +145,10 @@ impl Process for ClusterProcess {
     fn is_at_rest(&self) -> bool {
         !is_relocating(self.node())
             && self.data_replicas().all(|report| !self.node().is_lent(GroupId(report.group)))
+    }
+
+    fn check_settled(&self) -> Result<(), Violation> {
+        super::regions::placement::check_settled(self)
     }
 
     /// Never, so that a run damages one disk at most: no single node knows when all groups have their copies again.

@@ -27,6 +27,9 @@ use jobs::Alarm;
 /// The place of a connection's first push; later ones count up from it. A pushed error ends the connection.
 pub(crate) const PUSH: u64 = 1 << 63;
 
+/// The kind under which snapshots for readers are also counted.
+pub(crate) const READER_SNAPSHOT: &str = "reader-snapshot";
+
 /// A disk job under way.
 #[derive(Debug)]
 enum Job {
@@ -463,6 +466,9 @@ impl NodeIo for World {
     fn log(&mut self, event: LogEvent) {
         self.elections.extend(event.group.filter(|_| event.kind == "election"));
         *self.logged.entry(event.kind).or_default() += 1;
+        if event.kind == "snapshot" && event.message.contains("to the reader") {
+            *self.logged.entry(READER_SNAPSHOT).or_default() += 1;
+        }
         let group = event.group.map(|group| format!(" {group}")).unwrap_or_default();
         self.log_lines.push(format!("{}{group}: {}", event.kind, event.message));
     }

@@ -35,6 +35,7 @@ use std::ops::Range;
 use crate::cluster::ClusterScenario;
 use crate::cluster::caching::CachingScenario;
 use crate::cluster::partial_partitions::PartialPartitionsScenario;
+use crate::cluster::regions::RegionsScenario;
 use crate::cluster::topics::TopicsScenario;
 use crate::cluster::transactions::TransactionsScenario;
 use crate::sim::{Options, SimReport, run_scenario};
@@ -122,6 +123,11 @@ pub(crate) static ENTRIES: &[Entry] = &[
         "partial-partitions",
         "whole nodes that must keep serving while links stay cut in one or both directions",
         |seeds, options| run_scenario(&PartialPartitionsScenario, seeds, options),
+    ),
+    entry(
+        "regions",
+        "whole nodes at long distances, with readers, lost regions and absent edge nodes",
+        |seeds, options| run_scenario(&RegionsScenario, seeds, options),
     ),
     entry(
         "leader-follower",

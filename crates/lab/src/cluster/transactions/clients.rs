@@ -26,14 +26,14 @@ const TIMEOUT_NS: u64 = 2 * SECOND_NS;
 const FINAL_JOBS: u32 = 2;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
-    pub(super) clients: u32,
+pub(in crate::cluster) struct Pace {
+    pub(in crate::cluster) clients: u32,
     /// The longest pause between two transactions.
-    pub(super) think_max_ns: u64,
+    pub(in crate::cluster) think_max_ns: u64,
     /// All clients end their pauses at about the same moments.
-    pub(super) is_in_step: bool,
+    pub(in crate::cluster) is_in_step: bool,
     /// The longest pause between two changes by the administrator.
-    pub(super) admin_max_ns: u64,
+    pub(in crate::cluster) admin_max_ns: u64,
 }
 
 #[derive(Debug)]
@@ -69,7 +69,7 @@ pub(crate) struct TransactionClients {
 }
 
 impl TransactionClients {
-    pub(super) fn new(pace: Pace, admin: Admin, keyspaces: Vec<Keyspace>) -> TransactionClients {
+    pub(in crate::cluster) fn new(pace: Pace, admin: Admin, keyspaces: Vec<Keyspace>) -> TransactionClients {
         let clients = (0..=pace.clients).map(|_| Client::default()).collect();
         TransactionClients {
             pace,
@@ -153,7 +153,7 @@ impl TransactionClients {
         };
         let client = &mut self.clients[id.0 as usize];
         let wait_ns = if client.awaited.is_some() {
-            TIMEOUT_NS << u8::from(self.is_healed)
+            self.admin.timeout_ns(TIMEOUT_NS) << u8::from(self.is_healed)
         } else if self.pace.is_in_step && id != ADMIN && pause_max_ns == self.pace.think_max_ns {
             pause_max_ns - now_ns % pause_max_ns + random.below(5 * MILLISECOND_NS)
         } else {

@@ -6,7 +6,7 @@ mod workload;
 
 use keypact_simulator::{FaultSet, Judged, MILLISECOND_NS, Random, Scenario, Setup, Violation, World};
 
-use self::clients::{Pace, TransactionClients};
+pub(super) use self::clients::{Pace, TransactionClients};
 use super::keyspace::{Keyspace, Replication};
 use super::{Admin, ClusterProcess, ClusterWatch, DAMAGE, assemble, draw_faults};
 use crate::node::workers::WorkerModel;
@@ -43,6 +43,18 @@ const SOMETIMES: [&str; 26] = [
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TransactionsScenario;
 
+pub(super) fn draw_keyspaces(
+    replications: &[Replication],
+    loses_disks: bool,
+    random: &mut Random,
+) -> Vec<Keyspace> {
+    let mut keyspaces = vec![Keyspace::initial()];
+    for number in 1..=workload::SCRATCH {
+        keyspaces.push(Keyspace::draw(number, random.pick(replications), None, loses_disks, random));
+    }
+    keyspaces
+}
+
 impl Scenario for TransactionsScenario {
     type Process = ClusterProcess;
     type Clients = TransactionClients;
@@ -56,13 +68,10 @@ impl Scenario for TransactionsScenario {
         let (swarm, mut replications) = draw_faults(random);
         replications.retain(|replication| replication.is_linearizable());
         if replications.is_empty() {
-            replications = vec![Replication::Raft, Replication::Chain, Replication::Synchronous];
+            replications = Replication::LINEARIZABLE.to_vec();
         }
         let loses_disks = swarm.faults.and(DAMAGE) != FaultSet::NONE;
-        let mut keyspaces = vec![Keyspace::initial()];
-        for number in 1..=workload::SCRATCH {
-            keyspaces.push(Keyspace::draw(number, random.pick(&replications), None, loses_disks, random));
-        }
+        let keyspaces = draw_keyspaces(&replications, loses_disks, random);
         let (nodes, relocation_ppm) = (swarm.nodes as u64, super::draw_relocation_ppm(random));
         let admin = Admin { nodes, replications, loses_disks, relocation_ppm, ..Admin::default() };
         // A transaction, a rival for its locks and a job then often meet at one partition.

@@ -1,0 +1,143 @@
+//! Scenario `regions`: the workload of `cluster` or `transactions` over long distances, with regional policies that change, lost regions
+//! and absent edge nodes.
+//!
+//! That workload keeps its own checks. [`probes`] adds those of stale reads and of availability, and [`placement`] those of where
+//! copies, votes and leaders are.
+
+mod clients;
+pub(super) mod geography;
+mod outages;
+pub(super) mod placement;
+mod probes;
+
+use keypact_simulator::{
+    Clients, FaultSet, Judged, Limits, MILLISECOND_NS, Random, SECOND_NS, Scenario, Setup, Swarm, Violation,
+    World,
+};
+
+use self::clients::RegionClients;
+use self::geography::Geography;
+use self::placement::PlacementWatch;
+use super::keyspace::{Keyspace, Replication};
+use super::{Admin, ClusterClients, ClusterProcess, ClusterWatch, DAMAGE, Workload, assemble, transactions};
+use crate::node::workers::WorkerModel;
+
+const SOMETIMES: [&str; 23] = [
+    Replication::Raft.counter(),
+    Replication::Chain.counter(),
+    Replication::Synchronous.counter(),
+    Replication::Asynchronous.counter(),
+    Replication::Gossip.counter(),
+    "transfer-committed",
+    "total-checked",
+    "regions-altered",
+    "switch-for-alter",
+    "rebalanced",
+    "drained",
+    "copy-left-excluded-region",
+    "reader-snapshot",
+    "read-at-reader",
+    "bounded-read-was-stale",
+    "region-lost",
+    "region-cut-off",
+    "region-congested",
+    "region-loss-survived",
+    "leader-cut-off-with-reader",
+    "edge-restarted-alone",
+    "edge-served-alone",
+    "job-completed",
+];
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RegionsScenario;
+
+/// The faults besides the outages. They are rarer than in `cluster`, because a recovery takes many round trips.
+fn draw_faults(geography: &Geography, is_calm: bool, random: &mut Random) -> Swarm {
+    let (nodes, liveness_ns) = (geography.nodes().count(), geography.stretch(60 * SECOND_NS, 400));
+    if is_calm {
+        return Swarm { safety_ns: 0, liveness_ns, ..Swarm::calm(nodes) };
+    }
+    let limits = Limits {
+        nodes: vec![nodes],
+        faults: FaultSet::ALL.without(DAMAGE),
+        safety_ns: (geography.stretch(6 * SECOND_NS, 40), geography.stretch(10 * SECOND_NS, 60)),
+        liveness_ns,
+        ..Limits::default()
+    };
+    let mut swarm = Swarm::draw(&limits, random);
+    swarm.crash_after_send_ppm /= 100;
+    swarm.fault_gap_ns = geography.stretch(4 * swarm.fault_gap_ns, 4);
+    swarm.loss_ppm = swarm.loss_ppm.min(20_000);
+    swarm
+}
+
+/// In a calm seed, the administrator changes nothing after creating the keyspaces.
+fn draw_workload(
+    geography: &Geography,
+    is_calm: bool,
+    random: &mut Random,
+) -> Box<dyn Clients<ClusterProcess>> {
+    let mut admin = Admin {
+        nodes: geography.nodes().count() as u64,
+        geography: Some(geography.clone()),
+        ..Admin::default()
+    };
+    if !is_calm {
+        admin.replications = Replication::ALL.to_vec();
+        admin.relocation_ppm = super::draw_relocation_ppm(random);
+    }
+    let (think_max_ns, admin_max_ns) =
+        (geography.stretch(500 * MILLISECOND_NS, 2), random.pick(&[1, 2]) * SECOND_NS);
+    if random.chance(650_000) {
+        admin.wanted = [(); 2].map(|()| random.pick(&Replication::ALL)).to_vec();
+        let workload = Workload { clients: 3, pipeline: random.pick(&[1, 3]), think_max_ns, admin_max_ns };
+        return Box::new(ClusterClients::new(workload, admin, vec![Keyspace::initial()]));
+    }
+    admin.replications.retain(|replication| replication.is_linearizable());
+    let mut keyspaces = transactions::draw_keyspaces(&Replication::LINEARIZABLE, false, random);
+    let common_home = random.chance(500_000).then(|| random.pick(geography.regions));
+    for keyspace in &mut keyspaces[1..] {
+        keyspace.placement = geography.draw_options(common_home, false, random);
+    }
+    let pace = transactions::Pace { clients: 3, think_max_ns, is_in_step: false, admin_max_ns };
+    Box::new(transactions::TransactionClients::new(pace, admin, keyspaces))
+}
+
+impl Scenario for RegionsScenario {
+    type Process = ClusterProcess;
+    type Clients = RegionClients;
+    type Observer = (ClusterWatch, PlacementWatch);
+
+    fn name(&self) -> &'static str {
+        "regions"
+    }
+
+    fn setup(&self, random: &mut Random) -> Setup<ClusterProcess, RegionClients, Self::Observer> {
+        let (geography, is_calm) = (Geography::draw(random), random.chance(300_000));
+        let workload = draw_workload(&geography, is_calm, random);
+        let clients = RegionClients::new(workload, geography.clone(), is_calm, random);
+        let mut setup = assemble(draw_faults(&geography, is_calm, random), clients);
+        WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
+        super::draw_relocations(&mut setup, random);
+        let checkpoint_after_bytes = random.pick(&[2_000, 20_000]);
+        let memory_budget_bytes = random.pick(&[None, None, Some(16_000)]);
+        let quiesce_all_above_groups = random.pick(&[0, 0, 0, usize::MAX]);
+        for (options, _) in &mut setup.configs {
+            options.location = geography.location(options.config.id).clone();
+            options.config.checkpoint_after_bytes = checkpoint_after_bytes;
+            options.memory_budget_bytes = memory_budget_bytes;
+            options.quiesce_all_above_groups = quiesce_all_above_groups;
+        }
+        let Setup { swarm, configs, disks, clients, observer } = setup;
+        Setup { swarm, configs, disks, clients, observer: (observer, PlacementWatch::new(geography)) }
+    }
+
+    /// The clients have judged the history by now.
+    fn judge(&self, _: &World<ClusterProcess, RegionClients, Self::Observer>) -> Result<Judged, Violation> {
+        Ok(Judged::all_right(1))
+    }
+
+    fn sometimes(&self) -> &'static [&'static str] {
+        &SOMETIMES
+    }
+}
