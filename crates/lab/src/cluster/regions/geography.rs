@@ -15,6 +15,8 @@ pub(super) const SMALL: &str = "ap";
 /// A region with nothing but an edge node.
 pub(super) const EDGE: &str = "ship";
 const VOTING: &[&str] = &[LARGE, SMALL, "eu", "sa"];
+/// A seed's duration and cost grow with its longest round trip, so long ones are rare.
+const ROUND_TRIPS_MS: [u64; 16] = [4, 4, 4, 4, 10, 10, 10, 10, 30, 30, 30, 30, 80, 80, 160, 400];
 
 #[derive(Clone, Debug)]
 pub(in crate::cluster) struct Geography {
@@ -43,7 +45,7 @@ impl Geography {
         Geography {
             regions,
             locations,
-            round_trip_ns: random.pick(&[10, 10, 30, 30, 80, 80, 200, 400]) * MILLISECOND_NS,
+            round_trip_ns: random.pick(&ROUND_TRIPS_MS) * MILLISECOND_NS,
         }
     }
 

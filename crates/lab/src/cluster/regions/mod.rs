@@ -53,14 +53,14 @@ pub(crate) struct RegionsScenario;
 
 /// The faults besides the outages. They are rarer than in `cluster`, because a recovery takes many round trips.
 fn draw_faults(geography: &Geography, is_calm: bool, random: &mut Random) -> Swarm {
-    let (nodes, liveness_ns) = (geography.nodes().count(), geography.stretch(60 * SECOND_NS, 400));
+    let (nodes, liveness_ns) = (geography.nodes().count(), geography.stretch(40 * SECOND_NS, 400));
     if is_calm {
         return Swarm { safety_ns: 0, liveness_ns, ..Swarm::calm(nodes) };
     }
     let limits = Limits {
         nodes: vec![nodes],
         faults: FaultSet::ALL.without(DAMAGE),
-        safety_ns: (geography.stretch(6 * SECOND_NS, 40), geography.stretch(10 * SECOND_NS, 60)),
+        safety_ns: (geography.stretch(5 * SECOND_NS, 40), geography.stretch(8 * SECOND_NS, 60)),
         liveness_ns,
         ..Limits::default()
     };
@@ -121,12 +121,16 @@ impl Scenario for RegionsScenario {
         super::draw_relocations(&mut setup, random);
         let checkpoint_after_bytes = random.pick(&[2_000, 20_000]);
         let memory_budget_bytes = random.pick(&[None, None, Some(16_000)]);
-        let quiesce_all_above_groups = random.pick(&[0, 0, 0, usize::MAX]);
+        // Heartbeats are most of a seed's cost, so few seeds have as many as the defaults send.
+        let has_default_timers = random.chance(150_000);
         for (options, _) in &mut setup.configs {
             options.location = geography.location(options.config.id).clone();
             options.config.checkpoint_after_bytes = checkpoint_after_bytes;
             options.memory_budget_bytes = memory_budget_bytes;
-            options.quiesce_all_above_groups = quiesce_all_above_groups;
+            if !has_default_timers {
+                (options.config.heartbeat_ms, options.quiesce_after_ms) = (100, 200);
+                options.quiesce_all_above_groups = 0;
+            }
         }
         let Setup { swarm, configs, disks, clients, observer } = setup;
         Setup { swarm, configs, disks, clients, observer: (observer, PlacementWatch::new(geography)) }
