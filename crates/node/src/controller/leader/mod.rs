@@ -5,6 +5,9 @@
 
 mod admin;
 mod calls;
+mod coordinators;
+mod database_leases;
+mod distances;
 mod keyspaces;
 mod moves;
 mod nodes;
@@ -57,6 +60,7 @@ struct Shared {
     transfers: Transfers,
     board: Board,
     capacities: Capacities,
+    database_leases: database_leases::DatabaseLeases,
 }
 
 impl Shared {
@@ -105,6 +109,8 @@ pub(super) struct Leader {
     ranges: Ranges,
     relocations: Relocations,
     swaps: swaps::Swaps,
+    coordinators: coordinators::Coordinators,
+    distances: distances::Distances,
     operations: Operations,
 }
 
@@ -123,6 +129,7 @@ impl Leader {
                 transfers: Transfers::default(),
                 board: Board::default(),
                 capacities: Capacities::default(),
+                database_leases: database_leases::DatabaseLeases::new(cx),
             },
             subscribers: Subscribers::default(),
             keyspaces: Keyspaces::default(),
@@ -131,6 +138,8 @@ impl Leader {
             ranges: Ranges::default(),
             relocations: Relocations::default(),
             swaps: swaps::Swaps::default(),
+            coordinators: coordinators::Coordinators::default(),
+            distances: distances::Distances::default(),
             operations: Operations::default(),
         }
     }
@@ -161,6 +170,10 @@ impl Leader {
         self.relocations.record(from, reports);
     }
 
+    pub(super) fn round_trips(&mut self, from: NodeId, round_trips_ms: std::collections::BTreeMap<u64, u64>) {
+        self.distances.report(from, round_trips_ms);
+    }
+
     pub(super) fn capacity(&mut self, from: NodeId, asked_ns: u64, capacity: Capacity) {
         self.shared.capacities.record(from, asked_ns, capacity);
     }
@@ -189,6 +202,7 @@ impl Leader {
             self.upgrade.extend(upgrade::next_step(cx).map(|update| calls.propose(cx, &update.encode())));
         }
         nodes.expire(cx);
+        self.distances.tick(cx, nodes, calls);
         roles.tick(cx, calls);
         transfers.tick(cx, nodes, roles);
         // A plan made now could overwrite one that an operator's request is committing.
@@ -211,6 +225,7 @@ impl Leader {
         self.ranges.advance(cx, &mut self.shared);
         self.relocations.advance(cx, &mut self.shared);
         self.swaps.advance(cx, &mut self.shared);
+        self.coordinators.advance(cx, &mut self.shared);
         self.operations.advance(cx, &mut self.shared, (&self.keyspaces, &self.relocations));
         self.shared.roles.flush(cx, &mut self.shared.calls);
     }

@@ -123,9 +123,10 @@ impl Mover {
             let Some(group) = catalog.group(*id) else { continue };
             let added: Vec<NodeId> =
                 nodes.iter().copied().filter(|node| group.placement(*node).is_none()).collect();
-            // A node that was just admitted gets its seat in group 2 before it has started, as it does in the catalog.
+            // A node that was just admitted gets its seat in group 2 before it has started, as it does in the catalog. No move
+            // waits for an edge to join.
             let can_receive = |node: &NodeId| {
-                (shared.nodes.is_alive(*node) || *id == DEFAULT)
+                (shared.nodes.is_alive(*node) || *id == DEFAULT || catalog.is_edge(*node))
                     && receivers.iter().filter(|receiver| *receiver == node).count() < MOVES_PER_NODE_MAX
                     && self.paid_ns <= now_ns + SECOND_NS / 10
             };
@@ -146,8 +147,19 @@ impl Mover {
     }
 }
 
+/// Whether placement must wait until the catalog knows where the running nodes are. A distant node's first report takes a while.
+pub(super) fn awaits_locations(cx: &Services<'_>, shared: &Shared) -> bool {
+    let (catalog, nodes) = (cx.catalog(), &shared.nodes);
+    let is_unreported = |node: NodeId| {
+        nodes.is_alive(node) && nodes.location(node).or(catalog.topology().location(node)).is_none()
+    };
+    !new_locations(catalog, shared).is_empty()
+        || (catalog.topology().has_regions()
+            && catalog.nodes().iter().any(|member| is_unreported(member.node_id())))
+}
+
 /// Records the locations that nodes report.
-pub(super) fn new_locations(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
+fn new_locations(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
     let unset = Location::default();
     let reported = catalog
         .nodes()

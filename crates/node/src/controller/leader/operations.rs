@@ -8,7 +8,7 @@ use keypact_resp::Value;
 use super::admin::{self, Decision, Goal};
 use super::calls::Call;
 use super::keyspaces::Keyspaces;
-use super::moves::new_locations;
+use super::moves::awaits_locations;
 use super::relocations::Relocations;
 use super::relocations::assessment::{Assessment, Verdict};
 use super::transfers::current_leader;
@@ -99,7 +99,7 @@ impl Operations {
             return;
         }
         // Decisions about the topology are made in order, each on the result of the one before.
-        let mut is_blocked = !new_locations(cx.catalog(), shared).is_empty();
+        let mut is_blocked = awaits_locations(cx, shared);
         let extended_ns = awaited_progress_ns(cx) + cx.options().command_timeout_ms * MILLISECOND_NS;
         // A swap waits until the one before has been answered, by when every node has routed the commands that it held.
         let mut is_swapping = cx.catalog().pending_swap().is_some();
@@ -158,6 +158,7 @@ impl Operation {
             Request::System(system) => admin::create_system(cx.catalog(), shared, *system),
             Request::Swap(databases) => Ok(admin::swap(cx.catalog(), *databases)),
             Request::Confirm => {
+                shared.database_leases.grant(cx, self.from);
                 self.stage = Stage::Confirming(shared.calls.confirm_leadership(cx));
                 return;
             }
@@ -224,8 +225,15 @@ impl Operation {
                 Some(Stage::Propagating { index, revision, until_ns: cx.now_ns() + STRAGGLER_NS })
             }
             Stage::Propagating { index, revision, until_ns } => {
-                (shared.nodes.have_reached(*index, *revision) || cx.now_ns() >= *until_ns)
-                    .then_some(Stage::Done { index: *index })
+                let is_known = match self.request {
+                    // An edge may have left without notice.
+                    Request::Records(_) => shared
+                        .nodes
+                        .lagging(*index, *revision)
+                        .all(|node| node != self.from && cx.catalog().is_edge(node)),
+                    _ => shared.nodes.have_reached(*index, *revision),
+                };
+                (is_known || cx.now_ns() >= *until_ns).then_some(Stage::Done { index: *index })
             }
             Stage::Queued | Stage::Done { .. } | Stage::Rejected => None,
         }
