@@ -184,6 +184,7 @@ fn create(
     policy: Policy,
 ) -> Result<Decision, String> {
     catalog.topology().check_create(&name, database, policy.partitions)?;
+    catalog.check_gossip_eviction(&policy)?;
     let planner = shared.planner(catalog, None);
     // The cluster's own keyspaces make do with the nodes that exist.
     let policy = if database == SYSTEM_DATABASE { policy } else { planner.fit(policy)? };
@@ -258,6 +259,7 @@ fn alter(
         );
     }
     let mut policy = options.alter(&keyspace.policy)?;
+    catalog.check_gossip_eviction(&policy)?;
     if options.has("REPLICAS") || options.has("ACKS") || policy.geography() != keyspace.policy.geography() {
         policy = shared.planner(catalog, None).fit(policy)?;
     }
