@@ -3,7 +3,6 @@
 use keypact_simulator::Random;
 
 use super::admin::{Admin, Task};
-use super::history::{Kind, Operation};
 use super::keyspace::{Keyspace, Replication};
 
 impl Admin {
@@ -37,10 +36,6 @@ impl Admin {
             }
             4..=7 if keyspace.is_ranged => format!("MERGE {name}"),
             8 if keyspace.is_ranged => format!("SPLIT {name} {}", keyspace.draw_point(random)),
-            9 if at > 0 && has_list(keyspace) => {
-                // If it were accepted, the list's commands would get unexpected replies.
-                format!("ALTER {name} REPLICATION gossip PARTITIONING hash")
-            }
             _ => return self.draw_alter((at, keyspace), now_ns, random),
         };
         Some((Task::Relocate(at), words))
@@ -88,10 +83,4 @@ impl Admin {
             replication.draw_options(self.loses_disks, random)
         )
     }
-}
-
-/// Whether the keyspace certainly holds a list.
-fn has_list(keyspace: &Keyspace) -> bool {
-    let mut lists = keyspace.keys.iter().filter(|key| key.kind == Kind::List);
-    keyspace.contract.weak.is_none() && lists.any(|key| key.operations.iter().any(Operation::is_acknowledged))
 }
