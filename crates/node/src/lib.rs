@@ -88,6 +88,7 @@ pub mod internal {
     pub use crate::controller::ChangeStatus;
     pub use crate::jobs::{JOBS_MAX, JobReport};
     pub use crate::memory::{Budget, MemoryReport};
+    pub use crate::node::layouts::GroupLayout;
     pub use crate::node::operations::{Save, SaveProgress};
     pub use crate::node::profile::Claims;
     pub use crate::node::relocations::RelocationState;

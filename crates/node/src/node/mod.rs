@@ -4,6 +4,7 @@ mod backup;
 mod capacity;
 mod discovery;
 mod inspect;
+pub(crate) mod layouts;
 pub(crate) mod operations;
 pub(crate) mod profile;
 mod regions;
