@@ -4,16 +4,12 @@ use keypact_node::{Atomicity, Durability, Eviction, Partitioning, ReadPolicy};
 
 use super::candidate::{Candidate, REPLICAS_MAX, REPLICAS_USUAL};
 use super::{Requirements, Use};
-use crate::testbed::{MS, election_timeout_ms};
 
 pub(super) fn notes(wanted: &Requirements, candidate: &Candidate) -> Vec<String> {
-    let timeouts = election_timeout_ms((wanted.rtt_ms * MS as f64) as u64).map(|ms| {
-        format!("Set election_timeout_ms and election_jitter_ms to {ms} on all nodes, as simulated.")
-    });
     let fixed = [guarantees(candidate), partitions(candidate), cluster(wanted, candidate)].concat();
     let mut notes = usage(wanted, candidate);
     notes.extend(fixed.into_iter().filter(|note| note.0).map(|note| note.1.to_owned()));
-    notes.extend([eviction(wanted, candidate), replicas(wanted, candidate), timeouts].into_iter().flatten());
+    notes.extend([eviction(wanted, candidate), replicas(wanted, candidate)].into_iter().flatten());
     notes
 }
 

@@ -17,12 +17,6 @@ pub(crate) struct Testbed {
     background: Vec<usize>,
 }
 
-/// The election timeout that this round-trip time needs, if the default is too short.
-pub(crate) fn election_timeout_ms(rtt_ns: u64) -> Option<u64> {
-    Some(5 * rtt_ns / MS)
-        .filter(|needed| *needed > NodeConfig::new(NodeId(1), members(1)).election_timeout_ms)
-}
-
 impl Testbed {
     pub(crate) fn new(nodes: u64, seed: u64) -> Result<Testbed> {
         Testbed::with_model(nodes, Model::default(), seed)
@@ -42,10 +36,7 @@ impl Testbed {
 
     pub(crate) fn with_model(nodes: u64, model: Model, seed: u64) -> Result<Testbed> {
         let config = |id| {
-            let mut config = NodeConfig::new(NodeId(id), members(nodes as usize));
-            if let Some(timeout_ms) = election_timeout_ms(model.peer_rtt_ns) {
-                (config.election_timeout_ms, config.election_jitter_ms) = (timeout_ms, timeout_ms);
-            }
+            let config = NodeConfig::new(NodeId(id), members(nodes as usize));
             (NodeOptions::new(config), model)
         };
         let setup = Setup {
