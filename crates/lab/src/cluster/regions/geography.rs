@@ -42,11 +42,7 @@ impl Geography {
         }
         // An edge node with a low id founds the cluster as a voter.
         random.shuffle(&mut locations[1..]);
-        Geography {
-            regions,
-            locations,
-            round_trip_ns: random.pick(&ROUND_TRIPS_MS) * MILLISECOND_NS,
-        }
+        Geography { regions, locations, round_trip_ns: random.pick(&ROUND_TRIPS_MS) * MILLISECOND_NS }
     }
 
     pub(super) fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
