@@ -27,6 +27,8 @@ POLICIES = {
 }
 # One gossip change has at most 16 MiB, at 64 bytes and more for each element.
 GOSSIP_ARGUMENTS_MAX = 100_000
+# The largest set or hash in a gossip keyspace.
+GOSSIP_ELEMENTS_MAX = 250_000
 SHORT = ("O(1)", "O(log N)", "O(log^2 N)")
 UNION = ("ZUNIONSTORE", "week", 2, "monday", "tuesday")
 
@@ -96,6 +98,7 @@ class Values:
 def run_cases(cluster, replication, n, observe, pattern=""):
     """Runs each case in keyspace `big` through its leader and a follower, inside `observe(case, role)`."""
     table, is_gossip = command_table(), replication == "gossip"
+    n = min(n, GOSSIP_ELEMENTS_MAX) if is_gossip else n
     # Every gossip replica has a write before its reply.
     options = POLICIES[replication].split() + (["ACKS", len(cluster.nodes) - 1] if is_gossip else [])
     assert cluster.nodes[0]("KEYSPACE", "CREATE", "big", "DATABASE", 1, *options) == "OK"
