@@ -17,7 +17,7 @@ pub(super) const ITEM_NS: u64 = 1_500;
 const KEY_NS: u64 = 200;
 /// Merging the sketches of a HyperLogLog.
 const SKETCH_NS: u64 = 20_000;
-/// A search in a list is short if it ends within this many elements.
+/// A search in a list is short if it ends within this many elements. As many expired keys are measured one by one.
 const PROBED: usize = 32;
 /// An encoded item has at least about this many bytes.
 const ITEM_BYTES_MIN: u64 = 24;
@@ -113,7 +113,24 @@ impl Store {
                     * (copy_ns + if command.spec().is_write() { 2 * ITEM_NS } else { KEY_NS })
             }),
         };
-        own_ns.saturating_add(further_ns).saturating_add(self.values_ns(command, now_ms))
+        let values_ns = match name {
+            "keys" | "entry-fence" | "dbsize" | "randomkey" | "scan" => {
+                self.expired_elements(now_ms) as u64 * KEY_NS
+            }
+            _ => self.values_ns(command, now_ms),
+        };
+        own_ns.saturating_add(further_ns).saturating_add(values_ns)
+    }
+
+    /// At most about this many elements are in expired collections. To tell whether such a key exists, a command visits them all.
+    fn expired_elements(&self, now_ms: u64) -> usize {
+        let items = &self.items;
+        match items.due(now_ms) {
+            due @ ..=PROBED => {
+                items.deadlines().range(0..due).map(|it| items.key_len(it.item.key(), 2)).sum()
+            }
+            _ => items.by_dot().len() - items.keys() - items.deadlines().len(),
+        }
     }
 
     /// How many elements of a list or sorted set the command visits; `None` if only those that it names.

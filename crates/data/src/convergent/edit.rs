@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keypact_crdt::{Decimal, Position};
-use keypact_ordering::clock::{Dot, DotContext, HybridStamp, ReplicaId, Span};
+use keypact_ordering::clock::{Dot, DotContext, HybridStamp, ReplicaId, Span, VectorClock};
 use keypact_resp::ErrorReply;
 
 use super::delta::item_len;
@@ -38,6 +38,8 @@ pub struct Settings {
     pub classes: EventClasses,
     /// The policy for which accesses are recorded.
     pub eviction: EvictionPolicy,
+    /// Whether the commands come from a backup. Merging may have taken its collections beyond the limits on elements.
+    pub is_restoring: bool,
 }
 
 /// Who executes a command, and when.
@@ -68,6 +70,8 @@ impl Origin {
 pub(super) struct Edit<'a> {
     store: &'a mut Store,
     pub(super) origin: Origin,
+    /// Whether a deleted count of another replica leaves a reset.
+    pub(super) leaves_resets: bool,
     events: DotContext,
     added: Vec<Arc<Item>>,
     removed: Vec<Span>,
@@ -76,7 +80,15 @@ pub(super) struct Edit<'a> {
 
 impl<'a> Edit<'a> {
     pub(super) fn new(store: &'a mut Store, origin: Origin) -> Edit<'a> {
-        Edit { store, origin, events: DotContext::new(), added: Vec::new(), removed: Vec::new(), bytes: 0 }
+        Edit {
+            store,
+            origin,
+            leaves_resets: true,
+            events: DotContext::new(),
+            added: Vec::new(),
+            removed: Vec::new(),
+            bytes: 0,
+        }
     }
 
     pub(super) fn finish(mut self) -> Delta {
@@ -144,6 +156,7 @@ impl<'a> Edit<'a> {
         for item in items {
             if let Payload::Count(count) = &item.payload
                 && count.dot.replica != self.origin.replica
+                && self.leaves_resets
             {
                 self.reset(item.cell(), Count::clone(count));
             }
@@ -332,12 +345,25 @@ impl<'a> Edit<'a> {
         let mut deadline = Deadline { at_ms, ..Deadline::default() };
         if at_ms != NEVER {
             deadline.covers_key = !self.origin.settings.is_version_2;
-            for span in self.store.version.spans() {
-                deadline.observed.observe(Dot::new(span.replica, span.last));
-            }
+            deadline.observed = self.observed(key);
             deadline.counts = self.items().counts(Cell::string(key));
         }
         self.replace_deadline(key, Some(deadline));
+    }
+
+    /// A clock that contains the key's values, with no more entries than those. A version can have hundreds of inherited writers.
+    fn observed(&self, key: &[u8]) -> VectorClock {
+        let (version, mut observed) = (&self.store.version, VectorClock::default());
+        let mut writers = self.items().values(key).map(|item| item.dot.replica);
+        for writer in writers.by_ref().take(version.span_count()) {
+            observed.observe(Dot::new(writer, version.max(writer)));
+        }
+        if writers.next().is_some() || self.origin.settings.is_version_2 {
+            for span in version.spans() {
+                observed.observe(Dot::new(span.replica, span.last));
+            }
+        }
+        observed
     }
 
     fn replace_deadline(&mut self, key: &[u8], deadline: Option<Deadline>) {

@@ -1,4 +1,4 @@
-//! Eviction. A replica chooses keys by the accesses that it has seen, and deletes them everywhere, as `DEL` does.
+//! Eviction. A replica chooses keys by the accesses that it has seen, and deletes them everywhere.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -69,6 +69,20 @@ impl Items {
         }
     }
 
+    /// Counts another replica's write as a recent use. Under LFU it raises the frequency only to about that of a new key.
+    pub(super) fn record_merged(&self, item: &Item, (policy, now_ms): (EvictionPolicy, u64)) {
+        // Only an assigned string tells when its key was last written.
+        let is_dated = item.section == Section::String && item.stamp().is_some();
+        if policy != EvictionPolicy::NoEviction
+            && item.section.is_value()
+            && !is_dated
+            && let Some(first) = self.values(item.key()).next()
+        {
+            let before = Some(first.access.0.load(Relaxed)).filter(|access| *access != 0);
+            first.access.0.store(eviction::accessed(before, policy, now_ms, |odds| odds - 1), Relaxed);
+        }
+    }
+
     fn candidate<'a>(&self, entry: &'a Entry, policy: EvictionPolicy, now_ms: u64) -> Option<Candidate<'a>> {
         let key = entry.item.key();
         let ttl_ms = match self.deadline(key) {
@@ -130,6 +144,11 @@ impl Items {
 
 #[doc(hidden)]
 impl Store {
+    /// Sets the policy and the time with which the following merges record their accesses.
+    pub fn set_merge_clock(&mut self, policy: EvictionPolicy, now_ms: u64) {
+        self.merge_clock = (policy, now_ms);
+    }
+
     /// Estimates what the policy could evict, best candidates first.
     pub fn eviction_cohorts(&self, policy: EvictionPolicy, mut hand: u64, now_ms: u64) -> Vec<Cohort> {
         let sample = self.items.sample(policy, COHORT_SAMPLES, &mut hand, now_ms);
@@ -176,6 +195,8 @@ impl Store {
     /// Deletes the keys. Returns their number.
     pub fn evict(&mut self, victims: &Victims, origin: Origin) -> (u64, Delta) {
         let (mut edit, mut evicted) = (Edit::new(self, origin), 0);
+        // A reset is as large as its count, and stays while the count's writer is away.
+        edit.leaves_resets = false;
         for key in victims.keys.iter().map(|item| item.key()) {
             if let Some(deadline) = edit.items().passed_deadline(key, origin.now_ms) {
                 edit.expire(key, &deadline);

@@ -28,6 +28,8 @@ pub struct Store {
     discarded: Vec<Index<Entry>>,
     /// Keyspace events that are not published yet. A clone starts without them, and gets them if it replaces this store.
     pub(super) events: Vec<crate::KeyEvent>,
+    /// See [`Store::set_merge_clock`].
+    pub(super) merge_clock: (crate::EvictionPolicy, u64),
 }
 
 impl Clone for Store {
@@ -39,6 +41,7 @@ impl Clone for Store {
             removed_early: self.removed_early.clone(),
             discarded: Vec::new(),
             events: Vec::new(),
+            merge_clock: self.merge_clock,
         }
     }
 }
@@ -160,6 +163,7 @@ impl Store {
             let removed = self.early_from(item.dot).is_some_and(|span| span.contains(item.dot));
             if !removed && !self.version.contains(item.dot) {
                 self.items.insert(item);
+                self.items.record_merged(item, self.merge_clock);
             }
         }
         self.version.merge(&delta.events);

@@ -1,6 +1,7 @@
 //! Conflict rules as tables, and convergence under random delivery.
 
 mod alone;
+mod bounds;
 mod relocation;
 
 use std::collections::BTreeSet;

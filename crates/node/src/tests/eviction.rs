@@ -97,6 +97,31 @@ fn the_keys_that_expire_first_are_evicted_whatever_their_partition() {
 }
 
 #[test]
+fn a_gossip_cache_keeps_a_counter_that_another_node_increments() {
+    let mut cluster = Cluster::current(3, |_| ());
+    create(&mut cluster, "cache REPLICATION gossip MAXMEMORY 200k EVICTION lru");
+    for round in 1..=80 {
+        cluster.advance(500);
+        assert_eq!(cluster.call(2, 2, "INCR cache:hot"), Value::Integer(round));
+        assert!(cluster.call(1, 1, &format!("SET cache:{round} {round:010000}")).is_ok());
+    }
+    assert!(read_all(&mut cluster, "cache:", 1..81) <= 21);
+}
+
+#[test]
+fn a_gossip_cache_does_not_evict_during_a_restore() {
+    let mut cluster = Cluster::current(1, |_| ());
+    create(&mut cluster, "cache REPLICATION gossip MAXMEMORY 200k EVICTION lru");
+    for (line, eviction) in
+        [("BACKUP RESTORE keypact-backup-1", "noeviction"), ("BACKUP FINISH", "allkeys-lru")]
+    {
+        assert!(cluster.call(1, 1, line).is_ok(), "{line}");
+        let shared = &cluster.nodes[&1].shared;
+        assert_eq!(shared.eviction_of_group(group(&cluster, "cache:")).name(), eviction);
+    }
+}
+
+#[test]
 fn a_node_that_only_follows_a_cache_has_its_leader_evict() {
     let mut cluster = Cluster::current(3, |_| ());
     create(&mut cluster, "cache EVICTION lru");

@@ -15,12 +15,12 @@ use crate::relocation::suitability::{MAX_ELEMENTS, MAX_RANKED_ELEMENTS};
 use crate::types::Kind;
 
 /// Deleting a collection is one delta, so its size is limited.
-pub(super) fn check_len(section: Section, len: usize) -> Result<(), ErrorReply> {
+pub(super) fn check_len(call: &Call<'_, '_>, section: Section, len: usize) -> Result<(), ErrorReply> {
     let (types, limit) = match section {
         Section::Hash | Section::Set => ("set or hash", MAX_ELEMENTS),
         _ => ("list or sorted set", MAX_RANKED_ELEMENTS),
     };
-    if len > limit {
+    if len > limit && !call.edit.origin.settings.is_restoring {
         return Err(ErrorReply::err(format!(
             "a {types} in a gossip keyspace holds at most {limit} elements"
         )));
@@ -35,10 +35,10 @@ pub(super) fn check_growth<'a>(
 ) -> Result<(), ErrorReply> {
     let (items, key) = (call.edit.items(), call.argument(1));
     let len = items.section_len(key, section);
-    check_len(section, len + call.command.arguments().len()).or_else(|_| {
+    check_len(call, section, len + call.command.arguments().len()).or_else(|_| {
         match fields.filter(|field| !items.contains(Cell::new(key, section, field))).count() {
             0 => Ok(()),
-            new => check_len(section, len + new),
+            new => check_len(call, section, len + new),
         }
     })
 }

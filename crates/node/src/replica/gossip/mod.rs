@@ -163,6 +163,8 @@ impl GossipAdapter {
         if begins_repair && !fx.shared.memory.admit_repair(self.bytes()) {
             return;
         }
+        let (policy, now_ms) = (self.settings.eviction, fx.context.wall_ms);
+        self.host.protocol_mut().maintain(|state| state.0.set_merge_clock(policy, now_ms));
         if let Some(message) = self.apply_in_job(from, message, fx) {
             self.host.input(Input::Message { from, message }, fx);
             self.merge_in_job(fx);

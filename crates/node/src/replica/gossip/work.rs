@@ -165,8 +165,9 @@ impl GossipAdapter {
     fn settings(&self, fx: &Effects<'_>) -> Settings {
         let mut settings = self.settings;
         settings.is_version_2 = !fx.shared.catalog.supports(Feature::GossipTypes);
+        settings.is_restoring = fx.shared.holds.is_restoring;
         // Subscribers must not learn of keys that cannot be read yet.
-        if fx.shared.holds.is_restoring {
+        if settings.is_restoring {
             settings.classes = keypact_data::EventClasses::default();
         }
         settings

@@ -1,0 +1,90 @@
+//! Bounds on memory, deltas and time when several replicas write.
+
+use super::*;
+use crate::EvictionPolicy;
+use crate::relocation::suitability::MAX_ELEMENTS;
+
+fn evict(replicas: &mut Replicas, bytes: u64) {
+    let origin = replicas.origin(0);
+    let victims = replicas.stores[0].victims(replicas.settings.eviction, bytes, &mut 0, replicas.now_ms);
+    let (_, delta) = replicas.stores[0].evict(&victims, origin);
+    replicas.deltas.push(delta);
+}
+
+fn sadd(members: std::ops::Range<usize>) -> String {
+    format!("sadd k {}", members.map(|member| member.to_string()).collect::<Vec<_>>().join(" "))
+}
+
+#[test]
+fn evicting_the_counts_of_an_absent_writer_frees_their_memory() {
+    let mut replicas = Replicas::new();
+    replicas.settings.eviction = EvictionPolicy::AllKeysLru;
+    for line in ["incr k", "hincrby h f 1", "zincrby z 1 m", "incr expired", "expire expired 1"] {
+        replicas.run(1, line);
+    }
+    replicas.sync();
+    replicas.now_ms += 10_000;
+    evict(&mut replicas, 1 << 20);
+    assert_eq!(replicas.stores[0].memory_bytes(), 0);
+    replicas.run(1, "incr k");
+    replicas.sync();
+    assert_eq!([0, 1, 2].map(|at| replicas.run(at, "get k")), ["2"; 3]);
+}
+
+#[test]
+fn a_key_that_another_replica_keeps_changing_is_not_idle() {
+    for policy in [EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysLfu] {
+        for write in ["incr hot", "hincrby hot f 1", "rpush hot x"] {
+            let mut replicas = Replicas::new();
+            replicas.settings.eviction = policy;
+            for line in [write, "set cold 1", write] {
+                replicas.now_ms += 600_000;
+                replicas.run(1, line);
+                replicas.stores[0].set_merge_clock(policy, replicas.now_ms);
+                replicas.sync();
+            }
+            evict(&mut replicas, 1);
+            assert_eq!(replicas.run(0, "keys *"), "hot", "{policy:?}, {write}");
+        }
+    }
+}
+
+#[test]
+fn a_deadline_does_not_list_the_writers_of_other_keys() {
+    let mut replicas = Replicas::new();
+    for writer in 3..200 {
+        let origin = replicas.origin(writer);
+        replicas.stores[0].execute(&parse(&format!("set k{writer} v")), origin);
+    }
+    for (line, key) in [("set k v ex 5", "k"), ("expire k7 5", "k7")] {
+        replicas.run(0, line);
+        assert!(replicas.deltas.last().unwrap().encoded_len() < 64, "{line}");
+        assert_eq!(replicas.run(0, &format!("ttl {key}")), "5", "{line}");
+    }
+}
+
+#[test]
+fn listing_keys_is_charged_for_expired_collections() {
+    for strings in [0, 100] {
+        let mut replicas = Replicas::new();
+        replicas.run(0, &sadd(0..5_000));
+        replicas.run(0, "expire k 5");
+        (0..strings).for_each(|key| drop(replicas.run(0, &format!("set {key} v ex 1"))));
+        for line in ["scan 0", "dbsize", "randomkey", "keys *"] {
+            let cost_ns = |later_ms| replicas.stores[0].cost_ns(&parse(line), replicas.now_ms + later_ms);
+            assert!(cost_ns(0) < 50_000 && cost_ns(10_000) > 900_000, "{line}");
+        }
+    }
+}
+
+#[test]
+fn only_a_restore_may_exceed_the_limit_on_elements() {
+    let mut replicas = Replicas::new();
+    for members in [0..MAX_ELEMENTS / 2, MAX_ELEMENTS / 2..MAX_ELEMENTS] {
+        let origin = replicas.origin(0);
+        replicas.stores[0].execute(&parse(&sadd(members)), origin);
+    }
+    assert!(replicas.run(0, "sadd k more").contains("holds at most"));
+    replicas.settings.is_restoring = true;
+    assert_eq!(replicas.run(0, "sadd k more"), "1");
+}
