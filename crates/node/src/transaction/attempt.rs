@@ -95,6 +95,8 @@ pub(super) struct Attempt {
     messages: Vec<Command>,
     /// A participant has applied the commit.
     is_committed: bool,
+    /// One partition's early commit proves nothing: its keyspace could be dropped before the coordinator learns of it.
+    awaits_decision: bool,
     writes: bool,
     has_ticked: bool,
 }
@@ -146,6 +148,7 @@ impl Attempt {
             reply: None,
             messages: Vec::new(),
             is_committed: false,
+            awaits_decision: false,
             writes: false,
             has_ticked: false,
         };
@@ -267,6 +270,8 @@ impl Attempt {
             return Some(Ending::NoCoordinator);
         };
         self.order = self.parts.keys().copied().collect();
+        self.awaits_decision =
+            cx.catalog().commits_early(coordinator) && cx.catalog().spans_keyspaces(&self.order);
         let writers = self.parts.iter().map(|(group, part)| (*group, part.node)).collect();
         link.send(cx, node, Message::Call(coordinator, self.id, Call::Commit(writers)));
         self.phase =
@@ -303,7 +308,7 @@ impl Attempt {
                             self.parts.remove(&group);
                         }
                     }
-                    (*node, self.is_committed) = (None, true);
+                    (*node, self.is_committed, self.awaits_decision) = (None, true, false);
                 }
                 Response::Failed if !self.is_committed => return Some(Ending::Failed),
                 _ => *node = None,
@@ -354,8 +359,9 @@ impl Attempt {
                 (part.node == cx.id() || cx.is_reachable(part.node))
                     && part.lost_ns.is_none_or(|lost_ns| cx.now_ns() < lost_ns + LOST_REPORT_NS)
             };
-            if is_over || (node.is_none() && (self.is_committed || !reserved.clone().any(may_report))) {
-                return if self.is_committed { self.committed(cx) } else { Some(Ending::Uncertain) };
+            let is_final = self.is_committed && !self.awaits_decision;
+            if is_over || (node.is_none() && (is_final || !reserved.clone().any(may_report))) {
+                return if is_final { self.committed(cx) } else { Some(Ending::Uncertain) };
             }
         } else if reserved.any(|(group, part)| live_leader(cx, *group) != Some(part.node)) {
             return Some(Ending::Failed);

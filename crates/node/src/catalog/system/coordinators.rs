@@ -126,6 +126,18 @@ impl Catalog {
             .or_else(|| self.system_groups(System::Transactions).first().copied())
     }
 
+    /// See [`RegionalCoordinator::commits_early`].
+    pub(crate) fn commits_early(&self, coordinator: GroupId) -> bool {
+        self.group(coordinator)
+            .and_then(|group| self.keyspace(group.keyspace))
+            .is_some_and(RegionalCoordinator::commits_early)
+    }
+
+    pub(crate) fn spans_keyspaces(&self, groups: &[GroupId]) -> bool {
+        let keyspace = |group: GroupId| self.group(group).map(|group| group.keyspace);
+        groups.windows(2).any(|pair| keyspace(pair[0]) != keyspace(pair[1]))
+    }
+
     fn regional_coordinator_for(&self, participants: impl Iterator<Item = GroupId>) -> Option<GroupId> {
         let mut each = participants.map(|group| RegionalCoordinator::of(self, self.group(group)?));
         let first = each.next()??;
