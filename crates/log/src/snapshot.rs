@@ -136,6 +136,8 @@ struct Window {
     has_last: bool,
     /// An acknowledgement has arrived since the last check for a timeout.
     has_moved: bool,
+    /// The chunk that was sent again at the last timeout.
+    resent: Option<u32>,
 }
 
 #[doc(hidden)]
@@ -147,7 +149,10 @@ impl Outgoing {
         }
         match self.window.as_mut().filter(|window| (window.start..=window.end).contains(&chunk)) {
             Some(window) => window.has_moved |= core::mem::replace(&mut window.start, chunk) < chunk,
-            None => self.window = Some(Window { start: chunk, end: chunk, has_last: false, has_moved: true }),
+            None => {
+                self.window =
+                    Some(Window { start: chunk, end: chunk, has_last: false, has_moved: true, resent: None })
+            }
         }
         self.slide(size)
     }
@@ -265,8 +270,13 @@ impl Outgoing {
         if now_ns.saturating_sub(since_ns) <= resend_ns {
             return None;
         }
-        // Only the oldest is sent again, since the link may merely be slow.
-        self.chunk = self.window.map_or(self.chunk, |window| window.start);
+        if let Some(window) = &mut self.window {
+            // The link may merely be slow, so all are sent again only once two chunks in a row have timed out.
+            if window.resent.replace(window.start) == Some(window.start - 1) {
+                (window.end, window.has_last) = (window.start, false);
+            }
+            self.chunk = window.start;
+        }
         self.waiting_since_ns = None;
         self.assert_invariants();
         Some(self.chunk)
@@ -295,6 +305,28 @@ mod tests {
 
     fn chunk(index: u64, chunk: u32) -> SnapshotChunk {
         SnapshotChunk { meta: meta(index), chunk, bytes: Bytes::new(), last: false }
+    }
+
+    #[test]
+    fn a_lost_window_is_sent_again_after_two_timeouts() {
+        let mut outgoing = Outgoing::new();
+        let send_from = |outgoing: &mut Outgoing, mut next: Option<u32>| {
+            let mut sent = alloc::vec::Vec::new();
+            while let Some(number) = next {
+                assert_eq!(outgoing.read(&chunk(9, number), 0, 0), ChunkRead::Send);
+                sent.push(number);
+                next = outgoing.slide(4);
+            }
+            sent
+        };
+        assert_eq!(send_from(&mut outgoing, Some(0)), [0]);
+        for (wanted, sent, resent) in [(1, &[1, 2, 3, 4][..], &[1][..]), (2, &[5], &[2, 3, 4, 5])] {
+            let next = outgoing.acknowledged(9, wanted, 4);
+            assert_eq!(send_from(&mut outgoing, next), sent);
+            assert_eq!(outgoing.overdue(20, 10), None, "an acknowledgement restarts the timeout");
+            let next = outgoing.overdue(40, 10);
+            assert_eq!(send_from(&mut outgoing, next), resent);
+        }
     }
 
     #[test]
