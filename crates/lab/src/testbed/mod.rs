@@ -23,7 +23,7 @@ use keypact_resp::Value;
 pub use client::{Client, Sample};
 pub(crate) use keypact_simulator::{MILLISECOND_NS as MS, SECOND_NS as SECOND};
 pub use model::Model;
-pub(crate) use simulated::{Testbed};
+pub(crate) use simulated::Testbed;
 
 /// Why an experiment could not be completed.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -39,6 +39,7 @@ impl Node {
     /// Whether a move of replicas is planned or running.
     #[must_use]
     pub fn has_moves(&self) -> bool {
-        !self.catalog().topology().plan().is_empty() || self.catalog().groups().any(GroupDescriptor::is_moving)
+        !self.catalog().topology().plan().is_empty()
+            || self.catalog().groups().any(GroupDescriptor::is_moving)
     }
 }

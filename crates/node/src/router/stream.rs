@@ -211,6 +211,7 @@ impl Stream {
         replica.check_staleness(scope.env);
         let admission = match replica.admission(&request.command, freshness, scope.env) {
             _ if header.needs_leader && !leads => Admission::Elsewhere,
+            _ if header.is_pinned && replica.is_reader() => Admission::Elsewhere,
             // The leader can answer it without waiting for the replies to the commands before it.
             Admission::Now if !leads && !self.sent.is_empty() && !replica.is_relaxed(freshness) => {
                 Admission::Elsewhere

@@ -471,7 +471,7 @@ fn drain(catalog: &Catalog, shared: &Shared, node: NodeId, mode: Mode) -> Result
     let before = shared.planner(catalog, None);
     for keyspace in catalog.topology().user_keyspaces() {
         if let (Ok(()), Err(reason)) =
-            (before.check_survival(&keyspace.policy), planner.check_survival(&keyspace.policy))
+            (before.check_regions(&keyspace.policy), planner.check_regions(&keyspace.policy))
         {
             return Err(format!("keyspace '{}' cannot do without the node: {reason}", keyspace.name));
         }

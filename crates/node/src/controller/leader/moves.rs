@@ -187,7 +187,7 @@ fn repairs(catalog: &Catalog, shared: &Shared, leader: NodeId) -> Vec<Change> {
     }
     let members = || catalog.nodes().iter().map(|member| member.node_id());
     if changes.is_empty()
-        && members().all(|node| shared.nodes.location(node).is_some() || catalog.is_edge(node))
+        && members().all(|node| shared.nodes.location(node).is_some() || !catalog.region_of(node).is_empty())
     {
         let mut voters: Vec<NodeId> = members().filter(|node| catalog.is_voter(*node)).collect();
         // Of equal voters the last are replaced, and replacing the leader would interrupt requests.

@@ -193,14 +193,21 @@ impl Planner<'_> {
 
     /// The policy as this cluster would apply it, or why it cannot be placed.
     pub(in crate::controller) fn fit(&self, policy: Policy) -> Result<Policy, String> {
-        let geography = policy.geography();
-        if !geography.is_empty() && !self.catalog.supports(Feature::Regions) {
+        if !policy.geography().is_empty() && !self.catalog.supports(Feature::Regions) {
             return Err(
                 "HOME, REGIONS, SURVIVE, READERS and MAXSTALENESS need cluster version 3: upgrade all \
                         nodes first"
                     .to_owned(),
             );
         }
+        self.check_regions(&policy)?;
+        let nodes = self.capacity(&policy);
+        Ok(policy.for_cluster(nodes)?)
+    }
+
+    /// Checks that the policy's regions have the nodes that it needs.
+    pub(in crate::controller) fn check_regions(&self, policy: &Policy) -> Result<(), String> {
+        let geography = policy.geography();
         let mut known: BTreeSet<&str> = self.candidates.iter().map(|each| each.location.region()).collect();
         known.remove("");
         let mut named = geography.home.iter().chain(&geography.regions).chain(&geography.readers);
@@ -213,9 +220,7 @@ impl Planner<'_> {
                 ),
             });
         }
-        self.check_survival(&policy)?;
-        let nodes = self.capacity(&policy);
-        Ok(policy.for_cluster(nodes)?)
+        self.check_survival(policy)
     }
 
     /// How many nodes can be members of the policy's groups.
@@ -225,7 +230,7 @@ impl Planner<'_> {
     }
 
     /// Checks that `HOME` and `SURVIVE` can be honoured.
-    pub(in crate::controller) fn check_survival(&self, policy: &Policy) -> Result<(), String> {
+    fn check_survival(&self, policy: &Policy) -> Result<(), String> {
         let (regions, is_gossip) = (self.eligible_regions(policy), policy.replication == Replication::Gossip);
         if let Some(home) = policy.home().filter(|home| !is_gossip && !regions.contains(home)) {
             return Err(format!(

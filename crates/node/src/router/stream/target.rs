@@ -6,7 +6,7 @@ use super::Stream;
 use crate::catalog::{GroupDescriptor, ReadPolicy, Replication};
 use crate::router::Scope;
 use crate::router::leaders::Target;
-use crate::router::queue::{Queue, Request};
+use crate::router::queue::{Queue, Recipient, Request};
 
 impl Stream {
     /// The replica that is nearer than the leader, for a read that any replica may answer.
@@ -24,8 +24,9 @@ impl Stream {
         if !(is_stale || group.policy.reads == ReadPolicy::Any)
             || header.is_write
             || header.needs_leader
+            || matches!(header.recipient, Recipient::Module(_))
             || group.policy.replication == Replication::Gossip
-            || scope.groups.get(group.id).is_some()
+            || group.copies().any(|copy| copy.node == scope.env.id())
         {
             return None;
         }
