@@ -45,10 +45,11 @@ def median_ms(node: Any, commands: str, samples: int) -> float:
 
 
 def wait_until_home(world: Any) -> None:
-    harness.wait_for(lambda: all(world.leaders(name) == {"us"} for name in SURVIVORS), "leaders at home", 90)
-    world.wait_until_placed()
-    # Followers and leases settle after the last transfer.
-    time.sleep(5)
+    # Twice, because a deposed leader still claims its role just after the network heals.
+    for _ in range(2):
+        harness.wait_for(lambda: all(world.leaders(name) == {"us"} for name in SURVIVORS), "leaders at home", 90)
+        world.wait_until_placed()
+        time.sleep(5)
 
 
 def outage_seconds(world: Any, keyspace: str) -> float:

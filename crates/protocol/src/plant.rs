@@ -172,7 +172,7 @@ plants! {
     (RelocationFenceIgnored, "relocation-fence-ignored", "cluster", "a source keeps serving the moving keys although it is fenced"),
     (ChangedKeyForgotten, "changed-key-forgotten", "cluster", "a key that is edited in place after it was copied is not copied again"),
     (StalenessUnchecked, "staleness-unchecked", "regions", "a replica that is cut off keeps answering reads beyond MAXSTALENESS"),
-    (FreshBeforeApplied, "probe-trusted-early", "regions", "a replica counts as fresh before it has applied what the leader named"),
+    (ProbeTrustedEarly, "probe-trusted-early", "regions", "a replica counts as fresh before it has applied what the leader named"),
     (ReaderKeepsLostWrites, "reader-keeps-lost-writes", "regions", "a reader continues by index alone, after entries that a failover discarded"),
     (RegionsIgnoredByMoves, "regions-ignored-by-moves", "regions", "a repair or rebalance chooses nodes outside REGIONS"),
 }

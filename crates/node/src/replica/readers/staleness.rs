@@ -81,7 +81,7 @@ impl Replica {
         let (term, state) = (self.adapter.tail().and_then(|tail| tail.term_at(applied)), &mut self.staleness);
         let is_applied = |position: Token| {
             position.index <= applied && (!state.may_lose_writes || term == Some(position.term))
-                || Bug::FreshBeforeApplied.is_planted()
+                || Bug::ProbeTrustedEarly.is_planted()
         };
         let proven = state.unapplied.iter().filter(|(_, position)| is_applied(*position));
         state.fresh_ns = state.fresh_ns.max(proven.map(|(asked_ns, _)| *asked_ns).max());
