@@ -160,6 +160,7 @@ impl Outgoing {
     /// The next chunk to read, if none is being read and the window has room.
     pub fn slide(&mut self, size: u32) -> Option<u32> {
         let window = self.window.filter(|window| !window.has_last && window.end - window.start < size)?;
+        assert!(self.has_begun(), "a restarted transfer has no window");
         self.waiting_since_ns.take()?;
         self.chunk = window.end;
         self.assert_invariants();

@@ -69,7 +69,7 @@ impl Trim {
 
 #[derive(Debug)]
 enum Work {
-    Import { id: u64, source: Source, unread: Option<Command>, result: Result<(), ErrorReply> },
+    Import { id: u64, source: Box<Source>, unread: Option<Command>, result: Result<(), ErrorReply> },
     Trim(Trim),
 }
 
@@ -173,7 +173,7 @@ impl Relocation {
         Next::Reply(match change.0 {
             Work::Import { result: Err(error), .. } => Value::Error(error),
             Work::Import { id, source, .. } => {
-                self.sources.insert(id, source);
+                self.sources.insert(id, *source);
                 Value::ok()
             }
             Work::Trim(trim) if trim.cursor.is_none() && trim.is_last_pass => Value::Integer(0),
@@ -209,7 +209,7 @@ impl Relocation {
             return Ok(Next::Reply(Value::ok()));
         }
         let source = self.sources.remove(&id).expect("the import was admitted");
-        let work = Work::Import { id, source, unread: command.cloned(), result: Ok(()) };
+        let work = Work::Import { id, source: Box::new(source), unread: command.cloned(), result: Ok(()) };
         Ok(Next::Change(Box::new(Change(work))))
     }
 

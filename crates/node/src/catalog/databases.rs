@@ -81,7 +81,8 @@ impl Catalog {
     /// Whether this node holds leases on unused databases. An edge holds none, because others would have to wait for it.
     pub(crate) fn leases_databases_to(&self, node: &NodeOptions) -> bool {
         !node.location.region().is_empty()
-            && !(node.location.is_edge() || self.is_edge(node.config.id))
+            && !node.location.is_edge()
+            && !self.is_edge(node.config.id)
             && node.config.reads != Reads::ReadIndex
             && self.supports(Feature::RegionalWork)
             && !self.region_of(node.config.id).is_empty()

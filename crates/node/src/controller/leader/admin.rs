@@ -315,14 +315,7 @@ fn failover(
         Replication::LeaderFollower | Replication::Chain => false,
         Replication::Gossip => return Err("gossip keyspaces have no leader".to_owned()),
     };
-    if let Some((to, home)) =
-        to.zip(keyspace.policy.home()).filter(|(to, home)| !force && catalog.region_of(*to) != *home)
-    {
-        return Err(format!(
-            "node {} is outside HOME {home}, where leaders return; alter HOME instead",
-            to.0
-        ));
-    }
+    to.filter(|_| !force).map_or(Ok(()), |to| check_home(catalog, &keyspace.policy, to))?;
     groups.retain(|group| to.is_none() || current_leader(&shared.nodes, group) != to);
     let mut goals = Vec::new();
     for group in groups {
@@ -360,6 +353,15 @@ fn failover(
         }
     }
     Ok(Decision { goal: Goal::Failover(goals), ..Decision::reply(Value::ok()) })
+}
+
+fn check_home(catalog: &Catalog, policy: &Policy, leader: NodeId) -> Result<(), String> {
+    match policy.home().filter(|home| catalog.region_of(leader) != *home) {
+        Some(home) => {
+            Err(format!("node {} is outside HOME {home}, where leaders return; alter HOME instead", leader.0))
+        }
+        None => Ok(()),
+    }
 }
 
 fn split(
