@@ -12,8 +12,9 @@ use crate::{GroupStatus, PeerReport, ReplicaReport, SeatStatus};
 const STALL_TIMEOUTS: u64 = 10;
 
 impl Replica {
-    fn lag(&self, peers: &[PeerProgress]) -> u64 {
-        match peers.iter().map(|peer| peer.matched).min() {
+    /// An edge node may be away, so it does not count.
+    fn lag(&self, peers: &[PeerProgress], shared: &Shared) -> u64 {
+        match peers.iter().filter(|peer| !shared.catalog.is_edge(peer.node)).map(|peer| peer.matched).min() {
             Some(matched) => self.view.last.saturating_sub(matched),
             None if self.adapter.own_state().is_some() => 0,
             None => self.view.commit.saturating_sub(self.applied_index()),
@@ -102,7 +103,7 @@ impl Replica {
             last: view.last,
             commit: view.commit,
             applied: view.applied,
-            lag: self.lag(&peers),
+            lag: self.lag(&peers, shared),
             stalled_ms: self.stalled_ms(shared, now_ns),
             staleness_ms: self.staleness_ns(now_ns).map(|ns| ns / MS),
             keys: self.keys(),
@@ -164,7 +165,7 @@ impl Replica {
             leader: view.leader.map(|leader| leader.0),
             commit: view.commit,
             applied: view.applied,
-            lag: self.lag(&peers),
+            lag: self.lag(&peers, shared),
             tail_bytes: self.raft().map_or(view.log_bytes, |raft| raft.tail().len_bytes()) as u64,
             members,
         }

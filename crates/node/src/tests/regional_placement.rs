@@ -184,6 +184,7 @@ fn an_absent_edge_is_no_fault_and_serves_alone() {
     };
     let health = Snapshot::new(cluster.nodes[&1].health_layout(), (1..=3).map(observe).collect()).assess();
     assert_eq!(health.conditions, []);
+    assert!(cluster.nodes[&1].replica_reports(cluster.context()).iter().all(|report| report.lag == 0));
     ok(&mut cluster, 1, "SET price 8");
     cut_off(&mut cluster, &[]);
     cluster.advance(8_000);
