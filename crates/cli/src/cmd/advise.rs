@@ -18,7 +18,7 @@ Examples:
   keypact advise --name pages --use cache
   keypact advise --name ledger --transactions --survive 2
   keypact advise --name feed --reads session --nodes 5 --rtt-ms 40 --read-share 0.95 --json
-  keypact advise --name orders --clients us=70,eu=20,ap=10 --survive region --region-rtt-ms us:eu=80,us:ap=180,eu:ap=260
+  keypact advise --name orders --clients us=70,eu=20,ap=10 --survive region --rtt-ms 80
   keypact advise --keyspace default --port 7001
   keypact advise --prefix cart --port 7001 --writable-when-partitioned
 
