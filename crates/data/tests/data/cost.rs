@@ -112,7 +112,7 @@ fn special_cases(size: usize) -> Vec<(Partition, Command)> {
 
 fn relocation_cases(size: usize) -> Vec<(Partition, Command)> {
     use keypact_data::relocation::{self, Selector};
-    let (keys, all) = (|| prepared("_ list key:*", size / 4), Selector::All);
+    let (keys, all) = (|| prepared("_ stream key:*", size / 4), Selector::All);
     let watched = || {
         let (mut partition, names) = (keys(), (0..size).map(|index| index.to_string()).collect::<Vec<_>>());
         let names: Vec<&[u8]> = names.iter().map(String::as_bytes).collect();
