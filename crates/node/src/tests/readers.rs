@@ -142,3 +142,18 @@ fn members_that_are_cut_off_keep_to_the_bound_too() {
         assert!(matches!(cluster.call(node, 2, "GET k:a"), Value::Error(_)), "{protocol} at {node}");
     }
 }
+
+#[test]
+fn a_node_that_missed_the_creation_follows_the_bound_of_default() {
+    for (bound, expected) in [("none", "_"), ("500", "-CLUSTERDOWN")] {
+        let mut cluster = located("us eu ap", |_| ());
+        ok(&mut cluster, 1, &format!("KEYSPACE ALTER default MAXSTALENESS {bound}"));
+        cut_off(&mut cluster, &[3]);
+        cluster.advance(3_000);
+        ok(&mut cluster, 1, "KEYSPACE CREATE k MAXSTALENESS 500");
+        ok(&mut cluster, 1, "SET k:a 1");
+        ok(&mut cluster, 3, "READONLY");
+        let read = cluster.ask(3, 1, "GET k:a");
+        assert_eq!(cluster.until_told(&[read]), [expected]);
+    }
+}

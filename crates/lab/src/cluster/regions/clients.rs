@@ -13,7 +13,7 @@ use super::geography::{EDGE, Geography, LARGE, SMALL};
 use super::outages::{Promise, Schedule};
 use super::probes::{self, ASYNCHRONOUS, BOUNDED, GOSSIP, Probe};
 use crate::cluster::ClusterProcess;
-use crate::cluster::admin::has_state;
+use crate::cluster::admin::{field, has_state};
 use crate::cluster::history::{Operation, Outcome};
 use crate::node::process::{NodeReply, NodeRequest};
 
@@ -52,6 +52,8 @@ struct Client {
     /// Whether it has written since the faults ended.
     is_done: bool,
     last_reply: Option<Value>,
+    /// Whether the node knew the keyspace when the connection began. Otherwise it may read the key from `default`, under that policy.
+    is_known: bool,
 }
 
 impl Client {
@@ -136,7 +138,8 @@ impl RegionClients {
         let (client, (probe, region, write_percent, _)) = (&mut self.clients[at], ROLES[at]);
         if client.awaited.take().is_some() || client.node.is_none() || random.chance(50_000) {
             client.node = Some(random.pick(&self.geography.nodes_in(&[region])));
-            (client.connection, client.next_place) = (client.connection + 1, 0);
+            (client.connection, client.next_place, client.is_known) = (client.connection + 1, 0, false);
+            client.send(id, "KEYSPACE LIST", out);
             client.send(id, "READONLY", out);
         }
         let Probe { name, options, key, .. } = &mut self.probes[probe];
@@ -151,7 +154,7 @@ impl RegionClients {
         } else {
             let index = key.operations.len();
             // A client that has not got through tries to write, so that chance does not decide whether it is served.
-            let is_retry = write_percent >= 50 && client.next_place == 1;
+            let is_retry = write_percent >= 50 && client.next_place == 2;
             let element =
                 (self.is_healed || is_retry || random.below(100) < write_percent).then_some(index as u64);
             key.operations.push(Operation {
@@ -174,7 +177,10 @@ impl RegionClients {
     fn answered(&mut self, at: usize, reply: Value, now_ns: u64) {
         let (client, probe) = (&mut self.clients[at], &mut self.probes[ROLES[at].0]);
         match client.awaited.take() {
-            Some(Awaited::Creation) => self.is_created[at] = has_state(&reply, "active"),
+            Some(Awaited::Creation) => {
+                client.is_known = has_state(&reply, "active");
+                self.is_created[at] = client.is_known;
+            }
             Some(Awaited::Operation(index)) => {
                 match probe.key.outcome(probe.key.operations[index].element.is_some(), &reply) {
                     None => {
@@ -183,6 +189,8 @@ impl RegionClients {
                             .get_or_insert(probe.violation("expected-reply", &format!("{reply:?}")))
                     }
                     Some(Outcome::Unknown) => {}
+                    // The next connection asks again.
+                    Some(Outcome::Read(..)) if !client.is_known => client.node = None,
                     Some(outcome) => {
                         let operation = &mut probe.key.operations[index];
                         (operation.outcome, operation.returned_ns) = (outcome, now_ns);
@@ -265,7 +273,15 @@ impl Clients<ClusterProcess> for RegionClients {
         out: &mut Out,
     ) {
         let Some(at) = self.index(id) else { return self.main.reply(now_ns, id, from, reply, random, out) };
-        if (reply.connection, reply.place + 1) == (self.clients[at].connection, self.clients[at].next_place) {
+        if (reply.connection, reply.place) == (self.clients[at].connection, 0)
+            && let Value::Array(rows) = &reply.value
+        {
+            let name = Value::bulk(self.probes[ROLES[at].0].name);
+            self.clients[at].is_known =
+                rows.iter().any(|row| field(row, "name") == Some(&name) && has_state(row, "active"));
+        } else if (reply.connection, reply.place + 1)
+            == (self.clients[at].connection, self.clients[at].next_place)
+        {
             self.answered(at, reply.value, now_ns);
             self.schedule(at, now_ns, random, out);
         }
