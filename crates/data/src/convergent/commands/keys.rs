@@ -9,7 +9,7 @@ use super::super::Store;
 use super::super::edit::ITEM_BYTES;
 use super::super::item::{NEVER, Section};
 use super::super::items::{Entry, Items};
-use super::{Call, Reply, count, table, unsupported};
+use super::{Call, Reply, count};
 use crate::commands::SYNTAX;
 use crate::commands::expire::{Clock, Conditions, invalid_time};
 use crate::commands::scan::{ScanOptions, cursor};
@@ -44,11 +44,11 @@ pub(super) fn kind(call: &mut Call<'_, '_>) -> Reply {
 }
 
 pub(super) fn expire(call: &mut Call<'_, '_>, clock: Clock) -> Reply {
-    Conditions::parse(call.command.arguments())?;
+    let conditions = Conditions::parse(call.command.arguments())?;
     let number = integer_or_error(call.argument(2))?;
     let at_ms = clock.milliseconds(number, call.now_ms()).ok_or_else(|| invalid_time(call.name()))?;
-    if call.command.argument(3).is_some() {
-        return Err(unsupported(&format!("{} nx|xx|gt|lt", call.name()), table::CONDITIONAL));
+    if !conditions.allow(call.edit.items().expires_at(call.argument(1)), at_ms) {
+        return count(0);
     }
     expire_at(call, at_ms.try_into().unwrap_or(0))
 }

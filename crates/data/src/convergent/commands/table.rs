@@ -189,7 +189,7 @@ fn difference(name: &str) -> Option<&'static str> {
         "del" | "unlink" | "hdel" | "srem" | "flushdb" | "flushall" | "ltrim" | "lrem" | "zrem"
         | "zremrangebyrank" | "zremrangebyscore" | "zremrangebylex" => "Concurrent writes survive.",
         "expire" | "pexpire" | "expireat" | "pexpireat" => {
-            "Of concurrent deadlines the latest wins, and a concurrent SET does not expire. NX, XX, GT and LT are refused."
+            "Of concurrent deadlines the latest wins, and a concurrent SET does not expire. NX, XX, GT and LT test this replica's deadline."
         }
         "getex" | "persist" => "Of concurrent deadlines the latest wins; none is the latest.",
         "waitaof" => "Needs DURABILITY always, and counts at most ACKS replicas.",

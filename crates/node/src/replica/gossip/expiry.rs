@@ -7,7 +7,8 @@
 //! | half | keys written after the peers fell silent, which they cannot have extended |
 //! | three quarters | all expired keys, and the resets of silent peers' counts, unless this replica is in a minority |
 //!
-//! An offline edge always deletes the first kind, and at three quarters all expired keys that only its own site wrote.
+//! An offline edge and the replicas that miss it always delete the first kind. At three quarters the edge deletes
+//! all expired keys that only its own site wrote.
 
 use keypact_crdt::clock::{Dot, DotContext, ReplicaId};
 use keypact_protocol::NodeId;
@@ -83,6 +84,7 @@ impl GossipAdapter {
             0
         });
         let has_silent = !silent.is_empty();
+        let lacks_only_edges = silent.iter().all(|node| fx.shared.catalog.is_edge(*node));
         let is_settled = move |replica: ReplicaId| {
             let is_silent =
                 || view.members.iter().any(|row| row.replica == replica && silent.contains(&row.node));
@@ -97,7 +99,7 @@ impl GossipAdapter {
                 |adapter, ((), changed), fx| adapter.continue_sweep(changed, fx),
             );
         }
-        if (used < capacity / 2 && !is_offline_edge)
+        if (used < capacity / 2 && !is_offline_edge && !lacks_only_edges)
             || !has_silent
             || !self.store().needs_sweep(connected_ms, &|_| false)
         {
