@@ -289,6 +289,15 @@ impl Connection {
         let plan = match plan {
             // The fan-out would include the group that has already executed a later command.
             Plan::Barrier | Plan::Transaction if next.is_overtaken => Plan::Refuse(errors::repartitioning),
+            Plan::Transaction
+                if FanOut::reads_near_copies(
+                    &next.request,
+                    self.queue.is_read_only,
+                    &scope.env.shared.catalog,
+                ) =>
+            {
+                Plan::Barrier
+            }
             // A switch rejects all keys alike. So a fence rejected this one and was lifted, and the later command may have the same key.
             Plan::Group(group)
                 if next.is_overtaken

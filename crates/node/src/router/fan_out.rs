@@ -6,12 +6,13 @@ use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry}
 use keypact_protocol::GroupId;
 use keypact_resp::{Bulks, Value};
 
+use super::queue::Request;
 use super::slot_keys::SlotScan;
 use super::{Scope, pattern, scan_cursor};
 use crate::catalog::{DATABASES, KeyspaceState, Partitioning, Span};
 use crate::env::{MS, Shared};
 use crate::wire::value;
-use crate::{Catalog, DEFAULT, errors};
+use crate::{Catalog, DEFAULT, ReadPolicy, errors};
 
 /// One `SCAN` call continues into further partitions until it has found this many keys,
 const SCAN_KEYS: usize = 10;
@@ -102,6 +103,24 @@ impl FanOut {
                 .keys()
                 .filter_map(|key| catalog.keyspace_of(database, key))
                 .any(|keyspace| !keyspace.policy.supports_transactions())
+    }
+
+    /// Whether it is a stale read of keyspaces that were set up for those. A transaction would take it to their leaders.
+    pub(super) fn reads_near_copies(
+        Request { header, command }: &Request,
+        is_read_only: bool,
+        catalog: &Catalog,
+    ) -> bool {
+        let is_stale = |key| {
+            catalog.keyspace_of(header.database, key).map(|keyspace| &keyspace.policy).is_some_and(|policy| {
+                (is_read_only || policy.reads == ReadPolicy::Stale)
+                    && (!policy.readers().is_empty() || policy.max_staleness_ms().is_some())
+            })
+        };
+        !header.is_write
+            && goes_key_by_key(command)
+            && command.arguments().len() <= ROUND_KEYS
+            && command.keys().all(is_stale)
     }
 
     pub(super) fn new(command: Command, database: u8) -> Result<FanOut, Value> {

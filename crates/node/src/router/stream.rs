@@ -17,7 +17,7 @@ use keypact_resp::Value;
 
 pub(super) use self::resend::RETENTION_MARGIN_MS;
 use super::leaders::Target;
-use super::queue::{Header, Queue, Request};
+use super::queue::{Header, Queue, Recipient, Request};
 use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
 use crate::catalog::{Catalog, Feature, KeyspaceId, ReadPolicy};
 use crate::env::{Env, MS, Resume};
@@ -211,7 +211,9 @@ impl Stream {
         replica.check_staleness(scope.env);
         let admission = match replica.admission(&request.command, freshness, scope.env) {
             _ if header.needs_leader && !leads => Admission::Elsewhere,
-            _ if header.is_pinned && replica.is_reader() => Admission::Elsewhere,
+            _ if matches!(header.recipient, Recipient::Module(_)) && replica.is_reader() => {
+                Admission::Elsewhere
+            }
             // The leader can answer it without waiting for the replies to the commands before it.
             Admission::Now if !leads && !self.sent.is_empty() && !replica.is_relaxed(freshness) => {
                 Admission::Elsewhere

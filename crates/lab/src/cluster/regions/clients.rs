@@ -13,8 +13,8 @@ use super::geography::{EDGE, Geography, LARGE, SMALL};
 use super::outages::{Promise, Schedule};
 use super::probes::{self, ASYNCHRONOUS, BOUNDED, GOSSIP, Probe};
 use crate::cluster::ClusterProcess;
-use crate::cluster::admin::{field, has_state};
-use crate::cluster::history::{Operation, Outcome};
+use crate::cluster::admin::has_state;
+use crate::cluster::history::{Operation, Outcome, field};
 use crate::node::process::{NodeReply, NodeRequest};
 
 type Out = ClientEffects<ClusterProcess>;
