@@ -35,6 +35,9 @@ const MANY_GROUPS: usize = 128;
 /// by this multiple of the delay.
 const LATENESS_FACTOR: u64 = 8;
 
+/// An edge node among the founders leaves the first elections to the others for this long. As a leader it would soon be removed.
+const EDGE_DEFERS_NS: u64 = 5_000 * MS;
+
 pub(crate) struct DataPlane {
     pub(crate) groups: Groups,
     pub(crate) lifecycle: Lifecycle,
@@ -43,6 +46,7 @@ pub(crate) struct DataPlane {
     next_ping_ns: u64,
     /// The last extension of the failure-detection timeouts, and when it began.
     allowance: (u64, u64),
+    defers_until_ns: Option<u64>,
 }
 
 impl DataPlane {
@@ -54,6 +58,7 @@ impl DataPlane {
             inbound: Inbound::default(),
             next_ping_ns: 0,
             allowance: (0, 0),
+            defers_until_ns: None,
         }
     }
 
@@ -328,6 +333,14 @@ impl DataPlane {
     }
 
     pub(crate) fn on_replica_timer(&mut self, group: GroupId, timer: ReplicaTimer, env: &mut Env<'_>) {
+        if timer == ReplicaTimer::Protocol
+            && env.shared.options.location.is_edge()
+            && self.groups.get(group).and_then(Replica::raft).is_some_and(|raft| raft.last().index == 0)
+            && env.now_ns() < *self.defers_until_ns.get_or_insert(env.now_ns() + EDGE_DEFERS_NS)
+        {
+            let again_ns = env.now_ns() + env.config().heartbeat_ms * MS;
+            return env.shared.timers.set(TimerKey::Replica(group, timer), again_ns);
+        }
         let is_rationed =
             timer == ReplicaTimer::Protocol && group != CATALOG && self.groups.len() >= MANY_GROUPS;
         let is_leaderless =

@@ -290,6 +290,7 @@ impl Node {
                     || self.catalog().is_edge(self.id()),
                 "keyspace default has no reachable leader",
             ),
+            (!self.is_voting_edge(), "this edge node is still giving up its votes"),
             (!is_upgrading, "the cluster is moving to version 2"),
         ];
         let failed = self.fatal().or(checks.into_iter().find(|(holds, _)| !holds).map(|(_, reason)| reason));
@@ -297,6 +298,18 @@ impl Node {
             self.plane.groups.iter().find_map(|replica| replica.unready_reason(&self.shared, context.now_ns))
         };
         failed.map(str::to_owned).or_else(stalled).map_or(Ok(()), Err)
+    }
+
+    /// An edge that was among the founders must not go offline while a group counts on it.
+    fn is_voting_edge(&self) -> bool {
+        let catalog = self.catalog();
+        self.options().location.is_edge()
+            && catalog.supports(Feature::Regions)
+            && catalog.voting_nodes() > 0
+            && (!catalog.is_edge(self.id())
+                || catalog.groups().any(|group| {
+                    !crate::replica::keeps_own_state(group) && group.placement(self.id()).is_some()
+                }))
     }
 
     /// Whether `default` lacks a quorum because of other nodes' failures, while some other keyspace has one.

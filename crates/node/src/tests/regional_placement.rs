@@ -191,6 +191,39 @@ fn an_absent_edge_is_no_fault_and_serves_alone() {
     assert_eq!([1, 4].map(|node| cluster.call(node, 1, "GET g:n")), [Value::bulk("2"), Value::bulk("2")]);
     cut_off(&mut cluster, &[4]);
     assert_eq!(cluster.call(4, 1, "GET price"), Value::bulk("8"));
+    assert_eq!(cluster.call(4, 1, "EXISTS price a b c d"), Value::Integer(1), "across partitions");
+    assert_eq!(cluster.call(4, 1, "DBSIZE"), Value::Integer(2));
+}
+
+#[test]
+fn founding_edges_never_lead_and_can_leave_once_they_are_ready() {
+    for core in 1..=3 {
+        let mut cluster = Cluster::current(3, |options| {
+            options.location = location(if options.config.id.0 == core { "us" } else { "ship" })
+        });
+        for edge in (1..=3).filter(|id| *id != core) {
+            assert!(
+                cluster.worlds[&edge]
+                    .logged
+                    .iter()
+                    .all(|event| !event.message.contains("this node is the leader"))
+            );
+            cluster.crash(edge, true);
+        }
+        ok(&mut cluster, core, "SET a 1");
+        ok(&mut cluster, core, "KEYSPACE CREATE g REPLICATION gossip");
+        cluster.advance(6_000);
+        assert_eq!(cluster.call(core, 1, "INCR g:n"), Value::Integer(1));
+        for (command, changed) in [("9 XX", 0), ("1 NX", 1), ("9 NX", 0), ("2 GT", 1), ("9 LT", 0)] {
+            assert_eq!(
+                cluster.call(core, 1, &format!("EXPIRE g:n {command}")),
+                Value::Integer(changed),
+                "{command}"
+            );
+        }
+        // The edges never saw the counter, so its memory need not wait for them.
+        cluster.until(|cluster| cluster.nodes[&core].status().keys == 1);
+    }
 }
 
 #[test]
