@@ -20,6 +20,8 @@
 //! | [`SortedSet`] | members with scores | the latest assignment wins, and increments add up |
 //! | [`HyperLogLog`] | an estimate of distinct elements | all are counted, each element once |
 //!
+//! [`SortedSet`], [`Score`] and [`Decimal`] need the `decimal` feature, which adds a big-integer library.
+//!
 //! # Example
 //!
 //! A mutation updates the local state and returns a *delta*, which the other replicas
@@ -75,6 +77,7 @@ extern crate alloc;
 pub mod causal;
 pub mod codec;
 mod counter;
+#[cfg(any(test, feature = "decimal"))]
 mod decimal;
 mod delegate;
 mod flag;
@@ -85,12 +88,14 @@ mod lww_register;
 mod mv_register;
 mod or_map;
 mod position;
+#[cfg(any(test, feature = "decimal"))]
 mod score;
 mod sequence;
 #[cfg(test)]
 mod tests;
 
 pub use counter::{CounterFull, GCounter, PnCounter, Tally};
+#[cfg(any(test, feature = "decimal"))]
 pub use decimal::Decimal;
 pub use flag::{DisableWins, DisableWinsFlag, EnableWins, EnableWinsFlag};
 #[doc(inline)]
@@ -100,6 +105,7 @@ pub use lww_register::{Latest, LwwRegister};
 pub use mv_register::MvRegister;
 pub use or_map::{OrMap, OrSet};
 pub use position::Position;
+#[cfg(any(test, feature = "decimal"))]
 pub use score::{Score, SortedSet};
 pub use sequence::{Elements, Sequence};
 
