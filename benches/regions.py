@@ -52,8 +52,27 @@ def wait_until_home(world: Any) -> None:
         time.sleep(5)
 
 
+def lead_catalog_at_home(world: Any) -> None:
+    """The worse case for protocols that need the catalog's leases: it loses its leader with the region."""
+
+    def transfer() -> bool:
+        catalog = world.at("eu").group("catalog")
+        if not catalog["leader"]:
+            return False
+        leader = world.cluster.node(catalog["leader"])
+        if world.regions[leader.id - 1] == "us":
+            return True
+        for node, region in zip(world.nodes, world.regions, strict=True):
+            if region == "us" and leader("KEYPACT", "NODE", "TRANSFER", "catalog", node.id) == "OK":
+                break
+        return False
+
+    harness.wait_for(transfer, "the catalog's leader at home", 60)
+
+
 def outage_seconds(world: Any, keyspace: str) -> float:
     """From cutting the home region off until one client in the nearest region has a write acknowledged."""
+    lead_catalog_at_home(world)
     wait_until_home(world)
     with world.at("eu").connect() as connection:
         connection("SET", f"{keyspace}:k", "v")
