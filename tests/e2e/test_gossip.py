@@ -192,3 +192,28 @@ def test_repair_checkpoint_and_flush(make_cluster, keys):
         assert len(set(client.scan_iter(count=5000))) == len(client.keys("cart:*")) == keys
     assert b("FLUSHDB") == "OK"
     converge(nodes, {"DBSIZE": 0})
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("command", ["SADD", "ZADD"])
+def test_the_largest_collection_replicates_and_expires(make_cluster, command):
+    a, b = nodes = create(make_cluster(2), "REPLICAS", 2)
+    limit, size = 4_000_000, f"{command[0]}CARD cart:big"
+
+    def add(connection, members):
+        words = members if command == "SADD" else (word for i in members for word in (i * 7919 % limit, i))
+        return connection(command, "cart:big", *words)
+
+    with a.connect(timeout=300) as connection:
+        start = time.monotonic()
+        for first in range(0, limit, 10_000):
+            assert add(connection, range(first, first + 10_000)) == 10_000
+        print(f"{command}: {(time.monotonic() - start) / limit * 1e6:.1f} µs a member")
+        assert "at most 4000000 elements" in add(connection, [limit])
+    converge(nodes, {size: limit}, timeout=600)
+    with b.connect(timeout=300) as connection:
+        assert connection("PEXPIRE", "cart:big", 1) == 1
+        wait_for(lambda: connection("EXISTS", "cart:big") == 0, "the deadline", 300)
+        assert add(connection, [0]) == 1
+    converge(nodes, {size: 1}, timeout=600)

@@ -63,6 +63,24 @@ def test_replies_equal_those_of_valkey(shared_cluster, tmp_path, family):
             assert actual == expected, line
 
 
+def test_dumps_move_between_gossip_and_valkey(shared_cluster, tmp_path):
+    node = create(shared_cluster, "dump")[0]
+    values = {"SET {} v": "GET {}", "RPUSH {} b a b": "LRANGE {} 0 -1", "HSET {} f 1 g 2": "HMGET {} f g"}
+    values |= {"SADD {} x y": "SMISMEMBER {} x y z", "ZADD {} 0.5 a -inf b": "ZRANGE {} 0 -1 WITHSCORES"}
+    with reference_server("valkey", tmp_path) as valkey:
+        for write, read in values.items():
+            pipeline(valkey, ["FLUSHALL", write.format("k")])
+            assert node("RESTORE", "dump:k", 90_000, valkey("DUMP", "k"), "REPLACE") == "OK"
+            assert node("PTTL", "dump:k") > 0
+            assert valkey("RESTORE", "back", 0, node("DUMP", "dump:k")) == "OK"
+            assert valkey(*read.format("back").split()) == valkey(*read.format("k").split())
+        valkey("XADD", "stream", "*", "f", "v")
+        assert node("RESTORE", "dump:k", 0, valkey("DUMP", "stream"), "REPLACE").startswith("UNSUPPORTED")
+    assert node("RESTORE", "dump:k", 0, "damaged", "REPLACE").startswith("ERR")
+    assert node("COPY", "dump:k", "dump:l", "DB", 1).startswith("UNSUPPORTED")
+    assert node("ZCARD", "dump:k") == 2
+
+
 def test_random_writes_on_both_sides_of_a_partition_converge(network, make_cluster):
     a, b, c = nodes = create(make_cluster(network=network), "g")
     wait_for(lambda: all(node("LLEN", "g:log") == 0 for node in nodes), "all replicas to serve")
@@ -110,6 +128,21 @@ def test_every_counter_of_a_rate_limiter_expires(shared_cluster):
     with ThreadPoolExecutor() as pool:
         list(pool.map(visit, nodes))
     wait_for(lambda: all(node("KEYS", "limit:*") == [] for node in nodes), "all counters to expire")
+
+
+def test_a_rate_limiter_that_starts_with_set_nx_counts_every_request(shared_cluster):
+    nodes, keys = create(shared_cluster, "rate"), [f"rate:{user}" for user in range(100)]
+
+    def visit(node):
+        with node.client() as client:
+            for key in keys:
+                _, used, left_ms = client.pipeline().set(key, 0, ex=600, nx=True).incrby(key, 1).pttl(key).execute()
+                assert used > 0 and left_ms > 0
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(visit, nodes))
+    wait_for(lambda: all(set(node("MGET", *keys)) == {b"3"} for node in nodes), "all increments")
+    assert nodes[0]("SET", "rate:lock", 1, "EX", 600, "NX").startswith("UNSUPPORTED")
 
 
 def test_each_event_is_published_once_even_with_a_node_down(cluster):

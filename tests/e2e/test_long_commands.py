@@ -27,7 +27,9 @@ POLICIES = {
 }
 # One gossip change has at most 16 MiB, at 64 bytes and more for each element.
 GOSSIP_ARGUMENTS_MAX = 100_000
-# The largest set or hash in a gossip keyspace.
+# These write their whole result as one change.
+GOSSIP_REWRITES = re.compile(r"\w*STORE |COPY ")
+# Values cannot be restored from a copy of this size, so each case loads them again.
 GOSSIP_ELEMENTS_MAX = 250_000
 SHORT = ("O(1)", "O(log N)", "O(log^2 N)")
 UNION = ("ZUNIONSTORE", "week", 2, "monday", "tuesday")
@@ -104,17 +106,27 @@ def run_cases(cluster, replication, n, observe, pattern=""):
     assert cluster.nodes[0]("KEYSPACE", "CREATE", "big", "DATABASE", 1, *options) == "OK"
     leader = cluster.nodes[0] if is_gossip else cluster.leader("big")
     nodes = [leader, *(node for node in cluster.nodes if node is not leader)]
-    selected = [
-        case
-        for case in (cases(n, GOSSIP_ARGUMENTS_MAX) if is_gossip else cases(n))
-        if re.search(pattern, case.line)
-        and (not is_gossip or (row_of(table, case)["gossip"] and not case.before and not case.has_condition))
-    ]
-    assert selected
-    wrong = []
+
+    def select(n, rewrites):
+        return n, [
+            case
+            for case in (cases(n, GOSSIP_ARGUMENTS_MAX) if is_gossip else cases(n))
+            if re.search(pattern, case.line)
+            and (not is_gossip or (row_of(table, case)["gossip"] and not case.before and not case.has_condition))
+            and rewrites == bool(is_gossip and GOSSIP_REWRITES.match(case.line))
+        ]
+
+    passes = [select(min(n, GOSSIP_ARGUMENTS_MAX), rewrites=True), select(n, rewrites=False)]
+    assert any(selected for _, selected in passes)
+    for elements, selected in passes:
+        run_selected(nodes, selected, elements, observe, can_copy=not is_gossip)
+
+
+def run_selected(nodes, selected, n, observe, can_copy):
+    table, wrong = command_table(), []
     with ExitStack() as stack:
         connections = [stack.enter_context(connect(node)) for node in nodes[:2]]
-        values = Values(connections[0], n, can_copy=not is_gossip)
+        values = Values(connections[0], n, can_copy)
         for at, case in enumerate(selected):
             for role, connection in zip(["leader", "follower"], connections, strict=False):
                 values.provide(case, selected[at + 1 :])
@@ -131,6 +143,8 @@ def run_cases(cluster, replication, n, observe, pattern=""):
                 row = row_of(table, case)
                 if row["write"] or not row["in_partition"]:
                     values.restore(case)
+        for name in values.loaded:
+            values.call("DEL", name)
     assert not wrong, "\n".join(wrong)
 
 

@@ -94,7 +94,7 @@ fn copy_keys(
             _ => return Err(unexpected()),
         };
         match (expiry, peer.head()?) {
-            (Ok(expiry), Head::Error(error)) if error.starts_with("UNSUPPORTED") => {
+            (Ok(expiry), Head::Error(error)) if is_refused_by_gossip(&error) => {
                 undumpable.push((key, expiry))
             }
             (expiry, head) => {
@@ -132,7 +132,11 @@ fn copy_payload(peer: &mut Peer, head: Head, writer: &mut Writer) -> io::Result<
     Ok(0)
 }
 
-/// Gossip keyspaces have no `DUMP`.
+/// Gossip keyspaces have no `DUMP` before cluster version 3, and limit what one command reads.
+fn is_refused_by_gossip(error: &str) -> bool {
+    error.starts_with("UNSUPPORTED") || error == "ERR the command would read more than 512 MiB"
+}
+
 fn copy_gossip_value(peer: &mut Peer, key: &[u8], writer: &mut Writer) -> io::Result<()> {
     let (scan, collection) = match &peer.require(&[b"TYPE", key])?.concat()[..] {
         b"set" => (b"SSCAN", Collection::Set),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use keypact_ordering::clock::{Dot, DotContext};
 
-use super::commands::{lists, pops, sorted_sets};
+use super::commands::{lists, pops, sorted_sets, table};
 use super::edit::SWEEP_ITEMS;
 use super::item::{Cell, Section};
 use super::{Delta, Store};
@@ -34,6 +34,7 @@ fn is_point(command: &Command) -> bool {
         // Any other time deletes the key.
         "expire" | "pexpire" => command.argument(2).and_then(integer).is_some_and(i64::is_positive),
         "zunion" | "zinter" | "zdiff" | "zintercard" => false,
+        name if table::replaces_values(name) => false,
         _ if matches!(command.spec().family(), Family::List | Family::SortedSet | Family::HyperLogLog) => {
             true
         }
@@ -62,6 +63,7 @@ fn is_point(command: &Command) -> bool {
                 | "hexists"
                 | "sadd"
                 | "srem"
+                | "smove"
                 | "scard"
                 | "sismember"
                 | "smismember"
@@ -105,6 +107,11 @@ impl Store {
             "lcs" => command.keys().map(string_bytes).fold(4, u64::saturating_mul),
             "digest" | "getrange" | "substr" | "getbit" | "bitcount" | "bitpos" | "bitfield_ro" => {
                 command.keys().map(string_bytes).sum::<u64>()
+            }
+            // A payload may be compressed, and has an element in every few bytes.
+            "restore" => command.encoded_len() as u64 * ITEM_NS,
+            name if name == "dump" || table::replaces_values(name) => {
+                4 * command.keys().map(string_bytes).sum::<u64>()
             }
             "pfadd" | "pfcount" | "pfmerge" => command.keys().count() as u64 * SKETCH_NS,
             _ => self.elements(command).map_or(0, |count| {

@@ -14,8 +14,13 @@ use super::{Delta, Store};
 use crate::events::Class;
 use crate::{EventClasses, EvictionPolicy, KeyEvent};
 
-/// The largest delta that one command or transaction may ask for, in bytes.
-const DELTA_BYTES_MAX: usize = (16 << 20) + (4 << 10);
+/// What one command or transaction may write, in bytes. Resets and removals have their own limits, so that clearing an old value
+/// takes no room from the new one. All three fit one log record of 64 MiB.
+const WRITTEN_BYTES_MAX: usize = (16 << 20) + (4 << 10);
+const RESET_BYTES_MAX: usize = 16 << 20;
+const REMOVED_BYTES_MAX: usize = 30 << 20;
+/// So many dots always fit that limit.
+const REMOVALS_MAX: usize = REMOVED_BYTES_MAX / REMOVAL_BYTES;
 /// Budgeted bytes for an item besides its key, field and value.
 pub(super) const ITEM_BYTES: usize = 64;
 /// Budgeted bytes by which a position is longer than its neighbours'.
@@ -27,6 +32,10 @@ pub(super) const SWEEP_ITEMS: usize = 2_048;
 
 const TOO_LARGE: ErrorReply =
     ErrorReply::fixed("ERR", "the change exceeds 16 MiB, the limit in a gossip keyspace; split the command");
+const TOO_MANY_REMOVALS: ErrorReply = ErrorReply::fixed(
+    "ERR",
+    "the change deletes too many elements for a gossip keyspace; delete them in parts",
+);
 
 /// What a replica's node asks of its commands.
 #[derive(Clone, Copy, Debug, Default)]
@@ -75,7 +84,10 @@ pub(super) struct Edit<'a> {
     events: DotContext,
     added: Vec<Arc<Item>>,
     removed: Vec<Span>,
-    bytes: usize,
+    written_bytes: usize,
+    reset_bytes: usize,
+    /// Budgeted for each span of dots.
+    removed_bytes: usize,
 }
 
 impl<'a> Edit<'a> {
@@ -87,7 +99,9 @@ impl<'a> Edit<'a> {
             events: DotContext::new(),
             added: Vec::new(),
             removed: Vec::new(),
-            bytes: 0,
+            written_bytes: 0,
+            reset_bytes: 0,
+            removed_bytes: 0,
         }
     }
 
@@ -110,21 +124,35 @@ impl<'a> Edit<'a> {
 
     /// The budgeted size of the delta so far.
     pub(super) fn delta_bytes(&self) -> usize {
-        self.bytes
+        self.written_bytes + self.reset_bytes + self.removed_bytes
     }
 
-    /// Checks, before a command changes anything, that the delta has room for `bytes` more.
+    /// Checks, before a command changes anything, that the delta has room for `bytes` more of new items.
     pub(super) fn check_room(&self, bytes: usize) -> Result<(), ErrorReply> {
-        if self.bytes.saturating_add(bytes) <= DELTA_BYTES_MAX { Ok(()) } else { Err(TOO_LARGE) }
+        if self.written_bytes.saturating_add(bytes) <= WRITTEN_BYTES_MAX { Ok(()) } else { Err(TOO_LARGE) }
     }
 
-    /// The budgeted size of deleting a key.
-    pub(super) fn removal_bytes(&self, key: &[u8]) -> usize {
-        if self.items().of_key(key, Section::Deadline).nth(1).is_none() {
-            return REMOVAL_BYTES;
+    /// The same for removing `count` items.
+    pub(super) fn check_removals(&self, count: usize) -> Result<(), ErrorReply> {
+        let fits = self.removed_bytes / REMOVAL_BYTES + count <= REMOVALS_MAX;
+        if fits { Ok(()) } else { Err(TOO_MANY_REMOVALS) }
+    }
+
+    /// The same for deleting keys.
+    pub(super) fn check_deletion<'k>(
+        &self,
+        keys: impl IntoIterator<Item = &'k [u8]>,
+    ) -> Result<(), ErrorReply> {
+        let (items, mut count) = (self.items(), 0);
+        for key in keys {
+            let len = items.key_len(key, 1);
+            // Consecutive dots are removed as one span.
+            count += self.check_removals(count + len).map(|()| len).unwrap_or_else(|_| {
+                items.of_key(key, Section::Deadline).map(|item| item.dot).collect::<DotContext>().span_count()
+            });
+            self.check_removals(count)?;
         }
-        let end = self.items().section_ranks(key, Section::LAST_VALUE).end;
-        REMOVAL_BYTES * (end - self.items().section_ranks(key, Section::Deadline).start)
+        Ok(())
     }
 
     fn next_dot(&mut self) -> Dot {
@@ -137,21 +165,25 @@ impl<'a> Edit<'a> {
         let dot = self.next_dot();
         let item = Item::new(dot, cell, payload(dot), value);
         self.store.items.insert(&item);
-        self.bytes += item_len(&item);
+        let is_reset = cell.section > Section::LAST_VALUE;
+        *if is_reset { &mut self.reset_bytes } else { &mut self.written_bytes } += item_len(&item);
         self.added.push(item);
     }
 
     fn remove(&mut self, dot: Dot) {
         self.store.items.remove(dot);
-        self.bytes += REMOVAL_BYTES;
+        self.removed_bytes += REMOVAL_BYTES;
         self.removed.push(Span::of(dot));
     }
 
     /// Removes items, and resets the counts among them that other replicas may still be continuing.
     fn delete(&mut self, items: &[Arc<Item>]) {
+        if items.is_empty() {
+            return;
+        }
         let dots: DotContext = items.iter().map(|item| item.dot).collect();
         self.store.remove_dots(&dots, usize::MAX);
-        self.bytes += REMOVAL_BYTES * dots.span_count();
+        self.removed_bytes += REMOVAL_BYTES * dots.span_count();
         self.removed.extend(dots.spans());
         for item in items {
             if let Payload::Count(count) = &item.payload
@@ -165,7 +197,7 @@ impl<'a> Edit<'a> {
 
     fn reset(&mut self, cell: Cell<'_>, count: Count) {
         // A deletion never fails for its resets. Without one, a concurrent increment keeps its replica's whole count.
-        if self.check_room(cell.key.len() + cell.field.len() + ITEM_BYTES).is_err() {
+        if self.reset_bytes + cell.key.len() + cell.field.len() + ITEM_BYTES > RESET_BYTES_MAX {
             return;
         }
         for older in self.items().resets_of(cell, &count) {
@@ -289,6 +321,10 @@ impl<'a> Edit<'a> {
         }
     }
 
+    pub(super) fn publish(&mut self, events: Vec<KeyEvent>) {
+        self.store.events.extend(events);
+    }
+
     /// [`Edit::update`] for a command. `change` returns whether Redis would publish `event`.
     pub(super) fn change(
         &mut self,
@@ -376,8 +412,17 @@ impl<'a> Edit<'a> {
 
     /// Removes what a passed deadline covers.
     pub(super) fn expire(&mut self, key: &[u8], deadline: &Deadline) {
-        let observed = self.items().values(key).filter(|item| deadline.covers(item));
-        self.delete(&observed.cloned().collect::<Vec<_>>());
+        self.expire_up_to(key, deadline, usize::MAX);
+    }
+
+    /// Removes at most `limit` items. The deadline stays while it may cover more.
+    pub(super) fn expire_up_to(&mut self, key: &[u8], deadline: &Deadline, limit: usize) {
+        let covered = self.items().values(key).filter(|item| deadline.covers(item));
+        let covered: Vec<_> = covered.take(limit).cloned().collect();
+        self.delete(&covered);
+        if covered.len() == limit {
+            return;
+        }
         let survivors = self.items().counts(Cell::string(key));
         for count in &deadline.counts {
             if survivors.iter().any(|survivor| survivor.same_run(count)) {
@@ -402,11 +447,13 @@ impl Store {
     /// this one and retired ones.
     pub fn sweep(&mut self, origin: Origin, before_ms: u64, is_settled: &dyn Fn(ReplicaId) -> bool) -> Delta {
         let mut edit = Edit::new(self, origin);
-        while edit.bytes < SWEEP_ITEMS * REMOVAL_BYTES {
+        while edit.delta_bytes() < SWEEP_ITEMS * REMOVAL_BYTES {
             if let Some(due) = edit.items().deadlines().get(0).filter(|due| due.order.0 < before_ms) {
                 let item = due.item.clone();
                 match edit.items().deadline(item.key()) {
-                    Some(deadline) if deadline.at_ms < before_ms => edit.expire(item.key(), &deadline),
+                    Some(deadline) if deadline.at_ms < before_ms => {
+                        edit.expire_up_to(item.key(), &deadline, REMOVALS_MAX)
+                    }
                     // A concurrent later deadline, or `PERSIST`, has overridden this one.
                     later => edit.replace_deadline(item.key(), later),
                 }
@@ -442,7 +489,7 @@ impl Store {
             let is_unseen = items.all(|item| !seen.contains(item.dot));
             drop(items);
             if is_unseen && let Some(deadline) = edit.items().passed_deadline(key, before_ms) {
-                edit.expire(key, &deadline);
+                edit.expire_up_to(key, &deadline, REMOVALS_MAX);
             }
         }
         (visited >= SWEEP_ITEMS, edit.finish())

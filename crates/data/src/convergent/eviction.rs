@@ -198,6 +198,9 @@ impl Store {
         // A reset is as large as its count, and stays while the count's writer is away.
         edit.leaves_resets = false;
         for key in victims.keys.iter().map(|item| item.key()) {
+            if edit.check_deletion([key]).is_err() {
+                continue;
+            }
             if let Some(deadline) = edit.items().passed_deadline(key, origin.now_ms) {
                 edit.expire(key, &deadline);
             } else if edit.delete_key(key) {

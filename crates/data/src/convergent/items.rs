@@ -320,20 +320,28 @@ impl Items {
     }
 
     pub(super) fn insert(&mut self, item: &Arc<Item>) {
-        self.set_ranked(item.cell(), false);
         let order = dot_order(item.dot);
         self.by_dot
             .insert(self.by_dot.rank(|entry| entry.order < order), Entry { order, item: item.clone() });
         let entry = Entry { order: self.order(item.cell()), item: item.clone() };
         let rank = key_rank(&self.by_key, entry.order, item);
-        let (is_only_value, duplicate) = self.neighbours(rank, &entry);
+        let (is_only_value, duplicate) = self.neighbours(rank..rank, &entry);
+        let is_alone = duplicate.is_none() && item.stamp().is_some();
+        if !is_alone {
+            self.set_ranked(item.cell(), false);
+        }
         self.by_key.insert(rank, entry);
+        self.resets += usize::from(item.section > Section::LAST_VALUE);
+        if is_alone {
+            self.set_register_ranked(item, true)
+        } else {
+            self.set_ranked(item.cell(), true)
+        }
         if let Some(duplicate) = duplicate {
             self.duplicates.insert(key_rank(&self.duplicates, duplicate.order, &duplicate.item), duplicate);
         }
         self.keys += usize::from(is_only_value);
         self.bytes += ITEM_OVERHEAD + item.bytes.len();
-        self.resets += usize::from(item.section > Section::LAST_VALUE);
         self.update_secondary(item, true);
     }
 
@@ -345,11 +353,19 @@ impl Items {
     /// Removes the item at a rank of `by_dot`.
     pub(super) fn remove_at(&mut self, rank: usize) -> Arc<Item> {
         let item = self.by_dot.remove(rank).item;
-        self.set_ranked(item.cell(), false);
-        let rank = key_rank(&self.by_key, self.order(item.cell()), &item);
-        let entry = self.by_key.remove(rank);
-        assert!(entry.item.dot == item.dot, "both indexes hold the same items");
-        let (was_only_value, duplicate) = self.neighbours(rank, &entry);
+        let entry = Entry { order: self.order(item.cell()), item };
+        let rank = key_rank(&self.by_key, entry.order, &entry.item);
+        let ((was_only_value, duplicate), item) = (self.neighbours(rank..rank + 1, &entry), entry.item);
+        let is_alone = duplicate.is_none() && item.stamp().is_some();
+        if is_alone {
+            self.set_register_ranked(&item, false)
+        } else {
+            self.set_ranked(item.cell(), false)
+        }
+        assert!(self.by_key.remove(rank).item.dot == item.dot, "both indexes hold the same items");
+        if !is_alone {
+            self.set_ranked(item.cell(), true);
+        }
         if let Some(duplicate) = duplicate {
             self.duplicates.remove(key_rank(&self.duplicates, duplicate.order, &duplicate.item));
         }
@@ -361,8 +377,8 @@ impl Items {
         item
     }
 
-    /// For an absent entry that belongs at `rank`: whether it would be its key's only value, and which entry it would make a duplicate.
-    fn neighbours(&self, rank: usize, entry: &Entry) -> (bool, Option<Entry>) {
+    /// For an entry at `ranks`, which are empty while it is absent: whether it is its key's only value, and which entry it makes a duplicate.
+    fn neighbours(&self, ranks: Range<usize>, entry: &Entry) -> (bool, Option<Entry>) {
         if !entry.item.section.is_value() {
             return (false, None);
         }
@@ -372,15 +388,14 @@ impl Items {
                 && other.item.key() == entry.item.key()
         };
         let same_cell = |other: &&Entry| other.order == entry.order && other.item.cell() == entry.item.cell();
-        let mut around = self.by_key.iter_from(rank.saturating_sub(1));
-        let before = if rank == 0 { None } else { around.next().filter(same_key) };
-        let after = around.next().filter(same_key);
+        let mut around = self.by_key.iter_from(ranks.start.saturating_sub(1));
+        let before = if ranks.start == 0 { None } else { around.next().filter(same_key) };
+        let after = around.nth(ranks.len()).filter(same_key);
         let duplicate = before.filter(same_cell).map(|_| entry).or(after.filter(same_cell));
         (before.is_none() && after.is_none(), duplicate.cloned())
     }
 
     fn update_secondary(&mut self, item: &Arc<Item>, live: bool) {
-        self.set_ranked(item.cell(), true);
         self.changed_keys.record(item.key());
         let mut seed = 0_u64;
         header(item, &mut |number| {

@@ -2,10 +2,12 @@
 
 use std::cmp::Ordering;
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::index::Index;
-use super::item::{Cell, Section};
+use super::item::{Cell, Item, Section};
 use super::items::{Entry, Items, compare_cell, section_ranks};
+use super::value::stored_score;
 use crate::commands::sorted_set::range::Ranked;
 use crate::types::sorted_set;
 
@@ -36,10 +38,24 @@ impl Items {
         };
         let Some(item) = self.of_cell(cell).max_by_key(|item| item.stamp()).cloned() else { return };
         let score = (cell.section == Section::SortedSet).then(|| self.parts(cell).score()).flatten();
+        self.set_entry(&item, score, is_ranked);
+    }
+
+    /// The same, without looking the cell up, for a register that is its only item.
+    pub(super) fn set_register_ranked(&mut self, item: &Arc<Item>, is_ranked: bool) {
+        match item.section {
+            Section::List => self.set_entry(item, None, is_ranked),
+            Section::SortedSet => self.set_entry(item, stored_score(item.value()), is_ranked),
+            _ => {}
+        }
+    }
+
+    fn set_entry(&mut self, item: &Arc<Item>, score: Option<f64>, is_ranked: bool) {
+        let cell = item.cell();
         let order = (self.hash(cell.key), score.map_or(0, sorted_set::encode));
         let rank = self.ranked.rank(|entry| compare_cell(entry, order, cell).is_lt());
         if is_ranked {
-            self.ranked.insert(rank, Entry { order, item });
+            self.ranked.insert(rank, Entry { order, item: item.clone() });
             self.ready_keys.record(cell.key);
         } else {
             assert!(self.ranked.remove(rank).item.dot == item.dot, "a cell is ranked by its present items");

@@ -150,6 +150,16 @@ const CONFLICTS: &[(&str, &str, &str)] = &[
     ("a incrby k 5; sync; b del k; sync; a incr k", "get k", "1"),
     ("a incrby k 5; sync; b set k 100; a incr k", "get k", "101"),
     ("a set k text; b incr k", "get k", "text"),
+    ("a set k 0 ex 5 nx; a incr k; b set k 0 ex 5 nx; b incrby k 2", "get k", "3"),
+    ("a set k 0 ex 5 nx; a incr k; b set k 0 ex 5 nx; b incr k; wait", "exists k", "0"),
+    (
+        "a set k 0 ex 5 nx; b incr k; sync; wait; a set k 0 ex 5 nx; a incr k; b set k 0 ex 5 nx; b incr k",
+        "get k",
+        "2",
+    ),
+    ("a set k 0 ex 5 nx; a incr k; wait; b set k 0 ex 5 nx; b incr k; sync; wait", "exists k", "0"),
+    ("a set k 7; b set k 0 nx; b incr k", "get k", "8"),
+    ("a set k 1 ex 5 nx; b set k token nx", "exists k", "0"),
     ("a incrby k 9223372036854775807; b incr k", "get k", "9223372036854775808"),
     ("a sadd k x y; sync; a srem k x y; b sadd k x", "smembers k", "x"),
     ("a sadd k x y; b sadd k y z", "scard k", "3"),
@@ -186,6 +196,12 @@ const CONFLICTS: &[(&str, &str, &str)] = &[
     ("a rpush k x; b zadd k 1 m; sync; a zpopmin k", "exists k", "0"),
     ("a set k 1; sync; a incrbyfloat k 0.1; b incr k; b incrbyfloat k 0.2", "get k", "2.3"),
     ("a hincrbyfloat k f 1e15; sync; b hdel k f; a hincrbyfloat k f 0.5", "hget k f", "0.5"),
+    ("a sadd k x; sync; a rename k l; b sadd k y", "sunion k l", "x,y"),
+    ("a incrby k 5; sync; b rename k l; a incr k", "mget k l", "1,5"),
+    ("a sadd k x; a sadd l old; sync; a sunionstore l k; b sadd l y", "smembers l", "x,y"),
+    ("a sadd k x; sync; a copy k l; b srem k x", "exists k", "0"),
+    ("a sadd k x y; sync; a smove k l x; b srem k y", "sunion k l", "x"),
+    ("a hset k f v; a expire k 5; a rename k l; wait", "exists k l", "0"),
     ("a pfadd k x y; b pfadd k y z", "pfcount k", "3"),
     ("a pfadd k x; b set k text", "get k", "text"),
 ];
@@ -237,6 +253,7 @@ const WRITES: &[&str] = &[
     "set K 1",
     "set K text",
     "set K 2 ex 3",
+    "set K 0 ex 3 nx",
     "incr K",
     "decrby K 7",
     "del K",
@@ -264,6 +281,9 @@ const WRITES: &[&str] = &[
     "incrbyfloat K 0.25",
     "hincrbyfloat K a 1.5",
     "pfadd K a b",
+    "rename K k1",
+    "copy k0 K replace",
+    "smove K k2 a",
 ];
 
 fn assert_sizes(store: &Store) {

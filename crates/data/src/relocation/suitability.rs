@@ -13,10 +13,8 @@ use crate::store::contents::entry_bytes;
 use crate::store::slot::{Paged, Slot};
 use crate::types::Kind;
 
-/// The elements of a set or hash in a gossip keyspace.
-pub(crate) const MAX_ELEMENTS: usize = 250_000;
-/// Those of a list or sorted set.
-pub(crate) const MAX_RANKED_ELEMENTS: usize = 1_000_000;
+/// The elements of a collection in a gossip keyspace.
+pub(crate) const MAX_ELEMENTS: usize = 4_000_000;
 /// What one gossip delta has room for: a string, or a field with its value, and twice the key.
 const MAX_ELEMENT_BYTES: usize = (16 << 20) + (4 << 10) - 128;
 /// The elements of one command take about this much, unless there is only one.
@@ -36,11 +34,9 @@ fn fits(key: &[u8], element_bytes: usize) -> bool {
 #[inline]
 fn obstacle(slot: &Slot) -> Option<&'static str> {
     match (slot.kind(), slot.paged()) {
-        (Kind::List | Kind::SortedSet, Some(Paged::Collection(ranked))) => {
-            (ranked.len() > MAX_RANKED_ELEMENTS).then_some("has over 1,000,000 elements")
-        }
         (Kind::Stream, _) => Some("is a stream"),
-        (_, Some(Paged::Collection(map))) if map.len() > MAX_ELEMENTS => Some("has over 250,000 elements"),
+        (_, Some(Paged::Collection(any))) if any.len() > MAX_ELEMENTS => Some("has over 4,000,000 elements"),
+        (Kind::List | Kind::SortedSet, Some(Paged::Collection(_))) => None,
         (_, Some(Paged::Collection(map))) => (map.deadline_count() > 0).then_some("has fields that expire"),
         _ => (!fits(slot.key(), slot.text().len())).then_some(TOO_LARGE),
     }

@@ -52,19 +52,43 @@ pub(crate) fn merge(registers: &mut [u8; REGISTERS], value: &[u8]) -> Option<()>
         }
         return Some(());
     }
-    let (mut bytes, mut rest) = (value[HEADER_BYTES..].iter(), &mut registers[..]);
+    for_each_run(value, |run, other| {
+        if other > 0 {
+            registers[run].iter_mut().for_each(|register| *register = other.max(*register));
+        }
+    })
+}
+
+/// Keeps those of the sorted `observed` registers that are higher than in `value`; `None` if it is corrupt.
+pub(crate) fn retain_higher(observed: &mut Vec<(usize, u8)>, value: &[u8]) -> Option<()> {
+    if is_dense(value)? {
+        observed.retain(|register| raise_dense(value, *register).is_some());
+        return Some(());
+    }
+    let mut rest = observed.iter_mut().peekable();
+    for_each_run(value, |run, other| {
+        while let Some((_, least)) = rest.next_if(|(index, _)| *index < run.end) {
+            *least = if *least > other { *least } else { 0 };
+        }
+    })?;
+    observed.retain(|(_, least)| *least > 0);
+    Some(())
+}
+
+/// Visits the runs of equal registers in a sparse value; `None` if it is corrupt.
+fn for_each_run(value: &[u8], mut visit: impl FnMut(core::ops::Range<usize>, u8)) -> Option<()> {
+    let (mut bytes, mut start) = (value[HEADER_BYTES..].iter(), 0);
     while let Some(&code) = bytes.next() {
         let (other, last) = match code >> 6 {
             0 => (0, usize::from(code)),
             1 => (0, usize::from(code & 0x3f) << 8 | usize::from(*bytes.next()?)),
             _ => ((code >> 2 & 0x1f) + 1, usize::from(code & 3)),
         };
-        let run = rest.split_off_mut(..=last)?;
-        if other > 0 {
-            run.iter_mut().for_each(|register| *register = other.max(*register));
-        }
+        let end = Some(start + last + 1).filter(|end| *end <= REGISTERS)?;
+        visit(start..end, other);
+        start = end;
     }
-    rest.is_empty().then_some(())
+    (start == REGISTERS).then_some(())
 }
 
 /// Encodes sparsely unless that is too long or `dense` is set.

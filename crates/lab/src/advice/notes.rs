@@ -48,7 +48,7 @@ fn guarantees(candidate: &Candidate) -> Notes {
         ),
         (
             candidate.is_gossip(),
-            "Gossip refuses streams, scripts, WATCH, WAIT, ONCE, RENAME, APPEND and conditional writes \
+            "Gossip refuses streams, scripts, WATCH, WAIT, ONCE, SORT, APPEND and conditional writes \
              such as SET NX.",
         ),
         (

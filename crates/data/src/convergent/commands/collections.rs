@@ -11,18 +11,19 @@ use crate::commands::scan::{ScanOptions, cursor};
 use crate::commands::{NOT_A_FLOAT, SYNTAX, error, require};
 use crate::extended::Extended;
 use crate::integer::{integer, integer_or_error};
-use crate::relocation::suitability::{MAX_ELEMENTS, MAX_RANKED_ELEMENTS};
+use crate::relocation::suitability::MAX_ELEMENTS;
 use crate::types::Kind;
 
+/// Nodes of cluster version 2 merge and delete a value on their main thread.
+const VERSION_2_MAX_ELEMENTS: usize = 250_000;
+
 /// Deleting a collection is one delta, so its size is limited.
-pub(super) fn check_len(call: &Call<'_, '_>, section: Section, len: usize) -> Result<(), ErrorReply> {
-    let (types, limit) = match section {
-        Section::Hash | Section::Set => ("set or hash", MAX_ELEMENTS),
-        _ => ("list or sorted set", MAX_RANKED_ELEMENTS),
-    };
-    if len > limit && !call.edit.origin.settings.is_restoring {
+pub(super) fn check_len(call: &Call<'_, '_>, len: usize) -> Result<(), ErrorReply> {
+    let settings = call.edit.origin.settings;
+    let limit = if settings.is_version_2 { VERSION_2_MAX_ELEMENTS } else { MAX_ELEMENTS };
+    if len > limit && !settings.is_restoring {
         return Err(ErrorReply::err(format!(
-            "a {types} in a gossip keyspace holds at most {limit} elements"
+            "a collection in a gossip keyspace holds at most {limit} elements"
         )));
     }
     Ok(())
@@ -35,10 +36,10 @@ pub(super) fn check_growth<'a>(
 ) -> Result<(), ErrorReply> {
     let (items, key) = (call.edit.items(), call.argument(1));
     let len = items.section_len(key, section);
-    check_len(call, section, len + call.command.arguments().len()).or_else(|_| {
+    check_len(call, len + call.command.arguments().len()).or_else(|_| {
         match fields.filter(|field| !items.contains(Cell::new(key, section, field))).count() {
             0 => Ok(()),
-            new => check_len(call, section, len + new),
+            new => check_len(call, len + new),
         }
     })
 }
@@ -72,13 +73,35 @@ pub(super) fn sadd(call: &mut Call<'_, '_>) -> Reply {
 
 pub(super) fn remove(call: &mut Call<'_, '_>, section: Section) -> Reply {
     let (key, fields) = (call.typed_key(section)?, call.arguments(2));
-    call.edit.check_room(call.command.arguments().len() * ITEM_BYTES)?;
+    call.edit.check_removals(call.command.arguments().len())?;
     let (event, mut removed) = (call.name(), 0);
     call.edit.change(key, section, event, |edit| {
         removed = fields.filter(|field| edit.delete_cell(Cell::new(key, section, field))).count();
         removed > 0
     });
     count(removed)
+}
+
+pub(super) fn smove(call: &mut Call<'_, '_>) -> Reply {
+    let [from, target] = [1, 2].map(|at| Cell::new(call.argument(at), Section::Set, call.argument(3)));
+    if call.has(from.key, Section::Set)? {
+        call.has(target.key, Section::Set)?;
+    }
+    let is_found = call.edit.items().contains(from);
+    if is_found && from.key != target.key {
+        let is_new = !call.edit.items().contains(target);
+        if is_new {
+            check_len(call, call.edit.items().section_len(target.key, Section::Set) + 1)?;
+        }
+        call.edit.check_room(from.key.len() + 2 * target.key.len() + target.field.len() + ITEM_BYTES)?;
+        call.edit.change(from.key, Section::Set, "srem", |edit| edit.delete_cell(from));
+        call.edit.change(target.key, Section::Set, "sadd", |edit| {
+            edit.delete_cell(target);
+            edit.put(target, b"");
+            is_new
+        });
+    }
+    count(is_found.into())
 }
 
 fn cell<'a>(call: &Call<'a, '_>, section: Section) -> Result<Cell<'a>, ErrorReply> {
@@ -198,7 +221,7 @@ pub(super) fn spop(call: &mut Call<'_, '_>) -> Reply {
     let wanted = requested.map_or(Some(1), |text| usize::try_from(integer(text)?).ok());
     let wanted = wanted.ok_or(ErrorReply::fixed("ERR", "value is out of range, must be positive"))?;
     let key = call.typed_key(Section::Set)?;
-    call.edit.check_room(call.edit.removal_bytes(key).min(wanted.saturating_mul(ITEM_BYTES)))?;
+    call.edit.check_removals(wanted.min(call.edit.items().key_len(key, 1)))?;
     let mut popped = Vec::new();
     while popped.len() < wanted
         && let Some(item) = pick(call, key, Section::Set)

@@ -31,7 +31,7 @@ pub(super) fn delete(call: &mut Call<'_, '_>, key: &[u8]) -> bool {
 }
 
 pub(super) fn del(call: &mut Call<'_, '_>) -> Reply {
-    call.edit.check_room(call.arguments(1).map(|key| call.edit.removal_bytes(key)).sum())?;
+    call.edit.check_deletion(call.arguments(1))?;
     count(call.arguments(1).filter(|key| delete(call, key)).count())
 }
 
@@ -59,7 +59,7 @@ pub(super) fn expire_at(call: &mut Call<'_, '_>, at_ms: u64) -> Reply {
         return count(0);
     }
     if at_ms <= call.now_ms() {
-        call.edit.check_room(call.edit.removal_bytes(key))?;
+        call.edit.check_deletion([key])?;
         delete(call, key);
     } else {
         call.edit.check_room(key.len() + ITEM_BYTES)?;

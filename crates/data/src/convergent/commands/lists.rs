@@ -24,7 +24,7 @@ fn insert(
     event: &'static str,
 ) -> Reply {
     let len = call.edit.items().ranking(key, List).len() + elements.len();
-    collections::check_len(call, List, len)?;
+    collections::check_len(call, len)?;
     let each_bytes = call.edit.insertion_bytes(key, rank);
     call.edit
         .check_room(elements.iter().map(|element| each_bytes + element.len()).sum::<usize>() + key.len())?;

@@ -8,7 +8,7 @@ mod scratch;
 mod sketches;
 pub(super) mod sorted_sets;
 mod strings;
-mod table;
+pub(super) mod table;
 
 use std::borrow::Cow;
 
@@ -158,25 +158,24 @@ fn dispatch(call: &mut Call<'_, '_>) -> Reply {
         return handler(call);
     }
     if spec.is_write() {
-        expire_keys(call)?;
+        call.edit.check_deletion(call.command.keys().filter(|key| has_expired(key)))?;
+        expire_keys(call);
         return handler(call);
     }
     // Another replica may have extended the deadline, so a read hides expired values without deleting them.
     let mut copy = call.edit.store().clone();
     let mut edit = Edit::new(&mut copy, call.edit.origin);
     let mut call = Call { edit: &mut edit, command: call.command, read_bytes: call.read_bytes };
-    expire_keys(&mut call)?;
+    expire_keys(&mut call);
     handler(&mut call)
 }
 
-fn expire_keys(call: &mut Call<'_, '_>) -> Result<(), ErrorReply> {
+fn expire_keys(call: &mut Call<'_, '_>) {
     for key in call.command.keys() {
         if let Some(deadline) = call.edit.items().passed_deadline(key, call.now_ms()) {
-            call.edit.check_room(call.edit.removal_bytes(key))?;
             call.edit.expire(key, &deadline);
         }
     }
-    Ok(())
 }
 
 /// `EXEC`. All writes share one delta, so every replica sees all of them or none.

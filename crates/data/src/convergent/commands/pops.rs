@@ -2,7 +2,6 @@
 
 use keypact_resp::{ErrorReply, Value};
 
-use super::super::edit::REMOVAL_BYTES;
 use super::super::item::Section::{self, List, SortedSet};
 use super::super::items::Entry;
 use super::{Call, Reply, count, sorted_sets};
@@ -20,7 +19,7 @@ pub(super) fn event(section: Section, from_tail: bool) -> &'static str {
 /// Removes elements of one key, and returns their number.
 pub(super) fn remove(call: &mut Call<'_, '_>, elements: &[Entry], event: &'static str) -> Reply {
     if let Some(Entry { item, .. }) = elements.first() {
-        call.edit.check_room(elements.len() * REMOVAL_BYTES)?;
+        call.edit.check_removals(elements.len())?;
         call.edit.change(item.key(), item.section, event, |edit| edit.delete_elements(elements));
     }
     count(elements.len())

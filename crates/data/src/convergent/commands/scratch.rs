@@ -1,15 +1,26 @@
-//! Reads that compute over whole values. They run on a temporary [`Partition`], so each has one implementation.
+//! Commands that compute over whole values. They run on a temporary [`Partition`], so each has one implementation.
 
 use std::collections::BTreeSet;
 
-use keypact_resp::Value;
+use keypact_resp::{ErrorReply, Value};
 
-use super::super::item::Section;
-use super::{Call, Reply};
+use super::super::edit::{Edit, ITEM_BYTES};
+use super::super::item::{Cell, Section};
+use super::{Call, Reply, unsupported};
+use crate::key_log::Extent;
+use crate::store::slot::Slot;
+use crate::types::Kind;
 use crate::{Command, Partition};
 
-/// Takes time proportional to the size of the command's keys.
-pub(super) fn read(call: &mut Call<'_, '_>) -> Reply {
+fn apply(scratch: &mut Partition, now_ms: u64, seed: u64, command: &Command) -> Reply {
+    match scratch.apply(scratch.applied_index() + 1, now_ms, seed, command) {
+        Value::Error(error) => Err(error),
+        reply => Ok(reply),
+    }
+}
+
+/// Copies the values of the command's keys, in time proportional to their size.
+fn load(call: &mut Call<'_, '_>) -> Result<Partition, ErrorReply> {
     let seed = call.random_below(usize::MAX) as u64;
     let (items, now_ms) = (call.edit.items(), call.now_ms());
     let mut scratch = Partition::new(u128::from(seed).to_le_bytes());
@@ -25,10 +36,75 @@ pub(super) fn read(call: &mut Call<'_, '_>) -> Reply {
                 Section::List => Command::from_parts(&[b"rpush", key, &value]),
                 _ => Command::from_parts(&[b"set", key, &value]),
             };
-            if let Value::Error(error) = scratch.apply(scratch.applied_index() + 1, now_ms, seed, &write?) {
-                return Err(error);
+            apply(&mut scratch, now_ms, seed, &write?)?;
+        }
+        // Here a key still exists at its deadline, and in a partition it does not.
+        if let Some(at_ms) = items.expires_at(key).map(|at_ms| at_ms.max(now_ms + 1).to_string()) {
+            apply(&mut scratch, now_ms, seed, &Command::from_parts(&[b"pexpireat", key, at_ms.as_bytes()])?)?;
+        }
+    }
+    Ok(scratch)
+}
+
+pub(super) fn read(call: &mut Call<'_, '_>) -> Reply {
+    Ok(load(call)?.read(call.now_ms(), call.command))
+}
+
+/// Replaces each key that the command changes by its whole new value, as `DEL` and a new write would.
+pub(super) fn write(call: &mut Call<'_, '_>) -> Reply {
+    let mut scratch = load(call)?;
+    scratch.set_notifications(call.edit.origin.settings.classes);
+    scratch.changed_keys().set_enabled(true);
+    let reply = apply(&mut scratch, call.now_ms(), 0, call.command)?;
+    let log = scratch.changed_keys().take();
+    let is_changed = |key: &&[u8]| log.extent != Extent::Listed || log.keys.iter().any(|(_, it)| it == key);
+    let changed: BTreeSet<&[u8]> = call.command.keys().filter(is_changed).collect();
+    let view = scratch.view(call.now_ms());
+    let values: Vec<&Slot> = changed.iter().filter_map(|key| view.peek(key)).collect();
+    call.edit.check_room(values.iter().map(|slot| written_bytes(call, slot)).sum::<Result<_, _>>()?)?;
+    call.edit.check_deletion(changed.iter().copied())?;
+    changed.iter().for_each(|key| _ = call.edit.delete_key(key));
+    values.into_iter().for_each(|slot| put(call.edit, slot));
+    call.edit.publish(scratch.take_events());
+    Ok(reply)
+}
+
+/// The budgeted size of a value; an error if a gossip keyspace cannot hold it.
+fn written_bytes(call: &Call<'_, '_>, slot: &Slot) -> Result<usize, ErrorReply> {
+    let key = slot.key();
+    if slot.kind() == Kind::Stream || slot.expiring_hash().is_some() {
+        return Err(unsupported(call.name(), "The value is a stream, or has fields that expire."));
+    }
+    let count = if slot.kind() == Kind::String { 1 } else { slot.collection().len() };
+    let each_bytes = match slot.kind() {
+        Kind::List => call.edit.insertion_bytes(key, 0),
+        _ => key.len() + ITEM_BYTES,
+    };
+    let value_bytes = match slot.kind() {
+        Kind::String => slot.text().len(),
+        _ => slot.collection().bytes_in(0..count),
+    };
+    Ok(count * each_bytes + value_bytes + slot.deadline().map_or(0, |_| key.len()))
+}
+
+fn put(edit: &mut Edit<'_>, slot: &Slot) {
+    let key = slot.key();
+    if slot.kind() == Kind::String {
+        edit.put(Cell::string(key), &slot.text().whole());
+    } else {
+        let value = slot.collection();
+        match slot.kind() {
+            Kind::List => edit.insert_elements(key, 0, &value.iter().map(|item| item.0).collect::<Vec<_>>()),
+            Kind::SortedSet => value.scored(0..value.len(), false).for_each(|(member, score)| {
+                edit.assign_score(Cell::new(key, Section::SortedSet, member), score)
+            }),
+            kind => {
+                let section = if kind == Kind::Hash { Section::Hash } else { Section::Set };
+                value.fields().for_each(|(field, text)| edit.put(Cell::new(key, section, field), text));
             }
         }
     }
-    Ok(scratch.read(now_ms, call.command))
+    if let Some(at_ms) = slot.deadline() {
+        edit.set_deadline(key, at_ms);
+    }
 }

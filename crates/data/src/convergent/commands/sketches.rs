@@ -5,11 +5,22 @@ use keypact_resp::{ErrorReply, Value};
 use super::super::edit::ITEM_BYTES;
 use super::super::item::{Cell, Section};
 use super::super::items::ITEM_OVERHEAD;
+use super::super::value::Parts;
 use super::{Call, Reply, count};
 use crate::commands::hyperloglog::{CORRUPT, NOT_A_SKETCH};
 use crate::types::hyperloglog::{self, REGISTERS};
 
 type Registers = Box<[u8; REGISTERS]>;
+
+/// The items of a key that is a HyperLogLog or missing.
+fn parts<'a>(call: &'a Call<'_, '_>, key: &[u8]) -> Result<Parts<'a>, ErrorReply> {
+    let (exists, parts) = (call.has(key, Section::String)?, call.edit.items().parts(Cell::string(key)));
+    let is_counter = exists && parts.sketches.is_empty();
+    if parts.register.map_or(is_counter, |text| hyperloglog::is_dense(text).is_none()) {
+        return Err(NOT_A_SKETCH);
+    }
+    Ok(parts)
+}
 
 /// The union of some keys, and whether one is dense.
 fn union<'k>(
@@ -18,12 +29,7 @@ fn union<'k>(
 ) -> Result<(Registers, bool), ErrorReply> {
     let (mut union, mut has_dense) = (None::<Registers>, false);
     for key in keys {
-        let (exists, parts) = (call.has(key, Section::String)?, call.edit.items().parts(Cell::string(key)));
-        let is_counter = exists && parts.sketches.is_empty();
-        if parts.register.map_or(is_counter, |text| hyperloglog::is_dense(text).is_none()) {
-            return Err(NOT_A_SKETCH);
-        }
-        let (mut registers, is_dense) = parts.union().ok_or(CORRUPT)?;
+        let (mut registers, is_dense) = parts(call, key)?.union().ok_or(CORRUPT)?;
         if let Some(earlier) = union {
             registers
                 .iter_mut()
@@ -35,46 +41,39 @@ fn union<'k>(
     Ok((union.expect("the arity was checked"), has_dense))
 }
 
-/// Adds a sketch of the `raised` registers, which keeps the delta small. Once such sketches take more memory than the whole
-/// value, that replaces them.
-fn save(
-    call: &mut Call<'_, '_>,
-    (whole, is_dense): (Registers, bool),
-    raised: Option<&[u8; REGISTERS]>,
-) -> Result<(), ErrorReply> {
+fn save(call: &mut Call<'_, '_>, value: &[u8], is_whole: bool) -> Result<(), ErrorReply> {
     let key = call.argument(1);
-    let mut replaced: Vec<_> =
-        call.edit.items().parts(Cell::string(key)).sketches.into_iter().cloned().collect();
-    let sizes = || replaced.iter().map(|item| ITEM_OVERHEAD + item.bytes.len());
-    let has_room = sizes().sum::<usize>() < 2 * sizes().max().unwrap_or(0);
-    let value = match raised.filter(|_| has_room) {
-        Some(raised) => {
-            replaced.clear();
-            hyperloglog::encode(raised, false)
-        }
-        None => hyperloglog::encode(&whole, is_dense),
-    };
+    let sketches = || call.edit.items().parts(Cell::string(key)).sketches.into_iter().cloned().collect();
+    let replaced: Vec<_> = if is_whole { sketches() } else { Vec::new() };
     call.edit.check_room(2 * key.len() + value.len() + ITEM_BYTES)?;
     call.edit.change(key, Section::String, "pfadd", |edit| {
-        edit.replace_sketches(key, &replaced, &value);
+        edit.replace_sketches(key, &replaced, value);
         true
     });
     Ok(())
 }
 
+/// Adds a sketch of the raised registers, which keeps the delta small. Once such sketches take more memory than the whole
+/// value, that replaces them. Only then is the whole value decoded.
 pub(super) fn pfadd(call: &mut Call<'_, '_>) -> Reply {
     let key = call.argument(1);
-    let (mut changed, mut raised) = (!call.has(key, Section::String)?, [0; REGISTERS]);
-    let (mut whole, is_dense) = union(call, [key])?;
-    for (index, least) in call.arguments(2).map(hyperloglog::observe) {
-        if whole[index] < least {
-            (whole[index], raised[index], changed) = (least, least, true);
+    let (parts, mut raised) =
+        (parts(call, key)?, call.arguments(2).map(hyperloglog::observe).collect::<Vec<_>>());
+    raised.sort_unstable();
+    for value in parts.register.into_iter().chain(parts.sketches.iter().map(|item| item.value())) {
+        hyperloglog::retain_higher(&mut raised, value).ok_or(CORRUPT)?;
+        if raised.is_empty() {
+            return count(0);
         }
     }
-    if changed {
-        save(call, (whole, is_dense), Some(&raised))?;
-    }
-    count(changed.into())
+    let sizes = || parts.sketches.iter().map(|item| ITEM_OVERHEAD + item.bytes.len());
+    let is_whole = sizes().sum::<usize>() >= 2 * sizes().max().unwrap_or(0);
+    let (mut registers, is_dense) =
+        if is_whole { parts.union().ok_or(CORRUPT)? } else { (Box::new([0; REGISTERS]), false) };
+    // The highest value of a register comes last.
+    raised.into_iter().for_each(|(index, least)| registers[index] = least);
+    save(call, &hyperloglog::encode(&registers, is_dense), is_whole)?;
+    count(1)
 }
 
 pub(super) fn pfcount(call: &mut Call<'_, '_>) -> Reply {
@@ -82,5 +81,6 @@ pub(super) fn pfcount(call: &mut Call<'_, '_>) -> Reply {
 }
 
 pub(super) fn pfmerge(call: &mut Call<'_, '_>) -> Reply {
-    save(call, union(call, call.arguments(1))?, None).map(|()| Value::ok())
+    let (registers, is_dense) = union(call, call.arguments(1))?;
+    save(call, &hyperloglog::encode(&registers, is_dense), true).map(|()| Value::ok())
 }

@@ -34,14 +34,15 @@ pub(super) fn strlen(call: &mut Call<'_, '_>) -> Reply {
     )
 }
 
-fn replacement_bytes(call: &Call<'_, '_>, key: &[u8], value: &[u8]) -> usize {
-    call.edit.removal_bytes(key) + key.len() + value.len() + ITEM_BYTES
+fn string_bytes(key: &[u8], value: &[u8]) -> usize {
+    key.len() + value.len() + ITEM_BYTES
 }
 
 fn replace(call: &mut Call<'_, '_>, value: &[u8], deadline: Option<u64>, keep_ttl: bool) -> Reply {
     let key = call.argument(1);
     let deadline_bytes = if deadline.is_some() || keep_ttl { key.len() } else { 0 };
-    call.edit.check_room(replacement_bytes(call, key, value) + deadline_bytes)?;
+    call.edit.check_room(string_bytes(key, value) + deadline_bytes)?;
+    call.edit.check_deletion([key])?;
     put(call, key, value, deadline, keep_ttl);
     Ok(Value::ok())
 }
@@ -76,10 +77,33 @@ pub(super) fn set(call: &mut Call<'_, '_>) -> Reply {
     match options.condition {
         Condition::Always => {}
         Condition::Compare(..) => return Err(unsupported("set ifeq|ifne|ifdeq|ifdne", table::CONDITIONAL)),
+        Condition::Missing if call.argument(2) == b"0" && !call.edit.origin.settings.is_version_2 => {
+            return start_counter(call, deadline, options.get);
+        }
         Condition::Missing | Condition::Present => return Err(unsupported("set nx|xx", table::CONDITIONAL)),
     }
     let reply = if options.get { get(call)? } else { Value::ok() };
     replace(call, call.argument(2), deadline, options.keep_ttl).map(|_| reply)
+}
+
+/// `SET key 0 NX`. It writes an increment of zero, so it overwrites nothing, however many replicas find the key missing.
+fn start_counter(call: &mut Call<'_, '_>, deadline: Option<u64>, returns_old: bool) -> Reply {
+    let key = call.argument(1);
+    if call.edit.items().kind(key).is_some() {
+        return if returns_old { get(call) } else { Ok(Value::Null) };
+    }
+    call.edit.check_room(2 * (key.len() + ITEM_BYTES))?;
+    if deadline.is_none_or(|at_ms| at_ms >= call.now_ms()) {
+        call.edit.change(key, Section::String, "set", |edit| {
+            edit.increment(Cell::string(key), 0, None);
+            true
+        });
+        if let Some(at_ms) = deadline {
+            call.edit.set_deadline(key, at_ms);
+            call.edit.notify(Class::Generic, "expire", key);
+        }
+    }
+    Ok(if returns_old { Value::Null } else { Value::ok() })
 }
 
 pub(super) fn setex(call: &mut Call<'_, '_>, clock: Clock) -> Reply {
@@ -87,7 +111,8 @@ pub(super) fn setex(call: &mut Call<'_, '_>, clock: Clock) -> Reply {
 }
 
 pub(super) fn mset(call: &mut Call<'_, '_>) -> Reply {
-    call.edit.check_room(call.pairs(1)?.map(|(key, value)| replacement_bytes(call, key, value)).sum())?;
+    call.edit.check_room(call.pairs(1)?.map(|(key, value)| string_bytes(key, value)).sum())?;
+    call.edit.check_deletion(call.command.keys())?;
     for (key, value) in call.pairs(1)? {
         put(call, key, value, None, false);
     }
@@ -101,8 +126,9 @@ pub(super) fn msetex(call: &mut Call<'_, '_>) -> Reply {
     }
     let deadline = requested_deadline(call, parsed.options.expiry)?;
     let pairs: Vec<_> = parsed.keys().map(|at| (call.argument(at), call.argument(at + 1))).collect();
-    let bytes = pairs.iter().map(|(key, value)| replacement_bytes(call, key, value) + key.len() + ITEM_BYTES);
+    let bytes = pairs.iter().map(|(key, value)| string_bytes(key, value) + key.len() + ITEM_BYTES);
     call.edit.check_room(bytes.sum())?;
+    call.edit.check_deletion(call.command.keys())?;
     for (key, value) in pairs {
         put(call, key, value, deadline, parsed.options.keep_ttl);
     }
@@ -135,7 +161,8 @@ pub(super) fn increx(call: &mut Call<'_, '_>) -> Reply {
     let reply = |value, added| Ok(Value::Array(vec![Value::Integer(value), Value::Integer(added)]));
     let Some(after) = before.checked_add(by) else { return reply(before, 0) };
     // Nothing may fail after the increment.
-    call.edit.check_room(call.edit.removal_bytes(key) + 4 * (key.len() + ITEM_BYTES))?;
+    call.edit.check_room(4 * (key.len() + ITEM_BYTES))?;
+    call.edit.check_deletion([key])?;
     add(call, by)?;
     if let Some(at_ms) = deadline {
         keys::expire_at(call, at_ms)?;

@@ -163,14 +163,25 @@ fn version_3_handler(name: &str) -> Option<Handler> {
         "bzpopmax" => |call| pops::blocking_pop(call, SortedSet, true),
         "zmpop" | "bzmpop" => |call| pops::multi_pop(call, SortedSet),
         "zrandmember" => sorted_sets::random,
-        "zunion" | "zinter" | "zdiff" | "zintercard" => scratch::read,
+        "zunion" | "zinter" | "zdiff" | "zintercard" | "dump" => scratch::read,
+        "smove" => collections::smove,
+        name if replaces_values(name) => scratch::write,
         _ => return None,
     })
 }
 
+/// Whether the command derives its keys' new values from other keys or from a payload, and not from their old values.
+pub(in super::super) fn replaces_values(name: &str) -> bool {
+    matches!(name, "rename" | "copy" | "restore" | "bitop" | "sinterstore" | "sunionstore" | "sdiffstore")
+        || matches!(name, "zinterstore" | "zunionstore" | "zdiffstore" | "zrangestore")
+}
+
 fn difference(name: &str) -> Option<&'static str> {
     Some(match name {
-        "set" | "msetex" => "The last of concurrent writes wins. NX, XX and other conditions are refused.",
+        "set" => {
+            "The last of concurrent writes wins. Conditions are refused, except NX with the value 0, which starts a counter and may succeed at several replicas."
+        }
+        "msetex" => "The last of concurrent writes wins. NX, XX and other conditions are refused.",
         "delex" => "Concurrent writes survive. Conditions are refused.",
         "increx" => "Concurrent increments add up. BYFLOAT, bounds, SATURATE and ENX are refused.",
         "mset" | "setex" | "psetex" | "hset" | "hmset" | "lset" => "The last of concurrent writes wins.",
@@ -186,6 +197,10 @@ fn difference(name: &str) -> Option<&'static str> {
         "zadd" => "The last of concurrent writes wins. NX, XX, GT and LT compare with one replica's copy.",
         "pfadd" | "pfmerge" => "Concurrent additions all count, and may undo a concurrent deletion.",
         "sadd" => "Wins against a concurrent removal.",
+        "smove" => "Concurrent moves may put the member into several sets.",
+        name if replaces_values(name) => {
+            "Reads one replica's copy, and writes a result of at most 16 MiB. Concurrent writes survive under the key that they named."
+        }
         "del" | "unlink" | "hdel" | "srem" | "flushdb" | "flushall" | "ltrim" | "lrem" | "zrem"
         | "zremrangebyrank" | "zremrangebyscore" | "zremrangebylex" => "Concurrent writes survive.",
         "expire" | "pexpire" | "expireat" | "pexpireat" => {

@@ -8,7 +8,7 @@ use crate::convergent::delta::header;
 use crate::{EventClasses, EvictionPolicy, Partition};
 
 /// `K` is a key, `E` an element, `N` an integer and `F` a float.
-const FAMILIES: [&str; 3] = [
+const FAMILIES: [&str; 4] = [
     "rpush K E E E; lpush K E E; rpushx K E; lpushx K E; lpop K; rpop K N; llen K; lindex K N; lset K N E; lrange K N N; \
      lrange K 0 -1; ltrim K N N; linsert K before E E; linsert K after E E; lrem K N E; lpos K E; \
      lpos K E rank N count N maxlen N; lmove K K left right; rpoplpush K K; lmpop 2 K K right count N; blpop K K F; \
@@ -21,7 +21,11 @@ const FAMILIES: [&str; 3] = [
      zremrangebylex lex (E [E",
     "incrbyfloat K F; incrbyfloat K F; incrby K N; set K F; set K N ex 9; set K N keepttl; get K; del K; persist K; getdel K; \
      hincrbyfloat h E F; hincrby h E N; hset h E F; hget h E; hdel h E; pfadd pK EN FE; pfadd K; pfcount pK K; pfmerge pK pK; \
-     get pK; type pK; sadd s x; spop s; srem s x; mset K N K N; expire K N",
+     get pK; type pK; sadd s x; spop s; srem s x; mset K N K N; expire K N; set K 0 nx; set K 0 ex 9 nx get; ttl K",
+    "sadd K E E; zadd K F E F E; rpush K E E; hset K E N; set K N; del K; del K; expire K 9; ttl K; type K; rename K K; copy K K; \
+     copy K K replace; smove K K E; sunionstore K K K; sinterstore K K K; sdiffstore K K K; zunionstore K 2 K K; zdiffstore K 2 K K; \
+     zinterstore K 2 K K aggregate max; zrangestore K K N N; bitop xor K K K; get K; lrange K 0 -1; zrange K 0 -1 withscores; \
+     smismember K a b c d e; hmget K a b c d e",
 ];
 
 fn instantiate(template: &str, random: &mut u64) -> String {
@@ -101,5 +105,16 @@ fn eviction_follows_the_policy_and_reaches_all_replicas() {
         replicas.sync();
         assert!(replicas.stores[2] == replicas.stores[0]);
         assert_eq!(replicas.run(2, "keys hot*").split(',').count(), 20, "{policy:?}");
+    }
+}
+
+#[test]
+fn a_growing_hyperloglog_equals_that_of_a_logged_partition() {
+    let (mut replicas, mut partition) = (Replicas::new(), Partition::new([1; 16]));
+    for index in 1..600 {
+        let add = (0..index % 20).fold("pfadd k".to_owned(), |line, at| format!("{line} {}", index * 7 + at));
+        let line = if index % 50 == 0 { "pfcount k" } else { &add };
+        let expected = partition.apply(index, replicas.now_ms, 0, &parse(line));
+        assert_eq!(replicas.run(0, line), super::show(&expected), "{index}");
     }
 }

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::EvictionPolicy;
-use crate::relocation::suitability::MAX_ELEMENTS;
 
 fn evict(replicas: &mut Replicas, bytes: u64) {
     let origin = replicas.origin(0);
@@ -78,13 +77,53 @@ fn listing_keys_is_charged_for_expired_collections() {
 }
 
 #[test]
-fn only_a_restore_may_exceed_the_limit_on_elements() {
+fn only_a_restore_or_an_upgrade_lifts_the_limit_on_elements() {
     let mut replicas = Replicas::new();
-    for members in [0..MAX_ELEMENTS / 2, MAX_ELEMENTS / 2..MAX_ELEMENTS] {
+    replicas.settings.is_version_2 = true;
+    for members in [0..125_000, 125_000..250_000] {
         let origin = replicas.origin(0);
         replicas.stores[0].execute(&parse(&sadd(members)), origin);
     }
     assert!(replicas.run(0, "sadd k more").contains("holds at most"));
     replicas.settings.is_restoring = true;
     assert_eq!(replicas.run(0, "sadd k more"), "1");
+    replicas.settings = Settings::default();
+    assert_eq!(replicas.run(0, "sadd k upgraded"), "1");
+}
+
+#[test]
+fn clearing_many_counters_leaves_room_for_the_write_that_follows() {
+    // Each reset repeats the key, so 300 of them exceed 16 MiB.
+    let key = "k".repeat(64 << 10);
+    for clear in ["expire K 1", "del K"] {
+        let mut replicas = Replicas::new();
+        (0..300).for_each(|field| drop(replicas.run(1, &format!("hincrby {key} {field} 1"))));
+        replicas.deltas.iter().for_each(|delta| replicas.stores[0].apply(delta));
+        let mut lines = vec![clear.replace('K', &key), format!("hincrby {key} 7 1")];
+        if clear.starts_with("expire") {
+            replicas.run(0, &lines.remove(0));
+            replicas.now_ms += 10_000;
+        }
+        let commands: Vec<Command> = lines.iter().map(|line| parse(line)).collect();
+        let (batch, origin) = (crate::entry::batch(None, &commands), replicas.origin(0));
+        let (Value::Array(replies), delta) = replicas.stores[0].execute(&batch, origin) else { panic!() };
+        assert_eq!(replies.last(), Some(&Value::Integer(1)), "{clear}");
+        assert!(delta.encoded_len() < 17 << 20);
+        assert_eq!(replicas.run(0, &format!("hgetall {key}")), "7=1");
+    }
+}
+
+#[test]
+fn a_value_that_expires_in_parts_stays_hidden_until_it_is_gone() {
+    let mut replicas = Replicas::new();
+    replicas.run(0, &sadd(0..10));
+    replicas.run(0, "expire k 1");
+    replicas.now_ms += 10_000;
+    for left in [7, 3, 0] {
+        let deadline = replicas.stores[0].items.passed_deadline(b"k", replicas.now_ms).unwrap();
+        let origin = replicas.origin(0);
+        crate::convergent::edit::Edit::new(&mut replicas.stores[0], origin).expire_up_to(b"k", &deadline, 4);
+        assert_eq!(replicas.stores[0].items.by_dot().len(), left);
+        assert_eq!(replicas.run(0, "exists k"), "0");
+    }
 }
