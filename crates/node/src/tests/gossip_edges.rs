@@ -223,6 +223,47 @@ fn an_offline_edge_frees_its_expired_keys_but_none_that_others_may_extend() {
     assert_everywhere(&mut cluster, &[("GET g:session", "v")]);
 }
 
+/// A cluster whose offline edge has extended a session, and whose other nodes have passed the deadline that they know by an hour.
+fn extend_offline(change: Option<&str>) -> Cluster {
+    let mut cluster = cluster();
+    run(&mut cluster, 1, &["SET g:session v EX 60", &format!("SET g:old {} EX 60", "v".repeat(100_000))]);
+    cut_off(&mut cluster);
+    run(&mut cluster, EDGE, &["EXPIRE g:session 86400"]);
+    if let Some(change) = change {
+        run(&mut cluster, 1, &[change]);
+        cluster.until(|cluster| catalog(cluster).topology().relocations().is_empty());
+    }
+    cluster.now_ns += 3_600_000_000_000;
+    cluster.wall_ms += 3_600_000;
+    cluster.advance(12_000);
+    assert_eq!(cluster.call(1, 1, "GET g:session"), Value::Null);
+    cluster
+}
+
+#[test]
+fn a_deadline_that_an_offline_edge_extends_outlasts_its_absence() {
+    for change in [None, Some("KEYSPACE ALTER g PARTITIONS 3")] {
+        let mut cluster = extend_offline(change);
+        merge(&mut cluster, "g");
+        assert_everywhere(&mut cluster, &[("GET g:session", "v")]);
+        cluster.until(|cluster| cluster.nodes.values().all(|node| node.used_memory() < 100_000));
+    }
+}
+
+#[test]
+fn keys_that_are_kept_for_an_edge_give_way_to_a_memory_limit() {
+    let limits: [fn(&mut Cluster); 2] = [
+        |cluster| cluster.nodes.values_mut().for_each(|node| node.set_maxmemory(120_000)),
+        |cluster| run(cluster, 1, &["KEYSPACE ALTER g MAXMEMORY 240k"]),
+    ];
+    for limit in limits {
+        let mut cluster = extend_offline(None);
+        assert!(cluster.nodes[&1].used_memory() > 100_000);
+        limit(&mut cluster);
+        cluster.until(|cluster| cluster.nodes[&1].used_memory() < 100_000);
+    }
+}
+
 #[test]
 fn replicas_move_while_an_edge_is_absent_as_a_member_or_as_a_joiner() {
     let mut cluster = cluster();

@@ -9,6 +9,8 @@
 //!
 //! An offline edge and the replicas that miss it always delete the first kind. At three quarters the edge deletes
 //! all expired keys that only its own site wrote.
+//!
+//! A core replica is awaited for ten minutes. An edge may be offline for weeks, so only a lack of memory ends the wait for it.
 
 use keypact_crdt::clock::{Dot, DotContext, ReplicaId};
 use keypact_protocol::NodeId;
@@ -27,30 +29,47 @@ const STARTUP_NS: u64 = 5_000 * MS;
 #[derive(Debug, Default)]
 pub(super) struct Silence {
     peers: Vec<NodeId>,
-    /// This replica's version when the last of them fell silent.
-    seen: DotContext,
+    /// When that list last changed.
+    changed_ms: u64,
+    /// This replica's version once it had all that the connected peers had then. Until then it may lack what the silent ones saw.
+    seen: Option<DotContext>,
     /// The last deadline that was examined for keys that they have not seen.
     cursor: Option<(u64, Dot)>,
 }
 
 impl Silence {
+    pub(super) fn peers(&self) -> &[NodeId] {
+        &self.peers
+    }
+
     /// Treats all events of these writers as unseen. After each restart, everything counts as seen again.
     fn disregard(&mut self, is_local: impl Fn(ReplicaId) -> bool) {
-        if self.seen.spans().any(|span| is_local(span.replica)) {
-            (self.seen, self.cursor) =
-                (self.seen.spans().filter(|span| !is_local(span.replica)).collect(), None);
+        if let Some(seen) = self.seen.as_mut().filter(|seen| seen.spans().any(|span| is_local(span.replica)))
+        {
+            (*seen, self.cursor) = (seen.spans().filter(|span| !is_local(span.replica)).collect(), None);
         }
     }
 
-    fn update(&mut self, silent: &[NodeId], version: &DotContext) {
-        if silent.iter().any(|node| !self.peers.contains(node)) {
-            (self.seen, self.cursor) = (version.clone(), None);
+    /// `version` has the connected peers' writes up to `connected_ms`.
+    fn update(&mut self, silent: &[NodeId], version: &DotContext, connected_ms: u64, now_ms: u64) {
+        if silent != self.peers {
+            *self = Silence { peers: silent.to_vec(), changed_ms: now_ms, seen: None, cursor: None };
         }
-        silent.clone_into(&mut self.peers);
+        if self.seen.is_none() && connected_ms >= self.changed_ms {
+            self.seen = Some(version.clone());
+        }
     }
 }
 
 impl GossipAdapter {
+    /// Whether this partition has three quarters of its share of the keyspace's `MAXMEMORY`.
+    fn fills_keyspace(&self, fx: &Effects<'_>) -> bool {
+        fx.shared.keyspace_of_group(fx.group).is_some_and(|keyspace| {
+            let (limit, partitions) = (keyspace.policy.max_memory, keyspace.groups.len() as u64);
+            limit > 0 && self.store().memory_bytes() as u64 * partitions >= limit / 4 * 3
+        })
+    }
+
     /// Has the next step follow at once if more may be left.
     fn continue_sweep(&mut self, has_more: bool, fx: &mut Effects<'_>) {
         if has_more {
@@ -67,22 +86,23 @@ impl GossipAdapter {
         let others = self.peers.others(&view).map(|row| row.node);
         let silent: Vec<NodeId> =
             others.filter(|node| has_started && !fx.shared.peers.is_alive(*node)).collect();
-        self.silence.update(&silent, self.host.protocol().version());
+        let connected_ms = self.peers.all_synced_ms(&view, &silent, now);
+        self.silence.update(&silent, self.host.protocol().version(), connected_ms, now.wall_ms);
         let is_short = used >= capacity / 4 * 3;
         let is_cut_off = self.peers.is_cut_off(&view, &silent);
         let (ignores_silent, is_offline_edge) = (is_short && !is_cut_off, is_cut_off && self.peers.is_edge());
         if is_offline_edge && is_short {
             self.silence.disregard(|writer| view.has_replica(writer) && !silent.contains(&writer.life().0));
         }
-        // An edge may still be counting under its identity in the previous partitions.
+        // An edge may still be counting, or extending deadlines, under its identity in the previous partitions.
         let is_owed = !fx.shared.catalog.topology().relocations().edges_owing_to(fx.group).is_empty();
-        let connected_ms = self.peers.all_synced_ms(&view, &silent, now);
-        let grace_ms = if is_short { SHORT_GRACE_MS } else { EXPIRY_GRACE_MS };
-        let before_ms = self.peers.expiry_horizon_ms(&view, grace_ms, now).max(if ignores_silent {
-            connected_ms
-        } else {
-            0
-        });
+        let horizon_ms = |grace_ms| self.peers.expiry_horizon_ms(&view, grace_ms, now);
+        let before_ms = match is_short {
+            true => horizon_ms(SHORT_GRACE_MS).max(if ignores_silent { connected_ms } else { 0 }),
+            false if self.fills_keyspace(fx) => horizon_ms(EXPIRY_GRACE_MS),
+            false if is_owed => 0,
+            false => horizon_ms(EXPIRY_GRACE_MS).min(self.peers.edges_synced_ms()),
+        };
         let has_silent = !silent.is_empty();
         let lacks_only_edges = silent.iter().all(|node| fx.shared.catalog.is_edge(*node));
         let is_settled = move |replica: ReplicaId| {
@@ -105,7 +125,7 @@ impl GossipAdapter {
         {
             return;
         }
-        let (seen, mut cursor) = (self.silence.seen.clone(), self.silence.cursor);
+        let (Some(seen), mut cursor) = (self.silence.seen.clone(), self.silence.cursor) else { return };
         self.maintain_store(
             self.store().sweep_cost_ns(cursor, connected_ms, budget_ns),
             fx,
@@ -118,5 +138,28 @@ impl GossipAdapter {
                 adapter.continue_sweep(has_more, fx);
             },
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_that_is_behind_does_not_know_what_a_silent_peer_has_seen() {
+        let version =
+            |last| (1..=last).map(|counter| Dot::new(ReplicaId(1), counter)).collect::<DotContext>();
+        let (mut silence, core, edge) = (Silence::default(), NodeId(2), NodeId(9));
+        // The silent peers, this replica's version, up to when it has the others' writes, the time, and what counts as seen.
+        let steps: [(&[NodeId], u64, u64, u64, Option<u64>); 4] = [
+            (&[core, edge], 1, 10, 10, Some(1)),
+            (&[edge], 2, 5, 20, None),
+            (&[edge], 7, 25, 30, Some(7)),
+            (&[edge], 9, 35, 40, Some(7)),
+        ];
+        for (silent, last, connected_ms, now_ms, seen) in steps {
+            silence.update(silent, &version(last), connected_ms, now_ms);
+            assert_eq!(silence.seen, seen.map(version), "at {now_ms}");
+        }
     }
 }

@@ -6,7 +6,7 @@ use keypact_crdt::clock::DotContext;
 use keypact_protocol::{Context, NodeId};
 use keypact_replication::gossip::{Link, Member, View};
 
-/// Expired keys are deleted this long after their deadline even if a peer that might have extended it stays silent.
+/// Expired keys are deleted this long after their deadline even if a core replica that might have extended it stays silent.
 pub(super) const EXPIRY_GRACE_MS: u64 = 10 * 60 * 1_000;
 /// Commands are not redirected to a peer that has been silent for this long.
 const SILENCE_NS: u64 = 3_000_000_000;
@@ -113,6 +113,12 @@ impl Peers {
         awaited
             .map(|row| self.known.get(&row.node).map_or(0, |peer| peer.synced_ms))
             .fold(now.wall_ms, u64::min)
+    }
+
+    /// The time up to which this replica has the writes of all other edges.
+    pub(super) fn edges_synced_ms(&self) -> u64 {
+        let others = self.edges.keys().filter(|node| **node != self.me);
+        others.map(|node| self.synced_ms(*node)).min().unwrap_or(u64::MAX)
     }
 
     /// Deadlines before this time may be enforced: any extension made before it has arrived, or the grace period is over.
