@@ -217,3 +217,20 @@ fn a_cluster_at_version_2_keeps_its_limits_without_reports() {
     cluster.advance(500);
     assert!(cluster.nodes.values().all(|node| (700 * KB..=950 * KB).contains(&node.used_memory())));
 }
+
+#[test]
+fn a_gossip_replica_that_is_behind_and_has_no_clients_evicts_nothing() {
+    let mut cluster = Cluster::current(3, |_| ());
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE g REPLICATION gossip EVICTION allkeys-lfu").is_ok());
+    for number in 0..100 {
+        assert!(cluster.call(2, 1, &format!("SET g:{number} {}", "x".repeat(2_000))).is_ok());
+    }
+    cluster.loses = Box::new(|_, to, frame| to == 3 && matches!(frame.0, crate::wire::Frame::Replica { .. }));
+    assert!(cluster.call(2, 1, "KEYSPACE ALTER g MAXMEMORY 100k").is_ok());
+    cluster.advance(4_000);
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.until(|cluster| cluster.nodes[&3].used_memory() < 110_000);
+    let has_evicted =
+        |node| cluster.nodes[&node].plane.groups.iter().any(|it| it.gossip_statistics().is_some());
+    assert_eq!([1, 2, 3].map(has_evicted), [false, true, false]);
+}

@@ -16,6 +16,8 @@ use crate::timers::{ReplicaTimer, TimerKey};
 const IN_USE_NS: u64 = 2_000 * MS;
 /// How long the first member without clients waits. The second waits twice as long, so that they do not both free the same surplus.
 const PATIENCE_NS: u64 = 500 * MS;
+/// The longest wait of a replica that is behind its peers, as after a restart. They may have freed its surplus already.
+const CATCH_UP_NS: u64 = 10_000 * MS;
 
 #[derive(Debug, Default)]
 pub(super) struct Evictor {
@@ -75,6 +77,7 @@ impl Replica {
         env: &mut Env<'_>,
     ) -> Progress {
         let (is_urgent, node, now_ns) = (self.is_behind_on_evictions(env.shared), self.node, env.now_ns());
+        let now = self.context(env.context);
         let Some(adapter) = self.gossip_mut() else { return Progress::Waiting };
         adapter.evictor.asked_ns.take_if(|_| surplus_bytes == 0);
         if owed_bytes == 0 || adapter.work.is_changing() {
@@ -84,8 +87,12 @@ impl Replica {
         }
         let members = adapter.host.protocol().view().members.iter();
         let earlier = members.filter(|row| row.node < node && env.shared.peers.is_alive(row.node)).count();
+        let asked_ns = *adapter.evictor.asked_ns.get_or_insert(now_ns);
+        let synced_ms =
+            adapter.peers.all_synced_ms(adapter.host.protocol().view(), adapter.silence.peers(), now);
+        let is_behind = synced_ms.saturating_add((now_ns - asked_ns) / MS) < now.wall_ms;
         let due_ns =
-            *adapter.evictor.asked_ns.get_or_insert(now_ns) + PATIENCE_NS * (earlier as u64 + 1).min(4);
+            asked_ns + if is_behind { CATCH_UP_NS } else { PATIENCE_NS * (earlier as u64 + 1).min(4) };
         if !is_urgent && (adapter.evictor.in_use_until_ns..due_ns).contains(&now_ns) {
             env.shared.timers.set_no_later(TimerKey::Replica(self.group, ReplicaTimer::Expiry), due_ns);
             return Progress::Waiting;
