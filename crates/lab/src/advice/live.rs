@@ -205,12 +205,29 @@ impl Case {
         changes.into_iter().filter(|change| change.0).map(|change| change.1).collect()
     }
 
+    /// What a command must add so that the keys keep their regional options. Advice for regions chooses those itself.
+    fn regional_options(&self, candidate: &Candidate) -> String {
+        let written = |name: &'static str| {
+            let (value, is_refused) =
+                (self.subject.home.option(name), name == "MAXSTALENESS" && candidate.is_gossip());
+            match (self.subject.is_prefix, is_refused) {
+                _ if value.is_empty() || self.wanted.spans_regions => String::new(),
+                (true, false) => format!(" {name} {value}"),
+                (false, true) => format!(" {name} none"),
+                _ => String::new(),
+            }
+        };
+        ["HOME", "REGIONS", "SURVIVE", "READERS", "MAXSTALENESS"].map(written).concat()
+    }
+
     fn command(&self, candidate: &Candidate) -> String {
-        let name = &self.subject.name;
+        let (name, regional) = (&self.subject.name, self.regional_options(candidate));
         match (candidate.is_present, self.subject.is_prefix) {
             (true, _) => String::new(),
-            (false, true) => format!("KEYSPACE CREATE {name} ADOPT {}", candidate.options),
-            (false, false) => format!("KEYSPACE ALTER {name} {}", self.changes(candidate).join(" ")),
+            (false, true) => format!("KEYSPACE CREATE {name} ADOPT {}{regional}", candidate.options),
+            (false, false) => {
+                format!("KEYSPACE ALTER {name} {}{regional}", self.changes(candidate).join(" "))
+            }
         }
     }
 

@@ -149,7 +149,9 @@ named_enum! {
 
 impl Eviction {
     /// Whether reads affect which keys are evicted.
-    pub(crate) fn ranks_by_use(self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ranks_by_use(self) -> bool {
         matches!(self, Self::AllKeysLru | Self::AllKeysLfu | Self::VolatileLru | Self::VolatileLfu)
     }
 }

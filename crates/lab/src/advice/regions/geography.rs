@@ -32,8 +32,10 @@ pub struct Geography {
     /// The round trip of the pairs that have none of their own.
     pub default_rtt_ms: Option<f64>,
     rtts_ms: BTreeMap<(String, String), f64>,
-    /// The option `REGIONS` that the keys have today.
+    /// The options `REGIONS`, `READERS` and `HOME` that the keys have today.
     pub(super) allowed: Vec<String>,
+    pub(super) readers: Vec<String>,
+    pub(super) home: String,
 }
 
 fn pair(a: &str, b: &str) -> (String, String) {

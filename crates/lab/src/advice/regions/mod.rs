@@ -152,7 +152,7 @@ impl RegionalAdvice {
         RegionalAdvice::rank(shortlist(&wanted), wanted, geography, None)
     }
 
-    /// For existing keys, with the reply of `KEYSPACE PROFILE`. They keep their `REGIONS`, and by default their `SURVIVE` and `MAXSTALENESS`.
+    /// For existing keys, with the reply of `KEYSPACE PROFILE`. They keep their `REGIONS` and `READERS`, and by default their `SURVIVE` and `MAXSTALENESS`.
     ///
     /// # Errors
     /// As [`RegionalAdvice::new`], or there was no traffic.
@@ -163,7 +163,9 @@ impl RegionalAdvice {
         mut geography: Geography,
     ) -> Result<RegionalAdvice, Refusal> {
         let option = |name| subject.home.option(name);
-        geography.allowed = option("REGIONS").split_terminator(',').map(str::to_owned).collect();
+        let list = |name| option(name).split_terminator(',').map(str::to_owned).collect();
+        (geography.allowed, geography.readers, geography.home) =
+            (list("REGIONS"), list("READERS"), option("HOME"));
         geography.survive = geography.survive.or(keypact_node::Survive::from_name(&option("SURVIVE")));
         let bound_ms = option("MAXSTALENESS").parse().ok().filter(|_| !wanted.writable_when_partitioned);
         geography.max_staleness_ms = geography.max_staleness_ms.or(bound_ms);

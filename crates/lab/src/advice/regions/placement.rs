@@ -11,20 +11,43 @@ const READERS_MAX: usize = 32;
 pub(super) struct Placement<'a> {
     geography: &'a Geography,
     candidate: &'a Candidate,
-    /// The regions of the protocol's members: the home, then the others by distance.
+    /// The regions of the protocol's members, each once: the home, then the others by distance.
     members: Vec<&'a str>,
     readers: Vec<&'a str>,
 }
 
-/// The busiest regions that have no member and may hold a copy, by name.
-fn readers<'a>(geography: &'a Geography, members: &[&str]) -> Vec<&'a str> {
-    let mut clients: Vec<_> = geography.clients().collect();
+/// The present `READERS`, then by name the busiest regions that need one: they have no member and may hold a copy.
+fn readers<'a>(geography: &'a Geography, candidate: &Candidate, members: &[&str]) -> Vec<&'a str> {
+    let kept: Vec<&str> = geography.readers.iter().map(String::as_str).collect();
+    let mut clients: Vec<_> = geography.clients().filter(|_| candidate.has_stale_reads()).collect();
     clients.sort_by(|a, b| b.weight.total_cmp(&a.weight));
     let names = clients.into_iter().map(|region| &*region.name);
-    let mut readers: Vec<&str> =
-        names.filter(|name| !members.contains(name) && geography.allows(name)).take(READERS_MAX).collect();
-    readers.sort_unstable();
-    readers
+    let needy =
+        names.filter(|name| !members.contains(name) && !kept.contains(name) && geography.allows(name));
+    let mut added: Vec<&str> = needy.take(READERS_MAX.saturating_sub(kept.len())).collect();
+    added.sort_unstable();
+    [kept, added].concat()
+}
+
+/// The regions of three voters, as the nodes choose them: each of the nearest gets as many as the group can lose.
+fn members<'a>(geography: &'a Geography, candidate: &Candidate, home: &'a str) -> Vec<&'a str> {
+    let policy = &candidate.policy;
+    let needs_one = policy.replication == Replication::Chain
+        || (policy.replication == Replication::LeaderFollower && policy.acks == 0);
+    let limit = match geography.survival() {
+        Survive::Region => 1 + u64::from(needs_one),
+        _ => REPLICAS_USUAL,
+    };
+    let (mut members, mut unplaced) = (geography.nearest(home), REPLICAS_USUAL);
+    members[1..].sort_by_key(|name| geography.readers.iter().any(|reader| reader == name));
+    members.retain(|name| {
+        let voters = geography.voting().find(|region| region.name == *name).map_or(0, |region| region.voters);
+        let placed = unplaced.min(limit).min(voters);
+        unplaced -= placed;
+        placed > 0
+    });
+    members[1..].sort_by(|a, b| geography.rtt_ms(home, a).total_cmp(&geography.rtt_ms(home, b)));
+    members
 }
 
 impl<'a> Placement<'a> {
@@ -34,25 +57,13 @@ impl<'a> Placement<'a> {
             let members: Vec<&str> = geography.voting().map(|region| &*region.name).collect();
             let is_enough =
                 members.len() > 1 + usize::from(candidate.policy.acks) || !geography.homes().is_empty();
-            let readers = Vec::new();
+            let readers =
+                geography.readers.iter().filter(|_| candidate.is_present).map(String::as_str).collect();
             return Vec::from_iter(is_enough.then_some(Placement { geography, candidate, members, readers }));
         }
-        let regions = match geography.survival() {
-            // One remaining replica suffices, so two may share a region.
-            Survive::Region
-                if candidate.policy.replication == Replication::LeaderFollower
-                    && candidate.policy.acks == 0 =>
-            {
-                2
-            }
-            Survive::Region => REPLICAS_USUAL as usize,
-            _ => 1,
-        };
         let place = |home| {
-            let mut members = geography.nearest(home);
-            members.truncate(regions);
-            let readers = if candidate.has_stale_reads() { readers(geography, &members) } else { Vec::new() };
-            Placement { geography, candidate, members, readers }
+            let members = members(geography, candidate, home);
+            Placement { geography, candidate, readers: readers(geography, candidate, &members), members }
         };
         geography.homes().into_iter().map(place).collect()
     }
@@ -61,19 +72,20 @@ impl<'a> Placement<'a> {
         (!self.candidate.is_gossip()).then(|| self.members[0])
     }
 
-    fn max_staleness_ms(&self) -> Option<u64> {
-        self.geography.max_staleness_ms.filter(|_| self.candidate.has_stale_reads())
-    }
-
     /// An empty value stands for `none`.
     pub(super) fn options(&self) -> [(&'static str, String); 5] {
-        let survive = self.home().map_or("", |_| self.geography.survival().name());
+        let geography = self.geography;
+        let survive = match self.home() {
+            Some(_) => Some(geography.survival()),
+            // `SURVIVE zone` would confine gossip to one region.
+            None => geography.survive.filter(|survive| *survive == Survive::Region),
+        };
         [
-            ("HOME", self.home().unwrap_or_default().to_owned()),
-            ("REGIONS", self.geography.allowed.join(",")),
-            ("SURVIVE", survive.to_owned()),
+            ("HOME", self.home().unwrap_or(&geography.home).to_owned()),
+            ("REGIONS", geography.allowed.join(",")),
+            ("SURVIVE", survive.map_or("", Survive::name).to_owned()),
             ("READERS", self.readers.join(",")),
-            ("MAXSTALENESS", self.max_staleness_ms().map(|ms| ms.to_string()).unwrap_or_default()),
+            ("MAXSTALENESS", geography.max_staleness_ms.map(|ms| ms.to_string()).unwrap_or_default()),
         ]
     }
 
@@ -112,11 +124,14 @@ impl<'a> Placement<'a> {
         let copy = if self.readers.contains(&from) { from } else { self.nearest_member(from) };
         // A replica cannot show that it is fresher than its round trip to the leader, and asks five times within the bound.
         let is_fresh =
-            self.max_staleness_ms().is_none_or(|ms| 0.8 * ms as f64 > geography.rtt_ms(copy, home));
+            geography.max_staleness_ms.is_none_or(|ms| 0.8 * ms as f64 > geography.rtt_ms(copy, home));
         let read_ms = match policy.reads {
             _ if self.candidate.has_stale_reads() && is_fresh => to(copy),
+            // The head chooses the keys to evict, so it must see the reads.
+            ReadPolicy::Any | ReadPolicy::Tail if policy.eviction.ranks_by_use() => to(home),
             ReadPolicy::Any => to(self.nearest_member(from)),
-            ReadPolicy::Tail => to(self.members[self.members.len() - 1]),
+            // A node without a replica asks the head.
+            ReadPolicy::Tail if self.members.contains(&from) => to(self.members[self.members.len() - 1]),
             ReadPolicy::ReadIndex => to(home) + self.commit_ms(),
             _ => to(home),
         };

@@ -29,6 +29,14 @@ fn the_advice_follows_the_clients_and_what_must_survive() {
             reading(Reads::Linearizable, 0.5),
             region,
             1.0,
+            "chain READS any",
+            "HOME us SURVIVE region",
+            [0, 80, 0, 160, 180, 260],
+        ),
+        (
+            reading(Reads::Linearizable, 0.0),
+            region,
+            1.0,
             "raft",
             "HOME us SURVIVE region",
             [0, 80, 80, 160, 180, 260],
@@ -62,10 +70,10 @@ fn the_advice_follows_the_clients_and_what_must_survive() {
             region,
             1.0,
             "chain READS any",
-            "HOME eu SURVIVE region",
-            [0, 340, 0, 260, 0, 520],
+            "HOME ap SURVIVE region",
+            [0, 360, 80, 440, 0, 180],
         ),
-        (offline, region, 1.0, "gossip ACKS 0", "", [0; 6]),
+        (offline, region, 1.0, "gossip ACKS 0", "SURVIVE region", [0; 6]),
     ];
     for (wanted, survive, eu_weight, policy, options, expected) in rows {
         let advice = RegionalAdvice::new(wanted, &geography(survive, [1.0, eu_weight, 1.0])).unwrap();
@@ -105,5 +113,20 @@ fn impossible_or_incomplete_geographies_are_refused() {
         change(&mut geography);
         let refusal = RegionalAdvice::new(Requirements::default(), &geography).unwrap_err().to_string();
         assert!(refusal.contains(expected), "{refusal}");
+    }
+}
+
+#[test]
+fn a_chain_fills_the_nearest_regions_with_two_members_each() {
+    for (voters, regions, write_ms) in
+        [([3, 3, 3], "us, eu.", 80.0), ([1, 2, 1], "us, eu.", 80.0), ([1, 1, 1], "us, eu, ap.", 340.0)]
+    {
+        let mut geography = geography(Survive::Region, [1.0, 0.0, 0.0]);
+        geography.regions.iter_mut().zip(voters).for_each(|(region, voters)| region.voters = voters);
+        let (entries, _) = shortlist(&Requirements::default().for_new_keyspace().unwrap());
+        let chain = entries.iter().find(|entry| entry.candidate.name == "chain").unwrap();
+        let at_us = &Placement::all(&geography, &chain.candidate)[0];
+        assert!(at_us.note().contains(regions), "{}", at_us.note());
+        assert_eq!(at_us.latency_ms("us").1, write_ms);
     }
 }

@@ -3,8 +3,9 @@
 use serde_json::{Value as Json, json};
 
 use super::super::live::Case;
+use super::super::regions::{Geography, Region, RegionalAdvice};
 use super::super::subject::Subject;
-use super::super::{Refusal, Requirements};
+use super::super::{Reads, Refusal, Requirements};
 use super::weakest;
 
 fn merged(mut base: Json, changes: Json) -> Json {
@@ -189,4 +190,32 @@ fn a_node_that_restarted_is_named_in_a_warning() {
     let subject = Subject::keyspace(&list(json!({})), "app").unwrap();
     let basis = Case::new(subject, &profile, Requirements::default(), false).unwrap().basis().join(" ");
     assert!(basis.contains("node 2 covers only 3 s") && !basis.contains("node 1"), "{basis}");
+}
+
+#[test]
+fn advice_keeps_the_regional_options_and_does_not_repeat_them() {
+    let options = json!({
+        "home": "us", "regions": ["us", "eu", "ap"], "survive": "zone", "readers": ["eu", "ap"], "maxstaleness": 900,
+    });
+    let mut geography = Geography::default();
+    geography.default_rtt_ms = Some(80.0);
+    geography.regions = [("us", 3, 9.0), ("eu", 1, 1.0), ("ap", 1, 1.0)]
+        .map(|(name, voters, weight)| Region { name: name.to_owned(), voters, weight })
+        .into();
+    let subject = Subject::keyspace(&list(options.clone()), "app").unwrap();
+    for reads in [Reads::Linearizable, Reads::Session] {
+        let wanted = Requirements { reads: Some(reads), ..Requirements::default() };
+        let profile = json!({ "requests": 100, "reads": 50 });
+        let advice = RegionalAdvice::for_existing(&subject, &profile, wanted, geography.clone()).unwrap();
+        assert_eq!(advice.command, None, "{reads:?}");
+    }
+
+    let (commands, _) = keyspace(options.clone(), json!({}));
+    assert!(any_has(&commands, &["gossip", "MAXSTALENESS none"]) && !any_has(&commands, &["HOME"]));
+    let default = json!([merged(list(json!({}))[0].clone(), options)]);
+    let (commands, _) = shortlist(Subject::prefix(&default, "cart").unwrap(), json!({}), weakest).unwrap();
+    for command in commands.iter().filter(|command| !command.is_empty()) {
+        assert!(command.contains("HOME us REGIONS us,eu,ap SURVIVE zone READERS eu,ap"), "{command}");
+        assert_ne!(command.contains("gossip"), command.contains("MAXSTALENESS 900"), "{command}");
+    }
 }
