@@ -401,3 +401,19 @@ def test_redis_pys_cache_follows_writes_through_a_failover(cluster, controls):
     # The cache refuses a server whose name is not `redis`.
     check(controls[REDIS_8], controls[REDIS_8], None)
     check(*cluster.followers(), cluster.leader().kill)
+
+
+def test_a_node_without_a_replica_caches_the_replies_of_a_reader(make_cluster, connect):
+    cluster = make_cluster(5, start=False, **CALM)
+    for node, region in zip(cluster.nodes, ["us", "us", "us", "eu", "eu"], strict=True):
+        node.configure(region=region)
+    home = cluster.start().nodes[0]
+    options = "near HOME us SURVIVE zone READERS eu READS stale".split()
+    wait_for(lambda: home("KEYSPACE", "CREATE", *options) == "OK", "the regions to be known")
+    clients = [connect(node, "ON") for node in cluster.nodes[3:]]
+    for value in (b"1", b"2", b"3"):
+        for client in clients:
+            client.cache("near:k")
+        assert home("SET", "near:k", value) == "OK"
+        for client in clients:
+            client.wait_for_invalidation("near:k")

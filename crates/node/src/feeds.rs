@@ -1,7 +1,7 @@
 //! The streams of changed keys between nodes, for [client-side caching](crate::session): those that this node sends, and the replicas
 //! that report to it.
 //!
-//! Invariant: between a group's `Begin` and `End`, a stream has every change that the sender's replica applies, ahead of its reply.
+//! Invariant: between a group's `Begin` or `BeginCopy` and its `End`, a stream has every change that the sender's replica applies, ahead of its reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,13 +17,21 @@ use crate::wire::tracking::{Event, Report, StreamId};
 /// A subscription that is not renewed ends after this long.
 const LEASE_NS: u64 = 5_000 * MS;
 
+/// In which role a replica reports to a subscriber.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Reporter {
+    Leader,
+    /// It has answered a stale read from that node.
+    Copy,
+}
+
 #[derive(Debug)]
 struct Subscriber {
     stream: StreamId,
     next_sequence: u64,
     renewed_ns: u64,
-    /// The groups whose `Begin` it was sent.
-    groups: BTreeSet<GroupId>,
+    /// The groups whose changes it is sent.
+    groups: BTreeMap<GroupId, Reporter>,
 }
 
 #[derive(Debug, Default)]
@@ -33,8 +41,10 @@ pub(crate) struct Feeds {
     opened: u64,
     /// Whether this node has tracking clients.
     pub(crate) is_subscribed: bool,
-    /// The replicas that report to this node.
+    /// The leaders that report to this node.
     pub(crate) sources: BTreeSet<(GroupId, NodeId)>,
+    /// The other replicas that do. They make only their own replies safe to cache.
+    pub(crate) copies: BTreeSet<(GroupId, NodeId)>,
 }
 
 impl Feeds {
@@ -43,9 +53,18 @@ impl Feeds {
         !self.subscribers.is_empty()
     }
 
+    pub(crate) fn has_subscriber(&self, node: NodeId) -> bool {
+        self.subscribers.contains_key(&node)
+    }
+
     /// A node that reports the group's changes to this one.
     pub(crate) fn source_of(&self, group: GroupId) -> Option<NodeId> {
         self.sources.range((group, NodeId(0))..=(group, NodeId(u64::MAX))).next().map(|(_, node)| *node)
+    }
+
+    /// Whether this node's replica of the group reports to any subscriber as [`Reporter::Copy`].
+    pub(crate) fn reports_copy(&self, group: GroupId) -> bool {
+        self.subscribers.values().any(|each| each.groups.get(&group) == Some(&Reporter::Copy))
     }
 
     /// Ends the subscriptions that have lapsed, and that of `gone`.
@@ -69,21 +88,32 @@ impl Env<'_> {
             feeds.opened += 1;
             let stream = StreamId { subscription, feed: self.shared.boot_id.wrapping_add(feeds.opened) };
             let subscriber =
-                Subscriber { stream, next_sequence: 0, renewed_ns: now_ns, groups: BTreeSet::new() };
+                Subscriber { stream, next_sequence: 0, renewed_ns: now_ns, groups: BTreeMap::new() };
             feeds.subscribers.insert(node, subscriber);
         }
         self.report_to(node, GroupId(0), Event::Heartbeat);
         is_new
     }
 
-    /// Sends `Begin` and `End`, so that exactly the subscribers that `is_served` get the group's changes.
-    pub(crate) fn set_audience(&mut self, group: GroupId, is_served: impl Fn(NodeId) -> bool) {
+    /// Begins and ends the reports of a group. `role` maps a subscriber and the current role towards it to the next one.
+    pub(crate) fn set_audience(
+        &mut self,
+        group: GroupId,
+        role: impl Fn(NodeId, Option<Reporter>) -> Option<Reporter>,
+    ) {
         let mut changes = Vec::new();
         for (node, subscriber) in &mut self.shared.feeds.subscribers {
-            changes.extend(match is_served(*node) {
-                true => subscriber.groups.insert(group).then_some((*node, Event::Begin)),
-                false => subscriber.groups.remove(&group).then_some((*node, Event::End)),
-            });
+            let current = subscriber.groups.get(&group).copied();
+            let next = role(*node, current);
+            if next == current {
+                continue;
+            }
+            changes.extend(subscriber.groups.remove(&group).map(|_| (*node, Event::End)));
+            subscriber.groups.extend(next.map(|role| (group, role)));
+            changes.extend(next.map(|role| match role {
+                Reporter::Leader => (*node, Event::Begin),
+                Reporter::Copy => (*node, Event::BeginCopy),
+            }));
         }
         changes.into_iter().for_each(|(node, event)| self.report_to(node, group, event));
     }
@@ -93,7 +123,7 @@ impl Env<'_> {
         let (own, mut message) = (self.id(), message(group, event));
         let subscribers = self.shared.feeds.subscribers.iter();
         let audience = subscribers
-            .filter(|(node, each)| each.groups.contains(&group) || (is_read_here && **node == own));
+            .filter(|(node, each)| each.groups.contains_key(&group) || (is_read_here && **node == own));
         for node in audience.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.send_report(node, &mut message);
         }

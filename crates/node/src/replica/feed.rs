@@ -1,7 +1,7 @@
 //! Reports a replica's changed keys to the nodes with tracking clients ([`crate::feeds`]).
 //!
-//! A leader reports to all of them. A follower reports to its own node once it has answered a stale read there, because the leader's
-//! report may arrive before the follower has the write.
+//! A leader reports to all of them. A follower or reader reports to each node from which it has answered a stale read, because the
+//! leader's report may arrive before it has the write.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,7 @@ use super::requests::Pending;
 use super::{Freshness, Replica};
 use crate::SessionId;
 use crate::env::{Env, MS};
+use crate::feeds::Reporter;
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::wire::blob::Blob;
 use crate::wire::tracking::Event;
@@ -56,6 +57,14 @@ impl Replica {
         }
     }
 
+    /// Called before a read that another node has forwarded, while any node has tracking clients.
+    pub(crate) fn prepare_forwarded_read(&mut self, from: NodeId, freshness: Freshness, env: &mut Env<'_>) {
+        if !self.leads() && self.is_relaxed(freshness) && env.shared.feeds.has_subscriber(from) {
+            self.set_logging(true, env);
+            env.set_audience(self.group, |node, role| role.or((node == from).then_some(Reporter::Copy)));
+        }
+    }
+
     /// Whether it answers such a read without knowing that it is up to date.
     fn may_be_behind(&self, freshness: Freshness) -> bool {
         self.is_relaxed(freshness) || (self.leads() && self.adapter.own_state().is_some())
@@ -91,8 +100,10 @@ impl Replica {
             && self.is_in_service()
             && env.shared.feeds.has_subscribers()
             && keyspace.is_some_and(|keyspace| !keyspace.is_system());
+        let is_copy =
+            !self.leads() && self.is_relaxed(Freshness::Stale) && env.shared.feeds.reports_copy(self.group);
         let was_logging = self.feed.is_logging;
-        self.set_logging(is_source || self.feed.is_read_here, env);
+        self.set_logging(is_source || is_copy || self.feed.is_read_here, env);
         if !was_logging {
             // Sets the timer for expiry.
             self.report_changes(env);
@@ -101,7 +112,10 @@ impl Replica {
         let members = self.descriptor.as_ref().filter(|_| self.adapter.own_state().is_some());
         let has_own =
             |node| node != self.node && members.is_some_and(|group| group.placement(node).is_some());
-        env.set_audience(self.group, |node| is_source && !has_own(node));
+        env.set_audience(self.group, |node, role| match role {
+            Some(Reporter::Copy) if is_copy => role,
+            _ => (is_source && !has_own(node)).then_some(Reporter::Leader),
+        });
     }
 
     fn end_local_reads(&mut self, env: &mut Env<'_>) {
@@ -113,7 +127,7 @@ impl Replica {
     /// The replica is being dropped.
     pub(super) fn end_feed(&mut self, env: &mut Env<'_>) {
         self.end_local_reads(env);
-        env.set_audience(self.group, |_| false);
+        env.set_audience(self.group, |_, _| None);
     }
 
     /// Called once entries are applied, and before their replies leave.

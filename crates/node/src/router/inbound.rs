@@ -146,6 +146,9 @@ impl Stream {
             self.sender.reply(place, Resolution::Value(Value::NullArray), None, env);
             return true;
         }
+        if env.shared.feeds.has_subscribers() && !is_write {
+            replica.prepare_forwarded_read(client.0, freshness, env);
+        }
         // A sender with a newer catalog has seen the restore end.
         if env.shared.holds.refuses(SessionId(self.sender.key.session))
             && conditions.revision <= env.shared.catalog.revision()

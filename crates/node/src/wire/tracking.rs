@@ -33,6 +33,8 @@ pub(crate) enum Event {
         session: u64,
         keys: Vec<Blob>,
     },
+    /// From now on the sender, which does not lead the group, reports every change of its own replica.
+    BeginCopy,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

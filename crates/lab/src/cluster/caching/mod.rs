@@ -64,7 +64,13 @@ impl Scenario for CachingScenario {
         WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
         super::draw_relocations(&mut setup, random);
         let quiesce_all_above_groups = random.pick(&[0, usize::MAX]);
+        let has_regions = setup.swarm.nodes == 5;
         for (options, _) in &mut setup.configs {
+            if has_regions {
+                // A node without a replica then sends stale reads to its neighbor, which need not lead.
+                let region = if options.config.id.0 <= 3 { "us" } else { "eu" };
+                options.location = options.location.clone().with_region(region);
+            }
             options.config.checkpoint_after_bytes = 4_000;
             (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
             options.quiesce_all_above_groups = quiesce_all_above_groups;

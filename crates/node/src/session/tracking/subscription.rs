@@ -60,6 +60,7 @@ impl Subscription {
         *self = Subscription { opened: self.opened, ..Subscription::default() };
         cx.feeds_mut().is_subscribed = false;
         cx.feeds_mut().sources.clear();
+        cx.feeds_mut().copies.clear();
         cx.expire_feeds(Some(cx.id()));
     }
 
@@ -110,8 +111,10 @@ impl Subscription {
         if self.streams.remove(&node).is_none() {
             return;
         }
-        let lost: Vec<_> = cx.feeds_mut().sources.extract_if(.., |(_, source)| *source == node).collect();
-        lost.into_iter().for_each(|(group, _)| self.lose(group));
+        let feeds = cx.feeds_mut();
+        for replicas in [&mut feeds.sources, &mut feeds.copies] {
+            replicas.extract_if(.., |(_, source)| *source == node).for_each(|(group, _)| self.lose(group));
+        }
         self.count_quorum(cx);
     }
 
@@ -159,7 +162,10 @@ impl Subscription {
                 cx.learn_leader(group, from, Some(from));
                 self.lose(group);
             }
+            // No earlier reply of that replica was cached.
+            Event::BeginCopy => _ = cx.feeds_mut().copies.insert((group, from)),
             Event::End => {
+                cx.feeds_mut().copies.remove(&(group, from));
                 cx.feeds_mut().sources.remove(&(group, from));
                 self.lose(group);
             }
