@@ -69,6 +69,33 @@ def test_up_keeps_its_regions_through_a_restart_and_a_lost_directory(tmp_path):
         wait_for(lambda: [trip["ms"] >= 25 for trip in status(port)["region_round_trips"]] == 3 * [True], "delays")
 
 
+def test_up_restarts_with_nodes_that_have_left_the_catalog(tmp_path):
+    def voters(port):
+        groups = json.loads(keypact("status", "--port", port, "--json", check=False).stdout)["groups"]
+        return len(groups[0]["members"])
+
+    flags = ("--regions", "us,us,us,eu,ap", "--rtt-ms", 10)
+    with up(tmp_path, *flags) as port:
+        keypact("keyspace", "create", "orders", "--home", "us", "--survive", "region", "--port", port)
+        wait_for(lambda: voters(port) == 3, "one voter in each region")
+    with up(tmp_path, *flags, port=port), Connection("127.0.0.1", port + 2) as client:
+        assert client("SET", "orders:1", 1) == "OK"
+
+
+def test_the_regions_that_survive_are_ready_and_name_a_primary(make_cluster):
+    *lost, eu, ap = nodes = make_cluster(5, init=("--regions", "us,us,us,eu,ap")).nodes
+    wait_for_regions(nodes)
+    assert eu("KEYSPACE", "CREATE", "orders", "HOME", "us", "SURVIVE", "region") == "OK"
+    wait_for(lambda: [member["seat"] for member in eu.group("catalog")["members"]] == 3 * ["voter"], "three voters")
+    for node in lost:
+        node.kill()
+    wait_for(lambda: eu("SET", "orders:1", 1) == "OK", "a failover")
+    for node in (eu, ap):
+        wait_for(lambda node=node: not any(row["alive"] for row in node.status()["nodes"][:3]), "us to be missed")
+        wait_for(lambda node=node: node.http("/ready")[0] == 200 and primary(node) == node.port, "a local primary")
+        assert node("SENTINEL", "CKQUORUM", "mymaster").startswith("OK")
+
+
 @pytest.mark.parametrize(
     "replication",
     ["raft", *(pytest.param(name, marks=pytest.mark.long) for name in ("chain", "leader-follower", "gossip"))],
@@ -109,6 +136,7 @@ def test_sentinel_stays_in_its_region_and_an_absent_edge_is_no_fault(make_cluste
     assert b"region:shop\r\nedge:1\r\n" in edge("INFO", "keypact")
 
     wait_for(lambda: len(us.group("catalog")["members"]) == len(us.group()["members"]) == 3, "the edge to have no vote")
+    assert us("KEYSPACE", "CREATE", "cart", "REPLICATION", "gossip") == "OK"
     edge.kill()
     wait_for(lambda: not us.status()["nodes"][3]["alive"], "the edge to be missed")
     wait_for(lambda: us.cli("status", "--check", check=False).returncode == 0, "a healthy cluster")
@@ -122,6 +150,9 @@ def test_sentinel_stays_in_its_region_and_an_absent_edge_is_no_fault(make_cluste
         node.kill()
     edge.start()
     wait_for(lambda: primary(edge) == edge.port, "a lone edge to name itself")
+    said = edge.cli("status", check=False).stderr
+    assert "is offline" in said and "reads and writes of cart" in said, said
+    assert "quorum" not in said and "recover" not in said and "majority" not in said, said
 
 
 def test_flags_and_advice_place_a_keyspace(make_cluster):
@@ -145,6 +176,12 @@ def test_flags_and_advice_place_a_keyspace(make_cluster):
     assert as_json(us, *question, "--survive", "zone")["command"] is None
     refused = us.cli(*question, "--survive", "region", check=False)
     assert refused.returncode == 1 and "three regions" in refused.stderr
+
+    eu.stop()
+    eu.configure(region="ue")
+    eu.start()
+    wait_for(lambda: "node 4 was in region eu" in us.cli("status", check=False).stderr, "a report of the wrong region")
+    assert metric(us, r'health_conditions\{kind="placement_unmet"[^}]*keyspace="shop"[^}]*\}') == 1
 
 
 def test_an_added_edge_joins_without_a_vote(tmp_path):

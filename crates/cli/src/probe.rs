@@ -383,15 +383,18 @@ pub(crate) fn best_view<'a>(name: &str, told: &[&'a Answer]) -> Option<&'a Group
 /// Whether all of these nodes answer and are ready, and the members of each group agree on its leader.
 pub(crate) fn all_serve(answers: &[Result<Answer, String>]) -> bool {
     let mut leaders = BTreeMap::new();
+    let catalog = best_view("catalog", &answers.iter().flatten().collect::<Vec<_>>());
     for answer in answers {
         let Some(answer) = answer.as_ref().ok().filter(|answer| answer.not_ready.is_none()) else {
             return false;
         };
         for (at, group) in answer.groups.iter().enumerate() {
             let key = (&group.name, answer.replicas.get(at).map(|replica| replica.group));
-            // Every node lists the catalog, also one that has no seat in it.
-            let is_outside =
-                group.name == "catalog" && group.members.iter().all(|seat| seat.node != answer.node);
+            // Every node lists the catalog, also one that has no seat in it. A former voter's log may end before its removal.
+            let lacks_node = |view: &Group| view.members.iter().all(|seat| seat.node != answer.node);
+            let is_outside = group.name == "catalog"
+                && (lacks_node(group)
+                    || catalog.is_some_and(|view| view.leader.is_some() && lacks_node(view)));
             if (is_outside && answer.cluster_version >= Some(2))
                 || answer.replication(&group.name) == Some("gossip")
             {
@@ -481,6 +484,15 @@ pub(crate) mod tests {
         assert!(!all_serve(&[Ok(one.clone()), Ok(answer(2, "leader", 3, Some(2)))]));
         assert!(!all_serve(&[Ok(one), Err("gone".to_owned())]));
         assert!(!all_serve(&[]));
+    }
+
+    #[test]
+    fn a_former_voter_needs_no_leader_of_the_catalog() {
+        let (mut leader, mut former) = (answer(1, "leader", 2, Some(1)), answer(3, "follower", 2, Some(1)));
+        (former.cluster_version, former.groups[0].leader) = (Some(3), None);
+        assert!(!all_serve(&[Ok(leader.clone()), Ok(former.clone())]));
+        leader.groups[0].members.pop();
+        assert!(all_serve(&[Ok(leader), Ok(former)]));
     }
 
     #[test]

@@ -29,9 +29,15 @@ pub(crate) fn no_leader(shared: &mut Shared, group: GroupId) -> Value {
         Some((number, 2..)) => format!(" (partition {number})"),
         _ => String::new(),
     };
+    let advice = match shared.options.location.is_edge() {
+        true => "; offline, an edge serves only its own copies, so give a scan their prefix as its pattern",
+        false => "",
+    };
     Value::error(
         "CLUSTERDOWN",
-        format!("NOQUORUM no leader for {kind} {name} in time{partition}; nothing was applied; try again"),
+        format!(
+            "NOQUORUM no leader for {kind} {name} in time{partition}; nothing was applied; try again{advice}"
+        ),
     )
 }
 

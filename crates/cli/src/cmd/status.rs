@@ -128,6 +128,11 @@ impl Status {
         let serving = view.groups.iter().filter(|row| row.copy.is_none());
         let mut default = serving.filter(|row| row.keyspace == DEFAULT_GROUP).map(|row| &row.group);
         if default.clone().next().is_none() || default.any(|group| group.leader.is_none()) {
+            if view.health.conditions.iter().any(|condition| condition.kind == Kind::EdgeOffline) {
+                return Err(Failure::wrong(format!(
+                    "this edge site is offline, so it reaches no leader of keyspace {DEFAULT_GROUP}"
+                )));
+            }
             return Err(Failure::wrong(format!(
                 "keyspace {DEFAULT_GROUP} has no leader: {} of {} nodes answer, and a majority must reach each other to elect one",
                 view.nodes.iter().filter(|node| node.alive).count(),

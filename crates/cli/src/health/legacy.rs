@@ -91,6 +91,7 @@ pub(crate) fn snapshot(answers: &Answers, keyspaces: &[Json]) -> Snapshot {
                 name: group.name.clone(),
                 replicas: 0,
                 partitions: vec![partition],
+                unmet: None,
             }),
         }
     }
@@ -111,7 +112,15 @@ fn reported_partition(id: u64, group: &Group, replication: &str) -> PartitionLay
     let wanted = active.len() + joining.len();
     // The status does not give ACKS. Assuming a majority errs towards refusing to stop a node.
     let quorum = Quorum::of(replication, wanted / 2, wanted);
-    PartitionLayout { group: id, quorum, wanted, active, joining, leaving: nodes(&["leaving"]) }
+    PartitionLayout {
+        group: id,
+        quorum,
+        wanted,
+        active,
+        joining,
+        leaving: nodes(&["leaving"]),
+        edges: Vec::new(),
+    }
 }
 
 fn described_keyspace(info: &Json) -> Option<KeyspaceLayout> {
@@ -130,11 +139,13 @@ fn described_keyspace(info: &Json) -> Option<KeyspaceLayout> {
             active,
             joining,
             leaving: nodes("leaving"),
+            edges: Vec::new(),
         })
     };
     Some(KeyspaceLayout {
         name: info["name"].as_str()?.to_owned(),
         replicas: number("replicas"),
         partitions: items(&info["layout"]).iter().map(partition).collect::<Option<_>>()?,
+        unmet: None,
     })
 }

@@ -1,8 +1,8 @@
 //! The catalog as checkpoint chunks.
 //!
 //! Version 1 is a single chunk: index, cluster name, nodes, keyspaces and, optionally, removed nodes. Version 2 is [`MAGIC`] followed by
-//! tagged sections, cut into chunks anywhere. From version 3 on, a section holds the version, and others the relocations
-//! and the readers, if there are any.
+//! tagged sections, cut into chunks anywhere. From version 3 on, a section holds the version, and others the relocations,
+//! the readers and the displaced nodes, if there are any.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -30,6 +30,7 @@ const SECTION_RECORDS: u8 = 3;
 const SECTION_VERSION: u8 = 4;
 const SECTION_RELOCATIONS: u8 = 5;
 const SECTION_READERS: u8 = 6;
+const SECTION_DISPLACED: u8 = 7;
 
 const INVALID: DecodeError = DecodeError::new("a catalog");
 
@@ -63,6 +64,9 @@ impl Catalog {
         if !readers.is_empty() {
             put(&(SECTION_READERS, readers), &mut writer.last_sections);
         }
+        if !self.topology.displaced().is_empty() {
+            put(&(SECTION_DISPLACED, self.topology.displaced()), &mut writer.last_sections);
+        }
         writer
     }
 
@@ -79,8 +83,11 @@ impl Catalog {
         if rest.first() == Some(&SECTION_RELOCATIONS) {
             topology.set_relocations(section(SECTION_RELOCATIONS, &mut rest)?);
         }
-        if !rest.is_empty() {
+        if rest.first() == Some(&SECTION_READERS) {
             topology.load_readers(section(SECTION_READERS, &mut rest)?).ok_or(INVALID)?;
+        }
+        if !rest.is_empty() {
+            topology.set_displaced(section(SECTION_DISPLACED, &mut rest)?);
         }
         let topology = Arc::new(topology);
         let mut catalog =

@@ -11,6 +11,7 @@ use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
+use self::regions::Displaced;
 use super::descriptor::{
     DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Placement,
     PlacementState, Span, Split,
@@ -83,6 +84,9 @@ pub(crate) struct Topology {
     /// Stored in a section of its own, because this format cannot grow.
     #[serde(skip)]
     relocations: Relocations,
+    /// Likewise.
+    #[serde(skip)]
+    displaced: Displaced,
 }
 
 impl Topology {
@@ -259,6 +263,7 @@ impl Topology {
                 _ = self.split.take_if(|split| split.target == target && split.switched)
             }
         }
+        self.prune_displaced();
         self.revision += u64::from(concerns_replicas);
         Ok(())
     }

@@ -38,6 +38,7 @@ use cluster::SlotMap;
 use leader::Leader;
 use members::Members;
 use message::{Message, Request};
+pub(crate) use placement::unmet_placements;
 use reconfigure::Reconfiguration;
 use relocation::Copier;
 use relocation::capacity::Capacity;

@@ -3,7 +3,9 @@
 //! A candidate is ranked by its [region](regions) and whether it is alive, then by how many of the partition's replicas share its host, then
 //! its zone, and last by load: replicas of the same keyspace first, then all replicas. In a ring-partitioned keyspace the ring's order replaces load.
 
+mod control;
 mod regions;
+mod unmet;
 
 use std::collections::BTreeMap;
 
@@ -11,10 +13,11 @@ use keypact_partitioning::ring::{Point, Ring, RingConfig};
 use keypact_protocol::{Bug, GroupId, NodeId, Wire};
 
 use crate::catalog::{
-    Catalog, Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Layout, Location, Partitioning,
-    PlacementState, Policy, REPLICAS_MAX, Replication, Survive, System, voters_wanted,
+    Catalog, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Layout, Location, Partitioning,
+    PlacementState, Policy, REPLICAS_MAX, Replication, Survive, voters_wanted,
 };
 use crate::{DEFAULT, Member};
+pub(crate) use unmet::unmet_placements;
 
 /// Replicas per partition, unless the policy names a number.
 pub(super) const DEFAULT_REPLICAS: usize = 3;
@@ -59,7 +62,7 @@ struct Partition {
     nodes: Vec<usize>,
     wanted: usize,
     policy: Policy,
-    /// Gossip replicas that `wanted` does not count.
+    /// Replicas that `wanted` does not count: gossip's beyond `REPLICAS`, and those that [displaced](unmet) nodes keep.
     extra: Vec<NodeId>,
     /// Nodes that are giving this partition up, and cannot take it until they have.
     barred: Vec<usize>,
@@ -67,6 +70,8 @@ struct Partition {
     order: Option<Vec<u32>>,
     /// Whether the controller can move its leadership.
     has_movable_leader: bool,
+    /// No placement meets the policy, so none is better than the present one.
+    is_impossible: bool,
 }
 
 #[derive(Debug)]
@@ -199,11 +204,11 @@ impl<'a> Planner<'a> {
     /// Places a new keyspace.
     pub(super) fn layout(mut self, name: &str, policy: Policy) -> Layout {
         self.begin_keyspace(&[]);
-        let mut nodes = Vec::new();
+        let (mut nodes, (placed_by, automatic)) = (Vec::new(), self.placed_by(name, &policy));
         for index in 0..policy.partitions as usize {
             let mut partition = Partition {
-                wanted: self.wanted_replicas(&policy, self.automatic_replicas(name)),
-                policy: policy.clone(),
+                wanted: self.wanted_replicas(&placed_by, automatic),
+                policy: placed_by.clone(),
                 extra: self.extra_copies(&policy, &[], &|_| policy.replication == Replication::Gossip),
                 order: self.ring_order(name, &policy, index),
                 has_movable_leader: true,
@@ -286,14 +291,14 @@ impl<'a> Planner<'a> {
                     before.iter().copied().find(|node| Some(self.candidates[*node].replicas) == most);
                 self.count(partition, -1);
                 self.resize(partition);
-                if self.follows_regions(&keyspace.policy) {
+                if self.follows_regions(&partition.policy) && !partition.is_impossible {
                     self.follow_regions(partition);
                 }
-                if optimize {
+                if optimize && !partition.is_impossible {
                     self.improve(partition, &|node| !fullest_only || Some(node) == fullest);
                 }
                 let is_away =
-                    partition.nodes.first().is_some_and(|first| self.is_away(&keyspace.policy, *first));
+                    partition.nodes.first().is_some_and(|first| self.is_away(&partition.policy, *first));
                 if partition.has_movable_leader && (optimize || is_away || partition.nodes != before) {
                     self.choose_leader(partition);
                 }
@@ -317,7 +322,11 @@ impl<'a> Planner<'a> {
     }
 
     /// The members of each partition, as far as nodes are eligible.
-    pub(super) fn wanted_replicas(&self, policy: &Policy, mut automatic: usize) -> usize {
+    pub(super) fn wanted_replicas(&self, policy: &Policy, automatic: usize) -> usize {
+        self.asked_replicas(policy, automatic).min(self.eligible(policy).count())
+    }
+
+    fn asked_replicas(&self, policy: &Policy, mut automatic: usize) -> usize {
         automatic = automatic.max(usize::from(policy.acks) + 1);
         if policy.replication == Replication::Gossip {
             automatic = automatic.max(self.eligible_regions(policy).len());
@@ -327,30 +336,17 @@ impl<'a> Planner<'a> {
                 (DEFAULT_REPLICAS..=automatic).rev().chain(automatic..=usize::from(REPLICAS_MAX));
             automatic = counts.find(|count| self.can_spread(policy, *count)).unwrap_or(automatic);
         }
-        policy.replicas.map_or(automatic, usize::from).min(self.eligible(policy).count())
-    }
-
-    /// Replicas per partition of a keyspace whose policy names no number.
-    fn automatic_replicas(&self, keyspace: &str) -> usize {
-        if keyspace != System::Transactions.name() || !self.catalog.supports(Feature::CoordinatorGrowth) {
-            return DEFAULT_REPLICAS;
-        }
-        // Prepared keys in any keyspace stay locked without the coordinator, so it survives as many failures as the catalog.
-        let failures = voters_wanted(self.catalog.voting_nodes()).saturating_sub(1) / 2;
-        DEFAULT_REPLICAS.max(2 * failures + 1)
+        policy.replicas.map_or(automatic, usize::from)
     }
 
     fn partition(&self, keyspace: &KeyspaceDescriptor, group: &GroupDescriptor) -> Partition {
         let nodes = target_nodes(self.catalog, group);
+        let (mut policy, mut automatic) = self.placed_by(&keyspace.name, &group.policy);
         // Group 2 grows with the cluster, as the catalog's own group does, until it is told where to be.
-        let voters = voters_wanted(self.catalog.voting_nodes());
-        let automatic = if group.id == DEFAULT && !group.policy.geography().places_replicas() {
-            nodes.len().max(voters)
-        } else {
-            self.automatic_replicas(&keyspace.name)
-        };
+        if group.id == DEFAULT && !policy.geography().places_replicas() {
+            automatic = nodes.len().max(voters_wanted(self.catalog.voting_nodes()));
+        }
         let leaving = group.replicas.iter().filter(|placement| placement.state == PlacementState::Leaving);
-        let mut policy = group.policy.clone();
         if keyspace.is_system() && self.eligible(&policy).next().is_none() {
             // A regional coordinator holds no keys, and must not keep the last node of its region from leaving.
             policy.take_regional_options();
@@ -358,17 +354,31 @@ impl<'a> Planner<'a> {
         if Bug::RegionsIgnoredByMoves.is_planted() {
             policy.geography_mut().regions.clear();
         }
-        // A move waits for the nodes that it adds, and an edge node may be away for long.
-        let may_add = |candidate: &Candidate| candidate.is_alive && group.placement(candidate.id).is_none();
-        let is_gossip = policy.replication == Replication::Gossip;
+        let mut extra = Vec::new();
+        if policy.replication == Replication::Gossip {
+            // A move waits for the nodes that it adds, and an edge node may be away for long.
+            let may_add =
+                |candidate: &Candidate| candidate.is_alive && group.placement(candidate.id).is_none();
+            extra = self.extra_copies(&policy, &nodes, &may_add);
+            self.keep_displaced(group, &nodes, &mut extra);
+        }
+        let mut displaced = self.displaced_members(group, &nodes);
+        let (members, is_impossible) = (self.members(&policy, nodes), self.is_impossible(keyspace));
+        displaced.retain(|node| members.iter().all(|member| self.candidates[*member].id != *node));
+        if is_impossible {
+            automatic = automatic.max(members.len() + displaced.len());
+        }
+        let wanted = self.wanted_replicas(&policy, automatic);
+        displaced.truncate(self.asked_replicas(&policy, automatic) - wanted);
         Partition {
-            extra: if is_gossip { self.extra_copies(&policy, &nodes, &may_add) } else { Vec::new() },
-            nodes: self.members(&policy, nodes),
-            wanted: self.wanted_replicas(&policy, automatic),
+            nodes: members,
+            wanted,
             policy,
+            extra: [displaced, extra].concat(),
             barred: self.indexes(leaving.map(|placement| placement.node).collect()),
             order: None,
             has_movable_leader: has_movable_leader(group),
+            is_impossible,
         }
     }
 

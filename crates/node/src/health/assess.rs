@@ -64,11 +64,15 @@ impl Snapshot {
     /// O(replicas).
     pub fn assess(&self) -> Health {
         let mut health = Health { conditions: self.node_conditions(), ..Health::default() };
-        let mut grants_leases = true;
+        let (mut grants_leases, is_offline) = (true, self.is_offline_edge());
         for (keyspace, at, partition) in self.layout.partitions() {
             health.partitions += 1;
             let is_away = |node: u64| self.layout.edges.contains(&node) && !self.is_up(node);
             if partition.holders().next().is_some() && partition.holders().all(is_away) {
+                continue;
+            }
+            if is_offline && !partition.holders().any(|node| self.layout.edges.contains(&node)) {
+                health.unavailable_partitions += usize::from(!self.edges_take_writes(partition));
                 continue;
             }
             let verdicts = match self.outage(partition, grants_leases) {
@@ -91,6 +95,8 @@ impl Snapshot {
             }));
         }
         health.conditions.extend(self.layout.keyspaces.iter().filter_map(reduced_by_draining));
+        health.conditions.extend(self.layout.keyspaces.iter().filter_map(unmet_placement));
+        health.conditions.extend(is_offline.then(|| self.offline_condition()));
         health.conditions.sort_by_key(|condition| condition.kind);
         health
     }
@@ -102,9 +108,10 @@ impl Snapshot {
                         `keypact restore` again, or `keypact restore --abort`";
             conditions.push(Condition::new(Kind::Restoring, None, text.to_owned()));
         }
+        let is_offline = self.is_offline_edge();
         for (id, state) in &self.nodes {
             let texts = match state {
-                NodeState::Down(_) if self.layout.edges.contains(id) => Vec::new(),
+                NodeState::Down(_) if is_offline || self.layout.edges.contains(id) => Vec::new(),
                 NodeState::Down(error) => {
                     let cause = error.as_ref().map_or(String::new(), |error| format!(": {error}"));
                     vec![(
@@ -172,7 +179,7 @@ impl Snapshot {
         let is_short = match partition.quorum {
             Quorum::Majority | Quorum::External => !is_led && up().count() < needed,
             Quorum::Chain | Quorum::Leased(_) => all().count() < needed,
-            Quorum::Leaderless(_) => all().filter(is_member).count() < needed,
+            Quorum::Leaderless(_) => all().chain(self.edges_up(partition)).filter(is_member).count() < needed,
         };
         let stuck = all().find(|node| self.has(partition, *node, Fault::Stuck));
         let (kind, text) = match partition.quorum {
@@ -284,11 +291,20 @@ impl Snapshot {
 }
 
 fn reduced_by_draining(keyspace: &KeyspaceLayout) -> Option<Condition> {
-    let KeyspaceLayout { name, replicas, partitions } = keyspace;
+    let KeyspaceLayout { name, replicas, partitions, .. } = keyspace;
     let kept = partitions.iter().map(|partition| partition.wanted).min().filter(|kept| kept < replicas)?;
     let message = format!(
         "keyspace {name} keeps only {kept} of its {replicas} replicas, because nodes are drained; add a node, or \
          run `keypact node drain --cancel`"
     );
     Some(Condition { keyspace: Some(name.clone()), ..Condition::new(Kind::ReplicasReduced, None, message) })
+}
+
+fn unmet_placement(KeyspaceLayout { name, unmet, .. }: &KeyspaceLayout) -> Option<Condition> {
+    let message = format!(
+        "keyspace {name} is not placed as its options ask, and keeps its replicas until you correct the nodes' \
+         `region`, add a node or alter it: {}",
+        unmet.as_ref()?
+    );
+    Some(Condition { keyspace: Some(name.clone()), ..Condition::new(Kind::PlacementUnmet, None, message) })
 }

@@ -58,6 +58,7 @@ macro_rules! kinds {
 kinds! {
     Restoring "restoring" Critical,
     DiskFull "disk_full" Critical,
+    EdgeOffline "edge_offline" Critical,
     NoQuorum "no_quorum" Critical,
     NoLeader "no_leader" Critical,
     NoSpace "no_space" Critical,
@@ -66,6 +67,7 @@ kinds! {
     NodeDown "node_down" Degraded,
     NodeNotReady "node_not_ready" Degraded,
     LinkDown "link_down" Degraded,
+    PlacementUnmet "placement_unmet" Degraded,
     ReplicaDown "replica_down" Degraded,
     ReplicaRebuilding "replica_rebuilding" Degraded,
     ReplicaLagging "replica_lagging" Degraded,

@@ -6,6 +6,7 @@ use crate::catalog::{
     Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Location, Placement, PlacementState,
     Replication, partition_name,
 };
+use crate::controller::unmet_placements;
 use crate::{CATALOG, DEFAULT, Node};
 
 /// What `REPLICAS auto` means in a cluster with enough nodes.
@@ -60,6 +61,9 @@ pub struct PartitionLayout {
     pub joining: Vec<u64>,
     /// Nodes whose replicas serve until the joining ones have caught up.
     pub leaving: Vec<u64>,
+    /// Edge nodes that have a gossip replica or a reader besides those.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub edges: Vec<u64>,
 }
 
 impl PartitionLayout {
@@ -76,6 +80,9 @@ pub struct KeyspaceLayout {
     pub replicas: usize,
     /// A partition's number is its position here.
     pub partitions: Vec<PartitionLayout>,
+    /// Why the nodes do not meet its regional options.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unmet: Option<String>,
 }
 
 impl KeyspaceLayout {
@@ -152,9 +159,9 @@ impl Node {
             let is_member = |id: &_| quorum == Quorum::External || catalog.is_voter(*id);
             let active: Vec<u64> = ids().filter(is_member).map(|id| id.0).collect();
             let wanted = if quorum == Quorum::External { 0 } else { active.len() };
-            let partition =
-                PartitionLayout { group, quorum, wanted, active, joining: Vec::new(), leaving: Vec::new() };
-            KeyspaceLayout { name: name.to_owned(), replicas: 0, partitions: vec![partition] }
+            let [joining, leaving, edges] = Default::default();
+            let partition = PartitionLayout { group, quorum, wanted, active, joining, leaving, edges };
+            KeyspaceLayout { name: name.to_owned(), replicas: 0, partitions: vec![partition], unmet: None }
         };
         let quorum = if self.options().external_catalog { Quorum::External } else { Quorum::Majority };
         let mut keyspaces = vec![founding("catalog", CATALOG.0, quorum)];
@@ -162,6 +169,7 @@ impl Node {
         if catalog.groups().len() == 0 && self.raft(DEFAULT).is_some() {
             keyspaces.push(founding("default", DEFAULT.0, Quorum::Majority));
         }
+        let unmet = unmet_placements(catalog);
         let describe = |keyspace: &KeyspaceDescriptor| {
             let replicas = |drained: &[u64]| {
                 let nodes = self.eligible_nodes(keyspace, drained);
@@ -177,6 +185,7 @@ impl Node {
                 name: keyspace.name.clone(),
                 replicas: replicas(&[]),
                 partitions: groups.map(|group| partition(group, wanted, &edges)).collect(),
+                unmet: unmet.get(&keyspace.id).cloned(),
             }
         };
         let active =
@@ -201,6 +210,7 @@ fn partition(group: &GroupDescriptor, replicas: usize, edges: &[u64]) -> Partiti
         placements.map(|placement| placement.node.0).collect()
     };
     let staying = group.staying().filter(counts).count();
+    let others = group.replicas.iter().filter(|placement| !counts(placement)).chain(&group.readers);
     PartitionLayout {
         group: group.id.0,
         quorum: Quorum::of(group.policy.replication.name(), group.policy.acks.into(), staying),
@@ -208,5 +218,6 @@ fn partition(group: &GroupDescriptor, replicas: usize, edges: &[u64]) -> Partiti
         active: nodes(PlacementState::Active),
         joining: nodes(PlacementState::Joining),
         leaving: nodes(PlacementState::Leaving),
+        edges: others.map(|copy| copy.node.0).filter(|node| edges.contains(node)).collect(),
     }
 }

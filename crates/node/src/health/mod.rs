@@ -8,6 +8,7 @@ mod assess;
 mod condition;
 mod layout;
 mod observe;
+mod offline;
 mod stop;
 #[cfg(test)]
 mod tests;

@@ -22,7 +22,9 @@ fn cluster(quorum: Quorum) -> Cluster {
             active,
             joining: Vec::new(),
             leaving: Vec::new(),
+            edges: Vec::new(),
         }],
+        unmet: None,
     };
     let nodes: Vec<u64> = (1..=5).collect();
     let keyspaces =

@@ -1,5 +1,7 @@
 //! Read-only views of a node.
 
+use std::collections::BTreeSet;
+
 use keypact_coordination::raft::{Raft, Seat};
 use keypact_data::Partition;
 use keypact_protocol::{Context, GroupId, Incarnation, NodeId};
@@ -262,7 +264,8 @@ impl Node {
 
     /// Whether clients should be sent here: the node is a member, reaches keyspace `default`, and none of its replicas has stalled. Other
     /// keyspaces need no leader, or one unavailable partition would take every node out of service. For the same reason, a node that reaches
-    /// most of the cluster stays ready when `default` has lost its quorum, if another keyspace can serve. An edge node is ready alone.
+    /// most of the cluster stays ready when `default` has lost its quorum, if another keyspace can serve. For a keyspace with `SURVIVE`,
+    /// the nodes of one lost region do not count. An edge node is ready alone.
     ///
     /// # Errors
     /// The reason why the node is not ready.
@@ -314,9 +317,16 @@ impl Node {
 
     /// Whether `default` lacks a quorum because of other nodes' failures, while some other keyspace has one.
     fn serves_without_default(&self) -> bool {
-        let is_up = |node: NodeId| node == self.id() || self.shared.peers.is_alive(node);
+        let catalog = self.catalog();
+        let members = || self.roster().nodes().iter().map(|member| member.node_id());
+        let voting = || members().filter(|node| !catalog.is_edge(*node));
+        let reaches_most = |is_counted: &dyn Fn(&NodeId) -> bool| {
+            let counted = || voting().filter(is_counted);
+            2 * counted().filter(|node| self.is_alive(*node)).count() > counted().count()
+        };
+        let grants_leases = self.options().external_catalog || reaches_most(&|node| catalog.is_voter(*node));
         let has_quorum = |group: &GroupId| {
-            self.catalog().group(*group).is_some_and(|group| {
+            catalog.group(*group).is_some_and(|group| {
                 let holders =
                     group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
                 let quorum = Quorum::of(
@@ -324,20 +334,26 @@ impl Node {
                     group.policy.acks.into(),
                     group.staying().count(),
                 );
-                holders.clone().filter(|placement| is_up(placement.node)).count()
-                    >= quorum.size(holders.count())
+                let up = holders.clone().filter(|placement| self.is_alive(placement.node)).count();
+                up >= quorum.size(holders.count())
+                    && (grants_leases || !matches!(quorum, Quorum::Chain | Quorum::Leased(_)))
             })
         };
-        let nodes = self.roster().nodes().iter().map(|member| member.node_id());
-        let nodes = nodes.filter(|node| !self.catalog().is_edge(*node));
-        2 * nodes.clone().filter(|node| is_up(*node)).count() > nodes.count()
+        // A lost region may have had most of the nodes.
+        let survives_region = || {
+            let mut lost: BTreeSet<&str> = voting().map(|node| catalog.region_of(node)).collect();
+            voting()
+                .filter(|node| self.is_alive(*node))
+                .for_each(|node| _ = lost.remove(catalog.region_of(node)));
+            lost.iter()
+                .any(|region| !region.is_empty() && reaches_most(&|node| catalog.region_of(*node) != *region))
+        };
+        let has_majority = reaches_most(&|_| true);
+        let keyspaces = catalog.topology().user_keyspaces();
+        let expected = keyspaces.filter(|keyspace| has_majority || keyspace.policy.survive().is_some());
+        (has_majority || survives_region())
             && !self.default_groups().iter().any(has_quorum)
-            && self
-                .catalog()
-                .topology()
-                .user_keyspaces()
-                .flat_map(|keyspace| &keyspace.groups)
-                .any(has_quorum)
+            && expected.flat_map(|keyspace| &keyspace.groups).any(has_quorum)
     }
 
     /// The running changes of keyspaces, with the progress that their copiers last reported to this node.

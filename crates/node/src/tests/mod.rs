@@ -24,6 +24,7 @@ mod pipelines;
 mod readers;
 mod reads;
 mod recovery;
+mod regional_failures;
 mod regional_placement;
 mod regional_work;
 mod relay;

@@ -8,7 +8,7 @@ use crate::catalog::GroupDescriptor;
 use crate::health::{NodeState, Observer, Snapshot};
 use crate::{CATALOG, Catalog, DEFAULT, JoinProgress, Location, NodeConfig, NodeOptions, Policy};
 
-fn location(region: &str) -> Location {
+pub(super) fn location(region: &str) -> Location {
     Location::default().with_region(region).with_edge(region == "ship")
 }
 
@@ -25,13 +25,13 @@ pub(super) fn located(regions: &str, set: impl Fn(&mut NodeOptions)) -> Cluster 
     cluster
 }
 
-fn catalog(cluster: &Cluster) -> &Catalog {
+pub(super) fn catalog(cluster: &Cluster) -> &Catalog {
     let all = cluster.nodes.values().map(|node| node.catalog());
     all.max_by_key(|catalog| catalog.applied_index()).expect("a node runs")
 }
 
 pub(super) fn groups<'a>(cluster: &'a Cluster, keyspace: &str) -> Vec<&'a GroupDescriptor> {
-    let keyspace = catalog(cluster).keyspace_named(keyspace.as_bytes()).expect("the keyspace exists");
+    let keyspace = catalog(cluster).topology().keyspace_named(keyspace).expect("the keyspace exists");
     keyspace.groups.iter().filter_map(|group| catalog(cluster).group(*group)).collect()
 }
 
@@ -42,6 +42,17 @@ pub(super) fn ok(cluster: &mut Cluster, node: u64, text: &str) {
 pub(super) fn cut_off(cluster: &mut Cluster, nodes: &[u64]) {
     let nodes = nodes.to_vec();
     cluster.loses = Box::new(move |from, to, _| nodes.contains(&from) != nodes.contains(&to));
+}
+
+/// Adds a member without starting it.
+pub(super) fn admit(cluster: &mut Cluster, id: u64) {
+    let is_admitted = (0..100).any(|_| {
+        cluster.advance(10);
+        let (context, node) = (cluster.context(), cluster.nodes.get_mut(&1).expect("it runs"));
+        let world = cluster.worlds.get_mut(&1).expect("it has a directory");
+        matches!(node.join(&members(id)[id as usize - 1], 7, context, world), JoinProgress::Admitted(_))
+    });
+    assert!(is_admitted);
 }
 
 /// Waits until the controller has nothing more to change.
@@ -60,7 +71,7 @@ pub(super) fn until_placed(cluster: &mut Cluster) {
 }
 
 /// The regions of the preferred leader, of the other members and of the readers. All partitions must agree.
-fn placement(cluster: &Cluster, keyspace: &str) -> String {
+pub(super) fn placement(cluster: &Cluster, keyspace: &str) -> String {
     let describe = |group: &GroupDescriptor| {
         let mut regions: Vec<&str> =
             group.copies().map(|copy| catalog(cluster).region_of(copy.node)).collect();
@@ -230,13 +241,7 @@ fn founding_edges_never_lead_and_can_leave_once_they_are_ready() {
 fn an_edge_that_joins_never_votes() {
     let mut cluster = located("us us us", |_| ());
     ok(&mut cluster, 1, "KEYSPACE CREATE g REPLICATION gossip");
-    let is_admitted = (0..100).any(|_| {
-        cluster.advance(10);
-        let (context, node) = (cluster.context(), cluster.nodes.get_mut(&1).expect("it runs"));
-        let world = cluster.worlds.get_mut(&1).expect("it has a directory");
-        matches!(node.join(&members(4)[3], 7, context, world), JoinProgress::Admitted(_))
-    });
-    assert!(is_admitted);
+    admit(&mut cluster, 4);
     let config = NodeConfig { founder: false, ..NodeConfig::new(NodeId(4), members(4)) };
     cluster.options.insert(4, NodeOptions { location: location("ship"), ..NodeOptions::new(config) });
     cluster.worlds.insert(4, World::default());

@@ -182,7 +182,11 @@ impl<'a> View<'a> {
 
     fn check_quorum(&self) -> Value {
         let usable = self.core.sentinel.usable_voters(&self.core.node);
-        if usable >= quorum(&self.core.node) {
+        let node = &self.core.node;
+        // A region can serve without most of the nodes.
+        let serves_region =
+            || !node.region_of(node.id()).is_empty() && node.readiness(self.core.context).is_ok();
+        if usable >= quorum(node) || serves_region() {
             let text =
                 format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");
             return Value::Status(text.into());

@@ -94,6 +94,11 @@ impl<'a> RegionalCoordinator<'a> {
         catalog.topology.keyspaces().filter(|keyspace| keyspace.name.starts_with(PREFIX)).count()
     }
 
+    /// The keyspace of the coordinator with this name.
+    pub(crate) fn find<'c>(catalog: &'c Catalog, name: &[u8]) -> Option<&'c KeyspaceDescriptor> {
+        catalog.topology.keyspace_named(str::from_utf8(name).ok().filter(|name| name.starts_with(PREFIX))?)
+    }
+
     pub(crate) fn name(self) -> String {
         [PREFIX, self.home, self.class.suffix()].concat()
     }

@@ -1,10 +1,26 @@
 //! The part of the topology that follows from regions: locations, edge nodes and readers.
 
+use std::collections::BTreeMap;
+
 use keypact_protocol::{GroupId, NodeId};
 
 use super::Topology;
-use crate::catalog::{Location, Placement, PlacementState};
+use crate::catalog::{GroupDescriptor, KeyspaceId, Location, Placement, PlacementState, Replication};
 use crate::{DEFAULT, Roster};
+
+/// The former region of each node whose change of region has put its copies of a keyspace outside that keyspace's options. Without it,
+/// such a copy would look like one that an `ALTER` has excluded, which must be deleted.
+pub(super) type Displaced = BTreeMap<(KeyspaceId, u64), String>;
+
+/// Whether the group's options allow the node's kind of copy at this location.
+fn allows_copy(group: &GroupDescriptor, node: NodeId, location: &Location) -> bool {
+    let (geography, region) = (group.policy.geography(), location.region());
+    match group.policy.replication {
+        Replication::Gossip => geography.admits(region) || geography.has_readers_in(region),
+        _ if group.reader(node).is_some() => geography.has_readers_in(region),
+        _ => group.policy.admits_member(location),
+    }
+}
 
 impl Topology {
     pub(crate) fn is_edge(&self, node: NodeId) -> bool {
@@ -18,6 +34,12 @@ impl Topology {
 
     pub(super) fn locate(&mut self, node: NodeId, location: Location, roster: &Roster) {
         let before = self.locations.insert(node.0, location.clone()).unwrap_or_default();
+        if before.region() != location.region() {
+            // Those that the change does not concern are pruned at once.
+            for keyspace in self.keyspaces.keys() {
+                self.displaced.entry((*keyspace, node.0)).or_insert_with(|| before.region().to_owned());
+            }
+        }
         if before.is_edge() != location.is_edge() {
             self.voters.remove(&node.0);
             self.fill_voters(roster);
@@ -25,6 +47,38 @@ impl Topology {
         // A node that restarts while it is cut off must find the regions in its manifest.
         self.revision +=
             u64::from((before.region(), before.is_edge()) != (location.region(), location.is_edge()));
+    }
+
+    /// Where a node was before a change of its region put its copy of the group outside the options.
+    pub(crate) fn displaced_from(&self, group: &GroupDescriptor, node: NodeId) -> Option<Location> {
+        let region = self.displaced.get(&(group.keyspace, node.0))?;
+        let present = self.location(node)?;
+        let former = present.clone().with_region(region);
+        (allows_copy(group, node, &former) && !allows_copy(group, node, present)).then_some(former)
+    }
+
+    /// Forgets the former regions that explain no copy. O(groups) while any node is displaced.
+    pub(super) fn prune_displaced(&mut self) {
+        if self.displaced.is_empty() {
+            return;
+        }
+        let mut needed = Displaced::new();
+        for group in self.groups() {
+            let planned = self.plan.get(&group.id).into_iter().flatten().copied();
+            for node in group.copies().map(|copy| copy.node).chain(planned) {
+                let former = self.displaced_from(group, node);
+                needed.extend(former.map(|former| ((group.keyspace, node.0), former.region().to_owned())));
+            }
+        }
+        self.displaced = needed;
+    }
+
+    pub(in crate::catalog) fn displaced(&self) -> &Displaced {
+        &self.displaced
+    }
+
+    pub(in crate::catalog) fn set_displaced(&mut self, displaced: Displaced) {
+        self.displaced = displaced;
     }
 
     /// A node that has another replica of the group, or is no member, is left out.

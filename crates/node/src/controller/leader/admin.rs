@@ -8,11 +8,11 @@ use keypact_resp::Value;
 use super::relocations::assessment::Assessment;
 use super::relocations::{blueprints, commands, dry_run};
 use super::transfers::{current_leader, displaced_leader, unreported_leader};
-use super::{Shared, moves};
+use super::{Shared, coordinators, keyspaces, moves};
 use crate::catalog::{
     Catalog, Change, DEFAULT_KEYSPACE, Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceId,
-    KeyspaceState, NAME_BYTES_MAX, Options, PlacementState, Policy, Replication, SYSTEM_DATABASE, Span, Swap,
-    SwapStep, System, number, quoted,
+    KeyspaceState, NAME_BYTES_MAX, Options, PlacementState, Policy, RegionalCoordinator, Replication,
+    SYSTEM_DATABASE, Span, Swap, SwapStep, System, number, quoted,
 };
 use crate::controller::info::{find_keyspace, stored_policy};
 use crate::controller::members::removal_obstacle;
@@ -95,6 +95,10 @@ pub(super) fn decide(
         }
         (b"merge", [name, point @ ..]) if point.len() <= 1 => {
             commands::merge(cx, shared, active(catalog, name)?, point.first().copied())
+        }
+        (b"drop", [name]) if let Some(keyspace) = RegionalCoordinator::find(catalog, name) => {
+            coordinators::check_drop(catalog, shared, keyspace)?;
+            Ok(Decision::change(Change::Drop(keyspace.id), Goal::Dropped(keyspace.id)))
         }
         (b"drop", [name] | [name @ b"default", ..]) => match find_keyspace(catalog, name)?.id {
             DEFAULT_KEYSPACE => Err("keyspace 'default' cannot be dropped".to_owned()),
@@ -190,6 +194,9 @@ fn create(
     let policy = if database == SYSTEM_DATABASE { policy } else { planner.fit(policy)? };
     let layout = planner.layout(&name, policy);
     shared.check_layout(&layout)?;
+    if database == 0 {
+        keyspaces::check_default(catalog, shared)?;
+    }
     let goal = Goal::Active { name: name.clone(), failure: None };
     Ok(Decision::change(Change::Create { name, database, layout }, goal))
 }

@@ -5,7 +5,9 @@ use keypact_data::transaction::TABLE_LIMITS;
 
 use super::Shared;
 use super::calls::Call;
-use crate::catalog::{Catalog, Change, KeyspaceState, RegionalCoordinator, SYSTEM_DATABASE};
+use crate::catalog::{
+    Catalog, Change, KeyspaceDescriptor, KeyspaceState, RegionalCoordinator, SYSTEM_DATABASE,
+};
 use crate::controller::SECOND_NS;
 use crate::services::Services;
 
@@ -62,4 +64,27 @@ fn reconcile(
     let layout = shared.planner(catalog, None).layout(&name, policy);
     shared.check_layout(&layout).ok()?;
     Some(Change::Create { name, database: SYSTEM_DATABASE, layout })
+}
+
+/// An operator may drop a coordinator whose region is gone. One that works may still owe a partition the outcome of a transaction.
+pub(super) fn check_drop(
+    catalog: &Catalog,
+    shared: &Shared,
+    keyspace: &KeyspaceDescriptor,
+) -> Result<(), String> {
+    let name = &keyspace.name;
+    if RegionalCoordinator::needed(catalog).keys().any(|needed| needed.name() == *name) {
+        return Err(format!(
+            "'{name}' coordinates the transactions of keyspaces with that home; drop those first"
+        ));
+    }
+    let mut groups = keyspace.groups.iter().filter_map(|group| catalog.group(*group));
+    let has_quorum = groups.any(|group| {
+        2 * group.staying().filter(|replica| shared.nodes.is_alive(replica.node)).count()
+            > group.staying().count()
+    });
+    match has_quorum {
+        true => Err(format!("'{name}' can be dropped only after it has lost a majority of its replicas")),
+        false => Ok(()),
+    }
 }

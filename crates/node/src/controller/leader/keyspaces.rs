@@ -21,7 +21,7 @@ use super::{RETRY_NS, STRAGGLER_NS, Shared};
 use crate::LogLevel;
 use crate::catalog::{
     Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState,
-    Replication,
+    PlacementState, Replication,
 };
 use crate::controller::reply::has_code;
 use crate::controller::{RESUME_TIMER, SECOND_NS};
@@ -79,6 +79,25 @@ pub(super) struct Keyspaces {
 /// Whether `default` keeps fences in its log. Otherwise see [`Fences`](crate::catalog::Fences).
 pub(super) fn default_has_fences(catalog: &Catalog) -> bool {
     catalog.keyspace(DEFAULT_KEYSPACE).is_some_and(|default| !default.policy.replication.is_tunable())
+}
+
+/// Refuses a new prefix that `default` could not give up now.
+pub(super) fn check_default(catalog: &Catalog, shared: &Shared) -> Result<(), String> {
+    // During a move, either the old or the new replicas may form the quorum.
+    let is_down = |group: &GroupDescriptor| {
+        let holders = group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
+        let holders: Vec<_> = holders.map(|placement| placement.node).collect();
+        !shared.can_write(group) && shared.check_writable(&group.policy, &holders).is_err()
+    };
+    let groups = catalog.keyspace(DEFAULT_KEYSPACE).into_iter().flat_map(|default| &default.groups);
+    if default_has_fences(catalog) && groups.filter_map(|id| catalog.group(*id)).any(is_down) {
+        return Err(
+            "keyspace 'default' must give up the prefix, and has no quorum; start its nodes, or create the \
+                    keyspace with DATABASE"
+                .to_owned(),
+        );
+    }
+    Ok(())
 }
 
 impl Keyspaces {

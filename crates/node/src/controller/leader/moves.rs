@@ -186,14 +186,18 @@ fn repairs(catalog: &Catalog, shared: &Shared, leader: NodeId) -> Vec<Change> {
         );
     }
     let members = || catalog.nodes().iter().map(|member| member.node_id());
-    if changes.is_empty()
-        && members().all(|node| shared.nodes.location(node).is_some() || !catalog.region_of(node).is_empty())
-    {
+    let unlocated = || {
+        members().filter(|node| shared.nodes.location(*node).is_none() && catalog.region_of(*node).is_empty())
+    };
+    // A node that never starts must not keep the voters in one region.
+    let may_skip = |node: NodeId| catalog.topology().has_regions() && !shared.nodes.is_alive(node);
+    if changes.is_empty() && unlocated().all(may_skip) {
         let mut voters: Vec<NodeId> = members().filter(|node| catalog.is_voter(*node)).collect();
         // Of equal voters the last are replaced, and replacing the leader would interrupt requests.
         voters.sort_by_key(|node| *node != leader);
         changes.extend(planner.place_voters(&voters).map(Change::Voters));
-        let founded = catalog.group(DEFAULT).filter(|group| group.version == 1);
+        let founded =
+            catalog.group(DEFAULT).filter(|group| group.version == 1 && unlocated().next().is_none());
         let separated = founded.and_then(|group| {
             let nodes = target_nodes(catalog, group);
             planner.separate(&nodes, nodes.len(), group.policy.clone())

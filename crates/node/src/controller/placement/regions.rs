@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use keypact_protocol::NodeId;
 
 use super::{Candidate, Moves, Partition, Planner, target_nodes};
-use crate::catalog::{Catalog, Feature, Policy, Replication, Survive, voters_wanted};
+use crate::catalog::{Catalog, Feature, Policy, Replication, Survive};
 
 /// Round trips that differ by less than this are no reason to move a replica.
 const DISTANCE_STEP_MS: u32 = 20;
 /// Stands for a round trip that has not been measured.
 const UNKNOWN_MS: u32 = 10_000;
 /// A majority of the catalog's voters outlives a region only if they are in this many.
-const MAJORITY_REGIONS: usize = 3;
+pub(super) const MAJORITY_REGIONS: usize = 3;
 
 /// How badly a replica's region suits its policy, the gravest point first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -41,8 +41,14 @@ impl Planner<'_> {
         self.candidates.iter().filter(move |candidate| policy.admits_member(&candidate.location))
     }
 
+    /// The region of each eligible node that has one. A node without one may be in any, so it adds none.
+    fn known_regions(&self, policy: &Policy) -> Vec<&str> {
+        let eligible = self.candidates.iter().filter(|each| policy.admits_member(&each.location));
+        eligible.map(|each| each.location.region()).filter(|region| !region.is_empty()).collect()
+    }
+
     pub(super) fn eligible_regions(&self, policy: &Policy) -> BTreeSet<&str> {
-        self.eligible(policy).map(|candidate| candidate.location.region()).collect()
+        self.known_regions(policy).into_iter().collect()
     }
 
     fn region(&self, node: usize) -> &str {
@@ -54,7 +60,11 @@ impl Planner<'_> {
         let (policy, region) = (&partition.policy, self.region(node));
         let others =
             || partition.nodes.iter().filter(|other| **other != node).map(|other| self.region(*other));
-        let beside = others().filter(|other| *other == region).count();
+        let beside = match region {
+            // It may be in the region of any other replica.
+            "" => partition.wanted.saturating_sub(1),
+            _ => others().filter(|other| *other == region).count(),
+        };
         if policy.geography().is_empty() {
             return Misfit { preferences: (false, beside, 0), ..Misfit::default() };
         }
@@ -158,7 +168,8 @@ impl Planner<'_> {
             let planned = target_nodes(catalog, group);
             let is_free =
                 |each: &Candidate| !planned.contains(&each.id) && group.placement(each.id).is_none();
-            let nodes = self.extra_copies(&group.policy, &current, &is_free);
+            let mut nodes = self.extra_copies(&group.policy, &current, &is_free);
+            self.keep_displaced(group, &current, &mut nodes);
             if BTreeSet::from_iter(&nodes) != BTreeSet::from_iter(&current) {
                 self.count_extra_copies(nodes.iter().copied().filter(|node| !current.contains(node)));
                 changed.push((group.id, nodes));
@@ -167,27 +178,10 @@ impl Planner<'_> {
         changed
     }
 
-    /// The catalog's voters, if they must change. While any keyspace is to survive a region, no region has a majority of them.
-    pub(in crate::controller) fn place_voters(&self, current: &[NodeId]) -> Option<Vec<NodeId>> {
-        let mut policy = Policy::default();
-        let must_survive = self
-            .catalog
-            .topology()
-            .user_keyspaces()
-            .any(|keyspace| keyspace.policy.survive() == Some(Survive::Region));
-        let most = voters_wanted(self.catalog.voting_nodes()).max(current.len());
-        if !must_survive || self.eligible_regions(&policy).len() < MAJORITY_REGIONS {
-            return self.separate(current, most, policy);
-        }
-        policy.geography_mut().survive = Some(Survive::Region);
-        let count = (MAJORITY_REGIONS..=most).rev().find(|count| self.can_spread(&policy, *count))?;
-        self.separate(current, count, policy)
-    }
-
     /// Whether this many replicas can be placed so that any one region can be lost.
     pub(super) fn can_spread(&self, policy: &Policy, replicas: usize) -> bool {
         let mut nodes: BTreeMap<&str, usize> = BTreeMap::new();
-        self.eligible(policy).for_each(|each| *nodes.entry(each.location.region()).or_default() += 1);
+        self.known_regions(policy).into_iter().for_each(|region| *nodes.entry(region).or_default() += 1);
         nodes.values().map(|count| region_limit(policy, replicas).min(*count)).sum::<usize>() >= replicas
     }
 

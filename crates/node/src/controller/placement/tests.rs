@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::catalog::tests::member;
-use crate::catalog::{CatalogCommand, Change, SYSTEM_DATABASE, Update};
+use crate::catalog::{CatalogCommand, Change, SYSTEM_DATABASE, System, Update};
 
 fn planner(catalog: &Catalog) -> Planner<'_> {
     Planner::new(catalog, &|_| true, None)

@@ -160,3 +160,18 @@ fn a_coordinator_survives_what_any_participant_does_and_logs_no_keys() {
     holders.dedup();
     assert_eq!(holders, [a]);
 }
+
+#[test]
+fn the_coordinator_of_a_lost_region_can_be_dropped() {
+    let mut cluster = cluster_in(&["us", "us", "us", "eu"]);
+    let drop = "KEYSPACE DROP $transactions@eu.zone";
+    succeed(&mut cluster, 1, &["KEYSPACE CREATE a HOME eu SURVIVE zone REPLICAS 1"]);
+    cluster.advance(2_000);
+    assert!(cluster.run(1, 1, drop).starts_with("-ERR"), "a keyspace needs it");
+    succeed(&mut cluster, 1, &["KEYSPACE DROP a"]);
+    assert!(cluster.run(1, 1, drop).starts_with("-ERR"), "it has a majority");
+    cluster.crash(4, true);
+    cluster.advance(10_000);
+    succeed(&mut cluster, 1, &[drop]);
+    assert_eq!(crate::catalog::RegionalCoordinator::count(cluster.nodes[&1].catalog()), 0);
+}

@@ -1,0 +1,59 @@
+//! The view from an edge site that reaches no other node. That is expected of it, and says nothing about the rest of the cluster.
+
+use super::{Condition, KeyspaceLayout, Kind, PartitionLayout, Quorum, Snapshot};
+
+/// The most keyspaces that a message lists.
+const NAMED_MAX: usize = 12;
+
+impl Snapshot {
+    /// Whether the cluster has other nodes, and only edge nodes are up.
+    pub(super) fn is_offline_edge(&self) -> bool {
+        let (nodes, edges) = (&self.layout.nodes, &self.layout.edges);
+        edges.len() < nodes.len()
+            && edges.iter().any(|node| self.is_up(*node))
+            && nodes.iter().all(|node| !self.is_up(*node) || edges.contains(node))
+    }
+
+    /// The running edge nodes that have a copy of the partition.
+    pub(super) fn edges_up(&self, partition: &PartitionLayout) -> impl Iterator<Item = u64> {
+        partition.edges.iter().copied().filter(|node| self.is_up(*node))
+    }
+
+    fn copies_up(&self, partition: &PartitionLayout) -> usize {
+        self.edges_up(partition).count() + partition.holders().filter(|node| self.is_up(*node)).count()
+    }
+
+    pub(super) fn edges_take_writes(&self, partition: &PartitionLayout) -> bool {
+        matches!(partition.quorum, Quorum::Leaderless(needed) if self.copies_up(partition) >= needed)
+    }
+
+    pub(super) fn offline_condition(&self) -> Condition {
+        let is_writable =
+            |keyspace: &KeyspaceLayout| keyspace.partitions.iter().all(|each| self.edges_take_writes(each));
+        let held = self
+            .layout
+            .keyspaces
+            .iter()
+            .filter(|keyspace| keyspace.partitions.iter().all(|partition| self.copies_up(partition) > 0));
+        let (writable, readable): (Vec<_>, Vec<_>) = held.partition(|keyspace| is_writable(keyspace));
+        let served = [("reads and writes of", writable), ("stale reads of", readable)];
+        let served: Vec<String> = served
+            .iter()
+            .filter(|(_, keyspaces)| !keyspaces.is_empty())
+            .map(|(what, keyspaces)| format!("{what} {}", names(keyspaces)))
+            .collect();
+        let message = format!(
+            "this edge site is offline, and catches up when it reaches the other nodes again; it still serves {}",
+            if served.is_empty() { "only Pub/Sub".to_owned() } else { served.join(", and ") }
+        );
+        Condition::new(Kind::EdgeOffline, None, message)
+    }
+}
+
+fn names(keyspaces: &[&KeyspaceLayout]) -> String {
+    let named: Vec<&str> = keyspaces.iter().take(NAMED_MAX).map(|keyspace| keyspace.name.as_str()).collect();
+    match keyspaces.len() - named.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
