@@ -36,22 +36,26 @@ fn distance_ms(cx: &GroupContext<'_>) -> u64 {
     replicas_ms.max(voters_ms / 2).min(limit_ms)
 }
 
-/// The controller of a chain or leader-follower group, restored from `saved` if the group has run before.
+/// The controller of a chain or leader-follower group, restored from `saved` if the group has run before. No earlier controller's
+/// lease began after `granted_ns`.
 pub(crate) fn new(
     cx: &mut GroupContext<'_>,
     saved: Option<&Bytes>,
+    granted_ns: u64,
 ) -> Result<Box<dyn GroupController>, DecodeError> {
     // The longest that a predecessor may have granted. The monitor shortens later grants.
     let lease = Lease::new(lease_ns_at(cx.catalog.longest_distance_ms()), cx.config.drift_bound_ppm);
+    // No renewal was heard since then. Going back further than a round trip would leave healthy replicas too little time.
+    let granted_ns = granted_ns.max(cx.now_ns.saturating_sub(distance_ms(cx) * MS));
     if saved.is_none() && cx.descriptor.replicas.is_empty() {
         return Err(DecodeError::new("a group with a replica"));
     }
     let controller: Box<dyn monitor::Leasing> = if cx.descriptor.policy.replication == Replication::Chain {
-        Box::new(chain::ChainController::new(lease, saved, cx)?)
+        Box::new(chain::ChainController::new(lease, granted_ns, saved, cx)?)
     } else {
-        Box::new(leader_follower::LeaderFollowerController::new(lease, saved, cx)?)
+        Box::new(leader_follower::LeaderFollowerController::new(lease, granted_ns, saved, cx)?)
     };
-    Ok(Box::new(monitor::Monitor::new(controller, cx)))
+    Ok(Box::new(monitor::Monitor::new(controller, granted_ns, cx)))
 }
 
 fn nodes(descriptor: &GroupDescriptor) -> Vec<NodeId> {

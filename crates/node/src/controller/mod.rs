@@ -96,6 +96,8 @@ pub(crate) struct Controller {
     drain: swap::Drain,
     copier: Copier,
     leader: Option<Box<Leader>>,
+    /// The last term in which this node was seen to lead the catalog, and since when.
+    elected: (u64, u64),
     /// Something arrived since the last flush.
     has_input: bool,
     is_tick_due: bool,
@@ -112,6 +114,7 @@ impl Controller {
             drain: swap::Drain::default(),
             copier: Copier::default(),
             leader: None,
+            elected: (u64::MAX, 0),
             has_input: false,
             is_tick_due: false,
         }
@@ -253,9 +256,14 @@ impl Controller {
     }
 
     fn follow_leadership(&mut self, cx: &Services<'_>) {
+        if let Some(view) =
+            cx.view(CATALOG).filter(|view| view.leader == Some(cx.id()) && view.term != self.elected.0)
+        {
+            self.elected = (view.term, cx.now_ns());
+        }
         let term = led_term(cx);
         if term != self.leader.as_ref().map(|leader| leader.term()) {
-            self.leader = term.map(|term| Box::new(Leader::new(cx, term)));
+            self.leader = term.map(|term| Box::new(Leader::new(cx, term, self.elected.1)));
             self.is_tick_due = true;
         }
     }

@@ -227,7 +227,9 @@ fn every_protocol_survives_the_loss_of_its_home_and_returns_there_under_load() {
             cluster.advance(8_000);
             assert_eq!(leadership(&cluster, CATALOG).1, Some(catalog_leader));
             cut_off(&mut cluster, THREE, "us");
-            time_to_write_ms(&mut cluster, 3, &key);
+            let elapsed_ms = time_to_write_ms(&mut cluster, 3, &key);
+            // An election, one lease of the longest kind, and two commits.
+            assert!(elapsed_ms <= 4_300, "{key}: {elapsed_ms} ms");
             cluster.loses = Box::new(|_, _, _| false);
             let healed_ns = cluster.now_ns;
             while leadership(&cluster, group).1 != Some(2) {

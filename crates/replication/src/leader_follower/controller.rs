@@ -197,6 +197,18 @@ impl Controller {
         self.lease.resize(duration_ns, now_ns);
     }
 
+    /// Begins a failover if a lease has passed since `heard_ns`, the driver's last contact with the leader. A new controller then
+    /// collects log positions while it waits for its predecessor's lease, and not after that.
+    #[doc(hidden)]
+    pub fn suspect_leader(&mut self, heard_ns: u64, now_ns: u64) -> Decisions {
+        let mut out = Decisions::default();
+        if self.leader().is_some() && now_ns.saturating_sub(heard_ns) > self.lease.duration_ns {
+            self.seal(now_ns, &mut out);
+            assert!(self.lease_over_ns > self.granted_ns + self.lease.duration_ns, "suspicion ends no lease");
+        }
+        out
+    }
+
     /// Advances time. Call it at least five times per lease.
     pub fn tick(&mut self, now_ns: u64) -> Decisions {
         let mut out = Decisions::default();

@@ -20,11 +20,12 @@ pub(super) struct ChainController {
 impl ChainController {
     pub(super) fn new(
         lease: Lease,
+        granted_ns: u64,
         saved: Option<&Bytes>,
         cx: &mut GroupContext<'_>,
     ) -> Result<Self, DecodeError> {
         let layout = saved.cloned().map_or_else(|| Ok(Layout::new(&nodes(cx.descriptor))), Layout::decode)?;
-        let controller = Controller::new(cx.descriptor.id, layout, lease, cx.now_ns);
+        let controller = Controller::new(cx.descriptor.id, layout, lease, granted_ns);
         Ok(ChainController { controller, version: None, transfer: None })
     }
 

@@ -7,7 +7,7 @@ use keypact_replication::leader_follower::{Controller, Message, Succession, Succ
 use keypact_resp::Value;
 
 use super::monitor::Leasing;
-use super::{Transfer, encoded, losses, node_list, nodes, placements, send_orders};
+use super::{Transfer, distance_ms, encoded, losses, node_list, nodes, placements, send_orders};
 use crate::catalog::GroupDescriptor;
 use crate::controller::group::{GroupContext, GroupController};
 use crate::replica::leader_follower::{LISTED_BYTES_MAX, durability};
@@ -28,6 +28,7 @@ pub(super) struct LeaderFollowerController {
 impl LeaderFollowerController {
     pub(super) fn new(
         lease: Lease,
+        granted_ns: u64,
         saved: Option<&Bytes>,
         cx: &mut GroupContext<'_>,
     ) -> Result<Self, DecodeError> {
@@ -44,7 +45,7 @@ impl LeaderFollowerController {
                 })
             }
         };
-        let controller = Controller::new(group, lease, cx.now_ns);
+        let controller = Controller::new(group, lease, granted_ns);
         let logged = (controller.succession().current().epoch, controller.leader());
         Ok(LeaderFollowerController { controller, version: None, logged, transfer: None })
     }
@@ -116,6 +117,13 @@ impl GroupController for LeaderFollowerController {
 
     fn tick(&mut self, cx: &mut GroupContext<'_>) {
         self.follow(cx);
+        // Among close nodes, sealing takes no time worth saving.
+        if let Some(heard_ns) = self.leader().and_then(|leader| cx.peers.silent_since_ns(leader))
+            && distance_ms(cx) > 0
+        {
+            let decisions = self.controller.suspect_leader(heard_ns, cx.now_ns);
+            self.apply(&decisions, cx);
+        }
         let decisions = self.controller.tick(cx.now_ns);
         self.apply(&decisions, cx);
         if let Some(transfer) = &mut self.transfer {

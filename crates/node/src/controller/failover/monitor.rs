@@ -61,7 +61,7 @@ fn all_are_alive(cx: &GroupContext<'_>) -> bool {
 
 impl Monitor {
     /// The previous leader of the catalog may have left the group quiesced.
-    pub(super) fn new(controller: Box<dyn Leasing>, cx: &mut GroupContext<'_>) -> Monitor {
+    pub(super) fn new(controller: Box<dyn Leasing>, granted_ns: u64, cx: &mut GroupContext<'_>) -> Monitor {
         let mut monitor = Monitor {
             controller,
             contacts: BTreeMap::new(),
@@ -71,16 +71,17 @@ impl Monitor {
             distance_ms: 0,
             distance_revision: None,
         };
-        monitor.follow_distances(cx);
+        monitor.follow_distances(granted_ns, cx);
         monitor.resume_silent_holders(cx);
         monitor
     }
 
-    fn follow_distances(&mut self, cx: &GroupContext<'_>) {
+    /// Leases that began until `granted_ns` keep their duration.
+    fn follow_distances(&mut self, granted_ns: u64, cx: &GroupContext<'_>) {
         let revision = cx.peers.distance_revision();
         if self.distance_revision.replace(revision) != Some(revision) {
             self.distance_ms = distance_ms(cx);
-            self.controller.resize_lease(lease_ns_at(self.distance_ms), cx.now_ns);
+            self.controller.resize_lease(lease_ns_at(self.distance_ms), granted_ns);
         }
     }
 
@@ -177,7 +178,7 @@ impl GroupController for Monitor {
     }
 
     fn tick(&mut self, cx: &mut GroupContext<'_>) {
-        self.follow_distances(cx);
+        self.follow_distances(cx.now_ns, cx);
         if self.suspended.is_some_and(|(_, version)| version == cx.descriptor.version && all_are_alive(cx)) {
             return;
         }

@@ -115,7 +115,7 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    pub(super) fn new(cx: &Services<'_>, term: u64) -> Leader {
+    pub(super) fn new(cx: &Services<'_>, term: u64, elected_ns: u64) -> Leader {
         Leader {
             term,
             began_ns: cx.now_ns(),
@@ -125,7 +125,7 @@ impl Leader {
             shared: Shared {
                 calls: Calls::new(term),
                 nodes: Nodes::new(cx),
-                roles: Roles::default(),
+                roles: Roles::new(elected_ns),
                 transfers: Transfers::default(),
                 board: Board::default(),
                 capacities: Capacities::default(),

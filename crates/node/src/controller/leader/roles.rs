@@ -46,21 +46,29 @@ pub(super) struct Roles {
     ready: Orders,
     confirming: Option<(Call, Orders)>,
     ticks_without_lease: u64,
+    /// When this node won its election, until the predecessor's groups have controllers.
+    elected_ns: Option<u64>,
 }
 
 impl Roles {
+    pub(super) fn new(elected_ns: u64) -> Roles {
+        Roles { elected_ns: Some(elected_ns), ..Roles::default() }
+    }
+
     /// Starts the controllers of new groups and stops those of dropped ones.
     pub(super) fn follow_catalog(&mut self, cx: &mut Services<'_>) {
         self.controllers.retain(|group, _| cx.catalog().group(*group).is_some());
         let managed = cx.catalog().groups().filter(|group| group.policy.replication != Replication::Raft);
         let new: Vec<GroupId> =
             managed.map(|group| group.id).filter(|id| !self.controllers.contains_key(id)).collect();
+        // A predecessor grants a lease only if its leadership is confirmed after the request, from which the lease counts.
+        let granted_ns = self.elected_ns.take().unwrap_or(cx.now_ns());
         for group in new {
             let Some(mut context) = context(cx, group) else { continue };
             let saved = cx.catalog().controller_state(group);
             let controller = match context.descriptor.policy.replication {
                 Replication::Gossip => gossip::new(&mut context, saved),
-                _ => failover::new(&mut context, saved),
+                _ => failover::new(&mut context, saved, granted_ns),
             };
             let effects = context.effects;
             match controller {
