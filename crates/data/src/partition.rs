@@ -172,7 +172,27 @@ impl Partition {
     pub fn read(&self, wall_ms: u64, command: &Command) -> Value {
         self.store.local.observe_time(wall_ms);
         self.store.local.reply_bytes.set(0);
-        self.view(wall_ms).execute(command)
+        self.read_view(wall_ms).execute(command)
+    }
+
+    /// Makes reads hide the keys that have expired by their own `wall_ms`. For a replica that gets no entries, and so no stamps, for a long
+    /// time. It changes no replicated state.
+    #[doc(hidden)]
+    pub fn set_expiry_by_clock(&mut self, is_on: bool) {
+        self.store.local.expires_by_clock = is_on;
+    }
+
+    /// The time by which a read at `wall_ms` decides what has expired.
+    #[doc(hidden)]
+    #[inline]
+    pub fn read_stamp_ms(&self, wall_ms: u64) -> u64 {
+        self.applied_stamp_ms.max(if self.store.local.expires_by_clock { wall_ms } else { 0 })
+    }
+
+    #[inline]
+    fn read_view(&self, wall_ms: u64) -> View<'_> {
+        let view = self.view(wall_ms);
+        View { at_ms: view.at_ms.max(self.read_stamp_ms(wall_ms)), ..view }
     }
 
     #[inline]

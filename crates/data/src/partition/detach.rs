@@ -27,7 +27,7 @@ impl Partition {
             return None;
         }
         self.store.local.observe_time(wall_ms);
-        let (view, mut store) = (View { counted: true, ..self.view(wall_ms) }, self.store.empty_copy());
+        let (view, mut store) = (View { counted: true, ..self.read_view(wall_ms) }, self.store.empty_copy());
         if view.owns(command) {
             for slot in command.keys().filter_map(|key| view.peek(key)) {
                 store.share_entry(slot);

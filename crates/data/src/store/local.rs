@@ -64,6 +64,8 @@ pub(crate) struct Local {
     pub(crate) classes: EventClasses,
     pub(crate) events: Vec<KeyEvent>,
     pub(crate) changed_keys: ChangedKeys,
+    /// See [`crate::Partition::set_expiry_by_clock`].
+    pub(crate) expires_by_clock: bool,
     pub(crate) tracks_ready: bool,
     pub(crate) ready: Vec<Bytes>,
     pub(crate) all_ready: bool,

@@ -16,7 +16,7 @@ use crate::catalog::GroupDescriptor;
 use crate::env::{Call, Shared};
 use crate::notices::{Module, Notice};
 use crate::timers::{ReplicaTimer, TimerKey};
-use crate::wire::Frame;
+use crate::wire::{Frame, Token};
 use crate::{LogLevel, NodeIo, NodeOptions, PeerFrame, Traffic};
 
 /// What a protocol is built from, both at recovery and when a replica is created.
@@ -129,6 +129,16 @@ pub(crate) trait Adapter: Any + Send {
     /// Whether the write at this position may have been discarded by a failover.
     fn has_lost(&self, _term: u64, _index: u64) -> bool {
         false
+    }
+
+    /// Whether recovery needs any of its records. Most protocols always do, and write them again when they compact.
+    fn needs_log(&self) -> bool {
+        true
+    }
+
+    /// If a failover can discard writes: the last position that the log has of each recent term before its latest.
+    fn term_ends(&self) -> Vec<Token> {
+        Vec::new()
     }
 
     /// An upper bound on the age of a follower's data.

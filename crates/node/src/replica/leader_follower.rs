@@ -14,6 +14,7 @@ use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, Sy
 use super::host::{Host, Hosted};
 use crate::Traffic;
 use crate::catalog::Durability;
+use crate::wire::Token;
 
 /// How often a leader or chain member renews its lease.
 pub(crate) const RENEW_MS: u64 = 250;
@@ -175,6 +176,10 @@ impl Adapter for LeaderFollowerAdapter {
 
     fn has_lost(&self, term: u64, index: u64) -> bool {
         self.host.protocol().has_lost(term, index)
+    }
+
+    fn term_ends(&self) -> Vec<Token> {
+        self.member().epoch_ends().map(Token::from).collect()
     }
 
     fn staleness_ns(&self, now_ns: u64) -> Option<u64> {

@@ -449,6 +449,7 @@ impl Replica {
         }
         if self.staleness.is_measured {
             self.measure_staleness(env);
+            self.expire_by_clock_while_cut_off();
         }
         self.account_memory(env);
         if self.has_backlog() {

@@ -49,7 +49,7 @@ impl Replica {
             return self.reads_at_work.due.push_back((ticket, command));
         };
         if is_listing(&command) && partition.len() > env.config().keys_at_once && !partition.is_splitting() {
-            return match partition.begin_listing(partition.applied_stamp_ms(), &command) {
+            return match partition.begin_listing(partition.read_stamp_ms(wall_ms), &command) {
                 Some(id) => {
                     assert!(self.listings.insert(id, ticket).is_none(), "each listing has its own id")
                 }

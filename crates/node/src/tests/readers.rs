@@ -157,3 +157,37 @@ fn a_node_that_missed_the_creation_follows_the_bound_of_default() {
         assert_eq!(cluster.until_told(&[read]), [expected]);
     }
 }
+
+#[test]
+fn a_reader_that_is_cut_off_hides_expired_keys() {
+    let mut cluster = with_keyspace("raft READERS eu");
+    ok(&mut cluster, 1, "SET k:short 1 PX 8000");
+    ok(&mut cluster, 1, "SET k:extended 1 PX 8000");
+    ok(&mut cluster, 1, "SET k:long 1");
+    until_copied(&mut cluster);
+    cut_off(&mut cluster, &[4]);
+    assert_eq!(cluster.call(1, 1, "PERSIST k:extended"), Value::Integer(1));
+    assert_eq!(cluster.call(4, 1, "GET k:short"), Value::bulk("1"));
+    cluster.advance(8_000);
+    assert_eq!(cluster.call(4, 1, "GET k:short"), Value::Null);
+    let listing = cluster.ask(4, 1, "KEYS k:*");
+    assert_eq!(cluster.until_told(&[listing]), ["k:long"]);
+    assert_eq!(cluster.keys_told(listing), Some(1));
+    cut_off(&mut cluster, &[]);
+    until_copied(&mut cluster);
+    assert_eq!(cluster.call(4, 1, "GET k:extended"), Value::bulk("1"));
+}
+
+#[test]
+fn a_connection_that_wrote_before_a_failover_still_reads_at_the_reader() {
+    let mut cluster = with_keyspace("leader-follower READERS eu");
+    ok(&mut cluster, 4, "READONLY");
+    ok(&mut cluster, 4, "SET k:a 1");
+    until_copied(&mut cluster);
+    let next = leader(&cluster).expect("one leads") % 3 + 1;
+    ok(&mut cluster, 1, &format!("KEYSPACE FAILOVER k TO {next}"));
+    fill(&mut cluster, "b");
+    until_copied(&mut cluster);
+    cut_off(&mut cluster, &[4]);
+    assert_eq!(cluster.call(4, 1, "GET k:a"), Value::bulk("1"));
+}

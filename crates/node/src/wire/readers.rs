@@ -34,13 +34,15 @@ pub(crate) struct Pull {
     pub(crate) is_paused: bool,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Status {
     pub(crate) stream: u64,
     pub(crate) leader: Option<u64>,
     pub(crate) term: u64,
     pub(crate) commit: u64,
     pub(crate) sent: Sent,
+    /// Where earlier terms end in the leader's log, which tells the reader which of their writes survived.
+    pub(crate) term_ends: Vec<Token>,
 }
 
 /// How far the leader has got with a stream.

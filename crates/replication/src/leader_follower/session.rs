@@ -1,8 +1,10 @@
 //! Session reads (read-your-writes) at any member. A token identifies the write by its epoch and index.
 
+use keypact_log::Position;
 use keypact_protocol::{Refusal, Reply, RequestId, Sink};
 
 use super::LeaderFollower;
+use super::epochs::EPOCHS_MAX;
 
 /// The status of a session's write on this member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,6 +50,24 @@ impl LeaderFollower {
     /// The epoch of the entry at `index`, if the in-memory log or the table of epochs covers it.
     pub(super) fn epoch_at(&self, index: u64) -> Option<u64> {
         if index > self.tail.base().index { self.tail.term_at(index) } else { self.epochs.at(index) }
+    }
+
+    /// The last entry of each recent epoch before that of the log's last entry, newest first. O(epochs · log entries).
+    #[doc(hidden)]
+    pub fn epoch_ends(&self) -> impl Iterator<Item = Position> {
+        let previous_end = |end: &Position| {
+            // The epoch's first index is in `low..=high`.
+            let (mut low, mut high) = (0, end.index);
+            while low < high {
+                let middle = low.midpoint(high);
+                if self.epoch_at(middle) == Some(end.term) { high = middle } else { low = middle + 1 }
+            }
+            let index = low.checked_sub(1)?;
+            let term = self.epoch_at(index)?;
+            assert!(term < end.term, "epochs increase along the log");
+            Some(Position { index, term })
+        };
+        core::iter::successors(Some(self.tail.last()), previous_end).skip(1).take(EPOCHS_MAX)
     }
 
     fn write_status(&self, epoch: u64, index: u64) -> WriteStatus {

@@ -43,6 +43,7 @@ pub(in crate::replica) fn begin(
         incoming: None,
         term: 0,
         commit: 0,
+        term_ends: Vec::new(),
         serves_from: None,
     }))
 }
@@ -77,6 +78,7 @@ pub(super) struct Reader {
     /// The leader's, as last reported.
     term: u64,
     commit: u64,
+    term_ends: Vec<Token>,
     /// A new reader serves once it has what was committed when it began. A restarted one serves what it has.
     serves_from: Option<u64>,
 }
@@ -110,6 +112,14 @@ impl Reader {
         self.pull_by(now_ns + BUSY_PULL_NS);
     }
 
+    /// Whether the log is known to have the entry at this position. A later entry of its term shows that, and so does an entry of a
+    /// leader that has it.
+    fn has_write(&self, Token { term, index }: Token) -> bool {
+        let (tail, follows_leader) = (&self.log.tail, self.log.last().term == self.term);
+        tail.term_at(index.max(tail.base().index)) == Some(term)
+            || (follows_leader && self.term_ends.iter().any(|end| end.term == term && end.index >= index))
+    }
+
     fn pull_by(&mut self, at_ns: u64) {
         self.next_pull_ns = self.next_pull_ns.min(at_ns);
     }
@@ -139,7 +149,7 @@ impl Reader {
             return self.change_source(status.leader.map(NodeId).filter(|leader| *leader != from), fx);
         }
         self.source = Some(Source { node: from, leads: true, heard_ns: now_ns });
-        (self.term, self.commit) = (status.term, status.commit);
+        (self.term, self.commit, self.term_ends) = (status.term, status.commit, status.term_ends);
         self.serves_from = Some(self.serves_from.unwrap_or(u64::MAX).min(status.commit));
         let has_all = match status.sent {
             Sent::Nothing => return self.pull_by(now_ns + BUSY_PULL_NS),
@@ -321,13 +331,12 @@ impl Adapter for Reader {
     }
 
     fn can_read_now(&self, level: ReadLevel, _: u64) -> bool {
-        let tail = &self.log.tail;
         match level {
             ReadLevel::Stale => true,
-            // A later entry of the write's epoch shows that the log has the write itself.
-            ReadLevel::Session { epoch, index } => tail
-                .term_at(index.max(tail.base().index))
-                .is_some_and(|term| term == epoch || !self.may_lose_writes),
+            ReadLevel::Session { epoch, index } if self.may_lose_writes => {
+                self.has_write(Token { term: epoch, index })
+            }
+            ReadLevel::Session { index, .. } => index <= self.log.last().index,
             ReadLevel::Lease | ReadLevel::Linearizable => false,
         }
     }

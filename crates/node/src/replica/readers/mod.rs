@@ -33,6 +33,14 @@ impl Replica {
         (self.adapter() as &dyn Any).is::<Reader>()
     }
 
+    /// Only entries advance a partition's time, so a reader without a leader would show expired keys for as long as it is cut off.
+    pub(super) fn expire_by_clock_while_cut_off(&mut self) {
+        let is_on = self.is_reader() && self.view.leader.is_none();
+        if let Some(partition) = self.partition.here_mut() {
+            partition.set_expiry_by_clock(is_on);
+        }
+    }
+
     pub(crate) fn receive_reader_frame(&mut self, from: NodeId, frame: ReaderFrame, env: &mut Env<'_>) {
         match frame.message {
             ReaderMessage::Pull(pull) => self.on_pull(from, pull, env),

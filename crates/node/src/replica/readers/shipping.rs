@@ -142,7 +142,8 @@ impl Replica {
 
     fn send_status(&self, to: NodeId, stream: u64, sent: Sent, env: &mut Env<'_>) {
         let (leader, term, commit) = (self.view.leader.map(|node| node.0), self.view.term, self.view.commit);
-        let status = ReaderMessage::Status(Status { stream, leader, term, commit, sent });
+        let term_ends = if self.leads() { self.adapter.term_ends() } else { Vec::new() };
+        let status = ReaderMessage::Status(Status { stream, leader, term, commit, sent, term_ends });
         self.send_reader_frame(to, Traffic::Bulk, status.into(), env);
     }
 
