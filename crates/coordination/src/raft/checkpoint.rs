@@ -170,20 +170,29 @@ impl Raft {
             return;
         }
         let slot = self.tail.slot(self.delivered).expect("the last delivered entry is in memory");
-        let header = slot.entry.header();
-        let term = if planted(Plant::SnapshotWithoutLastTerm) { 0 } else { header.term };
-        let meta =
-            CheckpointMeta { position: Position { index: header.index, term }, stamp_ms: header.stamp_ms };
-        assert!(meta.position.index == self.delivered, "a checkpoint ends at the delivered index");
         let covered_bytes = self.checkpoint.evicted_bytes;
         self.checkpoint.next = Some(Next { index: self.delivered, lsn: slot.lsn, covered_bytes });
         self.checkpoint.wanted = false;
         self.counters.checkpoints += 1;
+        out.checkpoint(self.delivered_meta());
+    }
+
+    /// The metadata of a checkpoint that ends with the last delivered entry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn delivered_meta(&self) -> Bytes {
+        let meta = match self.tail.slot(self.delivered).map(|slot| slot.entry.header()) {
+            Some(header) => {
+                let term = if planted(Plant::SnapshotWithoutLastTerm) { 0 } else { header.term };
+                CheckpointMeta { position: Position { index: header.index, term }, stamp_ms: header.stamp_ms }
+            }
+            None => CheckpointMeta { position: self.tail.base(), stamp_ms: self.tail.base_stamp_ms() },
+        };
+        assert!(meta.position.index == self.delivered, "a checkpoint ends at the delivered index");
         let members = self.membership_at(self.delivered);
         // A node that joined later knows no configuration until it reaches the first one in the log. Metadata
         // without a configuration stands for the initial membership.
-        let meta = if members.voters() == 0 { meta.encode() } else { meta.encode_with(&members.encode()) };
-        out.checkpoint(meta);
+        if members.voters() == 0 { meta.encode() } else { meta.encode_with(&members.encode()) }
     }
 
     /// Whether a snapshot is being sent to a responsive peer. An unresponsive one may never return, and must

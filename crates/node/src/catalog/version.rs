@@ -105,6 +105,8 @@ features! {
     Regions = 3,
     /// Probes of round trips, the catalog's table of distances, and the timeouts that follow from it.
     Distances = 3,
+    /// A node that has lost its vote in the catalog asks the leader how to settle its log.
+    FormerVoters = 3,
     /// Compressed frames between regions.
     Compression = 3,
     /// Publishes, reads of empty databases and transactions that wait for no other region.

@@ -99,6 +99,9 @@ pub(super) enum Message {
     },
     /// To the catalog's leader, after a heartbeat: the sender's round trips in milliseconds, by node id.
     RoundTrips(std::collections::BTreeMap<u64, u64>),
+    /// From a [former voter](super::former_voter) to the catalog's leader.
+    AskSnapshotHead,
+    SnapshotHead(super::former_voter::SnapshotHead),
 }
 
 impl Message {

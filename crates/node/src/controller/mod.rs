@@ -6,6 +6,7 @@
 mod cluster;
 mod contract;
 pub(crate) mod failover;
+mod former_voter;
 mod gossip;
 mod group;
 mod guarantees;
@@ -35,6 +36,7 @@ use crate::catalog::{Feature, RecordChange, System, Table, Update};
 use crate::services::{Notice, Outcome, Services};
 use crate::{CATALOG, Member, NodeOptions, Order, OrderRefusal, SessionId};
 use cluster::SlotMap;
+use former_voter::FormerVoter;
 use leader::Leader;
 use members::Members;
 use message::{Message, Request};
@@ -91,6 +93,7 @@ pub(crate) struct Controller {
     members: Members,
     reconfiguration: Reconfiguration,
     uplink: Uplink,
+    former_voter: FormerVoter,
     requests: Requests,
     surveys: Surveys,
     drain: swap::Drain,
@@ -109,6 +112,7 @@ impl Controller {
             members: Members::default(),
             reconfiguration: Reconfiguration::default(),
             uplink: Uplink::default(),
+            former_voter: FormerVoter::default(),
             requests: Requests::new(seed),
             surveys: Surveys::new(seed),
             drain: swap::Drain::default(),
@@ -239,6 +243,7 @@ impl Controller {
         // Timeouts are checked after the batch's messages, which may have been waiting while this node stalled.
         if core::mem::take(&mut self.is_tick_due) {
             self.drain.tick();
+            self.former_voter.tick(cx, self.uplink.leader().map(|leader| leader.node));
             self.members.tick(cx, self.uplink.leader().is_some());
             self.reconfiguration.tick(cx).into_iter().for_each(|group| self.uplink.group_changed(group));
             self.leader.iter_mut().for_each(|leader| leader.tick(cx));
@@ -312,6 +317,8 @@ impl Controller {
                     leader.round_trips(from, round_trips_ms);
                 }
             }
+            (Message::AskSnapshotHead, _) => former_voter::answer(cx, from),
+            (Message::SnapshotHead(head), _) => self.former_voter.take_head(cx, from, head),
             (Message::Join { member, ticket }, _) => self.members.join(cx, member, ticket),
             (Message::Rejected { id }, _) => self.requests.rejected(cx, id),
             (Message::Response { id, index, value }, _) => self.requests.answered(id, index, value),

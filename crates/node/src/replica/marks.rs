@@ -156,7 +156,7 @@ impl Marks {
 
 impl Replica {
     pub(crate) fn oldest_needed_lsn(&self) -> Lsn {
-        self.marks.recovery_lsn
+        if self.adapter.needs_log() { self.marks.recovery_lsn } else { Lsn(u64::MAX) }
     }
 
     pub(crate) fn sync_need(&self) -> SyncNeed {

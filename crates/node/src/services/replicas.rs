@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use keypact_coordination::raft::{Body, ChangeRefusal, Raft};
+use keypact_coordination::raft::{self, Body, ChangeRefusal, Raft};
 use keypact_data::{Command, Partition, convergent};
 use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
 
@@ -140,6 +140,12 @@ impl Services<'_> {
         let answer =
             self.plane.with_replica(group, &mut self.env, |replica, env| replica.ask_raft(body, env));
         answer.flatten().unwrap_or(Err(ChangeRefusal::NotLeader { leader: 0 }))
+    }
+
+    /// Gives the local replica a message on behalf of its sender.
+    pub(crate) fn receive_raft(&mut self, group: GroupId, from: NodeId, message: raft::Message) {
+        self.plane
+            .with_replica(group, &mut self.env, |replica, env| replica.receive_raft(from, message, env));
     }
 
     /// Proposes at the local replica, ahead of the writes that scripts hold back.

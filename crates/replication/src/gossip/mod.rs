@@ -386,10 +386,18 @@ impl<L: Replicated> Gossip<L> {
         self.log.bytes_since_checkpoint += bytes;
     }
 
+    /// Whether recovery needs any record so far. If not, a host that shares the log with other groups may
+    /// drop it beyond the last `drop_log_before`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_log(&self) -> bool {
+        self.log.last_append > self.log.checkpointed
+    }
+
     /// Asks the host for a checkpoint if the log has grown long or one was requested.
     fn flush_checkpoint(&mut self, out: &mut impl Sink<Self>) {
         let long = self.log.bytes_since_checkpoint >= self.config.checkpoint_after_bytes;
-        let worth_it = self.log.compact_wanted && self.log.last_append > self.log.checkpointed;
+        let worth_it = self.log.compact_wanted && self.needs_log();
         // A checkpoint would release the logged parts of a repair that has not committed yet.
         if self.log.pending.is_some() || self.streams.source().is_some() || !(long || worth_it) {
             return;

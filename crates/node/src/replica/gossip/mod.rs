@@ -316,6 +316,10 @@ impl Adapter for GossipAdapter {
         self.waits_for_sync = descriptor.policy.durability == Durability::Always;
     }
 
+    fn needs_log(&self) -> bool {
+        self.host.protocol().needs_log()
+    }
+
     fn peers(&self) -> Vec<PeerProgress> {
         let protocol = self.host.protocol();
         let matched = |node| protocol.peer_version(node).map_or(0, |version| self.own_events(version));
