@@ -140,6 +140,7 @@ mod layout;
 mod memory_disk;
 mod platform;
 mod private;
+mod purge;
 mod rate;
 mod real_file;
 mod recover;

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::disk::{Disk, File};
 use crate::error::StorageError;
-use crate::layout::{FrameHeader, SECTOR_BYTES, SegmentHeader};
+use crate::layout::{FrameHeader, PAGE_BYTES, SECTOR_BYTES, SegmentHeader};
 use crate::wal::{Current, Wal};
 
 /// Zero-filling writes end at multiples of this many bytes, so that no page is written in two parts.
@@ -135,24 +135,17 @@ impl<D: Disk> Wal<D> {
         }
         // An old segment may still be dropped and recycled before the next one is needed.
         let has_time = self.segments.len() > 1 && self.spares.names.is_empty() && self.is_half_empty();
-        match &mut self.preparation {
+        match self.preparation {
             Preparation::None if has_time => Ok(true),
             Preparation::None => {
                 let begun = self.begin_spare();
                 self.unless_full(begun)
             }
-            Preparation::Filling { name, file, filled } => {
-                let from = *filled;
-                let to = from.saturating_add(budget_bytes.max(1)).min(self.options.segment_bytes);
-                if from < to {
-                    let result = fill(file, from, to);
-                    *filled = to;
-                    let name = name.clone();
-                    let filled = result.map_err(|e| self.named_error("fill", &name, e));
-                    return self.unless_full(filled);
-                }
-                Ok(true)
+            Preparation::Filling { filled, .. } if filled < self.options.segment_bytes => {
+                let step = self.fill_spare(budget_bytes.max(1));
+                self.unless_full(step)
             }
+            Preparation::Filling { .. } => Ok(true),
         }
     }
 
@@ -165,6 +158,38 @@ impl<D: Disk> Wal<D> {
                 Preparation::Filling { name, file, .. } => return Ok((name, file)),
             }
         }
+    }
+
+    /// Durably deletes all spare files, including the one in preparation.
+    pub(crate) fn delete_spares(&mut self) -> Result<(), StorageError> {
+        if let Preparation::Filling { name, .. } =
+            core::mem::replace(&mut self.preparation, Preparation::None)
+        {
+            self.spares.names.push(name);
+        }
+        while let Some(name) = self.spares.names.pop() {
+            let file = self.disk.open(&name).map_err(|e| self.named_error("open", &name, e))?;
+            self.disk.remove(&name).map_err(|e| self.named_error("remove", &name, e))?;
+            self.disk.sync_directory().map_err(|e| self.named_error("sync the directory of", &name, e))?;
+            file.retire();
+        }
+        Ok(())
+    }
+
+    /// Starts preparing the next segment, and allocates its first pages. Returns whether the disk had room.
+    pub(crate) fn prepare_first_pages(&mut self) -> Result<bool, StorageError> {
+        let step = self.begin_spare().and_then(|()| self.fill_spare(4 * PAGE_BYTES as u64));
+        Ok(!self.unless_full(step)?)
+    }
+
+    /// Zero-fills up to `bytes` more of the file in preparation.
+    fn fill_spare(&mut self, bytes: u64) -> Result<(), StorageError> {
+        let Preparation::Filling { name, file, filled } = &mut self.preparation else {
+            unreachable!("a file is in preparation")
+        };
+        let to = filled.saturating_add(bytes).min(self.options.segment_bytes);
+        fill(file, core::mem::replace(filled, to), to)
+            .map_err(|e| StorageError::io("fill", self.disk.describe(name), e))
     }
 
     /// Starts preparing a recycled file, or a new one if there is none.
@@ -203,16 +228,17 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    /// Removes the oldest segment, keeping its file as a spare unless it is oversized or there are enough.
+    /// Removes the oldest segment, keeping its file as a spare unless it is purged or oversized, or there are enough.
     /// The directory is synced each time, because recovery requires consecutive segments.
-    fn drop_oldest(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn drop_oldest(&mut self) -> Result<(), StorageError> {
         let sequence = self.segments.front().expect("there is always a current segment").sequence;
         let name = segment_name(sequence);
         assert!(sequence < self.current.sequence, "the current segment is never dropped");
         let file = self.disk.open(&name).map_err(|e| self.named_error("open", &name, e))?;
         let len = file.len().map_err(|e| self.named_error("read the length of", &name, e))?;
-        let is_recycled =
-            len <= self.options.segment_bytes && self.spares.names.len() < self.options.spares_max;
+        let is_recycled = sequence >= self.recycled_from
+            && len <= self.options.segment_bytes
+            && self.spares.names.len() < self.options.spares_max;
         if is_recycled {
             self.spares.recycle(&self.disk, &name)?;
         } else {

@@ -97,6 +97,8 @@ pub struct Wal<D: Disk> {
     pub(crate) segments: VecDeque<Segment>,
     pub(crate) preparation: Preparation<D>,
     pub(crate) spares: Spares,
+    /// Segments before this one are deleted instead of recycled.
+    pub(crate) recycled_from: u64,
     pub(crate) written: Lsn,
     pub(crate) durable: Lsn,
     /// The highest durable LSN recorded in a synced frame.
@@ -142,6 +144,7 @@ impl<D: Disk> Wal<D> {
             segments: start.segments,
             preparation: Preparation::None,
             spares: start.spares,
+            recycled_from: 0,
             written: start.last,
             durable: start.last,
             claimed: start.claimed,
@@ -199,12 +202,14 @@ impl<D: Disk> Wal<D> {
         if self.written > self.durable {
             return Ok(false);
         }
-        self.fail_on_error(|wal| {
-            let page_bytes = wal.disk.page_bytes();
-            wal.ensure_capacity(page_bytes as u64)?;
-            wal.write_frame(&mut [0; PAGE_BYTES][..page_bytes], FRAME_HEADER_BYTES, 0)
-        })?;
+        self.fail_on_error(Self::write_empty_frame)?;
         Ok(true)
+    }
+
+    pub(crate) fn write_empty_frame(&mut self) -> Result<(), StorageError> {
+        let page_bytes = self.disk.page_bytes();
+        self.ensure_capacity(page_bytes as u64)?;
+        self.write_frame(&mut [0; PAGE_BYTES][..page_bytes], FRAME_HEADER_BYTES, 0)
     }
 
     /// Closes the log cleanly: syncs all written records and durably records that they are synced. Returns
@@ -287,12 +292,12 @@ impl<D: Disk> Wal<D> {
         self.current.offset < self.options.segment_bytes / 2
     }
 
-    fn check_alive(&self) -> Result<(), StorageError> {
+    pub(crate) fn check_alive(&self) -> Result<(), StorageError> {
         if self.failed { Err(StorageError::Failed) } else { Ok(()) }
     }
 
     /// Runs `step`, and marks the log as failed if it returns an error.
-    fn fail_on_error<T>(
+    pub(crate) fn fail_on_error<T>(
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
@@ -382,10 +387,18 @@ impl<D: Disk> Wal<D> {
     /// Switches to the next segment if `bytes` more don't fit. A frame longer than a segment goes to an empty
     /// one, which grows.
     fn ensure_capacity(&mut self, bytes: u64) -> Result<(), StorageError> {
-        let empty = self.current.offset == self.disk.page_bytes() as u64;
-        if empty || self.current.offset + bytes <= self.options.segment_bytes {
+        if self.is_segment_empty() || self.current.offset + bytes <= self.options.segment_bytes {
             return Ok(());
         }
+        self.switch_segment()
+    }
+
+    pub(crate) fn is_segment_empty(&self) -> bool {
+        self.current.offset == self.disk.page_bytes() as u64
+    }
+
+    pub(crate) fn switch_segment(&mut self) -> Result<(), StorageError> {
+        assert!(!self.is_segment_empty(), "only the last segment can be without frames");
         if self.dirty {
             self.sync_current()?;
         }

@@ -5,4 +5,5 @@ mod hostile;
 mod log;
 mod lost_files;
 mod machine;
+mod purge;
 mod real_files;

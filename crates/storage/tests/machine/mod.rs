@@ -256,6 +256,14 @@ fn random_step(machine: &mut Machine, random: &mut Random) -> Result<(), Storage
             if random.below(20) == 0 && machine.faulty {
                 machine.disk.fail_syncs(1);
             }
+            if machine.faulty
+                && random.below(4) == 0
+                && let Some(last) = machine.wal().begin_purge()?
+                && random.below(2) == 0
+            {
+                machine.drop_before(last.next());
+                machine.wal().finish_purge()?;
+            }
             Ok(())
         }
     }
