@@ -109,6 +109,8 @@ pub struct NodeRecovery {
     checkpointed: Catalog,
     groups: BTreeMap<GroupId, GroupRecovery>,
     journal: Journal,
+    /// The oldest record that the log still has.
+    first_lsn: Option<Lsn>,
     /// Dropped groups that still have a checkpoint.
     orphans: Vec<GroupId>,
     /// Nodes named in the catalog's log, committed or not. One of them may be the leader by now.
@@ -140,6 +142,7 @@ impl NodeRecovery {
             checkpointed: Catalog::default(),
             groups: BTreeMap::new(),
             journal: Journal::default(),
+            first_lsn: None,
             orphans: Vec::new(),
             mentioned: BTreeMap::new(),
         })
@@ -220,6 +223,7 @@ impl NodeRecovery {
     /// [`StartError`] if it cannot be decoded or contradicts earlier ones.
     pub fn replay(&mut self, lsn: Lsn, group: GroupId, body: Bytes) -> Result<(), StartError> {
         let bad = |what: String| StartError::Record { lsn, what };
+        self.first_lsn.get_or_insert(lsn);
         match self.manifest.entry(group) {
             Some(entry) if entry.is_founding || lsn.0 > entry.start_lsn => {}
             None if group == JOURNAL => return self.journal.replay(lsn, body).map_err(bad),
@@ -277,7 +281,8 @@ impl NodeRecovery {
         if let Some((&group, _)) = self.groups.iter().find(|(_, recovery)| recovery.loader.is_some()) {
             return Err(StartError::Checkpoint { group, what: String::from("it is not complete") });
         }
-        let mut groups = Groups::new(durable, self.options.log_segment_bytes);
+        let mut groups =
+            Groups::new(self.first_lsn.unwrap_or_default(), durable, self.options.log_segment_bytes);
         for (group, entry) in self.manifest.clone().entries() {
             let start_lsn = Lsn(entry.start_lsn);
             if start_lsn > durable {

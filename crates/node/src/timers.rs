@@ -28,6 +28,8 @@ pub(crate) enum TimerKey {
     Eviction,
     /// The next part of a large frame may be sent.
     LargeFrames,
+    /// The next step of a purge of the log.
+    Purge,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -38,6 +38,8 @@ enum Job {
     /// Anything else: the answer to give when it ends.
     Checkpoint(CheckpointJob),
     RaiseFormat(u32),
+    BeginPurge,
+    FinishPurge,
 }
 
 #[derive(Debug)]
@@ -309,6 +311,11 @@ impl NodeDriver {
                 disk.raise_format(version);
                 Some(Event::FormatRaised(version))
             }
+            Some((_, Job::BeginPurge)) => Some(Event::PurgeBegun(self.world.wal.begin_purge().ok()?)),
+            Some((_, Job::FinishPurge)) => {
+                self.world.wal.finish_purge().ok()?;
+                Some(Event::PurgeFinished)
+            }
             // Its group was deleted.
             None => None,
         };
@@ -538,6 +545,14 @@ impl NodeIo for World {
 
     fn drop_log_before(&mut self, lsn: Lsn) {
         self.needs = lsn;
+    }
+
+    fn begin_purge(&mut self) {
+        self.job(Job::BeginPurge, DiskWork::Checkpoint { bytes: 0 });
+    }
+
+    fn finish_purge(&mut self) {
+        self.job(Job::FinishPurge, DiskWork::Checkpoint { bytes: 0 });
     }
 
     fn roster_changed(&mut self, roster: &Roster) {

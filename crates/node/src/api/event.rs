@@ -78,4 +78,10 @@ pub enum Event {
     /// A job that was given to [`NodeIo::spawn`](crate::NodeIo::spawn) has run.
     #[doc(hidden)]
     JobDone(JobId),
+    /// The log continues in a new file after this record. `None` if the disk had no room.
+    #[doc(hidden)]
+    PurgeBegun(Option<Lsn>),
+    /// The files before that one are durably deleted.
+    #[doc(hidden)]
+    PurgeFinished,
 }

@@ -89,6 +89,12 @@ pub trait NodeIo {
     fn incoming_chunk(&mut self, group: GroupId, chunk: SnapshotChunk);
     /// No group needs the records before `lsn`.
     fn drop_log_before(&mut self, lsn: Lsn);
+    /// Continues the log in a new file, and recycles none of the older ones. Answered by `PurgeBegun`, unless the driver cannot purge.
+    #[doc(hidden)]
+    fn begin_purge(&mut self) {}
+    /// Deletes those older files, whose records no group needs. Answered by `PurgeFinished`.
+    #[doc(hidden)]
+    fn finish_purge(&mut self) {}
     /// The cluster's members or their addresses changed.
     fn roster_changed(&mut self, roster: &Roster);
     /// Durably raises the data directory's format. Answered by `FormatRaised`.

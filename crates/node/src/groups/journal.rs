@@ -72,6 +72,11 @@ impl Journal {
         self.rounds.rotate_left(1);
     }
 
+    /// Asks both orders for a checkpoint. They keep the messages that an absent node lacks.
+    pub(super) fn release_delivered(&mut self) {
+        self.discard_before.get_or_insert(Lsn::ZERO);
+    }
+
     pub(crate) fn take_compaction(&mut self) -> Option<Lsn> {
         self.discard_before.take()
     }

@@ -13,6 +13,7 @@ use keypact_protocol::{GroupId, Incarnation, Lsn};
 
 use super::Groups;
 use super::manifest::{Entry, Manifest};
+use super::purge::Purge;
 use crate::catalog::CatalogWriter;
 use crate::env::Env;
 use crate::notices::Notice;
@@ -55,6 +56,7 @@ pub(crate) struct Lifecycle {
     reconciled_revision: Option<u64>,
     persisted_revision: u64,
     dropped: BTreeMap<GroupId, Dropped>,
+    purge: Purge,
     /// Stands for the partition of a group that has none here.
     empty: Partition,
 }
@@ -75,6 +77,7 @@ impl Lifecycle {
             reconciled_revision: None,
             persisted_revision,
             dropped: orphans.iter().map(orphan).collect(),
+            purge: Purge::default(),
             empty: Partition::new([0; 16]),
         }
     }
@@ -150,6 +153,21 @@ impl Lifecycle {
         let neighbors = members.map(|placement| placement.node).filter(|id| *id != node).collect();
         env.shared.peers.set_neighbors(neighbors, env.context.now_ns);
         env.shared.routes_changed = true;
+        self.is_dirty |= self.purge.follow_catalog(&mut self.manifest, env);
+    }
+
+    pub(crate) fn continue_purge(&mut self, groups: &mut Groups, env: &mut Env<'_>) {
+        // A replica that is being dropped may have records that are not yet in a file.
+        self.purge.advance(self.dropped.is_empty(), groups, env);
+    }
+
+    pub(crate) fn on_purge_begun(&mut self, last: Option<Lsn>, env: &mut Env<'_>) {
+        self.purge.on_begun(last, env);
+    }
+
+    pub(crate) fn on_purge_finished(&mut self, env: &mut Env<'_>) {
+        self.purge.on_finished(&mut self.manifest, env);
+        self.is_dirty = true;
     }
 
     fn stop(&mut self, group: GroupId, groups: &mut Groups, env: &mut Env<'_>) {

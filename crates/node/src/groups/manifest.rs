@@ -3,12 +3,13 @@
 //! Recovery needs it before it can read any other group, so it is stored as the checkpoint of group 0: the replica list is the metadata,
 //! and the catalog is the chunks. A directory without one holds groups 1 and 2.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use keypact_protocol::{GroupId, Incarnation, Lsn};
 use serde::{Deserialize, Serialize};
 
+use crate::catalog::KeyspaceId;
 use crate::{CATALOG, DEFAULT};
 
 const VERSION: u8 = 1;
@@ -27,6 +28,10 @@ pub(crate) struct Manifest {
     entries: BTreeMap<u64, Entry>,
     /// The highest group ever listed. An unlisted group up to here was dropped; one beyond it means that the manifest is out of date.
     highest_group: u64,
+    /// The keyspaces whose `REGIONS` exclude this node, and of which its log has nothing. They follow the other fields if there are
+    /// any, which needs cluster version 3.
+    #[serde(skip)]
+    pub(super) purged: BTreeSet<KeyspaceId>,
 }
 
 impl Manifest {
@@ -35,6 +40,7 @@ impl Manifest {
         Manifest {
             entries: BTreeMap::from([(CATALOG.0, entry), (DEFAULT.0, entry)]),
             highest_group: DEFAULT.0,
+            purged: BTreeSet::new(),
         }
     }
 
@@ -62,13 +68,18 @@ impl Manifest {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        postcard::to_allocvec(&(VERSION, self)).expect("a vector takes any length").into()
+        let bytes = match self.purged.is_empty() {
+            true => postcard::to_allocvec(&(VERSION, self)),
+            false => postcard::to_allocvec(&(VERSION, self, &self.purged)),
+        };
+        bytes.expect("a vector takes any length").into()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Manifest> {
-        match postcard::take_from_bytes::<(u8, Manifest)>(bytes) {
-            Ok(((VERSION, manifest), [])) if manifest.entry(CATALOG).is_some() => Some(manifest),
-            _ => None,
+        let ((version, mut manifest), mut rest) = postcard::take_from_bytes::<(u8, Manifest)>(bytes).ok()?;
+        if !rest.is_empty() {
+            (manifest.purged, rest) = postcard::take_from_bytes(rest).ok()?;
         }
+        (version == VERSION && rest.is_empty() && manifest.entry(CATALOG).is_some()).then_some(manifest)
     }
 }

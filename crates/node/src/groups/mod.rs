@@ -8,6 +8,7 @@ pub(crate) mod journal;
 pub(crate) mod lifecycle;
 mod log_budget;
 pub(crate) mod manifest;
+mod purge;
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -67,8 +68,8 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
-    pub(crate) fn new(durable: Lsn, segment_bytes: u64) -> Groups {
-        Groups { durable, next_compaction_bytes: segment_bytes, ..Groups::default() }
+    pub(crate) fn new(dropped_before: Lsn, durable: Lsn, segment_bytes: u64) -> Groups {
+        Groups { dropped_before, durable, next_compaction_bytes: segment_bytes, ..Groups::default() }
     }
 
     pub(crate) fn insert(&mut self, replica: Replica) {
@@ -290,6 +291,14 @@ impl Groups {
         if needed > self.dropped_before {
             self.dropped_before = needed;
             env.io.drop_log_before(needed);
+        }
+    }
+
+    /// Asks all that still need a record up to `lsn` to release it.
+    fn compact_through(&mut self, lsn: Lsn, env: &mut Env<'_>) {
+        self.for_each(env, &|replica| replica.oldest_needed_lsn() <= lsn, &mut Replica::compact);
+        if self.journal.oldest_needed_lsn().is_some_and(|needed| needed <= lsn) {
+            self.journal.release_delivered();
         }
     }
 

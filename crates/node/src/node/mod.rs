@@ -429,6 +429,8 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
         Event::CatalogStore(event) => {
             _ = plane.with_replica(crate::CATALOG, env, |replica, env| replica.on_store_event(event, env))
         }
+        Event::PurgeBegun(last) => plane.lifecycle.on_purge_begun(last, env),
+        Event::PurgeFinished => plane.lifecycle.on_purge_finished(env),
         Event::LogSize { bytes } => plane.groups.on_log_size(bytes, env),
         Event::FormatRaised(version) => {
             env.log(
@@ -454,6 +456,7 @@ fn fire_timers(plane: &mut DataPlane, env: &mut Env<'_>) {
             TimerKey::SweepInbound => plane.inbound.sweep(env),
             TimerKey::Progress => plane.progress_round(env),
             TimerKey::Ping => plane.ping_round(env),
+            TimerKey::Purge => plane.lifecycle.continue_purge(&mut plane.groups, env),
             TimerKey::LazySync => plane.groups.on_lazy_sync_due(),
             TimerKey::MoveThrottle => crate::budgets::move_throttle::release(env),
             // The end of the batch sends it.

@@ -26,6 +26,8 @@ pub(super) struct World {
     /// How often the log was synced.
     pub(super) syncs: usize,
     pub(super) dropped_before: Lsn,
+    /// The last record that the running purge will erase.
+    pub(super) purging: Option<u64>,
     pub(super) checkpoints: BTreeMap<GroupId, Checkpoint>,
     writing: BTreeMap<GroupId, Checkpoint>,
     incoming: BTreeMap<GroupId, Checkpoint>,
@@ -149,6 +151,18 @@ impl NodeIo for World {
             files.remove(&group);
         }
         self.answers.push_back(Event::CheckpointDeleted(group));
+    }
+
+    fn begin_purge(&mut self) {
+        self.purging = Some(self.durable);
+        self.answers.push_back(Event::PurgeBegun(Some(Lsn(self.durable))));
+    }
+
+    fn finish_purge(&mut self) {
+        let last = self.purging.take().expect("it has begun");
+        assert!(Lsn(last) < self.dropped_before, "no group needs the records");
+        self.log[..last as usize].iter_mut().for_each(|(_, record)| record.clear());
+        self.answers.push_back(Event::PurgeFinished);
     }
 
     fn raise_format(&mut self, version: u32) {

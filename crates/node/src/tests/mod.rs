@@ -21,6 +21,7 @@ mod members;
 mod memory;
 mod payloads;
 mod pipelines;
+mod purge;
 mod readers;
 mod reads;
 mod recovery;

@@ -11,6 +11,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use keypact_node::Event;
 use keypact_protocol::Lsn;
 use keypact_storage::{Batch, Disk, StorageError, Wal};
 use tokio::sync::Notify;
@@ -36,11 +37,20 @@ struct Progress {
     ended: AtomicBool,
 }
 
+/// The two calls that [purge](Wal::begin_purge) the log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PurgeStep {
+    Begin,
+    Finish,
+}
+
 #[derive(Debug, Default)]
 struct Slot {
     todo: Option<Batch>,
     done: Vec<Batch>,
     drop_before: Option<Lsn>,
+    purge: Option<PurgeStep>,
+    purge_result: Option<Event>,
     stop: bool,
     ended: Option<Result<(), StorageError>>,
     syncs: Log2,
@@ -69,6 +79,8 @@ pub(crate) struct LogThread {
     thread: Option<JoinHandle<()>>,
     /// Whether a batch was submitted and not taken back: asked in every batch of the node, so not under the lock.
     under_way: bool,
+    /// The same for a step of a purge.
+    is_purging: bool,
 }
 
 /// How the log has fared: sizes of batches in bytes, and times of write and sync in microseconds.
@@ -103,7 +115,7 @@ impl LogThread {
         };
         let thread =
             std::thread::Builder::new().name("log".to_owned()).spawn(move || writer.run_guarded())?;
-        Ok(LogThread { shared, thread: Some(thread), under_way: false })
+        Ok(LogThread { shared, thread: Some(thread), under_way: false, is_purging: false })
     }
 
     /// Everything up to here is on disk.
@@ -142,6 +154,18 @@ impl LogThread {
         let batch = self.shared.slot().done.pop();
         self.under_way = batch.is_none();
         batch
+    }
+
+    pub(crate) fn purge(&mut self, step: PurgeStep) {
+        assert!(!std::mem::replace(&mut self.is_purging, true), "one step at a time");
+        self.shared.slot().purge = Some(step);
+        self.shared.work.notify_one();
+    }
+
+    pub(crate) fn take_purge_result(&mut self) -> Option<Event> {
+        let event = self.is_purging.then(|| self.shared.slot().purge_result.take())??;
+        self.is_purging = false;
+        Some(event)
     }
 
     /// Whether the thread is gone, so that nothing more will be durable.
@@ -199,6 +223,7 @@ struct Writer<D: Disk> {
 
 enum Next {
     Write(Batch, Option<Lsn>),
+    Purge(PurgeStep),
     Idle,
     Stop,
 }
@@ -234,6 +259,7 @@ impl<D: Disk> Writer<D> {
                     }
                     self.write(batch)?;
                 }
+                Next::Purge(step) => self.purge(step)?,
                 Next::Idle => {
                     self.wal.note_durable()?;
                     self.is_noted = true;
@@ -247,6 +273,9 @@ impl<D: Disk> Writer<D> {
     fn next(&self) -> Next {
         let mut slot = self.shared.slot();
         loop {
+            if let Some(step) = slot.purge.take() {
+                return Next::Purge(step);
+            }
             if let Some(batch) = slot.todo.take() {
                 return Next::Write(batch, slot.drop_before.take());
             }
@@ -292,6 +321,18 @@ impl<D: Disk> Writer<D> {
         slot.syncs.record(bytes);
         slot.done.push(batch);
         drop(slot);
+        self.shared.news.notify_one();
+        Ok(())
+    }
+
+    fn purge(&mut self, step: PurgeStep) -> Result<(), StorageError> {
+        let event = match step {
+            PurgeStep::Begin => Event::PurgeBegun(self.wal.begin_purge()?),
+            PurgeStep::Finish => self.wal.finish_purge().map(|()| Event::PurgeFinished)?,
+        };
+        self.is_ahead = false;
+        self.shared.progress.bytes.store(self.wal.len_bytes(), Ordering::Relaxed);
+        self.shared.slot().purge_result = Some(event);
         self.shared.news.notify_one();
         Ok(())
     }

@@ -9,5 +9,5 @@ pub(crate) mod space;
 pub(crate) use checkpoint_thread::{ANSWERS, Answer, CheckpointThread, Job};
 pub(crate) use identity::read_identity;
 pub use identity::{Identity, identity_of, init, peek_identity};
-pub(crate) use log_thread::{LogFigures, LogThread};
+pub(crate) use log_thread::{LogFigures, LogThread, PurgeStep};
 pub(crate) use recovery::{Opened, recover};

@@ -163,6 +163,9 @@ impl Core {
         crate::admin::report_script_commands(&mut self.world, called);
         self.world.checkpoints.hurry(self.node.wants_checkpoint());
         self.inbox.append(&mut self.world.deferred);
+        if let Some(step) = self.world.purge.take() {
+            self.log.purge(step);
+        }
         if !self.node.log_may_wait() {
             self.submit_log();
         }
@@ -228,6 +231,7 @@ impl Core {
         if let Some(batch) = self.log.take_back() {
             self.world.appender.recycle(batch);
         }
+        self.inbox.extend(self.log.take_purge_result());
         let bytes = self.log.len_bytes();
         if std::mem::replace(&mut self.log_bytes, bytes) != bytes {
             self.inbox.push(Event::LogSize { bytes });

@@ -12,7 +12,7 @@ use super::Workers;
 use crate::Options;
 use crate::admin::console::Console;
 use crate::client::Clients;
-use crate::disk::{CheckpointThread, Job};
+use crate::disk::{CheckpointThread, Job, PurgeStep};
 use crate::peer::Links;
 use crate::platform::clock;
 use crate::platform::sockets::Sockets;
@@ -32,6 +32,8 @@ pub(crate) struct World {
     pub(super) wake_at_ns: u64,
     /// Records before this are not needed, and the log thread has not been told.
     pub(super) drop_before: Option<Lsn>,
+    /// A request that the log thread has yet to get.
+    pub(super) purge: Option<PurgeStep>,
     /// Events that the node's own requests have caused.
     pub(super) deferred: Vec<Event>,
     pub(crate) etcd: Option<crate::etcd::Requests>,
@@ -58,6 +60,7 @@ impl World {
             workers,
             wake_at_ns: u64::MAX,
             drop_before: None,
+            purge: None,
             deferred: Vec::new(),
             etcd: None,
             has_new_roster: false,
@@ -186,6 +189,14 @@ impl NodeIo for World {
 
     fn drop_log_before(&mut self, lsn: Lsn) {
         self.drop_before = Some(self.drop_before.map_or(lsn, |before| before.max(lsn)));
+    }
+
+    fn begin_purge(&mut self) {
+        self.purge = Some(PurgeStep::Begin);
+    }
+
+    fn finish_purge(&mut self) {
+        self.purge = Some(PurgeStep::Finish);
     }
 
     fn roster_changed(&mut self, roster: &Roster) {

@@ -1,0 +1,122 @@
+//! Removes a keyspace's values from the write-ahead log, once its `REGIONS` exclude this node and its local replicas are gone.
+//!
+//! ```text
+//! the log continues in a new file -> all groups release the older ones -> those are deleted -> the manifest lists the keyspace
+//! ```
+//! Only the last step is recorded, so a restart repeats the others.
+
+use std::collections::BTreeSet;
+
+use keypact_protocol::Lsn;
+
+use super::Groups;
+use super::manifest::Manifest;
+use crate::LogLevel;
+use crate::catalog::{KeyspaceId, KeyspaceState};
+use crate::env::{Env, MS};
+use crate::timers::TimerKey;
+
+const POLL_NS: u64 = 500 * MS;
+/// The pause between requests for checkpoints doubles up to this. A group without a quorum cannot release uncommitted entries.
+const PAUSE_NS_MAX: u64 = 60_000 * MS;
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Step {
+    #[default]
+    Idle,
+    AwaitingDriver,
+    /// Some group needs a record up to `last`.
+    Releasing {
+        last: Lsn,
+        since_ns: u64,
+        next_request_ns: u64,
+    },
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Purge {
+    step: Step,
+    /// The keyspaces that need a purge, and those of them that the running one covers.
+    pending: BTreeSet<KeyspaceId>,
+    covered: BTreeSet<KeyspaceId>,
+}
+
+impl Purge {
+    /// Returns whether the manifest has changed. O(keyspaces + local replicas).
+    pub(super) fn follow_catalog(&mut self, manifest: &mut Manifest, env: &mut Env<'_>) -> bool {
+        let (catalog, region) = (&env.shared.catalog, env.shared.options.location.region());
+        let keyspaces = catalog.topology().user_keyspaces();
+        let mut excluded: BTreeSet<KeyspaceId> =
+            keyspaces.filter(|each| !each.policy.geography().allows(region)).map(|each| each.id).collect();
+        let held =
+            manifest.entries().filter_map(|(group, _)| catalog.group(group)).map(|group| group.keyspace);
+        // `default` has the keys of an adopted prefix until the relocation has trimmed them.
+        let trimmed = catalog.topology().relocations().iter().filter(|each| each.purpose.keeps_sources());
+        let adopting = trimmed.map(|each| each.keyspace).filter(|id| !manifest.purged.contains(id));
+        held.chain(adopting).for_each(|id| _ = excluded.remove(&id));
+        let is_new = |id| catalog.keyspace(id).is_some_and(|each| each.state == KeyspaceState::Creating);
+        let (purged, pending) =
+            excluded.into_iter().partition(|id| manifest.purged.contains(id) || is_new(*id));
+        self.pending = pending;
+        self.covered.retain(|id| self.pending.contains(id));
+        self.schedule(env);
+        core::mem::replace(&mut manifest.purged, purged) != manifest.purged
+    }
+
+    fn schedule(&self, env: &mut Env<'_>) {
+        if !self.pending.is_empty() {
+            env.shared.timers.set_no_later(TimerKey::Purge, env.context.now_ns + POLL_NS);
+        }
+    }
+
+    pub(super) fn advance(&mut self, may_begin: bool, groups: &mut Groups, env: &mut Env<'_>) {
+        let now_ns = env.now_ns();
+        match &mut self.step {
+            Step::AwaitingDriver => return,
+            // A full disk needs its recycled files, and has no room for checkpoints.
+            _ if self.pending.is_empty() || env.shared.disks.is_own_full() => {}
+            Step::Idle if may_begin => {
+                (self.step, self.covered) = (Step::AwaitingDriver, self.pending.clone());
+                env.io.begin_purge();
+            }
+            Step::Releasing { last, .. } if groups.dropped_before > *last => {
+                self.step = Step::AwaitingDriver;
+                env.io.finish_purge();
+            }
+            Step::Releasing { last, since_ns, next_request_ns } if now_ns >= *next_request_ns => {
+                *next_request_ns = now_ns + (now_ns - *since_ns).min(PAUSE_NS_MAX);
+                groups.compact_through(*last, env);
+            }
+            Step::Idle | Step::Releasing { .. } => {}
+        }
+        self.schedule(env);
+    }
+
+    pub(super) fn on_begun(&mut self, last: Option<Lsn>, env: &mut Env<'_>) {
+        assert!(matches!(self.step, Step::AwaitingDriver), "a purge begins only on request");
+        self.step = Step::Idle;
+        if let Some(last) = last {
+            self.step = Step::Releasing { last, since_ns: env.now_ns(), next_request_ns: 0 };
+            self.log("purging", env);
+        }
+        self.schedule(env);
+    }
+
+    pub(super) fn on_finished(&mut self, manifest: &mut Manifest, env: &mut Env<'_>) {
+        assert!(matches!(self.step, Step::AwaitingDriver), "a purge finishes only on request");
+        self.step = Step::Idle;
+        self.log("purged", env);
+        self.pending.retain(|id| !self.covered.contains(id));
+        manifest.purged.append(&mut self.covered);
+        self.schedule(env);
+    }
+
+    fn log(&self, verb: &str, env: &mut Env<'_>) {
+        for id in &self.covered {
+            let Some(keyspace) = env.shared.catalog.keyspace(*id) else { continue };
+            let message =
+                format!("{verb} keyspace {} from the log: its REGIONS exclude this node", keyspace.name);
+            env.log(LogLevel::Info, "purge", None, message);
+        }
+    }
+}
