@@ -301,13 +301,16 @@ impl Items {
         self.of_cell(Cell::string(key)).filter(|item| item.stamp().is_some()).max_by_key(|item| item.stamp())
     }
 
-    /// When the visible value, or a part of it, expires.
+    /// When the visible value, or a part of it, expires. A string that outlives the deadline has none.
     pub(super) fn expires_at(&self, key: &[u8]) -> Option<u64> {
         let deadline = self.deadline(key)?;
         let is_covered = |item: &Arc<Item>| deadline.covers(item);
-        let applies = self.winning_string(key).map_or_else(|| self.values(key).any(is_covered), is_covered);
         let continues = |count: &Count| deadline.counts.iter().any(|seen| seen.same_run(count));
-        (applies || self.counts(Cell::string(key)).iter().any(continues)).then_some(deadline.at_ms)
+        let applies = match self.winning_string(key) {
+            Some(string) => is_covered(string),
+            None => self.values(key).any(is_covered) || self.counts(Cell::string(key)).iter().any(continues),
+        };
+        applies.then_some(deadline.at_ms)
     }
 
     /// An unused reset whose run belongs to a replica that `accept` allows.

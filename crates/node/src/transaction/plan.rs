@@ -169,9 +169,12 @@ fn needs_locks(
     if let Some(group) =
         weak.iter().find(|group| !is_exempt && group.policy.atomicity() != Atomicity::Partition)
     {
+        let reason =
+            "cannot take part in a transaction across partitions; keep the keys in one partition with {tags}";
+        let lacks_locks = !is_divisible && group.policy.replication == Replication::Gossip;
         return Err(refuse(
             group,
-            "cannot take part in a transaction across partitions; keep the keys in one partition with {tags}, or set ATOMICITY partition",
+            &[reason, if lacks_locks { "" } else { ", or set ATOMICITY partition" }].concat(),
         ));
     }
     // Partitions that promise atomicity with each other keep it, whatever else takes part.

@@ -19,14 +19,15 @@ fn apply(scratch: &mut Partition, now_ms: u64, seed: u64, command: &Command) -> 
     }
 }
 
-/// Copies the values of the command's keys, in time proportional to their size.
-fn load(call: &mut Call<'_, '_>) -> Result<Partition, ErrorReply> {
+/// Copies the values of the command's keys, in time proportional to their size. Of a key that is `unread`, one element shows that it exists.
+fn load(call: &mut Call<'_, '_>, unread: Option<&[u8]>) -> Result<Partition, ErrorReply> {
     let seed = call.random_below(usize::MAX) as u64;
     let (items, now_ms) = (call.edit.items(), call.now_ms());
     let mut scratch = Partition::new(u128::from(seed).to_le_bytes());
     for key in call.command.keys().collect::<BTreeSet<_>>() {
         let Some(section) = items.kind(key) else { continue };
-        for cell in items.fields(key, section, 0).map(|entry| entry.item.cell()) {
+        let limit = if unread == Some(key) { 1 } else { usize::MAX };
+        for cell in items.fields(key, section, 0).take(limit).map(|entry| entry.item.cell()) {
             let value = items.value(cell).unwrap_or_default();
             call.charge(cell.field.len() + value.len())?;
             let write = match section {
@@ -47,12 +48,24 @@ fn load(call: &mut Call<'_, '_>) -> Result<Partition, ErrorReply> {
 }
 
 pub(super) fn read(call: &mut Call<'_, '_>) -> Reply {
-    Ok(load(call)?.read(call.now_ms(), call.command))
+    Ok(load(call, None)?.read(call.now_ms(), call.command))
 }
 
 /// Replaces each key that the command changes by its whole new value, as `DEL` and a new write would.
 pub(super) fn write(call: &mut Call<'_, '_>) -> Reply {
-    let mut scratch = load(call)?;
+    let is_copy = matches!(call.name(), "rename" | "copy");
+    let destination = call.argument(if is_copy || call.name() == "bitop" { 2 } else { 1 });
+    let is_read = call.command.keys().filter(|key| *key == destination).count() > 1;
+    if is_copy
+        && !is_read
+        && let Some(section) = call.edit.items().kind(call.argument(1))
+    {
+        // Refuses most values that are too large without loading them.
+        call.edit.check_room(
+            call.edit.items().section_len(call.argument(1), section) * (destination.len() + ITEM_BYTES),
+        )?;
+    }
+    let mut scratch = load(call, (!is_read).then_some(destination))?;
     scratch.set_notifications(call.edit.origin.settings.classes);
     scratch.changed_keys().set_enabled(true);
     let reply = apply(&mut scratch, call.now_ms(), 0, call.command)?;

@@ -86,7 +86,7 @@ pub(super) fn set(call: &mut Call<'_, '_>) -> Reply {
     replace(call, call.argument(2), deadline, options.keep_ttl).map(|_| reply)
 }
 
-/// `SET key 0 NX`. It writes an increment of zero, so it overwrites nothing, however many replicas find the key missing.
+/// `SET key 0 NX`. It writes an increment of zero, so no other increment is lost, however many replicas find the key missing.
 fn start_counter(call: &mut Call<'_, '_>, deadline: Option<u64>, returns_old: bool) -> Reply {
     let key = call.argument(1);
     if call.edit.items().kind(key).is_some() {

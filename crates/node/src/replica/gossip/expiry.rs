@@ -151,8 +151,8 @@ mod tests {
             |last| (1..=last).map(|counter| Dot::new(ReplicaId(1), counter)).collect::<DotContext>();
         let (mut silence, core, edge) = (Silence::default(), NodeId(2), NodeId(9));
         // The silent peers, this replica's version, up to when it has the others' writes, the time, and what counts as seen.
-        let steps: [(&[NodeId], u64, u64, u64, Option<u64>); 4] = [
-            (&[core, edge], 1, 10, 10, Some(1)),
+        let steps = [
+            (&[core, edge][..], 1, 10, 10, Some(1)),
             (&[edge], 2, 5, 20, None),
             (&[edge], 7, 25, 30, Some(7)),
             (&[edge], 9, 35, 40, Some(7)),
