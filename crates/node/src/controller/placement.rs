@@ -263,8 +263,9 @@ impl<'a> Planner<'a> {
         }
         let all = keyspaces.iter().flat_map(|(keyspace, partitions)| groups(keyspace).zip(partitions));
         let placed = all.map(|(group, partition)| (group, self.ids(partition)));
-        let moved =
-            placed.filter(|(group, nodes)| !nodes.is_empty() && *nodes != target_nodes(catalog, group));
+        let moved = placed.filter(|(group, nodes)| {
+            !nodes.is_empty() && *nodes != target_nodes(catalog, group) && self.may_move(group, nodes)
+        });
         moved.map(|(group, nodes)| (group.id, nodes)).collect()
     }
 

@@ -181,3 +181,18 @@ fn an_offline_edge_says_what_it_serves() {
         "{condition:?}"
     );
 }
+
+#[test]
+fn a_region_that_is_down_gets_no_votes_until_it_returns() {
+    let mut cluster = located("us us eu eu eu", |_| ());
+    ok(&mut cluster, 1, "KEYSPACE CREATE k HOME us SURVIVE zone REPLICAS 2 REPLICATION chain");
+    ok(&mut cluster, 1, "MSET a 1 k:a 1");
+    until_placed(&mut cluster);
+    cut_off(&mut cluster, &[3, 4, 5]);
+    cluster.advance(6_000);
+    ok(&mut cluster, 1, "KEYSPACE ALTER k HOME none SURVIVE none");
+    until_placed(&mut cluster);
+    assert_eq!(voters(&cluster), "us us eu");
+    cut_off(&mut cluster, &[]);
+    cluster.until(|cluster| voters(cluster) == "us us eu eu eu");
+}

@@ -45,6 +45,8 @@ impl LeaderFollowerController {
                 })
             }
         };
+        // A sealing that is in progress gives its members the full time to answer.
+        let granted_ns = if group.sealing().is_some() { cx.now_ns } else { granted_ns };
         let controller = Controller::new(group, lease, granted_ns);
         let logged = (controller.succession().current().epoch, controller.leader());
         Ok(LeaderFollowerController { controller, version: None, logged, transfer: None })

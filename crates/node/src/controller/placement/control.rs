@@ -8,8 +8,12 @@ use core::cmp::Reverse;
 use keypact_protocol::NodeId;
 
 use super::regions::MAJORITY_REGIONS;
-use super::{DEFAULT_REPLICAS, Planner};
-use crate::catalog::{Feature, Policy, Replication, Survive, System, voters_wanted};
+use super::{DEFAULT_REPLICAS, Planner, target_nodes};
+use crate::catalog::{Feature, GroupDescriptor, Policy, Replication, Survive, System, voters_wanted};
+
+fn is_shared(keyspace: &str) -> bool {
+    System::ALL.iter().any(|system| system.name() == keyspace)
+}
 
 impl Planner<'_> {
     /// The regional options of the shared groups. They follow from the other keyspaces, and are not stored.
@@ -65,12 +69,30 @@ impl Planner<'_> {
         let policy = self.control_policy();
         let most = voters_wanted(self.catalog.voting_nodes()).max(current.len());
         self.separate(current, self.control_voters(&policy, most), policy)
+            .filter(|next| self.may_change(current, next))
+    }
+
+    /// The options ignore failures, or the majority would follow each restart. So a change waits while it would give a vote to a
+    /// node that is down, or leave the live nodes without a majority.
+    fn may_change(&self, current: &[NodeId], next: &[NodeId]) -> bool {
+        let is_down = |node: &&NodeId| self.index(**node).is_none_or(|at| !self.candidates[at].is_alive);
+        let down = || next.iter().filter(is_down);
+        let loses_member = self.members(&Policy::default(), current.to_vec()).len() < current.len();
+        !self.has_regions
+            || loses_member
+            || (down().all(|node| current.contains(node)) && 2 * down().count() < next.len())
+    }
+
+    /// Whether the group may move to these nodes now.
+    pub(super) fn may_move(&self, group: &GroupDescriptor, next: &[NodeId]) -> bool {
+        self.catalog.keyspace(group.keyspace).is_none_or(|keyspace| !is_shared(&keyspace.name))
+            || self.may_change(&target_nodes(self.catalog, group), next)
     }
 
     /// The policy by which a keyspace is placed, and its replicas per partition if that names no number.
     pub(super) fn placed_by(&self, keyspace: &str, policy: &Policy) -> (Policy, usize) {
         let mut replicas = DEFAULT_REPLICAS;
-        if System::ALL.iter().all(|system| system.name() != keyspace) {
+        if !is_shared(keyspace) {
             return (policy.clone(), replicas);
         }
         if keyspace == System::Transactions.name() && self.catalog.supports(Feature::CoordinatorGrowth) {
