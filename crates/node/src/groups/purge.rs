@@ -57,7 +57,9 @@ impl Purge {
         let is_new = |id| catalog.keyspace(id).is_some_and(|each| each.state == KeyspaceState::Creating);
         let (purged, pending) =
             excluded.into_iter().partition(|id| manifest.purged.contains(id) || is_new(*id));
-        self.pending = pending;
+        // Dropping the keyspace does not remove its values either.
+        let earlier = core::mem::replace(&mut self.pending, pending);
+        self.pending.extend(earlier.into_iter().filter(|id| catalog.keyspace(*id).is_none()));
         self.covered.retain(|id| self.pending.contains(id));
         self.schedule(env);
         core::mem::replace(&mut manifest.purged, purged) != manifest.purged

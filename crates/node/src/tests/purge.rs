@@ -127,3 +127,15 @@ fn a_voter_that_was_removed_while_it_was_down_settles_its_log_and_can_vote_again
     ok(&mut cluster, 1, "KEYSPACE DROP k");
     cluster.until(|cluster| (1..=5).all(|node| seat(cluster, node) == (true, 0)));
 }
+
+#[test]
+fn a_purge_continues_when_its_keyspace_is_dropped() {
+    let mut cluster = cluster();
+    for command in ["KEYSPACE CREATE k", "SET k:a secret", "KEYSPACE ALTER k REGIONS us"] {
+        ok(&mut cluster, 1, command);
+    }
+    cluster.until(|cluster| cluster.worlds[&4].purging.is_some());
+    ok(&mut cluster, 1, "KEYSPACE DROP k");
+    assert!(has_secret(&cluster, 4));
+    cluster.until(|cluster| !has_secret(cluster, 4));
+}
