@@ -222,7 +222,7 @@ impl Store {
             fits
         };
         if self.must_save(at, key) || !self.modify(at, key, overwrite) {
-            self.replace(at, key, Some(Slot::inline(key, Kind::String, &[value]).with_deadline(deadline)));
+            self.replace(at, key, Some(Slot::of_string(key, value, deadline)));
         }
     }
 

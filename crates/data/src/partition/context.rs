@@ -158,8 +158,13 @@ impl<'a> View<'a> {
     /// A whole string in a read's reply.
     #[inline]
     pub(crate) fn value(&self, slot: Option<&Slot>) -> Value {
-        let slot = slot.filter(|slot| self.charge(slot.text().len()));
-        slot.map_or(Value::Null, |slot| Value::Bulk(slot.value()))
+        match slot.filter(|slot| self.charge(slot.text().len())) {
+            Some(slot) if slot.is_small() => {
+                Value::Bulk(self.store.local.reply_buffer.copy(slot.inline_value()))
+            }
+            Some(slot) => Value::Bulk(slot.value()),
+            None => Value::Null,
+        }
     }
 
     pub(crate) fn unix_ms(&self, stamp_ms: u64) -> u64 {

@@ -342,10 +342,7 @@ fn listings_are_few() {
 #[test]
 fn a_value_is_overwritten_where_it_lies_unless_somebody_holds_it() {
     let mut partition = filled(2);
-    let place = |partition: &Partition| {
-        let Value::Bulk(value) = read(partition, "GET key:1") else { panic!("it is there") };
-        value.as_ptr()
-    };
+    let place = |partition: &Partition| partition.store.find(b"key:1").unwrap().inline_value().as_ptr();
     let first = place(&partition);
     write(&mut partition, "SET key:1 another");
     assert_eq!(place(&partition), first, "nobody holds it");

@@ -84,7 +84,7 @@ impl Bucket {
 
     /// Reads the first slots of a probe without branching on them, so that several cache misses overlap.
     pub(super) fn prefetch(&self, tag: u32) -> u32 {
-        self.slots.iter().skip(self.home(tag)).take(3).fold(0, |sum, slot| sum ^ slot.tag())
+        self.slots.iter().skip(self.home(tag)).take(6).fold(0, |sum, slot| sum ^ slot.tag())
     }
 
     /// The first entry with this tag.

@@ -10,7 +10,8 @@ use super::{BUCKETS, Location};
 use crate::relocation::suitability::may_exceed_gossip;
 use crate::types::tree::Tree;
 
-/// What a slot takes in its table at average load, with the rounding and reference count of its allocation.
+/// What an entry counts besides its key and value. A small one takes about 40 bytes, but this decides where a logged eviction stops, so
+/// it must equal the releases' figure.
 const ENTRY_BYTES: u64 = 96;
 /// What a deadline takes in its index.
 const DEADLINE_BYTES: u64 = 32;

@@ -2,7 +2,8 @@
 
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use crossbeam_utils::atomic::AtomicCell;
 
 use super::eviction::EvictionPolicy;
 use crate::events::{EventClasses, KeyEvent};
@@ -37,6 +38,28 @@ impl Counter {
     }
 }
 
+/// Holds the copies of small values in replies, so that a read allocates nothing. Its memory is used again once they are dropped.
+/// It is atomic for the same reason as a [`Counter`].
+#[derive(Default)]
+pub(crate) struct ReplyBuffer(AtomicCell<Option<Box<BytesMut>>>);
+
+impl ReplyBuffer {
+    /// Also the most that one waiting reply keeps in memory.
+    const BYTES: usize = 1024;
+
+    #[inline]
+    pub(crate) fn copy(&self, bytes: &[u8]) -> Bytes {
+        let mut buffer = self.0.take().unwrap_or_default();
+        if !buffer.try_reclaim(bytes.len()) {
+            *buffer = BytesMut::with_capacity(ReplyBuffer::BYTES);
+        }
+        buffer.extend_from_slice(bytes);
+        let copy = buffer.split().freeze();
+        self.0.store(Some(buffer));
+        copy
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Local {
     pub(crate) hits: Counter,
@@ -60,6 +83,7 @@ pub(crate) struct Local {
     pub(crate) no_touch: Counter,
     /// Bytes in the reply being built.
     pub(crate) reply_bytes: Counter,
+    pub(crate) reply_buffer: ReplyBuffer,
     pub(crate) policy: EvictionPolicy,
     pub(crate) classes: EventClasses,
     pub(crate) events: Vec<KeyEvent>,

@@ -1,4 +1,10 @@
-//! One entry of the key table: key, typed value, deadline and access information in 48 bytes.
+//! One entry of the key table: 24 bytes that point at the key, its typed value and its deadline.
+//!
+//! ```text
+//! small entry   [deadline] [key length] key value     one allocation, copied into replies and clones
+//! large entry   deadline, pages ─▶ [key length] key [value]      reference-counted
+//! ```
+//! The parts in brackets are optional. A small entry has no reference count, which would add a third to its size.
 
 use core::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::Arc;
@@ -10,30 +16,40 @@ use crate::types::collection::{Collection, Stored};
 use crate::types::text::{PagedText, Text};
 
 /// Keys of this length or more have their length in the four bytes before them.
-const LONG_KEY: u32 = 0x7f;
+const LONG_KEY: u32 = 0x3f;
+const HAS_DEADLINE: u32 = 0x40;
 const KIND_SHIFT: u32 = 7;
 const ACCESS_SHIFT: u32 = 10;
 pub(super) const ACCESS_BITS: u32 = 32 - ACCESS_SHIFT;
 /// The fixed allocations of a paged collection.
 const PAGED_BYTES: usize = 512;
+/// The largest key and value, together, that are copied rather than shared.
+const SMALL_BYTES_MAX: usize = 1024;
+const DEADLINE_BYTES: usize = size_of::<u64>();
 
 pub(crate) struct Slot {
     payload: Payload,
-    /// Stamp time in milliseconds; 0 for none.
-    deadline_ms: u64,
     tag: u32,
-    /// From the low bits: key length, kind, access information. Reads update the last, through a shared reference.
+    /// From the low bits: key length, [`HAS_DEADLINE`], kind, access information. Reads update the last, through a shared reference.
     meta: AtomicU32,
 }
 
-const _: () = assert!(size_of::<Slot>() == 48);
+const _: () = assert!(size_of::<Slot>() <= 24);
 
 #[derive(Clone)]
 enum Payload {
-    /// The key, then a string or a packed collection, in one allocation.
-    Inline(Bytes),
+    Small(Box<[u8]>),
     /// `None` marks a vacant slot. A third variant would make every slot 8 bytes larger.
-    Paged(Option<Arc<(Bytes, Paged)>>),
+    Large(Option<Arc<Large>>),
+}
+
+#[derive(Clone)]
+struct Large {
+    /// The key, then a string or a packed collection unless the value is paged.
+    data: Bytes,
+    deadline_ms: u64,
+    /// Counted separately, so that a new deadline copies no list of pages.
+    paged: Option<Arc<Paged>>,
 }
 
 #[derive(Clone)]
@@ -54,28 +70,47 @@ pub(crate) fn prefetch(slots: &[&Slot]) {
         .iter()
         .map(|slot| slot.parts())
         .map(|(key, value)| key.first().unwrap_or(&0) ^ value.last().unwrap_or(&0));
-    // An entry that has been read has its reference count in another allocation.
-    let counted =
-        slots.iter().filter(|slot| matches!(&slot.payload, Payload::Inline(data) if data.is_unique()));
-    core::hint::black_box((ends.fold(0, |sum, byte| sum ^ byte), counted.count()));
+    core::hint::black_box(ends.fold(0, |sum, byte| sum ^ byte));
 }
 
 impl Slot {
     /// Its tag is the greatest, so that a probe stops at it.
     pub(super) fn vacant() -> Slot {
-        Slot { payload: Payload::Paged(None), deadline_ms: 0, tag: u32::MAX, meta: 0.into() }
+        Slot { payload: Payload::Large(None), tag: u32::MAX, meta: 0.into() }
     }
 
     /// Copies key and value, since a slice of the command would keep its whole buffer alive.
-    pub(crate) fn inline(key: &[u8], kind: Kind, parts: &[&[u8]]) -> Slot {
+    #[inline]
+    fn new(
+        key: &[u8],
+        kind: Kind,
+        parts: &[&[u8]],
+        paged: Option<Arc<Paged>>,
+        deadline: Option<u64>,
+    ) -> Slot {
+        assert!(deadline != Some(0), "in a snapshot, 0 stands for no deadline");
         let key_len = u32::try_from(key.len()).expect("an argument has less than 4 GiB");
         let length: &[u8] = if key_len < LONG_KEY { &[] } else { &key_len.to_le_bytes() };
-        // With the exact capacity, the conversion to `Bytes` does not allocate.
-        let mut data =
-            Vec::with_capacity(length.len() + key.len() + parts.iter().map(|part| part.len()).sum::<usize>());
-        [length, key].iter().chain(parts).for_each(|part| data.extend_from_slice(part));
-        let meta = key_len.min(LONG_KEY) | (kind as u32) << KIND_SHIFT;
-        Slot { payload: Payload::Inline(data.into()), deadline_ms: 0, tag: 0, meta: meta.into() }
+        let bytes = key.len() + parts.iter().map(|part| part.len()).sum::<usize>();
+        let (is_small, deadline_ms) = (paged.is_none() && bytes <= SMALL_BYTES_MAX, deadline.unwrap_or(0));
+        let header: &[u8] = if is_small && deadline.is_some() { &deadline_ms.to_le_bytes() } else { &[] };
+        // With the exact capacity, neither conversion allocates.
+        let mut data = Vec::with_capacity(header.len() + length.len() + bytes);
+        [header, length, key].iter().chain(parts).for_each(|part| data.extend_from_slice(part));
+        let payload = match is_small {
+            true => Payload::Small(data.into()),
+            false => Payload::Large(Some(Arc::new(Large { data: data.into(), deadline_ms, paged }))),
+        };
+        let meta = key_len.min(LONG_KEY) | deadline.map_or(0, |_| HAS_DEADLINE) | (kind as u32) << KIND_SHIFT;
+        Slot { payload, tag: 0, meta: meta.into() }
+    }
+
+    pub(crate) fn inline(key: &[u8], kind: Kind, parts: &[&[u8]]) -> Slot {
+        Slot::new(key, kind, parts, None, None)
+    }
+
+    pub(crate) fn of_string(key: &[u8], value: &[u8], deadline: Option<u64>) -> Slot {
+        Slot::new(key, Kind::String, &[value], None, deadline)
     }
 
     pub(crate) fn of_paged(key: &[u8], value: Paged) -> Slot {
@@ -83,8 +118,7 @@ impl Slot {
             Paged::Text(_) => Kind::String,
             Paged::Collection(collection) => collection.kind(),
         };
-        let payload = Payload::Paged(Some(Arc::new((Bytes::copy_from_slice(key), value))));
-        Slot { payload, deadline_ms: 0, tag: 0, meta: ((kind as u32) << KIND_SHIFT).into() }
+        Slot::new(key, kind, &[], Some(Arc::new(value)), None)
     }
 
     pub(crate) fn of_collection(key: &[u8], collection: Collection<'_>) -> Slot {
@@ -97,11 +131,13 @@ impl Slot {
 
     /// The same value and deadline under another key. Pages are shared.
     pub(crate) fn renamed(&self, key: &[u8]) -> Slot {
-        let slot = match self.paged() {
-            Some(value) => Slot::of_paged(key, value.clone()),
-            None => Slot::inline(key, self.kind(), &[self.inline_value()]),
-        };
-        slot.with_deadline(self.deadline())
+        Slot::new(
+            key,
+            self.kind(),
+            &[self.inline_value()],
+            self.paged().cloned().map(Arc::new),
+            self.deadline(),
+        )
     }
 
     pub(crate) fn with_deadline(mut self, deadline: Option<u64>) -> Slot {
@@ -115,7 +151,13 @@ impl Slot {
 
     #[inline]
     pub(super) fn is_vacant(&self) -> bool {
-        matches!(self.payload, Payload::Paged(None))
+        matches!(self.payload, Payload::Large(None))
+    }
+
+    /// Whether its value is copied rather than shared.
+    #[inline]
+    pub(crate) fn is_small(&self) -> bool {
+        matches!(self.payload, Payload::Small(_))
     }
 
     #[inline]
@@ -131,12 +173,14 @@ impl Slot {
     /// The key and the inline value; the latter is empty for a paged value.
     #[inline]
     fn parts(&self) -> (&[u8], &[u8]) {
-        match &self.payload {
-            Payload::Inline(data) => match (self.meta.load(Relaxed) & LONG_KEY, data.split_first_chunk()) {
-                (LONG_KEY, Some((length, rest))) => rest.split_at(u32::from_le_bytes(*length) as usize),
-                (length, _) => data.split_at(length as usize),
-            },
-            Payload::Paged(paged) => (paged.as_ref().map_or(&[], |paged| &paged.0), &[]),
+        let meta = self.meta.load(Relaxed);
+        let data: &[u8] = match &self.payload {
+            Payload::Small(data) => &data[if meta & HAS_DEADLINE == 0 { 0 } else { DEADLINE_BYTES }..],
+            Payload::Large(large) => large.as_ref().map_or(&[], |large| &large.data),
+        };
+        match (meta & LONG_KEY, data.split_first_chunk()) {
+            (LONG_KEY, Some((length, rest))) => rest.split_at(u32::from_le_bytes(*length) as usize),
+            (length, _) => data.split_at(length as usize),
         }
     }
 
@@ -145,7 +189,7 @@ impl Slot {
         self.parts().0
     }
 
-    /// A copy of the key. Sharing it would add a reference count to the entry for good.
+    /// A copy of the key.
     pub(crate) fn key_bytes(&self) -> Bytes {
         Bytes::copy_from_slice(self.key())
     }
@@ -155,12 +199,13 @@ impl Slot {
         self.parts().1
     }
 
-    /// The whole string, without a copy unless it is paged.
+    /// The whole string. A large one is shared, unless it is paged.
     #[inline]
     pub(crate) fn value(&self) -> Bytes {
         match &self.payload {
-            Payload::Inline(data) => data.slice(data.len() - self.inline_value().len()..),
-            Payload::Paged(_) => self.text().whole().into_owned().into(),
+            Payload::Small(_) => Bytes::copy_from_slice(self.inline_value()),
+            Payload::Large(Some(large)) if large.paged.is_none() => large.data.slice_ref(self.inline_value()),
+            Payload::Large(_) => self.text().whole().into_owned().into(),
         }
     }
 
@@ -180,39 +225,71 @@ impl Slot {
 
     #[inline]
     pub(crate) fn paged(&self) -> Option<&Paged> {
-        let Payload::Paged(Some(paged)) = &self.payload else { return None };
-        Some(&paged.1)
+        let Payload::Large(Some(large)) = &self.payload else { return None };
+        large.paged.as_deref()
+    }
+
+    fn large_mut(&mut self) -> Option<&mut Large> {
+        let Payload::Large(Some(large)) = &mut self.payload else { return None };
+        Some(Arc::make_mut(large))
     }
 
     pub(crate) fn paged_mut(&mut self) -> Option<&mut Paged> {
-        let Payload::Paged(Some(paged)) = &mut self.payload else { return None };
-        Some(&mut Arc::make_mut(paged).1)
+        self.large_mut()?.paged.as_mut().map(Arc::make_mut)
     }
 
     /// The paged value, if no other slot shares it.
     pub(super) fn into_paged(self) -> Option<Paged> {
-        let Payload::Paged(paged) = self.payload else { return None };
-        Some(Arc::into_inner(paged?)?.1)
+        let Payload::Large(large) = self.payload else { return None };
+        Arc::into_inner(Arc::into_inner(large?)?.paged?)
     }
 
     /// Overwrites part of an inline value: in place, unless a reply or snapshot shares it.
     pub(crate) fn overwrite(&mut self, offset: usize, bytes: &[u8]) {
+        assert!(self.paged().is_none(), "the value is inline");
         let value_len = self.inline_value().len();
-        let Payload::Inline(data) = &mut self.payload else { panic!("the value is inline") };
-        let start = data.len() - value_len + offset;
-        let mut owned = bytes::BytesMut::from(core::mem::take(data));
-        owned[start..start + bytes.len()].copy_from_slice(bytes);
-        *data = owned.freeze();
+        let write = |data: &mut [u8]| {
+            let start = data.len() - value_len + offset;
+            data[start..start + bytes.len()].copy_from_slice(bytes);
+        };
+        if let Payload::Small(data) = &mut self.payload {
+            write(data);
+        } else if let Some(large) = self.large_mut() {
+            let mut owned = bytes::BytesMut::from(core::mem::take(&mut large.data));
+            write(&mut owned);
+            large.data = owned.freeze();
+        }
     }
 
+    /// Stamp time in milliseconds. A key without a deadline costs no access to its allocation.
     #[inline]
     pub(crate) fn deadline(&self) -> Option<u64> {
-        (self.deadline_ms != 0).then_some(self.deadline_ms)
+        match &self.payload {
+            _ if self.meta.load(Relaxed) & HAS_DEADLINE == 0 => None,
+            Payload::Small(data) => data.first_chunk().copied().map(u64::from_le_bytes),
+            Payload::Large(large) => large.as_ref().map(|large| large.deadline_ms),
+        }
     }
 
+    /// Adding or removing a deadline copies a small entry.
+    #[inline]
     pub(crate) fn set_deadline(&mut self, deadline: Option<u64>) {
-        assert!(deadline != Some(0), "0 stands for no deadline");
-        self.deadline_ms = deadline.unwrap_or(0);
+        assert!(deadline != Some(0), "in a snapshot, 0 stands for no deadline");
+        let old = self.deadline();
+        if old == deadline {
+            return;
+        }
+        if let Payload::Small(data) = &mut self.payload {
+            match (old, deadline.map(u64::to_le_bytes)) {
+                (Some(_), Some(header)) => data[..DEADLINE_BYTES].copy_from_slice(&header),
+                (None, Some(header)) => *data = [&header[..], data].concat().into(),
+                (_, None) => *data = data[DEADLINE_BYTES..].into(),
+            }
+        } else if let Some(large) = self.large_mut() {
+            large.deadline_ms = deadline.unwrap_or(0);
+        }
+        let meta = self.meta.get_mut();
+        *meta = *meta & !HAS_DEADLINE | deadline.map_or(0, |_| HAS_DEADLINE);
     }
 
     /// The value, if it is a hash in which some field has a deadline.
@@ -272,5 +349,42 @@ impl Slot {
             Some(Paged::Collection(collection)) => PAGED_BYTES + collection.memory_bytes(),
         };
         (self.key().len() + value_bytes) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_layout_keeps_its_parts_and_leaves_clones_and_replies_alone() {
+        let sizes = [0, 1, 62, 63, 64, 1_023, 1_024, 1_025];
+        for (key_len, value_len) in sizes.into_iter().flat_map(|key| sizes.map(|value| (key, value))) {
+            let (key, mut value) = (vec![b'k'; key_len], vec![0; value_len]);
+            let mut slot = Slot::of_string(&key, &value, Some(5));
+            slot.set_access(77);
+            for (step, deadline) in (1..).zip([Some(u64::MAX), None, None, Some(9)]) {
+                let (clone, reply, before) = (slot.clone(), slot.value(), (value.clone(), slot.deadline()));
+                value[value_len / 2..].fill(step);
+                slot.overwrite(value_len / 2, &value[value_len / 2..]);
+                slot.set_deadline(deadline);
+                assert_eq!((slot.parts(), slot.deadline()), ((&key[..], &value[..]), deadline));
+                assert!(slot.kind() == Kind::String && slot.access() == 77 && !slot.is_vacant());
+                assert_eq!((clone.value().to_vec(), clone.deadline()), before);
+                assert_eq!(reply, before.0);
+                let renamed = slot.renamed(b"r");
+                assert_eq!((renamed.parts(), renamed.deadline()), ((&b"r"[..], &value[..]), deadline));
+            }
+        }
+    }
+
+    #[test]
+    fn large_values_are_shared_with_replies_and_across_deadlines() {
+        let flat = Slot::of_string(b"k", &[1; SMALL_BYTES_MAX], None);
+        assert_eq!(flat.clone().with_deadline(Some(1)).value().as_ptr(), flat.inline_value().as_ptr());
+        let paged = Slot::of_paged(&[b'k'; 100], Paged::Text(PagedText::default()));
+        let expiring = paged.clone().with_deadline(Some(1));
+        assert_eq!((expiring.parts(), paged.deadline()), ((&[b'k'; 100][..], &[][..]), None));
+        assert!(expiring.into_paged().is_none() && paged.into_paged().is_some());
     }
 }

@@ -63,9 +63,11 @@ fn the_hot_path_allocates_little() {
     assert_eq!(allocations(|| assert!(partition.apply(20_001, 1, 0, &again).is_ok())), 0);
 
     let get = command(&[b"GET", b"key:77"]);
-    // The first read makes the value shareable, once.
+    // The first read creates the buffer for replies.
     assert!(matches!(partition.read(1, &get), Value::Bulk(_)));
     assert_eq!(allocations(|| drop(partition.read(1, &get))), 0);
+    let others: Vec<_> = (0..1_000).map(|key| command(&[b"GET", format!("key:{key}").as_bytes()])).collect();
+    assert_eq!(allocations(|| others.iter().for_each(|get| drop(partition.read(1, get)))), 0);
     let missing = command(&[b"GET", b"none"]);
     assert_eq!(allocations(|| assert!(partition.read(1, &missing).is_null())), 0);
     let arguments = Arguments::from_parts(&[b"gEt", b"key:77"]);
