@@ -24,6 +24,12 @@ COMMANDS = {
     "XADD": f"stream * field {VALUE}",
     "EVALSHA": "1 limit:__rand_int__",
 }
+MEMORY_KEYS = 1_000_000
+MEMORY = {
+    "64-byte strings": ("SET {} " + VALUE, "GET {}"),
+    "8-byte strings": ("SET {} " + VALUE[:8], "GET {}"),
+    "hashes of three fields": ("HSET {} name ada city london visits 7", "HGETALL {}"),
+}
 STRINGS = [("SET", 1), ("SET", 16), ("GET", 1), ("GET", 16)]
 TYPES = [("GET", 64), ("HSET", 16), ("LPUSH", 16), ("SADD", 16), ("ZADD", 16), ("XADD", 16), ("EVALSHA", 1)]
 
@@ -46,17 +52,13 @@ class Server:
         script = self.call("SCRIPT", "LOAD", LIMITER).split() if name == "EVALSHA" else []
         return self.benchmark([name, *script, *COMMANDS[name].split()], pipeline, 30_000 if pipeline == 1 else 250_000)
 
-    def bytes_per_key(self, command: str) -> float:
-        """Growth of resident memory for about a million new keys, after buffers had time to shrink."""
+    def for_each_key(self, command: str) -> None:
+        """Runs the command on a million keys of 16 bytes. redis-cli fails if any reply is an error."""
+        lines = "".join(command.format(f"key:{number:012}") + "\r\n" for number in range(MEMORY_KEYS))
+        subprocess.check_output(["redis-cli", "-p", str(self.port), "--pipe"], input=lines.encode(), timeout=300)
 
-        def sample() -> tuple[int, int]:
-            return int(subprocess.check_output(["ps", "-o", "rss=", "-p", str(self.pid)])), int(self.call("DBSIZE"))
-
-        before = sample()
-        self.benchmark(command.split(), 16, 1_000_000, keys=1_000_000_000)
-        time.sleep(8)
-        after = sample()
-        return 1024 * (after[0] - before[0]) / (after[1] - before[1])
+    def resident_bytes(self) -> int:
+        return 1024 * int(subprocess.check_output(["ps", "-o", "rss=", "-p", str(self.pid)]))
 
 
 @contextmanager
@@ -109,6 +111,20 @@ def sides(args: argparse.Namespace) -> tuple[AbstractContextManager[Server], Abs
     return keypact(*ours, "--nodes 1"), redis(*theirs, "--appendonly yes --appendfsync always")
 
 
+def bytes_per_key(args: argparse.Namespace, commands: Sequence[str]) -> list[tuple[float, float]]:
+    """Growth of two fresh servers' resident memory after each command, once buffers had time to shrink."""
+    first, second = sides(args)
+    with first as ours, second as theirs:
+        empty, pairs = [(server, server.resident_bytes()) for server in (ours, theirs)], []
+        for command in commands:
+            ours.for_each_key(command)
+            theirs.for_each_key(command)
+            time.sleep(8)
+            a, b = ((server.resident_bytes() - before) / MEMORY_KEYS for server, before in empty)
+            pairs.append((a, b))
+        return pairs
+
+
 def report(work: str, pairs: Sequence[tuple[float, float]], as_json: bool) -> None:
     ours, theirs = (statistics.median(side) for side in zip(*pairs, strict=True))
     ratios = [a / b for a, b in pairs]
@@ -128,13 +144,14 @@ def main() -> None:
     parser.add_argument("--port", type=int, default=11001, help="first of the ports used, up to 223 above")
     parser.add_argument("--json", action="store_true", help="one JSON object per row")
     args = parser.parse_args()
+    if args.suite == "memory":
+        for work, commands in MEMORY.items():
+            rounds = [bytes_per_key(args, commands) for _ in range(args.rounds)]
+            for at, phase in enumerate(("written", "read once")):
+                report(f"{work}, {phase}", [each[at] for each in rounds], args.json)
+        return
     first, second = sides(args)
     with first as ours, second as theirs:
-        if args.suite == "memory":
-            for command in (f"SET key:__rand_int__ {VALUE}", "HSET hash:__rand_int__ name ada city london visits 7"):
-                pair = ours.bytes_per_key(command), theirs.bytes_per_key(command)
-                report(f"bytes a key, `{command.split()[0]}`", [pair], args.json)
-            return
         for name, pipeline in {"synced": STRINGS + TYPES, "asynchronous": [("SET", 16)]}.get(args.suite, STRINGS):
             pairs = []
             for turn in range(args.rounds):
