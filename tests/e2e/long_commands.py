@@ -118,8 +118,8 @@ class Case:
     needs: tuple = ()
     before: tuple = ()
     after: tuple = ()
-    # Gossip refuses conditions.
-    has_condition: bool = False
+    # Gossip serves the command, but refuses its condition or its value.
+    not_in_gossip: bool = False
 
     @property
     def values(self):
@@ -168,7 +168,7 @@ def hash_cases(n, many):
     return [
         Case("HSETEX new EX 90000 FIELDS ...", 1, lambda connection: [pairs, *fields(connection)]),
         *(Case(f"{head} ...", many, counted) for head in [*deadlines.split(","), *others, "HGETEX expiring EX 99000"]),
-        Case("DUMP expiring", AtLeast(n)),
+        Case("DUMP expiring", AtLeast(n), not_in_gossip=True),
         Case("HSET new ...", pairs, fields),
         Case("HMSET new ...", "OK", fields),
         Case("HMGET hash ...", many, lambda _: members(0, many)),
@@ -302,7 +302,7 @@ def string_cases(n, many):
         Case("BITOP XOR new text text", 8 * n),
         Case("BITOP ONE new text text", 8 * n),
         Case("DIGEST text", 16),
-        Case(f"DELEX text IFDNE {'0' * 16}", 1, has_condition=True),
+        Case(f"DELEX text IFDNE {'0' * 16}", 1, not_in_gossip=True),
         Case("DELIFEQ text ...", 1, lambda _: [b"\xff" * (8 * n)]),
         Case("BITFIELD text ...", many // 4, operations("SET", many // 4, 1)),
         Case("BITFIELD_RO text ...", many // 3, operations("GET", many // 3)),

@@ -112,7 +112,7 @@ def run_cases(cluster, replication, n, observe, pattern=""):
             case
             for case in (cases(n, GOSSIP_ARGUMENTS_MAX) if is_gossip else cases(n))
             if re.search(pattern, case.line)
-            and (not is_gossip or (row_of(table, case)["gossip"] and not case.before and not case.has_condition))
+            and (not is_gossip or (row_of(table, case)["gossip"] and not case.before and not case.not_in_gossip))
             and rewrites == bool(is_gossip and GOSSIP_REWRITES.match(case.line))
         ]
 
