@@ -5,15 +5,20 @@ import os
 import subprocess
 from pathlib import Path
 
-from compare import Server, keypact, redis, report
+from cpu import per_request
+from results import Sample, print_header, report_throughput
+from servers import Server, keypact, redis
 
 RUN = Path(__file__).resolve().parents[1] / "tests/apps/run"
 
 
-def jobs_per_second(server: Server, jobs: int) -> float:
+def measure(server: Server, jobs: int) -> Sample:
+    """The CPU time includes what the server uses while Node starts and connects."""
+    before = server.cpu_us()
     command = [str(RUN), str(server.port), "bullmq-throughput"]
     subprocess.run(command, env=os.environ | {"JOBS": str(jobs)}, check=True, stdout=subprocess.DEVNULL)
-    return float(server.call("GETDEL", "bullmq-throughput"))
+    cpu_us = per_request(before, server.cpu_us(), jobs)
+    return Sample(float(server.call("GETDEL", "bullmq-throughput")), cpu_us)
 
 
 def main() -> None:
@@ -32,9 +37,10 @@ def main() -> None:
         pairs = []
         for turn in range(args.rounds):
             order = (theirs, ours) if turn % 2 else (ours, theirs)
-            rates = {server.port: jobs_per_second(server, args.jobs) for server in order}
-            pairs.append((rates[ours.port], rates[theirs.port]))
-        report("BullMQ jobs", pairs, args.json)
+            samples = {server.port: measure(server, args.jobs) for server in order}
+            pairs.append((samples[ours.port], samples[theirs.port]))
+        print_header(args.json)
+        report_throughput("BullMQ jobs", pairs, args.json)
 
 
 if __name__ == "__main__":

@@ -1,19 +1,36 @@
-"""Throughput of two servers under redis-benchmark, in alternating rounds on loopback. Standard library only."""
+"""Two servers under redis-benchmark, in alternating rounds on loopback. Standard library only.
+
+release       three nodes, against three nodes of another Keypact binary
+partitions    64 partitions on three nodes, against one partition
+asynchronous  a leader and an asynchronous follower on each side, without syncing
+synced        one node on each side, syncing every write
+replicated    three synced nodes, against a primary and two asynchronous replicas that sync every second
+threads       as synced, for each number of I/O threads
+memory        resident bytes a key
+
+Figures are medians over rounds. CPU time is per request, summed over all server processes of a side; it needs Linux.
+"""
 
 import argparse
-import csv
-import json
-import statistics
-import subprocess
-import sys
-import tempfile
+import os
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, ExitStack
+
+from cpu import main_thread_cpu_us, per_request
+from results import Sample, print_header, report, report_throughput
+from servers import CLIENTS, KEYS, Server, keypact, process, redis, replicated_redis, wait_for_partitions
+
+__all__ = ["COMMANDS", "STRINGS", "VALUE", "Server", "keypact", "process", "redis", "report"]
+
+# A command and its pipeline depth.
+Row = tuple[str, int]
+# Keypact and its peer.
+Pair = tuple[Server, Server]
 
 VALUE = "v" * 64
 LIMITER = "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', KEYS[1], 60) end return n"
+SCRIPTS = {"EVALSHA": LIMITER, "EVALSHA_RO": "return redis.call('GET', KEYS[1])"}
 COMMANDS = {
     "SET": f"key:__rand_int__ {VALUE}",
     "GET": "key:__rand_int__",
@@ -23,6 +40,7 @@ COMMANDS = {
     "ZADD": "zset __rand_int__ __rand_int__",
     "XADD": f"stream * field {VALUE}",
     "EVALSHA": "1 limit:__rand_int__",
+    "EVALSHA_RO": "1 key:__rand_int__",
 }
 MEMORY_KEYS = 1_000_000
 MEMORY = {
@@ -32,83 +50,31 @@ MEMORY = {
 }
 STRINGS = [("SET", 1), ("SET", 16), ("GET", 1), ("GET", 16)]
 TYPES = [("GET", 64), ("HSET", 16), ("LPUSH", 16), ("SADD", 16), ("ZADD", 16), ("XADD", 16), ("EVALSHA", 1)]
-
-
-@dataclass
-class Server:
-    port: int
-    pid: int
-
-    def call(self, *words: str) -> str:
-        return subprocess.run(["redis-cli", "-p", str(self.port), *words], capture_output=True, text=True).stdout
-
-    def benchmark(self, words: Sequence[str], pipeline: int, requests: int, keys: int = 100_000) -> float:
-        """Requests a second. redis-benchmark fails on the first error reply."""
-        options = f"--csv -c 50 -p {self.port} -P {pipeline} -n {requests} -r {keys}".split()
-        output = subprocess.check_output(["redis-benchmark", *options, *words], text=True, timeout=300)
-        return float(next(csv.DictReader(output.splitlines()))["rps"])
-
-    def throughput(self, name: str, pipeline: int) -> float:
-        script = self.call("SCRIPT", "LOAD", LIMITER).split() if name == "EVALSHA" else []
-        return self.benchmark([name, *script, *COMMANDS[name].split()], pipeline, 30_000 if pipeline == 1 else 250_000)
-
-    def for_each_key(self, command: str) -> None:
-        """Runs the command on a million keys of 16 bytes. redis-cli fails if any reply is an error."""
-        lines = "".join(command.format(f"key:{number:012}") + "\r\n" for number in range(MEMORY_KEYS))
-        subprocess.check_output(["redis-cli", "-p", str(self.port), "--pipe"], input=lines.encode(), timeout=300)
-
-    def resident_bytes(self) -> int:
-        return 1024 * int(subprocess.check_output(["ps", "-o", "rss=", "-p", str(self.pid)]))
-
-
-@contextmanager
-def process(command: Sequence[str]) -> Iterator[subprocess.Popen[bytes]]:
-    with tempfile.TemporaryDirectory() as directory:
-        with subprocess.Popen(command, cwd=directory, stdout=subprocess.PIPE) as child:
-            try:
-                yield child
-            finally:
-                child.terminate()
-
-
-@contextmanager
-def keypact(binary: str, port: int, options: str) -> Iterator[Server]:
-    with process([binary, "up", "--json", "--port", str(port), *options.split()]) as child:
-        assert child.stdout
-        nodes = json.loads(child.stdout.readline())["nodes"]
-        leader = next((node for node in nodes if node["role"] == "leader"), nodes[0])
-        yield Server(int(leader["resp"].rsplit(":", 1)[1]), leader["pid"])
-
-
-@contextmanager
-def redis(binary: str, port: int, options: str) -> Iterator[Server]:
-    quiet = ["--bind", "127.0.0.1", "--save", "", "--logfile", "log"]
-    with process([binary, "--port", str(port), *quiet, *options.split()]) as child:
-        server = Server(port, child.pid)
-        while f"process_id:{child.pid}" not in (info := server.call("INFO")) or "master_link_status:down" in info:
-            if child.poll() is not None:
-                sys.exit(f"{binary} exited: is port {port} in use?")
-            time.sleep(0.1)
-        yield server
-
-
-@contextmanager
-def replicated_redis(binary: str, port: int) -> Iterator[Server]:
-    with redis(binary, port, "--repl-diskless-sync-delay 0") as primary:
-        with redis(binary, port + 1, f"--replicaof 127.0.0.1 {port}"):
-            yield primary
+ROWS = {
+    "release": STRINGS,
+    "partitions": STRINGS,
+    "asynchronous": [("SET", 16)],
+    "synced": [*STRINGS, *TYPES, ("EVALSHA", 16), ("EVALSHA_RO", 1)],
+    "replicated": [*STRINGS, ("EVALSHA", 1)],
+    "threads": STRINGS,
+}
+SYNCED = "--appendonly yes --appendfsync always"
+PEER_PORT_OFFSET = 20
+WARM_UP_SCALE = 0.2
 
 
 def sides(args: argparse.Namespace) -> tuple[AbstractContextManager[Server], AbstractContextManager[Server]]:
-    ours, theirs = (args.keypact, args.port), (args.peer, args.port + 20)
+    ours, theirs = (args.keypact, args.port), (args.peer, args.port + PEER_PORT_OFFSET)
     if args.suite == "release":
         return keypact(*ours, ""), keypact(*theirs, "")
     if args.suite == "partitions":
         return keypact(*ours, "--partitions 64"), keypact(*theirs, "")
+    if args.suite == "replicated":
+        return keypact(*ours, ""), replicated_redis(*theirs, 2, "--appendonly yes --appendfsync everysec")
     if args.suite == "asynchronous":
         policy = "--nodes 2 --replication leader-follower --acks 0 --durability none"
         return keypact(*ours, policy), replicated_redis(*theirs)
-    return keypact(*ours, "--nodes 1"), redis(*theirs, "--appendonly yes --appendfsync always")
+    return keypact(*ours, "--nodes 1"), redis(*theirs, SYNCED)
 
 
 def bytes_per_key(args: argparse.Namespace, commands: Sequence[str]) -> list[tuple[float, float]]:
@@ -117,48 +83,154 @@ def bytes_per_key(args: argparse.Namespace, commands: Sequence[str]) -> list[tup
     with first as ours, second as theirs:
         empty, pairs = [(server, server.resident_bytes()) for server in (ours, theirs)], []
         for command in commands:
-            ours.for_each_key(command)
-            theirs.for_each_key(command)
+            ours.for_each_key(command, MEMORY_KEYS)
+            theirs.for_each_key(command, MEMORY_KEYS)
             time.sleep(8)
             a, b = ((server.resident_bytes() - before) / MEMORY_KEYS for server, before in empty)
             pairs.append((a, b))
         return pairs
 
 
-def report(work: str, pairs: Sequence[tuple[float, float]], as_json: bool) -> None:
-    ours, theirs = (statistics.median(side) for side in zip(*pairs, strict=True))
-    ratios = [a / b for a, b in pairs]
-    if as_json:
-        print(json.dumps({"work": work, "keypact": ours, "peer": theirs, "ratios": ratios}), flush=True)
-    else:
-        spread = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-        print(f"| {work} | {ours:,.0f} | {theirs:,.0f} | {spread} |", flush=True)
+def measure(args: argparse.Namespace, server: Server, row: Row, scale: float) -> Sample:
+    name, pipeline = row
+    script = server.call("SCRIPT", "LOAD", SCRIPTS[name]).split() if name in SCRIPTS else []
+    wanted = scale * (30_000 if pipeline == 1 else 250_000)
+    requests = pipeline * max(args.clients, round(wanted / pipeline))
+    options = f"-c {args.clients} -P {pipeline} -n {requests} -r {KEYS}"
+    if args.load_threads:
+        options += f" --threads {args.load_threads}"
+    all_before, main_before = server.cpu_us(), main_thread_cpu_us(server.pid)
+    result = server.load([name, *script, *COMMANDS[name].split()], options, timeout=300 * max(1, scale))
+    server.settle()
+    return Sample(
+        rate=float(result["rps"]),
+        cpu_us=per_request(all_before, server.cpu_us(), requests),
+        p99_ms=float(result["p99_latency_ms"]),
+        main_cpu_us=per_request(main_before, main_thread_cpu_us(server.pid), requests),
+    )
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("suite", choices=["release", "partitions", "asynchronous", "synced", "memory"])
+def alternate(args: argparse.Namespace, pairs: Sequence[Pair], row: Row) -> list[list[tuple[Sample, Sample]]]:
+    """The rounds of each pair, after a warm-up. A round visits all servers, in the reverse order of the last."""
+    order, rounds = [server for pair in pairs for server in pair], []
+    for server in order:
+        measure(args, server, row, WARM_UP_SCALE * min(1, args.scale))
+    for _ in range(args.rounds):
+        rounds.append({server.port: measure(args, server, row, args.scale) for server in order})
+        order.reverse()
+    return [[(each[ours.port], each[theirs.port]) for each in rounds] for ours, theirs in pairs]
+
+
+def preload(pair: Pair) -> None:
+    """Every read finds its key and every SET overwrites one, whichever rows are selected."""
+    for server in pair:
+        server.for_each_key("SET {} " + VALUE, KEYS)
+
+
+def title(row: Row) -> str:
+    name, pipeline = row
+    return f"`{name}`, pipeline {pipeline}"
+
+
+def compare_throughput(args: argparse.Namespace, rows: Sequence[Row]) -> None:
+    first, second = sides(args)
+    with first as ours, second as theirs:
+        if args.suite == "partitions":
+            wait_for_partitions(ours)
+            wait_for_partitions(theirs)
+        preload((ours, theirs))
+        print_header(args.json)
+        for row in rows:
+            report_throughput(title(row), alternate(args, [(ours, theirs)], row)[0], args.json)
+
+
+def compare_threads(args: argparse.Namespace, rows: Sequence[Row]) -> None:
+    with ExitStack() as stack:
+        pairs = []
+        for port, count in enumerate(args.io_threads, args.port):
+            options = f"{SYNCED} --io-threads {count + 1}"  # Valkey counts the main thread.
+            ours = stack.enter_context(keypact(args.keypact, port, "--nodes 1", count))
+            theirs = stack.enter_context(redis(args.peer, port + PEER_PORT_OFFSET, options))
+            preload((ours, theirs))
+            pairs.append((ours, theirs))
+        print_header(args.json, main_thread=True)
+        for row in rows:
+            by_count = dict(zip(args.io_threads, alternate(args, pairs, row), strict=True))
+            for count, rounds in by_count.items():
+                report_throughput(f"{title(row)}, I/O threads {count}", rounds, args.json, baseline=by_count[0])
+
+
+def compare_memory(args: argparse.Namespace, works: Sequence[str]) -> None:
+    for work in works:
+        rounds = [bytes_per_key(args, MEMORY[work]) for _ in range(args.rounds)]
+        for at, phase in enumerate(("written", "read once")):
+            report(f"{work}, {phase}", [each[at] for each in rounds], args.json)
+
+
+def select(names: Sequence[str], only: str | None, by_substring: bool = False) -> list[str]:
+    """The names that `--only` asks for. `SET` selects `SET:1` and `SET:16`, but not `HSET:16`."""
+
+    def matches(text: str, name: str) -> bool:
+        return text.lower() in name if by_substring else text.upper() in (name, name.partition(":")[0])
+
+    texts = [text.strip() for text in only.split(",")] if only else names
+    for text in texts:
+        if not any(matches(text, name) for name in names):
+            raise SystemExit(f"--only: {text!r} matches none of {', '.join(names)}")
+    return [name for name in names if any(matches(text, name) for text in texts)]
+
+
+def thread_counts(text: str) -> list[int]:
+    counts = sorted({0, *map(int, text.split(","))})
+    if counts[0] < 0 or len(counts) > PEER_PORT_OFFSET:
+        raise argparse.ArgumentTypeError(f"expected at most {PEER_PORT_OFFSET} counts, none negative")
+    return counts
+
+
+def default_thread_counts() -> list[int]:
+    """Up to half of the cores, which leaves the rest to the main thread and the load."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return [count for count in (0, 1, 2, 4, 8) if count <= max(1, cores // 2)]
+
+
+def arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("suite", choices=[*ROWS, "memory"])
     parser.add_argument("keypact", help="keypact binary, by absolute path or on PATH")
     parser.add_argument("peer", help="keypact binary for release and partitions; else valkey-server or redis-server")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--port", type=int, default=11001, help="first of the ports used, up to 223 above")
     parser.add_argument("--json", action="store_true", help="one JSON object per row")
+    parser.add_argument("--only", metavar="TEXT[,TEXT]", help="rows such as SET:16,EVALSHA; for memory, substrings")
+    parser.add_argument("--scale", type=float, default=1, help="multiplies the requests of a round; not for memory")
+    parser.add_argument("--clients", type=int, default=CLIENTS, help="connections (default: %(default)s)")
+    parser.add_argument(
+        "--load-threads",
+        type=int,
+        default=0,
+        help="threads of redis-benchmark, which then times in steps of 250 ms: raise --scale until rounds take 5 s",
+    )
+    parser.add_argument(
+        "--io-threads",
+        type=thread_counts,
+        default=default_thread_counts(),
+        metavar="N[,N]",
+        help="for threads: numbers of threads besides the main one; 0 is always run (default here: %(default)s)",
+    )
     args = parser.parse_args()
+    if min(args.rounds, args.scale, args.clients) <= 0 or args.load_threads < 0:
+        parser.error("--rounds, --scale and --clients must be positive, and --load-threads at least 0")
+    return args
+
+
+def main() -> None:
+    args = arguments()
     if args.suite == "memory":
-        for work, commands in MEMORY.items():
-            rounds = [bytes_per_key(args, commands) for _ in range(args.rounds)]
-            for at, phase in enumerate(("written", "read once")):
-                report(f"{work}, {phase}", [each[at] for each in rounds], args.json)
+        compare_memory(args, select(list(MEMORY), args.only, by_substring=True))
         return
-    first, second = sides(args)
-    with first as ours, second as theirs:
-        for name, pipeline in {"synced": STRINGS + TYPES, "asynchronous": [("SET", 16)]}.get(args.suite, STRINGS):
-            pairs = []
-            for turn in range(args.rounds):
-                order = (theirs, ours) if turn % 2 else (ours, theirs)
-                rates = {server.port: server.throughput(name, pipeline) for server in order}
-                pairs.append((rates[ours.port], rates[theirs.port]))
-            report(f"`{name}`, pipeline {pipeline}", pairs, args.json)
+    rows = {f"{name}:{pipeline}": (name, pipeline) for name, pipeline in ROWS[args.suite]}
+    compare = compare_threads if args.suite == "threads" else compare_throughput
+    compare(args, [rows[name] for name in select(list(rows), args.only)])
 
 
 if __name__ == "__main__":

@@ -21,7 +21,9 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from compare import keypact, report
+from cpu import per_request, tree_cpu_us
+from results import Sample, print_header, report, report_throughput
+from servers import keypact
 
 Requests = list[tuple[socket.socket, bytes]]
 Transfer = Callable[[], Iterator[Requests]]
@@ -93,6 +95,7 @@ def postgres_client(ports: list[int], accounts: int) -> Transfer:
 
 @contextmanager
 def postgres(binaries: Path, port: int, clients: int, accounts: int) -> Iterator[int]:
+    """Yields the id of the process that forks the backends."""
     user = "postgres" if os.getuid() == 0 else None  # PostgreSQL does not run as root.
     with tempfile.TemporaryDirectory() as data:
         if user:
@@ -110,13 +113,16 @@ def postgres(binaries: Path, port: int, clients: int, accounts: int) -> Iterator
                 postgres_session(
                     port, schema + f"INSERT INTO accounts SELECT generate_series(0, {accounts}), 0"
                 ).close()
-                yield port
+                yield server.pid
             finally:
                 server.send_signal(signal.SIGQUIT)
 
 
-def measure(clients: list[Transfer], is_complete: Callable[[bytes], bool], seconds: float) -> tuple[float, float]:
-    """Transfers a second, and the median latency in microseconds."""
+def measure(
+    clients: list[Transfer], is_complete: Callable[[bytes], bool], pids: list[int], seconds: float
+) -> tuple[Sample, float]:
+    """One round of transfers, and its median latency in microseconds."""
+    before = tree_cpu_us(pids)
     start = time.monotonic()
     latencies: list[float] = []
     replies: dict[socket.socket, bytes] = {}
@@ -148,7 +154,10 @@ def measure(clients: list[Transfer], is_complete: Callable[[bytes], bool], secon
                 awaited[client] -= is_complete(replies[connection])
                 if not awaited[client]:
                     send_next(client)
-    return len(latencies) / (time.monotonic() - start), 1e6 * statistics.median(latencies)
+    rate = len(latencies) / (time.monotonic() - start)
+    cpu_us = per_request(before, tree_cpu_us(pids), len(latencies))
+    p99_ms = 1000 * sorted(latencies)[len(latencies) * 99 // 100]
+    return Sample(rate, cpu_us, p99_ms), 1e6 * statistics.median(latencies)
 
 
 def main() -> None:
@@ -166,15 +175,18 @@ def main() -> None:
         server = stack.enter_context(keypact(args.keypact, args.port, ""))
         for words in "KEYSPACE CREATE a", "KEYSPACE CREATE b", "MSET a:0 0 b:0 0":
             assert (reply := server.call(*words.split())).strip() == "OK", reply
-        clusters = (postgres(args.postgres, args.port + offset, args.clients, args.accounts) for offset in (20, 21))
-        ports = [stack.enter_context(cluster) for cluster in clusters]
+        ports = [args.port + 20, args.port + 21]
+        our_pids = [node.pid for node in (server, *server.others)]
+        their_pids = [stack.enter_context(postgres(args.postgres, port, args.clients, args.accounts)) for port in ports]
         sides = [
-            ([keypact_client(server.port, args.accounts) for _ in range(args.clients)], exec_is_complete),
-            ([postgres_client(ports, args.accounts) for _ in range(args.clients)], query_is_complete),
+            ([keypact_client(server.port, args.accounts) for _ in range(args.clients)], exec_is_complete, our_pids),
+            ([postgres_client(ports, args.accounts) for _ in range(args.clients)], query_is_complete, their_pids),
         ]
         rounds = [{s: measure(*sides[s], args.seconds) for s in (n % 2, 1 - n % 2)} for n in range(args.rounds)]
-        for column, work in enumerate(["transfers a second", "median latency, µs"]):
-            report(f"{work}, {args.clients} clients", [(r[0][column], r[1][column]) for r in rounds], args.json)
+        samples, medians = [(r[0][0], r[1][0]) for r in rounds], [(r[0][1], r[1][1]) for r in rounds]
+        print_header(args.json)
+        report_throughput(f"transfers a second, {args.clients} clients", samples, args.json)
+        report(f"median latency, µs, {args.clients} clients", medians, args.json)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,144 @@
+"""Starts Keypact, Valkey and Redis on loopback, and sends them commands and load."""
+
+import csv
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+from cpu import tree_cpu_us
+
+KEYS = 100_000
+CLIENTS = 50
+
+
+@dataclass
+class Server:
+    """The node that clients connect to, and the other nodes of its deployment."""
+
+    port: int
+    pid: int
+    others: Sequence["Server"] = ()
+    has_replication_offsets: bool = False
+
+    def call(self, *words: str) -> str:
+        return subprocess.run(["redis-cli", "-p", str(self.port), *words], capture_output=True, text=True).stdout
+
+    def info(self, section: str) -> dict[str, str]:
+        return dict(line.split(":", 1) for line in self.call("INFO", section).splitlines() if ":" in line)
+
+    def load(self, words: Sequence[str], options: str, timeout: float = 300) -> dict[str, str]:
+        """The columns of redis-benchmark's result. It fails on the first error reply."""
+        command = ["redis-benchmark", "--csv", "-p", str(self.port), *options.split(), *words]
+        return next(csv.DictReader(subprocess.check_output(command, text=True, timeout=timeout).splitlines()))
+
+    def benchmark(self, words: Sequence[str], pipeline: int, requests: int, keys: int = KEYS) -> float:
+        """Requests a second."""
+        return float(self.load(words, f"-c {CLIENTS} -P {pipeline} -n {requests} -r {keys}")["rps"])
+
+    def for_each_key(self, command: str, keys: int) -> None:
+        """Runs the command on the 16-byte keys of `key:__rand_int__`. redis-cli fails if any reply is an error."""
+        lines = "".join(command.format(f"key:{number:012}") + "\r\n" for number in range(keys))
+        subprocess.check_output(["redis-cli", "-p", str(self.port), "--pipe"], input=lines.encode(), timeout=300)
+
+    def resident_bytes(self) -> int:
+        return 1024 * int(subprocess.check_output(["ps", "-o", "rss=", "-p", str(self.pid)]))
+
+    def cpu_us(self) -> float | None:
+        return tree_cpu_us(node.pid for node in (self, *self.others))
+
+    def replication_offset(self) -> int:
+        return int(self.info("replication")["master_repl_offset"])
+
+    def settle(self) -> None:
+        """Lets replicas apply acknowledged writes, so that a CPU reading includes that work."""
+        time.sleep(0.05)
+        if self.has_replication_offsets:
+            offset = self.replication_offset()
+            wait_for(lambda: all(each.replication_offset() >= offset for each in self.others), "replicas to catch up")
+
+
+def wait_for(condition: Callable[[], bool], what: str, seconds: float = 120) -> None:
+    deadline = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > deadline:
+            sys.exit(f"gave up waiting for {what} after {seconds} s")
+        time.sleep(0.1)
+
+
+def fields(reply: list[Any]) -> dict[str, Any]:
+    return dict(zip(reply[::2], reply[1::2], strict=True))
+
+
+def leaders_are_spread(server: Server) -> bool:
+    """Whether all partitions of `default` have leaders, and the nodes' shares differ by at most one."""
+    reply = server.call("-2", "--json", "KEYSPACE", "INFO", "default")
+    if not reply.startswith("["):
+        return False
+    leaders = Counter(fields(partition)["leader"] for partition in fields(json.loads(reply))["layout"])
+    shares = [leaders[node + 1] for node in range(1 + len(server.others))]
+    return sum(shares) == leaders.total() and max(shares) - min(shares) <= 1
+
+
+def accepts_writes(server: Server) -> bool:
+    """Writes enough keys to reach every partition."""
+    try:
+        server.for_each_key("SET {} probe", 2000)
+    except subprocess.CalledProcessError:
+        return False
+    return True
+
+
+def wait_for_partitions(server: Server) -> None:
+    wait_for(lambda: leaders_are_spread(server), f"evenly spread leaders on port {server.port}")
+    wait_for(lambda: accepts_writes(server), f"writes to succeed on port {server.port}")
+
+
+@contextmanager
+def process(command: Sequence[str], env: dict[str, str] | None = None) -> Iterator[subprocess.Popen[bytes]]:
+    with tempfile.TemporaryDirectory() as directory:
+        with subprocess.Popen(command, cwd=directory, env=env, stdout=subprocess.PIPE) as child:
+            try:
+                yield child
+            finally:
+                child.terminate()
+
+
+@contextmanager
+def keypact(binary: str, port: int, options: str, io_threads: int | None = None) -> Iterator[Server]:
+    env = None if io_threads is None else os.environ | {"KEYPACT_IO_THREADS": str(io_threads)}
+    with process([binary, "up", "--json", "--port", str(port), *options.split()], env) as child:
+        assert child.stdout
+        nodes = json.loads(child.stdout.readline())["nodes"]
+        nodes.sort(key=lambda node: node["role"] != "leader")
+        leader, *others = (Server(int(node["resp"].rsplit(":", 1)[1]), node["pid"]) for node in nodes)
+        if io_threads is not None and (running := leader.info("server").get("io_threads")) != str(io_threads):
+            sys.exit(f"{binary} reports io_threads:{running} with KEYPACT_IO_THREADS={io_threads}")
+        yield Server(leader.port, leader.pid, others)
+
+
+@contextmanager
+def redis(binary: str, port: int, options: str) -> Iterator[Server]:
+    quiet = ["--bind", "127.0.0.1", "--save", "", "--logfile", "log"]
+    with process([binary, "--port", str(port), *quiet, *options.split()]) as child:
+        server = Server(port, child.pid)
+        while f"process_id:{child.pid}" not in (info := server.call("INFO")) or "master_link_status:down" in info:
+            if child.poll() is not None:
+                sys.exit(f"{binary} exited: is port {port} in use?")
+            time.sleep(0.1)
+        yield server
+
+
+@contextmanager
+def replicated_redis(binary: str, port: int, replicas: int = 1, options: str = "") -> Iterator[Server]:
+    with redis(binary, port, f"{options} --repl-diskless-sync-delay 0") as primary, ExitStack() as stack:
+        following = f"{options} --replicaof 127.0.0.1 {port}"
+        others = [stack.enter_context(redis(binary, port + 1 + at, following)) for at in range(replicas)]
+        yield Server(port, primary.pid, others, has_replication_offsets=True)
