@@ -74,6 +74,7 @@ struct File {
     #[serde(deserialize_with = "eviction")]
     maxmemory_policy: Option<Eviction>,
     disk_reserve: Option<Size>,
+    io_threads: Option<usize>,
     local_scans: bool,
     standalone: bool,
     replica_roles: bool,
@@ -270,7 +271,7 @@ impl File {
         options.maxmemory_bytes = self.maxmemory.map_or(0, u64::from);
         options.maxmemory_policy = self.maxmemory_policy.unwrap_or(options.maxmemory_policy);
         options.disk_reserve_bytes = self.disk_reserve.map(u64::from);
-        options.local_scans = self.local_scans;
+        (options.io_threads, options.local_scans) = (self.io_threads, self.local_scans);
         (options.standalone, options.replica_roles) = (self.standalone, self.replica_roles);
         let sentinel = &mut options.sentinel;
         sentinel.password =

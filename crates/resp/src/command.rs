@@ -290,6 +290,22 @@ impl CommandParser {
     }
 }
 
+/// The length and the arguments of the command at the start of `input`; `None` unless it is a complete, valid and non-empty array.
+/// No limits apply.
+#[inline]
+pub fn scan_command(input: &[u8]) -> Option<(usize, SmallVec<[Span; 6]>)> {
+    let (count, used) = length_line(input.strip_prefix(b"*")?).ok()??;
+    let (mut position, mut spans) = (1 + used, SmallVec::new());
+    for _ in 0..count {
+        let (length, used) = length_line(input[position..].strip_prefix(b"$")?).ok()??;
+        let (start, length) = (u32::try_from(position + 1 + used).ok()?, u32::try_from(length).ok()?);
+        position = start.checked_add(length)?.checked_add(2)? as usize;
+        input.get(..position)?.strip_suffix(b"\r\n")?;
+        spans.push((start, length));
+    }
+    (count > 0).then_some((position, spans))
+}
+
 enum Line {
     Incomplete,
     Blank,

@@ -41,5 +41,6 @@ pub use value::{Bulks, ErrorReply, Value};
 /// Plumbing for Keypact's own crates, outside the compatibility promise.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::command::scan_command;
     pub use crate::inline::split as split_inline;
 }

@@ -7,6 +7,7 @@
 //! | `runtime` | start-up, the event loop, jobs, shutdown | the caller's; `worker` |
 //! | `client` | client connections, dispatch, order of replies | the caller's |
 //! | `peer` | handshake, probes, send queues | the caller's; `dns` |
+//! | `io_threads` | optional: reading, parsing, TLS and writing for both | `io` |
 //! | `disk` | identity, recovery, log and checkpoint writing | `log`, `checkpoint` |
 //! | `admin` | server commands, statistics, HTTP | the caller's; `http` |
 //! | `profile` | what clients do with each keyspace and prefix; `HOTKEYS` | the caller's |
@@ -25,6 +26,7 @@ mod client;
 mod disk;
 mod error;
 mod etcd;
+mod io_threads;
 pub mod join;
 mod offline;
 mod options;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use keypact_node::internal::{JOBS_MAX, check_region_name};
 use keypact_node::{Location, Policy};
 
-use crate::ServeError;
+use crate::{ServeError, io_threads};
 
 /// Further settings for [`crate::run_with`]. Start from [`Options::default`].
 #[derive(Clone, Debug)]
@@ -52,7 +52,9 @@ pub struct Options {
     /// How many long commands and scripts run at a time, up to 64; 0 for the number of cores, but at least 4.
     /// A keyspace that has none running may start one beyond that.
     pub workers: usize,
-    /// Called once a second on the node's thread and on its workers, for the allocator to return free memory to the system.
+    /// Threads that read, parse, encrypt and write beside the main thread, up to 64. `None` chooses by the number of cores.
+    pub io_threads: Option<usize>,
+    /// Called once a second on the node's thread, its workers and its I/O threads, for the allocator to return free memory to the system.
     pub release_memory: Option<fn()>,
     /// With certificates, all ports accept only TLS.
     pub tls: Option<TlsFiles>,
@@ -162,6 +164,7 @@ impl Default for Options {
             input_bytes: 1 << 30,
             subscriber_output_bytes: 32 << 20,
             workers: 0,
+            io_threads: None,
             release_memory: None,
             tls: None,
             disk_reserve_bytes: None,
@@ -180,6 +183,12 @@ impl Options {
             0 => std::thread::available_parallelism().map_or(1, usize::from).clamp(4, JOBS_MAX),
             workers => workers,
         }
+    }
+
+    /// `io_threads`, with its default resolved.
+    pub(crate) fn io_thread_count(&self) -> usize {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        self.io_threads.unwrap_or(io_threads::default_count(cores))
     }
 
     pub(crate) fn validate(&self) -> Result<(), ServeError> {
@@ -201,6 +210,7 @@ impl Options {
             ),
             (self.script_time_limit_ms <= 3_600_000, "script_time_limit_ms must be at most 3600000"),
             (self.workers <= JOBS_MAX, "workers must be at most 64"),
+            (self.io_thread_count() <= io_threads::THREADS_MAX, "io_threads must be at most 64"),
             (self.once_max_bytes >= 1 << 10, "once_max_bytes must be at least 1 KiB"),
             (self.input_bytes >= 1 << 20, "input_bytes must be at least 1 MiB"),
             (self.subscriber_output_bytes > 0, "subscriber_output_bytes must be at least 1"),

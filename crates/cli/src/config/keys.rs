@@ -117,6 +117,8 @@ const TOP_LEVEL: &[(&str, Kind, &str, &str)] = &[
         "The eviction policy of keyspaces that chose none. The default is noeviction."),
     ("disk_reserve", Kind::Text("SIZE"), "\"1gb\"",
         "With less free disk space, the node stores no new data. The default is automatic."),
+    ("io_threads", Kind::Number, "2",
+        "Threads for sockets, parsing and TLS; 0 for none. The default is half the cores, up to 4, and none below 4 cores."),
     ("local_scans", Kind::Switch, "false",
         "For Redis Cluster clients, which send SCAN and DBSIZE to every node."),
     ("standalone", Kind::Switch, "false",

@@ -43,6 +43,7 @@ const TREATMENTS: &[(&str, Treatment)] = &[
     ("rename-command", Treatment::Manual("the command keeps its name and stays available; forbid it with an ACL rule")),
     ("cluster-enabled", Treatment::Manual("set `local_scans` for Redis Cluster clients, or `standalone` to refuse CLUSTER")),
     ("*-announce-ip *-announce-port cluster-announce-hostname", Treatment::Manual("set `advertise` on each node")),
+    ("io-threads", Treatment::Manual("set `io_threads` on each node to one less, or leave it automatic")),
     ("availability-zone", Treatment::Manual("set `zone` on each node")),
     ("shutdown-timeout", Treatment::Manual("set `drain_ms` on each node")),
     ("appendfsync", Treatment::Manual("every write is synced, unless its keyspace has another DURABILITY")),

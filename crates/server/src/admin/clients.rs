@@ -1,6 +1,6 @@
 //! The subcommands of `CLIENT` that concern the caller's connection or its node.
 
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 
 use bytes::Bytes;
 use keypact_data::Command;
@@ -100,7 +100,7 @@ pub(crate) fn describe(core: &Core, connection: &Connection) -> String {
         connection.number,
         connection.address,
         connection.local_address,
-        connection.socket.as_raw_fd(),
+        connection.socket.as_fd().as_raw_fd(),
         String::from_utf8_lossy(&profile.name),
         seconds_since(connection.created_ns),
         seconds_since(connection.active_ns),

@@ -144,6 +144,8 @@ fn parameters(core: &Core, id: SessionId) -> BTreeMap<String, String> {
         ("databases", &if core.node.has_keyspaces() { 16 } else { 1 }),
         ("dir", &core.directory),
         ("port", &port),
+        // Redis counts the main thread.
+        ("io-threads", &(core.world.io_threads.count() + 1)),
         ("tcp-backlog", &platform::LISTEN_BACKLOG),
         ("proto-max-bulk-len", &config.value_limit_bytes),
         ("client-query-buffer-limit", &core.options.input_bytes),

@@ -119,6 +119,8 @@ fn server(info: &mut Info<'_>) {
     info.put("server_time_usec", &clock::wall().as_micros());
     info.put("uptime_in_seconds", &up_seconds);
     info.put("uptime_in_days", &(up_seconds / 86_400));
+    info.put("io_threads", &core.world.io_threads.count());
+    info.put("io_threads_active", &u8::from(core.world.io_threads.count() > 0));
 }
 
 fn clients(info: &mut Info<'_>) {
@@ -217,6 +219,7 @@ fn stats(info: &mut Info<'_>) {
     info.put("tracking_total_items", &tracking.items);
     info.put("tracking_total_prefixes", &tracking.prefixes);
     info.put("tracking_total_flushes", &tracking.flushes);
+    info.put("io_threaded_reads_processed", &counters.threaded_reads);
     info.put("total_error_replies", &counters.error_replies);
     info.put("client_query_buffer_limit_disconnections", &counters.input_limit_disconnections);
     info.put("client_output_buffer_limit_disconnections", &counters.output_limit_disconnections);

@@ -19,6 +19,8 @@ pub(crate) struct Counters {
     pub(crate) rejected_connections: u64,
     pub(crate) input_bytes: u64,
     pub(crate) output_bytes: u64,
+    /// Reads of client sockets by I/O threads.
+    pub(crate) threaded_reads: u64,
     pub(crate) failed_handshakes: u64,
     pub(crate) failed_logins: u64,
     pub(crate) denied_commands: u64,

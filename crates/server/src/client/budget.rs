@@ -21,7 +21,8 @@ impl Connection {
     /// Updates this connection's part of `total`.
     #[inline]
     pub(super) fn account(&mut self, total: &mut usize) {
-        let bytes = self.input.len() + self.output_bytes();
+        let in_transit = self.received.pieces.len_bytes() + self.socket.blocked_bytes();
+        let bytes = self.input.len() + self.output_bytes() + in_transit;
         *total = *total - std::mem::replace(&mut self.accounted_bytes, bytes) + bytes;
     }
 

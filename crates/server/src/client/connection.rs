@@ -3,9 +3,7 @@
 mod sending;
 
 use std::collections::VecDeque;
-use std::io;
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -22,9 +20,11 @@ use super::invalidations::Held;
 use super::output::{self, Garbage, Output, reply_bytes};
 use super::rdb_transfer::{RdbTransfer, SyncOptions};
 use super::read_window::ReadWindow;
+use super::threaded::Received;
 use super::transaction::Transaction;
 use crate::access::Account;
 use crate::disk::space::Refusal;
+use crate::io_threads::Socket;
 use crate::platform::listen::canonical;
 use crate::profile::{Observed, Trail};
 use crate::settings::Limits;
@@ -143,7 +143,9 @@ pub(crate) struct Connection {
     pub(crate) active_ns: u64,
     pub(crate) last_command: &'static str,
     pub(crate) totals: Totals,
-    pub(crate) socket: Rc<TcpStream>,
+    pub(crate) socket: Socket<TcpStream>,
+    pub(super) received: Received,
+    /// `None` also if an I/O thread has the session.
     pub(super) tls: Option<Session>,
     /// Sent after the connection has left the registry.
     last_output: BytesMut,
@@ -169,7 +171,7 @@ pub(crate) struct Connection {
     pub(super) is_scheduled: bool,
     /// In the list of connections to be written.
     pub(super) is_touched: bool,
-    /// The socket is full, and `waiter` waits for it.
+    /// The socket is full, and `waiter` or an I/O thread waits for it.
     pub(crate) is_full: bool,
     /// Replies are discarded. What the client sent before it left still runs.
     is_broken: bool,
@@ -189,23 +191,24 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(super) fn new(
-        socket: TcpStream,
-        address: SocketAddr,
+        socket: Socket<TcpStream>,
+        (address, local_address): (SocketAddr, SocketAddr),
         input: Input,
         now_ns: u64,
-    ) -> io::Result<Connection> {
-        Ok(Connection {
+    ) -> Connection {
+        Connection {
             id: SessionId(0),
             number: 0,
             address: canonical(address),
-            local_address: canonical(socket.local_addr()?),
+            local_address: canonical(local_address),
             profile: Profile::default(),
             library: (Bytes::new(), Bytes::new()),
             created_ns: now_ns,
             active_ns: now_ns,
             last_command: "NULL",
             totals: Totals::default(),
-            socket: Rc::new(socket),
+            socket,
+            received: Received::default(),
             tls: None,
             last_output: BytesMut::new(),
             input,
@@ -234,7 +237,7 @@ impl Connection {
             answered_bytes: 0,
             last_reply_bytes: 0,
             reads: ReadWindow::default(),
-        })
+        }
     }
 
     /// Commands from the first unanswered one on.
@@ -293,8 +296,8 @@ impl Connection {
 
     #[inline]
     fn has_output(&self) -> bool {
-        !self.output.is_empty()
-            || (!self.is_broken && self.tls.as_ref().is_some_and(|tls| !tls.unsent().is_empty()))
+        let has_records = || self.tls.as_ref().is_some_and(|tls| !tls.unsent().is_empty());
+        !self.output.is_empty() || (!self.is_broken && (has_records() || self.socket.blocked_bytes() > 0))
     }
 
     /// The blocking command that the connection waits in.
@@ -309,9 +312,7 @@ impl Connection {
     #[inline]
     pub(super) fn end_read(&mut self, mut buffer: ReadBuffer) {
         if let Some(tls) = &mut self.tls {
-            let records = buffer.bytes[buffer.start..].to_vec();
-            buffer.bytes.truncate(buffer.start);
-            self.is_at_eof |= tls.decrypt(&records, &mut buffer.bytes).is_err();
+            self.is_at_eof |= tls.decrypt_from(buffer.start, &mut buffer.bytes).is_err();
         }
         self.input.end_read(buffer);
     }
@@ -454,6 +455,7 @@ impl Connection {
     /// Frees the buffers that an idle connection does not need.
     pub(super) fn shrink(&mut self) {
         self.input.shrink();
+        self.received.pieces.shrink();
         self.tls.iter_mut().for_each(Session::shrink);
         if self.slots.is_empty() && self.output.is_empty() {
             (self.slots, self.output) = (VecDeque::new(), Output::default());

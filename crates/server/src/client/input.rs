@@ -7,6 +7,7 @@ use keypact_data::Command;
 use keypact_resp::{Arguments, CommandParser, Limits, ProtocolError};
 
 use super::large_command::Verdict;
+use super::parse_ahead::Pieces;
 
 /// The read buffer grows by this much.
 const READ_BYTES: usize = 16 << 10;
@@ -38,6 +39,8 @@ pub(super) struct Input {
     /// What arrived while no command could run. In chunks, so that it is never moved as a whole and shrinks as it is parsed.
     backlog: VecDeque<BytesMut>,
     backlog_bytes: usize,
+    /// What an I/O thread has read. It follows `buffer`, and is empty while there is a backlog or a large command.
+    ahead: Pieces,
     large: Option<Box<Large>>,
     /// For the large command that [`Input::next`] has just returned. Removed by the next call.
     pub(super) verdict: Option<Box<Verdict>>,
@@ -79,8 +82,8 @@ impl Input {
     pub(super) fn new(limits: Limits) -> Input {
         let mut parser = CommandParser::new(limits);
         parser.allow_payloads(keypact_data::rdb::MAX_PAYLOAD_BYTES as u32);
-        let (buffer, backlog) = Default::default();
-        Input { limits, parser, buffer, backlog, backlog_bytes: 0, large: None, verdict: None }
+        let (buffer, backlog, ahead) = Default::default();
+        Input { limits, parser, buffer, backlog, backlog_bytes: 0, ahead, large: None, verdict: None }
     }
 
     pub(super) fn set_limits(&mut self, limits: Limits) {
@@ -95,7 +98,7 @@ impl Input {
             Some(Large::Lent(bytes)) => *bytes,
             Some(Large::Parsed(Ok(arguments))) => arguments.buffer.len(),
         };
-        self.buffer.len() + self.backlog_bytes + large_bytes
+        self.buffer.len() + self.backlog_bytes + self.ahead.len_bytes() + large_bytes
     }
 
     pub(super) fn spare_bytes(&self) -> usize {
@@ -130,6 +133,31 @@ impl Input {
         }
     }
 
+    /// Takes all of `pieces`. `is_deferred` is as for [`Input::begin_read`].
+    #[inline]
+    pub(super) fn accept(&mut self, pieces: &mut Pieces, is_deferred: bool) {
+        self.move_to_backlog();
+        std::mem::swap(&mut self.ahead, pieces);
+        if is_deferred || !self.backlog.is_empty() || self.large.is_some() {
+            self.move_to_backlog();
+        }
+    }
+
+    /// Parsed commands take several times the memory of their bytes, so a long queue holds only those.
+    #[inline]
+    fn move_to_backlog(&mut self) {
+        while let Some(piece) = self.ahead.pop() {
+            let mut rest = piece.bytes();
+            while !rest.is_empty() {
+                let mut chunk = self.begin_read(true);
+                let (first, later) = rest.split_at(rest.len().min(chunk.bytes.capacity() - chunk.start));
+                chunk.bytes.extend_from_slice(first);
+                self.end_read(chunk);
+                rest = later;
+            }
+        }
+    }
+
     /// The next complete command. After `None`, [`Input::lend`] may have work for a worker.
     #[inline]
     pub(super) fn next(&mut self) -> Result<Option<Arguments>, ProtocolError> {
@@ -141,6 +169,11 @@ impl Input {
         }
         self.verdict = None;
         loop {
+            if self.buffer.is_empty()
+                && let Some(arguments) = self.ahead.pop_command(&self.limits)
+            {
+                return Ok(Some(arguments));
+            }
             if let Some(arguments) = self.parser.next(&mut self.buffer)? {
                 if arguments.buffer.len() >= LARGE_COMMAND_BYTES && self.buffer.len() < LARGE_COMMAND_BYTES {
                     self.buffer = BytesMut::from(&self.buffer[..]);
@@ -149,6 +182,7 @@ impl Input {
             }
             if self.buffer.len() >= OFFLOAD_ARGUMENTS_BYTES && is_worth_offloading(&self.buffer) {
                 self.large = Some(Box::new(Large::Incomplete));
+                self.move_to_backlog();
                 return Ok(None);
             }
             if !self.append_chunk() {
@@ -158,7 +192,9 @@ impl Input {
     }
 
     fn append_chunk(&mut self) -> bool {
-        let Some(chunk) = self.backlog.pop_front() else { return false };
+        let Some(chunk) = self.backlog.pop_front() else {
+            return self.ahead.pop().inspect(|piece| self.buffer.extend_from_slice(piece.bytes())).is_some();
+        };
         self.backlog_bytes -= chunk.len();
         self.buffer.unsplit(chunk);
         true
@@ -216,13 +252,15 @@ impl Input {
     /// The keys of the `GET` commands that come next, without consuming them. Only for prefetching: the parser decides what the commands are.
     #[inline]
     pub(super) fn upcoming_gets(&self) -> impl Iterator<Item = &[u8]> {
-        std::iter::successors(split_get(&self.buffer), |(_, rest)| split_get(rest)).map(|(key, _)| key)
+        let unparsed = std::iter::successors(split_get(&self.buffer), |(_, rest)| split_get(rest));
+        unparsed.map(|(key, _)| key).chain(self.ahead.upcoming_gets())
     }
 
     /// Frees the memory of an idle connection.
     pub(super) fn shrink(&mut self) {
         if self.len() == 0 {
             (self.buffer, self.backlog) = (BytesMut::new(), VecDeque::new());
+            self.ahead.shrink();
         }
     }
 }

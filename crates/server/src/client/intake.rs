@@ -8,6 +8,7 @@ use keypact_resp::Value;
 
 use super::connection::{Connection, Phase, Written};
 use super::input::{Input, ReadBuffer};
+use crate::io_threads::Socket;
 use crate::platform::clock;
 use crate::platform::sockets::Call;
 use crate::runtime::Core;
@@ -51,7 +52,7 @@ fn prefetch(node: &Node, connection: &Connection) {
 impl Core {
     /// Reads the scheduled connections. Returns how many of them are to be dispatched.
     pub(crate) fn read_clients(&mut self) -> usize {
-        let clients = &mut self.world.clients;
+        let clients = &self.world.clients;
         if clients.scheduled.is_empty() {
             return 0;
         }
@@ -59,6 +60,7 @@ impl Core {
         let limit = clients.scheduled.len().min(BATCH_CONNECTIONS);
         let (mut reads, mut count, mut room) = (Vec::with_capacity(limit), 0, 0);
         while count < limit && room < 4 * BATCH_BYTES {
+            let clients = &mut self.world.clients;
             let id = clients.scheduled[count];
             count += 1;
             let Some(connection) = clients.get_mut(id).filter(|c| c.is_readable && c.wants_input()) else {
@@ -71,9 +73,15 @@ impl Core {
             {
                 continue;
             }
+            let Some(socket) = connection.socket.on_main().cloned() else {
+                room += connection.received.pieces.len_bytes();
+                connection.take_received();
+                self.limit_input(id);
+                continue;
+            };
             let buffer = connection.input.begin_read(connection.is_waiting);
             room += buffer.bytes.capacity() - buffer.bytes.len();
-            reads.push((id, connection.socket.clone(), buffer));
+            reads.push((id, socket, buffer));
         }
         let mut calls: Vec<Call<'_>> = reads
             .iter_mut()
@@ -102,6 +110,14 @@ impl Core {
             Ok(0) | Err(_) => connection.is_at_eof = true,
         }
         connection.end_read(buffer);
+        self.limit_input(id);
+    }
+
+    /// Drops the input of a connection that is closing, and closes one that has too much.
+    #[inline]
+    fn limit_input(&mut self, id: SessionId) {
+        let clients = &mut self.world.clients;
+        let connection = clients.current(id);
         let limit_bytes = match connection.profile.account.is_some() && connection.profile.sentinel.is_none()
         {
             true => self.options.input_bytes,
@@ -194,8 +210,7 @@ impl Core {
         self.world.clients.account(id);
         let Some(connection) = self.world.clients.get_mut(id) else { return };
         let is_drained = connection.phase == Phase::Draining
-            && !connection.is_readable
-            && connection.input.len() == 0
+            && !connection.has_input()
             && connection.transaction.is_none();
         if !connection.is_waiting && !connection.input.is_lent() && (connection.is_at_eof || is_drained) {
             connection.close_after_replies();
@@ -262,9 +277,17 @@ impl Core {
             self.tasks.awaiting_exit.extend(connection.socket.as_fd().try_clone_to_owned());
             return self.close(id);
         }
-        let (socket, last_output) = (connection.socket.clone(), connection.take_last_output());
-        if !connection.is_at_eof || !last_output.is_empty() {
-            self.world.clients.to_linger.push((socket, last_output));
+        let last_output = connection.take_last_output();
+        match &connection.socket {
+            Socket::Main(_) if connection.is_at_eof && last_output.is_empty() => {}
+            Socket::Main(socket) => {
+                let socket = socket.clone();
+                self.world.clients.to_linger.push((socket, last_output));
+            }
+            Socket::Threaded(channel) => {
+                channel.detach(last_output);
+                self.world.clients.lingering += 1;
+            }
         }
         self.close(id);
     }
@@ -319,7 +342,7 @@ impl Core {
         let finish_pipelines = finish_pipelines && self.world.clients.pause.is_none();
         for id in self.world.clients.ids() {
             let connection = self.world.clients.current(id);
-            let is_midway = connection.is_waiting || connection.is_readable || connection.input.len() > 0;
+            let is_midway = connection.is_waiting || connection.has_input();
             match connection.phase {
                 Phase::Open if finish_pipelines && is_midway => connection.phase = Phase::Draining,
                 Phase::Draining if finish_pipelines => {}

@@ -1,7 +1,6 @@
 //! All client connections, and the queues of those that need attention.
 
 use std::collections::VecDeque;
-use std::os::fd::AsFd;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -51,7 +50,7 @@ pub(crate) struct Clients {
     pub(super) newly_full: Vec<SessionId>,
     /// Sockets that need a task to close them gracefully, each with its last bytes.
     pub(super) to_linger: Vec<(Rc<TcpStream>, Vec<u8>)>,
-    /// How many such tasks run.
+    /// How many such tasks run, or wait for an I/O thread to return the socket.
     pub(super) lingering: usize,
     /// Sockets in their TLS handshake.
     pub(super) handshakes: usize,
@@ -297,17 +296,17 @@ impl Clients {
         for id in &self.touched[first..] {
             find(&mut self.table, *id).into_iter().for_each(Connection::encrypt);
         }
-        self.touched[first..].iter().filter_map(|id| {
-            let connection = self.get(*id)?;
-            Some(Call::Send(connection.socket.as_fd(), connection.unsent()?))
-        })
+        self.touched[first..].iter().filter_map(|id| self.get(*id)?.send_call())
     }
 
-    /// Takes the results of [`Clients::sends`].
+    /// Takes the results of [`Clients::sends`], and gives I/O threads the output of their connections.
     pub(crate) fn complete_sends(&mut self, again: bool, results: &mut dyn Iterator<Item = usize>) {
         for id in &self.touched[if again { 0 } else { self.sent }..] {
             if let Some(connection) = find(&mut self.table, *id).filter(|c| c.unsent().is_some()) {
-                let bytes = results.next().expect("each send has a result");
+                let bytes = match connection.socket.on_main() {
+                    Some(_) => results.next().expect("each send has a result"),
+                    None => connection.try_write().unwrap_or(0),
+                };
                 connection.advance(bytes);
                 connection.active_ns = self.now_ns;
                 connection.totals.output_bytes += bytes as u64;

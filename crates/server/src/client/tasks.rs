@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use keypact_node::SessionId;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, Shutdown};
@@ -17,6 +18,7 @@ use tokio::time::timeout;
 
 use super::connection::Connection;
 use super::input::Input;
+use crate::io_threads::{Decoder, Socket};
 use crate::platform::sockets::Call;
 use crate::platform::{self, clock};
 use crate::runtime::{ACCEPT_PAUSE, Engine};
@@ -156,21 +158,33 @@ impl Engine {
             platform::set_keepalive(&socket, Duration::from_secs(core.tunables.keepalive_seconds))?;
         }
         let input = Input::new(core.resp_limits(false));
-        let mut connection = Connection::new(socket, address, input, clock::now_ns())?;
-        // The first commands may have arrived with the end of the handshake.
-        let may_have_input = tls.is_some();
-        (connection.tls, connection.is_readable) = (tls, may_have_input);
+        let addresses = (address, socket.local_addr()?);
+        let socket = match core.world.io_threads.count() {
+            0 => Socket::Main(Rc::new(socket)),
+            _ => Socket::Threaded(core.world.io_threads.channel(socket.into_std()?)),
+        };
+        let mut connection = Connection::new(socket, addresses, input, clock::now_ns());
         connection.profile.sentinel = (port == Port::Sentinel).then(Box::default);
-        let socket = connection.socket.clone();
         let id = core.world.clients.insert(connection);
         core.set_account(id, core.users_for(id).anonymous());
-        if may_have_input {
-            core.world.clients.schedule(id);
-            self.touch();
-        }
         core.world.clients.statistics.counters.connections += 1;
-        core.world.clients.current(id).watcher =
-            Some(self.spawn("client", self.clone().watch_client(id, socket)));
+        let connection = core.world.clients.current(id);
+        match &connection.socket {
+            Socket::Threaded(channel) => {
+                channel.start(Decoder::Client(id, BytesMut::new()), tls);
+                core.world.io_threads.flush();
+            }
+            Socket::Main(socket) => {
+                connection.watcher =
+                    Some(self.spawn("client", self.clone().watch_client(id, socket.clone())));
+                // The first commands may have arrived with the end of the handshake.
+                if tls.is_some() {
+                    (connection.tls, connection.is_readable) = (tls, true);
+                    core.world.clients.schedule(id);
+                    self.touch();
+                }
+            }
+        }
         Ok(())
     }
 
@@ -193,7 +207,8 @@ impl Engine {
         let clients = &mut self.core.borrow_mut().world.clients;
         while let Some(id) = clients.newly_full.pop() {
             let Some(connection) = clients.get_mut(id) else { continue };
-            let task = self.clone().wait_until_writable(id, connection.socket.clone());
+            let Some(socket) = connection.socket.on_main() else { continue };
+            let task = self.clone().wait_until_writable(id, socket.clone());
             connection.waiter = Some(self.spawn("client", task));
         }
         while let Some((socket, last_output)) = clients.to_linger.pop() {

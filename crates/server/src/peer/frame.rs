@@ -20,7 +20,7 @@ const RESERVE_FACTOR: usize = 8;
 const LARGE_FRAME_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
-pub(super) enum Frame {
+pub(crate) enum Frame {
     Message(PeerFrame),
     /// Shows that the connection works, and announces how far the sender's log is synced.
     Probe(Lsn),

@@ -1,27 +1,29 @@
 //! The peers and their send queues. A message without a connection or without room is dropped and counted: the protocols
 //! tolerate loss.
 
+mod sending;
+
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::AsFd;
-use std::rc::Rc;
 
 use keypact_node::{Member, PeerFrame, Traffic};
 use keypact_protocol::{Incarnation, Lsn, NodeId};
+use keypact_storage::PeerPosition;
 use tokio::net::tcp::OwnedWriteHalf;
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
-use super::compression::{self, Compressor};
+use super::compression::Compressor;
 use super::{Cut, frame};
 use crate::disk::space::Refusal;
+use crate::io_threads::Socket;
 use crate::platform::sockets::Call;
 use crate::settings::Limits;
 use crate::tls::Session;
 
 /// A segment of a send queue takes no further message beyond this length, so that a long queue is never moved.
 const SEGMENT_BYTES: usize = 1 << 20;
-/// Bytes written to one connection in one batch.
-const WRITE_BYTES: usize = 4 << 20;
 /// Replies to clients may queue up to this multiple of the limit, because nobody resends them.
 const REPLY_FACTOR: usize = 16;
 pub(super) const CLASSES: [Traffic; 2] = [Traffic::Control, Traffic::Bulk];
@@ -47,7 +49,7 @@ pub(crate) struct LinkFigures {
 
 /// Names one connection; a later one to the same peer has another number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct LinkId {
+pub(crate) struct LinkId {
     pub(super) peer: NodeId,
     pub(super) traffic: Traffic,
     number: u64,
@@ -55,7 +57,12 @@ pub(super) struct LinkId {
 
 pub(super) struct Link {
     id: LinkId,
-    pub(super) socket: Rc<OwnedWriteHalf>,
+    pub(super) socket: Socket<OwnedWriteHalf>,
+    /// Where the peer's probes are recorded; `None` if it sends none.
+    pub(super) position: Option<PeerPosition>,
+    /// Dropped with the connection, which wakes the dialler.
+    pub(super) on_close: Option<oneshot::Sender<()>>,
+    /// `None` also if an I/O thread has the session.
     pub(super) tls: Option<Session>,
     compressor: Option<Compressor>,
     /// What the peer was last told about this node's disk; `None` if it would not understand.
@@ -224,7 +231,7 @@ impl Links {
         &mut self,
         peer: NodeId,
         traffic: Traffic,
-        socket: Rc<OwnedWriteHalf>,
+        socket: Socket<OwnedWriteHalf>,
         has_probes: bool,
     ) -> Option<LinkId> {
         self.next_number += 1;
@@ -232,6 +239,8 @@ impl Links {
         self.peer(peer)?.links[index(traffic)] = Some(Link {
             id,
             socket,
+            position: None,
+            on_close: None,
             tls: None,
             compressor: None,
             told_refusal: None,
@@ -373,17 +382,21 @@ impl Links {
             .flat_map(|peer| peer.links.iter_mut().flatten());
         links.filter_map(|link| {
             link.encode();
-            Some(Call::Send((*link.socket).as_ref().as_fd(), link.unsent()?))
+            Some(Call::Send((**link.socket.on_main()?).as_ref().as_fd(), link.unsent()?))
         })
     }
 
-    /// Takes the results of [`Links::sends`].
+    /// Takes the results of [`Links::sends`], and gives I/O threads the output of their connections.
     pub(crate) fn complete_sends(&mut self, results: &mut dyn Iterator<Item = usize>) {
         let touched = self.peers.iter_mut().filter(|peer| peer.is_touched);
         for link in
             touched.flat_map(|peer| peer.links.iter_mut().flatten()).filter(|link| link.unsent().is_some())
         {
-            link.advance(results.next().expect("each send has a result"));
+            let bytes = match link.socket.on_main() {
+                Some(_) => results.next().expect("each send has a result"),
+                None => link.try_write().unwrap_or(0),
+            };
+            link.advance(bytes);
         }
     }
 
@@ -440,86 +453,6 @@ impl Links {
                 "rejected a peer connection: {cut}"
             );
         }
-    }
-}
-
-impl Link {
-    fn queued_bytes(&self) -> usize {
-        self.segment_bytes + self.tail.len() - self.written
-    }
-
-    fn probe(&mut self, synced: Lsn) {
-        self.announced = synced;
-        if self.has_probes {
-            frame::encode_probe(synced, &mut self.tail);
-        }
-    }
-
-    /// Passes the next queued bytes through compression and TLS, where those are used.
-    fn encode(&mut self) {
-        if let Some(compressor) = &mut self.compressor {
-            let taken = compressor.fill(&self.segments.front().unwrap_or(&self.tail)[self.written..]);
-            self.dequeue(taken);
-        }
-        if let Some(tls) = &mut self.tls {
-            let queued = &self.segments.front().unwrap_or(&self.tail)[self.written..];
-            let taken = tls.encrypt(self.compressor.as_ref().map_or(queued, Compressor::unsent));
-            self.advance_plaintext(taken);
-        }
-    }
-
-    fn unsent(&self) -> Option<&[u8]> {
-        let queued = &self.segments.front().unwrap_or(&self.tail)[self.written..];
-        let plaintext = self.compressor.as_ref().map_or(queued, Compressor::unsent);
-        let unsent = self.tls.as_ref().map_or(plaintext, Session::unsent);
-        (!unsent.is_empty() && !self.is_full).then_some(&unsent[..unsent.len().min(WRITE_BYTES)])
-    }
-
-    fn advance(&mut self, bytes: usize) {
-        if bytes > 0 {
-            self.blocked_ticks = 0;
-        }
-        match &mut self.tls {
-            Some(tls) => tls.advance(bytes),
-            None => self.advance_plaintext(bytes),
-        }
-        self.encode();
-    }
-
-    fn advance_plaintext(&mut self, bytes: usize) {
-        match &mut self.compressor {
-            Some(compressor) => compressor.advance(bytes),
-            None => self.dequeue(bytes),
-        }
-    }
-
-    fn dequeue(&mut self, bytes: usize) {
-        self.written += bytes;
-        if self.written < self.segments.front().unwrap_or(&self.tail).len() {
-            return;
-        }
-        self.written = 0;
-        match self.segments.pop_front() {
-            Some(segment) => self.segment_bytes -= segment.len(),
-            None => self.tail.clear(),
-        }
-    }
-
-    fn write(&mut self) -> io::Result<()> {
-        self.encode();
-        let limit_bytes = if self.compressor.is_some() { compression::TURN_BYTES } else { WRITE_BYTES };
-        let queued_bytes = self.queued_bytes();
-        while queued_bytes - self.queued_bytes() < limit_bytes
-            && let Some(unsent) = self.unsent()
-        {
-            match self.socket.try_write(unsent) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(bytes) => self.advance(bytes),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
     }
 }
 

@@ -6,6 +6,7 @@
 mod compression;
 mod delay;
 mod frame;
+mod frame_reader;
 mod handshake;
 mod link;
 mod reader;
@@ -13,5 +14,7 @@ mod resolver;
 mod tasks;
 mod transport;
 
+pub(crate) use frame::Frame;
+pub(crate) use frame_reader::{FrameReader, READ_TURN_BYTES};
 pub(crate) use handshake::{Credentials, Cut};
-pub(crate) use link::{LinkFigures, Links};
+pub(crate) use link::{LinkFigures, LinkId, Links};

@@ -14,11 +14,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use super::FrameReader;
 use super::handshake::{self, Cut, Failed, Hello};
 use super::link::{CLASSES, LinkId};
 use super::resolver::Resolver;
 use super::transport::Transport;
 use crate::disk::space::Refusal;
+use crate::io_threads::{Decoder, Socket};
 use crate::platform::{self, random};
 use crate::runtime::{ACCEPT_PAUSE, Core, Engine};
 
@@ -264,21 +266,30 @@ impl Engine {
         if core.world.links.has(peer, traffic) {
             core.reset_peer(peer, &"it has connected again");
         }
-        let (read, write) = stream.into_split();
-        let links = &mut core.world.links;
-        let Some(id) = links.connect(peer, traffic, Rc::new(write), position.is_some()) else {
-            return closed;
+        // Only the main thread knows the peer's region, on which a simulated delay depends.
+        let (socket, read) = if core.world.io_threads.count() == 0 || core.options.simulated_rtt_ms > 0 {
+            let (read, write) = stream.into_split();
+            (Socket::Main(Rc::new(write)), Some(read))
+        } else {
+            let Ok(stream) = stream.into_std() else { return closed };
+            (Socket::Threaded(core.world.io_threads.channel(stream)), None)
         };
-        let engine = self.clone();
-        let reader = self.spawn("link", async move {
-            let reason = engine.read_link(id, read, is_encrypted, position).await;
-            engine.core.borrow_mut().link_failed(id, &reason);
-            engine.touch();
-            drop(open);
+        let links = &mut core.world.links;
+        let Some(id) = links.connect(peer, traffic, socket, position.is_some()) else { return closed };
+        let (engine, link) = (self.clone(), links.link(id).expect("it was just connected"));
+        (link.position, link.on_close) = (position, Some(open));
+        link.told_refusal = hello.has_disk_state().then_some(Refusal::Nothing);
+        match link.socket.channel() {
+            Some(channel) => channel.start(Decoder::Peer(id, FrameReader::new(core.limits.frame_bytes)), tls),
+            None => link.tls = tls,
+        }
+        link.reader = read.map(|read| {
+            self.spawn("link", async move {
+                let reason = engine.read_link(id, read, is_encrypted).await;
+                engine.core.borrow_mut().link_failed(id, &reason);
+                engine.touch();
+            })
         });
-        let link = links.link(id).expect("it was just connected");
-        (link.reader, link.tls, link.told_refusal) =
-            (Some(reader), tls, hello.has_disk_state().then_some(Refusal::Nothing));
         if CLASSES.into_iter().all(|traffic| links.has(peer, traffic)) {
             tracing::info!(%peer, "connected");
             core.inbox.push(Event::Reachable(peer));
@@ -293,7 +304,7 @@ impl Engine {
         let links = &mut self.core.borrow_mut().world.links;
         while let Some(id) = links.newly_full.pop() {
             let Some(link) = links.link(id) else { continue };
-            let (engine, socket) = (self.clone(), link.socket.clone());
+            let (engine, Some(socket)) = (self.clone(), link.socket.on_main().cloned()) else { continue };
             link.waiter = Some(self.spawn("link", async move {
                 // The next write reports any error.
                 let _ = socket.writable().await;
@@ -319,7 +330,7 @@ impl Core {
         }
     }
 
-    fn link_failed(&mut self, id: LinkId, reason: &dyn Display) {
+    pub(super) fn link_failed(&mut self, id: LinkId, reason: &dyn Display) {
         if self.world.links.link(id).is_some() {
             self.reset_peer(id.peer, &format_args!("{:?} connection: {reason}", id.traffic));
         }

@@ -1,6 +1,6 @@
 //! One turn of the event loop.
 //!
-//! 1. Ready client sockets are read. Peers were read before, by their tasks.
+//! 1. Ready client sockets are read. Peers were read before, by their tasks. With I/O threads, their reports are taken instead.
 //! 2. The clocks are sampled, so that no input is judged by a time before its arrival.
 //! 3. The node takes the log's progress, the collected events, and the clients' commands; then it is flushed once.
 //! 4. New records go to the log thread, if that is idle and the node expects no more at once.
@@ -130,6 +130,7 @@ impl Core {
         let budget = self.node.memory_report().budget;
         self.budget_clients(&budget);
         self.world.links.budget_bytes = usize::try_from(budget.peers).unwrap_or(usize::MAX);
+        self.poll_io_threads()?;
         let readable = self.read_clients();
         self.context = clock::context();
         self.world.clients.now_ns = self.context.now_ns;
@@ -174,6 +175,7 @@ impl Core {
         self.world.send_output(true);
         self.write_links();
         self.write_clients();
+        self.world.io_threads.flush();
         if !self.world.clients.garbage.is_empty() {
             self.world.workers.discard(std::mem::take(&mut self.world.clients.garbage));
         }
@@ -221,6 +223,17 @@ impl Core {
     /// Whether the log's next write is delayed for commands that are about to arrive.
     pub(super) fn expects_writes(&self) -> bool {
         self.node.log_may_wait()
+    }
+
+    fn poll_io_threads(&mut self) -> Result<(), ServeError> {
+        if self.world.io_threads.count() > 0 {
+            let mut reports =
+                self.world.io_threads.take_reports().ok_or(ServeError::Panicked { task: "io" })?;
+            self.take_peer_reports(&mut reports);
+            self.world.clients.take_reports(&mut reports);
+            self.world.io_threads.recycle(reports);
+        }
+        Ok(())
     }
 
     /// How far the log is durable, if that has changed.

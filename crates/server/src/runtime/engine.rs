@@ -107,8 +107,16 @@ impl Engine {
         }
     }
 
+    /// Starts the task that runs batches, and those that wake it. Other threads notify `news`.
+    pub(super) fn start_event_loop(self: &Rc<Self>, news: Arc<Notify>) {
+        self.spawn("batches", self.clone().run_batches());
+        self.spawn("timer", self.clone().run_timer());
+        self.spawn("maintenance", self.clone().maintain());
+        self.spawn("threads", self.clone().follow_threads(news));
+    }
+
     /// Runs batches until the node fails.
-    pub(super) async fn run_batches(self: Rc<Self>) {
+    async fn run_batches(self: Rc<Self>) {
         loop {
             self.touched.notified().await;
             self.is_touched.set(false);
@@ -137,7 +145,7 @@ impl Engine {
         self.spawn_link_tasks();
         let core = self.core.borrow();
         let has_work = core.world.clients.has_work() || core.world.links.has_work();
-        if has_work || !core.inbox.is_empty() {
+        if has_work || !core.inbox.is_empty() || core.world.io_threads.has_work() {
             self.touch();
         }
         if core.wake_at_ns() < self.armed_ns.get() {
@@ -210,8 +218,8 @@ impl Engine {
         }
     }
 
-    /// The log's thread has news.
-    pub(crate) async fn hear_log(self: Rc<Self>, news: Arc<Notify>) {
+    /// Runs a batch whenever the log thread or an I/O thread has news.
+    pub(crate) async fn follow_threads(self: Rc<Self>, news: Arc<Notify>) {
         loop {
             news.notified().await;
             self.touch();

@@ -33,6 +33,7 @@ use crate::access::Exposure;
 use crate::admin::http;
 use crate::disk::space::Usage;
 use crate::disk::{self, CheckpointThread, LogThread, Opened};
+use crate::io_threads::IoThreads;
 use crate::peer::{Credentials, Links};
 use crate::tls::Tls;
 use crate::{Identity, Listeners, Options, ServeError, Settings, platform};
@@ -142,7 +143,9 @@ fn serve(
     tell_addresses(&listeners);
     let links = Links::new(node.id(), node.roster().nodes(), &settings.limits);
     let (workers, job_results) = Workers::new(&options);
-    let world = World::new(node.id(), links, recovered.appender, checkpoints, workers, &options);
+    let io_threads = IoThreads::spawn(options.io_thread_count(), news.clone(), options.release_memory)
+        .map_err(system("start the I/O threads"))?;
+    let world = World::new(node.id(), links, recovered.appender, checkpoints, workers, io_threads, &options);
     let mut core = Core::new(node, identity, world, log, witness, settings, options);
     core.tls.clone_from(&tls);
     core.set_initial_parameters();
@@ -155,11 +158,8 @@ fn serve(
         let resp = TcpListener::from_std(listeners.resp).map_err(system("watch the client socket"))?;
         let peer = TcpListener::from_std(listeners.peer).map_err(system("watch the peer socket"))?;
         engine.core.borrow_mut().step_inbox();
-        engine.spawn("batches", engine.clone().run_batches());
-        engine.spawn("timer", engine.clone().run_timer());
-        engine.spawn("maintenance", engine.clone().maintain());
+        engine.start_event_loop(news);
         engine.spawn("space", engine.clone().watch_space(directory));
-        engine.spawn("log", engine.clone().hear_log(news));
         engine.spawn("checkpoints", engine.clone().hear_checkpoints(checkpoint_answers));
         engine.spawn("jobs", engine.clone().receive_job_results(job_results));
         engine.spawn("http", engine.clone().answer_http(http_questions));

@@ -13,6 +13,7 @@ use crate::Options;
 use crate::admin::console::Console;
 use crate::client::Clients;
 use crate::disk::{CheckpointThread, Job, PurgeStep};
+use crate::io_threads::IoThreads;
 use crate::peer::Links;
 use crate::platform::clock;
 use crate::platform::sockets::Sockets;
@@ -24,6 +25,7 @@ pub(crate) struct World {
     pub(crate) clients: Clients,
     pub(crate) links: Links,
     pub(crate) sockets: Sockets,
+    pub(crate) io_threads: IoThreads,
     pub(crate) console: Console,
     pub(super) appender: Appender,
     pub(super) checkpoints: CheckpointThread,
@@ -48,12 +50,14 @@ impl World {
         appender: Appender,
         checkpoints: CheckpointThread,
         workers: Workers,
+        io_threads: IoThreads,
         options: &Options,
     ) -> World {
         World {
             clients: Clients::new(node, clock::wall_ms()),
             links,
             sockets: Sockets::new(),
+            io_threads,
             console: Console::new(),
             appender,
             checkpoints,
@@ -68,7 +72,7 @@ impl World {
         }
     }
 
-    /// Sends to peers and clients in one system call; `again` includes clients that have had a send in this batch.
+    /// Sends to peers and clients in one system call, or through the I/O threads. `again` includes clients that have had a send in this batch.
     pub(super) fn send_output(&mut self, again: bool) {
         let mut calls = Vec::with_capacity(self.clients.unsent_count() + 4);
         calls.extend(self.links.sends().chain(self.clients.sends(again)));
@@ -77,6 +81,7 @@ impl World {
         self.links.complete_sends(&mut results);
         self.clients.complete_sends(again, &mut results);
         assert!(results.next().is_none(), "each result belongs to a send");
+        self.io_threads.flush();
     }
 
     pub(crate) fn push_to_client(&mut self, id: SessionId, value: Value) {

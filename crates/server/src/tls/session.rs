@@ -44,6 +44,13 @@ impl Session {
         }
     }
 
+    /// Replaces the records in `buffer`, which begin at `start`, by their plaintext. Fails as [`Session::decrypt`] does.
+    pub(crate) fn decrypt_from(&mut self, start: usize, buffer: &mut BytesMut) -> io::Result<()> {
+        let records = buffer[start..].to_vec();
+        buffer.truncate(start);
+        self.decrypt(&records, buffer)
+    }
+
     /// Encrypts the start of `plaintext`, unless earlier records are still unsent. Returns how much it took.
     pub(crate) fn encrypt(&mut self, plaintext: &[u8]) -> usize {
         if !self.records.is_empty() || plaintext.is_empty() {

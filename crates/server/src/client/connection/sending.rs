@@ -1,12 +1,15 @@
 //! Writes a connection's output to its socket, or drops it.
 
 use std::io;
+use std::os::fd::AsFd;
 
 use keypact_resp::Value;
 
 use super::{Connection, Written};
 use crate::client::output::Garbage;
+use crate::io_threads::Socket;
 use crate::platform::clock;
+use crate::platform::sockets::Call;
 use crate::tls::Session;
 
 /// Bytes written to one connection in one batch.
@@ -26,6 +29,22 @@ impl Connection {
     pub(in crate::client) fn unsent(&self) -> Option<&[u8]> {
         let bytes = self.tls.as_ref().map_or(self.output.front(), Session::unsent);
         (!bytes.is_empty() && !self.is_full).then_some(bytes)
+    }
+
+    /// Its part of the main thread's batched system call.
+    #[inline]
+    pub(in crate::client) fn send_call(&self) -> Option<Call<'_>> {
+        Some(Call::Send(self.socket.on_main()?.as_fd(), self.unsent()?))
+    }
+
+    /// Writes the start of [`Connection::unsent`], which is not empty.
+    #[inline]
+    pub(in crate::client) fn try_write(&self) -> io::Result<usize> {
+        let unsent = self.unsent().unwrap_or_default();
+        match &self.socket {
+            Socket::Main(socket) => socket.try_write(unsent),
+            Socket::Threaded(channel) => channel.try_write(unsent),
+        }
     }
 
     /// Removes what was sent of [`Connection::unsent`].
@@ -52,8 +71,10 @@ impl Connection {
             }
             self.output.fill();
             self.encrypt();
-            let Some(unsent) = self.unsent() else { break };
-            match self.socket.try_write(unsent) {
+            if self.unsent().is_none() {
+                break;
+            }
+            match self.try_write() {
                 Ok(bytes @ 1..) => {
                     self.advance(bytes);
                     total += bytes;

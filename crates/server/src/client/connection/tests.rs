@@ -11,7 +11,8 @@ use crate::testing::{ends, runtime};
 fn connection(runtime: &Runtime) -> (Connection, std::net::TcpStream) {
     let (ours, theirs) = ends(runtime).unwrap();
     let input = Input::new(keypact_resp::Limits::default());
-    (Connection::new(ours, theirs.local_addr().unwrap(), input, 1).unwrap(), theirs)
+    let addresses = (theirs.local_addr().unwrap(), ours.local_addr().unwrap());
+    (Connection::new(Socket::Main(ours.into()), addresses, input, 1), theirs)
 }
 
 fn request(bytes: usize) -> Request {

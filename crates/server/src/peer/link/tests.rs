@@ -3,6 +3,7 @@
 use tokio::runtime::Runtime;
 
 use super::*;
+use crate::peer::compression;
 use crate::testing::{ends, message, runtime};
 
 const PEER: NodeId = NodeId(2);
@@ -17,7 +18,7 @@ fn links(limits: &Limits) -> Links {
 
 fn connect(runtime: &Runtime, links: &mut Links, traffic: Traffic) -> (LinkId, std::net::TcpStream) {
     let (ours, theirs) = ends(runtime).unwrap();
-    (links.connect(PEER, traffic, Rc::new(ours.into_split().1), true).unwrap(), theirs)
+    (links.connect(PEER, traffic, Socket::Main(ours.into_split().1.into()), true).unwrap(), theirs)
 }
 
 #[test]
