@@ -6,9 +6,6 @@ use serde::Deserialize;
 
 use crate::process::{Failure, Task};
 
-/// Saves CPU time: a crate that is split into several units is optimized a second time, across them.
-const ONE_UNIT: &str = "codegen-units=1";
-
 /// The workspace that this task was built in.
 pub(crate) struct Repository {
     /// The folder of the workspace's `Cargo.toml`.
@@ -45,7 +42,7 @@ struct Metadata {
 /// The ways in which the binary is built.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Build {
-    /// The release profile, with less time spent on the simulator's scenarios.
+    /// The release profile.
     Server,
     /// As it is installed: profile `dist`.
     Dist,
@@ -106,10 +103,7 @@ impl Repository {
     pub(crate) fn keypact(&self, build: Build) -> Result<PathBuf, Failure> {
         let task = Task::cargo(self, ["build", "--quiet", "--bin", "keypact"]);
         let (task, folder) = match build {
-            Build::Server => {
-                let task = with_setting(task, "opt-level=1", &["lab"]);
-                self.release_in("server", with_setting(task, ONE_UNIT, &["lab", "checker", "cli"]))
-            }
+            Build::Server => self.release_in("server", task),
             Build::Dist => (task.arguments(["--profile", "dist"]), self.target.join("dist")),
             // With the features that `cargo test` selects, so that nothing is compiled again.
             Build::Debug => (
@@ -118,7 +112,7 @@ impl Repository {
             ),
             Build::Plant => {
                 let task = with_setting(task, "opt-level=0", &["server", "client", "cli"]);
-                let task = with_setting(task, ONE_UNIT, &["data", "node", "lab", "checker"]);
+                let task = with_setting(task, "opt-level=3", &["lab", "checker"]);
                 self.release_in("plant", task.arguments(["--features", "plant"]))
             }
         };
