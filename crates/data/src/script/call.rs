@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use keypact_resp::ErrorReply;
+use keypact_resp::{Arguments, ErrorReply};
 
 use super::source::Digest;
 use crate::integer::{integer, integer_or_error};
@@ -48,6 +48,15 @@ pub fn program(command: &Command) -> Option<Program> {
         (_, Some([])) => Program::Script,
         (_, name) => Program::Function(Bytes::copy_from_slice(name?)),
     })
+}
+
+/// The digest, the function's name, and whether the call is read-only; `None` unless the command is a single call.
+#[inline]
+pub(super) fn target(command: &Command) -> Option<(&Digest, &[u8], bool)> {
+    let count = integer(command.argument(1).filter(|_| command.id() == SCRIPT_CALL)?)?;
+    let at = usize::try_from(count).ok()?.checked_add(2)?;
+    let mode = command.argument(at).filter(|mode| *mode != b"multi")?;
+    Some((command.argument(at + 1)?.try_into().ok()?, command.argument(at + 4)?, mode == b"ro"))
 }
 
 /// The source and the user of a call, which do not distinguish it from another. Empty for other commands.
@@ -167,8 +176,16 @@ pub(crate) fn restore_sources<'a>(commands: impl Iterator<Item = &'a mut Command
 
 fn build(keys: &[&[u8]], header: &[&[u8]], rest: &[&[u8]]) -> Command {
     let mut digits = itoa::Buffer::new();
-    let count = [digits.format(keys.len()).as_bytes()];
-    Command::internal(SCRIPT_CALL, &[&count[..], keys, header, rest].concat())
+    let count = [&[], digits.format(keys.len()).as_bytes()];
+    let parts = || [&count[..], keys, header, rest].into_iter().flatten();
+    let mut buffer = Vec::with_capacity(parts().map(|part| part.len()).sum());
+    assert!(u32::try_from(buffer.capacity()).is_ok(), "argument offsets have 32 bits");
+    let mut spans = smallvec::SmallVec::with_capacity(2 + keys.len() + header.len() + rest.len());
+    for part in parts() {
+        spans.push((buffer.len() as u32, part.len() as u32));
+        buffer.extend_from_slice(part);
+    }
+    Command::internal_with(SCRIPT_CALL, Arguments { buffer: buffer.into(), spans })
 }
 
 /// A decoded `script-call`.

@@ -1,17 +1,15 @@
-//! Conversions between replies and Lua values, by Redis's rules.
+//! Conversions from Lua values to replies and text, by Redis's rules.
 
 use bytes::Bytes;
-use keypact_resp::{Arguments, Bulks, DoubleText, ErrorReply, MAX_DEPTH, Value as Reply};
-use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
+use keypact_resp::{ErrorReply, MAX_DEPTH, Value as Reply};
+use mlua::{LuaString, Result, Table, Value};
 
 use super::limits::Budget;
-use crate::integer::integer;
 
 /// Leaves room for the array of `EXEC` within what a forwarding node decodes.
 const MAX_REPLY_DEPTH: usize = MAX_DEPTH - 2;
-/// Converting this little is not worth reading the clock for: every `redis.call` ends with a check.
-const UNCHECKED_ITEMS: usize = 32;
-const UNCHECKED_BYTES: usize = 4096;
+/// The fields that make a table something other than an array, in order of precedence.
+pub(super) const TAGS: [&str; 7] = ["err", "ok", "double", "big_number", "verbatim_string", "map", "set"];
 
 pub(super) fn as_number(value: &Value) -> Option<f64> {
     match *value {
@@ -40,25 +38,6 @@ pub(super) fn format_number(number: f64, precision: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(text.as_bytes());
 }
 
-/// The arguments of `redis.call`; `None` if one is neither a string nor a number.
-pub(super) fn to_arguments(values: &MultiValue, budget: &Budget) -> Result<Option<Arguments>> {
-    let mut buffer = Vec::with_capacity(128);
-    let mut spans = smallvec::SmallVec::new();
-    for value in values {
-        let start = buffer.len();
-        match (value, as_number(value)) {
-            (Value::String(text), _) => buffer.extend_from_slice(&text.as_bytes()),
-            (_, Some(number)) => format_number(number, 17, &mut buffer),
-            _ => return Ok(None),
-        }
-        if buffer.len() > UNCHECKED_BYTES {
-            budget.check_output(buffer.len())?;
-        }
-        spans.push((start as u32, (buffer.len() - start) as u32));
-    }
-    Ok(Some(Arguments { buffer: buffer.into(), spans }))
-}
-
 /// Splits `CODE message`.
 pub(super) fn to_error(text: &[u8]) -> ErrorReply {
     let text = String::from_utf8_lossy(text).replace(['\r', '\n'], " ");
@@ -68,92 +47,14 @@ pub(super) fn to_error(text: &[u8]) -> ErrorReply {
     if matches!(code, "WRONGPARTITION" | "UNCERTAIN") { ErrorReply::err(text) } else { error }
 }
 
-/// Gives a script the reply of a command.
-pub(super) struct ToLua<'a> {
-    pub(super) lua: &'a Lua,
-    pub(super) budget: &'a Budget,
-    /// The script called `redis.setresp(3)`.
-    pub(super) resp3: bool,
-}
-
-impl ToLua<'_> {
-    pub(super) fn value(&self, reply: &Reply) -> Result<Value> {
-        match reply {
-            Reply::Null | Reply::NullArray if self.resp3 => Ok(Value::Nil),
-            Reply::Boolean(truth) if self.resp3 => Ok(Value::Boolean(*truth)),
-            Reply::Double(number) if self.resp3 => self.tagged("double", Value::Number(*number)),
-            Reply::Map(pairs) if self.resp3 => {
-                self.map("map", &mut pairs.iter().map(|(key, value)| (key, value)))
-            }
-            Reply::Set(items) if self.resp3 => {
-                let present = Reply::Boolean(true);
-                self.map("set", &mut items.iter().map(|item| (item, &present)))
-            }
-            Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
-            Reply::Boolean(truth) => Ok(Value::Integer((*truth).into())),
-            Reply::Double(number) => self.string(DoubleText::new(*number).as_bytes()),
-            Reply::Integer(number) => Ok(Value::Number(*number as f64)),
-            Reply::Bulk(text) | Reply::BigNumber(text) | Reply::Verbatim { text, .. } => self.string(text),
-            Reply::Simple(text) => self.tagged("ok", self.string(text.as_bytes())?),
-            Reply::Status(text) => self.tagged("ok", self.string(text)?),
-            Reply::Error(error) => self.tagged("err", self.string(error.to_string().as_bytes())?),
-            Reply::Map(pairs) => self
-                .list(&mut pairs.iter().flat_map(|(key, value)| [key, value]).map(|item| self.value(item))),
-            Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
-                self.list(&mut items.iter().map(|item| self.value(item)))
-            }
-            Reply::Bulks(bulks) => self.list(&mut strings_of(bulks).map(|text| self.string(text))),
-        }
-    }
-
-    pub(super) fn strings(&self, texts: &[&[u8]]) -> Result<Value> {
-        self.list(&mut texts.iter().map(|text| self.string(text)))
-    }
-
-    fn string(&self, text: &[u8]) -> Result<Value> {
-        self.lua.create_string(text).map(Value::String)
-    }
-
-    fn tagged(&self, tag: &str, value: Value) -> Result<Value> {
-        self.lua.create_table_from([(tag, value)]).map(Value::Table)
-    }
-
-    fn list(&self, items: &mut dyn Iterator<Item = Result<Value>>) -> Result<Value> {
-        let table = self.lua.create_table_with_capacity(items.size_hint().0, 0)?;
-        for (index, item) in items.enumerate() {
-            if index % UNCHECKED_ITEMS == UNCHECKED_ITEMS - 1 {
-                self.budget.check()?;
-            }
-            table.raw_seti(index + 1, item?)?;
-        }
-        Ok(Value::Table(table))
-    }
-
-    fn map(&self, tag: &str, pairs: &mut dyn Iterator<Item = (&Reply, &Reply)>) -> Result<Value> {
-        let table = self.lua.create_table()?;
-        for (key, value) in pairs {
-            self.budget.check()?;
-            table.raw_set(self.value(key)?, self.value(value)?)?;
-        }
-        self.tagged(tag, Value::Table(table))
-    }
-}
-
-fn strings_of(bulks: &Bulks) -> impl Iterator<Item = &[u8]> {
-    let mut rest = bulks.text();
-    core::iter::from_fn(move || {
-        let line = rest.iter().position(|&byte| byte == b'\r')?;
-        let length = usize::try_from(integer(&rest[1..line])?).ok()?;
-        Some(&rest.split_off(..line + length + 4)?[line + 2..][..length])
-    })
-}
-
 /// Gives the client what a script returned. Tables may share parts or form cycles, so the size is counted.
 pub(super) struct ToReply<'a> {
     pub(super) budget: &'a Budget,
     /// The script called `redis.setresp(3)`.
     pub(super) resp3: bool,
     pub(super) bytes: usize,
+    /// [`TAGS`] as Lua strings.
+    pub(super) tags: &'a [LuaString],
 }
 
 impl ToReply<'_> {
@@ -189,8 +90,8 @@ impl ToReply<'_> {
     }
 
     fn table(&mut self, table: &Table, depth: usize) -> Result<Reply> {
-        for tag in ["err", "ok", "double", "big_number", "verbatim_string", "map", "set"] {
-            if let Some(reply) = self.tagged(tag, &table.raw_get(tag)?, depth)? {
+        for (tag, key) in TAGS.into_iter().zip(self.tags) {
+            if let Some(reply) = self.tagged(tag, &table.raw_get(key)?, depth)? {
                 return Ok(reply);
             }
         }

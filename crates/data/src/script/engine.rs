@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use keypact_resp::{ErrorReply, Value, binary};
 
-use super::call::{Call, Request, is_call};
+use super::call::{Call, Request, is_call, target};
 use super::host::{Called, Environment, Host, OUT_OF_MEMORY};
 use super::limits::{Allowance, Budget, Exceeded, KillSwitch, Limits};
 use super::source::{Digest, Library};
@@ -154,6 +154,7 @@ impl Engine {
             traced_bytes: 0,
             output_bytes: 0,
             max_effects_bytes: 0,
+            has_called_write: false,
             violation: None,
         };
         (self.has_timed_out, self.has_exceeded_limit) = (false, false);
@@ -262,6 +263,19 @@ impl Engine {
             if is_required { drop(host.partition.evaluate(&record)) } else { optional_records.push(record) }
         }
         reply
+    }
+
+    /// Whether the request is a compiled call that will probably need no entry: it is declared read-only, or has only read so far.
+    #[doc(hidden)]
+    pub fn expects_no_writes(&self, request: &Command) -> bool {
+        match once::unwrap(request) {
+            Some((token, call)) => token.is_first_send() && self.expects_no_writes(&call),
+            None => {
+                self.vm.as_ref().zip(target(request)).is_some_and(|(vm, (digest, function, is_read_only))| {
+                    vm.expects_no_writes(digest, function, is_read_only)
+                })
+            }
+        }
     }
 
     /// The length of the sources that evaluating this request would have to compile.

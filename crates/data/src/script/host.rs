@@ -125,6 +125,8 @@ pub(super) struct Host<'a> {
     pub(super) output_bytes: usize,
     /// What the writes may grow to during the current request.
     pub(super) max_effects_bytes: usize,
+    /// The current script has called a command that writes or publishes, with or without effect.
+    pub(super) has_called_write: bool,
     /// Why the current request must be discarded.
     pub(super) violation: Option<ErrorReply>,
 }
@@ -192,7 +194,9 @@ impl Host<'_> {
         } else {
             command.normalize();
         }
-        if !caller.may_write && (spec.is_write() || spec.flags.contains(Flags::MAY_REPLICATE)) {
+        let is_write = spec.is_write() || spec.flags.contains(Flags::MAY_REPLICATE);
+        self.has_called_write |= is_write;
+        if is_write && !caller.may_write {
             return Err(ErrorReply::err("Write commands are not allowed from read-only scripts."));
         }
         if !caller.may_grow && spec.flags.contains(Flags::DENYOOM) {

@@ -5,6 +5,7 @@
 //! log entry. Replicas never run Lua, so the interpreter need not be deterministic.
 
 mod bit;
+mod bridge;
 pub(crate) mod call;
 mod concat;
 mod convert;

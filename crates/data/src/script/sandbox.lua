@@ -3,12 +3,13 @@
 local native = ...
 local type, error, rawget, select, pcall, xpcall = type, error, rawget, select, pcall, xpcall
 local find, format, freeze = string.find, string.format, table.freeze
+local host, fetch_inputs, randomseed = native.call, native.inputs, math.randomseed
 local MAX_RESULTS, COMPILE_NS_PER_BYTE, CHECK_ONLY = 8000, 250, 0
 -- Beyond the end of every string, and the first number that overflows a position in Lua 5.1.
 local MAX_POSITION, OVERFLOW = 2 ^ 31 - 2, 2 ^ 63
 
 -- State of the current call.
-local host, protocol, registered
+local protocol, registered
 
 local function pick(from, names)
     local picked = {}
@@ -380,11 +381,12 @@ local function report(problem)
     return "ERR " .. (from_rust and where or "") .. text
 end
 
-local function run(body, call, keys, arguments, is_function, seed)
-    host, protocol, line = call, 2, 0
+local function run(body, is_function, seed)
+    protocol, line = 2, 0
     -- An earlier call may have been interrupted before it could reset these.
     registered, library_scope.__index, inputs.KEYS, inputs.ARGV = nil, env, nil, nil
-    math.randomseed(seed)
+    randomseed(seed)
+    local keys, arguments = fetch_inputs()
     local ok, result
     if is_function then
         ok, result = xpcall(body, report, keys, arguments)

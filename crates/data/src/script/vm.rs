@@ -1,15 +1,17 @@
 //! The Luau interpreter with its sandbox and its cache of compiled code.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use keypact_resp::{ErrorReply, Value as Reply};
 use mlua::chunk::{ChunkMode, Compiler};
-use mlua::{Error, Function, Lua, LuaString, MultiValue, Table, Value, VmState};
+use mlua::{Error, Function, Lua, LuaString, Table, Value};
 
+use super::bridge::Bridge;
 use super::call::Call;
-use super::convert::{ToLua, ToReply, to_arguments, to_error};
+use super::convert::{TAGS, ToReply, to_error};
 use super::host::{Caller, Host};
 use super::limits::{
     Allowance, Budget, COMPILE_NS_PER_BYTE, Exceeded, MAX_SOURCE_BYTES, STANDARD_HEAP_BYTES,
@@ -22,13 +24,26 @@ const MAX_COMPILED: usize = 10_000;
 /// Lines of `redis.log` per batch, and bytes per line.
 const MAX_LOG_LINES: usize = 16;
 const MAX_LOG_BYTES: usize = 1024;
-/// In place of a protocol version: the script only asks whether it may run the command.
-const CHECK_ONLY: u8 = 0;
+/// For clients' code. It folds no constants and calls no built-in directly, which would bypass the sandbox's versions.
+const UNOPTIMIZED: u8 = 0;
+/// For the sandbox itself.
+const OPTIMIZED: u8 = 1;
 
 #[derive(Default)]
 struct Log(Vec<String>);
 
-type Compiled = (Function, Option<ScriptFlags>);
+struct Compiled {
+    body: Function,
+    flags: Option<ScriptFlags>,
+    /// Whether any run has called a command that writes or publishes; `None` before the first.
+    has_written: Cell<Option<bool>>,
+}
+
+impl Compiled {
+    fn new(body: Function, flags: Option<ScriptFlags>) -> Compiled {
+        Compiled { body, flags, has_written: Cell::new(None) }
+    }
+}
 
 pub(super) struct Vm {
     /// By the source's digest and the function's lower-case name, which is empty for a script.
@@ -37,19 +52,32 @@ pub(super) struct Vm {
     library_globals: Table,
     run: Function,
     register: Function,
+    tags: Vec<LuaString>,
     budget: Arc<Budget>,
+    bridge: Arc<Bridge>,
     lua: Lua,
 }
 
 impl Vm {
     pub(super) fn new(budget: &Arc<Budget>) -> mlua::Result<Vm> {
         let lua = Lua::new();
-        let sandbox = compile(&lua, include_bytes!("sandbox.lua"), "=sandbox", &lua.globals())?;
+        // No script can reach these globals, so the sandbox may call their built-ins directly.
+        lua.globals().set_safeenv(true);
+        let sandbox = compile(&lua, include_bytes!("sandbox.lua"), "=sandbox", &lua.globals(), OPTIMIZED)?;
         let (script_globals, library_globals, run, register) = sandbox.call(natives(&lua, budget)?)?;
-        let shared = Arc::clone(budget);
-        lua.set_interrupt(move |_| shared.check().map(|()| VmState::Continue));
-        let budget = Arc::clone(budget);
-        Ok(Vm { compiled: BTreeMap::new(), script_globals, library_globals, run, register, budget, lua })
+        let tags = TAGS.iter().map(|tag| lua.create_string(tag)).collect::<mlua::Result<_>>()?;
+        let (bridge, budget) = (Bridge::install(&lua, budget)?, Arc::clone(budget));
+        Ok(Vm {
+            compiled: BTreeMap::new(),
+            script_globals,
+            library_globals,
+            run,
+            register,
+            tags,
+            budget,
+            bridge,
+            lua,
+        })
     }
 
     /// Whether earlier scripts left so much behind that the next one should get a new interpreter.
@@ -70,21 +98,30 @@ impl Vm {
         self.compiled.range((*digest, Vec::new())..).next().is_some_and(|((first, _), _)| first == digest)
     }
 
+    /// A function counts only if it is declared so: it may keep state in its library, which a discarded run would change.
+    pub(super) fn expects_no_writes(&self, digest: &Digest, function: &[u8], is_read_only: bool) -> bool {
+        self.compiled.get(&(*digest, function.to_ascii_lowercase())).is_some_and(|compiled| {
+            is_read_only
+                || compiled.flags.is_some_and(ScriptFlags::no_writes)
+                || (function.is_empty() && compiled.has_written.get() == Some(false))
+        })
+    }
+
     pub(super) fn take_log(&self) -> Vec<String> {
         self.lua.remove_app_data::<Log>().unwrap_or_default().0
     }
 
     pub(super) fn load_script(&mut self, digest: &Digest, source: &[u8]) -> Result<(), ErrorReply> {
         let (flags, code) = source::parse_script(source)?;
-        let function = compile(&self.lua, code, "=user_script", &self.script_globals)
+        let function = compile(&self.lua, code, "=user_script", &self.script_globals, UNOPTIMIZED)
             .map_err(|error| self.error("Error compiling script (new function): user_script:", &error))?;
-        self.compiled.insert((*digest, Vec::new()), (function, flags));
+        self.compiled.insert((*digest, Vec::new()), Compiled::new(function, flags));
         Ok(())
     }
 
     pub(super) fn load_library(&mut self, digest: &Digest, source: &[u8]) -> Result<Library, ErrorReply> {
         let (name, code) = source::parse_library(source)?;
-        let body = compile(&self.lua, code, "=user_function", &self.library_globals)
+        let body = compile(&self.lua, code, "=user_function", &self.library_globals, UNOPTIMIZED)
             .map_err(|error| self.error("Error compiling function: user_function:", &error))?;
         let registered = self.register_functions(digest, body);
         let mut functions =
@@ -114,7 +151,8 @@ impl Vm {
                 description,
                 flags: flags.names(),
             });
-            self.compiled.insert((*digest, key.into_bytes()), (entry.get("callback")?, Some(flags)));
+            self.compiled
+                .insert((*digest, key.into_bytes()), Compiled::new(entry.get("callback")?, Some(flags)));
         }
         Ok(functions)
     }
@@ -143,10 +181,14 @@ impl Vm {
                 _ => drop(self.load_library(call.digest, call.source)?),
             }
         }
-        let (body, flags) = self.compiled.get(key).ok_or(ErrorReply::err("Function not found"))?;
+        let Compiled { body, flags, has_written } =
+            self.compiled.get(key).ok_or(ErrorReply::err("Function not found"))?;
         let caller = host.admit(*flags, call)?;
         self.lua.remove_app_data::<json::Settings>();
-        self.execute(body, call, host, caller).map_err(|error| self.error("", &error))
+        host.has_called_write = false;
+        let result = self.execute(body, call, host, caller);
+        has_written.update(|before| before.max(Some(host.has_called_write)));
+        result.map_err(|error| self.error("", &error))
     }
 
     fn execute(
@@ -154,28 +196,18 @@ impl Vm {
         body: &Function,
         call: &Call<'_>,
         host: &mut Host<'_>,
-        mut caller: Caller<'_>,
+        caller: Caller<'_>,
     ) -> mlua::Result<Reply> {
-        let (lua, budget) = (&self.lua, &*self.budget);
-        let inputs = ToLua { lua, budget, resp3: false };
-        let (keys, arguments) = (inputs.strings(&call.keys)?, inputs.strings(&call.arguments)?);
         host.seed = host.seed.wrapping_add(1);
         let (seed, is_function) = (host.seed as i32, !call.function.is_empty());
-        let (ok, result, line, protocol): (bool, Value, i32, u8) = lua.scope(|scope| {
-            let redis_call = scope.create_function_mut(|lua, (protocol, values): (u8, MultiValue)| {
-                let resp3 = protocol == 3;
-                let arguments = to_arguments(&values, budget)?;
-                let reply = match protocol {
-                    CHECK_ONLY => host.check_permission(arguments, &caller),
-                    _ => host.call(arguments, resp3, &mut caller),
-                };
-                let reply = reply.unwrap_or_else(Reply::Error);
-                host.check()?;
-                Ok((ToLua { lua, budget, resp3 }.value(&reply)?, matches!(reply, Reply::Error(_))))
-            })?;
-            self.run.call((body, redis_call, keys, arguments, is_function, seed))
-        })?;
-        let mut converter = ToReply { budget, resp3: protocol == 3, bytes: host.output_bytes };
+        let (ok, result, line, protocol): (bool, Value, i32, u8) =
+            self.bridge.enter(call, host, caller, || self.run.call((body, is_function, seed)))?;
+        let mut converter = ToReply {
+            budget: &self.budget,
+            resp3: protocol == 3,
+            bytes: host.output_bytes,
+            tags: &self.tags,
+        };
         let reply = converter.value(&result, 0)?;
         host.output_bytes = converter.bytes;
         if ok {
@@ -195,7 +227,7 @@ impl Vm {
 }
 
 /// The only way code enters the interpreter. Its input is always compiled, so clients cannot supply bytecode.
-fn compile(lua: &Lua, source: &[u8], name: &str, globals: &Table) -> mlua::Result<Function> {
+fn compile(lua: &Lua, source: &[u8], name: &str, globals: &Table, level: u8) -> mlua::Result<Function> {
     if source.len() > MAX_SOURCE_BYTES {
         return Err(Error::runtime(format!("1: the source is longer than {MAX_SOURCE_BYTES} bytes")));
     }
@@ -205,8 +237,7 @@ fn compile(lua: &Lua, source: &[u8], name: &str, globals: &Table) -> mlua::Resul
     if source.windows(3).any(|bytes| bytes == b"--!") {
         source = [b"do end ", &source[..]].concat();
     }
-    // Level 0 folds no constants and calls no built-in directly, which would bypass the sandbox's versions.
-    let bytecode = Compiler::new().set_optimization_level(0).compile(source)?;
+    let bytecode = Compiler::new().set_optimization_level(level).compile(source)?;
     lua.load(bytecode)
         .set_mode(ChunkMode::Binary)
         .set_name(name)
@@ -229,6 +260,7 @@ fn describe(error: &Error, budget: &Budget) -> String {
 /// The functions that `sandbox.lua` builds on.
 fn natives(lua: &Lua, budget: &Arc<Budget>) -> mlua::Result<Table> {
     let native = lua.create_table()?;
+    Bridge::add_functions(lua, &native)?;
     native.set("bit", bit::library(lua)?)?;
     native.set("cjson", json::library(lua, budget)?)?;
     native.set("cmsgpack", msgpack::library(lua, budget)?)?;
@@ -249,6 +281,7 @@ fn natives(lua: &Lua, budget: &Arc<Budget>) -> mlua::Result<Table> {
         &source.as_bytes(),
         "=loadstring",
         &globals,
+        UNOPTIMIZED,
     ) {
         Ok(function) => lua.pack_multi(function),
         Err(error) => lua.pack_multi((Value::Nil, describe(&error, &shared))),
