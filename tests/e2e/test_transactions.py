@@ -261,7 +261,7 @@ def test_a_transaction_in_doubt_is_listed_and_then_resolved(cluster):
         for node in others:
             node.kill()
         wait_for(lambda: all(not group["leader"] for group in first.status()["groups"]), "leaders to step down")
-        if not (doubts := [fields(row) for row in first("TXN", "LIST") if fields(row)["pending"]]):
+        if not (doubts := [fields(row) for row in first("TXN", "LIST") if fields(row)["keys"]]):
             cluster.start()
         return doubts
 

@@ -39,6 +39,8 @@ pub struct Command {
     /// See [`revision`].
     revised: bool,
     pub(crate) no_touch: bool,
+    /// A hint for the router, which is not encoded.
+    precedes_plain_write: bool,
     pub(crate) caller: Option<Arc<Caller>>,
 }
 
@@ -71,7 +73,15 @@ impl Command {
             }
         }
         let revised = spec.has_newer_option.is_some_and(|test| test(&arguments));
-        Ok(Command { spec, arguments, resp3: false, revised, no_touch: false, caller: None })
+        Ok(Command {
+            spec,
+            arguments,
+            resp3: false,
+            revised,
+            no_touch: false,
+            precedes_plain_write: false,
+            caller: None,
+        })
     }
 
     /// Copies `parts` and parses them.
@@ -95,6 +105,20 @@ impl Command {
         self.no_touch = matches!(self.spec.handler, table::Handler::Read(_)) && self.spec.name != "touch";
     }
 
+    /// Notes the name of the next command, which the client has sent without waiting for this one's reply.
+    #[doc(hidden)]
+    pub fn set_successor(&mut self, name: &[u8]) {
+        self.precedes_plain_write =
+            table::find(name).is_some_and(|spec| spec.is_write() && !crate::once::takes_elements(spec));
+    }
+
+    /// Whether its successor is a write that the router would not resend.
+    #[doc(hidden)]
+    #[inline]
+    pub fn precedes_plain_write(&self) -> bool {
+        self.precedes_plain_write
+    }
+
     /// Restricts the script that this command runs. [`Command::encode`] drops the caller; a script call carries it.
     pub fn set_caller(&mut self, caller: Caller) {
         self.caller = Some(Arc::new(caller));
@@ -110,7 +134,15 @@ impl Command {
     pub(crate) fn internal_with(id: CommandId, arguments: Arguments) -> Command {
         let spec =
             table::by_id(id).filter(|spec| spec.takes(arguments.len())).expect("a row with this arity");
-        Command { spec, arguments, resp3: false, revised: false, no_touch: false, caller: None }
+        Command {
+            spec,
+            arguments,
+            resp3: false,
+            revised: false,
+            no_touch: false,
+            precedes_plain_write: false,
+            caller: None,
+        }
     }
 
     pub(crate) fn replace_argument(&mut self, index: usize, value: &[u8]) {
@@ -248,6 +280,14 @@ impl Command {
         let length = self.encoded_len();
         let before = out.len();
         out.reserve(length);
+        self.append_to(out);
+        assert!(out.len() - before == length, "encoded_len tells what encode writes");
+    }
+
+    /// [`Command::encode`] for any buffer.
+    #[doc(hidden)]
+    #[inline]
+    pub fn append_to(&self, out: &mut impl BufMut) {
         let marks = (u16::from(self.resp3) * RESP3_BIT)
             | (u16::from(self.revised) * REVISED_BIT)
             | (u16::from(self.no_touch) * NO_TOUCH_BIT);
@@ -260,9 +300,8 @@ impl Command {
             out.put_u32_le(end);
         }
         for argument in self.arguments.iter().skip(1) {
-            out.extend_from_slice(argument);
+            out.put_slice(argument);
         }
-        assert!(out.len() - before == length, "encoded_len tells what encode writes");
     }
 
     /// Reads a whole command, sharing `bytes`. O(arguments).
@@ -308,6 +347,7 @@ impl Command {
             resp3,
             revised,
             no_touch: number & NO_TOUCH_BIT != 0,
+            precedes_plain_write: false,
             caller: None,
         })
     }

@@ -148,7 +148,13 @@ impl Partition {
     /// Looks at what the next few commands will change, given their first keys: together this waits for memory once where one after the other would
     /// each time. It changes nothing, and nobody has to call it. With two million keys a node's work for a `SET` is a tenth less.
     pub fn look_ahead<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        self.store.prefetch(keys);
+        Partition::look_ahead_across(keys.map(|key| (self, key)));
+    }
+
+    /// [`Partition::look_ahead`] for keys of several partitions.
+    #[doc(hidden)]
+    pub fn look_ahead_across<'a, 'k>(keys: impl Iterator<Item = (&'a Partition, &'k [u8])>) {
+        Store::prefetch(keys.map(|(partition, key)| (&partition.store, key)));
     }
 
     /// Takes note of an entry without a command: a no-op, or a tick that moves time on.

@@ -198,12 +198,17 @@ impl Store {
     }
 
     /// Loads these keys' entries into the processor's cache, one level at a time, so that the misses overlap.
-    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        let places: SmallVec<[Location; PREFETCH]> = keys.map(|key| self.locate(key)).collect();
-        let buckets = places.iter().map(|at| (self.contents.bucket(at.bucket.into()), at.tag));
-        core::hint::black_box(buckets.clone().fold(0, |sum, (bucket, tag)| sum ^ bucket.prefetch(tag)));
+    #[inline]
+    pub(crate) fn prefetch<'a, 'k>(keys: impl Iterator<Item = (&'a Store, &'k [u8])>) {
+        let locate = |(store, key): (&'a Store, _)| {
+            let at = store.locate(key);
+            (store.contents.bucket(at.bucket.into()), at.tag)
+        };
+        let buckets: SmallVec<[_; PREFETCH]> = keys.map(locate).collect();
+        core::hint::black_box(buckets.iter().fold(0, |sum, (bucket, _)| sum ^ bucket.len()));
+        core::hint::black_box(buckets.iter().fold(0, |sum, (bucket, tag)| sum ^ bucket.prefetch(*tag)));
         let slots: SmallVec<[&Slot; PREFETCH]> =
-            buckets.filter_map(|(bucket, tag)| bucket.first_with(tag)).collect();
+            buckets.iter().filter_map(|(bucket, tag)| bucket.first_with(*tag)).collect();
         slot::prefetch(&slots);
     }
 

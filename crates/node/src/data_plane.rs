@@ -21,7 +21,7 @@ use crate::router::{self, Input, Router};
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::wire::overlay::OverlayFrame;
 use crate::wire::{Frame, Signal, Token};
-use crate::{CATALOG, DEFAULT, ForwardReply, LogLevel, PeerMessage, SessionId, Traffic};
+use crate::{CATALOG, DEFAULT, ForwardReply, LogLevel, PeerFrame, PeerMessage, SessionId, Traffic};
 use crate::{capacity, large_frames};
 
 /// An extension of the failure-detection timeouts lasts this long,
@@ -34,6 +34,9 @@ const ALLOWANCE_MAX_NS: u64 = 3_000 * MS;
 const MANY_GROUPS: usize = 128;
 /// by this multiple of the delay.
 const LATENESS_FACTOR: u64 = 8;
+
+/// The keys of this many messages of a batch are prefetched together.
+const LOOK_AHEAD: usize = 16;
 
 /// An edge node among the founders leaves the first elections to the others for this long. As a leader it would soon be removed.
 const EDGE_DEFERS_NS: u64 = 5_000 * MS;
@@ -155,6 +158,37 @@ impl DataPlane {
             Frame::Driver(_) | Frame::Overlay(_) => {}
             Frame::Capacity(message) => groups::capacity::receive(from, message, &mut self.groups, env),
             Frame::Part(part) => large_frames::receive_part(from, part, env),
+            Frame::EncodedBatch(batch) => self.receive_batch(from, batch.into_frames(), env),
+            Frame::Batch(frames) => self.receive_batch(from, frames, env),
+        }
+    }
+
+    fn receive_batch(&mut self, from: NodeId, frames: Vec<PeerFrame>, env: &mut Env<'_>) {
+        let (mut frames, is_member) = (frames.into_iter(), env.shared.peers.is_reachable(from));
+        while frames.len() > 0 {
+            let commands = frames.as_slice().iter().take(LOOK_AHEAD).filter_map(|frame| match &frame.0 {
+                Frame::Forward { group, forward, .. } => Some((*group, forward)),
+                _ => None,
+            });
+            self.inbound.prefetch(from, commands.clone());
+            // The keys of writes are prefetched when they are applied.
+            let reads = commands.filter(|(_, forward)| !forward.command.spec().is_write());
+            self.groups
+                .prefetch(reads.filter_map(|(group, forward)| Some((group, forward.command.argument(1)?))));
+            for PeerFrame(frame) in frames.by_ref().take(LOOK_AHEAD) {
+                match frame {
+                    _ if env.shared.fatal.is_some() => return,
+                    _ if env.shared.large_frames.is_decoding() => self.receive(from, frame, env),
+                    Frame::Forward { group, conditions, forward } if is_member => {
+                        self.inbound.receive(from, group, forward, Some(conditions), &mut self.groups, env)
+                    }
+                    Frame::Reply { group, token, reply } => {
+                        self.receive_reply(from, group, token, reply, env)
+                    }
+                    frame => self.handle(from, frame, env),
+                }
+                self.settle(env);
+            }
         }
     }
 

@@ -21,6 +21,7 @@ use crate::jobs::Jobs;
 use crate::large_frames::LargeFrames;
 use crate::memory::Memory;
 use crate::notices::{Module, Notice};
+use crate::outbox::Outbox;
 use crate::peers::Peers;
 use crate::progress::Progress;
 use crate::timers::Timers;
@@ -67,6 +68,7 @@ pub(crate) struct Shared {
     /// `catalog` holds every change that was committed before this time.
     pub(crate) catalog_confirmed_ns: Option<u64>,
     pub(crate) peers: Peers,
+    pub(crate) outbox: Outbox,
     pub(crate) timers: Timers,
     pub(crate) counters: Counters,
     pub(crate) budgets: Budgets,
@@ -100,6 +102,7 @@ impl Shared {
     pub(crate) fn new(options: NodeOptions, boot_id: u64, catalog: Catalog, roster: Roster) -> Shared {
         Shared {
             peers: Peers::new(&options, boot_id, roster),
+            outbox: Outbox::default(),
             memory: Memory::new(&options),
             jobs: Jobs::new(&options),
             progress: Progress::default(),
@@ -135,6 +138,15 @@ impl Shared {
     pub(crate) fn counted_memory(&self) -> u64 {
         const EMPTY_NODE_BYTES: u64 = 64;
         (self.used_memory - self.second_copies.bytes()).max(EMPTY_NODE_BYTES)
+    }
+
+    /// Sends a frame by the end of the turn.
+    #[inline]
+    pub(crate) fn send(&mut self, to: NodeId, traffic: Traffic, frame: PeerFrame, io: &mut dyn NodeIo) {
+        match self.catalog.supports(Feature::Batches) {
+            true => self.outbox.send(to, traffic, frame, &self.peers, io),
+            false => self.peers.send(to, traffic, frame, io),
+        }
     }
 
     /// Frees a reply that nobody waits for any more; a large one in a job.
@@ -228,8 +240,9 @@ impl Env<'_> {
         self.shared.budgets.waiters.at(self.context.now_ns)
     }
 
+    #[inline]
     pub(crate) fn send(&mut self, to: NodeId, traffic: Traffic, frame: Frame) {
-        self.shared.peers.send(to, traffic, PeerFrame(frame), self.io);
+        self.shared.send(to, traffic, PeerFrame(frame), self.io);
     }
 
     pub(crate) fn notify(&mut self, module: Module, notice: Notice) {

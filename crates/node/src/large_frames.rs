@@ -227,6 +227,12 @@ impl LargeFrames {
         Some(frame)
     }
 
+    /// Whether [`LargeFrames::pass`] may keep a frame.
+    #[inline]
+    pub(crate) fn is_decoding(&self) -> bool {
+        !self.incoming.is_empty()
+    }
+
     /// Returns the sender, and its frames that no longer wait.
     pub(crate) fn on_decoded(&mut self, job: JobId, output: Output, now_ns: u64) -> (NodeId, Vec<Frame>) {
         let (key, frame): (Key, Option<Frame>) = output.take();

@@ -41,6 +41,7 @@ mod large_frames;
 mod memory;
 mod node;
 mod notices;
+mod outbox;
 mod overlay;
 mod peers;
 mod progress;

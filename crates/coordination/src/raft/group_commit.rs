@@ -42,6 +42,11 @@ impl GroupCommit {
         self.until_ns = None;
     }
 
+    /// The number of entries that the active wait still expects.
+    pub(super) fn awaited(&self, last_index: u64) -> u64 {
+        self.until_index.saturating_sub(last_index)
+    }
+
     /// The deadline until which new entries should wait, given that the log ends at `last_index`. Returns
     /// `None` if they should be sent now: no wait is active, the batch is complete, the deadline has passed,
     /// or `gather_ns` is 0.

@@ -523,6 +523,14 @@ impl Raft {
     pub fn log_may_wait(&self) -> bool {
         matches!(&self.state, State::Leader(leader) if leader.log_may_wait)
     }
+
+    /// The number of further proposals after which group commit sends the entries that it delays.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaited_entries(&self) -> u64 {
+        let State::Leader(leader) = &self.state else { return 0 };
+        leader.group_commit.awaited(self.tail.last().index)
+    }
 }
 
 /// The highest index that has been sent to a quorum. Committing it needs no further appends, only syncs,

@@ -43,6 +43,23 @@ pub struct Attempt {
     pub number: u32,
 }
 
+impl Attempt {
+    /// The number of the only attempt of a transaction whose participants may commit early. Retries never count up to it.
+    pub(super) const EARLY: u32 = u32::MAX;
+
+    /// Whether its participants may commit before the decision is logged, so that a later leader cannot presume an abort.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_commit_early(self) -> bool {
+        self.number == Attempt::EARLY
+    }
+
+    /// How many attempts the transaction has had, including this one.
+    pub(super) fn count(self) -> u32 {
+        if self.may_commit_early() { 1 } else { self.number }
+    }
+}
+
 impl fmt::Debug for Attempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}#{}", self.transaction, self.number)

@@ -94,6 +94,13 @@ pub fn is_worth_resending(command: &Command) -> bool {
                 || command.id() == WATCH
                 || (script::is_call(command) && !is_wrapped(command))
         }
+        _ => takes_elements(spec),
+    }
+}
+
+#[inline]
+pub(crate) fn takes_elements(spec: &crate::table::Spec) -> bool {
+    match spec.family() {
         Family::List | Family::Set | Family::SortedSet => spec.key_flags.ends_with(&["access", "delete"]),
         Family::Stream => spec.name == "xreadgroup",
         _ => false,

@@ -115,7 +115,9 @@ pub(crate) fn apply_import(write: &mut Write<'_>, arguments: &Arguments) -> Repl
         let fences = core::mem::take(&mut store.scope.fences);
         let mut write = Write { store, stamp_ms: 0, index, resp3: false, revised: false };
         let result = input.reader.read(bytes, &mut |records| {
-            write.store.prefetch(records.iter().map(|record| record.key));
+            crate::store::Store::prefetch(
+                records.iter().map(|record| record.key).map(|key| (&*write.store, key)),
+            );
             records.iter().try_for_each(|record| load(&mut write, *record))
         });
         (store.now_ms, store.local.classes, store.scope.fences) = (now_ms, classes, fences);

@@ -83,8 +83,10 @@ impl Bucket {
     }
 
     /// Reads the first slots of a probe without branching on them, so that several cache misses overlap.
+    #[inline]
     pub(super) fn prefetch(&self, tag: u32) -> u32 {
-        self.slots.iter().skip(self.home(tag)).take(6).fold(0, |sum, slot| sum ^ slot.tag())
+        let tag_at = |offset| self.slots.get(self.home(tag) + offset).map_or(0, Slot::tag);
+        tag_at(0) ^ tag_at(2) ^ tag_at(4)
     }
 
     /// The first entry with this tag.

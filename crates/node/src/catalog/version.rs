@@ -115,6 +115,10 @@ features! {
     GossipTypes = 3,
     /// Gossip changes that one replica passes on within its region.
     GossipRelays = 3,
+    /// Frames that hold the commands, appends, acknowledgements and replies of many groups.
+    Batches = 3,
+    /// Participants that commit while the coordinator logs its decision.
+    EarlyCommits = 3,
 }
 
 impl Feature {

@@ -31,6 +31,12 @@ impl DataPlane {
             Frame::Forward { .. } | Frame::Part(_) if env.shared.peers.overlay().ignores(from) => {
                 env.shared.peers.overlay_mut().note_dropped_command(from)
             }
+            Frame::EncodedBatch(batch) => {
+                self.receive_from_link(from, Frame::Batch(batch.into_frames()), env)
+            }
+            Frame::Batch(frames) if env.shared.peers.overlay().ignores(from) => {
+                frames.into_iter().for_each(|frame| self.receive_from_link(from, frame.0, env))
+            }
             _ if env.shared.peers.overlay().ignores(from) => {}
             frame => self.receive(from, frame, env),
         }

@@ -31,7 +31,8 @@ const SMALL_GROUP_BYTES: usize = 1 << 20;
 
 struct Slot {
     replica: Replica,
-    is_active: bool,
+    /// Since the last flush. The group is in `active` unless this is 0.
+    activations: u64,
     awaits_sync: bool,
     /// The following are as of the last flush.
     leads: bool,
@@ -77,7 +78,7 @@ impl Groups {
         assert!(self.ids.insert(group), "a node holds one replica of a group");
         let slot = Slot {
             replica,
-            is_active: false,
+            activations: 0,
             awaits_sync: false,
             leads: false,
             is_log_long: false,
@@ -111,13 +112,31 @@ impl Groups {
     /// A replica that is about to get input. It is flushed at the end of the batch.
     #[inline]
     pub(crate) fn activate(&mut self, group: GroupId, shared: &Shared) -> Option<&mut Replica> {
-        let slot = self.slots.get_mut(&group)?;
-        if !core::mem::replace(&mut slot.is_active, true) {
+        self.activate_if(group, shared, |_| true)
+    }
+
+    #[inline]
+    pub(crate) fn activate_if(
+        &mut self,
+        group: GroupId,
+        shared: &Shared,
+        select: impl FnOnce(&Replica) -> bool,
+    ) -> Option<&mut Replica> {
+        let slot = self.slots.get_mut(&group).filter(|slot| select(&slot.replica))?;
+        slot.activations += 1;
+        if slot.activations == 1 {
             self.active.push_back(group);
             slot.replica.follow_budget(&shared.memory);
         }
         slot.replica.refresh_clocks(shared);
         Some(&mut slot.replica)
+    }
+
+    /// Loads the entries of keys that are about to be read into the processor's cache, where this node leads. The misses of all groups overlap.
+    #[inline]
+    pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = (GroupId, &'k [u8])>) {
+        let led = |group| self.get(group).filter(|replica| replica.leads())?.partition();
+        Partition::look_ahead_across(keys.filter_map(|(group, key)| Some((led(group)?, key))));
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -198,15 +217,18 @@ impl Groups {
         self.with_long_log > 0
     }
 
-    /// Flushes each active replica once.
+    /// Flushes each active replica once, unless it was only read.
     pub(crate) fn flush(&mut self, env: &mut Env<'_>) {
         for _ in 0..self.active.len() {
             let Some(slot) = self.active.pop_front().and_then(|group| self.slots.get_mut(&group)) else {
                 continue;
             };
-            slot.is_active = slot.replica.flush(env);
+            if core::mem::take(&mut slot.activations) == slot.replica.take_direct_reads() {
+                continue;
+            }
+            slot.activations = slot.replica.flush(env).into();
             let (group, log_bytes) = (slot.replica.group(), slot.replica.view().log_bytes);
-            if slot.is_active {
+            if slot.activations > 0 {
                 self.active.push_back(group);
             }
             if slot.replica.last_lsn() > self.durable {
@@ -260,6 +282,12 @@ impl Groups {
             && self.sync_due <= self.durable
             && self.unsynced_bytes < LAZY_SYNC_BYTES
             && self.awaiting_sync.iter().all(|group| self.get(*group).is_some_and(agrees))
+    }
+
+    /// The fewest further writes that would end a delay of the sync.
+    pub(crate) fn awaited_writes(&self) -> u64 {
+        let rafts = self.awaiting_sync.iter().filter_map(|group| self.get(*group)?.raft());
+        rafts.map(|raft| raft.awaited_entries()).min().unwrap_or(0)
     }
 
     pub(crate) fn on_journal_append(&mut self, lsn: Lsn, is_data: bool) {

@@ -92,6 +92,11 @@ impl Interpreters {
         }
     }
 
+    /// See [`Engine::expects_no_writes`]. It asks the interpreter that is lent next.
+    pub(crate) fn expects_no_writes(&self, request: &Command) -> bool {
+        self.idle.last().is_some_and(|engine| engine.expects_no_writes(request))
+    }
+
     /// Copies the subscriptions if a job is reading them.
     pub(crate) fn audience_mut(&mut self) -> &mut Audience {
         Arc::make_mut(&mut self.audience)

@@ -101,14 +101,17 @@ impl Node {
     }
 
     /// Loads the entries of keys that are about to be read into the processor's cache, if this node leads their partition. This is only a hint.
-    /// It stops at the first key of another partition.
     pub fn prefetch(&self, database: u8, keys: &[&[u8]]) {
-        let group = keys.first().and_then(|key| self.catalog().resolve(database, key));
-        let replica = group.and_then(|group| self.plane.groups.get(group)).filter(|replica| replica.leads());
-        if let Some(partition) = replica.and_then(Replica::partition) {
-            let is_here = |key: &&[u8]| self.catalog().resolve(database, key) == group;
-            partition.look_ahead(keys.iter().copied().take_while(is_here));
-        }
+        self.plane
+            .groups
+            .prefetch(keys.iter().filter_map(|key| Some((self.catalog().resolve(database, key)?, *key))));
+    }
+
+    /// While [`Node::log_may_wait`]: how many more writes the node expects before it syncs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaited_writes(&self) -> u64 {
+        self.plane.groups.awaited_writes()
     }
 
     /// This node's seat in a Raft group.

@@ -206,6 +206,7 @@ impl Node {
         }
         crate::large_frames::flush(env);
         self.plane.groups.release_log(|| self.plane.lifecycle.oldest_needed_lsn(), env);
+        env.shared.outbox.flush(&env.shared.peers, env.io);
         env.shared.peers.send_heartbeats(context.wall_ms, env.io);
         if let Some(at_ns) = env.shared.timers.next_wish() {
             env.io.wake_at(at_ns);

@@ -286,7 +286,7 @@ impl Effects<'_> {
 
     /// Sends a message to the group's replica on another node, bypassing the gate.
     pub(crate) fn send(&mut self, to: NodeId, traffic: Traffic, bytes: Bytes) {
-        self.shared.peers.send(to, traffic, PeerFrame(Frame::Replica { group: self.group, bytes }), self.io);
+        self.shared.send(to, traffic, PeerFrame(Frame::Replica { group: self.group, bytes }), self.io);
     }
 
     /// Asks for a [`Step::Timer`] besides the protocol's timers, replacing the previous request.

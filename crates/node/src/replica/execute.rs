@@ -2,7 +2,7 @@
 //!
 //! Invariant: a write is reported as applied only after its entry was delivered, and as not applied only if it had no effect.
 
-use keypact_data::{Command, Partition, entry, is_listing, once};
+use keypact_data::{Command, Partition, entry, is_listing, once, script};
 use keypact_protocol::{Bug, Draft, DraftArena, ReadLevel, Refusal, Reply, Request, RequestId};
 use keypact_resp::Value;
 
@@ -61,6 +61,15 @@ impl Replica {
             (_, true) if needs_entry() => Admission::Backpressured,
             _ => Admission::Now,
         }
+    }
+
+    /// Whether every command with [`Freshness::Policy`] goes to the leader, so that the router need not activate this replica.
+    #[inline]
+    pub(crate) fn defers_to_leader(&self) -> bool {
+        !self.leads()
+            && self.view.reader.is_none()
+            && self.reads != ReadPolicy::Stale
+            && !self.staleness.is_measured
     }
 
     /// Whether the command uses a prefix that another keyspace has claimed.
@@ -133,7 +142,8 @@ impl Replica {
             .filter(|_| self.output.deliveries.is_empty() || Bug::DeliveredTakenAsApplied.is_planted())
     }
 
-    /// Answers a read at once if nothing has to be waited for. Its stream must have nothing in flight.
+    /// Answers a read at once if nothing has to be waited for. Its stream must have nothing in flight, and the replica must have been
+    /// activated for this read alone.
     #[inline]
     pub(crate) fn read_directly(
         &mut self,
@@ -158,7 +168,16 @@ impl Replica {
         }
         self.operations += 1;
         env.shared.counters.reads_answered += 1;
+        // A tracked read may have changed the feed.
+        self.direct_reads +=
+            u64::from(!env.shared.feeds.is_subscribed && !env.shared.feeds.has_subscribers());
         Some(value)
+    }
+
+    /// The number of activations since the last call that ended in a direct read, and so left nothing to flush.
+    #[inline]
+    pub(crate) fn take_direct_reads(&mut self) -> u64 {
+        core::mem::take(&mut self.direct_reads)
     }
 
     /// Starts an admitted command. Its end is queued as a [`Completion`].
@@ -186,6 +205,11 @@ impl Replica {
                 .is_some_and(|partition| partition.is_repeat(&command, self.context(env.context).wall_ms))
         {
             let ending = Ending::Reply(errors::out_of_memory(), None);
+            return env.shared.completions.push_back(Completion { group: self.group, ticket, ending });
+        }
+        if script::is_call(&command)
+            && let Some(ending) = self.evaluate_under_lease(ticket.origin, &command, env)
+        {
             return env.shared.completions.push_back(Completion { group: self.group, ticket, ending });
         }
         let is_held = has_log && (self.scripts.is_holding() || super::scripts::is_evaluated(&command, env));

@@ -9,8 +9,8 @@
 use std::collections::VecDeque;
 
 use keypact_coordination::two_phase_commit::{Lock, Locks, Mode, TransactionId};
-use keypact_data::Command;
 use keypact_data::transaction::{conflicts, locks_of, partition_lock};
+use keypact_data::{Command, Partition};
 use keypact_protocol::Bug;
 
 use super::requests::Origin;
@@ -74,6 +74,13 @@ impl LockQueue {
     }
 }
 
+/// Whether a prepared transaction has yet to be executed. A single busy client always has a placeholder, which locks no key.
+#[inline]
+pub(super) fn locks_keys(partition: &Partition) -> bool {
+    partition.prepared_count() > 0
+        && partition.participant_table().prepared().any(|it| !it.is_committed_early())
+}
+
 impl Replica {
     /// Whether a command can start as far as locks go. If not, its stream is resumed later. A job locks the whole partition.
     #[inline]
@@ -99,6 +106,12 @@ impl Replica {
     pub(super) fn has_locks(&self) -> bool {
         !self.locks.reserved.is_empty()
             || self.partition().is_some_and(|partition| !partition.prepared_locks().is_empty())
+    }
+
+    /// As [`Replica::has_locks`], without the placeholders of early commits.
+    #[inline]
+    pub(super) fn has_key_locks(&self) -> bool {
+        !self.locks.reserved.is_empty() || self.partition().is_some_and(locks_keys)
     }
 
     fn check_locks(

@@ -8,6 +8,7 @@ use keypact_protocol::{Draft, Request, RequestId};
 use keypact_resp::Value;
 
 use super::adapter::Step;
+use super::locks::locks_keys;
 use super::reply_expiry::ReplyExpiry;
 use super::requests::{Ending, Pending};
 use super::{Replica, draft};
@@ -88,7 +89,7 @@ impl Replica {
             && env.shared.catalog.supports(Feature::MaintenanceEntries)
             && !self.is_recovering()
             && (self.reconcile_relocation(env)
-                || (!self.has_locks() && self.rebase_clock(env))
+                || (!self.has_key_locks() && self.rebase_clock(env))
                 || self.expire_replies(env)
                 || self.evict(env))
     }
@@ -162,7 +163,7 @@ impl Replica {
         }
         let wait_ms = deadline_ms.saturating_sub(self.context(env.context).wall_ms).min(EXPIRY_HORIZON_MS);
         // No tick removes a key that a prepared transaction has locked.
-        let is_backlog = deadline_ms <= partition.applied_stamp_ms() && partition.prepared_count() == 0;
+        let is_backlog = deadline_ms <= partition.applied_stamp_ms() && !locks_keys(partition);
         let is_awaited = partition.notifies_expiry() || self.feed.is_logging();
         let delay_ns = if is_awaited { NOTIFYING_TICK_DELAY_NS } else { TICK_DELAY_NS };
         let at_ns = env.now_ns() + if is_backlog { BACKLOG_GAP_NS } else { wait_ms * MS + delay_ns };

@@ -132,6 +132,7 @@ pub(crate) struct Replica {
     scripts: scripts::Scripts,
     /// Until then, reads need not go through the protocol to keep it from going idle.
     direct_reads_until_ns: u64,
+    direct_reads: u64,
     snapshots: Snapshots,
     marks: marks::Marks,
     replay: replay::Replay,
@@ -186,6 +187,7 @@ impl Replica {
             reads_at_work: reads::ReadsAtWork::default(),
             scripts: scripts::Scripts::default(),
             direct_reads_until_ns: 0,
+            direct_reads: 0,
             snapshots: Snapshots::default(),
             replay: replay::Replay::default(),
             reload: None,

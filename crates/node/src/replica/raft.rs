@@ -72,7 +72,7 @@ impl Hosted for Raft {
             | Body::PreVoteReply { .. }
             | Body::Vote { .. }
             | Body::VoteReply { .. } => fx.shared.peers.queue_heartbeat(to, fx.group, message),
-            _ => fx.shared.peers.send(
+            _ => fx.shared.send(
                 to,
                 Self::traffic(&message),
                 PeerMessage::Group { group: fx.group, message }.into(),

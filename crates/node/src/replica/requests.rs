@@ -131,6 +131,11 @@ impl Requests {
         }
     }
 
+    /// Whether the stream has nothing in flight.
+    pub(super) fn is_idle(&self, origin: Origin) -> bool {
+        !self.lanes.contains_key(&origin)
+    }
+
     pub(super) fn last_write(&self, origin: Origin) -> Option<RequestId> {
         self.lanes.get(&origin)?.last_write
     }

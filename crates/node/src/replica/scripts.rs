@@ -1,12 +1,14 @@
 //! Scripts at a partition's leader.
 //!
-//! A script holds back the group's later writes. Once all earlier entries are applied, a batch from that queue is evaluated and undone,
+//! Unless it runs [under the lease](lease), a script holds back the group's later writes. Once all earlier entries are applied, a batch from that queue is evaluated and undone,
 //! and its effects are logged. A group has one batch at a time, and the next gathers meanwhile.
 //!
 //! ```text
 //! Idle -> (Evaluating, on a worker) -> (Staging, if the effects need several entries) -> Committing -> Ended -> Idle
 //! ```
 //! Invariant: nothing that a batch did is visible, to any client, before its last entry is applied or its read barrier has passed.
+
+mod lease;
 
 use std::collections::VecDeque;
 
@@ -26,6 +28,8 @@ use crate::progress::Cause;
 use crate::timers::{ReplicaTimer, TimerKey};
 
 const BATCH_REQUESTS_MAX: usize = 1_024;
+/// The first keys of this many requests are prefetched.
+const LOOK_AHEAD: usize = 256;
 /// Parts that may be logged but not yet applied.
 const PARTS_IN_FLIGHT_MAX: u64 = 8;
 /// Messages of committed scripts that are published in one turn.
@@ -232,6 +236,8 @@ impl Replica {
             let mut runner = self.borrow_runner(env);
             let partition = self.partition.here_mut().expect("a batch begins while the partition is here");
             let mut requests = self.scripts.held.iter().take(length).map(|(_, command)| command);
+            partition
+                .look_ahead(requests.clone().take(LOOK_AHEAD).filter_map(|request| request.keys().next()));
             let mut evaluation = runner.evaluate(partition, seed, &mut requests);
             env.return_runner(runner, &mut evaluation);
             self.scripts.is_slow = evaluation.has_timed_out;

@@ -75,6 +75,11 @@ pub(super) struct Streams {
 impl Streams {
     #[inline]
     pub(super) fn of(&mut self, group: GroupId) -> &mut Stream {
+        // A keyspace's groups have consecutive ids, and a busy connection uses all of them.
+        let guess = self.groups.first().map_or(0, |first| group.0.wrapping_sub(first.0) as usize);
+        if self.groups.get(guess) == Some(&group) {
+            return &mut self.streams[guess];
+        }
         let at = self.groups.binary_search(&group).unwrap_or_else(|at| {
             self.groups.insert(at, group);
             self.streams.insert(at, Stream::new(group));

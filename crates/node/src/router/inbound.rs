@@ -200,6 +200,22 @@ impl Inbound {
         self.streams.values().map(|stream| stream.in_flight.len()).collect()
     }
 
+    /// Loads the streams of commands that are about to be received into the processor's cache, so that the misses overlap.
+    pub(crate) fn prefetch<'a>(&self, node: NodeId, commands: impl Iterator<Item = (GroupId, &'a Forward)>) {
+        let key = |(group, forward): (_, &Forward)| Key {
+            node,
+            boot_id: forward.life,
+            session: forward.session,
+            group,
+        };
+        let ids: smallvec::SmallVec<[&u64; 16]> =
+            commands.filter_map(|command| self.ids.get(&key(command))).collect();
+        let streams = ids.into_iter().filter_map(|id| self.streams.get(id));
+        core::hint::black_box(
+            streams.fold(0, |sum, stream| sum ^ stream.used_ns ^ stream.in_flight.len() as u64),
+        );
+    }
+
     /// `conditions` is `None` for a command in the format of cluster version 1.
     pub(crate) fn receive(
         &mut self,

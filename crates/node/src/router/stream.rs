@@ -203,7 +203,8 @@ impl Stream {
             self.resume(queue, scope.env);
             return Some(request);
         }
-        let Some(replica) = scope.groups.activate(self.group, scope.env.shared) else {
+        let is_involved = |replica: &Replica| queue.is_read_only || !replica.defers_to_leader();
+        let Some(replica) = scope.groups.activate_if(self.group, scope.env.shared, is_involved) else {
             return self.forward(request, None, queue, scope);
         };
         let (header, freshness) = (request.header, self.freshness(replica.read_policy(), queue));

@@ -35,6 +35,8 @@ pub(super) struct World {
     replies: Vec<(SessionId, u64, Value)>,
     answers: VecDeque<Event>,
     frames: Vec<(NodeId, PeerFrame)>,
+    /// Otherwise the messages of a batch travel, and are lost, one by one.
+    pub(super) keeps_batches: bool,
     pub(super) pushes: Vec<(SessionId, Value)>,
     pub(super) logged: Vec<LogEvent>,
     /// The version that the directory was raised to.
@@ -139,7 +141,12 @@ impl NodeIo for World {
     }
 
     fn send(&mut self, to: NodeId, _: Traffic, frame: PeerFrame) {
-        self.frames.push((to, frame));
+        match frame.0 {
+            crate::wire::Frame::EncodedBatch(batch) if !self.keeps_batches => {
+                self.frames.extend(batch.into_frames().into_iter().map(|frame| (to, frame)))
+            }
+            _ => self.frames.push((to, frame)),
+        }
     }
 
     fn push(&mut self, session: SessionId, value: Value) {
@@ -494,6 +501,15 @@ impl Cluster {
         let input = NodeInput::Command { session: SessionId(session), seq, command: command(text) };
         self.input(node, input);
         Asked { node, session, seq }
+    }
+
+    /// Gives a node several commands of one connection in one turn.
+    pub(super) fn ask_together(&mut self, node: u64, session: u64, commands: Vec<Command>) -> Vec<Asked> {
+        let numbers = self.next_seq..self.next_seq + commands.len() as u64;
+        self.next_seq = numbers.end;
+        let event = |(seq, command)| Event::Command { session: SessionId(session), seq, command };
+        self.batch(node, numbers.clone().zip(commands).map(event).collect());
+        numbers.map(|seq| Asked { node, session, seq }).collect()
     }
 
     /// Asks and lets everything happen that needs no time.

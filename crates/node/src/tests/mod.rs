@@ -1,5 +1,6 @@
 //! Stories of one to three nodes on a small deterministic driver ([`cluster`]): no time passes and no message arrives but as a story says.
 
+mod batches;
 mod catalog;
 mod checkpoints;
 mod cluster;
@@ -13,6 +14,7 @@ mod gossip_edges;
 mod gossip_jobs;
 mod groups;
 mod job_lanes;
+mod lease_scripts;
 mod limits;
 mod listing;
 mod long_jobs;

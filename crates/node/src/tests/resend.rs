@@ -74,11 +74,11 @@ fn a_watch_whose_leader_dies_is_registered_with_the_next() {
     }
 }
 
-/// The transaction stays in doubt, because its coordinator's group can commit nothing.
+/// The transaction stays in doubt, because its coordinator's group can commit nothing, and two replicas rule out an early commit.
 #[test]
 fn a_resend_that_waits_for_a_lock_until_the_first_reply_has_expired_is_not_executed() {
     let mut cluster = Cluster::current(3, |_| ());
-    assert!(cluster.call(1, 1, "KEYSPACE CREATE other").is_ok());
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE other REPLICAS 2").is_ok());
     let (leader, follower) = cluster.pair();
     assert!(cluster.call(leader, 1, "MSET n 0 other:n 0").is_ok());
     let other = cluster.nodes[&1].catalog().resolve(0, b"other:n");
@@ -133,4 +133,19 @@ fn a_large_write_has_more_time_to_commit() {
     cluster.advance(4_000);
     cluster.worlds.values_mut().for_each(|world| world.disk_hangs = false);
     assert_eq!(cluster.until_told(&[asked]), ["+OK"]);
+}
+
+#[test]
+fn the_first_write_of_a_pipeline_stores_its_reply_unless_a_plain_write_follows() {
+    for (successor, is_stored) in
+        [("set", false), ("GET", true), ("LPOP", true), ("EVALSHA", true), ("?", true)]
+    {
+        let mut cluster = Cluster::current(3, |_| ());
+        cluster.call(1, 1, "GET k");
+        let ((leader, follower), mut first) = (cluster.pair(), super::cluster::command("INCR k"));
+        first.set_successor(successor.as_bytes());
+        let asked = cluster.ask_together(follower, 2, vec![first]);
+        assert_eq!(cluster.until_told(&asked), [":1"]);
+        assert_eq!(keeps_replies(&cluster, leader), is_stored, "{successor}");
+    }
 }

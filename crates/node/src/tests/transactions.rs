@@ -209,3 +209,29 @@ fn a_cache_that_loses_a_token_does_not_let_a_repeat_write_elsewhere() {
     }
     assert_eq!(cluster.call(1, 1, "GET k"), Value::bulk("second"));
 }
+
+/// Only `a` commits early. Once it is dropped, nothing proves the commit, and `b` may abort.
+#[test]
+fn an_early_commit_whose_only_evidence_is_dropped_is_not_acknowledged() {
+    let Roles { mut cluster, coordinator, client, participant } = {
+        let mut roles = Roles::new("raft");
+        roles.withhold_commit();
+        roles
+    };
+    let group = cluster.nodes[&1].catalog().system_groups(System::Transactions)[0];
+    let mut withholds = core::mem::replace(&mut cluster.loses, Box::new(|_, _, _| false));
+    cluster.loses = Box::new(move |from, to, frame| {
+        let is_decision =
+            matches!(frame.0, Frame::Message(crate::PeerMessage::Group { group: of, .. }) if of == group);
+        is_decision || withholds(from, to, frame)
+    });
+    let asked = cluster.ask(client, SESSION, "MSET a:k new b:k new");
+    cluster.advance(20);
+    assert_eq!(cluster.call(client, 1, "GET a:k"), Value::bulk("new"));
+    cluster.crash(coordinator, true);
+    cluster.advance(1_000);
+    assert_eq!(cluster.call(client, 1, "KEYSPACE DROP a"), Value::ok());
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(cluster.call(participant, 1, "GET b:k"), Value::bulk("old"));
+    assert_eq!(cluster.until_told(&[asked]), ["-UNCERTAIN"]);
+}

@@ -7,7 +7,7 @@
 //! A transaction that writes takes its place in the serial order once all partitions are prepared, so those that it only read prepare too.
 //! If they released earlier, a client could overwrite what it read, and then miss its write at a chain's tail, which sees no reservations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use keypact_data::Command;
@@ -22,7 +22,7 @@ use super::link::{Link, live_leader};
 use super::message::{AttemptId, Call, Claim, Message, Replies, Reply, Response};
 use super::plan::Plan;
 use super::tag;
-use crate::catalog::Feature;
+use crate::catalog::{Feature, KeyspaceId};
 use crate::env::MS;
 use crate::services::{Module, Notice, Services};
 use crate::{SessionId, errors};
@@ -95,8 +95,9 @@ pub(super) struct Attempt {
     messages: Vec<Command>,
     /// A participant has applied the commit.
     is_committed: bool,
-    /// One partition's early commit proves nothing: its keyspace could be dropped before the coordinator learns of it.
-    awaits_decision: bool,
+    /// Whether its partitions may commit before the decision is logged, and that has not been reported yet.
+    is_early: bool,
+    keyspaces: BTreeSet<KeyspaceId>,
     writes: bool,
     has_ticked: bool,
 }
@@ -110,6 +111,9 @@ impl Attempt {
         plan: Plan,
         is_ordered: bool,
     ) -> Result<Attempt, GroupId> {
+        let (catalog, groups) = (cx.catalog(), || plan.claims.keys().copied());
+        let keyspaces = groups().filter_map(|group| Some(catalog.group(group)?.keyspace)).collect();
+        let is_early = catalog.commits_early(&groups().collect::<Vec<_>>(), cx.options().external_catalog);
         let mut parts = BTreeMap::new();
         for (group, claim) in plan.claims {
             let key = claim.keys.first().map(|lock| lock.key.clone());
@@ -148,7 +152,8 @@ impl Attempt {
             reply: None,
             messages: Vec::new(),
             is_committed: false,
-            awaits_decision: false,
+            is_early,
+            keyspaces,
             writes: false,
             has_ticked: false,
         };
@@ -270,10 +275,9 @@ impl Attempt {
             return Some(Ending::NoCoordinator);
         };
         self.order = self.parts.keys().copied().collect();
-        self.awaits_decision =
-            cx.catalog().commits_early(coordinator) && cx.catalog().spans_keyspaces(&self.order);
         let writers = self.parts.iter().map(|(group, part)| (*group, part.node)).collect();
-        link.send(cx, node, Message::Call(coordinator, self.id, Call::Commit(writers)));
+        let call = if self.is_early { Call::CommitEarly(writers) } else { Call::Commit(writers) };
+        link.send(cx, node, Message::Call(coordinator, self.id, call));
         self.phase =
             Phase::Committing { coordinator, node: Some(node), since_ns: cx.now_ns(), working_ns: 0 };
         None
@@ -308,7 +312,7 @@ impl Attempt {
                             self.parts.remove(&group);
                         }
                     }
-                    (*node, self.is_committed, self.awaits_decision) = (None, true, false);
+                    (*node, self.is_committed, self.is_early) = (None, true, false);
                 }
                 Response::Failed if !self.is_committed => return Some(Ending::Failed),
                 _ => *node = None,
@@ -359,9 +363,8 @@ impl Attempt {
                 (part.node == cx.id() || cx.is_reachable(part.node))
                     && part.lost_ns.is_none_or(|lost_ns| cx.now_ns() < lost_ns + LOST_REPORT_NS)
             };
-            let is_final = self.is_committed && !self.awaits_decision;
-            if is_over || (node.is_none() && (is_final || !reserved.clone().any(may_report))) {
-                return if is_final { self.committed(cx) } else { Some(Ending::Uncertain) };
+            if is_over || (node.is_none() && (self.is_committed || !reserved.clone().any(may_report))) {
+                return if self.is_committed { self.committed(cx) } else { Some(Ending::Uncertain) };
             }
         } else if reserved.any(|(group, part)| live_leader(cx, *group) != Some(part.node)) {
             return Some(Ending::Failed);
@@ -429,6 +432,11 @@ impl Attempt {
         };
         let parts = self.parts.iter().filter(|_| has_written);
         parts.map(|(group, part)| Barrier::new(*group, part.key.clone())).collect()
+    }
+
+    /// The keyspaces that must outlive the barriers. An early commit aborts elsewhere if the only keyspace that has logged it is dropped.
+    pub(super) fn witnesses(&self) -> Vec<KeyspaceId> {
+        self.keyspaces.iter().copied().filter(|_| self.is_early && self.keyspaces.len() > 1).collect()
     }
 
     /// Frees whatever is still reserved. Prepared locks are not affected.

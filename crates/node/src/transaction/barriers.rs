@@ -13,6 +13,8 @@ use keypact_resp::Value;
 use super::driver::Ending;
 use super::shares::POSITION_BITS;
 use crate::SessionId;
+use crate::catalog::{KeyspaceId, KeyspaceState};
+use crate::env::MS;
 use crate::services::Services;
 
 /// A partition in which the transaction's position is unknown.
@@ -48,6 +50,10 @@ impl Barrier {
 pub(super) struct Barriers {
     driver: u64,
     barriers: Vec<Barrier>,
+    /// See [`Attempt::witnesses`](super::attempt::Attempt::witnesses).
+    witnesses: Vec<KeyspaceId>,
+    /// When the last barrier was applied.
+    applied_ns: Option<u64>,
     /// How the transaction ends once all are applied.
     ending: Option<Ending>,
 }
@@ -57,9 +63,10 @@ impl Barriers {
         cx: &mut Services<'_>,
         driver: u64,
         barriers: Vec<Barrier>,
+        witnesses: Vec<KeyspaceId>,
         ending: Ending,
     ) -> Barriers {
-        let mut barriers = Barriers { driver, barriers, ending: Some(ending) };
+        let mut barriers = Barriers { driver, barriers, witnesses, applied_ns: None, ending: Some(ending) };
         barriers.submit(cx);
         barriers
     }
@@ -103,6 +110,23 @@ impl Barriers {
             barrier.key.take_if(|_| entry::is_wrong_partition(reply));
             Progress::Unsent
         };
-        self.ending.take_if(|_| self.barriers.iter().all(|barrier| barrier.progress == Progress::Applied))
+        if self.barriers.iter().all(|barrier| barrier.progress == Progress::Applied) {
+            self.applied_ns = Some(cx.now_ns());
+        }
+        self.poll(cx)
+    }
+
+    /// The ending, once all barriers are applied and a later catalog has been checked for the witnesses.
+    pub(super) fn poll(&mut self, cx: &mut Services<'_>) -> Option<Ending> {
+        let applied_ns = self.applied_ns?;
+        if !self.witnesses.is_empty() && cx.catalog_confirmed_ns() < Some(applied_ns) {
+            cx.confirm_catalog();
+            let pause_ns = ((cx.now_ns() - applied_ns) / 4).max(MS);
+            super::wake_by(cx, super::tag::RETRY, cx.now_ns() + pause_ns);
+            return None;
+        }
+        let exists =
+            |id: &KeyspaceId| cx.catalog().keyspace(*id).is_some_and(|it| it.state == KeyspaceState::Active);
+        if self.witnesses.iter().all(exists) { self.ending.take() } else { Some(Ending::Uncertain) }
     }
 }

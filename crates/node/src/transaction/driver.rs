@@ -124,7 +124,7 @@ impl Driver {
         }
     }
 
-    /// Starts the next attempt, if it is due.
+    /// Starts the next attempt if it is due, or looks for the confirmation that barriers wait for.
     pub(super) fn wake(&mut self, cx: &mut Services<'_>, common: &mut Common) {
         match self.state {
             State::Waiting { until_ns } if cx.now_ns() < until_ns => self.wait(cx, until_ns),
@@ -133,6 +133,10 @@ impl Driver {
             }
             State::Waiting { .. } => {
                 let ending = self.start(cx, common).unwrap_or_else(|group| self.await_leader(cx, group));
+                self.end(cx, common, ending);
+            }
+            State::Applying(ref mut barriers) => {
+                let ending = barriers.poll(cx);
                 self.end(cx, common, ending);
             }
             _ => {}
@@ -271,7 +275,7 @@ impl Driver {
             }
             State::Applying(barriers) if !is_late => {
                 barriers.submit(cx);
-                None
+                barriers.poll(cx)
             }
             _ if !is_late => None,
             State::Applying(_) => Some(unapplied(cx)),
@@ -317,8 +321,8 @@ impl Driver {
                 barriers if barriers.is_empty() => {}
                 _ if self.is_late(cx) => ending = unapplied(cx),
                 barriers => {
-                    self.state =
-                        State::Applying(Box::new(Barriers::start(cx, self.id.driver, barriers, ending)));
+                    let barriers = Barriers::start(cx, self.id.driver, barriers, attempt.witnesses(), ending);
+                    self.state = State::Applying(Box::new(barriers));
                     return;
                 }
             }

@@ -69,6 +69,8 @@ pub(super) enum Call {
     Commit(#[serde(with = "repr")] Vec<(GroupId, NodeId)>),
     /// The transaction waits for a job, here or elsewhere. Needs `Feature::ProgressReports`.
     Working,
+    /// As `Commit`, in two rounds. Needs `Feature::EarlyCommits`.
+    CommitEarly(#[serde(with = "repr")] Vec<(GroupId, NodeId)>),
 }
 
 /// From a group's leader to a driver.
@@ -123,7 +125,7 @@ pub(super) enum Message {
     /// For `TXN`: which transactions are unfinished at the receiver?
     Survey(u64),
     Rows(u64, Vec<Row>),
-    /// Between the leaders of a coordinator that commits early and of a participant. Needs `Feature::RegionalWork`.
+    /// Between the leaders of a coordinator and of a participant. Needs `Feature::EarlyCommits`.
     Early {
         #[serde(with = "repr")]
         from: GroupId,

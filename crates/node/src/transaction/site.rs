@@ -23,7 +23,7 @@ use super::orphans::Orphans;
 use super::proposals::{Proposals, Queue, ended};
 use super::reservations::Reservations;
 use super::{LOCKS_MAX, PARTITIONS_MAX};
-use crate::catalog::{Feature, RegionalCoordinator};
+use crate::catalog::Feature;
 use crate::services::{Cause, Outcome, Services};
 use crate::wire::Token;
 
@@ -39,7 +39,7 @@ enum Machine {
 
 enum Task {
     Message(GroupId, protocol::Message),
-    Commit(AttemptId, Vec<GroupId>),
+    Commit { id: AttemptId, writers: Vec<GroupId>, is_early: bool },
     Early(GroupId, Attempt, Early),
 }
 
@@ -118,8 +118,6 @@ pub(super) struct Site {
     requests: BTreeMap<RequestId, AttemptId>,
     /// At a participant, the drivers of the transactions that this site has logged and not yet finished.
     drivers: BTreeMap<TransactionId, Waiting>,
-    /// At the coordinator: its participants commit while it logs its decision.
-    commits_early: bool,
     orphans: Orphans,
     /// When the coordinator's state machine was built.
     started_ns: u64,
@@ -142,7 +140,6 @@ impl Site {
             proposals,
             requests,
             drivers: BTreeMap::new(),
-            commits_early: false,
             orphans: Orphans::default(),
             started_ns: 0,
             last_request: 0,
@@ -151,17 +148,17 @@ impl Site {
     }
 
     pub(super) fn call(&mut self, cx: &mut Services<'_>, link: &mut Link, id: AttemptId, call: Call) {
-        match call {
-            Call::Commit(_) if self.backlog.len() >= BACKLOG_MAX => {
-                link.respond(cx, self.group, id, Response::Failed)
-            }
-            Call::Commit(writers) => {
-                writers.iter().for_each(|&(group, node)| cx.learn_leader(group, node, Some(node)));
-                self.backlog
-                    .push_back(Task::Commit(id, writers.into_iter().map(|(group, _)| group).collect()));
-            }
-            call => self.reservations.call(cx, link, id, call),
+        let (writers, is_early) = match call {
+            Call::Commit(writers) => (writers, false),
+            Call::CommitEarly(writers) => (writers, true),
+            call => return self.reservations.call(cx, link, id, call),
+        };
+        if self.backlog.len() >= BACKLOG_MAX {
+            return link.respond(cx, self.group, id, Response::Failed);
         }
+        writers.iter().for_each(|&(group, node)| cx.learn_leader(group, node, Some(node)));
+        let writers = writers.into_iter().map(|(group, _)| group).collect();
+        self.backlog.push_back(Task::Commit { id, writers, is_early });
     }
 
     pub(super) fn receive(&mut self, from: GroupId, message: protocol::Message) {
@@ -204,7 +201,7 @@ impl Site {
             working.extend(extended.iter().map(|request| self.requests[request]));
         }
         if cx.is_recent(cx.job_progress_ns(self.group)) {
-            let commit = |task: &Task| if let Task::Commit(id, _) = task { Some(*id) } else { None };
+            let commit = |task: &Task| if let Task::Commit { id, .. } = task { Some(*id) } else { None };
             working.extend(self.backlog.iter().filter_map(commit));
         }
         if cx.catalog().supports(Feature::ProgressReports) {
@@ -300,7 +297,7 @@ impl Site {
         self.step_coordinator(cx, Input::Follow);
         self.send(cx, link);
         for task in self.backlog {
-            if let Task::Commit(id, _) = task {
+            if let Task::Commit { id, .. } = task {
                 link.respond(cx, self.group, id, Response::Failed);
             }
         }
@@ -346,7 +343,6 @@ impl Site {
         );
         if keyspace.is_system() {
             self.started_ns = cx.now_ns();
-            self.commits_early = RegionalCoordinator::commits_early(keyspace);
             // A retry needs a new evaluation, so it is the driver's.
             let config = CoordinatorConfig {
                 max_participants: PARTITIONS_MAX,
@@ -374,15 +370,21 @@ impl Site {
 
     fn run(&mut self, cx: &mut Services<'_>, link: &mut Link, task: Task) {
         match (task, &mut self.machine) {
-            (Task::Commit(id, writers), Some(Machine::Coordinator(coordinator))) => {
+            (Task::Commit { id, writers, is_early }, Some(Machine::Coordinator(coordinator))) => {
                 self.last_request += 1;
                 self.requests.insert(RequestId(self.last_request), id);
                 let work = reference(Some(id));
                 let parts =
                     writers.into_iter().map(|participant| Part { participant, work: work.clone() }).collect();
-                coordinator.begin(RequestId(self.last_request), parts, cx.now_ns(), &mut self.output);
+                coordinator.begin_with(
+                    RequestId(self.last_request),
+                    parts,
+                    is_early,
+                    cx.now_ns(),
+                    &mut self.output,
+                );
             }
-            (Task::Commit(id, _), _) => link.respond(cx, self.group, id, Response::Failed),
+            (Task::Commit { id, .. }, _) => link.respond(cx, self.group, id, Response::Failed),
             (Task::Message(from, message), Some(Machine::Coordinator(_))) => {
                 self.coordinate(cx, from, message)
             }

@@ -9,7 +9,7 @@
 //!  4 members     postcard: what is known of the members, and who asks to be one
 //! ```
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use keypact_coordination::raft;
 use keypact_data::Command;
 use keypact_protocol::{DecodeError, GroupId, NodeId, Wire};
@@ -222,9 +222,7 @@ pub(super) fn encode_forward(forward: &Forward, out: &mut Vec<u8>) {
     let Forward { life, session, term, generation, place, .. } = *forward;
     let head = ForwardHead { life, session, term, generation, place };
     encode_head(&head, out);
-    let mut command = BytesMut::with_capacity(forward.command.encoded_len());
-    forward.command.encode(&mut command);
-    out.extend_from_slice(&command);
+    forward.command.append_to(out);
 }
 
 pub(super) fn decode_forward(mut bytes: Bytes) -> Result<Forward, DecodeError> {
@@ -280,9 +278,26 @@ pub(super) fn decode_members(bytes: &[u8]) -> Result<(PeerMessage, &[u8]), Decod
     if roster.is_sound() { Ok((PeerMessage::Members { roster, joins }, rest)) } else { Err(error) }
 }
 
+/// Appends to a vector. Postcard writes a few bytes at a time, for which a call of `memcpy` costs more than a loop.
+struct Appender<'a>(&'a mut Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Appender<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}
+
+#[inline]
 pub(super) fn encode_head<T: Serialize>(head: &T, out: &mut Vec<u8>) {
-    let taken = core::mem::take(out);
-    *out = postcard::to_extend(head, taken).expect("a vector takes any length");
+    postcard::serialize_with_flavor(head, Appender(out)).expect("a vector takes any length")
 }
 
 pub(super) fn take_head<T: for<'de> Deserialize<'de>>(bytes: &mut Bytes) -> Result<T, DecodeError> {

@@ -3,6 +3,7 @@
 //! The first byte is the kind. Kinds 0 to 4 are the messages of cluster version 1 (`message.rs`). Version 1 ignores bytes after a
 //! roster, so that is where a node advertises its versions. All other kinds are sent only from cluster version 2 on.
 
+pub(crate) mod batch;
 pub(crate) mod blob;
 pub(crate) mod message;
 pub(crate) mod overlay;
@@ -31,6 +32,7 @@ const DRIVER: u8 = 11;
 const OVERLAY: u8 = 12;
 const CAPACITY: u8 = 16;
 const READER: u8 = 20;
+const BATCH: u8 = 21;
 
 /// A message between nodes. Its first encoded byte is below 64.
 #[derive(Clone, Debug)]
@@ -177,6 +179,9 @@ pub(crate) enum Frame {
     Driver(Bytes),
     Overlay(overlay::OverlayFrame),
     Capacity(crate::capacity::Message),
+    /// A batch as it is sent, and as it is decoded.
+    EncodedBatch(batch::EncodedBatch),
+    Batch(Vec<PeerFrame>),
 }
 
 impl PeerFrame {
@@ -208,13 +213,27 @@ impl PeerFrame {
         }
     }
 
-    /// Whether it is a reply to a forwarded command, or a part of one. A driver should queue these rather than drop them.
+    /// Whether it holds a reply to a forwarded command, or a part of one. A driver should queue these rather than drop them.
     #[must_use]
     pub fn is_reply(&self) -> bool {
         match &self.0 {
             Frame::Reply { .. } | Frame::Part(_) | Frame::Message(PeerMessage::ForwardReply(_)) => true,
             Frame::Overlay(overlay::OverlayFrame::Relayed(envelope, _)) => envelope.is_reply,
+            Frame::EncodedBatch(batch) => batch.has_reply,
+            Frame::Batch(frames) => frames.iter().any(PeerFrame::is_reply),
             _ => false,
+        }
+    }
+
+    /// How many messages it holds.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn message_count(&self) -> usize {
+        match &self.0 {
+            Frame::EncodedBatch(batch) => batch.count,
+            Frame::Batch(frames) => frames.len(),
+            _ => 1,
         }
     }
 
@@ -273,6 +292,14 @@ impl Wire for PeerFrame {
                 out.push(OVERLAY);
                 frame.encode(out);
             }
+            Frame::EncodedBatch(batch) => {
+                out.push(BATCH);
+                out.extend_from_slice(&batch.bytes);
+            }
+            Frame::Batch(frames) => {
+                out.push(BATCH);
+                frames.iter().for_each(|frame| batch::append(frame, out));
+            }
             Frame::Part(part) => {
                 encode_head(&(PART, part.id, part.offset, part.total), out);
                 out.extend_from_slice(&part.bytes);
@@ -313,6 +340,7 @@ impl Wire for PeerFrame {
                     frame: readers::ReaderFrame { message, payload: bytes },
                 }
             }
+            BATCH => Frame::Batch(batch::decode(bytes)?),
             DRIVER => Frame::Driver(bytes),
             OVERLAY => Frame::Overlay(overlay::OverlayFrame::decode(bytes)?),
             PART => {

@@ -245,6 +245,19 @@ impl Coordinator {
         now_ns: u64,
         out: &mut impl Outlet<CoordinatorRecord>,
     ) {
+        self.begin_with(request, parts, false, now_ns, out);
+    }
+
+    /// [`Coordinator::begin`], optionally with a single attempt that [may commit early](Attempt::may_commit_early).
+    #[doc(hidden)]
+    pub fn begin_with(
+        &mut self,
+        request: RequestId,
+        parts: Vec<Part>,
+        may_commit_early: bool,
+        now_ns: u64,
+        out: &mut impl Outlet<CoordinatorRecord>,
+    ) {
         let malformed = self.is_malformed(&parts);
         let refusal = match &self.leading {
             None => Some(Why::NotLeader),
@@ -282,7 +295,7 @@ impl Coordinator {
         });
         let active = Active {
             request: Some(request),
-            attempt: Attempt { transaction, number: 0 },
+            attempt: Attempt { transaction, number: if may_commit_early { Attempt::EARLY - 1 } else { 0 } },
             phase: Phase::Pausing { until_ns: now_ns },
             members: members.collect(),
             deadline_ns: now_ns + ms(self.config.transaction_ms),

@@ -114,9 +114,9 @@ impl Coordinator {
             assert!(!member.done, "an aborted attempt applied nothing");
         }
         let phase = if active.members.len() == 1 { Phase::Once } else { Phase::Voting { until_ns } };
-        let again = active.attempt.number > 1;
+        let again = active.attempt.count() > 1;
         self.counters.retried += u64::from(again);
-        assert!(self.active(transaction).attempt.number <= self.config.max_attempts, "attempts are limited");
+        assert!(self.active(transaction).attempt.count() <= self.config.max_attempts, "attempts are limited");
         self.enter(transaction, phase, now_ns, out);
     }
 
@@ -297,11 +297,11 @@ impl Coordinator {
         if why == Refusal::ByHand {
             return self.end_by_hand(transaction, participant, out);
         }
-        let number = self.active(transaction).attempt.number;
-        let until_ns = now_ns + self.pause_ns(number);
-        assert!(number <= self.config.max_attempts, "attempts are limited");
+        let attempt = self.active(transaction).attempt;
+        let until_ns = now_ns + self.pause_ns(attempt.count());
+        assert!(attempt.count() <= self.config.max_attempts, "attempts are limited");
         let (max_attempts, active) = (self.config.max_attempts, self.active(transaction));
-        if why.may_retry() && number < max_attempts && until_ns < active.deadline_ns {
+        if why.may_retry() && attempt.number < max_attempts && until_ns < active.deadline_ns {
             active.phase = Phase::Pausing { until_ns };
         } else {
             self.give_up(transaction, Why::Refused { participant, why }, out);
@@ -417,10 +417,10 @@ impl Coordinator {
         out: &mut impl Outlet<CoordinatorRecord>,
     ) {
         self.abort_attempt(transaction, out);
-        let number = self.active(transaction).attempt.number;
-        let until_ns = now_ns + self.pause_ns(number);
+        let attempt = self.active(transaction).attempt;
+        let until_ns = now_ns + self.pause_ns(attempt.count());
         let (max_attempts, active) = (self.config.max_attempts, self.active(transaction));
-        if number < max_attempts && until_ns < active.deadline_ns {
+        if attempt.number < max_attempts && until_ns < active.deadline_ns {
             active.phase = Phase::Pausing { until_ns };
         } else {
             self.give_up(transaction, Why::TimedOut, out);

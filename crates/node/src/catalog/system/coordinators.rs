@@ -110,12 +110,6 @@ impl<'a> RegionalCoordinator<'a> {
         geography.survive = Some(if self.class == Class::Zone { Survive::Zone } else { Survive::Region });
         policy
     }
-
-    /// Whether the participants of this coordinator commit while it logs its decision. It depends only on the name, because all leaders
-    /// of a coordinator must agree on it. After a failover such a coordinator needs every participant, so they must survive what it does.
-    pub(crate) fn commits_early(keyspace: &KeyspaceDescriptor) -> bool {
-        keyspace.name.starts_with(PREFIX) && keyspace.name.ends_with(Class::Region.suffix())
-    }
 }
 
 impl Catalog {
@@ -131,11 +125,33 @@ impl Catalog {
             .or_else(|| self.system_groups(System::Transactions).first().copied())
     }
 
-    /// See [`RegionalCoordinator::commits_early`].
-    pub(crate) fn commits_early(&self, coordinator: GroupId) -> bool {
-        self.group(coordinator)
-            .and_then(|group| self.keyspace(group.keyspace))
-            .is_some_and(RegionalCoordinator::commits_early)
+    /// Whether the participants may commit while the coordinator logs its decision. After a failover the coordinator then needs every
+    /// participant, so they must survive what it does: the loss of a region, or of any minority of its nodes.
+    ///
+    /// Across keyspaces it needs the catalog too. `has_external_catalog`: that can fail independently of the nodes.
+    pub(crate) fn commits_early(&self, participants: &[GroupId], has_external_catalog: bool) -> bool {
+        let coordinator =
+            self.coordinator_for(participants.iter().copied()).and_then(|group| self.group(group));
+        let Some(coordinator) = coordinator.filter(|_| self.supports(Feature::EarlyCommits)) else {
+            return false;
+        };
+        let name = self.keyspace(coordinator.keyspace).map_or("", |keyspace| &keyspace.name);
+        let fails_alike = |group: &GroupDescriptor| {
+            let (policy, count) = (&group.policy, coordinator.replicas.len());
+            policy.supports_transactions()
+                && (policy.replication != Replication::LeaderFollower
+                    || usize::from(policy.acks) == count / 2)
+                && group.replicas.len() == count
+                && group.staying().filter(|replica| coordinator.placement(replica.node).is_some()).count()
+                    == count
+        };
+        let is_raft = |group: &GroupDescriptor| group.policy.replication == Replication::Raft;
+        let all = |test: &dyn Fn(&GroupDescriptor) -> bool| {
+            participants.iter().all(|id| self.group(*id).is_some_and(test))
+        };
+        let needs_catalog = self.spans_keyspaces(participants) || !all(&is_raft);
+        let survives_catalog = has_external_catalog || name != System::Transactions.name();
+        name.ends_with(Class::Region.suffix()) || (all(&fails_alike) && !(needs_catalog && survives_catalog))
     }
 
     pub(crate) fn spans_keyspaces(&self, groups: &[GroupId]) -> bool {

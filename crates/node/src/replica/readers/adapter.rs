@@ -255,7 +255,7 @@ impl Reader {
             self.incoming.as_ref().filter(|it| it.position > last).map(|it| (it.position, it.written));
         let frame = ReaderMessage::Pull(Pull { stream: self.stream, last, snapshot, is_paused }).into();
         let frame = PeerFrame(Frame::Reader { group: fx.group, frame });
-        fx.shared.peers.send(source.node, Traffic::Control, frame, fx.io);
+        fx.shared.send(source.node, Traffic::Control, frame, fx.io);
     }
 
     fn answer(&self, request: Request, now_ns: u64) -> Reply {

@@ -27,6 +27,7 @@ impl Stream {
         // A client that awaits each reply hardly notices an envelope's cost, and may well stop at the first error.
         let is_lone_write = || {
             (header.is_write && queue.routed == 1 && queue.unrouted.is_empty())
+                && !command.precedes_plain_write()
                 && command.spec().family() != Family::Internal
                 && command.keys().next().is_some()
         };

@@ -24,7 +24,7 @@ fn groups(cluster: &Cluster) -> Option<[GroupId; 3]> {
     Some([a, b, catalog.coordinator_for([a, b].into_iter())?])
 }
 
-/// Three regions whose frames travel only in [`Wan::hop`]. One node leads both participants and the coordinator.
+/// Three nodes, with or without regions, whose frames travel only in [`Wan::hop`]. One node leads both participants and the coordinator.
 struct Wan {
     cluster: Cluster,
     home: u64,
@@ -33,13 +33,14 @@ struct Wan {
 }
 
 impl Wan {
-    fn new() -> Wan {
-        let mut cluster = cluster_in(&["us", "eu", "ap"]);
-        succeed(
-            &mut cluster,
-            1,
-            &["KEYSPACE CREATE a HOME us SURVIVE region", "KEYSPACE CREATE b HOME us SURVIVE region"],
-        );
+    fn new(has_regions: bool) -> Wan {
+        let mut cluster =
+            if has_regions { cluster_in(&["us", "eu", "ap"]) } else { Cluster::current(3, |_| ()) };
+        let texts: &[&str] = match has_regions {
+            true => &["KEYSPACE CREATE a HOME us SURVIVE region", "KEYSPACE CREATE b HOME us SURVIVE region"],
+            false => &["KEYSPACE CREATE a", "KEYSPACE CREATE b", "MSET a:k 0 b:k 0"],
+        };
+        succeed(&mut cluster, 1, texts);
         cluster.advance(2_000);
         let groups = groups(&cluster).expect("the coordinator is created with the keyspaces");
         let home = leader(&cluster, groups[2]).expect("it is active");
@@ -81,7 +82,10 @@ impl Wan {
 
 #[test]
 fn transactions_on_the_same_keys_take_two_round_trips_each() {
-    let mut wan = Wan::new();
+    [true, false].map(Wan::new).into_iter().for_each(assert_two_round_trips);
+}
+
+fn assert_two_round_trips(mut wan: Wan) {
     assert_eq!(wan.cluster.run(wan.home, 2, "READONLY"), "+OK");
     for value in 1..=20 {
         let asked = wan.increment_both();
@@ -98,8 +102,8 @@ fn transactions_on_the_same_keys_take_two_round_trips_each() {
 
 #[test]
 fn a_commit_survives_its_home_if_any_group_has_logged_it() {
-    for logged in 0..8 {
-        let mut wan = Wan::new();
+    for (logged, has_regions) in (0..8).flat_map(|logged| [(logged, true), (logged, false)]) {
+        let mut wan = Wan::new(has_regions);
         let lost: Vec<GroupId> =
             (0..3).filter(|at| logged & (1 << at) == 0).map(|at| wan.groups[at]).collect();
         let asked = wan.increment_both();
@@ -174,4 +178,28 @@ fn the_coordinator_of_a_lost_region_can_be_dropped() {
     cluster.advance(10_000);
     succeed(&mut cluster, 1, &[drop]);
     assert_eq!(crate::catalog::RegionalCoordinator::count(cluster.nodes[&1].catalog()), 0);
+}
+
+#[test]
+fn a_commit_takes_three_rounds_if_a_participant_can_fail_without_the_coordinator() {
+    for (version, options, is_early) in [
+        (3, "REPLICAS 3", true),
+        (3, "REPLICATION chain", true),
+        (3, "REPLICATION leader-follower ACKS 2", false),
+        (3, "REPLICAS 1", false),
+        (2, "REPLICAS 3", false),
+    ] {
+        let mut cluster = Cluster::at_version(3, version);
+        succeed(
+            &mut cluster,
+            1,
+            &["KEYSPACE CREATE a", &format!("KEYSPACE CREATE b {options}"), "MSET a:k 0 b:k 0"],
+        );
+        let [a, b, _] = groups(&cluster).expect("it has just committed");
+        assert_eq!(
+            cluster.nodes[&1].catalog().commits_early(&[a, b], false),
+            is_early,
+            "{version} {options}"
+        );
+    }
 }

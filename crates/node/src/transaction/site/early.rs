@@ -75,7 +75,7 @@ impl Site {
 impl Site {
     /// Handles a participant's message of two-phase commit.
     pub(super) fn coordinate(&mut self, cx: &Services<'_>, from: GroupId, message: protocol::Message) {
-        if self.commits_early
+        if message.attempt.may_commit_early()
             && let Some(Machine::Coordinator(coordinator)) = &self.machine
             && coordinator.is_orphan(message.attempt.transaction)
         {
@@ -86,9 +86,9 @@ impl Site {
         }
         let queued = self.output.records.len();
         self.step_coordinator(cx, Input::Message { from, message });
-        if self.commits_early
-            && let Some((Record::Coordinator(record), _)) = self.output.records.get(queued)
+        if let Some((Record::Coordinator(record), _)) = self.output.records.get(queued)
             && let CoordinatorBody::Commit { attempt, writers } = &record.body
+            && attempt.may_commit_early()
         {
             // Crash-safe: this leader never aborts what it has proposed to commit, and a later one asks the writers.
             self.output.early.extend(writers.iter().map(|writer| (*writer, *attempt, Early::Commit)));
