@@ -54,3 +54,10 @@ def network():
     network = Network()
     yield network
     network.close()
+
+
+@pytest.fixture(params=[0, 2], ids=["main-thread", "io-threads"])
+def io_threads(request, monkeypatch):
+    """Runs a test twice: the nodes that it starts have no I/O threads, and then two."""
+    monkeypatch.setenv("KEYPACT_IO_THREADS", str(request.param))
+    return request.param

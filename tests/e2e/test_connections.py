@@ -39,6 +39,7 @@ def test_all_replies_arrive_before_the_connection_ends(shared_cluster, ending):
             assert client.input.read().count(b"\r\n") == bool(ending)
 
 
+@pytest.mark.usefixtures("io_threads")
 def test_a_pipeline_runs_although_its_sender_has_left(node):
     node.pause()
     with node.connect() as client:
@@ -47,6 +48,7 @@ def test_a_pipeline_runs_although_its_sender_has_left(node):
     wait_for(lambda: node("GET", "n") == b"5000", "all increments")
 
 
+@pytest.mark.usefixtures("io_threads")
 def test_a_client_past_a_limit_is_closed_with_a_reason(make_cluster):
     limits = {"input_bytes": "2mb", "output_bytes": "1mb", "subscriber_output_bytes": "1mb", "client_stall_ms": 2000}
     node = make_cluster(1, **limits).nodes[0]
@@ -82,6 +84,7 @@ def test_memory_returns_to_the_system(node):
         wait_for(lambda: info(node)["used_memory_rss"] < full / 3, "resident memory to shrink")
 
 
+@pytest.mark.usefixtures("io_threads")
 def test_a_rolling_restart_applies_no_command_twice(cluster):
     restarting = True
 
@@ -111,6 +114,7 @@ def test_a_rolling_restart_applies_no_command_twice(cluster):
     assert replies == list(range(1, int(cluster.nodes[0]("GET", "n")) + 1))
 
 
+@pytest.mark.usefixtures("io_threads")
 def test_stopping_answers_what_ran_and_releases_blocked_clients(node):
     with node.connect() as blocked, node.connect() as writer:
         blocked.send("BLPOP", "queue", 0)

@@ -58,6 +58,7 @@ def make_secure(make_cluster):
 
 
 @pytest.mark.parametrize("env", [{}, {"KEYPACT_PORTABLE": "1"}])
+@pytest.mark.usefixtures("io_threads")
 def test_pipelines_and_large_values_arrive_intact(make_secure, env):
     nodes = start(make_secure(env=env, election_timeout_ms=1500).nodes)
     values = [random.Random(size).randbytes(size) for size in (*range(0, 40_000, 997), 16_384, 1 << 18, 6 << 20)]
@@ -73,6 +74,7 @@ def test_pipelines_and_large_values_arrive_intact(make_secure, env):
             assert (reader.read(), reader.input.read()) == ("OK", b""), "the session ends with close_notify"
 
 
+@pytest.mark.usefixtures("io_threads")
 def test_an_evicted_subscriber_reads_whole_messages_and_the_reason(make_secure):
     (node,) = start(make_secure(1, subscriber_output_bytes=1 << 20).nodes)
     message = bytes(300_000)

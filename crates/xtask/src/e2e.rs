@@ -33,10 +33,15 @@ pub(crate) fn suite(repository: &Repository) -> Result<Task, Failure> {
 }
 
 /// Runs the suite, and calls `on_built` once its binaries exist. pytest fails if it finds no test.
+/// A long run repeats the short tests with I/O threads.
 pub(crate) fn test(repository: &Repository, long: bool, on_built: impl FnOnce()) -> Result<String, Failure> {
     let marks = if long { "long or not long" } else { "not long" };
     let pytest = suite(repository)?;
     on_built();
+    if long {
+        let threaded = suite(repository)?.variable("KEYPACT_IO_THREADS", "2");
+        threaded.arguments(["--quiet", "-n", "2", "--dist=loadfile", "-m", "not long"]).run()?;
+    }
     // Most of a test's time is spent waiting for timeouts, so two files run at once.
     pytest.arguments(["--quiet", "--durations=10", "-n", "2", "--dist=loadfile", "-m", marks]).run()?;
     Ok(String::new())

@@ -21,7 +21,7 @@ impl Connection {
     /// Updates this connection's part of `total`.
     #[inline]
     pub(super) fn account(&mut self, total: &mut usize) {
-        let in_transit = self.received.pieces.len_bytes() + self.socket.blocked_bytes();
+        let in_transit = self.received.weight + self.socket.blocked_bytes();
         let bytes = self.input.len() + self.output_bytes() + in_transit;
         *total = *total - std::mem::replace(&mut self.accounted_bytes, bytes) + bytes;
     }
@@ -29,8 +29,10 @@ impl Connection {
     fn is_evictable(&self, now_ns: u64) -> bool {
         let has_backlog = self.is_waiting && self.wants_input() && self.input.len() >= BACKLOG_BYTES;
         let is_idle = now_ns.saturating_sub(self.active_ns) >= IDLE_NS;
+        // A full window shows only that the I/O thread is behind.
+        let is_full = self.is_full && (self.socket.on_main().is_some() || self.socket.blocked_bytes() > 0);
         // A subscriber's output grows at the publishers' pace, so it cannot be given time to resume reading.
-        !self.profile.no_evict && (has_backlog || (self.is_full && (is_idle || self.profile.is_subscribed)))
+        !self.profile.no_evict && (has_backlog || (is_full && (is_idle || self.profile.is_subscribed)))
     }
 }
 

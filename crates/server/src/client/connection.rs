@@ -24,7 +24,7 @@ use super::threaded::Received;
 use super::transaction::Transaction;
 use crate::access::Account;
 use crate::disk::space::Refusal;
-use crate::io_threads::Socket;
+use crate::io_threads::{Channel, Socket};
 use crate::platform::listen::canonical;
 use crate::profile::{Observed, Trail};
 use crate::settings::Limits;
@@ -290,14 +290,17 @@ impl Connection {
         self.held = None;
     }
 
-    pub(super) fn is_finished(&self) -> bool {
-        self.phase == Phase::Closing && self.slots.is_empty() && !self.has_output()
+    pub(super) fn is_finished(&mut self) -> bool {
+        self.phase == Phase::Closing
+            && self.slots.is_empty()
+            && !self.has_output()
+            && (self.is_broken || self.socket.channel().is_none_or(Channel::flush))
     }
 
     #[inline]
     fn has_output(&self) -> bool {
-        let has_records = || self.tls.as_ref().is_some_and(|tls| !tls.unsent().is_empty());
-        !self.output.is_empty() || (!self.is_broken && (has_records() || self.socket.blocked_bytes() > 0))
+        !self.output.is_empty()
+            || (!self.is_broken && self.tls.as_ref().is_some_and(|tls| !tls.unsent().is_empty()))
     }
 
     /// The blocking command that the connection waits in.
@@ -315,6 +318,20 @@ impl Connection {
             self.is_at_eof |= tls.decrypt_from(buffer.start, &mut buffer.bytes).is_err();
         }
         self.input.end_read(buffer);
+    }
+
+    /// Adds what the node needs to know about the connection to the command that is being dispatched.
+    #[inline]
+    pub(super) fn annotate(&self, command: &mut Command) {
+        if self.profile.version == Version::Resp3 {
+            command.set_resp3(true);
+        }
+        if self.slots.is_empty()
+            && command.spec().is_write()
+            && let Some(name) = self.input.upcoming_name()
+        {
+            command.set_successor(name);
+        }
     }
 
     /// Whether the account may run the command that is being dispatched, if a worker has checked that.

@@ -270,9 +270,7 @@ impl Core {
             connection.held = Some(command);
             return;
         }
-        if connection.profile.version == Version::Resp3 {
-            command.set_resp3(true);
-        }
+        connection.annotate(&mut command);
         if connection.profile.no_touch && self.node.has_client_controls() {
             command.set_no_touch();
         }

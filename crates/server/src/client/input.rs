@@ -256,6 +256,15 @@ impl Input {
         unparsed.map(|(key, _)| key).chain(self.ahead.upcoming_gets())
     }
 
+    /// The name of the next command, if that has arrived. Only a hint, too.
+    #[inline]
+    pub(super) fn upcoming_name(&self) -> Option<&[u8]> {
+        const HEAD_BYTES: usize = 64;
+        let next = if self.buffer.is_empty() { self.ahead.first()?.bytes() } else { &self.buffer };
+        let head = next[..next.len().min(HEAD_BYTES)].strip_prefix(b"*")?;
+        head.split(|byte| *byte == b'\n').nth(2)?.strip_suffix(b"\r")
+    }
+
     /// Frees the memory of an idle connection.
     pub(super) fn shrink(&mut self) {
         if self.len() == 0 {

@@ -62,6 +62,11 @@ impl Pieces {
     }
 
     #[inline]
+    pub(super) fn first(&self) -> Option<&Piece> {
+        self.queue.front()
+    }
+
+    #[inline]
     pub(super) fn pop(&mut self) -> Option<Piece> {
         self.queue.pop_front().inspect(|piece| self.bytes -= piece.bytes().len())
     }

@@ -15,7 +15,8 @@ use crate::platform::clock;
 #[derive(Default)]
 pub(super) struct Received {
     pub(super) pieces: Pieces,
-    weight: usize,
+    /// The memory that the pieces take.
+    pub(super) weight: usize,
     /// The thread has not read the socket to its end.
     has_more: bool,
 }

@@ -19,7 +19,7 @@ use crate::tls::Session;
 /// Output that may be with the I/O thread.
 pub(super) const WRITE_WINDOW_BYTES: usize = 512 << 10;
 /// Smaller than every window.
-pub(super) const ACKNOWLEDGED_BYTES: usize = 64 << 10;
+pub(super) const ACKNOWLEDGED_BYTES: usize = 32 << 10;
 
 /// A connected socket, by the thread that reads and writes it.
 pub(crate) enum Socket<S> {
@@ -42,8 +42,7 @@ impl<S> Socket<S> {
     #[inline]
     pub(crate) fn blocked_bytes(&self) -> usize {
         match self {
-            // With TLS, the last bytes leave the window before they are sent.
-            Socket::Threaded(channel) if channel.is_blocked => channel.unwritten_bytes.get().max(1),
+            Socket::Threaded(channel) if channel.is_blocked => channel.unwritten_bytes.get(),
             _ => 0,
         }
     }
@@ -65,6 +64,7 @@ pub(crate) struct Channel {
     orders: Rc<RefCell<Orders>>,
     unwritten_bytes: Cell<usize>,
     is_blocked: bool,
+    is_flushing: bool,
     uncredited_weight: usize,
 }
 
@@ -77,6 +77,7 @@ impl Channel {
             orders,
             unwritten_bytes: Cell::new(0),
             is_blocked: false,
+            is_flushing: false,
             uncredited_weight: 0,
         }
     }
@@ -117,6 +118,15 @@ impl Channel {
             self.order(Order::Credit(self.token, self.uncredited_weight));
             self.uncredited_weight = 0;
         }
+    }
+
+    /// Whether the socket has taken all output. If not, a status follows when it has.
+    pub(crate) fn flush(&mut self) -> bool {
+        let is_flushed = self.unwritten_bytes.get() == 0;
+        if !is_flushed && !std::mem::replace(&mut self.is_flushing, true) {
+            self.order(Order::Flush(self.token));
+        }
+        is_flushed
     }
 
     /// Asks for the socket back. The channel must be dropped in the same turn.

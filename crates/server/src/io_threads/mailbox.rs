@@ -11,6 +11,8 @@ use super::stream::Stream;
 use crate::client::Piece;
 use crate::peer::{Cut, Frame, LinkId};
 
+/// The reports of 32 clients that do not pipeline.
+const TURN_REPORTS: usize = 64;
 /// The capacity that a drained queue keeps.
 const KEPT_BYTES: usize = 1 << 20;
 
@@ -20,6 +22,8 @@ pub(super) enum Order {
     Write(Token, usize),
     /// The main thread has taken input of this weight.
     Credit(Token, usize),
+    /// From now on, report when all output is written.
+    Flush(Token),
     /// Return the socket in [`Reports::detached`], with these bytes behind its unsent output.
     Detach(Token, Vec<u8>),
     /// Send what the socket takes at once, and close it.
@@ -74,8 +78,15 @@ pub(crate) struct Reports {
 
 impl Reports {
     /// Pieces and frames always come with a status.
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.clients.is_empty() && self.peers.is_empty() && self.detached.is_empty()
+    }
+
+    /// Whether they are too few for a turn of the main thread, and all are input of clients.
+    pub(super) fn may_wait(&self) -> bool {
+        self.peers.is_empty()
+            && self.pieces.len() + self.clients.len() < TURN_REPORTS
+            && self.clients.iter().all(|(_, status)| matches!(status, Status::Received { .. }))
     }
 
     pub(super) fn trim(&mut self) {

@@ -16,8 +16,10 @@ pub(super) const WAKER: Token = Token(0);
 const EVENTS: usize = 1_024;
 /// A round serves at most this many sockets,
 const ROUND_STREAMS: usize = 128;
-/// and takes no further one beyond this much output, so that peers are served in between.
+/// and takes no further one beyond this much output to clients. Peers go first in each round.
 const ROUND_BYTES: usize = 2 << 20;
+/// No report waits for this much output to be written.
+const GATHER_BYTES: usize = 64 << 10;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Reactor {
@@ -49,7 +51,7 @@ pub(super) fn run(poll: Poll, mailbox: &Mailbox, inbox: &Inbox, release_memory: 
     let (mut events, mut orders, mut swept) =
         (Events::with_capacity(EVENTS), Orders::default(), Instant::now());
     loop {
-        let may_sleep = reactor.queue.is_empty() && mailbox.may_sleep();
+        let may_sleep = reactor.queue.is_empty() && reactor.reports.is_empty() && mailbox.may_sleep();
         match reactor.poll.poll(&mut events, Some(if may_sleep { SWEEP_INTERVAL } else { Duration::ZERO })) {
             Ok(()) => {
                 events.iter().for_each(|event| reactor.update(event.token(), |stream| stream.on_event(event)))
@@ -69,15 +71,20 @@ pub(super) fn run(poll: Poll, mailbox: &Mailbox, inbox: &Inbox, release_memory: 
     }
 }
 
+#[inline]
+fn enqueue(queue: &mut VecDeque<Token>, token: Token, stream: &Stream) {
+    if stream.is_peer() { queue.push_front(token) } else { queue.push_back(token) }
+}
+
 impl Reactor {
-    /// Changes a stream, and queues it if that gives it work. Peers go first.
+    /// Changes a stream, and queues it if that gives it work.
     #[inline]
     fn update(&mut self, token: Token, change: impl FnOnce(&mut Stream)) {
         let Some(stream) = self.streams.get_mut(&token) else { return };
         change(stream);
         if !stream.is_queued && stream.has_work() {
             stream.is_queued = true;
-            if stream.is_peer() { self.queue.push_front(token) } else { self.queue.push_back(token) }
+            enqueue(&mut self.queue, token, stream);
         }
     }
 
@@ -92,6 +99,11 @@ impl Reactor {
                     self.update(token, |stream| stream.push(part));
                 }
                 Order::Credit(token, weight) => self.update(token, |stream| stream.credit(weight)),
+                Order::Flush(token) => self
+                    .streams
+                    .get_mut(&token)
+                    .into_iter()
+                    .for_each(|stream| stream.flush(&mut self.reports)),
                 Order::Detach(token, last_output) => {
                     let stream = self.remove(token).expect("a stream stays until its channel is dropped");
                     self.reports.detached.push(stream.detach(&last_output));
@@ -131,16 +143,23 @@ impl Reactor {
             self.queue.pop_front_if(|_| self.round.len() < ROUND_STREAMS && bytes < ROUND_BYTES)
         {
             let stream = self.streams.remove_entry(&token);
-            self.round.extend(stream.inspect(|(_, stream)| bytes += stream.unsent_bytes()));
+            self.round
+                .extend(stream.inspect(|(_, stream)| {
+                    bytes += if stream.is_peer() { 0 } else { stream.unsent_bytes() }
+                }));
         }
-        // Reads go first, so that the main thread works while this one writes.
+        let reported = self.reports.clients.len();
         self.call_each(Stream::begin_read, Stream::end_read);
-        inbox.post(&mut self.reports);
+        // Waking the main thread costs it more than several commands, so they gather while each round brings more.
+        if self.reports.clients.len() == reported || bytes >= GATHER_BYTES || !self.reports.may_wait() {
+            inbox.post(&mut self.reports);
+        }
         self.call_each(Stream::begin_write, Stream::end_write);
-        inbox.post(&mut self.reports);
         for (token, mut stream) in self.round.drain(..) {
             stream.is_queued = stream.has_work();
-            self.queue.extend(stream.is_queued.then_some(token));
+            if stream.is_queued {
+                enqueue(&mut self.queue, token, &stream);
+            }
             self.streams.insert(token, stream);
         }
     }

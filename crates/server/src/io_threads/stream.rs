@@ -16,8 +16,8 @@ use crate::platform::sockets::{Call, Sockets};
 use crate::tls::Session;
 
 /// The weight of a client's input that may wait for the main thread.
-pub(super) const CLIENT_WINDOW_BYTES: usize = 256 << 10;
-/// A client's read buffer grows by this much, and by four times as much after a read has filled it.
+pub(super) const CLIENT_WINDOW_BYTES: usize = 64 << 10;
+/// A client's read buffer grows by this much, and by eight times as much within a large value.
 const READ_BYTES: usize = 16 << 10;
 /// Less spare capacity than this is not worth a read.
 const READ_BYTES_MIN: usize = 4 << 10;
@@ -52,6 +52,8 @@ struct Reading {
     has_ended: bool,
     /// As last reported.
     has_more: bool,
+    /// The last read filled the buffer, and held no command.
+    is_within_value: bool,
     /// The length of the buffer before the current read.
     start: usize,
     uncredited_weight: usize,
@@ -64,7 +66,10 @@ struct Writing {
     is_broken: bool,
     /// As last reported: the socket was full, and the output has not been empty since.
     is_blocked: bool,
+    /// Plaintext whose records are not all sent.
+    encrypted_bytes: usize,
     unreported_bytes: usize,
+    is_flushing: bool,
 }
 
 pub(super) struct Stream {
@@ -153,12 +158,16 @@ impl Stream {
         }
         match &mut self.decoder {
             Decoder::Client(_, buffer) if buffer.capacity() < READ_BYTES_MIN => {
-                buffer.reserve(if self.reading.has_more { 4 * READ_BYTES } else { READ_BYTES })
+                buffer.reserve(if self.reading.is_within_value { 8 * READ_BYTES } else { READ_BYTES })
             }
             Decoder::Client(..) => {}
             Decoder::Peer(_, reader) => reader.make_room(),
         }
         let buffer = self.decoder.buffer();
+        if self.tls.is_some() {
+            // An incomplete record leaves the spare capacity as it is, however small.
+            buffer.reserve(READ_BYTES_MIN);
+        }
         self.reading.start = buffer.len();
         Some(Call::Receive(self.socket.as_fd(), buffer))
     }
@@ -205,6 +214,7 @@ impl Stream {
             },
         }
         let has_more = self.reading.is_readable;
+        self.reading.is_within_value = has_more && weight <= bytes + 2 * size_of::<Piece>();
         if std::mem::replace(&mut self.reading.has_more, has_more) != has_more || weight > 0 {
             self.reading.uncredited_weight += weight;
             self.decoder.report(Status::Received { bytes, weight, has_more }, reports);
@@ -238,7 +248,9 @@ impl Stream {
             return None;
         }
         if let Some(tls) = &mut self.tls {
-            self.writing.advance(tls.encrypt(&self.writing.plaintext));
+            let bytes = tls.encrypt(&self.writing.plaintext);
+            self.writing.encrypted_bytes += bytes;
+            self.writing.advance(bytes);
         }
         Some(Call::Send(
             self.socket.as_fd(),
@@ -250,18 +262,38 @@ impl Stream {
     pub(super) fn end_write(&mut self, result: Option<io::Result<usize>>, reports: &mut Reports) {
         match (result, &mut self.tls) {
             (None, _) => return,
-            (Some(Ok(bytes)), Some(tls)) => tls.advance(bytes),
-            (Some(Ok(bytes)), None) => self.writing.advance(bytes),
+            (Some(Ok(bytes)), Some(tls)) => {
+                tls.advance(bytes);
+                if tls.unsent().is_empty() {
+                    self.writing.unreported_bytes += std::mem::take(&mut self.writing.encrypted_bytes);
+                }
+            }
+            (Some(Ok(bytes)), None) => {
+                self.writing.advance(bytes);
+                self.writing.unreported_bytes += bytes;
+            }
             (Some(Err(error)), _) => match error.kind() {
                 io::ErrorKind::WouldBlock => self.writing.is_full = true,
                 io::ErrorKind::Interrupted => {}
                 _ => return self.end_output(&error, reports),
             },
         }
+        self.report_written(reports);
+    }
+
+    pub(super) fn flush(&mut self, reports: &mut Reports) {
+        self.writing.is_flushing = true;
+        if !self.writing.is_broken {
+            self.report_written(reports);
+        }
+    }
+
+    fn report_written(&mut self, reports: &mut Reports) {
+        let step_bytes = if self.writing.is_flushing { 1 } else { ACKNOWLEDGED_BYTES };
         let is_blocked = self.writing.is_full || (self.writing.is_blocked && self.unsent_bytes() > 0);
         let was_blocked = std::mem::replace(&mut self.writing.is_blocked, is_blocked);
         // Any progress of a slow reader shows that it is alive.
-        if is_blocked || was_blocked || self.writing.unreported_bytes >= ACKNOWLEDGED_BYTES {
+        if is_blocked || was_blocked || self.writing.unreported_bytes >= step_bytes {
             let bytes = std::mem::take(&mut self.writing.unreported_bytes);
             self.decoder.report(Status::Written { bytes, is_blocked }, reports);
         }
@@ -290,7 +322,6 @@ impl Stream {
 
 impl Writing {
     fn advance(&mut self, bytes: usize) {
-        self.unreported_bytes += bytes;
         if bytes < self.plaintext.len() { self.plaintext.advance(bytes) } else { self.plaintext.clear() }
     }
 }

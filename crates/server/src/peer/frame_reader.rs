@@ -59,7 +59,7 @@ impl FrameReader {
             match &frame {
                 Frame::Compressed if decompressor.is_some() => return Err(Cut::BadMessage),
                 Frame::Compressed => *decompressor = Some(Decompressor::new(std::mem::take(frames))),
-                Frame::Message(_) => weight_bytes += MESSAGE_WEIGHT_BYTES,
+                Frame::Message(message) => weight_bytes += MESSAGE_WEIGHT_BYTES * message.message_count(),
                 Frame::Probe(_) | Frame::DiskFull(_) => weight_bytes += size_of::<Frame>(),
             }
             emit(frame);

@@ -341,11 +341,12 @@ impl Links {
     /// Queues a message.
     pub(crate) fn send(&mut self, to: NodeId, traffic: Traffic, message: &PeerFrame) {
         let (figures, share_bytes) = (&mut self.figures, self.budget_bytes / self.peers.len().max(1));
-        let peer = self.peers.iter_mut().find(|peer| peer.id == to);
+        let (peer, count) =
+            (self.peers.iter_mut().find(|peer| peer.id == to), message.message_count() as u64);
         let Some((Some(link), is_touched)) =
             peer.map(|peer| (&mut peer.links[index(traffic)], &mut peer.is_touched))
         else {
-            figures.dropped_unconnected += 1;
+            figures.dropped_unconnected += count;
             return;
         };
         let factor = if message.is_reply() { REPLY_FACTOR } else { 1 };
@@ -353,7 +354,7 @@ impl Links {
         let budget_bytes =
             if link.blocked_ticks > 1 { share_bytes } else { self.budget_bytes.saturating_mul(4) };
         if link.queued_bytes() >= self.queue_bytes[index(traffic)].min(budget_bytes).saturating_mul(factor) {
-            figures.dropped_full += 1;
+            figures.dropped_full += count;
             return;
         }
         if link.announced < self.synced {
@@ -369,7 +370,7 @@ impl Links {
             link.segments.push_back(std::mem::take(&mut link.tail));
         }
         link.has_sent_since_tick = true;
-        figures.messages_out += 1;
+        figures.messages_out += count;
         figures.bytes_out += bytes as u64;
     }
 
@@ -431,7 +432,7 @@ impl Links {
 
     pub(super) fn mark_writable(&mut self, id: LinkId) {
         if let Some(link) = self.link(id) {
-            link.is_full = false;
+            (link.is_full, link.blocked_ticks) = (false, 0);
         }
         if let Some(peer) = self.peer(id.peer) {
             peer.is_touched = true;

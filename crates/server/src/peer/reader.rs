@@ -87,7 +87,7 @@ impl Core {
             Frame::DiskFull(refusal) => links.set_peer_refusal(id, refusal),
             Frame::Compressed => {}
             Frame::Message(message) => {
-                links.figures.messages_in += 1;
+                links.figures.messages_in += message.message_count() as u64;
                 self.inbox.push(Event::Peer { from: id.peer, frame: message });
             }
         }

@@ -12,6 +12,7 @@ use keypact_node::{Event, Node};
 use keypact_protocol::{Context, Lsn};
 use keypact_storage::{FileDisk, StorageError, Witness};
 
+use super::gathering::Gathering;
 use super::{Shutdown, World};
 use crate::access::{Access, Users, hex};
 use crate::admin::{HealthMonitor, Redirects, Tasks, Tunables};
@@ -55,6 +56,7 @@ pub(crate) struct Core {
     pub(crate) run_id: String,
     pub(crate) is_stopping: bool,
     pub(super) batch_ended_ns: u64,
+    pub(super) gathering: Gathering,
     /// The limit on open files.
     files: usize,
     /// What the node was last told about the log.
@@ -104,6 +106,7 @@ impl Core {
             run_id: hex(&random::bytes::<20>()),
             is_stopping: false,
             batch_ended_ns: 0,
+            gathering: Gathering::default(),
         }
     }
 
@@ -181,6 +184,7 @@ impl Core {
         }
         let statistics = &mut self.world.clients.statistics;
         let inputs = events + statistics.lifetime_commands - commands_before;
+        self.gathering.update(inputs, self.node.log_may_wait().then(|| self.node.awaited_writes()));
         self.batch_ended_ns = clock::now_ns();
         statistics.count_batch(inputs, self.batch_ended_ns - self.context.now_ns);
         Ok(())
@@ -218,11 +222,6 @@ impl Core {
             self.world.wake_at_ns = u64::MAX;
             self.inbox.push(Event::Wake);
         }
-    }
-
-    /// Whether the log's next write is delayed for commands that are about to arrive.
-    pub(super) fn expects_writes(&self) -> bool {
-        self.node.log_may_wait()
     }
 
     fn poll_io_threads(&mut self) -> Result<(), ServeError> {

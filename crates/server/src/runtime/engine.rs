@@ -15,6 +15,7 @@ use keypact_storage::StorageError;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::{AbortHandle, spawn_local};
 
+use super::gathering::{self, Wait};
 use super::workers::Finished;
 use super::{Core, Done, turns};
 use crate::ServeError;
@@ -127,10 +128,14 @@ impl Engine {
             if let Err(error) = result {
                 return self.fail(error);
             }
+            let wait = self.core.borrow().gathering.wait;
             if self.after_batch() {
                 // Otherwise one busy client could keep peers and timers from being heard.
                 turns::yield_now().await;
-            } else if self.core.borrow().expects_writes() {
+            } else if wait != Wait::Sleep {
+                if wait == Wait::Pause && !self.is_touched.get() {
+                    std::thread::sleep(gathering::PAUSE);
+                }
                 self.stay_awake().await;
             }
         }

@@ -2,6 +2,7 @@
 
 mod batch;
 mod engine;
+mod gathering;
 mod listeners;
 mod shutdown;
 pub(crate) mod turns;
