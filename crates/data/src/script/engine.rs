@@ -141,22 +141,7 @@ impl Engine {
         let wall_ms = stamp_ms.saturating_sub(partition.clock_offset_ms());
         partition.begin_evaluation(stamp_ms, seed);
         let budget = Arc::clone(&self.budget);
-        let mut host = Host {
-            partition,
-            environment,
-            budget: &budget,
-            wall_ms,
-            seed,
-            messages: Vec::new(),
-            called: Vec::new(),
-            denials: Vec::new(),
-            reads: KeyLog::default(),
-            traced_bytes: 0,
-            output_bytes: 0,
-            max_effects_bytes: 0,
-            has_called_write: false,
-            violation: None,
-        };
+        let mut host = Host::new(partition, environment, &budget, wall_ms, seed);
         (self.has_timed_out, self.has_exceeded_limit) = (false, false);
         let ends_ns = self.budget.now_ns() + BATCH_NS;
         let (mut replies, mut optional_records) = (Vec::new(), Vec::new());

@@ -140,7 +140,32 @@ pub(super) struct Caller<'a> {
     may_grow: bool,
 }
 
-impl Host<'_> {
+impl<'a> Host<'a> {
+    pub(super) fn new(
+        partition: &'a mut Partition,
+        environment: &'a dyn Environment,
+        budget: &'a Budget,
+        wall_ms: u64,
+        seed: u64,
+    ) -> Host<'a> {
+        Host {
+            partition,
+            environment,
+            budget,
+            wall_ms,
+            seed,
+            messages: Vec::new(),
+            called: Vec::new(),
+            denials: Vec::new(),
+            reads: KeyLog::default(),
+            traced_bytes: 0,
+            output_bytes: 0,
+            max_effects_bytes: 0,
+            has_called_write: false,
+            violation: None,
+        }
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.partition.effects_bytes() + self.output_bytes
     }
