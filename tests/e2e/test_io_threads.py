@@ -9,9 +9,10 @@ from harness import encode, keypact, wait_for
 
 
 def test_the_threads_exist_and_read_the_clients(io_threads, node):
-    names = [path.read_text() for path in Path(f"/proc/{node.process.pid}/task").glob("*/comm")]
+    threads = Path(f"/proc/{node.process.pid}/task")
+    wait_for(lambda: [path.read_text() for path in threads.glob("*/comm")].count("io\n") == io_threads, "the threads")
     info = node.client().info()
-    assert names.count("io\n") == info["io_threads"] == io_threads
+    assert info["io_threads"] == io_threads
     assert (info["io_threaded_reads_processed"] > 0) == info["io_threads_active"] == (io_threads > 0)
     assert node("CONFIG", "GET", "io-threads") == [b"io-threads", b"%d" % (io_threads + 1)]
     assert node.stop() == 0

@@ -8,9 +8,11 @@
 
 use super::slot::Slot;
 
-/// Smaller tables double; larger ones grow by a quarter.
+/// Smaller tables double; larger ones grow to the allocator's next size class.
 const DOUBLE_BELOW: usize = 32;
 const MIN_HOMES: usize = 5;
+/// Room for collisions beyond the last home.
+const SPARE_SLOTS: usize = 12;
 /// A probe that has passed this many slots continues by exponential search.
 const LINEAR_PROBES: usize = 24;
 /// A table that is over 2/5 full grows rather than shift more slots. Random keys hardly ever form such a run.
@@ -22,6 +24,12 @@ pub(crate) struct Bucket {
     slots: Vec<Slot>,
     homes: u32,
     len: u32,
+}
+
+/// The most homes that take no more memory than `homes` do. Allocators round a size up to one of four classes per doubling.
+fn fill_size_class(homes: usize) -> usize {
+    let bytes = (homes + SPARE_SLOTS) * size_of::<Slot>();
+    bytes.next_multiple_of(1 << (bytes.ilog2() - 2)) / size_of::<Slot>() - SPARE_SLOTS
 }
 
 impl Bucket {
@@ -110,7 +118,11 @@ impl Bucket {
         let vacancy =
             self.slots[index..].iter().position(Slot::is_vacant).map_or(self.slots.len(), |run| index + run);
         if (self.len() + 1) * 6 > homes * 5 || (vacancy - index > MAX_SHIFT && self.len() * 5 > homes * 2) {
-            self.resize(if homes < DOUBLE_BELOW { MIN_HOMES.max(homes * 2) } else { homes + homes / 4 });
+            self.resize(if homes < DOUBLE_BELOW {
+                MIN_HOMES.max(homes * 2)
+            } else {
+                fill_size_class(homes + homes / 8)
+            });
             return self.insert(slot);
         }
         self.place(vacancy, slot);
@@ -146,7 +158,8 @@ impl Bucket {
     }
 
     fn resize(&mut self, homes: usize) {
-        let old = core::mem::replace(&mut self.slots, Vec::with_capacity(homes + (homes * 3 / 5).min(12)));
+        let old =
+            core::mem::replace(&mut self.slots, Vec::with_capacity(homes + (homes * 3 / 5).min(SPARE_SLOTS)));
         self.homes = u32::try_from(homes).expect("a bucket has fewer than 2^32 slots");
         for slot in old.into_iter().filter(|slot| !slot.is_vacant()) {
             self.slots.resize_with(self.slots.len().max(self.home(slot.tag())), Slot::vacant);
@@ -171,6 +184,14 @@ mod tests {
     /// The ascending tags of one of several sources.
     fn tags(source: u32) -> impl Iterator<Item = u32> {
         (0..KEYS).map(move |rank| rank * (u32::MAX / KEYS) + 2 * source)
+    }
+
+    #[test]
+    fn a_growing_table_fills_each_size_class() {
+        let sizes = core::iter::successors(Some(600), |homes| Some(fill_size_class(homes + homes / 8)));
+        for (homes, kib) in sizes.skip(1).zip([20, 24, 28, 32, 40, 48, 56, 64]) {
+            assert_eq!(homes + SPARE_SLOTS, (kib << 10) / size_of::<Slot>());
+        }
     }
 
     #[test]
