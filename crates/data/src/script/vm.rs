@@ -1,10 +1,10 @@
 //! The Luau interpreter with its sandbox and its cache of compiled code.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use crossbeam_utils::atomic::AtomicCell;
 use keypact_resp::{ErrorReply, Value as Reply};
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Error, Function, Lua, LuaString, Table, Value};
@@ -35,13 +35,13 @@ struct Log(Vec<String>);
 struct Compiled {
     body: Function,
     flags: Option<ScriptFlags>,
-    /// Whether any run has called a command that writes or publishes; `None` before the first.
-    has_written: Cell<Option<bool>>,
+    /// Whether any run has called a command that writes or publishes; `None` before the first. Atomic so that an engine is `Sync`.
+    has_written: AtomicCell<Option<bool>>,
 }
 
 impl Compiled {
     fn new(body: Function, flags: Option<ScriptFlags>) -> Compiled {
-        Compiled { body, flags, has_written: Cell::new(None) }
+        Compiled { body, flags, has_written: AtomicCell::new(None) }
     }
 }
 
@@ -103,7 +103,7 @@ impl Vm {
         self.compiled.get(&(*digest, function.to_ascii_lowercase())).is_some_and(|compiled| {
             is_read_only
                 || compiled.flags.is_some_and(ScriptFlags::no_writes)
-                || (function.is_empty() && compiled.has_written.get() == Some(false))
+                || (function.is_empty() && compiled.has_written.load() == Some(false))
         })
     }
 
@@ -187,7 +187,7 @@ impl Vm {
         self.lua.remove_app_data::<json::Settings>();
         host.has_called_write = false;
         let result = self.execute(body, call, host, caller);
-        has_written.update(|before| before.max(Some(host.has_called_write)));
+        has_written.store(has_written.load().max(Some(host.has_called_write)));
         result.map_err(|error| self.error("", &error))
     }
 
