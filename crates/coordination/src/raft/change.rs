@@ -26,6 +26,8 @@ pub(super) struct Transfer {
     until_ns: u64,
     /// Whether `TimeoutNow` has been sent since the last heartbeat.
     notified: bool,
+    /// Whether the deadline counts from the first `TimeoutNow`.
+    is_extended: bool,
 }
 
 impl Raft {
@@ -232,7 +234,7 @@ impl Raft {
     }
 
     /// Starts transferring leadership to `to`, which must be a live, caught-up voter. The transfer is
-    /// abandoned after an election timeout.
+    /// abandoned if the commit, or then the election, takes an election timeout.
     fn on_transfer(&mut self, to: NodeId, now_ns: u64) -> Result<(), ChangeRefusal> {
         let window_ns = self.election_timeout_ns();
         let own = self.config.id;
@@ -257,18 +259,22 @@ impl Raft {
             return Err(ChangeRefusal::NotCaughtUp { node: to.0, missing: peer.missing() });
         }
         assert!(to != OPERATOR && to != own, "the target is another voter");
-        leader.transfer = Some(Transfer { to, until_ns: now_ns + window_ns, notified: false });
+        leader.transfer =
+            Some(Transfer { to, until_ns: now_ns + window_ns, notified: false, is_extended: false });
         Ok(())
     }
 
-    /// Sends `TimeoutNow` to the transfer target once its log is complete.
+    /// Sends `TimeoutNow` to the transfer target once its log is complete and committed. Stepping down
+    /// earlier would leave the outcome of the last proposals uncertain.
     fn advance_transfer(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
-        let last = self.tail.last().index;
+        let (last, window_ns) = (self.tail.last().index, self.election_timeout_ns());
         let State::Leader(leader) = &mut self.state else { return };
-        let Some(Transfer { to, until_ns, notified }) = leader.transfer else { return };
+        let Some(Transfer { to, until_ns, notified, is_extended }) = leader.transfer else { return };
         let has_all = leader.peer_mut(to).is_some_and(|peer| peer.matched() == last);
-        if has_all && !notified && now_ns < until_ns {
-            leader.transfer = Some(Transfer { to, until_ns, notified: true });
+        if has_all && self.commit == last && !notified && now_ns < until_ns {
+            // Proposals must not resume while the target's election is under way.
+            let until_ns = if is_extended { until_ns } else { now_ns + window_ns };
+            leader.transfer = Some(Transfer { to, until_ns, notified: true, is_extended: true });
             self.send_timeout_now(to, out);
         }
     }

@@ -2,10 +2,10 @@
 
 use std::vec::Vec;
 
-use keypact_protocol::{Input, NodeId, Protocol, ReadLevel, Recover, Reply, RequestId};
+use keypact_protocol::{Incarnation, Input, NodeId, Protocol, ReadLevel, Recover, Reply, RequestId};
 
 use super::driver::{MS, World};
-use crate::raft::{Body, Message, Raft, Record, Role, Timer};
+use crate::raft::{Body, Message, OPERATOR, Raft, Record, Role, Timer};
 
 fn led_by_first() -> World {
     let mut world = World::new(3);
@@ -35,6 +35,42 @@ fn a_leader_whose_appends_are_lost_steps_down_and_another_commits() {
     world.propose(world.leader().unwrap(), 8, "next");
     world.advance(100);
     assert_eq!(world.applied(1), ["next"]);
+}
+
+/// Only the target has the last entry on its disk, and the third member can vote for it.
+fn transferring_before_the_commit() -> World {
+    let mut world = led_by_first();
+    world.appends_cut.insert((1, 3));
+    world.node_mut(1).syncs = false;
+    world.propose(1, 7, "a");
+    let message = Message { term: 0, incarnation: Incarnation(0), body: Body::Transfer { to: NodeId(2) } };
+    world.step(1, Input::Message { from: OPERATOR, message });
+    world.network.retain(|(_, to, _)| *to != OPERATOR);
+    world.settle();
+    world
+}
+
+#[test]
+fn a_slow_commit_leaves_the_target_of_a_transfer_a_whole_timeout() {
+    let mut world = transferring_before_the_commit();
+    let step_ms = world.raft(1).election_timeout_ns() / MS * 3 / 4;
+    world.advance(step_ms);
+    world.isolate(2);
+    world.sync(1);
+    for is_under_way in [true, false] {
+        world.advance(step_ms);
+        assert_eq!((world.leader(), world.raft(1).is_handing_over()), (Some(1), is_under_way));
+    }
+}
+
+#[test]
+fn a_leadership_transfer_leaves_no_proposal_uncertain() {
+    let mut world = transferring_before_the_commit();
+    world.node_mut(1).syncs = true;
+    world.sync(1);
+    world.settle();
+    assert_eq!((world.leader(), world.replies(1)), (Some(2), Vec::new()));
+    assert!(world.node(1).effects.deliveries.iter().any(|it| it.request == Some(RequestId(7))));
 }
 
 #[test]
