@@ -219,6 +219,7 @@ impl Peers {
 
     /// Records a ping, and returns the peer's previous boot id.
     pub(crate) fn record_ping(&mut self, id: NodeId, boot_id: u64, wants_frequent: bool) -> Option<u64> {
+        self.overlay.record_boot_id(id, boot_id);
         let peer = self.peers.entry(id).or_default();
         peer.wants_frequent_pings = wants_frequent;
         peer.boot_id.replace(boot_id)

@@ -20,8 +20,10 @@ use crate::wire::Frame;
 use crate::wire::overlay::{Envelope, LinkState, OverlayFrame, RELAYS_MAX, Route, Table};
 use crate::{PeerFrame, Traffic};
 
-/// A path is probed for at least this many rounds. A restarted peer is dialled sooner, and then needs no relay.
+/// A path is probed for at least this many rounds.
 const PROBING_ROUNDS: u32 = 2;
+/// The same if the link has not worked since either node started. It is probably being dialled, and a change of path loses commands.
+const STARTUP_PROBING_ROUNDS: u32 = 10;
 /// A link must work for this many rounds before traffic returns to it.
 const RECOVERY_ROUNDS: u32 = 10;
 /// A peer that reports for this many rounds that it hears nothing, and has no path, is ignored.
@@ -52,6 +54,10 @@ struct Link {
     /// `None` if the link is in use. As of the last round.
     state: Option<LinkState>,
     working_rounds: u32,
+    /// The peer's process, from its last ping or table.
+    boot_id: Option<u64>,
+    /// Whether traffic has reached that process, directly or by relay.
+    is_established: bool,
     /// The peer's table, and when it arrived.
     table: Table,
     table_ns: u64,
@@ -148,6 +154,20 @@ impl Overlay {
     /// A connection was made, or a ping or table arrived directly.
     pub(crate) fn heard_directly(&mut self, peer: NodeId, now_ns: u64) {
         self.links.entry(peer).or_default().heard_ns = Some(now_ns);
+        // A busy node skips rounds, but keeps sending its table.
+        let is_outdated = |route: &&mut Route| route.peer == peer.0 && route.link == LinkState::Silent;
+        if let Some(route) = self.table.routes.iter_mut().find(is_outdated) {
+            (route.link, self.has_changed) = (LinkState::OneWay, true);
+        }
+    }
+
+    /// Notices a restart of the peer.
+    pub(crate) fn record_boot_id(&mut self, peer: NodeId, boot_id: u64) {
+        let link = self.links.entry(peer).or_default();
+        if link.boot_id.replace(boot_id).is_some_and(|earlier| earlier != boot_id) {
+            link.is_established = false;
+            link.path.iter_mut().for_each(|path| path.rounds = 0);
+        }
     }
 
     pub(crate) fn closed(&mut self, peer: NodeId) {
@@ -167,6 +187,7 @@ impl Overlay {
     }
 
     pub(crate) fn receive_table(&mut self, peer: NodeId, table: Table, is_relayed: bool, now_ns: u64) {
+        self.record_boot_id(peer, table.boot_id);
         let link = self.links.entry(peer).or_default();
         if let Some(path) = &mut link.path {
             path.is_answered |= is_relayed;
@@ -230,6 +251,7 @@ impl Overlay {
             (true, true) => (self.relayed.contains_key(&peer) && link.working_rounds < RECOVERY_ROUNDS)
                 .then_some(LinkState::Recovering),
         };
+        link.is_established |= link.state.is_none() || self.relayed.contains_key(&peer);
         // Counting rounds instead of time keeps a pause of this node, in which the complaints piled up, from counting.
         let is_new = core::mem::take(&mut link.has_new_table);
         link.one_way_rounds = match link.state {
@@ -246,7 +268,8 @@ impl Overlay {
         if let Some(path) = link.path.as_mut().filter(|path| Some(&path.relays) == best.as_ref()) {
             path.rounds = path.rounds.saturating_add(1);
             path.is_answered &= !Bug::RelayNeverUsed.is_planted();
-            if !path.is_answered || path.rounds < PROBING_ROUNDS || self.relayed.contains_key(&peer) {
+            let rounds_min = if link.is_established { PROBING_ROUNDS } else { STARTUP_PROBING_ROUNDS };
+            if !path.is_answered || path.rounds < rounds_min || self.relayed.contains_key(&peer) {
                 return None;
             }
             self.relayed.insert(peer, path.relays.clone());

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use keypact_protocol::{NodeId, Wire};
 
 use super::cluster::{Cluster, encoded};
+use crate::overlay::Overlay;
 use crate::wire::Frame;
-use crate::wire::overlay::{Envelope, OverlayFrame, RELAYS_MAX};
+use crate::wire::overlay::{Envelope, LinkState, OverlayFrame, RELAYS_MAX};
 use crate::{Event, PeerFrame};
 
 type Captured = Rc<RefCell<Vec<(u64, u64, PeerFrame)>>>;
@@ -93,6 +94,37 @@ fn a_dead_paused_or_restarted_node_causes_no_detour() {
     let logged = cluster.worlds.values().flat_map(|world| &world.logged);
     assert_eq!(logged.filter(|event| event.message.contains("relaying")).count(), 0);
     assert!((1..=5).all(|node| is_alive(&cluster, 1, node)));
+}
+
+#[test]
+fn a_restarted_node_is_relayed_only_if_its_link_stays_down() {
+    for (down_ms, needs_relay) in [(700, false), (1_500, true)] {
+        let mut cluster = Cluster::current(3, |_| ());
+        cluster.advance(500);
+        cluster.crash(2, true);
+        cluster.advance(1_000);
+        cut(&mut cluster, 1, 2);
+        cluster.start(2);
+        cluster.advance(down_ms);
+        cluster.loses = Box::new(|_, _, _| false);
+        cluster.advance(500);
+        let has_relay = |node| !cluster.nodes[&node].relayed_peers().is_empty();
+        assert_eq!([1, 2].map(has_relay), [needs_relay; 2], "{down_ms} ms");
+    }
+}
+
+#[test]
+fn a_node_that_skips_rounds_does_not_call_a_connected_peer_silent() {
+    let (mut overlay, peer) = (Overlay::new(NodeId(1), 1, 1), NodeId(2));
+    overlay.round(&[(peer, 400)].into(), 0);
+    for expected in [LinkState::Silent, LinkState::OneWay] {
+        let frames = overlay.tables(&[]);
+        let [(_, PeerFrame(Frame::Overlay(OverlayFrame::Table(table))))] = &frames[..] else {
+            panic!("{frames:?}")
+        };
+        assert_eq!(table.route(peer.0).map(|route| route.link), Some(expected));
+        overlay.heard_directly(peer, 1);
+    }
 }
 
 #[test]
