@@ -61,6 +61,29 @@ impl Shutdown {
     }
 }
 
+/// The transfer of a stopping node's leaderships.
+#[derive(Default)]
+struct Handover {
+    is_under_way: bool,
+    /// The end of the [`REDIRECT_TIME`] after the last transfer.
+    redirect_until: Option<Instant>,
+}
+
+impl Handover {
+    /// Returns whether no transfer is under way.
+    fn advance(&mut self, core: &mut Core) -> bool {
+        let is_under_way = core.node.transfer_leadership(core.context, &mut core.world);
+        if std::mem::replace(&mut self.is_under_way, is_under_way) {
+            self.redirect_until = Some(Instant::now() + REDIRECT_TIME + core.longest_round_trip());
+        }
+        !is_under_way
+    }
+
+    fn has_redirected(&self) -> bool {
+        self.redirect_until.is_none_or(|until| Instant::now() >= until)
+    }
+}
+
 impl Engine {
     /// Waits for `shutdown`, or for a client's `SHUTDOWN`.
     pub(super) async fn stop_requested(&self, shutdown: &Shutdown) {
@@ -85,22 +108,13 @@ impl Engine {
             tracing::warn!("stopping: commands still in flight after drain_ms are answered with UNCERTAIN");
             self.core.borrow_mut().abandon_commands();
         }
-        let mut has_led = false;
-        let mut transfer = |core: &mut Core| {
-            let is_under_way = core.node.transfer_leadership(core.context, &mut core.world);
-            has_led |= is_under_way;
-            !is_under_way
-        };
-        if !self.poll_until(TRANSFER_MAX, &mut transfer).await {
+        let mut handover = Handover::default();
+        if !self.poll_until(TRANSFER_MAX, &mut |core| handover.advance(core)).await {
             tracing::warn!("stopping: leadership could not be transferred in time");
         }
-        let redirect_time = REDIRECT_TIME + self.core.borrow().longest_round_trip();
-        let stay_until = Instant::now() + if has_led { redirect_time } else { Duration::ZERO };
         let mut is_done = |core: &mut Core| {
             // Leadership may come back while clients are closing.
-            !core.node.transfer_leadership(core.context, &mut core.world)
-                && core.world.clients.are_closed()
-                && Instant::now() >= stay_until
+            handover.advance(core) && core.world.clients.are_closed() && handover.has_redirected()
         };
         self.poll_until(limit.saturating_sub(began.elapsed()).max(CLOSE_MIN), &mut is_done).await;
         if !self.core.borrow().tasks.stops_unsaved {
