@@ -164,15 +164,15 @@ impl ValueParser {
             b'|' => self.aggregate(Aggregate::Attribute, input),
             b'+' | b'-' | b':' | b',' | b'#' | b'_' | b'(' => match self.line(input)? {
                 None => Ok(Element::Incomplete),
-                Some(text) => scalar(kind, text).map(Element::Whole),
+                Some(length) => scalar(kind, length, input).map(Element::Whole),
             },
             b';' | b'.' => Err(ProtocolError::Streamed),
             other => Err(ProtocolError::UnknownType(other)),
         }
     }
 
-    /// Takes a line off the input and returns it without type byte and line end.
-    fn line(&mut self, input: &mut BytesMut) -> Result<Option<Bytes>, ProtocolError> {
+    /// The length of the line at the start of the input, with its type byte and line end. The caller must remove the line.
+    fn line(&mut self, input: &[u8]) -> Result<Option<usize>, ProtocolError> {
         // The type byte, the text, CR LF.
         let max = self.limits.max_inline_bytes + 3;
         assert!(self.scanned <= input.len(), "bytes of a line in progress were removed from the input");
@@ -196,12 +196,10 @@ impl ValueParser {
         assert!(end >= 2, "the type byte comes before CR LF");
         self.scanned = 0;
         self.consume(end + 1)?;
-        let mut line = input.split_to(end + 1).freeze();
-        line.truncate(end - 1);
-        line.advance(1);
-        Ok(Some(line))
+        Ok(Some(end + 1))
     }
 
+    #[inline(always)]
     fn blob_header(&mut self, kind: Blob, input: &mut BytesMut) -> Result<Element, ProtocolError> {
         #[cfg(test)]
         {
@@ -229,6 +227,7 @@ impl ValueParser {
         self.blob(kind, length, input)
     }
 
+    #[inline(always)]
     fn blob(&mut self, kind: Blob, length: usize, input: &mut BytesMut) -> Result<Element, ProtocolError> {
         match input.get(length..length + 2) {
             Some(b"\r\n") => {}
@@ -252,6 +251,7 @@ impl ValueParser {
         }))
     }
 
+    #[inline(always)]
     fn aggregate(&mut self, kind: Aggregate, input: &mut BytesMut) -> Result<Element, ProtocolError> {
         #[cfg(test)]
         {
@@ -301,6 +301,7 @@ impl ValueParser {
     }
 }
 
+#[inline]
 fn close(kind: Aggregate, items: Vec<Value>) -> Value {
     match kind {
         Aggregate::Array => Value::Array(items),
@@ -319,32 +320,33 @@ fn close(kind: Aggregate, items: Vec<Value>) -> Value {
     }
 }
 
-fn scalar(kind: u8, text: Bytes) -> Result<Value, ProtocolError> {
-    match kind {
-        b'+' => Ok(match &text[..] {
-            b"OK" => Value::Simple("OK"),
-            b"PONG" => Value::Simple("PONG"),
-            _ => Value::Status(text),
-        }),
-        b'-' => Ok(Value::Error(ErrorReply::from_text(&text))),
-        b':' => integer(&text).map(Value::Integer).ok_or(ProtocolError::InvalidInteger),
-        b',' => double(&text).map(Value::Double).ok_or(ProtocolError::InvalidDouble),
-        b'#' => match &text[..] {
-            b"t" => Ok(Value::Boolean(true)),
-            b"f" => Ok(Value::Boolean(false)),
-            _ => Err(ProtocolError::InvalidBoolean),
-        },
-        b'_' if text.is_empty() => Ok(Value::Null),
-        b'_' => Err(ProtocolError::InvalidNull),
-        b'(' => {
-            let digits = text.strip_prefix(b"-").or(text.strip_prefix(b"+")).unwrap_or(&text);
-            match !digits.is_empty() && digits.iter().all(u8::is_ascii_digit) {
-                true => Ok(Value::BigNumber(text)),
-                false => Err(ProtocolError::InvalidBigNumber),
+/// Takes a line of `length` bytes off the input. Only a value that keeps its text shares the input, which costs an atomic operation.
+#[inline]
+fn scalar(kind: u8, length: usize, input: &mut BytesMut) -> Result<Value, ProtocolError> {
+    assert!(input[..length].ends_with(b"\r\n"), "the input is as it was when the line was measured");
+    let shared = |input: &mut BytesMut| input.split_to(length).freeze().slice(1..length - 2);
+    let value = match (kind, &input[1..length - 2]) {
+        (b'+', b"OK") => Value::Simple("OK"),
+        (b'+', b"PONG") => Value::Simple("PONG"),
+        (b'+', _) => return Ok(Value::Status(shared(input))),
+        (b'-', text) => Value::Error(ErrorReply::from_text(text)),
+        (b':', text) => Value::Integer(integer(text).ok_or(ProtocolError::InvalidInteger)?),
+        (b',', text) => Value::Double(double(text).ok_or(ProtocolError::InvalidDouble)?),
+        (b'#', b"t") => Value::Boolean(true),
+        (b'#', b"f") => Value::Boolean(false),
+        (b'#', _) => return Err(ProtocolError::InvalidBoolean),
+        (b'_', b"") => Value::Null,
+        (b'_', _) => return Err(ProtocolError::InvalidNull),
+        (b'(', [b'-' | b'+', digits @ ..] | digits) => {
+            if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
+                return Err(ProtocolError::InvalidBigNumber);
             }
+            return Ok(Value::BigNumber(shared(input)));
         }
         _ => unreachable!("only types of one line come here"),
-    }
+    };
+    input.advance(length);
+    Ok(value)
 }
 
 fn double(text: &[u8]) -> Option<f64> {

@@ -30,7 +30,7 @@ impl Value {
         match self {
             Self::Simple("OK") => out.extend_from_slice(b"+OK\r\n"),
             Self::Bulk(bytes) => encode_bulk(bytes, out),
-            Self::Integer(number) => header(b':', *number, out),
+            Self::Integer(number) => number_line(b':', *number, out),
             _ => self.encode_at(0, version, out),
         }
     }
@@ -46,7 +46,7 @@ impl Value {
                 one_line(error.code.as_bytes(), out);
                 line(b" ", error.message.as_bytes(), out);
             }
-            Self::Integer(number) => header(b':', *number, out),
+            Self::Integer(number) => number_line(b':', *number, out),
             Self::Bulk(bytes) => encode_bulk(bytes, out),
             Self::Null | Self::NullArray if resp3 => out.extend_from_slice(b"_\r\n"),
             Self::Null => out.extend_from_slice(b"$-1\r\n"),
@@ -64,7 +64,7 @@ impl Value {
             Self::Boolean(truth) if resp3 => {
                 out.extend_from_slice(if *truth { b"#t\r\n" } else { b"#f\r\n" })
             }
-            Self::Boolean(truth) => header(b':', i64::from(*truth), out),
+            Self::Boolean(truth) => number_line(b':', i64::from(*truth), out),
             Self::BigNumber(digits) if resp3 => line(b"(", digits, out),
             Self::BigNumber(digits) => encode_bulk(digits, out),
             Self::Verbatim { format, text } if resp3 => {
@@ -106,7 +106,10 @@ fn elements(kind: u8, items: &[Value], depth: usize, version: Version, out: &mut
     assert!(depth < MAX_DEPTH, "a reply nests deeper than {MAX_DEPTH}");
     header(kind, items.len(), out);
     for item in items {
-        item.encode_at(depth + 1, version, out);
+        match item {
+            Value::Bulk(bytes) => encode_bulk(bytes, out),
+            _ => item.encode_at(depth + 1, version, out),
+        }
     }
 }
 
@@ -122,9 +125,21 @@ fn map(pairs: &[(Value, Value)], depth: usize, version: Version, out: &mut Bytes
     }
 }
 
+/// The line with a length. Most have few digits, and a copy of constant size needs no call to `memcpy`.
+#[inline]
+pub(crate) fn header(kind: u8, length: usize, out: &mut BytesMut) {
+    let digit = |place: usize| b'0' + (length / place % 10) as u8;
+    match length {
+        0..10 => out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
+        10..100 => out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
+        100..1000 => out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']),
+        _ => number_line(kind, length, out),
+    }
+}
+
 /// Appends `<kind><number>\r\n`.
 #[inline]
-pub(crate) fn header(kind: u8, number: impl itoa::Integer, out: &mut BytesMut) {
+fn number_line(kind: u8, number: impl itoa::Integer, out: &mut BytesMut) {
     let mut buffer = itoa::Buffer::new();
     let digits = buffer.format(number).as_bytes();
     assert!(digits.len() + 3 <= MAX_HEADER_BYTES, "a 64-bit number");

@@ -95,7 +95,8 @@ fn comparable(stream: &[u8]) -> bool {
 
 /// Where ours refuses or waits, and the oracle does not; each deliberate:
 /// what follows a bulk must be CR LF, lines hold no lone CR or LF, lengths have one spelling, nulls no content, big
-/// numbers digits, the format of a verbatim string a colon; nesting and sizes are limited; streamed types are refused; a wrong first byte is refused at once.
+/// numbers digits, the format of a verbatim string a colon; nesting and sizes are limited; streamed types are refused; a wrong first byte is refused at once;
+/// `H` starts no reply, whereas the oracle waits for the rest of a `HELLO` command.
 fn stricter(error: ProtocolError) -> bool {
     use ProtocolError as E;
     matches!(
@@ -112,7 +113,14 @@ fn stricter(error: ProtocolError) -> bool {
             | E::TooBig
             | E::Streamed
             | E::ExpectedBulk(_)
+            | E::UnknownType(b'H')
     )
+}
+
+#[test]
+fn only_the_oracle_takes_a_reply_for_the_start_of_hello() {
+    assert_eq!(replies_in(b"HOK\n"), (Vec::new(), Some(ProtocolError::UnknownType(b'H'))));
+    assert!(matches!(decode3(&Bytes::from_static(b"HOK\n")), Ok(None)));
 }
 
 /// Damage: the byte at a fraction of the stream becomes another, or goes.

@@ -76,6 +76,15 @@ fn both_encodings() {
 }
 
 #[test]
+fn lengths_of_each_number_of_digits() {
+    for length in 0..=1_100 {
+        let (text, mut out) = ("x".repeat(length), BytesMut::new());
+        encode_bulk(text.as_bytes(), &mut out);
+        assert_eq!(out, format!("${length}\r\n{text}\r\n"));
+    }
+}
+
+#[test]
 fn commands_of_clients() {
     let mut out = BytesMut::new();
     encode_command(&[b"SET", b"k", b""], &mut out);
