@@ -93,6 +93,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has undecided transactions, whose keys are locked. See TXN LIST."
+      # Every node reports every named reader.
+      - alert: KeypactFeedReaderGap
+        expr: max by (job, reader, keyspaces) (keypact_feed_reader_gap) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Reader {{ $labels.reader }} of {{ $labels.keyspaces }} has missed changes, and must start from a copy."
+      - alert: KeypactFeedReaderLagging
+        expr: max by (job, reader, keyspaces) (keypact_feed_reader_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Reader {{ $labels.reader }} of {{ $labels.keyspaces }} is over a minute behind. See `keypact feed --readers`."
       - alert: KeypactClockSkew
         expr: abs(keypact_clock_ahead_seconds) > 1
         for: 5m

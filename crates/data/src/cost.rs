@@ -132,7 +132,9 @@ impl<'a> Meter<'a> {
         let own_ns = COMMAND + count as f64 * each_ns + argument_bytes(self.arguments) * BYTE;
         match estimator {
             Some(estimator) if own_ns < LONG_NS => {
-                own_ns + estimator(self).unwrap_or(0.0) + self.unseen_ns.get()
+                let ns = own_ns + estimator(self).unwrap_or(0.0) + self.unseen_ns.get();
+                // A feed describes the values that a command only shares.
+                ns + if self.store.has_feed() { self.shared_ns.get() } else { 0.0 }
             }
             _ => own_ns,
         }

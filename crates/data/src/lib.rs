@@ -24,6 +24,7 @@ pub mod describe;
 pub mod entry;
 mod events;
 mod extended;
+mod feed;
 mod float;
 pub mod glob;
 mod integer;
@@ -68,6 +69,10 @@ pub mod internal {
     pub use crate::store::eviction::Cohort;
     pub use crate::table::owner::Owner;
     pub use crate::transaction::staged::{STAGED_BYTES_MAX, Staging};
+
+    pub mod feed {
+        pub use crate::feed::*;
+    }
 
     pub mod usage {
         pub use crate::usage::*;

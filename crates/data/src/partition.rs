@@ -110,16 +110,18 @@ impl Partition {
         // Script effects must find the state that they were evaluated against, so their expiry pass comes afterwards.
         let is_effects = matches!(command.id(), EFFECTS | STAGED_EFFECTS);
         let stamp_ms = if command.id() == STAGE { self.applied_stamp_ms } else { stamp_ms };
-        self.advance(index, stamp_ms);
+        self.advance(index, stamp_ms, seed);
         if !is_effects && command.id() != STAGE {
             self.store.staged.take_if(|_| !Bug::StagedPartsUnchecked.is_planted());
             self.store.remove_expired(stamp_ms, EXPIRED_PER_APPLY);
         }
+        self.store.begin_command_record(command);
         self.store.local.changed_keys.attribute(Some(index));
         let reply = Write::new(&mut self.store, index, stamp_ms, seed).execute(command);
         self.store.local.changed_keys.attribute(None);
         if is_effects {
             self.store.staged = None;
+            self.store.end_record();
             self.store.remove_expired(stamp_ms, EXPIRED_PER_SKIP);
         }
         self.finish_entry();
@@ -162,7 +164,7 @@ impl Partition {
     /// # Panics
     /// As [`Partition::apply`].
     pub fn skip(&mut self, index: u64, stamp_ms: u64) {
-        self.advance(index, stamp_ms);
+        self.advance(index, stamp_ms, 0);
         self.store.staged.take_if(|_| !Bug::StagedPartsUnchecked.is_planted());
         self.store.remove_expired(stamp_ms, EXPIRED_PER_SKIP);
         self.finish_entry();
@@ -401,7 +403,7 @@ impl Partition {
         }
     }
 
-    fn advance(&mut self, index: u64, stamp_ms: u64) {
+    fn advance(&mut self, index: u64, stamp_ms: u64, seed: u64) {
         assert!(self.evaluation.is_none(), "nothing is applied during an evaluation");
         assert!(index > self.applied_index, "an entry is applied once: {index} after {}", self.applied_index);
         assert!(
@@ -413,10 +415,12 @@ impl Partition {
         self.applied_stamp_ms = stamp_ms;
         self.store.changed = false;
         self.store.tokens.expire(stamp_ms);
+        self.store.begin_recording([index, stamp_ms, seed]);
     }
 
     #[inline]
     fn finish_entry(&mut self) {
+        self.store.end_recording();
         if let (true, Some(index)) = (self.store.changed, &mut self.store.changed_index) {
             *index = self.applied_index;
         }

@@ -5,6 +5,7 @@
 //!
 //! Every write is a [`Store::replace`], a [`Store::modify`] or a [`Store::clear`]. These keep the indexes and memory
 //! totals, save the old entry for walks or the undo log, invalidate watches and report ready and changed keys.
+//! All but `modify` also describe their effect to the feed.
 
 mod bucket;
 pub(crate) mod contents;
@@ -23,6 +24,7 @@ pub(crate) mod watches;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use keypact_protocol::Bug;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use smallvec::SmallVec;
@@ -31,6 +33,7 @@ use xxhash_rust::xxh3::xxh3_64_with_secret;
 use crate::backup;
 use crate::entry::staged::Staged;
 use crate::events::{Class, KeyEvent};
+use crate::feed::{Cause, Feed, Operation};
 use crate::key_log::Extent;
 use crate::once::streams::Streams;
 use crate::once::table::Tokens;
@@ -128,6 +131,7 @@ pub(crate) struct Store {
     pub(crate) copy: Option<Box<relocation::copy::Copy>>,
     /// Script effects that wait for their last entry.
     pub(crate) staged: Option<Box<Staged>>,
+    pub(crate) feed: Feed,
     journal: Vec<journal::Frame>,
     pub(crate) garbage: Garbage,
     pub(crate) local: Local,
@@ -175,6 +179,7 @@ impl Store {
             target: relocation::target::Target::default(),
             copy: None,
             staged: None,
+            feed: Feed::default(),
             journal: Vec::new(),
             garbage: Garbage::default(),
             local: Local::default(),
@@ -227,19 +232,33 @@ impl Store {
             fits
         };
         if self.must_save(at, key) || !self.modify(at, key, overwrite) {
-            self.replace(at, key, Some(Slot::of_string(key, value, deadline)));
+            self.replace_undescribed(at, key, Some(Slot::of_string(key, value, deadline)));
         }
+        self.record(|store, out| out.string(key, value, deadline, store.clock_offset_ms));
     }
 
     pub(crate) fn set_deadline(&mut self, at: Location, key: &[u8], deadline: Option<u64>) {
-        self.modify(at, key, |slot| {
+        let exists = self.modify(at, key, |slot| {
             slot.set_deadline(deadline);
             true
         });
+        if exists {
+            self.record(|store, out| out.deadline(key, deadline, store.clock_offset_ms));
+        }
     }
 
     /// Inserts, replaces or removes an entry. Returns whether the key existed and had not expired.
+    #[inline]
     pub(crate) fn replace(&mut self, at: Location, key: &[u8], new: Option<Slot>) -> bool {
+        let existed = self.replace_undescribed(at, key, new);
+        self.record(|store, out| {
+            out.replacement(key, store.contents.find(at, key), existed, store.clock_offset_ms)
+        });
+        existed
+    }
+
+    /// [`Store::replace`] for a caller that describes the change to the feed. The removal of an expired entry is recorded here.
+    pub(crate) fn replace_undescribed(&mut self, at: Location, key: &[u8], new: Option<Slot>) -> bool {
         if let Some(slot) = &new {
             let previous = if self.local.policy.is_lfu() { self.contents.find(at, key) } else { None };
             self.local.touch(slot, previous);
@@ -252,6 +271,11 @@ impl Store {
         let existed = old.as_ref().is_some_and(|old| old.is_visible(self.now_ms));
         if let Some(old) = old.as_ref().filter(|_| !existed) {
             self.report_expired(old);
+            if !Bug::FeedExpiryUnrecorded.is_planted() {
+                self.with_cause(Cause::Expired, |store| {
+                    store.record(|_, out| _ = out.add(Operation::Delete, key))
+                });
+            }
         }
         if kind.is_some() && !existed {
             self.notify(Class::New, "new", key);
@@ -308,7 +332,10 @@ impl Store {
         if !self.is_evaluating() {
             self.local.changed_keys.widen(Extent::Flushed);
         }
+        self.record(|_, out| _ = out.add(Operation::Flush, &[]));
         if self.contents.len() == 0 {
+            // Readers expect a flush from every partition, so an evaluation must keep it.
+            self.changed |= self.has_feed();
             return;
         }
         let flushed = core::mem::take(&mut self.contents);
@@ -368,6 +395,7 @@ impl Store {
             .chain(self.hashing.iter_mut().map(|hashing| &mut hashing.1.walk))
             .chain(self.listings.walks())
             .chain(self.exports.iter_mut().map(|export| &mut export.records.walk))
+            .chain(self.feed.scans.iter_mut().map(|scan| &mut scan.walk))
     }
 
     /// The undo frame, or the walks, that still need the current entry of `key`.
@@ -385,6 +413,7 @@ impl Store {
             || self.hashing.is_some()
             || !self.listings.is_empty()
             || !self.exports.is_empty()
+            || !self.feed.scans.is_empty()
             || self.is_evaluating()
     }
 
@@ -442,6 +471,7 @@ impl Store {
         old.local.leftover_count.set(0);
         old.walks().for_each(|walk| walk.release(&mut self.garbage));
         self.garbage.add_contents(Arc::new(old.contents));
+        self.garbage.add_buffers(old.feed.buffers());
         self.garbage.append(old.garbage);
         old.local.observe_time(self.local.access_ms.get());
         self.local = Local { all_ready: old.local.tracks_ready, ..old.local };

@@ -250,7 +250,7 @@ impl Env<'_> {
     }
 
     pub(crate) fn notify_all(&mut self, notice: Notice) {
-        for module in [Module::Controller, Module::Backup, Module::Acl, Module::Transactions] {
+        for module in [Module::Controller, Module::Backup, Module::Acl, Module::Transactions, Module::Feed] {
             self.notify(module, notice.clone());
         }
         self.notify(Module::Session, notice);

@@ -1,7 +1,10 @@
-//! What a backup or a restore asks the rest of the node to put off.
+//! What a backup, a restore or the scan of a feed asks the rest of the node to put off.
 
-use crate::SessionId;
+use keypact_protocol::GroupId;
+
+use crate::catalog::KeyspaceId;
 use crate::notices::Module;
+use crate::{Catalog, SessionId};
 
 /// The deadlines are advisory and expire by themselves. A backup checks afterwards that nothing interfered.
 #[derive(Clone, Copy, Debug, Default)]
@@ -12,15 +15,31 @@ pub(crate) struct Holds {
     pub(crate) splits_until_ns: u64,
     /// No move drops a replica before this.
     pub(crate) moves_until_ns: u64,
+    /// The same for scans.
+    pub(crate) scans_until_ns: u64,
     /// Clients' data commands are refused with `LOADING`.
     pub(crate) is_restoring: bool,
+    /// Only those for this keyspace are.
+    pub(crate) restoring_keyspace: Option<KeyspaceId>,
 }
 
 impl Holds {
+    /// No replica that a backup or a scan may be reading is dropped before this.
+    pub(crate) fn replicas_until_ns(&self) -> u64 {
+        self.moves_until_ns.max(self.scans_until_ns)
+    }
+
+    /// Whether a restore of the cluster, or of the group's keyspace, is unfinished.
+    #[inline]
+    pub(crate) fn restores(&self, catalog: &Catalog, group: GroupId) -> bool {
+        let has_group = |id| catalog.group(group).is_some_and(|group| group.keyspace == id);
+        self.is_restoring || self.restoring_keyspace.is_some_and(has_group)
+    }
+
     /// Whether a restore forbids the data commands of this router connection. Those of `Transactions` are clients' too.
     #[inline]
-    pub(crate) fn refuses(&self, session: SessionId) -> bool {
-        self.is_restoring
+    pub(crate) fn refuses(&self, session: SessionId, catalog: &Catalog, group: GroupId) -> bool {
+        self.restores(catalog, group)
             && ![Module::Session, Module::Controller, Module::Backup].map(Module::session).contains(&session)
     }
 }

@@ -8,7 +8,7 @@
 //! | layer | main modules | job |
 //! |---|---|---|
 //! | node | `node`, `recovery`, `health` | event dispatch, start-up, inspection |
-//! | features | `session`, `pubsub`, `transaction`, `controller`, `backup`, `acl` | connection state, commits across partitions, administration |
+//! | features | `session`, `pubsub`, `transaction`, `controller`, `backup`, `feed`, `acl` | connection state, commits across partitions, change feeds, administration |
 //! | services | `services` | a feature's only access to the state below |
 //! | router | `router`, `data_plane` | key to group to node; ordering, forwarding, fan-out, deadlines |
 //! | groups | `groups` | which replicas exist here, and their share of the log, memory and disk |
@@ -30,6 +30,7 @@ mod controller;
 mod data_plane;
 mod env;
 mod errors;
+mod feed;
 mod feeds;
 mod groups;
 #[doc(hidden)]
@@ -87,6 +88,7 @@ pub mod internal {
     pub use crate::capacity::disks::DiskSpace;
     pub use crate::catalog::check_region_name;
     pub use crate::controller::ChangeStatus;
+    pub use crate::feed::FeedReader;
     pub use crate::jobs::{JOBS_MAX, JobReport};
     pub use crate::memory::{Budget, MemoryReport};
     pub use crate::node::layouts::GroupLayout;

@@ -17,6 +17,7 @@ pub(crate) enum Module {
     Backup,
     Acl,
     Transactions,
+    Feed,
 }
 
 impl Module {
@@ -89,7 +90,7 @@ pub(crate) enum Notice {
         tag: u64,
         bytes: Bytes,
     },
-    /// Session: the connection closed.
+    /// Session, Backup, Feed: the connection closed.
     Closed(SessionId),
     /// Session: the reply to a command with `Routing::capture`.
     ClientReply {
@@ -110,6 +111,7 @@ pub(crate) enum Notice {
     /// Session: the connection's next reply comes from a `ONCE` token, and nothing was executed.
     Repeated(SessionId),
     /// Session: a group applied entries, and has keyspace events. Transactions: locks were granted, or a new leader caught up.
+    /// Feed: a watched feed has grown.
     Applied {
         group: GroupId,
     },

@@ -3,6 +3,7 @@
 //! No module is ever called from inside a service. Results come later, usually in the same batch, as [`Notice`]s.
 
 mod catalog;
+mod change_feeds;
 mod clients;
 mod feeds;
 mod handover;
@@ -85,6 +86,11 @@ impl<'a> Services<'a> {
 
     pub(crate) fn holds(&self) -> Holds {
         self.env.shared.holds
+    }
+
+    /// Whether a restore of the cluster, or of the group's keyspace, is unfinished.
+    pub(crate) fn is_restoring(&self, group: GroupId) -> bool {
+        self.env.shared.holds.restores(&self.env.shared.catalog, group)
     }
 
     pub(crate) fn holds_mut(&mut self) -> &mut Holds {

@@ -175,6 +175,12 @@ plants! {
     (ProbeTrustedEarly, "probe-trusted-early", "regions", "a replica counts as fresh before it has applied what the leader named"),
     (ReaderKeepsLostWrites, "reader-keeps-lost-writes", "regions", "a reader continues by index alone, after entries that a failover discarded"),
     (RegionsIgnoredByMoves, "regions-ignored-by-moves", "regions", "a repair or rebalance chooses nodes outside REGIONS"),
+    (FeedShareDeliveredAlone, "feed-share-delivered-alone", "feeds", "a reader delivers one partition's share of a transaction without waiting for the others"),
+    (FeedDependencySkipped, "feed-dependency-skipped", "feeds", "a reader delivers a transaction before the changes that precede its prepare in another partition"),
+    (FeedHandoffSkipped, "feed-handoff-skipped", "feeds", "a reader begins with the targets of a relocation before it has finished the sources"),
+    (FeedLossUnnoticed, "feed-loss-unnoticed", "feeds", "a cursor is accepted although a failover has replaced the changes before it"),
+    (FeedGapUnnoticed, "feed-gap-unnoticed", "feeds", "a cursor behind the retained changes continues at the oldest"),
+    (FeedExpiryUnrecorded, "feed-expiry-unrecorded", "feeds", "the removal of an expired key is not recorded"),
 }
 
 impl Bug {

@@ -3,6 +3,7 @@
 import { changeCard, lossCard } from "./activity.js";
 import { conditionCard } from "./conditions.js";
 import { badge, card, html, keyspaceLink, linkWith, loaded, nodeLabel, note, parameter, table, tabs, tiles } from "./dom.js";
+import { feedCards } from "./feeds.js";
 import { bytes, count, heading, UNKNOWN } from "./format.js";
 import { keyspaceHealth, partitionHealth } from "./health.js";
 import { owner, partitionMap, span } from "./partitions.js";
@@ -79,7 +80,7 @@ export function keyspacePage(cluster, name) {
       html("p", {}, trafficLink(name, "Commands and hot keys")),
       conditionCard((condition) => condition.keyspace === name), changeCard(keyspace.change ? [keyspace.change] : []),
       keyspace.cancelled && note(`The last change was cancelled: ${keyspace.cancelled}.`),
-      drawings(keyspace), readerCard(cluster, [keyspace]), contract(name), partitionTable(keyspace),
+      drawings(keyspace), readerCard(cluster, [keyspace]), feedCards(cluster, keyspace), contract(name), partitionTable(keyspace),
       keyspace.replication === "leader-follower" && lossCard([keyspace]),
     ]),
   ];

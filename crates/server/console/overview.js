@@ -3,6 +3,7 @@
 import { changesCard } from "./activity.js";
 import { conditionCard } from "./conditions.js";
 import { html, tiles } from "./dom.js";
+import { feedCards } from "./feeds.js";
 import { compact, count, microseconds } from "./format.js";
 import { current } from "./health.js";
 import { keyspaceList } from "./keyspace.js";
@@ -46,7 +47,7 @@ export function overviewPage(cluster) {
   return [
     html("h1", {}, "Overview", windowTabs()), summary(cluster), conditionCard(() => true), changesCard(),
     html("div", { class: "grid" }, mainPlots(cluster)), regionCard(cluster), nodeList(cluster), keyspaceList(),
-    readerCard(cluster, read("keyspaces").value ?? []),
+    readerCard(cluster, read("keyspaces").value ?? []), feedCards(cluster),
   ];
 }
 

@@ -39,7 +39,7 @@ interface Placement { node: number; zone: string; drained: boolean }
 
 interface Keyspace {
   name: string; state: string; database: number; prefix: string | null; replication: string; partitioning: string;
-  partitions: number; replicas: number; acks: number | null; reads: string; durability: string;
+  partitions: number; replicas: number; acks: number | null; reads: string; durability: string; feed?: number;
   home?: string | null; regions?: string[]; survive?: string | null; readers?: string[]; maxstaleness?: number | null;
   change?: Change | null; cancelled?: string | null;
 }
@@ -65,6 +65,11 @@ interface Change {
 
 interface Loss { partition: number; epoch: number; node: number; count: string; entries: number; commands: string[][] }
 
+/** `lag` is null if there is an error. */
+interface FeedReader {
+  name: string; keyspaces: string; saved_ms: number; lag: { bytes: number; ms: number } | null; has_gap: boolean; error: string | null;
+}
+
 interface Load { name: string; requests: number; requests_per_second: number; read_share: number }
 
 /** What all replies of KEYSPACE PROFILE have. */
@@ -86,6 +91,7 @@ interface Replies {
   profile: Profile; profiles: Gathered & { keyspaces: Load[]; prefixes: Load[] };
   keyspaces: Keyspace[]; nodes: Placement[]; moves: Move[]; transactions: Record<string, unknown>[]; topics: Record<string, unknown>[];
   info: KeyspaceInfo; contract: Record<string, string>; losses: Loss[]; health: ClusterHealth;
+  feeds: { bytes: Record<string, number>; readers: FeedReader[] };
 }
 
 /** The latest reply, and the error of the latest attempt if that failed. */

@@ -28,6 +28,14 @@ impl Caller {
     }
 }
 
+impl crate::Command {
+    /// The permissions that [`crate::Command::set_caller`] has given it.
+    #[doc(hidden)]
+    pub fn caller_permissions(&self) -> Option<Permissions> {
+        self.caller.as_ref().map(|caller| Restrictions::decode(&caller.0).permissions)
+    }
+}
+
 /// A decoded [`Caller`].
 #[derive(Default)]
 pub(crate) struct Restrictions {

@@ -144,6 +144,13 @@ impl Permissions {
         self.selectors().any(|selector| selector.allows_reading(key))
     }
 
+    /// The patterns of the keys that a command without key arguments, such as `FEED READ`, may return. `None` stands for all keys.
+    #[doc(hidden)]
+    pub fn readable_patterns(&self, command: &Command) -> Option<Vec<Vec<u8>>> {
+        let patterns = self.selectors().flat_map(|selector| selector.readable_patterns(command));
+        patterns.map(|pattern| (pattern != b"*").then(|| pattern.to_vec())).collect()
+    }
+
     /// Whether a subscription to this channel or pattern may continue.
     pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors().any(|selector| selector.allows_channel(channel, is_pattern))

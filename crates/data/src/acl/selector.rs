@@ -124,6 +124,8 @@ impl Selector {
             "keyrange" | "keyspace|losses" if !self.reads_all_under(range_prefix) => {
                 Err(Denial::new(Reason::Key, &[range_prefix, b"*"].concat()))
             }
+            // The feed would silently leave the other keys out of a followed backup.
+            "backup|catalog" if !self.reads_all_under(b"") => Err(Denial::new(Reason::Key, b"*")),
             "sort" | "sort_ro" if !self.reads_all_under(b"") => {
                 let has_star = |at| command.argument(at).is_some_and(|pattern| pattern.contains(&b'*'));
                 let lookup = options(command.arguments(), 2).find(|(at, name)| {
@@ -146,6 +148,12 @@ impl Selector {
 
     pub(super) fn allows_reading(&self, key: &[u8]) -> bool {
         self.keys.iter().any(|(pattern, access)| access & READ != 0 && glob::matches(pattern, key))
+    }
+
+    /// The key patterns that it may read, if it allows this command.
+    pub(super) fn readable_patterns(&self, command: &Command) -> impl Iterator<Item = &[u8]> {
+        let keys = if self.commands.allows(command) { &self.keys[..] } else { &[] };
+        keys.iter().filter(|(_, access)| access & READ != 0).map(|(pattern, _)| &pattern[..])
     }
 
     /// A pattern must be granted literally.

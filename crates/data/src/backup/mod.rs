@@ -10,6 +10,7 @@
 //! ```
 
 pub(crate) mod export;
+mod replay;
 pub(crate) mod restore;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use keypact_resp::ErrorReply;
 
 pub use self::export::Page;
+#[doc(hidden)]
+pub use self::replay::Replay;
 pub use self::restore::{Operation, entry};
 use crate::Command;
 use crate::commands::internal::ONCE_RECORD;

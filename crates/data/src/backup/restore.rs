@@ -129,7 +129,7 @@ pub(crate) fn apply_load(write: &mut Write<'_>, arguments: &Arguments) -> Reply 
     })
 }
 
-fn load(write: &mut Write<'_>, mut record: Record<'_>) -> Result<(), ErrorReply> {
+pub(super) fn load(write: &mut Write<'_>, mut record: Record<'_>) -> Result<(), ErrorReply> {
     if record.tag == COMMAND {
         let reply = write.execute(&parse_command(record.value)?);
         return if let Value::Error(error) = reply { Err(error) } else { Ok(()) };

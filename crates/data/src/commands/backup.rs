@@ -1,4 +1,4 @@
-//! Commands and internal entries of backup and restore: ids 832 to 863.
+//! Commands and internal entries of backup and restore: ids 832 to 863, and 1870 to 1879 for those that cluster version 2 lacks.
 
 use super::internal::internal;
 use super::*;
@@ -23,8 +23,9 @@ pub(crate) const ROWS: &[Spec] = &[
         "Starts a snapshot of every partition, for this connection.", "format", &[VARIES], Node),
     row!(835 "backup|read" 2, TRANSFER, NONE &[], Cluster "0.1.0" "O(1)",
         "Returns the next bytes of this connection's backup.", "", &[VARIES], Node),
-    row!(836 "backup|restore" 3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
-        "Starts a restore into an empty cluster, which then refuses data commands.", "format", &[], Node),
+    row!(836 "backup|restore" -3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
+        "Starts a restore into an empty cluster, or into one keyspace, which then refuses data commands.",
+        "format [KEYSPACE name [REPLACE]]", &[], Node),
     row!(837 "backup|load" 3, TRANSFER, NONE &[], Cluster "0.1.0" "O(N) in bytes",
         "Loads the next bytes of a backup.", "bytes", &[], Node),
     row!(838 "backup|finish" 2, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
@@ -33,6 +34,10 @@ pub(crate) const ROWS: &[Spec] = &[
         "Deletes the keys of an unfinished restore and resumes service.", "", &[], Node),
     row!(840 "backup|help" 2, ALWAYS, NONE &[], Cluster "0.1.0" "O(1)",
         "Lists the subcommands of BACKUP.", "", &[], Node),
+    row!(1870 "backup|cursor" 2, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
+        "Returns the feed cursor that continues this connection's backup.", "", &[VARIES], Node),
+    row!(1871 "backup|catalog" 3, TRANSFER, NONE &[], Cluster "0.1.0" "O(N) in bytes",
+        "Returns the policies, users, scripts and topics, if they have changed since a revision.", "revision", &[VARIES], Node),
     internal(RESTORE_CHECK, "entry-restore-check", 3, Flags::WRITE, NONE, Mutate(restore::apply_check),
         Data(WORD, entries::restore_check)),
     internal(RESTORE_CLEAR, "entry-restore-clear", 3, Flags::WRITE, NONE, Mutate(restore::apply_clear),

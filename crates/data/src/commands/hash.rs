@@ -80,7 +80,9 @@ fn edit_field(
     change: impl FnOnce(&mut Collection<'_>) -> Reply,
 ) -> Reply {
     write.store.remove_if_expired(argument(arguments, 1), [argument(arguments, 2)].into_iter());
-    write.edit(argument(arguments, 1), Kind::Hash, event, change)
+    write.edit_described(argument(arguments, 1), Kind::Hash, event, change, |edit, _| {
+        edit.fields([argument(arguments, 2)].into_iter())
+    })
 }
 
 fn set(write: &mut Write<'_>, arguments: &Arguments, name: &str) -> Reply {
@@ -90,10 +92,17 @@ fn set(write: &mut Write<'_>, arguments: &Arguments, name: &str) -> Reply {
     let pair = |index| (argument(arguments, 2 + 2 * index), argument(arguments, 3 + 2 * index));
     let fields = || arguments.iter().skip(2).step_by(2);
     write.store.remove_if_expired(argument(arguments, 1), fields());
-    write.edit(argument(arguments, 1), Kind::Hash, "hset", |hash| {
+    let set = |hash: &mut Collection<'_>| {
         hash.persist_fields(fields());
         Ok(number(hash.set_fields(arguments.len() / 2 - 1, pair)))
-    })
+    };
+    write.edit_described(
+        argument(arguments, 1),
+        Kind::Hash,
+        "hset",
+        set,
+        as_given(Operation::SetFields, arguments),
+    )
 }
 
 fn hsetnx(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
@@ -118,10 +127,12 @@ fn hmget(view: &View<'_>, arguments: &Arguments) -> Reply {
 
 fn hdel(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     write.store.remove_if_expired(argument(arguments, 1), arguments.iter().skip(2));
-    write.edit(argument(arguments, 1), Kind::Hash, "hdel", |hash| {
+    let remove = |hash: &mut Collection<'_>| {
         hash.persist_fields(arguments.iter().skip(2));
         Ok(number(hash.remove_fields(arguments.len() - 2, |index| argument(arguments, 2 + index))))
-    })
+    };
+    let describe = as_given(Operation::DeleteFields, arguments);
+    write.edit_described(argument(arguments, 1), Kind::Hash, "hdel", remove, describe)
 }
 
 fn hlen(view: &View<'_>, arguments: &Arguments) -> Reply {

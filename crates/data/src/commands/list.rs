@@ -85,17 +85,37 @@ fn add<'a>(
     write: &mut Write<'_>,
     key: &[u8],
     right: bool,
-    elements: impl DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator,
+    elements: impl DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator + Clone,
 ) -> Reply {
-    write.edit(key, Kind::List, if right { "rpush" } else { "lpush" }, |list| {
-        let (count, items) = (elements.len(), elements.map(|element| (element, &[][..])));
+    let operation = if right { Operation::PushRight } else { Operation::PushLeft };
+    let push = |list: &mut Collection<'_>| {
+        let (count, items) = (elements.len(), elements.clone().map(|element| (element, &[][..])));
         if right {
             list.append(items, count)
         } else {
             list.prepend(items, count)
         }
         Ok(number(list.len()))
+    };
+    write.edit_described(key, Kind::List, operation.name(), push, |edit, _| {
+        edit.add(operation, elements.clone())
     })
+}
+
+/// An edit that the feed repeats with the same arguments.
+fn edit(
+    write: &mut Write<'_>,
+    arguments: &Arguments,
+    operation: Operation,
+    change: impl FnOnce(&mut Collection<'_>) -> Reply,
+) -> Reply {
+    write.edit_described(
+        argument(arguments, 1),
+        Kind::List,
+        operation.name(),
+        change,
+        as_given(operation, arguments),
+    )
 }
 
 fn pop_name(right: bool) -> &'static str {
@@ -104,16 +124,20 @@ fn pop_name(right: bool) -> &'static str {
 
 fn take(write: &mut Write<'_>, key: &[u8], right: bool, count: usize) -> Result<Vec<Value>, ErrorReply> {
     write.check_pop(key, Kind::List, count, right)?;
-    write.edit(key, Kind::List, pop_name(right), |list| {
+    let remove = |list: &mut Collection<'_>| {
         let ranks = list.end(count, right);
         let taken = list.range(ranks.clone(), right).map(|(element, _)| copied(element)).collect();
         list.remove(ranks);
         Ok(taken)
+    };
+    write.edit_described(key, Kind::List, pop_name(right), remove, |edit, taken: &Vec<Value>| {
+        let operation = if right { Operation::PopRight } else { Operation::PopLeft };
+        edit.add(operation, [itoa::Buffer::new().format(taken.len())])
     })
 }
 
 fn push(write: &mut Write<'_>, arguments: &Arguments, right: bool) -> Reply {
-    add(write, argument(arguments, 1), right, arguments.iter().skip(2))
+    add(write, argument(arguments, 1), right, (2..arguments.len()).map(|index| argument(arguments, index)))
 }
 
 fn push_existing(write: &mut Write<'_>, arguments: &Arguments, right: bool) -> Reply {
@@ -186,7 +210,7 @@ fn lindex(view: &View<'_>, arguments: &Arguments) -> Reply {
 }
 
 fn lset(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    write.edit(argument(arguments, 1), Kind::List, "lset", |list| {
+    edit(write, arguments, Operation::SetElement, |list| {
         if list.is_empty() {
             return Err(NO_SUCH_KEY);
         }
@@ -207,23 +231,31 @@ fn lrange(view: &View<'_>, arguments: &Arguments) -> Reply {
 
 fn ltrim(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let (start, stop) = (integer_at(arguments, 2)?, integer_at(arguments, 3)?);
-    write.edit(argument(arguments, 1), Kind::List, "ltrim", |list| {
-        let kept = rank_range(start, stop, list.len());
+    let trim = |list: &mut Collection<'_>| {
+        let (len, kept) = (list.len(), rank_range(start, stop, list.len()));
         list.mark_changed();
         list.remove(kept.end..list.len());
         list.remove(0..kept.start);
-        Ok(Value::ok())
-    })
+        Ok(list.len() < len)
+    };
+    write.edit_described(argument(arguments, 1), Kind::List, "ltrim", trim, |edit, has_removed| {
+        edit.add(Operation::TrimList, arguments.iter().skip(2).filter(|_| *has_removed))
+    })?;
+    Ok(Value::ok())
 }
 
 fn linsert(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let (after, pivot) = (either(argument(arguments, 2), ["before", "after"])?, argument(arguments, 3));
-    write.edit(argument(arguments, 1), Kind::List, "linsert", |list| {
+    let insert = |list: &mut Collection<'_>| {
         let Some(rank) = list.iter().position(|(element, _)| element == pivot) else {
             return Ok(Value::Integer(if list.is_empty() { 0 } else { -1 }));
         };
         list.insert(rank + usize::from(after), (argument(arguments, 4), &[]));
         Ok(number(list.len()))
+    };
+    write.edit_described(argument(arguments, 1), Kind::List, "linsert", insert, |edit, _| {
+        let side: &[u8] = if after { b"AFTER" } else { b"BEFORE" };
+        edit.add(Operation::InsertElement, [side, pivot, argument(arguments, 4)])
     })
 }
 
@@ -244,7 +276,7 @@ fn lrem(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     if write.revised {
         parse::negatable(count)?;
     }
-    write.edit(argument(arguments, 1), Kind::List, "lrem", |list| {
+    edit(write, arguments, Operation::RemoveElements, |list| {
         let found = occurrences(list, argument(arguments, 3), count < 0, usize::MAX);
         let mut ranks: Vec<usize> = found.take(zero_is_all(count.unsigned_abs() as usize)).collect();
         ranks.sort_unstable();

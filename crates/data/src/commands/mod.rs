@@ -8,6 +8,8 @@ use crate::cost::Cost::{self, Data, Elements};
 use crate::cost::weights::*;
 use crate::cost::{self, Estimate, Meter};
 use crate::events::Class;
+use crate::feed::Operation;
+use crate::feed::effects::{Edit, as_given};
 use crate::integer::{integer, integer_or_error};
 use crate::partition::{Reply, View, Write, argument};
 use crate::store::slot::Slot;
@@ -107,6 +109,7 @@ pub(crate) mod backup;
 mod bitmap;
 mod cluster;
 pub(crate) mod expire;
+pub(crate) mod feed;
 mod geo;
 pub(crate) mod hash;
 pub(crate) mod hyperloglog;
@@ -139,6 +142,7 @@ pub(crate) const OWNERS: &[(Owner, &[Spec])] = &[
     (Owner::Transactions, txn::ROWS),
     (Owner::Backup, backup::ROWS),
     (Owner::Acl, acl::ROWS),
+    (Owner::Feed, feed::ROWS),
     (Owner::Server, server::ROWS),
     (Owner::Server, operations::ROWS),
     (Owner::Server, tracking::ROWS),
@@ -173,4 +177,5 @@ pub(crate) const FAMILIES: &[&[Spec]] = &[
     acl::ROWS,
     sentinel::ROWS,
     profile::ROWS,
+    feed::ROWS,
 ];

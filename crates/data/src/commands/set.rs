@@ -1,7 +1,8 @@
 //! Set commands.
 
+use self::Operation::{Difference, Intersection, Union};
 use super::*;
-use Operation::{Difference, Intersection, Union};
+use crate::feed;
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
@@ -72,15 +73,24 @@ fn set<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, Err
 }
 
 fn sadd(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    write.edit(argument(arguments, 1), Kind::Set, "sadd", |set| {
+    let add = |set: &mut Collection<'_>| {
         Ok(number(set.set_fields(arguments.len() - 2, |index| (argument(arguments, 2 + index), &[]))))
-    })
+    };
+    write.edit_described(
+        argument(arguments, 1),
+        Kind::Set,
+        "sadd",
+        add,
+        as_given(feed::Operation::AddMembers, arguments),
+    )
 }
 
 fn srem(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    write.edit(argument(arguments, 1), Kind::Set, "srem", |set| {
+    let remove = |set: &mut Collection<'_>| {
         Ok(number(set.remove_fields(arguments.len() - 2, |index| argument(arguments, 2 + index))))
-    })
+    };
+    let describe = as_given(feed::Operation::RemoveMembers, arguments);
+    write.edit_described(argument(arguments, 1), Kind::Set, "srem", remove, describe)
 }
 
 fn scard(view: &View<'_>, arguments: &Arguments) -> Reply {
@@ -103,8 +113,11 @@ fn smove(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     }
     let found = set(&write.view(), arguments)?.field(member).is_some();
     if found && source != destination {
-        write.edit(source, Kind::Set, "srem", |set| Ok(set.remove_field(member)))?;
-        write.edit(destination, Kind::Set, "sadd", |set| Ok(set.set_field(member, &[])))?;
+        let describe = |operation| move |edit: &mut Edit<'_>, _: &bool| edit.add(operation, [member]);
+        let remove = |set: &mut Collection<'_>| Ok(set.remove_field(member));
+        write.edit_described(source, Kind::Set, "srem", remove, describe(feed::Operation::RemoveMembers))?;
+        let add = |set: &mut Collection<'_>| Ok(set.set_field(member, &[]));
+        write.edit_described(destination, Kind::Set, "sadd", add, describe(feed::Operation::AddMembers))?;
     }
     Ok(number(found))
 }
@@ -118,10 +131,14 @@ fn spop(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     view.check_room(members.iter().map(|member| member.len()))?;
     let mut taken: Vec<Value> = members.into_iter().map(|member| view.bulk(member)).collect();
     drop(source);
-    write.edit(argument(arguments, 1), Kind::Set, "spop", |set| {
+    let remove = |set: &mut Collection<'_>| {
         set.remove_each(&ranks);
-        Ok(if count.is_some() { Value::Set(taken) } else { taken.pop().unwrap_or(Value::Null) })
-    })
+        Ok(())
+    };
+    write.edit_described(argument(arguments, 1), Kind::Set, "spop", remove, |edit, ()| {
+        edit.add_many(feed::Operation::RemoveMembers, taken.iter().filter_map(Value::as_bytes))
+    })?;
+    Ok(if count.is_some() { Value::Set(taken) } else { taken.pop().unwrap_or(Value::Null) })
 }
 
 fn srandmember(view: &View<'_>, arguments: &Arguments) -> Reply {

@@ -214,7 +214,7 @@ pub(super) fn add_members(
     options: AddOptions,
 ) -> Reply {
     let (AddOptions { nx, xx, gt, lt, ch, incr }, format) = (options, ScoreFormat::of(&write.view()));
-    write.edit(key, Kind::SortedSet, if incr { "zincr" } else { "zadd" }, |set| {
+    let add = |set: &mut Collection<'_>| {
         let (mut count, mut last, mut is_number) = (0usize, None, true);
         set.set_scores(members, |old, given| {
             if (nx && old.is_some()) || (xx && old.is_none()) {
@@ -232,6 +232,10 @@ pub(super) fn add_members(
         // Only an increment can fail, and it has one member.
         require(is_number, "resulting score is not a number (NaN)")?;
         Ok(if incr { score_reply(format, last) } else { number(count) })
+    };
+    write.edit_described(key, Kind::SortedSet, if incr { "zincr" } else { "zadd" }, add, |edit, _| {
+        let set = edit.after;
+        edit.scores(members.iter().filter_map(|(member, _)| Some((*member, set.score(member)?))))
     })
 }
 
@@ -240,9 +244,11 @@ fn score_reply(format: ScoreFormat, score: Option<f64>) -> Value {
 }
 
 fn zrem(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    write.edit(argument(arguments, 1), Kind::SortedSet, "zrem", |set| {
+    let remove = |set: &mut Collection<'_>| {
         Ok(number(set.remove_named(arguments.len() - 2, |index| argument(arguments, 2 + index))))
-    })
+    };
+    let describe = as_given(Operation::RemoveScored, arguments);
+    write.edit_described(argument(arguments, 1), Kind::SortedSet, "zrem", remove, describe)
 }
 
 fn zcard(view: &View<'_>, arguments: &Arguments) -> Reply {
@@ -282,7 +288,7 @@ fn take(
 ) -> Result<std::vec::IntoIter<[Value; 2]>, ErrorReply> {
     let format = ScoreFormat::of(&write.view());
     write.check_pop(key, Kind::SortedSet, count, highest)?;
-    write.edit(key, Kind::SortedSet, if highest { "zpopmax" } else { "zpopmin" }, |set| {
+    let remove = |set: &mut Collection<'_>| {
         let ranks = set.end(count, highest);
         let taken: Vec<_> = set
             .scored(ranks.clone(), highest)
@@ -290,7 +296,19 @@ fn take(
             .collect();
         set.remove_members(ranks);
         Ok(taken.into_iter())
-    })
+    };
+    write.edit_described(
+        key,
+        Kind::SortedSet,
+        if highest { "zpopmax" } else { "zpopmin" },
+        remove,
+        |edit, taken| {
+            edit.add_many(
+                Operation::RemoveScored,
+                taken.as_slice().iter().filter_map(|[member, _]| member.as_bytes()),
+            )
+        },
+    )
 }
 
 fn pop(write: &mut Write<'_>, arguments: &Arguments, highest: bool) -> Reply {

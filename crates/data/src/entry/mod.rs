@@ -12,8 +12,10 @@ pub use range::{export, import, import_part, set_range, split_point, trim};
 use crate::command::Command;
 use crate::commands::internal::*;
 use crate::events::Class;
+use crate::feed::Cause;
 use crate::partition::context::WRONG_PARTITION;
 use crate::partition::{Reply, Write, argument};
+use crate::store::Store;
 use crate::store::scope::{encode_slots, parse_slots, prefix_of};
 use crate::store::watches::MAX_WATCH_BYTES;
 use crate::table::keys::Movable;
@@ -37,6 +39,7 @@ pub fn is_stale(reply: &Value) -> bool {
 pub fn can_evaluate(command: &Command) -> bool {
     is_client_command(command)
         || matches!(command.id(), BATCH | GROWING_BATCH | WATCH | UNWATCH | ONCE | GROWING_ONCE | ONCE_RECORD)
+        || command.id() == crate::commands::feed::BOUNDARY
         || crate::transaction::steps::is_step(command)
 }
 
@@ -253,7 +256,8 @@ pub(crate) fn apply_evict(write: &mut Write<'_>, arguments: &Arguments) -> Reply
         // The key may have lost its expiry since the leader chose it.
         let spared =
             header.last() == Some(&1) && store.find(key).is_some_and(|slot| slot.deadline().is_none());
-        if !spared && store.scope.owns(key) && store.replace(store.locate(key), key, None) {
+        let evict = |store: &mut Store| store.replace(store.locate(key), key, None);
+        if !spared && store.scope.owns(key) && store.with_cause(Cause::Evicted, evict) {
             store.notify(Class::Evicted, "evicted", key);
             evicted += 1;
         }

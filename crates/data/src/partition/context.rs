@@ -8,6 +8,7 @@ use keypact_resp::{ErrorReply, Value};
 use crate::command::Command;
 use crate::commands::WRONG_TYPE;
 use crate::events::Class;
+use crate::feed::effects::Edit;
 use crate::store::Store;
 use crate::store::slot::{Paged, Slot};
 use crate::table::{self, Handler};
@@ -257,7 +258,28 @@ impl<'a> Write<'a> {
     }
 
     /// Edits the collection at `key`, which starts empty if the key is missing and is deleted if it ends empty.
-    /// If anything changed, `event` is reported, unless it is empty. `change` must fail before it changes anything.
+    /// If anything changed, `event` is reported, unless it is empty, and `describe` tells the feed what.
+    /// `change` must fail before it changes anything.
+    pub(crate) fn edit_described<T>(
+        &mut self,
+        key: &[u8],
+        kind: Kind,
+        event: &'static str,
+        change: impl FnOnce(&mut Collection<'_>) -> Result<T, ErrorReply>,
+        describe: impl FnOnce(&mut Edit<'_>, &T),
+    ) -> Result<T, ErrorReply> {
+        let (mut change, mut result) = (Some(change), None);
+        let changed = self.edit_with(key, kind, event, &mut |collection| {
+            result = change.take().map(|change| change(collection))
+        })?;
+        let result = result.expect("the change runs exactly once")?;
+        if changed {
+            self.store.record_edit(key, kind, |edit| describe(edit, &result));
+        }
+        Ok(result)
+    }
+
+    /// [`Write::edit_described`] without a description. The feed gets the difference of a stream, and any other value whole.
     pub(crate) fn edit<T>(
         &mut self,
         key: &[u8],
@@ -265,20 +287,28 @@ impl<'a> Write<'a> {
         event: &'static str,
         change: impl FnOnce(&mut Collection<'_>) -> Result<T, ErrorReply>,
     ) -> Result<T, ErrorReply> {
-        let (mut change, mut result) = (Some(change), None);
-        self.edit_with(key, kind, event, &mut |collection| {
-            result = change.take().map(|change| change(collection))
-        })?;
-        result.expect("the change runs exactly once")
+        let before = self.store.is_recording().then(|| self.view().peek(key).cloned()).flatten();
+        let mut is_changed = false;
+        let result = self.edit_described(key, kind, event, change, |edit, _| match kind {
+            Kind::Stream => edit.stream_difference(before.as_ref().map(Slot::collection).as_ref()),
+            _ => is_changed = true,
+        });
+        if is_changed {
+            let had_value = before.is_some();
+            self.store
+                .record(|store, out| out.replacement(key, store.find(key), had_value, store.clock_offset_ms));
+        }
+        result
     }
 
+    /// Returns whether anything changed.
     fn edit_with(
         &mut self,
         key: &[u8],
         kind: Kind,
         event: &'static str,
         change: &mut dyn FnMut(&mut Collection<'_>),
-    ) -> Result<(), ErrorReply> {
+    ) -> Result<bool, ErrorReply> {
         let at = self.store.locate(key);
         let slot = typed(self.store.visible(at, key, self.stamp_ms), kind)?;
         let (changed, mut exists);
@@ -296,16 +326,16 @@ impl<'a> Write<'a> {
             (changed, exists) = (collection.take_changed(), collection.exists());
             if changed && exists {
                 let new = Slot::of_collection(key, collection).with_deadline(slot.and_then(Slot::deadline));
-                self.store.replace(at, key, Some(new));
+                self.store.replace_undescribed(at, key, Some(new));
             }
         }
         if changed && !event.is_empty() {
             self.store.notify(kind.into(), event, key);
         }
-        if changed && !exists {
-            self.delete(key);
+        if changed && !exists && self.store.replace_undescribed(at, key, None) {
+            self.store.notify(Class::Generic, "del", key);
         }
-        Ok(())
+        Ok(changed)
     }
 
     /// Replaces `key` with a command's result, or deletes it if that is empty. Returns the result's length.
@@ -326,7 +356,7 @@ impl<'a> Write<'a> {
         let slot = typed(self.store.visible(at, key, self.stamp_ms), Kind::String)?;
         let (old_len, end) = (slot.map_or(0, |slot| slot.text().len()), offset.saturating_add(bytes.len()));
         self.check_length(end)?;
-        let len = old_len.max(end);
+        let (len, existing_len) = (old_len.max(end), slot.map(|_| old_len));
         if slot.is_some_and(|slot| slot.paged().is_some() || (len == old_len && len <= PAGE_BYTES)) {
             self.store.modify(at, key, |slot| {
                 match slot.paged_mut() {
@@ -335,6 +365,7 @@ impl<'a> Write<'a> {
                 }
                 true
             });
+            self.store.record_patch(key, offset..end, existing_len);
             return Ok(len);
         }
         let old = slot.map_or(&[][..], Slot::inline_value);
@@ -347,7 +378,8 @@ impl<'a> Write<'a> {
             text.write(offset, bytes);
             Slot::of_paged(key, Paged::Text(text))
         };
-        self.store.replace(at, key, Some(new.with_deadline(slot.and_then(Slot::deadline))));
+        self.store.replace_undescribed(at, key, Some(new.with_deadline(slot.and_then(Slot::deadline))));
+        self.store.record_patch(key, offset..end, existing_len);
         Ok(len)
     }
 }

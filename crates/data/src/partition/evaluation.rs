@@ -86,6 +86,18 @@ impl Partition {
         View { at_ms, ..self.view(at_ms) }
     }
 
+    /// Makes the writes so far a transaction of their own in the feed, if there is one.
+    pub(crate) fn separate_transactions(&mut self) {
+        let evaluation = self.evaluation.as_mut().expect(NOT_BEGUN);
+        if self.store.has_feed()
+            && let (Some(last), boundary) = (evaluation.writes.last(), crate::feed::boundary().to_bytes())
+            && *last != boundary
+        {
+            evaluation.bytes += boundary.len() + 4;
+            evaluation.writes.push(boundary);
+        }
+    }
+
     /// Marks the current state of the evaluation. O(1).
     pub fn savepoint(&mut self) -> Savepoint {
         let evaluation = self.evaluation.as_ref().expect(NOT_BEGUN);

@@ -87,6 +87,7 @@ pub(crate) fn apply_fence(write: &mut Write<'_>, arguments: &Arguments) -> Reply
     let mark = xxh3_64(entry.as_flattened()) >> 1;
     source.fence = Some((Fence { epoch, mark }, selection));
     store.scope_narrowed();
+    store.record_fence(epoch);
     Ok(Value::Integer(mark as i64))
 }
 

@@ -150,6 +150,7 @@ impl Engine {
             self.allowance = Allowance::of(&self.limits, environment, replies.is_empty());
             host.reads.cause = Some(replies.len() as u64);
             let max_bytes = if replies.is_empty() { usize::MAX } else { entry_limit };
+            host.partition.separate_transactions();
             let Some(reply) = self.run_if_fits(request, max_bytes, &mut host, &mut optional_records) else {
                 break;
             };

@@ -7,12 +7,12 @@ use bytes::{Bytes, BytesMut};
 use super::records::{Record, SECTION};
 use crate::backup::restore;
 use crate::once::streams::Streams;
-use crate::relocation;
 use crate::store::Store;
 use crate::store::scope::{encode_slots, order_name, parse_order, parse_slots};
 use crate::store::watches::Watches;
 use crate::transaction::state::Transactions;
 use crate::types::{Item, packed, u64_at};
+use crate::{feed, relocation};
 
 /// Named fields: the clock, and which keys the partition owns.
 const DESCRIPTOR: u64 = 1;
@@ -61,7 +61,7 @@ pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
     }
 }
 
-/// Returns `head` followed by the token table and the staged effects, whose pieces are shared instead of copied.
+/// Returns `head` followed by the token table, the feed and the staged effects, whose pieces are shared instead of copied.
 pub(super) fn append_shared(store: &Store, mut head: BytesMut) -> VecDeque<Bytes> {
     let mut pieces = VecDeque::from([head.split().freeze()]);
     for (id, part) in store.transactions.staged.parts() {
@@ -71,6 +71,11 @@ pub(super) fn append_shared(store: &Store, mut head: BytesMut) -> VecDeque<Bytes
     for segment in store.tokens.shared_segments() {
         Record { tag: SECTION, key: &[], value: &segment, number: TOKENS }.encode_without_value(&mut head);
         pieces.extend([head.split().freeze(), segment]);
+    }
+    for (key, value) in store.feed.sections() {
+        Record { tag: SECTION, key: &key, value: &value, number: feed::section::NUMBER }
+            .encode_without_value(&mut head);
+        pieces.extend([head.split().freeze(), value]);
     }
     if let Some(staged) = &store.staged {
         for part in &staged.parts {
@@ -90,6 +95,9 @@ pub(super) fn load(store: &mut Store, watches: &mut Watches, section: Record<'_>
     }
     if section.number == TOKENS {
         return store.tokens.load(section.value, &|_| true);
+    }
+    if section.number == feed::section::NUMBER {
+        return store.feed.load(section.key, section.value);
     }
     if section.number == STAGED {
         return store.staged.get_or_insert_default().push(section.key, Bytes::copy_from_slice(section.value));

@@ -5,8 +5,10 @@
 use super::slot::{Paged, Slot};
 use super::{FIELDS_PER_KEY, Location, Store};
 use crate::events::Class;
+use crate::feed::effects::Edit;
+use crate::feed::{Cause, Operation};
 use crate::types::collection::Collection;
-use crate::types::join;
+use crate::types::{Kind, join};
 
 impl Store {
     /// The earliest deadline of a field that may be removed. None may during a split, whose cursor counts fields.
@@ -33,7 +35,12 @@ impl Store {
                     self.discard(at, &key);
                     1
                 }
-                true => self.expire_fields(at, &key, |hash| hash.remove_expired(now_ms, limit)),
+                true => {
+                    self.record_expiry(&key, |edit| {
+                        edit.add_many(Operation::DeleteFields, edit.after.expired_fields(now_ms).take(limit))
+                    });
+                    self.expire_fields(at, &key, |hash| hash.remove_expired(now_ms, limit))
+                }
                 false => self.replace(at, &key, None).into(),
             };
             limit = limit.saturating_sub(removed.max(FIELDS_PER_KEY));
@@ -66,10 +73,16 @@ impl Store {
         let Some(hash) = hash.filter(|hash| hash.expired_count(now_ms) > 0) else { return };
         let expired: Vec<&[u8]> = fields.filter(|field| hash.has_expired(field, now_ms)).collect();
         if !expired.is_empty() {
+            self.record_expiry(key, |edit| edit.add(Operation::DeleteFields, &expired));
             self.expire_fields(at, key, |hash| {
                 expired.iter().filter(|field| hash.delete_field(field)).count()
             });
         }
+    }
+
+    /// Records the expired fields that are about to be removed.
+    fn record_expiry(&mut self, key: &[u8], describe: impl FnOnce(&mut Edit<'_>)) {
+        self.with_cause(Cause::Expired, |store| store.record_edit(key, Kind::Hash, describe));
     }
 
     /// Lets `remove` take expired fields from a hash that has others, and returns how many it took. This is not an access.

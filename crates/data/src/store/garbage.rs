@@ -59,6 +59,12 @@ impl Garbage {
         self.others.push(Box::new(parts));
     }
 
+    pub(crate) fn add_buffers(&mut self, buffers: Vec<bytes::Bytes>) {
+        if !buffers.is_empty() {
+            self.add_each(buffers.into_iter().map(|_| None));
+        }
+    }
+
     /// Takes flushed contents, unless a walk still reads them: the last walk hands them in.
     pub(super) fn add_contents(&mut self, contents: Arc<Contents>) {
         let Some(contents) = Arc::into_inner(contents).filter(|contents| contents.len() > 0) else { return };

@@ -14,6 +14,8 @@ pub enum Owner {
     Backup,
     /// Users.
     Acl,
+    /// Change feeds.
+    Feed,
     /// The server around the node.
     Server,
 }
@@ -52,6 +54,7 @@ mod tests {
                 "keyspace" | "cluster" => Some(Owner::Controller),
                 "txn" | "entry-transaction" => Some(Owner::Transactions),
                 "backup" => Some(Owner::Backup),
+                "feed" => Some(Owner::Feed),
                 "acl" => Some(Owner::Acl),
                 "client" if row.name == "client|caching" => None,
                 "memory" if matches!(row.name, "memory" | "memory|usage" | "memory|help") => None,

@@ -7,6 +7,7 @@ use crate::Command;
 use crate::commands::txn::PUT_FIELDS;
 use crate::partition::{Reply, Write, argument};
 use crate::store::slot::Slot;
+use crate::types::collection::Collection;
 use crate::types::{Kind, packed, tail, u64_at};
 
 const PRESERVED_BYTES_MAX: usize = 256 * 1024;
@@ -28,7 +29,7 @@ pub(super) fn preserve(slot: &Slot, stamp_ms: u64, until_ms: u64) -> Option<(Com
 }
 
 pub(crate) fn apply_put_fields(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    write.edit(argument(arguments, 1), Kind::Hash, "", |hash| {
+    let put = |hash: &mut Collection<'_>| {
         for (head, value) in packed::Reader(argument(arguments, 2)) {
             let field = tail(head, 8);
             if hash.field(field).is_none() {
@@ -37,5 +38,7 @@ pub(crate) fn apply_put_fields(write: &mut Write<'_>, arguments: &Arguments) -> 
             }
         }
         Ok(Value::ok())
-    })
+    };
+    let names = packed::Reader(argument(arguments, 2)).map(|(head, _)| tail(head, 8));
+    write.edit_described(argument(arguments, 1), Kind::Hash, "", put, |edit, _| edit.fields(names))
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use keypact_coordination::two_phase_commit::{
     self, Attempt, CoordinatorRecord, CoordinatorTable, Effect, Locks, ParticipantBody, ParticipantRecord,
-    ParticipantTable, Prepared, TableLimits,
+    ParticipantTable, Prepared, TableLimits, TransactionId,
 };
 use keypact_protocol::Wire;
 use keypact_resp::{Arguments, ErrorReply, Value};
@@ -42,6 +42,17 @@ impl Record {
         match &record.body {
             ParticipantBody::Prepare { work, .. } | ParticipantBody::Once { work, .. } => Some(work),
             _ => None,
+        }
+    }
+
+    /// The transaction that a participant's record concerns.
+    fn transaction(&self) -> Option<TransactionId> {
+        let Record::Participant(record) = self else { return None };
+        match &record.body {
+            ParticipantBody::Prepare { attempt, .. }
+            | ParticipantBody::Finish { attempt, .. }
+            | ParticipantBody::Once { attempt, .. } => Some(attempt.transaction),
+            ParticipantBody::Lead | ParticipantBody::Refuse { .. } => None,
         }
     }
 
@@ -100,6 +111,12 @@ impl Transactions {
             mode: two_phase_commit::Mode::Exclusive,
         };
         !self.locks.is_empty() && super::conflicts(&self.locks, &[lock()])
+    }
+
+    /// Includes the newest of each coordinator's transactions that have committed here.
+    pub(crate) fn known_ids(&self) -> impl Iterator<Item = TransactionId> {
+        let early = self.participant.prepared().filter(|prepared| prepared.is_committed_early());
+        self.participant.finished_ids().chain(early.map(|prepared| prepared.attempt.transaction))
     }
 
     pub(crate) fn has_prepared(&self) -> bool {
@@ -205,11 +222,30 @@ pub(crate) fn apply_records(write: &mut Write<'_>, arguments: &Arguments) -> Rep
         return Err(EXPIRED);
     }
     for record in records {
-        if let Some(operations) = write.store.transactions.apply(record) {
-            trial::commit(write.store, write.index, &operations);
-        }
+        apply_record(write, record);
     }
     Ok(Value::ok())
+}
+
+fn apply_record(write: &mut Write<'_>, record: Record) {
+    let store = &mut *write.store;
+    let transaction = record.transaction().filter(|_| store.has_feed());
+    let before = transaction.and_then(|id| store.transactions.participant.prepared_of(id));
+    let is_placeholder = before.is_some_and(Prepared::is_committed_early);
+    let participants = before.map(|prepared| prepared.writers.clone());
+    let operations = store.transactions.apply(record);
+    operations.iter().for_each(|operations| trial::commit(store, write.index, operations));
+    let Some(id) = transaction else { return };
+    match (participants, store.transactions.participant.prepared_of(id)) {
+        // An early commit has recorded the share.
+        _ if is_placeholder => {}
+        (participants, _) if operations.is_some() => {
+            store.record_commit(id, participants.unwrap_or_default())
+        }
+        (None, Some(_)) => store.record_prepare(id),
+        (Some(_), None) => store.record_abort(id),
+        _ => {}
+    }
 }
 
 impl Partition {

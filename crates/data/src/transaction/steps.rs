@@ -11,6 +11,7 @@ use crate::entry::{self, MALFORMED};
 use crate::events::Class;
 use crate::partition::{Reply, View, Write, argument};
 use crate::snapshot::records::{Record, emit_record};
+use crate::store::Store;
 use crate::store::slot::Slot;
 use crate::types::{tail, u64_at};
 use crate::{Command, table};
@@ -59,19 +60,10 @@ pub(super) fn put(key: &[u8], exported: &Value, event: &str) -> Command {
 pub(crate) fn apply_put(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let ([key, exported, event], store) =
         ([1, 2, 3].map(|index| argument(arguments, index)), &mut *write.store);
-    let (at, mut records) = (store.locate(key), tail(exported, 8));
-    let existed = store.replace(at, key, None);
-    while !records.is_empty() {
-        let mut record = Record::parse(records).ok_or(MALFORMED)?;
-        records = &records[record.encoded_len()..];
-        record.key = key;
-        if !record.with_shifted_fields(store.clock_offset_ms.cast_signed(), |record| record.load(store)) {
-            return Err(MALFORMED);
-        }
-    }
-    if let unix_ms @ 1.. = u64_at(exported, 0) {
-        store.set_deadline(at, key, Some(unix_ms.saturating_add(store.clock_offset_ms)));
-    }
+    let existed = store.replace_undescribed(store.locate(key), key, None);
+    let loaded = store.unrecorded(|store| load_value(store, key, exported));
+    store.record(|store, out| out.replacement(key, store.find(key), existed, store.clock_offset_ms));
+    loaded?;
     let kind = store.find(key).map(|slot| slot.kind());
     let name = GENERIC_EVENTS.into_iter().chain(STORE_EVENTS).find(|name| name.as_bytes() == event);
     if let Some(name) = name.or_else(|| Some(table::find(event)?.name)).filter(|_| existed || kind.is_some())
@@ -83,6 +75,22 @@ pub(crate) fn apply_put(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         );
     }
     Ok(Value::ok())
+}
+
+fn load_value(store: &mut Store, key: &[u8], exported: &[u8]) -> Result<(), ErrorReply> {
+    let (at, mut records) = (store.locate(key), tail(exported, 8));
+    while !records.is_empty() {
+        let mut record = Record::parse(records).ok_or(MALFORMED)?;
+        records = &records[record.encoded_len()..];
+        record.key = key;
+        if !record.with_shifted_fields(store.clock_offset_ms.cast_signed(), |record| record.load(store)) {
+            return Err(MALFORMED);
+        }
+    }
+    if let unix_ms @ 1.. = u64_at(exported, 0) {
+        store.set_deadline(at, key, Some(unix_ms.saturating_add(store.clock_offset_ms)));
+    }
+    Ok(())
 }
 
 /// Replies as `command` would, and changes nothing.

@@ -90,6 +90,11 @@ impl Collection<'_> {
         }
     }
 
+    /// The fields that have expired at `at_ms` but are not yet removed, the earliest first.
+    pub(crate) fn expired_fields(&self, at_ms: u64) -> impl Iterator<Item = &[u8]> {
+        self.index.range(0..self.expired_count(at_ms)).map(|(key, _)| tail(key, ITEM_OFFSET + HASH_BYTES))
+    }
+
     /// The fields that expire after `at_ms`, with their deadlines, the earliest first.
     pub(crate) fn expiring_after(&self, at_ms: u64) -> impl Iterator<Item = (&[u8], u64)> {
         let entries = self.index.range(self.expired_count(at_ms)..self.deadline_count());

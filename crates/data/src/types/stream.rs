@@ -108,7 +108,7 @@ impl Group {
 }
 
 impl Pending {
-    fn decode(id: Id, value: &[u8]) -> Pending {
+    pub(crate) fn decode(id: Id, value: &[u8]) -> Pending {
         Pending {
             id,
             delivered_ms: u64_at(value, 0),

@@ -6,7 +6,7 @@ use keypact_coordination::two_phase_commit::{
     Attempt, ParticipantBody, ParticipantRecord, TransactionId, Work,
 };
 use keypact_data::backup::{self, Operation};
-use keypact_data::internal::{CostClass, cost_class};
+use keypact_data::internal::{CostClass, cost_class, feed};
 use keypact_data::transaction::{Record, Trial, locks_of, records_entry};
 use keypact_data::{Command, CommandId, Flags, Partition, Place, Spec, entry, once, table};
 use keypact_partitioning::range::KeyOrder;
@@ -151,6 +151,11 @@ fn node_cases(size: usize) -> Vec<(Partition, Command)> {
     ]
 }
 
+fn feed_cases(size: usize) -> Vec<(Partition, Command)> {
+    let pages = [feed::export(GroupId(1), b"", 1000 * size), feed::import(&vec![0; 1000 * size])];
+    pages.into_iter().map(|command| (Partition::new([0; 16]), command)).collect()
+}
+
 /// Prepares `write`, and returns the entry that commits it.
 fn commit(mut partition: Partition, write: &Command) -> (Partition, Command) {
     let mut trial = Trial::new(&partition, 1000, &[]);
@@ -183,7 +188,7 @@ fn the_estimate_of_every_row_that_can_be_long_grows_with_the_data() {
             (partition, command)
         }));
     }
-    for cases in [special_cases, node_cases, relocation_cases] {
+    for cases in [special_cases, node_cases, relocation_cases, feed_cases] {
         cases(SMALL).into_iter().zip(cases(LARGE)).for_each(|(small, large)| check([small, large]));
     }
     let long = rows().filter(|row| cost_class(row) == CostClass::Data).map(|row| row.name);

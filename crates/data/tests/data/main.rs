@@ -8,6 +8,7 @@ mod cost;
 mod differential;
 mod document;
 mod entries;
+mod feed;
 mod field_expiry;
 mod large;
 mod once;

@@ -74,6 +74,9 @@ pub struct NodeOptions {
     /// The pause after a turn that left more to copy. The simulator sets it to make a few keys take as long as many.
     #[doc(hidden)]
     pub copy_pause_ns: u64,
+    /// How long a `FEED SCAN` lasts without a call. It keeps retired groups meanwhile, so the simulator shortens it.
+    #[doc(hidden)]
+    pub scan_lease_ns: u64,
 }
 
 impl NodeOptions {
@@ -108,6 +111,7 @@ impl NodeOptions {
             entry_part_bytes: 1 << 20,
             copy_turn_bytes: 64 << 10,
             copy_pause_ns: 0,
+            scan_lease_ns: 60_000_000_000,
         }
     }
 
@@ -144,6 +148,11 @@ impl NodeOptions {
                 Feature::Regions.is_in(self.highest_version)
                     || self.default_policy.as_ref().is_none_or(|policy| policy.geography().is_empty()),
                 "a default policy that names regions needs cluster version 3",
+            ),
+            (
+                Feature::ChangeFeeds.is_in(self.highest_version)
+                    || self.default_policy.as_ref().is_none_or(|policy| policy.feed_bytes() == 0),
+                "a default policy with a feed needs cluster version 3",
             ),
             (self.log_segment_bytes > 0, "log_segment_bytes must be at least 1"),
         ];

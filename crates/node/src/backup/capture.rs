@@ -12,10 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
 use keypact_data::backup::put_database;
+use keypact_data::internal::feed::Point;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
-use super::message::{Answer, Hold, Message, Question, Subject};
+use super::marker::is_unfinished;
+use super::message::{Answer, Cut, Hold, Message, Question, Subject};
 use super::round::{Questions, Round, Versions, to_replicas};
 use super::{PAGE_BYTES, SECOND_NS, layout, wake_at};
 use crate::services::Services;
@@ -42,6 +44,7 @@ struct Part {
     node: NodeId,
     database: u8,
     keys: u64,
+    cut: Option<Cut>,
 }
 
 pub(super) struct Capture {
@@ -63,6 +66,8 @@ pub(super) struct Capture {
     /// Catalog rows and database records that precede the next page.
     unsent: BytesMut,
     finished_keys: u64,
+    /// The reply to `BACKUP CURSOR`.
+    pub(super) cursor: Value,
     /// For the client's pending command. An error ends the backup.
     pub(super) reply: Option<Value>,
 }
@@ -83,6 +88,7 @@ impl Capture {
             parts: BTreeMap::new(),
             unsent: BytesMut::new(),
             finished_keys: 0,
+            cursor: Value::Null,
             reply: None,
         }
     }
@@ -173,14 +179,26 @@ impl Capture {
     fn finish_opening(&mut self, cx: &Services<'_>) {
         let is_swapped =
             cx.catalog().pending_swap().is_some() || cx.catalog().swap_revision() != self.swap_revision;
-        if is_swapped || layout::groups(cx.catalog()) != self.groups || cx.holds().is_restoring {
+        if is_swapped || layout::groups(cx.catalog()) != self.groups || is_unfinished(cx.catalog()) {
             return self.retry(cx, String::from("the keyspaces keep changing"));
         }
         assert!(self.parts.len() == self.groups.len(), "every partition has exactly one snapshot");
-        self.unsent = layout::rows(cx.catalog());
+        (self.unsent, self.cursor) = (layout::rows(cx.catalog()), self.describe_cut(cx));
         self.announce_database();
         let summaries = layout::summaries(cx.catalog(), &|group| self.parts[&group].keys);
         self.answer_client(cx, layout::to_value(summaries));
+    }
+
+    /// The cursor of `*` after the snapshots, a time that no change in them exceeds, and the revision of the last `SWAPDB`.
+    /// The cursor is null without a feed, and while one is starting.
+    fn describe_cut(&self, cx: &Services<'_>) -> Value {
+        let cuts = || self.parts.iter().filter_map(|(group, part)| Some((*group, part.cut?)));
+        let points: BTreeMap<GroupId, Point> =
+            cuts().map(|(group, cut)| (group, Point { position: cut.position, tag: cut.tag })).collect();
+        let cursor = crate::feed::cursor_at(cx, &points).filter(|_| !points.is_empty());
+        let time_ms = cuts().map(|(_, cut)| cut.time_ms).max().unwrap_or(0);
+        let [time_ms, swaps] = [time_ms, self.swap_revision].map(|number| Value::Integer(number as i64));
+        Value::Array(vec![cursor.map_or(Value::Null, Value::bulk), time_ms, swaps])
     }
 
     fn retry(&mut self, cx: &Services<'_>, reason: String) {
@@ -222,10 +240,11 @@ impl Capture {
                 self.versions.merge(group, version);
                 if leads {
                     let database = layout::database(cx.catalog(), group);
-                    self.parts.entry(group).or_insert(Part { node: from, database, keys: 0 });
+                    self.parts.entry(group).or_insert(Part { node: from, database, keys: 0, cut: None });
                 }
             }
-            Answer::Opened { keys } => _ = self.parts.entry(group).and_modify(|part| part.keys = keys),
+            Answer::Opened { keys } => self.on_opened(group, keys, None),
+            Answer::OpenedAt { keys, cut } => self.on_opened(group, keys, Some(cut)),
             Answer::Confirmed => {}
             Answer::Changed => self.open(cx),
             Answer::Lost => self.on_lost(cx, group, from),
@@ -238,6 +257,10 @@ impl Capture {
                 }
             }
         }
+    }
+
+    fn on_opened(&mut self, group: GroupId, keys: u64, cut: Option<Cut>) {
+        self.parts.entry(group).and_modify(|part| (part.keys, part.cut) = (keys, cut));
     }
 
     fn announce_database(&mut self) {

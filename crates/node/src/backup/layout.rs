@@ -97,6 +97,11 @@ pub(super) fn to_value(summaries: Vec<KeyspaceSummary>) -> Value {
     Value::Array(rows.collect())
 }
 
+/// Rises whenever the result of [`summaries`] or [`rows`] changes.
+pub(super) fn revision(catalog: &Catalog) -> u64 {
+    catalog.revision() + TABLES.iter().map(|table| catalog.table_revision(*table)).sum::<u64>()
+}
+
 pub(super) fn rows(catalog: &Catalog) -> BytesMut {
     let mut out = BytesMut::new();
     for (number, table) in (0..).zip(TABLES) {

@@ -44,7 +44,7 @@ pub(super) enum Question {
         position: (u64, u64),
         version: Vec<u8>,
     },
-    /// Whether the node refuses data commands, under the marker of this table revision or a later one.
+    /// Whether the replica refuses data commands, under the marker of this table revision or a later one.
     Closed {
         revision: u64,
     },
@@ -69,6 +69,20 @@ pub(super) enum Answer {
         keys: u64,
         is_last: bool,
     },
+    /// `Opened`, for a partition with a feed.
+    OpenedAt {
+        keys: u64,
+        cut: Cut,
+    },
+}
+
+/// Where a snapshot ends in its partition's feed.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Cut {
+    pub(super) position: u64,
+    pub(super) tag: u32,
+    /// No change in the snapshot has a later Unix time.
+    pub(super) time_ms: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -109,6 +123,6 @@ impl Message {
 impl Question {
     /// Whether it must wait while the partition is lent. `Open` and `Check` wait for their read barrier instead.
     pub(super) fn needs_partition(&self) -> bool {
-        matches!(self, Question::Restored { .. } | Question::Read)
+        matches!(self, Question::Restored { .. } | Question::Read | Question::Closed { .. })
     }
 }

@@ -4,6 +4,7 @@
 
 mod capture;
 mod layout;
+mod marker;
 mod message;
 mod restore;
 mod round;
@@ -20,9 +21,10 @@ use keypact_resp::{ErrorReply, Value};
 
 use self::capture::Capture;
 pub use self::layout::KeyspaceSummary;
+use self::marker::Scope;
+pub(crate) use self::marker::is_unfinished as is_restore_unfinished;
 use self::message::Message;
 use self::restore::Restore;
-pub(crate) use self::restore::is_unfinished as is_restore_unfinished;
 pub use self::salvage::{Loss, PartitionReport, Salvage, Salvaged, TransactionReport};
 use self::sources::Sources;
 use crate::catalog::{Feature, KeyspaceState};
@@ -61,7 +63,12 @@ impl Backups {
             "backup|help" => describe::help("backup"),
             _ if !cx.catalog().supports(Feature::Backups) => errors::needs_upgrade(),
             "backup|info" => info(cx),
-            "backup|begin" if cx.holds().is_restoring => errors::loading(),
+            "backup|catalog" => catalog_since(cx, command.argument(2).unwrap_or_default()),
+            "backup|cursor" => match self.jobs.get(&session) {
+                Some((Job::Backup(capture), _)) => capture.cursor.clone(),
+                _ => Value::error("ERR", "this connection has no backup, or it timed out"),
+            },
+            "backup|begin" if marker::is_unfinished(cx.catalog()) => errors::loading(),
             _ => match self.start(cx, session, &command) {
                 Ok(()) => {
                     self.jobs.entry(session).and_modify(|(_, pending)| *pending = Some(seq));
@@ -94,11 +101,10 @@ impl Backups {
             }
             ("backup|begin", None) => Job::Backup(Box::new(Capture::new(id, cx.now_ns()))),
             ("backup|restore", None | Some(Job::Restore(_))) => {
-                Job::Restore(Box::new(Restore::new(cx, id, false)?))
+                let (scope, replaces) = Scope::parse(cx.catalog(), command)?;
+                Job::Restore(Box::new(Restore::begin(cx, id, scope, replaces)?))
             }
-            ("backup|abort", None | Some(Job::Restore(_))) => {
-                Job::Restore(Box::new(Restore::new(cx, id, true)?))
-            }
+            ("backup|abort", None | Some(Job::Restore(_))) => Job::Restore(Box::new(Restore::abort(cx, id)?)),
             ("backup|read", Some(Job::Backup(capture))) => {
                 capture.read(cx);
                 return Ok(());
@@ -126,7 +132,7 @@ impl Backups {
 
     pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
         match notice {
-            Notice::Start | Notice::CatalogChanged => follow_marker(cx),
+            Notice::Start | Notice::CatalogChanged => marker::follow(cx),
             Notice::Timer(_) => self.sources.tick(cx),
             Notice::Closed(session) => self.end(cx, session),
             Notice::Done { group, .. } if cx.is_lent(group) => return cx.postpone(group, notice),
@@ -204,15 +210,19 @@ impl Backups {
     }
 }
 
-fn follow_marker(cx: &mut Services<'_>) {
-    let is_restoring = restore::is_unfinished(cx.catalog());
-    if core::mem::replace(&mut cx.holds_mut().is_restoring, is_restoring) != is_restoring {
-        let message = match is_restoring {
-            true => "a restore has started; data commands are refused until it finishes",
-            false => "the restore has ended; data commands are served again",
-        };
-        cx.log(LogLevel::Info, "backup", None, message.to_owned());
+/// `BACKUP CATALOG`: the time and the revision. If that is above `known`, also the revision of the last `SWAPDB`, the keyspaces and the rows.
+fn catalog_since(cx: &Services<'_>, known: &[u8]) -> Value {
+    let Some(known) = str::from_utf8(known).ok().and_then(|text| text.parse::<u64>().ok()) else {
+        return Value::error("ERR", "value is not an integer or out of range");
+    };
+    let (catalog, revision) = (cx.catalog(), layout::revision(cx.catalog()));
+    let mut reply = vec![Value::Integer(cx.wall_ms() as i64), Value::Integer(revision as i64)];
+    if revision > known {
+        reply.push(Value::Integer(catalog.swap_revision() as i64));
+        reply.push(layout::to_value(layout::summaries(catalog, &|_| 0)));
+        reply.push(Value::Bulk(layout::rows(catalog).freeze()));
     }
+    Value::Array(reply)
 }
 
 fn info(cx: &Services<'_>) -> Value {
@@ -222,9 +232,9 @@ fn info(cx: &Services<'_>) -> Value {
     let is_unsettled = |state| matches!(state, KeyspaceState::Creating | KeyspaceState::Dropping);
     let is_changing = catalog.topology().split().is_some()
         || catalog.topology().user_keyspaces().any(|keyspace| is_unsettled(keyspace.state))
-        || restore::awaits_relocation(catalog);
+        || Scope::Cluster.awaits_relocation(catalog);
     let fields = [
-        ("restoring", Value::Integer(cx.holds().is_restoring.into())),
+        ("restoring", Value::Integer(marker::is_unfinished(catalog).into())),
         ("backing_up", Value::Integer((cx.holds().moves_until_ns > cx.now_ns()).into())),
         ("changing", Value::Integer(is_changing.into())),
         ("nodes", Value::Integer(nodes.count() as i64)),

@@ -1,12 +1,12 @@
 //! Coordinates one restore.
 //!
-//! A marker in the catalog makes every node refuse data commands until the restore finishes or is aborted:
+//! A marker in the catalog makes every node refuse the data commands of its [`Scope`] until the restore finishes or is aborted:
 //!
 //! ```text
 //! none ─▶ `closed` ─▶ `loading` ─▶ none
 //!            └─ a client wrote a key just before ─▶ none
 //! ```
-//! Invariant: keys are deleted only under `loading`, which is set only after the closed cluster was found empty.
+//! Invariant: keys are deleted only under `loading`, which is set only after the closed scope was found empty, or is to be replaced.
 //! That check starts once the nodes of all running replicas have the marker, so it sees every write that they accepted.
 //! Each change of the marker is conditional on the table's revision, so a new attempt displaces the one before.
 
@@ -18,15 +18,15 @@ use keypact_data::{Command, entry};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
 
+use super::marker::Scope;
 use super::message::{Answer, Question, Subject};
 use super::round::{Round, Versions, to_replicas};
 use super::routing::{Router, batches};
 use super::{SECOND_NS, layout, wake_at};
+use crate::CATALOG;
 use crate::catalog::{RecordChange, System, Table, Update};
 use crate::services::Services;
-use crate::{CATALOG, Catalog};
 
-const MARKER: &[u8] = b"restore";
 const CLOSED: &[u8] = b"closed";
 const LOADING: &[u8] = b"loading";
 
@@ -40,7 +40,7 @@ const CATCH_UP_NS: u64 = 120 * SECOND_NS;
 const RETRY_NS: u64 = SECOND_NS / 10;
 
 enum Step {
-    /// Refuses a cluster that holds keys, without disturbing it.
+    /// Refuses a scope that holds keys, without disturbing it.
     Count,
     /// Sets or removes the marker, together with other changes.
     Mark(Option<&'static [u8]>, Vec<RecordChange>),
@@ -72,6 +72,7 @@ struct Lane {
 #[derive(Default)]
 pub(super) struct Restore {
     pub(super) job: u64,
+    scope: Scope,
     attempt: u64,
     /// The revision of the marker's table after this attempt's latest change.
     revision: u64,
@@ -98,20 +99,6 @@ pub(super) struct Restore {
     pub(super) reply: Option<Value>,
 }
 
-pub(crate) fn is_unfinished(catalog: &Catalog) -> bool {
-    catalog.record(Table::Backup, MARKER).is_some()
-}
-
-/// Whether a new restore must wait for a relocation. One that began too late for that waits for the restore instead.
-pub(super) fn awaits_relocation(catalog: &Catalog) -> bool {
-    let mut relocations = catalog.topology().relocations().iter();
-    !is_unfinished(catalog) && relocations.any(|each| !each.is_switched() || each.is_trimming())
-}
-
-fn state(catalog: &Catalog) -> Option<&[u8]> {
-    catalog.record(Table::Backup, MARKER).map(|marker| marker.get(size_of::<u64>()..).unwrap_or_default())
-}
-
 fn entry_bytes(cx: &Services<'_>) -> usize {
     ENTRY_BYTES.min(cx.options().config.command_limit_bytes() / 2)
 }
@@ -124,41 +111,70 @@ fn is_put_in(change: &RecordChange, wanted: Table) -> bool {
     matches!(change, RecordChange::Put { table, .. } if *table == wanted)
 }
 
+fn mark(state: Option<&'static [u8]>) -> Step {
+    Step::Mark(state, Vec::new())
+}
+
+/// Takes an unfinished restore over, and deletes what it has loaded.
+fn start_over() -> Vec<Step> {
+    // A gossip replica deletes only the writes that have reached it.
+    vec![mark(Some(LOADING)), Step::Survey, Step::Replicate, Step::Everywhere(Operation::Clear)]
+}
+
 impl Restore {
-    /// `BACKUP RESTORE`, or with `aborts`, `BACKUP ABORT`.
-    pub(super) fn new(cx: &Services<'_>, job: u64, aborts: bool) -> Result<Restore, ErrorReply> {
-        let mark = |marker| Step::Mark(marker, Vec::new());
-        let [check, clear] = [Operation::Check, Operation::Clear].map(Step::Everywhere);
-        let steps = match (state(cx.catalog()), aborts) {
-            (None, true) => return Err(ErrorReply::err("there is no unfinished restore")),
-            (None, false) if awaits_relocation(cx.catalog()) => {
+    /// `BACKUP RESTORE`. With `replaces`, the keys in the scope are deleted rather than refused.
+    pub(super) fn begin(
+        cx: &Services<'_>,
+        job: u64,
+        scope: Scope,
+        replaces: bool,
+    ) -> Result<Restore, ErrorReply> {
+        if let Some(other) = Scope::unfinished(cx.catalog()).filter(|other| *other != scope) {
+            return Err(ErrorReply::new(
+                "BUSY",
+                format!("a restore of {other} is unfinished; repeat it, or run `keypact restore --abort`"),
+            ));
+        }
+        let steps = match scope.state(cx.catalog()) {
+            None if scope.awaits_relocation(cx.catalog()) => {
                 return Err(ErrorReply::fixed("TRYAGAIN", "a keyspace is being changed; see KEYSPACE MOVES"));
             }
-            (Some(LOADING), _) => {
-                // A gossip replica deletes only the writes that have reached it.
-                let mut steps = vec![mark(Some(LOADING)), Step::Survey, Step::Replicate, clear];
-                steps.extend([Step::Survey, Step::Replicate, mark(None)].into_iter().filter(|_| aborts));
-                steps
-            }
-            (Some(_), true) => vec![mark(None)],
-            (found, false) => {
-                let mut steps = if found.is_none() { vec![Step::Count] } else { Vec::new() };
+            Some(LOADING) => start_over(),
+            found => {
+                let mut steps = if found.is_none() && !replaces { vec![Step::Count] } else { Vec::new() };
                 // The check asks one gossip replica, which must first have the writes of the others.
                 steps.extend([mark(Some(CLOSED)), Step::Close, Step::Survey, Step::Replicate]);
-                steps.extend([check, mark(Some(LOADING)), clear]);
+                steps.extend((!replaces).then_some(Step::Everywhere(Operation::Check)));
+                steps.extend([mark(Some(LOADING)), Step::Everywhere(Operation::Clear)]);
                 steps
             }
         };
+        Ok(Restore::new(cx, job, scope, steps))
+    }
+
+    /// `BACKUP ABORT`.
+    pub(super) fn abort(cx: &Services<'_>, job: u64) -> Result<Restore, ErrorReply> {
+        let scope =
+            Scope::unfinished(cx.catalog()).ok_or(ErrorReply::err("there is no unfinished restore"))?;
+        let mut steps = Vec::new();
+        if scope.state(cx.catalog()) == Some(LOADING) {
+            steps.extend(start_over().into_iter().chain([Step::Survey, Step::Replicate]));
+        }
+        steps.push(mark(None));
+        Ok(Restore { is_last_command: true, ..Restore::new(cx, job, scope, steps) })
+    }
+
+    fn new(cx: &Services<'_>, job: u64, scope: Scope, steps: Vec<Step>) -> Restore {
         let revision = cx.catalog().table_revision(Table::Backup);
-        Ok(Restore {
+        Restore {
             job,
+            scope,
             attempt: revision + 1,
             revision,
             steps: steps.into(),
             deadline_ns: Some(cx.now_ns() + STALL_NS),
-            is_last_command: aborts,
             ..Restore::default()
-        })
+        }
     }
 
     fn begin_command(&mut self, cx: &Services<'_>) -> Result<(), ErrorReply> {
@@ -166,8 +182,8 @@ impl Restore {
             return Err(ErrorReply::err(TAKEN_OVER));
         }
         if !self.groups.is_empty()
-            && (self.groups != layout::groups(cx.catalog())
-                || self.swap_revision != cx.catalog().swap_revision())
+            && (self.groups != self.scope.groups(cx.catalog())
+                || (self.scope == Scope::Cluster && self.swap_revision != cx.catalog().swap_revision()))
         {
             return Err(ErrorReply::err(
                 "a keyspace was created, dropped, split or swapped during the restore",
@@ -181,9 +197,10 @@ impl Restore {
     pub(super) fn load(&mut self, cx: &Services<'_>, bytes: &[u8]) -> Result<(), ErrorReply> {
         self.begin_command(cx)?;
         if self.groups.is_empty() && !bytes.is_empty() {
-            (self.groups, self.swap_revision) = (layout::groups(cx.catalog()), cx.catalog().swap_revision());
+            self.groups = self.scope.groups(cx.catalog());
+            self.swap_revision = cx.catalog().swap_revision();
         }
-        let shares = self.router.divide(cx.catalog(), bytes)?;
+        let shares = self.router.divide(cx.catalog(), &self.scope, bytes)?;
         for (group, records) in shares.records {
             records.chunks(entry_bytes(cx)).for_each(|bytes| self.push_entry(group, Operation::Load(bytes)));
         }
@@ -237,11 +254,11 @@ impl Restore {
     }
 
     fn start(&mut self, cx: &Services<'_>, step: Step) {
-        let groups = layout::groups(cx.catalog());
+        let groups = self.scope.groups(cx.catalog());
         match step {
             Step::Count => groups.into_iter().for_each(|group| self.push(group, keyless(b"DBSIZE"))),
             Step::Mark(state, mut changes) => {
-                let (table, key) = (Table::Backup, Bytes::from_static(MARKER));
+                let (table, key) = (Table::Backup, self.scope.key());
                 self.marker = state.map(|state| [&self.job.to_be_bytes(), state].concat().into());
                 changes.push(RecordChange::Expect { table, revision: self.revision });
                 changes.push(match self.marker.clone() {
@@ -333,8 +350,10 @@ impl Restore {
         let lane = self.lanes.entry(group).or_default();
         let is_gossip = layout::is_gossip(cx.catalog(), group);
         let is_mark = matches!(lane.calls.front(), Some(Call::Mark(_)));
-        let (revision, marker) =
-            (cx.catalog().table_revision(Table::Backup), cx.catalog().record(Table::Backup, MARKER));
+        let (revision, marker) = (
+            cx.catalog().table_revision(Table::Backup),
+            cx.catalog().record(Table::Backup, &self.scope.key()),
+        );
         let is_count =
             matches!(lane.calls.front(), Some(Call::Data(command)) if command.spec().name == "dbsize");
         let replies =
@@ -378,7 +397,7 @@ impl Restore {
             let reason = format!("{} holds keys", layout::describe(cx.catalog(), group));
             let has_marked = self.revision >= self.attempt;
             self.refusal = Some(ErrorReply::new("NOTEMPTY", reason));
-            self.steps = has_marked.then(|| Step::Mark(None, Vec::new())).into_iter().collect();
+            self.steps = has_marked.then(|| mark(None)).into_iter().collect();
         }
     }
 

@@ -9,8 +9,9 @@ use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 
 use super::layout::{self, TABLES};
+use super::marker::Scope;
 use crate::Catalog;
-use crate::catalog::{DATABASES, Feature, RecordChange, Table, quoted};
+use crate::catalog::{DATABASES, Feature, KeyspaceDescriptor, RecordChange, Table, quoted};
 use crate::session::put;
 
 /// More than the catalog's tables can hold, counting [`ROW_BYTES`] for each row.
@@ -41,13 +42,24 @@ pub(super) struct Shares {
 
 struct Dividing<'a> {
     catalog: &'a Catalog,
+    /// In the restore of one keyspace, it takes all keys, whatever their database in the backup.
+    only: Option<&'a KeyspaceDescriptor>,
     state: &'a mut State,
     shares: Shares,
 }
 
 impl Router {
-    pub(super) fn divide(&mut self, catalog: &Catalog, bytes: &[u8]) -> Result<Shares, ErrorReply> {
-        let mut dividing = Dividing { catalog, state: &mut self.state, shares: Shares::default() };
+    pub(super) fn divide(
+        &mut self,
+        catalog: &Catalog,
+        scope: &Scope,
+        bytes: &[u8],
+    ) -> Result<Shares, ErrorReply> {
+        let only = scope.keyspace(catalog);
+        if only.is_none() && *scope != Scope::Cluster && !bytes.is_empty() {
+            return Err(ErrorReply::err(format!("{scope} does not exist")));
+        }
+        let mut dividing = Dividing { catalog, only, state: &mut self.state, shares: Shares::default() };
         self.reader.read(bytes, &mut dividing)?;
         Ok(dividing.shares)
     }
@@ -67,6 +79,9 @@ impl Sink for Dividing<'_> {
     }
 
     fn row(&mut self, table: u64, key: &[u8], value: &[u8]) -> Result<(), ErrorReply> {
+        if self.only.is_some() {
+            return Err(ErrorReply::err("the restore of one keyspace takes only keys"));
+        }
         let table: Table =
             *TABLES.get(table as usize).ok_or(ErrorReply::err("the backup has an unknown table"))?;
         if table == Table::Users
@@ -84,9 +99,15 @@ impl Sink for Dividing<'_> {
     }
 
     fn data(&mut self, key: &[u8], record: &[u8], command: Option<&Command>) -> Result<(), ErrorReply> {
-        let database = self.state.database;
+        let database = self.only.map_or(self.state.database, |only| self.catalog.database_of(only));
         let missing = || ErrorReply::err(format!("database {database} has no keyspace"));
         let group = self.catalog.resolve(database, key).ok_or_else(missing)?;
+        if let Some(only) = self.only
+            && self.catalog.group(group).is_none_or(|group| group.keyspace != only.id)
+        {
+            let (key, name) = (quoted(key), &only.name);
+            return Err(ErrorReply::err(format!("key {key} does not belong to keyspace '{name}'")));
+        }
         if keypact_data::backup::has_field_deadlines(record) && !self.catalog.supports(Feature::FieldExpiry) {
             let key = quoted(key);
             return Err(ErrorReply::err(format!("fields of {key} have an expiry; upgrade all nodes first")));

@@ -8,7 +8,7 @@ use keypact_data::backup::Page;
 use keypact_data::{Partition, convergent};
 use keypact_protocol::{GroupId, NodeId, Wire};
 
-use super::message::{Answer, Hold, Message, Question, Subject};
+use super::message::{Answer, Cut, Hold, Message, Question, Subject};
 use super::round::encode_version;
 use super::{PAGE_BYTES, SECOND_NS, layout, wake_at};
 use crate::Catalog;
@@ -37,6 +37,7 @@ struct Source {
     catalog: Arc<Catalog>,
     opened_round: u64,
     keys: u64,
+    cut: Option<Cut>,
 }
 
 struct Lease {
@@ -63,6 +64,15 @@ fn has_reached(store: &convergent::Store, version: &[u8]) -> bool {
 
 fn has_span(partition: &Partition, span: &Span) -> bool {
     if let Span::Range { end, .. } = span { partition.ends_at(end.as_ref()) } else { true }
+}
+
+/// `None` for a partition without a feed.
+fn cut(cx: &Services<'_>, group: GroupId) -> Option<Cut> {
+    let partition = cx.partition(group)?;
+    let point = partition.feed_point()?;
+    let stamp_ms = partition.applied_stamp_ms().max(cx.group_wall_ms(group));
+    let time_ms = stamp_ms.saturating_sub(partition.clock_offset_ms());
+    Some(Cut { position: point.position, tag: point.tag, time_ms })
 }
 
 impl Sources {
@@ -135,7 +145,9 @@ impl Sources {
             }
             Question::Closed { revision } => {
                 let is_current = cx.catalog().table_revision(Table::Backup) >= *revision;
-                (is_current && cx.holds().is_restoring).then_some(Answer::Confirmed)
+                // A keyspace may be in use, and a transaction that began before the marker must not write among the loaded keys.
+                let is_idle = cx.holds().is_restoring || !cx.has_key_locks(group);
+                (is_current && cx.is_restoring(group) && is_idle).then_some(Answer::Confirmed)
             }
             Question::Read => return self.read(cx, from, subject),
             Question::Open { .. } | Question::Check if store.is_some() => self.decide(cx, subject, question),
@@ -172,7 +184,7 @@ impl Sources {
         };
         // A repeated question must not move the snapshot past the checks of other partitions.
         if let Some(source) = lease.sources.get(&group).filter(|source| source.opened_round >= round) {
-            return Some(Answer::Opened { keys: source.keys });
+            return Some(source.opened());
         }
         if cx.catalog().revision() < revision {
             return None;
@@ -197,8 +209,10 @@ impl Sources {
         };
         lease.catalog.take_if(|catalog| catalog.revision() < revision);
         let catalog = lease.catalog.get_or_insert_with(|| Arc::new(cx.catalog().clone())).clone();
-        lease.sources.insert(group, Source { data, span, revision, catalog, opened_round: round, keys });
-        Some(Answer::Opened { keys })
+        let source = Source { data, span, revision, catalog, opened_round: round, keys, cut: cut(cx, group) };
+        let answer = source.opened();
+        lease.sources.insert(group, source);
+        Some(answer)
     }
 
     fn read(&mut self, cx: &mut Services<'_>, from: NodeId, subject: Subject) {
@@ -222,6 +236,11 @@ impl Sources {
 }
 
 impl Source {
+    fn opened(&self) -> Answer {
+        let keys = self.keys;
+        self.cut.map_or(Answer::Opened { keys }, |cut| Answer::OpenedAt { keys, cut })
+    }
+
     fn check(&self, cx: &Services<'_>, Subject { job, group, .. }: Subject) -> Answer {
         // Otherwise a transaction on the moved keys could be in another partition's snapshot.
         if cx.may_have_moved_since(group, self.revision) {

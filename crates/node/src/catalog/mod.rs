@@ -10,6 +10,7 @@ mod distances;
 mod extensions;
 mod fences;
 mod geography;
+mod group_set;
 mod history;
 mod location;
 mod options;
@@ -43,6 +44,7 @@ pub(crate) use descriptor::{
 };
 pub(crate) use fences::Fences;
 pub use geography::check_region_name;
+pub(crate) use group_set::GroupSet;
 pub use location::Location;
 pub(crate) use options::{Options, number, quoted};
 pub use policy::{
@@ -57,6 +59,7 @@ pub(crate) use relocation::{
 pub(crate) use snapshot::{CatalogLoader, CatalogWriter};
 pub use store::{LeaseHolder, StoreEvent, StoreRequest};
 pub(crate) use system::{RegionalCoordinator, SYSTEM_DATABASE, System};
+pub(crate) use topology::Handoff;
 pub(crate) use update::{Change, ControllerState, Layout, Update};
 pub(crate) use version::Feature;
 

@@ -15,11 +15,13 @@ const STRUCTURAL: [&str; 7] =
     ["REPLICATION", "PARTITIONING", "PARTITIONS", "DURABILITY", "DATABASE", "ORDER", "SPLIT"];
 /// The options without a value.
 const FLAGS: [&str; 2] = ["ADOPT", "DRYRUN"];
-const ALTERABLE: [&str; 8] =
-    ["REPLICAS", "ACKS", "READS", "ATOMICITY", "MAXMEMORY", "EVICTION", "SPLITSIZE", "SPLITLOAD"];
+const ALTERABLE: [&str; 9] =
+    ["REPLICAS", "ACKS", "READS", "ATOMICITY", "MAXMEMORY", "EVICTION", "SPLITSIZE", "SPLITLOAD", "FEED"];
 const RANGE_ONLY: [&str; 4] = ["ORDER", "SPLIT", "SPLITSIZE", "SPLITLOAD"];
 /// Below this, a partition's fixed overhead exceeds its data.
 const SPLIT_BYTES_MIN: u64 = 16 << 10;
+/// A smaller feed would lose a reader between two calls, so its size probably lacks a unit.
+const FEED_BYTES_MIN: u64 = 4 << 10;
 
 /// A client's word as it may appear in an error message: escaped and shortened.
 pub(crate) fn quoted(word: &[u8]) -> String {
@@ -38,7 +40,7 @@ fn keyword(word: &[u8]) -> Option<&'static str> {
 
 /// Whether releases without this option took its name for a split point.
 fn is_recent(option: &str) -> bool {
-    option == "ADOPT" || geography::OPTIONS.contains(&option)
+    matches!(option, "ADOPT" | "FEED") || geography::OPTIONS.contains(&option)
 }
 
 /// Options that have been told apart, but not interpreted.
@@ -200,6 +202,16 @@ fn set(policy: &mut Policy, option: &str, value: &[u8]) -> Result<(), PolicyErro
         }
         "SPLITLOAD" => policy.split_load = number(option, value, 0, u32::MAX.into())?,
         "MAXMEMORY" => policy.max_memory = size(option, value)?,
+        "FEED" if value.eq_ignore_ascii_case(b"off") => policy.set_feed_bytes(0),
+        "FEED" => {
+            let bytes = size(option, value).ok().filter(|bytes| !(1..FEED_BYTES_MIN).contains(bytes));
+            policy.set_feed_bytes(bytes.ok_or_else(|| {
+                PolicyError(format!(
+                    "FEED must be off, or a size of at least 4kb such as 64mb, not {}",
+                    quoted(value)
+                ))
+            })?);
+        }
         "EVICTION" if value.eq_ignore_ascii_case(b"auto") => {
             policy.eviction = Eviction::NoEviction;
             policy.set(NEVER_EVICTS, false);
@@ -321,6 +333,9 @@ impl fmt::Display for Policy {
         }
         if let Some(eviction) = self.chosen_eviction() {
             write!(f, " EVICTION {}", eviction.name())?;
+        }
+        if self.feed_bytes() > 0 {
+            write!(f, " FEED {}", self.feed_bytes())?;
         }
         write!(f, "{}", self.geography())?;
         if self.partitioning == Partitioning::Range {

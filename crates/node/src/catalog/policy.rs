@@ -300,6 +300,16 @@ impl Policy {
         Some(self.eviction).filter(|eviction| *eviction != Eviction::NoEviction || self.has(NEVER_EVICTS))
     }
 
+    /// The option `FEED`: how many bytes of its latest changes each partition keeps. 0 means that the feed is off.
+    #[must_use]
+    pub fn feed_bytes(&self) -> u64 {
+        self.extensions.feed_bytes
+    }
+
+    pub(crate) fn set_feed_bytes(&mut self, bytes: u64) {
+        self.extensions.feed_bytes = bytes;
+    }
+
     /// Whether its partitions can take part in two-phase commit.
     #[must_use]
     pub fn supports_transactions(&self) -> bool {
@@ -321,6 +331,9 @@ impl Policy {
         } else if is_gossip && self.partitioning == Partitioning::Range {
             "gossip cannot use range partitioning, because a split needs an agreed order of writes; \
              use hash or ring"
+                .to_owned()
+        } else if is_gossip && self.feed_bytes() > 0 {
+            "gossip cannot have a FEED, because its writes have no agreed order; use FEED off, or another replication"
                 .to_owned()
         } else if !self.replication.is_tunable() && (self.acks > 0 || !self.has(DEFAULT_ACKS)) {
             format!("{replication} has a fixed quorum; ACKS applies to leader-follower and gossip")

@@ -26,6 +26,8 @@ pub(crate) enum Table {
     Databases,
     /// Round trips between regions, and the timeouts that follow from measured distances.
     Distances,
+    /// The cursors of the change feeds' named readers.
+    FeedReaders,
 }
 
 impl Table {

@@ -2,7 +2,7 @@
 //!
 //! Version 1 is a single chunk: index, cluster name, nodes, keyspaces and, optionally, removed nodes. Version 2 is [`MAGIC`] followed by
 //! tagged sections, cut into chunks anywhere. From version 3 on, a section holds the version, and others the relocations,
-//! the readers and the displaced nodes, if there are any.
+//! the readers, the displaced nodes, the feeds' lineages and the retired groups, if there are any.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -31,6 +31,8 @@ const SECTION_VERSION: u8 = 4;
 const SECTION_RELOCATIONS: u8 = 5;
 const SECTION_READERS: u8 = 6;
 const SECTION_DISPLACED: u8 = 7;
+const SECTION_LINEAGES: u8 = 8;
+const SECTION_RETIRED_GROUPS: u8 = 9;
 
 const INVALID: DecodeError = DecodeError::new("a catalog");
 
@@ -67,6 +69,12 @@ impl Catalog {
         if !self.topology.displaced().is_empty() {
             put(&(SECTION_DISPLACED, self.topology.displaced()), &mut writer.last_sections);
         }
+        if *self.topology.lineages() != Default::default() {
+            put(&(SECTION_LINEAGES, self.topology.lineages()), &mut writer.last_sections);
+        }
+        if !self.topology.retired_groups().is_empty() {
+            put(&(SECTION_RETIRED_GROUPS, self.topology.retired_groups()), &mut writer.last_sections);
+        }
         writer
     }
 
@@ -86,8 +94,14 @@ impl Catalog {
         if rest.first() == Some(&SECTION_READERS) {
             topology.load_readers(section(SECTION_READERS, &mut rest)?).ok_or(INVALID)?;
         }
-        if !rest.is_empty() {
+        if rest.first() == Some(&SECTION_DISPLACED) {
             topology.set_displaced(section(SECTION_DISPLACED, &mut rest)?);
+        }
+        if rest.first() == Some(&SECTION_LINEAGES) {
+            topology.set_lineages(section(SECTION_LINEAGES, &mut rest)?);
+        }
+        if !rest.is_empty() {
+            topology.set_retired_groups(section(SECTION_RETIRED_GROUPS, &mut rest)?);
         }
         let topology = Arc::new(topology);
         let mut catalog =

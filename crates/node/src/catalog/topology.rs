@@ -1,5 +1,6 @@
 //! Keyspaces, groups and their placement: the state that cluster version 2 adds to the catalog.
 
+mod feeds;
 mod regions;
 mod relocations;
 
@@ -11,6 +12,8 @@ use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::feeds::Handoff;
+use self::feeds::{Lineages, RetiredGroups};
 use self::regions::Displaced;
 use super::descriptor::{
     DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Placement,
@@ -87,6 +90,12 @@ pub(crate) struct Topology {
     /// Likewise.
     #[serde(skip)]
     displaced: Displaced,
+    /// Likewise.
+    #[serde(skip)]
+    lineages: Lineages,
+    /// Likewise.
+    #[serde(skip)]
+    retired_groups: RetiredGroups,
 }
 
 impl Topology {
@@ -109,6 +118,7 @@ impl Topology {
             nodes: vec![voters.iter().map(|member| member.node_id()).collect()],
         });
         topology.create("default".to_owned(), 0, layout, roster)?;
+        topology.follow_feed_options();
         topology.advance(DEFAULT_KEYSPACE, KeyspaceState::Creating)?.state = KeyspaceState::Active;
         if let Some(group) = topology.groups.get_mut(&DEFAULT.0) {
             assert!(group.span == Span::Slots { start: 0, end: SLOTS }, "group 2 holds all of `default`");
@@ -265,6 +275,7 @@ impl Topology {
         }
         self.prune_displaced();
         self.revision += u64::from(concerns_replicas);
+        self.follow_feed_options();
         Ok(())
     }
 
@@ -380,7 +391,8 @@ impl Topology {
         if structure(&policy) != structure(&keyspace.policy) {
             return Err("the keyspace's policy has changed meanwhile; try again".to_owned());
         }
-        keyspace.policy = policy;
+        self.prepare_feed(id, &policy)?;
+        self.advance(id, KeyspaceState::Active)?.policy = policy;
         if id == DEFAULT_KEYSPACE && sets_reads {
             self.default_reads = Some(reads);
         }

@@ -119,6 +119,10 @@ features! {
     Batches = 3,
     /// Participants that commit while the coordinator logs its decision.
     EarlyCommits = 3,
+    /// The option `FEED`, the feeds' entries, sections and messages, and the table of named readers.
+    ChangeFeeds = 3,
+    /// The marker of a restore into one keyspace.
+    KeyspaceRestores = 3,
 }
 
 impl Feature {
@@ -162,6 +166,14 @@ impl Catalog {
         {
             return Err("MAXMEMORY and EVICTION with gossip need cluster version 3: upgrade all nodes first"
                 .to_owned());
+        }
+        Ok(())
+    }
+
+    /// Refuses a policy with a feed, which a member of version 2 could not decode.
+    pub(crate) fn check_feed(&self, policy: &super::Policy) -> Result<(), String> {
+        if policy.feed_bytes() > 0 && !self.supports(Feature::ChangeFeeds) {
+            return Err("FEED needs cluster version 3: upgrade all nodes first".to_owned());
         }
         Ok(())
     }

@@ -68,6 +68,7 @@ fn summary(cx: &Services<'_>, board: &Board, keyspace: &KeyspaceDescriptor) -> V
         ("atomicity", text(policy.atomicity().name())),
         ("maxmemory", integer(policy.max_memory)),
         ("eviction", text(policy.eviction.name())),
+        ("feed", integer(policy.feed_bytes())),
     ];
     if policy.partitioning == Partitioning::Range {
         fields.push(("order", text(policy.order.name())));

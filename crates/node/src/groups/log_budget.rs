@@ -60,8 +60,8 @@ impl Groups {
         self.next_shortening = (env.now_ns() + INTERVAL_NS, excess + env.shared.memory.budget().logs / 16);
         let candidates = self.iter().filter_map(|replica| {
             let bytes = replica.releasable_log_bytes(&env.shared.memory)?;
-            let gain =
-                (u128::from(bytes) << 32) / u128::from(replica.memory_bytes() + CHECKPOINT_OVERHEAD_BYTES);
+            let gain = (u128::from(bytes) << 32)
+                / u128::from(replica.checkpoint_bytes() + CHECKPOINT_OVERHEAD_BYTES);
             Some((Reverse(gain), replica.group(), bytes))
         });
         let mut candidates: Vec<_> = candidates.collect();

@@ -351,7 +351,7 @@ impl Groups {
         let middle = Lsn(self.dropped_before.0.midpoint(self.durable.0));
         let is_due = |replica: &&Replica| {
             let is_small =
-                replica.memory_bytes() < small_bytes as u64 && replica.view().log_bytes < small_bytes / 8;
+                replica.checkpoint_bytes() < small_bytes as u64 && replica.view().log_bytes < small_bytes / 8;
             let is_cheap = replica.group() == CATALOG || is_small;
             is_cheap || (is_over_limit && replica.oldest_needed_lsn() <= middle)
         };

@@ -104,7 +104,7 @@ impl Snapshot {
     fn node_conditions(&self) -> Vec<Condition> {
         let mut conditions = Vec::new();
         if self.observations().any(|(_, observation)| observation.is_restoring) {
-            let text = "a restore is unfinished, so data commands are refused; if it was interrupted, run \
+            let text = "a restore is unfinished, so its keyspaces refuse data commands; if it was interrupted, run \
                         `keypact restore` again, or `keypact restore --abort`";
             conditions.push(Condition::new(Kind::Restoring, None, text.to_owned()));
         }

@@ -29,10 +29,12 @@ pub struct Budget {
 
 impl Budget {
     /// The budget of a node that holds `data_bytes`. It includes the memory that the data may use and does not.
-    pub(crate) fn new(options: &NodeOptions, data_bytes: u64) -> Budget {
+    /// Change feeds take their `feed_bytes` from the process's limit.
+    pub(crate) fn new(options: &NodeOptions, data_bytes: u64, feed_bytes: u64) -> Budget {
         let or_unlimited = |bytes: u64| if bytes == 0 { UNLIMITED } else { bytes.min(UNLIMITED) };
         let (maxmemory, limit) =
             (or_unlimited(options.maxmemory_bytes), or_unlimited(options.memory_limit_bytes));
+        let limit = if limit == UNLIMITED { limit } else { limit.saturating_sub(feed_bytes) };
         let by_maxmemory = BASE_BYTES + maxmemory / 4 + maxmemory.saturating_sub(data_bytes);
         let by_limit = (limit / 4 * 3).saturating_sub(data_bytes).max(limit / 8);
         let total = options.memory_budget_bytes.unwrap_or(by_maxmemory.min(by_limit));

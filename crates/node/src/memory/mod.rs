@@ -40,6 +40,8 @@ pub(crate) struct Usage {
     /// Data that a snapshot too large for that will replace, and the part of it that was already dropped.
     pub(crate) outdated: u64,
     pub(crate) dropped: u64,
+    /// The records of change feeds, which only their option limits.
+    pub(crate) feeds: u64,
     pub(crate) replicas: u64,
     pub(crate) gossip_replicas: u64,
 }
@@ -56,6 +58,7 @@ impl Usage {
         self.backlog = self.backlog - old.backlog + new.backlog;
         self.outdated = self.outdated - old.outdated + new.outdated;
         self.dropped = self.dropped - old.dropped + new.dropped;
+        self.feeds = self.feeds - old.feeds + new.feeds;
         self.replicas = self.replicas - old.replicas + new.replicas;
         self.gossip_replicas = self.gossip_replicas - old.gossip_replicas + new.gossip_replicas;
     }
@@ -93,7 +96,7 @@ pub(crate) struct Memory {
 impl Memory {
     pub(crate) fn new(options: &NodeOptions) -> Memory {
         Memory {
-            budget: Budget::new(options, 0),
+            budget: Budget::new(options, 0, 0),
             usage: Usage::default(),
             pacer: Pacer::default(),
             admitted_bytes: 0,
@@ -115,7 +118,7 @@ impl Memory {
     /// Replaces one replica's usage.
     pub(crate) fn account(&mut self, old: &Usage, new: &Usage, options: &NodeOptions, data_bytes: u64) {
         self.usage.replace(old, new);
-        self.budget = Budget::new(options, data_bytes + self.usage.dropped);
+        self.budget = Budget::new(options, data_bytes + self.usage.dropped, self.usage.feeds);
         let done = old.work.saturating_sub(new.work);
         self.pacer.update(self.log_limit(), self.usage.charged, self.usage.work, done);
     }

@@ -2,6 +2,7 @@
 
 mod backup;
 mod capacity;
+mod change_feeds;
 mod discovery;
 mod inspect;
 pub(crate) mod layouts;
@@ -24,6 +25,7 @@ use crate::catalog::Feature;
 use crate::controller::Controller;
 use crate::data_plane::DataPlane;
 use crate::env::{Call, Env, MS, Shared};
+use crate::feed::Feeds;
 use crate::groups::Groups;
 use crate::groups::lifecycle::Lifecycle;
 use crate::jobs::Owner;
@@ -44,6 +46,7 @@ pub struct Node {
     controller: Controller,
     transactions: Transactions,
     backups: Backups,
+    feeds: Feeds,
     acl: Acl,
     /// The catalog's applied index and cluster version when the modules were last told of a change.
     announced_catalog: (u64, u32),
@@ -68,6 +71,7 @@ impl Node {
             controller: Controller::new(&shared.options, shared.boot_id),
             transactions: Transactions::default(),
             backups: Backups::default(),
+            feeds: Feeds::default(),
             acl: Acl::default(),
             announced_catalog: (0, shared.catalog.version()),
             last_context: None,
@@ -101,6 +105,11 @@ impl Node {
                 self.transactions.flush(&mut Services::new(Module::Transactions, &mut self.plane, env));
                 self.settle(context, io);
             }
+            while self.feeds.has_input() {
+                let env = Env { shared: &mut self.shared, io, context };
+                self.feeds.flush(&mut Services::new(Module::Feed, &mut self.plane, env));
+                self.settle(context, io);
+            }
             self.with_sessions(context, io, |sessions, cx| sessions.flush(cx));
             self.with_controller(context, io, |controller, cx| controller.flush(cx));
             crate::groups::capacity::flush(
@@ -114,6 +123,7 @@ impl Node {
                 && is_announced
                 && !self.controller.has_input()
                 && !self.transactions.has_input()
+                && !self.feeds.has_input()
             {
                 return self.finish_batch(context, io);
             }
@@ -233,6 +243,7 @@ impl Node {
             Call::Notice(Module::Session, notice) => self.sessions.notice(cx, notice),
             Call::Notice(Module::Controller, notice) => self.controller.notice(cx, notice),
             Call::Notice(Module::Backup, notice) => self.backups.notice(cx, notice),
+            Call::Notice(Module::Feed, notice) => self.feeds.notice(cx, notice),
             Call::Notice(Module::Acl, notice) => self.acl.notice(cx, notice),
             Call::Notice(Module::Transactions, notice) => self.transactions.notice(cx, notice),
             Call::AdminCommand { module, session, seq, database, command } => match module {
@@ -240,6 +251,7 @@ impl Node {
                     self.transactions.command(cx, Caller { session, seq }, database, command)
                 }
                 Module::Backup => self.backups.command(cx, session, seq, command),
+                Module::Feed => self.feeds.command(cx, Caller { session, seq }, &command),
                 Module::Acl => self.acl.command(cx, session, seq, command),
                 _ => self.controller.command(cx, session, seq, command),
             },
@@ -410,6 +422,7 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
             plane.router.close(session, &mut env.shared.jobs);
             env.notify(Module::Session, Notice::Closed(session));
             env.notify(Module::Backup, Notice::Closed(session));
+            env.notify(Module::Feed, Notice::Closed(session));
         }
         Event::Unreachable(peer) => plane.on_link_closed(peer, env),
         Event::Reachable(peer) => plane.on_link_opened(peer, env),

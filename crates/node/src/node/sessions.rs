@@ -6,12 +6,16 @@ use keypact_protocol::Context;
 use keypact_resp::ErrorReply;
 
 use super::Node;
+use crate::env::Env;
+use crate::notices::Module;
+use crate::services::Services;
 use crate::{ClientState, NodeIo, SessionId, SessionStats};
 
 impl Node {
     /// The state of a connection. O(log connections).
     pub fn client_state(&self, session: SessionId) -> ClientState {
-        self.sessions.client_state(session)
+        let state = self.sessions.client_state(session);
+        ClientState { blocked: state.blocked || self.feeds.is_blocked(session), ..state }
     }
 
     /// A connection's channels and patterns, each with whether it is a pattern.
@@ -26,7 +30,8 @@ impl Node {
 
     /// Counts over all connections. O(scripts).
     pub fn session_stats(&self) -> SessionStats {
-        self.sessions.stats(self.catalog())
+        let stats = self.sessions.stats(self.catalog());
+        SessionStats { blocked_clients: stats.blocked_clients + self.feeds.blocked_count(), ..stats }
     }
 
     /// Ends a connection's blocking command as its timeout would, or with an `UNBLOCKED` error. An element that is
@@ -38,7 +43,12 @@ impl Node {
         context: Context,
         io: &mut dyn NodeIo,
     ) -> bool {
-        self.with_sessions(context, io, |sessions, cx| sessions.unblock(cx, session, with_error))
+        let env = Env { shared: &mut self.shared, io, context };
+        let cx = &mut Services::new(Module::Feed, &mut self.plane, env);
+        let was_reading = self.feeds.unblock(cx, session, with_error);
+        self.with_sessions(context, io, |sessions, cx| {
+            was_reading || sessions.unblock(cx, session, with_error)
+        })
     }
 
     /// Whether the command calls a script or function with the `no-writes` flag.

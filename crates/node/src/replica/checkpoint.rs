@@ -181,7 +181,7 @@ impl Replica {
             written_bytes: 0,
             log_bytes: self.view.log_bytes,
             progress: (0, self.partition.exists().into()),
-            data_bytes: self.memory_bytes(),
+            data_bytes: self.checkpoint_bytes(),
         });
         env.shared.counters.checkpoints += 1;
         self.replay.on_captured(self.applied_cost_ns);

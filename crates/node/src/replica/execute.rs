@@ -207,6 +207,13 @@ impl Replica {
             let ending = Ending::Reply(errors::out_of_memory(), None);
             return env.shared.completions.push_back(Completion { group: self.group, ticket, ending });
         }
+        if !self.log_feed_setting(env) && self.owes_feed_setting() {
+            return env.shared.completions.push_back(Completion {
+                group: self.group,
+                ticket,
+                ending: Ending::Overloaded,
+            });
+        }
         if script::is_call(&command)
             && let Some(ending) = self.evaluate_under_lease(ticket.origin, &command, env)
         {
@@ -275,6 +282,7 @@ impl Replica {
 
     /// Proposes an entry for another module, which gets [`Notice::Done`].
     pub(crate) fn propose_for(&mut self, module: Module, tag: u64, command: Draft, env: &mut Env<'_>) {
+        self.log_feed_setting(env);
         let id = self.requests.insert(Pending::Module { module, tag });
         self.step(Step::Request(Request::Propose { id, command }), env);
     }

@@ -42,6 +42,7 @@ pub(super) struct Summary {
     pub(super) applied_stamp_ms: u64,
     pub(super) clock_offset_ms: u64,
     pub(super) memory_bytes: u64,
+    pub(super) feed_bytes: u64,
     pub(super) statistics: Statistics,
     pub(super) finished_hash: Option<(u64, u64)>,
 }
@@ -53,6 +54,7 @@ impl Summary {
             applied_stamp_ms: partition.applied_stamp_ms(),
             clock_offset_ms: partition.clock_offset_ms(),
             memory_bytes: partition.memory_bytes(),
+            feed_bytes: partition.feed_bytes(),
             statistics: partition.statistics(),
             finished_hash: partition.finished_hash(),
         }
@@ -122,6 +124,10 @@ impl Holding {
 
     pub(super) fn memory_bytes(&self) -> Option<u64> {
         self.figure(Partition::memory_bytes, |summary| summary.memory_bytes)
+    }
+
+    pub(super) fn feed_bytes(&self) -> Option<u64> {
+        self.figure(Partition::feed_bytes, |summary| summary.feed_bytes)
     }
 
     #[inline]

@@ -110,7 +110,7 @@ impl Replica {
 
     /// As [`Replica::has_locks`], without the placeholders of early commits.
     #[inline]
-    pub(super) fn has_key_locks(&self) -> bool {
+    pub(crate) fn has_key_locks(&self) -> bool {
         !self.locks.reserved.is_empty() || self.partition().is_some_and(locks_keys)
     }
 

@@ -188,7 +188,8 @@ impl Replica {
     /// The metadata to store with a checkpoint that was just captured.
     pub(super) fn label_checkpoint(&mut self, meta: Bytes, shared: &Shared) -> Bytes {
         let least_bytes = shared.options.config.checkpoint_after_bytes as u64 / SMALL_DIVISOR;
-        let may_mark = self.partition.memory_bytes().is_some_and(|bytes| bytes > least_bytes)
+        let may_mark = self.partition.exists()
+            && self.checkpoint_bytes() > least_bytes
             && self.descriptor.as_ref().is_some_and(|it| it.policy.durability != Durability::None)
             && shared.catalog.supports(Feature::LogMarks)
             && Feature::LogMarks.is_in(shared.peers.directory_version());
@@ -217,12 +218,12 @@ impl Replica {
     pub(super) fn mark_instead(&mut self, meta: &Bytes, index: u64, env: &mut Env<'_>) -> bool {
         let Some(checkpoint) = self.marks.checkpoint else { return false };
         let log_bytes = self.view.log_bytes as u64;
+        // A feed is often much larger than the keys, and each checkpoint writes all of it.
+        let due_bytes = self.memory_bytes() / 2 + 2 * self.feed_bytes();
         if self.snapshots.checkpoint.is_some() {
             // A mark now would name the checkpoint that is being replaced, and would end the backpressure of the new one.
             self.marks.deferred = Some((meta.clone(), index, log_bytes));
-        } else if self.marks.needs_checkpoint
-            || self.marks.marked_bytes + log_bytes >= self.memory_bytes() / 2
-        {
+        } else if self.marks.needs_checkpoint || self.marks.marked_bytes + log_bytes >= due_bytes {
             return false;
         } else {
             self.log_mark(checkpoint, meta.clone(), index, log_bytes, env);

@@ -52,14 +52,14 @@ impl Replica {
     /// The first chunk is being read for a peer.
     pub(super) fn expect_transfer(&mut self, to: NodeId, now_ns: u64) {
         if !self.account.catch_ups.contains(to) {
-            self.account.catch_ups.begin(to, Bytes::new(), self.memory_bytes(), now_ns);
+            self.account.catch_ups.begin(to, Bytes::new(), self.checkpoint_bytes(), now_ns);
         }
     }
 
     /// A chunk was read for a peer, or could not be.
     pub(super) fn follow_transfer(&mut self, to: NodeId, chunk: Option<&SnapshotChunk>, now_ns: u64) {
         let Some(chunk) = chunk else { return self.account.catch_ups.forget(to) };
-        self.account.catch_ups.on_chunk(to, chunk, self.memory_bytes(), self.view.last, now_ns);
+        self.account.catch_ups.on_chunk(to, chunk, self.checkpoint_bytes(), self.view.last, now_ns);
     }
 
     pub(super) fn send_after_checkpoint(&mut self, to: NodeId) {
@@ -144,12 +144,12 @@ impl Replica {
             let own = state.usage(now_ns);
             usage = Usage { work: usage.work + own.work, replicas: 1, ..own };
         }
-        usage.backlog = self.shipping.bytes();
+        (usage.backlog, usage.feeds) = (self.shipping.bytes(), self.feed_bytes());
         usage.duplicated += usage.backlog;
         usage.work += u64::from(self.marks.is_pending());
         if self.account.catch_up_work > 0 {
             // Room must be left for the checkpoint that follows.
-            usage.work += self.account.catch_up_work + self.memory_bytes();
+            usage.work += self.account.catch_up_work + self.checkpoint_bytes();
         }
         usage.releasing = if usage.work > 0 || !self.partition.exists() { usage.charged } else { 0 };
         usage

@@ -7,6 +7,7 @@ mod apply;
 mod bypass;
 mod catch_up;
 mod chain;
+mod change_feed;
 mod checkpoint;
 mod clocks;
 mod eviction;
@@ -151,6 +152,7 @@ pub(crate) struct Replica {
     applied_cost_ns: u64,
     waiters: waiters::Waiters,
     feed: feed::Feed,
+    change_feed: change_feed::ChangeFeed,
     shipping: readers::shipping::Shipping,
     staleness: readers::staleness::Staleness,
 }
@@ -202,6 +204,7 @@ impl Replica {
             marks,
             waiters: waiters::Waiters::default(),
             feed: feed::Feed::default(),
+            change_feed: change_feed::ChangeFeed::default(),
             shipping: readers::shipping::Shipping::default(),
             staleness: readers::staleness::Staleness::default(),
         };
@@ -322,6 +325,7 @@ impl Replica {
         let catalog = &env.shared.catalog;
         let Some(descriptor) = catalog.group(self.group) else { return };
         self.fences = Fences::of(catalog, descriptor);
+        self.change_feed.follow(descriptor);
         self.reads = match self.group {
             DEFAULT => catalog.default_reads().unwrap_or(env.config().reads.into()),
             _ => descriptor.policy.reads,
@@ -430,7 +434,8 @@ impl Replica {
     /// Ends a batch in which the replica had input. Returns whether it must be flushed again.
     pub(crate) fn flush(&mut self, env: &mut Env<'_>) -> bool {
         if let Some(bytes) = self.partition.memory_bytes() {
-            self.adapter.weigh_state(bytes + self.partition().map_or(0, Partition::staged_bytes));
+            self.adapter
+                .weigh_state(bytes + self.feed_bytes() + self.partition().map_or(0, Partition::staged_bytes));
         }
         self.complete_mark(env);
         self.manage_log(env);
@@ -443,6 +448,7 @@ impl Replica {
         self.refresh_clocks(env.shared);
         self.publish_changes(env);
         self.update_feed(env);
+        self.report_feed_growth(env);
         self.serve_waiters(env);
         let has_resumed = self.advance_locks(env) | self.advance_hold(env);
         let has_proposed = self.maintain(env);

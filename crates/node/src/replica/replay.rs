@@ -37,7 +37,7 @@ impl Replay {
 
 impl Replica {
     fn least_saving_ns(&self) -> u64 {
-        (self.memory_bytes() + CHECKPOINT_OVERHEAD_BYTES) * SAVED_NS_PER_BYTE
+        (self.checkpoint_bytes() + CHECKPOINT_OVERHEAD_BYTES) * SAVED_NS_PER_BYTE
     }
 
     /// The replay that a new checkpoint would save; 0 unless one can begin and is worth its cost.

@@ -229,7 +229,7 @@ impl Replica {
     }
 
     fn old_data(&self, env: &Env<'_>) -> OldData {
-        let bytes = self.memory_bytes();
+        let bytes = self.checkpoint_bytes();
         OldData { bytes, is_kept: bytes == 0 || env.shared.memory.may_duplicate(bytes) }
     }
 

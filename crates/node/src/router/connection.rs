@@ -29,6 +29,7 @@ fn module_of(command: &Command) -> Option<Module> {
         Owner::Controller => Some(Module::Controller),
         Owner::Transactions => Some(Module::Transactions),
         Owner::Backup => Some(Module::Backup),
+        Owner::Feed => Some(Module::Feed),
         Owner::Acl => Some(Module::Acl),
         Owner::Server => None,
     }
@@ -361,7 +362,8 @@ impl Connection {
             return Ok(self.hand_to(Module::Controller, Request { header, command }, scope));
         }
         if command.spec().place() == Place::Partition || super::slot_keys::SlotScan::answers(&command) {
-            return FanOut::new(command, header.database).map(Barrier::FanOut);
+            let catalog = &scope.env.shared.catalog;
+            return FanOut::new(command, header.database).map(|it| Barrier::FanOut(it.for_feeds(catalog)));
         }
         if let Some(module) = module_of(&command) {
             return Ok(self.hand_to(module, Request { header, command }, scope));
@@ -421,7 +423,15 @@ impl Connection {
 
     fn follow_progress(&mut self, header: Header, progress: Progress, scope: &mut Scope<'_, '_>) {
         match progress {
-            Progress::Done(reply) => self.end_barrier(reply, scope.env),
+            Progress::Done(reply) => {
+                let rest = match self.barrier.as_deref() {
+                    Some((_, Barrier::FanOut(fan_out))) if reply.is_ok() => fan_out.atomic_rest(),
+                    _ => None,
+                };
+                let Some(command) = rest else { return self.end_barrier(reply, scope.env) };
+                let barrier = self.hand_to(Module::Transactions, Request { header, command }, scope);
+                self.barrier = Some(Box::new((header, barrier)));
+            }
             Progress::Stalled => (self.queue.is_stalled, self.has_stalled) = (true, true),
             Progress::Send(parts) => {
                 if let Some((_, Barrier::FanOut(fan_out))) = self.barrier.as_deref_mut()

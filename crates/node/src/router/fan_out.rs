@@ -69,6 +69,8 @@ pub(super) struct FanOut {
     items: Vec<Value>,
     /// A part has changed data, or may have.
     has_written: bool,
+    /// See [`FanOut::for_feeds`].
+    is_atomic: bool,
 }
 
 impl FanOut {
@@ -143,7 +145,7 @@ impl FanOut {
             }
             _ => Kind::Broadcast,
         };
-        Ok(FanOut { command, database, kind, items: Vec::new(), has_written: false })
+        Ok(FanOut { command, database, kind, items: Vec::new(), has_written: false, is_atomic: false })
     }
 
     pub(super) fn round(&self, arrived_ns: u64, scope: &Scope<'_, '_>) -> Round {
@@ -207,6 +209,23 @@ impl FanOut {
         Progress::Done(if self.has_written { Value::error("UNCERTAIN", partly) } else { error })
     }
 
+    /// The readers of a feed need the flush of its partitions as one transaction. The fan-out then covers only gossip, which has none.
+    pub(super) fn for_feeds(self, catalog: &Catalog) -> FanOut {
+        let name = self.command.spec().name;
+        let mut fed = catalog
+            .topology()
+            .user_keyspaces()
+            .filter(|it| it.policy.feed_bytes() > 0 && it.groups.len() > 1);
+        let is_atomic = matches!(name, "flushall" | "flushdb")
+            && fed.any(|keyspace| name == "flushall" || catalog.database_of(keyspace) == self.database);
+        FanOut { is_atomic, ..self }
+    }
+
+    /// The flush that must follow as a transaction, if there is one.
+    pub(super) fn atomic_rest(&self) -> Option<Command> {
+        self.is_atomic.then(|| self.command.clone())
+    }
+
     /// The groups that the command covers, by id within each database.
     fn groups(&self, scope: &Scope<'_, '_>) -> Vec<GroupId> {
         let (shared, spec) = (&*scope.env.shared, self.command.spec());
@@ -232,6 +251,9 @@ impl FanOut {
                 databases.flat_map(|database| shared.catalog.database_groups(database)).copied().collect()
             }
         };
+        if self.is_atomic {
+            groups.retain(|group| shared.catalog.group(*group).is_some_and(crate::replica::keeps_own_state));
+        }
         let is_local = shared.options.local_scans && self.database == 0 && !spec.is_write();
         let default = shared.catalog.database(shared.catalog.default_database());
         let Some(default) = default.filter(|_| is_local) else { return groups };

@@ -150,7 +150,7 @@ impl Stream {
             replica.prepare_forwarded_read(client.0, freshness, env);
         }
         // A sender with a newer catalog has seen the restore end.
-        if env.shared.holds.refuses(SessionId(self.sender.key.session))
+        if env.shared.holds.refuses(SessionId(self.sender.key.session), &env.shared.catalog, replica.group())
             && conditions.revision <= env.shared.catalog.revision()
         {
             self.sender.reply(place, Resolution::Value(errors::loading()), None, env);

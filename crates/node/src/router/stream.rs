@@ -193,7 +193,7 @@ impl Stream {
             queue.answer(self.group, &request.header, errors::uncertain(scope.env.shared), scope.env);
             return None;
         }
-        if scope.env.shared.holds.refuses(queue.session) {
+        if scope.env.shared.holds.refuses(queue.session, &scope.env.shared.catalog, self.group) {
             // It was routed before the restore began.
             queue.answer(self.group, &request.header, errors::loading(), scope.env);
             return None;

@@ -18,6 +18,11 @@ impl Services<'_> {
         self.replica(group).is_some_and(Replica::is_recovering)
     }
 
+    /// Whether a transaction that has locked keys of the local replica may still write them.
+    pub(crate) fn has_key_locks(&self, group: GroupId) -> bool {
+        self.replica(group).is_some_and(|replica| replica.is_recovering() || replica.has_key_locks())
+    }
+
     /// Asks for locks, which [`Services::take_granted_locks`] reports. Returns `false` if they are taken and the caller may not wait.
     pub(crate) fn reserve_locks(
         &mut self,

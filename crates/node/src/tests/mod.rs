@@ -2,6 +2,7 @@
 
 mod batches;
 mod catalog;
+mod change_feeds;
 mod checkpoints;
 mod cluster;
 mod config;
@@ -9,6 +10,7 @@ mod deadlines;
 mod disk_space;
 mod distances;
 mod eviction;
+mod feed_regressions;
 mod forwarding;
 mod gossip_edges;
 mod gossip_jobs;

@@ -175,6 +175,9 @@ impl Driver {
         let plan = match plan {
             _ if cx.holds().is_restoring => return Ok(Some(Ending::Aborted(errors::loading()))),
             _ if self.id.attempt == u16::MAX => return Ok(Some(self.time_out(cx))),
+            Ok(plan) if plan.claims.keys().any(|group| cx.is_restoring(*group)) => {
+                return Ok(Some(Ending::Aborted(errors::loading())));
+            }
             Ok(plan) => plan,
             Err(Obstacle::Refused(error)) => return Ok(Some(Ending::Aborted(error))),
             Err(Obstacle::NoDatabase(database)) => {

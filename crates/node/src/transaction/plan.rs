@@ -32,6 +32,8 @@ pub(super) enum Obstacle {
 struct Routes<'a> {
     catalog: &'a Catalog,
     missing: Option<u8>,
+    /// See [`is_lone_flush`].
+    skips_gossip: bool,
 }
 
 impl Layout for Routes<'_> {
@@ -44,7 +46,9 @@ impl Layout for Routes<'_> {
 
     fn groups(&self, database: Option<u8>) -> Vec<GroupId> {
         let databases = database.map_or(0..DATABASES as u8, |database| database..database + 1);
-        databases.flat_map(|database| self.catalog.database_groups(database)).copied().collect()
+        let groups = databases.flat_map(|database| self.catalog.database_groups(database)).copied();
+        let is_gossip = |group| self.catalog.group(group).is_some_and(crate::replica::keeps_own_state);
+        groups.filter(|group| !(self.skips_gossip && is_gossip(*group))).collect()
     }
 
     fn is_partitioned(&self, group: GroupId) -> bool {
@@ -74,7 +78,7 @@ impl Routes<'_> {
 }
 
 pub(super) fn plan(request: &Request, catalog: &Catalog) -> Result<Plan, Obstacle> {
-    let mut routes = Routes { catalog, missing: None };
+    let mut routes = Routes { catalog, missing: None, skips_gossip: is_lone_flush(request) };
     let program = Program::new(request, &mut routes).map_err(|error| Obstacle::Refused(error.into()))?;
     let mut claims: BTreeMap<GroupId, Claim> = BTreeMap::new();
     program.for_each_lock(&mut |group, lock, grows| {
@@ -133,12 +137,21 @@ pub(super) fn covers_keyspace(request: &Request) -> bool {
     request.commands.iter().any(|(_, command)| command.spec().is_keyspace_wide())
 }
 
+/// Whether it is a flush outside `MULTI`. The router sends one here for the sake of a feed, after it has flushed gossip.
+fn is_lone_flush(request: &Request) -> bool {
+    let is_flush = |command: &keypact_data::Command| matches!(command.spec().name, "flushall" | "flushdb");
+    request.is_single && request.commands.iter().all(|(_, command)| is_flush(command))
+}
+
 fn needs_locks(
     request: &Request,
     program: &Program,
     claims: &BTreeMap<GroupId, Claim>,
     catalog: &Catalog,
 ) -> Result<bool, Value> {
+    if is_lone_flush(request) {
+        return Ok(true);
+    }
     let groups = claims.keys().filter_map(|group| catalog.group(*group));
     let weak: Vec<&GroupDescriptor> = groups.filter(|group| !group.policy.supports_transactions()).collect();
     let refuse = |group: &GroupDescriptor, reason: &str| {

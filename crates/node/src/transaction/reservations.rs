@@ -67,7 +67,7 @@ impl Reservation {
                 if (claim.is_whole && claim.revision < span_revision)
                     || cx.catalog().is_renumbered_since(group, claim.revision)
                     || cx.may_have_moved_since(group, claim.revision)
-                    || cx.holds().is_restoring
+                    || cx.is_restoring(group)
                 {
                     return Err(Response::Failed);
                 }

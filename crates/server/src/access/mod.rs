@@ -149,7 +149,7 @@ impl Core {
             .map_or_else(Vec::new, |name| [name, b":"].concat())
     }
 
-    /// Decides whether a connection's command may run. A script gets the restrictions that apply inside it.
+    /// Decides whether a connection's command may run. A script, or the reader of a feed, gets the restrictions that apply inside it.
     pub(crate) fn admit(&mut self, id: SessionId, command: &mut Command) -> Result<(), ErrorReply> {
         let connection = self.world.clients.current(id);
         let Some(account) = connection.profile.account.clone() else { return Ok(()) };
@@ -179,7 +179,8 @@ impl Core {
         if self.lacks_space(refusal, command) || self.lacks_space(refusal, effective) {
             return Err(DISK_FULL);
         }
-        if effective.spec().family() == Family::Scripting {
+        let reads_feed = matches!(command.spec().name, "feed|read" | "feed|scan");
+        if effective.spec().family() == Family::Scripting || reads_feed {
             let caller = Caller::new((self.node.id().0, id.0), account.user.permissions(), is_disk_full);
             command.set_caller(caller);
         }
@@ -251,7 +252,7 @@ impl Core {
         let new = self.access.users.get(&old.name).filter(is_same).cloned();
         let connection = self.world.clients.get(id).expect("it was just found");
         match new {
-            Some(new) if new.user == old.user || self.may_continue(connection, &new) => {
+            Some(new) if new.user == old.user || self.may_continue(connection, &old, &new) => {
                 self.set_account(id, Some(new))
             }
             // A client that deletes or replaces its own user gets the reply first.
@@ -265,7 +266,12 @@ impl Core {
     }
 
     /// Whether the user may still receive what the connection has subscribed to, monitors, or is blocked on.
-    fn may_continue(&self, connection: &Connection, account: &Account) -> bool {
+    fn may_continue(&self, connection: &Connection, old: &Account, account: &Account) -> bool {
+        // A feed's reader filters by the patterns that it began with.
+        let keeps_filter = |command: &Command| {
+            let patterns = |account: &Account| account.user.permissions().readable_patterns(command);
+            command.spec().name != "feed|read" || patterns(old) == patterns(account)
+        };
         let monitor = connection
             .profile
             .is_monitor
@@ -274,7 +280,7 @@ impl Core {
         monitor
             .into_iter()
             .chain(connection.blocking_command())
-            .all(|command| self.check(account, &command).is_ok())
+            .all(|command| self.check(account, &command).is_ok() && keeps_filter(&command))
             && subscriptions
                 .all(|(name, is_pattern)| account.user.permissions().allows_channel(name, is_pattern))
     }

@@ -6,9 +6,12 @@ use std::fmt::{Display, Write};
 use keypact_data::Command;
 use keypact_node::{GroupStatus, Node, Role, SessionId, Status};
 use keypact_resp::Value;
+use sha2::{Digest, Sha256};
 
+use super::feeds::FeedFigures;
 use super::statistics::KeyCounters;
 use super::{REDIS_VERSION, config, integer};
+use crate::access::hex;
 use crate::platform::{self, clock};
 use crate::runtime::{Core, turns};
 use crate::sentinel;
@@ -23,7 +26,7 @@ struct Info<'a> {
 /// Title, whether it is shown by default, and its writer.
 type Section = (&'static str, bool, fn(&mut Info<'_>));
 
-const SECTIONS: [Section; 14] = [
+const SECTIONS: [Section; 15] = [
     ("Server", true, server),
     ("Clients", true, clients),
     ("Memory", true, memory),
@@ -37,6 +40,7 @@ const SECTIONS: [Section; 14] = [
     ("Cluster", true, cluster),
     ("Keyspace", true, keyspace),
     ("Keypact", true, keypact),
+    ("Feeds", true, feeds),
     ("Sentinel", false, sentinel),
 ];
 
@@ -110,6 +114,8 @@ fn server(info: &mut Info<'_>) {
     info.put("redis_git_sha1", &"00000000");
     info.put("redis_git_dirty", &0);
     info.put("keypact_version", &env!("CARGO_PKG_VERSION"));
+    // A hash, since a peer's handshake uses the id itself.
+    info.put("keypact_cluster_id", &hex(&Sha256::digest(core.identity.cluster_id)[..16]));
     info.put("redis_mode", &if core.is_on_sentinel_port(info.caller) { "sentinel" } else { "standalone" });
     info.put("os", &std::env::consts::OS);
     info.put("arch_bits", &usize::BITS);
@@ -324,6 +330,28 @@ fn keyspace(info: &mut Info<'_>) {
         let average = ttl_sum / u128::from(expires.max(1));
         let line = format!("keys={keys},expires={expires},avg_ttl={average},subexpiry={hashes}");
         info.put(&format!("db{database}"), &line);
+    }
+}
+
+fn feeds(info: &mut Info<'_>) {
+    let FeedFigures { bytes, readers } = FeedFigures::of(&info.core.node);
+    info.put_bytes("feed_bytes", bytes.values().sum());
+    for (index, (keyspace, bytes)) in bytes.iter().enumerate() {
+        info.put(&format!("feed{index}"), &format_args!("keyspace={keyspace},bytes={bytes}"));
+    }
+    info.put("feed_readers", &readers.len());
+    for (index, reader) in readers.iter().enumerate() {
+        let lag = reader.lag.map(|lag| format!(",lag_bytes={},lag_ms={}", lag.bytes, lag.ms));
+        // Commas separate the fields.
+        let line = format!(
+            "name={},keyspaces={},saved_ms={},gap={}{}",
+            reader.name,
+            reader.keyspaces.replace(',', "|"),
+            reader.saved_ms,
+            u8::from(reader.has_gap),
+            lag.unwrap_or_default()
+        );
+        info.put(&format!("feed_reader{index}"), &line);
     }
 }
 

@@ -8,6 +8,7 @@ mod cluster_clients;
 mod command_log;
 pub(crate) mod config;
 pub(crate) mod console;
+mod feeds;
 mod health;
 mod histogram;
 pub(crate) mod http;

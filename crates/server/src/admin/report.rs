@@ -1,6 +1,7 @@
 //! A node's figures at one moment, as Prometheus wants them.
 
 mod changes;
+mod feeds;
 mod health;
 mod regions;
 
@@ -18,6 +19,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
+use super::feeds::FeedFigures;
 use super::memory::MemoryFigures;
 use super::operator::FullStatus;
 use super::statistics::{self, KeyCounters};
@@ -70,6 +72,7 @@ pub(crate) struct Report {
     tracking: TrackingStats,
     once: (u64, u64),
     memory: MemoryFigures,
+    feeds: FeedFigures,
     certificate_expiry: Option<u64>,
     jobs: JobReport,
     longest_turn: turns::Longest,
@@ -92,6 +95,7 @@ impl Core {
             commands: statistics.commands().map(|(spec, counts)| (spec.name, counts.calls)).collect(),
             latency_us,
             memory: MemoryFigures::of(self),
+            feeds: FeedFigures::of(&self.node),
             once: self
                 .node
                 .partition_statistics()
@@ -405,6 +409,7 @@ impl Collector for Report {
         self.encode_groups(out)?;
         self.encode_keyspaces(out)?;
         self.encode_changes(out)?;
+        self.encode_feeds(out)?;
         self.encode_transactions(out)?;
         self.encode_clients(out)?;
         self.encode_memory(out)?;

@@ -70,7 +70,7 @@ impl Classes {
     fn of(&self, command: &Command) -> Class {
         match self.0[usize::from(command.id().0)] {
             Class::Blocking
-                if command.spec().name.starts_with("xread")
+                if matches!(command.spec().name, "xread" | "xreadgroup" | "feed|read")
                     && !command.arguments().iter().any(|word| word.eq_ignore_ascii_case(b"BLOCK")) =>
             {
                 Class::Data
@@ -92,7 +92,7 @@ fn classify(spec: &Spec) -> Class {
         "quit" => Class::Quit,
         "sync" => Class::Sync,
         "set" | "once" | "client|caching" => Class::Fast,
-        "wait" | "waitaof" => Class::Blocking,
+        "wait" | "waitaof" | "feed|read" => Class::Blocking,
         name if name.ends_with("subscribe") => Class::Subscription,
         _ if admin::answers(spec) => Class::Server,
         _ if spec.flags.contains(Flags::BLOCKING) => Class::Blocking,

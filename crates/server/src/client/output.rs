@@ -12,12 +12,16 @@ use keypact_resp::{Value, Version};
 const BUFFER_BYTES: usize = 256 << 10;
 /// Replies up to this size are encoded at once.
 const SMALL_BYTES: usize = 32 << 10;
+/// So are the elements of a large reply up to this size.
+const ITEM_BYTES: usize = 4 << 10;
 /// An empty buffer up to this capacity is reused.
 const KEPT_BYTES: usize = 64 << 10;
 /// Estimated bytes of one value's framing.
 pub(super) const FRAMING_BYTES: usize = 16;
 /// The elements from which a large reply's length is estimated.
 const SAMPLES: usize = 4_096;
+/// The samples that each sampled row of a table gets, so that none of its columns is missed.
+const ROW_SAMPLES: usize = 32;
 /// A reply that is being sent to an evicted client is finished only within these bounds.
 const CUT_PARTS_MAX: usize = 32 << 10;
 const CUT_BYTES_MAX: usize = 17 << 20;
@@ -98,18 +102,19 @@ fn fits(value: &Value, left: &mut usize) -> Option<()> {
 
 /// Looks at about `samples` scalars.
 fn estimate(value: &Value, samples: usize) -> usize {
-    fn extrapolate<T>(items: &[T], samples: usize, bytes: impl Fn(&T, usize) -> usize) -> usize {
+    fn extrapolate<T>(items: &[T], samples: usize, each: usize, bytes: impl Fn(&T, usize) -> usize) -> usize {
         // An odd step meets both the fields and the values of a flat list of pairs.
-        let taken = items.iter().step_by(items.len().div_ceil(samples.max(1)) | 1);
+        let taken = items.iter().step_by(items.len().div_ceil((samples / each).max(1)) | 1);
         let count = taken.len().max(1);
         taken.map(|item| bytes(item, samples / count)).sum::<usize>().saturating_mul(items.len()) / count
     }
     own_bytes(value)
         + match value {
             Value::Array(items) | Value::Set(items) | Value::Push(items) => {
-                extrapolate(items, samples, estimate)
+                let is_table = matches!(items.first(), Some(Value::Array(_) | Value::Map(_)));
+                extrapolate(items, samples, if is_table { ROW_SAMPLES } else { 1 }, estimate)
             }
-            Value::Map(pairs) => extrapolate(pairs, samples, |(key, value), samples| {
+            Value::Map(pairs) => extrapolate(pairs, samples, 1, |(key, value), samples| {
                 estimate(key, samples / 2) + estimate(value, samples / 2)
             }),
             _ => 0,
@@ -242,9 +247,13 @@ impl Output {
                 self.parts.extend((!raw.is_empty()).then_some(Part::Raw(raw)));
             }
             Part::Items(mut items) => {
-                let Some(item) = items.next() else { return };
-                self.parts.push(Part::Items(items));
-                self.encode_value(item);
+                while let Some(item) = items.next() {
+                    if self.buffer.len() >= BUFFER_BYTES || fits(&item, &mut { ITEM_BYTES }).is_none() {
+                        self.parts.push(Part::Items(items));
+                        return self.encode_value(item);
+                    }
+                    item.encode(self.parts_version, &mut self.buffer);
+                }
             }
             Part::Pairs(mut pairs) => {
                 let Some((key, value)) = pairs.next() else { return };
@@ -279,6 +288,14 @@ impl Output {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_estimate_of_a_table_covers_all_columns() {
+        let mut row = vec![Value::Null; 8];
+        row[2] = Value::bulk(vec![b'v'; 4_000]);
+        let table = Value::Array(vec![Value::Array(row); 5_000]);
+        assert_eq!(reply_bytes(&table), FRAMING_BYTES + 5_000 * (9 * FRAMING_BYTES + 4_000));
+    }
 
     fn replies() -> Vec<Value> {
         let large = Value::bulk(vec![b'v'; 1 << 20]);

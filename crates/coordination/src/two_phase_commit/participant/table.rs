@@ -152,6 +152,12 @@ impl ParticipantTable {
         self.finished.get(&transaction)
     }
 
+    /// The finished transactions that are still remembered.
+    #[doc(hidden)]
+    pub fn finished_ids(&self) -> impl Iterator<Item = TransactionId> {
+        self.finished.keys().copied()
+    }
+
     /// The number of prepared transactions.
     #[must_use]
     pub fn prepared_len(&self) -> usize {

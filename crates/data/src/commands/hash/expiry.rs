@@ -77,7 +77,8 @@ fn edit_each(
     change: impl Fn(&mut Collection<'_>, &[u8]) -> Value,
 ) -> Reply {
     write.store.remove_if_expired(key, fields.names());
-    write.edit(key, Kind::Hash, event, |hash| Ok(array(fields.names().map(|field| change(hash, field)))))
+    let change_each = |hash: &mut Collection<'_>| Ok(array(fields.names().map(|field| change(hash, field))));
+    write.edit_described(key, Kind::Hash, event, change_each, |edit, _| edit.lifetimes(fields.names()))
 }
 
 impl Lifetime {
@@ -176,7 +177,7 @@ fn hsetex(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         Access::parse(&write.view(), arguments, true)?;
     let (key, now_ms) = (argument(arguments, 1), write.stamp_ms);
     write.store.remove_if_expired(key, fields.names());
-    let is_set = write.edit(key, Kind::Hash, "hset", |hash| {
+    let set = |hash: &mut Collection<'_>| {
         let is_allowed = key_exists.is_none_or(|exists| hash.exists() == exists)
             && fields_exist
                 .is_none_or(|exist| fields.names().all(|field| hash.field(field).is_some() == exist));
@@ -187,12 +188,15 @@ fn hsetex(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
             hash.set_fields(fields.count, |index| fields.pair(index));
         }
         Ok(is_allowed)
-    })?;
+    };
+    let is_set = write.edit_described(key, Kind::Hash, "hset", set, |edit, _| edit.fields(fields.names()))?;
     if is_set && matches!(lifetime, Lifetime::Until(_)) {
-        write.edit(key, Kind::Hash, lifetime.event(now_ms), |hash| {
+        let limit = |hash: &mut Collection<'_>| {
             fields.names().for_each(|field| _ = lifetime.apply(hash, field, now_ms));
             Ok(())
-        })?;
+        };
+        let describe = |edit: &mut Edit<'_>, (): &()| edit.lifetimes(fields.names());
+        write.edit_described(key, Kind::Hash, lifetime.event(now_ms), limit, describe)?;
     }
     Ok(number(is_set))
 }

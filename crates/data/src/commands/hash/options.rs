@@ -48,7 +48,7 @@ impl<'a> Fields<'a> {
         Ok(Fields { arguments, first, width, count })
     }
 
-    pub(super) fn names(self) -> impl Iterator<Item = &'a [u8]> {
+    pub(super) fn names(self) -> impl Iterator<Item = &'a [u8]> + Clone {
         (0..self.count).map(move |index| argument(self.arguments, self.first + index * self.width))
     }
 

@@ -3,6 +3,7 @@
 use core::ops::Range;
 
 use super::*;
+use crate::types::packed;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum By {
@@ -174,11 +175,20 @@ pub(super) fn count(view: &View<'_>, arguments: &Arguments, by: By) -> Reply {
 
 pub(super) fn remove(write: &mut Write<'_>, arguments: &Arguments, by: By, event: &'static str) -> Reply {
     let bounds = Bounds::parse(by, argument(arguments, 2), argument(arguments, 3))?;
-    write.edit(argument(arguments, 1), Kind::SortedSet, event, |set| {
-        let ranks = bounds.ranks(set);
+    let is_recording = write.store.is_recording();
+    let remove = |set: &mut Collection<'_>| {
+        let (ranks, mut members) = (bounds.ranks(set), Vec::new());
+        if is_recording {
+            set.scored(ranks.clone(), false)
+                .for_each(|(member, _)| packed::push(&mut members, (member, &[])));
+        }
         set.remove_members(ranks.clone());
-        Ok(number(ranks.len()))
-    })
+        Ok((ranks.len(), members))
+    };
+    let describe = |edit: &mut Edit<'_>, (_, members): &(usize, Vec<u8>)| {
+        edit.add_many(Operation::RemoveScored, packed::Reader(members).map(|(member, _)| member))
+    };
+    Ok(number(write.edit_described(argument(arguments, 1), Kind::SortedSet, event, remove, describe)?.0))
 }
 
 pub(super) fn list_cost(meter: &Meter<'_>, fixed: Option<(By, bool)>) -> Estimate {
@@ -202,5 +212,6 @@ pub(super) fn remove_cost(meter: &Meter<'_>, by: By) -> Estimate {
         (Bounds::parse(by, meter.argument(2), meter.argument(3))?, meter.first(Kind::SortedSet)?);
     let ranks = bounds.ranks(&set);
     let changed = ranks.len().min(set.len() - ranks.len());
-    Ok(changed as f64 * TREE_WRITE + set.bytes_in(ranks) as f64 * 3.0 * FREED_BYTE)
+    let recorded_ns = if meter.store.has_feed() { cost::range_ns(&set, ranks.clone(), ITEM) } else { 0.0 };
+    Ok(changed as f64 * TREE_WRITE + recorded_ns + set.bytes_in(ranks) as f64 * 3.0 * FREED_BYTE)
 }

@@ -227,7 +227,7 @@ pub(super) fn xadd(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     {
         return Ok(id_reply(id));
     }
-    let (id, trimmed) = write.edit(key, Kind::Stream, "xadd", |stream| {
+    let add = |stream: &mut Collection<'_>| {
         let header = stream.header();
         let id = next_id(options.id, header.last, unix_ms)?;
         stream.insert(stream.len(), (&id.to_be_bytes(), &fields));
@@ -236,7 +236,19 @@ pub(super) fn xadd(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
             stream.record_message(message, id, unix_ms);
         }
         Ok((id, options.trim(stream)))
-    })?;
+    };
+    // Comparing the versions would copy the pages that change.
+    let (id, trimmed) = match options.policy.unwrap_or_default() {
+        Policy::KeepReferences => {
+            write.edit_described(key, Kind::Stream, "xadd", add, |edit, (id, trimmed)| {
+                edit.entry(*id, &fields);
+                if *trimmed > 0 {
+                    edit.trim_stream();
+                }
+            })
+        }
+        _ => write.edit(key, Kind::Stream, "xadd", add),
+    }?;
     if trimmed > 0 {
         write.store.notify(Class::Stream, "xtrim", key);
     }

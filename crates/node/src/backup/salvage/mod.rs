@@ -186,7 +186,7 @@ impl Salvage {
         let mut salvaged = Salvaged {
             members: catalog.nodes().to_vec(),
             has_catalog_majority: 2 * voters().filter(has_survived).count() > voters().count(),
-            has_unfinished_restore: super::restore::is_unfinished(&catalog),
+            has_unfinished_restore: super::marker::is_unfinished(&catalog),
             keyspaces,
             partitions,
             transactions,

@@ -219,7 +219,7 @@ impl Topology {
         }
     }
 
-    fn cancel_relocation(&mut self, id: u64, reason: String) {
+    pub(super) fn cancel_relocation(&mut self, id: u64, reason: String) {
         let Some(relocation) = self.relocations.running.remove(&id) else { return };
         assert!(!relocation.is_switched(), "targets that serve clients are never deleted");
         self.remove_groups(&relocation.targets);
@@ -314,6 +314,7 @@ impl Topology {
     fn switch(&mut self, relocation: &Relocation) {
         let Relocation { purpose, sources, targets, .. } = relocation;
         self.inherit_automatic_starts(relocation);
+        self.hand_feed_over(relocation);
         let keyspace = self.keyspaces.get_mut(&relocation.keyspace).expect("a drop cancels its relocations");
         let first = keyspace.groups.iter().position(|group| *group == sources[0]);
         match (purpose, first) {

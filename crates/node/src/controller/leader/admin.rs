@@ -189,6 +189,7 @@ fn create(
 ) -> Result<Decision, String> {
     catalog.topology().check_create(&name, database, policy.partitions)?;
     catalog.check_gossip_eviction(&policy)?;
+    catalog.check_feed(&policy)?;
     let planner = shared.planner(catalog, None);
     // The cluster's own keyspaces make do with the nodes that exist.
     let policy = if database == SYSTEM_DATABASE { policy } else { planner.fit(policy)? };
@@ -234,6 +235,9 @@ pub(super) fn create_database(cx: &Services<'_>, shared: &Shared, database: u8) 
             policy.geography_mut().regions = default.policy.regions().to_vec();
         }
     }
+    // A reader of all feeds expects the keys of every database.
+    policy
+        .set_feed_bytes(catalog.keyspace(DEFAULT_KEYSPACE).map_or(0, |default| default.policy.feed_bytes()));
     create(catalog, shared, name, home, policy)
 }
 
@@ -267,6 +271,7 @@ fn alter(
     }
     let mut policy = options.alter(&keyspace.policy)?;
     catalog.check_gossip_eviction(&policy)?;
+    catalog.check_feed(&policy)?;
     if options.has("REPLICAS") || options.has("ACKS") || policy.geography() != keyspace.policy.geography() {
         policy = shared.planner(catalog, None).fit(policy)?;
     }

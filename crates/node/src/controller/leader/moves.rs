@@ -84,7 +84,7 @@ impl Mover {
     fn finish(&self, cx: &Services<'_>, shared: &Shared) -> Vec<Change> {
         let running = self.running.keys().filter_map(|group| cx.catalog().group(*group));
         // A backup may be reading a replica that the move would drop.
-        let is_held = cx.now_ns() < cx.holds().moves_until_ns;
+        let is_held = cx.now_ns() < cx.holds().replicas_until_ns();
         let running = running.filter(|group| !is_held || group.staying().count() == group.replicas.len());
         let complete = running.filter(|group| match group.policy.replication {
             Replication::Raft => shared

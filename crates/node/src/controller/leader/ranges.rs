@@ -59,10 +59,11 @@ impl Ranges {
         }
         self.not_before_ns = cx.now_ns() + SECOND_NS / 4;
         self.observe(cx.catalog(), shared);
+        self.history.retain(|group, _| !cx.is_restoring(*group));
         let topology = cx.catalog().topology();
         let running =
             topology.relocations().iter().filter(|each| each.purpose.is_automatic() && !each.is_switched());
-        let is_held = cx.holds().is_restoring || cx.now_ns() < cx.holds().splits_until_ns;
+        let is_held = cx.now_ns() < cx.holds().splits_until_ns;
         if is_held || topology.split().is_some() || running.count() >= RELOCATIONS_MAX {
             return;
         }

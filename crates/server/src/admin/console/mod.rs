@@ -22,6 +22,7 @@ use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
+use super::feeds::FeedFigures;
 use crate::access::Account;
 use crate::platform::clock;
 use crate::profile::{self, Asker};
@@ -46,6 +47,7 @@ pub(crate) enum Request {
     /// Each node's history after the given sequence number.
     Cluster(BTreeMap<u64, u64>, oneshot::Sender<Overview>),
     Health(oneshot::Sender<Health>),
+    Feeds(oneshot::Sender<FeedFigures>),
     Command(Command, oneshot::Sender<Value>),
     /// `KEYSPACE PROFILE`, with the user whose key patterns apply.
     Profile(Command, Option<Arc<Account>>, oneshot::Sender<Value>),
@@ -156,6 +158,7 @@ impl Engine {
                     core.tick_profile();
                 }
                 Some(Request::Health(answer)) => _ = answer.send(core.health()),
+                Some(Request::Feeds(answer)) => _ = answer.send(FeedFigures::of(&core.node)),
                 Some(Request::Cluster(cursors, answer)) => _ = answer.send(overview(core, &cursors)),
                 Some(Request::Command(command, answer)) => submit(core, command, answer),
                 Some(Request::Profile(command, account, answer)) => {

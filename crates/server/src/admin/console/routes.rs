@@ -40,6 +40,7 @@ const FILES: &[(&str, &str)] = files!(
     "overview.js",
     "node.js",
     "regions.js",
+    "feeds.js",
     "conditions.js",
     "keyspace.js",
     "traffic.js",
@@ -60,6 +61,7 @@ pub(crate) fn routes() -> (Router, mpsc::Receiver<Request>) {
         .route("/console/{file}", get(file))
         .route("/console/api/cluster", get(cluster))
         .route("/console/api/health", get(health))
+        .route("/console/api/feeds", get(feeds))
         .route("/console/api/profiles", get(profile))
         .route("/console/api/profile/{name}", get(profile))
         .route("/console/api/{list}", get(list))
@@ -124,6 +126,10 @@ async fn health(State(requests): State<Requests>) -> Result<Response, Failure> {
         "under_replicated_partitions": health.under_replicated_partitions,
         "conditions": health.summaries(),
     })))
+}
+
+async fn feeds(State(requests): State<Requests>) -> Result<Response, Failure> {
+    Ok(respond_json(&ask(&requests, Request::Feeds).await?))
 }
 
 async fn execute(requests: &Requests, words: &[&str]) -> Result<serde_json::Value, Failure> {

@@ -63,10 +63,10 @@ pub(in crate::controller::leader) fn begin(
     is_dry_run: bool,
 ) -> Result<Decision, String> {
     let catalog = cx.catalog();
-    if cx.holds().is_restoring {
+    let sources = catalog.topology().check_relocation(&blueprint)?;
+    if sources.iter().any(|source| cx.is_restoring(*source)) {
         return Err("a restore is in progress".to_owned());
     }
-    let sources = catalog.topology().check_relocation(&blueprint)?;
     if let Some(reason) = super::edges::refusal(catalog, shared, &blueprint, &sources) {
         return Err(format!("copying from gossip needs every replica: {reason}"));
     }

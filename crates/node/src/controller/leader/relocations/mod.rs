@@ -6,6 +6,7 @@ pub(super) mod commands;
 pub(super) mod dry_run;
 mod edges;
 mod evidence;
+mod feeds;
 mod round;
 mod rows;
 mod task;

@@ -7,6 +7,7 @@ use keypact_resp::Value;
 use super::blueprints::{has_drained_target, place_again};
 use super::edges;
 use super::evidence::Evidence;
+use super::feeds::FeedCopies;
 use super::round::Round;
 use crate::LogLevel;
 use crate::catalog::{
@@ -59,6 +60,7 @@ struct Stage {
     opens: Round,
     commands: Option<Round>,
     evidence: Evidence,
+    feeds: Option<FeedCopies>,
     /// When the targets were found ready, or a reader silent.
     noticed_ns: Option<u64>,
     must_restart: bool,
@@ -269,7 +271,8 @@ impl Task {
             return Some(Transition::Restart(nodes));
         }
         // A backup is choosing its moment, or a restore is loading the sources.
-        let is_held = cx.holds().is_restoring || now_ns < cx.holds().transactions_until_ns;
+        let is_restoring = relocation.sources.iter().any(|source| cx.is_restoring(*source));
+        let is_held = is_restoring || now_ns < cx.holds().transactions_until_ns;
         let may_fence =
             total.is_caught_up && has_readers && is_writable && !is_held && now_ns >= self.next_fence_ns;
         (may_fence
@@ -308,7 +311,7 @@ impl Task {
         if self.stage.must_restart {
             return self.restart(cx, shared, relocation).or(Some(Transition::Thaw));
         }
-        if is_complete && !cx.holds().is_restoring {
+        if is_complete && !relocation.sources.iter().any(|source| cx.is_restoring(*source)) {
             return Some(Transition::Switch);
         }
         let live = cx.peers().others().filter(|node| cx.is_alive(*node));
@@ -344,10 +347,12 @@ impl Task {
         let (now_ns, since_ns) = (cx.now_ns(), self.stage.since_ns);
         // A backup or a long read may still use a retired source.
         let is_in_use = !relocation.is_trimming()
-            && (now_ns < (since_ns + RETIRED_NS).max(cx.holds().moves_until_ns)
+            && (now_ns < (since_ns + RETIRED_NS).max(cx.holds().replicas_until_ns())
                 || relocation.sources.iter().any(|source| cx.is_recent(cx.job_progress_ns(*source))));
         let is_known = shared.nodes.have_reached(0, revision) || now_ns > since_ns + STRAGGLER_NS;
-        (round.len() == 0 && is_known && !is_in_use).then_some(Transition::Finish)
+        let feeds = self.stage.feeds.get_or_insert_with(|| FeedCopies::new(cx, relocation));
+        let has_feeds = feeds.advance(cx, &mut shared.calls, relocation);
+        (round.len() == 0 && is_known && !is_in_use && has_feeds).then_some(Transition::Finish)
     }
 }
 

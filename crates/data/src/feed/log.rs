@@ -1,0 +1,426 @@
+//! A partition's records, addressed by byte position and dropped a segment at a time.
+//!
+//! Invariant: segments end at the same positions on every replica, so all retain the same records.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use keypact_coordination::two_phase_commit::TransactionId;
+use keypact_protocol::{Bug, GroupId};
+
+use super::record::{self, Share, put_id, put_number, take_id, take_number};
+
+const SEGMENT_BYTES_MAX: u64 = 64 << 10;
+/// A small log has about this many segments.
+const SEGMENTS_MIN: u64 = 16;
+
+/// A position between two records, and the tag of the record before it.
+///
+/// A tag is a hash of the log entry that made the record. Two histories of a partition therefore agree up to a point that both have.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Point {
+    /// In bytes since the log began.
+    pub position: u64,
+    /// 0 matches any tag.
+    pub tag: u32,
+}
+
+/// Why a log does not have a point.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Missing {
+    /// The records after it were dropped.
+    Trimmed,
+    /// It belongs to another history.
+    Lost,
+}
+
+/// For each coordinator, its transactions up to one id.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Frontier(BTreeMap<GroupId, TransactionId>);
+
+impl Frontier {
+    /// Moves it to include `id`.
+    pub fn raise(&mut self, id: TransactionId) {
+        let highest = self.0.entry(id.coordinator).or_insert(id);
+        *highest = id.max(*highest);
+    }
+
+    /// Whether `id` is at most the highest of its coordinator.
+    pub fn contains(&self, id: TransactionId) -> bool {
+        self.0.get(&id.coordinator).is_some_and(|highest| id <= *highest)
+    }
+
+    /// The highest id of each coordinator.
+    pub fn ids(&self) -> impl ExactSizeIterator<Item = TransactionId> {
+        self.0.values().copied()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_number(out, self.0.len() as u64);
+        self.ids().for_each(|id| put_id(out, id));
+    }
+
+    fn decode(bytes: &mut &[u8]) -> Option<Frontier> {
+        let mut frontier = Frontier::default();
+        (0..take_number(bytes)?).try_for_each(|_| take_id(bytes).map(|id| frontier.raise(id)))?;
+        Some(frontier)
+    }
+}
+
+impl Extend<TransactionId> for Frontier {
+    fn extend<T: IntoIterator<Item = TransactionId>>(&mut self, ids: T) {
+        ids.into_iter().for_each(|id| self.raise(id));
+    }
+}
+
+/// The lowest and the highest id of each coordinator among a segment's shares.
+#[derive(Default)]
+struct IdRanges(Vec<[TransactionId; 2]>);
+
+impl IdRanges {
+    fn add(&mut self, id: TransactionId) {
+        match self.0.iter_mut().find(|[lowest, _]| lowest.coordinator == id.coordinator) {
+            Some([lowest, highest]) => (*lowest, *highest) = (id.min(*lowest), id.max(*highest)),
+            None => self.0.push([id, id]),
+        }
+    }
+
+    fn highest(&self) -> impl Iterator<Item = TransactionId> {
+        self.0.iter().map(|[_, highest]| *highest)
+    }
+}
+
+struct Segment {
+    start: u64,
+    bytes: Bytes,
+    ids: IdRanges,
+}
+
+/// A sealed segment, or the open one.
+#[derive(Clone, Copy)]
+struct Part<'a> {
+    start: u64,
+    bytes: &'a [u8],
+    ids: &'a IdRanges,
+    shared: Option<&'a Bytes>,
+}
+
+impl<'a> Part<'a> {
+    /// The encoded records from a position on, with their own positions.
+    fn records_from(self, position: u64) -> impl Iterator<Item = (u64, &'a [u8])> {
+        let mut at = position.max(self.start);
+        record::split(&self.bytes[(at - self.start) as usize..]).map(move |record| {
+            at += record.len() as u64;
+            (at - record.len() as u64, record)
+        })
+    }
+
+    fn share(self, bytes: &[u8]) -> Bytes {
+        self.shared.map_or_else(|| Bytes::copy_from_slice(bytes), |shared| shared.slice_ref(bytes))
+    }
+}
+
+/// The retained records of one group.
+#[derive(Default)]
+pub struct Log {
+    first: Point,
+    sealed: VecDeque<Segment>,
+    open_start: u64,
+    open: Vec<u8>,
+    open_ids: IdRanges,
+    /// The epoch of each retained fence of a relocation, and the position after it.
+    fences: VecDeque<(u64, u64)>,
+    /// The highest epoch of a fence that was dropped.
+    dropped_epoch: u64,
+    /// Includes every transaction that committed here and whose share is not retained.
+    dropped: Frontier,
+    /// Includes every transaction that committed here, and all of `dropped`.
+    committed: Frontier,
+    /// For each participant of a retained share, the position after the last one. Derived from the records.
+    participants: BTreeMap<GroupId, u64>,
+}
+
+impl Log {
+    /// The point before the oldest record.
+    pub fn first(&self) -> Point {
+        self.first
+    }
+
+    /// The position of [`Log::end`].
+    #[inline]
+    pub fn end_position(&self) -> u64 {
+        self.open_start + self.open.len() as u64
+    }
+
+    /// The point after the newest record.
+    pub fn end(&self) -> Point {
+        let sealed = || record::last_tag(&self.sealed.back()?.bytes);
+        let tag = record::last_tag(&self.open).or_else(sealed).unwrap_or(self.first.tag);
+        Point { position: self.end_position(), tag }
+    }
+
+    #[inline]
+    pub(super) fn len_bytes(&self) -> u64 {
+        self.end_position() - self.first.position
+    }
+
+    /// Includes every transaction that committed here and whose share is not retained.
+    pub fn dropped_transactions(&self) -> &Frontier {
+        &self.dropped
+    }
+
+    /// Includes every transaction that committed here.
+    pub fn committed_transactions(&self) -> &Frontier {
+        &self.committed
+    }
+
+    /// The segments from the one with this position on.
+    fn parts_from(&self, position: u64) -> impl DoubleEndedIterator<Item = Part<'_>> {
+        let skipped = self.sealed.partition_point(|it| it.start + it.bytes.len() as u64 <= position);
+        let sealed = self.sealed.range(skipped..);
+        let open = Part { start: self.open_start, bytes: &self.open, ids: &self.open_ids, shared: None };
+        sealed
+            .map(|it| Part { start: it.start, bytes: &it.bytes, ids: &it.ids, shared: Some(&it.bytes) })
+            .chain([open])
+    }
+
+    /// Checks that the log has all records from `position` on, and the history up to `seen`, which is not before that.
+    ///
+    /// # Errors
+    /// [`Missing`] says why not.
+    pub fn check(&self, position: u64, seen: Point) -> Result<(), Missing> {
+        if position < self.first.position {
+            return Err(Missing::Trimmed);
+        }
+        if position > seen.position || seen.position > self.end_position() {
+            return Err(Missing::Lost);
+        }
+        let tag = match seen.position.checked_sub(1).filter(|last| *last >= self.first.position) {
+            Some(last) => {
+                let part = self.parts_from(last).next().expect("there is an open segment");
+                record::last_tag(&part.bytes[..(seen.position - part.start) as usize])
+            }
+            None => Some(self.first.tag),
+        };
+        let is_known = seen.tag == 0 || tag == Some(seen.tag) || Bug::FeedLossUnnoticed.is_planted();
+        if is_known { Ok(()) } else { Err(Missing::Lost) }
+    }
+
+    /// Whole records from a [checked](Log::check) position on, until they reach `max_bytes`.
+    pub fn read(&self, position: u64, max_bytes: usize) -> Vec<Bytes> {
+        let (mut pieces, mut left) = (Vec::new(), max_bytes);
+        for part in self.parts_from(position) {
+            let rest = &part.bytes[position.saturating_sub(part.start) as usize..];
+            let mut length = if rest.len() <= left { rest.len() } else { 0 };
+            for record in record::split(&rest[length..]) {
+                if length >= left {
+                    break;
+                }
+                length += record.len();
+            }
+            if length == 0 {
+                break;
+            }
+            pieces.push(part.share(&rest[..length]));
+            left = left.saturating_sub(length);
+        }
+        pieces
+    }
+
+    /// Up to `max_bytes` from a retained position on, cut anywhere.
+    pub(super) fn copy_into(&self, position: u64, mut max_bytes: usize, out: &mut Vec<u8>) {
+        for part in self.parts_from(position) {
+            let rest = &part.bytes[position.saturating_sub(part.start) as usize..];
+            out.extend_from_slice(&rest[..rest.len().min(max_bytes)]);
+            max_bytes = max_bytes.saturating_sub(rest.len());
+            if max_bytes == 0 {
+                return;
+            }
+        }
+    }
+
+    /// The time of the record at a checked position.
+    pub fn time_at(&self, position: u64) -> Option<u64> {
+        self.parts_from(position).next()?.records_from(position).next().map(|(_, it)| record::time_of(it))
+    }
+
+    /// The share of a transaction, and its position, if that is not before the checked `position`.
+    pub fn find(&self, id: TransactionId, position: u64) -> Option<(u64, Bytes)> {
+        let may_have =
+            |part: &Part<'_>| part.ids.0.iter().any(|[lowest, highest]| (*lowest..=*highest).contains(&id));
+        self.parts_from(position).filter(may_have).find_map(|part| {
+            let (start, found) = part.records_from(position).find(|(_, it)| record::id_of(it) == Some(id))?;
+            Some((start, part.share(found)))
+        })
+    }
+
+    /// The position after the last share of any of these transactions; 0 if there is none.
+    pub fn end_of_shares(&self, frontier: &Frontier) -> u64 {
+        let has_any = |part: &Part<'_>| part.ids.0.iter().any(|[lowest, _]| frontier.contains(*lowest));
+        let records = self.parts_from(0).rfind(has_any).into_iter().flat_map(|part| part.records_from(0));
+        let shares = records.filter(|(_, it)| record::id_of(it).is_some_and(|id| frontier.contains(id)));
+        shares.last().map_or(0, |(start, it)| start + it.len() as u64)
+    }
+
+    /// The position after the last share that has such a participant; 0 if there is none.
+    pub fn end_of_shares_with(&self, is_wanted: impl Fn(&GroupId) -> bool) -> u64 {
+        self.participants.iter().filter(|(group, _)| is_wanted(group)).map(|(_, end)| *end).max().unwrap_or(0)
+    }
+
+    /// The position after the fence of this epoch, or 0 if it is no longer retained. `None` if the log never had it.
+    pub fn fence_position(&self, epoch: u64) -> Option<u64> {
+        let found = self.fences.binary_search_by_key(&epoch, |(epoch, _)| *epoch).ok();
+        found.map(|index| self.fences[index].1).or((epoch <= self.dropped_epoch).then_some(0))
+    }
+
+    /// The position after the last retained fence up to this epoch; 0 if there is none.
+    pub fn last_fence_position(&self, epoch: u64) -> u64 {
+        self.fences.iter().rfind(|fence| fence.0 <= epoch).map_or(0, |(_, position)| *position)
+    }
+
+    /// 0 if it never had a fence.
+    fn last_fence_epoch(&self) -> u64 {
+        self.fences.back().map_or(self.dropped_epoch, |(epoch, _)| *epoch)
+    }
+
+    pub(super) fn note_fence(&mut self, epoch: u64) {
+        self.fences.push_back((epoch, self.end_position()));
+    }
+
+    /// Adds a record, and drops the segments that are not needed to keep `limit_bytes`.
+    #[inline]
+    pub(super) fn append(
+        &mut self,
+        time_ms: u64,
+        share: Option<&Share>,
+        changes: &[u8],
+        tag: u32,
+        limit_bytes: u64,
+    ) {
+        record::encode(&mut self.open, time_ms, share, changes, tag);
+        if let Some(share) = share {
+            self.index_share(share, self.end_position());
+            self.committed.raise(share.id);
+        }
+        if self.open.len() as u64 >= (limit_bytes / SEGMENTS_MIN).min(SEGMENT_BYTES_MAX) {
+            self.seal();
+            self.trim(limit_bytes);
+        }
+    }
+
+    /// Adds the whole records that `bytes` begins with, and returns their size.
+    pub(super) fn append_encoded(&mut self, bytes: &[u8], is_sealed: bool) -> usize {
+        let mut length = 0;
+        for record in record::split(bytes) {
+            length += record.len();
+            if let Some(share) = record::share_of(record) {
+                self.index_share(&share, self.end_position() + length as u64);
+            }
+        }
+        self.open.extend_from_slice(&bytes[..length]);
+        if is_sealed && length > 0 {
+            self.seal();
+        }
+        length
+    }
+
+    /// `end` is the position after the share, which is in the open segment.
+    fn index_share(&mut self, share: &Share, end: u64) {
+        self.open_ids.add(share.id);
+        self.participants.extend(share.participants.iter().map(|group| (*group, end)));
+    }
+
+    fn seal(&mut self) {
+        // A small segment is copied, so that it has no spare capacity and the buffer is used again.
+        let bytes = match self.open.len() as u64 <= 2 * SEGMENT_BYTES_MAX {
+            true => Bytes::copy_from_slice(&self.open),
+            false => core::mem::take(&mut self.open).into_boxed_slice().into(),
+        };
+        self.open.clear();
+        let start = self.open_start;
+        self.open_start += bytes.len() as u64;
+        self.sealed.push_back(Segment { start, bytes, ids: core::mem::take(&mut self.open_ids) });
+    }
+
+    /// A segment stays until `limit_bytes` follow it, so a reader that keeps up also gets a record larger than the limit.
+    pub(super) fn trim(&mut self, limit_bytes: u64) {
+        let end = self.end_position();
+        let is_spare = |oldest: &mut Segment| end - (oldest.start + oldest.bytes.len() as u64) >= limit_bytes;
+        while let Some(Segment { start, bytes, ids }) = self.sealed.pop_front_if(is_spare) {
+            let tag = record::last_tag(&bytes).expect("a sealed segment has a record");
+            self.first = Point { position: start + bytes.len() as u64, tag };
+            self.dropped.extend(ids.highest());
+        }
+        self.participants.retain(|_, end| *end > self.first.position);
+        while let Some((epoch, _)) = self.fences.pop_front_if(|(_, position)| *position < self.first.position)
+        {
+            self.dropped_epoch = epoch;
+        }
+    }
+
+    /// An empty log that begins at `first`. These transactions have committed before that.
+    pub(super) fn starting_at(first: Point, committed: Frontier) -> Log {
+        Log { first, open_start: first.position, dropped: committed.clone(), committed, ..Log::default() }
+    }
+
+    /// An empty log that continues this one after a gap, so that no earlier point is valid.
+    pub(super) fn successor(&self, tag: u32, committed: Frontier) -> Log {
+        let dropped_epoch = self.last_fence_epoch();
+        Log { dropped_epoch, ..Log::starting_at(Point { position: self.end_position() + 1, tag }, committed) }
+    }
+
+    /// Each segment, and whether it is sealed.
+    pub(super) fn segments(&self) -> impl Iterator<Item = (Bytes, bool)> {
+        self.parts_from(0).map(|part| (part.share(part.bytes), part.shared.is_some()))
+    }
+
+    /// Encodes everything but the records.
+    pub(super) fn encode_header(&self, out: &mut Vec<u8>) {
+        let numbers =
+            [self.first.position, self.first.tag.into(), self.dropped_epoch, self.fences.len() as u64];
+        let fences = self.fences.iter().flat_map(|(epoch, position)| [*epoch, *position]);
+        numbers.into_iter().chain(fences).for_each(|number| put_number(out, number));
+        self.dropped.encode(out);
+        self.committed.encode(out);
+    }
+
+    /// A log that still lacks its records.
+    pub(super) fn decode_header(bytes: &mut &[u8]) -> Option<Log> {
+        let first = Point { position: take_number(bytes)?, tag: take_number(bytes)?.try_into().ok()? };
+        let dropped_epoch = take_number(bytes)?;
+        let fences = (0..take_number(bytes)?).map(|_| take_number(bytes).zip(take_number(bytes)));
+        let fences = fences.collect::<Option<_>>()?;
+        let (dropped, committed) = (Frontier::decode(bytes)?, Frontier::decode(bytes)?);
+        Some(Log {
+            first,
+            open_start: first.position,
+            fences,
+            dropped_epoch,
+            dropped,
+            committed,
+            ..Log::default()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_share_with_a_participant_is_found_in_a_copy_and_forgotten_with_its_segment() {
+        let mut log = Log::default();
+        let ends = [(1, 7), (2, 8), (3, 7)].map(|(number, other)| {
+            let id = TransactionId { coordinator: GroupId(5), epoch: 1, number };
+            let share = Share { id, prepared_at: 0, participants: vec![GroupId(5), GroupId(other)] };
+            log.append(0, Some(&share), &[], 1, 512);
+            log.end_position()
+        });
+        let mut copy = Log::default();
+        log.segments().for_each(|(bytes, is_sealed)| _ = copy.append_encoded(&bytes, is_sealed));
+        let found = |log: &Log| [7, 8, 9].map(|id| log.end_of_shares_with(|group| group.0 == id));
+        assert_eq!([found(&log), found(&copy)], [[ends[2], ends[1], 0]; 2]);
+        (0..2).for_each(|_| log.append(0, None, &[0; 512], 1, 512));
+        assert_eq!(found(&log), [0; 3]);
+    }
+}

@@ -1,0 +1,96 @@
+//! Describes a partition's keys as of one point of its feed, in bounded steps, while writes continue.
+
+use bytes::Bytes;
+
+use super::effects::Progress;
+use super::record::{Cause, Changes};
+use crate::Partition;
+use crate::store::slot::Slot;
+use crate::store::walk::Walk;
+
+/// A page ends with the change that reaches this size, or after looking at this many keys.
+const PAGE_BYTES: usize = 256 << 10;
+const VISITED_MAX: usize = 4_096;
+
+/// Local to one replica.
+pub(crate) struct Scan {
+    id: u64,
+    pub(crate) walk: Walk,
+    /// The rest of the last bucket. The last entry is described next.
+    queue: Vec<Slot>,
+    progress: Progress,
+    clock_offset_ms: u64,
+}
+
+/// A part of a scan.
+#[derive(Clone, Debug, Default)]
+pub struct ScanPage {
+    /// For [`super::changes`]. May be empty before the last page.
+    pub changes: Bytes,
+    /// Whether the scan ends with it.
+    pub is_last: bool,
+}
+
+#[doc(hidden)]
+impl Partition {
+    /// Starts a scan of the current state, replacing one with the same `id`. Until it ends, the old value of each overwritten key is kept.
+    pub fn begin_feed_scan(&mut self, id: u64) {
+        self.end_feed_scan(id);
+        let (walk, queue, progress) = Default::default();
+        self.store.feed.scans.push(Scan {
+            id,
+            walk,
+            queue,
+            progress,
+            clock_offset_ms: self.store.clock_offset_ms,
+        });
+    }
+
+    /// The number of scans that have not ended.
+    pub fn feed_scan_count(&self) -> usize {
+        self.store.feed.scans.len()
+    }
+
+    /// About `count` further changes, for the keys that `is_wanted` accepts. `None` if the scan has ended, as it does with its last page and
+    /// when a snapshot is installed.
+    pub fn feed_scan_page(
+        &mut self,
+        id: u64,
+        count: usize,
+        is_wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> Option<ScanPage> {
+        let store = &mut self.store;
+        assert!(!store.is_evaluating(), "a scan must not see evaluated writes");
+        let Scan { walk, queue, progress, clock_offset_ms, .. } =
+            store.feed.scans.iter_mut().find(|scan| scan.id == id)?;
+        let (mut out, mut visited) = (Changes { cause: Cause::Scan, ..Changes::default() }, 0);
+        while out.count < count && out.bytes.len() < PAGE_BYTES {
+            if let Some(slot) = queue.last() {
+                if out.continue_value(slot, progress, *clock_offset_ms) {
+                    *progress = Progress::default();
+                    queue.pop().into_iter().for_each(|slot| store.garbage.add_slot(slot));
+                }
+            } else if walk.is_finished() || visited >= VISITED_MAX {
+                break;
+            } else {
+                walk.step(&store.contents, &mut store.garbage, &mut |slots| {
+                    visited += slots.len();
+                    queue.extend(slots.into_iter().filter(|slot| is_wanted(slot.key())).cloned());
+                });
+            }
+        }
+        let is_last = queue.is_empty() && walk.is_finished();
+        if is_last {
+            self.end_feed_scan(id);
+        }
+        Some(ScanPage { changes: out.bytes.into(), is_last })
+    }
+
+    /// Ends a scan, if it has not ended.
+    pub fn end_feed_scan(&mut self, id: u64) {
+        for mut scan in self.store.feed.scans.extract_if(.., |scan| scan.id == id) {
+            scan.walk.release(&mut self.store.garbage);
+            scan.queue.into_iter().for_each(|slot| self.store.garbage.add_slot(slot));
+        }
+    }
+}

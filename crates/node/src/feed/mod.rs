@@ -1,0 +1,416 @@
+//! Change feeds: the `FEED` commands (`docs/change-feeds.md`, `docs/decisions/0075-change-feeds.md`).
+//!
+//! ```text
+//! at the client's node    task.rs      one call           plan.rs     its logs, from the cursor and the catalog
+//!                         merge.rs     their order        lane.rs     one log          output.rs   the reply
+//!                         questions.rs retries            readers.rs  named readers    cursor.rs
+//! at a group's leader     holder.rs    answers            scans.rs    the scans of its replicas
+//! ```
+//! The logs are part of the partitions (`keypact_data`'s `feed`), and the catalog has their lineage.
+
+mod cursor;
+mod holder;
+mod lane;
+mod link;
+mod merge;
+mod message;
+mod output;
+mod plan;
+mod questions;
+mod readers;
+mod request;
+mod scans;
+mod task;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use keypact_data::{Command, describe};
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::{ErrorReply, Value};
+
+pub(crate) use self::cursor::cursor_at;
+use self::holder::Holder;
+use self::link::Link;
+use self::message::{Envelope, Message};
+pub use self::readers::FeedReader;
+use self::readers::Survey;
+use self::request::{Options, Origin, Selection, reader_name};
+use self::task::{Finished, Purpose, Ran, Task};
+use crate::catalog::{Feature, KeyspaceState, Table};
+use crate::services::{Notice, Services};
+use crate::session::Caller;
+use crate::{LogLevel, SessionId, errors};
+
+const SECOND_NS: u64 = 1_000_000_000;
+/// The period at which a node measures the lag of the named readers.
+const SURVEY_NS: u64 = 2 * SECOND_NS;
+
+mod tag {
+    pub(super) const TASKS: u64 = 0;
+    pub(super) const SCANS: u64 = 1;
+    pub(super) const SURVEY: u64 = 2;
+    /// Jobs.
+    pub(super) const MERGE: u64 = 0;
+    pub(super) const ENCODING: u64 = 1;
+}
+
+/// Who gets a task's result.
+enum Recipient {
+    Client(Caller),
+    /// The cursor is stored under this key first.
+    Catalog(Caller, Bytes),
+    /// A survey, and the index of the reader in it.
+    Survey(u64, usize),
+}
+
+struct Running {
+    task: Task,
+    recipient: Recipient,
+    wake_ns: u64,
+    /// The logs under which it is among the watchers.
+    watched: BTreeSet<GroupId>,
+    /// The answers that came while it was in a job.
+    postponed: Vec<(NodeId, Envelope)>,
+}
+
+#[derive(Default)]
+pub(crate) struct Feeds {
+    link: Link,
+    holder: Holder,
+    tasks: BTreeMap<u64, Running>,
+    last_id: u64,
+    by_session: BTreeMap<SessionId, u64>,
+    /// The tasks that have had input since they last advanced.
+    active: BTreeSet<u64>,
+    wakes: BTreeSet<(u64, u64)>,
+    /// The tasks to tell when a log grows.
+    watchers: BTreeSet<(GroupId, u64)>,
+    /// The catalog revision that the tasks were last told of.
+    revision: u64,
+    /// By tag, the changes of the catalog in flight, each with its reply in case of success.
+    changes: BTreeMap<u64, (Caller, Value)>,
+    surveys: BTreeMap<u64, Survey>,
+    is_survey_due: bool,
+    /// The result of the last survey without a client.
+    readers: Vec<FeedReader>,
+}
+
+fn map<const N: usize>(fields: [(&'static str, Value); N]) -> Value {
+    Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
+}
+
+fn info(cx: &Services<'_>) -> Value {
+    let keyspaces = cx.catalog().topology().user_keyspaces().filter(|it| it.state == KeyspaceState::Active);
+    let rows = keyspaces.map(|keyspace| {
+        map([
+            ("keyspace", Value::bulk(keyspace.name.clone())),
+            ("database", Value::Integer(cx.catalog().database_of(keyspace).into())),
+            ("size", Value::Integer(keyspace.policy.feed_bytes() as i64)),
+        ])
+    });
+    Value::Array(rows.collect())
+}
+
+/// Whether a restore of the cluster, or of a keyspace that the command names, is unfinished.
+fn is_restoring(cx: &Services<'_>, command: &Command) -> bool {
+    let is_selected = |id| {
+        let selection = Selection::parse(command.argument(2).unwrap_or_default());
+        let keyspaces = selection.and_then(|selection| selection.resolve(cx.catalog()));
+        keyspaces.is_ok_and(|keyspaces| keyspaces.iter().any(|keyspace| keyspace.id == id))
+    };
+    cx.holds().is_restoring || cx.holds().restoring_keyspace.is_some_and(is_selected)
+}
+
+impl Feeds {
+    pub(crate) fn readers(&self) -> &[FeedReader] {
+        &self.readers
+    }
+
+    fn blocking_task(&self, session: SessionId) -> Option<u64> {
+        self.by_session.get(&session).copied().filter(|id| self.tasks[id].task.may_block())
+    }
+
+    /// Whether the connection is in a `FEED READ` with `BLOCK`.
+    pub(crate) fn is_blocked(&self, session: SessionId) -> bool {
+        self.blocking_task(session).is_some()
+    }
+
+    /// The number of such connections. O(calls).
+    pub(crate) fn blocked_count(&self) -> usize {
+        self.tasks.values().filter(|running| running.task.may_block()).count()
+    }
+
+    /// Ends such a call as its timeout would, or with an error. Returns whether there was one.
+    pub(crate) fn unblock(&mut self, cx: &mut Services<'_>, session: SessionId, with_error: bool) -> bool {
+        let Some(id) = self.blocking_task(session) else { return false };
+        if with_error {
+            self.finish(cx, id, Err(ErrorReply::fixed("UNBLOCKED", "client unblocked via CLIENT UNBLOCK")));
+        } else {
+            self.tasks.entry(id).and_modify(|running| running.task.end_block());
+            self.active.insert(id);
+            self.flush(cx);
+        }
+        true
+    }
+
+    pub(crate) fn command(&mut self, cx: &mut Services<'_>, caller: Caller, command: &Command) {
+        let reply = match command.spec().name {
+            "feed|help" => describe::help("feed"),
+            _ if !cx.catalog().supports(Feature::ChangeFeeds) => errors::needs_upgrade(),
+            "feed|info" => info(cx),
+            "feed|readers" => return self.survey(cx, Some(caller)),
+            "feed|read" | "feed|scan" if is_restoring(cx, command) => errors::loading(),
+            _ => match self.begin(cx, caller, command) {
+                Ok(()) => return,
+                Err(error) => error.into(),
+            },
+        };
+        cx.reply(caller.session, caller.seq, reply);
+    }
+
+    fn begin(&mut self, cx: &mut Services<'_>, caller: Caller, command: &Command) -> Result<(), ErrorReply> {
+        let argument = |index| command.argument(index).unwrap_or_default();
+        let (selection, mut recipient) = (Selection::parse(argument(2))?, Recipient::Client(caller));
+        let (purpose, origin, options) = match command.spec().name {
+            "feed|read" => (Purpose::Read, Origin::of_read(cx, argument(3))?, Options::parse(command, true)?),
+            "feed|scan" => {
+                (Purpose::Scan, Origin::of_scan(cx, argument(3))?, Options::parse(command, false)?)
+            }
+            "feed|lag" => {
+                (Purpose::Lag { is_strict: true }, Origin::of_read(cx, argument(3))?, Options::default())
+            }
+            "feed|save" => {
+                recipient =
+                    Recipient::Catalog(caller, readers::key_of(&selection, &reader_name(argument(3))?));
+                (Purpose::Resolve, Origin::of_read(cx, argument(4))?, Options::default())
+            }
+            _ => {
+                let key = readers::key_of(&selection, &reader_name(argument(3))?);
+                let exists = cx.catalog().record(Table::FeedReaders, &key).is_some();
+                self.change_catalog(cx, caller, readers::forget(key), Value::Integer(exists.into()));
+                return Ok(());
+            }
+        };
+        let id = self.start(recipient, |id| Task::new(cx, id, purpose, selection, origin, options));
+        self.by_session.insert(caller.session, id);
+        Ok(())
+    }
+
+    fn start(&mut self, recipient: Recipient, task: impl FnOnce(u64) -> Task) -> u64 {
+        self.last_id += 1;
+        let (task, (watched, postponed)) = (task(self.last_id), Default::default());
+        self.tasks.insert(self.last_id, Running { task, recipient, wake_ns: u64::MAX, watched, postponed });
+        self.active.insert(self.last_id);
+        self.last_id
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Running> {
+        let running = self.tasks.remove(&id)?;
+        self.wakes.remove(&(running.wake_ns, id));
+        running.watched.iter().for_each(|log| _ = self.watchers.remove(&(*log, id)));
+        if let Recipient::Client(caller) | Recipient::Catalog(caller, _) = &running.recipient {
+            self.by_session.remove(&caller.session);
+        }
+        Some(running)
+    }
+
+    fn change_catalog(&mut self, cx: &mut Services<'_>, caller: Caller, entry: Bytes, reply: Value) {
+        self.last_id += 1;
+        self.changes.insert(self.last_id, (caller, reply));
+        cx.change_catalog(self.last_id, entry);
+    }
+
+    fn survey(&mut self, cx: &mut Services<'_>, caller: Option<Caller>) {
+        self.last_id += 1;
+        let (id, mut survey) = (self.last_id, Survey::new(cx, caller));
+        let purpose = Purpose::Lag { is_strict: caller.is_some() };
+        for index in 0..survey.readers.len() {
+            let FeedReader { keyspaces, cursor, .. } = &survey.readers[index];
+            match (Selection::parse(keyspaces.as_bytes()), Origin::of_read(cx, cursor.as_bytes())) {
+                (Ok(selection), Ok(origin)) => {
+                    let task = |id| Task::new(cx, id, purpose, selection, origin, Options::default());
+                    self.start(Recipient::Survey(id, index), task);
+                }
+                (Err(error), _) | (_, Err(error)) => survey.record(index, Err(error)),
+            }
+        }
+        self.surveys.insert(id, survey);
+        self.finish_survey(cx, id);
+    }
+
+    fn finish_survey(&mut self, cx: &mut Services<'_>, id: u64) {
+        let Some(survey) = self
+            .surveys
+            .get(&id)
+            .is_some_and(Survey::is_complete)
+            .then(|| self.surveys.remove(&id))
+            .flatten()
+        else {
+            return;
+        };
+        match survey.caller {
+            Some(caller) => cx.reply(caller.session, caller.seq, survey.to_value()),
+            None => {
+                (self.readers, self.is_survey_due) = (survey.readers, false);
+                self.schedule_survey(cx, SURVEY_NS);
+            }
+        }
+    }
+
+    /// A cluster without named readers has no timer.
+    fn schedule_survey(&mut self, cx: &mut Services<'_>, delay_ns: u64) {
+        let has_readers =
+            !self.readers.is_empty() || cx.catalog().records(Table::FeedReaders).next().is_some();
+        if has_readers && !core::mem::replace(&mut self.is_survey_due, true) {
+            cx.set_timer(tag::SURVEY, cx.now_ns() + delay_ns);
+        }
+    }
+
+    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
+        match notice {
+            Notice::Message { from, bytes } if !self.link.receive(from, &bytes) => cx.log(
+                LogLevel::Warn,
+                "peer",
+                None,
+                format!("ignored a malformed feed message from node {}", from.0),
+            ),
+            Notice::Done { group, tag, outcome } => {
+                self.holder.resume(cx, &mut self.link, group, tag, outcome)
+            }
+            Notice::Applied { group } | Notice::Leadership { group } => {
+                self.holder.report_change(&mut self.link, group)
+            }
+            Notice::Unreachable(_) => {
+                let watchers = core::mem::take(&mut self.watchers);
+                watchers.into_iter().for_each(|(log, id)| self.tell_changed(log, id));
+            }
+            Notice::Start | Notice::CatalogChanged => {
+                self.schedule_survey(cx, 1);
+                if core::mem::replace(&mut self.revision, cx.catalog().revision()) != cx.catalog().revision()
+                {
+                    self.active.extend(self.tasks.keys());
+                }
+            }
+            Notice::Timer(tag::SCANS) => self.holder.scans.expire(cx),
+            Notice::Timer(tag::SURVEY) => self.survey(cx, None),
+            Notice::Timer(_) => {
+                self.active.extend(self.wakes.range(..=(cx.now_ns(), u64::MAX)).map(|(_, id)| *id));
+                self.set_timer(cx);
+            }
+            Notice::JobDone { tag: tag::ENCODING, output } => link::on_encoded(cx, output),
+            Notice::JobDone { output, .. } => {
+                let (id, ran): (u64, Ran) = output.take();
+                let Some(running) = self.tasks.get_mut(&id) else { return cx.discard(ran) };
+                running.task.on_merged(cx, ran);
+                self.link.incoming.extend(running.postponed.drain(..));
+                self.active.insert(id);
+            }
+            Notice::Reply { tag, value } => {
+                if let Some((caller, reply)) = self.changes.remove(&tag) {
+                    cx.reply(caller.session, caller.seq, if value.is_ok() { reply } else { value });
+                }
+            }
+            Notice::Closed(session) => {
+                if let Some(mut running) =
+                    self.by_session.get(&session).copied().and_then(|id| self.remove(id))
+                {
+                    running.task.abandon_scan(cx, &mut self.link);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn tell_changed(&mut self, log: GroupId, id: u64) {
+        if let Some(running) = self.tasks.get_mut(&id) {
+            running.watched.remove(&log);
+            running.task.on_changed(log);
+            self.active.insert(id);
+        }
+    }
+
+    fn receive(&mut self, cx: &mut Services<'_>, from: NodeId, (message, payload): Envelope) {
+        match message {
+            Message::Ask(ask) => self.holder.ask(cx, &mut self.link, from, ask),
+            Message::Lease { scan, first, is_open } => self.holder.scans.renew(cx, scan, first, is_open),
+            Message::Changed(log) => {
+                let watchers: Vec<_> =
+                    self.watchers.extract_if((log, 0)..=(log, u64::MAX), |_| true).collect();
+                watchers.into_iter().for_each(|(_, id)| self.tell_changed(log, id));
+            }
+            Message::Answer(subject, answer) => {
+                let Some(running) = self.tasks.get_mut(&subject.task) else { return };
+                if running.task.is_in_job() {
+                    return running.postponed.push((from, (Message::Answer(subject, answer), payload)));
+                }
+                running.task.on_answer(cx, &mut self.link, (from, subject), answer, payload);
+                self.active.insert(subject.task);
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn has_input(&self) -> bool {
+        !self.active.is_empty() || !self.link.is_idle()
+    }
+
+    /// Handles the messages that have arrived, advances the tasks that had input, and sends what all of that has produced.
+    pub(crate) fn flush(&mut self, cx: &mut Services<'_>) {
+        while let Some((from, envelope)) = self.link.incoming.pop_front() {
+            self.receive(cx, from, envelope);
+        }
+        while let Some(id) = self.active.pop_first() {
+            let Some(running) = self.tasks.get_mut(&id) else { continue };
+            if let Some(result) = running.task.advance(cx, &mut self.link) {
+                self.finish(cx, id, result);
+                continue;
+            }
+            // Before the answers, because the report of a change may overtake one.
+            for log in running.task.asked_logs().filter(|log| running.watched.insert(*log)) {
+                self.watchers.insert((log, id));
+            }
+            self.wakes.remove(&(running.wake_ns, id));
+            running.wake_ns = running.task.wake_ns(cx);
+            self.wakes.insert((running.wake_ns, id));
+        }
+        self.set_timer(cx);
+        self.link.flush(cx);
+    }
+
+    /// For the next task that is not due yet.
+    fn set_timer(&self, cx: &mut Services<'_>) {
+        if let Some((at_ns, _)) = self.wakes.range((cx.now_ns() + 1, 0)..(u64::MAX, 0)).next() {
+            cx.set_timer_no_later(tag::TASKS, *at_ns);
+        }
+    }
+
+    fn finish(&mut self, cx: &mut Services<'_>, id: u64, result: Result<Finished, ErrorReply>) {
+        let Some(Running { recipient, .. }) = self.remove(id) else { return };
+        let (caller, reply) = match (recipient, result) {
+            (Recipient::Survey(survey, index), result) => {
+                let lag = result
+                    .map(|it| if let Finished::Lag(lag) = it { lag } else { unreachable!("it measures") });
+                self.surveys.entry(survey).and_modify(|survey| survey.record(index, lag));
+                return self.finish_survey(cx, survey);
+            }
+            (Recipient::Catalog(caller, key), Ok(Finished::Cursor(cursor))) => {
+                match readers::save(cx, &key, &cursor) {
+                    Ok(entry) => return self.change_catalog(cx, caller, entry, Value::ok()),
+                    Err(error) => (caller, error.into()),
+                }
+            }
+            (Recipient::Client(caller) | Recipient::Catalog(caller, _), result) => match result {
+                Ok(Finished::Reply(reply)) => (caller, reply),
+                Ok(Finished::Lag(lag)) => {
+                    let fields =
+                        [("lag_bytes", lag.bytes), ("lag_ms", lag.age_ms), ("complete_ms", lag.complete_ms)];
+                    (caller, map(fields.map(|(name, number)| (name, Value::Integer(number as i64)))))
+                }
+                Ok(Finished::Cursor(_)) => unreachable!("only a save resolves a cursor"),
+                Err(error) => (caller, error.into()),
+            },
+        };
+        cx.reply(caller.session, caller.seq, reply);
+    }
+}

@@ -1,0 +1,147 @@
+//! Builds the changes of a reply.
+
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
+use keypact_data::internal::feed::{self, Change, Operation};
+use keypact_resp::Value;
+
+use super::request::Filter;
+
+/// A reply ends with the transaction that reaches this size.
+const REPLY_BYTES: usize = 4 << 20;
+/// What a change and a value count towards that, besides their bytes.
+const CHANGE_BYTES: usize = 100;
+const VALUE_BYTES: usize = 8;
+/// The ids of transactions share buffers of this size.
+const ID_BUFFER_BYTES: usize = 1 << 10;
+
+/// How a reply names a keyspace.
+#[derive(Clone)]
+pub(super) struct Label {
+    pub(super) name: Bytes,
+    pub(super) database: u8,
+}
+
+/// What the changes of one transaction have in common.
+pub(super) struct Header {
+    pub(super) id: Bytes,
+    pub(super) time_ms: u64,
+}
+
+/// The encoded changes of one share.
+pub(super) struct Part<'a> {
+    pub(super) changes: &'a Bytes,
+    pub(super) label: &'a Label,
+    /// The number of its keyspace's partitions.
+    pub(super) partitions: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Output {
+    pub(super) filter: Filter,
+    limit: usize,
+    /// Whether `items` are changes rather than transactions.
+    is_flat: bool,
+    pub(super) items: Vec<Value>,
+    bytes: usize,
+    ids: BytesMut,
+}
+
+fn text(name: &'static str) -> Value {
+    Value::Bulk(Bytes::from_static(name.as_bytes()))
+}
+
+impl Output {
+    pub(super) fn new(filter: Filter, limit: usize, is_flat: bool) -> Output {
+        Output { filter, limit, is_flat, ..Output::default() }
+    }
+
+    /// The id of a transaction within one partition.
+    #[inline]
+    pub(super) fn single_id(&mut self, group: u64, position: u64) -> Bytes {
+        let (mut first, mut second) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let (group, position) = (first.format(group), second.format(position));
+        if self.ids.capacity() <= group.len() + position.len() {
+            self.ids = BytesMut::with_capacity(ID_BUFFER_BYTES);
+        }
+        for part in [group, "-", position] {
+            self.ids.extend_from_slice(part.as_bytes());
+        }
+        self.ids.split().freeze()
+    }
+
+    #[inline]
+    pub(super) fn is_full(&self) -> bool {
+        self.items.len() >= self.limit || self.bytes >= REPLY_BYTES
+    }
+
+    #[inline]
+    fn render(&mut self, header: &Header, part: &Part<'_>, change: &Change<'_>) -> Value {
+        let share = |bytes| Value::Bulk(part.changes.slice_ref(bytes));
+        // Most changes have one value, and a vector that starts empty would grow to four.
+        let mut values = Vec::with_capacity(1);
+        for value in change.values() {
+            self.bytes += VALUE_BYTES + value.len();
+            values.push(share(value));
+        }
+        self.bytes += CHANGE_BYTES + change.key.len();
+        Value::Array(vec![
+            if change.operation == Operation::Flush { Value::Null } else { share(change.key) },
+            text(change.operation.name()),
+            Value::Array(values),
+            Value::Integer(header.time_ms as i64),
+            Value::Bulk(header.id.clone()),
+            Value::Bulk(part.label.name.clone()),
+            Value::Integer(part.label.database.into()),
+            text(change.cause.name()),
+        ])
+    }
+
+    /// Adds the changes of a transaction that pass the filter. The flushes of all of a keyspace's partitions become one.
+    /// Fails with the keyspace, and adds nothing, if only some of them were flushed.
+    pub(super) fn add<'a>(&mut self, header: &Header, parts: &[Part<'a>]) -> Result<(), &'a Label> {
+        let (mut changes, mut flushed) = (Vec::with_capacity(parts.len()), Vec::new());
+        for part in parts {
+            self.add_until_flush(header, (part, feed::changes(part.changes)), &mut changes, &mut flushed);
+        }
+        while !flushed.is_empty() {
+            let mut by_keyspace = BTreeMap::new();
+            for (flush, (part, _)) in &flushed {
+                by_keyspace.entry(&part.label.name).or_insert((0, *part, *flush)).0 += 1;
+            }
+            for (count, part, flush) in by_keyspace.into_values() {
+                if count < part.partitions {
+                    return Err(part.label);
+                }
+                changes.push(self.render(header, part, &flush));
+            }
+            for (_, rest) in core::mem::take(&mut flushed) {
+                self.add_until_flush(header, rest, &mut changes, &mut flushed);
+            }
+        }
+        match self.is_flat {
+            true => self.items.append(&mut changes),
+            false => self.items.extend((!changes.is_empty()).then_some(Value::Array(changes))),
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn add_until_flush<'p, 'a, I: Iterator<Item = Change<'a>>>(
+        &mut self,
+        header: &Header,
+        (part, mut rest): (&'p Part<'a>, I),
+        changes: &mut Vec<Value>,
+        flushed: &mut Vec<(Change<'a>, (&'p Part<'a>, I))>,
+    ) {
+        while let Some(change) = rest.next() {
+            if change.operation == Operation::Flush {
+                return flushed.push((change, (part, rest)));
+            }
+            if self.filter.allows(change.key) {
+                changes.push(self.render(header, part, &change));
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The scans of this node's replicas. All state belongs to a lease, so a reader that leaves costs nothing for long.
+
+use std::collections::BTreeMap;
+
+use keypact_data::glob;
+use keypact_data::internal::feed::{Point, ScanPage};
+use keypact_protocol::GroupId;
+
+use super::tag;
+use crate::Catalog;
+use crate::services::Services;
+
+/// Each open scan adds work to every write of its partition. Further ones wait.
+const OPEN_MAX: usize = 64;
+/// Beyond this many leases, finished scans give up the last page that they keep for a repeated call.
+const LEASES_MAX: usize = 1_024;
+
+struct Part {
+    start: Point,
+    /// Decides which keys belong to the partition, whatever moves later.
+    catalog: Catalog,
+    /// The number of pages so far, and the last.
+    pages: u64,
+    page: ScanPage,
+}
+
+#[derive(Default)]
+struct Lease {
+    until_ns: u64,
+    /// Whether any node still has pages to produce.
+    is_open: bool,
+    parts: BTreeMap<GroupId, Part>,
+}
+
+#[derive(Default)]
+pub(super) struct Scans(BTreeMap<u64, Lease>);
+
+fn close(cx: &mut Services<'_>, scan: u64, parts: BTreeMap<GroupId, Part>) {
+    for (group, _) in parts.into_iter().filter(|(_, part)| !part.page.is_last) {
+        cx.adjust(group, move |partition| partition.end_feed_scan(scan));
+        // The replica's next flush starts freeing what the scan kept.
+        cx.schedule_flush(group);
+    }
+}
+
+impl Scans {
+    /// Begins a scan of a partition that is here, unless it has begun. Returns the point whose state it shows, or `None` if it must wait.
+    pub(super) fn open(&mut self, cx: &mut Services<'_>, scan: u64, group: GroupId) -> Option<Point> {
+        if let Some(part) = self.0.get(&scan).and_then(|lease| lease.parts.get(&group)) {
+            return Some(part.start);
+        }
+        let catalog = cx.catalog().clone_routing();
+        let partition = cx.partition_mut(group).filter(|partition| partition.feed_scan_count() < OPEN_MAX)?;
+        let start = partition.feed_point()?;
+        partition.begin_feed_scan(scan);
+        let part = Part { start, catalog, pages: 0, page: ScanPage::default() };
+        self.0.entry(scan).or_default().parts.insert(group, part);
+        self.renew(cx, scan, GroupId(0), true);
+        Some(start)
+    }
+
+    /// The next page, or the last one again. `None` if the scan has neither.
+    pub(super) fn page(
+        &mut self,
+        cx: &mut Services<'_>,
+        (scan, group): (u64, GroupId),
+        number: u64,
+        count: usize,
+        pattern: Option<&[u8]>,
+    ) -> Option<ScanPage> {
+        let Part { catalog, pages, page, .. } = self.0.get_mut(&scan)?.parts.get_mut(&group)?;
+        if number == *pages {
+            let database = catalog.database_of(catalog.keyspace(catalog.group(group)?.keyspace)?);
+            let is_wanted = |key: &[u8]| {
+                pattern.is_none_or(|pattern| glob::matches(pattern, key))
+                    && catalog.resolve(database, key) == Some(group)
+            };
+            (*page, *pages) = (cx.partition_mut(group)?.feed_scan_page(scan, count, &is_wanted)?, number + 1);
+            if cx.partition(group).is_some_and(|partition| partition.has_discarded()) {
+                cx.schedule_flush(group);
+            }
+        }
+        (pages.checked_sub(1) == Some(number)).then(|| page.clone())
+    }
+
+    /// Every node keeps the lease, because any may come to lead the catalog, and must then keep the scanned replicas.
+    pub(super) fn renew(&mut self, cx: &mut Services<'_>, scan: u64, first: GroupId, is_open: bool) {
+        let lease = self.0.entry(scan).or_default();
+        (lease.until_ns, lease.is_open) = (cx.now_ns() + cx.options().scan_lease_ns, is_open);
+        let kept = lease.parts.split_off(&first);
+        close(cx, scan, core::mem::replace(&mut lease.parts, kept));
+        if !is_open && lease.parts.is_empty() {
+            self.0.remove(&scan);
+        }
+        self.expire(cx);
+    }
+
+    /// Ends the leases that have expired, and publishes the hold of the others.
+    pub(super) fn expire(&mut self, cx: &mut Services<'_>) {
+        let finished = self.0.values().filter(|lease| !lease.is_open).map(|lease| lease.until_ns);
+        let surplus_ns = finished.min().filter(|_| self.0.len() > LEASES_MAX).unwrap_or(0);
+        let now_ns = cx.now_ns();
+        let is_over =
+            |lease: &Lease| lease.until_ns <= if lease.is_open { now_ns } else { now_ns.max(surplus_ns) };
+        for (scan, lease) in self.0.extract_if(.., |_, lease| is_over(lease)) {
+            close(cx, scan, lease.parts);
+        }
+        let open = self.0.values().filter(|lease| lease.is_open);
+        cx.holds_mut().scans_until_ns = open.map(|lease| lease.until_ns).max().unwrap_or(0);
+        if let Some(at_ns) = self.0.values().map(|lease| lease.until_ns).min() {
+            cx.set_timer(tag::SCANS, at_ns);
+        }
+    }
+}

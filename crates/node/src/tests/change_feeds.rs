@@ -1,0 +1,371 @@
+//! Change feeds on whole nodes: what a reader gets, and what its cursor survives.
+
+use keypact_protocol::GroupId;
+use keypact_resp::Value;
+
+use super::cluster::Cluster;
+use crate::SessionId;
+
+const READER: u64 = 7;
+
+fn ok(cluster: &mut Cluster, text: &str) {
+    let node = *cluster.nodes.keys().next().expect("a node runs");
+    let reply = cluster.call(node, 1, text);
+    assert!(!matches!(reply, Value::Error(_)), "{text}: {reply:?}");
+}
+
+fn with_feed(options: &str) -> Cluster {
+    let mut cluster = Cluster::current(3, |_| ());
+    ok(&mut cluster, &format!("KEYSPACE CREATE k {options}"));
+    cluster
+}
+
+fn items(value: &Value) -> &[Value] {
+    let Value::Array(items) = value else { panic!("not a list: {value:?}") };
+    items
+}
+
+fn text(value: &Value) -> String {
+    match value {
+        Value::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Value::Null => "-".to_owned(),
+        other => items(other).iter().map(text).collect::<Vec<_>>().join(" "),
+    }
+}
+
+/// The key, the operation and the values of each change, sorted.
+fn describe(changes: &Value) -> String {
+    let words = |change: &Value| text(&Value::Array(items(change)[..3].to_vec())).trim_end().to_owned();
+    let mut changes: Vec<_> = items(changes).iter().map(words).collect();
+    changes.sort();
+    changes.join(", ")
+}
+
+fn parse(reply: &Value) -> (String, Vec<String>) {
+    (text(&items(reply)[0]), items(&items(reply)[1]).iter().map(describe).collect())
+}
+
+/// Reads until nothing is left, at each node in turn.
+fn read_all(cluster: &mut Cluster, cursor: &mut String, count: usize) -> Vec<String> {
+    let mut all = Vec::new();
+    for node in cluster.nodes.keys().copied().collect::<Vec<_>>().into_iter().cycle() {
+        let (next, transactions) =
+            parse(&cluster.call(node, READER, &format!("FEED READ k {cursor} COUNT {count}")));
+        *cursor = next;
+        if transactions.is_empty() {
+            break;
+        }
+        all.extend(transactions);
+    }
+    all
+}
+
+fn now(cluster: &mut Cluster) -> String {
+    let mut cursor = "$".to_owned();
+    assert_eq!(read_all(cluster, &mut cursor, 10), [""; 0]);
+    cursor
+}
+
+fn refusal(cluster: &mut Cluster, text: &str) -> String {
+    let asked = cluster.ask(1, READER, text);
+    cluster.until_told(&[asked]).remove(0)
+}
+
+/// Stops as soon as one node routes `k:a` away from `source`, which is before its log is copied.
+fn until_switched(cluster: &mut Cluster, source: GroupId) {
+    let has_switched = (0..100_000).any(|_| {
+        if !cluster.settle_step() {
+            cluster.wake_next();
+        }
+        cluster.nodes.values().any(|node| node.catalog().resolve(0, b"k:a") != Some(source))
+    });
+    assert!(has_switched);
+}
+
+fn until_relocated(cluster: &mut Cluster) {
+    cluster.until(|it| {
+        it.nodes.values().all(|node| node.catalog().topology().relocations().iter().count() == 0)
+    });
+}
+
+#[test]
+fn a_transaction_across_partitions_is_one_item_after_those_it_depends_on() {
+    for replication in ["raft", "chain", "leader-follower"] {
+        let cluster = &mut with_feed(&format!("REPLICATION {replication} PARTITIONS 4 FEED 1mb"));
+        let mut cursor = now(cluster);
+        for command in
+            ["SET k:a 1", "INCR k:a", "MSET k:a 3 k:b 4 k:c 5 k:d 6", "GET k:a", "DEL k:x", "DEL k:d"]
+        {
+            ok(cluster, command);
+        }
+        let expected = ["k:a set 1", "k:a set 2", "k:a set 3, k:b set 4, k:c set 5, k:d set 6", "k:d del"];
+        assert_eq!(read_all(cluster, &mut cursor, 1), expected, "{replication}");
+        assert_eq!(read_all(cluster, &mut "0".to_owned(), 100), expected, "{replication}");
+    }
+}
+
+#[test]
+fn a_flush_of_several_partitions_is_one_change() {
+    let cluster = &mut with_feed("PARTITIONS 4 FEED 1mb");
+    let mut cursor = now(cluster);
+    ["SET k:a 1", "FLUSHALL", "SET k:b 2"].iter().for_each(|command| ok(cluster, command));
+    assert_eq!(read_all(cluster, &mut cursor, 10), ["k:a set 1", "- flush", "k:b set 2"]);
+}
+
+#[test]
+fn a_blocked_reader_hears_of_a_change_without_time_passing() {
+    let cluster = &mut with_feed("PARTITIONS 4 FEED 1mb");
+    let cursor = now(cluster);
+    let asked = [1, 2, 3].map(|node| cluster.ask(node, READER, &format!("FEED READ k {cursor} BLOCK 0")));
+    cluster.advance(1_500);
+    assert_eq!(asked.map(|asked| cluster.told(asked)), ["nothing"; 3]);
+    assert!(cluster.nodes[&1].client_state(SessionId(READER)).blocked);
+    ok(cluster, "SET k:a 1");
+    cluster.settle();
+    for asked in asked {
+        assert_eq!(parse(cluster.answer(asked).expect("it has heard")).1, ["k:a set 1"]);
+    }
+}
+
+#[test]
+fn a_blocked_reader_gets_its_cursor_at_the_timeout() {
+    let cluster = &mut with_feed("PARTITIONS 2 FEED 1mb");
+    let asked = cluster.ask(2, READER, "FEED READ k $ BLOCK 500");
+    cluster.advance(400);
+    assert_eq!(cluster.told(asked), "nothing");
+    cluster.advance(110);
+    let (mut cursor, transactions) = parse(cluster.answer(asked).expect("it has timed out"));
+    assert!(transactions.is_empty());
+    ok(cluster, "SET k:a 1");
+    assert_eq!(read_all(cluster, &mut cursor, 10), ["k:a set 1"]);
+}
+
+#[test]
+fn a_cursor_survives_every_change_of_the_keyspace_and_a_restart() {
+    let cluster = &mut with_feed("PARTITIONS 2 FEED 1mb");
+    let (mut away, mut expected) = (now(cluster), Vec::new());
+    let mut present = away.clone();
+    let changes = [
+        "ALTER k REPLICATION chain PARTITIONING ring PARTITIONS 3",
+        "ALTER k REPLICATION raft PARTITIONING range",
+        "SPLIT k m",
+        "ALTER k FEED 2mb",
+        "MERGE k m",
+    ];
+    for (round, change) in changes.into_iter().enumerate() {
+        ok(cluster, &format!("KEYSPACE {change}"));
+        until_relocated(cluster);
+        ok(cluster, &format!("MSET k:a {round} k:z {round}"));
+        expected.push(format!("k:a set {round}, k:z set {round}"));
+        assert_eq!(read_all(cluster, &mut present, 10), expected[round..], "{change}");
+    }
+    cluster.advance(500);
+    (1..=3).for_each(|node| cluster.crash(node, false));
+    (1..=3).for_each(|node| cluster.start(node));
+    cluster.until_ready();
+    assert_eq!(read_all(cluster, &mut away, 2), expected);
+    assert_eq!(read_all(cluster, &mut "0".to_owned(), 2), expected);
+}
+
+#[test]
+fn a_reader_that_has_missed_changes_gets_an_error() {
+    let cluster = &mut with_feed("FEED 4kb");
+    let behind = now(cluster);
+    (0..60).for_each(|index| ok(cluster, &format!("SET k:{index} {}", "x".repeat(100))));
+    assert_eq!(refusal(cluster, &format!("FEED READ k {behind}")), "-FEEDGAP");
+    let interrupted = now(cluster);
+    ok(cluster, "KEYSPACE ALTER k FEED off");
+    assert_eq!(refusal(cluster, &format!("FEED READ k {interrupted}")), "-NOFEED");
+    ok(cluster, "KEYSPACE ALTER k FEED 4kb");
+    assert_eq!(refusal(cluster, &format!("FEED READ k {interrupted}")), "-FEEDGAP");
+}
+
+#[test]
+fn a_reader_of_all_feeds_learns_of_one_that_came_and_went() {
+    let cluster = &mut with_feed("FEED 1mb");
+    let cursor = parse(&cluster.call(1, READER, "FEED READ * $")).0;
+    ["KEYSPACE CREATE b FEED 1mb", "SET b:0 v", "KEYSPACE ALTER b FEED off"]
+        .iter()
+        .for_each(|it| ok(cluster, it));
+    assert_eq!(refusal(cluster, &format!("FEED READ * {cursor}")), "-FEEDGAP");
+    assert_eq!(read_all(cluster, &mut cursor.clone(), 10), [""; 0]);
+}
+
+#[test]
+fn the_oldest_start_cuts_no_transaction_with_a_partition_that_was_replaced_without_its_feed() {
+    let restarts = [
+        &["DROP other KEEP"][..],
+        &["ALTER default FEED off", "ALTER default PARTITIONS 2", "ALTER default FEED 1mb"],
+        // The old log is still archived, but no longer in the lineage.
+        &["ALTER default PARTITIONS 2", "CREATE new ADOPT"],
+        &["ALTER default PARTITIONS 2", "CREATE new ADOPT", "ALTER default PARTITIONS 3"],
+    ];
+    for changes in restarts {
+        let cluster = &mut with_feed("FEED 1mb");
+        ["KEYSPACE ALTER default FEED 1mb", "KEYSPACE CREATE other", "MSET a 1 k:a 1"]
+            .iter()
+            .for_each(|it| ok(cluster, it));
+        for change in changes {
+            ok(cluster, &format!("KEYSPACE {change}"));
+            until_relocated(cluster);
+        }
+        ok(cluster, "MSET a 2 k:a 2");
+        assert_eq!(parse(&cluster.call(2, READER, "FEED READ * 0")).1, ["a set 2, k:a set 2"], "{changes:?}");
+    }
+}
+
+#[test]
+fn the_oldest_start_cuts_no_transaction_of_a_keyspace_that_was_gossip_in_between() {
+    let cluster = &mut with_feed("FEED 1mb");
+    ["KEYSPACE CREATE b FEED 1mb", "MSET b:a 1 k:a 1", "SET k:b 1"].iter().for_each(|it| ok(cluster, it));
+    for change in ["FEED off", "REPLICATION gossip", "REPLICATION raft", "FEED 1mb"] {
+        ok(cluster, &format!("KEYSPACE ALTER b {change}"));
+        until_relocated(cluster);
+    }
+    ok(cluster, "MSET b:a 2 k:a 2");
+    assert_eq!(parse(&cluster.call(2, READER, "FEED READ * 0")).1, ["k:b set 1", "b:a set 2, k:a set 2"]);
+    assert_eq!(read_all(cluster, &mut "0".to_owned(), 10), ["k:a set 1", "k:b set 1", "k:a set 2"]);
+    let catalog = cluster.nodes[&1].catalog();
+    let stored = crate::Catalog::from_chunk(&catalog.to_chunk()).expect("it decodes");
+    assert_eq!(stored.topology().retired_groups(), catalog.topology().retired_groups());
+    ok(cluster, "KEYSPACE DROP b");
+    cluster.until(|it| it.nodes[&1].catalog().topology().retired_groups().is_empty());
+}
+
+#[test]
+fn the_oldest_start_skips_transactions_only_for_the_retired_groups_of_its_own_keyspaces() {
+    let cluster = &mut with_feed("FEED 1mb");
+    ["KEYSPACE ALTER default FEED 1mb", "KEYSPACE CREATE b", "MSET b:a 1 k:a 1", "SET k:b 1"]
+        .iter()
+        .for_each(|it| ok(cluster, it));
+    for (change, expected) in
+        [("ALTER b PARTITIONS 2", &["k:a set 1", "k:b set 1"][..]), ("DROP b KEEP", &["k:b set 1"])]
+    {
+        ok(cluster, &format!("KEYSPACE {change}"));
+        until_relocated(cluster);
+        assert_eq!(parse(&cluster.call(2, READER, "FEED READ * 0")).1, expected, "{change}");
+    }
+}
+
+#[test]
+fn the_oldest_start_cuts_no_transaction_whose_archive_an_asynchronous_keeper_has_lost() {
+    let cluster = &mut with_feed("FEED 1mb");
+    ["KEYSPACE CREATE b FEED 1mb", "MSET b:a 1 k:a 1", "SET k:b 1"].iter().for_each(|it| ok(cluster, it));
+    let source = cluster.group_of("b:a");
+    ok(cluster, "KEYSPACE ALTER b REPLICATION leader-follower REPLICAS 1 ACKS 0 DURABILITY none");
+    cluster.until(|it| it.nodes.values().all(|node| node.catalog().group(source).is_none()));
+    let keeper = cluster.key_leader("b:a");
+    cluster.crash(keeper, true);
+    cluster.start(keeper);
+    cluster.until_ready();
+    assert_eq!(parse(&cluster.call(2, READER, "FEED READ * 0")).1, ["k:b set 1"]);
+}
+
+#[test]
+fn the_oldest_start_cuts_no_transaction_whose_archive_was_dropped_before_the_feed_restarted() {
+    let cluster = &mut with_feed("FEED 1mb");
+    ["KEYSPACE CREATE b FEED 4kb", "MSET b:a 1 k:a 1", "KEYSPACE ALTER b REPLICATION chain"]
+        .iter()
+        .for_each(|it| ok(cluster, it));
+    until_relocated(cluster);
+    (0..3).for_each(|_| ok(cluster, &format!("SET b:a {}", "x".repeat(2_000))));
+    ["KEYSPACE ALTER b FEED off", "DEL b:a", "KEYSPACE ALTER b FEED 4kb", "MSET b:a 2 k:a 2"]
+        .iter()
+        .for_each(|it| ok(cluster, it));
+    assert_eq!(parse(&cluster.call(2, READER, "FEED READ * 0")).1, ["b:a set 2, k:a set 2"]);
+}
+
+#[test]
+fn a_retired_partition_that_loses_its_log_fails_old_cursors_and_moves_the_oldest_start() {
+    let cluster = &mut with_feed("REPLICATION leader-follower REPLICAS 1 ACKS 0 DURABILITY none FEED 1mb");
+    let (before, source, holder) = (now(cluster), cluster.group_of("k:a"), cluster.key_leader("k:a"));
+    ["INCR k:a", "KEYSPACE ALTER k REPLICATION raft REPLICAS 3 DURABILITY always"]
+        .iter()
+        .for_each(|it| ok(cluster, it));
+    until_switched(cluster, source);
+    cluster.crash(holder, true);
+    cluster.start(holder);
+    cluster.until_ready();
+    until_relocated(cluster);
+    ok(cluster, "INCR k:a");
+    assert_eq!(refusal(cluster, &format!("FEED READ k {before}")), "-FEEDLOST");
+    assert_eq!(read_all(cluster, &mut "0".to_owned(), 10), ["k:a set 2"]);
+}
+
+#[test]
+fn a_relocation_ends_if_its_keyspace_is_dropped_while_the_feed_is_copied() {
+    let cluster = &mut with_feed("FEED 4mb");
+    ok(cluster, "KEYSPACE ALTER default FEED 1mb");
+    // The copy takes two pages, and time must pass between them.
+    (0..8).for_each(|_| ok(cluster, &format!("SET k:a {}", "x".repeat(100_000))));
+    let source = cluster.group_of("k:a");
+    ok(cluster, "KEYSPACE ALTER k PARTITIONS 2");
+    until_switched(cluster, source);
+    cluster.settle();
+    cluster.ask(1, 1, "KEYSPACE DROP k");
+    cluster.settle();
+    assert!(cluster.nodes.values().any(|node| node.catalog().group(source).is_none()));
+    until_relocated(cluster);
+}
+
+#[test]
+fn a_scan_shows_the_keys_of_its_start_and_its_cursor_has_the_rest() {
+    let cluster = &mut with_feed("PARTITIONS 3 FEED 1mb");
+    (0..30).for_each(|index| ok(cluster, &format!("SET k:{index:02} old")));
+    let (mut position, mut copy, mut round) = ("0".to_owned(), Vec::new(), 0);
+    let mut cursor = loop {
+        let reply = cluster.call(round % 3 + 1, READER, &format!("FEED SCAN k {position} COUNT 2"));
+        let [next, changes, cursor] = items(&reply) else { panic!("{reply:?}") };
+        copy.extend(items(changes).iter().map(|change| describe(&Value::Array(vec![change.clone()]))));
+        position = text(next);
+        if position == "0" {
+            break text(cursor);
+        }
+        ok(cluster, &format!("SET k:{round:02} new"));
+        round += 1;
+    };
+    copy.sort();
+    assert_eq!(copy, (0..30).map(|index| format!("k:{index:02} set old")).collect::<Vec<_>>());
+    let mut rest = read_all(cluster, &mut cursor, 100);
+    rest.sort();
+    assert!(round > 1);
+    assert_eq!(rest, (0..round).map(|index| format!("k:{index:02} set new")).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_scan_fails_if_the_shares_that_complete_it_may_be_gone() {
+    let cluster = &mut with_feed("PARTITIONS 2 FEED 4kb");
+    let pairs: Vec<_> = (0..20).map(|index| format!("k:{index} v")).collect();
+    ok(cluster, &format!("MSET {}", pairs.join(" ")));
+    let mut position = text(&items(&cluster.call(1, READER, "FEED SCAN k 0 COUNT 1"))[0]);
+    (0..6).for_each(|_| ok(cluster, &format!("SET k:0 {}", "x".repeat(2_000))));
+    loop {
+        assert_ne!(position, "0", "the copy was called exact");
+        match cluster.call(1, READER, &format!("FEED SCAN k {position}")) {
+            Value::Error(error) => return assert_eq!(error.code, "FEEDGAP"),
+            reply => position = text(&items(&reply)[0]),
+        }
+    }
+}
+
+#[test]
+fn a_named_reader_continues_at_any_node() {
+    let cluster = &mut with_feed("PARTITIONS 2 FEED 1mb");
+    ["SET k:a 1", "FEED SAVE k mirror $", "SET k:a 2"].iter().for_each(|command| ok(cluster, command));
+    assert_eq!(parse(&cluster.call(3, READER, "FEED READ k @mirror")).1, ["k:a set 2"]);
+    cluster.until(|it| it.nodes[&2].feed_readers().first().is_some_and(|reader| reader.lag_bytes > 0));
+    assert_eq!(cluster.call(2, READER, "FEED FORGET k mirror"), Value::Integer(1));
+    assert_eq!(refusal(cluster, "FEED READ k @mirror"), "-NOREADER");
+}
+
+#[test]
+fn gossip_and_older_clusters_refuse_a_feed() {
+    let cluster = &mut with_feed("FEED 1mb");
+    assert_eq!(refusal(cluster, "KEYSPACE CREATE g REPLICATION gossip FEED 1mb"), "-ERR");
+    assert_eq!(refusal(cluster, "KEYSPACE ALTER k REPLICATION gossip"), "-ERR");
+    let old = &mut Cluster::at_version(3, 2);
+    for text in ["KEYSPACE CREATE k FEED 1mb", "FEED READ default 0"] {
+        let reply = old.call(1, READER, text);
+        assert!(matches!(&reply, Value::Error(it) if it.message.contains("cluster version")), "{reply:?}");
+    }
+}

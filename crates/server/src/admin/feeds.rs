@@ -1,0 +1,50 @@
+//! The figures of change feeds, for `INFO`, the metrics and the console.
+
+use std::collections::BTreeMap;
+
+use keypact_node::Node;
+use keypact_node::internal::FeedReader;
+use serde::Serialize;
+
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct FeedFigures {
+    /// The changes in this node's replicas, by keyspace.
+    pub(super) bytes: BTreeMap<String, u64>,
+    /// The named readers of the whole cluster.
+    pub(super) readers: Vec<ReaderFigures>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct ReaderFigures {
+    pub(super) name: String,
+    pub(super) keyspaces: String,
+    pub(super) saved_ms: u64,
+    /// `None` if there is an error.
+    pub(super) lag: Option<Lag>,
+    /// Whether the reader must start again from a copy.
+    pub(super) has_gap: bool,
+    error: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Lag {
+    pub(super) bytes: u64,
+    pub(super) ms: u64,
+}
+
+impl FeedFigures {
+    pub(super) fn of(node: &Node) -> FeedFigures {
+        let bytes = node.feed_bytes().into_iter().collect();
+        FeedFigures { bytes, readers: node.feed_readers().into_iter().map(ReaderFigures::of).collect() }
+    }
+}
+
+impl ReaderFigures {
+    fn of(reader: FeedReader) -> ReaderFigures {
+        let FeedReader { name, keyspaces, saved_ms, lag_bytes, lag_ms, error, .. } = reader;
+        let code = error.as_deref().and_then(|text| text.split(' ').next());
+        let has_gap = matches!(code, Some("FEEDGAP" | "FEEDLOST"));
+        let lag = error.is_none().then_some(Lag { bytes: lag_bytes, ms: lag_ms });
+        ReaderFigures { name, keyspaces, saved_ms, lag, has_gap, error }
+    }
+}
