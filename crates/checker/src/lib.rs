@@ -48,6 +48,7 @@ pub mod format;
 pub mod history;
 pub mod linearizable;
 pub mod list_append;
+mod mirror;
 pub mod model;
 mod prune;
 pub mod render;
@@ -73,3 +74,11 @@ pub use list_append::{
 };
 pub use model::ModelKind;
 pub use report::{Initial, Options, Report, Row, check_expected, check_file, check_file_with, check_history};
+
+/// For Keypact's own simulator; not part of the stable API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::mirror::{
+        ChangeError, ConsumerGroup, Content, Mirror, PendingEntry, Stored, Stream, StreamId, Text,
+    };
+}

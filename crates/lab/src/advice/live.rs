@@ -165,6 +165,9 @@ impl Case {
     fn objections(&self, candidate: &Candidate) -> Vec<String> {
         let (mut reasons, unmet) = (self.refusals(candidate), self.wanted.objections(candidate));
         reasons.extend((!unmet.is_empty()).then(|| format!("fails {}", unmet.join(", "))));
+        if candidate.is_gossip() && self.subject.home.feed > 0 {
+            reasons.push("cannot have the change feed that these keys have now".to_owned());
+        }
         let needs_all_nodes = self.wanted.writable_when_partitioned && !self.wanted.spans_regions;
         if needs_all_nodes && candidate.replicas < self.wanted.nodes.min(REPLICAS_MAX) {
             reasons
@@ -224,7 +227,11 @@ impl Case {
         let (name, regional) = (&self.subject.name, self.regional_options(candidate));
         match (candidate.is_present, self.subject.is_prefix) {
             (true, _) => String::new(),
-            (false, true) => format!("KEYSPACE CREATE {name} ADOPT {}{regional}", candidate.options),
+            (false, true) => {
+                let feed = Some(self.subject.home.feed).filter(|bytes| *bytes > 0);
+                let feed = feed.map(|bytes| format!(" FEED {bytes}")).unwrap_or_default();
+                format!("KEYSPACE CREATE {name} ADOPT {}{regional}{feed}", candidate.options)
+            }
             (false, false) => {
                 format!("KEYSPACE ALTER {name} {}{regional}", self.changes(candidate).join(" "))
             }
@@ -282,6 +289,10 @@ impl Case {
             (
                 is_change && self.subject.is_prefix && limit > 0,
                 format!("The MAXMEMORY of default does not cover the new keyspace. Give {name} its own."),
+            ),
+            (
+                is_change && self.subject.is_prefix && self.subject.home.feed > 0,
+                "Readers of the change feed of default get FEEDGAP, and must start from a copy.".to_owned(),
             ),
         ];
         let mut candidate = candidate.clone();

@@ -29,6 +29,9 @@ pub(super) struct Listed {
     eviction: String,
     splitsize: Option<u64>,
     splitload: Option<u64>,
+    /// Bytes; 0 without a change feed.
+    #[serde(default)]
+    pub(super) feed: u64,
     #[serde(flatten)]
     others: serde_json::Map<String, Json>,
 }

@@ -46,6 +46,8 @@ pub(super) struct Admin {
     /// What further keyspaces may use. If this is empty, nothing is changed after the first ones.
     pub(super) replications: Vec<Replication>,
     pub(super) loses_disks: bool,
+    /// No keyspace is dropped, with or without its keys.
+    pub(super) never_drops: bool,
     /// The share of requests that relocate keys, in parts per million.
     pub(super) relocation_ppm: u32,
     /// The keyspace of the last request, if that may have begun a relocation.
@@ -123,7 +125,7 @@ impl Admin {
         }
         let (name, [from, to]) = (&keyspace.name, [(); 2].map(|()| random.between(1, self.nodes)));
         let (counter, words) = match random.below(20) {
-            0 if at > 0 && !keyspace.may_be_in_default => {
+            0 if at > 0 && !keyspace.may_be_in_default && !self.never_drops => {
                 (keyspace.state, keyspace.dropped_ns) = (State::Dropping, now_ns);
                 self.wanted.push(random.pick(&self.replications));
                 return unfinished(keyspaces);

@@ -21,7 +21,7 @@ impl Admin {
             return Some((Task::Observe(at), format!("INFO {name}")));
         }
         contract.relocate();
-        let may_leave = at > 0 && contract.weak.is_none();
+        let may_leave = at > 0 && contract.weak.is_none() && !self.never_drops;
         let words = match random.below(16) {
             _ if keyspace.is_in_default => {
                 keyspace.is_in_default = false;

@@ -15,6 +15,7 @@ pub(crate) mod caching;
 mod changes;
 mod clients;
 mod contract;
+pub(crate) mod feeds;
 mod history;
 mod judge;
 mod keyspace;

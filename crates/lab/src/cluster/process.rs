@@ -10,7 +10,7 @@ use keypact_storage::WalOptions;
 
 use super::relocations::{Injector, RelocationWatch, is_relocating};
 use crate::node::disk::NodeDisk;
-use crate::node::driver::NodeDriver;
+use crate::node::driver::{CLOCK_REBASED, NodeDriver};
 use crate::node::process::{NodeReply, NodeRequest};
 use crate::node::states::{Samples, StateWatch};
 use crate::scenarios::members;
@@ -174,6 +174,7 @@ impl Process for ClusterProcess {
         counters.add("checkpoint", node.checkpoints);
         counters.add("snapshot-installed", node.snapshots_installed);
         counters.add("full-disk-bypassed", self.driver.logged("disk"));
+        counters.add(CLOCK_REBASED, self.driver.logged(CLOCK_REBASED));
         for (_, statistics) in self.node().partition_statistics() {
             counters.add("key-evicted", statistics.evicted);
             counters.add("field-expired", statistics.expired_fields);

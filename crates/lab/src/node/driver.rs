@@ -30,6 +30,9 @@ pub(crate) const PUSH: u64 = 1 << 63;
 /// The kind under which snapshots for readers are also counted.
 pub(crate) const READER_SNAPSHOT: &str = "reader-snapshot";
 
+/// The kind under which rebases of a partition's clock are also counted.
+pub(crate) const CLOCK_REBASED: &str = "clock-rebased";
+
 /// A disk job under way.
 #[derive(Debug)]
 enum Job {
@@ -475,6 +478,9 @@ impl NodeIo for World {
         *self.logged.entry(event.kind).or_default() += 1;
         if event.kind == "snapshot" && event.message.contains("to the reader") {
             *self.logged.entry(READER_SNAPSHOT).or_default() += 1;
+        }
+        if event.kind == "clock" && event.group.is_some() {
+            *self.logged.entry(CLOCK_REBASED).or_default() += 1;
         }
         let group = event.group.map(|group| format!(" {group}")).unwrap_or_default();
         self.log_lines.push(format!("{}{group}: {}", event.kind, event.message));

@@ -64,6 +64,14 @@ impl WorkerModel {
         }
     }
 
+    /// The same, with hardly any time between two stalls. Short reads still run inline.
+    pub(crate) fn with_constant_stalls(self, random: &mut Random) -> WorkerModel {
+        WorkerModel {
+            stall_gap_ns: 100 * MILLISECOND_NS,
+            ..self.with_frequent_stalls(random).with_inline_reads()
+        }
+    }
+
     /// The same, with every command in a job that takes about as long as a step of a two-phase commit.
     pub(crate) fn with_slow_jobs(self) -> WorkerModel {
         WorkerModel { inline_budget_ns: Some(0), spread_ns: 2_000 * MICROSECOND_NS, ..self }

@@ -34,6 +34,7 @@ use std::ops::Range;
 
 use crate::cluster::ClusterScenario;
 use crate::cluster::caching::CachingScenario;
+use crate::cluster::feeds::FeedsScenario;
 use crate::cluster::partial_partitions::PartialPartitionsScenario;
 use crate::cluster::regions::RegionsScenario;
 use crate::cluster::topics::TopicsScenario;
@@ -118,6 +119,9 @@ pub(crate) static ENTRIES: &[Entry] = &[
     }),
     entry("caching", "whole nodes with clients whose caches must not stay stale", |seeds, options| {
         run_scenario(&CachingScenario, seeds, options)
+    }),
+    entry("feeds", "whole nodes with readers that build mirrors from change feeds", |seeds, options| {
+        run_scenario(&FeedsScenario, seeds, options)
     }),
     entry(
         "partial-partitions",

@@ -93,6 +93,7 @@ enum Theme {
     LostFolders,
     DeposedLeaders,
     SlowWorkers,
+    LaggingReplica,
     ExpiringKeys,
 }
 
@@ -171,12 +172,40 @@ fn slow_workers(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Ran
     workload.pipeline = 5;
 }
 
+/// Only the first node's jobs stall. The others keep writing while it is cut off, so a snapshot reaches it during a backlog.
+fn lagging_replica(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Random) {
+    slow_workers(swarm, workload, random);
+    swarm.faults = FaultSet::of(&[FaultKind::Partition]);
+}
+
+fn adjust_setups(theme: Theme, configs: &mut [NodeSetup]) {
+    if matches!(theme, Theme::DeposedLeaders | Theme::SlowWorkers | Theme::LaggingReplica) {
+        // The next leader is there before a connection falls silent.
+        configs.iter_mut().for_each(|config| config.election_timeout(150));
+    }
+    if matches!(theme, Theme::SlowWorkers | Theme::LaggingReplica) {
+        configs.iter_mut().for_each(|config| config.node.checkpoint_after_bytes = 2_000);
+    }
+    if theme == Theme::LaggingReplica {
+        // A replica refuses snapshots while its own checkpoint waits for the backlog.
+        (configs[0].node.checkpoint_after_bytes, configs[0].log_long_bytes) = (1 << 20, 16 << 20);
+    }
+    if theme == Theme::RottenLogs {
+        // Every sync fills a page, so a short log would drop the damaged segment before a restart reads it.
+        for config in configs {
+            (config.wal.segment_bytes, config.log_long_bytes) = (256 << 10, 16 << 20);
+            config.node.checkpoint_after_bytes = 1 << 20;
+        }
+    }
+}
+
 fn draw_workers(theme: Theme, swarm: &Swarm, random: &mut Random) -> WorkerModel {
     let workers = WorkerModel::draw(swarm, random);
     match theme {
         // Only a read that is answered at once can be compared with its key's expiry time.
         Theme::ExpiringKeys => workers.with_inline_reads(),
         Theme::SlowWorkers => workers.with_frequent_stalls(random),
+        Theme::LaggingReplica => workers.with_constant_stalls(random),
         _ => workers,
     }
 }
@@ -249,9 +278,10 @@ impl Scenario for NodeScenario {
         let (anything, torn) = (Theme::Anything, Theme::TornWrites);
         let (members, folders) = (Theme::ChangingMembers, Theme::LostFolders);
         let (rotten, deposed, slow) = (Theme::RottenLogs, Theme::DeposedLeaders, Theme::SlowWorkers);
+        let lagging = Theme::LaggingReplica;
         let theme = random.pick(&[
             anything, anything, anything, torn, torn, rotten, rotten, members, folders, deposed, deposed,
-            slow, slow,
+            slow, slow, lagging, lagging,
         ]);
         let theme = if theme == anything && random.chance(300_000) { Theme::ExpiringKeys } else { theme };
         match theme {
@@ -261,24 +291,12 @@ impl Scenario for NodeScenario {
             Theme::LostFolders => lost_folders(&mut swarm, &mut workload, random),
             Theme::DeposedLeaders => deposed_leaders(&mut swarm, &mut workload, random),
             Theme::SlowWorkers => slow_workers(&mut swarm, &mut workload, random),
+            Theme::LaggingReplica => lagging_replica(&mut swarm, &mut workload, random),
             Theme::TornWrites => torn_writes(&mut swarm, &mut workload, random),
             Theme::RottenLogs => rotten_logs(&mut swarm, &mut workload, random),
         }
         let mut configs = draw_setups(swarm.nodes, swarm.drift_max_ppm, random);
-        if theme == deposed || theme == slow {
-            // The next leader is there before a connection falls silent.
-            configs.iter_mut().for_each(|config| config.election_timeout(150));
-        }
-        if theme == slow {
-            configs.iter_mut().for_each(|config| config.node.checkpoint_after_bytes = 2_000);
-        }
-        if theme == Theme::RottenLogs {
-            // Every sync fills a page, so a short log would drop the damaged segment before a restart reads it.
-            for config in &mut configs {
-                (config.wal.segment_bytes, config.log_long_bytes) = (256 << 10, 16 << 20);
-                config.node.checkpoint_after_bytes = 1 << 20;
-            }
-        }
+        adjust_setups(theme, &mut configs);
         let mut founders = swarm.nodes;
         if matches!(theme, Theme::ChangingMembers | Theme::LostFolders) {
             founders -= random.below(swarm.nodes as u64 - 2) as usize;
@@ -293,7 +311,8 @@ impl Scenario for NodeScenario {
             clients.uses_scripts = true;
             disks.fill_with(NodeDisk::current);
         }
-        draw_workers(theme, &swarm, random).install(&mut disks);
+        let modelled = if theme == lagging { 1 } else { disks.len() };
+        draw_workers(theme, &swarm, random).install(&mut disks[..modelled]);
         let observer = NodeWatch::new(swarm.nodes, founders, swarm.drift_max_ppm);
         Setup { swarm, configs, disks, clients, observer }
     }

@@ -74,6 +74,17 @@ fn gossip_is_ruled_out_by_what_it_refuses() {
 }
 
 #[test]
+fn keys_with_a_change_feed_keep_it() {
+    let (commands, reasons) = keyspace(json!({ "feed": 4096 }), json!({}));
+    assert!(!any_has(&commands, &["gossip"]) && reasons.contains("change feed"), "{commands:?}");
+    let mut list = list(json!({}));
+    list[0]["feed"] = json!(4096);
+    let (commands, _) = shortlist(Subject::prefix(&list, "cart").unwrap(), json!({}), weakest).unwrap();
+    assert!(any_has(&commands, &["ADOPT"]), "{commands:?}");
+    assert!(commands.iter().all(|text| text.is_empty() || text.ends_with(" FEED 4096")), "{commands:?}");
+}
+
+#[test]
 fn requests_across_tags_limit_the_partitions() {
     // Whether Raft, and whether an asynchronous policy, may have several partitions.
     for (traffic, expected, named) in [

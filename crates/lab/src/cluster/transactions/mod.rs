@@ -2,7 +2,7 @@
 //! See [`workload`] for what is checked.
 
 mod clients;
-mod workload;
+pub(super) mod workload;
 
 use keypact_simulator::{FaultSet, Judged, MILLISECOND_NS, Random, Scenario, Setup, Violation, World};
 

@@ -15,7 +15,7 @@ use crate::cluster::history::items;
 use crate::cluster::keyspace::{Keyspace, State};
 
 /// The index of the keyspace that may be dropped. Transactions write to it, but it is not judged.
-pub(super) const SCRATCH: usize = 3;
+pub(in crate::cluster) const SCRATCH: usize = 3;
 const SCRIPT: &str = "return(redis.call(unpack(ARGV)))";
 /// Lists are replaced after this many transactions, which keeps them short.
 const TRANSACTIONS_PER_GENERATION: usize = 64;
@@ -23,7 +23,7 @@ const TRIES_MAX: u32 = 4;
 const PROBES_MAX: usize = 16;
 
 #[derive(Debug)]
-pub(super) enum Job {
+pub(in crate::cluster) enum Job {
     /// `index` is its place in the history. `tries` is 0 without a token.
     List {
         index: usize,
@@ -38,18 +38,18 @@ pub(super) enum Job {
 }
 
 /// A job and its pipeline.
-pub(super) type Order = (Job, Vec<String>);
+pub(in crate::cluster) type Order = (Job, Vec<String>);
 
 #[derive(Debug, Default)]
-pub(super) struct Workload {
+pub(in crate::cluster) struct Workload {
     history: Vec<ListTransaction>,
     /// The transaction whose keys are being probed, and how many probes are left.
     probed: (usize, usize),
     events: u64,
     elements: i64,
-    pub(super) counters: Counters,
+    pub(in crate::cluster) counters: Counters,
     pub(super) tally: Tally,
-    pub(super) violation: Option<Violation>,
+    pub(in crate::cluster) violation: Option<Violation>,
 }
 
 /// Two keys in each active keyspace, on different sides of any split.
@@ -62,7 +62,7 @@ fn two(mut keys: Vec<String>, random: &mut Random) -> [String; 2] {
     [(); 2].map(|()| keys.swap_remove(random.index(keys.len())))
 }
 
-fn multi(commands: impl IntoIterator<Item = String>) -> Vec<String> {
+pub(in crate::cluster) fn multi(commands: impl IntoIterator<Item = String>) -> Vec<String> {
     ["MULTI".to_owned()].into_iter().chain(commands).chain(["EXEC".to_owned()]).collect()
 }
 
@@ -85,6 +85,36 @@ pub(super) fn total(keyspaces: &[Keyspace]) -> Order {
     (Job::Total, multi(queues.chain([format!("MGET {}", keys(keyspaces, "a").join(" "))])))
 }
 
+/// Moves money among the accounts and queues. It may also write to the scratch keyspace, if `keyspaces` includes that.
+pub(in crate::cluster) fn draw_transfer(keyspaces: &[Keyspace], random: &mut Random) -> Order {
+    let ([from, to], [source, target]) =
+        (two(keys(keyspaces, "a"), random), two(keys(keyspaces, "q"), random));
+    let (transfer, shift) =
+        (Job::Transfer("transfer-committed"), format!("LMOVE {source} {target} LEFT RIGHT"));
+    match random.below(6) {
+        0 | 1 => {
+            let mut commands = vec![format!("DECRBY {from} 5"), format!("INCRBY {to} 5")];
+            if let Some(scratch) = keyspaces.get(SCRATCH)
+                && !matches!(scratch.state, State::Planned | State::Creating)
+            {
+                let key = format!("{}:k0", scratch.name);
+                commands.extend([format!("INCR {key}"), format!("PEXPIRE {key} {}", random.between(1, 200))]);
+            }
+            (transfer, multi(commands))
+        }
+        2 => (transfer, multi([format!("DECR {from}"), format!("RPUSH {source} coin"), shift])),
+        3 => (
+            transfer,
+            vec![if random.chance(500_000) { shift } else { format!("RENAMENX {source} {target}") }],
+        ),
+        _ => {
+            let commands =
+                vec!["UNWATCH".to_owned(), format!("WATCH {from} {to}"), format!("MGET {from} {to}")];
+            (Job::Watch([from, to]), commands)
+        }
+    }
+}
+
 impl Workload {
     fn moment(&mut self) -> Moment {
         self.events += 1;
@@ -94,32 +124,9 @@ impl Workload {
     pub(super) fn draw(&mut self, keyspaces: &[Keyspace], random: &mut Random) -> Order {
         // A total must cover every account that a concurrent transfer can use.
         let has_bank = keyspaces[..SCRATCH].iter().all(|keyspace| keyspace.state == State::Active);
-        let ([from, to], [source, target]) =
-            (two(keys(keyspaces, "a"), random), two(keys(keyspaces, "q"), random));
-        let (transfer, shift) =
-            (Job::Transfer("transfer-committed"), format!("LMOVE {source} {target} LEFT RIGHT"));
         match random.below(16) {
-            _ if !has_bank => self.draw_list(keyspaces, random),
-            0 | 1 => {
-                let mut commands = vec![format!("DECRBY {from} 5"), format!("INCRBY {to} 5")];
-                if !matches!(keyspaces[SCRATCH].state, State::Planned | State::Creating) {
-                    let key = format!("{}:k0", keyspaces[SCRATCH].name);
-                    commands
-                        .extend([format!("INCR {key}"), format!("PEXPIRE {key} {}", random.between(1, 200))]);
-                }
-                (transfer, multi(commands))
-            }
-            2 => (transfer, multi([format!("DECR {from}"), format!("RPUSH {source} coin"), shift])),
-            3 => (
-                transfer,
-                vec![if random.chance(500_000) { shift } else { format!("RENAMENX {source} {target}") }],
-            ),
-            4 | 5 => {
-                let commands =
-                    vec!["UNWATCH".to_owned(), format!("WATCH {from} {to}"), format!("MGET {from} {to}")];
-                (Job::Watch([from, to]), commands)
-            }
-            6 => total(keyspaces),
+            0..=5 if has_bank => draw_transfer(keyspaces, random),
+            6 if has_bank => total(keyspaces),
             _ => self.draw_list(keyspaces, random),
         }
     }
@@ -209,7 +216,7 @@ impl Workload {
     }
 
     /// Takes the reply to the last command of a pipeline. Returns the order that continues the job.
-    pub(super) fn answered(
+    pub(in crate::cluster) fn answered(
         &mut self,
         (job, commands): Order,
         reply: &Value,
