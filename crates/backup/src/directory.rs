@@ -22,6 +22,17 @@ pub(crate) fn open(path: &Path, create: bool) -> Opened {
     Ok((Box::new(store.with_fsync(true)), object_store::path::Path::default()))
 }
 
+/// Deletes what `write` leaves when its process is killed.
+pub(crate) fn remove_staged_files(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.contains(".kpf#")) {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
 /// Writes a file atomically and durably, for its owner alone. Without `replace`, fails if the file exists.
 pub(crate) fn write(directory: &Path, name: &str, bytes: &[u8], replace: bool) -> io::Result<()> {
     // `LocalFileSystem` does not list names that end in `#` and a number.

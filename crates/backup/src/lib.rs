@@ -1,12 +1,16 @@
 //! Backup files in a directory or on S3.
 //!
 //! A backup is one byte stream, stored in numbered files, and a [`Manifest`] with their checksums. The manifest is written
-//! last, so a backup without one is incomplete. All calls block, and hold at most one file in memory.
+//! last, so a backup without one is incomplete. All calls block, and hold few files in memory. The files can be compressed and
+//! encrypted, and further files can add the changes that followed.
 
+mod changes;
 mod directory;
+mod encoding;
 mod location;
 mod manifest;
 mod reader;
+mod series;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -15,6 +19,15 @@ pub use location::{Location, S3Options};
 pub use manifest::{Keyspace, Manifest};
 pub use reader::Reader;
 pub use writer::Writer;
+
+/// Plumbing for Keypact's own crates, outside the compatibility promise.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::changes::{Appender, Position};
+    pub use crate::encoding::{Encoding, Keys, Protection};
+    pub use crate::manifest::FeedStart;
+    pub use crate::series::{Series, WriterLock};
+}
 
 /// Why a backup cannot be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -46,6 +59,12 @@ pub enum Error {
         /// The cause.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+    /// A recipient, an identity or a passphrase is malformed, missing or wrong. Nothing was written.
+    #[error("{0}")]
+    Key(String),
+    /// Another process is adding changes to the location.
+    #[error("another backup is following into {0}")]
+    Followed(String),
 }
 
 /// An error's text, followed by those causes that it does not repeat. The HTTP client's own texts only name a layer.

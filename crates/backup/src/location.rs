@@ -1,10 +1,12 @@
 //! A directory or an S3 prefix, as a flat set of files.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, future, stream};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
 use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
@@ -35,8 +37,10 @@ pub struct Location {
     store: Box<dyn ObjectStore>,
     prefix: Path,
     /// Set for a directory, which is written without `store`.
-    directory: Option<PathBuf>,
+    pub(crate) directory: Option<PathBuf>,
     runtime: Runtime,
+    /// What it was opened with.
+    origin: (OsString, S3Options),
 }
 
 impl Location {
@@ -57,14 +61,24 @@ impl Location {
         let (store, prefix) = opened.map_err(unusable)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| unusable(error.to_string()))?;
-        Ok(Location { name, store, prefix, directory, runtime })
+        Ok(Location { name, store, prefix, directory, runtime, origin: (target.to_owned(), s3.clone()) })
+    }
+
+    /// Opens a subdirectory, or with an empty `name` this location again, for use on any thread.
+    pub(crate) fn child(&self, name: &str, create: bool) -> Result<Location, Error> {
+        let (mut target, s3) = self.origin.clone();
+        if !name.is_empty() && !target.as_bytes().ends_with(b"/") {
+            target.push("/");
+        }
+        target.push(name);
+        Location::open(&target, &s3, create)
     }
 
     fn path(&self, file: &str) -> Path {
         self.prefix.parts().chain([file.into()]).collect()
     }
 
-    fn failed(
+    pub(crate) fn failed(
         &self,
         operation: &'static str,
         error: impl Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -82,9 +96,42 @@ impl Location {
     }
 
     pub(crate) fn list(&self) -> Result<Vec<String>, Error> {
+        self.entries().map(|(files, _)| files)
+    }
+
+    /// The names of the files, and of the subdirectories.
+    pub(crate) fn entries(&self) -> Result<(Vec<String>, Vec<String>), Error> {
         let listed = self.runtime.block_on(self.store.list_with_delimiter(Some(&self.prefix)));
-        let objects = listed.map_err(|error| self.failed("list", error))?.objects;
-        Ok(objects.iter().filter_map(|object| object.location.filename().map(str::to_owned)).collect())
+        let listed = listed.map_err(|error| self.failed("list", error))?;
+        let name = |path: &Path| path.filename().map(str::to_owned);
+        let files = listed.objects.iter().filter_map(|object| name(&object.location)).collect();
+        Ok((files, listed.common_prefixes.iter().filter_map(name).collect()))
+    }
+
+    pub(crate) fn has(&self, file: &str) -> Result<bool, Error> {
+        match self.runtime.block_on(self.store.head(&self.path(file))) {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            Err(error) => Err(self.failed("read", error)),
+        }
+    }
+
+    /// Reads the files concurrently.
+    pub(crate) fn read_all(&self, files: &[String], max_bytes: usize) -> Vec<Result<Bytes, Error>> {
+        let reads = files.iter().map(|file| async move {
+            let found = self.store.get(&self.path(file)).await.ok()?;
+            Some(found).filter(|found| found.meta.size <= max_bytes as u64)?.bytes().await.ok()
+        });
+        let results = self.runtime.block_on(future::join_all(reads));
+        // A second attempt finds out what is wrong.
+        let mut explained = Vec::new();
+        for (file, result) in files.iter().zip(results) {
+            explained.push(result.map_or_else(|| self.read(file, max_bytes), Ok));
+            if explained.last().is_some_and(Result::is_err) {
+                break;
+            }
+        }
+        explained
     }
 
     pub(crate) fn read(&self, file: &str, max_bytes: usize) -> Result<Bytes, Error> {
@@ -134,6 +181,24 @@ impl Location {
         self.runtime
             .block_on(self.store.delete(&self.path(file)))
             .map_err(|error| self.failed("delete from", error))
+    }
+
+    /// Deletes all files, and a directory itself.
+    pub(crate) fn delete_all(&self) -> Result<(), Error> {
+        if let Some(directory) = &self.directory {
+            return std::fs::remove_dir_all(directory).map_err(|error| self.failed("delete", error));
+        }
+        let paths: Vec<_> = self.list()?.iter().map(|file| Ok(self.path(file))).collect();
+        let deleted = async { self.store.delete_stream(stream::iter(paths).boxed()).try_collect().await };
+        let deleted: Result<Vec<Path>, _> = self.runtime.block_on(deleted);
+        deleted.map(drop).map_err(|error| self.failed("delete from", error))
+    }
+
+    pub(crate) fn remove_staged_files(&self) {
+        // They only take space.
+        if let Some(directory) = &self.directory {
+            directory::remove_staged_files(directory).ok();
+        }
     }
 }
 

@@ -3,6 +3,7 @@ use std::path::PathBuf;
 
 use object_store::aws::AmazonS3Builder;
 
+use crate::internal::{Encoding, FeedStart, Keys, Protection, Series};
 use crate::location::configure;
 use crate::{Error, Location, Reader, S3Options, Writer};
 
@@ -62,6 +63,88 @@ fn of_two_backups_to_one_location_the_first_to_finish_stays() -> Result<(), Erro
     first.finish(Vec::new(), 0)?;
     assert!(matches!(second.finish(Vec::new(), 0), Err(Error::Exists(_))));
     assert_eq!(directory.read()?, STREAM);
+    Ok(())
+}
+
+/// A compressed backup, with three files of changes and then an idle period.
+fn followed(directory: &Directory, protection: &Protection) -> Result<Reader, Error> {
+    let location = directory.open()?;
+    let mut writer = Writer::encoded(&location, "test", &Encoding::new(true, protection)?)?;
+    writer.set_feed(FeedStart { cluster: String::new(), cursor: "start".to_owned(), time_ms: 1, swaps: 0 });
+    let mut appender = writer.appender()?.expect("the backup has a feed");
+    for (time_ms, changes) in (2..).zip(["one", "", "two", "three", ""]) {
+        appender.append(changes.as_bytes(), &time_ms.to_string(), time_ms)?;
+    }
+    writer.write(STREAM)?;
+    writer.finish(Vec::new(), 0)?;
+    Reader::open(location)
+}
+
+fn changes(reader: &Reader) -> Result<Vec<u8>, Error> {
+    let files = reader.position()?.expect("the backup has a feed").files;
+    Ok(reader
+        .changes(files)
+        .map(|file| file.map(|(_, bytes)| bytes))
+        .collect::<Result<Vec<_>, _>>()?
+        .concat())
+}
+
+#[test]
+fn damaged_missing_and_misplaced_changes_are_detected() -> Result<(), Box<dyn std::error::Error>> {
+    let directory = Directory::new("changes");
+    let reader = followed(&directory, &Protection::None)?;
+    let first = fs::read(directory.0.join("changes-000000000.kpf"))?;
+    for name in ["changes-000000001.kpf", "changes-000000002.kpf"] {
+        let (path, good) = (directory.0.join(name), fs::read(directory.0.join(name))?);
+        let flipped = (0..good.len()).map(|at| [&good[..at], &[good[at] ^ 1], &good[at + 1..]].concat());
+        for bad in flipped.chain([Vec::new(), first.clone()]) {
+            fs::write(&path, bad)?;
+            assert!(matches!(changes(&reader), Err(Error::Damaged { .. })), "{name}");
+        }
+        fs::remove_file(&path)?;
+        assert!(matches!(reader.position(), Err(Error::Damaged { .. })), "{name}");
+        fs::write(&path, good)?;
+    }
+    assert_eq!((changes(&reader)?, directory.read()?), (b"onetwothree".to_vec(), STREAM.to_vec()));
+    assert_eq!(reader.position()?.map(|end| (end.files, end.complete_ms)), Some((3, 6)));
+    Ok(())
+}
+
+#[test]
+fn only_one_writer_continues_a_backup() -> Result<(), Error> {
+    let directory = Directory::new("writers");
+    let end = followed(&directory, &Protection::None)?.position()?.expect("the backup has a feed");
+    let series = Series::new(directory.open()?);
+    let _lock = series.lock()?;
+    assert!(matches!(series.lock(), Err(Error::Followed(_))));
+    let resume =
+        || Reader::open(directory.open()?).map(|it| it.into_appender(Encoding::default(), end.clone()));
+    let (mut first, mut second) = (resume()?, resume()?);
+    first.append(b"four", "7", 7)?;
+    assert!(matches!(second.append(b"four", "8", 8), Err(Error::Followed(_))));
+    Ok(())
+}
+
+#[test]
+fn an_encrypted_backup_is_continued_without_a_secret() -> Result<(), Box<dyn std::error::Error>> {
+    use age::secrecy::ExposeSecret;
+    let (directory, identity) = (Directory::new("recipient"), age::pq::Identity::generate());
+    let protection = Protection::Recipients(vec![identity.to_public().to_string()]);
+    let reader = followed(&directory, &protection)?;
+    assert!(matches!(Encoding::continuing(reader.manifest(), &Protection::None), Err(Error::Key(_))));
+    let encoding =
+        Encoding::continuing(reader.manifest(), &protection)?.ok_or("the recipients are the same")?;
+    let end = reader.position()?.ok_or("the backup has a feed")?;
+    reader.into_appender(encoding, end).append(b"four", "7", 7)?;
+    let mut reader = Reader::open(directory.open()?)?;
+    let (path, mut keys) = (directory.0.join("identity"), Keys::default());
+    for identity in [age::pq::Identity::generate(), identity] {
+        assert!(matches!(changes(&reader), Err(Error::Key(_))));
+        fs::write(&path, identity.to_string().expose_secret())?;
+        keys.add_identity_file(&path)?;
+        reader.unlock(&keys)?;
+    }
+    assert_eq!(changes(&reader)?, b"onetwothreefour");
     Ok(())
 }
 

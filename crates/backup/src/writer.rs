@@ -5,8 +5,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use sha2::{Digest, Sha256};
 
-use crate::manifest::{FILE_BYTES, MANIFEST, MANIFEST_BYTES_MAX, hex, run_of};
-use crate::{Error, Keyspace, Location, Manifest};
+use crate::changes::Appender;
+use crate::encoding::Encoding;
+use crate::manifest::{FILE_BYTES, FeedStart, MANIFEST, MANIFEST_BYTES_MAX, hex, run_of};
+use crate::{Error, Keyspace, Location, Manifest, series};
 
 /// A backup in progress. It cannot be read until [`Writer::finish`] returns.
 #[derive(Debug)]
@@ -14,16 +16,24 @@ pub struct Writer<'a> {
     location: &'a Location,
     manifest: Manifest,
     buffer: Vec<u8>,
-    checksum: Sha256,
+    encoding: Encoding,
 }
 
 impl<'a> Writer<'a> {
-    /// Starts a backup whose stream has this `format`.
+    /// Starts a backup whose stream has this `format`. It is neither compressed nor encrypted.
     ///
     /// # Errors
     /// [`Error::Exists`] or [`Error::Storage`].
     pub fn create(location: &'a Location, format: &str) -> Result<Writer<'a>, Error> {
-        if location.list()?.iter().any(|name| name == MANIFEST) {
+        Writer::encoded(location, format, &Encoding::default())
+    }
+
+    /// As [`Writer::create`], with this encoding of the files.
+    #[doc(hidden)]
+    pub fn encoded(location: &'a Location, format: &str, encoding: &Encoding) -> Result<Writer<'a>, Error> {
+        let (files, directories) = location.entries()?;
+        let is_series = directories.iter().any(|name| series::number_of(name).is_some());
+        if is_series || files.iter().any(|name| name == MANIFEST) {
             return Err(Error::Exists(location.name.clone()));
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -31,9 +41,25 @@ impl<'a> Writer<'a> {
             format: format.to_owned(),
             created_ms: now.as_millis() as u64,
             run: format!("{:016x}", RandomState::new().hash_one(now)),
+            compressed: encoding.compresses,
+            encryption: encoding.encryption.clone(),
             ..Manifest::default()
         };
-        Ok(Writer { location, manifest, buffer: Vec::new(), checksum: Sha256::new() })
+        Ok(Writer { location, manifest, buffer: Vec::new(), encoding: encoding.clone() })
+    }
+
+    /// Records where the feed continues this backup.
+    #[doc(hidden)]
+    pub fn set_feed(&mut self, start: FeedStart) {
+        self.manifest.feed = Some(start);
+    }
+
+    /// Lets another thread add changes while the stream is written. `None` before [`Writer::set_feed`].
+    #[doc(hidden)]
+    pub fn appender(&self) -> Result<Option<Appender>, Error> {
+        let Some(start) = &self.manifest.feed else { return Ok(None) };
+        let (location, run) = (self.location.child("", false)?, self.manifest.run.clone());
+        Ok(Some(Appender::new(location, self.encoding.clone(), run, start.position())))
     }
 
     /// Appends to the stream.
@@ -46,7 +72,6 @@ impl<'a> Writer<'a> {
             let (part, rest) = bytes.split_at(bytes.len().min(room));
             self.buffer.reserve_exact(room);
             self.buffer.extend_from_slice(part);
-            self.checksum.update(part);
             if part.len() == room {
                 self.close_file()?;
             }
@@ -58,8 +83,12 @@ impl<'a> Writer<'a> {
     fn close_file(&mut self) -> Result<(), Error> {
         let name = self.manifest.file_name(self.manifest.files.len());
         self.manifest.bytes += self.buffer.len() as u64;
-        self.manifest.files.push(hex(&self.checksum.finalize_reset()));
-        self.location.write(&name, std::mem::take(&mut self.buffer).into())
+        let stored =
+            self.encoding.encode(&self.buffer).map_err(|error| self.location.failed("encode", error))?;
+        self.buffer.clear();
+        self.manifest.stored_bytes += stored.len() as u64;
+        self.manifest.files.push(hex(&Sha256::digest(&stored)));
+        self.location.write(&name, stored.into())
     }
 
     /// Completes the backup durably, and deletes the data files of interrupted runs.

@@ -12,6 +12,7 @@ mod config;
 mod connect;
 mod default_keyspace;
 mod failure;
+mod feeds;
 mod fleet;
 mod health;
 mod load;
@@ -55,6 +56,7 @@ enum Command {
     Keyspace(cmd::keyspace::Keyspace),
     Rebalance(cmd::rebalance::Rebalance),
     Verify(cmd::verify::Verify),
+    Feed(cmd::feed::Feed),
     Import(cmd::migrate::Import),
     Export(cmd::migrate::Export),
     Backup(cmd::backup::Backup),
@@ -84,6 +86,7 @@ fn main() -> ExitCode {
         Command::Keyspace(keyspace) => keyspace.run(),
         Command::Rebalance(rebalance) => rebalance.run(),
         Command::Verify(verify) => verify.run(),
+        Command::Feed(feed) => feed.run(),
         Command::Import(import) => import.run(),
         Command::Export(export) => export.run(),
         Command::Backup(backup) => backup.run(),

@@ -20,6 +20,12 @@ const GATHER_BYTES: usize = 64 << 10;
 /// Read at a time, bytes.
 const READ_BYTES: usize = 16 << 10;
 
+/// Allows any reply that the parser can hold: a feed delivers a transaction whole, whatever its size.
+pub(crate) fn reply_limits() -> Limits {
+    let max = u32::MAX as usize;
+    Limits { max_arguments: max, max_bulk_bytes: max, max_command_bytes: max, ..Limits::default() }
+}
+
 /// How long to wait.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
@@ -99,7 +105,7 @@ impl Connection {
         Connection {
             stream: Stream::new(stream),
             answer,
-            parser: ValueParser::new(Limits::default()),
+            parser: ValueParser::new(reply_limits()),
             input: BytesMut::new(),
             output: BytesMut::new(),
             awaited: 0,

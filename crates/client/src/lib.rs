@@ -8,6 +8,7 @@
 mod aio;
 mod connection;
 mod error;
+pub mod feed;
 mod outcome;
 #[cfg(test)]
 mod tests;

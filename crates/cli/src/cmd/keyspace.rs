@@ -31,6 +31,7 @@ Examples:
   keypact keyspace create cart --replication gossip
   keypact keyspace create cache --replication leader-follower --acks 0 --durability none
   keypact keyspace create pages --maxmemory 1gb --eviction allkeys-lru
+  keypact keyspace create account --partitions 4 --feed 64mb
   keypact keyspace create order --partitioning range --order integer --split 1000 --split 2000
   keypact keyspace create session --adopt --partitions 4
   keypact keyspace create product --home us --readers eu,ap --reads stale --max-staleness 2000
@@ -40,6 +41,7 @@ The keyspace owns the keys that begin with `NAME:`, or with --database all keys 
 const ALTER_AFTER: &str = "\
 Examples:
   keypact keyspace alter cache --acks 1 --maxmemory 2gb
+  keypact keyspace alter default --feed 64mb
   keypact keyspace alter default --partitions 8 --dry-run
   keypact keyspace alter cart --replication chain
   keypact keyspace alter cart --cancel

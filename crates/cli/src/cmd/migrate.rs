@@ -8,7 +8,8 @@ use clap::Args;
 use crate::address;
 use crate::connect::{Connect, Credentials};
 use crate::failure::Failure;
-use crate::migrate::{self, FollowOptions, Server, Source};
+use crate::feeds::FeedOffer;
+use crate::migrate::{self, FollowOptions, Server, Source, export};
 use crate::output::{grouped, say, say_json};
 use crate::redis_config;
 use crate::tls::tls_config;
@@ -31,12 +32,17 @@ With --follow: 0 caught up after Ctrl-C; 1 could not catch up; 2 failed; 130 sto
 With --compare: 0 equal; 1 different; 2 failed; 3 equal, except keys that kept changing.";
 
 const EXPORT_HELP: &str = "\
-Example:
+Examples:
   keypact export redis://new-host:6379 --port 7001
+  keypact export --follow redis://standby:6379      copy, then apply every change until Ctrl-C
+  keypact export --follow --enable-feed=256mb redis://standby:7001
+  keypact export --promote redis://standby:6379     make it usable after the source is lost
 
-Stop writes to the cluster first: it is read key by key.
+Without --follow, stop writes to the cluster first: it is read key by key.
 
-Exit codes: 0 all copied; 1 some keys were not copied, each named on standard error; 2 stopped early.";
+Exit codes: 0 all copied; 1 some keys were not copied, each named on standard error; 2 stopped early.
+With --follow: 0 caught up after Ctrl-C or SIGTERM; 1 could not catch up; 2 failed; 130 stopped. Run it again to resume.
+With --promote: 0 done; 1 done, but the copy was incomplete; 2 failed.";
 
 /// Copy all keys and functions from a running Redis or Valkey, or from its files
 #[derive(Args)]
@@ -60,12 +66,20 @@ pub(crate) struct Import {
     shared: Shared,
 }
 
-/// Copy all keys and functions to a running Redis or Valkey
+/// Copy all keys and functions to a running Redis, Valkey or Keypact
 #[derive(Args)]
 #[command(after_help = EXPORT_HELP)]
 pub(crate) struct Export {
     /// HOST:PORT, or a redis:// or rediss:// URL
     target: String,
+    /// After the copy, apply the cluster's changes until Ctrl-C; with --replace, first delete the target's keys
+    #[arg(long)]
+    follow: bool,
+    /// End following for good, and let the target's keys expire; needs only the target
+    #[arg(long, conflicts_with_all = ["follow", "replace", "enable_feed"])]
+    promote: bool,
+    #[command(flatten)]
+    offer: FeedOffer,
     #[command(flatten)]
     shared: Shared,
 }
@@ -144,7 +158,15 @@ fn compare(source: &Server, target: &Server, json: bool) -> Result<(), Failure> 
 
 impl Export {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        self.shared.copy(&Source::Server(self.shared.cluster()?), self.shared.redis(&self.target)?)
+        let Shared { replace, json, .. } = self.shared;
+        if self.promote {
+            return export::promote(&self.shared.redis(&self.target)?, json);
+        }
+        let (source, target) = (self.shared.cluster()?, self.shared.redis(&self.target)?);
+        match self.follow {
+            true => export::follow(&export::Options { source, target, replace, json }, &self.offer),
+            false => self.shared.copy(&Source::Server(source), target),
+        }
     }
 }
 
@@ -172,11 +194,7 @@ fn split_database(location: &str) -> Result<(&str, Option<u64>), Failure> {
 
 impl Shared {
     fn cluster(&self) -> Result<Server, Failure> {
-        Ok(Server {
-            addresses: self.connect.addresses(),
-            credentials: self.connect.credentials()?,
-            database: None,
-        })
+        Ok(Server::new(self.connect.addresses(), self.connect.credentials()?, None))
     }
 
     /// Errors never repeat the URL, which may hold a password.
@@ -205,7 +223,7 @@ impl Shared {
         let is_secure = is_secure || self.redis_cacert.is_some() || identity.is_some();
         let tls = is_secure.then(|| tls_config(self.redis_cacert.as_deref(), identity)).transpose()?;
         let credentials = Credentials { user: Some(percent_decode(user)), password, tls };
-        Ok(Server { addresses: vec![format!("{host}:{port}")], credentials, database })
+        Ok(Server::new(vec![format!("{host}:{port}")], credentials, database))
     }
 
     fn copy(&self, source: &Source, target: Server) -> Result<(), Failure> {

@@ -7,6 +7,7 @@ pub(crate) mod check;
 pub(crate) mod command_table;
 pub(crate) mod completions;
 pub(crate) mod demo;
+pub(crate) mod feed;
 pub(crate) mod init;
 pub(crate) mod keyspace;
 #[cfg(feature = "lab")]

@@ -3,14 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use keypact_resp::Value;
+
 use super::link::{Link, bytes, error_in, field, items, text};
 
 /// Code by name, or the server's refusal.
 pub(super) fn list(link: &mut Link) -> io::Result<Result<BTreeMap<String, Vec<u8>>, String>> {
     let reply = link.call(&[b"FUNCTION", b"LIST", b"WITHCODE"])?;
+    Ok(error_in(&reply).map_or_else(|| Ok(parse(&reply)), Err))
+}
+
+/// Code by name, from the reply to `FUNCTION LIST WITHCODE`.
+pub(super) fn parse(reply: &Value) -> BTreeMap<String, Vec<u8>> {
     let entry =
         |library| (text(field(library, "library_name")), bytes(field(library, "library_code")).to_vec());
-    Ok(error_in(&reply).map_or_else(|| Ok(items(&reply).iter().map(entry).collect()), Err))
+    items(reply).iter().map(entry).collect()
 }
 
 /// Gives the target the `wanted` libraries, and deletes those that were `copied` earlier and are no longer wanted.

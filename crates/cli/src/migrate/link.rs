@@ -13,8 +13,19 @@ use super::peer::{Peer, Server};
 use super::topology::Topology;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
-const TRANSIENT: [&str; 9] =
-    ["UNCERTAIN", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "BUSY", "MASTERDOWN", "MOVED", "ASK", "LOST"];
+const TRANSIENT: [&str; 11] = [
+    "UNCERTAIN",
+    "TRYAGAIN",
+    "CLUSTERDOWN",
+    "LOADING",
+    "BUSY",
+    "MASTERDOWN",
+    "MOVED",
+    "ASK",
+    "LOST",
+    "READONLY",
+    "NOREPLICAS",
+];
 
 /// Whatever Redis can send.
 pub(super) const LIMITS: Limits = Limits {
@@ -29,7 +40,7 @@ pub(super) fn permanent(reason: impl Display) -> io::Error {
     io::Error::new(io::ErrorKind::Unsupported, reason.to_string())
 }
 
-pub(super) fn is_permanent(error: &io::Error) -> bool {
+pub(crate) fn is_permanent(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Unsupported
 }
 
@@ -46,20 +57,20 @@ pub(super) fn error_in(reply: &Value) -> Option<String> {
 }
 
 /// Empty unless the value is an array.
-pub(super) fn items(value: &Value) -> &[Value] {
+pub(crate) fn items(value: &Value) -> &[Value] {
     if let Value::Array(items) = value { items } else { &[] }
 }
 
 /// Empty unless the value is a string.
-pub(super) fn bytes(value: &Value) -> &[u8] {
+pub(crate) fn bytes(value: &Value) -> &[u8] {
     value.as_bytes().unwrap_or_default()
 }
 
-pub(super) fn text(value: &Value) -> String {
+pub(crate) fn text(value: &Value) -> String {
     String::from_utf8_lossy(bytes(value)).into_owned()
 }
 
-pub(super) fn integer(value: &Value) -> Option<i64> {
+pub(crate) fn integer(value: &Value) -> Option<i64> {
     if let Value::Integer(number) = value { Some(*number) } else { None }
 }
 
@@ -73,14 +84,19 @@ pub(super) fn item(value: &Value, index: usize) -> &Value {
 }
 
 /// Looks up a name in a flat array of names and values. Null if it is missing.
-pub(super) fn field<'a>(map: &'a Value, name: &str) -> &'a Value {
+pub(crate) fn field<'a>(map: &'a Value, name: &str) -> &'a Value {
     let pair = items(map).chunks_exact(2).find(|pair| bytes(&pair[0]) == name.as_bytes());
     pair.map_or(&Value::Null, |pair| &pair[1])
 }
 
 /// Looks up a name in the reply to `INFO`.
-pub(super) fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+pub(crate) fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
+/// Empty if the server is not Keypact, or has refused `INFO`.
+pub(super) fn cluster_id_in(info: &str) -> &str {
+    info_field(info, "keypact_cluster_id").unwrap_or_default()
 }
 
 /// Encoded commands.
@@ -110,7 +126,7 @@ struct Connection {
     database: u64,
 }
 
-pub(super) struct Link {
+pub(crate) struct Link {
     server: Server,
     /// In a Redis Cluster, the link leads to the current primary of this slot.
     slot: Option<u16>,
@@ -120,7 +136,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(server: &Server, slot: Option<u16>) -> Link {
+    pub(crate) fn new(server: &Server, slot: Option<u16>) -> Link {
         Link {
             server: server.clone(),
             slot,
@@ -130,7 +146,7 @@ impl Link {
         }
     }
 
-    pub(super) fn with_timeout(self, timeout: Duration) -> Link {
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Link {
         Link { timeout, ..self }
     }
 
@@ -145,6 +161,32 @@ impl Link {
 
     pub(super) fn address(&self) -> &str {
         &self.server.addresses[0]
+    }
+
+    pub(crate) fn server(&self) -> &Server {
+        &self.server
+    }
+
+    /// Adds the other nodes of a Keypact cluster to the addresses, if the user may list them.
+    ///
+    /// From then on the link connects only to that cluster. An address that a node advertises may lead elsewhere from here, and
+    /// a cluster may be reinstalled at its old address.
+    pub(crate) fn discover_nodes(&mut self) -> io::Result<()> {
+        if self.server.cluster_id.is_none() {
+            let info = text(&self.call(&[b"INFO", b"server"])?);
+            self.server.cluster_id = Some(cluster_id_in(&info).to_owned());
+        }
+        let nodes = text(&self.call(&[b"CLUSTER", b"NODES"])?);
+        for endpoint in nodes.lines().filter_map(|line| line.split([' ', '@']).nth(1)) {
+            let address = match endpoint.rsplit_once(':') {
+                Some((host, port)) if host.contains(':') => format!("[{host}]:{port}"),
+                _ => endpoint.to_owned(),
+            };
+            if !self.server.addresses.contains(&address) {
+                self.server.addresses.push(address);
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn disconnect(&mut self) {
@@ -195,7 +237,7 @@ impl Link {
         error.map_or(Ok(replies), |error| Err(permanent(format!("{}: {error}", self.address()))))
     }
 
-    pub(super) fn call(&mut self, command: &[&[u8]]) -> io::Result<Value> {
+    pub(crate) fn call(&mut self, command: &[&[u8]]) -> io::Result<Value> {
         let mut commands = Pipeline::default();
         commands.push(command);
         Ok(self.exchange(&commands)?.remove(0))

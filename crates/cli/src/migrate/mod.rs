@@ -8,13 +8,16 @@
 //!
 //! Values are decoded as they arrive, so memory does not grow with the size of a collection.
 //! `follow` keeps applying a running source's writes after such a copy, and `compare` checks the result.
+//! `export` keeps a target up to date from the cluster's change feeds.
 
 mod compare;
+pub(crate) mod export;
 mod files;
 mod follow;
+mod journal;
 mod ledger;
 mod libraries;
-mod link;
+pub(crate) mod link;
 mod locate;
 mod peer;
 mod rdb;
@@ -26,7 +29,7 @@ mod writer;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::mpsc::sync_channel;
+use std::sync::mpsc::{Receiver, sync_channel};
 
 pub(crate) use compare::compare;
 pub(crate) use follow::{Options as FollowOptions, follow};
@@ -37,7 +40,7 @@ use crate::failure::Failure;
 use files::Files;
 use peer::Peer;
 use target::Target;
-use writer::Writer;
+use writer::{Batch, Writer};
 
 const QUEUED_BATCHES: usize = 2;
 
@@ -67,25 +70,45 @@ pub(crate) fn copy(source: &Source, target: Server, replace: bool) -> Result<Rep
         if let Source::Server(server) = source { server.database } else { None }.or(target.database);
     let target = Server { database: only_database, ..target };
     let unchanged = |error| Failure::cannot(format!("{error}; nothing was changed"));
-    let mut target = Target::open(target, replace).map_err(unchanged)?;
-    let max_argument_bytes = target.max_argument_bytes().map_err(unchanged)?;
-    let stream_detail = target.stream_detail().map_err(unchanged)?;
+    let transfer = Transfer::open(target, replace).map_err(unchanged)?;
     let source = source.open().map_err(unchanged)?;
-    let (batches, queue) = sync_channel(QUEUED_BATCHES);
-    let sender = std::thread::spawn(move || target.run(queue));
-    let mut writer = Writer::new(batches, max_argument_bytes, replace)
-        .restricted_to(only_database)
-        .with_stream_detail(stream_detail);
-    let read = match source {
-        Opened::Files(files) => files.copy(&mut writer),
-        Opened::Server(mut peer) => scan::copy(&mut peer, &mut writer),
-    };
-    let read = read.and_then(|()| writer.flush());
-    drop(writer);
-    let incomplete = |side, error| {
+    let copied = transfer.run(|writer| match source {
+        Opened::Files(files) => files.copy(writer),
+        Opened::Server(mut peer) => scan::copy(&mut peer, writer),
+    });
+    copied.map_err(|(side, error)| {
         Failure::cannot(format!("{side}: {error}; the copy is incomplete, so run it again with --replace"))
-    };
-    let sent = sender.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-    let report = sent.map_err(|error| incomplete("target", error))?;
-    read.map(|()| report).map_err(|error| incomplete("source", error))
+    })
+}
+
+/// A writer, and the target that gets its batches.
+struct Transfer {
+    writer: Writer,
+    queue: Receiver<Batch>,
+    target: Target,
+}
+
+impl Transfer {
+    fn open(server: Server, replace: bool) -> io::Result<Transfer> {
+        let (only_database, (batches, queue)) = (server.database, sync_channel(QUEUED_BATCHES));
+        let mut target = Target::open(server, replace)?;
+        let writer = Writer::new(batches, target.max_argument_bytes()?, replace)
+            .restricted_to(only_database)
+            .with_stream_detail(target.stream_detail()?);
+        Ok(Transfer { writer, queue, target })
+    }
+
+    /// Sends what `read` writes. An error comes with the side that failed.
+    fn run(
+        self,
+        read: impl FnOnce(&mut Writer) -> io::Result<()>,
+    ) -> Result<Report, (&'static str, io::Error)> {
+        let Transfer { mut writer, queue, target } = self;
+        let sender = std::thread::spawn(move || target.run(queue));
+        let read = read(&mut writer).and_then(|()| writer.flush());
+        drop(writer);
+        let sent = sender.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        let report = sent.map_err(|error| ("target", error))?;
+        read.map(|()| report).map_err(|error| ("source", error))
+    }
 }

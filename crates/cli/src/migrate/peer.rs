@@ -10,6 +10,7 @@ use keypact_resp::encode_command;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 
+use super::link::{cluster_id_in, permanent};
 use crate::config::trim_secret;
 use crate::connect::Credentials;
 
@@ -27,6 +28,8 @@ pub(crate) struct Server {
     pub(crate) credentials: Credentials,
     /// The only database to copy.
     pub(crate) database: Option<u64>,
+    /// Once it is known, an address at which another cluster answers counts as unreachable.
+    pub(crate) cluster_id: Option<String>,
 }
 
 trait Socket: Read + Write + Send {}
@@ -54,6 +57,11 @@ pub(super) fn unexpected() -> io::Error {
 }
 
 impl Server {
+    pub(crate) fn new(addresses: Vec<String>, credentials: Credentials, database: Option<u64>) -> Server {
+        Server { addresses, credentials, database, cluster_id: None }
+    }
+
+    /// Tries each address. The failure is permanent if one of them has refused the credentials.
     pub(super) fn connect(&self) -> io::Result<Peer> {
         let mut causes = Vec::new();
         for address in &self.addresses {
@@ -68,7 +76,9 @@ impl Server {
                 }
             }
         }
-        Err(io::Error::other(causes.join("; ")))
+        let causes = causes.join("; ");
+        let is_denied = ["failed: WRONGPASS", "failed: NOAUTH"].iter().any(|text| causes.contains(text));
+        Err(if is_denied { permanent(causes) } else { io::Error::other(causes) })
     }
 
     fn connect_to(&self, address: &str) -> io::Result<Peer> {
@@ -103,6 +113,12 @@ impl Server {
             }
         }
         peer.require(&[b"PING"])?;
+        if let Some(expected) = &self.cluster_id {
+            let info = peer.call(&[b"INFO", b"server"])?.unwrap_or_default().concat();
+            if cluster_id_in(&String::from_utf8_lossy(&info)) != expected {
+                return Err(io::Error::other("a node of another cluster answers at its address"));
+            }
+        }
         tcp.set_read_timeout(Some(REPLY_TIMEOUT)).map(|()| peer)
     }
 }

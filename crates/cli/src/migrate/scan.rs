@@ -21,32 +21,43 @@ pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
             .omit("the keys of other nodes", "this node lists only its own; repeat for each with --replace");
     }
     copy_functions(peer, writer)?;
-    // Redis has `PEXPIRETIME` since 7.0. The call is incomplete, so it needs no key.
-    let has_expire_time = !peer.call(&[b"PEXPIRETIME"])?.is_err_and(|error| is_unknown_command(&error));
     for database in peer.databases()? {
-        if !writer.enter(database)? {
+        if writer.enter(database)? {
+            copy_database(peer, database, writer, |_| true)?;
+        } else {
             note(format!(
                 "database {database} also holds keys; to copy all databases, end the URL after the port"
             ));
-            continue;
-        }
-        peer.require(&[b"SELECT", database.to_string().as_bytes()])?;
-        let (mut cursor, mut window) = (b"0".to_vec(), 1);
-        loop {
-            let reply = peer.require(&[b"SCAN", &cursor, b"COUNT", b"1000"])?;
-            let (next, mut keys) = reply.split_first().ok_or_else(unexpected)?;
-            while let Some(part @ [_, ..]) = keys.split_off(..window.min(keys.len())) {
-                let bytes_per_key = copy_keys(peer, part, has_expire_time, writer)? / part.len() as u64;
-                window = ((WINDOW_BYTES / bytes_per_key.max(1)) as usize)
-                    .clamp(1, MAX_WINDOW_KEYS.min(2 * window));
-            }
-            if next == b"0" {
-                break;
-            }
-            cursor.clone_from(next);
         }
     }
     Ok(())
+}
+
+/// The writer must have entered the database.
+pub(super) fn copy_database(
+    peer: &mut Peer,
+    database: u64,
+    writer: &mut Writer,
+    is_wanted: impl Fn(&[u8]) -> bool,
+) -> io::Result<()> {
+    // Redis has `PEXPIRETIME` since 7.0. The call is incomplete, so it needs no key.
+    let has_expire_time = !peer.call(&[b"PEXPIRETIME"])?.is_err_and(|error| is_unknown_command(&error));
+    peer.require(&[b"SELECT", database.to_string().as_bytes()])?;
+    let (mut cursor, mut window) = (b"0".to_vec(), 1);
+    loop {
+        let mut reply = peer.require(&[b"SCAN", &cursor, b"COUNT", b"1000"])?.into_iter();
+        cursor = reply.next().ok_or_else(unexpected)?;
+        let wanted: Vec<Vec<u8>> = reply.filter(|key| is_wanted(key)).collect();
+        let mut keys = &wanted[..];
+        while let Some(part @ [_, ..]) = keys.split_off(..window.min(keys.len())) {
+            let bytes_per_key = copy_keys(peer, part, has_expire_time, writer)? / part.len() as u64;
+            window =
+                ((WINDOW_BYTES / bytes_per_key.max(1)) as usize).clamp(1, MAX_WINDOW_KEYS.min(2 * window));
+        }
+        if cursor == b"0" {
+            return Ok(());
+        }
+    }
 }
 
 fn is_unknown_command(error: &str) -> bool {

@@ -120,11 +120,22 @@ impl Topology {
 pub(super) fn scan_all(
     server: &Server,
     only: Option<u64>,
+    visit: impl FnMut(&mut Link, u64, Vec<Vec<u8>>) -> io::Result<()>,
+) -> io::Result<()> {
+    scan_matching(server, only, b"*", visit)
+}
+
+/// As [`scan_all`], for the keys that match a glob pattern.
+pub(super) fn scan_matching(
+    server: &Server,
+    only: Option<u64>,
+    pattern: &[u8],
     mut visit: impl FnMut(&mut Link, u64, Vec<Vec<u8>>) -> io::Result<()>,
 ) -> io::Result<()> {
+    let options: &[&[u8]] = if pattern == b"*" { &[] } else { &[b"MATCH", pattern] };
     for mut link in Topology::discover(server)?.links(server) {
         for database in link.databases(only)? {
-            link.scan(database, &[], |link, keys| visit(link, database, keys))?;
+            link.scan(database, options, |link, keys| visit(link, database, keys))?;
         }
     }
     Ok(())

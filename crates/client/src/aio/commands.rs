@@ -109,6 +109,7 @@ pub(super) fn classify(command: &Cmd) -> (Kind, Keys, Option<Duration>) {
     let has = |subcommand: &[u8]| argument(command, 1).eq_ignore_ascii_case(subcommand);
     let (kind, keys) = match &name[..] {
         b"script" if has(b"load") || has(b"exists") => (Kind::Read, Keys::None),
+        b"feed" if !has(b"save") && !has(b"forget") => (Kind::Read, Keys::None),
         b"client" if has(b"reply") => (Kind::Stateful, Keys::None),
         name => BY_NAME.get(name).copied().unwrap_or((Kind::Other, Keys::None)),
     };
@@ -122,6 +123,11 @@ fn blocking_time(name: &[u8], command: &Cmd) -> Option<Duration> {
             (arguments(command).last()?, 1.0)
         }
         b"blmpop" | b"bzmpop" => (argument(command, 1), 1.0),
+        b"feed" if argument(command, 1).eq_ignore_ascii_case(b"read") => {
+            let mut options = (4..command.args_iter().len()).step_by(2);
+            let block = options.find(|index| argument(command, *index).eq_ignore_ascii_case(b"block"))?;
+            (argument(command, block + 1), 1_000.0)
+        }
         b"xread" | b"xreadgroup" => {
             let mut options = arguments(command);
             loop {

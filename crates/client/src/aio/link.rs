@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use keypact_resp::{Limits, ValueParser};
-use redis::Value;
+use keypact_resp::{Value, ValueParser};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter};
 use tokio::net::TcpStream;
@@ -14,16 +13,30 @@ use tokio::sync::mpsc::{self, Receiver, Sender, UnboundedReceiver, UnboundedSend
 use tokio::task::JoinHandle;
 
 use super::{Options, lock, reply};
+use crate::connection::reply_limits;
 
 const QUEUED_BATCHES: usize = 1_024;
 const BUFFER_BYTES: usize = 64 << 10;
-/// The largest reply that a node forwards.
-const MAX_REPLY_BYTES: usize = 1 << 30;
 
 /// Where the next `count` replies go.
 struct Expected {
     count: usize,
     replies: Sender<Value>,
+}
+
+/// The replies to the commands of one [`Link::send`].
+pub(super) struct Replies(Receiver<Value>);
+
+impl Replies {
+    /// `None` if the connection is lost, or the reply is not RESP2. Cancelling it loses nothing.
+    pub(super) async fn recv(&mut self) -> Option<redis::Value> {
+        reply::convert(self.recv_raw().await?)
+    }
+
+    /// As [`Replies::recv`], without copying the strings.
+    pub(super) async fn recv_raw(&mut self) -> Option<Value> {
+        self.0.recv().await
+    }
 }
 
 /// When the first command since the last received byte was sent.
@@ -77,14 +90,9 @@ impl Link {
 
     /// Queues commands that have `count` replies, of which `buffered` may wait unread. The receiver ends early if the
     /// connection is lost. `None`, like cancellation, means that nothing was sent.
-    pub(super) async fn send(
-        &self,
-        bytes: Vec<u8>,
-        count: usize,
-        buffered: usize,
-    ) -> Option<Receiver<Value>> {
+    pub(super) async fn send(&self, bytes: Vec<u8>, count: usize, buffered: usize) -> Option<Replies> {
         let (replies, receiver) = mpsc::channel(buffered);
-        self.batches.send((bytes, Expected { count, replies })).await.ok().map(|()| receiver)
+        self.batches.send((bytes, Expected { count, replies })).await.ok().map(|()| Replies(receiver))
     }
 
     /// Queues a command whose reply goes to an earlier, unlimited receiver. Skipped if the queue is full.
@@ -133,15 +141,12 @@ async fn read(
     awaited: &mut UnboundedReceiver<Expected>,
     silent_since: &SilentSince,
 ) -> Option<()> {
-    let max = MAX_REPLY_BYTES;
-    let limits =
-        Limits { max_arguments: max, max_bulk_bytes: max, max_command_bytes: max, ..Limits::default() };
-    let (mut parser, mut input, mut current) = (ValueParser::new(limits), BytesMut::new(), None);
+    let (mut parser, mut input, mut current) = (ValueParser::new(reply_limits()), BytesMut::new(), None);
     loop {
         while let Some(value) = parser.next(&mut input).ok()? {
             let Expected { count, replies } = current.take().or_else(|| awaited.try_recv().ok())?;
             // The caller may have given up.
-            let _ = replies.send(reply::convert(value)?).await;
+            let _ = replies.send(value).await;
             current = (count > 1).then(|| Expected { count: count - 1, replies });
         }
         input.reserve(BUFFER_BYTES);

@@ -1,9 +1,11 @@
 //! The async client.
 //!
 //! `commands` says what is safe to repeat, `call` retries, `nodes` chooses a node, and `link` owns its socket.
+//! `subscription` and `feed` keep a connection of their own.
 
 mod call;
 mod commands;
+pub(crate) mod feed;
 mod link;
 mod nodes;
 mod options;

@@ -5,11 +5,11 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use redis::{Cmd, Msg, RedisResult, ServerError, Value};
-use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout_at;
 
 use super::Client;
 use super::call::Call;
+use super::link::Replies;
 use super::nodes::Lease;
 use super::reply::{self, UNAVAILABLE, misuse, server_error};
 
@@ -27,7 +27,7 @@ pub struct Subscription {
 
 struct Connection {
     lease: Lease,
-    values: Receiver<Value>,
+    values: Replies,
     /// Messages that arrived before the last channel was confirmed.
     early: VecDeque<Msg>,
     quiet_since: Instant,

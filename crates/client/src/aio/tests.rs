@@ -11,6 +11,7 @@ use keypact_recovery::retry::{BudgetConfig, Jitter, Policy};
 use keypact_resp::{Limits, ValueParser};
 use redis::{AsyncTypedCommands, RedisResult, pipe};
 
+use crate::feed::{Event, FeedError, Start};
 use crate::{Client, Options, Outcome, Value};
 
 const CLOSE: &str = "";
@@ -250,4 +251,47 @@ async fn equal_values_and_scripts_do_not_prevent_a_retry() {
     }
     assert_eq!(pipeline.exec_async(&mut client).await, Ok(()));
     assert_eq!(column(&log, 0)[4..], ["MSET", "ONCE"]);
+}
+
+/// A reply to `FEED READ` with the cursor `c2` and one change, which has a field of a later release.
+const FEED_BATCH: &str = "*2\r\n+c2\r\n*1\r\n*1\r\n\
+    *9\r\n+k\r\n+xgroup destroy\r\n*1\r\n+g\r\n:5\r\n+t\r\n+default\r\n:0\r\n+write\r\n+new";
+
+#[tokio::test]
+async fn a_feed_repeats_its_cursor_after_failures_and_ends_at_a_gap() {
+    let replies = &[
+        "*2\r\n+c1\r\n*0",
+        "*2\r\n+c1\r\n*0",
+        CLOSE,
+        "-CLUSTERDOWN x",
+        "-TRYAGAIN x",
+        "-LOADING x",
+        FEED_BATCH,
+        "-FEEDGAP x",
+    ];
+    let (client, log) = scripted(options(), replies).await;
+    let mut stream = client.feed("default").open(Start::Now).await.unwrap();
+    assert_eq!(stream.next_event().await, Some(Ok(Event::Cursor("c1".into()))));
+    assert!(matches!(stream.next_event().await, Some(Err(FeedError::Unavailable(_)))));
+    let Some(Ok(Event::Transaction(transaction))) = stream.next_event().await else { panic!("no change") };
+    assert_eq!(transaction.changes[0].command().unwrap().join(&b' '), b"xgroup destroy k g");
+    assert_eq!((transaction.id(), transaction.time_ms()), (&b"t"[..], 5));
+    assert_eq!(stream.next_event().await, Some(Ok(Event::Cursor("c2".into()))));
+    assert!(stream.next_event().await.unwrap().unwrap_err().needs_copy());
+    assert_eq!(stream.next_event().await, None);
+    assert_eq!(column(&log, 3), ["$", "c1", "c1", "c1", "c1", "c1", "c1", "c2"]);
+    assert_eq!(log.lock().unwrap()[0].len(), 4, "a repeated `$` must not have blocked");
+}
+
+#[tokio::test]
+async fn a_malformed_feed_reply_is_an_error() {
+    let cases: [(&[&str], Start, &str); 3] = [
+        (&["+OK"], Start::Oldest, "batch"),
+        (&["*2\r\n+c\r\n*1\r\n*1\r\n*1\r\n+k"], Start::Oldest, "operation"),
+        (&["*3\r\n+0\r\n*0\r\n$-1"], Start::Copy, "feed cursor"),
+    ];
+    for (replies, start, part) in cases {
+        let (client, _) = scripted(options(), replies).await;
+        assert_eq!(client.feed("a").open(start).await.unwrap_err(), FeedError::Malformed(part));
+    }
 }

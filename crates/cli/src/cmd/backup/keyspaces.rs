@@ -3,6 +3,7 @@
 use keypact_backup::Keyspace;
 use keypact_node::{Eviction, Partitioning, Policy, Replication};
 
+use super::layout::{Layout, find};
 use super::session::Info;
 use crate::failure::Failure;
 
@@ -20,6 +21,8 @@ pub(super) enum Regions {
 
 #[derive(Default)]
 pub(super) struct Plan {
+    /// The keyspaces among which the keys are divided.
+    pub(super) keyspaces: Vec<Keyspace>,
     pub(super) names_regions: bool,
     /// `default` must first leave the regions that may not store its keys.
     pub(super) awaits_moves: bool,
@@ -81,9 +84,10 @@ fn unswap(keyspaces: &[Keyspace]) -> (Vec<Keyspace>, Option<Words>) {
 
 impl Plan {
     pub(super) fn new(saved: &[Keyspace], cluster: &Info, regions: Regions) -> Result<Plan, Failure> {
+        let keyspaces = saved.to_vec();
         // Keyspaces with a prefix can be created only while `default` is database 0.
         let ((saved, swap_back), (present, swap)) = (unswap(saved), unswap(&cluster.keyspaces));
-        let mut plan = Plan { before_loading: swap.into_iter().collect(), ..Plan::default() };
+        let mut plan = Plan { keyspaces, before_loading: swap.into_iter().collect(), ..Plan::default() };
         for existing in present.iter().filter(|existing| existing.name != DEFAULT) {
             let collides = |keyspace: &Keyspace| {
                 keyspace.name == existing.name
@@ -94,14 +98,7 @@ impl Plan {
             }
         }
         for keyspace in &saved {
-            let policy = fit(keyspace, cluster.nodes, regions, &mut plan.warnings)?;
-            plan.names_regions |= policy.clone().take_regional_options().is_some();
-            if policy.max_memory > 0 || policy.eviction != Eviction::NoEviction {
-                let (name, bytes) = (&keyspace.name, policy.max_memory);
-                let eviction = policy.chosen_eviction().map(|chosen| format!(" EVICTION {}", chosen.name()));
-                plan.after_loading
-                    .push(words(&format!("ALTER {name} MAXMEMORY {bytes}{}", eviction.unwrap_or_default())));
-            }
+            let policy = plan.prepare(keyspace, cluster, regions)?;
             match cluster
                 .keyspaces
                 .iter()
@@ -113,6 +110,57 @@ impl Plan {
         }
         plan.before_loading.extend(swap_back);
         Ok(plan)
+    }
+
+    /// For the restore of one keyspace. If it exists, it keeps its policy: dropping it would hand its prefix to `default` meanwhile.
+    pub(super) fn for_keyspace(
+        saved: &[Keyspace],
+        name: &str,
+        cluster: &Info,
+        regions: Regions,
+    ) -> Result<Plan, Failure> {
+        let (saved, _) = unswap(saved);
+        let keyspace = find(&saved, name).expect("the caller has checked the name");
+        let mut plan = Plan { keyspaces: unswap(&cluster.keyspaces).0, ..Plan::default() };
+        let Some(existing) = find(&cluster.keyspaces, name) else {
+            let policy = plan.prepare(keyspace, cluster, regions)?;
+            plan.create(keyspace, policy);
+            plan.keyspaces.push(keyspace.clone());
+            return Ok(plan);
+        };
+        let [wanted, found] = [parse(keyspace)?, parse(existing)?].map(|mut policy| {
+            if policy.partitioning == Partitioning::Range {
+                (policy.split_points, policy.partitions) = (Vec::new(), 1);
+            }
+            policy
+        });
+        let refusal =
+            |reason| Err(Failure::cannot(format!("keyspace '{name}' {reason}; nothing was restored")));
+        if Layout::new(&saved).has_prefix(name) != Layout::new(&plan.keyspaces).has_prefix(name) {
+            return refusal(
+                "owns a prefix in one of the backup and the cluster, and a database in the other",
+            );
+        }
+        if found.replication == Replication::Gossip && wanted.replication != Replication::Gossip {
+            return refusal("uses gossip here but not in the backup");
+        }
+        if wanted.to_string() != found.to_string() {
+            plan.warnings.push(format!("keyspace '{name}' keeps its policy; the backup has `{wanted}`"));
+        }
+        Ok(plan)
+    }
+
+    /// Returns the policy that fits the cluster, and plans its memory limit.
+    fn prepare(&mut self, keyspace: &Keyspace, cluster: &Info, regions: Regions) -> Result<Policy, Failure> {
+        let policy = fit(keyspace, cluster.nodes, regions, &mut self.warnings)?;
+        self.names_regions |= policy.clone().take_regional_options().is_some();
+        if policy.max_memory > 0 || policy.eviction != Eviction::NoEviction {
+            let (name, bytes) = (&keyspace.name, policy.max_memory);
+            let eviction = policy.chosen_eviction().map(|chosen| format!(" EVICTION {}", chosen.name()));
+            self.after_loading
+                .push(words(&format!("ALTER {name} MAXMEMORY {bytes}{}", eviction.unwrap_or_default())));
+        }
+        Ok(policy)
     }
 
     fn create(&mut self, keyspace: &Keyspace, mut policy: Policy) {
@@ -158,6 +206,7 @@ impl Plan {
             (same_protocol && saved.replicas != existing.replicas, format!("REPLICAS {replicas}")),
             (same_protocol && saved.acks != existing.acks, format!("ACKS {}", saved.acks)),
             (same_protocol && saved.reads != existing.reads, format!("READS {}", saved.reads.name())),
+            (saved.feed_bytes() > 0, format!("FEED {}", saved.feed_bytes())),
             (are_ranges, format!("SPLITSIZE {} SPLITLOAD {}", saved.split_bytes, saved.split_load)),
         ];
         let options: Vec<String> =

@@ -1,34 +1,50 @@
 //! `keypact backup`, `keypact restore` and `keypact recover`.
 
+mod check;
+mod contents;
+mod entries;
+mod follow;
+mod full;
 mod keyspaces;
+mod layout;
+mod load;
 mod progress;
+mod ranges;
+mod records;
 mod recover;
 mod restore;
+mod secrets;
 mod session;
+mod survey;
+mod time;
 mod users;
 
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
+use keypact_backup::internal::Encoding;
 use keypact_backup::{Location, Manifest, S3Options, Writer};
-use keypact_client::Value;
 use keypact_node::backup::FORMAT;
+use serde_json::{Value, json};
 
-use self::progress::Progress;
 pub(crate) use self::recover::Recover;
 pub(crate) use self::restore::Restore;
+use self::secrets::EncryptFlags;
 use self::session::{Error, Session};
 use crate::connect::Connect;
 use crate::failure::Failure;
+use crate::feeds::FeedOffer;
 use crate::output::{grouped, note, say, say_json};
 
 const AFTER: &str = "\
 Examples:
   keypact backup /backups/monday
   keypact backup s3://bucket/keypact/monday --port 7601 --rate 0
+  keypact backup /backups/live --follow --enable-feed --keep 7d --recipients-file keys.txt
 
 The cluster keeps serving. A backup holds all keys, policies, ONCE tokens, scripts, functions, topics and users, and no transaction in part. An existing backup is never overwritten.
+With --follow, the command keeps adding the changes, so that `keypact restore --at` can restore any moment. Ctrl-C catches up and ends it, and the same command resumes.
 S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.";
 
 /// How often a backup or restore is tried when nodes fail under it.
@@ -43,11 +59,27 @@ pub(crate) struct Backup {
     /// Bytes to read per second, which limits the effect on clients; 0 for no limit
     #[arg(long, value_name = "SIZE", default_value = "32mb", value_parser = size)]
     rate: u64,
-    /// Print JSON
+    /// Keep adding the change feed until interrupted, or resume doing so
+    #[arg(long)]
+    follow: bool,
+    #[command(flatten)]
+    offer: FeedOffer,
+    /// With --follow, take a new full backup this often, which shortens a restore; 0 for never
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = time::parse_duration, requires = "follow")]
+    full_every: Duration,
+    /// With --follow, delete the full backups and changes that only older moments need, such as 7d [default: keep all]
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration, requires = "follow")]
+    keep: Option<Duration>,
+    /// Do not compress the files
+    #[arg(long)]
+    no_compress: bool,
+    /// Print JSON; with --follow, one line a second
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     connect: Connect,
+    #[command(flatten)]
+    encrypt: EncryptFlags,
     #[command(flatten)]
     s3: S3Flags,
 }
@@ -82,10 +114,14 @@ fn size(text: &str) -> Result<u64, &'static str> {
 
 impl Backup {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        if self.follow {
+            return follow::run(&self);
+        }
+        let encoding = Encoding::new(!self.no_compress, &self.encrypt.protection()?)?;
         let (began, mut session, mut attempt) = (Instant::now(), Session::open(&self.connect)?, 1);
         let location = Location::open(&self.target, &self.s3.options(), true)?;
         let manifest = loop {
-            match self.copy(&mut session, &location) {
+            match self.copy(&mut session, &location, &encoding) {
                 Err(error) if error.is_transient() && attempt < ATTEMPTS => {
                     note(format!("{error}; starting over"))
                 }
@@ -93,48 +129,55 @@ impl Backup {
             }
             (session, attempt) = (Session::open(&self.connect)?, attempt + 1);
         };
-        report("backed up", &manifest, &[], began, self.json)
+        Summary::new(&manifest).print("backed up", began, self.json)
     }
 
-    fn copy(&self, session: &mut Session, location: &Location) -> Result<Manifest, Error> {
-        let mut writer = Writer::create(location, FORMAT)?;
-        let keyspaces = session::keyspaces(&session.call(&[b"BACKUP", b"BEGIN", FORMAT.as_bytes()])?)?;
-        let mut progress = Progress::keys("backing up", keyspaces.iter().map(|keyspace| keyspace.keys).sum());
-        let mut keys = 0;
-        loop {
-            let began = Instant::now();
-            let page = match session.call(&[b"BACKUP", b"READ"])? {
-                Value::Array(page) => page,
-                Value::Null => return Ok(writer.finish(keyspaces, keys)?),
-                _ => return Err(Error::Unexpected),
-            };
-            let [Value::Integer(count), Value::Bulk(bytes)] = &page[..] else {
-                return Err(Error::Unexpected);
-            };
-            writer.write(bytes)?;
-            keys = count.unsigned_abs();
-            progress.set(keys);
-            let share_ns = (bytes.len() as u64 * 1_000_000_000).checked_div(self.rate).unwrap_or(0);
-            std::thread::sleep(Duration::from_nanos(share_ns).saturating_sub(began.elapsed()));
-        }
+    fn copy(
+        &self,
+        session: &mut Session,
+        location: &Location,
+        encoding: &Encoding,
+    ) -> Result<Manifest, Error> {
+        let mut writer = Writer::encoded(location, FORMAT, encoding)?;
+        let (keyspaces, _) = full::begin(session, &mut writer)?;
+        full::copy(session, writer, keyspaces, self.rate)
     }
 }
 
-fn report(
-    verb: &str,
-    manifest: &Manifest,
-    warnings: &[String],
-    began: Instant,
-    json: bool,
-) -> Result<(), Failure> {
-    let (Manifest { created_ms, keys, bytes, keyspaces, .. }, seconds) =
-        (manifest, began.elapsed().as_secs_f64());
-    if json {
-        return say_json(&serde_json::json!({
-            "created_ms": created_ms, "keys": keys, "bytes": bytes, "seconds": seconds,
-            "keyspaces": keyspaces, "warnings": warnings,
-        }));
+/// The result of a backup, a check or a restore.
+struct Summary {
+    manifest: Manifest,
+    /// Printed already.
+    warnings: Vec<String>,
+    /// An object with more fields for `--json`.
+    extra: Value,
+}
+
+impl Summary {
+    fn new(manifest: &Manifest) -> Summary {
+        Summary { manifest: manifest.clone(), warnings: Vec::new(), extra: Value::Null }
     }
-    say(format!("{verb} {} keys ({}) in {seconds:.1} s", grouped(*keys), HumanBytes(*bytes)));
-    Ok(())
+
+    fn warn(&mut self, warning: String) {
+        note(format!("warning: {warning}"));
+        self.warnings.push(warning);
+    }
+
+    fn print(self, verb: &str, began: Instant, json: bool) -> Result<(), Failure> {
+        let (Manifest { created_ms, keys, bytes, keyspaces, .. }, seconds) =
+            (&self.manifest, began.elapsed().as_secs_f64());
+        if !json {
+            say(format!("{verb} {} keys ({}) in {seconds:.1} s", grouped(*keys), HumanBytes(*bytes)));
+            return Ok(());
+        }
+        let mut fields = json!({
+            "created_ms": created_ms, "keys": keys, "bytes": bytes, "seconds": seconds,
+            "keyspaces": keyspaces, "warnings": self.warnings,
+            "stored_bytes": self.manifest.stored_bytes(), "encrypted": self.manifest.is_encrypted(),
+        });
+        for (name, value) in self.extra.as_object().into_iter().flatten() {
+            fields[name] = value.clone();
+        }
+        say_json(&fields)
+    }
 }

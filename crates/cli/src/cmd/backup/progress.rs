@@ -25,6 +25,10 @@ impl Progress {
         Progress::new(label, total, |bytes| HumanBytes(bytes).to_string())
     }
 
+    pub(super) fn files(label: &'static str, total: u64) -> Progress {
+        Progress::new(label, total, |files| format!("{} files", grouped(files)))
+    }
+
     fn new(label: &'static str, total: u64, amount: fn(u64) -> String) -> Progress {
         let style = ProgressStyle::with_template("{msg} {wide_bar} {eta}").expect("the template is valid");
         let bar = ProgressBar::new(total).with_style(style);

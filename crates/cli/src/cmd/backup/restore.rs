@@ -1,42 +1,59 @@
 //! `keypact restore`.
 
 use std::ffi::OsString;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use keypact_backup::{Location, Reader};
-use keypact_node::backup::FORMAT;
-use keypact_resp::{ErrorReply, Value};
+use serde_json::json;
 
-use super::keyspaces::{Plan, Regions, Words};
-use super::progress::Progress;
-use super::session::{Error, Info, Session};
+use super::contents::{Contents, Tally};
+use super::keyspaces::Regions;
+use super::layout::find;
+use super::load::Load;
+use super::ranges::{self, Candidate};
+use super::secrets::DecryptFlags;
+use super::session::{Error, Session};
+use super::survey::Survey;
 use super::users::UserFilter;
-use super::{ATTEMPTS, S3Flags, report};
+use super::{S3Flags, Summary, check, time};
 use crate::connect::Connect;
 use crate::failure::Failure;
-use crate::output::{note, say, say_json};
+use crate::output::{grouped, note, say, say_json};
 
 const AFTER: &str = "\
 Examples:
   keypact restore /backups/monday --port 7601
   keypact restore s3://bucket/keypact/monday --check
+  keypact restore /backups/live --at '2030-05-17 14:02:59' --identity key.txt
+  keypact restore /backups/live --at 2030-05-17T12:02:59Z --keyspace cart --replace
   keypact restore --abort
 
 The cluster may have any number of nodes, and must hold no keys. Every checksum is verified before anything changes. Until the restore finishes, clients get -LOADING. If it is interrupted, run it again.
+With --keyspace, all this holds for that keyspace alone, and the others keep serving.
 Exit codes: 0 done; 1 the backup is damaged or incomplete; 2 any other failure.";
 
-const LOAD_BYTES: usize = 1 << 20;
-const FAILOVER_PAUSE: Duration = Duration::from_secs(1);
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+const RERUN: &str = "The restore did not finish: run it again, or end it with `keypact restore --abort`.";
 
-/// Load a backup into a running cluster that holds no keys
+/// Load a backup into a running cluster that holds no keys, or one keyspace into any cluster
 #[derive(clap::Args)]
 #[command(after_help = AFTER)]
 pub(crate) struct Restore {
     /// A directory on this host, or s3://bucket/prefix
     #[arg(required_unless_present = "abort")]
     source: Option<OsString>,
-    /// Only verify the backup's checksums; no cluster is needed
+    /// Restore this moment of a followed backup: RFC 3339, local time without an offset, or Unix seconds or milliseconds [default: the latest]
+    #[arg(long, value_name = "TIME", value_parser = time::parse_moment, conflicts_with_all = ["check", "abort"])]
+    at: Option<u64>,
+    /// Restore only this keyspace's keys, while the others keep serving
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["check", "abort", "allow_no_password"])]
+    keyspace: Option<String>,
+    /// Delete the keys that the keyspace holds, instead of refusing
+    #[arg(long, requires = "keyspace")]
+    replace: bool,
+    /// Memory for replaying changes; with less, the backup is read more often
+    #[arg(long, value_name = "SIZE", default_value = "1gb", value_parser = memory)]
+    memory: u64,
+    /// Only verify the backup and show the times that it can restore; no cluster is needed
     #[arg(long)]
     check: bool,
     /// Delete the keys of an interrupted restore and resume service
@@ -57,22 +74,101 @@ pub(crate) struct Restore {
     #[command(flatten)]
     connect: Connect,
     #[command(flatten)]
+    decrypt: DecryptFlags,
+    #[command(flatten)]
     s3: S3Flags,
+}
+
+fn memory(text: &str) -> Result<u64, &'static str> {
+    keypact_server::parse_bytes(text)
+        .filter(|bytes| *bytes >= 1_000_000)
+        .ok_or("expected a size of at least 1mb")
 }
 
 impl Restore {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let began = Instant::now();
         let Some(source) = self.source.as_ref().filter(|_| !self.abort) else { return self.abort() };
-        let backup = Reader::open(Location::open(source, &self.s3.options(), false)?)?;
+        let keys = self.decrypt.keys()?;
+        let backups = ranges::open(Location::open(source, &self.s3.options(), false)?)?;
         if self.check {
-            verify(&backup, None)?;
-            return report("verified", backup.manifest(), &[], began, self.json);
+            return check::run(backups, &keys, self.json);
         }
+        let mut candidate = ranges::choose(backups, self.at)?;
+        check::check_format(&candidate.backup)?;
+        candidate.backup.unlock(&keys)?;
         // Wrong credentials should not cost a pass over the whole backup.
         Session::open(&self.connect)?.info()?;
-        let (was_protected, mut users) = (self.requires_password(), UserFilter::default());
-        verify(&backup, (was_protected && !self.skip_users).then_some(&mut users))?;
+        let survey = self.survey(&candidate)?;
+        let was_protected = self.requires_password();
+        let open = self.verify(&candidate.backup, survey.as_ref(), was_protected)?;
+        let mut summary = Summary::new(candidate.backup.manifest());
+        survey.iter().flat_map(|survey| &survey.warnings).for_each(|warning| summary.warn(warning.clone()));
+        let load = Load {
+            contents: Contents {
+                backup: &candidate.backup,
+                survey: survey.as_ref(),
+                memory_bytes: self.memory,
+            },
+            skip_users: self.skip_users,
+            replaces: self.replace,
+            regions: if self.ignore_regions { Regions::Ignore } else { Regions::Keep },
+            advice: RERUN,
+        };
+        let (warnings, tally) = load.run(&mut Session::open(&self.connect)?)?;
+        summary.warnings.extend(warnings);
+        // A node without a configured password is also opened by a default user that relies on one.
+        let is_opened = || was_protected && !self.requires_password();
+        if let Some(open) = if open.is_empty() { is_opened().then_some("default") } else { Some(&*open) } {
+            summary.warn(format!(
+                "anyone who can reach the cluster can now log in without a password as: {open}"
+            ));
+        }
+        let at_ms = self.at.unwrap_or(candidate.range.to_ms);
+        summary.extra =
+            json!({ "at_ms": at_ms, "changes": survey.as_ref().map_or(0, |survey| survey.changes) });
+        if let Some((survey, tally)) = survey.zip(tally) {
+            note(format!("applied {} changes, up to {}", grouped(survey.changes), time::show(at_ms)));
+            count_keys(&mut summary, &survey, &tally);
+        }
+        summary.print("restored", began, self.json)
+    }
+
+    /// `None` if the full backup is restored as it is.
+    fn survey(&self, candidate: &Candidate) -> Result<Option<Survey>, Failure> {
+        if matches!(candidate.files, Ok(0)) && self.keyspace.is_none() {
+            return Ok(None);
+        }
+        let survey = Survey::new(candidate, self.at, self.keyspace.as_deref())?;
+        if let Some(name) = self.keyspace.as_ref().filter(|name| find(&survey.keyspaces, name).is_none()) {
+            let names: Vec<&str> = survey.keyspaces.iter().map(|keyspace| keyspace.name.as_str()).collect();
+            let time = time::show(self.at.unwrap_or(candidate.range.to_ms));
+            let names = names.join(", ");
+            return Err(Failure::cannot(format!(
+                "at {time} the backup has no keyspace {name:?}, only: {names}"
+            )));
+        }
+        Ok(Some(survey))
+    }
+
+    /// Checks the full backup. Returns the names of the users that would open a protected cluster, if the flags allow that.
+    fn verify(
+        &self,
+        backup: &Reader,
+        survey: Option<&Survey>,
+        is_protected: bool,
+    ) -> Result<String, Failure> {
+        let checks_users = is_protected && !self.skip_users && self.keyspace.is_none();
+        let (rows, mut users) = (survey.and_then(|survey| survey.rows.as_ref()), UserFilter::default());
+        let mut inspect = |bytes: &[u8]| {
+            checks_users
+                .then(|| users.pass(bytes))
+                .transpose()
+                .map(drop)
+                .map_err(|error| Error::Refused(error).into())
+        };
+        check::verify(backup, &mut |file| if rows.is_none() { inspect(file) } else { Ok(()) })?;
+        rows.map_or(Ok(()), |rows| inspect(rows))?;
         let open = users.open_users().join(", ");
         if !open.is_empty() && !self.allow_no_password {
             return Err(Failure::cannot(format!(
@@ -80,18 +176,7 @@ impl Restore {
                  Pass --skip-users to keep the cluster's users, or --allow-no-password"
             )));
         }
-        let regions = if self.ignore_regions { Regions::Ignore } else { Regions::Keep };
-        let mut warnings =
-            restore(&mut Session::open(&self.connect)?, &backup, self.skip_users, regions, RERUN)?;
-        // A node without a configured password is also opened by a default user that relies on one.
-        let is_opened = || was_protected && !self.requires_password();
-        if let Some(open) = if open.is_empty() { is_opened().then_some("default") } else { Some(&*open) } {
-            let warning =
-                format!("anyone who can reach the cluster can now log in without a password as: {open}");
-            note(format!("warning: {warning}"));
-            warnings.push(warning);
-        }
-        report("restored", backup.manifest(), &warnings, began, self.json)
+        Ok(open)
     }
 
     /// Whether a client without credentials is kept from restoring, and so from taking over the cluster.
@@ -102,138 +187,25 @@ impl Restore {
     fn abort(&self) -> Result<(), Failure> {
         Session::open(&self.connect)?.call(&[b"BACKUP", b"ABORT"])?;
         if self.json {
-            return say_json(&serde_json::json!({ "aborted": true }));
+            return say_json(&json!({ "aborted": true }));
         }
         say("aborted the restore; the cluster serves again");
         Ok(())
     }
 }
 
-const RERUN: &str = "The restore did not finish: run it again, or end it with `keypact restore --abort`.";
-
-/// Checks every checksum, and passes the stream through `users`.
-fn verify(backup: &Reader, mut users: Option<&mut UserFilter>) -> Result<(), Failure> {
-    let format = &backup.manifest().format;
-    if format != FORMAT {
-        return Err(Failure::cannot(format!(
-            "the backup has format {format:?}; this release reads {FORMAT}"
-        )));
+/// Replaces the figures of the full backup by those of what was loaded.
+fn count_keys(summary: &mut Summary, survey: &Survey, tally: &Tally) {
+    let manifest = &mut summary.manifest;
+    manifest.keyspaces =
+        survey.keyspaces.iter().filter(|each| survey.includes(&each.name)).cloned().collect();
+    manifest
+        .keyspaces
+        .iter_mut()
+        .for_each(|each| each.keys = tally.keys.get(&each.name).copied().unwrap_or(0));
+    (manifest.keys, manifest.bytes) = (tally.keys.values().sum(), tally.bytes);
+    if tally.foreign_keys > 0 {
+        let count = grouped(tally.foreign_keys);
+        summary.warn(format!("{count} keys were left out, because another keyspace now owns their prefix"));
     }
-    let (mut progress, mut done) = (Progress::bytes("verifying", backup.manifest().bytes), 0);
-    for file in backup.files() {
-        let file = file?;
-        users.as_mut().map(|users| users.pass(&file)).transpose().map_err(Error::Refused)?;
-        done += file.len() as u64;
-        progress.set(done);
-    }
-    Ok(())
-}
-
-/// Returns the warnings, which are already printed. `advice` follows an error that leaves the restore unfinished.
-pub(super) fn restore(
-    session: &mut Session,
-    backup: &Reader,
-    skip_users: bool,
-    regions: Regions,
-    advice: &str,
-) -> Result<Vec<String>, Failure> {
-    let mut attempt = 0;
-    loop {
-        attempt += 1;
-        let info = settled_info(session)?;
-        let plan = Plan::new(&backup.manifest().keyspaces, &info, regions)?;
-        match load(session, backup, &plan, skip_users, LOAD_BYTES.min(info.value_limit)) {
-            Ok(()) => return Ok(plan.warnings),
-            Err(error) if error.is_failover() && attempt < ATTEMPTS => {
-                note(format!("{error}; starting over"))
-            }
-            Err(Error::Refused(reply)) if reply.code == "NOTEMPTY" => {
-                return Err(Failure::cannot(format!(
-                    "the cluster is not empty: {}; nothing was restored",
-                    reply.message
-                )));
-            }
-            Err(Error::Refused(reply)) if plan.names_regions && reply.code == "ERR" => {
-                let hint = "If this cluster cannot place the keyspaces in the backup's regions, pass --ignore-regions.";
-                return Err(Failure::cannot(format!("{}\n{advice} {hint}", reply.message)));
-            }
-            Err(error) => return Err(Failure { text: format!("{error}\n{advice}"), ..error.into() }),
-        }
-        std::thread::sleep(FAILOVER_PAUSE);
-    }
-}
-
-fn settled_info(session: &mut Session) -> Result<Info, Failure> {
-    let (mut info, began) = (session.info()?, Instant::now());
-    // An interrupted run may have left a creation or a drop in progress.
-    while info.is_changing {
-        if began.elapsed() > SETTLE_TIMEOUT {
-            return Err(Failure::cannot(
-                "a keyspace is still being created, dropped, split or altered; try again later",
-            ));
-        }
-        std::thread::sleep(Duration::from_millis(50));
-        info = session.info()?;
-    }
-    Ok(info)
-}
-
-fn load(
-    session: &mut Session,
-    backup: &Reader,
-    plan: &Plan,
-    skip_users: bool,
-    load_bytes: usize,
-) -> Result<(), Error> {
-    session.call(&[b"BACKUP", b"RESTORE", FORMAT.as_bytes()])?;
-    plan.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
-    change_keyspaces(session, &plan.before_loading)?;
-    if plan.awaits_moves {
-        await_moves(session)?;
-    }
-    let (mut progress, mut done) = (Progress::bytes("restoring", backup.manifest().bytes), 0);
-    let mut filter = UserFilter::default();
-    for file in backup.files() {
-        let file = file?;
-        done += file.len() as u64;
-        let records = if skip_users { filter.pass(&file).map_err(Error::Refused)? } else { file };
-        for bytes in records.chunks(load_bytes) {
-            session.call(&[b"BACKUP", b"LOAD", bytes])?;
-        }
-        progress.set(done);
-    }
-    change_keyspaces(session, &plan.after_loading)?;
-    session.call(&[b"BACKUP", b"FINISH"]).map(drop)
-}
-
-fn await_moves(session: &mut Session) -> Result<(), Error> {
-    let began = Instant::now();
-    while session.call(&[b"KEYSPACE", b"MOVES"])? != Value::Array(Vec::new()) {
-        if began.elapsed() > SETTLE_TIMEOUT {
-            let reason = "keyspace 'default' has not moved into its REGIONS yet; see KEYSPACE MOVES";
-            return Err(Error::Refused(ErrorReply::new("ERR", reason)));
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    Ok(())
-}
-
-fn change_keyspaces(session: &mut Session, commands: &[Words]) -> Result<(), Error> {
-    for command in commands {
-        // Fails if another restore has taken over, whose keyspaces this must not drop.
-        session.call(&[b"BACKUP", b"LOAD", b""])?;
-        if command[0] == b"CREATE" {
-            note(format!("creating keyspace {}", command[1].escape_ascii()));
-        }
-        let container = (command[0] != b"SWAPDB").then_some(&b"KEYSPACE"[..]);
-        let words: Vec<&[u8]> = container.into_iter().chain(command.iter().map(Vec::as_slice)).collect();
-        let mut attempt = 1;
-        while let Err(error) = session.call(&words) {
-            if command[0] != b"ALTER" || !error.is_failover() || attempt == ATTEMPTS {
-                return Err(error);
-            }
-            attempt += 1;
-        }
-    }
-    Ok(())
 }

@@ -4,11 +4,12 @@ use std::fmt;
 use std::time::Duration;
 
 use keypact_backup::Keyspace;
-use keypact_client::{ClientError, Connection, Value};
+use keypact_client::{ClientError, Connection, Timeouts, Value};
 use keypact_resp::ErrorReply;
 
 use crate::connect::Connect;
 use crate::failure::Failure;
+use crate::migrate::Server;
 
 /// Longer than a node takes to give up on any step, including the creation of a keyspace.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(150);
@@ -19,6 +20,8 @@ pub(super) enum Error {
     Refused(ErrorReply),
     Unexpected,
     Files(keypact_backup::Error),
+    /// The files are intact, but their contents do not fit together.
+    Invalid(String),
 }
 
 impl Error {
@@ -47,6 +50,7 @@ impl fmt::Display for Error {
             Error::Refused(reply) => reply.fmt(f),
             Error::Unexpected => f.write_str("unexpected reply; use the same release as the cluster"),
             Error::Files(error) => error.fmt(f),
+            Error::Invalid(text) => f.write_str(text),
         }
     }
 }
@@ -66,7 +70,11 @@ impl From<keypact_backup::Error> for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        if let Error::Files(error) = error { error.into() } else { Failure::cannot(error) }
+        match error {
+            Error::Files(error) => error.into(),
+            Error::Invalid(text) => Failure::wrong(text),
+            error => Failure::cannot(error),
+        }
     }
 }
 
@@ -87,6 +95,23 @@ impl Session {
         let mut connection = connect.open(GREETING_TIMEOUT)?;
         connection.set_reply_timeout(REPLY_TIMEOUT).map_err(Failure::cannot)?;
         Ok(Session(connection))
+    }
+
+    /// Connects to the first of the nodes that answers.
+    pub(super) fn open_any(server: &Server) -> Result<Session, Error> {
+        let mut result = Err(Error::Unexpected);
+        for address in &server.addresses {
+            let timeouts = Timeouts { answer: GREETING_TIMEOUT, ..Timeouts::default() };
+            let opened = server.credentials.open(address, timeouts).and_then(|mut connection| {
+                connection.call(&[b"PING"])?;
+                connection.set_reply_timeout(REPLY_TIMEOUT).map(|()| connection)
+            });
+            result = opened.map(Session).map_err(Error::Connection);
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
     }
 
     pub(super) fn call(&mut self, words: &[&[u8]]) -> Result<Value, Error> {

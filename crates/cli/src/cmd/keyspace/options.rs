@@ -47,6 +47,9 @@ struct Alterable {
     /// At the memory limit: noeviction, allkeys-lru, allkeys-lfu, volatile-ttl, another of Redis's policies, or auto for the nodes' maxmemory_policy
     #[arg(long, value_name = "POLICY")]
     eviction: Option<String>,
+    /// Keep the latest SIZE of changes in each partition, such as 64mb, for `keypact feed`, continuous backups and standbys; or off
+    #[arg(long, value_name = "SIZE")]
+    feed: Option<String>,
     /// Range: split a partition above this size; 0 for never
     #[arg(long, value_name = "SIZE")]
     split_size: Option<String>,
@@ -101,6 +104,7 @@ impl Alterable {
             option("ATOMICITY", self.atomicity.as_ref()),
             option("MAXMEMORY", self.maxmemory.as_ref()),
             option("EVICTION", self.eviction.as_ref()),
+            option("FEED", self.feed.as_ref()),
             option("SPLITSIZE", self.split_size.as_ref()),
             option("SPLITLOAD", self.split_load.as_ref()),
         ]

@@ -20,7 +20,7 @@ const POLICY_COLUMNS: [&str; 11] = [
     "state",
 ];
 /// Shown only where some keyspace sets them.
-const REGION_COLUMNS: [&str; 5] = ["home", "regions", "survive", "readers", "maxstaleness"];
+const OPTIONAL_COLUMNS: [&str; 6] = ["feed", "home", "regions", "survive", "readers", "maxstaleness"];
 /// Prose is wrapped at this column.
 const WIDTH: u16 = 100;
 
@@ -56,7 +56,8 @@ pub(crate) fn size(bytes: u64) -> String {
 
 fn cell(name: &str, value: &Json) -> String {
     match (name, value, value.as_u64()) {
-        ("bytes" | "maxmemory", _, Some(bytes)) => size(bytes),
+        ("feed", _, Some(0)) => "-".to_owned(),
+        ("bytes" | "maxmemory" | "feed", _, Some(bytes)) => size(bytes),
         ("keys" | "lag", _, Some(count)) => grouped(count),
         (_, Json::Bool(flag), _) => if *flag { "yes" } else { "no" }.to_owned(),
         // Keys come from users, and must not control the terminal.
@@ -92,7 +93,7 @@ pub(super) fn keyspaces(list: &Json) -> String {
     let changes: String = named.map(running_change).collect();
     format!(
         "{}{}{changes}",
-        rows_with(&POLICY_COLUMNS, &REGION_COLUMNS, items(list)),
+        rows_with(&POLICY_COLUMNS, &OPTIONAL_COLUMNS, items(list)),
         if changes.is_empty() { "" } else { "\n" }
     )
 }
@@ -132,7 +133,7 @@ pub(super) fn info(info: &Json) -> String {
     };
     format!(
         "{}\n\n{}\n\n{} keys, {}{limit}{change}",
-        rows_with(&POLICY_COLUMNS, &REGION_COLUMNS, std::slice::from_ref(info)),
+        rows_with(&POLICY_COLUMNS, &OPTIONAL_COLUMNS, std::slice::from_ref(info)),
         rows(&["partition", "start", "end", "keys", "bytes", "replicas"], &partitions),
         field("keys"),
         field("bytes"),

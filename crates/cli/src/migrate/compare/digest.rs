@@ -1,6 +1,6 @@
 //! Summarizes keys with ordinary read commands, a page at a time, so that the result does not depend on a server's encodings.
 
-use std::hash::{BuildHasher, Hash, RandomState};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::io;
 
 use keypact_resp::Value;
@@ -11,12 +11,18 @@ use crate::migrate::link::{
 };
 use crate::migrate::target::quoted;
 
+pub(in crate::migrate) const KEYS_PER_PIPELINE: usize = 128;
 const PAGE: usize = 500;
 const PAGE_TEXT: &[u8] = b"500";
 
+/// The same in every run of one build.
+pub(in crate::migrate) fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(value)
+}
+
 /// Each digest is a sum of hashes, so the order of the parts does not matter.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub(super) struct Summary {
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub(in crate::migrate) struct Summary {
     /// `none` for a missing key.
     kind: String,
     deadline_ms: i64,
@@ -58,16 +64,15 @@ enum Next {
 }
 
 #[derive(Clone)]
-pub(super) struct Digester {
-    pub(super) hasher: RandomState,
-    /// Whether an import that follows may have postponed the deadlines.
-    pub(super) is_following: bool,
+pub(in crate::migrate) struct Digester {
+    /// Whether an import or export that follows may have postponed the deadlines.
+    pub(in crate::migrate) is_following: bool,
     /// Otherwise the source tells only durations, and the summary only whether a key expires.
-    pub(super) has_absolute_deadlines: bool,
+    pub(in crate::migrate) has_absolute_deadlines: bool,
 }
 
 impl Digester {
-    pub(super) fn summarize(
+    pub(in crate::migrate) fn summarize(
         &self,
         link: &mut Link,
         database: u64,
@@ -125,7 +130,7 @@ impl Digester {
     }
 
     fn add(&self, digest: &mut u64, part: impl Hash) {
-        *digest = digest.wrapping_add(self.hasher.hash_one(part));
+        *digest = digest.wrapping_add(hash(part));
     }
 
     fn absorb(&self, request: Next, reply: &Value, summary: &mut Summary, then: &mut impl FnMut(Next)) {

@@ -1,6 +1,6 @@
 //! `keypact import --compare`: checks a running source and the target key by key, and changes neither.
 
-mod digest;
+pub(super) mod digest;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use keypact_resp::Value;
 use serde::Serialize;
 
+use super::export::state::STATE_KEY;
 use super::follow::state::{is_state_key, state_key};
 use super::libraries;
 use super::link::{Link, Pipeline};
@@ -16,9 +17,8 @@ use super::peer::Server;
 use super::target::quoted;
 use super::topology::{Topology, scan_all};
 use crate::output::{grouped, note};
-use digest::{Digester, Summary};
+use digest::{Digester, KEYS_PER_PIPELINE, Summary};
 
-const KEYS_PER_PIPELINE: usize = 128;
 /// A key counts as different once both sides have stayed as they are for this long.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// A key that has neither matched nor settled by then counts as changing.
@@ -86,10 +86,13 @@ pub(crate) fn compare(source: &Server, target: &Server, only: Option<u64>) -> io
     let (started, topology, mut link) =
         (Instant::now(), Topology::discover(source)?, Link::new(target, None));
     link.select(only.unwrap_or(0))?;
-    let is_following = link.require(&[b"EXISTS", &state_key(0)])? == Value::Integer(1);
-    let has_absolute_deadlines = Link::new(source, None).has_absolute_deadlines()?;
-    let source_digester =
-        Digester { hasher: Default::default(), is_following: false, has_absolute_deadlines };
+    let is_import_following = link.require(&[b"EXISTS", &state_key(0)])? == Value::Integer(1);
+    let is_following = is_import_following || is_standby(&mut link, only);
+    let mut source_link = Link::new(source, None);
+    let source_digester = Digester {
+        has_absolute_deadlines: source_link.has_absolute_deadlines()?,
+        is_following: is_standby(&mut source_link, only),
+    };
     let mut comparer = Comparer {
         sources: topology.links(source),
         topology,
@@ -100,15 +103,27 @@ pub(crate) fn compare(source: &Server, target: &Server, only: Option<u64>) -> io
         noted_at: started,
         result: Comparison::default(),
     };
-    scan_all(source, only, |_, database, keys| comparer.check(database, &keys))?;
+    scan_all(source, only, |_, database, mut keys| {
+        keys.retain(|key| key != STATE_KEY.as_bytes());
+        comparer.check(database, &keys)
+    })?;
     scan_all(target, only, |_, database, mut keys| {
-        keys.retain(|key| !is_state_key(key) && !comparer.suspects.contains_key(&(database, key.clone())));
+        keys.retain(|key| !is_state_key(key) && key != STATE_KEY.as_bytes());
+        keys.retain(|key| !comparer.suspects.contains_key(&(database, key.clone())));
         let extra = comparer.missing_in_source(database, &keys)?;
         comparer.check(database, &extra)
     })?;
     comparer.recheck()?;
     comparer.check_libraries()?;
     Ok(Comparison { seconds: started.elapsed().as_secs_f64(), ..comparer.result })
+}
+
+/// Whether an export has followed into the server. A Redis Cluster redirects the question, and is never one.
+fn is_standby(link: &mut Link, only: Option<u64>) -> bool {
+    [only.unwrap_or(0), 0].into_iter().any(|database| {
+        let exists = link.select(database).and_then(|()| link.call(&[b"EXISTS", STATE_KEY.as_bytes()]));
+        exists.is_ok_and(|reply| reply == Value::Integer(1))
+    })
 }
 
 impl Comparer {

@@ -60,8 +60,13 @@ impl Size {
     }
 
     pub(super) fn is_too_large(self, layout: &Layout) -> bool {
-        self.exceeds(Size { bytes: LARGEST.bytes.min(layout.max_argument_bytes / 4 * 3), ..LARGEST })
+        self.exceeds(Size { bytes: capacity(layout).1, ..LARGEST })
     }
+}
+
+/// How many keys and bytes one transaction may have.
+pub(in crate::migrate) fn capacity(layout: &Layout) -> (usize, usize) {
+    (LARGEST.keys, LARGEST.bytes.min(layout.max_argument_bytes / 4 * 3))
 }
 
 /// Whether each key's result is independent of the other keys.

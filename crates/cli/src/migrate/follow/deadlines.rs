@@ -32,6 +32,31 @@ pub(in crate::migrate) fn original(deadline_ms: i64) -> Option<i64> {
     (SHIFT_MS..SHIFT_MS + HORIZON_MS).contains(&deadline_ms).then(|| deadline_ms - SHIFT_MS)
 }
 
+/// A change of the deadlines that the target holds. Either can be repeated.
+#[derive(Clone, Copy)]
+pub(in crate::migrate) enum Shift {
+    Restore,
+    Postpone,
+}
+
+impl Shift {
+    /// `None` if the deadline stays.
+    fn apply(self, deadline_ms: i64) -> Option<i64> {
+        match self {
+            Shift::Restore => original(deadline_ms),
+            Shift::Postpone => (1..HORIZON_MS).contains(&deadline_ms).then(|| postpone(deadline_ms)),
+        }
+    }
+
+    /// The option of `PEXPIREAT` that holds for a deadline that nobody else has changed.
+    fn condition(self) -> &'static [u8] {
+        match self {
+            Shift::Restore => b"LT",
+            Shift::Postpone => b"GT",
+        }
+    }
+}
+
 /// Named after the options of `SET`.
 #[derive(Clone, Copy, PartialEq)]
 enum Unit {
@@ -75,18 +100,22 @@ fn find_deadline(name: &str, command: &Arguments) -> Option<(usize, Unit)> {
 
 /// Which kinds of deadline the target may hold postponed.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub(super) struct Postponed {
+pub(in crate::migrate) struct Postponed {
     pub(super) keys: bool,
-    pub(super) fields: bool,
+    pub(in crate::migrate) fields: bool,
 }
 
 impl Postponed {
     pub(super) const ALL: Postponed = Postponed { keys: true, fields: true };
 
+    pub(in crate::migrate) fn is_any(self) -> bool {
+        self.keys || self.fields
+    }
+
     /// The command with an absolute and postponed deadline in milliseconds, or `None` if it has no deadline.
     ///
     /// Only servers before Redis 7.0 send durations. They count from now, as on a replica.
-    pub(super) fn rewrite(&mut self, name: &str, command: &Arguments) -> Option<Arguments> {
+    pub(in crate::migrate) fn rewrite(&mut self, name: &str, command: &Arguments) -> Option<Arguments> {
         let (at, unit) = find_deadline(name, command)?;
         let given = number::<i64>(command.get(at)?).filter(|given| *given != 0 || name != "restore")?;
         let start_ms = if matches!(unit, Unit::Ex | Unit::Px) { now_ms() } else { 0 };
@@ -107,8 +136,14 @@ impl Postponed {
         Some(Arguments::from_parts(&parts))
     }
 
-    /// Gives these keys and their fields the source's deadlines.
-    pub(super) fn restore(self, target: &mut Link, database: u64, keys: &[Vec<u8>]) -> io::Result<()> {
+    /// Moves the deadlines of these keys and their fields.
+    pub(in crate::migrate) fn shift(
+        self,
+        shift: Shift,
+        target: &mut Link,
+        database: u64,
+        keys: &[Vec<u8>],
+    ) -> io::Result<()> {
         let ask = |target: &mut Link, name: &[u8]| {
             let mut commands = Pipeline::default();
             keys.iter().for_each(|key| commands.push(&[name, key]));
@@ -118,23 +153,25 @@ impl Postponed {
             let types = ask(target, b"TYPE")?;
             let hashes = keys.iter().zip(&types).filter(|(_, kind)| bytes(kind) == b"hash");
             let hashes: Vec<_> = hashes.map(|(key, _)| (&key[..], b"0".to_vec())).collect();
-            hashes.chunks(HASHES_PER_PIPELINE).try_for_each(|part| restore_fields(target, part.to_vec()))?;
+            hashes
+                .chunks(HASHES_PER_PIPELINE)
+                .try_for_each(|part| shift_fields(shift, target, part.to_vec()))?;
         }
         if !self.keys {
             return Ok(());
         }
         let deadlines = ask(target, b"PEXPIRETIME")?;
-        let postponed = keys
+        let shifted = keys
             .iter()
             .zip(&deadlines)
-            .filter_map(|(key, at)| Some((key, original(integer(at)?)?.to_string())));
-        let postponed: Vec<_> = postponed.collect();
+            .filter_map(|(key, at)| Some((key, shift.apply(integer(at)?)?.to_string())));
+        let shifted: Vec<_> = shifted.collect();
         let (mut conditional, mut plain) = (Pipeline::default(), Pipeline::default());
         // The conditions spare a key that the application has just overwritten. Gossip keyspaces refuse them.
-        postponed
-            .iter()
-            .for_each(|(key, at)| conditional.push(&[b"PEXPIREAT", key, at.as_bytes(), b"XX", b"LT"]));
-        for ((key, at), reply) in postponed.iter().zip(target.exchange(&conditional)?) {
+        shifted.iter().for_each(|(key, at)| {
+            conditional.push(&[b"PEXPIREAT", key, at.as_bytes(), b"XX", shift.condition()])
+        });
+        for ((key, at), reply) in shifted.iter().zip(target.exchange(&conditional)?) {
             if error_in(&reply).is_some() {
                 plain.push(&[b"PEXPIREAT", key, at.as_bytes()]);
             }
@@ -144,7 +181,7 @@ impl Postponed {
 }
 
 /// `hashes` has keys and their cursors. A hash that refuses these commands has no field deadlines.
-fn restore_fields(target: &mut Link, mut hashes: Vec<(&[u8], Vec<u8>)>) -> io::Result<()> {
+fn shift_fields(shift: Shift, target: &mut Link, mut hashes: Vec<(&[u8], Vec<u8>)>) -> io::Result<()> {
     while !hashes.is_empty() {
         let (mut scans, mut reads, mut writes) = <(Pipeline, Pipeline, Pipeline)>::default();
         hashes
@@ -158,7 +195,7 @@ fn restore_fields(target: &mut Link, mut hashes: Vec<(&[u8], Vec<u8>)>) -> io::R
         }
         for (((key, _), page), deadlines) in hashes.iter().zip(&pages).zip(target.exchange(&reads)?) {
             for (name, at) in names(page).into_iter().zip(items(&deadlines)) {
-                if let Some(at) = integer(at).and_then(original) {
+                if let Some(at) = integer(at).and_then(|at| shift.apply(at)) {
                     writes.push(&[
                         b"HPEXPIREAT",
                         key,
@@ -172,7 +209,7 @@ fn restore_fields(target: &mut Link, mut hashes: Vec<(&[u8], Vec<u8>)>) -> io::R
             }
         }
         if let Some(error) = error_in(&Value::Array(target.exchange(&writes)?)) {
-            return Err(permanent(format!("cannot restore a field's expiry time: {error}")));
+            return Err(permanent(format!("cannot change a field's expiry time: {error}")));
         }
         let next = hashes.iter().zip(&pages).map(|((key, _), page)| (*key, bytes(item(page, 0)).to_vec()));
         hashes = next.filter(|(_, cursor)| !matches!(&cursor[..], b"0" | b"")).collect();

@@ -16,8 +16,9 @@ use keypact_resp::ValueParser;
 use super::feed::{SAMPLE_INTERVAL, SILENCE_LIMIT};
 use super::layout::Layout;
 use super::recopy;
-use super::state::{Journal, State};
+use super::state::State;
 use super::task::{Complaints, End, Key, Task};
+use crate::migrate::journal::Journal;
 use crate::migrate::libraries;
 use crate::migrate::link::{
     LIMITS, Link, Pipeline, bytes, error_in, info_field, integer, item, number, permanent, text,

@@ -19,17 +19,17 @@ struct Keyspace {
     is_by_range: bool,
 }
 
-pub(super) struct Layout {
+pub(in crate::migrate) struct Layout {
     /// The longest prefixes first.
     keyspaces: Vec<Keyspace>,
     /// Whether the keyspace of the stored position has transactions. If not, no key can be written together with it.
     pub(super) has_transactions: bool,
-    pub(super) is_all_transactional: bool,
-    pub(super) max_argument_bytes: usize,
+    pub(in crate::migrate) is_all_transactional: bool,
+    pub(in crate::migrate) max_argument_bytes: usize,
 }
 
 impl Layout {
-    pub(super) fn read(target: &mut Link, state_database: u64) -> io::Result<Layout> {
+    pub(in crate::migrate) fn read(target: &mut Link, state_database: u64) -> io::Result<Layout> {
         // A user who may not list keyspaces learns of their limits from refused transactions.
         let list = target.call(&[b"KEYSPACE", b"LIST"])?;
         let describe = |policy| Keyspace {
@@ -60,7 +60,7 @@ impl Layout {
     }
 
     /// Whether the key can be written in one transaction with the stored position.
-    pub(super) fn is_transactional(&self, database: u64, key: &[u8]) -> bool {
+    pub(in crate::migrate) fn is_transactional(&self, database: u64, key: &[u8]) -> bool {
         self.is_all_transactional
             || (self.has_transactions && self.owner(database, key).is_none_or(|owner| owner.has_transactions))
     }

@@ -7,18 +7,18 @@
 //! ```
 //! `docs/decisions/0061` gives the reasons.
 
-mod batch;
+pub(super) mod batch;
 pub(super) mod deadlines;
 mod events;
 mod feed;
-mod layout;
-mod progress;
+pub(super) mod layout;
+pub(super) mod progress;
 mod queue;
 mod recopy;
 mod replay;
 mod snapshot;
 pub(super) mod state;
-mod task;
+pub(super) mod task;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -28,16 +28,17 @@ use std::time::{Duration, Instant};
 
 pub(crate) use task::Options;
 
+use super::journal::Journal;
 use super::link::{Link, is_permanent, permanent};
 use super::topology::{Shard, Topology, scan_all};
 use crate::failure::Failure;
 use crate::output::{note, say, say_json};
-use deadlines::Postponed;
+use deadlines::{Postponed, Shift};
 use events::Scanner;
 use layout::Layout;
 use progress::{Phase, Progress, Status};
 use replay::{Replay, Stop};
-use state::{Journal, State, state_key};
+use state::{State, state_key};
 use task::{Complaints, End, PATIENCE, Task};
 
 const TICK: Duration = Duration::from_millis(20);
@@ -301,14 +302,14 @@ fn try_clean_up(options: &Options, home: u64, postponed: Postponed) -> io::Resul
     while let Some(state) = State::parse(&target.require(&[b"GET", &state_key(states.len())])?)? {
         states.push(state);
     }
-    if postponed.keys || postponed.fields {
+    if postponed.is_any() {
         // A key may expire from now on, so a run that resumes must copy everything.
         for (shard, state) in states.iter_mut().enumerate() {
             state.position = None;
             target.require(&[b"SET", &state_key(shard), &serde_json::to_vec(state)?])?;
         }
         scan_all(&options.target, options.database, |link, database, keys| {
-            postponed.restore(link, database, &keys)
+            postponed.shift(Shift::Restore, link, database, &keys)
         })?;
     }
     (0..states.len()).rev().try_for_each(|shard| target.require(&[b"DEL", &state_key(shard)]).map(drop))

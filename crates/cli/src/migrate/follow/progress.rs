@@ -75,7 +75,7 @@ impl Progress {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Phase {
+pub(in crate::migrate) enum Phase {
     Connecting,
     Copying,
     #[default]

@@ -23,8 +23,9 @@ use super::layout::Layout;
 use super::queue::Chunk;
 use super::recopy::{Dump, cannot_copy};
 use super::snapshot;
-use super::state::{Journal, Outcome, Position, State};
+use super::state::{Position, State};
 use super::task::{Complaints, End, Task};
+use crate::migrate::journal::{Journal, Outcome};
 use crate::migrate::link::{LIMITS, Link, error_in, permanent};
 use crate::output::note;
 

@@ -14,7 +14,7 @@ use crate::output::note;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long finishing waits for a source that does not answer.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(in crate::migrate) const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A database and a key.
 pub(super) type Key = (u64, Vec<u8>);
@@ -116,10 +116,10 @@ impl Task {
 
 /// Reports an error once, however often it repeats.
 #[derive(Default)]
-pub(super) struct Complaints(String);
+pub(in crate::migrate) struct Complaints(String);
 
 impl Complaints {
-    pub(super) fn pause(&mut self, side: &str, error: &io::Error) {
+    pub(in crate::migrate) fn pause(&mut self, side: &str, error: &io::Error) {
         let text = format!("retrying: {side}: {error}");
         if self.0 != text {
             note(&text);

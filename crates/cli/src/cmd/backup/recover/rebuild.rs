@@ -12,9 +12,10 @@ use keypact_server::{Identity, Listeners, ServeError, Served, Shutdown};
 
 use super::cluster_id;
 use super::survivors::Survivor;
+use crate::cmd::backup::contents::Contents;
 use crate::cmd::backup::keyspaces::{DEFAULT, Regions, fit};
+use crate::cmd::backup::load::Load;
 use crate::cmd::backup::progress::Progress;
-use crate::cmd::backup::restore::restore;
 use crate::cmd::backup::session::{REPLY_TIMEOUT, Session};
 use crate::connect::Credentials;
 use crate::failure::Failure;
@@ -51,17 +52,15 @@ pub(super) fn stage(survivors: &[Survivor], old: &[Identity], salvaged: Salvaged
     }
     let backup = save(salvaged, &survivors[0])?;
     let mut nodes = Nodes::default();
-    let loaded = nodes.start(survivors, listeners, founding_policy(&backup, survivors.len())?).and_then(
-        |mut session| {
-            restore(
-                &mut session,
-                &backup,
-                false,
-                Regions::Ignore,
-                "The survivors' data is unchanged; run the same command again.",
-            )
-        },
-    );
+    let load = Load {
+        contents: Contents::whole(&backup),
+        skip_users: false,
+        replaces: false,
+        regions: Regions::Ignore,
+        advice: "The survivors' data is unchanged; run the same command again.",
+    };
+    let started = nodes.start(survivors, listeners, founding_policy(&backup, survivors.len())?);
+    let loaded = started.and_then(|mut session| load.run(&mut session));
     nodes.stop().and(loaded).map(|_| cluster_id(&model))
 }
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use crate::migrate::follow::state::{Journal, State};
+use crate::migrate::follow::state::State;
 use crate::migrate::follow::task::Task;
+use crate::migrate::journal::Journal;
 use crate::migrate::link::{Link, Pipeline, error_in, item, items, permanent, text};
 use crate::output::note;
 

@@ -1,0 +1,92 @@
+//! Reads a backup without a cluster, to find damage before it matters.
+
+use std::time::Instant;
+
+use keypact_backup::internal::Keys;
+use keypact_backup::{Error, Reader};
+use keypact_node::backup::FORMAT;
+use serde_json::json;
+
+use super::progress::Progress;
+use super::ranges::{self, Candidate, Range};
+use super::{Summary, entries};
+use crate::failure::Failure;
+use crate::output::{note, say};
+
+pub(super) fn check_format(backup: &Reader) -> Result<(), Failure> {
+    match &backup.manifest().format {
+        format if format == FORMAT => Ok(()),
+        format => {
+            Err(Failure::cannot(format!("the backup has format {format:?}; this release reads {FORMAT}")))
+        }
+    }
+}
+
+/// Checks and decodes the files of the full backup, and passes each to `each`.
+pub(super) fn verify(
+    backup: &Reader,
+    each: &mut dyn FnMut(&[u8]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let (mut progress, mut done) = (Progress::bytes("verifying", backup.manifest().bytes), 0);
+    for file in backup.files() {
+        let file = file?;
+        each(&file)?;
+        done += file.len() as u64;
+        progress.set(done);
+    }
+    Ok(())
+}
+
+fn verify_changes(backup: &Reader, files: u64) -> Result<(), Failure> {
+    let mut progress = (files > 0).then(|| Progress::files("verifying changes", files));
+    for file in backup.changes(files) {
+        let (position, bytes) = file?;
+        entries::visit(&bytes, |_, _| Ok(()))?;
+        progress.iter_mut().for_each(|progress| progress.set(position.files));
+    }
+    Ok(())
+}
+
+/// For an encrypted backup without its key.
+fn verify_checksums(backup: &Reader, files: u64) -> Result<(), Error> {
+    let (mut progress, mut done) = (Progress::bytes("verifying", backup.manifest().stored_bytes()), 0);
+    for file in backup.stored_files() {
+        done += file?.len() as u64;
+        progress.set(done);
+    }
+    backup.stored_changes(files).try_for_each(|file| file.map(drop))
+}
+
+/// `keypact restore --check`. The summary is that of the newest full backup.
+pub(super) fn run(backups: Vec<Result<Reader, Error>>, keys: &Keys, json: bool) -> Result<(), Failure> {
+    let began = Instant::now();
+    let candidates =
+        backups.into_iter().map(|backup| Candidate::new(backup?)).collect::<Result<Vec<_>, _>>()?;
+    let ranges = ranges::merge(candidates.iter().map(|candidate| candidate.range).collect());
+    // They come first, because reading everything can take long.
+    ranges.iter().filter(|_| !json).for_each(|range| say(format!("restorable: {range}")));
+    let (mut described, mut summary, mut warnings) = (Vec::new(), None, Vec::new());
+    for Candidate { mut backup, range: Range { from_ms, to_ms }, files } in candidates {
+        let files = files?;
+        check_format(&backup)?;
+        if backup.manifest().is_encrypted() && keys.is_empty() {
+            verify_checksums(&backup, files)?;
+            warnings = vec![String::from(
+                "the backup is encrypted; without its key, only the checksums were verified",
+            )];
+        } else {
+            backup.unlock(keys)?;
+            verify(&backup, &mut |_| Ok(()))?;
+            verify_changes(&backup, files)?;
+        }
+        described.push(
+            json!({ "location": backup.name(), "from_ms": from_ms, "to_ms": to_ms, "change_files": files }),
+        );
+        summary = Some(Summary::new(backup.manifest()));
+    }
+    warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
+    let ranges: Vec<_> =
+        ranges.iter().map(|range| json!({ "from_ms": range.from_ms, "to_ms": range.to_ms })).collect();
+    let extra = json!({ "ranges": ranges, "full_backups": described });
+    Summary { warnings, extra, ..summary.expect("a source has a backup") }.print("verified", began, json)
+}

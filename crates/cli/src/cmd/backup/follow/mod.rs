@@ -1,0 +1,197 @@
+//! `keypact backup --follow`.
+//!
+//! One thread adds the feed to the newest full backup. When the next is due, a second takes it and a third adds the feed to that one,
+//! and the first ends once the new backup is complete. This thread starts and ends them.
+
+mod report;
+mod tail;
+mod target;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use keypact_backup::Location;
+use keypact_backup::internal::{Encoding, Series};
+use serde_json::json;
+
+use self::report::Report;
+use self::tail::Halt;
+use self::target::{Followed, NO_FEED, Target};
+use super::session::Error;
+use super::{Backup, Summary, time};
+use crate::failure::Failure;
+use crate::feeds::{self, Source};
+use crate::output::note;
+use crate::signals;
+
+const POLL: Duration = Duration::from_millis(25);
+/// Full backups that fail, or that the feed does not continue for long, are spaced out up to this.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const CONSEQUENCE: &str = "restored only as of a full backup";
+
+struct Follower<'a> {
+    flags: &'a Backup,
+    source: Source,
+    target: Arc<Target>,
+    report: Report,
+    current: Option<Followed>,
+    /// The full backup in progress.
+    next: Option<JoinHandle<Result<Followed, Error>>>,
+    last_number: u64,
+    /// No full backup starts before this.
+    not_before: Instant,
+    pause: Duration,
+    signalled_at: Option<Instant>,
+}
+
+pub(super) fn run(flags: &Backup) -> Result<(), Failure> {
+    let protection = flags.encrypt.protection()?;
+    let encoding = Encoding::new(!flags.no_compress, &protection)?;
+    let mut source = Source::open(&flags.connect)?;
+    check_access(&mut source)?;
+    let series = Series::new(Location::open(&flags.target, &flags.s3.options(), true)?);
+    let _lock = series.lock()?;
+    let target = Target { series, cluster: source.cluster_id().to_owned(), encoding, rate: flags.rate };
+    let latest = target.latest()?;
+    if !flags.offer.make(&mut source, |_| true, CONSEQUENCE)?.iter().any(feeds::Keyspace::has_feed) {
+        return Err(Failure::cannot(NO_FEED));
+    }
+    let must_stop = watch_signals()?;
+    let current = latest.map(|backup| Target::resume(backup, &protection, source.duplicate())).transpose()?;
+    let mut follower = Follower {
+        flags,
+        source,
+        last_number: target.series.numbers()?.last().copied().unwrap_or(0),
+        target: Arc::new(target),
+        report: Report::new(&flags.target, flags.json),
+        current: current.flatten(),
+        next: None,
+        not_before: Instant::now(),
+        pause: PAUSE_MIN,
+        signalled_at: None,
+    };
+    follower.prune();
+    while !follower.step(must_stop.load(Ordering::Relaxed))? {
+        thread::sleep(POLL);
+    }
+    Ok(())
+}
+
+fn check_access(source: &mut Source) -> Result<(), Failure> {
+    source.patiently(Source::keyspaces)?;
+    match source.patiently(|source| source.call(&[b"BACKUP", b"CATALOG", u64::MAX.to_string().as_bytes()])) {
+        Err(error) if error.has_code("NOPERM") => {
+            Err(Failure::cannot(format!("{error}; a followed backup needs +backup, +feed and %R~*")))
+        }
+        reply => Ok(reply.map(drop)?),
+    }
+}
+
+fn watch_signals() -> Result<Arc<AtomicBool>, Failure> {
+    let must_stop = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&must_stop);
+    signals::watch(move |name| {
+        if flag.swap(true, Ordering::Relaxed) {
+            // Every file is written atomically.
+            std::process::exit(Failure::interrupted().code.into());
+        }
+        note(format!("{name}: catching up; a second signal stops at once"));
+    })?;
+    Ok(must_stop)
+}
+
+impl Follower<'_> {
+    /// Returns whether the command is done.
+    fn step(&mut self, must_stop: bool) -> Result<bool, Failure> {
+        self.signalled_at = self.signalled_at.or_else(|| must_stop.then(Instant::now));
+        if let Some(next) = self.next.take_if(|next| next.is_finished()) {
+            let taken =
+                next.join().map_err(|_| Failure::cannot("the thread of the full backup has panicked"))?;
+            self.on_full(taken, must_stop)?;
+        }
+        // An unfinished full backup is of no use while the one before is up to date. The next run deletes it.
+        if let Some(current) = self.current.take_if(|current| must_stop || current.tail.has_halted()) {
+            let (age, is_after_signal) =
+                (current.began.elapsed(), self.signalled_at.is_some_and(|time| time < current.began));
+            match current.tail.catch_up() {
+                Ok(status) => {
+                    status.map(|status| self.report.stopped(&status, &mut self.source)).transpose()?;
+                    return Ok(true);
+                }
+                // The full backup itself has everything up to the signal.
+                Err(Halt::NeedsFull(_)) if is_after_signal => return Ok(true),
+                Err(halt) => self.on_halt(halt, age)?,
+            }
+        }
+        let every_ms = self.flags.full_every.as_millis() as u64;
+        let is_old =
+            |current: &Followed| every_ms > 0 && time::now_ms() >= current.manifest.created_ms + every_ms;
+        let may_start = self.next.is_none() && (must_stop || Instant::now() >= self.not_before);
+        if may_start && self.current.as_ref().is_none_or(is_old) {
+            self.report.clear();
+            self.last_number += 1;
+            let (target, number) = (Arc::clone(&self.target), self.last_number);
+            let source = self.source.duplicate();
+            self.next = Some(thread::spawn(move || target.take_full(number, source)));
+        }
+        if let Some(status) = self.current.as_ref().and_then(|current| current.tail.status()) {
+            self.report.progress(&status, &mut self.source, self.next.is_some())?;
+        }
+        Ok(false)
+    }
+
+    fn on_full(&mut self, taken: Result<Followed, Error>, must_stop: bool) -> Result<(), Failure> {
+        let followed = match taken {
+            Ok(followed) => followed,
+            Err(error) if self.current.is_some() || (!must_stop && may_pass(&error)) => {
+                note(format!("the full backup failed: {error}; trying again"));
+                self.back_off();
+                return Ok(());
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let summary = Summary { extra: json!({ "event": "full" }), ..Summary::new(&followed.manifest) };
+        summary.print("backed up", followed.began, self.flags.json)?;
+        // Catching up makes the two ranges of time overlap. Whatever halts the old one is the new one's to report.
+        if let Some(previous) = self.current.replace(followed) {
+            previous.tail.catch_up().ok();
+        }
+        self.prune();
+        Ok(())
+    }
+
+    fn on_halt(&mut self, halt: Halt, age: Duration) -> Result<(), Failure> {
+        self.report.clear();
+        match halt {
+            Halt::NeedsFull(reason) => note(format!("warning: {reason}; taking a new full backup")),
+            Halt::Unavailable(error) => return Err(Failure::cannot(format!("cannot catch up: {error}"))),
+            Halt::Failed(failure) => return Err(failure),
+        }
+        if age > PAUSE_MAX {
+            self.pause = PAUSE_MIN;
+        }
+        self.back_off();
+        Ok(())
+    }
+
+    fn back_off(&mut self) {
+        self.not_before = Instant::now() + self.pause;
+        self.pause = (self.pause * 2).min(PAUSE_MAX);
+    }
+
+    fn prune(&self) {
+        if let Err(error) = self.target.prune(self.flags.keep) {
+            note(format!("warning: old files are left: {error}"));
+        }
+    }
+}
+
+/// Whether a later attempt at a full backup may succeed.
+fn may_pass(error: &Error) -> bool {
+    let is_busy =
+        matches!(error, Error::Refused(reply) if reply.message.contains("backups can run at a time"));
+    error.is_transient() || error.is_failover() || error.has_code("LOADING") || is_busy
+}

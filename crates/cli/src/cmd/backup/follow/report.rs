@@ -1,0 +1,115 @@
+//! How far a followed backup is: on standard error or as JSON, and as a named reader of the cluster.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::time::{Duration, Instant};
+
+use indicatif::ProgressBar;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+use super::tail::Status;
+use crate::cmd::backup::time;
+use crate::failure::Failure;
+use crate::feeds::{Error, Source};
+use crate::output::{grouped, note, say, say_json};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// For a log, which gets a line each time.
+const LINE_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) struct Report {
+    json: bool,
+    /// Of the named reader. `None` once the cluster has refused it.
+    reader: Option<String>,
+    saved_cursor: String,
+    line: ProgressBar,
+    due: Instant,
+    line_due: Instant,
+}
+
+/// The same for each run with this target.
+fn reader_name(target: &OsStr) -> String {
+    let is_url = target.to_string_lossy().contains("://");
+    let path = std::fs::canonicalize(target).ok().filter(|_| !is_url).unwrap_or_else(|| target.into());
+    let path = path.components().as_path();
+    let last = path.file_name().unwrap_or_default().to_string_lossy();
+    let label: String =
+        last.chars().filter(|c| c.is_ascii_alphanumeric() || "-_.".contains(*c)).take(64).collect();
+    let digest = Sha256::digest(path.as_os_str().as_bytes());
+    format!("backup-{label}-{:02x}{:02x}{:02x}", digest[0], digest[1], digest[2])
+}
+
+impl Report {
+    pub(super) fn new(target: &OsStr, json: bool) -> Report {
+        let (reader, now) = (Some(reader_name(target)), Instant::now());
+        let line = ProgressBar::hidden();
+        Report { json, reader, saved_cursor: String::new(), line, due: now, line_due: now }
+    }
+
+    /// Makes room for other output on a terminal.
+    pub(super) fn clear(&mut self) {
+        std::mem::replace(&mut self.line, ProgressBar::hidden()).finish_and_clear();
+    }
+
+    /// Does nothing more often than once a second. `is_copying` says that a full backup is showing its own progress.
+    pub(super) fn progress(
+        &mut self,
+        status: &Status,
+        source: &mut Source,
+        is_copying: bool,
+    ) -> Result<(), Failure> {
+        let now = Instant::now();
+        if now < self.due {
+            return Ok(());
+        }
+        self.due = now + INTERVAL;
+        if self.json {
+            self.say_json("progress", status)?;
+        } else if !is_copying {
+            if self.line.is_hidden() {
+                self.line = ProgressBar::new_spinner();
+            }
+            let (count, lag_s) = (grouped(status.transactions), status.lag_ms() as f64 / 1_000.0);
+            let text = format!("following: {count} transactions added, {lag_s:.1} s behind");
+            if !self.line.is_hidden() {
+                self.line.set_message(text);
+            } else if now >= self.line_due {
+                note(text);
+                self.line_due = now + LINE_INTERVAL;
+            }
+        }
+        self.save(status, source);
+        Ok(())
+    }
+
+    pub(super) fn stopped(&mut self, status: &Status, source: &mut Source) -> Result<(), Failure> {
+        self.clear();
+        self.save(status, source);
+        if self.json {
+            return self.say_json("stopped", status);
+        }
+        say(format!("the backup is complete up to {}", time::show(status.complete_ms - 1)));
+        Ok(())
+    }
+
+    fn say_json(&self, event: &str, status: &Status) -> Result<(), Failure> {
+        say_json(&json!({
+            "event": event, "complete_ms": status.complete_ms, "lag_ms": status.lag_ms(),
+            "transactions": status.transactions, "reader": self.reader,
+        }))
+    }
+
+    /// The reader only shows the lag, so the backup does not depend on it.
+    fn save(&mut self, status: &Status, source: &mut Source) {
+        let Some(name) = self.reader.as_ref().filter(|_| status.cursor != self.saved_cursor) else { return };
+        match source.call(&[b"FEED", b"SAVE", b"*", name.as_bytes(), status.cursor.as_bytes()]) {
+            Ok(_) => self.saved_cursor.clone_from(&status.cursor),
+            Err(error @ Error::Refused(_)) if error.has_code("NOPERM") => {
+                note(format!("warning: the metrics will not show this backup's lag: {error}"));
+                self.reader = None;
+            }
+            Err(_) => {}
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The steps of a full backup.
+
+use std::time::{Duration, Instant};
+
+use keypact_backup::internal::FeedStart;
+use keypact_backup::{Keyspace, Manifest, Writer};
+use keypact_client::Value;
+use keypact_node::backup::FORMAT;
+
+use super::progress::Progress;
+use super::session::{self, Error, Session};
+use crate::migrate::link::{info_field, items, text};
+
+/// `None` if the server does not know the command, or the user may not run it.
+fn optional(session: &mut Session, command: &[&[u8]]) -> Result<Option<Value>, Error> {
+    match session.call(command) {
+        Err(Error::Refused(_)) => Ok(None),
+        reply => reply.map(Some),
+    }
+}
+
+/// Starts the snapshots. Returns the keyspaces, and where the feed continues if there is one.
+pub(super) fn begin(
+    session: &mut Session,
+    writer: &mut Writer<'_>,
+) -> Result<(Vec<Keyspace>, Option<FeedStart>), Error> {
+    let keyspaces = session::keyspaces(&session.call(&[b"BACKUP", b"BEGIN", FORMAT.as_bytes()])?)?;
+    let cut = optional(session, &[b"BACKUP", b"CURSOR"])?.unwrap_or(Value::Null);
+    let [cursor @ Value::Bulk(_), Value::Integer(time_ms), Value::Integer(swaps), ..] = items(&cut) else {
+        return Ok((keyspaces, None));
+    };
+    let info = optional(session, &[b"INFO", b"server"])?.as_ref().map(text).unwrap_or_default();
+    let start = FeedStart {
+        cluster: info_field(&info, "keypact_cluster_id").unwrap_or_default().to_owned(),
+        cursor: text(cursor),
+        time_ms: time_ms.unsigned_abs(),
+        swaps: swaps.unsigned_abs(),
+    };
+    writer.set_feed(start.clone());
+    Ok((keyspaces, Some(start)))
+}
+
+/// Reads the snapshots at `rate` bytes a second, or without a limit if that is 0, and completes the backup.
+pub(super) fn copy(
+    session: &mut Session,
+    mut writer: Writer<'_>,
+    keyspaces: Vec<Keyspace>,
+    rate: u64,
+) -> Result<Manifest, Error> {
+    let mut progress = Progress::keys("backing up", keyspaces.iter().map(|keyspace| keyspace.keys).sum());
+    let mut keys = 0;
+    loop {
+        let began = Instant::now();
+        let page = match session.call(&[b"BACKUP", b"READ"])? {
+            Value::Array(page) => page,
+            Value::Null => return Ok(writer.finish(keyspaces, keys)?),
+            _ => return Err(Error::Unexpected),
+        };
+        let [Value::Integer(count), Value::Bulk(bytes)] = &page[..] else {
+            return Err(Error::Unexpected);
+        };
+        writer.write(bytes)?;
+        keys = count.unsigned_abs();
+        progress.set(keys);
+        let share_ns = (bytes.len() as u64 * 1_000_000_000).checked_div(rate).unwrap_or(0);
+        std::thread::sleep(Duration::from_nanos(share_ns).saturating_sub(began.elapsed()));
+    }
+}

@@ -1,0 +1,268 @@
+//! What the commands that follow change feeds share: a connection that outlives its node, and the offer to turn feeds on.
+
+use std::fmt;
+use std::io::{self, IsTerminal};
+use std::time::{Duration, Instant};
+
+use keypact_client::feed::FeedError;
+use keypact_resp::{ErrorReply, Value};
+
+use crate::connect::Connect;
+use crate::failure::Failure;
+use crate::migrate::Server;
+use crate::migrate::link::{Link, bytes, field, integer, is_permanent, items, text};
+use crate::output::note;
+
+const DEFAULT_SIZE: &str = "64mb";
+const MIN_SIZE_BYTES: u64 = 4 << 10;
+/// A node that is silent for this long counts as failed, so `BLOCK` must be well below it.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
+/// How long the offer waits for the catalog, and for a feed to appear.
+const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+pub(crate) enum Error {
+    /// The node failed, or answered `TRYAGAIN`, `CLUSTERDOWN` or the like. A repeat goes to the next node.
+    Unavailable(io::Error),
+    /// The credentials are not accepted.
+    Denied(io::Error),
+    Refused(ErrorReply),
+    Malformed(FeedError),
+}
+
+impl Error {
+    pub(crate) fn has_code(&self, code: &str) -> bool {
+        matches!(self, Error::Refused(reply) if reply.code == code)
+    }
+
+    /// Whether changes were missed, so that only a new copy can continue.
+    pub(crate) fn is_gap(&self) -> bool {
+        self.has_code("FEEDGAP") || self.has_code("FEEDLOST")
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::Unavailable(error) | Error::Denied(error) => error.fmt(f),
+            Error::Malformed(error) => write!(f, "{error}; use the same release as the cluster"),
+            Error::Refused(reply) if reply.message.starts_with("unknown command") => {
+                f.write_str("the server has no change feeds: it is an older release, or not Keypact")
+            }
+            Error::Refused(reply) => f.write_str(&reply.to_string().replace(char::is_control, " ")),
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        Failure::cannot(error)
+    }
+}
+
+/// A row of `FEED INFO`.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Keyspace {
+    pub(crate) name: String,
+    pub(crate) database: u64,
+    /// 0 without a feed.
+    pub(crate) feed_bytes: u64,
+}
+
+impl Keyspace {
+    pub(crate) fn has_feed(&self) -> bool {
+        self.feed_bytes > 0
+    }
+}
+
+/// A blocking RESP2 connection to any node of a cluster, for replies of any size. It learns the other nodes' addresses,
+/// and stays with the cluster that it reached first.
+pub(crate) struct Source {
+    link: Link,
+    discovered_at: Option<Instant>,
+}
+
+impl Source {
+    /// Fails unless one of the given nodes answers.
+    pub(crate) fn open(connect: &Connect) -> Result<Source, Failure> {
+        let mut source = Source::new(&Server::new(connect.addresses(), connect.credentials()?, None));
+        source.call(&[b"PING"])?;
+        Ok(source)
+    }
+
+    /// Connects at the first call.
+    pub(crate) fn new(server: &Server) -> Source {
+        Source { link: Link::new(server, None).with_timeout(REPLY_TIMEOUT), discovered_at: None }
+    }
+
+    /// Another connection to the same cluster.
+    pub(crate) fn duplicate(&self) -> Source {
+        Source::new(self.server())
+    }
+
+    /// Empty before the first reply, and if the user may not run `INFO`.
+    pub(crate) fn cluster_id(&self) -> &str {
+        self.server().cluster_id.as_deref().unwrap_or_default()
+    }
+
+    /// All nodes that are known so far, with the credentials.
+    pub(crate) fn server(&self) -> &Server {
+        self.link.server()
+    }
+
+    /// Sends the command once.
+    pub(crate) fn call(&mut self, command: &[&[u8]]) -> Result<Value, Error> {
+        match self.discover().and_then(|()| self.link.call(command)) {
+            Ok(Value::Error(reply)) => Err(Error::Refused(reply)),
+            Ok(value) => Ok(value),
+            Err(error) if is_permanent(&error) => Err(Error::Denied(error)),
+            Err(error) => {
+                self.discovered_at = None;
+                Err(Error::Unavailable(error))
+            }
+        }
+    }
+
+    fn discover(&mut self) -> io::Result<()> {
+        if self.discovered_at.is_some_and(|time| time.elapsed() < DISCOVERY_INTERVAL) {
+            return Ok(());
+        }
+        self.link.discover_nodes()?;
+        self.discovered_at = Some(Instant::now());
+        Ok(())
+    }
+
+    /// As [`Source::call`], for the reply to `FEED READ` or `FEED SCAN`.
+    pub(crate) fn fetch<T: TryFrom<Value, Error = FeedError>>(
+        &mut self,
+        command: &[&[u8]],
+    ) -> Result<T, Error> {
+        T::try_from(self.call(command)?).map_err(Error::Malformed)
+    }
+
+    /// Repeats `attempt` while the cluster is unavailable, for 30 s at most.
+    pub(crate) fn patiently<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut Source) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let started = Instant::now();
+        loop {
+            match attempt(self) {
+                Err(Error::Unavailable(_)) if started.elapsed() < PATIENCE => std::thread::sleep(RETRY_PAUSE),
+                result => return result,
+            }
+        }
+    }
+
+    /// All keyspaces, ordered by name.
+    pub(crate) fn keyspaces(&mut self) -> Result<Vec<Keyspace>, Error> {
+        let number = |row, name| integer(field(row, name)).unwrap_or(0).unsigned_abs();
+        let reply = self.call(&[b"FEED", b"INFO"])?;
+        let describe = |row| Keyspace {
+            name: text(field(row, "keyspace")),
+            database: number(row, "database"),
+            feed_bytes: number(row, "size"),
+        };
+        let mut keyspaces: Vec<Keyspace> = items(&reply).iter().map(describe).collect();
+        keyspaces.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(keyspaces)
+    }
+
+    /// Empty if the user may not list keyspaces.
+    fn gossip_keyspaces(&mut self) -> Result<Vec<String>, Error> {
+        let list = match self.call(&[b"KEYSPACE", b"LIST"]) {
+            Err(Error::Refused(_)) => return Ok(Vec::new()),
+            result => result?,
+        };
+        let rows = items(&list).iter().filter(|row| bytes(field(row, "replication")) == b"gossip");
+        Ok(rows.map(|row| text(field(row, "name"))).collect())
+    }
+
+    /// Returns once the node that answers lists the feed.
+    fn enable_feed(&mut self, name: &str, size: &str) -> Result<(), Error> {
+        let alter = [b"KEYSPACE", b"ALTER".as_slice(), name.as_bytes(), b"FEED", size.as_bytes()];
+        self.patiently(|source| source.call(&alter))?;
+        self.patiently(|source| {
+            let is_listed = source.keyspaces()?.iter().any(|row| row.name == name && row.has_feed());
+            is_listed.then_some(()).ok_or(Error::Unavailable(io::Error::other("the feed has not started")))
+        })
+    }
+}
+
+// The flag of a command that has `--follow`.
+#[derive(clap::Args, Clone)]
+pub(crate) struct FeedOffer {
+    /// With --follow, turn on missing feeds without asking; each partition keeps SIZE of changes in memory [default: 64mb]
+    #[arg(long, value_name = "SIZE", requires = "follow", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = DEFAULT_SIZE, value_parser = size)]
+    enable_feed: Option<String>,
+}
+
+fn size(text: &str) -> Result<String, &'static str> {
+    let bytes = keypact_server::parse_bytes(text).filter(|bytes| *bytes >= MIN_SIZE_BYTES);
+    bytes.map(|_| text.trim().to_owned()).ok_or("expected a size of at least 4kb, such as 64mb")
+}
+
+impl FeedOffer {
+    /// Names the `wanted` keyspaces that have no feed, and turns it on if the flag or the user says so.
+    /// Returns the wanted keyspaces as they are afterwards.
+    ///
+    /// `consequence` completes "its keys are ...", as in "copied once, and not followed".
+    /// Call this before watching for signals, so that Ctrl-C ends the prompt.
+    pub(crate) fn make(
+        &self,
+        source: &mut Source,
+        wanted: impl Fn(&Keyspace) -> bool,
+        consequence: &str,
+    ) -> Result<Vec<Keyspace>, Failure> {
+        let list = |source: &mut Source| {
+            source.patiently(Source::keyspaces).map(|all| all.into_iter().filter(&wanted).collect::<Vec<_>>())
+        };
+        let keyspaces = list(source)?;
+        if keyspaces.iter().all(Keyspace::has_feed) {
+            return Ok(keyspaces);
+        }
+        let gossip = source.patiently(Source::gossip_keyspaces)?;
+        let without_feed = keyspaces.iter().filter(|row| !row.has_feed()).map(|row| &row.name);
+        let (unable, able): (Vec<&String>, Vec<&String>) =
+            without_feed.partition(|name| gossip.contains(name));
+        for name in unable {
+            note(format!(
+                "warning: keyspace {name} uses gossip, which cannot have a feed, so its keys are {consequence}"
+            ));
+        }
+        let accepted = match &self.enable_feed {
+            Some(size) => Some(size.as_str()),
+            None => ask(&able, consequence)?.then_some(DEFAULT_SIZE),
+        };
+        for name in able {
+            let Some(size) = accepted else {
+                note(format!(
+                    "warning: keyspace {name} has no feed, so its keys are {consequence}. \
+                     To turn it on, pass --enable-feed, or run: KEYSPACE ALTER {name} FEED {DEFAULT_SIZE}"
+                ));
+                continue;
+            };
+            let failed = |error| Failure::cannot(format!("cannot turn on the feed of {name}: {error}"));
+            source.enable_feed(name, size).map_err(failed)?;
+            note(format!("turned on the feed of {name}, with {size} per partition"));
+        }
+        Ok(list(source)?)
+    }
+}
+
+/// `false` without a terminal.
+fn ask(names: &[&String], consequence: &str) -> Result<bool, Failure> {
+    if names.is_empty() || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(false);
+    }
+    let names: Vec<&str> = names.iter().map(|name| name.as_str()).collect();
+    note(format!("These keyspaces have no feed, so their keys would be {consequence}: {}", names.join(", ")));
+    note(format!(
+        "Turn their feeds on? Each partition then keeps {DEFAULT_SIZE} of changes in memory. [y/N]"
+    ));
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).map_err(Failure::cannot)?;
+    Ok(["yes", "y"].iter().any(|word| answer.trim().eq_ignore_ascii_case(word)))
+}

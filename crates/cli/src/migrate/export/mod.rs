@@ -1,0 +1,162 @@
+//! `keypact export --follow`: keeps another server up to date from the cluster's change feeds.
+//!
+//! ```text
+//! run (FEED SCAN, FEED READ) ─▶ apply (changes to commands) ─▶ standby (commit with the cursor) ─▶ finish (restore deadlines)
+//! monitor (FEED LAG, FEED SAVE, the status)
+//! ```
+//! `docs/decisions/0077` gives the reasons.
+
+mod apply;
+mod finish;
+mod keyspaces;
+mod monitor;
+mod run;
+mod standby;
+pub(super) mod state;
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use super::follow::progress::Phase;
+use super::peer::Server;
+use super::writer::now_ms;
+use crate::failure::Failure;
+use crate::feeds::{FeedOffer, Keyspace, Source};
+use crate::output::{note, say, say_json};
+use monitor::Monitor;
+use run::Run;
+use standby::Standby;
+
+const NO_FEED: &str = "no keyspace to export has a feed, so there is nothing to follow";
+const UNFINISHED: &str = "No key expires at the target until you resume with the same command and end it with Ctrl-C, \
+                          or run it with --promote instead of --follow";
+
+pub(crate) struct Options {
+    pub(crate) source: Server,
+    /// Its `database` is the only one that is followed.
+    pub(crate) target: Server,
+    /// Allows deleting keys that did not come from this source.
+    pub(crate) replace: bool,
+    pub(crate) json: bool,
+}
+
+/// Why the export cannot simply go on.
+enum Stop {
+    Failed(io::Error),
+    /// The target's state is not the one that this process stored last.
+    StateChanged,
+    /// The batch does not fit into one transaction of the target.
+    BatchFull,
+    /// Only a new copy can continue, for this reason.
+    NeedsCopy(String),
+    /// The user asked to finish, and the source does not answer.
+    SourceSilent,
+}
+
+impl From<io::Error> for Stop {
+    fn from(error: io::Error) -> Stop {
+        Stop::Failed(error)
+    }
+}
+
+/// When the user asked to finish.
+#[derive(Clone, Default)]
+struct FinishRequest(Arc<OnceLock<Instant>>);
+
+impl FinishRequest {
+    /// Returns whether this is the first request.
+    fn make(&self) -> bool {
+        self.0.set(Instant::now()).is_ok()
+    }
+
+    fn is_made(&self) -> bool {
+        self.0.get().is_some()
+    }
+
+    /// Call this after each failure of a request. Returns whether `patience` has passed since the first one, and since the
+    /// request to finish. One attempt can take longer than that, so its start does not count.
+    fn has_waited(&self, first_failure: &mut Option<Instant>, patience: Duration) -> bool {
+        let failed_at = *first_failure.get_or_insert_with(Instant::now);
+        self.0.get().is_some_and(|time| failed_at.max(*time).elapsed() >= patience)
+    }
+}
+
+/// Runs until SIGINT or SIGTERM. SIGHUP, or a second signal, ends the process and leaves the cursor stored.
+pub(crate) fn follow(options: &Options, offer: &FeedOffer) -> Result<(), Failure> {
+    let request = FinishRequest::default();
+    let (source, standby) = prepare(options, offer, &request)?;
+    let signalled = request.clone();
+    crate::signals::watch(move |signal| {
+        if signal == "SIGHUP" || !signalled.make() {
+            note(format!("stopped by {signal} before it had finished. {UNFINISHED}"));
+            std::process::exit(Failure::interrupted().code.into());
+        }
+        note("catching up; press Ctrl-C again to stop at once");
+    })?;
+    let monitor = Monitor::start(source.duplicate(), options);
+    let outcome = Run::new(source, standby, &monitor, request).run();
+    let has_caught_up = outcome.map_err(Failure::cannot)?;
+    monitor.forget_reader();
+    if !has_caught_up {
+        return Err(Failure::wrong(
+            "could not catch up, since the source did not answer. The target no longer follows it, and may lack some of its data",
+        ));
+    }
+    monitor.enter(Phase::Done);
+    Ok(())
+}
+
+/// Checks both sides before it offers to turn feeds on.
+fn prepare(
+    options: &Options,
+    offer: &FeedOffer,
+    request: &FinishRequest,
+) -> Result<(Source, Standby), Failure> {
+    let unchanged = |error: io::Error| Failure::cannot(format!("{error}; nothing was changed"));
+    let mut standby = Standby::open(&options.target, request.clone()).map_err(unchanged)?;
+    let mut source = Source::new(&options.source);
+    if let Err(error) = source.call(&[b"PING"]) {
+        let is_standby = standby.stored_state().is_ok_and(|state| state.is_some());
+        let hint = ". If the source is lost, make the target usable with --promote instead of --follow";
+        return Err(Failure::cannot(format!(
+            "{error}; nothing was changed{}",
+            if is_standby { hint } else { "" }
+        )));
+    }
+    standby.check(source.cluster_id(), options.replace).map_err(unchanged)?;
+    let is_wanted =
+        |keyspace: &Keyspace| options.target.database.is_none_or(|only| only == keyspace.database);
+    let keyspaces = offer.make(&mut source, is_wanted, "copied once, and not followed")?;
+    if !keyspaces.iter().any(Keyspace::has_feed) {
+        return Err(unchanged(io::Error::other(NO_FEED)));
+    }
+    Ok((source, standby))
+}
+
+/// Ends following for good, without the source.
+pub(crate) fn promote(target: &Server, json: bool) -> Result<(), Failure> {
+    let request = FinishRequest::default();
+    request.make();
+    let state = Standby::open(target, request).and_then(Standby::promote).map_err(Failure::cannot)?;
+    let is_complete = state.cursor.is_some();
+    let last_change_ms = state.last_change_ms.filter(|_| is_complete);
+    if json {
+        say_json(
+            &serde_json::json!({ "complete": is_complete, "last_change_ms": last_change_ms, "copied_once": state.keyspaces.names(false) }),
+        )?;
+    } else {
+        let age = |time_ms: u64| (now_ms() - time_ms as i64).max(0) as f64 / 1e3;
+        let last = last_change_ms.map(|time_ms| format!("; its last change is {:.1} s old", age(time_ms)));
+        say(format!(
+            "promoted: the target follows no source, and its keys expire{}",
+            last.unwrap_or_default()
+        ));
+    }
+    match is_complete {
+        true => Ok(()),
+        false => Err(Failure::wrong(
+            "the target is not a complete copy: the export had stopped during a copy or after an error",
+        )),
+    }
+}

@@ -1,0 +1,235 @@
+//! Measures the lag, keeps a named reader at the target's cursor, and prints the status.
+//!
+//! It has its own threads and connection, so that the status goes on while the export waits for either side.
+
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+
+use super::Options;
+use crate::feeds::{Error, Source};
+use crate::migrate::follow::progress::Phase;
+use crate::migrate::link::{field, integer};
+use crate::output::{grouped, note, say, say_json};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// An older measurement of the lag is not shown.
+const LAG_LIFETIME: Duration = Duration::from_secs(3);
+/// How long the exit waits for the reader to be deleted.
+const FORGET_PATIENCE: Duration = Duration::from_secs(5);
+const MAX_NAME_BYTES: usize = 100;
+const ADVICE: &str = "To switch, stop the writes to the source and press Ctrl-C. \
+                      Until then, only the source expires keys, and TTL at the target is 1,585 years too high";
+
+#[derive(Clone, Default, Serialize)]
+struct Status {
+    phase: Phase,
+    /// The age of the oldest change that is not applied. Unknown while copying, or without the source.
+    lag_ms: Option<u64>,
+    lag_bytes: Option<u64>,
+    /// Applied from the feed.
+    changes: u64,
+    /// Applied by the latest copy.
+    copied_changes: u64,
+    full_copies: u64,
+}
+
+impl Status {
+    fn line(&self) -> String {
+        let changes = grouped(self.changes);
+        match (self.phase, self.lag_ms.zip(self.lag_bytes)) {
+            (Phase::Connecting, _) => "connecting".to_owned(),
+            (Phase::Copying, _) => {
+                format!("copying all keys: {} changes applied", grouped(self.copied_changes))
+            }
+            (Phase::Following, None) => format!("following: {changes} changes applied"),
+            (Phase::Following, Some((lag_ms, bytes))) => {
+                let (seconds, bytes) = (lag_ms as f64 / 1e3, grouped(bytes));
+                format!("following: {seconds:.1} s behind ({bytes} bytes), {changes} changes applied")
+            }
+            (Phase::Finishing, _) => "storing a checksum and restoring expiry times".to_owned(),
+            (Phase::Done, _) => {
+                format!("caught up after {changes} changes; the target no longer follows the source")
+            }
+        }
+    }
+}
+
+/// The keyspaces that are read, and the target's cursor.
+#[derive(Clone)]
+struct Position {
+    selection: String,
+    cursor: String,
+}
+
+#[derive(Default)]
+struct Board {
+    status: Status,
+    position: Option<Position>,
+    measured_at: Option<Instant>,
+    json: bool,
+    last_line: String,
+    has_advised: bool,
+}
+
+impl Board {
+    /// Returns whether it did.
+    fn show_unless_done(&mut self) -> bool {
+        (self.status.phase != Phase::Done).then(|| self.show()).is_some()
+    }
+
+    /// Prints JSON always, and text if it has changed.
+    fn show(&mut self) {
+        let is_current = self.measured_at.is_some_and(|time| time.elapsed() < LAG_LIFETIME);
+        if !is_current || self.status.phase != Phase::Following {
+            (self.status.lag_ms, self.status.lag_bytes) = (None, None);
+        }
+        let line = self.status.line();
+        match (self.json, self.status.phase) {
+            (true, _) => say_json(&self.status).expect("a status has only numbers and names"),
+            (false, _) if line == self.last_line => {}
+            (false, Phase::Done) => say(&line),
+            (false, _) => note(&line),
+        }
+        self.last_line = line;
+        if self.status.phase == Phase::Following && !std::mem::replace(&mut self.has_advised, true) {
+            note(ADVICE);
+        }
+    }
+}
+
+fn lock(board: &Mutex<Board>) -> MutexGuard<'_, Board> {
+    board.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(super) struct Monitor {
+    board: Arc<Mutex<Board>>,
+    forget: Sender<()>,
+    /// Closes when the reader's thread ends.
+    ended: Receiver<()>,
+}
+
+impl Monitor {
+    pub(super) fn start(source: Source, options: &Options) -> Monitor {
+        let status = Status { phase: Phase::Connecting, ..Status::default() };
+        let board = Arc::new(Mutex::new(Board { status, json: options.json, ..Board::default() }));
+        let ((forget, forgotten), (end, ended)) = (mpsc::channel(), mpsc::channel());
+        let reader = Reader { source, name: reader_name(options), saved: None, has_warned: false };
+        let (measured, shown) = (Arc::clone(&board), Arc::downgrade(&board));
+        std::thread::spawn(move || {
+            reader.run(&measured, &forgotten);
+            drop(end);
+        });
+        std::thread::spawn(move || {
+            std::thread::sleep(INTERVAL);
+            while shown.upgrade().is_some_and(|board| lock(&board).show_unless_done()) {
+                std::thread::sleep(INTERVAL);
+            }
+        });
+        Monitor { board, forget, ended }
+    }
+
+    /// Prints a new phase at once.
+    pub(super) fn enter(&self, phase: Phase) {
+        let mut board = lock(&self.board);
+        if std::mem::replace(&mut board.status.phase, phase) != phase {
+            board.show();
+        }
+    }
+
+    pub(super) fn begin_copy(&self) {
+        let mut board = lock(&self.board);
+        board.status.full_copies += 1;
+        (board.status.phase, board.status.copied_changes, board.position) = (Phase::Copying, 0, None);
+        board.show();
+    }
+
+    pub(super) fn record_copied(&self, changes: usize) {
+        lock(&self.board).status.copied_changes += changes as u64;
+    }
+
+    /// The target has all changes up to `cursor`.
+    pub(super) fn record_applied(&self, changes: usize, selection: &str, cursor: &str) {
+        let mut board = lock(&self.board);
+        board.status.changes += changes as u64;
+        board.position = Some(Position { selection: selection.to_owned(), cursor: cursor.to_owned() });
+    }
+
+    /// Deletes the named reader, whose lag would grow from now on.
+    pub(super) fn forget_reader(&self) {
+        if self.forget.send(()).is_ok() {
+            _ = self.ended.recv_timeout(FORGET_PATIENCE);
+        }
+    }
+}
+
+/// Such as `export-10.0.0.5-6379`, or `export-10.0.0.5-6379-db3`.
+fn reader_name(options: &Options) -> String {
+    let allowed =
+        |symbol: char| if symbol.is_ascii_alphanumeric() || "_.".contains(symbol) { symbol } else { '-' };
+    let address: String = options.target.addresses[0].chars().map(allowed).take(MAX_NAME_BYTES).collect();
+    let database = options.target.database.map(|database| format!("-db{database}"));
+    format!("export-{address}{}", database.unwrap_or_default())
+}
+
+struct Reader {
+    source: Source,
+    name: String,
+    /// The keyspaces for which the name may be stored.
+    saved: Option<String>,
+    has_warned: bool,
+}
+
+impl Reader {
+    /// Errors are left to the export, which meets them too.
+    fn run(mut self, board: &Mutex<Board>, forgotten: &Receiver<()>) {
+        let mut is_first = true;
+        loop {
+            // The first measurement comes early, so that the status soon has a lag.
+            match forgotten.recv_timeout(if is_first { INTERVAL / 10 } else { INTERVAL }) {
+                Ok(()) => return self.forget(),
+                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+            let position = lock(board).position.clone();
+            if let Some(position) = position {
+                self.measure(&position, board);
+                self.save(&position);
+                is_first = false;
+            }
+        }
+    }
+
+    fn measure(&mut self, position: &Position, board: &Mutex<Board>) {
+        let command: [&[u8]; 4] =
+            [b"FEED", b"LAG", position.selection.as_bytes(), position.cursor.as_bytes()];
+        let lag = self.source.call(&command).ok();
+        let number = |name| integer(field(lag.as_ref()?, name)).map(i64::unsigned_abs);
+        let mut board = lock(board);
+        (board.status.lag_ms, board.status.lag_bytes) = (number("lag_ms"), number("lag_bytes"));
+        board.measured_at = Some(Instant::now());
+    }
+
+    fn save(&mut self, Position { selection, cursor }: &Position) {
+        if self.saved.as_ref() != Some(selection) {
+            self.forget();
+            self.saved = Some(selection.clone());
+        }
+        let command: [&[u8]; 5] =
+            [b"FEED", b"SAVE", selection.as_bytes(), self.name.as_bytes(), cursor.as_bytes()];
+        if let Err(error @ Error::Refused(_)) = self.source.call(&command)
+            && !error.is_gap()
+            && !std::mem::replace(&mut self.has_warned, true)
+        {
+            note(format!("warning: the lag is not in the cluster's metrics: {error}"));
+        }
+    }
+
+    fn forget(&mut self) {
+        if let Some(selection) = self.saved.take() {
+            _ = self.source.call(&[b"FEED", b"FORGET", selection.as_bytes(), self.name.as_bytes()]);
+        }
+    }
+}
