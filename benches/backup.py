@@ -1,7 +1,10 @@
-"""Client p99 during a backup, and the time to restart beside Redis loading an RDB file."""
+"""Client p99 during a backup, the lag of a followed one, and the time to restart beside Redis loading an RDB file."""
 
 import argparse
 import csv
+import json
+import signal
+import statistics
 import subprocess
 import tempfile
 import threading
@@ -59,6 +62,41 @@ def latency(args: argparse.Namespace, keys: int) -> None:
             report(f"`{name}` p99 in µs, with and without a backup", [(r[True], r[False]) for r in rounds], args.json)
 
 
+def follow(args: argparse.Namespace, keys: int) -> None:
+    """The lag, which is the age of the latest moment that can be restored, under pipelined SETs; then a restore."""
+    with keypact(args.keypact, args.port, "") as server, tempfile.TemporaryDirectory() as target:
+        fill(server, keys)
+        command = [args.keypact, "backup", target, "--follow", "--enable-feed", "--json", "--port", str(server.port)]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as backup, ThreadPoolExecutor(1) as pool:
+            assert backup.stdout
+            try:
+                assert json.loads(backup.stdout.readline())["event"] == "full"
+                load = pool.submit(server.benchmark, ["SET", *COMMANDS["SET"].split()], 16, 50 * args.requests, keys)
+                lags_ms, complete_ms = [], 0
+                while not load.done():
+                    event = json.loads(backup.stdout.readline())
+                    assert event["event"] == "progress", "the backup fell behind the feed"
+                    # The lag is highest just before the next position is known, so this is an upper bound.
+                    lags_ms += [1000 * time.time() - complete_ms] if complete_ms else []
+                    complete_ms = event["complete_ms"]
+            finally:
+                backup.send_signal(signal.SIGINT)
+            assert backup.wait() == 0
+        began = time.monotonic()
+        assert server.call("FLUSHALL").strip() == "OK"
+        restore = [args.keypact, "restore", target, "--json", "--port", str(server.port)]
+        restored = json.loads(subprocess.check_output(restore))
+        assert restored["keys"] == keys
+        row = {
+            "sets_per_second": round(load.result()),
+            "median_lag_ms": round(statistics.median(lags_ms)),
+            "highest_lag_ms": round(max(lags_ms)),
+            "changes": restored["changes"],
+            "restore_ms": round(1000 * (time.monotonic() - began)),
+        }
+        print(json.dumps(row) if args.json else ", ".join(f"{name} {figure:,}" for name, figure in row.items()))
+
+
 @contextmanager
 def serving(command: Sequence[str], port: int, keys: int) -> Iterator[tuple[Server, float]]:
     """Starts a server. Yields it, and the milliseconds until it answered with all its keys."""
@@ -100,17 +138,21 @@ def restart(args: argparse.Namespace, keys: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("suite", choices=["latency", "restart"])
+    parser.add_argument("suite", choices=["latency", "follow", "restart"])
     parser.add_argument("keypact", help="keypact binary, by absolute path or on PATH")
     parser.add_argument("peer", nargs="?", default="redis-server", help="for restart")
-    parser.add_argument("--keys", type=int, help="default: 1,000,000 for latency, 10,000,000 for restart")
-    parser.add_argument("--requests", type=int, default=60_000, help="per latency measurement")
+    parser.add_argument("--keys", type=int, help="default: 1,000,000, or 10,000,000 for restart")
+    parser.add_argument(
+        "--requests", type=int, default=60_000, help="per latency measurement; follow sends 50 times that"
+    )
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--port", type=int, default=11001, help="first of the ports used, up to 202 above")
     parser.add_argument("--json", action="store_true", help="one JSON object per row")
     args = parser.parse_args()
     if args.suite == "latency":
         latency(args, args.keys or 1_000_000)
+    elif args.suite == "follow":
+        follow(args, args.keys or 1_000_000)
     else:
         restart(args, args.keys or 10_000_000)
 

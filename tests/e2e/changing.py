@@ -73,7 +73,7 @@ def change(node, line):
     """Runs a KEYSPACE subcommand, and waits until the change that it begins has ended."""
     name = line.split()[1]
     before = groups(node, name)
-    assert keyspace(node, line) == "OK", line
+    assert (reply := keyspace(node, line)) == "OK", (line, reply)
     wait_for(lambda: groups(node, name) != before, f"the switch of {line}", timeout=120)
     wait_for_end(node)
 

@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
+use keypact_client::feed::{Cause, Event, Feed, FeedError, Start};
 use keypact_client::redis::{AsyncTypedCommands, RedisResult, Script, cmd, pipe};
 use keypact_client::{Client, Options, Outcome};
 
@@ -19,6 +21,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut client = options.connect_timeout(Duration::from_secs(10)).connect([&arguments[2]]).await?;
     match arguments[1].as_str() {
         "commands" => commands(client).await?,
+        "feed" => feed(client).await?,
         "load" => load(client).await?,
         _ => println!("{}", client.incr("visits", 1).await?),
     }
@@ -69,6 +72,58 @@ async fn commands(mut client: Client) -> RedisResult<()> {
     client.publish("news:1", "hello").await?;
     assert_eq!(subscription.next_message().await?.get_payload_bytes(), b"hello");
     cmd("FLUSHALL").exec_async(&mut client).await
+}
+
+/// The commands that repeat each transaction or page, and the last cursor.
+async fn drain(feed: &Feed, start: Start) -> Result<(Vec<String>, String), FeedError> {
+    let events: Vec<Event> = feed.clone().until_caught_up().open(start).await?.try_collect().await?;
+    let (mut commands, mut last) = (Vec::new(), String::new());
+    for event in events {
+        let (changes, cause) = match event {
+            Event::Copy(changes) => (changes, Cause::Scan),
+            Event::Transaction(transaction) => (transaction.changes, Cause::Write),
+            Event::Cursor(cursor) => {
+                last = cursor;
+                continue;
+            }
+            other => panic!("unexpected {other:?}"),
+        };
+        assert!(changes.iter().all(|change| change.cause == cause), "{changes:?}");
+        let words: Vec<&[u8]> = changes.iter().filter_map(|change| change.command()).flatten().collect();
+        commands.extend((!words.is_empty()).then(|| words.join(&b' ').escape_ascii().to_string()));
+    }
+    Ok((commands, last))
+}
+
+async fn feed(mut client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    let feed = client.feed("default");
+    client.incr("a", 5).await?;
+    let (copy, cursor) = drain(&feed, Start::Copy).await?;
+    assert_eq!(copy, ["set a 5"]);
+    feed.save("reader", &cursor).await?;
+    let mut live = feed.clone().matching("b").open(Start::Now).await?;
+    pipe().atomic().del("a").rpush("b", "x").exec_async(&mut client).await?;
+    for start in [Start::Cursor(cursor.clone()), Start::Reader("reader".into())] {
+        assert_eq!(drain(&feed, start).await?.0, ["del a rpush b x"]);
+    }
+    assert_eq!(drain(&feed.clone().count(1), Start::Oldest).await?.0, ["set a 5", "del a rpush b x"]);
+    assert!(matches!(live.try_next().await?, Some(Event::Cursor(_))));
+    assert!(
+        matches!(live.try_next().await?, Some(Event::Transaction(matched)) if matched.changes.len() == 1)
+    );
+
+    // A raw read that blocks must leave the shared connection to the write that wakes it.
+    let (now, mut reader) = (drain(&feed, Start::Now).await?.1, client.clone());
+    let read = cmd("FEED").arg(&["READ", "default", &now, "BLOCK", "0"]).take();
+    tokio::try_join!(read.exec_async(&mut reader), client.del("b"))?;
+
+    for size in ["off", "1mb"] {
+        cmd("KEYSPACE").arg(&["ALTER", "default", "FEED", size]).exec_async(&mut client).await?;
+    }
+    assert!(matches!(drain(&feed, Start::Cursor(cursor)).await, Err(FeedError::Gap(_))));
+    let unknown = drain(&feed, Start::Reader("nobody".into())).await;
+    assert!(matches!(unknown, Err(FeedError::Refused(reply)) if reply.code == "NOREADER"));
+    Ok(())
 }
 
 /// Increments one counter until told to stop, and prints how many calls were applied and uncertain.

@@ -9,6 +9,7 @@ from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
+from followed_backup import following, ranges
 from harness import BINARY, Error, keypact, wait_for
 from ports import free_port
 from sample_data import check_other_state, contents, create_keyspaces, fill, is_balanced, policies, run, transfers
@@ -26,10 +27,10 @@ def stream(backup):
     return b"".join(path.read_bytes() for path in sorted(backup.glob("*.kpb")))
 
 
-def back_up_strings(node, target, count=2000):
+def back_up_strings(node, target, *flags, count=2000):
     with node.connect() as c:
         run(c, *(f"SET key:{n} {n:0200}" for n in range(count)))
-    node.cli("backup", target)
+    node.cli("backup", target, *flags)
 
 
 def test_everything_is_restored_into_a_smaller_and_a_larger_cluster(cluster, make_cluster, tmp_path):
@@ -93,7 +94,7 @@ def test_refusals_change_nothing(node, tmp_path):
 def test_an_interrupted_restore_serves_nothing_and_can_be_rerun(make_cluster, tmp_path, replication):
     cluster = make_cluster(init=("--replication", replication, "--partitions", "2"))
     first, second, _ = cluster.nodes
-    back_up_strings(first, tmp_path)
+    back_up_strings(first, tmp_path, "--no-compress")
     assert first("FLUSHALL") == "OK"
     half = (f"BACKUP RESTORE {FORMAT}", ("BACKUP", "LOAD", stream(tmp_path)[:200_001]))
     with first.connect() as c:
@@ -144,7 +145,7 @@ def test_a_backup_outlives_a_node_and_a_killed_one_holds_nothing(cluster, node, 
 
 def test_a_node_that_missed_the_start_of_a_restore_gets_no_command_through(cluster, tmp_path):
     leader, late = cluster.leader(), cluster.followers()[0]
-    back_up_strings(leader, tmp_path, count=10)
+    back_up_strings(leader, tmp_path, "--no-compress", count=10)
     with leader.connect() as c, late.connect() as writer, late.connect() as reader:
         assert (writer("FLUSHALL"), reader("GET", "key:1")) == ("OK", None)
         late.pause()
@@ -223,6 +224,29 @@ def test_s3(node, s3):
     assert "restored" in cli("restore", "s3://backups/a/monday", **NO_ROOTS).stdout
     is_equal = node("GET", "key") == value
     assert is_equal
+
+
+@pytest.mark.long
+def test_a_followed_backup_on_s3(node, s3):
+    url = "s3://backups/live/"
+    with following(node, url, "--enable-feed", env=s3) as backup:
+        assert node("SET", "key", "first") == "OK"
+        at = backup.covered()
+        second = keypact("backup", url, "--follow", "--port", node.port, env=s3, check=False)
+        assert second.returncode == 2 and "another backup is following" in second.stderr
+    assert node("SET", "key", "second") == "OK"
+    with following(node, url, env=s3) as backup:
+        backup.stop()
+        assert not backup.events("full")
+    for flags, value in ((("--at", at), b"first"), ((), b"second")):
+        assert node("FLUSHALL") == "OK"
+        keypact("restore", url, "--port", node.port, *flags, env=s3)
+        assert node("GET", "key") == value
+    with following(node, url, "--keep", "0", env=s3) as backup:
+        backup.wait(lambda: "deleting" in backup.log(), "the first full backup to go")
+        backup.stop()
+    ((start, _),) = ranges(url, env=s3)
+    assert start > at
 
 
 def check_on_s3(endpoint, **env):

@@ -193,3 +193,19 @@ def test_the_traffic_page_leads_from_a_prefix_to_its_commands_and_hot_keys(node,
     expect(card(page, "Hot keys")).to_contain_text(f"a/{MARKUP}:1")
     expect(card(page, "Features")).to_contain_text("Conditional writes")
     screenshot(page, "traffic")
+
+
+def test_feeds_and_the_lag_of_their_readers_are_shown(node, visit):
+    assert node("KEYSPACE", "CREATE", "orders", "FEED", "16kb") == "OK"
+    assert node("FEED", "SAVE", "orders", "search", node("FEED", "READ", "orders", "$")[0]) == "OK"
+    page = visit(node)
+    expect(card(page, "Feed readers")).to_contain_text("searchorderscaught up")
+    assert node("SET", "orders:1", "v" * 2048) == "OK"
+    expect(card(page, "Feed readers")).to_contain_text(re.compile(r"behind2[\d.]* KiB"))
+    expect(card(page, "Change feeds").locator("tbody tr")).to_have_text(re.compile(r"orders16 KiB2[\d.]* KiB"))
+    screenshot(page, "feeds")
+    card(page, "Change feeds").get_by_role("link", name="orders").click()
+    for _ in range(100):
+        assert node("SET", "orders:1", "v" * 2048) == "OK"
+    expect(card(page, "Feed readers")).to_contain_text("gapFEEDGAP")
+    screenshot(page, "feed-gap")

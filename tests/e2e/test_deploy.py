@@ -5,7 +5,7 @@ import re
 import subprocess
 
 import yaml
-from harness import BINARY, ROOT, up
+from harness import BINARY, ROOT, up, wait_for
 from ports import HTTP_OFFSET
 
 DEPLOY = ROOT / "deploy"
@@ -31,9 +31,12 @@ def test_every_query_parses_and_names_metrics_that_exist(tmp_path):
         rules["groups"][0]["rules"].append({"record": f"panel{panel['id']}", "expr": query})
     (tmp_path / "rules.yaml").write_text(json.dumps(rules))
     run("promtool", "check", "rules", tmp_path / "rules.yaml")
-    with up(tmp_path, "--nodes", 1, "--tls") as port:
+    with up(tmp_path, "--nodes", 1, "--tls", "--feed", "1mb") as port:
         authority, url = next(tmp_path.rglob("ca.crt")), f"https://127.0.0.1:{port + HTTP_OFFSET}/metrics"
-        metrics = run("curl", "--silent", "--fail", "--noproxy", "*", "--cacert", authority, url)
+        run(BINARY, *f"feed default --reader audit --until-caught-up --port {port} --cacert".split(), authority)
+        scrape = ("curl", "--silent", "--fail", "--noproxy", "*", "--cacert", authority, url)
+        wait_for(lambda: "\nkeypact_feed_reader_lag_bytes" in run(*scrape), "the reader's lag")
+        metrics = run(*scrape)
     named = set(re.findall(r"keypact_\w+", json.dumps(rules)))
     assert len(named) > 10
     assert named - set(re.findall(r"^\w+", metrics, re.MULTILINE)) == set()

@@ -172,6 +172,12 @@ def test_a_cache_stays_at_its_limit_and_keeps_its_hot_keys(cluster):
         if batch == 30:
             c.kill()
         run(b, ["MGET " + " ".join(hot), *(f"SET cache:{batch}.{number} {value}" for number in range(25))])
+    # The killed node may have led the catalog, and an ALTER during the election is uncertain.
+    successor = cluster.leader("catalog")
+    wait_for(
+        lambda: any(g["name"] == "catalog" and g["leader"] == successor.id for g in a.status()["groups"]),
+        "the first node to know the catalog's leader",
+    )
     c.start()
     wait_for(lambda: all(300 < len(node("KEYS", "cache:*")) < 525 for node in (a, b, c)), "about 1 MiB of keys")
     assert b("EXISTS", *hot) == len(hot) and info(b, "evicted_keys") > 0

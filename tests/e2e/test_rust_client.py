@@ -19,6 +19,11 @@ def test_typed_commands_pipelines_transactions_and_subscriptions(node):
     subprocess.run(workload("commands", node), check=True, timeout=120)
 
 
+def test_a_feed_stream_from_each_kind_of_start(node):
+    assert node("KEYSPACE", "ALTER", "default", "FEED", "1mb") == "OK"
+    subprocess.run(workload("feed", node), check=True, timeout=120)
+
+
 def test_the_built_in_command_table_matches_the_server(node):
     source = (ROOT / "crates/client/src/aio/commands.rs").read_text()
     rows = re.findall(r'Kind::(\w+),\s+Keys::(\w+),\s+"([^"]+)"', source)

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import changing
+import feeds
 import pytest
 import release_fixtures
 import release_fixtures_2
@@ -253,6 +254,31 @@ def test_changes_of_keyspaces_wait_for_the_last_node_and_splits_do_not(make_clus
     for line in changes:
         changing.change(one, line)
     changing.assert_holds(nodes, before)
+
+
+def test_change_feeds_wait_for_the_last_node(make_cluster):
+    cluster = make_cluster(binary=release("9c97376"))
+    one, two, three = nodes = cluster.nodes
+    with one.connect() as c:
+        run(c, "KEYSPACE CREATE k PARTITIONS 2", "SET k:old 1")
+    restart(one, BINARY)
+    for leader in (two, one):
+        leader.lead()
+        wait_for(lambda leader=leader: cluster.leader("catalog") is leader, "the catalog's leader")
+        for line in ("CREATE new FEED 1mb", "ALTER k FEED 1mb"):
+            reply = changing.keyspace(one, line)
+            # The release refuses in its own words.
+            assert isinstance(reply, Error) and (leader is two or "upgrade all nodes first" in reply), (line, reply)
+        for line in ("READ k 0", "SCAN k 0", "SAVE k name 0", "SAVE * name 0"):
+            assert isinstance(one("FEED", *line.split()), Error), line
+    for node in (two, three):
+        restart(node, BINARY)
+    wait_for_newest(nodes)
+    assert changing.keyspace(one, "ALTER k FEED 1mb") == "OK"
+    copy = []
+    reader = feeds.scan(nodes, "k", copy.extend)
+    assert two("INCR", "k:old") == 2
+    assert (feeds.lines(copy), reader.lines()) == (["set k:old 1"], [["set k:old 2"]])
 
 
 @pytest.mark.long
