@@ -16,30 +16,30 @@ pub(crate) fn tool(repository: &Repository, name: &str) -> Result<Task, Failure>
     Ok(Task::new(repository, environment.join("bin").join(name)))
 }
 
-fn pytest(repository: &Repository, path: &str) -> Result<Task, Failure> {
-    Ok(tool(repository, "pytest")?.argument(path).variable("KEYPACT_BIN", repository.keypact(Build::Server)?))
+fn pytest(repository: &Repository, build: Build) -> Result<Task, Failure> {
+    Ok(tool(repository, "pytest")?.argument("tests/e2e").variable("KEYPACT_BIN", repository.keypact(build)?))
 }
 
 /// pytest on all end-to-end tests, with the binaries that they need.
-pub(crate) fn suite(repository: &Repository) -> Result<Task, Failure> {
+pub(crate) fn suite(repository: &Repository, build: Build) -> Result<Task, Failure> {
     // Without naming the package, so that what `cargo test` built is reused.
     Task::cargo(repository, ["build", "--quiet", "--example", "transfer", "--example", "client_workload"])
         .run()?;
-    let pytest = pytest(repository, "tests/e2e")?
-        .variable("KEYPACT_EXAMPLES", repository.target.join("debug/examples"));
+    let pytest =
+        pytest(repository, build)?.variable("KEYPACT_EXAMPLES", repository.target.join("debug/examples"));
     RELEASES.iter().try_fold(pytest, |pytest, release| {
         Ok(pytest.variable(&format!("KEYPACT_RELEASE_{}", release.commit), release.binary(repository)?))
     })
 }
 
 /// Runs the suite, and calls `on_built` once its binaries exist. pytest fails if it finds no test.
-/// A long run repeats the short tests with I/O threads.
+/// A long run tests the plain release build, and repeats the short tests with I/O threads.
 pub(crate) fn test(repository: &Repository, long: bool, on_built: impl FnOnce()) -> Result<String, Failure> {
-    let marks = if long { "long or not long" } else { "not long" };
-    let pytest = suite(repository)?;
+    let (marks, build) = if long { ("long or not long", Build::Server) } else { ("not long", Build::Test) };
+    let pytest = suite(repository, build)?;
     on_built();
     if long {
-        let threaded = suite(repository)?.variable("KEYPACT_IO_THREADS", "2");
+        let threaded = suite(repository, build)?.variable("KEYPACT_IO_THREADS", "2");
         threaded.arguments(["--quiet", "-n", "2", "--dist=loadfile", "-m", "not long"]).run()?;
     }
     // Most of a test's time is spent waiting for timeouts, so two files run at once.
@@ -49,7 +49,7 @@ pub(crate) fn test(repository: &Repository, long: bool, on_built: impl FnOnce())
 
 /// Runs the chaos tests alone, showing each fault as it is injected.
 pub(crate) fn chaos(repository: &Repository, rounds: u32, seed: u64) -> Result<(), Failure> {
-    pytest(repository, "tests/e2e")?
+    pytest(repository, Build::Server)?
         .arguments(["-k", "test_chaos", "-m", "long or not long"])
         .arguments(["--capture=no", &format!("--timeout={}", 300 * rounds)])
         .variable("KEYPACT_CHAOS_ROUNDS", rounds.to_string())

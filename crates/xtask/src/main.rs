@@ -41,8 +41,10 @@ enum TaskName {
     /// Builds the binary with every planted bug in it, for `keypact sim --plant`.
     #[command(after_help = "Example:\n  cargo xtask plant && keypact sim --plant quorum-off-by-one")]
     Plant,
-    /// Builds the optimized binary that the end-to-end tests use, and prints its path.
+    /// Builds the release binary that `e2e`, `chaos` and `verify --long` use, and prints its path.
     Server,
+    /// Builds the optimized binary that `verify` serves and simulates with, and prints its path.
+    TestBinary,
     /// Runs the end-to-end tests against a release build. Needs Linux and root for network namespaces.
     #[command(after_help = "Examples:\n  cargo xtask e2e\n  cargo xtask e2e -- -k upgrade")]
     E2e {
@@ -136,7 +138,8 @@ fn run(task: &TaskName) -> Result<(), Failure> {
         TaskName::Fix => fix(&repository),
         TaskName::Plant => build(&repository, Build::Plant),
         TaskName::Server => build(&repository, Build::Server),
-        TaskName::E2e { more } => e2e::suite(&repository)?.arguments(more).run(),
+        TaskName::TestBinary => build(&repository, Build::Test),
+        TaskName::E2e { more } => e2e::suite(&repository, Build::Server)?.arguments(more).run(),
         TaskName::Chaos { rounds, seed } => e2e::chaos(&repository, *rounds, *seed),
         TaskName::Bench { filter } => bench::bench(&repository, filter.as_deref()),
         TaskName::Peers { peer, json, rounds, more } => peers(&repository, *peer, *json, *rounds, more),

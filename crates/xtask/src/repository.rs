@@ -48,8 +48,10 @@ pub(crate) enum Build {
     Dist,
     /// As developers run it, for comparing traces.
     Debug,
-    /// With planted bugs, each off unless it is asked for. It runs all optimized simulations, and refuses to serve.
+    /// With planted bugs, each off unless it is asked for. It refuses to serve.
     Plant,
+    /// As [`Build::Plant`], but it also serves, so that one optimized build does for all tests. Only `sim` and `lab` can enable a bug.
+    Test,
 }
 
 impl Package {
@@ -112,8 +114,10 @@ impl Repository {
             ),
             Build::Plant => {
                 let task = with_setting(task, "opt-level=0", &["server", "client", "cli"]);
-                let task = with_setting(task, "opt-level=3", &["lab", "checker"]);
-                self.release_in("plant", task.arguments(["--features", "plant"]))
+                self.release_in("plant", with_fast_lab(task).arguments(["--features", "plant"]))
+            }
+            Build::Test => {
+                self.release_in("test", with_fast_lab(task).arguments(["--features", "keypact-lab/plant"]))
             }
         };
         task.run()?;
@@ -140,6 +144,10 @@ impl Repository {
     pub(crate) fn shown(&self, path: &Path) -> String {
         path.strip_prefix(&self.root).unwrap_or(path).to_string_lossy().replace('\\', "/")
     }
+}
+
+fn with_fast_lab(task: Task) -> Task {
+    with_setting(task, "opt-level=3", &["lab", "checker"])
 }
 
 /// Overrides a setting of the release profile for some of our crates.

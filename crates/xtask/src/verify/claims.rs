@@ -67,7 +67,7 @@ fn missing_names(repository: &Repository, claims: &[Claim]) -> Result<Vec<String
 
 /// An inconclusive claim makes the command fail.
 fn run(repository: &Repository, arguments: &[&str]) -> Result<Vec<Claim>, Failure> {
-    let task = Task::new(repository, repository.keypact(Build::Plant)?)
+    let task = Task::new(repository, repository.keypact(Build::Test)?)
         .arguments(["lab", "claims", "--seeds", "1", "--json"])
         .arguments(arguments.iter().copied());
     let command = task.shown();

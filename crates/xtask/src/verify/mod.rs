@@ -247,9 +247,10 @@ fn format(context: &Context) -> Result<String, Failure> {
 fn clippy(context: &Context) -> Result<String, Failure> {
     let arguments = ["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"];
     Task::cargo(context.repository, arguments).run()?;
-    // Planted code is compiled out above.
-    let planted = ["clippy", "--quiet", "-p", "keypact-cli", "--features", "plant", "--", "-D", "warnings"];
-    Task::cargo(context.repository, planted).run()?;
+    // Planted code is compiled out above. The examples select the same features of the dependencies, which are then not checked again.
+    Task::cargo(context.repository, ["clippy", "--quiet", "--workspace", "--lib", "--bins", "--examples"])
+        .arguments(["--features", "keypact-cli/plant", "--", "-D", "warnings"])
+        .run()?;
     Ok(String::new())
 }
 

@@ -152,7 +152,7 @@ fn listed(repository: &Repository, binary: &Path, option: &str, field: &str) -> 
 /// Each planted bug is caught by a checker or an invariant, on fresh seeds.
 pub(super) fn plants(context: &Context) -> Result<String, Failure> {
     let repository = context.repository;
-    let binary = repository.keypact(Build::Plant)?;
+    let binary = repository.keypact(Build::Test)?;
     let budget = if context.long { PLANT_LONG } else { PLANT };
     let plants = listed(repository, &binary, "--plant", "plants")?;
     let mut missed = Vec::new();
@@ -188,7 +188,7 @@ fn catch(repository: &Repository, binary: &Path, plant: &str, budget: Budget) ->
 /// No violation on seeds that nobody chose, and every counter of what must sometimes happen above zero.
 pub(super) fn seeds(context: &Context) -> Result<String, Failure> {
     let repository = context.repository;
-    let binary = repository.keypact(Build::Plant)?;
+    let binary = repository.keypact(Build::Test)?;
     let budget = if context.long { FRESH_LONG } else { FRESH };
     let mut found = Vec::new();
     let mut total = 0;
@@ -264,7 +264,7 @@ fn sweep(
 /// The same seeds leave the same traces: in two processes, and in a debug build, which has no planted code.
 pub(super) fn determinism(context: &Context) -> Result<String, Failure> {
     let repository = context.repository;
-    let release = repository.keypact(Build::Plant)?;
+    let release = repository.keypact(Build::Test)?;
     let debug = repository.keypact(Build::Debug)?;
     let processes: [(&str, &PathBuf); 3] =
         [("release", &release), ("release again", &release), ("debug", &debug)];
