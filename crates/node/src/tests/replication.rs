@@ -1,10 +1,13 @@
 //! Chain, leader-follower and gossip keyspaces: quiescence, isolated leaders, lag; and bugs that scenario `cluster` found.
 
+use keypact_coordination::raft::Raft;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, encoded};
 use crate::errors::has_code;
+use crate::notices::Module;
+use crate::replica::leader_follower::quiescence::hint;
 use crate::wire::Frame;
 use crate::{CATALOG, PeerMessage};
 
@@ -69,6 +72,29 @@ fn a_quiesced_group_fails_over_whichever_node_dies() {
         let asked = cluster.ask(victim % 3 + 1, 1, "INCR a:n");
         cluster.advance(30);
         assert_eq!(cluster.told(asked), ":2", "{replication} without node {victim}");
+    }
+}
+
+/// The member was idle in its old epoch, and quiesced. Nothing then told it that it had become the head.
+#[test]
+fn a_chain_does_not_quiesce_while_a_member_has_missed_an_epoch() {
+    for offset in [1, 2] {
+        let mut cluster = cluster_with("chain");
+        let controller = cluster.nodes[&1].raft(CATALOG).and_then(Raft::leader).expect("it is elected").0;
+        let [restarted, outdated] = [offset, 3 - offset].map(|offset| (controller + offset - 1) % 3 + 1);
+        cluster.loses = Box::new(move |_, to, frame| {
+            let Frame::Module { module: Module::Controller, bytes } = &frame.0 else { return false };
+            to == outdated && !(bytes.ends_with(hint::QUIESCE) && bytes.len() < 10)
+        });
+        cluster.crash(restarted, true);
+        cluster.start(restarted);
+        cluster.advance(8_000);
+        cluster.loses = Box::new(|_, _, _| false);
+        cluster.advance(1_000);
+        let group = cluster.nodes[&1].catalog().resolve(0, b"a:n").expect("the key has a group");
+        let epochs = [1, 2, 3].map(|id| cluster.nodes[&id].plane.groups.get(group).map(|it| it.view().term));
+        assert!(epochs.iter().all(|epoch| *epoch == epochs[0]), "{epochs:?}");
+        assert_eq!(cluster.call(outdated, 1, "INCR a:n"), Value::Integer(2));
     }
 }
 

@@ -1,5 +1,7 @@
 //! The [`GroupController`] of a chain.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use keypact_protocol::{DecodeError, NodeId, Wire};
 use keypact_replication::chain::{Controller, Layout, MemberState, Message};
@@ -15,6 +17,8 @@ pub(super) struct ChainController {
     /// The version of the descriptor that the controller follows.
     version: Option<u64>,
     transfer: Option<Transfer>,
+    /// The members that have reported in the current epoch.
+    adopters: BTreeSet<NodeId>,
 }
 
 impl ChainController {
@@ -26,7 +30,7 @@ impl ChainController {
     ) -> Result<Self, DecodeError> {
         let layout = saved.cloned().map_or_else(|| Ok(Layout::new(&nodes(cx.descriptor))), Layout::decode)?;
         let controller = Controller::new(cx.descriptor.id, layout, lease, granted_ns);
-        Ok(ChainController { controller, version: None, transfer: None })
+        Ok(ChainController { controller, version: None, transfer: None, adopters: BTreeSet::new() })
     }
 
     fn follow(&mut self, cx: &GroupContext<'_>) {
@@ -35,8 +39,9 @@ impl ChainController {
         }
     }
 
-    fn apply(&self, decisions: &Decisions<Message>, cx: &mut GroupContext<'_>) {
+    fn apply(&mut self, decisions: &Decisions<Message>, cx: &mut GroupContext<'_>) {
         if decisions.save {
+            self.adopters.clear();
             cx.save(encoded(self.controller.layout()));
             cx.log(format!("epoch {}: {}", self.controller.layout().epoch, self.describe()));
         }
@@ -73,13 +78,20 @@ impl Leasing for ChainController {
     fn is_transferring(&self) -> bool {
         self.transfer.as_ref().is_some_and(|transfer| transfer.result(self.leader()).is_none())
     }
+
+    fn is_epoch_adopted(&self) -> bool {
+        self.controller.layout().members.iter().all(|member| self.adopters.contains(&member.node))
+    }
 }
 
 impl GroupController for ChainController {
     fn report(&mut self, from: NodeId, report: Bytes, cx: &mut GroupContext<'_>) {
         self.follow(cx);
-        match Frame::decode(report) {
+        match Frame::<Message>::decode(report) {
             Ok(frame) => {
+                if frame.message().is_some_and(|message| message.epoch == self.controller.layout().epoch) {
+                    self.adopters.insert(from);
+                }
                 let decisions = self.controller.report(from, &frame, cx.now_ns);
                 self.apply(&decisions, cx);
             }

@@ -103,6 +103,11 @@ impl Leasing for LeaderFollowerController {
     fn is_transferring(&self) -> bool {
         self.transfer.as_ref().is_some_and(|transfer| transfer.result(self.leader()).is_none())
     }
+
+    /// A group settles only on its leader's report of progress in the current epoch.
+    fn is_epoch_adopted(&self) -> bool {
+        self.controller.is_settled()
+    }
 }
 
 impl GroupController for LeaderFollowerController {

@@ -33,6 +33,9 @@ pub(super) trait Leasing: GroupController {
 
     /// Whether a manual failover has yet to succeed or time out.
     fn is_transferring(&self) -> bool;
+
+    /// Whether every lease holder has reported in the current epoch. One that has missed it learns of it only by renewing.
+    fn is_epoch_adopted(&self) -> bool;
 }
 
 #[derive(Default)]
@@ -119,6 +122,7 @@ impl Monitor {
             && self.lease_holders(cx.descriptor).all(is_idle)
             && self.is_settled(cx.descriptor)
             && !self.controller.is_transferring()
+            && self.controller.is_epoch_adopted()
             && all_are_alive(cx)
         {
             self.suspended = Some((cx.now_ns, cx.descriptor.version));
