@@ -40,10 +40,16 @@ def test_any_deleted_or_truncated_file_is_named(make_cluster, tmp_path, end):
     node.stop()
     node.configure(checkpoint_after_bytes=1 << 20)
     increment(node.start().wait_ready(), 3)
+    assert node("SET", "last", "the last acknowledged write") == "OK"
     getattr(node, end)()
+    # A kill can leave files that recovery does not need: a checkpoint beside its successor, or a segment that was just begun.
+    *replaced, checkpoint = sorted(node.data.glob("checkpoint-*2-*.snap"))
+    for path in replaced:
+        path.unlink()
+    *_, segment = (path for path in segments(node) if b"the last acknowledged write" in path.read_bytes())
     shutil.copytree(node.data, tmp_path / "intact")
     named = [node.data / name for name in ("format", "inventory", "log.created")]
-    for path in [segments(node)[-1], *node.data.glob("checkpoint-*2-*.snap"), *named]:
+    for path in [segment, checkpoint, *named]:
         for damage in (os.remove, lambda path: os.truncate(path, path.stat().st_size // 2)):
             damage(path)
             assert_refused(node, path.name.split("-")[0])

@@ -74,6 +74,36 @@ fn a_missing_or_older_checkpoint_is_damage() {
     assert!(Checkpoints::open(disk).is_err_and(|e| e.is_damage()));
 }
 
+/// Until the old checkpoint is removed, the log still reaches back to it, so either of the two is enough.
+#[test]
+fn a_checkpoint_lost_after_a_kill_is_damage_unless_it_was_being_replaced() {
+    let mut has_seen_both = false;
+    for steps in 0.. {
+        let mut disk = MemoryDisk::new();
+        let mut checkpoints = Checkpoints::open(disk.clone()).expect("an empty disk");
+        checkpoint(&mut checkpoints, 0);
+        disk.stop_after(steps);
+        let is_finished = checkpoints.begin(GroupId(0), b"new").and_then(|it| checkpoints.finish(it)).is_ok();
+        disk.kill();
+        let mut names = files(&disk, "checkpoint-");
+        names.retain(|name| name.ends_with(".snap"));
+        assert!(!is_finished || names.len() == 1);
+        has_seen_both |= names.len() == 2;
+        for name in &names {
+            let disk = disk.fork();
+            disk.remove(name).expect("it exists");
+            match Checkpoints::open(disk) {
+                Ok(found) => assert!(names.len() == 2 && found.newest(GroupId(0)).is_some(), "{steps}"),
+                Err(error) => assert!(names.len() == 1 && error.is_damage(), "{steps}: {error}"),
+            }
+        }
+        if is_finished {
+            break;
+        }
+    }
+    assert!(has_seen_both);
+}
+
 #[test]
 fn a_crash_while_a_group_is_forgotten_is_not_damage() {
     for (steps, seed) in (0..9).flat_map(|steps| (0..16).map(move |seed| (steps, seed))) {
