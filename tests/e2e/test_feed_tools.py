@@ -177,9 +177,10 @@ def test_it_continues_at_another_node_without_a_gap_or_a_repeat(cluster, tmp_pat
         latest = write_and_wait(other)
         child.send_signal(signal.SIGINT)
         assert child.wait(60) == 0, child.stderr.read()
-        hung.resume()
     assert counts() == list(range(1, latest + 1))
     assert caught_up(other, "a", "--reader", "r") == []
+    # Not earlier: its socket may hold a FEED SAVE of an older cursor.
+    hung.resume()
 
 
 def test_keyspace_commands_set_and_show_the_feed(nodes, tmp_path):

@@ -275,6 +275,8 @@ def test_a_flush_is_one_change_of_each_keyspace(nodes):
         run(nodes[0], *(f"SET {name}:{n} v" for name in ("a", "b", "plain", "gossip") for n in range(12)))
         run(nodes[0], "SET key v", database=1)
         reader.drain()
+        # A gossip replica flushes only the keys that it has received.
+        wait_for(lambda: len(nodes[1]("KEYS", "gossip:*")) == 12, "the gossip keys")
         run(nodes[1], command)
         assert [sorted(transaction) for transaction in reader.lines()] == [[f"flush {name}" for name in flushed]]
         wait_for(lambda: nodes[1]("DBSIZE") == 0, "empty keyspaces")

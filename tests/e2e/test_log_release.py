@@ -49,6 +49,7 @@ def test_no_file_outside_regions_keeps_a_value(make_cluster):
         assert us("SET", f"patients:{number}", b"diagnosis" * 10_000) == "OK"
     wait_for(lambda: files_with(eu, b"diagnosis") and files_with(ap, b"diagnosis"), "copies abroad")
     ap.kill()
+    wait_for(lambda: isinstance(us("KEYSPACE", "MOVES"), list), "the catalog's leader")
     assert us("KEYSPACE", "ALTER", "patients", "REGIONS", "us") == "OK"
     wait_for(lambda: "purged keyspace patients" in eu.log(), "the purge", timeout=60)
     eu.kill()
