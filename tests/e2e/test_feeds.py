@@ -411,6 +411,8 @@ def test_users_see_only_the_keys_that_they_may_read(nodes):
         run(nodes[0], f"ACL SETUSER {user} on nopass {rules}")
         with nodes[1].connect() as c:
             _, (_, read), (_, scanned, _) = pipeline(c, [f"AUTH {user} x", "FEED READ * 0", "FEED SCAN k 0"])
+            unfiltered = [c("FEED", name, "k", 0, "ALLKEYS", "COUNT", 10) for name in ("READ", "SCAN")]
+        assert [code(reply) for reply in unfiltered] == [None if user == "all" else "NOPERM"] * 2, user
         assert len(read) == bool(visible)
         for rows in (flatten(read), scanned):
             assert sorted(row[0].decode() for row in rows) == [f"k:{name}" for name in visible], user

@@ -158,7 +158,7 @@ impl Feeds {
         let reply = match command.spec().name {
             "feed|help" => describe::help("feed"),
             _ if !cx.catalog().supports(Feature::ChangeFeeds) => errors::needs_upgrade(),
-            "feed|info" => info(cx),
+            "feed|info" if command.arguments().len() == 2 => info(cx),
             "feed|readers" => return self.survey(cx, Some(caller)),
             "feed|read" | "feed|scan" if is_restoring(cx, command) => errors::loading(),
             _ => match self.begin(cx, caller, command) {
@@ -171,8 +171,14 @@ impl Feeds {
 
     fn begin(&mut self, cx: &mut Services<'_>, caller: Caller, command: &Command) -> Result<(), ErrorReply> {
         let argument = |index| command.argument(index).unwrap_or_default();
-        let (selection, mut recipient) = (Selection::parse(argument(2))?, Recipient::Client(caller));
-        let (purpose, origin, options) = match command.spec().name {
+        let name = command.spec().name;
+        let selection = if name == "feed|info" { Selection::All } else { Selection::parse(argument(2))? };
+        let mut recipient = Recipient::Client(caller);
+        let (purpose, origin, options) = match name {
+            "feed|info" if command.arguments().len() == 3 && argument(2).eq_ignore_ascii_case(b"LATEST") => {
+                (Purpose::Describe, Origin::Now, Options::default())
+            }
+            "feed|info" => return Err(ErrorReply::fixed("ERR", "syntax error")),
             "feed|read" => (Purpose::Read, Origin::of_read(cx, argument(3))?, Options::parse(command, true)?),
             "feed|scan" => {
                 (Purpose::Scan, Origin::of_scan(cx, argument(3))?, Options::parse(command, false)?)

@@ -177,6 +177,12 @@ impl Options {
         };
         while let Some(word) = words.next() {
             let is = |option: &str| word.eq_ignore_ascii_case(option.as_bytes());
+            if is("ALLKEYS") {
+                if options.filter.readable.is_some() {
+                    return Err(ErrorReply::fixed("NOPERM", "ALLKEYS needs read access to all keys (%R~*)"));
+                }
+                continue;
+            }
             match words.next() {
                 Some(pattern) if is("MATCH") && pattern.len() > PATTERN_BYTES_MAX => {
                     return Err(ErrorReply::err(format!("a pattern has at most {PATTERN_BYTES_MAX} bytes")));

@@ -1,4 +1,4 @@
-//! One call of `FEED READ`, `SCAN`, `LAG` or `SAVE`, at the client's node. Nothing of it outlasts its reply.
+//! One call of `FEED READ`, `SCAN`, `LAG`, `SAVE` or `INFO LATEST`, at the client's node. Nothing of it outlasts its reply.
 //!
 //! ```text
 //! Planning ─▶ Locating ─▶ Paging ─▶ Settling ─▶ Merging ─▶ reply
@@ -23,7 +23,7 @@ use super::output::Output;
 use super::plan::{Beginning, Plan};
 use super::questions::Questions;
 use super::request::{Options, Origin, Selection, gap};
-use super::{SECOND_NS, readers, tag};
+use super::{SECOND_NS, info, readers, tag};
 use crate::catalog::GroupSet;
 use crate::env::MS;
 use crate::jobs::Lane as JobLane;
@@ -51,6 +51,8 @@ pub(super) enum Purpose {
     },
     /// Finds the cursor that the origin stands for.
     Resolve,
+    /// Lists the keyspaces, once the catalog is confirmed.
+    Describe,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -312,6 +314,9 @@ impl Task {
     }
 
     fn plan(&mut self, cx: &mut Services<'_>, link: &mut Link) -> Step {
+        if self.purpose == Purpose::Describe {
+            return Ok(self.confirm_catalog(cx).then(|| Finished::Reply(info(cx))));
+        }
         if let Origin::Reader(name) = &self.origin {
             if !self.confirm_catalog(cx) {
                 return Ok(None);

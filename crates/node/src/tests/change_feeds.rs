@@ -359,6 +359,22 @@ fn a_named_reader_continues_at_any_node() {
 }
 
 #[test]
+fn only_the_latest_list_of_feeds_waits_for_the_catalog() {
+    let mut cluster = with_feed("FEED 1mb");
+    cluster.loses = Box::new(|from, to, _| from == 3 || to == 3);
+    cluster.advance(5_000);
+    ok(&mut cluster, "KEYSPACE CREATE late FEED 1mb");
+    assert_eq!(items(&cluster.call(3, READER, "FEED INFO")).len(), 2);
+    let refused = cluster.call(3, READER, "FEED INFO LATEST");
+    assert!(matches!(&refused, Value::Error(error) if error.code == "TRYAGAIN"), "{refused:?}");
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(items(&cluster.call(3, READER, "FEED INFO latest")).len(), 3);
+    for text in ["FEED INFO k", "FEED INFO LATEST k"] {
+        assert_eq!(refusal(&mut cluster, text), "-ERR", "{text}");
+    }
+}
+
+#[test]
 fn gossip_and_older_clusters_refuse_a_feed() {
     let cluster = &mut with_feed("FEED 1mb");
     assert_eq!(refusal(cluster, "KEYSPACE CREATE g REPLICATION gossip FEED 1mb"), "-ERR");
