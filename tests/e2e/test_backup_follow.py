@@ -342,3 +342,28 @@ def test_it_exits_when_its_password_is_no_longer_accepted(node, tmp_path):
         assert node("CLIENT", "KILL", "USER", "copier") > 0
         assert follower.process.wait(60) == 2
         assert "WRONGPASS" in follower.log()
+
+
+def test_the_user_needs_only_the_documented_permissions(node, tmp_path):
+    flags = ["--user", "copier", "--password", "secret"]
+    with node.connect() as c:
+        run(c, "KEYSPACE ALTER default FEED 1mb", "ACL SETUSER copier on >secret +backup +feed %R~*", "SET early 1")
+    with following(node, tmp_path, *flags) as backup:
+        assert node("SET", "late", 2) == "OK"
+        backup.stop()
+        assert "lacks +cluster|nodes" in backup.log()
+    restore(node, tmp_path)
+    assert node("MGET", "early", "late") == [b"1", b"2"]
+
+
+@pytest.mark.long
+def test_a_full_backup_leaves_a_node_that_is_cut_off_from_the_others(network, make_cluster, tmp_path):
+    isolated, *majority = make_cluster(network=network).nodes
+    with isolated.connect() as c:
+        run(c, "KEYSPACE ALTER default FEED 1mb", "SET key value")
+    network.partition([isolated], majority)
+    wait_for(lambda: majority[0]("SET", "key", "newer") == "OK")
+    with following(isolated, tmp_path, "--host", isolated.host, f"--password={isolated.password}") as backup:
+        assert "the full backup failed" in backup.log()
+        backup.stop()
+    assert len(ranges(tmp_path)) == 1

@@ -471,6 +471,40 @@ def test_the_old_copy_stays_while_a_keyspace_without_a_feed_is_unavailable(clust
     assert json.loads(keypact("export", "--promote", "--json", url(target)).stdout)["copied_once"] == ["cache"]
 
 
+def test_a_node_with_an_outdated_catalog_causes_no_new_copy(cluster, start_target, export):
+    outdated, node, other = cluster.nodes
+    run(node, "KEYSPACE ALTER default FEED 1mb")
+    wait_for(lambda: sizes(outdated)["default"], "the feed")
+    outdated.stop()
+    wait_for(lambda: isinstance(keyspace(node, "MOVES"), list), "the catalog's leader")
+    create(node, late="FEED 1mb")
+    run(node, "SET late:1 1")
+    export(node, target := start_target()).following().kill()
+    node.kill()
+    other.kill()
+    outdated.start()
+    assert "late" not in wait_for(lambda: sizes(outdated))
+    exporter = export(outdated, target)
+    exporter.said("retrying: source")
+    cluster.start()
+    assert (exporter.following().finish()["full_copies"], keys(target)) == (0, {"late:1"})
+
+
+def test_a_user_that_cannot_read_all_keys_makes_no_partial_copy(source, start_target, export):
+    flags, target = ["--user", "copier", "--password", "secret"], start_target()
+    run(source, "ACL SETUSER copier on >secret +feed +info +function|list +cluster|nodes %R~a", "MSET a 1 b 1")
+    export(source, target, *flags).fails("an export needs +feed and %R~*; nothing was changed")
+    assert target("DBSIZE") == 0
+    run(source, "ACL SETUSER copier %R~*")
+    exporter = export(source, target, *flags).following()
+    run(source, "ACL SETUSER copier resetkeys %R~a", "MSET a 2 b 2")
+    exporter.fails("NOPERM")
+    assert target("MGET", "a", "b") == [b"1", b"1"]
+    run(source, "ACL SETUSER copier %R~*")
+    assert export(source, target, *flags).following().finish()["full_copies"] == 0
+    assert target("MGET", "a", "b") == [b"2", b"2"]
+
+
 def test_it_waits_while_the_target_fails_over(source, start_target, export):
     exporter = export(source, target := start_target()).following()
     run(target, f"REPLICAOF 127.0.0.1 {free_port()}")

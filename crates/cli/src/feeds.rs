@@ -87,8 +87,18 @@ impl Source {
     /// Fails unless one of the given nodes answers.
     pub(crate) fn open(connect: &Connect) -> Result<Source, Failure> {
         let mut source = Source::new(&Server::new(connect.addresses(), connect.credentials()?, None));
-        source.call(&[b"PING"])?;
+        source.greet()?;
         Ok(source)
+    }
+
+    /// Fails unless one of the nodes answers. Warns if the user may not learn of the others.
+    pub(crate) fn greet(&mut self) -> Result<(), Error> {
+        if !self.discover()? {
+            note(
+                "warning: the user lacks +cluster|nodes, so the command uses only the nodes that it was given",
+            );
+        }
+        Ok(())
     }
 
     /// Connects at the first call.
@@ -113,24 +123,30 @@ impl Source {
 
     /// Sends the command once.
     pub(crate) fn call(&mut self, command: &[&[u8]]) -> Result<Value, Error> {
-        match self.discover().and_then(|()| self.link.call(command)) {
-            Ok(Value::Error(reply)) => Err(Error::Refused(reply)),
-            Ok(value) => Ok(value),
-            Err(error) if is_permanent(&error) => Err(Error::Denied(error)),
-            Err(error) => {
-                self.discovered_at = None;
-                Err(Error::Unavailable(error))
-            }
+        if self.discovered_at.is_none_or(|time| time.elapsed() >= DISCOVERY_INTERVAL) {
+            self.discover()?;
+        }
+        match self.link.call(command).map_err(|error| self.on_failure(error))? {
+            Value::Error(reply) => Err(Error::Refused(reply)),
+            value => Ok(value),
         }
     }
 
-    fn discover(&mut self) -> io::Result<()> {
-        if self.discovered_at.is_some_and(|time| time.elapsed() < DISCOVERY_INTERVAL) {
-            return Ok(());
-        }
-        self.link.discover_nodes()?;
+    /// Returns whether the user may list the nodes.
+    fn discover(&mut self) -> Result<bool, Error> {
+        let is_allowed = self.link.discover_nodes().map_err(|error| self.on_failure(error))?;
         self.discovered_at = Some(Instant::now());
-        Ok(())
+        Ok(is_allowed)
+    }
+
+    fn on_failure(&mut self, error: io::Error) -> Error {
+        self.discovered_at = None;
+        if is_permanent(&error) { Error::Denied(error) } else { Error::Unavailable(error) }
+    }
+
+    /// For a failure that another connection has met at the current node.
+    pub(crate) fn move_to_next_node(&mut self) {
+        self.link.move_to_next_address();
     }
 
     /// As [`Source::call`], for the reply to `FEED READ` or `FEED SCAN`.
@@ -155,10 +171,19 @@ impl Source {
         }
     }
 
-    /// All keyspaces, ordered by name.
+    /// All keyspaces that the node knows, ordered by name.
     pub(crate) fn keyspaces(&mut self) -> Result<Vec<Keyspace>, Error> {
+        self.list_keyspaces(&[b"FEED", b"INFO"])
+    }
+
+    /// The same with every change that preceded the call. It needs the catalog's quorum.
+    pub(crate) fn latest_keyspaces(&mut self) -> Result<Vec<Keyspace>, Error> {
+        self.list_keyspaces(&[b"FEED", b"INFO", b"LATEST"])
+    }
+
+    fn list_keyspaces(&mut self, command: &[&[u8]]) -> Result<Vec<Keyspace>, Error> {
         let number = |row, name| integer(field(row, name)).unwrap_or(0).unsigned_abs();
-        let reply = self.call(&[b"FEED", b"INFO"])?;
+        let reply = self.call(command)?;
         let describe = |row| Keyspace {
             name: text(field(row, "keyspace")),
             database: number(row, "database"),

@@ -167,17 +167,17 @@ impl Link {
         &self.server
     }
 
-    /// Adds the other nodes of a Keypact cluster to the addresses, if the user may list them.
+    /// Adds the other nodes of a Keypact cluster to the addresses. Returns whether the user may list them.
     ///
     /// From then on the link connects only to that cluster. An address that a node advertises may lead elsewhere from here, and
     /// a cluster may be reinstalled at its old address.
-    pub(crate) fn discover_nodes(&mut self) -> io::Result<()> {
+    pub(crate) fn discover_nodes(&mut self) -> io::Result<bool> {
         if self.server.cluster_id.is_none() {
             let info = text(&self.call(&[b"INFO", b"server"])?);
             self.server.cluster_id = Some(cluster_id_in(&info).to_owned());
         }
-        let nodes = text(&self.call(&[b"CLUSTER", b"NODES"])?);
-        for endpoint in nodes.lines().filter_map(|line| line.split([' ', '@']).nth(1)) {
+        let nodes = self.call(&[b"CLUSTER", b"NODES"])?;
+        for endpoint in text(&nodes).lines().filter_map(|line| line.split([' ', '@']).nth(1)) {
             let address = match endpoint.rsplit_once(':') {
                 Some((host, port)) if host.contains(':') => format!("[{host}]:{port}"),
                 _ => endpoint.to_owned(),
@@ -186,11 +186,17 @@ impl Link {
                 self.server.addresses.push(address);
             }
         }
-        Ok(())
+        Ok(!matches!(nodes, Value::Error(error) if error.code == "NOPERM"))
     }
 
     pub(super) fn disconnect(&mut self) {
         self.connection = None;
+    }
+
+    /// The next call tries the current address last.
+    pub(crate) fn move_to_next_address(&mut self) {
+        self.connection = None;
+        self.server.addresses.rotate_left(1);
     }
 
     fn run<T>(&mut self, action: impl FnOnce(&mut Connection) -> io::Result<T>) -> io::Result<T> {
@@ -205,7 +211,7 @@ impl Link {
         let result = action(&mut connection);
         match result {
             Ok(_) => self.connection = Some(connection),
-            Err(_) => self.server.addresses.rotate_left(1),
+            Err(_) => self.move_to_next_address(),
         }
         result
     }

@@ -112,7 +112,11 @@ impl Server {
                 Err(error) => return Err(io::Error::other(format!("AUTH failed: {error}"))),
             }
         }
-        peer.require(&[b"PING"])?;
+        if let Err(error) = peer.call(&[b"PING"])?
+            && !error.starts_with("NOPERM")
+        {
+            return Err(io::Error::other(format!("PING failed: {error}")));
+        }
         if let Some(expected) = &self.cluster_id {
             let info = peer.call(&[b"INFO", b"server"])?.unwrap_or_default().concat();
             if cluster_id_in(&String::from_utf8_lossy(&info)) != expected {

@@ -116,7 +116,7 @@ fn prepare(
     let unchanged = |error: io::Error| Failure::cannot(format!("{error}; nothing was changed"));
     let mut standby = Standby::open(&options.target, request.clone()).map_err(unchanged)?;
     let mut source = Source::new(&options.source);
-    if let Err(error) = source.call(&[b"PING"]) {
+    if let Err(error) = source.greet() {
         let is_standby = standby.stored_state().is_ok_and(|state| state.is_some());
         let hint = ". If the source is lost, make the target usable with --promote instead of --follow";
         return Err(Failure::cannot(format!(
@@ -125,6 +125,12 @@ fn prepare(
         )));
     }
     standby.check(source.cluster_id(), options.replace).map_err(unchanged)?;
+    // Any other error is met again later, where it is retried or explained.
+    if let Err(error) = source.call(&[b"FEED", b"READ", b"*", b"$", b"ALLKEYS"])
+        && error.has_code("NOPERM")
+    {
+        return Err(unchanged(io::Error::other(format!("{error}; an export needs +feed and %R~*"))));
+    }
     let is_wanted =
         |keyspace: &Keyspace| options.target.database.is_none_or(|only| only == keyspace.database);
     let keyspaces = offer.make(&mut source, is_wanted, "copied once, and not followed")?;

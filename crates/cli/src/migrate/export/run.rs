@@ -200,8 +200,8 @@ impl<'a> Run<'a> {
         let block: &[&[u8]] = if self.goal_ms.is_none() { &[b"BLOCK", BLOCK_MS] } else { &[] };
         let batch = loop {
             let limit = count.to_string();
-            let read: [&[u8]; 6] =
-                [b"FEED", b"READ", selection.as_bytes(), cursor.as_bytes(), b"COUNT", limit.as_bytes()];
+            let (selection, cursor, limit) = (selection.as_bytes(), cursor.as_bytes(), limit.as_bytes());
+            let read: [&[u8]; 7] = [b"FEED", b"READ", selection, cursor, b"ALLKEYS", b"COUNT", limit];
             let batch: Batch = self.ask(|source| source.fetch(&[&read[..], block].concat()))?;
             // Only a reply has a cursor, so a smaller batch takes another read.
             match self.add_transactions(&batch)? {
@@ -257,14 +257,14 @@ impl<'a> Run<'a> {
         self.mirror_libraries()
     }
 
-    fn keyspaces(&mut self) -> Result<Keyspaces, Stop> {
-        Ok(Keyspaces::new(self.ask(Source::keyspaces)?, self.standby.server.database))
-    }
-
     fn check_keyspaces(&mut self) -> Result<(), Stop> {
-        let (current, can_join) = (self.keyspaces()?, self.standby.server.database.is_none());
-        let change = self.standby.state.keyspaces.uncovered_change(&current, can_join);
-        change.map_or(Ok(()), |reason| Err(Stop::NeedsCopy(reason)))
+        let (only, known) = (self.standby.server.database, self.standby.state.keyspaces.clone());
+        let change = |current| known.uncovered_change(&Keyspaces::new(current, only), only.is_none());
+        if change(self.ask(Source::keyspaces)?).is_none() {
+            return Ok(());
+        }
+        // The node's catalog may be older than the target's state, and a new copy empties the target.
+        change(self.ask(Source::latest_keyspaces)?).map_or(Ok(()), |reason| Err(Stop::NeedsCopy(reason)))
     }
 
     fn mirror_libraries(&mut self) -> Result<(), Stop> {
@@ -289,7 +289,8 @@ impl<'a> Run<'a> {
 
     /// Replaces all keys of the target.
     fn copy(&mut self) -> Result<(), Stop> {
-        let (keyspaces, only) = (self.keyspaces()?, self.standby.server.database);
+        let only = self.standby.server.database;
+        let keyspaces = Keyspaces::new(self.ask(Source::keyspaces)?, only);
         if keyspaces.names(true).is_empty() {
             return Err(permanent(NO_FEED).into());
         }
@@ -299,7 +300,7 @@ impl<'a> Run<'a> {
         }
         // An outdated target is worth more than an empty one, so it is kept until the source can be read.
         let selection = keyspaces.selection(only);
-        self.ask(|source| source.call(&[b"FEED", b"READ", selection.as_bytes(), b"$"]))?;
+        self.ask(|source| source.call(&[b"FEED", b"READ", selection.as_bytes(), b"$", b"ALLKEYS"]))?;
         for database in keyspaces.databases_copied_once() {
             self.ask(|source| {
                 source.call(&[b"SELECT", database.to_string().as_bytes()])?;
@@ -312,8 +313,8 @@ impl<'a> Run<'a> {
         self.copy_keyspaces_without_feed()?;
         let mut scan_cursor = "0".to_owned();
         while self.standby.state.cursor.is_none() {
-            let scan: [&[u8]; 6] =
-                [b"FEED", b"SCAN", selection.as_bytes(), scan_cursor.as_bytes(), b"COUNT", SCAN_COUNT];
+            let (selection, cursor) = (selection.as_bytes(), scan_cursor.as_bytes());
+            let scan: [&[u8]; 7] = [b"FEED", b"SCAN", selection, cursor, b"ALLKEYS", b"COUNT", SCAN_COUNT];
             let page: ScanPage = self.ask(|source| source.fetch(&scan))?;
             self.add(&page.changes)?;
             self.standby.state.cursor = page.feed_cursor;

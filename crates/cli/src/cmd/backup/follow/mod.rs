@@ -148,6 +148,8 @@ impl Follower<'_> {
             Ok(followed) => followed,
             Err(error) if self.current.is_some() || (!must_stop && may_pass(&error)) => {
                 note(format!("the full backup failed: {error}; trying again"));
+                // The node may answer, and still be cut off from the others.
+                self.source.move_to_next_node();
                 self.back_off();
                 return Ok(());
             }

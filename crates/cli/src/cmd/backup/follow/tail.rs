@@ -235,8 +235,8 @@ impl FeedReader {
     fn read(&mut self, wait: Duration) -> Result<usize, Halt> {
         // `BLOCK 0` would wait without limit.
         let (block_ms, cursor) = (wait.as_millis().max(1).to_string(), self.cursor.as_bytes());
-        let command: [&[u8]; 8] =
-            [b"FEED", b"READ", b"*", cursor, b"COUNT", COUNT, b"BLOCK", block_ms.as_bytes()];
+        let command: [&[u8]; 9] =
+            [b"FEED", b"READ", b"*", cursor, b"ALLKEYS", b"COUNT", COUNT, b"BLOCK", block_ms.as_bytes()];
         let batch: Batch = self.source.fetch(&command)?;
         self.poll_catalog()?;
         let changes = || batch.transactions.iter().flat_map(|transaction| &transaction.changes);
