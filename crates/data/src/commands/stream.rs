@@ -183,14 +183,14 @@ fn delivered_again(count: u64, revised: bool) -> u64 {
 fn see_consumer(
     write: &mut Write<'_>,
     key: &[u8],
-    group: Group,
+    (group_name, group): (&[u8], Group),
     name: &[u8],
     is_active: bool,
 ) -> Result<u64, ErrorReply> {
     let is_new = write.view().collection(key, Kind::Stream)?.consumer(group, name).is_none();
     let (event, now_ms) = (if is_new { "xgroup-createconsumer" } else { "" }, write.stamp_ms);
     let revised = write.revised;
-    write.edit(key, Kind::Stream, event, |stream| match revised {
+    write.edit_stream(key, Some(group_name), event, |stream| match revised {
         true => Ok(stream.touch_consumer(group, name, now_ms, is_active)),
         false => Ok(stream.see_consumer(group, name, now_ms)),
     })

@@ -15,13 +15,18 @@ use crate::types::{Item, packed, tail, u64_at, u128_at};
 /// The parts of a whole stream's description, in order.
 ///
 /// An entry can be pending although it was deleted, but only an existing one can be claimed. A placeholder stands in until then.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub(super) enum Stage {
-    #[default]
-    Entries,
+    Entries { first: Id },
     Consumers,
     Pending,
     Placeholders,
+}
+
+impl Default for Stage {
+    fn default() -> Stage {
+        Stage::Entries { first: 0 }
+    }
 }
 
 /// The names of a stream's groups, by number.
@@ -30,6 +35,17 @@ struct Names<'a>(BTreeMap<u64, (&'a [u8], Group)>);
 impl<'a> Names<'a> {
     fn of(stream: &'a Collection<'_>) -> Names<'a> {
         Names(stream.groups().map(|(name, group)| (group.number, (name, group))).collect())
+    }
+
+    /// Enough names for these keys of the index. Only the groups have their names, so without the right `guess` it lists them all.
+    fn of_owners<'k>(
+        stream: &'a Collection<'_>,
+        guess: Option<&'a [u8]>,
+        mut keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Names<'a> {
+        let guessed = guess.and_then(|name| stream.group(name).map(|group| (group.number, (name, group))));
+        let names = Names(guessed.into_iter().collect());
+        if keys.all(|key| names.owner(key).is_some()) { names } else { Names::of(stream) }
     }
 
     /// The group of a consumer's or a pending entry's key in the index.
@@ -144,8 +160,8 @@ impl Edit<'_> {
         }
     }
 
-    /// What one command has done to a stream, which may not have existed.
-    pub(crate) fn stream_difference(&mut self, before: Option<&Collection<'_>>) {
+    /// What one command has done to a stream, which may not have existed. `group` is the one that the command names, and only saves time.
+    pub(crate) fn stream_difference(&mut self, before: Option<&Collection<'_>>, group: Option<&[u8]>) {
         let Some(before) = before else {
             let mut progress = Progress::default();
             while !continue_value(self, &mut progress) {}
@@ -166,7 +182,8 @@ impl Edit<'_> {
             |tag| items.with_tag(tag).filter(|(_, _, new)| new.is_none()).map(|(key, ..)| (key, key));
         let created = || added(b'c').filter(|(old, _)| old.is_none()).map(|(_, item)| item);
         if items.with_tag(b'p').next().is_some() || created().chain(removed(b'c')).next().is_some() {
-            let names = Names::of(after);
+            let keys = items.with_tag(b'c').chain(items.with_tag(b'p')).map(|(key, ..)| key);
+            let names = Names::of_owners(after, group, keys);
             self.consumers(Operation::CreateConsumer, &names, created());
             self.pending(&names, added(b'p').map(|(_, item)| item));
             self.acknowledged(&names, removed(b'p'));
@@ -253,15 +270,19 @@ fn next_items<'a>(
     (index_of(stream).range(ranks), is_last)
 }
 
-/// The entries of the next ranks, and the placeholders before them. Returns whether they are the last.
-fn continue_entries(edit: &mut Edit<'_>, rank: &mut usize) -> bool {
-    let (stream, ranks) = (edit.after, chunk(edit.after, *rank));
-    let first = rank.checked_sub(1).map_or(0, |previous| entry_id(stream, previous).saturating_add(1));
-    let is_last = ranks.end == stream.len();
-    let last = if is_last { Id::MAX } else { entry_id(stream, ranks.end - 1) };
+/// The entries and placeholders of the next ids from `first` on. Returns the id at which to continue, if any.
+fn continue_entries(edit: &mut Edit<'_>, first: Id) -> Option<Id> {
+    let stream = edit.after;
+    let ranks = chunk(stream, first.checked_sub(1).map_or(0, |previous| stream.entry_ranks(0, previous).end));
+    let last = if ranks.end == stream.len() { Id::MAX } else { entry_id(stream, ranks.end - 1) };
+    // A capped stream can have far more pending entries than entries.
+    let last = stream.groups().fold(last, |last, (_, group)| {
+        stream.pending_between(group, None, first, last).nth(CHUNK_ITEMS).map_or(last, |it| it.id)
+    });
     let pending = stream.groups().flat_map(|(_, group)| stream.pending_between(group, None, first, last));
     let mut entries: BTreeMap<Id, Option<&[u8]>> = pending.map(|it| (it.id, None)).collect();
-    entries.extend(stream.entries(ranks.clone(), false).map(|(id, fields)| (id, Some(fields))));
+    let existing = stream.entries(ranks, false).take_while(|(id, _)| *id <= last);
+    entries.extend(existing.map(|(id, fields)| (id, Some(fields))));
     if stream.is_empty() && entries.is_empty() && stream.group_count() == 0 {
         // Nothing else creates the key.
         entries.insert(1, None);
@@ -272,20 +293,20 @@ fn continue_entries(edit: &mut Edit<'_>, rank: &mut usize) -> bool {
             None => edit.placeholder(id),
         }
     }
-    *rank = if is_last { 0 } else { ranks.end };
-    is_last
+    last.checked_add(1)
 }
 
 /// A bounded part of the changes that build a stream. Returns whether it was the last.
 pub(super) fn continue_value(edit: &mut Edit<'_>, Progress { stage, rank }: &mut Progress) -> bool {
     let stream = edit.after;
     match *stage {
-        Stage::Entries => {
-            if continue_entries(edit, rank) {
+        Stage::Entries { first } => match continue_entries(edit, first) {
+            Some(first) => *stage = Stage::Entries { first },
+            None => {
                 stream.groups().for_each(|(name, group)| edit.group(Operation::CreateGroup, name, group));
                 *stage = Stage::Consumers;
             }
-        }
+        },
         Stage::Consumers => {
             let (items, is_last) = next_items(stream, b'c', rank);
             edit.consumers(Operation::CreateConsumer, &Names::of(stream), items);

@@ -287,18 +287,31 @@ impl<'a> Write<'a> {
         event: &'static str,
         change: impl FnOnce(&mut Collection<'_>) -> Result<T, ErrorReply>,
     ) -> Result<T, ErrorReply> {
-        let before = self.store.is_recording().then(|| self.view().peek(key).cloned()).flatten();
+        if kind == Kind::Stream {
+            return self.edit_stream(key, None, event, change);
+        }
+        let had_value = self.store.is_recording() && self.view().peek(key).is_some();
         let mut is_changed = false;
-        let result = self.edit_described(key, kind, event, change, |edit, _| match kind {
-            Kind::Stream => edit.stream_difference(before.as_ref().map(Slot::collection).as_ref()),
-            _ => is_changed = true,
-        });
+        let result = self.edit_described(key, kind, event, change, |_, _| is_changed = true);
         if is_changed {
-            let had_value = before.is_some();
             self.store
                 .record(|store, out| out.replacement(key, store.find(key), had_value, store.clock_offset_ms));
         }
         result
+    }
+
+    /// [`Write::edit`] of a stream. With the consumer `group` that the command names, the feed need not search all groups.
+    pub(crate) fn edit_stream<T>(
+        &mut self,
+        key: &[u8],
+        group: Option<&[u8]>,
+        event: &'static str,
+        change: impl FnOnce(&mut Collection<'_>) -> Result<T, ErrorReply>,
+    ) -> Result<T, ErrorReply> {
+        let before = self.store.is_recording().then(|| self.view().peek(key).cloned()).flatten();
+        self.edit_described(key, Kind::Stream, event, change, |edit, _| {
+            edit.stream_difference(before.as_ref().map(Slot::collection).as_ref(), group)
+        })
     }
 
     /// Returns whether anything changed.

@@ -186,6 +186,9 @@ fn a_change_has_the_size_of_the_change_and_states_results() {
                  xclaim stream g c 0 0-1 1-1 TIME {now_ms} RETRYCOUNT 1 FORCE JUSTID"
             ),
         ),
+        ("XACK stream g 0-1", "xack stream g 0-1".to_owned()),
+        ("XGROUP DESTROY stream g", "xgroup destroy stream g".to_owned()),
+        ("XGROUP DESTROY stream g", String::new()),
         ("SET text other NX", String::new()),
         ("LTRIM list 0 -1", String::new()),
     ] {
@@ -196,6 +199,26 @@ fn a_change_has_the_size_of_the_change_and_states_results() {
         let found: Vec<String> = records.iter().flat_map(|changes| words_of(changes)).map(text).collect();
         assert_eq!(found.join("; "), expected, "{line}");
     }
+}
+
+#[test]
+fn a_scan_has_small_pages_although_most_pending_entries_were_trimmed() {
+    let (mut source, mut copy) = (with_feed(AMPLE_BYTES), new_copy());
+    source.run("XGROUP CREATE s all 0 MKSTREAM");
+    source.run("XGROUP CREATE s some 0");
+    for number in 1..=5_000 {
+        source.run(&format!("XADD s MAXLEN 1200 {number} f v"));
+        source.run("XREADGROUP GROUP all c STREAMS s >");
+        let option = if number % 3 == 0 { "" } else { "NOACK " };
+        source.run(&format!("XREADGROUP GROUP some c {option}STREAMS s >"));
+    }
+    (4_000..4_900).for_each(|number| _ = source.run(&format!("XDEL s {number}")));
+    source.partition.begin_feed_scan(1);
+    while let Some(page) = source.partition.feed_scan_page(1, 1, &|_| true) {
+        assert!(feed::changes(&page.changes).count() < 600);
+        repeat(&mut copy, &page.changes);
+    }
+    assert_copy(&source, &copy, 0);
 }
 
 #[test]

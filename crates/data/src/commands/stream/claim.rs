@@ -96,15 +96,15 @@ impl Claim {
     }
 
     fn execute(&self, write: &mut Write<'_>, arguments: &Arguments, group: Group) -> Result<(), ErrorReply> {
-        let key = argument(arguments, 1);
+        let (key, name) = (argument(arguments, 1), argument(arguments, 2));
         let consumer = if self.claimed.is_empty() && !self.revised {
             NO_CONSUMER
         } else {
-            see_consumer(write, key, group, argument(arguments, 3), !self.claimed.is_empty())?
+            see_consumer(write, key, (name, group), argument(arguments, 3), !self.claimed.is_empty())?
         };
-        write.edit(key, Kind::Stream, "", |stream| {
+        write.edit_stream(key, Some(name), "", |stream| {
             if self.last > group.last {
-                stream.set_group(argument(arguments, 2), Group { last: self.last, ..group });
+                stream.set_group(name, Group { last: self.last, ..group });
             }
             stream.acknowledge_all(group, self.deleted.clone());
             let pending =

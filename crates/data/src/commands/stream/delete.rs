@@ -92,10 +92,10 @@ fn parse(arguments: &Arguments, from: usize) -> Result<(Policy, Range<usize>), E
 
 /// `XDELEX`, or `XACKDEL` if it `acknowledges`.
 pub(super) fn delete(write: &mut Write<'_>, arguments: &Arguments, acknowledges: bool) -> Reply {
-    let key = argument(arguments, 1);
-    let (reply, has_deleted) = write.edit(key, Kind::Stream, "", |stream| {
+    let (key, name) = (argument(arguments, 1), acknowledges.then(|| argument(arguments, 2)));
+    let (reply, has_deleted) = write.edit_stream(key, name, "", |stream| {
         let (policy, indices) = parse(arguments, 2 + usize::from(acknowledges))?;
-        let group = stream.group(argument(arguments, 2)).filter(|_| acknowledges);
+        let group = name.and_then(|name| stream.group(name));
         if !stream.exists() || (acknowledges && group.is_none()) {
             return Ok((array(indices.map(|_| Value::Integer(NOT_FOUND))), false));
         }

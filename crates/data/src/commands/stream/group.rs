@@ -1,6 +1,7 @@
 //! `XGROUP`, `XACK` and `XPENDING`.
 
 use super::*;
+use crate::feed::Operation;
 
 const KEY_REQUIRED: &str = "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use \
      the MKSTREAM option to create an empty stream automatically.";
@@ -61,9 +62,14 @@ pub(super) fn setid(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 
 pub(super) fn destroy(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     write.store.local.has_stream_reset = true;
-    write.edit(argument(arguments, 2), Kind::Stream, "xgroup-destroy", |stream| {
+    let (key, name) = (argument(arguments, 2), argument(arguments, 3));
+    let remove = |stream: &mut Collection<'_>| {
         require(stream.exists(), KEY_REQUIRED)?;
-        Ok(number(stream.remove_group(argument(arguments, 3))))
+        Ok(number(stream.remove_group(name)))
+    };
+    // Comparing the versions would visit every pending entry of the group.
+    write.edit_described(key, Kind::Stream, "xgroup-destroy", remove, |edit, _| {
+        edit.add(Operation::DestroyGroup, [name])
     })
 }
 
@@ -74,19 +80,19 @@ pub(super) fn create_consumer(write: &mut Write<'_>, arguments: &Arguments) -> R
     let is_new = stream.consumer(group, name).is_none();
     drop(stream);
     if is_new {
-        see_consumer(write, key, group, name, false)?;
+        see_consumer(write, key, (argument(arguments, 3), group), name, false)?;
     }
     Ok(number(is_new))
 }
 
 pub(super) fn delete_consumer(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    write.edit(argument(arguments, 2), Kind::Stream, "xgroup-delconsumer", |stream| {
+    write.edit_stream(argument(arguments, 2), Some(argument(arguments, 3)), "xgroup-delconsumer", |stream| {
         Ok(number(stream.remove_consumer(existing_group(stream, arguments)?, argument(arguments, 4))))
     })
 }
 
 pub(super) fn xack(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    write.edit(argument(arguments, 1), Kind::Stream, "", |stream| {
+    write.edit_stream(argument(arguments, 1), Some(argument(arguments, 2)), "", |stream| {
         let Some(group) = stream.group(argument(arguments, 2)) else { return Ok(Value::Integer(0)) };
         let ids = parse::ids_at(arguments, 3..arguments.len())?;
         Ok(number(stream.acknowledge_all(group, ids)))

@@ -49,7 +49,7 @@ fn parse(arguments: &Arguments) -> Result<Release, ErrorReply> {
 
 pub(super) fn xnack(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let (group, release) = (named_group(&write.view(), arguments)?, parse(arguments)?);
-    write.edit(argument(arguments, 1), Kind::Stream, "", |stream| {
+    write.edit_stream(argument(arguments, 1), Some(argument(arguments, 2)), "", |stream| {
         let mut released = 0usize;
         for id in release.ids {
             let before = match stream.pending(group, id) {

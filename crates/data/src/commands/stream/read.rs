@@ -177,8 +177,9 @@ fn record(
     let (Delivery { mut group, is_new, ids, claimed, deleted }, (name, consumer)) =
         (delivery, options.group.unwrap_or_default());
     let is_active = !claimed.is_empty() || (is_new && !options.no_ack && !ids.is_empty());
-    let (consumer, delivered_ms) = (see_consumer(write, key, group, consumer, is_active)?, write.stamp_ms);
-    write.edit(key, Kind::Stream, "", |stream| {
+    let (consumer, delivered_ms) =
+        (see_consumer(write, key, (name, group), consumer, is_active)?, write.stamp_ms);
+    write.edit_stream(key, Some(name), "", |stream| {
         let pending = |(id, before): (Id, u64)| Pending {
             id,
             delivered_ms,
