@@ -67,8 +67,13 @@ impl Standby {
         Ok(())
     }
 
+    /// The change's own number comes from one node's catalog, which may be outdated.
+    fn database_of(&self, change: &Change) -> u64 {
+        self.state.keyspaces.get(&change.keyspace).map_or(change.database.into(), |known| known.database)
+    }
+
     fn add_command(&mut self, change: &Change, command: &[&[u8]], missing: &Missing) -> Result<(), Stop> {
-        let (database, key) = (change.database.into(), change.key.clone().unwrap_or_default());
+        let (database, key) = (self.database_of(change), change.key.clone().unwrap_or_default());
         // The source has that key too if it was once the target of an export.
         if self.is_state_key(database, &key) {
             return Ok(());
@@ -100,7 +105,7 @@ impl Standby {
     fn add_flushes(&mut self, flushes: &[Change]) -> Result<(), Stop> {
         let keyspaces = self.state.keyspaces.clone();
         let names: BTreeSet<&[u8]> = flushes.iter().map(|flush| &flush.keyspace[..]).collect();
-        for database in flushes.iter().map(|flush| u64::from(flush.database)).collect::<BTreeSet<_>>() {
+        for database in flushes.iter().map(|flush| self.database_of(flush)).collect::<BTreeSet<_>>() {
             let present =
                 keyspaces.iter().filter(|(_, entry)| entry.database == database).map(|(name, _)| name);
             let (flushed, kept): (Vec<&str>, Vec<&str>) =

@@ -84,7 +84,9 @@ impl Keyspaces {
     pub(super) fn uncovered_change(&self, current: &Keyspaces, can_join: bool) -> Option<String> {
         let changed = self.iter().find_map(|(name, known)| match current.0.get(name) {
             None => Some(format!("keyspace {name} was dropped or moved to another database")),
-            Some(now) if now.database != known.database => Some(swapped(name, now.database)),
+            Some(now) if now.database != known.database => {
+                Some(format!("SWAPDB has moved keyspace {name} to database {}", now.database))
+            }
             Some(now) if now.has_feed != known.has_feed => Some(format!(
                 "the feed of keyspace {name} was turned {}",
                 if now.has_feed { "on" } else { "off" }
@@ -98,10 +100,6 @@ impl Keyspaces {
         let added = current.iter().find(|(name, entry)| !self.0.contains_key(*name) && !joins(entry));
         changed.or(added.map(|(name, _)| format!("keyspace {name} is new")))
     }
-}
-
-pub(super) fn swapped(name: &str, database: u64) -> String {
-    format!("SWAPDB has moved keyspace {name} to database {database}")
 }
 
 #[cfg(test)]

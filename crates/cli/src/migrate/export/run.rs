@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use keypact_client::feed::{Batch, Change, ScanPage};
 
 use super::apply::Missing;
-use super::keyspaces::{Keyspaces, swapped};
+use super::keyspaces::Keyspaces;
 use super::monitor::Monitor;
 use super::standby::Standby;
 use super::state::Stage;
@@ -239,10 +239,7 @@ impl<'a> Run<'a> {
         }) {
             let (name, database) = (&run[0].keyspace, u64::from(run[0].database));
             match self.standby.state.keyspaces.get(name) {
-                Some(known) if known.database != database => {
-                    return Err(Stop::NeedsCopy(swapped(&name.escape_ascii().to_string(), database)));
-                }
-                Some(known) if known.has_feed => {}
+                Some(known) if known.has_feed && known.database == database => {}
                 _ if std::mem::replace(&mut has_checked, true) => {}
                 _ => self.check_keyspaces()?,
             }
