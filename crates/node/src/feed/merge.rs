@@ -53,11 +53,13 @@ pub(super) struct Merge {
     pub(super) skipped_handoffs: usize,
     /// Counts what was delivered, skipped or passed.
     pub(super) steps: u64,
+    /// Whether it has failed at a flush of only some of a keyspace's partitions.
+    pub(super) has_partial_flush: bool,
 }
 
 impl Merge {
     pub(super) fn new(plan: Plan, output: Output, mode: Mode) -> Merge {
-        Merge { plan, output, mode, passed: 0, skipped_handoffs: 0, steps: 0 }
+        Merge { plan, output, mode, passed: 0, skipped_handoffs: 0, steps: 0, has_partial_flush: false }
     }
 
     /// Whether everything is delivered that had committed when the call first heard from each log.
@@ -279,6 +281,7 @@ impl Merge {
                 time_ms,
             };
             self.output.add(&header, &parts.collect::<SmallVec<[_; 4]>>()).map_err(|label| {
+                self.has_partial_flush = true;
                 gap(format_args!(
                     "only some partitions of keyspace '{}' were flushed at once",
                     label.name.escape_ascii()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use keypact_data::internal::feed::{self, Change, Operation};
+use keypact_data::internal::feed::{self, Cause, Change, Operation};
 use keypact_resp::Value;
 
 use super::request::Filter;
@@ -27,6 +27,33 @@ pub(super) struct Label {
 pub(super) struct Header {
     pub(super) id: Bytes,
     pub(super) time_ms: u64,
+}
+
+impl Header {
+    pub(super) fn of_scan(time_ms: u64) -> Header {
+        Header { id: Bytes::from_static(b"scan"), time_ms }
+    }
+
+    #[inline]
+    fn change(
+        &self,
+        label: &Label,
+        key: Value,
+        operation: Operation,
+        values: Vec<Value>,
+        cause: Cause,
+    ) -> Value {
+        Value::Array(vec![
+            key,
+            text(operation.name()),
+            Value::Array(values),
+            Value::Integer(self.time_ms as i64),
+            Value::Bulk(self.id.clone()),
+            Value::Bulk(label.name.clone()),
+            Value::Integer(label.database.into()),
+            text(cause.name()),
+        ])
+    }
 }
 
 /// The encoded changes of one share.
@@ -86,16 +113,14 @@ impl Output {
             values.push(share(value));
         }
         self.bytes += CHANGE_BYTES + change.key.len();
-        Value::Array(vec![
-            if change.operation == Operation::Flush { Value::Null } else { share(change.key) },
-            text(change.operation.name()),
-            Value::Array(values),
-            Value::Integer(header.time_ms as i64),
-            Value::Bulk(header.id.clone()),
-            Value::Bulk(part.label.name.clone()),
-            Value::Integer(part.label.database.into()),
-            text(change.cause.name()),
-        ])
+        let key = if change.operation == Operation::Flush { Value::Null } else { share(change.key) };
+        header.change(part.label, key, change.operation, values, change.cause)
+    }
+
+    /// Tells the reader of a scan to delete its copy of a keyspace.
+    pub(super) fn add_scan_flush(&mut self, header: &Header, label: &Label) {
+        assert!(self.is_flat, "only a scan has changes outside transactions");
+        self.items.push(header.change(label, Value::Null, Operation::Flush, Vec::new(), Cause::Scan));
     }
 
     /// Adds the changes of a transaction that pass the filter. The flushes of all of a keyspace's partitions become one.

@@ -19,7 +19,7 @@ use super::lane::State;
 use super::link::Link;
 use super::merge::{Merge, Mode};
 use super::message::{Ask, Message, Question, Start, Subject, frontier_of, ids_of};
-use super::output::Output;
+use super::output::{Header, Label, Output};
 use super::plan::{Beginning, Plan};
 use super::questions::Questions;
 use super::request::{Options, Origin, Selection, gap};
@@ -98,6 +98,8 @@ pub(super) struct Task {
     questions: Questions,
     frontier: Frontier,
     scan: Option<ScanCursor>,
+    /// The keyspaces of an abandoned scan, which the reply must flush first.
+    rescanned: Vec<Label>,
     failure: Option<ErrorReply>,
     arrived_ns: u64,
     arrived_ms: u64,
@@ -128,6 +130,7 @@ impl Task {
             questions: Questions::default(),
             frontier: Frontier::default(),
             scan: None,
+            rescanned: Vec::new(),
             failure: None,
             arrived_ns: cx.now_ns(),
             arrived_ms: cx.wall_ms(),
@@ -175,6 +178,7 @@ impl Task {
                 (_, Phase::Settling) => self.enter(Phase::Merging),
                 (_, Phase::Measuring) => Ok(Some(Finished::Lag(self.lag()))),
             };
+            let step = step.or_else(|error| self.rescan_after_flush(cx, link, error));
             if self.phase == phase || !matches!(step, Ok(None)) {
                 break step;
             }
@@ -297,6 +301,16 @@ impl Task {
             (Phase::Planning, Questions::default(), Frontier::default(), None);
     }
 
+    /// A flush may lie before a scan's start in some partitions and after it in others. No change can delete the keys of only those
+    /// others, so the reader's copy is emptied and a new scan follows. Any other failure stands.
+    fn rescan_after_flush(&mut self, cx: &Services<'_>, link: &mut Link, failure: ErrorReply) -> Step {
+        let merge = self.merge.as_ref().filter(|it| it.has_partial_flush && self.purpose == Purpose::Scan);
+        self.rescanned = merge.ok_or(failure)?.plan.keyspaces.iter().map(|it| it.label.clone()).collect();
+        self.start_over(cx, link);
+        (self.origin, self.progress_ns) = (Origin::NewScan, cx.now_ns());
+        Ok(None)
+    }
+
     /// Releases the scan that this call has begun, and whose cursor no client has.
     pub(super) fn abandon_scan(&mut self, cx: &Services<'_>, link: &mut Link) {
         if let Some(scan) = self.scan.take().filter(|_| self.phase == Phase::Locating) {
@@ -336,8 +350,11 @@ impl Task {
             Err(_) if !self.confirm_catalog(cx) => return Ok(None),
             plan => plan?,
         };
-        let output =
+        let mut output =
             Output::new(self.options.filter.clone(), self.options.count, self.purpose == Purpose::Scan);
+        for label in &self.rescanned {
+            output.add_scan_flush(&Header::of_scan(cx.wall_ms()), label);
+        }
         self.merge = Some(Box::new(Merge::new(plan, output, mode)));
         let start = match (&self.origin, self.purpose) {
             (Origin::Scan(scan), _) => {

@@ -5,6 +5,8 @@ use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use crate::SessionId;
+use crate::notices::Module;
+use crate::wire::Frame;
 
 const READER: u64 = 7;
 
@@ -330,6 +332,32 @@ fn a_scan_shows_the_keys_of_its_start_and_its_cursor_has_the_rest() {
     rest.sort();
     assert!(round > 1);
     assert_eq!(rest, (0..round).map(|index| format!("k:{index:02} set new")).collect::<Vec<_>>());
+}
+
+/// Only the partition that the reader's node leads begins its scan before the flush.
+#[test]
+fn a_scan_that_starts_during_a_flush_empties_the_copy_and_starts_over() {
+    let cluster = &mut with_feed("PARTITIONS 3 FEED 1mb");
+    (0..30).for_each(|index| ok(cluster, &format!("SET k:{index:02} old")));
+    cluster.loses = Box::new(|_, _, frame| matches!(frame.0, Frame::Module { module: Module::Feed, .. }));
+    let first = cluster.ask(1, READER, "FEED SCAN k 0 COUNT 2");
+    cluster.settle();
+    ok(cluster, "FLUSHALL");
+    ok(cluster, "SET k:new 1");
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.until_told(&[first]);
+    let (mut reply, mut seen) = (cluster.answer(first).expect("it was told").clone(), Vec::new());
+    let mut cursor = loop {
+        let [next, changes, cursor] = items(&reply) else { panic!("{reply:?}") };
+        seen.extend(items(changes).iter().map(|change| describe(&Value::Array(vec![change.clone()]))));
+        if text(next) == "0" {
+            break text(cursor);
+        }
+        reply = cluster.call(2, READER, &format!("FEED SCAN k {} COUNT 2", text(next)));
+    };
+    assert!(seen.iter().any(|change| change.ends_with("set old")), "{seen:?}");
+    assert_eq!(seen[seen.len() - 2..], ["- flush", "k:new set 1"]);
+    assert_eq!(read_all(cluster, &mut cursor, 10), [""; 0]);
 }
 
 #[test]

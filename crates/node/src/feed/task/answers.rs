@@ -143,7 +143,7 @@ impl Task {
     fn take_page(&mut self, cx: &Services<'_>, index: usize, changes: &Bytes, is_last: bool) {
         let (merge, scan) =
             (self.merge.as_mut().expect("no job has it"), self.scan.as_mut().expect("it asked for a page"));
-        let header = Header { id: Bytes::from_static(b"scan"), time_ms: cx.wall_ms() };
+        let header = Header::of_scan(cx.wall_ms());
         let part = Part { changes, label: &merge.plan.keyspace_of(index).label, partitions: 1 };
         assert!(merge.output.add(&header, &[part]).is_ok(), "one partition is all of its own");
         (scan.page, self.progress_ns) = (if is_last { 0 } else { scan.page + 1 }, cx.now_ns());
