@@ -11,7 +11,7 @@ use keypact_simulator::{MILLISECOND_NS, Random, SECOND_NS, Violation};
 
 use super::change::{Change, each, parse, received};
 use super::clients::{Answer, Call, NO_REPLY, Role};
-use super::delivered::{Delivered, require};
+use super::delivered::Delivered;
 use super::facts::{Facts, NAMES};
 use super::operator::feed_size;
 use super::scope::Scope;
@@ -198,12 +198,14 @@ impl Reader {
         };
         if let Some(mirror) = &self.position.delivered.mirror {
             let store = self.scope.select(store);
-            if let Some(difference) = mirror.without_times().difference(&store.without_times()) {
-                let since_ns = *self.differs_since_ns.get_or_insert(answer.now_ns);
-                facts.store = None;
-                return require(answer.now_ns < since_ns + SETTLE_NS, "mirror-equals-store", || difference);
-            }
             if let Some(difference) = mirror.difference(&store) {
+                if answer.now_ns < *self.differs_since_ns.get_or_insert(answer.now_ns) + SETTLE_NS {
+                    facts.store = None;
+                    return Ok(());
+                }
+                if let Some(difference) = mirror.without_times().difference(&store.without_times()) {
+                    return Err(Violation::new("mirror-equals-store", difference));
+                }
                 facts.time_violation.get_or_insert(Violation::new("mirror-equals-store", difference));
             }
             facts.counters.add("mirror-compared", 1);
@@ -292,5 +294,43 @@ impl Role for Reader {
 
     fn unfinished(&self, _: &Facts) -> Option<String> {
         (!self.is_finished).then(|| format!("the end of {}", self.scope))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keypact_checker::internal::{Content, Mirror, Text};
+
+    use super::*;
+
+    fn with_key(value: &str, deadline_ms: u64) -> Mirror {
+        let mut mirror = Mirror::default();
+        let stored = (Content::String(Text(value.into())), Some(deadline_ms));
+        mirror.keys.insert(("s2".to_owned(), "s2:k".to_owned()), stored);
+        mirror
+    }
+
+    /// Compares a mirror with one audit now and another after the time to settle. Returns the violation, if any.
+    fn verdict(audits: [Mirror; 2]) -> Option<Violation> {
+        let (mut reader, mut facts) = (Reader::draw(true, false, &mut Random::new(1)), Facts::default());
+        reader.position.delivered.mirror = Some(with_key("v", 2));
+        for (store, read_ns) in audits.into_iter().zip([0, SETTLE_NS]) {
+            assert!(!reader.is_finished);
+            facts.store = Some((store, read_ns));
+            let answer = Answer { replies: Vec::new(), sent_ns: read_ns + 1, now_ns: read_ns + 2 };
+            if let Err(violation) = reader.compare(&answer, &mut facts) {
+                return Some(violation);
+            }
+        }
+        facts.time_violation
+    }
+
+    /// A `PEXPIRE` whose client had given up took effect just after the audit.
+    #[test]
+    fn a_difference_counts_only_if_a_later_audit_shows_it_too() {
+        for earlier in [with_key("v", 1), with_key("old", 2)] {
+            assert!(verdict([earlier.clone(), with_key("v", 2)]).is_none());
+            assert!(verdict([earlier.clone(), earlier]).is_some());
+        }
     }
 }
