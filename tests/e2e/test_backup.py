@@ -163,7 +163,7 @@ def test_a_backup_between_splits_is_restored_through_a_node_failure(node, cluste
     with node.connect() as c:
         run(c, "KEYSPACE CREATE r PARTITIONING range ORDER integer SPLITSIZE 200kb")
         run(c, *(f"SET r:{n} {n:01500}" for n in range(3000)))
-    wait_for(lambda: "is being split" in node.log())
+    wait_for(lambda: "(split) is copying keys" in node.log(), "the first split")
     assert json.loads(node.cli("backup", tmp_path, "--json").stdout)["keys"] == 3000
     leader, follower = cluster.leader("catalog"), cluster.followers("catalog")[0]
     with subprocess.Popen(
