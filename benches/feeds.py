@@ -15,12 +15,11 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 from compare import COMMANDS, VALUE
 from cpu import per_request
 from results import Sample, print_header, print_row, report_throughput
-from servers import CLIENTS, KEYS, Server, fields, keypact, leaders_are_spread, redis, wait_for_partitions
+from servers import CLIENTS, KEYS, Server, fields, keypact, leaders_are_spread, redis, wait_for, wait_for_partitions
 
 SET = f"SET {COMMANDS['SET']}".split()
 PARTS = ("writes", "backlog", "latency")
@@ -38,12 +37,24 @@ def print_figures(work: str, figures: dict[str, float], digits: int, as_json: bo
         print_row([work, *(f"{name.replace('_', ' ')} {figure:,.{digits}f}" for name, figure in figures.items())])
 
 
+def leaders(server: Server) -> list[int]:
+    """For each partition of `default`, the node that leads it, or 0."""
+    layout = fields(json.loads(server.call("-2", "--json", "KEYSPACE", "INFO", "default")))["layout"]
+    return [fields(partition)["leader"] or 0 for partition in layout]
+
+
 @contextmanager
 def cluster(binary: str, port: int, options: str) -> Iterator[Server]:
-    with keypact(binary, port, options) as server:
+    """Yields node 1, which leads a `default` of one partition. With a feed, the controller moves the leader there."""
+    with keypact(binary, port, options) as started:
+        first, *others = sorted((started, *started.others), key=lambda node: node.port)
+        server = Server(first.port, first.pid, [Server(node.port, node.pid) for node in others])
         if not leaders_are_spread(server):
             server.call("KEYSPACE", "REBALANCE")
         wait_for_partitions(server)
+        if leaders(server) in ([2], [3]):
+            server.call("KEYSPACE", "FAILOVER", "default", "TO", "1")
+            wait_for(lambda: leaders(server) == [1], "node 1 to lead")
         yield server
 
 
@@ -127,8 +138,7 @@ def backlog(args: argparse.Namespace, partitions: int) -> None:
         with connect(server.port) as connection:
             cursor = cursor_of(call(connection, "FEED READ default $"))
         server.for_each_key(f"SET {{}} {VALUE}", changes)
-        layout: list[Any] = fields(json.loads(server.call("-2", "--json", "KEYSPACE", "INFO", "default")))["layout"]
-        leader = fields(layout[0])["leader"] - 1
+        leader = leaders(server)[0] - 1
         places = {"1 partition, at its leader": leader, "1 partition, at a follower": (leader + 1) % 3}
         readers: dict[str, Callable[[], None]] = {}
         for place, node in (places if partitions == 1 else {f"{partitions} partitions on 3 nodes": 0}).items():
