@@ -14,9 +14,10 @@ pub(crate) struct Release {
 }
 
 /// Oldest first.
-pub(crate) const RELEASES: [Release; 2] = [
+pub(crate) const RELEASES: [Release; 3] = [
     Release { commit: "84f8814", extra_targets: &[] },
     Release { commit: "9c97376", extra_targets: &["--example", "transfer"] },
+    Release { commit: "93ef05c", extra_targets: &["--example", "transfer"] },
 ];
 
 impl Release {
