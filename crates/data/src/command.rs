@@ -1,7 +1,7 @@
 //! One command: its row of the table and its arguments; and its bytes in the log and on the wire.
 //!
 //! ```text
-//! offset 0  id     u16            of the table; bit 15 asks for RESP3, 14 marks a revised command, 13 `CLIENT NO-TOUCH`
+//! offset 0  id     u16            of the table, in 12 bits; bit 15 asks for RESP3, 14 marks a revised command, 13 `CLIENT NO-TOUCH`
 //!        2  count  u32            arguments, the name not included
 //!        6  ends   u32 x count    where each argument ends, counted from the first argument's first byte
 //!           the arguments, one after the other

@@ -25,6 +25,8 @@ static ROWS: [Spec; row_count()] = all_rows().0;
 const LAST_VERSION_1_ID: u16 = 59;
 /// Partition commands that cluster version 3 adds are numbered from here.
 pub(crate) const FIRST_VERSION_3_ID: u16 = 1_536;
+/// All commands that cluster version 4 adds are numbered from here, the node's own too.
+pub(crate) const FIRST_VERSION_4_ID: u16 = 2_048;
 
 /// The number of a command in the table, in the log and on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -210,11 +212,13 @@ impl Spec {
         self.support
     }
 
-    /// The cluster version from which the command may be logged or forwarded; 1 for the node's own commands.
+    /// The cluster version from which the command may be logged or forwarded; 1 for the node's own commands that are numbered
+    /// below 2048.
     #[inline]
     pub fn min_cluster_version(&self) -> u32 {
         match self.id.0 {
             ..=LAST_VERSION_1_ID => 1,
+            FIRST_VERSION_4_ID.. => 4,
             _ if self.place() == Place::Node => 1,
             FIRST_VERSION_3_ID.. => 3,
             _ => 2,
@@ -287,7 +291,7 @@ impl core::fmt::Debug for Spec {
 /// Slots of the name index: a power of two, several times the number of rows, so that probes are short.
 const NAME_SLOTS: usize = 2048;
 /// One above the highest number that a command may have.
-pub const MAX_IDS: usize = 2048;
+pub const MAX_IDS: usize = 4096;
 const EMPTY: u16 = u16::MAX;
 
 /// Row by name, open addressing; and row by number. Built by the compiler.

@@ -1,7 +1,8 @@
 //! Names that Redis or Valkey knows and release `9c97376` lacks.
 //!
 //! A rule may use them, so that those servers' ACL files load. It is stored as text, and so takes effect in a release that has the
-//! command. A name stays here when Keypact gains it, because nodes of cluster version 2 still cannot parse it.
+//! command. A name stays here when Keypact gains it, because nodes of cluster version 2 still cannot parse it. These lists are what
+//! nodes of version 3 accept, so a further name needs a list of its own.
 
 /// From `COMMAND LIST` of Redis 7.0, Redis 8.8 and Valkey 9.1.
 const COMMANDS: &str = "

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::LazyLock;
 
 use super::{RuleError, SYNTAX, absent, has_space};
-use crate::table::{self, FIRST_VERSION_3_ID, MAX_IDS, TABLE};
+use crate::table::{self, FIRST_VERSION_3_ID, FIRST_VERSION_4_ID, MAX_IDS, TABLE};
 use crate::{Command, CommandId, Flags, describe};
 
 /// The command categories, in the order of `ACL CAT`.
@@ -113,9 +113,10 @@ impl CommandSet {
         Ok(())
     }
 
-    /// A rule that nodes of cluster version 2 cannot parse, because they do not know its name.
-    pub(super) fn version_3_rule(&self) -> Option<&str> {
-        self.rules.iter().map(String::as_str).find(|rule| !is_known_to_version_2(&rule[1..]))
+    /// A rule that nodes of this cluster version cannot parse because they do not know its name, and the version that it needs.
+    pub(super) fn rule_unknown_to(&self, version: u32) -> Option<(&str, u32)> {
+        let mut rules = self.rules.iter().map(|rule| (rule.as_str(), first_version_of(&rule[1..])));
+        rules.find(|(_, needed)| *needed > version)
     }
 
     fn set(&mut self, id: CommandId, is_allowed: bool) {
@@ -135,18 +136,47 @@ fn split_name(name: &str) -> (&str, Option<&str>) {
     name.split_once('|').map_or((name, None), |(name, rest)| (name, Some(rest)))
 }
 
-fn is_known_to_version_2(full_name: &str) -> bool {
+/// The first cluster version whose nodes accept this name in a rule. Users exist from version 2 on.
+fn first_version_of(full_name: &str) -> u32 {
     if let Some(category) = full_name.strip_prefix('@') {
-        return !absent::is_category(category);
+        return if absent::is_category(category) { 3 } else { 2 };
     }
     let (name, rest) = split_name(full_name);
     let row = table::find(name.as_bytes()).and_then(|spec| match rest {
         Some(word) if spec.flags.contains(Flags::CONTAINER) => table::find_subcommand(name, word.as_bytes()),
         _ => Some(spec),
     });
-    row.is_some_and(|row| {
-        row.id.0 < FIRST_VERSION_3_ID
-            && !VERSION_3_SERVER_IDS.contains(&row.id.0)
-            && !absent::is_command(row.name)
-    })
+    // Version 3 accepts all absent names, including those that have a row by now.
+    match row.filter(|row| !absent::is_command(row.name)).map(|row| row.id.0) {
+        Some(FIRST_VERSION_4_ID..) => 4,
+        Some(id @ ..FIRST_VERSION_3_ID) if !VERSION_3_SERVER_IDS.contains(&id) => 2,
+        _ => 3,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::CommandSet;
+
+    #[test]
+    fn a_rule_needs_the_first_version_that_knows_its_name() {
+        let cases = [
+            ("get", 2),
+            ("select|1", 2),
+            ("@hash", 2),
+            ("@json", 3),
+            ("hexpire", 3),
+            ("vadd", 3),
+            ("client|tracking", 3),
+            ("feed|read", 3),
+            ("only-in-tests", 4),
+            ("only-in-tests|k", 4),
+        ];
+        for (name, needed) in cases {
+            let (mut set, rule) = (CommandSet::default(), format!("+{name}"));
+            set.apply(true, name.as_bytes()).unwrap();
+            assert_eq!(set.rule_unknown_to(needed - 1), Some((rule.as_str(), needed)));
+            assert_eq!(set.rule_unknown_to(needed), None);
+        }
+    }
 }

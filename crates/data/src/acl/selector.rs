@@ -80,8 +80,8 @@ impl Selector {
         self.channels == [b"*"]
     }
 
-    pub(super) fn version_3_rule(&self) -> Option<&str> {
-        self.commands.version_3_rule()
+    pub(super) fn rule_unknown_to(&self, version: u32) -> Option<(&str, u32)> {
+        self.commands.rule_unknown_to(version)
     }
 
     pub(super) fn is_unrestricted(&self) -> bool {

@@ -164,10 +164,10 @@ impl User {
         &self.permissions
     }
 
-    /// A rule that makes the user's record unreadable to nodes of cluster version 2.
+    /// A rule that makes the user's record unreadable to nodes of this cluster version, and the version that it needs.
     #[doc(hidden)]
-    pub fn version_3_rule(&self) -> Option<&str> {
-        self.permissions.selectors().find_map(Selector::version_3_rule)
+    pub fn rule_unknown_to(&self, version: u32) -> Option<(&str, u32)> {
+        self.permissions.selectors().find_map(|selector| selector.rule_unknown_to(version))
     }
 
     fn login_rules(&self) -> String {

@@ -48,16 +48,17 @@ impl Command {
         }
     }
 
-    /// Whether the command, or one that it carries, needs cluster version 3. Decodes all that it carries.
-    pub fn has_revised_part(&self) -> bool {
+    /// The cluster version that the command needs, with its options and the commands that it carries. Decodes all of those.
+    pub fn required_version(&self) -> u32 {
+        let own = self.spec.min_cluster_version().max(if self.revised { REVISED_VERSION } else { 1 });
         if self.spec.family != Family::Internal {
-            return self.is_revised();
+            return own;
         }
         let parts = once::unwrap(self)
             .map(|(_, inner)| vec![inner])
             .or_else(|| Some(entry::unpack_batch(self).or_else(|| script::unpack_transaction(self))?.1))
             .or_else(|| Request::carried_commands(self));
-        parts.iter().flatten().any(Command::has_revised_part)
+        parts.iter().flatten().map(Command::required_version).fold(own, u32::max)
     }
 }
 
@@ -158,19 +159,32 @@ mod tests {
     }
 
     #[test]
-    fn the_mark_is_found_inside_every_envelope() {
-        for (line, expected) in [("SET k 2 IFEQ 1", true), ("DELEX k", true), ("SET k 2 NX", false)] {
-            let commands = [parse("GET k"), parse(line)];
+    fn the_required_version_is_found_inside_every_envelope() {
+        let cases =
+            [("SET k 2 NX", 1), ("HLEN k", 2), ("SET k 2 IFEQ 1", 3), ("DELEX k", 3), ("ONLY-IN-TESTS k", 4)];
+        for (line, expected) in cases {
+            assert_eq!(
+                Command::decode(parse(line).to_bytes()).unwrap().required_version(),
+                expected,
+                "{line}"
+            );
+            let commands = [parse("GET k"), parse(line), parse("GET k")];
             let token = once::parse(&parse("ONCE t")).unwrap().0;
             let request = Request { commands: vec![(0, parse(line))], ..Request::default() };
             let batch = entry::batch(None, &commands);
             let envelopes = [
+                once::wrap(&token, &parse(line)),
                 once::wrap(&token, &batch),
+                once::wrap(&token, &script::transaction(None, &commands)),
                 batch,
                 script::transaction(None, &commands),
                 request.to_command(),
             ];
-            assert_eq!(envelopes.map(|envelope| envelope.has_revised_part()), [expected; 4], "{line}");
+            for envelope in envelopes {
+                let own = envelope.spec.min_cluster_version();
+                assert!(own <= 2);
+                assert_eq!(envelope.required_version(), expected.max(own), "{envelope:?}");
+            }
         }
     }
 }

@@ -1,6 +1,7 @@
 //! One module per command family, each with its table rows and handlers.
 //!
-//! Ids 1 to 255 and 1024 to 2047 are partition commands. Each module with ids in between names its range.
+//! Ids 1 to 255 and 1024 to 2047 are partition commands. Each module with ids in between names its range. Ids 2048 to 4095
+//! need cluster version 4.
 
 use keypact_resp::{Arguments, ErrorReply, Value};
 
@@ -178,4 +179,9 @@ pub(crate) const FAMILIES: &[&[Spec]] = &[
     sentinel::ROWS,
     profile::ROWS,
     feed::ROWS,
+    #[cfg(test)]
+    &[
+        row!(4095 "only-in-tests" 2, READ_FAST, ONE META, Generic "0.1.0" "O(1)", "Has the last number of cluster version 4.",
+        "key", &[], Read(|_, _| Ok(Value::Integer(4))), CONSTANT),
+    ],
 ];

@@ -64,10 +64,10 @@ pub trait Environment {
         Attempt::Only
     }
 
-    /// The cluster version, which decides the commands that a script may run.
+    /// The cluster version, which decides the commands that a script may run. By default, it may run all.
     #[doc(hidden)]
     fn cluster_version(&self) -> u32 {
-        REVISED_VERSION
+        u32::MAX
     }
 
     /// Replaces the standard limits.
@@ -212,10 +212,11 @@ impl<'a> Host<'a> {
         if let Some(restrictions) = &caller.restrictions {
             self.authorize(restrictions, &command)?;
         }
-        if self.environment.cluster_version() >= REVISED_VERSION {
-            command.revise();
-        } else if command.is_revised() {
+        let version = self.environment.cluster_version();
+        if command.required_version() > version {
             return Err(NEEDS_UPGRADE);
+        } else if version >= REVISED_VERSION {
+            command.revise();
         } else {
             command.normalize();
         }

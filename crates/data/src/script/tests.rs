@@ -5,7 +5,9 @@ use keypact_resp::Value;
 use super::*;
 use crate::{Command, Partition};
 
-struct OnePartition;
+struct OnePartition {
+    cluster_version: u32,
+}
 
 impl Environment for OnePartition {
     fn is_local(&self, command: &Command) -> bool {
@@ -23,6 +25,10 @@ impl Environment for OnePartition {
     fn receivers(&self, _: &Command) -> usize {
         0
     }
+
+    fn cluster_version(&self) -> u32 {
+        self.cluster_version
+    }
 }
 
 fn call(source: &str) -> Command {
@@ -33,7 +39,7 @@ fn call(source: &str) -> Command {
 fn evaluate(partition: &mut Partition, requests: &[Command]) -> Evaluation {
     Engine::new(Limits::default().with_time_ms(2)).evaluate(
         partition,
-        &OnePartition,
+        &OnePartition { cluster_version: 4 },
         1,
         7,
         &mut requests.iter(),
@@ -43,6 +49,22 @@ fn evaluate(partition: &mut Partition, requests: &[Command]) -> Evaluation {
 fn assert_error(reply: &Value, expected: &str, source: &str) {
     let matches = matches!(reply, Value::Error(error) if error.to_string().contains(expected));
     assert!(matches, "{source:.80}: expected {expected:?}, got {reply:?}");
+}
+
+#[test]
+fn a_script_runs_only_the_commands_of_its_cluster_version() {
+    let mut engine = Engine::new(Limits::default());
+    for (name, needed, expected) in [("hlen", 2, 0), ("delex", 3, 0), ("only-in-tests", 4, 4)] {
+        let request = [call(&format!("return redis.call('{name}', 'k')"))];
+        for cluster_version in 2..=4 {
+            let (mut partition, environment) = (Partition::new([1; 16]), OnePartition { cluster_version });
+            let replies = engine.evaluate(&mut partition, &environment, 1, 7, &mut request.iter()).replies;
+            match cluster_version < needed {
+                true => assert_error(&replies[0], "needs a later cluster version", name),
+                false => assert_eq!(replies, [Value::Integer(expected)], "{name}"),
+            }
+        }
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@ use crate::catalog::{CLUSTER_NODES_MAX, Eviction, Feature, Location, Policy};
 use crate::{ConfigError, NodeConfig};
 
 /// The newest cluster version that this release supports.
-pub const CLUSTER_VERSION: u32 = 3;
+pub const CLUSTER_VERSION: u32 = 4;
 
 /// A node's settings. Start from [`NodeOptions::new`] and assign fields.
 #[derive(Clone, Debug)]
@@ -134,7 +134,7 @@ impl NodeOptions {
         }
         let checks = [
             (self.config.members.len() <= CLUSTER_NODES_MAX, "a cluster has at most 128 nodes"),
-            (self.highest_version <= CLUSTER_VERSION, "highest_version must be 1, 2 or 3"),
+            (self.highest_version <= CLUSTER_VERSION, "highest_version must be between 1 and 4"),
             (
                 (1..=self.highest_version).contains(&self.directory_version()),
                 "the data directory's version is not supported",

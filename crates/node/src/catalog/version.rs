@@ -5,12 +5,15 @@
 //!
 //! The version never falls, but nodes learn of a rise at different times. A receiver must accept what a feature sends even if its own
 //! catalog is behind, and applying a data entry must never depend on the local catalog's version: the proposer decides, and logs it.
+//!
+//! Versions 1 to 3 are released, so a new feature belongs to version 4. A command needs no feature: its number states its version.
 
+use keypact_data::Command;
 use keypact_data::acl::User;
 use keypact_resp::ErrorReply;
 
 use super::Catalog;
-use crate::Member;
+use crate::{CLUSTER_VERSION, Member};
 
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident = $version:literal,)*) => {
@@ -31,7 +34,7 @@ macro_rules! features {
         }
 
         const _: () = {
-            $(assert!($version <= crate::CLUSTER_VERSION, "this release supports all of its features");)*
+            $(assert!($version <= CLUSTER_VERSION, "this release supports all of its features");)*
         };
     };
 }
@@ -81,13 +84,11 @@ features! {
     CommandsInParts = 3,
     /// Entries that stage a transaction's writes in parts, and the snapshot section that holds those.
     StagedOperations = 3,
-    /// ACL rules that name commands and categories which version 2 lacks.
-    LaterAclNames = 3,
     /// Marks in the write-ahead log, and the labels of the checkpoints that they follow.
     LogMarks = 3,
     /// The records of snapshots and backups that hold the deadlines of hash fields.
     FieldExpiry = 3,
-    /// Commands that are marked to follow Redis 7.4 and later, and those that are numbered from 1536 on.
+    /// Commands that are marked to follow Redis 7.4 and later.
     RevisedCommands = 3,
     /// Replicas tell `WAITAOF` whether they have synced a write.
     SyncReports = 3,
@@ -157,6 +158,15 @@ impl Catalog {
         feature.is_in(self.version())
     }
 
+    /// The later version that the command needs, if some member could not decode it or a command that it carries.
+    #[inline]
+    pub(crate) fn version_awaited_by(&self, command: &Command) -> Option<u32> {
+        // Envelopes are decoded only during an upgrade.
+        (self.version() < CLUSTER_VERSION)
+            .then(|| command.required_version())
+            .filter(|needed| *needed > self.version())
+    }
+
     /// Refuses a gossip policy with a limit or with eviction, which a member of version 2 would reject.
     pub(crate) fn check_gossip_eviction(&self, policy: &super::Policy) -> Result<(), String> {
         let is_limited = policy.max_memory > 0 || policy.eviction != super::Eviction::NoEviction;
@@ -180,11 +190,11 @@ impl Catalog {
 
     /// Refuses a user whose record some member could not parse. That member would treat the user as off.
     pub(crate) fn check_user(&self, user: &User) -> Result<(), ErrorReply> {
-        match user.version_3_rule().filter(|_| !self.supports(Feature::LaterAclNames)) {
-            Some(rule) => Err(ErrorReply::new(
+        match user.rule_unknown_to(self.version()) {
+            Some((rule, version)) => Err(ErrorReply::new(
                 "UNSUPPORTED",
                 format!(
-                    "the ACL rule '{}' needs cluster version 3: upgrade all nodes first",
+                    "the ACL rule '{}' needs cluster version {version}: upgrade all nodes first",
                     rule.escape_debug()
                 ),
             )),

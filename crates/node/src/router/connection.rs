@@ -544,8 +544,8 @@ fn plan_by_catalog(
     if shared.awaits_catalog() {
         return Plan::Hold;
     }
-    if !catalog.supports(Feature::RevisedCommands) && command.has_revised_part() {
-        return await_version(shared, Feature::RevisedCommands.version());
+    if let Some(needed) = catalog.version_awaited_by(command) {
+        return await_version(shared, needed);
     }
     if spec.place() != Place::Partition || swaps::is_swap(command) {
         let needed = match spec.name {
@@ -559,13 +559,11 @@ fn plan_by_catalog(
         let must_confirm = is_unconfirmed() && consistency::is_ahead_of(command, catalog);
         return if must_confirm { Plan::Unconfirmed } else { Plan::Barrier };
     }
-    let for_database = if header.database == 0 { 1 } else { Feature::Keyspaces.version() };
-    let needed = spec.min_cluster_version().max(for_database);
-    if needed > catalog.version() {
-        return await_version(shared, needed);
-    }
     if !catalog.supports(Feature::Keyspaces) {
-        return Plan::Group(DEFAULT);
+        return match header.database {
+            0 => Plan::Group(DEFAULT),
+            _ => await_version(shared, Feature::Keyspaces.version()),
+        };
     }
     if let Some(group) = pinned_to.filter(|_| matches!(header.recipient, Recipient::Module(_))) {
         return Plan::Group(group);

@@ -358,7 +358,9 @@ fn the_upgrade_waits_until_a_removed_old_node_has_left_the_groups() {
     cluster.advance(1_000);
     assert!(cluster.nodes.values().all(|node| node.cluster_version() == 1 && node.fatal().is_none()));
     cluster.loses = Box::new(|_, _, _| false);
-    cluster.until(|cluster| [2, 3].iter().all(|id| cluster.nodes[id].cluster_version() == 3));
+    cluster.until(|cluster| {
+        [2, 3].iter().all(|id| cluster.nodes[id].cluster_version() == crate::CLUSTER_VERSION)
+    });
     assert!(cluster.is_made_of(&[2, 3]) && cluster.nodes[&1].fatal().is_none());
 }
 

@@ -4,6 +4,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
+use crate::errors::has_code;
 use crate::wire::Frame;
 use crate::{CATALOG, CLUSTER_VERSION, Catalog, NodeOptions, Order, PeerMessage, Reads};
 
@@ -45,15 +46,18 @@ fn a_new_cluster_starts_at_the_newest_version_and_remembers_it() {
 
 #[test]
 fn nodes_can_be_downgraded_until_the_last_one_is_upgraded() {
-    let mut cluster = at_version_2(3);
-    for (step, (id, version)) in (1..).zip([(1, 3), (2, 3), (1, 2), (3, 3)]) {
-        cluster.install(id, 2, version);
-        assert_eq!(cluster.call(id, 1, "HINCRBY h f 1"), Value::Integer(step));
-        assert_eq!((cluster.versions(), cluster.formats()), (vec![2; 3], vec![0; 3]));
+    for (old, new) in [(2, 3), (2, 4), (3, 4)] {
+        let mut cluster = Cluster::at_version(3, old);
+        for (step, (id, version)) in (1..).zip([(1, new), (2, new), (1, old), (3, new)]) {
+            cluster.install(id, old, version);
+            assert_eq!(cluster.call(id, 1, "HINCRBY h f 1"), Value::Integer(step));
+            assert_eq!(has_code(&cluster.call(id, 1, "DELEX k"), "UNSUPPORTED"), old < 3);
+            assert_eq!((cluster.versions(), cluster.formats()), (vec![old; 3], vec![0; 3]));
+        }
+        cluster.install(1, old, new);
+        assert_eq!((cluster.versions(), cluster.formats()), (vec![new; 3], vec![new; 3]));
+        assert_eq!(cluster.call(2, 1, "HINCRBY h f 1"), Value::Integer(5));
     }
-    cluster.install(1, 2, 3);
-    assert_eq!((cluster.versions(), cluster.formats()), (vec![3; 3], vec![3; 3]));
-    assert_eq!(cluster.call(2, 1, "HINCRBY h f 1"), Value::Integer(5));
 }
 
 #[test]
@@ -108,9 +112,9 @@ fn lost_advertisements_are_repeated() {
 #[test]
 fn a_node_stops_in_a_cluster_of_a_later_version() {
     let mut cluster = Cluster::current(3, |_| ());
-    cluster.install(3, 2, 2);
+    cluster.install(3, 3, 3);
     assert_eq!(
         cluster.nodes[&3].fatal(),
-        Some("the cluster is at version 3, but this node is limited to version 2")
+        Some("the cluster is at version 4, but this node is limited to version 3")
     );
 }

@@ -6,7 +6,9 @@ use keypact_resp::Value;
 use super::cluster::Cluster;
 use crate::errors::has_code;
 use crate::wire::{Frame, value};
-use crate::{CATALOG, DEFAULT, Event, NodeInput, NodeOptions, PeerMessage, Reads, SessionId};
+use crate::{
+    CATALOG, CLUSTER_VERSION, DEFAULT, Event, NodeInput, NodeOptions, PeerMessage, Reads, SessionId,
+};
 
 #[test]
 fn a_rolling_upgrade_raises_the_version_after_the_last_node() {
@@ -24,8 +26,8 @@ fn a_rolling_upgrade_raises_the_version_after_the_last_node() {
             assert_eq!(cluster.call(node, 2, "INCR n"), Value::Integer((3 * id - 3 + node).cast_signed()));
         }
     }
-    assert!(cluster.nodes.values().all(|node| node.cluster_version() == 3));
-    assert!(cluster.worlds.values().all(|world| world.format == 3));
+    assert!(cluster.nodes.values().all(|node| node.cluster_version() == CLUSTER_VERSION));
+    assert!(cluster.worlds.values().all(|world| world.format == CLUSTER_VERSION));
     assert_eq!(cluster.call(1, 1, "HSET h f v"), Value::Integer(1));
 }
 

@@ -1,6 +1,5 @@
 //! The exact part of a profile: which commands and features were used, and how often.
 
-use keypact_data::table::MAX_IDS;
 use serde::{Deserialize, Serialize};
 
 /// One bit for each of [`FEATURES`].
@@ -163,22 +162,25 @@ impl Usage {
     }
 }
 
-/// Commands and features, without counts.
+/// Peers exchange a [`UseSet`] without a length, so cluster version 3 has fixed this number.
+const COMMAND_WORDS: usize = 32;
+
+/// Commands and features that may have been used. Commands whose numbers differ by 2048 share a bit, which can only enlarge the set.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct UseSet {
-    commands: [u64; MAX_IDS / 64],
+    commands: [u64; COMMAND_WORDS],
     pub(super) features: Features,
 }
 
 impl UseSet {
     #[inline]
     pub(super) fn insert(&mut self, id: u16, features: Features) {
-        self.commands[usize::from(id / 64)] |= 1 << (id % 64);
+        self.commands[usize::from(id / 64) % COMMAND_WORDS] |= 1 << (id % 64);
         self.features |= features;
     }
 
     pub(super) fn contains(&self, id: u16) -> bool {
-        self.commands.get(usize::from(id / 64)).is_some_and(|word| word >> (id % 64) & 1 == 1)
+        self.commands[usize::from(id / 64) % COMMAND_WORDS] >> (id % 64) & 1 == 1
     }
 
     pub(super) fn add(&mut self, other: &UseSet) {

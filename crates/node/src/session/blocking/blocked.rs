@@ -87,8 +87,8 @@ impl Blocked {
         // The router refuses a command whose keys are in several partitions.
         let is_within =
             |group| blocked.command.keys().skip(1).all(|key| cx.locate(routing.database, key) == Some(group));
-        // It also refuses a newer option, which a leader of an earlier release could not decode.
-        let is_supported = !blocked.command.is_revised() || cx.catalog().supports(Feature::RevisedCommands);
+        // It also refuses a newer command or option, which a leader of an earlier release could not decode.
+        let is_supported = cx.catalog().version_awaited_by(&blocked.command).is_none();
         match blocked.target(cx).filter(|_| is_supported) {
             Some((group, Some(leader))) if blocked.command.spec().is_write() && is_within(group) => {
                 let message = match blocked.has_turns {

@@ -163,10 +163,14 @@ fn versions_must_meet() {
         (2, (1, 1), Ok(())),
         (2, (0, 9), Ok(())),
         (2, (3, 3), Ok(())),
-        (2, (4, 9), Err(Cut::Version)),
+        (2, (4, 9), Ok(())),
+        (2, (5, 9), Err(Cut::Version)),
         (2, (0, 0), Err(Cut::Version)),
         (3, (1, 1), Err(Cut::Version)),
         (3, (1, 3), Ok(())),
+        (3, (3, 3), Ok(())),
+        (4, (3, 3), Err(Cut::Version)),
+        (4, (3, 4), Ok(())),
     ];
     for (cluster_version, versions, expected) in rows {
         let acceptor = Credentials { cluster_version: Cell::new(cluster_version), ..credentials(2) };
