@@ -26,7 +26,7 @@ static MEMBERS: LazyLock<Vec<Vec<CommandId>>> = LazyLock::new(|| {
     CATEGORIES.iter().map(members).collect()
 });
 
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct CommandSet {
     /// Whether `rules` follow `+@all` or `-@all`.
     starts_full: bool,
@@ -36,6 +36,13 @@ pub(super) struct CommandSet {
     allowed: [u64; MAX_IDS / 64],
     /// Commands that are allowed only with this first argument, as by `+select|1`.
     first_arguments: Vec<(CommandId, String)>,
+}
+
+impl Default for CommandSet {
+    fn default() -> CommandSet {
+        let allowed = [0; MAX_IDS / 64];
+        CommandSet { starts_full: false, rules: Vec::new(), allowed, first_arguments: Vec::new() }
+    }
 }
 
 impl CommandSet {
