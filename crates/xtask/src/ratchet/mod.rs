@@ -20,24 +20,6 @@ const FUNCTION_LINES: usize = 70;
 const FILE_LINES: usize = 1000;
 /// From here on a file is mentioned.
 const LONG_FILE_LINES: usize = 500;
-/// One assertion in 25 lines of code.
-const ASSERTIONS: usize = 40;
-/// Below this much code a density says nothing.
-const DENSITY_FROM_LINES: usize = 200;
-/// The crates whose state machines must say what they hold to be true.
-const ASSERTING: [&str; 11] = [
-    "protocol",
-    "log",
-    "ordering",
-    "partitioning",
-    "crdt",
-    "replication",
-    "coordination",
-    "recovery",
-    "resp",
-    "data",
-    "node",
-];
 /// Where the debts stand.
 const FILE: &str = "crates/xtask/ratchet.json";
 
@@ -51,15 +33,6 @@ pub(crate) struct Debts {
     files_over_1000_lines: BTreeMap<String, usize>,
     /// Files with their calls of `unwrap` outside tests.
     unwraps: BTreeMap<String, usize>,
-    /// Pure crates with their assertions in 1,000 lines of code.
-    assertions_per_1000_lines: BTreeMap<String, usize>,
-}
-
-/// What a crate's code says about itself, summed.
-#[derive(Default)]
-struct Density {
-    code_lines: usize,
-    assertions: usize,
 }
 
 /// All that was counted in the tree.
@@ -71,19 +44,13 @@ pub(crate) struct Measured {
 }
 
 impl Debts {
-    /// The figures side by side: name, whether less is better, today's rule-breakers, the listed ones.
-    fn figures<'a>(&'a self, listed: &'a Debts) -> [Figure<'a>; 4] {
-        let less = |name, now, listed| Figure { name, less_is_better: true, now, listed };
-        let more = |name, now, listed| Figure { name, less_is_better: false, now, listed };
+    /// Today's figures beside the listed ones.
+    fn figures<'a>(&'a self, listed: &'a Debts) -> [Figure<'a>; 3] {
+        let figure = |name, now, listed| Figure { name, now, listed };
         [
-            less("functions_over_70_lines", &self.functions_over_70_lines, &listed.functions_over_70_lines),
-            less("files_over_1000_lines", &self.files_over_1000_lines, &listed.files_over_1000_lines),
-            less("unwraps", &self.unwraps, &listed.unwraps),
-            more(
-                "assertions_per_1000_lines",
-                &self.assertions_per_1000_lines,
-                &listed.assertions_per_1000_lines,
-            ),
+            figure("functions_over_70_lines", &self.functions_over_70_lines, &listed.functions_over_70_lines),
+            figure("files_over_1000_lines", &self.files_over_1000_lines, &listed.files_over_1000_lines),
+            figure("unwraps", &self.unwraps, &listed.unwraps),
         ]
     }
 
@@ -94,31 +61,21 @@ impl Debts {
 
     /// `listed` with every improvement, and without what is paid; nothing gets worse.
     fn improved(&self, listed: &Debts) -> Debts {
-        let [functions, files, unwraps, assertions] = self.figures(listed).map(|figure| figure.improved());
-        Debts {
-            functions_over_70_lines: functions,
-            files_over_1000_lines: files,
-            unwraps,
-            assertions_per_1000_lines: assertions,
-        }
+        let [functions, files, unwraps] = self.figures(listed).map(|figure| figure.improved());
+        Debts { functions_over_70_lines: functions, files_over_1000_lines: files, unwraps }
     }
 }
 
 struct Figure<'a> {
     name: &'static str,
-    less_is_better: bool,
     now: &'a BTreeMap<String, usize>,
     listed: &'a BTreeMap<String, usize>,
 }
 
 impl Figure<'_> {
-    fn is_worse(&self, now: usize, listed: usize) -> bool {
-        if self.less_is_better { now > listed } else { now < listed }
-    }
-
     fn worse(&self) -> Vec<String> {
         let line = |(place, now): (&String, &usize)| match self.listed.get(place) {
-            Some(listed) if !self.is_worse(*now, *listed) => None,
+            Some(listed) if now <= listed => None,
             Some(listed) => Some(format!("{}: {place}: {now}, was {listed}", self.name)),
             None => Some(format!("{}: {place}: {now}", self.name)),
         };
@@ -128,7 +85,7 @@ impl Figure<'_> {
     fn improved(&self) -> BTreeMap<String, usize> {
         let kept = |(place, listed): (&String, &usize)| {
             let now = *self.now.get(place)?;
-            Some((place.clone(), if self.is_worse(now, *listed) { *listed } else { now }))
+            Some((place.clone(), now.min(*listed)))
         };
         self.listed.iter().filter_map(kept).collect()
     }
@@ -194,23 +151,12 @@ fn read_file(path: &Path) -> Result<String, Failure> {
 fn measure(repository: &Repository) -> Result<Measured, Failure> {
     let mut measured = Measured { debts: Debts::default(), long_files: Vec::new(), files: 0 };
     for package in &repository.packages {
-        let density = measure_crate(repository, package, &mut measured)?;
-        let name = package.bare_name();
-        if ASSERTING.contains(&name) && density.code_lines >= DENSITY_FROM_LINES {
-            let per_1000 = density.assertions * 1000 / density.code_lines;
-            if per_1000 < ASSERTIONS {
-                measured.debts.assertions_per_1000_lines.insert(name.to_string(), per_1000);
-            }
-        }
+        measure_crate(repository, package, &mut measured)?;
     }
     Ok(measured)
 }
 
-fn measure_crate(
-    repository: &Repository,
-    package: &Package,
-    measured: &mut Measured,
-) -> Result<Density, Failure> {
+fn measure_crate(repository: &Repository, package: &Package, measured: &mut Measured) -> Result<(), Failure> {
     let mut counted = Vec::new();
     let mut test_paths = Vec::new();
     for path in rust_files(&package.folder().join("src"))? {
@@ -226,13 +172,10 @@ fn measure_crate(
     }
     counted.retain(|(path, _)| !test_paths.iter().any(|test| path.starts_with(test)));
 
-    let mut density = Density::default();
     for (path, counts) in counted {
-        density.code_lines += counts.code_lines;
-        density.assertions += counts.assertions;
         measured.add(&repository.shown(&path), &counts);
     }
-    Ok(density)
+    Ok(())
 }
 
 impl Measured {

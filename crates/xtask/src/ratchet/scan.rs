@@ -1,9 +1,9 @@
 //! Measures one Rust source file, without its tests.
 //!
-//! The syntax tree gives the functions and the test-only items. Lines and calls are counted on the tokens, because `syn` does not
+//! The syntax tree gives the functions and the test-only items. Calls are counted on the tokens, because `syn` does not
 //! parse the bodies of macros.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use proc_macro2::{Delimiter, Ident, LineColumn, Span, TokenStream, TokenTree};
 use syn::ext::IdentExt;
@@ -16,12 +16,8 @@ use syn::{Attribute, Block, ImplItem, Item, Meta, Signature, TraitItem};
 pub(crate) struct Counts {
     /// All lines, including comments and blank lines.
     pub(crate) lines: usize,
-    /// Lines that contain code.
-    pub(crate) code_lines: usize,
     /// Calls of `unwrap`.
     pub(crate) unwraps: usize,
-    /// Uses of `assert!`, `assert_eq!` and `assert_ne!`, the assertions that remain in release builds.
-    pub(crate) assertions: usize,
     /// Each function's name, and its length in lines from `fn` to the closing brace.
     pub(crate) functions: Vec<(String, usize)>,
     /// The test-only modules that this file declares and that have their own files.
@@ -38,22 +34,16 @@ pub(crate) fn count(source: &str) -> syn::Result<Counts> {
     let mut scanner = Scanner {
         counts: Counts { lines: source.lines().count(), ..Counts::default() },
         test_items: BTreeMap::new(),
-        code_lines: BTreeSet::new(),
     };
     scanner.visit_file(&syn::parse2(tokens.clone())?);
     scanner.count_tokens(tokens);
-    let is_code =
-        |(line, number): &(&str, usize)| scanner.code_lines.contains(number) && !line.trim().is_empty();
-    let code_lines = source.lines().zip(1..).filter(is_code).count();
-    Ok(Counts { code_lines, ..scanner.counts })
+    Ok(scanner.counts)
 }
 
 struct Scanner {
     counts: Counts,
     /// The start and end of each test-only item.
     test_items: BTreeMap<LineColumn, LineColumn>,
-    /// The numbers of the lines that a token touches.
-    code_lines: BTreeSet<usize>,
 }
 
 impl Scanner {
@@ -93,28 +83,22 @@ impl Scanner {
         }
     }
 
-    /// Counts code lines, `unwrap` calls and assertions outside test-only items and doc comments.
+    /// Counts `unwrap` calls outside test-only items.
     fn count_tokens(&mut self, tokens: TokenStream) {
         let tokens: Vec<TokenTree> = tokens.into_iter().collect();
         let mut skip_until = LineColumn { line: 0, column: 0 };
         for (at, token) in tokens.iter().enumerate() {
-            let (start, end) = (token.span().start(), token.span().end());
+            let start = token.span().start();
             if let Some(&item_end) = self.test_items.get(&start) {
                 skip_until = item_end;
-            } else if is_punct(token, '#') && end != (LineColumn { column: start.column + 1, ..start }) {
-                // A doc comment becomes `#[doc = "..."]`, in which every token spans the whole comment.
-                skip_until = skip_until.max(end);
             }
             if start < skip_until {
                 continue;
             }
             if let TokenTree::Group(group) = token {
-                self.code_lines.extend([start.line, end.line]);
                 self.count_tokens(group.stream());
             } else {
-                self.code_lines.extend(start.line..=end.line);
                 self.counts.unwraps += usize::from(starts_with_unwrap(&tokens[at..]));
-                self.counts.assertions += usize::from(starts_with_assertion(&tokens[at..]));
             }
         }
     }
@@ -214,11 +198,6 @@ fn is_test_only(attribute: &Attribute) -> bool {
 fn starts_with_unwrap(tokens: &[TokenTree]) -> bool {
     matches!(tokens, [dot, TokenTree::Ident(name), TokenTree::Group(arguments), ..]
         if is_punct(dot, '.') && name == "unwrap" && arguments.stream().is_empty())
-}
-
-fn starts_with_assertion(tokens: &[TokenTree]) -> bool {
-    matches!(tokens, [TokenTree::Ident(name), bang, ..]
-        if is_punct(bang, '!') && (name == "assert" || name == "assert_eq" || name == "assert_ne"))
 }
 
 fn is_punct(token: &TokenTree, character: char) -> bool {

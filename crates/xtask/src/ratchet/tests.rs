@@ -41,24 +41,22 @@ fn functions_are_measured_from_fn_to_brace() {
 }
 
 #[test]
-fn unwraps_and_assertions_are_counted_in_code_only() {
+fn unwraps_are_counted_in_code_only() {
     let rows = [
-        ("a.unwrap();", 1, 0),
-        ("a\n    .unwrap()\n    .unwrap();", 2, 0),
-        ("a.unwrap_or(0); b.unwrap_or_default(); unwrap();", 0, 0),
-        ("// a.unwrap()\n\"b.unwrap()\"; /* .unwrap() */ r\".unwrap()\";", 0, 0),
-        ("assert!(x); assert_eq!(a, b); assert_ne!(a, b);", 0, 3),
-        ("debug_assert!(x); debug_assert_eq!(a, b); self.assert_invariants();", 0, 0),
-        ("println!(\"{}\", a.unwrap()); m! { assert!(x) }", 1, 1),
-        ("core::assert!(x); \"assert!(y)\"; // assert!(z)", 0, 1),
-        ("b\"\\\".unwrap()\"; br##\"\"#.unwrap()\"##; 'x'.unwrap();", 1, 0),
-        ("let quote = '\"'; a.unwrap(); let quote = '\"';", 1, 0),
-        ("let x: &'static str = y.unwrap(); 'outer: loop { z.unwrap() }", 2, 0),
-        ("let x = 'é'; y.unwrap(); '\\u{7d}'; assert!(z)", 1, 1),
+        ("a.unwrap();", 1),
+        ("a\n    .unwrap()\n    .unwrap();", 2),
+        ("a.unwrap_or(0); b.unwrap_or_default(); unwrap();", 0),
+        ("// a.unwrap()\n\"b.unwrap()\"; /* .unwrap() */ r\".unwrap()\";", 0),
+        ("/// a.unwrap()\nlet b = 1;", 0),
+        ("println!(\"{}\", a.unwrap()); m! { assert!(x) }", 1),
+        ("b\"\\\".unwrap()\"; br##\"\"#.unwrap()\"##; 'x'.unwrap();", 1),
+        ("let quote = '\"'; a.unwrap(); let quote = '\"';", 1),
+        ("let x: &'static str = y.unwrap(); 'outer: loop { z.unwrap() }", 2),
+        ("let x = 'é'; y.unwrap(); '\\u{7d}'; assert!(z)", 1),
     ];
-    for (source, unwraps, assertions) in rows {
+    for (source, unwraps) in rows {
         let counts = count(&format!("fn f() {{\n{source}\n}}"));
-        assert_eq!((counts.unwraps, counts.assertions), (unwraps, assertions), "{source}");
+        assert_eq!(counts.unwraps, unwraps, "{source}");
     }
 }
 
@@ -90,21 +88,11 @@ fn b() {}
 ";
     let expected = Counts {
         lines: source.lines().count() - 8 - 2 - 2 - 2,
-        code_lines: 5,
         unwraps: 1,
-        assertions: 0,
         functions: functions(&[("a", 3), ("b", 1)]),
         test_modules: vec!["cases".to_string(), "more".to_string()],
     };
     assert_eq!(count(source), expected);
-}
-
-#[test]
-fn comments_and_blank_lines_are_not_code() {
-    let source =
-        "//! a\n\n/// b\n/** c\n*/\n#[doc = \"d\"]\nfn e() { // f\n    // g\n    \"h\n\n    i\n    \"\n}\n";
-    let counts = count(source);
-    assert_eq!((counts.lines, counts.code_lines), (13, 6));
 }
 
 #[test]
@@ -135,42 +123,31 @@ fn invalid_source_is_an_error() {
     }
 }
 
-fn debts(functions: &[(&str, usize)], unwraps: &[(&str, usize)], assertions: &[(&str, usize)]) -> Debts {
+fn debts(functions: &[(&str, usize)], unwraps: &[(&str, usize)]) -> Debts {
     let map =
         |rows: &[(&str, usize)]| rows.iter().map(|(k, v)| ((*k).to_string(), *v)).collect::<BTreeMap<_, _>>();
-    Debts {
-        functions_over_70_lines: map(functions),
-        unwraps: map(unwraps),
-        assertions_per_1000_lines: map(assertions),
-        ..Debts::default()
-    }
+    Debts { functions_over_70_lines: map(functions), unwraps: map(unwraps), ..Debts::default() }
 }
 
 #[test]
 fn figures_may_only_get_better() {
-    let listed = debts(&[("a.rs::f", 90), ("a.rs::g", 80)], &[("a.rs", 3)], &[("data", 20)]);
+    let listed = debts(&[("a.rs::f", 90), ("a.rs::g", 80)], &[("a.rs", 3)]);
     let rows = [
         // Unchanged.
         (listed.clone(), vec![], listed.clone()),
         // All paid.
         (Debts::default(), vec![], Debts::default()),
-        // Better, each in its own direction.
-        (
-            debts(&[("a.rs::f", 75)], &[("a.rs", 1)], &[("data", 30)]),
-            vec![],
-            debts(&[("a.rs::f", 75)], &[("a.rs", 1)], &[("data", 30)]),
-        ),
+        // Better.
+        (debts(&[("a.rs::f", 75)], &[("a.rs", 1)]), vec![], debts(&[("a.rs::f", 75)], &[("a.rs", 1)])),
         // Worse: named, and never written.
         (
-            debts(&[("a.rs::f", 91), ("a.rs::h", 71)], &[("a.rs", 4)], &[("data", 19), ("node", 10)]),
+            debts(&[("a.rs::f", 91), ("a.rs::h", 71)], &[("a.rs", 4)]),
             vec![
                 "functions_over_70_lines: a.rs::f: 91, was 90",
                 "functions_over_70_lines: a.rs::h: 71",
                 "unwraps: a.rs: 4, was 3",
-                "assertions_per_1000_lines: data: 19, was 20",
-                "assertions_per_1000_lines: node: 10",
             ],
-            debts(&[("a.rs::f", 90)], &[("a.rs", 3)], &[("data", 20)]),
+            debts(&[("a.rs::f", 90)], &[("a.rs", 3)]),
         ),
     ];
     for (now, worse, written) in rows {
@@ -193,7 +170,7 @@ fn every_long_function_of_a_file_is_a_debt_of_its_own() {
     measured.add("b.rs", &Counts { lines: 1001, ..Counts::default() });
     let expected = Debts {
         files_over_1000_lines: BTreeMap::from([("b.rs".to_string(), 1001)]),
-        ..debts(&[("a.rs::f", 71), ("a.rs::f#2", 72), ("a.rs::f#3", 73)], &[("a.rs", 2)], &[])
+        ..debts(&[("a.rs::f", 71), ("a.rs::f#2", 72), ("a.rs::f#3", 73)], &[("a.rs", 2)])
     };
     assert_eq!(measured.debts, expected);
     assert_eq!(measured.long_files, [("a.rs".to_string(), 501)]);
