@@ -1,66 +1,88 @@
 //! The Python tests in `tests/`, which drive real processes.
 
+use std::path::{Path, PathBuf};
+
+use crate::binary::Choice;
 use crate::process::{Failure, Task};
-use crate::release::RELEASES;
+use crate::release::{LATEST, RELEASES, Release};
 use crate::repository::{Build, Repository};
 
-/// A program from a virtual environment with `tests/requirements.txt`, which is created on first use.
-pub(crate) fn tool(repository: &Repository, name: &str) -> Result<Task, Failure> {
-    let environment = repository.target.join("venv");
-    let pip = environment.join("bin/pip");
-    if !pip.exists() {
-        Task::new(repository, "python3").arguments(["-m", "venv"]).argument(&environment).run()?;
+/// A virtual environment with the packages of `tests/requirements.txt`.
+pub(crate) struct Python(PathBuf);
+
+impl Python {
+    /// Creates the environment on first use, and installs what it lacks.
+    pub(crate) fn install(repository: &Repository) -> Result<Python, Failure> {
+        let python = Python(repository.target.join("venv"));
+        if !python.0.join("bin/pip").exists() {
+            Task::new(repository, "python3").arguments(["-m", "venv"]).argument(&python.0).run()?;
+        }
+        let install = ["install", "--quiet", "--disable-pip-version-check", "-r", "tests/requirements.txt"];
+        python.tool(repository, "pip").arguments(install).run()?;
+        Ok(python)
     }
-    let install = ["install", "--quiet", "--disable-pip-version-check", "-r", "tests/requirements.txt"];
-    Task::new(repository, pip).arguments(install).run()?;
-    Ok(Task::new(repository, environment.join("bin").join(name)))
-}
 
-fn pytest(repository: &Repository, build: Build) -> Result<Task, Failure> {
-    Ok(tool(repository, "pytest")?.argument("tests/e2e").variable("KEYPACT_BIN", repository.keypact(build)?))
-}
-
-/// pytest on all end-to-end tests, with the binaries that they need.
-pub(crate) fn suite(repository: &Repository, build: Build) -> Result<Task, Failure> {
-    // Without naming the package, so that what `cargo test` built is reused.
-    Task::cargo(repository, ["build", "--quiet", "--example", "transfer", "--example", "client_workload"])
-        .run()?;
-    let pytest =
-        pytest(repository, build)?.variable("KEYPACT_EXAMPLES", repository.target.join("debug/examples"));
-    RELEASES.iter().try_fold(pytest, |pytest, release| {
-        Ok(pytest.variable(&format!("KEYPACT_RELEASE_{}", release.commit), release.binary(repository)?))
-    })
-}
-
-/// Runs the suite, and calls `on_built` once its binaries exist. pytest fails if it finds no test.
-/// A long run tests the plain release build, and repeats the short tests with I/O threads.
-pub(crate) fn test(repository: &Repository, long: bool, on_built: impl FnOnce()) -> Result<String, Failure> {
-    let (marks, build) = if long { ("long or not long", Build::Server) } else { ("not long", Build::Test) };
-    let pytest = suite(repository, build)?;
-    on_built();
-    if long {
-        let threaded = suite(repository, build)?.variable("KEYPACT_IO_THREADS", "2");
-        threaded.arguments(["--quiet", "-n", "2", "--dist=loadfile", "-m", "not long"]).run()?;
+    /// One of the environment's programs.
+    pub(crate) fn tool(&self, repository: &Repository, name: &str) -> Task {
+        Task::new(repository, self.0.join("bin").join(name))
     }
-    // Most of a test's time is spent waiting for timeouts, so two files run at once.
-    pytest.arguments(["--quiet", "--durations=10", "-n", "2", "--dist=loadfile", "-m", marks]).run()?;
-    Ok(String::new())
+
+    /// Checks all Python files with ruff, and those that are not tests with mypy.
+    pub(crate) fn lint(&self, repository: &Repository) -> Result<(), Failure> {
+        let directories = ["tests", "benches", "examples"];
+        self.tool(repository, "ruff").argument("check").arguments(directories).run()?;
+        self.tool(repository, "ruff").arguments(["format", "--check"]).arguments(directories).run()?;
+        self.tool(repository, "mypy").arguments(["--strict", "benches", "examples"]).run()
+    }
+}
+
+/// The programs that the end-to-end tests start, by the environment variables that name them.
+pub(crate) struct Programs(Vec<(String, PathBuf)>);
+
+impl Programs {
+    /// Builds the examples and the latest release. Tests with the `long` mark also need the older releases.
+    pub(crate) fn build(repository: &Repository, server: &Path, long: bool) -> Result<Programs, Failure> {
+        // Without naming the package, so that what `cargo test` built is reused.
+        let examples = ["build", "--quiet", "--example", "transfer", "--example", "client_workload"];
+        Task::cargo(repository, examples).run()?;
+        let mut variables = vec![
+            ("KEYPACT_BIN".to_string(), server.to_path_buf()),
+            ("KEYPACT_EXAMPLES".to_string(), repository.target.join("debug/examples")),
+        ];
+        let releases: &[Release] = if long { &RELEASES } else { std::slice::from_ref(LATEST) };
+        for release in releases {
+            let name = format!("KEYPACT_RELEASE_{}", release.commit);
+            if std::env::var_os(&name).is_none() {
+                variables.push((name, release.binary(repository)?));
+            }
+        }
+        Ok(Programs(variables))
+    }
+
+    /// pytest with these programs. It fails if it finds no test.
+    pub(crate) fn pytest(&self, repository: &Repository, python: &Python) -> Task {
+        let pytest = python.tool(repository, "pytest");
+        self.0.iter().fold(pytest, |pytest, (name, path)| pytest.variable(name, path))
+    }
+}
+
+/// Runs pytest on the end-to-end tests, with further arguments.
+pub(crate) fn test(repository: &Repository, choice: &Choice, arguments: &[String]) -> Result<(), Failure> {
+    let python = Python::install(repository)?;
+    // Only `-m` can select the long tests.
+    let long = arguments.iter().any(|argument| argument.starts_with("-m"));
+    let programs = Programs::build(repository, &choice.or_build(repository, Build::Server)?, long)?;
+    programs.pytest(repository, &python).arguments(arguments).run()
 }
 
 /// Runs the chaos tests alone, showing each fault as it is injected.
-pub(crate) fn chaos(repository: &Repository, rounds: u32, seed: u64) -> Result<(), Failure> {
-    pytest(repository, Build::Server)?
-        .arguments(["-k", "test_chaos", "-m", "long or not long"])
+pub(crate) fn chaos(repository: &Repository, choice: &Choice, rounds: u32, seed: u64) -> Result<(), Failure> {
+    Python::install(repository)?
+        .tool(repository, "pytest")
+        .arguments(["tests/e2e", "-k", "test_chaos", "-m", "long or not long"])
         .arguments(["--capture=no", &format!("--timeout={}", 300 * rounds)])
+        .variable("KEYPACT_BIN", choice.or_build(repository, Build::Server)?)
         .variable("KEYPACT_CHAOS_ROUNDS", rounds.to_string())
         .variable("KEYPACT_CHAOS_SEED", seed.to_string())
         .run()
-}
-
-/// Checks all Python files with ruff, and those that are not tests with mypy.
-pub(crate) fn lint(repository: &Repository) -> Result<String, Failure> {
-    tool(repository, "ruff")?.arguments(["check", "tests", "benches", "examples"]).run()?;
-    tool(repository, "ruff")?.arguments(["format", "--check", "tests", "benches", "examples"]).run()?;
-    tool(repository, "mypy")?.arguments(["--strict", "benches", "examples"]).run()?;
-    Ok(String::new())
 }

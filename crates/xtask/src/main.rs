@@ -1,6 +1,7 @@
 //! Repository tasks: what is run beside `cargo build` and `cargo test`.
 
 mod bench;
+mod binary;
 mod e2e;
 mod process;
 mod ratchet;
@@ -13,6 +14,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand, ValueEnum};
 
+use binary::Choice;
 use process::{Failure, Task};
 use repository::{Build, Repository};
 
@@ -22,7 +24,7 @@ use repository::{Build, Repository};
     bin_name = "cargo xtask",
     about = "Repository tasks.",
     after_help = "Examples:\n  cargo xtask verify             everything that must hold, in one run\n  \
-                  cargo xtask verify --only seeds --long\n  cargo xtask fix\n  cargo xtask peers etcd --rounds 5"
+                  cargo xtask verify --long --budget 30\n  cargo xtask sim -- --scenario cluster\n  cargo xtask fix\n  cargo xtask peers etcd --rounds 5"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -33,7 +35,7 @@ struct Arguments {
 enum TaskName {
     /// Checks everything that must hold; prints a table, exits 1 if any step failed.
     Verify(verify::Options),
-    /// Compiles the tools and releases that `verify` needs. CI runs this in the background.
+    /// Compiles the tools and the release that the gate needs. CI runs this in the background.
     Prepare,
     /// Formats, applies clippy's own repairs, and writes improved style figures down.
     #[command(after_help = "Example:\n  cargo xtask fix")]
@@ -45,9 +47,28 @@ enum TaskName {
     Server,
     /// Builds the optimized binary that `verify` serves and simulates with, and prints its path.
     TestBinary,
+    /// Builds a barely optimized, incremental binary that serves and has the injected bugs, and prints its path.
+    Quick,
+    /// Runs `keypact sim` with the binary of `quick`.
+    #[command(after_help = "Example:\n  cargo xtask sim -- --scenario cluster --seeds 1..20")]
+    Sim {
+        /// Arguments for `keypact sim`.
+        #[arg(last = true)]
+        more: Vec<String>,
+    },
+    /// Finds a seed that catches each injected bug, and records it for the gate.
+    #[command(after_help = "Examples:\n  cargo xtask seeds\n  cargo xtask seeds raft chain-dirty-read")]
+    Seeds {
+        /// Only these bugs, or the bugs of these scenarios.
+        names: Vec<String>,
+        #[command(flatten)]
+        choice: Choice,
+    },
     /// Runs the end-to-end tests against a release build. Needs Linux and root for network namespaces.
     #[command(after_help = "Examples:\n  cargo xtask e2e\n  cargo xtask e2e -- -k upgrade")]
     E2e {
+        #[command(flatten)]
+        choice: Choice,
         /// Arguments for pytest.
         #[arg(last = true)]
         more: Vec<String>,
@@ -61,6 +82,8 @@ enum TaskName {
         /// Chooses the order and the targets of faults.
         #[arg(long, default_value_t = 1)]
         seed: u64,
+        #[command(flatten)]
+        choice: Choice,
     },
     /// Runs the benches of all crates briefly; prints one table.
     #[command(
@@ -117,7 +140,7 @@ impl Peer {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     match run(&arguments.task) {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(code) => code,
         Err(failure) => {
             eprintln!("error: {failure}");
             ExitCode::FAILURE
@@ -125,24 +148,38 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(task: &TaskName) -> Result<(), Failure> {
+fn run(task: &TaskName) -> Result<ExitCode, Failure> {
     if let TaskName::Verify(options) = task
         && options.list
     {
-        return verify::list();
+        verify::list();
+        return Ok(ExitCode::SUCCESS);
     }
     let repository = Repository::find()?;
     match task {
-        TaskName::Verify(options) => verify::verify(&repository, options),
-        TaskName::Prepare => verify::prepare(&repository),
-        TaskName::Fix => fix(&repository),
-        TaskName::Plant => build(&repository, Build::Plant),
-        TaskName::Server => build(&repository, Build::Server),
-        TaskName::TestBinary => build(&repository, Build::Test),
-        TaskName::E2e { more } => e2e::suite(&repository, Build::Server)?.arguments(more).run(),
-        TaskName::Chaos { rounds, seed } => e2e::chaos(&repository, *rounds, *seed),
-        TaskName::Bench { filter } => bench::bench(&repository, filter.as_deref()),
-        TaskName::Peers { peer, json, rounds, more } => peers(&repository, *peer, *json, *rounds, more),
+        TaskName::Verify(options) => return verify::verify(&repository, options),
+        TaskName::Sim { more } => return simulate(&repository, more),
+        TaskName::Prepare => verify::prepare(&repository)?,
+        TaskName::Seeds { names, choice } => verify::rewrite_seeds(&repository, choice, names)?,
+        TaskName::Fix => fix(&repository)?,
+        TaskName::Plant => build(&repository, Build::Plant)?,
+        TaskName::Server => build(&repository, Build::Server)?,
+        TaskName::TestBinary => build(&repository, Build::Test)?,
+        TaskName::Quick => build(&repository, Build::Quick)?,
+        TaskName::E2e { choice, more } => e2e::test(&repository, choice, more)?,
+        TaskName::Chaos { rounds, seed, choice } => e2e::chaos(&repository, choice, *rounds, *seed)?,
+        TaskName::Bench { filter } => bench::bench(&repository, filter.as_deref())?,
+        TaskName::Peers { peer, json, rounds, more } => peers(&repository, *peer, *json, *rounds, more)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the simulator's exit code, so that a violation differs from invalid arguments.
+fn simulate(repository: &Repository, arguments: &[String]) -> Result<ExitCode, Failure> {
+    let task = Task::new(repository, repository.keypact(Build::Quick)?).argument("sim").arguments(arguments);
+    match task.run() {
+        Err(Failure::Exit { status, .. }) if status.code() == Some(2) => Ok(ExitCode::from(2)),
+        result => result.map(|()| ExitCode::SUCCESS),
     }
 }
 

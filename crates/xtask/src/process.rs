@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -71,6 +71,17 @@ impl Failure {
 /// `Ok` if nothing was found.
 pub(crate) fn none_found(found: Vec<String>) -> Result<(), Failure> {
     if found.is_empty() { Ok(()) } else { Err(Failure::Found(found)) }
+}
+
+/// Reads a text file.
+pub(crate) fn read_file(path: &Path) -> Result<String, Failure> {
+    fs::read_to_string(path).map_err(|source| Failure::File { path: path.to_path_buf(), source })
+}
+
+/// Writes a text file, and creates its directory if that is missing.
+pub(crate) fn write_file(path: &Path, text: &str) -> Result<(), Failure> {
+    let written = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(path, text));
+    written.map_err(|source| Failure::File { path: path.to_path_buf(), source })
 }
 
 /// What becomes of a program's standard output. Its standard error is always shown.

@@ -14,11 +14,14 @@ pub(crate) struct Release {
 }
 
 /// Oldest first.
-pub(crate) const RELEASES: [Release; 3] = [
+pub(crate) static RELEASES: [Release; 3] = [
     Release { commit: "84f8814", extra_targets: &[] },
     Release { commit: "9c97376", extra_targets: &["--example", "transfer"] },
     Release { commit: "93ef05c", extra_targets: &["--example", "transfer"] },
 ];
+
+/// The only release that the gate builds.
+pub(crate) static LATEST: &Release = &RELEASES[RELEASES.len() - 1];
 
 impl Release {
     /// Extracts the sources below the target directory, unless they are there, and returns their root.

@@ -52,6 +52,8 @@ pub(crate) enum Build {
     Plant,
     /// As [`Build::Plant`], but it also serves, so that one optimized build does for all tests. Only `sim` and `lab` can enable a bug.
     Test,
+    /// As [`Build::Test`], but barely optimized and incremental, for iterating on a change.
+    Quick,
 }
 
 impl Package {
@@ -119,6 +121,10 @@ impl Repository {
             Build::Test => {
                 self.release_in("test", with_fast_lab(task).arguments(["--features", "keypact-lab/plant"]))
             }
+            Build::Quick => {
+                let task = self.with_quick_settings(task);
+                self.release_in("quick", task.arguments(["--features", "keypact-lab/plant"]))
+            }
         };
         task.run()?;
         let binary = folder.join(format!("keypact{}", std::env::consts::EXE_SUFFIX));
@@ -133,6 +139,23 @@ impl Repository {
         let target = self.target.join(directory);
         let task = task.arguments(["--release", "--target-dir"]).argument(&target);
         (task.variable("CARGO_BUILD_BUILD_DIR", &self.target), target.join("release"))
+    }
+
+    /// Overrides the release profile for our own crates only. A profile of its own would compile all dependencies again.
+    fn with_quick_settings(&self, task: Task) -> Task {
+        // The binary does not contain these two.
+        let names =
+            self.packages.iter().map(Package::bare_name).filter(|name| !["driver", "xtask"].contains(name));
+        let (unsimulated, simulated): (Vec<&str>, Vec<&str>) =
+            names.partition(|name| ["cli", "backup", "etcd", "client", "server"].contains(name));
+        let all = [&unsimulated[..], &simulated].concat();
+        let task = with_setting(with_setting(task, "opt-level=0", &unsimulated), "opt-level=1", &simulated);
+        with_setting(with_setting(task, "incremental=true", &all), "codegen-units=64", &all)
+    }
+
+    /// The version of the compiler, as one line.
+    pub(crate) fn compiler(&self) -> Result<String, Failure> {
+        Task::new(self, "rustc").argument("--version").output()
     }
 
     /// The package with this bare name.

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::process::Failure;
+use crate::process::{Failure, read_file};
 use crate::repository::{Package, Repository};
 
 /// A function fits a screen.
@@ -142,10 +142,6 @@ fn read(repository: &Repository) -> Result<Debts, Failure> {
     let path = repository.root.join(FILE);
     let json = read_file(&path)?;
     serde_json::from_str(&json).map_err(|error| Failure::found(format!("{FILE}: {error}")))
-}
-
-fn read_file(path: &Path) -> Result<String, Failure> {
-    fs::read_to_string(path).map_err(|source| Failure::File { path: path.to_path_buf(), source })
 }
 
 fn measure(repository: &Repository) -> Result<Measured, Failure> {

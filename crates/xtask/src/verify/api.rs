@@ -1,43 +1,56 @@
 //! The public Rust API against each release, by `cargo-semver-checks`.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use super::Context;
-use crate::process::{Failure, Task, none_found};
-use crate::release::{RELEASES, Release};
+use super::unit::Unit;
+use crate::process::{Failure, Task, none_found, read_file, write_file};
+use crate::release::{LATEST, RELEASES, Release};
 use crate::repository::Repository;
 
 /// Pinned, because each version reads only a few versions of rustdoc's JSON format.
 const CHECKER: &str = "cargo-semver-checks@0.51.0";
 const DOCUMENT: &[&str] =
     &["doc", "--quiet", "--workspace", "--lib", "--no-deps", "--features=keypact-recovery/tower"];
+const JSON_FLAGS: &str = "-Z unstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow";
+
+/// One unit for each release. The gate checks only the latest, whose API includes those of the earlier ones.
+pub(super) fn units(_: &Context) -> Result<Vec<Unit>, Failure> {
+    let unit = |release: &'static Release| {
+        Unit::new(format!("api/{}", release.commit), move |context| check(context.repository, release))
+            .long_only_if(release.commit != LATEST.commit)
+    };
+    Ok(RELEASES.iter().rev().map(unit).collect())
+}
 
 /// Fails if any library has a change that would need a new major version.
-pub(super) fn check(context: &Context) -> Result<String, Failure> {
-    let repository = context.repository;
+fn check(repository: &Repository, release: &Release) -> Result<String, Failure> {
     let checker = install(repository)?;
     // One rustdoc run per workspace: left to itself, the checker builds each crate's dependencies again.
     as_json(repository, Task::cargo(repository, DOCUMENT.iter().copied())).run()?;
-    let (mut broken, mut summaries) = (Vec::new(), Vec::new());
-    // The checker keeps only one core busy.
-    let comparisons = std::thread::scope(|scope| {
-        let threads =
-            RELEASES.each_ref().map(|release| scope.spawn(|| compare(repository, &checker, release)));
-        threads.map(|thread| thread.join().expect("a comparison does not panic"))
-    });
-    for (release, comparison) in RELEASES.iter().zip(comparisons) {
-        let (checked, mut breaks) = comparison?;
-        broken.append(&mut breaks);
-        summaries.push(format!("{checked} crates against {}", release.commit));
-    }
+    let (checked, broken) = compare(repository, &checker, release)?;
     none_found(broken)?;
-    Ok(summaries.join(", "))
+    Ok(format!("{checked} crates against {}", release.commit))
 }
 
 /// Writes a release's rustdoc JSON, and returns the directory that holds its `doc`.
+///
+/// Cargo looks for HTML files to decide whether documentation is up to date, so it would run rustdoc every time. A release never
+/// changes, so a stamp records how its JSON was written.
 pub(super) fn document(repository: &Repository, release: &Release) -> Result<PathBuf, Failure> {
     let (task, target) = release.cargo(repository, DOCUMENT)?;
-    as_json(repository, task).run()?;
+    // `prepare` may be doing the same, and must not rewrite the files while the checker reads them.
+    let path = release.sources(repository)?;
+    let _lock = File::open(&path)
+        .and_then(|directory| directory.lock().map(|()| directory))
+        .map_err(|source| Failure::File { path, source })?;
+    let stamp_path = target.join("doc/stamp");
+    let stamp = format!("{}{DOCUMENT:?} {JSON_FLAGS}", repository.compiler()?);
+    if !read_file(&stamp_path).is_ok_and(|written| written == stamp) {
+        as_json(repository, task).run()?;
+        write_file(&stamp_path, &stamp)?;
+    }
     Ok(target)
 }
 
@@ -69,8 +82,8 @@ fn compare(
 }
 
 fn as_json(repository: &Repository, task: Task) -> Task {
-    let flags = "-Z unstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow";
-    task.variable("RUSTDOC", repository.root.join(".ci/unstable-rustdoc")).variable("RUSTDOCFLAGS", flags)
+    task.variable("RUSTDOC", repository.root.join(".ci/unstable-rustdoc"))
+        .variable("RUSTDOCFLAGS", JSON_FLAGS)
 }
 
 /// Unoptimized, because compiling the checker takes longer than running it.

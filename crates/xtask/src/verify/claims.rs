@@ -3,8 +3,10 @@
 use serde::Deserialize;
 
 use super::Context;
+use super::sources::Inputs;
+use super::unit::Unit;
 use crate::process::{Failure, Task, none_found};
-use crate::repository::{Build, Repository};
+use crate::repository::Repository;
 
 const REFUTED: &str = "does not hold";
 const RELEASED_FIGURES: &str = "crates/lab/src/claims/released_figures.txt";
@@ -66,8 +68,8 @@ fn missing_names(repository: &Repository, claims: &[Claim]) -> Result<Vec<String
 }
 
 /// An inconclusive claim makes the command fail.
-fn run(repository: &Repository, arguments: &[&str]) -> Result<Vec<Claim>, Failure> {
-    let task = Task::new(repository, repository.keypact(Build::Test)?)
+fn run(context: &Context, arguments: &[&str]) -> Result<Vec<Claim>, Failure> {
+    let task = Task::new(context.repository, context.test_binary()?)
         .arguments(["lab", "claims", "--seeds", "1", "--json"])
         .arguments(arguments.iter().copied());
     let command = task.shown();
@@ -75,20 +77,30 @@ fn run(repository: &Repository, arguments: &[&str]) -> Result<Vec<Claim>, Failur
     Ok(report.map_err(|error| Failure::Output { command, reason: error.to_string() })?.claims)
 }
 
-pub(super) fn check(context: &Context) -> Result<String, Failure> {
-    let claims = run(context.repository, &[])?;
+pub(super) fn units(_: &Context) -> Result<Vec<Unit>, Failure> {
+    let injected = SAFETY.map(|(number, bug)| {
+        Unit::new(format!("claims/{number}/{bug}"), move |context| refute(context, number, bug))
+            .long_only_if(true)
+    });
+    let units = std::iter::once(Unit::new("claims/verdicts", verdicts)).chain(injected);
+    Ok(units.map(|unit| unit.depending_on(Inputs::Crates)).collect())
+}
+
+fn verdicts(context: &Context) -> Result<String, Failure> {
+    let claims = run(context, &[])?;
     let mut wrong = missing_names(context.repository, &claims)?;
-    for (number, bug) in SAFETY {
+    for (number, _) in SAFETY {
         if !claims.iter().any(|claim| claim.number == number && claim.verdict != REFUTED) {
             wrong.push(format!("safety claim {number} {REFUTED}"));
-        }
-        if context.long {
-            let injected = run(context.repository, &[&number.to_string(), "--plant", bug])?;
-            if !injected.iter().any(|claim| claim.verdict == REFUTED) {
-                wrong.push(format!("claim {number} still holds with {bug}"));
-            }
         }
     }
     none_found(wrong)?;
     Ok(format!("{} claims", claims.len()))
+}
+
+fn refute(context: &Context, number: u32, bug: &str) -> Result<String, Failure> {
+    if run(context, &[&number.to_string(), "--plant", bug])?.iter().any(|claim| claim.verdict == REFUTED) {
+        return Ok("refuted".to_string());
+    }
+    Err(Failure::found(format!("claim {number} still holds with {bug}")))
 }

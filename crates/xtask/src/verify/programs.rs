@@ -3,7 +3,8 @@
 
 use std::path::PathBuf;
 
-use super::{Context, passed_tests};
+use super::Context;
+use super::tools::passed_tests;
 use crate::process::{Failure, Task, none_found};
 use crate::repository::Repository;
 

@@ -1,0 +1,209 @@
+//! The gate: `verify` without `--long`. It runs the chosen steps to the end, whatever fails on the way.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use super::ledger::Ledger;
+use super::sources::Inputs;
+use super::{Context, Options, STEPS, Step};
+use crate::process::{Failure, write_file};
+
+/// The end-to-end tests leave the CPUs mostly idle, so these steps run meanwhile, at the lowest priority. None of them measures time.
+const BACKGROUND_STEPS: [&str; 9] =
+    ["clippy", "alone", "docs", "api", "install", "claims", "plants", "seeds", "determinism"];
+/// The table, below the target directory. It is rewritten after each step, so an interrupted run leaves one too.
+const TABLE_FILE: &str = "verify/times.txt";
+const LONG_ONLY: &str = "runs only with --long";
+const UNCHANGED: &str = "passed before on the same library sources";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Verdict {
+    Passed,
+    /// None of the step's units ran.
+    Skipped,
+    Failed,
+}
+
+/// How a step went.
+struct Outcome {
+    name: &'static str,
+    took: Duration,
+    verdict: Verdict,
+    summary: String,
+}
+
+struct Gate<'a> {
+    context: &'a Context<'a>,
+    outcomes: Mutex<Vec<Outcome>>,
+}
+
+/// Runs the chosen steps, prints the table, and fails if any step did.
+pub(super) fn run(context: &Context, options: &Options) -> Result<(), Failure> {
+    let gate = Gate { context, outcomes: Mutex::default() };
+    let (background, foreground): (Vec<&Step>, Vec<&Step>) = STEPS
+        .iter()
+        .filter(|step| options.has_step(step.name))
+        .partition(|step| options.has_step("e2e") && BACKGROUND_STEPS.contains(&step.name));
+    for step in foreground {
+        let start = Instant::now();
+        if step.name == "e2e" {
+            // These builds come first, because a background step would hold cargo's lock. The step reports a failure.
+            let _ = context.programs(false);
+            gate.run_with_background(step, start, &background);
+        } else {
+            gate.run_step(step, start);
+        }
+    }
+    let outcomes = gate.outcomes.into_inner().expect("no step panics");
+    print!("\n{}", table(&outcomes));
+    let failed: Vec<&str> =
+        outcomes.iter().filter(|o| o.verdict == Verdict::Failed).map(|o| o.name).collect();
+    match failed.len() {
+        0 if outcomes.is_empty() => Err(Failure::found("no step was chosen")),
+        0 => Ok(()),
+        _ => Err(Failure::found(format!("failed: {}", failed.join(", ")))),
+    }
+}
+
+impl Gate<'_> {
+    fn run_with_background(&self, step: &Step, start: Instant, background: &[&Step]) {
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                // On Linux this applies to the calling thread, and to the programs that it starts.
+                if let Err(error) = rustix::process::nice(19) {
+                    eprintln!("warning: the background steps keep their priority: {error}");
+                }
+                background.iter().for_each(|step| self.run_step(step, Instant::now()));
+            });
+            self.run_step(step, start);
+        });
+    }
+
+    fn run_step(&self, step: &Step, start: Instant) {
+        println!("\n{}: {}", step.name, step.about);
+        let (verdict, summary) = self.run_units(step).unwrap_or_else(|failure| {
+            println!("  {} FAILED: {failure}", step.name);
+            (Verdict::Failed, failure.to_string())
+        });
+        if verdict == Verdict::Skipped {
+            println!("  {} skipped: {summary}", step.name);
+        }
+        let mut outcomes = self.outcomes.lock().expect("no step panics");
+        outcomes.push(Outcome { name: step.name, took: start.elapsed(), verdict, summary });
+        if let Err(failure) = write_file(&self.context.repository.target.join(TABLE_FILE), &table(&outcomes))
+        {
+            eprintln!("warning: the times are not recorded: {failure}");
+        }
+    }
+
+    fn run_units(&self, step: &Step) -> Result<(Verdict, String), Failure> {
+        let context = self.context;
+        let mut ledger = Ledger::open(context.repository, "gate")?;
+        let libraries = context.sources.fingerprint(Inputs::Libraries);
+        let (mut passed, mut failed, mut skipped) = (Vec::new(), Vec::new(), BTreeMap::new());
+        for unit in step.units(context)? {
+            let is_library = unit.inputs == Inputs::Libraries;
+            if unit.is_long_only || (is_library && ledger.has_passed(&unit.name, libraries)) {
+                *skipped.entry(if unit.is_long_only { LONG_ONLY } else { UNCHANGED }).or_insert(0) += 1;
+                continue;
+            }
+            let record = unit.run(context, &ledger).expect("only a long run has sums");
+            if record.passed {
+                passed.push(record.summary.clone());
+            } else {
+                failed.push(format!("{}: {}", unit.name, record.summary));
+            }
+            if is_library && context.is_unchanged(unit.inputs)? {
+                ledger.append(record)?;
+            }
+        }
+        Ok(summarize(&passed, &failed, &skipped))
+    }
+}
+
+/// A step's result, from the summaries of its units and the number that were skipped for each reason.
+fn summarize(passed: &[String], failed: &[String], skipped: &BTreeMap<&str, usize>) -> (Verdict, String) {
+    let ran = match (failed, passed) {
+        ([only], _) => return (Verdict::Failed, only.clone()),
+        ([first, ..], _) => return (Verdict::Failed, format!("{} units, first {first}", failed.len())),
+        ([], []) if skipped.is_empty() => return (Verdict::Failed, "nothing to run".to_string()),
+        ([], []) => return (Verdict::Skipped, skipped.keys().copied().collect::<Vec<_>>().join("; ")),
+        ([], [only]) => only.clone(),
+        ([], _) => format!("{} passed", passed.len()),
+    };
+    let skipped = skipped.iter().map(|(reason, count)| format!("; {count} skipped ({reason})"));
+    (Verdict::Passed, std::iter::once(ran).chain(skipped).collect())
+}
+
+fn table(outcomes: &[Outcome]) -> String {
+    let mut text = format!("{:12} {:>8}  result\n", "step", "seconds");
+    for Outcome { name, took, verdict, summary } in outcomes {
+        let verdict = match verdict {
+            Verdict::Passed => "ok",
+            Verdict::Skipped => "skipped",
+            Verdict::Failed => "FAILED",
+        };
+        let line = summary.lines().next().unwrap_or_default();
+        text.push_str(format!("{name:12} {:>8.1}  {verdict:7}  {line}", took.as_secs_f64()).trim_end());
+        text.push('\n');
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::process::Task;
+    use crate::verify::Units::{LongOnly, One, Several};
+    use crate::verify::scratch::Scratch;
+    use crate::verify::unit::Unit;
+
+    /// Runs the first step with the others in the background, and returns the recorded table without its times.
+    fn rows(scratch: &Scratch, steps: &[&Step]) -> Vec<String> {
+        let gate = Gate { context: &scratch.context(false, None), outcomes: Mutex::default() };
+        gate.run_with_background(steps[0], Instant::now(), &steps[1..]);
+        let table = std::fs::read_to_string(scratch.repository.target.join(TABLE_FILE)).unwrap();
+        let mut rows: Vec<String> =
+            table.lines().skip(1).map(|row| format!("{} {}", row[..12].trim(), &row[23..])).collect();
+        rows.sort();
+        rows
+    }
+
+    #[test]
+    fn background_steps_have_the_lowest_priority_and_report_whatever_fails() {
+        let fails = Step { name: "e2e", about: "", units: One(|_| Err(Failure::found("first\nsecond"))) };
+        let nice = Step { name: "nice", about: "", units: One(|c| Task::new(c.repository, "nice").output()) };
+        let long = Step { name: "long", about: "", units: LongOnly(|_| panic!("it must not run")) };
+        assert_eq!(
+            rows(&Scratch::new(), &[&fails, &nice, &long]),
+            ["e2e FAILED   e2e: first", "long skipped  runs only with --long", "nice ok       19"]
+        );
+        assert!(BACKGROUND_STEPS.iter().all(|name| STEPS.iter().any(|step| step.name == *name)));
+    }
+
+    #[test]
+    fn library_units_are_skipped_only_after_passing_on_the_same_sources() {
+        let units = Several(|_| {
+            let library = Unit::new("seeds/raft", |c| match c.repository.target.join("broken").exists() {
+                true => Err(Failure::found("violated")),
+                false => Ok(String::new()),
+            });
+            let node = Unit::new("seeds/node", |_| Ok("5 seeds".to_string()));
+            Ok(vec![library.depending_on(Inputs::Libraries), node.depending_on(Inputs::Crates)])
+        });
+        let (scratch, step) = (Scratch::new(), Step { name: "seeds", about: "", units });
+        let skipped = format!("seeds ok       5 seeds; 1 skipped ({UNCHANGED})");
+        for (written, row) in [
+            ("README.md", "seeds ok       2 passed"),
+            ("crates/node/a.rs", &skipped),
+            ("crates/log/a.rs", "seeds ok       2 passed"),
+            ("target/broken", &skipped),
+            ("crates/log/b.rs", "seeds FAILED   seeds/raft: violated"),
+            ("crates/node/b.rs", "seeds FAILED   seeds/raft: violated"),
+        ] {
+            scratch.write(written, "");
+            assert_eq!(rows(&scratch, &[&step]), [row], "after {written}");
+        }
+    }
+}

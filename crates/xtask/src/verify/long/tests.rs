@@ -1,0 +1,120 @@
+//! Slices of a long run, over units that only note that they ran.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use super::*;
+use crate::verify::coverage::Coverage;
+use crate::verify::scratch::Scratch;
+use crate::verify::sources::Inputs;
+use crate::verify::unit::Passed;
+
+/// Runs at most `budget` units as a new process would. Returns the counts of passed, failed and remaining units, and the report.
+fn slice(scratch: &Scratch, units: &[Unit], budget: usize) -> ([usize; 3], String) {
+    let context = scratch.context(true, None);
+    let mut ledger = Ledger::open(&scratch.repository, "long").unwrap();
+    let mut starts = 0..budget;
+    run_pending(&context, units, &mut ledger, || starts.next().is_some()).unwrap();
+    let Tally { passed, failed, remaining, .. } = tally(&context, units, &ledger);
+    ([passed, failed, remaining], report(&context, units, &ledger))
+}
+
+/// One unit for each letter, and the letters of those that ran.
+fn lettered(letters: &str) -> (Vec<Unit>, Rc<RefCell<String>>) {
+    let ran = Rc::new(RefCell::new(String::new()));
+    let unit = |letter| {
+        let ran = Rc::clone(&ran);
+        Unit::new(format!("docs/{letter}"), move |_| {
+            ran.borrow_mut().push(letter);
+            Ok(String::new())
+        })
+    };
+    (letters.chars().map(unit).collect(), ran)
+}
+
+/// Batches in which `pair:a+b` has the given counts, and their sum.
+fn batches(counts: &[u64]) -> Vec<Unit> {
+    let batch = |(index, &count)| {
+        let coverage = Coverage { seeds: 10, undecided: 0, sometimes: [("pair:a+b".into(), count)].into() };
+        let passed = move |_: &Context| Ok(Passed { coverage: Some(coverage.clone()), ..Passed::default() });
+        Unit::new(format!("seeds/{index}"), passed).depending_on(Inputs::Crates)
+    };
+    let mut units: Vec<Unit> = counts.iter().enumerate().map(batch).collect();
+    units.insert(0, Unit::sum("seeds/sum".into(), units.iter().map(|unit| unit.name.clone()).collect()));
+    units
+}
+
+#[test]
+fn a_run_resumes_where_the_last_one_stopped() {
+    let (scratch, (units, ran)) = (Scratch::new(), lettered("abcde"));
+    for (budget, expected, counts) in [(2, "ab", [2, 0, 3]), (9, "cde", [5, 0, 0]), (9, "", [5, 0, 0])] {
+        assert_eq!(slice(&scratch, &units, budget).0, counts);
+        assert_eq!(ran.take(), expected);
+    }
+}
+
+#[test]
+fn results_from_other_sources_decide_only_the_order() {
+    let (scratch, (units, ran)) = (Scratch::new(), lettered("abcde"));
+    slice(&scratch, &units, 3);
+    scratch.write("README.md", "changed");
+    assert_eq!(slice(&scratch, &units, 3).0, [3, 0, 2]);
+    assert_eq!(slice(&scratch, &units, 3).0, [5, 0, 0]);
+    assert_eq!(ran.take(), "abcdeabc");
+}
+
+#[test]
+fn a_failure_stands_until_its_unit_passes() {
+    let scratch = Scratch::new();
+    let failing = [Unit::new("docs", |_| Err::<String, _>(Failure::found("first\nsecond")))];
+    for budget in [1, 0] {
+        let (counts, report) = slice(&scratch, &failing, budget);
+        assert_eq!(counts, [0, 1, 0]);
+        assert!(report.contains("FAILED docs: first\nresults"), "{report}");
+    }
+    let (counts, report) = slice(&scratch, &[Unit::new("docs", |_| Ok(String::new()))], 1);
+    assert_eq!(counts, [1, 0, 0]);
+    assert!(report.contains("flaky docs"), "{report}");
+}
+
+#[test]
+fn a_unit_whose_sources_change_meanwhile_is_not_recorded() {
+    let scratch = Scratch::new();
+    let edits = Unit::new("docs", |context| {
+        crate::process::write_file(&context.repository.root.join("README.md"), "new").map(|()| String::new())
+    });
+    let mut ledger = Ledger::open(&scratch.repository, "long").unwrap();
+    let failure = run_pending(&scratch.context(true, None), &[edits], &mut ledger, || true).unwrap_err();
+    assert!(failure.to_string().contains("the sources changed"), "{failure}");
+    assert_eq!(ledger.last_run_ms("docs"), None);
+}
+
+#[test]
+fn an_incomplete_line_loses_only_its_own_result() {
+    let (scratch, (units, ran)) = (Scratch::new(), lettered("ab"));
+    scratch.write("target/verify/long.jsonl", r#"{"unit":"docs/a","inp"#);
+    slice(&scratch, &units, 9);
+    assert_eq!(slice(&scratch, &units, 9).0, [2, 0, 0]);
+    assert_eq!(ran.take(), "ab");
+}
+
+#[test]
+fn coverage_is_judged_once_over_all_slices() {
+    for (counts, expected) in [([1, 0, 0], [4, 0, 0]), ([0, 0, 0], [3, 1, 0])] {
+        let (scratch, units) = (Scratch::new(), batches(&counts));
+        assert_eq!(slice(&scratch, &units, 2).0, [2, 0, 2]);
+        let (tally, report) = slice(&scratch, &units, 1);
+        assert_eq!(tally, expected);
+        assert_eq!(report.contains("`pair:a+b` never happened in 30 seeds"), counts[0] == 0, "{report}");
+    }
+}
+
+#[test]
+fn the_shards_together_leave_only_the_sum() {
+    let scratch = Scratch::new();
+    for (shard, passed) in [("1/2", 2), ("2/2", 1)] {
+        let units = in_shard(batches(&[0, 1, 0]), 0, shard.parse().ok());
+        assert_eq!(slice(&scratch, &units, 9).0, [passed, 0, 0]);
+    }
+    assert_eq!(slice(&scratch, &batches(&[0, 1, 0]), 0).0, [4, 0, 0]);
+}

@@ -1,0 +1,116 @@
+//! The steps that only run a standard tool, such as rustfmt, clippy or `cargo test`.
+
+use super::Context;
+use crate::process::{Failure, Task};
+
+pub(super) fn format(context: &Context) -> Result<String, Failure> {
+    Task::cargo(context.repository, ["fmt", "--check"]).run()?;
+    Ok(String::new())
+}
+
+pub(super) fn clippy(context: &Context) -> Result<String, Failure> {
+    let arguments = ["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"];
+    Task::cargo(context.repository, arguments).run()?;
+    // Planted code is compiled out above. The examples select the same features of the dependencies, which are then not checked again.
+    Task::cargo(context.repository, ["clippy", "--quiet", "--workspace", "--lib", "--bins", "--examples"])
+        .arguments(["--features", "keypact-cli/plant", "--", "-D", "warnings"])
+        .run()?;
+    Ok(String::new())
+}
+
+pub(super) fn console(context: &Context) -> Result<String, Failure> {
+    let editor = "examples/editor";
+    // tsc needs the types of the editor's dependencies.
+    Task::new(context.repository, "npm").arguments(["ci", "--include=dev", "--prefix", editor]).run()?;
+    for tool in [["oxlint@1.99.0", "oxlint", "--deny-warnings"], ["typescript@7.1.2", "tsc", "--project"]] {
+        for directory in ["crates/server/console", editor] {
+            Task::new(context.repository, "npx")
+                .arguments(["--yes", "--package"])
+                .arguments(tool)
+                .argument(directory)
+                .run()?;
+        }
+    }
+    Ok(String::new())
+}
+
+pub(super) fn edges(context: &Context) -> Result<String, Failure> {
+    // Without naming the package: with its features alone everything would be compiled once more.
+    let task = Task::cargo(context.repository, ["test", "--quiet", "--test", "cli", "edges::"]);
+    passed_tests(task).map(|passed| format!("{passed} tests"))
+}
+
+pub(super) fn tasks(context: &Context) -> Result<String, Failure> {
+    let task = Task::cargo(context.repository, ["test", "--quiet", "-p", "keypact-xtask"]);
+    passed_tests(task).map(|passed| format!("{passed} tests"))
+}
+
+pub(super) fn peers(context: &Context) -> Result<String, Failure> {
+    let repository = context.repository;
+    let task = Task::cargo(repository, ["clippy", "--quiet", "--locked", "--workspace", "--manifest-path"])
+        .argument(repository.root.join("benches/peers/Cargo.toml"))
+        .argument("--target-dir")
+        .argument(repository.target.join("peers"))
+        .arguments(["--", "-D", "warnings"]);
+    task.run()?;
+    Ok(String::new())
+}
+
+pub(super) fn docs(context: &Context) -> Result<String, Failure> {
+    let task = Task::cargo(
+        context.repository,
+        ["doc", "--quiet", "--workspace", "--no-deps", "--features=keypact-recovery/tower"],
+    );
+    task.variable("RUSTDOCFLAGS", "-D warnings").run()?;
+    Ok(String::new())
+}
+
+/// The gate's seed for the property tests is in `.cargo/config.toml`.
+pub(super) fn properties(context: &Context) -> Result<String, Failure> {
+    let seed = context.sources.fresh_seed();
+    let task = Task::cargo(context.repository, ["test", "--quiet", "--tests"]);
+    let passed = passed_tests(task.variable("PROPTEST_RNG_SEED", seed.to_string()));
+    let passed = passed.map_err(|failure| Failure::found(format!("PROPTEST_RNG_SEED={seed} {failure}")))?;
+    Ok(format!("{passed} tests"))
+}
+
+pub(super) fn python(context: &Context) -> Result<String, Failure> {
+    context.python()?.lint(context.repository)?;
+    Ok(String::new())
+}
+
+/// Runs `cargo test` and counts what passed; that nothing ran is a failure too, since it would look the same.
+pub(super) fn passed_tests(task: Task) -> Result<usize, Failure> {
+    let command = task.shown();
+    let finished = task.show_and_keep()?;
+    if !finished.status.success() {
+        return Err(Failure::Exit { command, status: finished.status });
+    }
+    match passed_in(&finished.stdout) {
+        0 => Err(Failure::Output { command, reason: "no test ran".to_string() }),
+        passed => Ok(passed),
+    }
+}
+
+/// The sum over all lines `test result: ok. 7 passed; ..`.
+fn passed_in(output: &str) -> usize {
+    let results = output.lines().filter_map(|line| line.trim().strip_prefix("test result: ok. "));
+    results.filter_map(|rest| rest.split_once(" passed")?.0.parse::<usize>().ok()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passed_tests_are_summed() {
+        let output = "\
+running 2 tests
+test result: ok. 2 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.02s
+test result: ok. 0 passed; 0 failed; 3 ignored; 0 measured; 0 filtered out; finished in 0.00s
+test result: ok. 11 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.00s
+";
+        assert_eq!(passed_in(output), 13);
+        assert_eq!(passed_in("test result: FAILED. 2 passed; 1 failed"), 0);
+    }
+}
