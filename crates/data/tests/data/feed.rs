@@ -12,15 +12,15 @@ use crate::replica::{Replica, command, parse};
 use crate::story::render;
 use crate::workload::{Workload, seeds};
 
-const AMPLE_BYTES: u64 = 1 << 40;
+pub(crate) const AMPLE_BYTES: u64 = 1 << 40;
 
-fn with_feed(limit_bytes: u64) -> Replica {
+pub(crate) fn with_feed(limit_bytes: u64) -> Replica {
     let mut replica = Replica::new();
     assert!(replica.apply(&feed::configure(Setting { version: 1, limit_bytes })).is_ok());
     replica
 }
 
-fn log(replica: &Replica) -> &feed::Log {
+pub(crate) fn log(replica: &Replica) -> &feed::Log {
     replica.partition.feed_log().expect("the feed is on")
 }
 
@@ -39,11 +39,11 @@ fn words_of(changes: &[u8]) -> Vec<Vec<&[u8]>> {
 }
 
 /// A copy whose time stands still, so that only the feed removes keys.
-fn new_copy() -> Replica {
+pub(crate) fn new_copy() -> Replica {
     Replica { now_ms: 0, ..Replica::new() }
 }
 
-fn repeat(copy: &mut Replica, changes: &[u8]) {
+pub(crate) fn repeat(copy: &mut Replica, changes: &[u8]) {
     for words in words_of(changes) {
         let mut command = Command::from_parts(&words).expect("a change is a command");
         command.revise();
@@ -61,7 +61,7 @@ fn items(value: Value) -> Vec<Value> {
 }
 
 /// All that clients can read, except for idle times and the counts that a stream only estimates.
-fn contents(partition: &Partition) -> BTreeSet<String> {
+pub(crate) fn contents(partition: &Partition) -> BTreeSet<String> {
     let read = |words: &[&[u8]]| partition.read(0, &Command::from_parts(words).expect("a command"));
     let mut lines = BTreeSet::new();
     for key in items(read(&[b"KEYS", b"*"])) {

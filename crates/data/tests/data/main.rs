@@ -10,6 +10,7 @@ mod document;
 mod entries;
 mod feed;
 mod field_expiry;
+mod golden;
 mod large;
 mod once;
 mod redis;
