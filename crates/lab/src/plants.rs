@@ -1,5 +1,6 @@
 //! Planted bugs: known mistakes, each with the scenario in which it must be caught.
 
+use keypact_node::internal::NodeBug;
 use keypact_protocol::{Bug, Plant};
 use keypact_recovery::plant as recovery;
 
@@ -18,11 +19,12 @@ pub struct PlantInfo {
     plant: Which,
 }
 
-/// Whose seam it is. `keypact-recovery` depends on nothing of ours, and so has its own.
+/// The table that lists the bug. Each crate with a table has its own switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Which {
     Protocol(Plant),
     Bug(Bug),
+    Node(NodeBug),
     Recovery(recovery::Plant),
 }
 
@@ -40,7 +42,13 @@ pub fn plants() -> impl Iterator<Item = PlantInfo> {
         scenario: bug.scenario(),
         plant: Which::Bug(bug),
     });
-    protocol.chain(bugs).chain(recovery::Plant::ALL.iter().map(|&plant| PlantInfo {
+    let node = NodeBug::ALL.iter().map(|&bug| PlantInfo {
+        name: bug.name(),
+        about: bug.about(),
+        scenario: bug.scenario(),
+        plant: Which::Node(bug),
+    });
+    protocol.chain(bugs).chain(node).chain(recovery::Plant::ALL.iter().map(|&plant| PlantInfo {
         name: plant.name(),
         about: plant.about(),
         scenario: plant.scenario(),
@@ -58,6 +66,7 @@ impl Switched {
         match plant.plant {
             Which::Protocol(plant) => keypact_protocol::switch_on(Some(plant)),
             Which::Bug(bug) => bug.plant(),
+            Which::Node(bug) => NodeBug::switch_on(Some(bug)),
             Which::Recovery(plant) => recovery::switch_on(Some(plant)),
         }
         let _ = plant.plant;
@@ -70,6 +79,7 @@ impl Drop for Switched {
         #[cfg(feature = "plant")]
         {
             keypact_protocol::switch_on(None);
+            NodeBug::switch_on(None);
             recovery::switch_on(None);
         }
     }

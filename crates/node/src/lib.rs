@@ -45,6 +45,7 @@ mod notices;
 mod outbox;
 mod overlay;
 mod peers;
+mod plant;
 mod progress;
 mod pubsub;
 mod recovery;
@@ -95,6 +96,7 @@ pub mod internal {
     pub use crate::node::operations::{Save, SaveProgress};
     pub use crate::node::profile::Claims;
     pub use crate::node::relocations::RelocationState;
+    pub use crate::plant::NodeBug;
     pub use crate::session::library_source;
     pub use crate::session::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
     pub use crate::wire::blob::Blob;

@@ -1,0 +1,106 @@
+//! The node's injected bugs ("plants"). A build with the `plant` feature can enable one at a time, to show that the simulator detects it.
+//!
+//! The table is in this crate so that a new row rebuilds only the crates above it. Without the feature, [`NodeBug::is_planted`] is `false`
+//! at compile time and the bugs are not in the binary.
+
+#[cfg(feature = "plant")]
+use core::sync::atomic::{AtomicU32, Ordering};
+
+macro_rules! bugs {
+    ($(($bug:ident, $name:literal, $scenario:literal, $about:literal),)*) => {
+        /// A bug that can be injected into the node to test the simulator.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        #[non_exhaustive]
+        pub enum NodeBug {
+            $(#[doc = $about] $bug,)*
+        }
+
+        impl NodeBug {
+            /// Every bug in this table, in declaration order.
+            pub const ALL: &[NodeBug] = &[$(NodeBug::$bug),*];
+
+            /// The bug's name on the command line.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(NodeBug::$bug => $name,)*
+                }
+            }
+
+            /// The simulator scenario that must detect the bug.
+            #[must_use]
+            pub const fn scenario(self) -> &'static str {
+                match self {
+                    $(NodeBug::$bug => $scenario,)*
+                }
+            }
+
+            /// A one-line description of the faulty behaviour.
+            #[must_use]
+            pub const fn about(self) -> &'static str {
+                match self {
+                    $(NodeBug::$bug => $about,)*
+                }
+            }
+        }
+    };
+}
+
+bugs! {
+    (RelocationByOwnClock, "relocation-by-own-clock", "swarm", "a gossip replica copies its keys by its node's wall clock, however wrong that is"),
+    (DelayedWriteAccepted, "delayed-write-accepted", "swarm", "a forwarded write that arrives late is applied after its connection's later writes"),
+    (SwapMissed, "swap-missed", "swarm", "a leader serves a node that missed a SWAPDB until its own catalog has the end of the swap"),
+}
+
+/// The enabled bug's discriminant plus 1, or 0 if none is enabled.
+#[cfg(feature = "plant")]
+static ACTIVE: AtomicU32 = AtomicU32::new(0);
+
+impl NodeBug {
+    /// Whether this bug is enabled. Always `false` without the `plant` feature.
+    #[must_use]
+    #[inline]
+    pub fn is_planted(self) -> bool {
+        #[cfg(test)]
+        if scripted::ACTIVE.get() == Some(self) {
+            return true;
+        }
+        #[cfg(feature = "plant")]
+        return ACTIVE.load(Ordering::Relaxed) == self as u32 + 1;
+        #[cfg(not(feature = "plant"))]
+        false
+    }
+
+    /// Enables one bug for the whole process, in place of any other of this table. `None` disables them all.
+    #[cfg(feature = "plant")]
+    pub fn switch_on(bug: Option<NodeBug>) {
+        ACTIVE.store(bug.map_or(0, |bug| bug as u32 + 1), Ordering::Relaxed);
+    }
+}
+
+/// Lets a scripted test show that it detects a bug, while other tests run without it.
+#[cfg(test)]
+#[allow(
+    clippy::disallowed_macros,
+    clippy::disallowed_types,
+    reason = "tests run in parallel, one per thread"
+)]
+mod scripted {
+    use core::cell::Cell;
+
+    use super::NodeBug;
+
+    thread_local! {
+        pub(super) static ACTIVE: Cell<Option<NodeBug>> = const { Cell::new(None) };
+    }
+
+    impl NodeBug {
+        /// Runs `script` with this bug enabled on the current thread.
+        pub(crate) fn planted_in<R>(self, script: impl FnOnce() -> R) -> R {
+            ACTIVE.set(Some(self));
+            let result = script();
+            ACTIVE.set(None);
+            result
+        }
+    }
+}
