@@ -19,7 +19,7 @@ pub(crate) enum Request<'a> {
     Seal { source: u64, number: u64, epoch: u64, sources: u32, unix_ms: u64 },
     Activate { range_end: &'a [u8] },
     Fence { epoch: u64, selection: Selection },
-    Unfence { epoch: u64 },
+    Unfence { epoch: u64, revision: u64 },
     Trim { epoch: u64, revision: u64, selection: Selection, keeps_prefix: bool },
 }
 
@@ -43,7 +43,7 @@ impl<'a> Request<'a> {
             SEAL => Request::Seal { source: a, number: b, epoch: c, sources: d.try_into().ok()?, unix_ms: e },
             ACTIVATE => Request::Activate { range_end: bytes },
             FENCE => Request::Fence { epoch: a, selection: selection()? },
-            UNFENCE => Request::Unfence { epoch: a },
+            UNFENCE => Request::Unfence { epoch: a, revision: b },
             TRIM => Request::Trim { epoch: a, revision: b, selection: selection()?, keeps_prefix: c != 0 },
             _ => return None,
         })
@@ -109,6 +109,17 @@ pub fn fence(epoch: u64, selector: &Selector) -> Command {
 /// Lifts a fence of at most this epoch, and closes the epoch.
 pub fn unfence(epoch: u64) -> Command {
     build(UNFENCE, &[epoch], &[])
+}
+
+/// Raises [`crate::Partition::routed_since`] to this catalog revision, and changes nothing else: it is an [`unfence`] of
+/// epoch 0, which no fence has. Releases before cluster version 4 ignore the revision.
+pub fn require_revision(revision: u64) -> Command {
+    build(UNFENCE, &[0, revision], &[])
+}
+
+/// The revision of a [`require_revision`]; 0 for any other command.
+pub fn required_revision(command: &Command) -> u64 {
+    command.argument(1).filter(|_| command.id() == UNFENCE).map_or(0, |numbers| u64_at(numbers, 8))
 }
 
 /// Makes a source give the selected keys up for good, and deletes some of them. Replies with 0 once all are gone.

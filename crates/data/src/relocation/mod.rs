@@ -22,7 +22,8 @@ mod transfer;
 use keypact_partitioning::range::{KeyOrder, RangeKey};
 
 pub use self::command::{
-    activate, check, estimate, fence, fence_epoch, import, is_trim, open, seal, trim, unfence,
+    activate, check, estimate, fence, fence_epoch, import, is_trim, open, require_revision,
+    required_revision, seal, trim, unfence,
 };
 use crate::store::scope::{position, position_of};
 

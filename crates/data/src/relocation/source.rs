@@ -92,11 +92,12 @@ pub(crate) fn apply_fence(write: &mut Write<'_>, arguments: &Arguments) -> Reply
 }
 
 pub(crate) fn apply_unfence(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let Some(Request::Unfence { epoch }) = Request::of_arguments(UNFENCE, arguments) else {
+    let Some(Request::Unfence { epoch, revision }) = Request::of_arguments(UNFENCE, arguments) else {
         return Err(MALFORMED);
     };
     let source = &mut write.store.scope.source;
     source.closed_epoch = source.closed_epoch.max(epoch);
+    source.routed_since = source.routed_since.max(revision);
     write.store.changed |= source.fence.take_if(|(fence, _)| fence.epoch <= epoch).is_some();
     Ok(Value::ok())
 }
@@ -263,7 +264,7 @@ impl Partition {
         self.store.scope.source.fence.as_ref().map(|(fence, _)| *fence)
     }
 
-    /// The highest revision of any [`super::trim`], or 0.
+    /// The highest revision of any [`super::trim`] or [`super::require_revision`], or 0.
     #[inline]
     pub fn routed_since(&self) -> u64 {
         self.store.scope.source.routed_since

@@ -124,6 +124,10 @@ features! {
     ChangeFeeds = 3,
     /// The marker of a restore into one keyspace.
     KeyspaceRestores = 3,
+    /// Forwarded commands name the term for which they were sent, and a leader refuses writes for any other.
+    ForwardedTerms = 4,
+    /// The entry of `SWAPDB` in each partition names the catalog revision that commands must have been routed by.
+    SwapFences = 4,
 }
 
 impl Feature {

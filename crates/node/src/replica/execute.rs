@@ -9,7 +9,7 @@ use keypact_resp::Value;
 use super::Replica;
 use super::adapter::Step;
 use super::apply::Applied;
-use super::requests::{Completion, Ending, Origin, Pending, Ticket};
+use super::requests::{Admitted, Completion, Ending, Origin, Pending, Ticket};
 use crate::catalog::ReadPolicy;
 use crate::env::{Env, MS, Resume};
 use crate::errors;
@@ -276,7 +276,8 @@ impl Replica {
             }
             return;
         }
-        let id = self.requests.begin_read(ticket, command, self.is_relaxed(freshness));
+        let admitted = Admitted { is_relaxed: self.is_relaxed(freshness), routed_since: self.routed_since() };
+        let id = self.requests.begin_read(ticket, command, admitted);
         self.step(Step::Request(Request::Read { id, level: self.read_level(freshness) }), env);
     }
 
@@ -411,12 +412,14 @@ impl Replica {
         let Some(&mut Pending::Read { read: (Ticket { origin, .. }, _), .. }) = self.requests.at(id) else {
             return self.finish(id, Value::ok(), env);
         };
-        while let Some((read, is_relaxed)) = self.requests.pop_with_freshness(origin, id) {
+        while let Some((read, admitted)) = self.requests.pop_admitted(origin, id) {
             if let Some(reads) = self.requests.reads_behind_write(origin) {
                 env.shared.counters.reads_after_own_write += 1;
                 reads.push(read);
-            } else if !is_relaxed && self.meets_prepared(&read.1) {
-                // The prepare was applied after the read began. Routed again, the read waits for the outcome.
+            } else if (!admitted.is_relaxed && self.meets_prepared(&read.1))
+                || admitted.routed_since < self.routed_since()
+            {
+                // A prepare or a swap's entry was applied after the read began. Routed again, the read waits for the outcome.
                 self.complete(read.0, Ending::Retry(Box::new(read.1)), env);
                 self.retry_unconfirmed(origin, env);
             } else {

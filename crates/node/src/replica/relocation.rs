@@ -42,7 +42,7 @@ pub(super) struct Hold {
     role: Role,
     /// The catalog revision that `role` comes from.
     revision: u64,
-    /// The revision of the last switch that took keys from this group, as far as this process has seen.
+    /// The revision of the last switch that took keys from this group, or of its last `SWAPDB`, as far as this process has seen.
     switched_at: u64,
     /// In a target, the end of the log at the switch. A replica that has it has the imported keys.
     filled_index: u64,
@@ -118,6 +118,8 @@ impl Replica {
         env: &Env<'_>,
     ) -> bool {
         let must_wait = if session == Module::Controller.session() {
+            // A command that enters the log behind a swap's entry must be refused although that is not applied yet.
+            self.hold.switched_at = self.hold.switched_at.max(relocation::required_revision(command));
             // Commands must be held before the partition begins to refuse them.
             relocation::fence_epoch(command).is_some_and(|epoch| epoch > self.hold.revision)
         } else {

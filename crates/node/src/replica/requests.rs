@@ -16,14 +16,23 @@ use crate::wire::readers::Probe;
 
 pub(super) type Read = (Ticket, Command);
 
+/// What was checked when a read began, and must be checked again once the entries before it are applied.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Admitted {
+    /// Otherwise it must not see a key that a prepared transaction writes.
+    pub(super) is_relaxed: bool,
+    /// It was routed by this catalog revision or a later one.
+    pub(super) routed_since: u64,
+}
+
 #[derive(Debug)]
 pub(super) enum Pending {
     /// `reads` are confirmed and follow it in its stream.
     Write { ticket: Ticket, client: super::feed::Client, term: u64, reads: Vec<Read> },
     /// An empty entry that advances time, so that `reads` do not see an expired key.
     Tick { reads: Vec<Read> },
-    /// Waits for confirmation. Unless `is_relaxed`, it must not see a key that a prepared transaction writes.
-    Read { read: Read, is_relaxed: bool },
+    /// Waits for confirmation.
+    Read { read: Read, admitted: Admitted },
     /// A proposal or read barrier of another module.
     Module { module: Module, tag: u64 },
     /// The read barrier before the answer to a probe of staleness.
@@ -109,8 +118,8 @@ impl Requests {
         }
     }
 
-    pub(super) fn begin_read(&mut self, ticket: Ticket, command: Command, is_relaxed: bool) -> RequestId {
-        let id = self.insert(Pending::Read { read: (ticket, command), is_relaxed });
+    pub(super) fn begin_read(&mut self, ticket: Ticket, command: Command, admitted: Admitted) -> RequestId {
+        let id = self.insert(Pending::Read { read: (ticket, command), admitted });
         let lane = self.lanes.entry(ticket.origin).or_default();
         lane.in_flight += 1;
         lane.unconfirmed.push_back(id);
@@ -119,14 +128,14 @@ impl Requests {
 
     /// Removes the stream's first unconfirmed read, if its id is at most `up_to`.
     pub(super) fn pop_unconfirmed(&mut self, origin: Origin, up_to: RequestId) -> Option<Read> {
-        self.pop_with_freshness(origin, up_to).map(|(read, _)| read)
+        self.pop_admitted(origin, up_to).map(|(read, _)| read)
     }
 
-    /// The same, with whether the read is relaxed.
-    pub(super) fn pop_with_freshness(&mut self, origin: Origin, up_to: RequestId) -> Option<(Read, bool)> {
+    /// The same, with the conditions under which the read began.
+    pub(super) fn pop_admitted(&mut self, origin: Origin, up_to: RequestId) -> Option<(Read, Admitted)> {
         let first = self.lanes.get(&origin)?.unconfirmed.front().copied().filter(|first| *first <= up_to)?;
         match self.remove(first) {
-            Some(Pending::Read { read, is_relaxed }) => Some((read, is_relaxed)),
+            Some(Pending::Read { read, admitted }) => Some((read, admitted)),
             _ => unreachable!("a read is pending until it is confirmed or refused"),
         }
     }

@@ -1,6 +1,7 @@
 //! Assigns a connection's commands to groups, in order.
 
 mod offload;
+mod stray_writes;
 mod swaps;
 
 use std::collections::BTreeSet;
@@ -316,7 +317,9 @@ impl Connection {
         };
         let must_wait = match plan {
             Plan::Group(group) => next.is_overtaken && next.rejected_by == Some(group),
-            Plan::Barrier | Plan::Transaction => self.queue.routed > 0,
+            Plan::Barrier | Plan::Transaction => {
+                self.queue.routed > 0 || self.fence_stray_writes(plan, scope)
+            }
             Plan::NoDatabase if header.is_write => {
                 scope.env.shared.calls.push_back(Call::EnsureDatabase(header.database));
                 true

@@ -2,6 +2,9 @@
 //!
 //! The network may lose, repeat and reorder frames. Each command is executed at most once, in the order of its stream. Once a command of
 //! a generation is refused, so is the rest, and the sender continues elsewhere with a new generation.
+//!
+//! A write that arrives late must not follow later writes of its connection. If this node executed those, it has seen their generation and
+//! ignores the older one. If another leader did, the term has changed since the write was sent, and the write is refused.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -63,7 +66,8 @@ impl Sender {
     fn redirect(self, place: u64, groups: &Groups, env: &mut Env<'_>) {
         let view = groups.get(self.key.group).map(|replica| replica.view());
         let leader = view.filter(|view| !view.paused).and_then(|view| view.leader);
-        self.reply(place, Resolution::Redirect { leader }, None, env);
+        let term = view.filter(|_| leader.is_some()).map(|view| Token { term: view.term, index: 0 });
+        self.reply(place, Resolution::Redirect { leader }, term, env);
     }
 }
 
@@ -72,7 +76,8 @@ struct Received {
     command: Command,
     conditions: Conditions,
     at_ns: u64,
-    /// The replica's term on arrival. In a later one, the sender may have sent further writes to another leader.
+    /// The term that the sender named, or else the replica's on arrival. In a later one, the sender may have sent further writes to
+    /// another leader.
     term: Option<u64>,
 }
 
@@ -244,7 +249,7 @@ impl Inbound {
         }
         let is_outdated = sender.is_version_1
             && replica.is_none_or(|replica| !replica.leads() || replica.view().term != term);
-        let term = replica.map(|replica| replica.view().term);
+        let term = conditions.and_then(|it| it.term).or_else(|| replica.map(|replica| replica.view().term));
         let id = match self.stream_id(sender, env) {
             Ok(id) => id,
             Err(refusal) => return sender.reply(place, refusal, None, env),

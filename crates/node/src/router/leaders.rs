@@ -6,9 +6,10 @@
 use keypact_protocol::{GroupId, NodeId};
 
 use crate::DEFAULT;
-use crate::catalog::{Feature, Placement, PlacementState};
+use crate::catalog::{Catalog, Feature, GroupDescriptor, Placement, PlacementState};
 use crate::env::{Shared, Table};
 use crate::groups::Groups;
+use crate::plant::NodeBug;
 use crate::replica::keeps_own_state;
 
 /// Where commands are forwarded.
@@ -44,6 +45,9 @@ impl Target {
     }
 }
 
+/// No group has a leader before this term.
+const FIRST_TERM: u64 = 1;
+
 /// Whether it is the edge node of another site, and the round trip to its region in milliseconds.
 type Distance = (bool, u32);
 
@@ -51,6 +55,8 @@ type Distance = (bool, u32);
 pub(super) struct Leaders {
     /// The guess, and the leader that the descriptor named at the time.
     guesses: Table<GroupId, (NodeId, Option<NodeId>)>,
+    /// The term that the last redirect for a group named.
+    terms: Table<GroupId, u64>,
     revision: u64,
     /// From this node to each member; empty in a cluster without regions.
     distances: Table<NodeId, Distance>,
@@ -72,6 +78,21 @@ impl Leaders {
             self.nearest(descriptor.replicas.iter().filter(|_| keeps_own_state(descriptor)), shared);
         let mut candidates = guess.into_iter().chain(descriptor.leader).chain(nearest).chain(members);
         candidates.find(|node| shared.peers.is_alive(*node)).map(|node| (node, 0))
+    }
+
+    /// The term for which commands are sent to `target`. It is never one that has yet to begin, so a write that is delayed across a change
+    /// of leader is refused. Gossip has no terms.
+    #[inline]
+    pub(super) fn term_for(&self, group: &GroupDescriptor, target: Target, catalog: &Catalog) -> Option<u64> {
+        let is_named = catalog.supports(Feature::ForwardedTerms)
+            && !keeps_own_state(group)
+            && !NodeBug::DelayedWriteAccepted.is_planted();
+        is_named.then(|| target.term.max(self.terms.get(&group.id).copied().unwrap_or(FIRST_TERM)))
+    }
+
+    /// A replica that knows the leader has named its term in a redirect.
+    pub(super) fn learn_term(&mut self, group: GroupId, term: u64) {
+        self.terms.insert(group, term);
     }
 
     pub(super) fn distance(&self, node: NodeId) -> Distance {
@@ -121,6 +142,7 @@ impl Leaders {
         self.guesses.retain(|group, (node, _)| {
             catalog.group(*group).is_some_and(|group| group.placement(*node).is_some())
         });
+        self.terms.retain(|group, _| catalog.group(*group).is_some());
         let distance = |node: NodeId| {
             let region = catalog.region_of(node);
             (

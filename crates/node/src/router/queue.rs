@@ -24,6 +24,8 @@ pub(crate) enum Recipient {
     Module(Module),
     /// The connection's fan-out; `seq` numbers the part.
     FanOut,
+    /// Nobody: the connection made the command to fence a stray write.
+    Fence,
 }
 
 /// What the router remembers of a command until it is answered.
@@ -134,6 +136,8 @@ impl Queue {
             Recipient::Session => env.notify(Module::Session, Notice::ClientReply { session, seq, value }),
             Recipient::Module(module) => env.notify(module, Notice::Reply { tag: seq, value }),
             Recipient::FanOut => self.parts.push((seq, value)),
+            // A fence that failed is repeated after the next sweep.
+            Recipient::Fence => self.is_stalled |= !value.is_ok(),
         }
     }
 

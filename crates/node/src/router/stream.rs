@@ -55,6 +55,8 @@ impl Sent {
 #[derive(Clone, Copy, Debug)]
 struct Route {
     target: Target,
+    /// The only term in which the receiver may start its writes.
+    term: Option<u64>,
     generation: u64,
     next_place: u64,
     /// Further commands need a new generation.
@@ -64,8 +66,8 @@ struct Route {
 }
 
 impl Route {
-    fn new(target: Target, generation: u64) -> Route {
-        Route { target, generation, next_place: 0, is_closed: false, give_up_at_ns: None }
+    fn new(target: Target, term: Option<u64>, generation: u64) -> Route {
+        Route { target, term, generation, next_place: 0, is_closed: false, give_up_at_ns: None }
     }
 }
 
@@ -97,6 +99,8 @@ pub(super) struct Stream {
     epoch: Option<u64>,
     /// The last command that the local replica got in an envelope, until it ends.
     last_local: Option<Box<Request>>,
+    /// A forwarded write was given up, and no later one has been applied. Its frame may still be on its way.
+    pub(super) has_stray_write: bool,
     /// The connection's last write to this group.
     pub(super) token: Option<Token>,
     /// Known once there is a token. The catalog may forget the group.
@@ -118,6 +122,7 @@ impl Stream {
             inquired_ns: 0,
             epoch,
             last_local,
+            has_stray_write: false,
             token: None,
             keyspace: None,
         }
@@ -334,15 +339,16 @@ impl Stream {
         let is_relaxed = descriptor
             .is_some_and(|descriptor| self.freshness(descriptor.policy.reads, queue) != Freshness::Policy);
         let after = self.last_write().or(nearest.map(|_| Token::default())).filter(|_| is_relaxed);
-        let conditions = Conditions { revision: queue.revision, after };
+        let term = descriptor.and_then(|it| scope.common.leaders.term_for(it, target, &shared.catalog));
+        let conditions = Conditions { revision: queue.revision, after, term };
         let envelope = self.envelope(&request, queue, scope.env);
         let has_envelope = envelope.is_some();
         let route = match &mut self.route {
-            Some(route) if route.target == target && !route.is_closed => route,
+            Some(route) if (route.target, route.term) == (target, term) && !route.is_closed => route,
             _ if !self.sent.is_empty() => return Some(request),
             route => {
                 scope.common.generation += 1;
-                route.insert(Route::new(target, scope.common.generation))
+                route.insert(Route::new(target, term, scope.common.generation))
             }
         };
         let forward = Forward {
@@ -365,14 +371,7 @@ impl Stream {
             has_envelope,
         });
         scope.env.shared.counters.forwarded += 1;
-        let frame = match target.boot_id {
-            Some(_) => Frame::Forward { group, conditions, forward },
-            None => Frame::Message(PeerMessage::Forward(forward)),
-        };
-        match target.boot_id.is_some() && scope.env.shared.catalog.supports(Feature::CommandsInParts) {
-            true => crate::large_frames::send(target.node, frame, scope.env),
-            false => scope.env.send(target.node, Traffic::Bulk, frame),
-        }
+        send(target, group, conditions, forward, scope.env);
         None
     }
 
@@ -410,6 +409,7 @@ impl Stream {
         env: &mut Env<'_>,
     ) {
         self.answered_ns = env.now_ns();
+        self.has_stray_write &= !(header.is_write && token.is_some());
         // A loss is reported once; the session then continues from the surviving history.
         let token = if errors::has_code(&value, "LOST") { None } else { token.or(self.token) };
         // Gossip has no log positions, but `WAIT` must know of the write.
@@ -489,7 +489,12 @@ impl Stream {
             route.is_closed = true;
             if let Resolution::Redirect { leader } = reply.resolution {
                 scope.common.leaders.redirected(self.group, from, leader, scope.env.shared);
-                self.note_refusal(from, leader == Some(from), scope);
+                let term = token.map(|token| token.term);
+                term.into_iter().for_each(|term| scope.common.leaders.learn_term(self.group, term));
+                // If the leader has only corrected the term, the commands are sent again at once.
+                if leader != Some(from) || route.term.is_none_or(|named| Some(named) >= term) {
+                    self.note_refusal(from, leader == Some(from), scope);
+                }
             }
             self.sent.split_off(at).into_iter().rev().for_each(|sent| self.put_back(sent.request));
         } else if matches!(reply.resolution, Resolution::Uncertain)
@@ -552,6 +557,7 @@ impl Stream {
             let Sent { request, is_overtaken, has_envelope, .. } =
                 self.sent.pop_front().expect("at most all are given up");
             let header = request.header;
+            self.has_stray_write |= header.is_write;
             if has_envelope
                 && !is_overtaken
                 && last_plain_write < Some(at)
@@ -569,6 +575,18 @@ impl Stream {
                 self.put_back(request);
             }
         }
+    }
+}
+
+#[inline]
+fn send(target: Target, group: GroupId, conditions: Conditions, forward: Forward, env: &mut Env<'_>) {
+    let frame = match target.boot_id {
+        Some(_) => Frame::Forward { group, conditions, forward },
+        None => Frame::Message(PeerMessage::Forward(forward)),
+    };
+    match target.boot_id.is_some() && env.shared.catalog.supports(Feature::CommandsInParts) {
+        true => crate::large_frames::send(target.node, frame, env),
+        false => env.send(target.node, Traffic::Bulk, frame),
     }
 }
 

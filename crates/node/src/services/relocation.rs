@@ -5,6 +5,7 @@ use keypact_data::relocation::{CopyError, CopyStatus, Format, Selector};
 use keypact_protocol::GroupId;
 
 use super::Services;
+use crate::plant::NodeBug;
 use crate::wire::Token;
 
 impl Services<'_> {
@@ -54,7 +55,11 @@ impl Services<'_> {
         max_bytes: usize,
         emit: &mut dyn FnMut(&[u8], &[u8]),
     ) -> Option<Result<CopyStatus, CopyError>> {
-        let now_ms = self.wall_ms();
+        // A copy leaves out expired keys, so it must use the time by which the replica serves them.
+        let now_ms = match NodeBug::RelocationByOwnClock.is_planted() {
+            true => self.env.context.wall_ms,
+            false => self.group_wall_ms(group),
+        };
         let Some(replica) = self.plane.groups.get_mut(group) else { return Some(Err(CopyError::Lost)) };
         if replica.adapter().own_state().is_some() {
             return replica.gossip_copy_step(id, max_bytes, now_ms, emit);

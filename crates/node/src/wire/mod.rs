@@ -33,6 +33,8 @@ const OVERLAY: u8 = 12;
 const CAPACITY: u8 = 16;
 const READER: u8 = 20;
 const BATCH: u8 = 21;
+/// The term, followed by the same as [`FORWARD`].
+const FORWARD_IN_TERM: u8 = 22;
 
 /// A message between nodes. Its first encoded byte is below 64.
 #[derive(Clone, Debug)]
@@ -143,6 +145,9 @@ pub(crate) struct Conditions {
     pub(crate) revision: u64,
     /// A write that this read must see.
     pub(crate) after: Option<Token>,
+    /// From version 4 on, the only term of the group in which a write may start. It has its own kind of frame, because this format cannot grow.
+    #[serde(skip)]
+    pub(crate) term: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -166,6 +171,7 @@ pub(crate) enum Frame {
         conditions: Conditions,
         forward: Forward,
     },
+    /// `token` is the position of a write. With a redirect it names only the term of the leader.
     Reply {
         group: GroupId,
         token: Option<Token>,
@@ -273,7 +279,10 @@ impl Wire for PeerFrame {
                 out.extend_from_slice(bytes);
             }
             Frame::Forward { group, conditions, forward } => {
-                encode_head(&(FORWARD, group.0, conditions), out);
+                match conditions.term {
+                    Some(term) => encode_head(&(FORWARD_IN_TERM, term, group.0, conditions), out),
+                    None => encode_head(&(FORWARD, group.0, conditions), out),
+                }
                 message::encode_forward(forward, out);
             }
             Frame::Reply { group, token, reply } => {
@@ -321,8 +330,10 @@ impl Wire for PeerFrame {
             CAPACITY => Frame::Capacity(take_head(&mut bytes)?),
             REPLICA => Frame::Replica { group: GroupId(take_u64(&mut bytes)?), bytes },
             MODULE => Frame::Module { module: take_head(&mut bytes)?, bytes },
-            FORWARD => {
+            FORWARD | FORWARD_IN_TERM => {
+                let term = (kind == FORWARD_IN_TERM).then(|| take_head(&mut bytes)).transpose()?;
                 let (group, conditions) = take_head(&mut bytes)?;
+                let conditions = Conditions { term, ..conditions };
                 Frame::Forward { group: GroupId(group), conditions, forward: message::decode_forward(bytes)? }
             }
             REPLY => {

@@ -5,7 +5,7 @@ use keypact_protocol::Wire;
 use keypact_resp::Value;
 
 use super::message::{ForwardReply, Resolution, take_head};
-use super::{Conditions, FORWARD, Frame, MODULE, PeerFrame, REPLY, Token, value};
+use super::{Conditions, FORWARD, FORWARD_IN_TERM, Frame, MODULE, PeerFrame, REPLY, Token, value};
 use crate::notices::Module;
 
 /// The payload of one part.
@@ -39,6 +39,9 @@ impl Flow {
         match bytes.try_get_u8().ok()? {
             FORWARD => {
                 take_head::<(u64, Conditions, u64, u64)>(&mut bytes).map(|head| Flow::Commands(head.3))
+            }
+            FORWARD_IN_TERM => {
+                take_head::<(u64, u64, Conditions, u64, u64)>(&mut bytes).map(|head| Flow::Commands(head.4))
             }
             REPLY => {
                 take_head::<(u64, Option<Token>, u64, u64)>(&mut bytes).map(|head| Flow::Replies(head.3))

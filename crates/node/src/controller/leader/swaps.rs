@@ -5,21 +5,25 @@
 //!                   └──────────── too slow ────────────┴────────────▶ Cancel
 //! ```
 //! No command is in flight when the numbers change, so the swap is atomic. A node that is down or cut off cannot drain, and may return with
-//! the old numbers. The entries make sure that it leads none of the groups then, and cannot be elected with the log that it has. Their
-//! leaders refuse what it routes by the old numbers ([`Catalog::is_renumbered_since`](crate::Catalog::is_renumbered_since)).
+//! the old numbers. So each entry names a catalog revision that has the swap, and from then on the partition's replicas refuse commands that
+//! were routed by an earlier one, whatever their own catalog says. A node that has that revision holds its commands until the swap ends.
+//!
+//! Below cluster version 4 the entries are empty. They only keep such a node from leading, and a leader refuses its commands once it has
+//! applied `Finish` ([`Catalog::is_renumbered_since`](crate::Catalog::is_renumbered_since)).
 //!
 //! Only the swap itself is in the catalog, so a new leader starts from the first step.
 
 use std::collections::BTreeSet;
 
-use keypact_data::entry;
+use keypact_data::{Command, entry, relocation};
 use keypact_protocol::{GroupId, NodeId};
 
 use super::calls::Call;
 use super::database_leases::Announcement;
 use super::{RETRY_NS, Shared};
-use crate::catalog::{Change, Swap, SwapStep};
+use crate::catalog::{Catalog, Change, Feature, Swap, SwapStep};
 use crate::controller::MILLISECOND_NS;
+use crate::plant::NodeBug;
 use crate::replica::keeps_own_state;
 use crate::services::Services;
 use crate::{LogLevel, Member};
@@ -117,9 +121,18 @@ impl Task {
         });
         for (group, call, not_before_ns) in self.groups.iter_mut().take(CALLS_MAX) {
             if call.is_none() && cx.now_ns() >= *not_before_ns {
-                // It changes nothing: no watch has this id.
-                *call = Some(shared.calls.submit(cx, *group, entry::unwatch(0)));
+                let entry = fence(self.revision, cx.catalog());
+                *call = Some(shared.calls.submit(cx, *group, entry));
             }
         }
+    }
+}
+
+/// The entry that each group gets.
+fn fence(revision: u64, catalog: &Catalog) -> Command {
+    match catalog.supports(Feature::SwapFences) && !NodeBug::SwapMissed.is_planted() {
+        true => relocation::require_revision(revision),
+        // It changes nothing: no watch has this id.
+        false => entry::unwatch(0),
     }
 }
