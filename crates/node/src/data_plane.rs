@@ -16,12 +16,15 @@ use crate::jobs::Output;
 use crate::notices::{Module, Notice};
 use crate::replica::Replica;
 use crate::replica::adapter::Step;
+use crate::replica::clocks::Clocks;
 use crate::router::inbound::Inbound;
 use crate::router::{self, Input, Router};
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::wire::overlay::OverlayFrame;
 use crate::wire::{Frame, Signal, Token};
-use crate::{CATALOG, DEFAULT, ForwardReply, LogLevel, PeerFrame, PeerMessage, SessionId, Traffic};
+use crate::{
+    CATALOG, DEFAULT, ForwardReply, LogLevel, Member, NodeConfig, PeerFrame, PeerMessage, SessionId, Traffic,
+};
 use crate::{capacity, large_frames};
 
 /// An extension of the failure-detection timeouts lasts this long,
@@ -46,6 +49,8 @@ pub(crate) struct DataPlane {
     pub(crate) lifecycle: Lifecycle,
     pub(crate) router: Router,
     pub(crate) inbound: Inbound,
+    /// The clocks of the catalog's voters. They bound the times that belong to no group.
+    pub(crate) clocks: Clocks,
     next_ping_ns: u64,
     /// The last extension of the failure-detection timeouts, and when it began.
     allowance: (u64, u64),
@@ -53,12 +58,13 @@ pub(crate) struct DataPlane {
 }
 
 impl DataPlane {
-    pub(crate) fn new(groups: Groups, lifecycle: Lifecycle) -> DataPlane {
+    pub(crate) fn new(groups: Groups, lifecycle: Lifecycle, config: &NodeConfig) -> DataPlane {
         DataPlane {
             groups,
             lifecycle,
             router: Router::default(),
             inbound: Inbound::default(),
+            clocks: Clocks::new(config.id, config.clock_skew_bound_ms),
             next_ping_ns: 0,
             allowance: (0, 0),
             defers_until_ns: None,
@@ -240,6 +246,7 @@ impl DataPlane {
         match signal {
             Signal::Ping { boot_id, wall_ms, wants_frequent } => {
                 env.shared.peers.record_clock(from, wall_ms, env.context.now_ns);
+                self.clocks.refresh(&env.shared.peers);
                 self.on_ping(from, boot_id, wants_frequent, env);
             }
             Signal::Probe { boot_id, sent_ns } => {
@@ -401,6 +408,10 @@ impl DataPlane {
             self.update_routes(silence_limit_ns, env);
         }
         env.shared.peers.ping_round(version, env.context.wall_ms, env.io);
+        let catalog = &env.shared.catalog;
+        self.clocks
+            .follow(catalog.nodes().iter().map(Member::node_id).filter(|node| catalog.is_voter(*node)));
+        self.clocks.refresh(&env.shared.peers);
         env.shared.peers.probe_round(version, now_ns, env.io);
         if self.lifecycle.persisted_revision() == env.shared.catalog.revision() {
             env.shared.peers.follow_durable_catalog(&env.shared.catalog);

@@ -52,8 +52,9 @@ impl<'a> Services<'a> {
         self.env.now_ns()
     }
 
+    /// Wall time, bounded by the majority of the catalog's voters. A comparison with a key's deadline needs [`Services::group_wall_ms`].
     pub(crate) fn wall_ms(&self) -> u64 {
-        self.env.context.wall_ms
+        self.plane.clocks.bound(self.env.context).wall_ms
     }
 
     /// The node's own clocks, not bounded by any group's.

@@ -66,7 +66,7 @@ impl core::fmt::Debug for Node {
 impl Node {
     pub(crate) fn new(shared: Shared, groups: Groups, lifecycle: Lifecycle) -> Node {
         Node {
-            plane: DataPlane::new(groups, lifecycle),
+            plane: DataPlane::new(groups, lifecycle, &shared.options.config),
             sessions: Sessions::new(shared.boot_id),
             controller: Controller::new(&shared.options, shared.boot_id),
             transactions: Transactions::default(),
@@ -391,7 +391,7 @@ impl Node {
     pub fn transaction_stats(&self) -> TransactionStats {
         self.transactions.stats(
             self.plane.groups.partitions_not_led_elsewhere(),
-            self.last_context.map_or(0, |context| context.wall_ms),
+            self.last_context.map_or(0, |context| self.plane.clocks.bound(context).wall_ms),
         )
     }
 

@@ -9,7 +9,7 @@ mod catch_up;
 mod chain;
 mod change_feed;
 mod checkpoint;
-mod clocks;
+pub(crate) mod clocks;
 mod eviction;
 mod execute;
 pub(crate) mod external;
