@@ -125,7 +125,7 @@ impl Roster {
             && !nodes.any(|member| self.is_gone(member.node_id(), Incarnation(member.incarnation)))
     }
 
-    fn assert_invariants(&self) {
+    pub(crate) fn assert_invariants(&self) {
         assert!(self.nodes.windows(2).all(|pair| pair[0].id < pair[1].id), "a node stands once");
         assert!(self.gone.windows(2).all(|pair| pair[0].0 < pair[1].0), "a removed node stands once");
         assert!(self.gone.len() <= GONE_MAX, "what is remembered has a limit");

@@ -34,6 +34,11 @@ impl History {
         let count = usize::try_from(self.last_index.checked_sub(index)?).ok().filter(|count| *count > 0)?;
         Some(self.entries.range(self.entries.len().checked_sub(count)?..).cloned().collect())
     }
+
+    pub(super) fn assert_invariants(&self, applied_index: u64) {
+        assert!(self.entries.len() <= ENTRIES_MAX && self.bytes <= BYTES_MAX, "the history is bounded");
+        assert!(self.last_index <= applied_index, "the history holds only applied entries");
+    }
 }
 
 /// A cache, not state: two catalogs are equal whatever they remember of their past.

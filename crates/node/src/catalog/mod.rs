@@ -297,6 +297,23 @@ impl Catalog {
         }
     }
 
+    /// O(groups · log groups).
+    pub(crate) fn assert_invariants(&self) {
+        self.roster.assert_invariants();
+        self.history.assert_invariants(self.applied_index);
+        assert!(
+            self.supports(Feature::Keyspaces) == (self.revision() > 0),
+            "a catalog has a topology from cluster version 2 on"
+        );
+        if self.revision() == 0 {
+            return;
+        }
+        self.topology.assert_invariants(&self.roster);
+        let map = Databases::stored_in(self).expect("the database numbers are a permutation of the homes");
+        assert!(*self.routes == Routes::new(&self.topology, map), "the routes follow from the topology");
+        assert!(self.swap_revision() <= self.revision(), "the last swap has led to a revision that exists");
+    }
+
     /// Whether the first entry was applied.
     #[must_use]
     pub fn is_founded(&self) -> bool {

@@ -1,6 +1,7 @@
 //! Keyspaces, groups and their placement: the state that cluster version 2 adds to the catalog.
 
 mod feeds;
+mod invariants;
 mod regions;
 mod relocations;
 

@@ -217,6 +217,33 @@ impl Groups {
         self.with_long_log > 0
     }
 
+    /// Checks the registry and every replica. O(the replicas' state).
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.ids.len() == self.slots.len(), "the ordered ids are those of the slots");
+        for group in &self.ids {
+            let slot = self.slots.get(group).expect("each listed group has a slot");
+            assert!(slot.replica.group() == *group, "a replica is registered under its group");
+            assert!(
+                slot.activations == 0 || self.active.contains(group),
+                "a replica with input will be flushed"
+            );
+            slot.replica.assert_invariants();
+        }
+        let count = |is_set: fn(&Slot) -> bool| self.slots.values().filter(|slot| is_set(slot)).count();
+        assert!(self.leading == count(|slot| slot.leads), "the leaders are counted");
+        assert!(self.with_long_log == count(|slot| slot.is_log_long), "the long logs are counted");
+        let replay_ns: u64 = self.slots.values().map(|slot| slot.replay_ns).sum();
+        assert!(self.replay_ns == replay_ns, "the avoidable replay is the sum over the replicas");
+        assert!(
+            self.awaiting_sync.len() == count(|slot| slot.awaits_sync)
+                && self
+                    .awaiting_sync
+                    .iter()
+                    .all(|id| self.slots.get(id).is_some_and(|slot| slot.awaits_sync)),
+            "exactly the replicas that await a sync are listed"
+        );
+    }
+
     /// Flushes each active replica once, unless it was only read.
     pub(crate) fn flush(&mut self, env: &mut Env<'_>) {
         for _ in 0..self.active.len() {

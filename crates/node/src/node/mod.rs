@@ -5,6 +5,7 @@ mod capacity;
 mod change_feeds;
 mod discovery;
 mod inspect;
+mod invariants;
 pub(crate) mod layouts;
 pub(crate) mod operations;
 pub(crate) mod profile;

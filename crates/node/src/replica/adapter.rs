@@ -256,6 +256,16 @@ impl Output {
             && self.storage.is_empty()
             && self.checkpoint.is_none()
     }
+
+    /// `applied` is the partition's applied index, if there is one.
+    pub(super) fn assert_invariants(&self, applied: Option<u64>) {
+        assert!(
+            self.replies.is_empty() && self.answers.is_empty() && self.storage.is_empty(),
+            "a step's replies and storage requests are handled at once"
+        );
+        let indexes = applied.into_iter().chain(self.deliveries.iter().map(|delivery| delivery.index));
+        assert!(indexes.is_sorted_by(|a, b| a < b), "waiting entries follow the applied ones, in order");
+    }
 }
 
 /// Where an adapter writes its effects.

@@ -11,11 +11,12 @@ use keypact_resp::Value;
 use super::Replica;
 use super::checkpoint::{Encoded, encode_ahead};
 use super::maintenance::catch_up_on_background_work;
+use super::origins::Origins;
 use super::requests::Origin;
 use crate::LogLevel;
 use crate::api::job::JobId;
 use crate::catalog::{DEFAULT_KEYSPACE, KeyspaceId};
-use crate::env::{Call, Env, MS, Resume, Table};
+use crate::env::{Call, Env, MS};
 use crate::jobs::{Lane, Output, Owner};
 use crate::notices::{Module, Notice};
 use crate::timers::{ReplicaTimer, TimerKey};
@@ -78,8 +79,8 @@ pub(super) struct Loan {
     summary: Summary,
     overdue_ns: u64,
     is_reported: bool,
-    /// The streams that wait, in order of arrival, and the same as a set.
-    streams: (Vec<Origin>, Table<Origin, ()>),
+    /// The streams that wait.
+    streams: Origins,
     adjustments: Vec<Adjustment>,
     notices: Vec<(Module, Notice)>,
 }
@@ -128,6 +129,14 @@ impl Holding {
 
     pub(super) fn feed_bytes(&self) -> Option<u64> {
         self.figure(Partition::feed_bytes, |summary| summary.feed_bytes)
+    }
+
+    pub(super) fn assert_invariants(&self) {
+        match self {
+            Holding::Absent => {}
+            Holding::Here(partition) => partition.assert_invariants(),
+            Holding::Lent(loan) => loan.streams.assert_invariants(),
+        }
     }
 
     #[inline]
@@ -195,7 +204,7 @@ impl Replica {
             summary,
             overdue_ns,
             is_reported: false,
-            streams: Default::default(),
+            streams: Origins::default(),
             adjustments: Vec::new(),
             notices: Vec::new(),
         }));
@@ -236,7 +245,7 @@ impl Replica {
             return self.on_read_done(job, output, env);
         }
         let Returned { mut partition, listings, result, chunks } = output.take();
-        let Holding::Lent(loan) = core::mem::replace(&mut self.partition, Holding::Absent) else {
+        let Holding::Lent(mut loan) = core::mem::replace(&mut self.partition, Holding::Absent) else {
             unreachable!("the loan was just matched");
         };
         assert!(partition.applied_index() >= loan.summary.applied_index, "a job never undoes an entry");
@@ -256,24 +265,21 @@ impl Replica {
         self.advance_locks(env);
         env.shared.calls.extend(loan.notices.into_iter().map(|(to, notice)| Call::Notice(to, notice)));
         env.notify_all(Notice::Returned { group: self.group });
-        env.shared.resumes.extend(loan.streams.0.iter().map(|origin| Resume::Stream(self.group, *origin)));
+        loan.streams.resume(self.group, env);
     }
 
     /// Whether the partition is away. If so, the stream is resumed when it returns.
     #[inline]
     pub(super) fn waits_for_return(&mut self, origin: Origin) -> bool {
         let Holding::Lent(loan) = &mut self.partition else { return false };
-        if loan.streams.1.insert(origin, ()).is_none() {
-            loan.streams.0.push(origin);
-        }
+        loan.streams.insert(origin);
         true
     }
 
     /// Lets the streams and modules that wait look again, because the leader has changed or the replica is stopping.
     pub(super) fn resume_loan_waiters(&mut self, env: &mut Env<'_>) {
         if let Holding::Lent(loan) = &mut self.partition {
-            let (origins, _) = core::mem::take(&mut loan.streams);
-            env.shared.resumes.extend(origins.into_iter().map(|origin| Resume::Stream(self.group, origin)));
+            loan.streams.resume(self.group, env);
             env.shared.calls.extend(loan.notices.drain(..).map(|(to, notice)| Call::Notice(to, notice)));
         }
     }

@@ -72,6 +72,32 @@ impl LockQueue {
     pub(super) fn reexamine(&mut self) {
         self.examined_at = None;
     }
+
+    pub(super) fn assert_invariants(&self) {
+        let mut streams = 0;
+        for waiter in &self.waiting {
+            match waiter {
+                Waiter::Stream(origin) => {
+                    assert!(self.streams.contains_key(origin), "the locks of a waiting stream are known");
+                    streams += 1;
+                }
+                Waiter::Transaction(..) => assert!(self.term.is_some(), "transactions wait only at a leader"),
+            }
+        }
+        assert!(streams == self.streams.len(), "each waiting stream is in the queue once");
+        assert!(
+            self.term.is_some() || self.recovery_index.is_none(),
+            "only a leader recovers the locks of its predecessor"
+        );
+        assert!(
+            self.reserved.is_empty() || (self.term.is_some() && self.recovery_index.is_none()),
+            "only a leader that knows all prepared transactions has reservations"
+        );
+        assert!(
+            self.draining.iter().map(|(_, index)| index.is_none()).is_sorted(),
+            "reservations learn their index in order"
+        );
+    }
 }
 
 /// Whether a prepared transaction has yet to be executed. A single busy client always has a placeholder, which locks no key.

@@ -28,6 +28,11 @@ impl ReadsAtWork {
         !self.due.is_empty()
     }
 
+    pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        let due = self.due.iter().map(|(ticket, _)| *ticket);
+        due.chain(self.running.values().map(|(ticket, _)| *ticket))
+    }
+
     pub(super) fn is_working(&self, now_ns: u64) -> bool {
         self.running.first_key_value().is_some_and(|(_, (_, at_ns))| now_ns < self.overdue_ns.max(*at_ns))
     }

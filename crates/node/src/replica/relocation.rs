@@ -9,10 +9,11 @@ use keypact_data::{Command, relocation};
 use keypact_protocol::Bug;
 
 use super::Replica;
+use super::origins::Origins;
 use super::requests::Origin;
 use crate::SessionId;
 use crate::catalog::{Feature, Phase, Span};
-use crate::env::{Env, MS, Resume, Shared, Table};
+use crate::env::{Env, MS, Shared};
 use crate::notices::Module;
 use crate::progress::{Cause, round_ns};
 use crate::timers::{ReplicaTimer, TimerKey};
@@ -50,8 +51,7 @@ pub(super) struct Hold {
     thawed_index: u64,
     /// Writes wait until then, so that a copy can catch up.
     slowed_until_ns: u64,
-    /// The streams that wait, in order of arrival, and the same as a set.
-    waiting: (Vec<Origin>, Table<Origin, ()>),
+    waiting: Origins,
     waiting_since_ns: u64,
     reasons: Reasons,
     /// The term in which the end of the range was last logged again.
@@ -59,6 +59,15 @@ pub(super) struct Hold {
     /// In a target at an edge: whether the catalog expects its handover, and whether the local sources are merged.
     owes_handover: bool,
     has_handed_over: bool,
+}
+
+impl Hold {
+    pub(super) fn assert_invariants(&self) {
+        self.waiting.assert_invariants();
+        if let Role::Fenced(epoch) = self.role {
+            assert!(epoch <= self.revision, "a fence's epoch is a revision that the replica has seen");
+        }
+    }
 }
 
 impl Replica {
@@ -134,12 +143,10 @@ impl Replica {
 
     #[cold]
     fn wait_at_hold(&mut self, origin: Origin, now_ns: u64) {
-        if self.hold.waiting.0.is_empty() {
+        if self.hold.waiting.is_empty() {
             (self.hold.reasons, self.hold.waiting_since_ns) = (self.hold_reasons(now_ns), now_ns);
         }
-        if self.hold.waiting.1.insert(origin, ()).is_none() {
-            self.hold.waiting.0.push(origin);
-        }
+        self.hold.waiting.insert(origin);
     }
 
     fn hold_reasons(&self, now_ns: u64) -> Reasons {
@@ -205,7 +212,7 @@ impl Replica {
             // A retired source is kept while it shows progress.
             env.shared.note_progress(self.group, Cause::Jobs, env.context.now_ns);
         }
-        if self.hold.waiting.0.is_empty() {
+        if self.hold.waiting.is_empty() {
             return false;
         }
         let now_ns = env.now_ns();
@@ -225,8 +232,7 @@ impl Replica {
     }
 
     pub(super) fn resume_held(&mut self, env: &mut Env<'_>) {
-        let (origins, _) = core::mem::take(&mut self.hold.waiting);
-        env.shared.resumes.extend(origins.into_iter().map(|origin| Resume::Stream(self.group, origin)));
+        self.hold.waiting.resume(self.group, env);
     }
 
     /// At a leader that may propose: logs what the partition lacks. Returns whether it proposed anything.

@@ -191,6 +191,36 @@ impl Requests {
         }
         resumes
     }
+
+    /// `running` are the confirmed reads that have left this table and not yet ended.
+    pub(super) fn assert_invariants(&self, running: impl Iterator<Item = Ticket>) {
+        assert!(self.len == self.window.iter().flatten().count(), "the pending requests are counted");
+        assert!(self.window.front().is_none_or(Option::is_some), "the window starts at a pending request");
+        let mut expected: Table<Origin, Lane> = Table::default();
+        let mut count = |ticket: Ticket, unconfirmed: Option<RequestId>| {
+            let lane = expected.entry(ticket.origin).or_default();
+            lane.in_flight += 1;
+            lane.unconfirmed.extend(unconfirmed);
+        };
+        running.for_each(|ticket| count(ticket, None));
+        for (id, pending) in self.ids().zip(&self.window) {
+            match pending {
+                Some(Pending::Read { read: (ticket, _), .. }) => count(*ticket, Some(id)),
+                Some(Pending::Write { ticket, reads, .. }) => {
+                    count(*ticket, None);
+                    reads.iter().for_each(|(ticket, _)| count(*ticket, None));
+                }
+                Some(Pending::Tick { reads }) => reads.iter().for_each(|(ticket, _)| count(*ticket, None)),
+                _ => {}
+            }
+        }
+        assert!(self.lanes.len() == expected.len(), "only a stream with commands in flight has a lane");
+        for (origin, expected) in &expected {
+            let lane = self.lanes.get(origin).expect("a stream with commands in flight has a lane");
+            assert!(lane.in_flight == expected.in_flight, "a lane counts the commands of its stream");
+            assert!(lane.unconfirmed == expected.unconfirmed, "a lane lists its unconfirmed reads in order");
+        }
+    }
 }
 
 impl Lane {

@@ -1,5 +1,6 @@
 //! Assigns a connection's commands to groups, in order.
 
+mod invariants;
 mod offload;
 mod stray_writes;
 mod swaps;

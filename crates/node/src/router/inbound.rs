@@ -395,6 +395,29 @@ impl Inbound {
         }
     }
 
+    /// O(streams + commands in flight).
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.ids.len() == self.streams.len(), "each stream has one key");
+        assert!(
+            self.streams.len() <= STREAMS_MAX && self.forgotten.len() <= FORGOTTEN_MAX,
+            "the streams, and what is kept of forgotten ones, are bounded"
+        );
+        for (id, stream) in &self.streams {
+            assert!(self.ids.get(&stream.sender.key) == Some(id), "a stream is found by its sender");
+            assert!(*id <= self.last_id, "a new stream gets an unused id");
+            assert!(
+                stream.in_flight.iter().chain([&stream.next_place]).is_sorted_by(|a, b| a < b),
+                "commands start in the order of their places"
+            );
+            assert!(stream.unapplied_from <= stream.next_place, "only a command that has started can end");
+            let window = stream.next_place..stream.end_place.min(stream.next_place + PARKED_MAX as u64);
+            assert!(
+                stream.parked.keys().all(|place| window.contains(place)),
+                "a parked command has not started, and lies within the stream's window"
+            );
+        }
+    }
+
     fn note_forgotten(&mut self, sender: Sender) {
         let process = (sender.key.node, sender.key.boot_id);
         if let Some((_, highest)) = self.forgotten.iter_mut().find(|(of, _)| *of == process) {

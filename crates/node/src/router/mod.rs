@@ -309,6 +309,23 @@ impl Router {
         self.for_each_busy(groups, env, &|connection, scope| connection.on_peer_lost(peer, scope));
     }
 
+    /// O(connections + streams + commands in flight).
+    pub(crate) fn assert_invariants(&self) {
+        let mut busy = self.busy.clone();
+        busy.sort_unstable();
+        for (session, connection) in &self.connections {
+            connection.assert_invariants(*session, self.common.generation);
+            assert!(
+                !connection.is_listed || busy.binary_search(session).is_ok(),
+                "a listed connection is in the list"
+            );
+            assert!(
+                connection.is_idle() || (connection.is_listed && self.common.sweep_at_ns.is_some()),
+                "a sweep will enforce the deadline of every unanswered command"
+            );
+        }
+    }
+
     /// Visits those that have waited longest first, since there may not be room for all.
     fn for_each_busy(
         &mut self,

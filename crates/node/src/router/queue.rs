@@ -179,6 +179,23 @@ impl Queue {
         self.leave_stream(env);
     }
 
+    /// `routed` are the commands in the connection's streams, and `last_order` is the last that it has given to a command.
+    pub(super) fn assert_invariants<'a>(&self, routed: impl Iterator<Item = &'a Header>, last_order: u64) {
+        let (mut count, mut resent) = (0, 0);
+        for header in routed {
+            assert!(header.order <= last_order, "the connection has numbered each routed command");
+            count += 1;
+            resent += usize::from(header.is_write && self.is_resent(header));
+        }
+        assert!(count == self.routed, "routed commands are counted");
+        assert!(resent == self.resends.len(), "a resent write stays in its stream until it is answered");
+        let orders = self.unrouted.iter().map(|queued| queued.request.header.order);
+        assert!(
+            orders.chain([last_order + 1]).is_sorted_by(|a, b| a < b),
+            "unrouted commands keep the order in which they arrived"
+        );
+    }
+
     #[inline]
     fn leave_stream(&mut self, env: &mut Env<'_>) {
         self.routed = self.routed.checked_sub(1).expect("each command leaves its stream once");

@@ -5,6 +5,7 @@
 //! Invariant: a write that may have entered a log is sent again only in an envelope that makes it idempotent ([`resend`]).
 
 mod deadlines;
+mod invariants;
 mod resend;
 mod target;
 mod tracking;

@@ -44,6 +44,9 @@ pub(super) struct World {
     /// What the node last said of who belongs to the cluster.
     pub(super) roster: Roster,
     wake_at_ns: Option<u64>,
+    /// The node's batches so far, and the one after which its invariants are checked next.
+    batches: usize,
+    next_check: usize,
     /// The disk answers nothing while this is set.
     pub(super) disk_hangs: bool,
     /// Answers about snapshots wait while this is set.
@@ -56,6 +59,16 @@ impl World {
     /// Answers about checkpoints and snapshots that the disk has yet to give.
     pub(super) fn owed_answers(&self) -> usize {
         self.answers.len()
+    }
+
+    /// A check takes time in proportion to the node's state, so the intervals grow with its keys and with the length of the script.
+    fn check_invariants(&mut self, node: &Node) {
+        self.batches += 1;
+        if self.batches > self.next_check {
+            node.assert_invariants();
+            let keys: usize = node.partitions().map(|(_, partition)| partition.len()).sum();
+            self.next_check = self.batches + self.batches / 32 + keys / 16;
+        }
     }
 }
 
@@ -465,6 +478,7 @@ impl Cluster {
             node.step(input, context, world);
         }
         node.end_batch(context, world);
+        world.check_invariants(node);
         for (to, frame) in world.frames.drain(..) {
             if !self.options.contains_key(&id) {
                 world.sends.push((to, frame.into_message().expect("version 1 has only messages")));

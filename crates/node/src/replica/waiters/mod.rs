@@ -62,6 +62,12 @@ impl Waiters {
         self.sequence += 1;
         Position { since_ms, sequence: self.sequence }
     }
+
+    pub(super) fn assert_invariants(&self) {
+        if let Some(table) = &self.table {
+            table.assert_invariants();
+        }
+    }
 }
 
 impl Replica {

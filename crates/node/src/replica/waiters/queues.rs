@@ -35,6 +35,16 @@ pub(super) struct Queue {
     is_dirty: bool,
 }
 
+/// The sizes and counts of a queue, as they follow from its members.
+#[derive(PartialEq, Eq, Debug, Default)]
+pub(super) struct Tally {
+    pub(super) members: usize,
+    pub(super) asleep: usize,
+    pub(super) turns: usize,
+    pub(super) awake: usize,
+    pub(super) claimed: u64,
+}
+
 #[derive(Default)]
 pub(super) struct Queues {
     queues: BTreeMap<QueueId, Queue>,
@@ -193,6 +203,34 @@ impl Queues {
             }
         }
         None
+    }
+
+    pub(super) fn assert_invariants(&self, expected: &BTreeMap<QueueId, Tally>) {
+        assert!(self.queues.keys().eq(expected.keys()), "{IS_LIVE}");
+        let (mut dormant, mut polled) = (0, 0);
+        for ((id, queue), expected) in self.queues.iter().zip(expected.values()) {
+            let Queue { members, awake, claimed, .. } = *queue;
+            let tally =
+                Tally { members, asleep: queue.asleep.len(), turns: queue.turns.len(), awake, claimed };
+            assert_eq!(tally, *expected, "a queue counts its members and their claims");
+            assert!(self.ids.get(&queue.source) == Some(id), "a queue is found by its key and demand");
+            assert!(!queue.is_dirty || self.dirty.contains(id), "a dirty queue will be examined");
+            if let Some(at) = queue.dormant_at {
+                assert!(
+                    self.dormant.contains(&(queue.source.0.clone(), at, *id)),
+                    "a dormant queue is indexed"
+                );
+                dormant += 1;
+            }
+            if matches!(queue.source.1, Wanted::Idle(..)) {
+                assert!(self.polled.contains(id), "a queue that waits for idle entries is polled");
+                polled += 1;
+            }
+        }
+        assert!(
+            (self.ids.len(), self.dormant.len(), self.polled.len()) == (self.queues.len(), dormant, polled),
+            "the indexes hold only queues that exist"
+        );
     }
 
     fn set_dormant(&mut self, id: QueueId, at: Option<u128>) {

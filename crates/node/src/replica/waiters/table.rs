@@ -14,7 +14,7 @@ use keypact_data::internal::{Demand, Supplier, Supply};
 use keypact_data::{Command, blocking, once};
 use keypact_protocol::{GroupId, NodeId};
 
-use super::queues::{QueueId, Queues, Rank};
+use super::queues::{QueueId, Queues, Rank, Tally};
 use super::{Client, Turn, send};
 use crate::SessionId;
 use crate::env::{Env, MS, Resume};
@@ -473,5 +473,42 @@ impl Table {
             .into_iter()
             .flatten()
             .fold(self.sweep_at_ns, u64::min)
+    }
+
+    pub(super) fn assert_invariants(&self) {
+        let mut expected: BTreeMap<QueueId, Tally> = BTreeMap::new();
+        for (ticket, waiter) in &self.waiters {
+            assert!(waiter.position.since_ms <= self.last_ms, "a new waiter can be placed behind all others");
+            let rank = (waiter.position, *ticket);
+            let awaits_turn =
+                waiter.is_write && waiter.awake.is_some_and(|it| it.attempt != Attempt::Started);
+            for &id in &waiter.queues {
+                let (queue, tally) = (self.queues.get(id), expected.entry(id).or_default());
+                assert!(
+                    queue.asleep.contains(&rank) == waiter.awake.is_none(),
+                    "a waiter is asleep in all of its queues or in none"
+                );
+                assert!(
+                    queue.turns.contains(&rank) == awaits_turn,
+                    "a woken writer has a turn until it starts"
+                );
+                tally.members += 1;
+                tally.asleep += usize::from(waiter.awake.is_none());
+                tally.turns += usize::from(awaits_turn);
+            }
+            if let Some(Awake { claim: (id, elements), .. }) = waiter.awake {
+                assert!(waiter.queues.contains(&id), "a waiter is woken by one of its own queues");
+                let tally = expected.entry(id).or_default();
+                (tally.awake, tally.claimed) = (tally.awake + 1, tally.claimed + elements);
+            }
+        }
+        self.queues.assert_invariants(&expected);
+        for ticket in self.clients.values() {
+            let awake = self.waiters.get(ticket).and_then(|waiter| waiter.awake);
+            assert!(
+                awake.is_some_and(|awake| awake.attempt != Attempt::Started),
+                "a connection is listed only while its attempt is expected or held"
+            );
+        }
     }
 }

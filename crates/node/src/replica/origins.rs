@@ -1,0 +1,40 @@
+//! The streams that wait for the same thing.
+
+use keypact_protocol::GroupId;
+
+use super::requests::Origin;
+use crate::env::{Env, Resume, Table};
+
+/// A set that keeps the order of arrival.
+#[derive(Default)]
+pub(super) struct Origins {
+    ordered: Vec<Origin>,
+    members: Table<Origin, ()>,
+}
+
+impl Origins {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.ordered.is_empty()
+    }
+
+    pub(super) fn insert(&mut self, origin: Origin) {
+        if self.members.insert(origin, ()).is_none() {
+            self.ordered.push(origin);
+        }
+    }
+
+    /// Resumes the streams in order, and forgets them.
+    pub(super) fn resume(&mut self, group: GroupId, env: &mut Env<'_>) {
+        let origins = core::mem::take(self).ordered;
+        env.shared.resumes.extend(origins.into_iter().map(|origin| Resume::Stream(group, origin)));
+    }
+
+    pub(super) fn assert_invariants(&self) {
+        assert!(
+            self.ordered.len() == self.members.len()
+                && self.ordered.iter().all(|origin| self.members.contains_key(origin)),
+            "each waiting stream is listed once"
+        );
+    }
+}
