@@ -50,6 +50,12 @@ bugs! {
     (RelocationByOwnClock, "relocation-by-own-clock", "swarm", "a gossip replica copies its keys by its node's wall clock, however wrong that is"),
     (DelayedWriteAccepted, "delayed-write-accepted", "swarm", "a forwarded write that arrives late is applied after its connection's later writes"),
     (SwapMissed, "swap-missed", "swarm", "a leader serves a node that missed a SWAPDB until its own catalog has the end of the swap"),
+    (BackupCutUnchecked, "backup-cut-unchecked", "swarm", "a backup keeps a partition's snapshot although a transaction was prepared there afterwards"),
+    (RestoreDropsDeadlines, "restore-drops-deadlines", "swarm", "a restore loads keys without their deadlines"),
+    (QueuedScriptUnrestricted, "queued-script-unrestricted", "swarm", "a script inside MULTI runs without its user's permissions"),
+    (FeedIgnoresKeyPatterns, "feed-ignores-key-patterns", "swarm", "a change feed shows keys that its reader's user may not read"),
+    (TimeoutDropsElement, "timeout-drops-element", "swarm", "a blocked client times out although its attempt in flight has taken an element"),
+    (ResentPopRunsTwice, "resent-pop-runs-twice", "swarm", "the resend of a blocking pop is not recognized, and takes a second element"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -12,6 +12,7 @@ use super::layout::{self, TABLES};
 use super::marker::Scope;
 use crate::Catalog;
 use crate::catalog::{DATABASES, Feature, KeyspaceDescriptor, RecordChange, Table, quoted};
+use crate::plant::NodeBug;
 use crate::session::put;
 
 /// More than the catalog's tables can hold, counting [`ROW_BYTES`] for each row.
@@ -128,6 +129,10 @@ impl Sink for Dividing<'_> {
         }
         if !layout::is_gossip(self.catalog, group) {
             self.shares.records.entry(group).or_default().extend_from_slice(record);
+            if NodeBug::RestoreDropsDeadlines.is_planted() {
+                let persist = Command::from_parts(&[b"PERSIST", key])?;
+                self.shares.commands.entry(group).or_default().push((key.len(), persist));
+            }
             return Ok(());
         }
         let command =

@@ -13,6 +13,7 @@ use super::round::encode_version;
 use super::{PAGE_BYTES, SECOND_NS, layout, wake_at};
 use crate::Catalog;
 use crate::catalog::{Span, Table};
+use crate::plant::NodeBug;
 use crate::services::{Outcome, Services};
 use crate::session::leads;
 
@@ -252,6 +253,7 @@ impl Source {
             .filter(|partition| partition.has_export(job) && has_span(partition, &self.span))
         {
             Some(partition) if partition.prepares_applied() == prepares => Answer::Confirmed,
+            Some(_) if NodeBug::BackupCutUnchecked.is_planted() => Answer::Confirmed,
             Some(_) => Answer::Changed,
             None => Answer::Lost,
         }

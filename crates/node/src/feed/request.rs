@@ -9,6 +9,7 @@ use keypact_resp::ErrorReply;
 use super::cursor::{Cursor, ScanCursor, Text};
 use crate::Catalog;
 use crate::catalog::{KEYSPACES_MAX, KeyspaceDescriptor, KeyspaceState, number, quoted};
+use crate::plant::NodeBug;
 use crate::services::Services;
 
 const COUNT_DEFAULT: usize = 1_000;
@@ -170,7 +171,9 @@ impl Default for Options {
 impl Options {
     pub(super) fn parse(command: &Command, may_block: bool) -> Result<Options, ErrorReply> {
         let mut options = Options::default();
-        options.filter.readable = command.caller_permissions().and_then(|it| it.readable_patterns(command));
+        let permissions =
+            command.caller_permissions().filter(|_| !NodeBug::FeedIgnoresKeyPatterns.is_planted());
+        options.filter.readable = permissions.and_then(|it| it.readable_patterns(command));
         let mut words = command.arguments().iter().skip(4);
         let integer = |option, value, min, max| {
             number(option, value, min, max).map_err(|it| ErrorReply::err(it.to_string()))

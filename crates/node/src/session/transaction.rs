@@ -10,6 +10,7 @@ use keypact_resp::{ErrorReply, Value};
 
 use super::scripts::{self, Scripts};
 use super::selected_database;
+use crate::plant::NodeBug;
 use crate::services::{Routing, Services};
 
 /// Largest transaction, the sources of its scripts included.
@@ -141,6 +142,11 @@ impl Transaction {
             OUT_OF_MEMORY
         } else if self.bytes > MAX_BYTES {
             TOO_LARGE
+        } else if NodeBug::QueuedScriptUnrestricted.is_planted() && command.caller_permissions().is_some() {
+            let mut copy = Command::parse(command.arguments().clone())?;
+            copy.inherit_from(&command);
+            self.commands.push(copy);
+            return Ok(Value::Simple("QUEUED"));
         } else {
             self.has_swap |= is_swap(&command);
             self.commands.push(command);

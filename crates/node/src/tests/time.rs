@@ -1,8 +1,10 @@
 //! Time of a group: keys that expire while nobody asks for anything, and leaders whose wall clocks are wrong.
 
 use keypact_protocol::NodeId;
+use keypact_resp::Value;
 
 use super::cluster::Cluster;
+use crate::internal::NodeBug;
 use crate::{DEFAULT, Order, Reads};
 
 const DAY_MS: i64 = 86_400_000;
@@ -149,5 +151,38 @@ fn a_key_is_removed_sooner_while_expired_events_are_on() {
         assert!(cluster.call(1, 1, "SET k v PX 50").is_ok());
         cluster.advance(160);
         assert_eq!(keys(&cluster), [left], "classes {classes:?}");
+    }
+}
+
+/// Any replica may be the one that is read, so each node has the wrong clock in turn.
+#[test]
+fn a_relocation_from_gossip_keeps_keys_that_one_wrong_clock_takes_for_expired() {
+    let survives = |wrong: u64| {
+        let mut cluster = Cluster::current(3, |_| ());
+        cluster.skews_ms.insert(wrong, DAY_MS);
+        cluster.advance(1_000);
+        for text in
+            ["KEYSPACE CREATE k REPLICATION gossip", "SET k:a v EX 3600", "KEYSPACE ALTER k REPLICATION raft"]
+        {
+            assert_eq!(cluster.call(1, 1, text), Value::ok(), "{text}");
+            cluster.advance(500);
+        }
+        cluster.until(|cluster| cluster.nodes[&1].catalog().topology().relocations().is_empty());
+        cluster.call(1, 1, "EXISTS k:a") == Value::Integer(1)
+    };
+    assert!((1..=3).all(survives));
+    assert!(!NodeBug::RelocationByOwnClock.planted_in(|| (1..=3).all(survives)));
+}
+
+#[test]
+fn a_node_with_a_wrong_clock_reports_times_within_the_bound_of_the_majority() {
+    for skew_ms in [DAY_MS, -DAY_MS] {
+        let mut cluster = Cluster::current(3, |_| ());
+        cluster.skews_ms.insert(1, skew_ms);
+        cluster.advance(1_000);
+        let reply = cluster.call(1, 1, "BACKUP CATALOG 0");
+        let Value::Array(parts) = &reply else { panic!("{reply:?}") };
+        let Value::Integer(time_ms) = parts[0] else { panic!("{reply:?}") };
+        assert!(cluster.wall_ms.abs_diff(time_ms as u64) <= cluster.configs[&1].clock_skew_bound_ms);
     }
 }

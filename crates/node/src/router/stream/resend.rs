@@ -9,6 +9,7 @@ use keypact_data::{Command, Family, Flags};
 use super::Stream;
 use crate::catalog::Replication;
 use crate::env::{Env, MS};
+use crate::plant::NodeBug;
 use crate::router::Scope;
 use crate::router::queue::{Header, Queue, Recipient, Request};
 
@@ -47,7 +48,10 @@ impl Stream {
         let oldest =
             self.local.front().or(self.sent.front().map(|sent| &sent.request.header)).unwrap_or(header);
         let ttl_ms = shared.options.command_timeout_ms + RETENTION_MARGIN_MS;
-        let stream = [epoch, queue.session.0, env.id().0];
+        let is_renamed = NodeBug::ResentPopRunsTwice.is_planted()
+            && is_resend
+            && command.spec().flags.contains(Flags::BLOCKING);
+        let stream = [epoch ^ u64::from(is_renamed), queue.session.0, env.id().0];
         let token = Token::in_stream(stream, header.order, oldest.order.min(header.order), ttl_ms, is_resend);
         Some(once::wrap(&token, command))
     }

@@ -23,6 +23,7 @@ use super::{Caller, Completion, Started, route, tag};
 use crate::SessionId;
 use crate::budgets::Allowance;
 use crate::env::MS;
+use crate::plant::NodeBug;
 use crate::services::{Routing, Services};
 use crate::wire::session::{Message, Position, Ticket};
 
@@ -256,8 +257,9 @@ impl Blocking {
             blocked.resolve(cx, index, &reply);
             return None;
         }
-        let keeps_waiting =
-            reply.is_null() || (blocked.has_waited && matches!(code, Some("CLUSTERDOWN" | "TRYAGAIN")));
+        let keeps_waiting = reply.is_null()
+            || (blocked.has_waited && matches!(code, Some("CLUSTERDOWN" | "TRYAGAIN")))
+            || (NodeBug::TimeoutDropsElement.is_planted() && blocked.cancelled.is_some());
         if let Some(reply) =
             if keeps_waiting { blocked.cancelled.take() } else { Some(blocked.translate(reply)) }
         {
