@@ -6,6 +6,7 @@ To write them again: KEYPACT_BIN=<the released binary> python release_fixtures_2
 import tarfile
 import tempfile
 import time
+from contextlib import contextmanager
 from pathlib import Path
 
 from harness import ROOT, Node, keypact, wait_for
@@ -62,12 +63,15 @@ def fill(node):
         run(c, "ACL SETUSER ada on >secret ~plain:* +get", "SELECT 3", "SET chain:elsewhere 3")
 
 
+def check_rows(connection, rows):
+    for (_, read, expected), reply in zip(rows, run(connection, *(read for _, read, _ in rows)), strict=True):
+        assert (set(reply) if isinstance(expected, set) else reply) == expected, read
+
+
 def check(node, written_s):
     """Changes nothing. `written_s` is the Unix time of `fill`, from which the tokens expire."""
     with node.connect() as c:
-        rows = all_cases(*SIZES)
-        for (_, read, expected), reply in zip(rows, run(c, *(read for _, read, _ in rows)), strict=True):
-            assert (set(reply) if isinstance(expected, set) else reply) == expected, read
+        check_rows(c, all_cases(*SIZES))
         if time.time() < written_s + TOKEN_SECONDS - 3600:
             keys = [(age, f"{keyspace}:{age}:once") for age in SIZES for keyspace in LOGGED]
             assert set(run(c, *(f"ONCE {age} EX {TOKEN_SECONDS} INCR {key}" for age, key in keys))) == {1}
@@ -79,31 +83,43 @@ def check(node, written_s):
         assert c("GET", "chain:early:count").startswith("NOPERM")
 
 
-def extract(name, directory):
-    """Unpacks `cluster` or `backup`, and returns the time at which it was written."""
-    with tarfile.open(DIRECTORY / f"{name}.tar.xz") as archive:
+def extract(name, directory, fixtures=DIRECTORY):
+    """Unpacks a fixture, such as `cluster` or `backup`, and returns the time at which it was written."""
+    with tarfile.open(fixtures / f"{name}.tar.xz") as archive:
         archive.extractall(directory)
         return max(member.mtime for member in archive)
 
 
-def write(directory):
-    data = directory / "cluster"
-    keypact("init", "--out", data, "--nodes", ",".join(f"127.0.0.1:{PORT + i}" for i in range(3)))
+def pack(name, directory, fixtures=DIRECTORY):
+    with tarfile.open(fixtures / f"{name}.tar.xz", "w:xz") as archive:
+        archive.add(directory / name, name, filter=lambda e: None if Path(e.name).match("node*.log") else e)
+
+
+def create_nodes(data, size):
+    keypact("init", "--out", data, "--nodes", ",".join(f"127.0.0.1:{PORT + i}" for i in range(size)))
     nodes = [Node(path) for path in sorted(data.glob("node-*"))]
+    for node in nodes:
+        node.configure(segment_bytes=4 << 20, checkpoint_after_bytes=16384)
+    return nodes
+
+
+@contextmanager
+def running(nodes):
     try:
-        for node in nodes:
-            node.configure(segment_bytes=4 << 20, checkpoint_after_bytes=16384)
-            node.start()
-        fill([node.wait_ready() for node in nodes][0])
-        wait_for(lambda: nodes[0].cli("verify", check=False).returncode == 0, "equal replicas")
-        nodes[0].cli("backup", directory / "backup")
+        yield [node.wait_ready() for node in [node.start() for node in nodes]]
     finally:
         for node in nodes:
             node.kill()
+
+
+def write(directory):
+    with running(create_nodes(directory / "cluster", 3)) as nodes:
+        fill(nodes[0])
+        wait_for(lambda: nodes[0].cli("verify", check=False).returncode == 0, "equal replicas")
+        nodes[0].cli("backup", directory / "backup")
     assert sum(f.stat().st_size > 10_000 for f in nodes[0].data.glob("checkpoint-*.snap")) >= 5
     for name in "cluster", "backup":
-        with tarfile.open(DIRECTORY / f"{name}.tar.xz", "w:xz") as archive:
-            archive.add(directory / name, name, filter=lambda e: None if Path(e.name).match("node*.log") else e)
+        pack(name, directory)
 
 
 if __name__ == "__main__":

@@ -63,6 +63,7 @@ STORED = {
 }
 
 
+@pytest.mark.long
 def test_users_during_and_after_an_upgrade(make_cluster, tmp_path):
     old, new = nodes = make_cluster(2, binary=os.environ["KEYPACT_RELEASE_9c97376"]).nodes
     for user, rules in STORED.items():

@@ -123,6 +123,7 @@ def test_an_expired_field_leaves_the_cache_of_a_client_at_another_node(cluster):
         wait_for(is_gone, "an invalidation that follows the deadline")
 
 
+@pytest.mark.long
 def test_no_deadline_is_stored_until_every_node_is_upgraded(make_cluster, node, tmp_path):
     assert node("HSETEX", "h", "PXAT", FUTURE_MS, "FIELDS", 1, "f", "v") == 1
     node.cli("backup", tmp_path)

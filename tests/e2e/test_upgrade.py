@@ -1,4 +1,7 @@
-"""Data directories, backups and running clusters of the releases. KEYPACT_RELEASE_<commit> names a release's binary."""
+"""Data directories, backups and running clusters of the releases.
+
+KEYPACT_RELEASE_<commit> names a release's binary. Only the long tests have those of the releases before the latest.
+"""
 
 import itertools
 import os
@@ -13,13 +16,20 @@ import feeds
 import pytest
 import release_fixtures
 import release_fixtures_2
+import release_fixtures_3
 from etcd import Etcd
+from followed_backup import ranges
 from harness import BINARY, Connection, Error, Node, keypact, up, wait_for
 from joining import FlagNode, address
 from ports import free_port
+from release_fixtures_2 import running
 from sample_data import run
 
-NEWEST = 3
+NEWEST = 4
+# The releases that can join with a token, and their cluster versions.
+JOINING_RELEASES = pytest.mark.parametrize(
+    ("commit", "version"), [pytest.param("9c97376", 2, marks=pytest.mark.long), ("93ef05c", 3)]
+)
 
 
 def release(commit):
@@ -45,15 +55,6 @@ def assert_refuses_directory(node, binary):
     node.binary = binary
     assert node.start().process.wait(30) != 0
     assert f"has format version {NEWEST}" in node.log()
-
-
-@contextmanager
-def running(nodes):
-    try:
-        yield [node.wait_ready() for node in [node.start() for node in nodes]]
-    finally:
-        for node in nodes:
-            node.kill()
 
 
 @pytest.mark.parametrize("name", release_fixtures.NAMES)
@@ -95,6 +96,37 @@ def test_a_backup_of_9c97376_is_restored(node, tmp_path):
     written_s = release_fixtures_2.extract("backup", tmp_path)
     node.cli("restore", tmp_path / "backup")
     release_fixtures_2.check(node, written_s)
+
+
+def test_a_cluster_of_93ef05c_opens_whole_and_finishes_its_change(network, tmp_path):
+    release_fixtures_3.extract("cluster", tmp_path)
+    for start in (1, 2):
+        with running([Node(path) for path in sorted(tmp_path.glob("cluster/node-?"))]) as nodes:
+            wait_for_newest(nodes)
+            release_fixtures_3.wait_for_change(nodes)
+            assert any(changing.SWITCHING in node.log() for node in nodes), "the release had not finished it"
+            for node in nodes:
+                wait_for(lambda node=node: node("GET", "gossip:sold") == b"12", "the write that only the edge had")
+            changing.wait_for_equal_replicas(nodes[0])
+            release_fixtures_3.check_cluster(nodes)
+            assert nodes[0]("RPUSH", "starts", "x") == start
+
+
+@pytest.mark.parametrize("name", release_fixtures_3.BACKUPS)
+def test_a_backup_of_93ef05c_is_restored(name, node, tmp_path):
+    release_fixtures_3.extract("backups", tmp_path)
+    source, is_followed = tmp_path / "backups" / name, "followed" in name
+    flags = release_fixtures_3.key_flags(name, tmp_path)[1]
+    if flags:
+        assert node.cli("restore", source, check=False).returncode == 2, "it is encrypted"
+    done = node.cli("restore", source, "--ignore-regions", *flags)
+    assert release_fixtures_3.REGIONAL_OPTIONS in done.stdout + done.stderr
+    release_fixtures_3.check_data(node, release_fixtures_3.FOLLOWED if is_followed else release_fixtures_3.ALL)
+    if is_followed:
+        [(first_ms, _)] = ranges(source)
+        assert node("FLUSHALL") == "OK"
+        node.cli("restore", source, "--ignore-regions", "--at", first_ms, *flags)
+        release_fixtures_3.check_data(node, release_fixtures_3.EARLY)
 
 
 def write_until(stop, node, prefixes, acknowledged):
@@ -146,6 +178,7 @@ def load(nodes, prefixes, count):
         assert set(node("MGET", *itertools.chain(*writes))) == {b"1"}
 
 
+@pytest.mark.long
 def test_a_rolling_upgrade_from_84f8814_loses_nothing(make_cluster):
     released = release("84f8814")
     one, _, three = nodes = make_cluster(binary=released, checkpoint_after_bytes=16384).nodes
@@ -162,6 +195,7 @@ def test_a_rolling_upgrade_from_84f8814_loses_nothing(make_cluster):
     assert_refuses_directory(three, released)
 
 
+@pytest.mark.long
 def test_a_rolling_upgrade_from_9c97376_loses_nothing(make_cluster, tmp_path):
     released = release("9c97376")
     one, two, three = nodes = make_cluster(binary=released, checkpoint_after_bytes=16384).nodes
@@ -188,6 +222,38 @@ def test_a_rolling_upgrade_from_9c97376_loses_nothing(make_cluster, tmp_path):
     release_fixtures_2.check(target, written_s)
 
 
+def test_a_rolling_upgrade_from_93ef05c_loses_nothing(make_cluster, tmp_path):
+    released = release("93ef05c")
+    cluster = make_cluster(4, start=False, binary=released, checkpoint_after_bytes=16384)
+    one, two, three, edge = nodes = release_fixtures_3.place(cluster.nodes)
+    cluster.start()
+    release_fixtures_3.create(nodes)
+    release_fixtures_3.fill(one, "early")
+    prefixes = [("plain",), ("chain",), ("altered",), ("gossip",), ("plain", "chain", "home")]
+    with load(nodes, prefixes, 3) as progress:
+        restart(one, BINARY)
+        # The upgraded node leads and logs the features of version 3, and the release must read all of that back.
+        one.lead()
+        wait_for(lambda: cluster.leader("catalog") is one, "the catalog's leader")
+        release_fixtures_3.fill(one, "zlate")
+        changing.change(one, release_fixtures_3.CHANGE)
+        for node in (one, two):
+            wait_for(lambda n=node: changing.fields(n("KEYSPACE", "PROFILE", "chain"))["missing_nodes"] == [])
+        assert one("SAVE") == "OK"
+        one.cli("backup", tmp_path)
+        keypact("restore", tmp_path, "--check", binary=released)
+        restart(one, released)
+        one.lead()
+        release_fixtures_3.check_data(one, release_fixtures_3.ALL)
+        for node in (edge, one, two, three):
+            progress()
+            assert versions(nodes) == {3}
+            restart(node, BINARY)
+        wait_for_newest(nodes)
+    release_fixtures_3.check_cluster(nodes)
+    assert_refuses_directory(three, released)
+
+
 NEWER_FORMS = [
     "SET s 2 IFEQ 1",
     "DELEX s IFEQ 0",
@@ -200,6 +266,7 @@ NEWER_FORMS = [
 ]
 
 
+@pytest.mark.long
 def test_newer_commands_and_behaviour_wait_for_the_last_node(make_cluster, tmp_path):
     source = make_cluster(1).nodes[0]
     with source.connect() as c:
@@ -230,6 +297,7 @@ def test_newer_commands_and_behaviour_wait_for_the_last_node(make_cluster, tmp_p
         assert run(c, "XINFO CONSUMERS x idle", "ZSCORE z m") == [[], b"0.1"]
 
 
+@pytest.mark.long
 def test_changes_of_keyspaces_wait_for_the_last_node_and_splits_do_not(make_cluster):
     cluster = make_cluster(binary=release("9c97376"))
     one, two, three = nodes = cluster.nodes
@@ -256,6 +324,7 @@ def test_changes_of_keyspaces_wait_for_the_last_node_and_splits_do_not(make_clus
     changing.assert_holds(nodes, before)
 
 
+@pytest.mark.long
 def test_change_feeds_wait_for_the_last_node(make_cluster):
     cluster = make_cluster(binary=release("9c97376"))
     one, two, three = nodes = cluster.nodes
@@ -310,8 +379,9 @@ def test_a_split_that_9c97376_began_is_finished_after_the_upgrade(make_cluster, 
     assert changing.run(one, "ONCE token INCR r:n", "GET r:n") == [1, b"1"]
 
 
-def test_a_node_that_joins_during_an_upgrade_with_etcd_can_be_downgraded(make_cluster, tmp_path):
-    released = release("9c97376")
+@JOINING_RELEASES
+def test_a_node_that_joins_during_an_upgrade_with_etcd_can_be_downgraded(make_cluster, tmp_path, commit, version):
+    released = release(commit)
     with Etcd(tmp_path / "etcd") as etcd:
         [first] = make_cluster(1, binary=released, init=["--catalog", etcd.url]).nodes
         with first.connect() as c:
@@ -320,7 +390,7 @@ def test_a_node_that_joins_during_an_upgrade_with_etcd_can_be_downgraded(make_cl
         with FlagNode(tmp_path / "new", free_port(), *flags) as new:
             for binary in released, BINARY:
                 wait_for(lambda: new.wait_ready()("GET", "k:a") == b"1")
-                assert versions([first, new]) == {2} and new.stop() == 0
+                assert versions([first, new]) == {version} and new.stop() == 0
                 new.command[0] = binary
                 new.start()
             new.wait_ready()
@@ -329,14 +399,16 @@ def test_a_node_that_joins_during_an_upgrade_with_etcd_can_be_downgraded(make_cl
             wait_for(lambda: new("GET", "k:a") == b"1")
 
 
-def test_9c97376_cannot_enter_a_new_cluster(make_cluster, tmp_path):
-    released, cluster = release("9c97376"), make_cluster(1)
+@JOINING_RELEASES
+def test_a_release_cannot_enter_a_new_cluster(make_cluster, tmp_path, commit, version):
+    released, cluster = release(commit), make_cluster(1)
     [first] = cluster.nodes
     assert versions([first]) == {NEWEST}
     flags = ["--join", address(first), "--join-token", first.cli("node", "token").stdout]
     joiner = FlagNode(tmp_path / "new", free_port(), *flags)
     joiner.command[0] = released
-    assert f"the cluster is at version {NEWEST}, and this node's release supports only up to 2" in joiner.refusal()
+    refusal = f"the cluster is at version {NEWEST}, and this node's release supports only up to {version}"
+    assert refusal in joiner.refusal()
     first.cli("node", "add", "--dir", cluster.directory, "--timeout", 0)
     cluster.nodes.append(added := Node(cluster.directory / "node-2", released).start())
     wait_for(lambda: "no protocol version in common" in added.log() or "upgrade the older" in first.log(), "a refusal")
