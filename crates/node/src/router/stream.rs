@@ -159,7 +159,8 @@ impl Stream {
             scope.env.shared.counters.waits_for_room +=
                 u64::from(scope.common.backpressured.contains(&self.group));
         }
-        if queue.routed > 0 {
+        // The local replica may have turned the command away, and no catalog may come to resume it.
+        if queue.routed > 0 || queue.is_stalled {
             scope.sweep_within(SWEEP_NS);
         }
     }

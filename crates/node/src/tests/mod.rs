@@ -41,6 +41,7 @@ mod resend;
 mod restart;
 mod routing;
 mod scripts;
+mod swaps;
 mod time;
 mod topics;
 mod transactions;

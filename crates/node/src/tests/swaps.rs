@@ -1,0 +1,83 @@
+//! `SWAPDB` with a node that is cut off before the swap, and returns to a partition but not to the catalog.
+
+use keypact_coordination::raft::Body;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::cluster::Cluster;
+use crate::internal::NodeBug;
+use crate::replica::Replica;
+use crate::{CATALOG, NodeInput};
+
+fn replica(cluster: &Cluster, node: u64, group: GroupId) -> &Replica {
+    cluster.nodes[&node].plane().groups.get(group).expect("the node has a replica")
+}
+
+fn succeed(cluster: &mut Cluster, node: u64, commands: &[&str]) {
+    for text in commands {
+        assert_eq!(cluster.call(node, 1, text), Value::ok(), "{text}");
+    }
+}
+
+/// Cuts these nodes off from the others, but not from each other.
+fn cut_off(cluster: &mut Cluster, nodes: Vec<u64>) {
+    cluster.loses = Box::new(move |from, to, _| nodes.contains(&from) != nodes.contains(&to));
+}
+
+/// The replies to a read and a write of database 1 at the returning node after the swap, and then to a read with the network repaired.
+fn replies_at_returning_node(takes_over: bool) -> Vec<String> {
+    let mut cluster = Cluster::current(5, |_| ());
+    succeed(&mut cluster, 1, &["KEYSPACE CREATE one DATABASE 1", "SELECT 1", "SET name old"]);
+    let controller = (1..=5).find(|node| replica(&cluster, *node, CATALOG).leads()).expect("it is ready");
+    let catalog = cluster.nodes[&1].catalog();
+    let group = catalog.database_groups(1)[0];
+    let members = catalog.group(group).expect("it was created").replicas.iter().map(|it| it.node.0);
+    let members: Vec<u64> = members.filter(|node| *node != controller).collect();
+    let (leader, absent) = (members[0], members[1]);
+    succeed(&mut cluster, absent, &[&format!("KEYSPACE FAILOVER one TO {leader}"), "SELECT 1"]);
+    cut_off(&mut cluster, vec![absent]);
+    cluster.advance(5_000);
+
+    let applied = replica(&cluster, leader, group).view().applied;
+    let swap = cluster.ask(controller, 2, "SWAPDB 1 2");
+    while replica(&cluster, leader, group).view().applied == applied {
+        assert_eq!(cluster.told(swap), "nothing");
+        if !cluster.settle_step() {
+            cluster.wake_next();
+        }
+    }
+    cut_off(&mut cluster, vec![absent, leader]);
+    assert_eq!(cluster.until_told(&[swap]), ["+OK"]);
+    cluster.advance(3_000);
+    if takes_over {
+        let context = cluster.context();
+        let (node, world) =
+            cluster.nodes.get_mut(&leader).zip(cluster.worlds.get_mut(&leader)).expect("it runs");
+        let transfer = Body::Transfer { to: NodeId(absent) };
+        node.with_controller(context, world, |_, cx| cx.ask_raft(group, transfer)).expect("it leads");
+        cluster.input(leader, NodeInput::Wake);
+        cluster.until(|cluster| replica(cluster, absent, group).leads());
+    }
+    assert!(cluster.nodes[&absent].catalog().pending_swap().is_none(), "it has missed the beginning");
+    assert!(cluster.nodes[&leader].catalog().pending_swap().is_some(), "it has missed the end");
+
+    let reply = |cluster: &mut Cluster, text| {
+        let asked = cluster.ask(absent, 1, text);
+        cluster.until_told(&[asked]).remove(0)
+    };
+    let mut replies = vec![reply(&mut cluster, "GET name"), reply(&mut cluster, "SET order paid")];
+    cut_off(&mut cluster, Vec::new());
+    cluster.until(|cluster| cluster.nodes[&absent].catalog().swap_revision() > 0);
+    succeed(&mut cluster, absent, &["SELECT 2"]);
+    replies.push(reply(&mut cluster, "EXISTS name order"));
+    replies
+}
+
+#[test]
+fn a_node_that_missed_a_swap_is_not_served_by_the_old_numbers() {
+    for takes_over in [false, true] {
+        let run = || replies_at_returning_node(takes_over);
+        assert_eq!(run(), ["-TRYAGAIN", "-TRYAGAIN", ":1"], "{takes_over}");
+        assert_eq!(NodeBug::SwapMissed.planted_in(run), ["old", "+OK", ":2"], "{takes_over}");
+    }
+}
