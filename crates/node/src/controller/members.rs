@@ -129,7 +129,13 @@ impl Members {
                     [only] if *group == DEFAULT => only,
                     _ => *group,
                 };
-                let raft = cx.raft(group).ok_or(OrderRefusal::NoGroup)?;
+                let Some(raft) = cx.raft(group) else {
+                    let replication = cx.catalog().group(group).map(|group| group.policy.replication);
+                    return Err(match replication {
+                        Some(Replication::Raft) => ChangeRefusal::NotLeader { leader: 0 }.into(),
+                        _ => OrderRefusal::NoGroup,
+                    });
+                };
                 // Raft would count a disconnected peer as alive for another election timeout, and pause writes for it.
                 if raft.peers().any(|peer| peer.id == *to && peer.seat.votes()) && !cx.is_reachable(*to) {
                     return Err(ChangeRefusal::NotCaughtUp { node: to.0, missing: 0 }.into());

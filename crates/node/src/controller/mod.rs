@@ -26,7 +26,7 @@ mod swap;
 mod uplink;
 
 use bytes::Bytes;
-use keypact_coordination::raft::Body;
+use keypact_coordination::raft::{Body, ChangeRefusal};
 use keypact_data::{Command, describe};
 use keypact_partitioning::hash::Slot;
 use keypact_protocol::NodeId;
@@ -139,7 +139,24 @@ impl Controller {
     }
 
     pub(crate) fn execute_order(&mut self, cx: &mut Services<'_>, order: &Order) -> Result<(), OrderRefusal> {
-        self.members.execute_order(cx, order)
+        let is_for_catalog = !matches!(order, Order::Transfer { group, .. } if *group != CATALOG);
+        match self.catalog_leader() {
+            // Raft does not tell a node without a vote who leads.
+            Some(leader) if is_for_catalog && leader != cx.id() && !cx.catalog().is_voter(cx.id()) => {
+                Err(ChangeRefusal::NotLeader { leader: leader.0 }.into())
+            }
+            _ => self.members.execute_order(cx, order),
+        }
+    }
+
+    /// The catalog's leader, if this node reaches it. A node without a vote knows it too.
+    pub(crate) fn catalog_leader(&self) -> Option<NodeId> {
+        self.uplink.leader().map(|leader| leader.node)
+    }
+
+    /// The latest term that a leader of the catalog has announced to this node, or 0.
+    pub(crate) fn announced_term(&self) -> u64 {
+        self.uplink.announced_term()
     }
 
     /// Has the keyspace of a database created, unless that is under way.
@@ -218,7 +235,7 @@ impl Controller {
             Notice::Returned { .. } => {
                 self.uplink.observe_split(cx);
                 // By the time of the flush, the partition may be lent again.
-                self.copier.advance(cx, self.uplink.leader().map(|leader| leader.node));
+                self.copier.advance(cx, self.catalog_leader());
             }
             Notice::Report { group, bytes } => self.uplink.report(cx, group, bytes),
             Notice::CatalogRequest { module, tag, bytes } => {
@@ -243,13 +260,13 @@ impl Controller {
         // Timeouts are checked after the batch's messages, which may have been waiting while this node stalled.
         if core::mem::take(&mut self.is_tick_due) {
             self.drain.tick();
-            self.former_voter.tick(cx, self.uplink.leader().map(|leader| leader.node));
+            self.former_voter.tick(cx, self.catalog_leader());
             self.members.tick(cx, self.uplink.leader().is_some());
             self.reconfiguration.tick(cx).into_iter().for_each(|group| self.uplink.group_changed(group));
             self.leader.iter_mut().for_each(|leader| leader.tick(cx));
         }
         self.leader.iter_mut().for_each(|leader| leader.advance(cx));
-        self.copier.advance(cx, self.uplink.leader().map(|leader| leader.node));
+        self.copier.advance(cx, self.catalog_leader());
         self.uplink.flush(cx);
         self.drain.flush(cx, self.uplink.leader());
         self.requests.advance(cx, self.uplink.leader());

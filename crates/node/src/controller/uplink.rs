@@ -48,6 +48,10 @@ impl Uplink {
         self.leader
     }
 
+    pub(super) fn announced_term(&self) -> u64 {
+        self.announced.map_or(0, |(leader, _)| leader.term)
+    }
+
     pub(super) fn announce(&mut self, cx: &Services<'_>, leader: CatalogLeader) {
         if self.announced.is_none_or(|(known, _)| known.term <= leader.term) {
             self.announced = Some((leader, cx.now_ns()));

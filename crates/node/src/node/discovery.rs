@@ -34,6 +34,14 @@ impl Node {
         }
     }
 
+    /// Whether this node reaches enough replicas of the first partition of `default` for a write. Before cluster version 2
+    /// the catalog does not list them, and the answer is `None`.
+    #[must_use]
+    pub fn reaches_default_quorum(&self) -> Option<bool> {
+        let group = self.default_groups().first().filter(|_| self.has_keyspaces())?;
+        Some(self.reaches_quorum(*group))
+    }
+
     /// The nodes that hold the first partition of `default`, if it is replicated by gossip and so has no leader.
     #[must_use]
     pub fn default_gossip_holders(&self) -> Option<Vec<NodeId>> {

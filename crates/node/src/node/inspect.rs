@@ -11,8 +11,8 @@ use crate::catalog::{DEFAULT_KEYSPACE, Feature, PlacementState};
 use crate::health::Quorum;
 use crate::replica::Replica;
 use crate::{
-    CATALOG, Catalog, Counters, DEFAULT, GoneStatus, Member, NodeConfig, NodeOptions, NodeStatus,
-    ReplicaReport, Role, Roster, Status,
+    CATALOG, Catalog, Counters, DEFAULT, GoneStatus, Member, NodeConfig, NodeOptions, NodeStatus, Role,
+    Roster, Status,
 };
 
 impl Node {
@@ -245,18 +245,6 @@ impl Node {
             || self.shared.is_leaving
     }
 
-    /// How far this node's wall clock is ahead of the latest time that a majority of the voters have reached.
-    #[must_use]
-    pub fn clock_ahead_ms(&self, context: Context) -> i64 {
-        // A replica's readings are as old as its last input.
-        let is_current =
-            self.raft(DEFAULT).is_some_and(|raft| !raft.is_quiesced() || raft.lease_holds(context.now_ns));
-        self.plane
-            .groups
-            .get(if is_current { DEFAULT } else { CATALOG })
-            .map_or(0, |replica| replica.clock_ahead_ms(context))
-    }
-
     pub(super) fn default_groups(&self) -> &[GroupId] {
         self.catalog().keyspace(DEFAULT_KEYSPACE).map_or(&[DEFAULT], |keyspace| &keyspace.groups)
     }
@@ -274,11 +262,12 @@ impl Node {
     /// The reason why the node is not ready.
     pub fn readiness(&self, context: Context) -> Result<(), String> {
         let is_served = |group: &GroupId| {
-            let is_current = self
-                .plane
-                .groups
-                .get(*group)
-                .is_none_or(|replica| !replica.tracks_leader() || replica.view().serves_stale);
+            let is_current = match self.plane.groups.get(*group) {
+                Some(replica) if replica.tracks_leader() => replica.view().serves_stale,
+                Some(replica) if replica.leads() => true,
+                // The router only guesses the leader then, and any live replica will do for a guess.
+                _ => self.reaches_quorum(*group),
+            };
             is_current
                 && self
                     .leader_of(*group)
@@ -318,40 +307,45 @@ impl Node {
                 }))
     }
 
+    /// The members that are not edge nodes.
+    fn core_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.roster().nodes().iter().map(Member::node_id).filter(|node| !self.catalog().is_edge(*node))
+    }
+
+    /// Whether this node reaches a majority of the counted members. Edge nodes never count.
+    fn reaches_most(&self, is_counted: &dyn Fn(&NodeId) -> bool) -> bool {
+        let counted = || self.core_nodes().filter(is_counted);
+        2 * counted().filter(|node| self.is_alive(*node)).count() > counted().count()
+    }
+
+    /// Whether this node reaches enough of a group's replicas for a write, and the catalog's voters if the group needs their leases.
+    pub(super) fn reaches_quorum(&self, group: GroupId) -> bool {
+        let Some(group) = self.catalog().group(group) else { return false };
+        let holders = group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
+        let quorum =
+            Quorum::of(group.policy.replication.name(), group.policy.acks.into(), group.staying().count());
+        let up = holders.clone().filter(|placement| self.is_alive(placement.node)).count();
+        up >= quorum.size(holders.count())
+            && (!matches!(quorum, Quorum::Chain | Quorum::Leased(_))
+                || self.options().external_catalog
+                || self.reaches_most(&|node| self.catalog().is_voter(*node)))
+    }
+
     /// Whether `default` lacks a quorum because of other nodes' failures, while some other keyspace has one.
     fn serves_without_default(&self) -> bool {
         let catalog = self.catalog();
-        let members = || self.roster().nodes().iter().map(|member| member.node_id());
-        let voting = || members().filter(|node| !catalog.is_edge(*node));
-        let reaches_most = |is_counted: &dyn Fn(&NodeId) -> bool| {
-            let counted = || voting().filter(is_counted);
-            2 * counted().filter(|node| self.is_alive(*node)).count() > counted().count()
-        };
-        let grants_leases = self.options().external_catalog || reaches_most(&|node| catalog.is_voter(*node));
-        let has_quorum = |group: &GroupId| {
-            catalog.group(*group).is_some_and(|group| {
-                let holders =
-                    group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
-                let quorum = Quorum::of(
-                    group.policy.replication.name(),
-                    group.policy.acks.into(),
-                    group.staying().count(),
-                );
-                let up = holders.clone().filter(|placement| self.is_alive(placement.node)).count();
-                up >= quorum.size(holders.count())
-                    && (grants_leases || !matches!(quorum, Quorum::Chain | Quorum::Leased(_)))
-            })
-        };
+        let has_quorum = |group: &GroupId| self.reaches_quorum(*group);
         // A lost region may have had most of the nodes.
         let survives_region = || {
-            let mut lost: BTreeSet<&str> = voting().map(|node| catalog.region_of(node)).collect();
-            voting()
+            let mut lost: BTreeSet<&str> = self.core_nodes().map(|node| catalog.region_of(node)).collect();
+            self.core_nodes()
                 .filter(|node| self.is_alive(*node))
                 .for_each(|node| _ = lost.remove(catalog.region_of(node)));
-            lost.iter()
-                .any(|region| !region.is_empty() && reaches_most(&|node| catalog.region_of(*node) != *region))
+            lost.iter().any(|region| {
+                !region.is_empty() && self.reaches_most(&|node| catalog.region_of(*node) != *region)
+            })
         };
-        let has_majority = reaches_most(&|_| true);
+        let has_majority = self.reaches_most(&|_| true);
         let keyspaces = catalog.topology().user_keyspaces();
         let expected = keyspaces.filter(|keyspace| has_majority || keyspace.policy.survive().is_some());
         (has_majority || survives_region())
@@ -370,12 +364,6 @@ impl Node {
             holds: self.shared.holds,
             now_ns: context.now_ns,
         })
-    }
-
-    /// The state of each local replica, by group.
-    #[must_use]
-    pub fn replica_reports(&self, context: Context) -> Vec<ReplicaReport> {
-        self.plane.groups.iter().map(|replica| replica.report(&self.shared, context.now_ns)).collect()
     }
 
     /// The node's view of itself and the cluster.
@@ -397,7 +385,7 @@ impl Node {
                 .map(|&(node, incarnation)| GoneStatus { node, incarnation })
                 .collect(),
             asking: self.asking().iter().map(|member| member.id).collect(),
-            groups: self.plane.groups.iter().map(|replica| replica.status(&self.shared)).collect(),
+            groups: self.group_statuses(),
             keys: serving().map(Replica::keys).sum(),
             memory_bytes: serving().map(Replica::memory_bytes).sum(),
         }

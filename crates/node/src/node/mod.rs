@@ -12,6 +12,7 @@ pub(crate) mod profile;
 mod regions;
 mod relay;
 pub(crate) mod relocations;
+mod reports;
 mod sessions;
 mod tracking;
 mod users;

@@ -18,6 +18,7 @@ mod gossip_jobs;
 mod groups;
 mod injected_bugs;
 mod job_lanes;
+mod large_clusters;
 mod lease_scripts;
 mod limits;
 mod listing;

@@ -4,7 +4,7 @@ use keypact_coordination::raft::ChangeRefusal;
 use keypact_data::Command;
 use keypact_node::internal::ChangeStatus;
 use keypact_node::internal::health::{Health, Layout, Observation};
-use keypact_node::{CATALOG, DEFAULT, GroupStatus, Member, Order, OrderRefusal, ReplicaReport, Status};
+use keypact_node::{CATALOG, DEFAULT, GroupStatus, Member, Order, OrderRefusal, ReplicaReport, Role, Status};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
 use serde::Serialize;
@@ -67,7 +67,7 @@ impl FullStatus {
 impl Core {
     pub(super) fn full_status(&self) -> FullStatus {
         FullStatus {
-            status: self.node.status(),
+            status: self.status_with_announced_leader(),
             cluster_version: self.node.cluster_version(),
             not_ready: self.readiness().err(),
             disk_full: self.space.level == Level::Full,
@@ -77,6 +77,18 @@ impl Core {
             locations: regions::locations(&self.node),
             region_round_trips: regions::round_trips(&self.node),
         }
+    }
+
+    /// Without a replica of `default`, the node itself has only the router's guess of who leads it.
+    fn status_with_announced_leader(&self) -> Status {
+        let (node, mut status) = (&self.node, self.node.status());
+        if node.default_leader().is_none() && node.default_gossip_holders().is_none() {
+            let leader = self.sentinel.default_leader(node).map(|(_, leader)| leader.0);
+            for row in status.nodes.iter_mut().filter(|row| row.id != node.id().0) {
+                row.role = if Some(row.id) == leader { Role::Leader } else { Role::Follower };
+            }
+        }
+        status
     }
 }
 

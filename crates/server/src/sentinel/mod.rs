@@ -124,6 +124,12 @@ impl Sentinel {
         self.primary.as_ref().filter(|primary| self.choice == Choice::Node(primary.node_id()))
     }
 
+    /// The latest term and leader of the first partition of `default`, by the local replica and the peers' announcements.
+    pub(crate) fn default_leader(&self, node: &Node) -> Option<(u64, NodeId)> {
+        let claims = self.peers.iter().filter_map(|(id, peer)| Some((peer.led_term?, *id)));
+        claims.chain(node.default_leader()).max()
+    }
+
     fn usable_voters(&self, node: &Node) -> usize {
         self.usable.iter().filter(|id| !node.is_edge(**id)).count()
     }
@@ -230,8 +236,7 @@ impl Core {
     /// Also returns the leader's term, or 0.
     fn choose_primary(&mut self) -> (Choice, u64) {
         let (node, sentinel, now_ns) = (&self.node, &mut self.sentinel, self.context.now_ns);
-        let claims = sentinel.peers.iter().filter_map(|(id, peer)| Some((peer.led_term?, *id)));
-        let newest = claims.chain(node.default_leader()).max();
+        let newest = sentinel.default_leader(node);
         let leader = newest.filter(|(_, leader)| sentinel.usable.contains(leader));
         sentinel.leaderless_since_ns =
             leader.is_none().then(|| sentinel.leaderless_since_ns.unwrap_or(now_ns));

@@ -1,0 +1,107 @@
+//! What a node reports about its groups.
+//!
+//! Every data directory starts with a Raft replica of the catalog and of group 2, before it knows whether it is a member of either.
+//! On a node that is not, they receive nothing, so their state says nothing about the group. The unused replica of group 2 is left
+//! out, and the catalog is reported as the node follows it without a vote.
+
+use keypact_protocol::{Context, NodeId};
+
+use super::Node;
+use crate::replica::Replica;
+use crate::replica::clocks::Clocks;
+use crate::{CATALOG, DEFAULT, GroupStatus, Member, ReplicaReport, SeatStatus};
+
+/// The role in the catalog of a node without a vote.
+const SUBSCRIBER: &str = "subscriber";
+
+/// The catalog as a node without a vote knows it.
+struct Subscription {
+    /// The latest that it has heard of.
+    term: u64,
+    leader: Option<u64>,
+    /// Only committed entries are sent to a subscriber, so this is also its commit index.
+    applied: u64,
+}
+
+impl Node {
+    /// The state of each local replica, by group.
+    #[must_use]
+    pub fn replica_reports(&self, context: Context) -> Vec<ReplicaReport> {
+        let report = |replica: &Replica| {
+            let report = replica.report(&self.shared, context.now_ns);
+            let Some(Subscription { term, leader, applied }) = self.subscription(replica) else {
+                return report;
+            };
+            let (role, last, commit) = (SUBSCRIBER, applied, applied);
+            ReplicaReport { role, term, leader, last, commit, applied, lag: 0, stalled_ms: 0, ..report }
+        };
+        self.used_replicas().map(report).collect()
+    }
+
+    /// In the order of [`Node::replica_reports`].
+    pub(super) fn group_statuses(&self) -> Vec<GroupStatus> {
+        let seat = |member: &Member| SeatStatus {
+            node: member.id,
+            incarnation: member.incarnation,
+            seat: "voter",
+            missing: None,
+        };
+        let status = |replica: &Replica| {
+            let status = replica.status(&self.shared);
+            let Some(Subscription { term, leader, applied }) = self.subscription(replica) else {
+                return status;
+            };
+            let members = self.catalog_voters().map(seat).collect();
+            GroupStatus { term, leader, commit: applied, applied, lag: 0, members, ..status }
+        };
+        self.used_replicas().map(status).collect()
+    }
+
+    /// How far this node's wall clock is ahead of the latest time that a majority of the voters have reached.
+    #[must_use]
+    pub fn clock_ahead_ms(&self, context: Context) -> i64 {
+        // A replica's readings are as old as its last input.
+        let is_current = self.raft(DEFAULT).is_some_and(|raft| {
+            raft.seat().is_some() && (!raft.is_quiesced() || raft.lease_holds(context.now_ns))
+        });
+        let Some(replica) = self.plane.groups.get(if is_current { DEFAULT } else { CATALOG }) else {
+            return 0;
+        };
+        if self.subscription(replica).is_none() {
+            return replica.clock_ahead_ms(context);
+        }
+        let mut clocks = Clocks::new(self.id(), self.config().clock_skew_bound_ms);
+        let voters: Vec<NodeId> = self.catalog_voters().map(Member::node_id).collect();
+        clocks.follow(voters.into_iter());
+        clocks.refresh(&self.shared.peers);
+        clocks.ahead_ms(context)
+    }
+
+    fn used_replicas(&self) -> impl Iterator<Item = &Replica> {
+        let is_placed_elsewhere =
+            self.catalog().group(DEFAULT).is_some_and(|group| group.placement(self.id()).is_none());
+        let is_unused = is_placed_elsewhere
+            && self.raft(DEFAULT).is_some_and(|raft| raft.membership().members().is_empty());
+        self.plane.groups.iter().filter(move |replica| !(is_unused && replica.group() == DEFAULT))
+    }
+
+    fn catalog_voters(&self) -> impl Iterator<Item = &Member> {
+        self.catalog().nodes().iter().filter(|member| self.catalog().is_voter(member.node_id()))
+    }
+
+    /// `None` unless this is the catalog's Raft replica on a node without a vote. A leader that has lost its vote is still a member.
+    fn subscription(&self, replica: &Replica) -> Option<Subscription> {
+        let is_subscriber = replica.group() == CATALOG
+            && replica.raft().is_some()
+            && !replica.leads()
+            && !self.catalog().is_voter(self.id());
+        is_subscriber.then(|| {
+            let leader = self.controller().catalog_leader();
+            Subscription {
+                term: self.controller().announced_term().max(replica.view().term),
+                leader: leader.map(|leader| leader.0),
+                applied: self.catalog().applied_index(),
+            }
+        })
+    }
+}
