@@ -411,7 +411,8 @@ def test_a_release_cannot_enter_a_new_cluster(make_cluster, tmp_path, commit, ve
     assert refusal in joiner.refusal()
     first.cli("node", "add", "--dir", cluster.directory, "--timeout", 0)
     cluster.nodes.append(added := Node(cluster.directory / "node-2", released).start())
-    wait_for(lambda: "no protocol version in common" in added.log() or "upgrade the older" in first.log(), "a refusal")
+    # The node that was dialled refuses, in the words of its release.
+    wait_for(lambda: "version in common" in added.log() + first.log(), "a refusal")
     assert added.http("/ready")[0] == 503
     restart(added, BINARY)
     wait_for(lambda: "raised the data directory" in added.log())
