@@ -83,6 +83,15 @@ pub trait Clients<P: Process> {
         Ok(())
     }
 
+    /// Returns a violation that the clients have already seen. The world asks after each of their callbacks, and ends the run at once.
+    ///
+    /// # Errors
+    /// The violated property.
+    #[doc(hidden)]
+    fn check(&self) -> Result<(), Violation> {
+        Ok(())
+    }
+
     /// Adds the workload's coverage counts to `counters`. Called once, at the end of a run.
     fn count_reached(&self, counters: &mut Counters) {
         let _ = counters;
@@ -116,6 +125,8 @@ pub struct ClientEffects<P: Process> {
     pub(crate) cut_links: Option<Vec<(NodeId, NodeId)>>,
     pub(crate) outages: Vec<(u64, Outage, Vec<NodeId>, u64)>,
     pub(crate) link_delays: Vec<(NodeId, NodeId, (u64, u64))>,
+    pub(crate) stalls: Vec<(NodeId, NodeId, u64)>,
+    pub(crate) is_quiet: Option<bool>,
 }
 
 impl<P: Process> Default for ClientEffects<P> {
@@ -126,6 +137,8 @@ impl<P: Process> Default for ClientEffects<P> {
             cut_links: None,
             outages: Vec::new(),
             link_delays: Vec::new(),
+            stalls: Vec::new(),
+            is_quiet: None,
         }
     }
 }
@@ -159,5 +172,17 @@ impl<P: Process> ClientEffects<P> {
     #[doc(hidden)]
     pub fn set_link_delay(&mut self, from: NodeId, to: NodeId, delay_ns: (u64, u64)) {
         self.link_delays.push((from, to, delay_ns));
+    }
+
+    /// Holds back the bulk messages of one direction until `until_ns`, as TCP does while it retransmits. Control messages pass.
+    #[doc(hidden)]
+    pub fn stall_link(&mut self, from: NodeId, to: NodeId, until_ns: u64) {
+        self.stalls.push((from, to, until_ns));
+    }
+
+    /// While the world is quiet, it starts no random fault except those of single messages.
+    #[doc(hidden)]
+    pub fn set_quiet(&mut self, is_quiet: bool) {
+        self.is_quiet = Some(is_quiet);
     }
 }

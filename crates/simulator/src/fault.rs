@@ -289,13 +289,12 @@ pub struct Costs {
     pub link_bytes_per_s: u64,
     /// The bytes added to each peer message's encoding, and the assumed size of a client reply.
     pub overhead_bytes: u64,
-    /// Whether to count the bytes sent to peers even with unlimited bandwidth, which requires encoding every
-    /// message.
+    /// Whether to count the bytes sent to peers even with unlimited bandwidth.
     pub count_bytes: bool,
 }
 
 impl Costs {
-    /// Returns whether messages must be encoded to measure their size.
+    /// Returns whether the sizes of messages are counted.
     pub(crate) fn needs_bytes(&self) -> bool {
         self.count_bytes || self.link_bytes_per_s > 0
     }

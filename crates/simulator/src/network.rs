@@ -16,6 +16,8 @@ pub(crate) struct Network {
     last_arrival_ns: Vec<[u64; 2]>,
     /// The least and the greatest further delay of each direction that has one.
     delays_ns: Vec<Option<(u64, u64)>>,
+    /// For each direction, the time before which no bulk message arrives.
+    stalled_until_ns: Vec<u64>,
 }
 
 /// A network partition, as the (from, to) directions that it blocks.
@@ -39,6 +41,7 @@ impl Network {
             cuts: vec![0; nodes * nodes],
             class_cuts: vec![[0; 2]; nodes * nodes],
             delays_ns: vec![None; nodes * nodes],
+            stalled_until_ns: vec![0; nodes * nodes],
             classes_used: [false; 2],
             last_arrival_ns: vec![[0; 2]; nodes * nodes],
         }
@@ -80,6 +83,9 @@ impl Network {
         if let Some((least_ns, most_ns)) = self.delays_ns[from * self.nodes + to] {
             at_ns += random.between(least_ns, most_ns);
         }
+        if traffic == Traffic::Bulk {
+            at_ns = at_ns.max(self.stalled_until_ns[from * self.nodes + to]);
+        }
         if delayed {
             counts.add(FaultKind::Reorder);
             at_ns += random.below(swarm.delay_tail_ns + 1);
@@ -98,6 +104,10 @@ impl Network {
 
     pub(crate) fn set_delay(&mut self, (from, to): (usize, usize), delay_ns: (u64, u64)) {
         self.delays_ns[from * self.nodes + to] = Some(delay_ns);
+    }
+
+    pub(crate) fn stall(&mut self, (from, to): (usize, usize), until_ns: u64) {
+        self.stalled_until_ns[from * self.nodes + to] = until_ns;
     }
 
     /// Blocks these directions until [`Network::mend`].

@@ -4,7 +4,7 @@ use std::fmt::{self, Debug};
 
 use keypact_protocol::{Context, GroupId, NodeId, Wire};
 
-use crate::{Counters, Random};
+use crate::{Counters, Random, TraceHash};
 
 /// The system under test on one node: a whole server, or a single protocol ([`crate::ProtocolProcess`]). It
 /// consumes batches of inputs and writes [`Effects`].
@@ -97,6 +97,12 @@ pub trait Process: Sized {
     /// Returns a cheap digest of the state, which is added to the trace hash after every step.
     fn fingerprint(&self) -> u64 {
         0
+    }
+
+    /// Adds the contents of a reply to the trace hash. The default hashes its `Debug` form.
+    #[doc(hidden)]
+    fn hash_reply(reply: &Self::Reply, trace: &mut TraceHash) {
+        trace.add_bytes(format!("{reply:?}").as_bytes());
     }
 
     /// Adds this incarnation's coverage counts to `counters`. Called once, when the incarnation ends.

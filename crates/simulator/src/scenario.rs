@@ -36,6 +36,16 @@ pub trait Scenario: Sync {
         Ok(Judged::default())
     }
 
+    /// Adds coverage counters that follow from the finished `world` as a whole.
+    #[doc(hidden)]
+    fn count_run(
+        &self,
+        world: &World<Self::Process, Self::Clients, Self::Observer>,
+        counters: &mut Counters,
+    ) {
+        let _ = (world, counters);
+    }
+
     /// Returns the coverage counters that must be nonzero after many seeds. Reports list them even at 0.
     fn sometimes(&self) -> &'static [&'static str] {
         &[]
@@ -148,6 +158,7 @@ pub fn run_seed<S: Scenario>(scenario: &S, seed: u64, printer: Option<Printer>) 
     report.operations = world.clients().tally();
     report.faults = world.faults().clone();
     report.sometimes = world.counters().clone();
+    scenario.count_run(&world, &mut report.sometimes);
     for name in scenario.sometimes() {
         report.sometimes.add(name, 0);
     }

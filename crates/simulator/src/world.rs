@@ -86,6 +86,8 @@ pub struct World<P: Process, C, O> {
     /// If set, a constant latency between clients and nodes.
     client_delay_ns: Option<u64>,
     faulty: bool,
+    /// The clients have suspended the random faults.
+    is_quiet: bool,
     active: Vec<Option<Active>>,
     /// Buffers that are reused to avoid allocations.
     batch: Vec<ProcessInput<P>>,
@@ -126,6 +128,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             connections: BTreeMap::new(),
             client_delay_ns: None,
             faulty: true,
+            is_quiet: false,
             active: Vec::new(),
             batch: Vec::new(),
             effects: Effects::default(),
@@ -217,6 +220,9 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             }
             self.run_until(self.now_ns + POLL_NS)?;
         }
+        for (group, applied) in self.nodes.iter().flat_map(Node::applied_by_group) {
+            [group.0, applied.index, applied.digest].into_iter().for_each(|word| self.trace.add(word));
+        }
         // A process outside the convergence check may lag, so list those last.
         let mut live: Vec<&P> = self.compared().collect();
         live.sort_by_key(|process| process.applied().is_none());
@@ -290,13 +296,13 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
                 self.with_clients(|clients, now_ns, random, out| {
                     clients.reply(now_ns, client, from, reply, random, out);
                 });
-                Ok(())
+                self.clients.check()
             }
             Event::ClientWake { client, token } => {
                 self.with_clients(|clients, now_ns, random, out| {
                     clients.wake(now_ns, client, token, random, out);
                 });
-                Ok(())
+                self.clients.check()
             }
             Event::Step { node, boot } => self.step_queued(node.into(), boot),
             Event::Wake { node, boot } => self.wake(node.into(), boot),
@@ -342,7 +348,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             self.with_clients(|clients, now_ns, random, out| {
                 clients.refused(now_ns, client, id, request, random, out);
             });
-            return Ok(());
+            return self.clients.check();
         }
         if self.nodes[to].is_suspended() {
             return Ok(());
@@ -374,6 +380,11 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         for (from, to, delay_ns) in wanted.link_delays.drain(..) {
             self.network.set_delay((from.0 as usize - 1, to.0 as usize - 1), delay_ns);
         }
+        for (from, to, until_ns) in wanted.stalls.drain(..) {
+            self.print(format_args!("bulk messages from {from} to {to} are held until {until_ns} ns"));
+            self.network.stall((from.0 as usize - 1, to.0 as usize - 1), until_ns);
+        }
+        self.is_quiet = wanted.is_quiet.take().unwrap_or(self.is_quiet);
         if let Some(links) = wanted.cut_links.take() {
             assert!(!self.faulty, "clients cut links only after the injected faults have ended");
             self.print(format_args!("the cut links are now {links:?}"));
@@ -432,7 +443,8 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         self.steps
     }
 
-    /// Returns the hash of the events so far, which is equal for equal setups and seeds.
+    /// Returns the hash of the events so far, with the bytes of all messages and replies and the processes' digests of their states. It is
+    /// equal for equal setups and seeds.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
         self.trace.value()

@@ -2,4 +2,5 @@
 
 mod primary;
 mod scripts;
+mod trace;
 mod world;

@@ -1,6 +1,6 @@
 //! Manual fault injection and per-node statistics, for experiments.
 
-use keypact_protocol::{NodeId, Wire};
+use keypact_protocol::NodeId;
 
 use super::{Event, World};
 use crate::{ClientId, Clients, Loss, Observer, Process, Violation};
@@ -121,12 +121,5 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
     /// Schedules the restart of a crashed process at true time `at_ns`.
     pub(super) fn restart_at(&mut self, index: usize, at_ns: u64) {
         self.queue.push(at_ns, Event::Restart { node: index as u16 });
-    }
-
-    /// Returns a message's size on the link in bytes, including overhead.
-    pub(super) fn length_of(&mut self, message: &P::Message) -> u64 {
-        self.encoded.clear();
-        message.encode(&mut self.encoded);
-        self.encoded.len() as u64 + self.swarm.costs.overhead_bytes
     }
 }

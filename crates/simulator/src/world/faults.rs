@@ -59,7 +59,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             return Ok(());
         }
         self.plan_fault();
-        if self.active.iter().flatten().count() >= self.swarm.active_max {
+        if self.is_quiet || self.active.iter().flatten().count() >= self.swarm.active_max {
             return Ok(());
         }
         let mut kinds = [FaultKind::Crash; FaultKind::ALL.len()];

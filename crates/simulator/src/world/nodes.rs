@@ -257,6 +257,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         let id = self.nodes[index].id;
         for (client, reply) in effects.replies.drain(..) {
             self.observer.replied(self.now_ns, id, client, &reply)?;
+            P::hash_reply(&reply, &mut self.trace);
             let costs = self.swarm.costs;
             let left_ns = self.charge(index, costs.reply_ns, costs.overhead_bytes);
             self.nodes[index].work.replies += 1;
@@ -279,7 +280,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             self.counters.add("fail-stop", 1);
             return self.crash_node(index);
         }
-        if has_sent && self.faulty && self.random.chance(self.swarm.crash_after_send_ppm) {
+        if has_sent && self.faulty && !self.is_quiet && self.random.chance(self.swarm.crash_after_send_ppm) {
             // A crash right after a send exposes messages that were sent before their state was durable.
             self.faults.add(FaultKind::Crash);
             return self.crash_node(index);
@@ -316,10 +317,16 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         let target = usize::try_from(to.0).expect("few nodes").wrapping_sub(1);
         assert!(target < self.nodes.len() && target != from, "{id} sends to a peer, not to {to}");
         self.trace.add(to.0 << 8 | traffic as u64);
+        self.encoded.clear();
+        message.encode(&mut self.encoded);
+        self.trace.add_bytes(&self.encoded);
         if self.swarm.wire {
-            message = self.through_the_wire(&message)?;
+            message = P::Message::decode(Bytes::copy_from_slice(&self.encoded)).map_err(|error| {
+                Violation::new("decodes-what-it-encodes", format!("{error}: {message:?}"))
+            })?;
         }
-        let bytes = if self.swarm.costs.needs_bytes() { self.length_of(&message) } else { 0 };
+        let costs = self.swarm.costs;
+        let bytes = if costs.needs_bytes() { self.encoded.len() as u64 + costs.overhead_bytes } else { 0 };
         let left_ns = self.charge(from, self.swarm.costs.send_ns, bytes);
         let work = &mut self.nodes[from].work;
         work.messages += 1;
@@ -346,13 +353,6 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             }
         }
         Ok(())
-    }
-
-    fn through_the_wire(&mut self, message: &P::Message) -> Result<P::Message, Violation> {
-        self.encoded.clear();
-        message.encode(&mut self.encoded);
-        P::Message::decode(Bytes::copy_from_slice(&self.encoded))
-            .map_err(|error| Violation::new("decodes-what-it-encodes", format!("{error}: {message:?}")))
     }
 
     fn set_wake(&mut self, index: usize, local_ns: u64) {
