@@ -12,6 +12,7 @@
 pub mod advice;
 pub mod calibration;
 pub mod claims;
+mod clients;
 mod cluster;
 pub mod comparison;
 mod node;

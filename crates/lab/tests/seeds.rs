@@ -1,4 +1,6 @@
-//! A few fixed seeds of each scenario hold, and leave the same traces when they run again.
+//! A few fixed seeds of each library scenario hold, and leave the same traces when they run again.
+//!
+//! Whole nodes take seconds for each unoptimized seed, so `cargo xtask verify` runs their scenarios with the optimized binary.
 
 use std::ops::{ControlFlow, Range};
 
@@ -13,7 +15,10 @@ fn report(scenario: &str, seeds: Range<u64>, threads: usize) -> Result<SimReport
 
 #[test]
 fn fixed_seeds_hold_and_repeat() {
-    for scenario in scenarios() {
+    let libraries: Vec<_> =
+        scenarios().filter(|scenario| !scenario.about.starts_with("whole nodes")).collect();
+    assert!(!libraries.is_empty());
+    for scenario in libraries {
         let first = report(scenario.name, 1..3, 1).expect("a listed scenario runs");
         assert_eq!(first.violations, [], "{}", scenario.name);
         assert_eq!(first.seeds, 2);

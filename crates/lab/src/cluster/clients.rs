@@ -1,37 +1,31 @@
 //! The clients of a cluster. Client 0 is the administrator; the others send pipelines of reads and writes to any node.
 
-use std::collections::BTreeMap;
+use keypact_node::Node;
+use keypact_resp::Value;
+use keypact_simulator::{Counters, MILLISECOND_NS, Random, SECOND_NS, Violation};
 
-use keypact_data::Command;
-use keypact_protocol::NodeId;
-use keypact_resp::{Arguments, Value};
-use keypact_simulator::{
-    ClientEffects, ClientId, Clients, Counters, MILLISECOND_NS, Random, SECOND_NS, Tally, Violation,
-};
-
-use super::ClusterProcess;
 use super::admin::{Admin, Task, unfinished};
-use super::history::{Operation, Outcome};
+use super::history::{Operation, SCRIPT};
 use super::keyspace::{Keyspace, Replication, State};
 use super::removals;
-use crate::node::process::{NodeReply, NodeRequest};
+use crate::clients::{self, Answer, Workload, require};
 
-type Out = ClientEffects<ClusterProcess>;
+type Client<'a> = clients::Client<'a, Vec<Awaited>>;
+/// Commands, each with what its reply belongs to.
+type Pipeline = Vec<(String, Awaited)>;
 
-const ADMIN: ClientId = ClientId(0);
+const ADMIN: usize = 0;
 /// After some requests for a relocation, this client writes to that keyspace without long pauses. Otherwise few writes would meet the
 /// end of a copy, or a fence.
-const BURST_CLIENT: ClientId = ClientId(1);
+const BURST_CLIENT: usize = 1;
 const BURST_NS: u64 = 1_200 * MILLISECOND_NS;
 const BURST_THINK_NS_MAX: u64 = 8 * MILLISECOND_NS;
 const BURSTS_MAX: u32 = 3;
 /// A connection is given up after waiting this long.
 const TIMEOUT_NS: u64 = 2 * SECOND_NS;
-/// Runs its arguments as a command. It has no spaces, which separate the words of a command here.
-const SCRIPT: &str = "return(redis.call(unpack(ARGV)))";
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Workload {
+pub(super) struct Pace {
     pub(super) clients: u32,
     /// The longest pipeline.
     pub(super) pipeline: u64,
@@ -43,7 +37,7 @@ pub(super) struct Workload {
 
 /// What a reply belongs to.
 #[derive(Clone, Copy, Debug, Default)]
-struct Awaited {
+pub(crate) struct Awaited {
     /// Indices of the keyspace, the key and the operation.
     operation: Option<(usize, usize, usize)>,
     /// Indices of the keyspace and the short-lived key.
@@ -51,47 +45,34 @@ struct Awaited {
     task: Option<Task>,
 }
 
-#[derive(Debug, Default)]
-struct Client {
-    /// `None` until it has connected.
-    node: Option<NodeId>,
-    connection: u64,
-    next_place: u64,
-    awaited: BTreeMap<u64, Awaited>,
-    /// Only the newest wake-up counts.
-    token: u64,
-    last_command: String,
-    last_reply: Option<Value>,
-}
-
 #[derive(Debug)]
-pub(crate) struct ClusterClients {
-    workload: Workload,
+pub(crate) struct ClusterWorkload {
+    pace: Pace,
     admin: Admin,
-    clients: Vec<Client>,
     pub(super) keyspaces: Vec<Keyspace>,
     elements: u64,
+    calls_in_flight: usize,
     /// The keyspace and the end of the latest burst.
     burst: Option<(usize, u64)>,
     bursts: u32,
     /// When the faults ended.
     healed_ns: Option<u64>,
-    unexpected: Option<Violation>,
+    /// The administrator's last request, and its reply.
+    last_request: (String, Option<Value>),
 }
 
-impl ClusterClients {
-    pub(super) fn new(workload: Workload, admin: Admin, keyspaces: Vec<Keyspace>) -> ClusterClients {
-        let clients = (0..=workload.clients).map(|_| Client::default()).collect();
-        ClusterClients {
-            workload,
+impl ClusterWorkload {
+    pub(super) fn new(pace: Pace, admin: Admin, keyspaces: Vec<Keyspace>) -> ClusterWorkload {
+        ClusterWorkload {
+            pace,
             admin,
-            clients,
             keyspaces,
             elements: 0,
+            calls_in_flight: 0,
             burst: None,
             bursts: 0,
             healed_ns: None,
-            unexpected: None,
+            last_request: (String::new(), None),
         }
     }
 
@@ -112,273 +93,180 @@ impl ClusterClients {
         open
     }
 
-    fn send(&mut self, id: ClientId, text: String, awaited: Awaited, out: &mut Out) {
-        let client = &mut self.clients[id.0 as usize];
-        let words: Vec<&[u8]> = text.split_whitespace().map(str::as_bytes).collect();
-        let command = Command::parse(Arguments::from_parts(&words))
-            .expect("the workload generates only valid commands");
-        let request = NodeRequest { place: client.next_place, connection: client.connection, command };
-        out.request(id, client.node.expect("a client connects before it sends"), request);
-        client.awaited.insert(client.next_place, awaited);
-        client.next_place += 1;
-        client.last_command = text;
-    }
-
-    fn record(
-        &mut self,
-        id: ClientId,
-        (at, key): (usize, usize),
-        element: Option<u64>,
-        now_ns: u64,
-    ) -> Awaited {
+    fn record(&mut self, client: &Client<'_>, (at, key): (usize, usize), element: Option<u64>) -> Awaited {
         let operations = &mut self.keyspaces[at].keys[key].operations;
-        operations.push(Operation {
-            client: id.0,
-            connection: self.clients[id.0 as usize].connection,
-            element,
-            invoked_ns: now_ns,
-            returned_ns: u64::MAX,
-            outcome: Outcome::Unknown,
-        });
+        operations.push(Operation::begin(client, element));
         Awaited { operation: Some((at, key, operations.len() - 1)), ..Awaited::default() }
     }
 
-    fn send_pipeline(&mut self, id: ClientId, now_ns: u64, random: &mut Random, out: &mut Out) {
-        let open = self.open_keys();
+    fn draw_pipeline(&mut self, client: &mut Client<'_>) -> Pipeline {
+        let (open, mut pipeline) = (self.open_keys(), Vec::new());
         if open.is_empty() {
-            return;
+            return pipeline;
         }
-        let keys = [(); 2].map(|()| random.pick(&open));
+        let keys = [(); 2].map(|()| client.random.pick(&open));
         let has_field_expiry = !self.keyspaces[keys[0].0].may_use_gossip();
         let Keyspace { name, removals, .. } = &mut self.keyspaces[keys[0].0];
         if self.healed_ns.is_none()
-            && random.chance(500_000)
-            && let Some((index, step, command)) = removals::draw(name, has_field_expiry, removals, random)
+            && client.random.chance(500_000)
+            && let Some((index, step, command)) =
+                removals::draw(name, has_field_expiry, removals, client.random)
         {
-            self.send(
-                id,
-                command,
-                Awaited { removal: Some((keys[0].0, index, step)), ..Awaited::default() },
-                out,
-            );
+            pipeline
+                .push((command, Awaited { removal: Some((keys[0].0, index, step)), ..Awaited::default() }));
         }
-        for _ in 0..random.between(1, self.workload.pipeline) {
-            let (at, index) = random.pick(&keys);
+        for _ in 0..client.random.between(1, self.pace.pipeline) {
+            let (at, index) = client.random.pick(&keys);
             self.elements += 1;
-            let element = (self.healed_ns.is_some() || random.chance(600_000)).then_some(self.elements);
-            let awaited = self.record(id, (at, index), element, now_ns);
+            let element =
+                (self.healed_ns.is_some() || client.random.chance(600_000)).then_some(self.elements);
+            let awaited = self.record(client, (at, index), element);
             let (key, is_strong) =
                 (&self.keyspaces[at].keys[index], self.keyspaces[at].contract.weak.is_none());
             let command = element.map_or_else(|| key.read_command(), |element| key.write_command(element));
-            match random.below(10) {
+            let ignored = |command: String| (command, Awaited::default());
+            match client.random.below(10) {
                 0 if element.is_some() => {
-                    self.send(id, "MULTI".to_owned(), Awaited::default(), out);
-                    self.send(id, command, Awaited::default(), out);
-                    self.send(id, "EXEC".to_owned(), awaited, out);
+                    pipeline.extend([
+                        ignored("MULTI".to_owned()),
+                        ignored(command),
+                        ("EXEC".to_owned(), awaited),
+                    ]);
                 }
-                1 if is_strong => {
-                    self.send(id, format!("EVAL {SCRIPT} 1 {} {command}", key.name), awaited, out);
-                }
+                1 if is_strong => pipeline.push((format!("EVAL {SCRIPT} 1 {} {command}", key.name), awaited)),
                 2 if is_strong && let Some(rewrite) = key.rewrite_command() => {
-                    self.send(id, rewrite, Awaited::default(), out);
-                    self.send(id, command, awaited, out);
+                    pipeline.extend([ignored(rewrite), (command, awaited)]);
                 }
-                _ => self.send(id, command, awaited, out),
+                _ => pipeline.push((command, awaited)),
             }
         }
+        pipeline
     }
 
     /// The keyspace that this client writes to in a burst.
-    fn burst_keyspace(&self, id: ClientId, now_ns: u64) -> Option<usize> {
-        let (at, until_ns) = self.burst.filter(|_| id == BURST_CLIENT && self.healed_ns.is_none())?;
+    fn burst_keyspace(&self, client: usize, now_ns: u64) -> Option<usize> {
+        let (at, until_ns) = self.burst.filter(|_| client == BURST_CLIENT && self.healed_ns.is_none())?;
         (now_ns < until_ns && self.keyspaces[at].state == State::Active).then_some(at)
     }
 
-    fn send_write(&mut self, id: ClientId, at: usize, now_ns: u64, random: &mut Random, out: &mut Out) {
-        let index = random.index(self.keyspaces[at].keys.len());
+    fn draw_write(&mut self, client: &mut Client<'_>, at: usize) -> Pipeline {
+        let index = client.random.index(self.keyspaces[at].keys.len());
         self.elements += 1;
-        let awaited = self.record(id, (at, index), Some(self.elements), now_ns);
-        self.send(id, self.keyspaces[at].keys[index].write_command(self.elements), awaited, out);
+        let awaited = self.record(client, (at, index), Some(self.elements));
+        vec![(self.keyspaces[at].keys[index].write_command(self.elements), awaited)]
     }
 
-    fn administer(&mut self, now_ns: u64, random: &mut Random, out: &mut Out) {
-        let is_quiet =
-            self.open_keys().is_empty() && self.clients.iter().all(|client| client.awaited.is_empty());
-        let next = unfinished(&self.keyspaces).or_else(|| match self.healed_ns {
+    fn next_task(&mut self, now_ns: u64, random: &mut Random) -> Option<(Task, String)> {
+        let is_quiet = self.open_keys().is_empty() && self.calls_in_flight == 0;
+        unfinished(&self.keyspaces).or_else(|| match self.healed_ns {
             None => self.admin.draw(&mut self.keyspaces, now_ns, random),
             Some(_) if is_quiet => self.admin.next_audit(&self.keyspaces),
             Some(_) => None,
-        });
-        let Some((task, command)) = next else { return };
+        })
+    }
+
+    fn administer(&mut self, client: &mut Client<'_>) -> Pipeline {
+        let now_ns = client.now_ns;
+        let Some((task, command)) = self.next_task(now_ns, client.random) else { return Vec::new() };
         let awaited = match task {
-            Task::FinalRead(at, key) => self.record(ADMIN, (at, key), None, now_ns),
+            Task::FinalRead(at, key) => self.record(client, (at, key), None),
             _ => Awaited::default(),
         };
-        self.send(ADMIN, command, Awaited { task: Some(task), ..awaited }, out);
         if let Task::Relocate(at) = task
             && self.bursts < BURSTS_MAX
             && self.burst_keyspace(BURST_CLIENT, now_ns).is_none()
             && self.keyspaces[at].contract.was_always_linearizable()
         {
             (self.burst, self.bursts) = (Some((at, now_ns + BURST_NS)), self.bursts + 1);
-            if self.clients[BURST_CLIENT.0 as usize].awaited.is_empty() {
-                self.schedule(BURST_CLIENT, now_ns, random, out);
-            }
+            let start_ns = now_ns + client.random.between(1, BURST_THINK_NS_MAX);
+            client.wake(BURST_CLIENT, start_ns);
         }
+        self.last_request = (command.clone(), None);
+        vec![(command, Awaited { task: Some(task), ..awaited })]
     }
 
-    fn schedule(&mut self, id: ClientId, now_ns: u64, random: &mut Random, out: &mut Out) {
-        let pause_max_ns = match id {
-            _ if self.healed_ns.is_some() => 20 * MILLISECOND_NS,
-            ADMIN if !self.admin.wanted.is_empty() => 20 * MILLISECOND_NS,
-            ADMIN => self.workload.admin_max_ns,
-            _ if self.burst_keyspace(id, now_ns).is_some() => BURST_THINK_NS_MAX,
-            _ => self.workload.think_max_ns,
-        };
-        let client = &mut self.clients[id.0 as usize];
-        let wait_ns = if client.awaited.is_empty() {
-            random.between(1, pause_max_ns)
-        } else {
-            self.admin.timeout_ns(TIMEOUT_NS)
-        };
-        client.token += 1;
-        out.wake_at(now_ns + wait_ns, id, client.token);
-    }
-
-    fn operations(&self) -> impl Iterator<Item = (Replication, &Operation)> {
-        self.keyspaces.iter().flat_map(|keyspace| {
-            keyspace
-                .keys
-                .iter()
-                .flat_map(|key| &key.operations)
-                .map(|operation| (keyspace.replication, operation))
-        })
-    }
-}
-
-impl Clients<ClusterProcess> for ClusterClients {
-    fn len(&self) -> u32 {
-        self.workload.clients + 1
-    }
-
-    fn start(&mut self, _nodes: &[NodeId], random: &mut Random, out: &mut Out) {
-        (0..self.len()).for_each(|id| self.schedule(ClientId(id), 0, random, out));
-    }
-
-    fn wake(&mut self, now_ns: u64, id: ClientId, token: u64, random: &mut Random, out: &mut Out) {
-        let client = &mut self.clients[id.0 as usize];
-        if token != client.token {
-            return;
-        }
-        if client.node.is_none() || !client.awaited.is_empty() || random.chance(100_000) {
-            client.node = Some(NodeId(random.between(1, self.admin.nodes)));
-            client.connection += 1;
-            client.next_place = 0;
-            client.awaited.clear();
-        }
-        match self.burst_keyspace(id, now_ns) {
-            Some(at) => self.send_write(id, at, now_ns, random, out),
-            None if id == ADMIN => self.administer(now_ns, random, out),
-            None => self.send_pipeline(id, now_ns, random, out),
-        }
-        self.schedule(id, now_ns, random, out);
-    }
-
-    fn reply(
-        &mut self,
-        now_ns: u64,
-        id: ClientId,
-        from: NodeId,
-        reply: NodeReply,
-        random: &mut Random,
-        out: &mut Out,
-    ) {
-        let client = &mut self.clients[id.0 as usize];
-        if reply.connection != client.connection {
-            return;
-        }
-        let Some(awaited) = client.awaited.remove(&reply.place) else {
-            self.unexpected.get_or_insert(Violation::new(
-                "answered-once",
-                format!("{from} sent {id} a reply that matches no pending request: {reply:?}"),
-            ));
-            return;
-        };
+    fn take_reply(&mut self, awaited: Awaited, reply: Value, now_ns: u64) -> Result<(), Violation> {
         if let Some((at, key, index)) = awaited.operation {
-            let is_active = self.keyspaces[at].state == State::Active;
-            let key = &mut self.keyspaces[at].keys[key];
-            match key.outcome(key.operations[index].element.is_some(), &reply.value) {
-                None if is_active => {
-                    let detail = format!(
-                        "{from} answered {:?} on key {} with the unexpected reply {:?}",
-                        key.operations[index], key.name, reply.value
-                    );
-                    self.unexpected.get_or_insert(Violation::new("expected-reply", detail));
-                }
-                None | Some(Outcome::Unknown) => {}
-                Some(outcome) => {
-                    (key.operations[index].outcome, key.operations[index].returned_ns) = (outcome, now_ns)
-                }
-            }
+            let Keyspace { state, keys, .. } = &mut self.keyspaces[at];
+            let is_expected = keys[key].finish(index, &reply, now_ns).is_some();
+            require(is_expected || *state != State::Active, "expected-reply", || {
+                format!("{:?} on key {} got the reply {reply:?}", keys[key].operations[index], keys[key].name)
+            })?;
         }
         if let Some((at, index, step)) = awaited.removal
             && self.keyspaces[at].state == State::Active
-            && let Err(violation) = self.keyspaces[at].removals[index].answered(step, &reply.value)
+            && let Err(violation) = self.keyspaces[at].removals[index].answered(step, &reply)
             && self.keyspaces[at].contract.was_always_linearizable()
         {
-            self.unexpected.get_or_insert(violation);
+            return Err(violation);
         }
         if let Some(task) = awaited.task {
-            self.admin.answered(task, &reply.value, &mut self.keyspaces, now_ns);
+            self.admin.answered(task, &reply, &mut self.keyspaces, now_ns);
+            self.last_request.1 = Some(reply);
         }
-        client.last_reply = Some(reply.value);
-        if client.awaited.is_empty() {
-            self.schedule(id, now_ns, random, out);
+        Ok(())
+    }
+
+    fn is_audited(&self) -> bool {
+        self.admin.audit.as_ref().is_some_and(|tasks| tasks.is_empty())
+    }
+}
+
+impl Workload for ClusterWorkload {
+    type Purpose = Vec<Awaited>;
+
+    fn clients(&self) -> usize {
+        self.pace.clients as usize + 1
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        client.connect_anywhere(100_000);
+        let pipeline = match self.burst_keyspace(client.index, client.now_ns) {
+            Some(at) => self.draw_write(client, at),
+            None if client.index == ADMIN => self.administer(client),
+            None => self.draw_pipeline(client),
+        };
+        if !pipeline.is_empty() {
+            let (commands, awaited): (Vec<String>, _) = pipeline.into_iter().unzip();
+            self.calls_in_flight += 1;
+            client.call(awaited, &commands, self.admin.timeout_ns(TIMEOUT_NS));
         }
     }
 
-    fn refused(
+    fn answered(
         &mut self,
-        now_ns: u64,
-        id: ClientId,
-        _by: NodeId,
-        request: NodeRequest,
-        _: &mut Random,
-        out: &mut Out,
-    ) {
-        let client = &self.clients[id.0 as usize];
-        if request.connection == client.connection {
-            // The timeout comes early.
-            out.wake_at(now_ns + 10 * MILLISECOND_NS, id, client.token);
-        }
+        _: &mut Client<'_>,
+        awaited: Vec<Awaited>,
+        answer: Answer,
+    ) -> Result<(), Violation> {
+        self.calls_in_flight -= 1;
+        let mut replies = awaited.into_iter().zip(answer.replies).zip(answer.returned_ns);
+        replies.try_for_each(|((awaited, reply), returned_ns)| self.take_reply(awaited, reply, returned_ns))
     }
 
-    fn liveness_begins(&mut self, now_ns: u64, _random: &mut Random, _out: &mut Out) {
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        let pause_max_ns = match client.index {
+            _ if self.healed_ns.is_some() => 20 * MILLISECOND_NS,
+            ADMIN if !self.admin.wanted.is_empty() => 20 * MILLISECOND_NS,
+            ADMIN => self.pace.admin_max_ns,
+            index if self.burst_keyspace(index, client.now_ns).is_some() => BURST_THINK_NS_MAX,
+            _ => self.pace.think_max_ns,
+        };
+        Some(client.random.between(1, pause_max_ns))
+    }
+
+    fn heal(&mut self, now_ns: u64) {
         self.healed_ns = Some(now_ns);
     }
 
-    fn satisfied(&self) -> bool {
-        self.unexpected.is_some() || self.admin.audit.as_ref().is_some_and(|tasks| tasks.is_empty())
+    fn unfinished(&self) -> Option<String> {
+        (!self.is_audited()).then(|| match self.open_keys().first().map(|(at, _)| &self.keyspaces[*at]) {
+            Some(keyspace) => format!("writes to {} ({})", keyspace.name, keyspace.options),
+            None => format!("{}, whose last reply was {:?}", self.last_request.0, self.last_request.1),
+        })
     }
 
-    fn waiting_for(&self) -> String {
-        let open = self.open_keys();
-        let Client { last_command, last_reply, .. } = &self.clients[usize::from(!open.is_empty())];
-        let stuck = open.first().map(|(at, _)| &self.keyspaces[*at]);
-        let stuck = stuck.map(|keyspace| format!("writes to {} ({}): ", keyspace.name, keyspace.options));
-        format!("{}{last_command}; the last reply was {last_reply:?}", stuck.unwrap_or_default())
-    }
-
-    fn tally(&self) -> Tally {
-        let mut tally = Tally::default();
-        for (_, operation) in self.operations() {
-            operation.count(&mut tally);
-        }
-        tally
-    }
-
-    fn judge(&self, _processes: &[&ClusterProcess]) -> Result<(), Violation> {
-        self.unexpected.clone().map_or(Ok(()), Err)?;
+    fn judge(&self, _: &[&Node]) -> Result<(), Violation> {
         self.keyspaces.iter().try_for_each(|keyspace| {
             let named = |found: Violation| Violation {
                 detail: format!("({}) {}", keyspace.options, found.detail),
@@ -388,16 +276,20 @@ impl Clients<ClusterProcess> for ClusterClients {
         })
     }
 
-    fn count_reached(&self, counters: &mut Counters) {
+    fn count(&self, counters: &mut Counters) {
         counters.merge(&self.admin.counters);
-        for (replication, operation) in self.operations() {
-            counters.add(replication.counter(), u64::from(operation.is_acknowledged()));
+        for keyspace in &self.keyspaces {
+            let operations = keyspace.keys.iter().flat_map(|key| &key.operations);
+            counters.add(
+                keyspace.replication.counter(),
+                operations.filter(|op| op.is_acknowledged()).count() as u64,
+            );
         }
         for removal in self.keyspaces.iter().flat_map(|keyspace| &keyspace.removals) {
             counters.add(if removal.expires { "key-expired" } else { "key-deleted" }, removal.is_gone.into());
             counters.add("field-expired", (removal.is_hash && removal.is_gone).into());
         }
-        let is_audited = |keyspace: &&Keyspace| self.satisfied() && keyspace.state == State::Active;
+        let is_audited = |keyspace: &&Keyspace| self.is_audited() && keyspace.state == State::Active;
         for keyspace in self
             .keyspaces
             .iter()

@@ -4,7 +4,11 @@
 //! and a history can be judged without a search.
 
 use keypact_resp::Value;
-use keypact_simulator::Tally;
+
+use crate::clients::Client;
+
+/// Runs its arguments as a command. It has no spaces, which separate the words of a command here.
+pub(super) const SCRIPT: &str = "return(redis.call(unpack(ARGV)))";
 
 /// The data type of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,11 +74,15 @@ pub(super) struct Operation {
 }
 
 impl Operation {
-    pub(super) fn count(&self, tally: &mut Tally) {
-        match self.outcome {
-            Outcome::Unknown => tally.unknown += 1,
-            Outcome::Refused => tally.failed += 1,
-            Outcome::Written(_) | Outcome::Read(..) => tally.ok += 1,
+    /// An operation that this client sends now.
+    pub(super) fn begin<T>(client: &Client<'_, T>, element: Option<u64>) -> Operation {
+        Operation {
+            client: client.index as u32,
+            connection: client.connection(),
+            element,
+            invoked_ns: client.now_ns,
+            returned_ns: u64::MAX,
+            outcome: Outcome::Unknown,
         }
     }
 
@@ -125,6 +133,15 @@ impl Key {
             Kind::List => Some(format!("SORT {key} BY nosort STORE {key}")),
             Kind::Hash | Kind::Counter | Kind::Text => None,
         }
+    }
+
+    /// Records the reply to the operation with this index. Returns `None` for a reply that its command must not get.
+    pub(super) fn finish(&mut self, index: usize, reply: &Value, now_ns: u64) -> Option<&Outcome> {
+        let outcome = self.outcome(self.operations[index].element.is_some(), reply)?;
+        let operation = &mut self.operations[index];
+        operation.returned_ns = if outcome == Outcome::Unknown { u64::MAX } else { now_ns };
+        operation.outcome = outcome;
+        Some(&operation.outcome)
     }
 
     /// `None` for a reply that the command must not get.

@@ -92,6 +92,24 @@ pub(super) fn check_linearizable(key: &Key) -> Result<(), Violation> {
     check_order(&key.name, &mut placed)
 }
 
+/// An uncertain write takes effect before the next acknowledged write of its connection, or never.
+pub(super) fn check_write_order(key: &Key) -> Result<(), Violation> {
+    let (ranks, mut latest) = (ranks(key)?, BTreeMap::new());
+    for write in &key.operations {
+        let Some(&rank) = write.element.and_then(|element| ranks.get(&element)) else { continue };
+        let (earlier_rank, earlier) = latest.entry((write.client, write.connection)).or_insert((rank, write));
+        if *earlier_rank <= rank {
+            (*earlier_rank, *earlier) = (rank, write);
+        } else if write.is_acknowledged() {
+            return Err(Violation::new(
+                "write-order",
+                format!("{}: {earlier:?} took effect after {write:?}", key.name),
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Every acknowledged write that is missing must be listed in the reply of `KEYSPACE LOSSES`, or fit into its count of unlisted entries.
 pub(super) fn check_losses(keys: &[Key], report: &Value) -> Result<(), Violation> {
     let malformed =
@@ -167,6 +185,14 @@ mod tests {
             let verdict = check_integrity(&key).and_then(|()| check_linearizable(&key));
             assert_eq!(verdict.err().map(|violation| violation.property), expected, "{key:?}");
         }
+    }
+
+    #[test]
+    fn an_uncertain_write_must_not_follow_a_later_one_of_its_connection() {
+        let mut key = key(Kind::List, vec![Outcome::Unknown, Outcome::Written(Some(1)), read(&[1, 0])]);
+        assert_eq!(check_linearizable(&key).and_then(|()| check_write_order(&key)), Ok(()));
+        key.operations[1].connection = key.operations[0].connection;
+        assert_eq!(check_write_order(&key).map_err(|violation| violation.property), Err("write-order"));
     }
 
     #[test]

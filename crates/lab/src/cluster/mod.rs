@@ -24,6 +24,7 @@ mod process;
 pub(crate) mod regions;
 mod relocations;
 mod removals;
+mod shutdown;
 #[cfg(test)]
 mod tests;
 pub(crate) mod topics;
@@ -37,16 +38,18 @@ use keypact_simulator::{
 };
 use keypact_storage::WalOptions;
 
+use crate::clients::Driver;
 use crate::node::disk::NodeDisk;
 use crate::node::workers::WorkerModel;
 use crate::scenarios::members;
 use admin::Admin;
-use clients::{ClusterClients, Workload};
+use clients::{ClusterWorkload, Pace};
 use keyspace::{Keyspace, Replication};
 use process::{ClusterProcess, ClusterWatch};
 pub(crate) use relocations::AimedFaults;
 use relocations::CopyPace;
 
+type ClusterClients = Driver<ClusterWorkload>;
 type ClusterSetup = Setup<ClusterProcess, ClusterClients, ClusterWatch>;
 
 /// Faults that destroy synced data, and the two that [`NodeDisk`] does not model.
@@ -128,11 +131,18 @@ fn draw_relocation_ppm(random: &mut Random) -> u32 {
     random.pick(&[0, 200_000, 400_000, 700_000])
 }
 
-/// In one run of four the cluster is in a rolling upgrade from version 2, which ends when its first node restarts.
+/// Tells one node for a while that its disk is full.
+fn fill_disk(disks: &mut [NodeDisk], random: &mut Random) {
+    let (node, start_ns) = (random.index(disks.len()), random.between(1, 4) * SECOND_NS);
+    disks[node].full_during_ns = start_ns..start_ns + random.between(500, 4_000) * MILLISECOND_NS;
+}
+
+/// In one run of four the cluster is in a rolling upgrade from version 2 or 3, which ends when its first node restarts.
 fn draw_upgrade(disks: &mut [NodeDisk], random: &mut Random) {
     if random.chance(250_000) {
+        let version = random.pick(&[2, 2, 3]);
         for (at, disk) in disks.iter_mut().enumerate() {
-            *disk = NodeDisk::released(2, (at == 0).then_some(2));
+            *disk = NodeDisk::released(version, (at == 0).then_some(version));
         }
     }
 }
@@ -225,7 +235,7 @@ impl Scenario for ClusterScenario {
             relocation_ppm: draw_relocation_ppm(random),
             ..Admin::default()
         };
-        let workload = Workload {
+        let pace = Pace {
             clients: random.between(3, 8) as u32,
             pipeline: random.pick(&[1, 3, 6]),
             think_max_ns: random.pick(&[60, 150, 600]) * MILLISECOND_NS,
@@ -240,16 +250,13 @@ impl Scenario for ClusterScenario {
         // A bypassed node leaves fewer copies than a lost disk needs.
         let may_fill_disks = !admin.loses_disks;
         let memory_budget_bytes = draw_memory_budget(random);
-        let mut setup = assemble(swarm, ClusterClients::new(workload, admin, vec![Keyspace::initial()]));
+        let workload = ClusterWorkload::new(pace, admin, vec![Keyspace::initial()]);
+        let mut setup = assemble(swarm, Driver::new(workload));
         draw_upgrade(&mut setup.disks, random);
         WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
         draw_relocations(&mut setup, random);
         let full_disks = if may_fill_disks { random.pick(&[0, 0, 0, 1, 1, 2]) } else { 0 };
-        for _ in 0..full_disks {
-            let (node, start_ns) = (random.index(setup.disks.len()), random.between(1, 4) * SECOND_NS);
-            setup.disks[node].full_during_ns =
-                start_ns..start_ns + random.between(500, 4_000) * MILLISECOND_NS;
-        }
+        (0..full_disks).for_each(|_| fill_disk(&mut setup.disks, random));
         for (options, _) in &mut setup.configs {
             options.config.checkpoint_after_bytes = checkpoint_after_bytes;
             (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
@@ -270,7 +277,7 @@ impl Scenario for ClusterScenario {
         &self,
         world: &World<ClusterProcess, ClusterClients, ClusterWatch>,
     ) -> Result<Judged, Violation> {
-        Ok(Judged::all_right(world.clients().keyspaces.len() as u64))
+        Ok(Judged::all_right(world.clients().workload.keyspaces.len() as u64))
     }
 
     fn sometimes(&self) -> &'static [&'static str] {

@@ -1,16 +1,20 @@
 //! A node with any number of replicas as a simulated process, and the invariants that span nodes.
 
 use keypact_node::internal::DiskSpace;
-use keypact_node::{CATALOG, Event, Node, NodeOptions, Order, PeerFrame, ReplicaReport};
+use keypact_node::{CATALOG, CLUSTER_VERSION, Event, Node, NodeOptions, Order, PeerFrame, ReplicaReport};
 use keypact_protocol::{Context, GroupId, NodeId};
+use keypact_resp::Value;
 use keypact_simulator::{
-    Applied, Counters, Effects, Observer, Process, ProcessInput, SECOND_NS, StartRefused, Violation,
+    Applied, ClientId, Counters, Effects, Observer, Process, ProcessInput, SECOND_NS, StartRefused,
+    TraceHash, Violation,
 };
 use keypact_storage::WalOptions;
 
 use super::relocations::{Injector, RelocationWatch, is_relocating};
+use super::shutdown::Shutdown;
+use crate::clients::{WholeNode, require};
 use crate::node::disk::NodeDisk;
-use crate::node::driver::{CLOCK_REBASED, NodeDriver};
+use crate::node::driver::{CLOCK_REBASED, NodeDriver, RESET};
 use crate::node::process::{NodeReply, NodeRequest};
 use crate::node::states::{Samples, StateWatch};
 use crate::scenarios::members;
@@ -24,6 +28,9 @@ pub(crate) struct ClusterProcess {
     paced_steps: u64,
     samples: Samples,
     injector: Injector,
+    shutdown: Option<Shutdown>,
+    has_wrong_clock: bool,
+    must_upgrade: bool,
 }
 
 impl ClusterProcess {
@@ -47,8 +54,18 @@ impl ClusterProcess {
         self.driver.node.set_disk_space(space, 1 << 30);
     }
 
-    pub(super) fn node(&self) -> &Node {
-        &self.driver.node
+    /// Does the server's part with a request. Unlike the server, it answers `SHUTDOWN`, so that the client knows of the stop.
+    fn serve(&mut self, client: ClientId, request: NodeRequest, out: &mut Effects<Self>) {
+        let NodeRequest { connection, place, .. } = request;
+        if self.shutdown.is_some() || !self.driver.expects(client, &request) {
+            out.reply(client, NodeReply { connection, place: RESET, value: Value::Null });
+        } else if request.command.spec().name == "shutdown" {
+            self.shutdown = Some(Shutdown::begin(self.context));
+            out.reply(client, NodeReply { connection, place, value: Value::ok() });
+        }
+        if self.shutdown.is_none() {
+            self.driver.client(client, request, self.context);
+        }
     }
 
     pub(super) fn logged(&self, kind: &str) -> u64 {
@@ -57,6 +74,12 @@ impl ClusterProcess {
 
     pub(super) fn data_replicas(&self) -> impl Iterator<Item = ReplicaReport> {
         self.node().replica_reports(self.context).into_iter().filter(|report| report.group != CATALOG.0)
+    }
+}
+
+impl WholeNode for ClusterProcess {
+    fn node(&self) -> &Node {
+        &self.driver.node
     }
 }
 
@@ -75,6 +98,7 @@ impl Process for ClusterProcess {
         context: Context,
         out: &mut Effects<Self>,
     ) -> Result<Self, StartRefused> {
+        let context = disk.clocks(context);
         let mut driver = NodeDriver::start(options.clone(), *wal, disk, seed, context)
             .map_err(|why| StartRefused { why })?;
         driver.end_batch(context, |frame| frame, out);
@@ -85,6 +109,9 @@ impl Process for ClusterProcess {
             started_ns: context.now_ns,
             paced_steps: 0,
             samples: Samples::default(),
+            shutdown: None,
+            has_wrong_clock: disk.clock_error_ms != 0,
+            must_upgrade: disk.must_upgrade,
         })
     }
 
@@ -95,6 +122,7 @@ impl Process for ClusterProcess {
         context: Context,
         out: &mut Effects<Self>,
     ) {
+        let context = disk.clocks(context);
         self.measure_disk(disk, context);
         self.injector.pass_time(&mut disk.aimed_faults, context.now_ns.saturating_sub(self.context.now_ns));
         self.context = context;
@@ -107,7 +135,7 @@ impl Process for ClusterProcess {
                         self.admit(from);
                     }
                 }
-                ProcessInput::Client { client, request } => _ = self.driver.client(client, request, context),
+                ProcessInput::Client { client, request } => self.serve(client, request, out),
                 ProcessInput::WakeUp => self.driver.wake(disk, context, |node| self.samples.take(node)),
                 ProcessInput::Unreachable(peer) => self.driver.step(Event::Unreachable(peer), context),
                 ProcessInput::DiskDone { token, ok } => {
@@ -117,8 +145,12 @@ impl Process for ClusterProcess {
                 }
             }
         }
+        if self.shutdown.as_ref().is_some_and(|shutdown| shutdown.advance(&mut self.driver, context)) {
+            out.stop("a planned stop");
+        }
         self.driver.end_batch(context, |frame| frame, out);
         self.samples.take(&self.driver.node);
+        self.samples.end_batch(&self.driver.node);
         self.paced_steps += u64::from(self.node().memory_report().is_pacing);
         if self.injector.stepped(&disk.aimed_faults, &self.driver.node) {
             out.stop("a crash aimed at a relocation");
@@ -127,6 +159,10 @@ impl Process for ClusterProcess {
 
     fn connection_of(request: &NodeRequest) -> Option<u64> {
         Some(request.connection)
+    }
+
+    fn hash_reply(reply: &NodeReply, trace: &mut TraceHash) {
+        reply.hash(trace);
     }
 
     fn applied_by_group(&self) -> Vec<(GroupId, Applied)> {
@@ -148,6 +184,10 @@ impl Process for ClusterProcess {
     }
 
     fn check_settled(&self) -> Result<(), Violation> {
+        let version = self.node().cluster_version();
+        require(!self.must_upgrade || version == CLUSTER_VERSION, "upgrade-ends", || {
+            format!("{} is still at cluster version {version}", self.node().id())
+        })?;
         super::regions::placement::check_settled(self)
     }
 
@@ -157,7 +197,7 @@ impl Process for ClusterProcess {
     }
 
     fn fingerprint(&self) -> u64 {
-        self.driver.wal().written().0 ^ self.node().catalog().applied_index() << 32
+        self.driver.wal().written().0 ^ self.node().catalog().applied_index() << 32 ^ self.samples.digest()
     }
 
     fn describe(&self) -> Vec<String> {
@@ -171,6 +211,8 @@ impl Process for ClusterProcess {
         self.driver.count_jobs(counters);
         counters.add("forwarded", node.forwarded);
         counters.add("relayed", self.node().relayed_frames());
+        counters.add("stopped-as-planned", self.shutdown.is_some().into());
+        counters.add("clock-hours-wrong", self.has_wrong_clock.into());
         counters.add("checkpoint", node.checkpoints);
         counters.add("snapshot-installed", node.snapshots_installed);
         counters.add("full-disk-bypassed", self.driver.logged("disk"));

@@ -5,6 +5,7 @@ use keypact_simulator::Costs;
 
 use super::keyspace::State;
 use super::*;
+use crate::clients::WholeNode;
 
 type Cluster = World<ClusterProcess, ClusterClients, ClusterWatch>;
 
@@ -14,18 +15,17 @@ fn calm(nodes: usize, clients: u32, policies: &[(Replication, String)]) -> Clust
         options: options.clone(),
         ..Keyspace::draw(number, *replication, None, false, &mut Random::new(1))
     });
-    let workload = Workload {
-        clients,
-        pipeline: 1,
-        think_max_ns: 50 * MILLISECOND_NS,
-        admin_max_ns: 10 * MILLISECOND_NS,
-    };
-    let clients =
-        ClusterClients::new(workload, Admin { nodes: nodes as u64, ..Admin::default() }, keyspaces.collect());
+    let pace =
+        Pace { clients, pipeline: 1, think_max_ns: 50 * MILLISECOND_NS, admin_max_ns: 10 * MILLISECOND_NS };
+    let clients = Driver::new(ClusterWorkload::new(
+        pace,
+        Admin { nodes: nodes as u64, ..Admin::default() },
+        keyspaces.collect(),
+    ));
     let swarm = Swarm { costs: Costs { count_bytes: true, ..Costs::default() }, ..Swarm::calm(nodes) };
     let mut world = World::new(assemble(swarm, clients), 1);
     world.begin().unwrap();
-    while world.clients().keyspaces.iter().any(|keyspace| keyspace.state != State::Active) {
+    while world.clients().workload.keyspaces.iter().any(|keyspace| keyspace.state != State::Active) {
         assert!(world.now_ns() < 30 * SECOND_NS, "the keyspaces were not created");
         run(&mut world, 1);
     }
@@ -47,15 +47,15 @@ fn isolating_the_leader_breaks_linearizability_only_without_acknowledgements() {
         run(&mut world, 4);
         world.mend();
         run(&mut world, 3);
-        let verdict = world.clients().keyspaces[0].check_linearizable();
+        let verdict = world.clients().workload.keyspaces[0].check_linearizable();
         assert_eq!(verdict.is_ok(), replication.is_linearizable(), "{verdict:?}");
     }
 }
 
 #[test]
 fn a_waiting_node_is_admitted_although_no_keyspace_is_created() {
-    let workload = Workload { clients: 0, pipeline: 1, think_max_ns: SECOND_NS, admin_max_ns: SECOND_NS };
-    let clients = ClusterClients::new(workload, Admin { nodes: 4, ..Admin::default() }, Vec::new());
+    let pace = Pace { clients: 0, pipeline: 1, think_max_ns: SECOND_NS, admin_max_ns: SECOND_NS };
+    let clients = Driver::new(ClusterWorkload::new(pace, Admin { nodes: 4, ..Admin::default() }, Vec::new()));
     let mut setup = assemble(Swarm::calm(4), clients);
     setup.configs[..3].iter_mut().for_each(|(options, _)| options.config.members.truncate(3));
     setup.configs[3].0.config.founder = false;

@@ -1,20 +1,22 @@
-//! Clients of whole nodes: connections with one or more commands under way, as real clients have them.
+//! The workload of scenarios `node` and `beyond`: lists, counters and registers, with several commands in flight on each connection.
 
 mod judge;
+mod released;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use keypact_checker::history::Moment;
 use keypact_checker::{Answer, Call, History, Operation, Outcome, Value as Told};
 use keypact_data::Command;
-use keypact_protocol::NodeId;
+use keypact_node::Node;
 use keypact_resp::{Arguments, Value};
-use keypact_simulator::{
-    ClientEffects, ClientId, Clients, MILLISECOND_NS, Random, SECOND_NS, Tally, Violation,
-};
+use keypact_simulator::{MILLISECOND_NS, Random, SECOND_NS, Violation};
 
-use crate::node::process::{NodeProcess, NodeReply, NodeRequest};
+pub use self::released::NodeClients;
+use crate::clients::{self, Workload};
+
+/// A call's purpose is the index of its operation.
+type Client<'a> = clients::Client<'a, usize>;
 
 /// What clients do in one seed.
 #[derive(Clone, Debug)]
@@ -89,7 +91,6 @@ impl Work {
 struct Asked {
     client: u32,
     connection: u64,
-    place: u64,
     key: Arc<str>,
     work: Work,
     invoked_ns: u64,
@@ -98,69 +99,52 @@ struct Asked {
 }
 
 #[derive(Debug, Default)]
-struct Client {
-    target: usize,
-    connection: u64,
-    next_place: u64,
-    under_way: VecDeque<usize>,
+struct Progress {
     begun: u32,
+    in_flight: usize,
+    /// Whether it has been told when to act next.
+    is_scheduled: bool,
     served: bool,
     reads_left: Vec<Arc<str>>,
 }
 
-/// All clients.
 #[derive(Debug)]
-pub struct NodeClients {
+struct Operations {
     workload: NodeWorkload,
-    nodes: Vec<NodeId>,
-    clients: Vec<Client>,
+    clients: Vec<Progress>,
     asked: Vec<Asked>,
     next_element: u64,
     /// Whether increments and every third append are scripts, which need cluster version 2.
-    pub(crate) uses_scripts: bool,
+    uses_scripts: bool,
     finishing: bool,
-    /// What was asked before: whether the cluster serves again it does not tell.
+    /// The number of operations that began during the faults. They do not show that the cluster serves again.
     asked_before: usize,
-    /// An answer that no client should ever see.
-    unexpected: Option<Violation>,
 }
 
-type Out = ClientEffects<NodeProcess>;
-
-/// Wake-ups: begin something; or else the index of an operation that may have timed out, plus one.
-const BEGIN: u64 = 0;
-/// Within this time after a command its connection speaks again, whether or not it was answered.
+/// A pipelining client sends its next command within this time, whether or not the last was answered.
 const OWED_MAX_NS: u64 = 600 * MILLISECOND_NS;
 /// How the names of lists begin.
 const LIST: &str = "list";
 
-impl NodeClients {
-    /// Clients with this work before them.
-    #[must_use]
-    pub fn new(workload: NodeWorkload) -> NodeClients {
+impl Operations {
+    fn new(workload: NodeWorkload) -> Operations {
         assert!(
             workload.clients > 0 && workload.keys[0] > 0,
             "the workload needs at least one client and one key"
         );
-        let clients = (0..workload.clients).map(|_| Client::default()).collect();
-        NodeClients {
+        let clients = (0..workload.clients).map(|_| Progress::default()).collect();
+        Operations {
             workload,
-            nodes: Vec::new(),
             clients,
             asked: Vec::new(),
             next_element: 0,
             uses_scripts: false,
             finishing: false,
             asked_before: 0,
-            unexpected: None,
         }
     }
 
-    /// What was asked and told, for a checker. Lists are left out: these clients judge them themselves.
-    ///
-    /// # Errors
-    /// A violation if the record contradicts itself.
-    pub fn history(&self) -> Result<History, Violation> {
+    fn history(&self) -> Result<History, Violation> {
         let moment = |time_ns| Moment { position: 0, time_ns: Some(time_ns), line: 0 };
         let judged = |asked: &Asked| !asked.work.is_passing() && !asked.key.starts_with(LIST);
         let lasting = self.asked.iter().enumerate().filter(|(_, asked)| judged(asked));
@@ -197,17 +181,6 @@ impl NodeClients {
 
     fn register(&self, value: i64) -> String {
         format!("{value}{}", "x".repeat(self.workload.register_padding))
-    }
-
-    /// Judges answers by themselves, and lists by their state in the end, if there is one.
-    fn judge_with(&self, state: impl Fn(&str) -> Option<String>) -> Result<(), Violation> {
-        if let Some(violation) = &self.unexpected {
-            return Err(violation.clone());
-        }
-        for key in self.all_keys().iter().filter(|key| key.starts_with(LIST)) {
-            self.judge_list(key, state(key).as_deref())?;
-        }
-        Ok(())
     }
 
     fn all_keys(&self) -> Vec<Arc<str>> {
@@ -254,13 +227,13 @@ impl NodeClients {
         Work::Append(self.next_element)
     }
 
-    fn next_work(&mut self, id: ClientId, random: &mut Random) -> Option<(Arc<str>, Work)> {
-        let client = &mut self.clients[id.0 as usize];
+    fn next_work(&mut self, index: usize, random: &mut Random) -> Option<(Arc<str>, Work)> {
+        let client = &mut self.clients[index];
         if !self.finishing {
             let more = client.begun < self.workload.operations;
             return more.then(|| self.draw(random));
         }
-        if !client.under_way.is_empty() {
+        if client.in_flight > 0 {
             return None;
         }
         if !client.served {
@@ -269,41 +242,20 @@ impl NodeClients {
         client.reads_left.pop().map(|key| (key, Work::Read))
     }
 
-    fn begin(&mut self, now_ns: u64, id: ClientId, random: &mut Random, out: &mut Out) {
-        while self.clients[id.0 as usize].under_way.len() < self.workload.pipeline {
-            let Some((key, work)) = self.next_work(id, random) else { return };
-            self.send(now_ns, id, key, work, out);
-            if self.workload.pipeline > 1 && !self.finishing {
-                // Who has more to ask does not always wait for the answer: perhaps the next comes when another leads already.
-                out.wake_at(now_ns + random.below(OWED_MAX_NS), id, BEGIN);
-            }
-            // Sometimes the next follows at once, on the same connection.
-            if random.chance(300_000) {
-                return;
-            }
-        }
-    }
-
-    fn send(&mut self, now_ns: u64, id: ClientId, key: Arc<str>, work: Work, out: &mut Out) {
-        let command = self.command(&key, &work);
-        let client = &mut self.clients[id.0 as usize];
-        let (connection, place) = (client.connection, client.next_place);
-        client.next_place += 1;
-        client.begun += 1;
-        client.under_way.push_back(self.asked.len());
-        let target = self.nodes[client.target];
+    fn send(&mut self, client: &mut Client<'_>, key: Arc<str>, work: Work) {
+        client.connect_anywhere(0);
+        client.call_in(0, self.asked.len(), vec![self.command(&key, &work)], self.workload.timeout_ns);
+        let progress = &mut self.clients[client.index];
+        (progress.begun, progress.in_flight) = (progress.begun + 1, progress.in_flight + 1);
         self.asked.push(Asked {
-            client: id.0,
-            connection,
-            place,
+            client: client.index as u32,
+            connection: client.connection(),
             key,
             work,
-            invoked_ns: now_ns,
+            invoked_ns: client.now_ns,
             returned_ns: None,
             outcome: Outcome::Unknown,
         });
-        out.wake_at(now_ns + self.workload.timeout_ns, id, self.asked.len() as u64);
-        out.request(id, target, NodeRequest { place, connection, command });
     }
 
     fn command(&self, key: &str, work: &Work) -> Command {
@@ -327,21 +279,7 @@ impl NodeClients {
         Command::parse(Arguments::from_parts(&parts)).expect("the workload generates only valid commands")
     }
 
-    /// The connection is given up: what is under way on it stays unknown.
-    fn reconnect(&mut self, id: ClientId, random: &mut Random) {
-        let client = &mut self.clients[id.0 as usize];
-        for index in client.under_way.drain(..) {
-            let asked = &self.asked[index];
-            if self.finishing && asked.work == Work::Read {
-                client.reads_left.push(Arc::clone(&asked.key));
-            }
-        }
-        client.connection += 1;
-        client.next_place = 0;
-        client.target = random.index(self.nodes.len());
-    }
-
-    /// Puts an answer down. `None` if it makes no sense for what was asked.
+    /// Interprets a reply. Returns `None` for one that the command must not get.
     fn outcome_of(&self, work: &Work, value: &Value) -> Option<Outcome> {
         let told = |bytes: &[u8]| Told::text(&String::from_utf8_lossy(bytes));
         let answer = match (work, value) {
@@ -365,147 +303,90 @@ impl NodeClients {
     }
 }
 
-impl Clients<NodeProcess> for NodeClients {
-    fn len(&self) -> u32 {
-        self.workload.clients
+impl Workload for Operations {
+    type Purpose = usize;
+
+    fn clients(&self) -> usize {
+        self.clients.len()
     }
 
-    fn start(&mut self, nodes: &[NodeId], random: &mut Random, out: &mut Out) {
-        self.nodes = nodes.to_vec();
-        for id in 0..self.workload.clients {
-            self.clients[id as usize].target = random.index(nodes.len());
-            out.wake_at(random.below(50 * MILLISECOND_NS), ClientId(id), BEGIN);
-        }
+    fn window(&self) -> usize {
+        self.workload.pipeline
     }
 
-    fn wake(&mut self, now_ns: u64, client: ClientId, token: u64, random: &mut Random, out: &mut Out) {
-        if token != BEGIN {
-            let index = usize::try_from(token - 1).expect("a wake-up token encodes an operation's index");
-            if !self.clients[client.0 as usize].under_way.contains(&index) {
+    fn act(&mut self, client: &mut Client<'_>) {
+        while client.calls_in_flight() < self.workload.pipeline {
+            let Some((key, work)) = self.next_work(client.index, client.random) else { return };
+            self.send(client, key, work);
+            if self.workload.pipeline > 1 && !self.finishing {
+                // The next command need not wait for the reply, so it may arrive when another node leads.
+                let next_ns = client.now_ns + client.random.below(OWED_MAX_NS);
+                client.wake(client.index, next_ns);
+            }
+            // Otherwise the next follows at once, on the same connection.
+            if client.random.chance(300_000) {
                 return;
             }
-            self.reconnect(client, random);
         }
-        self.begin(now_ns, client, random, out);
     }
 
-    fn reply(
+    fn answered(
         &mut self,
-        now_ns: u64,
-        client: ClientId,
-        from: NodeId,
-        reply: NodeReply,
-        random: &mut Random,
-        out: &mut Out,
-    ) {
-        let state = &mut self.clients[client.0 as usize];
-        if state.connection != reply.connection || self.nodes[state.target] != from {
-            return;
-        }
-        let found = state.under_way.iter().position(|index| self.asked[*index].place == reply.place);
-        let Some(at) = found else { return };
-        let index = state.under_way.remove(at).expect("the position of the pending request was just found");
-        let Some(outcome) = self.outcome_of(&self.asked[index].work, &reply.value) else {
-            let detail = format!("{:?} received the unexpected reply {:?}", self.asked[index], reply.value);
-            self.unexpected = Some(Violation::new("answers-make-sense", detail));
-            return;
+        client: &mut Client<'_>,
+        index: usize,
+        answer: clients::Answer,
+    ) -> Result<(), Violation> {
+        let Some(outcome) = self.outcome_of(&self.asked[index].work, answer.last()) else {
+            let detail = format!("{:?} received the unexpected reply {:?}", self.asked[index], answer.last());
+            return Err(Violation::new("answers-make-sense", detail));
         };
-        let asked = &mut self.asked[index];
-        asked.returned_ns = (outcome != Outcome::Unknown).then_some(now_ns);
+        let (asked, progress) = (&mut self.asked[index], &mut self.clients[client.index]);
+        asked.returned_ns = (outcome != Outcome::Unknown).then_some(answer.now_ns);
         asked.outcome = outcome;
-        let state = &mut self.clients[client.0 as usize];
         let done = matches!(asked.outcome, Outcome::Ok(_));
-        state.served |= self.finishing && index >= self.asked_before && done && asked.work != Work::Read;
+        progress.in_flight -= 1;
+        progress.served |= self.finishing && index >= self.asked_before && done && asked.work != Work::Read;
         if self.finishing && !done && asked.work == Work::Read {
-            state.reads_left.push(Arc::clone(&asked.key));
+            progress.reads_left.push(Arc::clone(&asked.key));
         }
-        let refused = self.asked[index].outcome == Outcome::Failed;
-        if refused && self.workload.moves_on && self.clients[client.0 as usize].under_way.is_empty() {
-            self.reconnect(client, random);
+        if asked.outcome == Outcome::Failed && self.workload.moves_on && client.calls_in_flight() == 0 {
+            client.disconnect();
         }
-        let think_ns = random.below(self.workload.think_max_ns + 1);
-        let rest_ns = if done { think_ns } else { think_ns.max(20 * MILLISECOND_NS) };
-        // Later than the answer, or the two would count as concurrent.
-        out.wake_at(now_ns + rest_ns.max(1), client, BEGIN);
+        let think_ns = client.random.below(self.workload.think_max_ns + 1);
+        // It must be later than the reply, or the two operations would count as concurrent.
+        let rest_ns = think_ns.max(if done { 1 } else { 20 * MILLISECOND_NS });
+        client.wake(client.index, answer.now_ns + rest_ns);
+        Ok(())
     }
 
-    fn refused(
-        &mut self,
-        now_ns: u64,
-        client: ClientId,
-        by: NodeId,
-        request: NodeRequest,
-        random: &mut Random,
-        out: &mut Out,
-    ) {
-        let state = &mut self.clients[client.0 as usize];
-        if state.connection != request.connection || self.nodes[state.target] != by {
-            return;
-        }
-        // Nobody took this one; what went before it on the connection may have been taken.
-        let found = state.under_way.iter().position(|index| self.asked[*index].place == request.place);
-        if let Some(index) = found.and_then(|at| state.under_way.remove(at)) {
-            let asked = &mut self.asked[index];
-            asked.outcome = Outcome::Failed;
-            asked.returned_ns = Some(now_ns);
-            if self.finishing && asked.work == Work::Read {
-                state.reads_left.push(Arc::clone(&asked.key));
-            }
-        }
-        self.reconnect(client, random);
-        out.wake_at(now_ns + random.between(1, 40) * MILLISECOND_NS, client, BEGIN);
+    /// Each answer schedules the next operation, so a client needs a pause only at the start of each phase.
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        let was_scheduled = std::mem::replace(&mut self.clients[client.index].is_scheduled, true);
+        (!was_scheduled).then(|| client.random.between(1, 50 * MILLISECOND_NS))
     }
 
-    fn liveness_begins(&mut self, now_ns: u64, _random: &mut Random, out: &mut Out) {
-        self.finishing = true;
-        self.asked_before = self.asked.len();
+    fn heal(&mut self, _: u64) {
+        (self.finishing, self.asked_before) = (true, self.asked.len());
         self.clients[0].reads_left = self.all_keys();
-        for id in 0..self.workload.clients {
-            out.wake_at(now_ns, ClientId(id), BEGIN);
-        }
+        self.clients.iter_mut().for_each(|client| client.is_scheduled = false);
     }
 
-    fn satisfied(&self) -> bool {
-        self.finishing
-            && self.clients.iter().all(|c| c.served && c.reads_left.is_empty() && c.under_way.is_empty())
+    fn unfinished(&self) -> Option<String> {
+        let is_busy =
+            |client: &Progress| !client.served || !client.reads_left.is_empty() || client.in_flight > 0;
+        let index = self.clients.iter().position(is_busy)?;
+        Some(format!("client {index}: {:?}", self.clients[index]))
     }
 
-    fn waiting_for(&self) -> String {
-        let waiting = self.clients.iter().enumerate().filter(|(_, client)| !client.served);
-        let waiting: Vec<String> = waiting
-            .map(|(id, client)| {
-                let under_way: Vec<&Asked> = client.under_way.iter().map(|at| &self.asked[*at]).collect();
-                format!("client {id} at {} with pending requests {under_way:?}", self.nodes[client.target])
-            })
-            .collect();
-        if waiting.is_empty() { "final reads".into() } else { waiting.join(", ") }
-    }
-
-    fn tally(&self) -> Tally {
-        let mut tally = Tally::default();
-        for asked in &self.asked {
-            match asked.outcome {
-                Outcome::Ok(_) => tally.ok += 1,
-                Outcome::Failed => tally.failed += 1,
-                Outcome::Unknown => tally.unknown += 1,
-            }
-        }
-        tally
-    }
-
-    fn judge(&self, processes: &[&NodeProcess]) -> Result<(), Violation> {
-        let Some(process) = processes.first() else {
-            return Err(Violation::new("liveness", "no node is running at the end"));
-        };
-        let partition = process.node().partition();
-        self.judge_with(|key| {
-            let value = partition.read(partition.applied_stamp_ms(), &self.command(key, &Work::Read));
-            let content = value.as_bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
-            Some(content.unwrap_or_default())
+    /// Judges the lists by their final state at the first node. Without a node, it judges them by what was read.
+    fn judge(&self, nodes: &[&Node]) -> Result<(), Violation> {
+        self.all_keys().iter().filter(|key| key.starts_with(LIST)).try_for_each(|key| {
+            let state = nodes.first().map(|node| {
+                let partition = node.partition();
+                let value = partition.read(partition.applied_stamp_ms(), &self.command(key, &Work::Read));
+                String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned()
+            });
+            self.judge_list(key, state.as_deref())
         })
-    }
-
-    fn judge_answers(&self) -> Result<(), Violation> {
-        self.judge_with(|_| None)
     }
 }

@@ -1,6 +1,6 @@
 //! A simulated node's data directory.
 
-use keypact_protocol::Lsn;
+use keypact_protocol::{Context, Lsn};
 use keypact_simulator::{Disk, DiskDamage, Loss, Random};
 use keypact_storage::MemoryDisk;
 
@@ -29,6 +29,10 @@ pub struct NodeDisk {
     /// The machine's workers. Like the directory, they outlast a process.
     pub(crate) workers: WorkerModel,
     pub(crate) aimed_faults: AimedFaults,
+    /// How far the machine's wall clock is ahead, besides the simulator's own errors.
+    pub(crate) clock_error_ms: i64,
+    /// Whether the cluster must reach the newest version before the run ends.
+    pub(crate) must_upgrade: bool,
 }
 
 impl NodeDisk {
@@ -47,6 +51,8 @@ impl NodeDisk {
             full_during_ns: 0..0,
             workers: WorkerModel::default(),
             aimed_faults: AimedFaults::default(),
+            clock_error_ms: 0,
+            must_upgrade: false,
         }
     }
 
@@ -79,6 +85,11 @@ impl NodeDisk {
         node.incarnation.0 += self.losses;
         let own = node.members.iter_mut().filter(|member| member.id == node.id.0);
         own.for_each(|member| member.incarnation += self.losses);
+    }
+
+    /// The clocks as this machine shows them.
+    pub(crate) fn clocks(&self, context: Context) -> Context {
+        Context { wall_ms: context.wall_ms.saturating_add_signed(self.clock_error_ms), ..context }
     }
 
     pub(crate) fn raise_format(&mut self, version: u32) {
@@ -154,15 +165,10 @@ impl Disk for NodeDisk {
                 done
             }
             DiskDamage::Lost => {
-                let NodeDisk { losses, format, starts_before_upgrade, old_version, workers, .. } = *self;
-                *self = NodeDisk {
-                    losses: losses + 1,
-                    format,
-                    starts_before_upgrade,
-                    old_version,
-                    workers,
-                    ..NodeDisk::new()
-                };
+                let NodeDisk { disk, durable, provable_end, damaged, .. } = NodeDisk::new();
+                (self.disk, self.durable, self.provable_end, self.damaged) =
+                    (disk, durable, provable_end, damaged);
+                self.losses += 1;
                 true
             }
             // A full disk stops the node, as a failed sync does; giving up leadership and reading on comes with a later version.

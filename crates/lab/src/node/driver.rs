@@ -20,12 +20,16 @@ use keypact_storage::{
 };
 
 use crate::node::disk::NodeDisk;
+use crate::node::logins::Logins;
 use crate::node::process::{NodeReply, NodeRequest};
 use crate::node::workers::Workers;
 use jobs::Alarm;
 
 /// The place of a connection's first push; later ones count up from it. A pushed error ends the connection.
 pub(crate) const PUSH: u64 = 1 << 63;
+
+/// The place of the reply that stands for a TCP reset. A node sends it for a request on a connection that it has closed, or never had.
+pub(crate) const RESET: u64 = u64::MAX;
 
 /// The kind under which snapshots for readers are also counted.
 pub(crate) const READER_SNAPSHOT: &str = "reader-snapshot";
@@ -71,6 +75,7 @@ pub(crate) struct NodeDriver {
     pub(crate) world: World,
     /// The next place on each connection; `None` once it is broken.
     connections: BTreeMap<SessionId, Option<u64>>,
+    logins: Logins,
 }
 
 /// All that is around the node: storage as the server has it, and the effects of the present step.
@@ -184,7 +189,7 @@ impl NodeDriver {
         disk.boot(&mut options);
         options.log_segment_bytes = wal.segment_bytes;
         let (node, world) = recover(options, wal, disk, seed, context.now_ns)?;
-        let mut driver = NodeDriver { node, world, connections: BTreeMap::new() };
+        let mut driver = NodeDriver { node, world, connections: BTreeMap::new(), logins: Logins::default() };
         driver.step(Event::Start, context);
         Ok(driver)
     }
@@ -217,6 +222,12 @@ impl NodeDriver {
         None
     }
 
+    /// Whether the node would take this request. It would not after a gap in the connection, which a restart leaves too.
+    pub(crate) fn expects(&self, client: ClientId, request: &NodeRequest) -> bool {
+        let next = self.connections.get(&session_of(client, request.connection));
+        next.copied().unwrap_or(Some(0)) == Some(request.place)
+    }
+
     /// Returns the reply if the node gave it at once.
     pub(crate) fn client(
         &mut self,
@@ -224,7 +235,7 @@ impl NodeDriver {
         request: NodeRequest,
         context: Context,
     ) -> Option<&Value> {
-        let NodeRequest { place, connection, command } = request;
+        let NodeRequest { place, connection, mut command } = request;
         let session = session_of(client, connection);
         let next = self.connections.entry(session).or_insert(Some(0));
         if *next != Some(place) {
@@ -233,6 +244,10 @@ impl NodeDriver {
             return None;
         }
         *next = Some(place + 1);
+        if let Some(reply) = self.logins.admit(&self.node, session, &mut command) {
+            self.world.reply(session, place, reply);
+            return None;
+        }
         if command.spec().name == "client|tracking" {
             let options = TrackingOptions::parse(&command, &|_| None).expect("clients give valid options");
             self.world.tracked.insert(session, place);

@@ -6,6 +6,7 @@
 pub(crate) mod clients;
 pub(crate) mod disk;
 pub(crate) mod driver;
+mod logins;
 mod operator;
 pub(crate) mod process;
 pub(crate) mod states;

@@ -1,16 +1,18 @@
 //! A whole node with one keyspace as a simulated process.
 
+use bytes::BytesMut;
 use keypact_data::Command;
 use keypact_node::{
     DEFAULT, Event, ForwardReply, Node, NodeConfig, NodeOptions, PeerFrame, PeerMessage, Reads, Resolution,
 };
 use keypact_protocol::{Context, Lsn, NodeId, Wire};
-use keypact_resp::Value;
+use keypact_resp::{Value, Version};
 use keypact_simulator::{
     Applied, ClientId, Counters, Effects, Process, ProcessInput, StartRefused, TraceHash,
 };
 use keypact_storage::WalOptions;
 
+use crate::clients::WholeNode;
 pub use crate::node::disk::NodeDisk;
 use crate::node::driver::NodeDriver;
 use crate::node::operator::Operator;
@@ -36,6 +38,16 @@ pub struct NodeReply {
     pub place: u64,
     /// The reply as a client sees it.
     pub value: Value,
+}
+
+impl NodeReply {
+    /// Adds the reply to a trace hash, in the bytes that a client would receive.
+    pub(crate) fn hash(&self, trace: &mut TraceHash) {
+        let mut bytes = BytesMut::new();
+        self.value.encode(Version::Resp3, &mut bytes);
+        trace.add(self.place);
+        trace.add_bytes(&bytes);
+    }
 }
 
 /// What a node in the simulation is started with.
@@ -121,6 +133,12 @@ impl NodeProcess {
     #[must_use]
     pub fn durable(&self) -> Lsn {
         self.driver.wal().durable()
+    }
+}
+
+impl WholeNode for NodeProcess {
+    fn node(&self) -> &Node {
+        &self.driver.node
     }
 }
 
@@ -223,6 +241,10 @@ impl Process for NodeProcess {
         Some(request.connection)
     }
 
+    fn hash_reply(reply: &NodeReply, trace: &mut TraceHash) {
+        reply.hash(trace);
+    }
+
     fn applied(&self) -> Option<Applied> {
         let partition = self.node().partition();
         let known = self.node().raft(DEFAULT).is_some_and(|raft| !raft.membership().members().is_empty());
@@ -241,6 +263,7 @@ impl Process for NodeProcess {
 
     fn fingerprint(&self) -> u64 {
         let mut hash = TraceHash::default();
+        hash.add(self.seen.samples.digest());
         hash.add(self.seen.applied_index);
         hash.add(self.driver.wal().written().0);
         hash.add(self.node().in_flight() as u64);
@@ -330,6 +353,7 @@ impl NodeProcess {
             |frame: PeerFrame| frame.into_message().expect("a version 1 node sends only plain messages");
         self.driver.end_batch(context, if is_version_1 { plain } else { wrap }, out);
         self.seen.update(&self.driver.node);
+        self.seen.samples.end_batch(&self.driver.node);
         if ends {
             out.stop("the operator requested a shutdown");
         }

@@ -2,15 +2,19 @@
 //!
 //! A partition may return from one job and leave for the next within a batch. A process therefore takes its samples after each job as well
 //! as after each batch, and the observer compares them.
+//!
+//! At regular intervals a process also checks its node's own invariants, and adds the state of every replica to the trace hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use keypact_node::Node;
 use keypact_protocol::{GroupId, NodeId};
-use keypact_simulator::{Counters, Violation};
+use keypact_simulator::{Counters, TraceHash, Violation};
 
 /// States are compared where the applied index is a multiple of this: a hash of the whole state is not cheap.
 const COMPARED_EVERY: u64 = 8;
+/// The number of batches between two audits, which take time in proportion to the data.
+const AUDITED_EVERY: u64 = 16;
 
 /// The state hashes of one process.
 #[derive(Debug, Default)]
@@ -19,6 +23,9 @@ pub(crate) struct Samples {
     sampled: BTreeMap<GroupId, u64>,
     /// The group, index and hash of the current batch's samples.
     fresh: Vec<(GroupId, u64, u64)>,
+    batches: u64,
+    /// Covers every state that was sampled or audited so far.
+    digest: TraceHash,
 }
 
 impl Samples {
@@ -31,9 +38,26 @@ impl Samples {
             let index = partition.applied_index();
             let is_due = index > 0 && index.is_multiple_of(COMPARED_EVERY) && node.raft(group).is_some();
             if is_due && self.sampled.insert(group, index) != Some(index) {
-                self.fresh.push((group, index, partition.state_hash()));
+                let state = partition.state_hash();
+                self.fresh.push((group, index, state));
+                self.digest.add(state);
             }
         }
+    }
+
+    /// Audits the node, if that is due. A broken invariant panics.
+    pub(crate) fn end_batch(&mut self, node: &Node) {
+        if self.batches.is_multiple_of(AUDITED_EVERY) {
+            node.assert_invariants();
+            for (group, _) in node.partition_statistics() {
+                self.digest.add(node.state_hash(group).unwrap_or_default());
+            }
+        }
+        self.batches += 1;
+    }
+
+    pub(crate) fn digest(&self) -> u64 {
+        self.digest.value()
     }
 }
 

@@ -75,7 +75,8 @@ pub(crate) fn draw_setups(nodes: usize, drift_max_ppm: u32, random: &mut Random)
 
 /// Mostly a new cluster. Otherwise one that began at an earlier version, whose first nodes may run old releases until they restart.
 pub(crate) fn draw_disks(nodes: usize, random: &mut Random) -> Vec<NodeDisk> {
-    const MIXES: [(u32, &[u32]); 6] = [(1, &[]), (1, &[1]), (1, &[1, 2]), (1, &[2]), (2, &[]), (2, &[2])];
+    const MIXES: [(u32, &[u32]); 8] =
+        [(1, &[]), (1, &[1]), (1, &[1, 2]), (1, &[2]), (2, &[]), (2, &[2]), (2, &[2, 3]), (3, &[3])];
     let mix = random.chance(500_000).then(|| random.pick(&MIXES));
     let disk = |at| {
         mix.map_or_else(NodeDisk::current, |(format, old)| NodeDisk::released(format, old.get(at).copied()))
@@ -308,7 +309,7 @@ impl Scenario for NodeScenario {
         let mut clients = NodeClients::new(workload);
         // A leader is then often deposed between the parts of a script's effects.
         if theme == slow && random.chance(500_000) {
-            clients.uses_scripts = true;
+            clients.use_scripts();
             disks.fill_with(NodeDisk::current);
         }
         let modelled = if theme == lagging { 1 } else { disks.len() };

@@ -1,91 +1,31 @@
-//! Runs [`Client`]s in the simulator.
+//! Runs [`Client`]s in the simulator, as a workload without checks.
 
 use keypact_data::Command;
 use keypact_protocol::NodeId;
-use keypact_resp::{Arguments, Value};
-use keypact_simulator::{ClientEffects, ClientId, Clients, Random, Tally, Violation};
+use keypact_resp::Value;
+use keypact_simulator::Violation;
 
-use super::process::TimedNode;
 use super::{Client, Sample};
-use crate::node::driver::PUSH;
-use crate::node::process::{NodeReply, NodeRequest};
-
-type Out = ClientEffects<TimedNode>;
-
-/// The token of a wake-up that begins a request. A timeout's token is the number of its request, from 1.
-pub(super) const BEGIN: u64 = 0;
+use crate::clients::{self, Answer, Workload};
 
 pub(super) struct Connection {
     client: Client,
-    /// Counts reconnections.
-    number: u64,
-    next_place: u64,
-    requests: u64,
-    pending: Option<Sample>,
-    /// One slot for each command of the pending request.
-    replies: Vec<Option<Value>>,
+    is_waiting: bool,
     pub(super) is_stopped: bool,
     pub(super) samples: Vec<Sample>,
 }
 
 impl Connection {
     pub(super) fn new(client: Client) -> Connection {
-        Connection {
-            client,
-            number: 0,
-            next_place: 0,
-            requests: 0,
-            pending: None,
-            replies: Vec::new(),
-            is_stopped: false,
-            samples: Vec::new(),
-        }
+        Connection { client, is_waiting: false, is_stopped: false, samples: Vec::new() }
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.is_stopped && self.pending.is_none()
-    }
-
-    fn send(&mut self, id: ClientId, words: &[&[u8]], out: &mut Out) {
-        let command = Command::parse(Arguments::from_parts(words)).expect("experiments send valid commands");
-        out.request(
-            id,
-            NodeId(self.client.node),
-            NodeRequest { place: self.next_place, connection: self.number, command },
-        );
-        self.next_place += 1;
-    }
-
-    fn begin(&mut self, now_ns: u64, id: ClientId, out: &mut Out) {
-        let Some(sample) = self.client.begin(now_ns, self.next_place == 0) else {
-            self.is_stopped = true;
-            return;
-        };
-        for words in sample.commands() {
-            self.send(id, &words, out);
-            self.replies.push(None);
-        }
-        self.pending = Some(sample);
-        self.requests += 1;
-        out.wake_at(now_ns + self.client.timeout_ns, id, self.requests);
-    }
-
-    fn finish(&mut self, now_ns: u64, id: ClientId, out: &mut Out) {
-        let Some(mut sample) = self.pending.take() else { return };
-        let replies: Option<Vec<Value>> = self.replies.drain(..).collect();
-        if replies.is_none() {
-            // The driver closes a connection that skips a place.
-            self.next_place += 1;
-            self.send(id, &[b"READWRITE"], out);
-            (self.number, self.next_place) = (self.number + 1, 0);
-        }
-        sample.finish(now_ns, replies);
-        out.wake_at(sample.began_ns + self.client.period_ns, id, BEGIN);
-        self.samples.push(sample);
+        self.is_stopped && !self.is_waiting
     }
 }
 
-/// All connections, indexed by [`ClientId`].
+/// All connections, indexed by the clients' ids.
 #[derive(Default)]
 pub(super) struct Connections {
     pub(super) all: Vec<Connection>,
@@ -93,76 +33,55 @@ pub(super) struct Connections {
     pub(super) pushes: Vec<(u64, u64, Value)>,
 }
 
-/// The testbed never runs the simulator's liveness phase, so the methods for it have nothing to do.
-impl Clients<TimedNode> for Connections {
-    fn len(&self) -> u32 {
-        self.all.len() as u32
+impl Workload for Connections {
+    type Purpose = Sample;
+
+    fn clients(&self) -> usize {
+        self.all.len()
     }
 
-    fn wake(&mut self, now_ns: u64, id: ClientId, token: u64, _: &mut Random, out: &mut Out) {
-        let connection = &mut self.all[id.0 as usize];
-        if token == BEGIN && !connection.is_stopped {
-            connection.begin(now_ns, id, out);
-        } else if token == connection.requests {
-            connection.finish(now_ns, id, out);
-        }
-    }
-
-    fn reply(
-        &mut self,
-        now_ns: u64,
-        id: ClientId,
-        _: NodeId,
-        reply: NodeReply,
-        _: &mut Random,
-        out: &mut Out,
-    ) {
-        let connection = &mut self.all[id.0 as usize];
-        if reply.connection != connection.number {
+    fn act(&mut self, client: &mut clients::Client<'_, Sample>) {
+        let (connection, is_new) = (&mut self.all[client.index], client.node().is_none());
+        let sample =
+            if connection.is_stopped { None } else { connection.client.begin(client.now_ns, is_new) };
+        let Some(sample) = sample else {
+            connection.is_stopped = true;
             return;
+        };
+        if is_new {
+            client.connect(NodeId(connection.client.node));
         }
-        if reply.place >= PUSH {
-            return self.pushes.push((connection.client.node, now_ns, reply.value));
-        }
-        let first = connection.next_place - connection.replies.len() as u64;
-        connection.replies[(reply.place - first) as usize] = Some(reply.value);
-        if connection.replies.iter().all(Option::is_some) {
-            connection.finish(now_ns, id, out);
-        }
+        let parse = |words: Vec<&[u8]>| Command::from_parts(&words).expect("experiments send valid commands");
+        let commands = sample.commands().map(parse).collect();
+        connection.is_waiting = true;
+        client.call_in(0, sample, commands, connection.client.timeout_ns);
     }
 
-    fn refused(
+    fn answered(
         &mut self,
-        now_ns: u64,
-        id: ClientId,
-        _: NodeId,
-        request: NodeRequest,
-        _: &mut Random,
-        out: &mut Out,
-    ) {
-        let connection = &mut self.all[id.0 as usize];
-        if request.connection == connection.number {
-            connection.finish(now_ns, id, out);
-        }
-    }
-
-    fn start(&mut self, _: &[NodeId], _: &mut Random, _: &mut Out) {}
-
-    fn liveness_begins(&mut self, _: u64, _: &mut Random, _: &mut Out) {}
-
-    fn satisfied(&self) -> bool {
-        self.all.iter().all(Connection::is_done)
-    }
-
-    fn waiting_for(&self) -> String {
-        String::new()
-    }
-
-    fn tally(&self) -> Tally {
-        Tally::default()
-    }
-
-    fn judge(&self, _: &[&TimedNode]) -> Result<(), Violation> {
+        client: &mut clients::Client<'_, Sample>,
+        mut sample: Sample,
+        answer: Answer,
+    ) -> Result<(), Violation> {
+        let connection = &mut self.all[client.index];
+        sample.finish(answer.now_ns, (!answer.is_broken).then_some(answer.replies));
+        client.wake(client.index, sample.began_ns + connection.client.period_ns);
+        connection.is_waiting = false;
+        connection.samples.push(sample);
         Ok(())
+    }
+
+    fn pushed(&mut self, client: &mut clients::Client<'_, Sample>, push: Value) -> Result<(), Violation> {
+        self.pushes.push((self.all[client.index].client.node, client.now_ns, push));
+        Ok(())
+    }
+
+    /// Each answer schedules the next request, by the client's period.
+    fn pause_ns(&mut self, _: &mut clients::Client<'_, Sample>) -> Option<u64> {
+        None
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        self.all.iter().position(|connection| !connection.is_done()).map(|index| format!("client {index}"))
     }
 }

@@ -2,10 +2,11 @@
 
 use keypact_node::{Event, Node, NodeOptions, PeerFrame};
 use keypact_protocol::{Context, NodeId, Wire};
-use keypact_simulator::{Effects, Process, ProcessInput, StartRefused};
+use keypact_simulator::{Effects, Process, ProcessInput, StartRefused, TraceHash};
 use keypact_storage::WalOptions;
 
 use super::Model;
+use crate::clients::WholeNode;
 use crate::node::disk::NodeDisk;
 use crate::node::driver::NodeDriver;
 use crate::node::process::{NodeReply, NodeRequest};
@@ -23,8 +24,8 @@ pub(super) struct TimedNode {
     pub(super) received_bytes: u64,
 }
 
-impl TimedNode {
-    pub(super) fn node(&self) -> &Node {
+impl WholeNode for TimedNode {
+    fn node(&self) -> &Node {
         &self.driver.node
     }
 }
@@ -88,5 +89,9 @@ impl Process for TimedNode {
 
     fn connection_of(request: &NodeRequest) -> Option<u64> {
         Some(request.connection)
+    }
+
+    fn hash_reply(reply: &NodeReply, trace: &mut TraceHash) {
+        reply.hash(trace);
     }
 }

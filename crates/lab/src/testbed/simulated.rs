@@ -5,14 +5,15 @@ use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_simulator::{ClientId, Loss, Setup, Work, World};
 
-use super::connections::{BEGIN, Connection, Connections};
+use super::connections::{Connection, Connections};
 use super::process::TimedNode;
 use super::{Client, Cluster, Error, MS, Model, Result, SECOND, Sample, admin, ensure, workload};
+use crate::clients::{ACT, Driver, WholeNode};
 use crate::node::disk::NodeDisk;
 use crate::scenarios::members;
 
 pub(crate) struct Testbed {
-    world: World<TimedNode, Connections, ()>,
+    world: World<TimedNode, Driver<Connections>, ()>,
     /// The connections that `stop_clients` ends.
     background: Vec<usize>,
 }
@@ -43,7 +44,7 @@ impl Testbed {
             swarm: model.swarm(nodes as usize),
             configs: (1..=nodes).map(config).collect(),
             disks: (1..=nodes).map(|_| NodeDisk::current()).collect(),
-            clients: Connections::default(),
+            clients: Driver::new(Connections::default()).closing_connections(),
             observer: (),
         };
         let mut bed = Testbed { world: World::new(setup, seed), background: Vec::new() };
@@ -105,7 +106,9 @@ impl Testbed {
 
     /// The time and payload of each message delivered to this node's subscribers.
     pub(crate) fn messages(&self, node: u64) -> impl Iterator<Item = (u64, &str)> {
-        self.world.clients().pushes.iter().filter_map(move |(from, at_ns, push)| match admin::items(push) {
+        self.world.clients().workload.pushes.iter().filter_map(move |(from, at_ns, push)| match admin::items(
+            push,
+        ) {
             [kind, _, payload] if *from == node && admin::text(kind) == "message" => {
                 Some((*at_ns, admin::text(payload)))
             }
@@ -146,9 +149,9 @@ impl Testbed {
     }
 
     fn connect(&mut self, client: Client) -> usize {
-        let index = self.world.clients().all.len();
-        self.world.wake_client(client.offset_ns, ClientId(index as u32), BEGIN);
-        self.world.clients_mut().all.push(Connection::new(client));
+        let index = self.world.clients().workload.all.len();
+        self.world.wake_client(client.offset_ns, ClientId(index as u32), ACT);
+        self.world.clients_mut().workload.all.push(Connection::new(client));
         index
     }
 
@@ -156,10 +159,10 @@ impl Testbed {
     fn collect(&mut self, connections: &[usize]) -> Result<Vec<Sample>> {
         let mut samples = Vec::new();
         for &index in connections {
-            while !self.world.clients().all[index].is_done() {
+            while !self.world.clients().workload.all[index].is_done() {
                 self.run_for(MS / 10)?;
             }
-            samples.append(&mut self.world.clients_mut().all[index].samples);
+            samples.append(&mut self.world.clients_mut().workload.all[index].samples);
         }
         Ok(samples)
     }
@@ -203,7 +206,7 @@ impl Cluster for Testbed {
     fn stop_clients(&mut self) -> Result<Vec<Sample>> {
         let connections = std::mem::take(&mut self.background);
         for &index in &connections {
-            self.world.clients_mut().all[index].is_stopped = true;
+            self.world.clients_mut().workload.all[index].is_stopped = true;
         }
         self.collect(&connections)
     }

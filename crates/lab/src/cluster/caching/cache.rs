@@ -1,22 +1,18 @@
-//! One connection and its cache. The simulator reorders messages, so replies and pushes are put in the server's order here.
+//! One connection's cache. An invalidation may overtake the replies before it, so it is held until they have been taken, as the server does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
-use keypact_data::Command;
-use keypact_protocol::NodeId;
 use keypact_resp::Value;
-use keypact_simulator::{ClientEffects, ClientId, Counters, SECOND_NS};
+use keypact_simulator::{Counters, SECOND_NS};
 
-use super::ClusterProcess;
-use crate::node::driver::PUSH;
-use crate::node::process::NodeRequest;
+use crate::clients::Answer;
 
 /// Longer than it takes a node to notice that a leader's reports have stopped.
 const STALE_MAX_NS: u64 = 5 * SECOND_NS;
 
 /// What a reply is used for.
 #[derive(Debug)]
-pub(super) enum Purpose {
+pub(crate) enum Purpose {
     Nothing,
     Start,
     Create(usize),
@@ -39,8 +35,6 @@ pub(super) struct Entry {
 
 #[derive(Debug, Default)]
 pub(super) struct Connection {
-    pub(super) node: Option<NodeId>,
-    pub(super) number: u64,
     pub(super) is_tracking: bool,
     pub(super) is_opt_in: bool,
     pub(super) is_read_only: bool,
@@ -49,61 +43,49 @@ pub(super) struct Connection {
     pub(super) dropped: Option<String>,
     /// When the pipeline in flight was sent, and the one before it.
     pub(super) sent_ns: [u64; 2],
-    next_place: u64,
-    awaited: BTreeMap<u64, Purpose>,
-    /// Replies and pushes that came early, by place.
-    early: BTreeMap<u64, Value>,
-    next_push: u64,
+    /// Each invalidation that came during a call, with the number of replies that precede it.
+    held: VecDeque<(u64, Value)>,
 }
 
 impl Connection {
-    pub(super) fn is_waiting(&self) -> bool {
-        !self.awaited.is_empty()
+    /// Takes a push. Returns `None` if it is no invalidation.
+    pub(super) fn take_push(
+        &mut self,
+        push: &Value,
+        is_waiting: bool,
+        counters: &mut Counters,
+    ) -> Option<()> {
+        let Value::Push(parts) = push else { return None };
+        let [Value::Integer(after), keys] = &parts[..] else { return None };
+        self.held.push_back((after.cast_unsigned(), keys.clone()));
+        if !is_waiting {
+            self.release(u64::MAX, counters);
+        }
+        Some(())
     }
 
-    pub(super) fn send(
-        &mut self,
-        id: ClientId,
-        text: &str,
-        purpose: Purpose,
-        out: &mut ClientEffects<ClusterProcess>,
-    ) {
-        let words: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
-        let command = Command::from_parts(&words).expect("the workload generates only valid commands");
-        let request = NodeRequest { place: self.next_place, connection: self.number, command };
-        out.request(id, self.node.expect("a client connects before it sends"), request);
-        self.awaited.insert(self.next_place, purpose);
-        self.next_place += 1;
+    /// Applies the invalidations that precede the reply at `place`.
+    fn release(&mut self, place: u64, counters: &mut Counters) {
+        while let Some((_, keys)) = self.held.pop_front_if(|(after, _)| *after <= place) {
+            self.invalidate(&keys, counters);
+        }
     }
 
-    /// Takes a reply or a push. Returns the keyspace that is now known to exist, if any.
-    pub(super) fn receive(
+    /// Takes the replies of a call. Returns the keyspace that is now known to exist, if any.
+    pub(super) fn take_answer(
         &mut self,
-        place: u64,
-        value: Value,
-        now_ns: u64,
+        purposes: Vec<Purpose>,
+        answer: Answer,
         counters: &mut Counters,
     ) -> Option<usize> {
-        self.early.insert(place, value);
         let mut created = None;
-        loop {
-            let first = self.awaited.first_key_value().map_or(self.next_place, |(place, _)| *place);
-            if let Some(Value::Push(parts)) = self.early.get(&(PUSH + self.next_push))
-                && let [Value::Integer(after), keys] = &parts[..]
-            {
-                if after.cast_unsigned() <= first {
-                    let keys = keys.clone();
-                    self.early.remove(&(PUSH + self.next_push));
-                    self.next_push += 1;
-                    self.invalidate(&keys, counters);
-                    continue;
-                }
-                counters.add("invalidation-held", 1);
-            }
-            let Some(value) = self.early.remove(&first) else { return created };
-            let purpose = self.awaited.remove(&first).expect("a command is answered once");
-            created = self.answered(purpose, value, now_ns, counters).or(created);
+        for ((place, purpose), value) in (answer.first_place..).zip(purposes).zip(answer.replies) {
+            self.release(place, counters);
+            counters.add("invalidation-held", self.held.len() as u64);
+            created = self.answered(purpose, value, answer.now_ns, counters).or(created);
         }
+        self.release(u64::MAX, counters);
+        created
     }
 
     fn invalidate(&mut self, keys: &Value, counters: &mut Counters) {
@@ -162,15 +144,12 @@ impl Connection {
                     .as_ref()
                     .is_some_and(|(since_ns, _)| self.sent_ns[1] > since_ns + STALE_MAX_NS)
         };
-        let (key, _) = self.cache.iter().find(|(_, entry)| !self.is_waiting() && is_overdue(entry))?;
+        let (key, _) = self.cache.iter().find(|(_, entry)| is_overdue(entry))?;
         Some(self.describe(key))
     }
 
     pub(super) fn describe(&self, key: &str) -> String {
         let Entry { value, differs, .. } = &self.cache[key];
-        format!(
-            "a client of {:?} has cached {value:?} for {key}; since and last read: {differs:?}",
-            self.node
-        )
+        format!("a client has cached {value:?} for {key}; since and last read: {differs:?}")
     }
 }

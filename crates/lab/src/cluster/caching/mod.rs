@@ -13,9 +13,13 @@ use keypact_simulator::{
     FaultKind, FaultSet, Judged, Limits, Random, SECOND_NS, Scenario, Setup, Swarm, Violation, World,
 };
 
-use self::clients::CachingClients;
+pub(super) use self::clients::CachingWorkload;
+pub(super) use self::workload::Keyspace as CachedKeyspace;
 use super::{ClusterProcess, ClusterWatch, DAMAGE, assemble};
+use crate::clients::Driver;
 use crate::node::workers::WorkerModel;
+
+type CachingClients = Driver<CachingWorkload>;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CachingScenario;
@@ -59,7 +63,7 @@ impl Scenario for CachingScenario {
 
     fn setup(&self, random: &mut Random) -> Setup<ClusterProcess, CachingClients, ClusterWatch> {
         let swarm = draw_faults(random);
-        let clients = CachingClients::new(swarm.nodes as u64, random);
+        let clients = Driver::new(CachingWorkload::draw(swarm.nodes as u64, random));
         let mut setup = assemble(swarm, clients);
         WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
         super::draw_relocations(&mut setup, random);

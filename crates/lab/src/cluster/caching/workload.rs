@@ -23,7 +23,7 @@ const REPLICATIONS: [(&str, bool); 9] = [
 ];
 
 #[derive(Debug)]
-pub(super) struct Keyspace {
+pub(in crate::cluster) struct Keyspace {
     pub(super) name: String,
     options: String,
     pub(super) is_read_at_leader: bool,
@@ -46,6 +46,12 @@ impl Keyspace {
             holds_hashes: has_log && random.chance(250_000),
             must_be_created: true,
         }
+    }
+
+    /// A keyspace that another workload creates and changes, so that its reads may come from any replica.
+    pub(in crate::cluster) fn existing(name: &str, holds_hashes: bool) -> Keyspace {
+        let (name, options) = (name.to_owned(), String::new());
+        Keyspace { name, options, is_read_at_leader: false, holds_hashes, must_be_created: false }
     }
 
     pub(super) fn holds(&self, key: &str) -> bool {

@@ -7,13 +7,13 @@ use keypact_resp::{Limits, Value, ValueParser, Version};
 use crate::cluster::history::items;
 
 /// The reply after its way over a connection, on which a list of strings is an ordinary array.
-pub(super) fn received(reply: &Value) -> Value {
+pub(in crate::cluster) fn received(reply: &Value) -> Value {
     let mut bytes = BytesMut::new();
     reply.encode(Version::Resp3, &mut bytes);
     ValueParser::new(Limits::default()).next(&mut bytes).ok().flatten().expect("a reply is valid RESP")
 }
 
-pub(super) fn text(value: &Value) -> Option<Text> {
+pub(in crate::cluster) fn text(value: &Value) -> Option<Text> {
     match value {
         Value::Integer(number) => Some(Text(number.to_string().into_bytes())),
         Value::Double(number) => Some(Text(number.to_string().into_bytes())),
@@ -21,31 +21,33 @@ pub(super) fn text(value: &Value) -> Option<Text> {
     }
 }
 
-pub(super) fn parse<T: std::str::FromStr>(value: &Value) -> Option<T> {
+pub(in crate::cluster) fn parse<T: std::str::FromStr>(value: &Value) -> Option<T> {
     text(value)?.parse()
 }
 
 /// Decodes each item of an array.
-pub(super) fn each<T, C: FromIterator<T>>(array: &Value, decode: impl Fn(&Value) -> Option<T>) -> Option<C> {
+pub(in crate::cluster) fn each<T, C: FromIterator<T>>(
+    array: &Value,
+    decode: impl Fn(&Value) -> Option<T>,
+) -> Option<C> {
     items(array)?.iter().map(decode).collect()
 }
 
 #[derive(Debug)]
-pub(super) struct Change {
-    pub(super) key: Option<String>,
-    pub(super) operation: String,
-    pub(super) values: Vec<Text>,
-    pub(super) time_ms: u64,
-    pub(super) transaction: Option<Text>,
-    pub(super) keyspace: String,
-    pub(super) cause: String,
+pub(in crate::cluster) struct Change {
+    pub(in crate::cluster) key: Option<String>,
+    pub(in crate::cluster) operation: String,
+    pub(in crate::cluster) values: Vec<Text>,
+    pub(in crate::cluster) time_ms: u64,
+    pub(in crate::cluster) transaction: Option<Text>,
+    pub(in crate::cluster) keyspace: String,
+    pub(in crate::cluster) database: u8,
+    pub(in crate::cluster) cause: String,
 }
 
 impl Change {
-    pub(super) fn decode(value: &Value) -> Option<Change> {
-        let [key, operation, values, time, transaction, keyspace, Value::Integer(0), cause, ..] =
-            items(value)?
-        else {
+    pub(in crate::cluster) fn decode(value: &Value) -> Option<Change> {
+        let [key, operation, values, time, transaction, keyspace, database, cause, ..] = items(value)? else {
             return None;
         };
         Some(Change {
@@ -55,12 +57,13 @@ impl Change {
             time_ms: parse(time)?,
             transaction: text(transaction),
             keyspace: parse(keyspace)?,
+            database: parse(database)?,
             cause: parse(cause)?,
         })
     }
 
     /// The number that it stores, if its key has this suffix.
-    pub(super) fn number(&self, suffix: char) -> Option<u64> {
+    pub(in crate::cluster) fn number(&self, suffix: char) -> Option<u64> {
         self.key.as_ref().filter(|key| key.ends_with(suffix) && self.operation == "set")?;
         self.values.first()?.parse()
     }

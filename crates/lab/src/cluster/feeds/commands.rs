@@ -10,7 +10,7 @@ use super::facts::NAMES;
 pub(super) const ELEMENTS: [&str; 5] = ["e0", "e1", "e2", "e3", "e4"];
 const WRITES_PER_GENERATION: u64 = 30;
 /// A blocking command's timeout.
-pub(super) const BLOCK_MS: u64 = 200;
+pub(in crate::cluster) const BLOCK_MS: u64 = 200;
 
 /// Pipelines, with `;` between their commands. [`Generation::expand`] replaces the words that begin with `%`.
 type Templates = &'static [&'static str];
@@ -156,14 +156,14 @@ pub(super) fn draw_prefix(keyspaces: usize, random: &mut Random) -> String {
 
 /// The keys that are being written.
 #[derive(Debug, Default)]
-pub(super) struct Generation {
+pub(in crate::cluster) struct Generation {
     writes: u64,
     templates: Templates,
     keys: [String; 3],
 }
 
 impl Generation {
-    pub(super) fn draw(&mut self, random: &mut Random) -> Vec<String> {
+    pub(in crate::cluster) fn draw(&mut self, random: &mut Random) -> Vec<String> {
         if self.writes.is_multiple_of(WRITES_PER_GENERATION) {
             self.templates = random.pick(&TYPES);
             self.keys =

@@ -20,17 +20,10 @@ use keypact_simulator::Violation;
 use super::change::Change;
 use super::facts::{Facts, Flushes, NAMES, owner};
 use super::scope::Scope;
+use crate::clients::require;
 
 /// A keyspace and a key.
 type Name = (String, String);
-
-pub(super) fn require(
-    holds: bool,
-    property: &'static str,
-    detail: impl FnOnce() -> String,
-) -> Result<(), Violation> {
-    if holds { Ok(()) } else { Err(Violation::new(property, detail())) }
-}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Delivered {
@@ -60,7 +53,9 @@ impl Delivered {
     pub(super) fn apply(&mut self, change: &Change, scope: &Scope) -> Result<(), Violation> {
         let Change { keyspace, operation, values, .. } = change;
         let key = change.key.as_deref();
-        require(scope.allows(keyspace, key), "feed-in-scope", || format!("it did not ask for {change:?}"))?;
+        require(scope.allows(keyspace, key) && change.database == 0, "feed-in-scope", || {
+            format!("it did not ask for {change:?}")
+        })?;
         if let Some(Err(error)) =
             self.mirror.as_mut().map(|copy| copy.apply(keyspace, key, operation, values))
         {

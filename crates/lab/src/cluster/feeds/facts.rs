@@ -11,7 +11,7 @@ use keypact_simulator::{Counters, Random, Violation};
 use super::commands::Generation;
 use super::switches::Switches;
 use crate::cluster::keyspace::{Keyspace, Replication};
-use crate::cluster::transactions::workload::{SCRATCH, Workload};
+use crate::cluster::transactions::workload::{SCRATCH, Transactions};
 
 pub(super) const NAMES: [&str; 4] = ["default", "s1", "s2", "s3"];
 /// The index of the keyspace that the bank does not use.
@@ -80,7 +80,7 @@ pub(super) struct Facts {
     pub(super) is_healed: bool,
     /// The node that leads the asynchronous cache, and when it is cut off.
     pub(super) isolation: Option<(NodeId, Range<u64>)>,
-    pub(super) bank: Workload,
+    pub(super) bank: Transactions,
     pub(super) generation: Generation,
     pub(super) markers: Vec<Marker>,
     pub(super) finished_writers: usize,

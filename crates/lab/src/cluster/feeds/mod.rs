@@ -5,9 +5,9 @@
 //! final mirror.
 
 mod audit;
-mod change;
+pub(super) mod change;
 mod clients;
-mod commands;
+pub(super) mod commands;
 mod delivered;
 mod facts;
 mod operator;
@@ -20,7 +20,7 @@ use keypact_simulator::{
     FaultKind, FaultSet, Judged, MILLISECOND_NS, Random, SECOND_NS, Scenario, Setup, Swarm, Violation, World,
 };
 
-use self::clients::{FeedClients, Role};
+use self::clients::{FeedWorkload, Role};
 use self::facts::{CACHE, Facts, Flushes};
 use self::operator::Operator;
 use self::reader::Reader;
@@ -28,8 +28,11 @@ use self::switches::SwitchWatch;
 use self::writer::Writer;
 use super::keyspace::{Keyspace, Replication};
 use super::{Admin, ClusterProcess, ClusterWatch, DAMAGE, assemble};
+use crate::clients::Driver;
 use crate::node::driver::CLOCK_REBASED;
 use crate::node::workers::WorkerModel;
+
+type FeedClients = Driver<FeedWorkload>;
 
 const WRITERS: usize = 3;
 const READERS: usize = 4;
@@ -126,7 +129,7 @@ fn draw_clients(
     for number in 0..READERS {
         roles.push(Box::new(Reader::draw(number == 0, isolates && number == READERS - 1, random)));
     }
-    FeedClients::new(swarm.nodes as u64, facts, roles)
+    Driver::new(FeedWorkload::new(facts, roles))
 }
 
 impl Scenario for FeedsScenario {
@@ -170,7 +173,7 @@ impl Scenario for FeedsScenario {
     /// The clients have judged everything but the times, which hold only if no clock has jumped or been rebased.
     fn judge(&self, world: &World<ClusterProcess, FeedClients, Self::Observer>) -> Result<Judged, Violation> {
         let is_excused = world.faults().of(FaultKind::Jump) > 0 || world.counters().of(CLOCK_REBASED) > 0;
-        let violation = world.clients().facts.time_violation.clone().filter(|_| !is_excused);
+        let violation = world.clients().workload.facts.time_violation.clone().filter(|_| !is_excused);
         violation.map_or(Ok(Judged::all_right(READERS as u64)), Err)
     }
 

@@ -10,12 +10,13 @@ use keypact_resp::{ErrorReply, Value};
 use keypact_simulator::{MILLISECOND_NS, Random, SECOND_NS, Violation};
 
 use super::change::{Change, each, parse, received};
-use super::clients::{Answer, Call, NO_REPLY, Role};
+use super::clients::{Call, Role};
 use super::delivered::Delivered;
 use super::facts::{Facts, NAMES};
 use super::operator::feed_size;
 use super::scope::Scope;
 use super::switches::Switches;
+use crate::clients::{Answer, NO_REPLY, unexpected};
 use crate::cluster::history::items;
 
 /// A mirror may differ for this long at the end. The store hides an expired key before it removes it, and a write without a reply may
@@ -237,10 +238,6 @@ impl Reader {
     }
 }
 
-fn unexpected(reply: &Value) -> Violation {
-    Violation::new("expected-reply", format!("{reply:?}"))
-}
-
 impl Role for Reader {
     fn call(&mut self, facts: &mut Facts, now_ns: u64, random: &mut Random) -> Option<Call> {
         if self.is_finished || !facts.is_ready && !self.scope.is_wildcard {
@@ -317,7 +314,7 @@ mod tests {
         for (store, read_ns) in audits.into_iter().zip([0, SETTLE_NS]) {
             assert!(!reader.is_finished);
             facts.store = Some((store, read_ns));
-            let answer = Answer { replies: Vec::new(), sent_ns: read_ns + 1, now_ns: read_ns + 2 };
+            let answer = Answer { sent_ns: read_ns + 1, now_ns: read_ns + 2, ..Answer::default() };
             if let Err(violation) = reader.compare(&answer, &mut facts) {
                 return Some(violation);
             }

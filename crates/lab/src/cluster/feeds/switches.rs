@@ -7,6 +7,7 @@ use std::rc::Rc;
 use keypact_protocol::NodeId;
 use keypact_simulator::{Counters, Observer, Violation};
 
+use crate::clients::WholeNode;
 use crate::cluster::ClusterProcess;
 use crate::node::disk::NodeDisk;
 

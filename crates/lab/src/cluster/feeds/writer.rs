@@ -12,10 +12,11 @@
 use keypact_resp::Value;
 use keypact_simulator::{MILLISECOND_NS, Random, Violation};
 
-use super::clients::{Answer, Call, Role};
+use super::clients::{Call, Role};
 use super::commands::{BLOCK_MS, draw_prefix};
 use super::facts::{CACHE, Facts, Flushes, Marker, NAMES, owner};
-use crate::cluster::transactions::workload::{Order, draw_transfer, multi};
+use crate::clients::Answer;
+use crate::cluster::transactions::workload::{Order, Places, draw_transfer, multi};
 
 #[derive(Debug, Default)]
 enum Awaited {
@@ -76,7 +77,7 @@ impl Writer {
             0 if facts.flushes == Flushes::Atomic => {
                 multi(["EXISTS s1:k0 s2:k0", "FLUSHALL"].map(str::to_owned))
             }
-            1..30 => self.transfer(draw_transfer(&facts.keyspaces[..CACHE], random)),
+            1..30 => self.transfer(draw_transfer(&Places::of(&facts.keyspaces[..CACHE]), random)),
             30..55 => self.mark(facts, now_ns, random),
             55..70 => vec![format!("INCR {prefix}c")],
             70..85 => {
@@ -127,11 +128,9 @@ impl Role for Writer {
                     .counters
                     .add("blocked-pop-served", matches!(reply, Value::Array(_) | Value::Bulks(_)).into());
             }
-            (Awaited::Transfer(order), reply) => {
-                // A missing reply ends the connection, and the watch with it.
-                let is_intact = answer.replies.iter().all(|reply| !matches!(reply, Value::Error(_)));
-                self.next = facts.bank.answered(order, reply, random).filter(|_| is_intact);
-                facts.bank.violation.take().map_or(Ok(()), Err)?;
+            (Awaited::Transfer(order), _) => {
+                // An error ends the connection, and the watch with it.
+                self.next = facts.bank.answered(order, answer, random)?.filter(|_| answer.error().is_none());
             }
             (Awaited::Marker(index, _), Value::Error(error)) => {
                 facts.markers[index].is_refused = error.code != "UNCERTAIN";

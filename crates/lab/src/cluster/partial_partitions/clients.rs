@@ -1,19 +1,15 @@
 //! Client 0 creates the keyspaces and cuts the links. Every other client uses one keyspace at one node, and never reconnects.
 
-use keypact_data::Command;
 use keypact_protocol::NodeId;
-use keypact_resp::{Arguments, Value};
-use keypact_simulator::{
-    ClientEffects, ClientId, Clients, Counters, MILLISECOND_NS, Random, SECOND_NS, Tally, Violation,
-};
+use keypact_resp::Value;
+use keypact_simulator::{Counters, MILLISECOND_NS, Random, SECOND_NS, Violation};
 
-use super::ClusterProcess;
 use super::topology::Topology;
-use crate::node::process::{NodeReply, NodeRequest};
+use crate::clients::{Answer, Client, Workload, require};
 
-type Out = ClientEffects<ClusterProcess>;
-
-const ADMIN: ClientId = ClientId(0);
+const ADMIN: usize = 0;
+/// Longer than any run, because every command must be answered.
+const TIMEOUT_NS: u64 = 3_600 * SECOND_NS;
 /// The longest that a client at a connected node may go without success.
 const STALL_MAX_NS: u64 = 3 * SECOND_NS;
 /// How long each topology lasts: long enough for a stall to exceed the limit.
@@ -29,10 +25,9 @@ const KEYSPACES: [(&str, &str, bool); 5] = [
 
 /// Alternately increments its counter and reads it. The one without a keyspace writes across keyspaces instead.
 #[derive(Debug, Default)]
-struct Client {
+struct User {
     node: u64,
     keyspace: Option<usize>,
-    sent: u64,
     command: String,
     reads_next: bool,
     is_waiting: bool,
@@ -44,15 +39,7 @@ struct Client {
     increments: i64,
 }
 
-impl Client {
-    fn send(&mut self, id: ClientId, text: String, out: &mut Out) {
-        let words: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
-        let command =
-            Command::parse(Arguments::from_parts(&words)).expect("clients send commands that exist");
-        out.request(id, NodeId(self.node), NodeRequest { place: self.sent, connection: 1, command });
-        (self.sent, self.command, self.is_waiting) = (self.sent + 1, text, true);
-    }
-
+impl User {
     fn next_command(&mut self) -> String {
         let node = self.node;
         match self.keyspace.map(|at| KEYSPACES[at].0) {
@@ -92,159 +79,125 @@ struct Phase {
 }
 
 #[derive(Debug)]
-pub(crate) struct ProgressClients {
-    clients: Vec<Client>,
+pub(crate) struct ProgressWorkload {
+    users: Vec<User>,
     created: usize,
     phases: Vec<Phase>,
     /// The current phase, and when it began.
     phase: (usize, u64),
-    tally: Tally,
-    violation: Option<Violation>,
 }
 
-impl ProgressClients {
-    pub(super) fn new(nodes: u64, random: &mut Random) -> ProgressClients {
-        let mut clients = vec![Client { node: 1, ..Client::default() }];
+impl ProgressWorkload {
+    pub(super) fn new(nodes: u64, random: &mut Random) -> ProgressWorkload {
+        let mut users = vec![User { node: 1, ..User::default() }];
         for node in 1..=nodes {
             let keyspaces = (0..KEYSPACES.len()).map(Some).chain([None]);
-            clients.extend(keyspaces.map(|keyspace| Client { node, keyspace, ..Client::default() }));
+            users.extend(keyspaces.map(|keyspace| User { node, keyspace, ..User::default() }));
         }
         let whole = |is_idle| Phase { topology: Topology::whole(nodes), is_idle };
         let mut phases = vec![whole(random.chance(400_000))];
         phases.extend([(); 2].map(|()| Phase { topology: Topology::draw(nodes, random), is_idle: false }));
         phases.push(whole(false));
-        ProgressClients {
-            clients,
-            created: 0,
-            phases,
-            phase: (0, 0),
-            tally: Tally::default(),
-            violation: None,
-        }
+        ProgressWorkload { users, created: 0, phases, phase: (0, 0) }
     }
 
-    fn administer(&mut self, now_ns: u64, out: &mut Out) {
+    /// Returns the administrator's next command, if there is one.
+    fn administer(&mut self, client: &mut Client<'_, ()>) -> Option<String> {
+        let now_ns = client.now_ns;
         if let Some((name, options, _)) = KEYSPACES.get(self.created) {
             self.phase.1 = now_ns;
-            return self.clients[0].send(ADMIN, format!("KEYSPACE CREATE {name} {options}"), out);
+            return Some(format!("KEYSPACE CREATE {name} {options}"));
         }
-        (1..self.clients.len()).for_each(|at| self.check_progress(at, now_ns));
-        if self.violation.is_some() {
-            // The replicas must converge before the violation is reported.
-            self.phase.0 = self.phases.len();
-            return out.set_cut_links(Vec::new());
+        if let Err(violation) = (1..self.users.len()).try_for_each(|at| self.check_progress(at, now_ns)) {
+            client.report(violation);
         }
         if now_ns >= self.phase.1 + PHASE_NS {
             self.phase = (self.phase.0 + 1, now_ns);
-            let Some(phase) = self.phases.get(self.phase.0) else { return };
-            out.set_cut_links(phase.topology.cuts());
+            client.controls.set_cut_links(self.phases.get(self.phase.0)?.topology.cuts());
         }
-        out.wake_at(now_ns + 100 * MILLISECOND_NS, ADMIN, 0);
+        None
     }
 
     /// A node that has just been reconnected is exempt: its commands from before may run into their timeouts.
-    fn check_progress(&mut self, at: usize, now_ns: u64) {
-        let (client, (index, began_ns)) = (&self.clients[at], self.phase);
-        let Some((phase, stalled_ns)) = self.phases.get(index).zip(client.stalled_ns) else { return };
-        let is_served = |phase: &Phase| phase.topology.serves(client.node);
-        if now_ns > stalled_ns.max(began_ns) + STALL_MAX_NS
+    fn check_progress(&self, at: usize, now_ns: u64) -> Result<(), Violation> {
+        let (user, (index, began_ns)) = (&self.users[at], self.phase);
+        let Some((phase, stalled_ns)) = self.phases.get(index).zip(user.stalled_ns) else { return Ok(()) };
+        let is_served = |phase: &Phase| phase.topology.serves(user.node);
+        let is_overdue = now_ns > stalled_ns.max(began_ns) + STALL_MAX_NS
             && is_served(phase)
-            && is_served(&self.phases[index.saturating_sub(1)])
-        {
-            let detail = format!(
+            && is_served(&self.phases[index.saturating_sub(1)]);
+        require(!is_overdue, "progress-during-partition", || {
+            format!(
                 "node {} has not served {} for 3 s in {:?}, which began at {} ms; last error: {:?}",
-                client.node,
-                client.command,
+                user.node,
+                user.command,
                 phase.topology,
                 began_ns / MILLISECOND_NS,
-                client.last_error
-            );
-            self.violation.get_or_insert(Violation::new("progress-during-partition", detail));
-        }
+                user.last_error
+            )
+        })
     }
 }
 
-impl Clients<ClusterProcess> for ProgressClients {
-    fn len(&self) -> u32 {
-        self.clients.len() as u32
+impl Workload for ProgressWorkload {
+    type Purpose = ();
+
+    fn clients(&self) -> usize {
+        self.users.len()
     }
 
-    fn start(&mut self, _: &[NodeId], random: &mut Random, out: &mut Out) {
-        (0..self.len()).for_each(|id| out.wake_at(SECOND_NS + random.below(SECOND_NS / 4), ClientId(id), 0));
-    }
-
-    fn wake(&mut self, now_ns: u64, id: ClientId, _: u64, random: &mut Random, out: &mut Out) {
+    fn act(&mut self, client: &mut Client<'_, ()>) {
         let Some(phase) = self.phases.get(self.phase.0) else { return };
-        if id == ADMIN {
-            return self.administer(now_ns, out);
+        let command = if client.index == ADMIN {
+            self.administer(client)
+        } else if self.created == KEYSPACES.len() && !phase.is_idle {
+            let user = &mut self.users[client.index];
+            user.stalled_ns.get_or_insert(client.now_ns);
+            Some(user.next_command())
+        } else {
+            None
+        };
+        let (user, Some(command)) = (&mut self.users[client.index], command) else { return };
+        if client.node().is_none() {
+            client.connect(NodeId(user.node));
         }
-        if self.created < KEYSPACES.len() || phase.is_idle {
-            return out.wake_at(now_ns + random.below(SECOND_NS / 2), id, 0);
-        }
-        let client = &mut self.clients[id.0 as usize];
-        client.stalled_ns.get_or_insert(now_ns);
-        let command = client.next_command();
-        client.send(id, command, out);
+        client.call((), &[&command], TIMEOUT_NS);
+        (user.command, user.is_waiting) = (command, true);
     }
 
-    fn reply(
-        &mut self,
-        now_ns: u64,
-        id: ClientId,
-        _: NodeId,
-        reply: NodeReply,
-        random: &mut Random,
-        out: &mut Out,
-    ) {
-        let (at, mut pause_ns) = (id.0 as usize, 50 * MILLISECOND_NS);
-        self.check_progress(at, now_ns);
-        let client = &mut self.clients[at];
-        client.is_waiting = false;
-        match &reply.value {
-            Value::Error(error) => {
-                *(if error.code == "UNCERTAIN" {
-                    &mut self.tally.unknown
-                } else {
-                    &mut self.tally.failed
-                }) += 1;
-                client.last_error = format!("{} {}", error.code, error.message);
-            }
-            _ if id == ADMIN => self.created += 1,
+    fn answered(&mut self, client: &mut Client<'_, ()>, (): (), answer: Answer) -> Result<(), Violation> {
+        require(!answer.is_broken, "progress-during-partition", || "a node has stopped".to_owned())?;
+        self.check_progress(client.index, answer.now_ns)?;
+        let user = &mut self.users[client.index];
+        user.is_waiting = false;
+        match answer.last() {
+            Value::Error(error) => user.last_error = format!("{} {}", error.code, error.message),
+            _ if client.index == ADMIN => self.created += 1,
             value => {
-                (client.stalled_ns, pause_ns) = (None, random.below(600 * MILLISECOND_NS));
-                self.tally.ok += 1;
-                self.violation = self.violation.take().or(client.check_counter(value).err());
+                user.stalled_ns = None;
+                user.check_counter(value)?;
             }
         }
-        out.wake_at(now_ns + pause_ns, id, 0);
+        Ok(())
     }
 
-    fn refused(&mut self, _: u64, _: ClientId, by: NodeId, _: NodeRequest, _: &mut Random, _: &mut Out) {
-        self.violation
-            .get_or_insert(Violation::new("progress-during-partition", format!("{by} has stopped")));
+    fn pause_ns(&mut self, client: &mut Client<'_, ()>) -> Option<u64> {
+        self.phases.get(self.phase.0)?;
+        Some(match client.index {
+            _ if client.now_ns < SECOND_NS => SECOND_NS + client.random.below(SECOND_NS / 4),
+            ADMIN if self.created == KEYSPACES.len() => 100 * MILLISECOND_NS,
+            index if index == ADMIN || self.users[index].stalled_ns.is_some() => 50 * MILLISECOND_NS,
+            _ => client.random.below(600 * MILLISECOND_NS),
+        })
     }
 
-    fn liveness_begins(&mut self, _: u64, _: &mut Random, _: &mut Out) {}
-
-    fn satisfied(&self) -> bool {
-        let is_over =
-            self.phase.0 == self.phases.len() && self.clients.iter().all(|client| !client.is_waiting);
-        is_over || self.violation.is_some()
+    fn unfinished(&self) -> Option<String> {
+        let is_running = self.phase.0 < self.phases.len();
+        let waiting = self.users.iter().find(|user| user.is_waiting);
+        waiting.or(is_running.then_some(&self.users[ADMIN])).map(|user| format!("{user:?}"))
     }
 
-    fn waiting_for(&self) -> String {
-        format!("{:?}", self.clients.iter().find(|client| client.is_waiting).unwrap_or(&self.clients[0]))
-    }
-
-    fn tally(&self) -> Tally {
-        self.tally
-    }
-
-    fn judge(&self, _: &[&ClusterProcess]) -> Result<(), Violation> {
-        self.violation.clone().map_or(Ok(()), Err)
-    }
-
-    fn count_reached(&self, counters: &mut Counters) {
+    fn count(&self, counters: &mut Counters) {
         self.phases.iter().for_each(|phase| phase.topology.count(counters));
         counters.add("cut-while-idle", self.phases[0].is_idle.into());
     }

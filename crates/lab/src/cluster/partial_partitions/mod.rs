@@ -11,9 +11,12 @@ use keypact_simulator::{
     Judged, MICROSECOND_NS, MILLISECOND_NS, Random, SECOND_NS, Scenario, Setup, Swarm, Violation, World,
 };
 
-use self::clients::ProgressClients;
+use self::clients::ProgressWorkload;
 use super::{ClusterProcess, ClusterWatch, assemble};
+use crate::clients::Driver;
 use crate::node::workers::WorkerModel;
+
+type ProgressClients = Driver<ProgressWorkload>;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PartialPartitionsScenario;
@@ -38,7 +41,7 @@ impl Scenario for PartialPartitionsScenario {
             sync_ns: random.pick(&[200 * MICROSECOND_NS, 2 * MILLISECOND_NS]),
             ..Swarm::calm(random.pick(&[3, 3, 4, 5, 5]))
         };
-        let clients = ProgressClients::new(swarm.nodes as u64, random);
+        let clients = Driver::new(ProgressWorkload::new(swarm.nodes as u64, random));
         let quiesce_all_above_groups = random.pick(&[0, usize::MAX]);
         let mut setup = assemble(swarm, clients);
         WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);

@@ -1,23 +1,19 @@
-//! The clients of the probes, numbered after those of the main workload.
+//! The clients of the probes, which direct the main workload.
 //!
 //! The first client of each probe creates it. Once all exist, the outages are scheduled. The main workload's audit waits for their end.
 
-use keypact_data::Command;
-use keypact_protocol::NodeId;
+use keypact_node::Node;
 use keypact_resp::Value;
-use keypact_simulator::{
-    ClientEffects, ClientId, Clients, Counters, MILLISECOND_NS, Random, SECOND_NS, Tally, Violation,
-};
+use keypact_simulator::{Counters, MILLISECOND_NS, Random, SECOND_NS, Violation};
 
 use super::geography::{EDGE, Geography, LARGE, SMALL};
 use super::outages::{Promise, Schedule};
 use super::probes::{self, ASYNCHRONOUS, BOUNDED, GOSSIP, Probe};
-use crate::cluster::ClusterProcess;
+use crate::clients::{self, Answer, Controls, Director, Phase, Workload};
 use crate::cluster::admin::has_state;
-use crate::cluster::history::{Operation, Outcome, field};
-use crate::node::process::{NodeReply, NodeRequest};
+use crate::cluster::history::{Operation, Outcome, field, items};
 
-type Out = ClientEffects<ClusterProcess>;
+type Client<'a> = clients::Client<'a, Awaited>;
 
 /// Each client's probe, region, percentage of writes, and longest pause in milliseconds. Every probe has writers in two regions.
 const ROLES: [(usize, &str, u64, u64); 8] = [
@@ -34,63 +30,38 @@ const ROLES: [(usize, &str, u64, u64); 8] = [
 const CHANGE_PPM: u32 = 20_000;
 
 #[derive(Clone, Copy, Debug)]
-enum Awaited {
+pub(crate) enum Awaited {
     Creation,
     Change,
     /// With its index in the probe's history.
     Operation(usize),
 }
 
-#[derive(Debug, Default)]
-struct Client {
-    node: Option<NodeId>,
-    connection: u64,
-    next_place: u64,
-    awaited: Option<Awaited>,
-    /// Only the newest wake-up counts.
-    token: u64,
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress {
     /// Whether it has written since the faults ended.
     is_done: bool,
-    last_reply: Option<Value>,
     /// Whether the node knew the keyspace when the connection began. Otherwise it may read the key from `default`, under that policy.
     is_known: bool,
 }
 
-impl Client {
-    fn send(&mut self, id: ClientId, text: &str, out: &mut Out) {
-        let words: Vec<&[u8]> = text.split_whitespace().map(str::as_bytes).collect();
-        let command = Command::from_parts(&words).expect("the workload generates only valid commands");
-        let request = NodeRequest { place: self.next_place, connection: self.connection, command };
-        out.request(id, self.node.expect("a client connects before it sends"), request);
-        self.next_place += 1;
-    }
-}
-
-pub(crate) struct RegionClients {
-    main: Box<dyn Clients<ClusterProcess>>,
+pub(crate) struct ProbeWorkload {
     geography: Geography,
     /// One outage is the seed's only fault.
     is_calm: bool,
     probes: [Probe; 3],
     is_created: [bool; 3],
-    clients: [Client; ROLES.len()],
+    clients: [Progress; ROLES.len()],
     promise: Option<Promise>,
     outages_end_ns: Option<u64>,
     has_random_faults: bool,
     is_healed: bool,
     counters: Counters,
-    unexpected: Option<Violation>,
 }
 
-impl RegionClients {
-    pub(super) fn new(
-        main: Box<dyn Clients<ClusterProcess>>,
-        geography: Geography,
-        is_calm: bool,
-        random: &mut Random,
-    ) -> RegionClients {
-        RegionClients {
-            main,
+impl ProbeWorkload {
+    pub(super) fn new(geography: Geography, is_calm: bool, random: &mut Random) -> ProbeWorkload {
+        ProbeWorkload {
             probes: probes::draw(&geography, is_calm, random),
             geography,
             is_calm,
@@ -101,117 +72,61 @@ impl RegionClients {
             has_random_faults: true,
             is_healed: false,
             counters: Counters::default(),
-            unexpected: None,
         }
     }
 
-    /// `None` for a client of the main workload.
-    fn index(&self, id: ClientId) -> Option<usize> {
-        id.0.checked_sub(self.main.len()).map(|at| at as usize)
-    }
-
-    fn advance_phase(&mut self, now_ns: u64, random: &mut Random, out: &mut Out) {
+    fn advance_phase(&mut self, client: &mut Client<'_>) {
         match self.outages_end_ns {
             None if self.is_created == [true; 3] => {
                 let mut schedule = Schedule {
                     geography: &self.geography,
-                    end_ns: now_ns,
+                    end_ns: client.now_ns,
                     counters: &mut self.counters,
-                    out,
+                    out: client.controls,
                 };
                 if self.is_calm {
-                    self.promise = Some(schedule.draw_single(random));
+                    self.promise = Some(schedule.draw_single(client.random));
                 } else {
-                    schedule.draw_several(random);
+                    schedule.draw_several(client.random);
                 }
                 self.outages_end_ns = Some(schedule.end_ns);
             }
-            Some(end_ns) if now_ns > end_ns && !self.has_random_faults && !self.is_healed => {
-                self.is_healed = true;
-                self.main.liveness_begins(now_ns, random, out);
-            }
+            Some(end_ns) if client.now_ns > end_ns && !self.has_random_faults => self.is_healed = true,
             _ => {}
         }
     }
 
-    fn send_next(&mut self, id: ClientId, at: usize, now_ns: u64, random: &mut Random, out: &mut Out) {
-        let (client, (probe, region, write_percent, _)) = (&mut self.clients[at], ROLES[at]);
-        if client.awaited.take().is_some() || client.node.is_none() || random.chance(50_000) {
-            client.node = Some(random.pick(&self.geography.nodes_in(&[region])));
-            (client.connection, client.next_place, client.is_known) = (client.connection + 1, 0, false);
-            client.send(id, "KEYSPACE LIST", out);
-            client.send(id, "READONLY", out);
+    fn send_next(&mut self, client: &mut Client<'_>) {
+        let (at, mut commands) = (client.index, Vec::new());
+        let (probe, region, write_percent, _) = ROLES[at];
+        let is_new = client.node().is_none() || client.random.chance(50_000);
+        if is_new {
+            let node = client.random.pick(&self.geography.nodes_in(&[region]));
+            client.connect(node);
+            commands.extend(["KEYSPACE LIST", "READONLY"].map(str::to_owned));
         }
         let Probe { name, options, key, .. } = &mut self.probes[probe];
-        let (awaited, command) = if !self.is_created[probe] {
-            client.send(id, &format!("KEYSPACE CREATE {name} {options}"), out);
-            (Awaited::Creation, format!("KEYSPACE INFO {name}"))
-        } else if at == BOUNDED && !self.is_calm && !self.is_healed && random.chance(CHANGE_PPM) {
-            (
-                Awaited::Change,
-                format!("KEYSPACE ALTER {name} {}", probes::draw_change(&self.geography, random)),
-            )
+        let mut timeout_ns = self.geography.stretch(SECOND_NS / 2, 5);
+        let awaited = if !self.is_created[probe] {
+            commands.extend([format!("KEYSPACE CREATE {name} {options}"), format!("KEYSPACE INFO {name}")]);
+            timeout_ns = self.geography.stretch(2 * SECOND_NS, 16);
+            Awaited::Creation
+        } else if at == BOUNDED && !self.is_calm && !self.is_healed && client.random.chance(CHANGE_PPM) {
+            commands.push(format!(
+                "KEYSPACE ALTER {name} {}",
+                probes::draw_change(&self.geography, client.random)
+            ));
+            Awaited::Change
         } else {
             let index = key.operations.len();
             // A client that has not got through tries to write, so that chance does not decide whether it is served.
-            let is_retry = write_percent >= 50 && client.next_place == 2;
-            let element =
-                (self.is_healed || is_retry || random.below(100) < write_percent).then_some(index as u64);
-            key.operations.push(Operation {
-                client: at as u32,
-                connection: client.connection,
-                element,
-                invoked_ns: now_ns,
-                returned_ns: u64::MAX,
-                outcome: Outcome::Unknown,
-            });
-            (
-                Awaited::Operation(index),
-                element.map_or_else(|| key.read_command(), |element| key.write_command(element)),
-            )
+            let is_retry = write_percent >= 50 && is_new;
+            let writes = self.is_healed || is_retry || client.random.below(100) < write_percent;
+            key.operations.push(Operation::begin(client, writes.then_some(index as u64)));
+            commands.push(if writes { key.write_command(index as u64) } else { key.read_command() });
+            Awaited::Operation(index)
         };
-        client.send(id, &command, out);
-        client.awaited = Some(awaited);
-    }
-
-    fn answered(&mut self, at: usize, reply: Value, now_ns: u64) {
-        let (client, probe) = (&mut self.clients[at], &mut self.probes[ROLES[at].0]);
-        match client.awaited.take() {
-            Some(Awaited::Creation) => {
-                client.is_known = has_state(&reply, "active");
-                self.is_created[at] = client.is_known;
-            }
-            Some(Awaited::Operation(index)) => {
-                match probe.key.outcome(probe.key.operations[index].element.is_some(), &reply) {
-                    None => {
-                        _ = self
-                            .unexpected
-                            .get_or_insert(probe.violation("expected-reply", &format!("{reply:?}")))
-                    }
-                    Some(Outcome::Unknown) => {}
-                    // The next connection asks again.
-                    Some(Outcome::Read(..)) if !client.is_known => client.node = None,
-                    Some(outcome) => {
-                        let operation = &mut probe.key.operations[index];
-                        (operation.outcome, operation.returned_ns) = (outcome, now_ns);
-                        client.is_done = self.is_healed && operation.is_acknowledged();
-                    }
-                }
-            }
-            Some(Awaited::Change) | None => {}
-        }
-        client.last_reply = Some(reply);
-    }
-
-    fn schedule(&mut self, at: usize, now_ns: u64, random: &mut Random, out: &mut Out) {
-        let client = &mut self.clients[at];
-        let wait_ns = match client.awaited {
-            Some(Awaited::Creation) => self.geography.stretch(2 * SECOND_NS, 16),
-            Some(_) => self.geography.stretch(SECOND_NS / 2, 5),
-            None => random.between(1, self.geography.stretch(ROLES[at].3 * MILLISECOND_NS, 1)),
-        };
-        client.token += 1;
-        out.wake_at(now_ns + wait_ns, ClientId(self.main.len() + at as u32), client.token);
+        client.call(awaited, &commands, timeout_ns);
     }
 
     /// Returns the counter of a promise that was kept.
@@ -240,107 +155,91 @@ impl RegionClients {
     }
 }
 
-impl Clients<ClusterProcess> for RegionClients {
-    fn len(&self) -> u32 {
-        self.main.len() + ROLES.len() as u32
+impl Workload for ProbeWorkload {
+    type Purpose = Awaited;
+
+    fn clients(&self) -> usize {
+        ROLES.len()
     }
 
-    fn start(&mut self, nodes: &[NodeId], random: &mut Random, out: &mut Out) {
-        self.geography.delay_links(random, out);
-        self.main.start(nodes, random, out);
-        (0..ROLES.len()).for_each(|at| self.schedule(at, 0, random, out));
-    }
-
-    fn wake(&mut self, now_ns: u64, id: ClientId, token: u64, random: &mut Random, out: &mut Out) {
-        let Some(at) = self.index(id) else { return self.main.wake(now_ns, id, token, random, out) };
-        if token != self.clients[at].token || self.clients[at].is_done {
-            return;
+    fn act(&mut self, client: &mut Client<'_>) {
+        self.advance_phase(client);
+        if client.index < self.probes.len() || self.is_created[ROLES[client.index].0] {
+            self.send_next(client);
         }
-        self.advance_phase(now_ns, random, out);
-        if at < self.probes.len() || self.is_created[ROLES[at].0] {
-            self.send_next(id, at, now_ns, random, out);
-        }
-        self.schedule(at, now_ns, random, out);
     }
 
-    fn reply(
+    fn answered(
         &mut self,
-        now_ns: u64,
-        id: ClientId,
-        from: NodeId,
-        reply: NodeReply,
-        random: &mut Random,
-        out: &mut Out,
-    ) {
-        let Some(at) = self.index(id) else { return self.main.reply(now_ns, id, from, reply, random, out) };
-        if (reply.connection, reply.place) == (self.clients[at].connection, 0)
-            && let Value::Array(rows) = &reply.value
-        {
-            let name = Value::bulk(self.probes[ROLES[at].0].name);
-            self.clients[at].is_known =
-                rows.iter().any(|row| field(row, "name") == Some(&name) && has_state(row, "active"));
-        } else if (reply.connection, reply.place + 1)
-            == (self.clients[at].connection, self.clients[at].next_place)
-        {
-            self.answered(at, reply.value, now_ns);
-            self.schedule(at, now_ns, random, out);
+        client: &mut Client<'_>,
+        awaited: Awaited,
+        answer: Answer,
+    ) -> Result<(), Violation> {
+        let (progress, probe) = (&mut self.clients[client.index], &mut self.probes[ROLES[client.index].0]);
+        if answer.first_place == 0 {
+            let name = Value::bulk(probe.name);
+            let mut rows = items(&answer.replies[0]).unwrap_or_default().iter();
+            progress.is_known = rows.any(|row| field(row, "name") == Some(&name) && has_state(row, "active"));
         }
+        match (awaited, answer.last()) {
+            (Awaited::Creation, reply) => {
+                progress.is_known = has_state(reply, "active");
+                self.is_created[client.index] = progress.is_known;
+            }
+            // The next connection asks again.
+            (Awaited::Operation(index), _)
+                if probe.key.operations[index].element.is_none() && !progress.is_known =>
+            {
+                client.disconnect();
+            }
+            (Awaited::Operation(index), reply) => {
+                let returned_ns = answer.returned_ns[answer.replies.len() - 1];
+                let Some(outcome) = probe.key.finish(index, reply, returned_ns) else {
+                    return Err(probe.violation("expected-reply", &format!("{reply:?}")));
+                };
+                progress.is_done = self.is_healed && matches!(outcome, Outcome::Written(_));
+            }
+            (Awaited::Change, _) => {}
+        }
+        Ok(())
     }
 
-    /// A probe's client waits for its timeout.
-    fn refused(
-        &mut self,
-        now_ns: u64,
-        id: ClientId,
-        by: NodeId,
-        request: NodeRequest,
-        random: &mut Random,
-        out: &mut Out,
-    ) {
-        if self.index(id).is_none() {
-            self.main.refused(now_ns, id, by, request, random, out);
-        }
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        let pause_max_ns = self.geography.stretch(ROLES[client.index].3 * MILLISECOND_NS, 1);
+        (!self.clients[client.index].is_done).then(|| client.random.between(1, pause_max_ns))
     }
 
-    fn liveness_begins(&mut self, _: u64, _: &mut Random, _: &mut Out) {
+    fn heal(&mut self, _: u64) {
         self.has_random_faults = false;
     }
 
-    fn satisfied(&self) -> bool {
-        self.clients.iter().all(|client| client.is_done) && self.main.satisfied()
-    }
-
-    fn waiting_for(&self) -> String {
+    fn unfinished(&self) -> Option<String> {
         let uncreated = self.is_created.iter().position(|is_created| !is_created);
-        let Some(at) = uncreated.or_else(|| self.clients.iter().position(|client| !client.is_done)) else {
-            return self.main.waiting_for();
-        };
+        let at = uncreated.or_else(|| self.clients.iter().position(|client| !client.is_done))?;
         let Probe { name, options, .. } = &self.probes[ROLES[at].0];
-        format!("{name} ({options}): {:?}", self.clients[at])
+        Some(format!("client {at} of {name} ({options})"))
     }
 
-    fn tally(&self) -> Tally {
-        let mut tally = self.main.tally();
-        self.probes
-            .iter()
-            .flat_map(|probe| &probe.key.operations)
-            .for_each(|operation| operation.count(&mut tally));
-        tally
-    }
-
-    fn judge(&self, processes: &[&ClusterProcess]) -> Result<(), Violation> {
-        self.unexpected.clone().map_or(Ok(()), Err)?;
-        self.main.judge(processes)?;
+    fn judge(&self, _: &[&Node]) -> Result<(), Violation> {
         self.probes.iter().try_for_each(Probe::judge)?;
         self.promise.iter().try_for_each(|promise| self.check_promise(promise).map(drop))
     }
 
-    fn count_reached(&self, counters: &mut Counters) {
-        self.main.count_reached(counters);
+    fn count(&self, counters: &mut Counters) {
         counters.merge(&self.counters);
         counters.add("bounded-read-was-stale", self.probes[BOUNDED].reads_older_than(0).count() as u64);
         if let Some(Ok(counter)) = self.promise.as_ref().map(|promise| self.check_promise(promise)) {
             counters.add(counter, 1);
         }
+    }
+}
+
+impl Director for ProbeWorkload {
+    fn prepare(&mut self, random: &mut Random, controls: &mut dyn Controls) {
+        self.geography.delay_links(random, controls);
+    }
+
+    fn phase(&self) -> Phase {
+        if self.is_healed { Phase::Healed } else { Phase::Running }
     }
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use keypact_node::Location;
 use keypact_protocol::NodeId;
-use keypact_simulator::{ClientEffects, MILLISECOND_NS, Random};
+use keypact_simulator::{MILLISECOND_NS, Random};
 
-use crate::cluster::ClusterProcess;
+use crate::clients::Controls;
 
 /// The region with three nodes. One of them is node 1, which the administrator drains.
 pub(super) const LARGE: &str = "us";
@@ -33,7 +33,7 @@ fn list(regions: &[&str]) -> String {
 }
 
 impl Geography {
-    pub(super) fn draw(random: &mut Random) -> Geography {
+    pub(in crate::cluster) fn draw(random: &mut Random) -> Geography {
         let regions = &VOTING[..random.pick(&[3, 3, 3, 3, 4])];
         let place = |region: &&str| Location::default().with_region(region).with_edge(*region == EDGE);
         let mut locations: Vec<Location> = regions.iter().chain(&[LARGE, LARGE, EDGE]).map(place).collect();
@@ -45,11 +45,16 @@ impl Geography {
         Geography { regions, locations, round_trip_ns: random.pick(&ROUND_TRIPS_MS) * MILLISECOND_NS }
     }
 
-    pub(super) fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
+    /// The same, with round trips of at most this length.
+    pub(in crate::cluster) fn within(self, round_trip_ns: u64) -> Geography {
+        Geography { round_trip_ns: self.round_trip_ns.min(round_trip_ns), ..self }
+    }
+
+    pub(in crate::cluster) fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
         (1..=self.locations.len() as u64).map(NodeId)
     }
 
-    pub(super) fn location(&self, node: NodeId) -> &Location {
+    pub(in crate::cluster) fn location(&self, node: NodeId) -> &Location {
         &self.locations[node.0 as usize - 1]
     }
 
@@ -63,7 +68,7 @@ impl Geography {
     }
 
     /// Draws a round trip for each pair of regions. A detour may be shorter than the direct link.
-    pub(super) fn delay_links(&self, random: &mut Random, out: &mut ClientEffects<ClusterProcess>) {
+    pub(in crate::cluster) fn delay_links(&self, random: &mut Random, out: &mut dyn Controls) {
         let (mut delays_ns, jitter_percent) = (BTreeMap::new(), random.pick(&[0, 5, 20]));
         for (from, to) in self.nodes().flat_map(|from| self.nodes().map(move |to| (from, to))) {
             let [a, b] = [from, to].map(|node| self.location(node).region());

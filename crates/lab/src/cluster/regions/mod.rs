@@ -6,21 +6,23 @@
 
 mod clients;
 pub(super) mod geography;
-mod outages;
+pub(super) mod outages;
 pub(super) mod placement;
 mod probes;
 
 use keypact_simulator::{
-    Clients, FaultSet, Judged, Limits, MILLISECOND_NS, Random, SECOND_NS, Scenario, Setup, Swarm, Violation,
-    World,
+    FaultSet, Judged, Limits, MILLISECOND_NS, Random, SECOND_NS, Scenario, Setup, Swarm, Violation, World,
 };
 
-use self::clients::RegionClients;
+use self::clients::ProbeWorkload;
 use self::geography::Geography;
 use self::placement::PlacementWatch;
 use super::keyspace::{Keyspace, Replication};
-use super::{Admin, ClusterClients, ClusterProcess, ClusterWatch, DAMAGE, Workload, assemble, transactions};
+use super::{Admin, ClusterProcess, ClusterWatch, ClusterWorkload, DAMAGE, Pace, assemble, transactions};
+use crate::clients::{Driver, Mix};
 use crate::node::workers::WorkerModel;
+
+type RegionClients = Mix<ProbeWorkload, ClusterProcess>;
 
 const SOMETIMES: [&str; 23] = [
     Replication::Raft.counter(),
@@ -72,11 +74,7 @@ fn draw_faults(geography: &Geography, is_calm: bool, random: &mut Random) -> Swa
 }
 
 /// In a calm seed, the administrator changes nothing after creating the keyspaces.
-fn draw_workload(
-    geography: &Geography,
-    is_calm: bool,
-    random: &mut Random,
-) -> Box<dyn Clients<ClusterProcess>> {
+fn add_workload(clients: &mut RegionClients, geography: &Geography, is_calm: bool, random: &mut Random) {
     let mut admin = Admin {
         nodes: geography.nodes().count() as u64,
         geography: Some(geography.clone()),
@@ -90,8 +88,8 @@ fn draw_workload(
         (geography.stretch(500 * MILLISECOND_NS, 2), random.pick(&[1, 2]) * SECOND_NS);
     if random.chance(650_000) {
         admin.wanted = [(); 2].map(|()| random.pick(&Replication::ALL)).to_vec();
-        let workload = Workload { clients: 3, pipeline: random.pick(&[1, 3]), think_max_ns, admin_max_ns };
-        return Box::new(ClusterClients::new(workload, admin, vec![Keyspace::initial()]));
+        let pace = Pace { clients: 3, pipeline: random.pick(&[1, 3]), think_max_ns, admin_max_ns };
+        return clients.add(Driver::new(ClusterWorkload::new(pace, admin, vec![Keyspace::initial()])));
     }
     admin.replications.retain(|replication| replication.is_linearizable());
     let mut keyspaces = transactions::draw_keyspaces(&Replication::LINEARIZABLE, false, random);
@@ -100,7 +98,7 @@ fn draw_workload(
         keyspace.placement = geography.draw_options(common_home, false, random);
     }
     let pace = transactions::Pace { clients: 3, think_max_ns, is_in_step: false, admin_max_ns };
-    Box::new(transactions::TransactionClients::new(pace, admin, keyspaces))
+    clients.add(Driver::new(transactions::TransactionWorkload::new(pace, admin, keyspaces)));
 }
 
 impl Scenario for RegionsScenario {
@@ -114,8 +112,8 @@ impl Scenario for RegionsScenario {
 
     fn setup(&self, random: &mut Random) -> Setup<ClusterProcess, RegionClients, Self::Observer> {
         let (geography, is_calm) = (Geography::draw(random), random.chance(300_000));
-        let workload = draw_workload(&geography, is_calm, random);
-        let clients = RegionClients::new(workload, geography.clone(), is_calm, random);
+        let mut clients = Mix::new(Driver::new(ProbeWorkload::new(geography.clone(), is_calm, random)));
+        add_workload(&mut clients, &geography, is_calm, random);
         let mut setup = assemble(draw_faults(&geography, is_calm, random), clients);
         WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
         super::draw_relocations(&mut setup, random);

@@ -2,14 +2,14 @@
 
 use std::ops::Range;
 
-use keypact_simulator::{ClientEffects, Counters, Outage, Random, SECOND_NS};
+use keypact_simulator::{Counters, Outage, Random, SECOND_NS};
 
 use super::geography::{EDGE, Geography, SMALL};
-use crate::cluster::ClusterProcess;
+use crate::clients::Controls;
 
 /// What clients must be able to do during an outage, if there is no other fault.
 #[derive(Debug)]
-pub(super) enum Promise {
+pub(in crate::cluster) enum Promise {
     /// Write to each keyspace with `SURVIVE region`, from outside this region.
     Survival(&'static str, Range<u64>),
     /// Write to the gossip keyspace at the edge node.
@@ -17,12 +17,12 @@ pub(super) enum Promise {
 }
 
 /// Schedules one outage after the other.
-pub(super) struct Schedule<'a> {
-    pub(super) geography: &'a Geography,
+pub(in crate::cluster) struct Schedule<'a> {
+    pub(in crate::cluster) geography: &'a Geography,
     /// When the last outage so far ends.
-    pub(super) end_ns: u64,
-    pub(super) counters: &'a mut Counters,
-    pub(super) out: &'a mut ClientEffects<ClusterProcess>,
+    pub(in crate::cluster) end_ns: u64,
+    pub(in crate::cluster) counters: &'a mut Counters,
+    pub(in crate::cluster) out: &'a mut dyn Controls,
 }
 
 impl Schedule<'_> {
@@ -33,13 +33,15 @@ impl Schedule<'_> {
         self.end_ns - length_ns..self.end_ns
     }
 
-    fn lose(&mut self, region: &'static str, length_ns: u64, random: &mut Random) -> Promise {
+    /// A region with voters crashes or is cut off.
+    pub(in crate::cluster) fn lose_region(&mut self, length_ns: u64, random: &mut Random) -> Promise {
+        let region = random.pick(self.geography.regions);
         let (counter, outage) =
             random.pick(&[("region-lost", Outage::Down), ("region-cut-off", Outage::CutOff)]);
         Promise::Survival(region, self.add(counter, outage, &[region], length_ns))
     }
 
-    fn restart_edge_alone(&mut self) -> Promise {
+    pub(in crate::cluster) fn restart_edge_alone(&mut self) -> Promise {
         let length_ns = self.geography.stretch(3 * SECOND_NS, 10);
         let absence = self.add("edge-restarted-alone", Outage::CutOff, &[EDGE], length_ns);
         let crash_ns = absence.start + length_ns / 3;
@@ -54,7 +56,7 @@ impl Schedule<'_> {
         if random.chance(250_000) {
             return self.restart_edge_alone();
         }
-        self.lose(random.pick(self.geography.regions), self.geography.stretch(6 * SECOND_NS, 30), random)
+        self.lose_region(self.geography.stretch(6 * SECOND_NS, 30), random)
     }
 
     pub(super) fn draw_several(&mut self, random: &mut Random) {
@@ -78,7 +80,7 @@ impl Schedule<'_> {
                     let length_ns = self.geography.stretch(5 * SECOND_NS, 15);
                     self.add("leader-cut-off-with-reader", Outage::CutOff, &[SMALL, EDGE], length_ns);
                 }
-                _ => _ = self.lose(region, length_ns, random),
+                _ => _ = self.lose_region(length_ns, random),
             }
         }
     }

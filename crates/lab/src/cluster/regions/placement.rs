@@ -8,6 +8,7 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_simulator::{Counters, Observer, Violation};
 
 use super::geography::Geography;
+use crate::clients::WholeNode;
 use crate::cluster::ClusterProcess;
 use crate::node::disk::NodeDisk;
 use crate::node::driver::READER_SNAPSHOT;

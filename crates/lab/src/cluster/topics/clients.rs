@@ -1,38 +1,35 @@
 //! Publishers and subscribers. A connection first makes sure that its node knows the topic. Subscribers then fetch session tokens, which
 //! publishers on other nodes use, and which reveal a broken connection.
 
-use std::collections::BTreeMap;
-
 use keypact_checker::DeliveryOrder;
-use keypact_data::Command;
+use keypact_node::Node;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
-use keypact_simulator::{
-    ClientEffects, ClientId, Clients, Counters, MILLISECOND_NS, Random, SECOND_NS, Tally, Violation,
-};
+use keypact_simulator::{Counters, SECOND_NS, Violation};
 
 use super::history::{Message, Outcome, Subscription, Topic};
-use super::{ClusterProcess, DISCONNECTED, RECEIVED};
-use crate::node::driver::PUSH;
-use crate::node::process::{NodeReply, NodeRequest};
+use super::{DISCONNECTED, RECEIVED};
+use crate::clients::{self, Answer, Workload, unexpected};
 
-type Out = ClientEffects<ClusterProcess>;
+type Client<'a> = clients::Client<'a, Vec<Awaited>>;
 type Causes = Vec<(NodeId, usize)>;
+/// Commands, each with what its reply belongs to.
+type Pipeline = Vec<(String, Awaited)>;
 
-const CLIENTS_PER_TOPIC: usize = 8;
 const TIMEOUT_NS: u64 = 2 * SECOND_NS;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Workload {
-    pub(super) nodes: u64,
-    pub(super) think_max_ns: u64,
+pub(in crate::cluster) struct Settings {
+    /// Half of them publish.
+    pub(in crate::cluster) clients_per_topic: usize,
+    pub(in crate::cluster) think_max_ns: u64,
     /// The nodes never discard a message, so they have no reason to disconnect a subscriber.
-    pub(super) retains_all: bool,
-    pub(super) loses_disks: bool,
+    pub(in crate::cluster) retains_all: bool,
+    pub(in crate::cluster) loses_disks: bool,
 }
 
 #[derive(Debug)]
-enum Awaited {
+pub(crate) enum Awaited {
     Ignored,
     Info,
     Confirmation(usize),
@@ -40,48 +37,24 @@ enum Awaited {
     Publish(usize),
 }
 
+/// What lasts as long as one connection.
 #[derive(Debug, Default)]
 struct Connection {
-    node: Option<NodeId>,
-    number: u64,
-    next_place: u64,
-    awaited: BTreeMap<u64, Awaited>,
     knows_topic: bool,
     last_message: Option<usize>,
     subscription: Option<usize>,
-    /// The simulator reorders replies, so pushes are sorted here.
-    pushes: BTreeMap<u64, Value>,
-    next_push: u64,
-    /// When the last pipeline was sent, and the last one that succeeded.
-    sent_ns: u64,
+    /// When the last pipeline that succeeded was sent.
     served_ns: u64,
-    wake_token: u64,
 }
 
 #[derive(Debug)]
-pub(crate) struct TopicClients {
-    workload: Workload,
+pub(crate) struct TopicWorkload {
+    settings: Settings,
     pub(super) topics: Vec<Topic>,
     /// Even clients publish.
     connections: Vec<Connection>,
     token: Option<(String, Causes)>,
     healed_ns: u64,
-    unexpected: Option<Violation>,
-}
-
-impl Connection {
-    fn send(&mut self, id: ClientId, text: &str, awaited: Awaited, out: &mut Out) {
-        let words: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
-        let command = Command::from_parts(&words).expect("the workload generates only valid commands");
-        let request = NodeRequest { place: self.next_place, connection: self.number, command };
-        out.request(id, self.node.expect("a client connects before it sends"), request);
-        self.awaited.insert(self.next_place, awaited);
-        self.next_place += 1;
-    }
-
-    fn close(&mut self) {
-        *self = Connection { number: self.number + 1, wake_token: self.wake_token, ..Connection::default() };
-    }
 }
 
 /// The latest messages that a node is known to have delivered.
@@ -91,29 +64,35 @@ fn delivered_at(topic: &Topic, node: NodeId) -> Causes {
     local.flat_map(|each| each.received.iter().rev().take(4)).map(|id| (node, *id)).collect()
 }
 
-impl TopicClients {
-    pub(super) fn new(workload: Workload, orders: &[DeliveryOrder]) -> TopicClients {
+impl TopicWorkload {
+    pub(in crate::cluster) fn new(settings: Settings, orders: &[DeliveryOrder]) -> TopicWorkload {
         let topic = |&order| Topic { order, messages: Vec::new(), subscriptions: Vec::new() };
-        TopicClients {
-            workload,
+        TopicWorkload {
+            settings,
             topics: orders.iter().map(topic).collect(),
-            connections: (0..orders.len() * CLIENTS_PER_TOPIC).map(|_| Connection::default()).collect(),
+            connections: (0..orders.len() * settings.clients_per_topic)
+                .map(|_| Connection::default())
+                .collect(),
             token: None,
             healed_ns: u64::MAX,
-            unexpected: None,
         }
     }
 
-    fn parts(&mut self, id: ClientId) -> (&mut Connection, &mut Topic) {
-        (&mut self.connections[id.0 as usize], &mut self.topics[id.0 as usize / CLIENTS_PER_TOPIC])
+    fn parts(&mut self, index: usize) -> (&mut Connection, &mut Topic) {
+        (&mut self.connections[index], &mut self.topics[index / self.settings.clients_per_topic])
     }
 
-    fn publish(&mut self, id: ClientId, node: NodeId, now_ns: u64, random: &mut Random, out: &mut Out) {
+    fn is_finished_publisher(&self, index: usize) -> bool {
+        index.is_multiple_of(2) && self.connections[index].served_ns > self.healed_ns
+    }
+
+    fn publish(&mut self, client: &mut Client<'_>, node: NodeId) -> Pipeline {
+        let (now_ns, random, mut pipeline) = (client.now_ns, &mut *client.random, Vec::new());
         let token = self.token.clone().filter(|_| now_ns < self.healed_ns && random.chance(300_000));
-        let (connection, topic) = self.parts(id);
+        let (connection, topic) = self.parts(client.index);
         let mut causes = delivered_at(topic, node);
         if let Some((token, covered)) = token.filter(|_| topic.order == DeliveryOrder::Causal) {
-            connection.send(id, &format!("SESSION SET {token}"), Awaited::Ignored, out);
+            pipeline.push((format!("SESSION SET {token}"), Awaited::Ignored));
             causes.extend(covered);
         }
         for _ in 0..random.between(1, 4) {
@@ -129,86 +108,140 @@ impl TopicClients {
             });
             let mut command = format!("PUBLISH {}{} {index}", topic.order.name(), random.pick(&["", ":a"]));
             if random.chance(100_000) {
-                connection.send(id, "MULTI", Awaited::Ignored, out);
-                connection.send(id, &command, Awaited::Ignored, out);
+                pipeline.extend([("MULTI".to_owned(), Awaited::Ignored), (command, Awaited::Ignored)]);
                 command = "EXEC".to_owned();
             }
-            connection.send(id, &command, Awaited::Publish(index), out);
+            pipeline.push((command, Awaited::Publish(index)));
         }
+        pipeline
     }
 
-    /// `None` if the reply is not a possible one.
-    fn answered(&mut self, id: ClientId, place: u64, value: &Value, now_ns: u64) -> Option<()> {
-        let (connection, topic) = self.parts(id);
-        match connection.awaited.remove(&place)? {
+    /// Returns whether the connection goes on, or `None` if the reply is not a possible one.
+    fn take_reply(&mut self, index: usize, awaited: Awaited, value: &Value, answer: &Answer) -> Option<bool> {
+        let (connection, topic) = self.parts(index);
+        match awaited {
             Awaited::Ignored => {}
             Awaited::Info => connection.knows_topic = matches!(value, Value::Map(_)),
+            Awaited::Confirmation(_) | Awaited::Token(_) if answer.is_broken => {}
             Awaited::Confirmation(at) => {
-                topic.subscriptions[at].confirmed_ns = matches!(value, Value::Push(_)).then_some(now_ns)?
+                topic.subscriptions[at].confirmed_ns =
+                    matches!(value, Value::Push(_)).then_some(answer.now_ns)?
             }
             Awaited::Token(causes) => {
-                connection.served_ns = connection.sent_ns;
+                connection.served_ns = answer.sent_ns;
                 if topic.order == DeliveryOrder::Causal {
                     self.token = Some((String::from_utf8_lossy(value.as_bytes()?).into_owned(), causes));
                 }
             }
             Awaited::Publish(index) => {
                 let value = if let Value::Array(replies) = value { replies.first()? } else { value };
-                topic.messages[index].outcome = match value {
+                let outcome = match value {
                     Value::Integer(_) => {
-                        connection.served_ns = connection.sent_ns;
+                        connection.served_ns = answer.sent_ns;
                         Outcome::Acknowledged
                     }
                     Value::Error(error) if error.code == "UNCERTAIN" => Outcome::Unknown,
                     Value::Error(error) if error.code == "TRYAGAIN" || error.code == "CLUSTERDOWN" => {
-                        connection.close();
                         Outcome::Refused
                     }
                     _ => return None,
                 };
+                topic.messages[index].outcome = outcome;
+                return Some(outcome != Outcome::Refused);
             }
         }
-        Some(())
+        Some(true)
     }
 
-    fn pushed(&mut self, id: ClientId, number: u64, value: Value) -> Option<()> {
-        let retains_all = self.workload.retains_all;
-        let (connection, topic) = self.parts(id);
+    /// Returns `None` if the push is not a possible one.
+    fn take_push(&mut self, index: usize, push: &Value) -> Option<()> {
+        let retains_all = self.settings.retains_all;
+        let (connection, topic) = self.parts(index);
         let subscription = &mut topic.subscriptions[connection.subscription?];
-        connection.pushes.insert(number, value);
-        while let Some(push) = connection.pushes.remove(&connection.next_push) {
-            connection.next_push += 1;
-            let Value::Push(parts) = push else {
-                connection.close();
-                subscription.is_disconnected = true;
-                // A node that started without a quorum does not know where the total order was.
-                let is_unplaced = topic.order == DeliveryOrder::Total && subscription.received.is_empty();
-                return (!retains_all || is_unplaced).then_some(());
-            };
-            let index: usize = str::from_utf8(parts.last()?.as_bytes()?).ok()?.parse().ok()?;
-            let message = topic.messages.get_mut(index)?;
-            message.is_received = true;
-            message.has_spread |= message.node != subscription.node;
-            subscription.received.push(index);
-        }
+        let Value::Push(parts) = push else {
+            (*connection, subscription.is_disconnected) = (Connection::default(), true);
+            // A node that started without a quorum does not know where the total order was.
+            let is_unplaced = topic.order == DeliveryOrder::Total && subscription.received.is_empty();
+            return (!retains_all || is_unplaced).then_some(());
+        };
+        let index: usize = str::from_utf8(parts.last()?.as_bytes()?).ok()?.parse().ok()?;
+        let message = topic.messages.get_mut(index)?;
+        message.is_received = true;
+        message.has_spread |= message.node != subscription.node;
+        subscription.received.push(index);
         Some(())
     }
+}
 
-    fn schedule(&mut self, id: ClientId, now_ns: u64, random: &mut Random, out: &mut Out) {
-        let connection = &mut self.connections[id.0 as usize];
-        let wait_ns = if connection.awaited.is_empty() {
-            random.between(1, self.workload.think_max_ns)
+impl Workload for TopicWorkload {
+    type Purpose = Vec<Awaited>;
+
+    fn clients(&self) -> usize {
+        self.connections.len()
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        let publishes = client.index.is_multiple_of(2);
+        let is_new = client.connect_anywhere(if publishes { 50_000 } else { 0 });
+        let ((connection, topic), node) =
+            (self.parts(client.index), client.node().expect("it has connected"));
+        if is_new {
+            *connection = Connection::default();
+        }
+        let name = topic.order.name();
+        let pipeline = if !connection.knows_topic {
+            let creation = (format!("TOPIC CREATE {name} ORDER {name}"), Awaited::Ignored);
+            let creation = (publishes && !is_new).then_some(creation);
+            creation.into_iter().chain([(format!("TOPIC INFO {name}"), Awaited::Info)]).collect()
+        } else if publishes {
+            self.publish(client, node)
+        } else if connection.subscription.is_none() {
+            let at = *connection.subscription.insert(topic.subscriptions.len());
+            let (confirmed_ns, received) = (u64::MAX, Vec::new());
+            topic.subscriptions.push(Subscription { node, confirmed_ns, received, is_disconnected: false });
+            vec![(format!("PSUBSCRIBE {name}*"), Awaited::Confirmation(at))]
         } else {
-            TIMEOUT_NS
+            vec![("SESSION GET".to_owned(), Awaited::Token(delivered_at(topic, node)))]
         };
-        connection.wake_token += 1;
-        out.wake_at(now_ns + wait_ns, id, connection.wake_token);
+        let (commands, awaited): (Vec<String>, _) = pipeline.into_iter().unzip();
+        client.call(awaited, &commands, TIMEOUT_NS);
+    }
+
+    fn answered(
+        &mut self,
+        client: &mut Client<'_>,
+        awaited: Vec<Awaited>,
+        answer: Answer,
+    ) -> Result<(), Violation> {
+        for (awaited, reply) in awaited.into_iter().zip(&answer.replies) {
+            if !self.take_reply(client.index, awaited, reply, &answer).ok_or_else(|| unexpected(reply))? {
+                client.disconnect();
+                break;
+            }
+        }
+        if client.node().is_none() {
+            self.connections[client.index] = Connection::default();
+        }
+        Ok(())
+    }
+
+    fn pushed(&mut self, client: &mut Client<'_>, push: Value) -> Result<(), Violation> {
+        self.take_push(client.index, &push).ok_or_else(|| unexpected(&push))
+    }
+
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        (!self.is_finished_publisher(client.index))
+            .then(|| client.random.between(1, self.settings.think_max_ns))
+    }
+
+    fn heal(&mut self, now_ns: u64) {
+        self.healed_ns = now_ns;
     }
 
     fn unfinished(&self) -> Option<String> {
-        let fragile_ns = if self.workload.loses_disks { self.healed_ns } else { 0 };
+        let fragile_ns = if self.settings.loses_disks { self.healed_ns } else { 0 };
         self.connections.iter().enumerate().find_map(|(id, connection)| {
-            let topic = &self.topics[id / CLIENTS_PER_TOPIC];
+            let topic = &self.topics[id / self.settings.clients_per_topic];
             if connection.served_ns <= self.healed_ns {
                 return Some(format!("client {id} of topic {}", topic.order.name()));
             }
@@ -222,126 +255,15 @@ impl TopicClients {
             ))
         })
     }
-}
 
-impl Clients<ClusterProcess> for TopicClients {
-    fn len(&self) -> u32 {
-        self.connections.len() as u32
-    }
-
-    fn start(&mut self, _nodes: &[NodeId], random: &mut Random, out: &mut Out) {
-        (0..self.len()).for_each(|id| self.schedule(ClientId(id), 0, random, out));
-    }
-
-    fn wake(&mut self, now_ns: u64, id: ClientId, token: u64, random: &mut Random, out: &mut Out) {
-        let (publishes, nodes, healed_ns) = (id.0.is_multiple_of(2), self.workload.nodes, self.healed_ns);
-        let (connection, topic) = self.parts(id);
-        if token != connection.wake_token || (publishes && connection.served_ns > healed_ns) {
-            return;
-        }
-        if !connection.awaited.is_empty() || (publishes && random.chance(50_000)) {
-            connection.close();
-        }
-        let (name, is_new) = (topic.order.name(), connection.node.is_none());
-        let node = *connection.node.get_or_insert_with(|| NodeId(random.between(1, nodes)));
-        connection.sent_ns = now_ns;
-        if !connection.knows_topic {
-            if publishes && !is_new {
-                connection.send(id, &format!("TOPIC CREATE {name} ORDER {name}"), Awaited::Ignored, out);
-            }
-            connection.send(id, &format!("TOPIC INFO {name}"), Awaited::Info, out);
-        } else if publishes {
-            self.publish(id, node, now_ns, random, out);
-        } else if connection.subscription.is_none() {
-            let at = *connection.subscription.insert(topic.subscriptions.len());
-            topic.subscriptions.push(Subscription {
-                node,
-                confirmed_ns: u64::MAX,
-                received: Vec::new(),
-                is_disconnected: false,
-            });
-            connection.send(id, &format!("PSUBSCRIBE {name}*"), Awaited::Confirmation(at), out);
-        } else {
-            connection.send(id, "SESSION GET", Awaited::Token(delivered_at(topic, node)), out);
-        }
-        self.schedule(id, now_ns, random, out);
-    }
-
-    fn reply(
-        &mut self,
-        now_ns: u64,
-        id: ClientId,
-        from: NodeId,
-        reply: NodeReply,
-        random: &mut Random,
-        out: &mut Out,
-    ) {
-        if reply.connection != self.parts(id).0.number {
-            return;
-        }
-        let understood = match reply.place.checked_sub(PUSH) {
-            Some(number) => self.pushed(id, number, reply.value.clone()),
-            None => self.answered(id, reply.place, &reply.value, now_ns),
-        };
-        if understood.is_none() {
-            self.unexpected.get_or_insert(Violation::new(
-                "expected-reply",
-                format!("{from} sent {id} an unexpected reply: {reply:?}"),
-            ));
-        }
-        if reply.place < PUSH && self.parts(id).0.awaited.is_empty() {
-            self.schedule(id, now_ns, random, out);
-        }
-    }
-
-    fn refused(
-        &mut self,
-        now_ns: u64,
-        id: ClientId,
-        _: NodeId,
-        request: NodeRequest,
-        _: &mut Random,
-        out: &mut Out,
-    ) {
-        let connection = self.parts(id).0;
-        if request.connection == connection.number {
-            out.wake_at(now_ns + 10 * MILLISECOND_NS, id, connection.wake_token);
-        }
-    }
-
-    fn liveness_begins(&mut self, now_ns: u64, _: &mut Random, _: &mut Out) {
-        self.healed_ns = now_ns;
-    }
-
-    fn satisfied(&self) -> bool {
-        self.unexpected.is_some() || self.unfinished().is_none()
-    }
-
-    fn waiting_for(&self) -> String {
-        self.unfinished().unwrap_or_default()
-    }
-
-    fn tally(&self) -> Tally {
-        let mut tally = Tally::default();
-        for message in self.topics.iter().flat_map(|topic| &topic.messages) {
-            match message.outcome {
-                Outcome::Unknown => tally.unknown += 1,
-                Outcome::Refused => tally.failed += 1,
-                Outcome::Acknowledged => tally.ok += 1,
-            }
-        }
-        tally
-    }
-
-    fn judge(&self, processes: &[&ClusterProcess]) -> Result<(), Violation> {
-        self.unexpected.clone().map_or(Ok(()), Err)?;
-        let configs = processes.iter().map(|process| process.node().config());
+    fn judge(&self, nodes: &[&Node]) -> Result<(), Violation> {
+        let configs = nodes.iter().map(|node| node.config());
         let replaced: Vec<NodeId> =
             configs.filter(|config| config.incarnation.0 > 1).map(|config| config.id).collect();
         self.topics.iter().try_for_each(|topic| topic.check(&replaced))
     }
 
-    fn count_reached(&self, counters: &mut Counters) {
+    fn count(&self, counters: &mut Counters) {
         for topic in &self.topics {
             for subscription in &topic.subscriptions {
                 counters.add(RECEIVED[topic.order as usize], subscription.received.len() as u64);

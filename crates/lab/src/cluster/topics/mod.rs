@@ -9,12 +9,15 @@ use keypact_simulator::{
     Violation, World,
 };
 
-use self::clients::{TopicClients, Workload};
+pub(super) use self::clients::{Settings, TopicWorkload};
 use super::{ClusterProcess, ClusterWatch, DAMAGE, assemble};
+use crate::clients::Driver;
 use crate::node::workers::WorkerModel;
 
+type TopicClients = Driver<TopicWorkload>;
+
 /// Counters of received messages and of disconnected subscribers, by order.
-const RECEIVED: [&str; 3] = ["fifo-received", "causal-received", "total-received"];
+pub(super) const RECEIVED: [&str; 3] = ["fifo-received", "causal-received", "total-received"];
 const DISCONNECTED: [&str; 3] = ["fifo-gap", "causal-gap", "total-gap"];
 const SOMETIMES: [&str; 8] = [
     "job-completed",
@@ -69,8 +72,8 @@ impl Scenario for TopicsScenario {
     fn setup(&self, random: &mut Random) -> Setup<ClusterProcess, TopicClients, ClusterWatch> {
         let swarm = draw_faults(random);
         let retains_all = random.chance(500_000) && swarm.faults.and(DAMAGE) == FaultSet::NONE;
-        let workload = Workload {
-            nodes: swarm.nodes as u64,
+        let settings = Settings {
+            clients_per_topic: 8,
             think_max_ns: random.pick(&[150, 400]) * MILLISECOND_NS,
             retains_all,
             loses_disks: swarm.faults.and(DAMAGE) != FaultSet::NONE,
@@ -78,7 +81,7 @@ impl Scenario for TopicsScenario {
         let mut orders = DeliveryOrder::ALL.to_vec();
         random.shuffle(&mut orders);
         orders.truncate(random.pick(&[1, 2, 3]));
-        let mut setup = assemble(swarm, TopicClients::new(workload, &orders));
+        let mut setup = assemble(swarm, Driver::new(TopicWorkload::new(settings, &orders)));
         WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
         for (options, wal) in &mut setup.configs {
             options.config.checkpoint_after_bytes = 4_000;
@@ -95,7 +98,7 @@ impl Scenario for TopicsScenario {
 
     /// The clients have judged each topic by now.
     fn judge(&self, world: &World<ClusterProcess, TopicClients, ClusterWatch>) -> Result<Judged, Violation> {
-        Ok(Judged::all_right(world.clients().topics.len() as u64))
+        Ok(Judged::all_right(world.clients().workload.topics.len() as u64))
     }
 
     fn sometimes(&self) -> &'static [&'static str] {

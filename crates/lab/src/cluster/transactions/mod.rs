@@ -6,10 +6,13 @@ pub(super) mod workload;
 
 use keypact_simulator::{FaultSet, Judged, MILLISECOND_NS, Random, Scenario, Setup, Violation, World};
 
-pub(super) use self::clients::{Pace, TransactionClients};
+pub(super) use self::clients::{Pace, TransactionWorkload};
 use super::keyspace::{Keyspace, Replication};
 use super::{Admin, ClusterProcess, ClusterWatch, DAMAGE, assemble, draw_faults};
+use crate::clients::Driver;
 use crate::node::workers::WorkerModel;
+
+type TransactionClients = Driver<TransactionWorkload>;
 
 const SOMETIMES: [&str; 26] = [
     "job-completed",
@@ -85,7 +88,7 @@ impl Scenario for TransactionsScenario {
         let (checkpoint_after_bytes, quiesce_after_ms) =
             (random.pick(&[4_000, 40_000]), random.pick(&[100, 1_000]));
         let memory_budget_bytes = super::draw_memory_budget(random);
-        let mut setup = assemble(swarm, TransactionClients::new(pace, admin, keyspaces));
+        let mut setup = assemble(swarm, Driver::new(TransactionWorkload::new(pace, admin, keyspaces)));
         super::draw_upgrade(&mut setup.disks, random);
         let workers = WorkerModel::draw(&setup.swarm, random);
         if is_crowded { workers.with_slow_jobs() } else { workers }.install(&mut setup.disks);

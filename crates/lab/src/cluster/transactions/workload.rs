@@ -9,14 +9,14 @@
 use keypact_checker::list_append::{ListOutcome, ListTransaction, MicroOperation, check_list};
 use keypact_checker::{Moment, Value as Element};
 use keypact_resp::Value;
-use keypact_simulator::{Counters, Random, Tally, Violation};
+use keypact_simulator::{Counters, Random, Violation};
 
-use crate::cluster::history::items;
+use crate::clients::{Answer, Client};
+use crate::cluster::history::{SCRIPT, items};
 use crate::cluster::keyspace::{Keyspace, State};
 
 /// The index of the keyspace that may be dropped. Transactions write to it, but it is not judged.
 pub(in crate::cluster) const SCRATCH: usize = 3;
-const SCRIPT: &str = "return(redis.call(unpack(ARGV)))";
 /// Lists are replaced after this many transactions, which keeps them short.
 const TRANSACTIONS_PER_GENERATION: usize = 64;
 const TRIES_MAX: u32 = 4;
@@ -40,22 +40,51 @@ pub(in crate::cluster) enum Job {
 /// A job and its pipeline.
 pub(in crate::cluster) type Order = (Job, Vec<String>);
 
+/// Connects for an order. A transfer under `WATCH` stays on its connection, and any other may move to another node.
+pub(in crate::cluster) fn connect_for<T>(client: &mut Client<'_, T>, (job, _): &Order) {
+    let is_watching = matches!(job, Job::Transfer("watch-committed"));
+    client.connect_anywhere(if is_watching { 0 } else { 200_000 });
+}
+
 #[derive(Debug, Default)]
-pub(in crate::cluster) struct Workload {
+pub(in crate::cluster) struct Transactions {
     history: Vec<ListTransaction>,
     /// The transaction whose keys are being probed, and how many probes are left.
     probed: (usize, usize),
     events: u64,
     elements: i64,
     pub(in crate::cluster) counters: Counters,
-    pub(super) tally: Tally,
-    pub(in crate::cluster) violation: Option<Violation>,
 }
 
-/// Two keys in each active keyspace, on different sides of any split.
-fn keys(keyspaces: &[Keyspace], suffix: &str) -> Vec<String> {
-    let active = keyspaces[..SCRATCH].iter().filter(|keyspace| keyspace.state == State::Active);
-    active.flat_map(|keyspace| [0, 3].map(|key| format!("{}:k{key}{suffix}", keyspace.name))).collect()
+/// Where transactions find their keys.
+#[derive(Debug)]
+pub(in crate::cluster) struct Places {
+    /// The beginnings of keys. Each keyspace has two, on different sides of any split.
+    pub(in crate::cluster) stems: Vec<String>,
+    /// Whether the stems are final. A total must cover every account that a concurrent transfer can use.
+    pub(in crate::cluster) has_bank: bool,
+    /// A key that transfers also write, and that is not judged.
+    pub(in crate::cluster) scratch: Option<String>,
+}
+
+impl Places {
+    /// The active keyspaces, and the scratch keyspace if `keyspaces` includes that.
+    pub(in crate::cluster) fn of(keyspaces: &[Keyspace]) -> Places {
+        let active = || keyspaces[..SCRATCH].iter().filter(|keyspace| keyspace.state == State::Active);
+        let scratch =
+            keyspaces.get(SCRATCH).filter(|each| !matches!(each.state, State::Planned | State::Creating));
+        Places {
+            stems: active()
+                .flat_map(|keyspace| [0, 3].map(|key| format!("{}:k{key}", keyspace.name)))
+                .collect(),
+            has_bank: active().count() == SCRATCH,
+            scratch: scratch.map(|keyspace| format!("{}:k0", keyspace.name)),
+        }
+    }
+
+    fn keys(&self, suffix: &str) -> Vec<String> {
+        self.stems.iter().map(|stem| format!("{stem}{suffix}")).collect()
+    }
 }
 
 fn two(mut keys: Vec<String>, random: &mut Random) -> [String; 2] {
@@ -71,7 +100,8 @@ fn numbers(reply: &Value) -> Vec<i64> {
     text.split_terminator(',').map(|number| number.parse().unwrap_or(i64::MIN)).collect()
 }
 
-fn sum(reply: &Value) -> i64 {
+/// Adds up all numbers in a reply.
+pub(in crate::cluster) fn sum(reply: &Value) -> i64 {
     match reply {
         Value::Integer(number) => *number,
         Value::Array(items) => items.iter().map(sum).sum(),
@@ -80,24 +110,20 @@ fn sum(reply: &Value) -> i64 {
 }
 
 /// Reads every account and queue.
-pub(super) fn total(keyspaces: &[Keyspace]) -> Order {
-    let queues = keys(keyspaces, "q").into_iter().map(|key| format!("LLEN {key}"));
-    (Job::Total, multi(queues.chain([format!("MGET {}", keys(keyspaces, "a").join(" "))])))
+pub(in crate::cluster) fn total(places: &Places) -> Order {
+    let queues = places.keys("q").into_iter().map(|key| format!("LLEN {key}"));
+    (Job::Total, multi(queues.chain([format!("MGET {}", places.keys("a").join(" "))])))
 }
 
-/// Moves money among the accounts and queues. It may also write to the scratch keyspace, if `keyspaces` includes that.
-pub(in crate::cluster) fn draw_transfer(keyspaces: &[Keyspace], random: &mut Random) -> Order {
-    let ([from, to], [source, target]) =
-        (two(keys(keyspaces, "a"), random), two(keys(keyspaces, "q"), random));
+/// Moves money among the accounts and queues.
+pub(in crate::cluster) fn draw_transfer(places: &Places, random: &mut Random) -> Order {
+    let ([from, to], [source, target]) = (two(places.keys("a"), random), two(places.keys("q"), random));
     let (transfer, shift) =
         (Job::Transfer("transfer-committed"), format!("LMOVE {source} {target} LEFT RIGHT"));
     match random.below(6) {
         0 | 1 => {
             let mut commands = vec![format!("DECRBY {from} 5"), format!("INCRBY {to} 5")];
-            if let Some(scratch) = keyspaces.get(SCRATCH)
-                && !matches!(scratch.state, State::Planned | State::Creating)
-            {
-                let key = format!("{}:k0", scratch.name);
+            if let Some(key) = &places.scratch {
                 commands.extend([format!("INCR {key}"), format!("PEXPIRE {key} {}", random.between(1, 200))]);
             }
             (transfer, multi(commands))
@@ -115,28 +141,26 @@ pub(in crate::cluster) fn draw_transfer(keyspaces: &[Keyspace], random: &mut Ran
     }
 }
 
-impl Workload {
+impl Transactions {
     fn moment(&mut self) -> Moment {
         self.events += 1;
         Moment { position: self.events, time_ns: None, line: 0 }
     }
 
-    pub(super) fn draw(&mut self, keyspaces: &[Keyspace], random: &mut Random) -> Order {
-        // A total must cover every account that a concurrent transfer can use.
-        let has_bank = keyspaces[..SCRATCH].iter().all(|keyspace| keyspace.state == State::Active);
+    pub(in crate::cluster) fn draw(&mut self, places: &Places, random: &mut Random) -> Order {
         match random.below(16) {
-            0..=5 if has_bank => draw_transfer(keyspaces, random),
-            6 if has_bank => total(keyspaces),
-            _ => self.draw_list(keyspaces, random),
+            0..=5 if places.has_bank => draw_transfer(places, random),
+            6 if places.has_bank => total(places),
+            _ => self.draw_list(places, random),
         }
     }
 
-    fn lists(&self, keyspaces: &[Keyspace]) -> Vec<String> {
-        keys(keyspaces, &format!("l{}", self.history.len() / TRANSACTIONS_PER_GENERATION))
+    fn lists(&self, places: &Places) -> Vec<String> {
+        places.keys(&format!("l{}", self.history.len() / TRANSACTIONS_PER_GENERATION))
     }
 
-    fn draw_list(&mut self, keyspaces: &[Keyspace], random: &mut Random) -> Order {
-        let lists = self.lists(keyspaces);
+    fn draw_list(&mut self, places: &Places, random: &mut Random) -> Order {
+        let lists = self.lists(places);
         if random.chance(150_000) {
             let (job, _) = self.begin(lists.iter().map(|key| (key.clone(), false)).collect(), 0);
             return (job, vec![format!("MGET {}", lists.join(" "))]);
@@ -172,13 +196,12 @@ impl Workload {
     }
 
     /// Appends to every current list, and reads all lists that were ever used.
-    pub(super) fn touch_all(&mut self, keyspaces: &[Keyspace]) -> Order {
+    pub(in crate::cluster) fn touch_all(&mut self, places: &Places) -> Order {
         let generations = 0..=self.history.len() / TRANSACTIONS_PER_GENERATION;
-        let reads = generations
-            .flat_map(|generation| keys(keyspaces, &format!("l{generation}")))
-            .map(|key| (key, false));
+        let reads =
+            generations.flat_map(|generation| places.keys(&format!("l{generation}"))).map(|key| (key, false));
         let (job, commands) =
-            self.begin(self.lists(keyspaces).into_iter().map(|key| (key, true)).chain(reads).collect(), 0);
+            self.begin(self.lists(places).into_iter().map(|key| (key, true)).chain(reads).collect(), 0);
         (job, multi(commands))
     }
 
@@ -206,75 +229,69 @@ impl Workload {
         (Job::List { index, tries, first_reply: None }, commands)
     }
 
-    fn require(&mut self, holds: bool, property: &'static str, commands: &[String], reply: &Value) {
-        if !holds {
-            self.violation.get_or_insert(Violation::new(
-                property,
-                format!("unexpected reply to {commands:?}: {reply:?}"),
-            ));
-        }
-    }
-
-    /// Takes the reply to the last command of a pipeline. Returns the order that continues the job.
+    /// Takes the answer to a pipeline. Returns the order that continues the job.
     pub(in crate::cluster) fn answered(
         &mut self,
         (job, commands): Order,
-        reply: &Value,
+        answer: &Answer,
         random: &mut Random,
-    ) -> Option<Order> {
-        let (outcome, count) = match reply {
-            Value::Error(error) if error.code == "UNCERTAIN" => {
-                (ListOutcome::Unknown, &mut self.tally.unknown)
-            }
-            Value::Error(_) | Value::NullArray => (ListOutcome::Aborted, &mut self.tally.failed),
-            _ => (ListOutcome::Committed, &mut self.tally.ok),
+    ) -> Result<Option<Order>, Violation> {
+        let reply = answer.last();
+        let require = |holds, property| {
+            crate::clients::require(holds, property, || {
+                format!("unexpected reply to {commands:?}: {reply:?}")
+            })
         };
-        *count += 1;
-        let is_expected = match reply {
+        let (outcome, is_expected) = match reply {
+            Value::Error(error) if error.code == "UNCERTAIN" => (ListOutcome::Unknown, true),
             Value::Error(error) => {
-                matches!(&*error.code, "UNCERTAIN" | "TRYAGAIN" | "CLUSTERDOWN")
-                    || error.message == "no such key"
+                let is_refusal = matches!(&*error.code, "TRYAGAIN" | "CLUSTERDOWN");
+                (ListOutcome::Aborted, is_refusal || error.message == "no such key")
             }
-            Value::Array(items) => !items.iter().any(|item| matches!(item, Value::Error(_))),
-            _ => true,
+            Value::NullArray => (ListOutcome::Aborted, true),
+            Value::Array(items) => {
+                (ListOutcome::Committed, !items.iter().any(|item| matches!(item, Value::Error(_))))
+            }
+            _ => (ListOutcome::Committed, true),
         };
-        self.require(is_expected, "expected-reply", &commands, reply);
+        require(is_expected, "expected-reply")?;
         match (job, outcome) {
             (Job::List { first_reply: Some(first), .. }, ListOutcome::Committed) => {
-                self.require(first == *reply, "same-reply", &commands, reply);
+                require(first == *reply, "same-reply")?;
                 self.counters.add("token-repeated", 1);
             }
             (Job::List { index, tries, first_reply: None }, ListOutcome::Committed) => {
                 self.commit(index, reply);
                 self.counters.add("token-resolved-doubt", u64::from(tries > 1));
                 let repeat = Job::List { index, tries, first_reply: Some(reply.clone()) };
-                return (tries > 0 && random.chance(300_000)).then_some((repeat, commands));
+                return Ok((tries > 0 && random.chance(300_000)).then_some((repeat, commands)));
             }
             (Job::List { index, tries: 0 | 1, first_reply: None }, ListOutcome::Aborted) => {
                 (self.history[index].outcome, self.history[index].returned) = (outcome, Some(self.moment()));
             }
             (Job::List { index, tries: tries @ 1..TRIES_MAX, first_reply: None }, _) => {
-                return Some((Job::List { index, tries: tries + 1, first_reply: None }, commands));
+                return Ok(Some((Job::List { index, tries: tries + 1, first_reply: None }, commands)));
             }
             (Job::Transfer(counter), ListOutcome::Committed) => self.counters.add(counter, 1),
             (Job::Transfer(_), _) => {
                 self.counters.add("watch-aborted", u64::from(*reply == Value::NullArray))
             }
-            (Job::Watch(keys), ListOutcome::Committed) => {
+            // The watch ends with a connection that has failed.
+            (Job::Watch(keys), ListOutcome::Committed) if !answer.is_broken => {
                 let writes = keys
                     .iter()
-                    .zip(items(reply)?)
+                    .zip(items(reply).unwrap_or_default())
                     .zip([-3, 3])
                     .map(|((key, balance), change)| format!("SET {key} {}", sum(balance) + change));
-                return Some((Job::Transfer("watch-committed"), multi(writes)));
+                return Ok(Some((Job::Transfer("watch-committed"), multi(writes))));
             }
             (Job::Total, ListOutcome::Committed) => {
-                self.require(sum(reply) == 0, "constant-total", &commands, reply);
+                require(sum(reply) == 0, "constant-total")?;
                 self.counters.add("total-checked", 1);
             }
             _ => {}
         }
-        None
+        Ok(None)
     }
 
     fn commit(&mut self, index: usize, reply: &Value) {
@@ -291,8 +308,7 @@ impl Workload {
         self.counters.add("list-committed", 1);
     }
 
-    pub(super) fn judge(&self) -> Result<(), Violation> {
-        self.violation.clone().map_or(Ok(()), Err)?;
+    pub(in crate::cluster) fn judge(&self) -> Result<(), Violation> {
         let checked = check_list(&self.history).expect("the workload appends each element only once");
         checked.anomalies.first().map_or(Ok(()), |anomaly| {
             Err(Violation::new("strictly-serializable", format!("{}: {}", anomaly.name, anomaly.text)))

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use keypact_checker::{Answer, Outcome, Value as Told};
 use keypact_simulator::{Placed, Violation, check_order};
 
-use super::{Asked, NodeClients, Work};
+use super::{Asked, Operations, Work};
 
 /// A list as it came to be.
 struct List<'a> {
@@ -17,7 +17,7 @@ struct List<'a> {
     is_final: bool,
 }
 
-impl NodeClients {
+impl Operations {
     /// Judges a list by its state in the end, or, if nobody serves it any more, by the most that was read of it.
     pub(super) fn judge_list(&self, key: &str, state: Option<&str>) -> Result<(), Violation> {
         let content = state.unwrap_or_else(|| self.longest_read(key));
@@ -76,8 +76,8 @@ impl NodeClients {
 impl Asked {
     /// Who asked for what, without the answer: a list may be long.
     fn name(&self) -> String {
-        let Asked { client, connection, place, key, work, .. } = self;
-        format!("client {client}'s command {place} on connection {connection} ({work:?} on {key})")
+        let Asked { client, connection, invoked_ns, key, work, .. } = self;
+        format!("client {client}'s command at {invoked_ns} ns on connection {connection} ({work:?} on {key})")
     }
 }
 
