@@ -48,5 +48,6 @@ pub mod internal {
     pub use crate::advice::live::Proposal;
     pub use crate::advice::regions::{Geography, Region, RegionalAdvice};
     pub use crate::advice::subject::Subject;
+    pub use crate::cluster::swarm::PAIR_PREFIX;
     pub use crate::report::rate_caveat;
 }

@@ -6,6 +6,7 @@ use std::process;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use keypact_lab::internal::PAIR_PREFIX;
 use keypact_lab::{Options, PLANTS_BUILT_IN, Progress, SimReport};
 
 use crate::failure::Failure;
@@ -31,6 +32,8 @@ const SEEDS: u64 = 100;
 const SEED_SPACE: u64 = 1 << 32;
 /// Fewer seeds may well miss what should happen sometimes.
 const SEEDS_FOR_SOMETIMES: u64 = 100;
+/// Fewer seeds may well miss a pair of rare features.
+const SEEDS_FOR_PAIRS: u64 = 5_000;
 /// How often progress is shown.
 const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 
@@ -209,10 +212,33 @@ fn printer() -> Box<dyn FnMut(std::fmt::Arguments<'_>)> {
 
 /// The coverage counters that stayed at 0 in a long run.
 fn never(report: &SimReport) -> Vec<&str> {
-    if report.seeds < SEEDS_FOR_SOMETIMES || report.plant.is_some() {
-        return Vec::new();
+    let is_due = |name: &str| {
+        let seeds = if name.starts_with(PAIR_PREFIX) { SEEDS_FOR_PAIRS } else { SEEDS_FOR_SOMETIMES };
+        report.seeds >= seeds && report.plant.is_none()
+    };
+    report
+        .sometimes
+        .iter()
+        .filter(|(name, count)| **count == 0 && is_due(name))
+        .map(|(name, _)| *name)
+        .collect()
+}
+
+/// Sums up the pairs of features, which are too many for a table. `--json` has the count of each.
+fn say_pairs(report: &SimReport) {
+    const NAMED_MAX: usize = 20;
+    let pairs =
+        report.sometimes.iter().filter_map(|(name, count)| Some((*count, name.strip_prefix(PAIR_PREFIX)?)));
+    let (missing, occurred): (Vec<_>, Vec<_>) = pairs.partition(|(count, _)| *count == 0);
+    let Some((seeds, rarest)) = occurred.iter().min() else { return };
+    let possible = occurred.len() + missing.len();
+    say(format!("\npairs of features that occurred: {} of {possible}", occurred.len()));
+    say(format!("  the rarest, {rarest}, occurred in {seeds} of the seeds"));
+    if !missing.is_empty() {
+        let names: Vec<&str> = missing.iter().take(NAMED_MAX).map(|(_, name)| *name).collect();
+        let rest = if missing.len() > NAMED_MAX { ", and more that --json lists" } else { "" };
+        say(format!("  never: {}{rest}", names.join(", ")));
     }
-    report.sometimes.iter().filter(|(_, count)| **count == 0).map(|(name, _)| *name).collect()
 }
 
 fn judge(report: &SimReport, json: bool) -> Result<(), Failure> {
@@ -256,11 +282,15 @@ fn say_report(report: &SimReport) {
     let rows: Vec<_> = rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect();
     say(table(&["result", "value"], &[], &rows));
     for (title, counts) in [("fault", &report.faults), ("coverage", &report.sometimes)] {
-        let rows: Vec<Vec<String>> =
-            counts.iter().map(|(name, count)| vec![(*name).to_owned(), grouped(*count)]).collect();
+        let rows: Vec<Vec<String>> = counts
+            .iter()
+            .filter(|(name, _)| !name.starts_with(PAIR_PREFIX))
+            .map(|(name, count)| vec![(*name).to_owned(), grouped(*count)])
+            .collect();
         say("");
         say(table(&[title, "count"], &["count"], &rows));
     }
+    say_pairs(report);
     for violation in &report.violations {
         say(format!("\nseed {}, commit {}: {}", violation.seed, commit(), violation.property));
         say(format!("  {}", violation.detail));

@@ -25,6 +25,7 @@ pub(crate) mod regions;
 mod relocations;
 mod removals;
 mod shutdown;
+pub(crate) mod swarm;
 #[cfg(test)]
 mod tests;
 pub(crate) mod topics;

@@ -37,6 +37,7 @@ use crate::cluster::caching::CachingScenario;
 use crate::cluster::feeds::FeedsScenario;
 use crate::cluster::partial_partitions::PartialPartitionsScenario;
 use crate::cluster::regions::RegionsScenario;
+use crate::cluster::swarm::SwarmScenario;
 use crate::cluster::topics::TopicsScenario;
 use crate::cluster::transactions::TransactionsScenario;
 use crate::sim::{Options, SimReport, run_scenario};
@@ -132,6 +133,11 @@ pub(crate) static ENTRIES: &[Entry] = &[
         "regions",
         "whole nodes at long distances, with readers, lost regions and absent edge nodes",
         |seeds, options| run_scenario(&RegionsScenario, seeds, options),
+    ),
+    entry(
+        "swarm",
+        "whole nodes with a random mix of all workloads, operations and faults",
+        |seeds, options| run_scenario(&SwarmScenario, seeds, options),
     ),
     entry(
         "leader-follower",

@@ -1,0 +1,179 @@
+//! Creates the keyspaces before the other clients start, and lets their final checks begin once all operations have ended.
+//!
+//! Each keyspace is set up by the client with its index, so that they wait for their first elections together. Client 0 does the rest.
+
+use std::collections::BTreeMap;
+
+use keypact_resp::Value;
+use keypact_simulator::{Counters, MILLISECOND_NS, Random, SECOND_NS, Violation};
+
+use super::features::Feature;
+use super::stage::{Class, Shared};
+use crate::clients::{Answer, Client, Controls, Director, Phase, Workload};
+use crate::cluster::admin::has_state;
+use crate::cluster::history::{field, items};
+use crate::cluster::regions::outages::Schedule;
+
+pub(crate) struct SwarmDirector {
+    stage: Shared,
+    /// The indices of the keyspaces that are not set up yet, each with its options.
+    missing: BTreeMap<usize, String>,
+    clients: usize,
+    /// Whether faults strike during the set-up too.
+    begins_with_faults: bool,
+    outages_end_ns: u64,
+    phase: Phase,
+    /// Whether a restore was left unfinished, which blocks its keyspace until it is aborted.
+    is_restoring: bool,
+    last_replies: Vec<Value>,
+}
+
+impl SwarmDirector {
+    pub(super) fn new(shared: &Shared, random: &mut Random) -> SwarmDirector {
+        let stage = &mut *shared.borrow_mut();
+        let mut missing: BTreeMap<_, _> =
+            stage.has(Feature::Feeds).then(|| (0, "FEED 8mb".to_owned())).into_iter().collect();
+        for at in 1..stage.keyspaces.len() {
+            if !stage.keyspaces[at].is_in_default {
+                missing.insert(at, stage.draw_policy(at, random));
+            }
+        }
+        SwarmDirector {
+            stage: Shared::clone(shared),
+            missing,
+            clients: stage.keyspaces.len(),
+            begins_with_faults: random.chance(100_000),
+            outages_end_ns: 0,
+            phase: Phase::Waiting,
+            is_restoring: false,
+            last_replies: Vec::new(),
+        }
+    }
+
+    /// The request for a missing keyspace, and a command that shows the result.
+    fn set_up(&self, at: usize, options: &str) -> Vec<String> {
+        let keyspace = &self.stage.borrow().keyspaces[at];
+        let request = match (&*keyspace.name, keyspace.database) {
+            ("default", _) => format!("KEYSPACE ALTER default {options}"),
+            (name, 0) => format!("KEYSPACE CREATE {name} {options}"),
+            (name, database) => format!("KEYSPACE CREATE {name} DATABASE {database} {options}"),
+        };
+        vec![request, format!("KEYSPACE INFO {}", keyspace.name)]
+    }
+
+    fn take_set_up(&mut self, at: usize, replies: &[Value], random: &mut Random) {
+        if replies[0].is_ok() || at > 0 && has_state(&replies[1], "active") {
+            self.missing.remove(&at);
+        } else if matches!(&replies[0], Value::Error(error) if error.message.starts_with("SURVIVE")) {
+            // The regional options rule each other out.
+            self.missing.insert(at, self.stage.borrow_mut().draw_policy(at, random));
+        }
+    }
+
+    fn begin_running(&mut self, client: &mut Client<'_, ()>) {
+        self.phase = Phase::Running;
+        client.controls.set_quiet(false);
+        let stage = &mut *self.stage.borrow_mut();
+        let (loses_region, loses_edge) = (stage.has(Feature::Regions), stage.has(Feature::Edges));
+        let Some(geography) = &stage.geography else { return };
+        let end_ns = client.now_ns + client.random.below(2 * SECOND_NS);
+        let mut schedule =
+            Schedule { geography, end_ns, counters: &mut stage.counters, out: client.controls };
+        if loses_region {
+            schedule.lose_region(client.random.between(SECOND_NS / 2, 2 * SECOND_NS), client.random);
+        }
+        if loses_edge {
+            schedule.restart_edge_alone();
+        }
+        self.outages_end_ns = schedule.end_ns;
+    }
+
+    /// Ends what could not end by itself, and asks what still runs.
+    fn settle(&self) -> Vec<String> {
+        let stage = self.stage.borrow();
+        // A change out of gossip would wait for ever for a node whose disk is corrupt.
+        let blocked =
+            stage.keyspaces.iter().filter(|each| stage.loses_disks && each.class != Class::Linearizable);
+        let mut commands: Vec<String> =
+            blocked.map(|each| format!("KEYSPACE ALTER {} CANCEL", each.name)).collect();
+        commands.extend(self.is_restoring.then(|| "BACKUP ABORT".to_owned()));
+        commands.extend(["BACKUP INFO", "KEYSPACE MOVES"].map(str::to_owned));
+        commands
+    }
+}
+
+impl Workload for SwarmDirector {
+    type Purpose = ();
+
+    fn clients(&self) -> usize {
+        self.clients
+    }
+
+    fn act(&mut self, client: &mut Client<'_, ()>) {
+        let commands = match self.phase {
+            _ if let Some(options) = self.missing.get(&client.index) => self.set_up(client.index, options),
+            Phase::Waiting if self.missing.is_empty() => return self.begin_running(client),
+            Phase::Waiting => return,
+            _ if client.now_ns <= self.outages_end_ns || self.stage.borrow().running_operations > 0 => return,
+            _ => self.settle(),
+        };
+        client.connect_anywhere(500_000);
+        client.call((), &commands, self.stage.borrow().timeout_ns());
+    }
+
+    fn answered(&mut self, client: &mut Client<'_, ()>, (): (), answer: Answer) -> Result<(), Violation> {
+        if self.phase == Phase::Waiting {
+            self.take_set_up(client.index, &answer.replies, client.random);
+        } else if let [.., info @ Value::Map(_), moves] = &answer.replies[..] {
+            self.is_restoring = field(info, "restoring") != Some(&Value::Integer(0));
+            let have_moves_ended =
+                items(moves).is_some_and(|rows| rows.iter().all(|row| has_state(row, "blocked")));
+            if have_moves_ended && !self.is_restoring {
+                self.phase = Phase::Healed;
+            }
+        }
+        self.last_replies = answer.replies;
+        Ok(())
+    }
+
+    /// It keeps asking during the final checks, because a node that lags may have hidden an unfinished restore.
+    fn pause_ns(&mut self, client: &mut Client<'_, ()>) -> Option<u64> {
+        match self.phase {
+            _ if client.index > 0 && !self.missing.contains_key(&client.index) => None,
+            Phase::Waiting => Some(10 * MILLISECOND_NS),
+            Phase::Running => client.is_healed().then_some(100 * MILLISECOND_NS),
+            Phase::Healed => Some(SECOND_NS),
+        }
+    }
+
+    fn heal(&mut self, _: u64) {
+        self.stage.borrow_mut().have_faults_ended = true;
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        (self.phase != Phase::Healed).then(|| {
+            let (missing, running) = (&self.missing, self.stage.borrow().running_operations);
+            format!(
+                "the keyspaces {missing:?}, {running} operations, or the moves in {:?}",
+                self.last_replies
+            )
+        })
+    }
+
+    fn count(&self, counters: &mut Counters) {
+        counters.merge(&self.stage.borrow().counters);
+    }
+}
+
+impl Director for SwarmDirector {
+    fn prepare(&mut self, random: &mut Random, controls: &mut dyn Controls) {
+        controls.set_quiet(!self.begins_with_faults);
+        if let Some(geography) = &self.stage.borrow().geography {
+            geography.delay_links(random, controls);
+        }
+    }
+
+    fn phase(&self) -> Phase {
+        self.phase
+    }
+}

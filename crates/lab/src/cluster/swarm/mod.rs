@@ -1,0 +1,261 @@
+//! Scenario `swarm`: each seed draws a random subset of all [`workloads`], [`operations`] and faults, and runs them together.
+//!
+//! This is swarm testing (Groce et al., 2012). A feature that is always on can keep another from reaching a state, and with random subsets
+//! every pair of features meets, sometimes undisturbed by the rest. All clients use the same few keyspaces, so that an operation hits the
+//! partitions that the workloads are using. The [`stage`] tells them what they may expect, and [`features`] counts the pairs.
+//!
+//! To add a feature, give it a row in [`features`], write its workload or operation, and add its clients in [`assemble_clients`].
+
+mod director;
+mod features;
+mod operations;
+mod stage;
+mod workloads;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::LazyLock;
+
+use keypact_checker::DeliveryOrder;
+use keypact_node::CLUSTER_VERSION;
+use keypact_simulator::{
+    Counters, FaultKind, FaultSet, Judged, MILLISECOND_NS, Random, SECOND_NS, Scenario, Setup, Swarm,
+    Violation, World,
+};
+
+use self::director::SwarmDirector;
+use self::features::Feature;
+pub use self::features::PAIR_PREFIX;
+use self::operations::{Backups, Changes, DelayedFrames, Resets, Stops};
+use self::stage::{Class, Keyspace, Shared, Stage};
+use self::workloads::{Bank, Deadlines, Evictions, Histories, Mirrors, Queues, Users};
+use super::caching::{CachedKeyspace, CachingWorkload};
+use super::keyspace::Replication;
+use super::regions::geography::Geography;
+use super::topics::{Settings, TopicWorkload};
+use super::{ClusterProcess, ClusterWatch, DAMAGE, assemble};
+use crate::clients::{Driver, Mix, Workload};
+use crate::node::disk::NodeDisk;
+use crate::node::workers::WorkerModel;
+
+type SwarmClients = Mix<SwarmDirector, ClusterProcess>;
+type SwarmSetup = Setup<ClusterProcess, SwarmClients, ClusterWatch>;
+
+const HOUR_MS: u64 = 3_600_000;
+/// A backup whose client has vanished delays moves for two minutes.
+const ABANDONED_BACKUP_NS: u64 = 130 * SECOND_NS;
+
+/// The counters of checks that must have had something to check.
+const CHECKED: [&str; 8] = [
+    "backup-read-checked",
+    "backup-total-checked",
+    "reset-checked",
+    "queue-drained",
+    "mirror-compared",
+    "cached-value-confirmed",
+    "cache-size-checked",
+    "feed-filtered",
+];
+
+static SOMETIMES: LazyLock<Vec<&'static str>> =
+    LazyLock::new(|| features::counter_names().chain(CHECKED).collect());
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SwarmScenario;
+
+/// Draws the workloads, the operations, and those faults that the simulator does not inject itself.
+fn draw_features(random: &mut Random) -> Vec<Feature> {
+    let mut features = vec![random.pick(Feature::WORKLOADS)];
+    let rare = [
+        (Feature::WrongClock, 250_000),
+        (Feature::DelayedFrames, 250_000),
+        (Feature::Regions, 60_000),
+        (Feature::Edges, 60_000),
+    ];
+    let common = Feature::WORKLOADS.iter().chain(Feature::OPERATIONS).map(|feature| (*feature, 300_000));
+    features.extend(common.chain(rare).filter(|(_, ppm)| random.chance(*ppm)).map(|(feature, _)| feature));
+    features
+}
+
+/// The faults of scenario `cluster` in a shorter run, and the stage without its keyspaces.
+fn draw_faults(features: Vec<Feature>, random: &mut Random) -> (Swarm, Stage) {
+    let (mut swarm, _) = super::draw_faults(random);
+    let mut stage = Stage { features, ..Stage::default() };
+    // TCP loses no request or push from the middle of a connection.
+    (swarm.faults, swarm.client_loss_ppm) = (swarm.faults.without(FaultSet::of(&[FaultKind::ClientLoss])), 0);
+    if stage.has(Feature::WrongClock) {
+        // Only a minority of the clocks may be wrong.
+        swarm.faults = swarm.faults.without(FaultSet::of(&[FaultKind::Jump]));
+    }
+    if stage.has(Feature::Regions) || stage.has(Feature::Edges) {
+        let geography = stage.geography.insert(Geography::draw(random).within(30 * MILLISECOND_NS));
+        (swarm.nodes, swarm.faults) = (geography.nodes().count(), swarm.faults.without(DAMAGE));
+    } else if swarm.faults.and(DAMAGE) == FaultSet::NONE {
+        let sizes: &[usize] = if stage.has(Feature::Swap) { &[3, 4, 5, 5] } else { &[3, 3, 4, 4, 5] };
+        swarm.nodes = if random.chance(30_000) { 9 } else { random.pick(sizes) };
+    }
+    // Operations need several partitions at once, and a short run must leave them time for that.
+    swarm.fault_gap_ns = swarm.fault_gap_ns.clamp(SECOND_NS / 2, 2 * SECOND_NS);
+    swarm.loss_ppm = swarm.loss_ppm.min(20_000);
+    swarm.crash_after_send_ppm /= 5;
+    swarm.safety_ns = random.between(3 * SECOND_NS, 6 * SECOND_NS);
+    if stage.has(Feature::Backup) || stage.has(Feature::Restore) {
+        swarm.liveness_ns += ABANDONED_BACKUP_NS;
+    }
+    stage.nodes = swarm.nodes as u64;
+    stage.loses_disks = swarm.faults.and(DAMAGE) != FaultSet::NONE;
+    stage.clocks_jump = swarm.faults.has(FaultKind::Jump);
+    stage.replications = vec![Replication::Raft, Replication::Raft, Replication::Synchronous];
+    // Other faults can shorten a chain to the one member whose disk is then damaged.
+    stage.replications.extend((!stage.loses_disks).then_some(Replication::Chain));
+    (swarm, stage)
+}
+
+fn draw_keyspaces(stage: &Stage, random: &mut Random) -> Vec<Keyspace> {
+    let mut keyspaces =
+        Vec::from(["default", "s1", "s2"].map(|name| Keyspace::new(name, 0, Class::Linearizable)));
+    if stage.has(Feature::Adopt) && random.chance(500_000) {
+        keyspaces[2].leave();
+    }
+    if stage.has(Feature::Eviction) || random.chance(200_000) {
+        keyspaces.push(Keyspace::new("s3", 0, Class::Cache));
+    }
+    if random.chance(500_000) {
+        keyspaces.push(Keyspace::new("s4", 0, Class::Convergent));
+    }
+    if stage.has(Feature::Swap) || random.chance(100_000) {
+        keyspaces.extend([
+            Keyspace::new("s5", 1, Class::Linearizable),
+            Keyspace::new("s6", 2, Class::Linearizable),
+        ]);
+    }
+    keyspaces
+}
+
+/// Clients that cache the keys of one database.
+fn draw_caching(stage: &Stage, random: &mut Random) -> CachingWorkload {
+    let database = stage.keyspaces[random.index(stage.keyspaces.len())].database;
+    let local = stage.keyspaces.iter().filter(|keyspace| keyspace.database == database);
+    let mut keyspaces: Vec<_> = local
+        .map(|each| {
+            CachedKeyspace::existing(
+                &each.prefix,
+                each.class == Class::Linearizable && random.chance(250_000),
+            )
+        })
+        .collect();
+    random.shuffle(&mut keyspaces);
+    keyspaces.truncate(2);
+    CachingWorkload::new(database, keyspaces, 1, 2)
+}
+
+/// Adds the clients of each feature that the seed has drawn.
+fn assemble_clients(stage: Stage, random: &mut Random) -> SwarmClients {
+    fn add<W: Workload + 'static>(clients: &mut SwarmClients, workload: Option<W>) {
+        workload.into_iter().for_each(|workload| clients.add(Driver::new(workload).closing_connections()));
+    }
+
+    let (features, loses_disks) = (stage.features.clone(), stage.loses_disks);
+    let any = |wanted: &[Feature]| wanted.iter().any(|feature| features.contains(feature));
+    let caching = any(&[Feature::Tracking]).then(|| draw_caching(&stage, random));
+    let shared: Shared = Rc::new(RefCell::new(stage));
+    let stage = || Shared::clone(&shared);
+    let mut mix = Mix::new(Driver::new(SwarmDirector::new(&shared, random)).closing_connections());
+    let clients = &mut mix;
+    add(clients, any(Histories::FEATURES).then(|| Histories::new(stage())));
+    add(clients, any(&[Feature::Blocking]).then(|| Queues::of_lists(stage())));
+    add(clients, any(&[Feature::Groups]).then(|| Queues::of_streams(stage())));
+    add(clients, any(&[Feature::Transactions]).then(|| Bank::new(stage())));
+    add(clients, any(Deadlines::FEATURES).then(|| Deadlines::new(stage())));
+    add(clients, any(&[Feature::Eviction]).then(|| Evictions::new(stage())));
+    add(clients, caching);
+    add(clients, any(&[Feature::Feeds]).then(|| Mirrors::new(stage())));
+    let topics = Settings {
+        clients_per_topic: 4,
+        think_max_ns: 400 * MILLISECOND_NS,
+        retains_all: false,
+        loses_disks,
+    };
+    add(
+        clients,
+        any(&[Feature::Topics]).then(|| TopicWorkload::new(topics, &[random.pick(&DeliveryOrder::ALL)])),
+    );
+    add(clients, any(&[Feature::Users]).then(|| Users::new(stage())));
+    add(clients, any(Changes::FEATURES).then(|| Changes::new(stage())));
+    add(clients, any(Resets::FEATURES).then(|| Resets::new(stage())));
+    add(clients, any(&[Feature::Backup, Feature::Restore]).then(|| Backups::new(stage())));
+    add(clients, any(&[Feature::PlannedStop, Feature::Upgrade]).then(|| Stops::new(stage(), random)));
+    add(clients, any(&[Feature::DelayedFrames]).then(|| DelayedFrames::new(stage())));
+    mix
+}
+
+/// Gives one machine a clock that is two to five hours ahead or behind, and now and then one a full disk.
+fn draw_machines(disks: &mut [NodeDisk], has_wrong_clock: bool, loses_disks: bool, random: &mut Random) {
+    if has_wrong_clock {
+        let error_ms = random.between(2 * HOUR_MS, 5 * HOUR_MS).cast_signed() * random.pick(&[1, 1, -1]);
+        disks[random.index(disks.len())].clock_error_ms = error_ms;
+    }
+    // A bypassed node leaves fewer copies than a lost disk needs.
+    if !loses_disks && random.chance(150_000) {
+        super::fill_disk(disks, random);
+    }
+}
+
+impl Scenario for SwarmScenario {
+    type Process = ClusterProcess;
+    type Clients = SwarmClients;
+    type Observer = ClusterWatch;
+
+    fn name(&self) -> &'static str {
+        "swarm"
+    }
+
+    fn setup(&self, random: &mut Random) -> SwarmSetup {
+        let (swarm, mut stage) = draw_faults(draw_features(random), random);
+        stage.keyspaces = draw_keyspaces(&stage, random);
+        let (geography, loses_disks) = (stage.geography.clone(), stage.loses_disks);
+        let (is_upgrading, has_wrong_clock) = (stage.has(Feature::Upgrade), stage.has(Feature::WrongClock));
+        let mut setup = assemble(swarm, assemble_clients(stage, random));
+        if is_upgrading {
+            setup.disks.fill_with(|| NodeDisk::released(CLUSTER_VERSION - 1, Some(CLUSTER_VERSION - 1)));
+            // A node with a corrupt disk stays down, and so prevents the upgrade.
+            let is_possible = !setup.swarm.faults.has(FaultKind::BitRot);
+            setup.disks.iter_mut().for_each(|disk| disk.must_upgrade = is_possible);
+        }
+        WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
+        super::draw_relocations(&mut setup, random);
+        draw_machines(&mut setup.disks, has_wrong_clock, loses_disks, random);
+        let checkpoint_after_bytes = random.pick(&[4_000, 40_000]);
+        let memory_budget_bytes = random.pick(&[None, None, None, Some(16_000)]);
+        // Heartbeats are much of a seed's cost, so few seeds have as many as the defaults send.
+        let has_default_timers = random.chance(100_000);
+        for (options, _) in &mut setup.configs {
+            (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
+            options.config.checkpoint_after_bytes = checkpoint_after_bytes;
+            options.memory_budget_bytes = memory_budget_bytes;
+            // An abandoned scan delays the end of a relocation for this long.
+            options.scan_lease_ns = 2 * SECOND_NS;
+            (options.quiesce_after_ms, options.command_timeout_ms) = (100, 4_000);
+            if !has_default_timers {
+                (options.config.heartbeat_ms, options.quiesce_all_above_groups) = (100, 0);
+            }
+            if let Some(geography) = &geography {
+                options.location = geography.location(options.config.id).clone();
+            }
+        }
+        setup
+    }
+
+    /// The workloads have judged their histories by now.
+    fn judge(&self, _: &World<ClusterProcess, SwarmClients, ClusterWatch>) -> Result<Judged, Violation> {
+        Ok(Judged::all_right(1))
+    }
+
+    fn count_run(&self, world: &World<ClusterProcess, SwarmClients, ClusterWatch>, counters: &mut Counters) {
+        features::count_pairs(counters, world.faults());
+    }
+
+    fn sometimes(&self) -> &'static [&'static str] {
+        &SOMETIMES
+    }
+}

@@ -1,0 +1,129 @@
+//! Requests that move keys or replicas but keep all data. Any of them may be refused. The workloads check that they notice nothing.
+
+use keypact_resp::Value;
+use keypact_simulator::{Random, Violation};
+
+use crate::clients::{self, Answer, Workload};
+use crate::cluster::swarm::features::Feature;
+use crate::cluster::swarm::stage::{Class, Keyspace, Shared, Stage, think_ns};
+
+type Client<'a> = clients::Client<'a, Request>;
+
+/// The most keyspaces that a seed has, with those that it adds.
+const KEYSPACES_MAX: usize = 8;
+
+#[derive(Debug)]
+pub(in crate::cluster::swarm) enum Request {
+    /// The last keyspace has been asked for.
+    Create,
+    /// A request that the observer counts once it has switched.
+    Relocate,
+    /// With the counter of its successes.
+    Counted(&'static str),
+}
+
+pub(in crate::cluster::swarm) struct Changes {
+    stage: Shared,
+}
+
+/// Gives a keyspace's keys to `default`, or takes them back.
+fn draw_adoption(stage: &mut Stage, random: &mut Random) -> Option<String> {
+    let adoptable = stage.pick(|keyspace| keyspace.is_in_default, random).filter(|_| random.chance(800_000));
+    stage.focus = adoptable.or_else(|| stage.pick(Keyspace::owns_prefix, random))?;
+    stage.may_restart_feeds = true;
+    let keyspace = &mut stage.keyspaces[stage.focus];
+    if adoptable.is_none() {
+        keyspace.leave();
+        return Some(format!("DROP {} KEEP", keyspace.name));
+    }
+    keyspace.is_in_default = false;
+    let name = keyspace.name.clone();
+    Some(format!("CREATE {name} ADOPT {}", stage.draw_policy(stage.focus, random)))
+}
+
+/// Clients use the new prefix at once, so their first keys race with the creation.
+fn draw_creation(stage: &mut Stage, random: &mut Random) -> Option<String> {
+    let at = Some(stage.keyspaces.len()).filter(|at| *at < KEYSPACES_MAX)?;
+    stage.keyspaces.push(Keyspace::new(&format!("n{at}"), 0, Class::Linearizable));
+    stage.focus = at;
+    Some(format!("CREATE n{at} {}", stage.draw_policy(at, random)))
+}
+
+/// Returns the words after `KEYSPACE`.
+fn draw(feature: Feature, stage: &mut Stage, random: &mut Random) -> Option<(Request, String)> {
+    let needs_ranges = matches!(feature, Feature::Split | Feature::Merge);
+    let at =
+        stage.pick(|keyspace| !keyspace.is_in_default && (keyspace.is_ranged || !needs_ranges), random)?;
+    let (name, prefix) = (stage.keyspaces[at].name.clone(), &stage.keyspaces[at].prefix);
+    let [from, to] = [(); 2].map(|()| random.between(1, stage.nodes));
+    stage.focus = at;
+    Some(match feature {
+        Feature::Create => (Request::Create, draw_creation(stage, random)?),
+        Feature::Adopt => (Request::Relocate, draw_adoption(stage, random)?),
+        Feature::Alter if random.chance(100_000) => (Request::Relocate, format!("ALTER {name} CANCEL")),
+        Feature::Alter => (Request::Relocate, format!("ALTER {name} {}", stage.draw_policy(at, random))),
+        Feature::Split => (Request::Relocate, format!("SPLIT {name} {prefix}:k{}", random.between(1, 3))),
+        Feature::Merge => (Request::Relocate, format!("MERGE {name}")),
+        Feature::Drain if random.chance(250_000) => (Request::Relocate, "DRAIN 1 CANCEL".to_owned()),
+        Feature::Drain => (Request::Counted("drained"), "DRAIN 1".to_owned()),
+        _ if random.chance(400_000) => (Request::Counted("manual-failover"), format!("FAILOVER {name}")),
+        _ => (Request::Counted("move-accepted"), format!("MOVE {name} 0 {from} {to}")),
+    })
+}
+
+impl Changes {
+    pub(in crate::cluster::swarm) const FEATURES: &[Feature] = &[
+        Feature::Create,
+        Feature::Adopt,
+        Feature::Alter,
+        Feature::Split,
+        Feature::Merge,
+        Feature::Move,
+        Feature::Drain,
+    ];
+
+    pub(in crate::cluster::swarm) fn new(stage: Shared) -> Changes {
+        Changes { stage }
+    }
+}
+
+impl Workload for Changes {
+    type Purpose = Request;
+
+    fn clients(&self) -> usize {
+        1
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        let stage = &mut *self.stage.borrow_mut();
+        let feature =
+            stage.pick_feature(Changes::FEATURES, client.random).filter(|_| !stage.have_faults_ended);
+        let Some((request, words)) = feature.and_then(|feature| draw(feature, stage, client.random)) else {
+            return;
+        };
+        stage.running_operations += 1;
+        client.connect_anywhere(300_000);
+        stage.call(client, 0, request, &[format!("KEYSPACE {words}")], 0);
+    }
+
+    fn answered(&mut self, _: &mut Client<'_>, request: Request, answer: Answer) -> Result<(), Violation> {
+        let (stage, has_succeeded) =
+            (&mut *self.stage.borrow_mut(), !matches!(answer.last(), Value::Error(_)));
+        stage.running_operations -= 1;
+        match request {
+            Request::Create if has_succeeded => stage.counters.add("keyspace-added", 1),
+            Request::Create => stage.keyspaces.last_mut().expect("it was added").leave(),
+            Request::Counted(counter) => stage.counters.add(counter, has_succeeded.into()),
+            Request::Relocate => {}
+        }
+        Ok(())
+    }
+
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        think_ns(client, 800).filter(|_| !client.is_healed())
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        None
+    }
+}

@@ -1,0 +1,104 @@
+//! The steps of each reset. A plan first writes *witness* keys, and afterwards reads them to see that the reset did what it said.
+
+use keypact_simulator::Random;
+
+use crate::cluster::swarm::features::Feature;
+use crate::cluster::swarm::stage::{Class, Keyspace, Stage};
+
+/// The time to live of the witness of a restore. It outlasts every jump of a clock.
+const WITNESS_SECONDS: u64 = 100_000;
+
+/// One call before the reset. The plan is abandoned if it fails.
+#[derive(Clone, Debug)]
+pub(super) enum Preparation {
+    Write(u8, String),
+    /// Waits for a backup that began after the preceding writes.
+    AwaitBackup,
+    /// Finds the replicas of the first keyspace, and cuts one of them off until it counts as dead.
+    LoseFollower,
+}
+
+/// A read of a witness key, and the integer that it must give if the reset was applied and if it was refused.
+#[derive(Clone, Debug)]
+pub(super) struct Check {
+    pub(super) database: u8,
+    pub(super) command: String,
+    pub(super) if_applied: i64,
+    pub(super) if_refused: i64,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Plan {
+    pub(super) feature: Feature,
+    /// The indices of the keyspaces whose keys it may replace.
+    pub(super) keyspaces: Vec<usize>,
+    /// In reverse order.
+    pub(super) preparations: Vec<Preparation>,
+    /// The command and its database. A restore has several commands instead.
+    pub(super) request: (u8, String),
+    pub(super) checks: Vec<Check>,
+    /// The counter of its successes.
+    pub(super) counter: &'static str,
+}
+
+impl Plan {
+    /// `number` makes the witness keys unique. Returns `None` if no keyspace fits.
+    pub(super) fn draw(feature: Feature, stage: &Stage, number: u32, random: &mut Random) -> Option<Plan> {
+        let at = match feature {
+            Feature::Drop => stage.pick(|each| each.owns_prefix() && !each.is_in_default, random),
+            Feature::Restore => stage.pick(
+                |each| each.name != "default" && !each.is_in_default && each.class != Class::Cache,
+                random,
+            ),
+            Feature::Swap => stage.pick(|each| each.database > 0, random),
+            _ => stage.pick(|each| each.class == Class::Linearizable, random),
+        }?;
+        let Keyspace { name, prefix, database, .. } = &stage.keyspaces[at];
+        let (database, key) = (*database, format!("{prefix}:k1-witness-{number}"));
+        let check =
+            |database, command, if_applied, if_refused| Check { database, command, if_applied, if_refused };
+        let mut plan = Plan {
+            feature,
+            keyspaces: vec![at],
+            preparations: vec![Preparation::Write(database, format!("SET {key} x EX {WITNESS_SECONDS}"))],
+            request: (database, String::new()),
+            checks: vec![check(database, format!("STRLEN {key}"), 0, 1)],
+            counter: "",
+        };
+        let all = 0..stage.keyspaces.len();
+        match feature {
+            Feature::Drop => {
+                (plan.request.1, plan.counter) = (format!("KEYSPACE DROP {name}"), "keyspace-dropped")
+            }
+            Feature::Flush => {
+                (plan.request.1, plan.counter) =
+                    (random.pick(&["FLUSHDB", "FLUSHDB", "FLUSHALL"]).to_owned(), "database-flushed");
+                plan.keyspaces = all
+                    .filter(|at| plan.request.1 == "FLUSHALL" || stage.keyspaces[*at].database == database)
+                    .collect();
+            }
+            Feature::Swap => {
+                (plan.request.1, plan.counter) = ("SWAPDB 1 2".to_owned(), "databases-swapped");
+                plan.keyspaces
+                    .extend(all.filter(|other| *other != at && stage.keyspaces[*other].database > 0));
+                plan.checks.push(check(3 - database, format!("STRLEN {key}"), 1, 0));
+                plan.preparations.extend(
+                    (stage.nodes >= 5 && random.chance(700_000)).then_some(Preparation::LoseFollower),
+                );
+            }
+            _ => {
+                plan.counter = "keyspace-restored";
+                let change = format!("MSET {key} changed {key}-new x");
+                plan.preparations.extend([Preparation::AwaitBackup, Preparation::Write(database, change)]);
+                plan.checks = vec![
+                    check(database, format!("STRLEN {key}"), 1, 7),
+                    check(database, format!("EXISTS {key}-new"), 0, 1),
+                    // This changes the deadline only if the key has one.
+                    check(database, format!("EXPIRE {key} {WITNESS_SECONDS} XX"), 1, 0),
+                ];
+            }
+        }
+        plan.preparations.reverse();
+        Some(plan)
+    }
+}

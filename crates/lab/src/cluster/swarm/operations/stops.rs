@@ -1,0 +1,65 @@
+//! Planned stops. In a rolling upgrade every node is stopped once, and starts again with the new release.
+
+use keypact_protocol::NodeId;
+use keypact_simulator::{Random, Violation};
+
+use crate::clients::{self, Answer, Workload};
+use crate::cluster::swarm::features::Feature;
+use crate::cluster::swarm::stage::{Shared, is_uncertain, think_ns};
+
+type Client<'a> = clients::Client<'a, ()>;
+
+pub(in crate::cluster::swarm) struct Stops {
+    stage: Shared,
+    /// The nodes that may still run the old release. Each counts as a running operation.
+    old_nodes: Vec<NodeId>,
+}
+
+impl Stops {
+    pub(in crate::cluster::swarm) fn new(shared: Shared, random: &mut Random) -> Stops {
+        let mut stage = shared.borrow_mut();
+        let mut old_nodes: Vec<NodeId> =
+            (1..=stage.nodes).map(NodeId).filter(|_| stage.has(Feature::Upgrade)).collect();
+        random.shuffle(&mut old_nodes);
+        stage.running_operations += old_nodes.len() as u32;
+        drop(stage);
+        Stops { stage: shared, old_nodes }
+    }
+}
+
+impl Workload for Stops {
+    type Purpose = ();
+
+    fn clients(&self) -> usize {
+        1
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        let stage = self.stage.borrow();
+        match self.old_nodes.last() {
+            Some(node) => client.connect(*node),
+            None if stage.has(Feature::PlannedStop) && !stage.have_faults_ended => {
+                _ = client.connect_anywhere(1_000_000)
+            }
+            None => return,
+        }
+        stage.call(client, 0, (), &["SHUTDOWN".to_owned()], 0);
+    }
+
+    /// A node that refuses the connection is down already.
+    fn answered(&mut self, _: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
+        if !is_uncertain(answer.last()) && self.old_nodes.pop().is_some() {
+            self.stage.borrow_mut().running_operations -= 1;
+        }
+        Ok(())
+    }
+
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        think_ns(client, if self.old_nodes.is_empty() { 3_000 } else { 1_500 })
+            .filter(|_| !client.is_healed())
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        None
+    }
+}

@@ -1,0 +1,291 @@
+//! What the workloads and operations of one seed share: the keyspaces, and what has been done to them.
+//!
+//! A *reset* is an operation that replaces keys: a flush, a drop, a swap or a restore. It ends the *epoch* of its keyspaces. Workloads put
+//! the epoch into the names of their keys, so they begin a fresh history after each reset. A [`Site`] is one epoch of one keyspace, and
+//! it is *intact* while nothing but its clients can have changed its keys:
+//!
+//! ```text
+//!            SWAPDB is sent        its reply arrives
+//! epoch 0 ────────┼──── epoch 1 ────────┼──── epoch 2
+//! intact          │     not intact      │     intact, unless the reply was UNCERTAIN
+//! ```
+//! Clients keep working during a reset. [`Stage::screen`] hides the replies of a site that is not intact, so no check needs to know of resets.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use keypact_resp::Value;
+use keypact_simulator::{Counters, MILLISECOND_NS, Random, Violation};
+
+use super::features::Feature;
+use super::operations::Backup;
+use crate::clients::{Answer, Client, parse_command, unexpected};
+use crate::cluster::feeds::change::received;
+use crate::cluster::keyspace::Replication;
+use crate::cluster::regions::geography::Geography;
+
+pub(super) type Shared = Rc<RefCell<Stage>>;
+
+/// A connection is given up after waiting this long, or after the faults three times as long.
+const TIMEOUT_NS: u64 = 1_500 * MILLISECOND_NS;
+/// The `MAXMEMORY` of the cache.
+pub(super) const CACHE_BYTES: usize = 4_000;
+
+/// What a keyspace guarantees, whichever of its policies is in force.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Class {
+    Linearizable,
+    /// It may use gossip, so it only keeps every acknowledged write.
+    Convergent,
+    /// It may be asynchronous, or evict keys.
+    Cache,
+}
+
+#[derive(Debug)]
+pub(super) struct Keyspace {
+    /// A swap exchanges the names of the two keyspaces that own databases.
+    pub(super) name: String,
+    /// Its keys begin with this and a colon.
+    pub(super) prefix: String,
+    pub(super) database: u8,
+    pub(super) class: Class,
+    /// Whether the last request asked for range partitions, and whether it gave the keys to `default`. It may have failed.
+    pub(super) is_ranged: bool,
+    pub(super) is_in_default: bool,
+    /// Whether `default` may ever have held its keys.
+    pub(super) may_have_left: bool,
+    epoch: u32,
+    /// The resets that are running, or whose outcome is unknown.
+    open_resets: u32,
+}
+
+impl Keyspace {
+    pub(super) fn new(name: &str, database: u8, class: Class) -> Keyspace {
+        Keyspace {
+            name: name.to_owned(),
+            prefix: name.to_owned(),
+            database,
+            class,
+            is_ranged: false,
+            is_in_default: false,
+            may_have_left: false,
+            epoch: 0,
+            open_resets: 0,
+        }
+    }
+
+    /// Whether it can be dropped, and can give its keys to `default`.
+    pub(super) fn owns_prefix(&self) -> bool {
+        self.database == 0 && self.name != "default"
+    }
+
+    pub(super) fn leave(&mut self) {
+        (self.is_in_default, self.may_have_left) = (true, true);
+    }
+}
+
+/// One epoch of the keyspace with index `at`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Site {
+    pub(super) at: usize,
+    pub(super) epoch: u32,
+}
+
+#[derive(Default)]
+pub(super) struct Stage {
+    pub(super) features: Vec<Feature>,
+    pub(super) nodes: u64,
+    pub(super) geography: Option<Geography>,
+    /// The linearizable replications that survive the seed's faults.
+    pub(super) replications: Vec<Replication>,
+    pub(super) loses_disks: bool,
+    /// Whether a majority of the clocks may be wrong by up to an hour.
+    pub(super) clocks_jump: bool,
+    /// The first three are linearizable and in database 0.
+    pub(super) keyspaces: Vec<Keyspace>,
+    /// The keyspace of the latest operation. Clients prefer it, so that they meet the operation.
+    pub(super) focus: usize,
+    /// No operation begins once the faults have ended, and the final checks wait for those that are running.
+    pub(super) have_faults_ended: bool,
+    pub(super) running_operations: u32,
+    /// Whether a request was sent that starts a feed again.
+    pub(super) may_restart_feeds: bool,
+    pub(super) backups: Vec<Backup>,
+    pub(super) counters: Counters,
+}
+
+impl Stage {
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    /// One of `candidates` that the seed has, if there is any.
+    pub(super) fn pick_feature(&self, candidates: &[Feature], random: &mut Random) -> Option<Feature> {
+        let drawn: Vec<Feature> = candidates.iter().copied().filter(|feature| self.has(*feature)).collect();
+        (!drawn.is_empty()).then(|| random.pick(&drawn))
+    }
+
+    /// The index of a random keyspace that fits.
+    pub(super) fn pick(&self, fits: impl Fn(&Keyspace) -> bool, random: &mut Random) -> Option<usize> {
+        let fitting: Vec<usize> = (0..self.keyspaces.len()).filter(|at| fits(&self.keyspaces[*at])).collect();
+        (!fitting.is_empty()).then(|| random.pick(&fitting))
+    }
+
+    pub(super) fn site(&self, at: usize) -> Site {
+        Site { at, epoch: self.keyspaces[at].epoch }
+    }
+
+    /// The current site of a keyspace of one of these classes, which must include [`Class::Linearizable`].
+    pub(super) fn pick_site(&self, classes: &[Class], random: &mut Random) -> Site {
+        let fits = |keyspace: &Keyspace| classes.contains(&keyspace.class);
+        if fits(&self.keyspaces[self.focus]) && random.chance(600_000) {
+            return self.site(self.focus);
+        }
+        self.site(self.pick(fits, random).expect("`default` is linearizable"))
+    }
+
+    pub(super) fn keyspace(&self, site: Site) -> &Keyspace {
+        &self.keyspaces[site.at]
+    }
+
+    pub(super) fn is_intact(&self, site: Site) -> bool {
+        self.site(site.at) == site && self.keyspace(site).open_resets == 0
+    }
+
+    /// The beginning of keys that stay in one partition. `position` is 0 to 3, and decides their side of a split.
+    pub(super) fn stem(&self, site: Site, position: u64, tag: &str) -> String {
+        format!("{}:k{position}{{{tag}.{}}}", self.keyspace(site).prefix, site.epoch)
+    }
+
+    /// Call before a reset of these keyspaces is sent.
+    pub(super) fn begin_reset(&mut self, keyspaces: &[usize]) {
+        for &at in keyspaces {
+            self.keyspaces[at].epoch += 1;
+            self.keyspaces[at].open_resets += 1;
+        }
+    }
+
+    /// Call once the reset is known to have ended, with or without an effect.
+    pub(super) fn end_reset(&mut self, keyspaces: &[usize]) {
+        for &at in keyspaces {
+            self.keyspaces[at].epoch += 1;
+            self.keyspaces[at].open_resets -= 1;
+        }
+    }
+
+    /// Sends a call to a database, on the client's connection or a new one. It may block for `block_ms`.
+    pub(super) fn call<T>(
+        &self,
+        client: &mut Client<'_, T>,
+        database: u8,
+        purpose: T,
+        commands: &[String],
+        block_ms: u64,
+    ) {
+        client.connect_anywhere(0);
+        let commands = commands.iter().map(|text| parse_command(text)).collect();
+        client.call_in(database, purpose, commands, self.timeout_ns() + block_ms * MILLISECOND_NS);
+    }
+
+    pub(super) fn timeout_ns(&self) -> u64 {
+        if self.have_faults_ended { 3 * TIMEOUT_NS } else { TIMEOUT_NS }
+    }
+
+    /// Prepares an answer for the checks of these sites. Refusals that other features explain become `TRYAGAIN`, and all replies become
+    /// `UNCERTAIN` if a site is not intact. Returns whether the call succeeded, or the violation for an error that nothing explains.
+    pub(super) fn screen(&self, sites: &[Site], answer: &mut Answer) -> Result<bool, Violation> {
+        let (is_intact, has_succeeded) =
+            (sites.iter().all(|site| self.is_intact(*site)), answer.error().is_none());
+        for reply in &mut answer.replies {
+            if let Value::Error(error) = reply {
+                match &*error.code {
+                    "UNCERTAIN" | "TRYAGAIN" | "CLUSTERDOWN" => {}
+                    "LOADING" if self.has(Feature::Restore) => error.code = "TRYAGAIN".into(),
+                    "OOM" if sites.iter().any(|site| self.keyspace(*site).class == Class::Cache) => {
+                        error.code = "TRYAGAIN".into();
+                    }
+                    // The workloads provoke these themselves.
+                    "BUSYGROUP" | "NOGROUP" => {}
+                    _ if error.message == "no such key" => {}
+                    _ => return Err(unexpected(reply)),
+                }
+            }
+            *reply = if is_intact {
+                received(reply)
+            } else {
+                Value::error("UNCERTAIN", "the keys may have been reset")
+            };
+        }
+        Ok(has_succeeded)
+    }
+
+    /// Draws the options of a policy that fits the keyspace's class.
+    pub(super) fn draw_policy(&mut self, at: usize, random: &mut Random) -> String {
+        let replication = match self.keyspaces[at].class {
+            Class::Convergent if random.chance(600_000) => Replication::Gossip,
+            Class::Cache if random.chance(400_000) => Replication::Asynchronous,
+            Class::Cache if !self.has(Feature::Feeds) && random.chance(300_000) => Replication::Gossip,
+            _ => random.pick(&self.replications),
+        };
+        let is_gossip = replication == Replication::Gossip;
+        let range_ppm = if self.has(Feature::Split) || self.has(Feature::Merge) { 700_000 } else { 200_000 };
+        let is_ranged = !is_gossip && random.chance(range_ppm);
+        let layouts: &[&str] = match is_ranged {
+            true => &["range", "range SPLIT k2", "range SPLIT k2"],
+            false => &["hash PARTITIONS 1", "hash PARTITIONS 1", "hash PARTITIONS 2", "ring PARTITIONS 2"],
+        };
+        let layout = random.pick(layouts).replace("k2", &format!("{}:k2", self.keyspaces[at].prefix));
+        self.keyspaces[at].is_ranged = is_ranged;
+        let mut options = format!(
+            "REPLICATION {} PARTITIONING {layout}",
+            replication.draw_options(self.loses_disks, random)
+        );
+        if self.has(Feature::Feeds) && self.keyspaces[at].class != Class::Convergent {
+            options += " FEED 8mb";
+        }
+        if self.has(Feature::Eviction) && self.keyspaces[at].class == Class::Cache {
+            options += &format!(
+                " MAXMEMORY {CACHE_BYTES} EVICTION allkeys-{}",
+                random.pick(&["random", "lru", "lfu"])
+            );
+        }
+        if let Some(geography) = self.geography.as_ref().filter(|_| random.chance(600_000)) {
+            let may_use_gossip = self.keyspaces[at].class != Class::Linearizable;
+            options += &format!(" {}", geography.draw_options(None, may_use_gossip, random));
+        }
+        options
+    }
+}
+
+/// Whether a reply leaves open if its command took effect.
+pub(super) fn is_uncertain(reply: &Value) -> bool {
+    matches!(reply, Value::Error(error) if error.code == "UNCERTAIN")
+}
+
+/// A pause before a client's next call. It is short after the faults, when only the final checks remain.
+pub(super) fn think_ns<T>(client: &mut Client<'_, T>, longest_ms: u64) -> Option<u64> {
+    let longest_ms = if client.is_healed() { 40 } else { longest_ms };
+    Some(client.random.between(1, longest_ms * MILLISECOND_NS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_are_hidden_from_the_start_of_a_reset_until_its_known_end() {
+        let keyspaces = ["default", "s1"].map(|name| Keyspace::new(name, 0, Class::Linearizable));
+        let mut stage = Stage { keyspaces: keyspaces.into(), ..Stage::default() };
+        let is_shown = |stage: &Stage, site| {
+            let mut answer = Answer { replies: vec![Value::Integer(1)], ..Answer::default() };
+            assert_eq!(stage.screen(&[site], &mut answer), Ok(true));
+            !is_uncertain(answer.last())
+        };
+        let (other, before) = (stage.site(0), stage.site(1));
+        stage.begin_reset(&[1]);
+        let during = stage.site(1);
+        assert_eq!([other, before, during].map(|site| is_shown(&stage, site)), [true, false, false]);
+        stage.end_reset(&[1]);
+        assert_eq!([before, during, stage.site(1)].map(|site| is_shown(&stage, site)), [false, false, true]);
+    }
+}

@@ -1,0 +1,126 @@
+//! The transactions and checks of scenario `transactions`, over the first three keyspaces. The bank must also sum to zero in each backup.
+
+use std::collections::BTreeMap;
+
+use keypact_node::Node;
+use keypact_resp::Value;
+use keypact_simulator::{Counters, Violation};
+
+use crate::clients::{self, Answer, Workload, require};
+use crate::cluster::swarm::stage::{Shared, Site, Stage, think_ns};
+use crate::cluster::transactions::workload::{Order, Places, Transactions, connect_for, sum, total};
+
+type Sites = [Site; 3];
+type Client<'a> = clients::Client<'a, (Sites, Order)>;
+
+const CLIENTS: usize = 3;
+/// After the faults, each client commits a transaction over all lists, and then checks the total.
+const FINAL_JOBS: u32 = 2;
+
+#[derive(Default)]
+struct Progress {
+    /// What the last reply calls for.
+    next: Option<(Sites, Order)>,
+    /// The final jobs that it has begun, and those that have succeeded.
+    final_jobs: [u32; 2],
+}
+
+pub(in crate::cluster::swarm) struct Bank {
+    stage: Shared,
+    /// A reset of any of the keyspaces begins a new history.
+    histories: BTreeMap<Sites, Transactions>,
+    clients: [Progress; CLIENTS],
+}
+
+fn places(stage: &Stage, sites: Sites) -> Places {
+    let epochs = sites.map(|site| site.epoch.to_string()).join(".");
+    let stems = sites.iter().flat_map(|site| {
+        [0, 3].map(|position| format!("{}:k{position}-{epochs}", stage.keyspace(*site).prefix))
+    });
+    Places { stems: stems.collect(), has_bank: true, scratch: None }
+}
+
+impl Bank {
+    pub(in crate::cluster::swarm) fn new(stage: Shared) -> Bank {
+        Bank { stage, histories: BTreeMap::new(), clients: Default::default() }
+    }
+}
+
+impl Workload for Bank {
+    type Purpose = (Sites, Order);
+
+    fn clients(&self) -> usize {
+        CLIENTS
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        let (stage, progress) = (self.stage.borrow(), &mut self.clients[client.index]);
+        let (sites, order) = progress.next.take().unwrap_or_else(|| {
+            let sites = [0, 1, 2].map(|at| stage.site(at));
+            let (places, history) = (places(&stage, sites), self.histories.entry(sites).or_default());
+            let [begun, succeeded] = &mut progress.final_jobs;
+            *begun = *succeeded + u32::from(client.is_healed());
+            let order = match *begun {
+                0 => history.draw(&places, client.random),
+                1 => history.touch_all(&places),
+                _ => total(&places),
+            };
+            (sites, order)
+        });
+        connect_for(client, &order);
+        let commands = order.1.clone();
+        stage.call(client, 0, (sites, order), &commands, 0);
+    }
+
+    fn answered(
+        &mut self,
+        client: &mut Client<'_>,
+        (sites, order): (Sites, Order),
+        mut answer: Answer,
+    ) -> Result<(), Violation> {
+        let (has_succeeded, progress) =
+            (self.stage.borrow().screen(&sites, &mut answer)?, &mut self.clients[client.index]);
+        let history = self.histories.get_mut(&sites).expect("the order came from this history");
+        progress.next = history.answered(order, &answer, client.random)?.map(|order| (sites, order));
+        if has_succeeded {
+            progress.final_jobs[1] = progress.final_jobs[0];
+        }
+        if matches!(answer.last(), Value::Error(_)) {
+            // A new connection also ends a watch that no `EXEC` follows.
+            client.disconnect();
+        }
+        Ok(())
+    }
+
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        think_ns(client, 200).filter(|_| self.clients[client.index].final_jobs[1] < FINAL_JOBS)
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        let is_busy = |client: &Progress| client.final_jobs[1] < FINAL_JOBS;
+        self.clients.iter().any(is_busy).then(|| "a transaction over all partitions".to_owned())
+    }
+
+    fn judge(&self, _: &[&Node]) -> Result<(), Violation> {
+        let (stage, mut checked) = (&mut *self.stage.borrow_mut(), 0);
+        for (sites, history) in &self.histories {
+            history.judge()?;
+            let (_, commands) = total(&places(stage, *sites));
+            for backup in stage.backups.iter().filter(|backup| sites.iter().all(|site| backup.covers(*site)))
+            {
+                let reads = &commands[1..commands.len() - 1];
+                let total: i64 = reads.iter().map(|command| sum(&backup.read(0, command))).sum();
+                require(total == 0, "constant-total", || {
+                    format!("the backup of {:?} sums to {total}", backup.period_ns)
+                })?;
+                checked += 1;
+            }
+        }
+        stage.counters.add("backup-total-checked", checked);
+        Ok(())
+    }
+
+    fn count(&self, counters: &mut Counters) {
+        self.histories.values().for_each(|history| counters.merge(&history.counters));
+    }
+}

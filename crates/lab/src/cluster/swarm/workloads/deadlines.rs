@@ -1,0 +1,139 @@
+//! Keys and hash fields that are set once, with a time to live of about a second or of 90 minutes. The long one outlasts every jump of a
+//! clock, but is shorter than the error of the one wrong clock.
+//!
+//! | property | must hold |
+//! |---|---|
+//! | `deadline-is-kept` | the time to live is never absent, and never longer than it was set unless clocks jump |
+//! | `expiry-is-not-early` | a long-lived key is there at every linearizable read, and finally in any keyspace |
+//! | `expiry-is-final` | a key that a linearizable read found expired never returns |
+//! | `liveness` | finally the short-lived keys are gone, unless clocks jump |
+
+use keypact_resp::Value;
+use keypact_simulator::Violation;
+
+use crate::clients::{self, Answer, Workload, require, unexpected};
+use crate::cluster::history::items;
+use crate::cluster::swarm::features::Feature;
+use crate::cluster::swarm::stage::{Class, Shared, Site, think_ns};
+
+/// A call's purpose is the index of its entry.
+type Client<'a> = clients::Client<'a, usize>;
+
+const ENTRIES_MAX: usize = 30;
+const LONG_MS: u64 = 90 * 60_000;
+/// Clocks that do not jump are off by up to a second each way, and a leader's stamps by half a second more.
+const SKEW_MS: u64 = 3_000;
+
+#[derive(Debug)]
+struct Entry {
+    site: Site,
+    key: String,
+    is_field: bool,
+    lifetime_ms: u64,
+    /// Whether its write was answered, and whether it was acknowledged.
+    is_answered: bool,
+    is_set: bool,
+    is_gone: bool,
+    /// Whether a read after the faults has shown what must hold in the end.
+    is_final: bool,
+}
+
+/// One client, so that each read follows the replies to all earlier ones.
+pub(in crate::cluster::swarm) struct Deadlines {
+    stage: Shared,
+    entries: Vec<Entry>,
+}
+
+impl Deadlines {
+    pub(in crate::cluster::swarm) const FEATURES: &[Feature] =
+        &[Feature::KeyDeadlines, Feature::FieldDeadlines];
+
+    pub(in crate::cluster::swarm) fn new(stage: Shared) -> Deadlines {
+        Deadlines { stage, entries: Vec::new() }
+    }
+
+    fn add(&mut self, client: &mut Client<'_>) -> String {
+        let stage = self.stage.borrow();
+        let is_field =
+            stage.pick_feature(Deadlines::FEATURES, client.random) == Some(Feature::FieldDeadlines);
+        // Gossip has no deadlines of fields.
+        let classes = [Class::Linearizable, Class::Convergent];
+        let site = stage.pick_site(&classes[..if is_field { 1 } else { 2 }], client.random);
+        let key = stage.stem(site, client.random.below(4), &format!("d{}", self.entries.len()));
+        let lifetime_ms =
+            if client.random.chance(600_000) { LONG_MS } else { client.random.between(1, 1_200) };
+        let command = match is_field {
+            true => format!("HSETEX {key} PX {lifetime_ms} FIELDS 1 f v"),
+            false => format!("SET {key} v PX {lifetime_ms}"),
+        };
+        let (is_answered, is_set, is_gone, is_final) = Default::default();
+        self.entries.push(Entry { site, key, is_field, lifetime_ms, is_answered, is_set, is_gone, is_final });
+        command
+    }
+
+    /// The indices of the entries that are still worth reading.
+    fn open(&self) -> Vec<usize> {
+        let stage = self.stage.borrow();
+        let is_open = |entry: &Entry| entry.is_set && !entry.is_final && stage.is_intact(entry.site);
+        (0..self.entries.len()).filter(|at| is_open(&self.entries[*at])).collect()
+    }
+}
+
+impl Workload for Deadlines {
+    type Purpose = usize;
+
+    fn clients(&self) -> usize {
+        1
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        let open = self.open();
+        let (at, command) =
+            if !client.is_healed() && self.entries.len() < ENTRIES_MAX && client.random.chance(400_000) {
+                (self.entries.len(), self.add(client))
+            } else if open.is_empty() {
+                return;
+            } else {
+                let at = client.random.pick(&open);
+                let Entry { key, is_field, .. } = &self.entries[at];
+                (at, if *is_field { format!("HPTTL {key} FIELDS 1 f") } else { format!("PTTL {key}") })
+            };
+        let stage = self.stage.borrow();
+        client.connect_anywhere(300_000);
+        stage.call(client, stage.keyspace(self.entries[at].site).database, at, &[command], 0);
+    }
+
+    fn answered(&mut self, client: &mut Client<'_>, at: usize, mut answer: Answer) -> Result<(), Violation> {
+        let (stage, entry) = (&mut *self.stage.borrow_mut(), &mut self.entries[at]);
+        stage.screen(&[entry.site], &mut answer)?;
+        let is_read = std::mem::replace(&mut entry.is_answered, true);
+        if !is_read || answer.error().is_some() {
+            entry.is_set |= answer.error().is_none();
+            return Ok(());
+        }
+        let reply = items(answer.last()).and_then(<[Value]>::first).unwrap_or(answer.last());
+        let &Value::Integer(left_ms) = reply else { return Err(unexpected(reply)) };
+        let (is_gone, is_long) = (left_ms == -2, entry.lifetime_ms == LONG_MS);
+        let describe = || format!("the time to live of {entry:?} is {left_ms}");
+        let is_bounded = stage.clocks_jump || left_ms <= (entry.lifetime_ms + SKEW_MS).cast_signed();
+        require(left_ms != -1 && is_bounded, "deadline-is-kept", describe)?;
+        if stage.keyspace(entry.site).class == Class::Linearizable {
+            require(!(is_long && is_gone), "expiry-is-not-early", describe)?;
+            require(is_gone || !entry.is_gone, "expiry-is-final", describe)?;
+        }
+        let counter = if entry.is_field { "field-seen-expired" } else { "key-seen-expired" };
+        stage.counters.add(counter, u64::from(is_gone && !is_long));
+        entry.is_gone = is_gone;
+        entry.is_final = client.is_healed() && if is_long { !is_gone } else { is_gone || stage.clocks_jump };
+        Ok(())
+    }
+
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        think_ns(client, 100)
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        let entry = &self.entries[*self.open().first()?];
+        Some(format!("the {} of {entry:?}", if entry.lifetime_ms == LONG_MS { "survival" } else { "expiry" }))
+    }
+}

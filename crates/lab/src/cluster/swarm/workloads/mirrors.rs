@@ -1,0 +1,207 @@
+//! Readers that copy whole keyspaces from their change feeds, with the keys of all other workloads. Client 0 adds writes of every type.
+//!
+//! | property | must hold |
+//! |---|---|
+//! | `mirror-accepts` | Redis would accept each change |
+//! | `gap-has-cause` | `FEEDGAP` and `FEEDLOST` need a scan, the cache, or a request that starts a feed again |
+//! | `mirror-equals-store` | finally the mirror equals a fresh scan |
+
+use keypact_checker::internal::Mirror;
+use keypact_resp::{ErrorReply, Value};
+use keypact_simulator::{Random, SECOND_NS, Violation};
+
+use crate::clients::{self, Answer, Workload, require, unexpected};
+use crate::cluster::feeds::change::{Change, each, parse, received};
+use crate::cluster::feeds::commands::{BLOCK_MS, Generation};
+use crate::cluster::history::items;
+use crate::cluster::swarm::features::Feature;
+use crate::cluster::swarm::stage::{Class, Shared, Stage, think_ns};
+
+type Client<'a> = clients::Client<'a, ()>;
+
+const READERS: usize = 2;
+/// A scan hides an expired key before the feed has its removal, so the two may differ for this long without a change.
+const SETTLE_NS: u64 = 8 * SECOND_NS;
+
+/// A scan in progress.
+struct Scan {
+    cursor: String,
+    mirror: Mirror,
+}
+
+#[derive(Default)]
+struct Reader {
+    /// The names of its keyspaces, separated by commas. Empty before it starts.
+    keyspaces: String,
+    has_cache: bool,
+    scan: Option<Scan>,
+    /// The cursor of the feed, and the keys before it.
+    copy: Option<(String, Mirror)>,
+    /// The result of a later scan, which the copy must equal if the feed has nothing more.
+    audit: Option<Mirror>,
+    differs_since_ns: Option<u64>,
+    is_finished: bool,
+}
+
+fn apply(mirror: &mut Mirror, changes: &[Change]) -> Result<(), Violation> {
+    changes.iter().try_for_each(|change| {
+        let result = mirror.apply(&change.keyspace, change.key.as_deref(), &change.operation, &change.values);
+        result.map_err(|error| {
+            Violation::new("mirror-accepts", format!("{change:?} is refused, because {error}"))
+        })
+    })
+}
+
+impl Reader {
+    fn start(stage: &Stage, random: &mut Random) -> Reader {
+        let mut keyspaces: Vec<_> =
+            stage.keyspaces.iter().filter(|each| each.class != Class::Convergent).collect();
+        random.shuffle(&mut keyspaces);
+        keyspaces.truncate(random.pick(&[1, 2, 3, 8]));
+        let mut reader = Reader {
+            keyspaces: keyspaces.iter().map(|each| &*each.name).collect::<Vec<_>>().join(","),
+            has_cache: keyspaces.iter().any(|each| each.class == Class::Cache),
+            ..Reader::default()
+        };
+        reader.begin_scan();
+        reader
+    }
+
+    fn begin_scan(&mut self) {
+        self.scan = Some(Scan { cursor: "0".to_owned(), mirror: Mirror::default() });
+    }
+
+    fn command(&self, random: &mut Random) -> String {
+        match (&self.scan, &self.copy) {
+            (Some(Scan { cursor, .. }), _) => {
+                format!("FEED SCAN {} {cursor} COUNT {}", self.keyspaces, random.pick(&[20, 1_000]))
+            }
+            (_, Some((cursor, _))) => {
+                format!("FEED READ {} {cursor} {}", self.keyspaces, random.pick(&["", "BLOCK 100"]))
+            }
+            (None, None) => unreachable!("a reader begins with a scan"),
+        }
+    }
+
+    fn failed(&mut self, error: &ErrorReply, stage: &Stage) -> Result<(), Violation> {
+        match &*error.code {
+            "CLUSTERDOWN" | "TRYAGAIN" | "UNCERTAIN" => return Ok(()),
+            "LOADING" if stage.has(Feature::Restore) => return Ok(()),
+            // The keyspace may be in `default`, or the node may not know it yet.
+            "NOFEED" => {}
+            "FEEDGAP" | "FEEDLOST" => {
+                let has_cause = self.scan.is_some() || self.has_cache || stage.may_restart_feeds;
+                require(has_cause, "gap-has-cause", || format!("{error:?} for {}", self.keyspaces))?;
+            }
+            _ => return Err(unexpected(&Value::Error(error.clone()))),
+        }
+        *self = Reader::default();
+        Ok(())
+    }
+
+    fn scanned(&mut self, mut scan: Scan, reply: &Value) -> Result<(), Violation> {
+        let Some([cursor, changes, feed_cursor]) = items(reply) else { return Err(unexpected(reply)) };
+        let changes: Vec<Change> = each(changes, Change::decode).ok_or_else(|| unexpected(reply))?;
+        apply(&mut scan.mirror, &changes)?;
+        match parse(feed_cursor) {
+            None => {
+                self.scan = Some(Scan { cursor: parse(cursor).ok_or_else(|| unexpected(reply))?, ..scan })
+            }
+            Some(_) if self.copy.is_some() => self.audit = Some(scan.mirror),
+            Some(cursor) => self.copy = Some((cursor, scan.mirror)),
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, reply: &Value, client: &Client<'_>, stage: &mut Stage) -> Result<(), Violation> {
+        let (cursor, mirror) = self.copy.as_mut().expect("it reads after its first scan");
+        let Some([next, transactions]) = items(reply) else { return Err(unexpected(reply)) };
+        let transactions: Option<Vec<Vec<Change>>> =
+            each(transactions, |changes| each(changes, Change::decode));
+        let (next, transactions) = parse(next).zip(transactions).ok_or_else(|| unexpected(reply))?;
+        *cursor = next;
+        transactions.iter().try_for_each(|changes| apply(mirror, changes))?;
+        stage.counters.add("change-mirrored", transactions.len() as u64);
+        let audit = self.audit.take();
+        if !transactions.is_empty() || !client.is_healed() {
+            self.differs_since_ns = None;
+            return Ok(());
+        }
+        if let Some(audit) = audit {
+            // The rebase of a partition's clock shifts its times.
+            let difference = match stage.clocks_jump {
+                true => mirror.without_times().difference(&audit.without_times()),
+                false => mirror.difference(&audit),
+            };
+            self.is_finished = difference.is_none();
+            stage.counters.add("mirror-compared", self.is_finished.into());
+            let is_early = client.now_ns < *self.differs_since_ns.get_or_insert(client.now_ns) + SETTLE_NS;
+            require(self.is_finished || is_early, "mirror-equals-store", || difference.unwrap_or_default())?;
+        }
+        self.begin_scan();
+        Ok(())
+    }
+}
+
+pub(in crate::cluster::swarm) struct Mirrors {
+    stage: Shared,
+    generation: Generation,
+    readers: [Reader; READERS],
+}
+
+impl Mirrors {
+    pub(in crate::cluster::swarm) fn new(stage: Shared) -> Mirrors {
+        Mirrors { stage, generation: Generation::default(), readers: Default::default() }
+    }
+}
+
+impl Workload for Mirrors {
+    type Purpose = ();
+
+    fn clients(&self) -> usize {
+        1 + READERS
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        let stage = self.stage.borrow();
+        let commands = match client.index.checked_sub(1).map(|at| &mut self.readers[at]) {
+            None => self.generation.draw(client.random),
+            Some(reader) => {
+                if reader.keyspaces.is_empty() {
+                    *reader = Reader::start(&stage, client.random);
+                }
+                vec![reader.command(client.random)]
+            }
+        };
+        client.connect_anywhere(200_000);
+        stage.call(client, 0, (), &commands, BLOCK_MS);
+    }
+
+    fn answered(&mut self, client: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
+        let Some(reader) = client.index.checked_sub(1).map(|at| &mut self.readers[at]) else { return Ok(()) };
+        let (stage, reply) = (&mut *self.stage.borrow_mut(), received(answer.last()));
+        if let Value::Error(error) = &reply {
+            return reader.failed(error, stage);
+        }
+        match reader.scan.take() {
+            Some(scan) => reader.scanned(scan, &reply),
+            None => reader.read(&reply, client, stage),
+        }
+    }
+
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        match client.index.checked_sub(1).map(|at| &self.readers[at]) {
+            None => think_ns(client, 100).filter(|_| !client.is_healed()),
+            Some(reader) if reader.is_finished => None,
+            Some(reader) if reader.scan.is_some() && reader.differs_since_ns.is_none() => {
+                think_ns(client, 30)
+            }
+            Some(_) => Some(client.random.between(1, SECOND_NS / 3)),
+        }
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        let reader = self.readers.iter().find(|reader| !reader.is_finished)?;
+        Some(format!("the end of the feeds of {}", reader.keyspaces))
+    }
+}

@@ -1,0 +1,17 @@
+//! The applications of scenario `swarm`. Those for tracking and topics are the workloads of scenarios `caching` and `topics`.
+
+mod bank;
+mod deadlines;
+mod evictions;
+mod histories;
+mod mirrors;
+mod queues;
+mod users;
+
+pub(super) use self::bank::Bank;
+pub(super) use self::deadlines::Deadlines;
+pub(super) use self::evictions::Evictions;
+pub(super) use self::histories::Histories;
+pub(super) use self::mirrors::Mirrors;
+pub(super) use self::queues::Queues;
+pub(super) use self::users::Users;

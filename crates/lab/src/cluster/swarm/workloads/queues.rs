@@ -1,0 +1,279 @@
+//! Job queues: one producer, and consumers that block on a list or in a consumer group.
+//!
+//! | property | must hold |
+//! |---|---|
+//! | `served-once` | no job is handed out twice, and none whose push was refused |
+//! | `waiter-is-served` | no wait times out while a job that was acknowledged before it stays in the queue |
+//! | `job-is-kept` | finally every acknowledged job was handed out or is pending; a list may lose one for each uncertain `BLPOP` |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use keypact_node::Node;
+use keypact_resp::Value;
+use keypact_simulator::Violation;
+
+use crate::clients::{self, Answer, Workload, require};
+use crate::cluster::history::parse_element;
+use crate::cluster::swarm::stage::{Class, Shared, Site, is_uncertain, think_ns};
+
+type Client<'a> = clients::Client<'a, (Site, Step)>;
+
+const PRODUCER: usize = 0;
+const CONSUMERS: usize = 2;
+const BLOCK_MS: u64 = 400;
+
+#[derive(Debug)]
+pub(in crate::cluster::swarm) enum Step {
+    Push(Range<u64>),
+    /// With whether a job would be lost with the reply.
+    Pop(bool),
+    /// A pop without waiting, and a read of the jobs that were handed out but not finished.
+    Drain,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    key: String,
+    /// The jobs whose push was not refused, each with the time of its acknowledgement.
+    pushed: BTreeMap<u64, Option<u64>>,
+    /// The jobs that were handed out, each with the time at which its consumer asked.
+    popped: BTreeMap<u64, u64>,
+    pending: BTreeSet<u64>,
+    /// The `BLPOP`s without a definite reply so far.
+    open_pops: usize,
+    timeouts_ns: Vec<Range<u64>>,
+    /// The ids of stream entries that await their `XACK`.
+    finished_ids: Vec<String>,
+    is_drained: bool,
+}
+
+impl Queue {
+    fn take_jobs(&mut self, reply: &Value, sent_ns: u64) -> Result<usize, Violation> {
+        let words = strings(reply);
+        let ids = words.iter().filter(|word| word.first().is_some_and(u8::is_ascii_digit));
+        self.finished_ids.extend(ids.map(|id| String::from_utf8_lossy(id).into_owned()));
+        let jobs: Vec<u64> = words.into_iter().filter_map(parse_element).collect();
+        for job in &jobs {
+            let is_new = self.popped.insert(*job, sent_ns).is_none();
+            require(is_new, "served-once", || format!("job {job} of {} was handed out twice", self.key))?;
+        }
+        Ok(jobs.len())
+    }
+
+    fn judge(&self) -> Result<(), Violation> {
+        for (job, asked_ns) in &self.popped {
+            let Some(pushed_ns) = self.pushed.get(job) else {
+                return Err(Violation::new("served-once", format!("job {job} of {} was refused", self.key)));
+            };
+            let is_within = |wait: &&Range<u64>| {
+                pushed_ns.is_some_and(|at_ns| at_ns < wait.start) && wait.end < *asked_ns
+            };
+            let missed = self.timeouts_ns.iter().find(is_within);
+            require(missed.is_none(), "waiter-is-served", || {
+                format!("job {job} was in {} during {missed:?}", self.key)
+            })?;
+        }
+        let acknowledged = self.pushed.iter().filter_map(|(job, at_ns)| at_ns.and(Some(job)));
+        let lost: Vec<_> = acknowledged
+            .filter(|job| !self.popped.contains_key(job) && !self.pending.contains(job))
+            .collect();
+        require(!self.is_drained || lost.len() <= self.open_pops, "job-is-kept", || {
+            format!("{} has lost the jobs {lost:?}, after {} uncertain pops", self.key, self.open_pops)
+        })
+    }
+}
+
+/// All strings in a reply, however deeply they are nested.
+fn strings(reply: &Value) -> Vec<&[u8]> {
+    match reply {
+        Value::Array(items) => items.iter().flat_map(strings).collect(),
+        Value::Map(pairs) => pairs.iter().flat_map(|(_, value)| strings(value)).collect(),
+        other => other.as_bytes().into_iter().collect(),
+    }
+}
+
+pub(in crate::cluster::swarm) struct Queues {
+    stage: Shared,
+    uses_streams: bool,
+    queues: BTreeMap<Site, Queue>,
+    /// Where the producer and the consumers meet.
+    current: Option<Site>,
+    jobs: u64,
+    /// Whether the producer has pushed since the faults ended. It then stops.
+    is_served: bool,
+}
+
+impl Queues {
+    pub(in crate::cluster::swarm) fn of_lists(stage: Shared) -> Queues {
+        Queues {
+            stage,
+            uses_streams: false,
+            queues: BTreeMap::new(),
+            current: None,
+            jobs: 0,
+            is_served: false,
+        }
+    }
+
+    pub(in crate::cluster::swarm) fn of_streams(stage: Shared) -> Queues {
+        Queues { uses_streams: true, ..Queues::of_lists(stage) }
+    }
+
+    fn undrained(&self) -> Option<Site> {
+        let stage = self.stage.borrow();
+        self.queues
+            .iter()
+            .find(|(site, queue)| !queue.is_drained && stage.is_intact(**site))
+            .map(|(site, _)| *site)
+    }
+
+    fn next_site(&mut self, client: &mut Client<'_>) -> Option<Site> {
+        if self.is_served {
+            return self.undrained().filter(|_| client.index == PRODUCER);
+        }
+        let stage = self.stage.borrow();
+        let stays = |site: &Site| stage.site(site.at) == *site && client.random.chance(930_000);
+        let site = self
+            .current
+            .filter(stays)
+            .unwrap_or_else(|| stage.pick_site(&[Class::Linearizable], client.random));
+        let tag = if self.uses_streams { "stream" } else { "list" };
+        let key = stage.stem(site, client.random.below(4), tag);
+        self.queues.entry(site).or_insert(Queue { key, ..Queue::default() });
+        Some(*self.current.insert(site))
+    }
+
+    fn commands(&mut self, site: Site, step: &Step) -> Vec<String> {
+        let Queue { key, finished_ids, .. } = self.queues.get_mut(&site).expect("the site has a queue");
+        let seconds = BLOCK_MS as f64 / 1_000.0;
+        if !self.uses_streams {
+            return match step {
+                Step::Push(jobs) => {
+                    vec![jobs.clone().fold(format!("RPUSH {key}"), |text, job| format!("{text} e{job}"))]
+                }
+                Step::Pop(true) => vec![format!("BLPOP {key} {seconds}")],
+                Step::Pop(false) => vec![format!("BLMOVE {key} {key}pending LEFT RIGHT {seconds}")],
+                Step::Drain => {
+                    vec![format!("LMOVE {key} {key}pending LEFT RIGHT"), format!("LRANGE {key}pending 0 -1")]
+                }
+            };
+        }
+        let mut commands = vec![format!("XGROUP CREATE {key} g 0 MKSTREAM")];
+        if !finished_ids.is_empty() {
+            commands.push(format!("XACK {key} g {}", std::mem::take(finished_ids).join(" ")));
+        }
+        let read = |options: &str, id| format!("XREADGROUP GROUP g c {options} STREAMS {key} {id}");
+        match step {
+            Step::Push(jobs) => commands.push(format!("XADD {key} * f e{}", jobs.start)),
+            Step::Pop(_) => commands.push(read(&format!("COUNT 2 BLOCK {BLOCK_MS}"), ">")),
+            Step::Drain => commands.extend([read("", ">"), read("", "0")]),
+        }
+        commands
+    }
+}
+
+impl Workload for Queues {
+    type Purpose = (Site, Step);
+
+    fn clients(&self) -> usize {
+        1 + CONSUMERS
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        let Some(site) = self.next_site(client) else { return };
+        let queue = self.queues.get_mut(&site).expect("the site has a queue");
+        let step = if self.is_served {
+            Step::Drain
+        } else if client.index == PRODUCER {
+            let first = self.jobs;
+            self.jobs += if self.uses_streams { 1 } else { client.random.between(1, 2) };
+            queue.pushed.extend((first..self.jobs).map(|job| (job, None)));
+            Step::Push(first..self.jobs)
+        } else {
+            let may_lose = !self.uses_streams && client.random.chance(400_000);
+            queue.open_pops += usize::from(may_lose);
+            Step::Pop(may_lose)
+        };
+        let commands = self.commands(site, &step);
+        let stage = self.stage.borrow();
+        client.connect_anywhere(100_000);
+        stage.call(client, stage.keyspace(site).database, (site, step), &commands, BLOCK_MS);
+    }
+
+    fn answered(
+        &mut self,
+        client: &mut Client<'_>,
+        (site, step): (Site, Step),
+        mut answer: Answer,
+    ) -> Result<(), Violation> {
+        let stage = &mut *self.stage.borrow_mut();
+        let has_succeeded = !matches!(answer.last(), Value::Error(_));
+        stage.screen(&[site], &mut answer)?;
+        let queue = self.queues.get_mut(&site).expect("the site has a queue");
+        let (reply, is_error) = (answer.last(), matches!(answer.last(), Value::Error(_)));
+        match step {
+            Step::Push(jobs) => {
+                self.is_served = has_succeeded && client.is_healed();
+                if !is_error {
+                    queue.pushed.extend(jobs.map(|job| (job, Some(answer.now_ns))));
+                } else if !is_uncertain(reply) {
+                    queue.pushed.retain(|job, _| !jobs.contains(job));
+                }
+            }
+            Step::Pop(may_lose) => {
+                queue.open_pops -= usize::from(may_lose && !is_uncertain(reply));
+                let counter = if self.uses_streams { "entry-consumed" } else { "blocked-client-served" };
+                stage.counters.add(counter, queue.take_jobs(reply, answer.sent_ns)? as u64);
+                queue.timeouts_ns.extend(reply.is_null().then_some(answer.sent_ns..answer.now_ns));
+            }
+            Step::Drain => {
+                let popped = &answer.replies[answer.replies.len() - 2];
+                queue.take_jobs(popped, answer.sent_ns)?;
+                queue.pending.extend(strings(reply).into_iter().filter_map(parse_element));
+                queue.is_drained = popped.is_null() && !is_error;
+                stage.counters.add("queue-drained", queue.is_drained.into());
+            }
+        }
+        Ok(())
+    }
+
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        think_ns(client, if client.index == PRODUCER { 300 } else { 100 })
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        if !self.is_served {
+            return Some("a push to a queue".to_owned());
+        }
+        Some(format!("the end of the queue {}", self.queues[&self.undrained()?].key))
+    }
+
+    fn judge(&self, _: &[&Node]) -> Result<(), Violation> {
+        self.queues.values().try_for_each(Queue::judge)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_anomaly_is_named() {
+        let queue = || Queue { pushed: [(1, Some(10))].into(), is_drained: true, ..Queue::default() };
+        for (queue, expected) in [
+            (Queue { popped: [(1, 5)].into(), ..queue() }, None),
+            (Queue { pending: [1].into(), ..queue() }, None),
+            (Queue { open_pops: 1, ..queue() }, None),
+            (queue(), Some("job-is-kept")),
+            (Queue { popped: [(1, 5), (2, 5)].into(), ..queue() }, Some("served-once")),
+            (Queue { popped: [(1, 30)].into(), timeouts_ns: vec![0..5, 9..20], ..queue() }, None),
+            (
+                Queue { popped: [(1, 30)].into(), timeouts_ns: vec![0..5, 11..20], ..queue() },
+                Some("waiter-is-served"),
+            ),
+        ] {
+            assert_eq!(queue.judge().err().map(|violation| violation.property), expected, "{queue:?}");
+        }
+    }
+}
