@@ -281,6 +281,7 @@ impl Fleet {
     fn not_in_time(places: &[Place], answers: &[Result<Answer, String>]) -> Failure {
         let said = places.iter().zip(answers).map(|(place, answer)| {
             let said = match answer {
+                Ok(Answer { not_ready: Some(reason), .. }) => reason.clone(),
                 Ok(answer) => format!("{} without an agreed leader", answer.role().unwrap_or("unknown")),
                 Err(error) => error.clone(),
             };

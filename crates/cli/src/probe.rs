@@ -143,6 +143,12 @@ pub(crate) struct Group {
     pub(crate) members: Vec<Seat>,
 }
 
+impl Group {
+    pub(crate) fn has_member(&self, node: u64) -> bool {
+        self.members.iter().any(|seat| seat.node == node)
+    }
+}
+
 /// A member of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Seat {
@@ -186,6 +192,11 @@ impl Answer {
     /// Whether this life of a node's folder was removed.
     pub(crate) fn is_gone(&self, node: u64, incarnation: u64) -> bool {
         self.gone.iter().any(|gone| gone.node == node && incarnation <= gone.incarnation)
+    }
+
+    /// Whether the answering node was removed itself. It then no longer follows the cluster.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.nodes.iter().any(|member| member.id == self.node && self.is_gone(member.id, member.incarnation))
     }
 
     /// Whether a group still has a seat for this life of a node, and may need its vote.
@@ -372,12 +383,13 @@ impl Asking {
     }
 }
 
-/// A group as its leader sees it; without one, as the node with the newest term and commit does.
+/// A group as its leader sees it; without one, as the member with the newest term and commit does.
 pub(crate) fn best_view<'a>(name: &str, told: &[&'a Answer]) -> Option<&'a Group> {
     let views = told.iter().filter_map(|answer| answer.group(name).map(|group| (answer.node, group)));
-    views
-        .max_by_key(|(node, group)| (group.term, group.leader == Some(*node), group.commit))
-        .map(|(_, group)| group)
+    let rank = |(node, group): &(u64, &Group)| {
+        (group.term, group.leader == Some(*node), group.has_member(*node), group.commit)
+    };
+    views.max_by_key(rank).map(|(_, group)| group)
 }
 
 /// Whether all of these nodes answer and are ready, and the members of each group agree on its leader.
@@ -391,7 +403,7 @@ pub(crate) fn all_serve(answers: &[Result<Answer, String>]) -> bool {
         for (at, group) in answer.groups.iter().enumerate() {
             let key = (&group.name, answer.replicas.get(at).map(|replica| replica.group));
             // Every node lists the catalog, also one that has no seat in it. A former voter's log may end before its removal.
-            let lacks_node = |view: &Group| view.members.iter().all(|seat| seat.node != answer.node);
+            let lacks_node = |view: &Group| !view.has_member(answer.node);
             let is_outside = group.name == "catalog"
                 && (lacks_node(group)
                     || catalog.is_some_and(|view| view.leader.is_some() && lacks_node(view)));
@@ -411,7 +423,7 @@ pub(crate) fn all_serve(answers: &[Result<Answer, String>]) -> bool {
 /// Whether a node that answers was never let into the cluster: it has no seat that it knows of, and no other node knows it.
 pub(crate) fn is_stranger<'a>(id: u64, mut told: impl Iterator<Item = &'a Answer> + Clone) -> bool {
     let mut others = told.clone().filter(|answer| answer.node != id).peekable();
-    let has_seat = |own: &Answer| own.groups.iter().any(|group| group.members.iter().any(|m| m.node == id));
+    let has_seat = |own: &Answer| own.groups.iter().any(|group| group.has_member(id));
     told.any(|answer| answer.node == id && !has_seat(answer))
         && others.peek().is_some()
         && others.all(|answer| answer.nodes.iter().all(|member| member.id != id))

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use keypact_node::internal::health::Quorum;
 
 use super::keyspace::render::items;
 use super::rebalance::MoveArgs;
@@ -57,14 +58,14 @@ Examples:
   keypact node drain 3 --cancel && keypact rebalance
 
 A drained node still answers clients and votes in the catalog unless another node can take its place. The moves continue if this command \
-is interrupted; run it again to see the progress.";
+is interrupted; run it again to see the progress. It gives up with exit code 2 when no node has answered for 30 s.";
 
 const TRANSFER_AFTER: &str = "\
 Examples:
   keypact node transfer 2
   keypact node transfer 1 --json
 
-This covers the catalog and `default`; for other keyspaces use `keypact keyspace failover`. Writes pause briefly, and none is lost.";
+This covers the catalog and `default`, as far as the node votes in them; for other keyspaces use `keypact keyspace failover`. Writes pause briefly, and none is lost.";
 
 const TOKEN_AFTER: &str = "\
 Example:
@@ -198,10 +199,29 @@ impl Remove {
         if self.timeout == 0 {
             return Ok(());
         }
-        let has_left =
-            |view: &View| view.groups().all(|group| !view.needs(group, node) && view.leader(group).is_some());
-        let view = target.wait(self.timeout, &has_left, &|_| format!("node {node} is leaving"))?;
+        let has_left = |view: &View| {
+            view.groups().all(|group| !view.needs(group, node) && view.leader(group).is_some())
+                && self.dependent_keyspace().is_ok_and(|keyspace| keyspace.is_none())
+        };
+        let progress = |_: &View| match self.dependent_keyspace() {
+            Ok(Some(keyspace)) => {
+                format!("node {node} is leaving, and keyspace {keyspace} still needs it to run")
+            }
+            _ => format!("node {node} is leaving"),
+        };
+        let view = target.wait(self.timeout, &has_left, &progress)?;
         target.done(&view, &format!("node {node} is removed; stop its process unless `keypact up` runs it"))
+    }
+
+    /// A keyspace with a Raft partition that has no majority without the removed node, until its replica is replaced.
+    fn dependent_keyspace(&self) -> Result<Option<String>, Failure> {
+        let snapshot = self.target.snapshot()?;
+        let dependent = snapshot.layout().partitions().find(|(_, _, partition)| {
+            partition.quorum == Quorum::Majority
+                && partition.leaving.contains(&self.node)
+                && partition.active.len() <= partition.leaving.len()
+        });
+        Ok(dependent.map(|(keyspace, ..)| keyspace.name.clone()))
     }
 
     fn dismiss(&self, deadline: Instant) -> Result<(), Failure> {
@@ -232,8 +252,14 @@ impl Transfer {
         if !view.knows(node) {
             return Err(Failure::wrong(format!("refused: node {node} is not a member")));
         }
-        // A drained node has no replica of `default` that could lead.
-        for group in view.groups().filter(|group| *group == GROUPS[0] || view.needs(group, node)) {
+        let groups: Vec<&str> = view.groups().filter(|group| view.may_lead(group, node)).collect();
+        if groups.is_empty() {
+            return Err(Failure::wrong(format!(
+                "refused: node {node} has no vote in the catalog or in `default`; `keypact node list` shows the voters, and \
+                 `keypact keyspace failover` moves the leaders of other keyspaces"
+            )));
+        }
+        for &group in &groups {
             let leads = |view: &View| view.leads(group, node);
             if leads(&target.view()?) {
                 continue;
@@ -245,7 +271,7 @@ impl Transfer {
                 Ok(()) => {}
                 // It may have won an election meanwhile.
                 Err(_) if target.view().is_ok_and(|view| leads(&view)) => {}
-                Err(failure) if group == GROUPS[0] => return Err(failure),
+                Err(failure) if group == groups[0] => return Err(failure),
                 Err(failure) => {
                     return Err(Failure::cannot(format!(
                         "{}; node {node} now leads the catalog",
@@ -254,6 +280,7 @@ impl Transfer {
                 }
             }
         }
-        target.done(&target.view()?, &format!("node {node} leads"))
+        let limit = if groups[0] == GROUPS[0] { "" } else { " `default`; it has no vote in the catalog" };
+        target.done(&target.view()?, &format!("node {node} leads{limit}"))
     }
 }

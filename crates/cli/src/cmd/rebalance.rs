@@ -18,7 +18,7 @@ Examples:
 
 Clients are served while replicas move. The cluster carries out the plan: it continues if this command is interrupted or a node restarts. \
 Run the command again to see the progress.
-Exit codes: 0 done; 1 refused, nothing has changed; 2 the cluster could not be reached, or no move ended within --timeout.";
+Exit codes: 0 done; 1 refused, nothing has changed; 2 the cluster could not be reached or was silent for 30 s, or no move ended within --timeout.";
 
 /// How often the cluster is asked to plan again.
 const ROUNDS_MAX: usize = 5;
@@ -70,9 +70,8 @@ impl MoveArgs {
         relevant: impl Fn(&&Json) -> bool,
         done: &str,
     ) -> Result<(), Failure> {
-        let ask = |words: &[&str]| {
-            Ok(items(&self.target.keyspace(words)?).iter().filter(&relevant).cloned().collect::<Vec<_>>())
-        };
+        let select = |reply: Json| items(&reply).iter().filter(&relevant).cloned().collect::<Vec<_>>();
+        let ask = |words: &[&str]| self.target.keyspace(words).map(select);
         let words = [command, self.dry_run.then_some("DRYRUN").as_slice()].concat();
         // Planning twice does no harm.
         let plan = ask(&words).or_else(|failure: Failure| {
@@ -93,8 +92,8 @@ impl MoveArgs {
         }
         // A leadership transfer can time out, and elections during the moves can undo one.
         for _ in 0..ROUNDS_MAX {
-            self.follow(&|| ask(&["MOVES"]))?;
-            if ask(command).is_ok_and(|remaining| remaining.is_empty()) {
+            self.follow(&|| self.target.poll(&["MOVES"]).map(select))?;
+            if self.target.poll(command).map(select).is_ok_and(|remaining| remaining.is_empty()) {
                 return self.finish("done", &plan, done);
             }
         }
@@ -119,6 +118,9 @@ impl MoveArgs {
                 note(format!("  {state}"));
                 shown = state;
             }
+            self.target.check_answering(
+                "the moves continue once the nodes run; repeat the command to follow them",
+            )?;
             if progressed.elapsed().as_secs() >= self.timeout {
                 return Err(Failure::cannot(format!(
                     "no move ended in {} s ({shown}); the cluster keeps trying",

@@ -214,8 +214,7 @@ impl GroupRow {
 
     /// How far a member is behind the leader. Gossip replicas have no common index.
     fn lag_of(&self, answer: &Answer) -> u64 {
-        let is_member =
-            self.replication != "gossip" && self.group.members.iter().any(|seat| seat.node == answer.node);
+        let is_member = self.replication != "gossip" && self.group.has_member(answer.node);
         answer
             .group(&self.group.name)
             .filter(|_| is_member)

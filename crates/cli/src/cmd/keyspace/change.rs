@@ -15,8 +15,8 @@ use crate::signals;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
-/// How long the cluster may be out of reach.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// How long nodes that answer may fail to tell the progress, as they do while the catalog has no leader.
+const FAILING_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Args)]
 pub(super) struct Wait {
@@ -101,11 +101,11 @@ impl Change<'_> {
         let is_own = |row: &&Json| {
             row["keyspace"] == *self.keyspace.name && row["kind"] == self.kind && row["automatic"] == false
         };
-        Ok(items(&self.keyspace.target.keyspace(&["MOVES"])?).iter().rfind(is_own).cloned())
+        Ok(items(&self.keyspace.target.poll(&["MOVES"])?).iter().rfind(is_own).cloned())
     }
 
     fn listed(&self) -> Result<Option<Json>, Failure> {
-        let list = self.keyspace.target.keyspace(&["LIST"])?;
+        let list = self.keyspace.target.poll(&["LIST"])?;
         Ok(items(&list).iter().find(|row| row["name"] == *self.keyspace.name).cloned())
     }
 
@@ -119,13 +119,16 @@ impl Change<'_> {
         loop {
             match ask(self) {
                 Ok(answer) => return Ok(answer),
-                Err(failure) if began.elapsed() > SILENCE_MAX || failure.text.starts_with("NOPERM") => {
+                Err(failure) if began.elapsed() > FAILING_MAX || failure.text.starts_with("NOPERM") => {
                     return Err(Failure::cannot(format!(
                         "{}; a change that has begun continues",
                         failure.text
                     )));
                 }
-                Err(_) => self.pause(signals)?,
+                Err(_) => {
+                    self.keyspace.target.check_answering("a change that has begun continues")?;
+                    self.pause(signals)?;
+                }
             }
         }
     }

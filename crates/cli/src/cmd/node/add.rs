@@ -117,8 +117,7 @@ impl Add {
 
     /// Whether the node runs and has everything that the catalog assigns to it, which need not include a vote.
     fn has_its_replicas(&self, view: &View, id: u64) -> bool {
-        let (Ok(nodes), Ok(moves)) = (self.target.keyspace(&["NODES"]), self.target.keyspace(&["MOVES"]))
-        else {
+        let (Ok(nodes), Ok(moves)) = (self.target.poll(&["NODES"]), self.target.poll(&["MOVES"])) else {
             return false;
         };
         let running = items(&nodes).iter().find(|row| row["node"] == id && row["alive"] == true);

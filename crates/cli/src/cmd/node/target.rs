@@ -1,6 +1,6 @@
 //! The cluster that a command addresses: finds its nodes and leaders, sends changes, and waits for their effects.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,10 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node answers within its command timeout, 10 s by default, or two minutes for `CREATE`, unless it hangs.
 const COMMAND_TIMEOUTS: Timeouts =
     Timeouts { connect: Duration::from_secs(2), answer: Duration::from_secs(150) };
+/// A question that is repeated anyway must not wait that long for a node that hangs.
+const POLL_TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), answer: Duration::from_secs(15) };
+/// A command that waits gives up when no node has answered for this long. That leaves time for a restart of all nodes.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// A change that has no effect in this time may have been lost with its leader, and is sent again.
@@ -39,6 +43,9 @@ pub(crate) struct Target {
     /// The cluster's nodes as last reported, the one that answered first
     #[arg(skip)]
     known: RefCell<Vec<String>>,
+    /// When a node last answered
+    #[arg(skip)]
+    pub(super) answered_at: Cell<Option<Instant>>,
     /// Those that were printed, for the JSON output
     #[arg(skip)]
     warnings: RefCell<Vec<String>>,
@@ -126,23 +133,23 @@ impl Target {
     /// Once a node has answered, only members of its cluster are asked: an adjacent port may belong to another cluster.
     fn first_answer(&self, asking: &Asking) -> Result<Answer, Failure> {
         let mut known = self.known.borrow_mut();
-        let first = match known.iter().find_map(|address| asking.ask(address).ok()) {
-            Some(answer) => answer,
-            None if known.is_empty() => self.connect.first_answer(asking)?,
-            None => return Err(Failure::wrong("no node of the cluster answers any more")),
+        let first = match known.split_first() {
+            None => self.connect.first_answer(asking)?,
+            // The others are asked together, since each that hangs costs a timeout.
+            Some((last, others)) => asking
+                .ask(last)
+                .ok()
+                .or_else(|| asking.ask_all(others).into_iter().flatten().min_by_key(Answer::is_removed))
+                .ok_or_else(|| Failure::wrong("no node of the cluster answers any more"))?,
         };
+        self.answered_at.set(Some(Instant::now()));
         *known = first
             .nodes
             .iter()
             .filter(|member| member.id != first.node)
             .map(|member| member.resp.clone())
             .collect();
-        // A removed node no longer follows the cluster.
-        let is_removed = first
-            .nodes
-            .iter()
-            .any(|member| member.id == first.node && first.is_gone(member.id, member.incarnation));
-        let position = if is_removed { known.len() } else { 0 };
+        let position = if first.is_removed() { known.len() } else { 0 };
         known.insert(position, first.address.clone());
         Ok(first)
     }
@@ -152,10 +159,39 @@ impl Target {
         self.call(&[&["KEYSPACE"], arguments].concat())
     }
 
+    /// As [`Target::keyspace`], for a question that the caller repeats. After a failure, the next goes to a node that answers.
+    pub(crate) fn poll(&self, arguments: &[&str]) -> Result<Json, Failure> {
+        let Some(address) = self.known.borrow().first().cloned() else { return self.keyspace(arguments) };
+        let opened = self.connect.credentials()?.open(&address, POLL_TIMEOUTS).map_err(Failure::cannot);
+        let reply = opened.and_then(|connection| self.send(connection, &[&["KEYSPACE"], arguments].concat()));
+        if reply.as_ref().is_err_and(|failure| failure.code != 1) {
+            self.first_answer(&self.connect.asking(STATUS_TIMEOUT)?)?;
+        }
+        reply
+    }
+
+    /// Fails once no node has answered for [`SILENCE_MAX`]. `outcome` tells the user what becomes of the work that was begun.
+    pub(crate) fn check_answering(&self, outcome: &str) -> Result<(), Failure> {
+        match self.answered_at.get().map(|at| at.elapsed()).filter(|silence| *silence >= SILENCE_MAX) {
+            None => Ok(()),
+            Some(silence) => Err(Failure::cannot(format!(
+                "no node of the cluster has answered for {} s; {outcome}",
+                silence.as_secs()
+            ))),
+        }
+    }
+
     pub(super) fn call(&self, words: &[&str]) -> Result<Json, Failure> {
-        let mut connection = self.open()?;
+        self.send(self.open()?, words)
+    }
+
+    fn send(&self, mut connection: Connection, words: &[&str]) -> Result<Json, Failure> {
         connection.call(&[b"HELLO", b"3"]).map_err(Failure::cannot)?;
-        match connection.call(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>()) {
+        let reply = connection.call(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>());
+        if reply.is_ok() {
+            self.answered_at.set(Some(Instant::now()));
+        }
+        match reply {
             Ok(Value::Error(error)) if error.code == "ERR" || error.code == "UNSUPPORTED" => {
                 Err(Failure::wrong(format!("refused: {}", error.message)))
             }
@@ -211,7 +247,10 @@ impl Target {
                 }
                 thread::sleep(POLL_INTERVAL);
             }
-            match Instant::now() > until {
+            let silence = self.check_answering("start the nodes and repeat the command").err();
+            let is_over = silence.is_some() || Instant::now() > until;
+            let cause = silence.map_or(cause, |failure| failure.text);
+            match is_over {
                 true if was_sent => return Err(Unconfirmed::Uncertain(cause)),
                 true => {
                     return Err(Unconfirmed::NotApplied(Failure::cannot(format!(
@@ -253,6 +292,7 @@ impl Target {
                 Ok(view) => progress(&view),
                 Err(failure) => failure.text,
             };
+            self.check_answering("the change continues once the nodes run, see `keypact node list`")?;
             if Instant::now() > until {
                 return Err(Failure::cannot(format!(
                     "timed out after {seconds} s: {state}; the cluster continues, see `keypact node list`"

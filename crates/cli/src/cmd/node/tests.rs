@@ -133,3 +133,17 @@ fn an_addition_whose_answer_got_lost_keeps_the_folder() {
         std::fs::remove_dir_all(&dir).expect("it is there");
     }
 }
+
+#[test]
+fn a_wait_ends_once_no_node_has_answered_for_too_long() {
+    let target: Target = parsed(leader(false, &[]), &[]);
+    let long_ago = Instant::now().checked_sub(target::SILENCE_MAX);
+    target.answered_at.set(long_ago);
+    let failure = target.check_answering("it continues").expect_err("the limit has passed");
+    assert!(
+        failure.code == 2 && failure.text.starts_with("no node of the cluster has answered"),
+        "{failure:?}"
+    );
+    target.view().expect("the node answers");
+    assert!(target.check_answering("it continues").is_ok(), "an answer ends the silence");
+}

@@ -194,6 +194,11 @@ impl View {
         self.seated[group].contains(&id)
     }
 
+    /// Whether the node is a member of the group. A catalog in etcd has no members, and any node can lead it.
+    pub(super) fn may_lead(&self, group: &str, id: u64) -> bool {
+        self.needs(group, id) || self.seated[group].is_empty()
+    }
+
     /// How far a node is in all groups, under this life.
     pub(super) fn standing(&self, id: u64, incarnation: u64) -> Standing {
         let Some(row) = self.row(id).filter(|row| row.incarnation == incarnation) else {

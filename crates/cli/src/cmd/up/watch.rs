@@ -8,6 +8,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use keypact_node::Member;
+use keypact_node::internal::health::Layout;
 
 use crate::cluster::{self, Place};
 use crate::failure::Failure;
@@ -321,14 +322,32 @@ impl<'a> Watch<'a> {
         let Ok(answer) = self.fleet.asking.ask(&self.fleet.place(asked).member.resp) else { return };
         for index in 0..places {
             let Member { id, incarnation, .. } = self.fleet.place(index).member;
-            // Until its groups have let it go they may need its vote for just that.
-            let is_out = answer.is_gone(id, incarnation) && !answer.needs(id, incarnation);
-            if self.fleet.is_retired(index) || !is_out {
-                continue;
+            if !self.fleet.is_retired(index) && answer.is_gone(id, incarnation) && !self.is_needed(index) {
+                self.removed(index);
             }
-            self.removed(index);
         }
         self.find_strangers(&answer);
+    }
+
+    /// Whether a group may need a removed node's vote or data in order to replace it. Only the group's members know that, so all
+    /// other nodes are asked. The removed node itself is not told when it has left.
+    fn is_needed(&self, index: usize) -> bool {
+        let Member { id, incarnation, .. } = self.fleet.place(index).member;
+        let others =
+            (0..self.fleet.places().len()).filter(|at| *at != index && self.fleet.pid(*at).is_some());
+        let addresses: Vec<String> = others.map(|at| self.fleet.place(at).member.resp.clone()).collect();
+        let answers = self.fleet.asking.clone().observing().ask_all(&addresses);
+        let current: Vec<&Answer> = answers.iter().flatten().filter(|answer| !answer.is_removed()).collect();
+        // A group's only replica may be on the removed node, and the catalog then lists it until its successor has the data.
+        let is_leaving = |answer: &Answer| {
+            let mut partitions = answer.layout.iter().flat_map(Layout::partitions);
+            partitions.any(|(_, _, partition)| partition.leaving.contains(&id))
+        };
+        let is_replaced = |answer: &Answer| answer.nodes.iter().any(|member| member.id == id);
+        current.is_empty()
+            || current
+                .iter()
+                .any(|answer| answer.needs(id, incarnation) || (is_leaving(answer) && !is_replaced(answer)))
     }
 
     /// Whoever belongs to the cluster and has no folder here may run elsewhere, or be lost: only people know.
