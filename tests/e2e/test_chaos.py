@@ -26,8 +26,8 @@ def fields(reply):
 class Client:
     """Sends each command once, and changes to a random node after an error."""
 
-    def __init__(self, cluster):
-        self.nodes, self.connection = cluster.nodes, None
+    def __init__(self, cluster, first=None):
+        self.nodes, self.connection = cluster.nodes, first and first.connect()
 
     def __call__(self, *args):
         """The outcome (ok, fail or unknown) and the reply."""
@@ -217,6 +217,17 @@ def test_every_keyspace_keeps_its_contract(network, make_cluster):
     run(make_cluster(5, network=network, checkpoint_after_bytes=65536), network, NODE_FAULTS + LINK_FAULTS)
 
 
+@pytest.mark.long
+@pytest.mark.timeout(600 * ROUNDS)
+def test_contracts_hold_on_nine_nodes(network, make_cluster):
+    """Each fault hits a voter, and a node that has no vote in the catalog and no replica of `default`."""
+    cluster = make_cluster(9, network=network, checkpoint_after_bytes=65536)
+    voters, others = cluster.nodes[:5], cluster.nodes[5:]
+    run(cluster, network, NODE_FAULTS + LINK_FAULTS, target_sets=[voters, others])
+    assert [member["node"] for member in voters[0].group("catalog")["members"]] == [node.id for node in voters]
+    others[-1].cli("verify")
+
+
 @pytest.mark.parametrize(
     "faults",
     [
@@ -232,7 +243,9 @@ def test_contracts_hold_with_the_catalog_in_etcd(network, make_cluster, tmp_path
         run(cluster, network, faults, etcd)
 
 
-def run(cluster, network, faults, etcd=None):
+def run(cluster, network, faults, etcd=None, target_sets=None):
+    """In each round, each fault hits one node of each of `target_sets`, or else one of the cluster."""
+    plan = list(itertools.product(faults, target_sets or [cluster.nodes]))
     rng, stop = random.Random(SEED), threading.Event()
     workloads = [
         Linearizable("hashed", "PARTITIONS 4"),
@@ -247,15 +260,17 @@ def run(cluster, network, faults, etcd=None):
         assert cluster.nodes[0]("KEYSPACE", "CREATE", workload.name, *workload.policy) == "OK"
         workload.prepare(cluster.nodes[0])
     with ThreadPoolExecutor(3 * len(workloads) + 1) as pool:
-        tasks = [pool.submit(workload.run, Client(cluster), stop) for workload in 3 * workloads]
+        # Every node starts with clients.
+        clients = (Client(cluster, first) for first in itertools.cycle(cluster.nodes))
+        tasks = [pool.submit(workload.run, next(clients), stop) for workload in 3 * workloads]
         administrator = pool.submit(administer, cluster, workloads, stop)
         try:
             wait_for_progress(workloads, tasks)
             # A split needs seconds of a stable catalog, which the faults may never leave. More splits follow during them.
             wait_for(lambda: fields(cluster.nodes[0]("KEYSPACE", "INFO", "ranged"))["partitions"] > 1, "a split")
             for _ in range(ROUNDS):
-                for fault in rng.sample(faults, len(faults)):
-                    target = cluster.leader("catalog") if etcd else rng.choice(cluster.nodes)
+                for fault, targets in rng.sample(plan, len(plan)):
+                    target = cluster.leader("catalog") if etcd else rng.choice(targets)
                     print(fault, "" if fault.startswith("kill ") else target, flush=True)
                     if fault in LINK_FAULTS:
                         cut_links(fault, target, cluster, network, rng)

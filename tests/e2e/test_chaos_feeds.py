@@ -125,7 +125,7 @@ def test_a_mirror_and_a_bank_follow_the_feed_through_faults(network, make_cluste
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("policy", ["raft", "chain", "leader-follower ACKS 1"])
-def test_every_replication_keeps_its_feed_through_all_faults(network, make_cluster, tmp_path, policy):
-    cluster = make_cluster(5, network=network, checkpoint_after_bytes=65536)
+@pytest.mark.parametrize(("policy", "size"), [("raft", 5), ("chain", 5), ("leader-follower ACKS 1", 5), ("raft", 9)])
+def test_every_replication_keeps_its_feed_through_all_faults(network, make_cluster, tmp_path, policy, size):
+    cluster = make_cluster(size, network=network, checkpoint_after_bytes=65536)
     run(cluster, network, tmp_path, [policy], NODE_FAULTS + LINK_FAULTS)

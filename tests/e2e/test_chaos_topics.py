@@ -7,6 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
+import pytest
 from harness import Error, wait_for
 from test_chaos import ROUNDS, SEED, inject, wait_for_progress
 from test_topics import ORDERS, create_topics, subscribe
@@ -85,8 +86,9 @@ class Topic:
                     assert successors.setdefault(first, second) == second, f"subscribers disagree after {first}"
 
 
-def test_every_topic_keeps_its_order(network, make_cluster):
-    cluster, rng = create_topics(make_cluster(4, network=network)), random.Random(SEED)
+@pytest.mark.parametrize("size", [4, pytest.param(9, marks=pytest.mark.long)])
+def test_every_topic_keeps_its_order(network, make_cluster, size):
+    cluster, rng = create_topics(make_cluster(size, network=network)), random.Random(SEED)
     topics, stop_publishing, stop = [Topic(order) for order in ORDERS], threading.Event(), threading.Event()
     pairs = list(itertools.product(topics, cluster.nodes))
     with ThreadPoolExecutor(2 * len(pairs)) as pool:

@@ -5,6 +5,7 @@ import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from harness import Error, keypact, wait_for
 from test_chaos import ROUNDS, SEED, Workload, administer, inject, wait_for_progress
 from test_transactions import create, fields, transact
@@ -88,8 +89,9 @@ class Bank(Workload):
         assert self.balances(cluster) == [sum(n for key, n in self.transfers if key == name) for name in ACCOUNTS]
 
 
-def test_transactions_stay_strictly_serializable(network, make_cluster):
-    cluster = make_cluster(5, network=network, checkpoint_after_bytes=65536)
+@pytest.mark.parametrize("size", [5, pytest.param(9, marks=pytest.mark.long)])
+def test_transactions_stay_strictly_serializable(network, make_cluster, size):
+    cluster = make_cluster(size, network=network, checkpoint_after_bytes=65536)
     rng, stop, workloads = random.Random(SEED), threading.Event(), [ListAppend(), Bank()]
     create(cluster.nodes[0], **POLICIES)
     with ThreadPoolExecutor(9) as pool:
