@@ -16,7 +16,8 @@ use crate::{CATALOG, DEFAULT};
 pub(super) struct Reconfiguration {
     /// Groups whose members may differ from their descriptors.
     unsettled: BTreeSet<GroupId>,
-    revision: u64,
+    /// The catalog's revision, and whether this node was removed, when all groups were last looked at.
+    seen: (u64, bool),
 }
 
 impl Reconfiguration {
@@ -29,8 +30,8 @@ impl Reconfiguration {
         if !cx.catalog().is_founded() {
             return Vec::new();
         }
-        if self.revision != cx.catalog().revision() {
-            self.revision = cx.catalog().revision();
+        let state = (cx.catalog().revision(), cx.is_removed());
+        if core::mem::replace(&mut self.seen, state) != state {
             self.unsettled.extend(cx.groups());
         }
         self.unsettled.extend([CATALOG, DEFAULT]);
@@ -39,7 +40,8 @@ impl Reconfiguration {
             if cx.raft(group).is_none_or(|raft| raft.role() != Role::Leader) {
                 return false;
             }
-            if is_settled(cx, group) {
+            // A removed node without a vote learns that only from the roster, and its catalog goes on listing its replicas.
+            if is_settled(cx, group) && !cx.is_removed() {
                 complete.extend(
                     cx.catalog().group(group).filter(|group| group.is_moving()).map(|group| group.id),
                 );
