@@ -15,8 +15,7 @@ type Pipeline = Vec<(String, Purpose)>;
 const TIMEOUT_NS: u64 = 4 * SECOND_NS;
 /// After the faults, the last writes and expiries take this long. Only later comparisons are final.
 const SETTLE_NS: u64 = 2 * SECOND_NS;
-const MODES: [&str; 6] =
-    ["", "", " NOLOOP", " OPTIN", " BCAST", " BCAST NOLOOP PREFIX s0: PREFIX s1: PREFIX s2:"];
+const MODES: [&str; 6] = ["", "", " NOLOOP", " OPTIN", " BCAST", " BCAST NOLOOP"];
 
 #[derive(Debug)]
 pub(crate) struct CachingWorkload {
@@ -85,7 +84,9 @@ impl CachingWorkload {
         if connection.is_read_only {
             pipeline.push(("READONLY".to_owned(), Purpose::Nothing));
         }
-        pipeline.push((format!("CLIENT TRACKING ON{mode}"), Purpose::Start));
+        let named = self.keyspaces.iter().filter(|_| mode == " BCAST NOLOOP");
+        let prefixes: String = named.map(|keyspace| format!(" PREFIX {}:", keyspace.name)).collect();
+        pipeline.push((format!("CLIENT TRACKING ON{mode}{prefixes}"), Purpose::Start));
     }
 
     /// Reads recent keys that are not cached, and the one that was just invalidated.

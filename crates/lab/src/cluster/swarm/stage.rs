@@ -52,7 +52,7 @@ pub(super) struct Keyspace {
     /// Whether the last request asked for range partitions, and whether it gave the keys to `default`. It may have failed.
     pub(super) is_ranged: bool,
     pub(super) is_in_default: bool,
-    /// Whether `default` may ever have held its keys.
+    /// Whether `default` may ever have held its keys, as it does until a creation has ended.
     pub(super) may_have_left: bool,
     epoch: u32,
     /// The resets that are running, or whose outcome is unknown.
@@ -77,6 +77,10 @@ impl Keyspace {
     /// Whether it can be dropped, and can give its keys to `default`.
     pub(super) fn owns_prefix(&self) -> bool {
         self.database == 0 && self.name != "default"
+    }
+
+    pub(super) fn is_being_reset(&self) -> bool {
+        self.open_resets > 0
     }
 
     pub(super) fn leave(&mut self) {
@@ -131,6 +135,16 @@ impl Stage {
         (!fitting.is_empty()).then(|| random.pick(&fitting))
     }
 
+    /// Adds a linearizable keyspace with a prefix. A flush that is open may delete its keys, at a time that nobody learns.
+    pub(super) fn add_keyspace(&mut self, name: &str) {
+        let open_resets = self.keyspaces[0].open_resets;
+        self.keyspaces.push(Keyspace {
+            open_resets,
+            may_have_left: true,
+            ..Keyspace::new(name, 0, Class::Linearizable)
+        });
+    }
+
     pub(super) fn site(&self, at: usize) -> Site {
         Site { at, epoch: self.keyspaces[at].epoch }
     }
@@ -149,7 +163,7 @@ impl Stage {
     }
 
     pub(super) fn is_intact(&self, site: Site) -> bool {
-        self.site(site.at) == site && self.keyspace(site).open_resets == 0
+        self.site(site.at) == site && !self.keyspace(site).is_being_reset()
     }
 
     /// The beginning of keys that stay in one partition. `position` is 0 to 3, and decides their side of a split.

@@ -176,7 +176,7 @@ impl Transactions {
         if count > 1 && !self.is_probing() && random.chance(500_000) {
             self.probed = (self.history.len() - 1, PROBES_MAX);
         }
-        let token = has_token.then(|| format!("ONCE t{}", self.history.len()));
+        let token = has_token.then(|| format!("ONCE {}-{}", places.stems[0], self.history.len()));
         (job, if count == 1 { commands } else { multi(token.into_iter().chain(commands)) })
     }
 

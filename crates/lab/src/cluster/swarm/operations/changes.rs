@@ -5,7 +5,7 @@ use keypact_simulator::{Random, Violation};
 
 use crate::clients::{self, Answer, Workload};
 use crate::cluster::swarm::features::Feature;
-use crate::cluster::swarm::stage::{Class, Keyspace, Shared, Stage, think_ns};
+use crate::cluster::swarm::stage::{Keyspace, Shared, Stage, think_ns};
 
 type Client<'a> = clients::Client<'a, Request>;
 
@@ -29,7 +29,9 @@ pub(in crate::cluster::swarm) struct Changes {
 /// Gives a keyspace's keys to `default`, or takes them back.
 fn draw_adoption(stage: &mut Stage, random: &mut Random) -> Option<String> {
     let adoptable = stage.pick(|keyspace| keyspace.is_in_default, random).filter(|_| random.chance(800_000));
-    stage.focus = adoptable.or_else(|| stage.pick(Keyspace::owns_prefix, random))?;
+    // A `KEEP` that overtook a `DROP` would save the keys.
+    let may_keep = |keyspace: &Keyspace| keyspace.owns_prefix() && !keyspace.is_being_reset();
+    stage.focus = adoptable.or_else(|| stage.pick(may_keep, random))?;
     stage.may_restart_feeds = true;
     let keyspace = &mut stage.keyspaces[stage.focus];
     if adoptable.is_none() {
@@ -44,7 +46,7 @@ fn draw_adoption(stage: &mut Stage, random: &mut Random) -> Option<String> {
 /// Clients use the new prefix at once, so their first keys race with the creation.
 fn draw_creation(stage: &mut Stage, random: &mut Random) -> Option<String> {
     let at = Some(stage.keyspaces.len()).filter(|at| *at < KEYSPACES_MAX)?;
-    stage.keyspaces.push(Keyspace::new(&format!("n{at}"), 0, Class::Linearizable));
+    stage.add_keyspace(&format!("n{at}"));
     stage.focus = at;
     Some(format!("CREATE n{at} {}", stage.draw_policy(at, random)))
 }
@@ -64,6 +66,8 @@ fn draw(feature: Feature, stage: &mut Stage, random: &mut Random) -> Option<(Req
         Feature::Alter => (Request::Relocate, format!("ALTER {name} {}", stage.draw_policy(at, random))),
         Feature::Split => (Request::Relocate, format!("SPLIT {name} {prefix}:k{}", random.between(1, 3))),
         Feature::Merge => (Request::Relocate, format!("MERGE {name}")),
+        // Two replicas do not survive a lost disk.
+        Feature::Drain if stage.loses_disks && stage.nodes == 3 => return None,
         Feature::Drain if random.chance(250_000) => (Request::Relocate, "DRAIN 1 CANCEL".to_owned()),
         Feature::Drain => (Request::Counted("drained"), "DRAIN 1".to_owned()),
         _ if random.chance(400_000) => (Request::Counted("manual-failover"), format!("FAILOVER {name}")),

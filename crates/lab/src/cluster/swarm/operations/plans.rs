@@ -42,6 +42,16 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    /// Adds the other keyspaces that a flush covers. Call it just before the request, since one may have been created meanwhile.
+    pub(super) fn widen(&mut self, stage: &Stage) {
+        let (database, command) = &self.request;
+        let is_covered = |at: &usize| {
+            command == "FLUSHALL" || command == "FLUSHDB" && stage.keyspaces[*at].database == *database
+        };
+        let own = self.keyspaces[0];
+        self.keyspaces.extend((0..stage.keyspaces.len()).filter(is_covered).filter(|at| *at != own));
+    }
+
     /// `number` makes the witness keys unique. Returns `None` if no keyspace fits.
     pub(super) fn draw(feature: Feature, stage: &Stage, number: u32, random: &mut Random) -> Option<Plan> {
         let at = match feature {
@@ -65,7 +75,6 @@ impl Plan {
             checks: vec![check(database, format!("STRLEN {key}"), 0, 1)],
             counter: "",
         };
-        let all = 0..stage.keyspaces.len();
         match feature {
             Feature::Drop => {
                 (plan.request.1, plan.counter) = (format!("KEYSPACE DROP {name}"), "keyspace-dropped")
@@ -73,14 +82,13 @@ impl Plan {
             Feature::Flush => {
                 (plan.request.1, plan.counter) =
                     (random.pick(&["FLUSHDB", "FLUSHDB", "FLUSHALL"]).to_owned(), "database-flushed");
-                plan.keyspaces = all
-                    .filter(|at| plan.request.1 == "FLUSHALL" || stage.keyspaces[*at].database == database)
-                    .collect();
             }
             Feature::Swap => {
                 (plan.request.1, plan.counter) = ("SWAPDB 1 2".to_owned(), "databases-swapped");
-                plan.keyspaces
-                    .extend(all.filter(|other| *other != at && stage.keyspaces[*other].database > 0));
+                plan.keyspaces.extend(
+                    (0..stage.keyspaces.len())
+                        .filter(|other| *other != at && stage.keyspaces[*other].database > 0),
+                );
                 plan.checks.push(check(3 - database, format!("STRLEN {key}"), 1, 0));
                 plan.preparations.extend(
                     (stage.nodes >= 5 && random.chance(700_000)).then_some(Preparation::LoseFollower),

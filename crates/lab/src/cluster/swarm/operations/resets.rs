@@ -96,6 +96,7 @@ impl Reset {
     }
 
     fn begin(&mut self, client: &mut Client<'_>, stage: &mut Stage) {
+        self.plan.widen(stage);
         stage.begin_reset(&self.plan.keyspaces);
         stage.focus = self.plan.keyspaces[0];
         stage.may_restart_feeds |= matches!(self.plan.feature, Feature::Drop | Feature::Restore);
@@ -115,6 +116,8 @@ impl Reset {
         }
         let keyspace = &mut stage.keyspaces[self.plan.keyspaces[0]];
         if self.plan.feature == Feature::Drop {
+            // Keys that are still in `default`, or there again, survive the drop.
+            self.is_checked &= !keyspace.may_have_left;
             keyspace.leave();
             // A gossip replica that is cut off serves a dropped keyspace until it returns.
             self.is_in_doubt = keyspace.class != Class::Linearizable;
