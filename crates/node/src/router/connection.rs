@@ -64,7 +64,10 @@ enum Barrier {
     /// A module has the command, and enforces its deadline.
     Admin,
     /// The same, but the deadlines of later commands keep running unless it reports progress.
-    Transaction,
+    /// `has_written` is set for the rest of a flush that has already emptied gossip keyspaces.
+    Transaction {
+        has_written: bool,
+    },
 }
 
 /// A connection's streams, ordered by group.
@@ -394,7 +397,11 @@ impl Connection {
     ) -> Barrier {
         let (session, Header { seq, database, .. }) = (self.queue.session, header);
         scope.env.shared.calls.push_back(Call::AdminCommand { module, session, seq, database, command });
-        if module == Module::Transactions { Barrier::Transaction } else { Barrier::Admin }
+        if module == Module::Transactions {
+            Barrier::Transaction { has_written: false }
+        } else {
+            Barrier::Admin
+        }
     }
 
     /// Returns whether the connection is free of barriers now.
@@ -403,7 +410,7 @@ impl Connection {
             self.queue.postpone_deadline(header, self.queue.progress_ns);
             let header = *header;
             let progress = match barrier {
-                Barrier::Admin | Barrier::Transaction | Barrier::FanOutInJob => return false,
+                Barrier::Admin | Barrier::Transaction { .. } | Barrier::FanOutInJob => return false,
                 Barrier::Wait(wait) => match wait.poll(self.queue.session, scope) {
                     Some(reply) => Progress::Done(reply),
                     None => return false,
@@ -429,12 +436,14 @@ impl Connection {
         match progress {
             Progress::Done(reply) => {
                 let rest = match self.barrier.as_deref() {
-                    Some((_, Barrier::FanOut(fan_out))) if reply.is_ok() => fan_out.atomic_rest(),
+                    Some((_, Barrier::FanOut(fan_out))) if reply.is_ok() => {
+                        fan_out.atomic_rest().map(|rest| (rest, fan_out.has_written()))
+                    }
                     _ => None,
                 };
-                let Some(command) = rest else { return self.end_barrier(reply, scope.env) };
-                let barrier = self.hand_to(Module::Transactions, Request { header, command }, scope);
-                self.barrier = Some(Box::new((header, barrier)));
+                let Some((command, has_written)) = rest else { return self.end_barrier(reply, scope.env) };
+                self.hand_to(Module::Transactions, Request { header, command }, scope);
+                self.barrier = Some(Box::new((header, Barrier::Transaction { has_written })));
             }
             Progress::Stalled => (self.queue.is_stalled, self.has_stalled) = (true, true),
             Progress::Send(parts) => {
@@ -463,17 +472,19 @@ impl Connection {
         // Time spent behind a blocking command, or behind transactions that make progress, does not count against a deadline.
         let restarts_deadlines = match barrier {
             Barrier::FanOut(_) | Barrier::FanOutInJob => false,
-            Barrier::Transaction => !matches!(reply, Value::Error(_)),
+            Barrier::Transaction { .. } => !matches!(reply, Value::Error(_)),
             Barrier::Wait(_) | Barrier::SyncWait(_) | Barrier::Admin => true,
         };
-        self.queue.reply(&header, reply, env);
+        let is_partial =
+            matches!((barrier, &reply), (Barrier::Transaction { has_written: true }, Value::Error(_)));
+        self.queue.reply(&header, if is_partial { super::fan_out::partly_applied() } else { reply }, env);
         if restarts_deadlines {
             self.queue.unrouted.iter_mut().for_each(|queued| queued.request.header.arrived_ns = env.now_ns());
         }
     }
 
     pub(super) fn admin_reply(&mut self, seq: u64, value: Value, env: &mut Env<'_>) {
-        if matches!(self.barrier.as_deref(), Some((header, Barrier::Admin | Barrier::Transaction)) if header.seq == seq)
+        if matches!(self.barrier.as_deref(), Some((header, Barrier::Admin | Barrier::Transaction { .. })) if header.seq == seq)
         {
             self.end_barrier(value, env);
             env.shared.resumes.push_back(Resume::Connection(self.queue.session));

@@ -73,6 +73,13 @@ pub(super) struct FanOut {
     is_atomic: bool,
 }
 
+/// The reply to a write that failed after some partitions had applied it.
+pub(super) fn partly_applied() -> Value {
+    let text =
+        "the command was applied in some partitions, and failed or timed out in others; repeat it to finish";
+    Value::error("UNCERTAIN", text)
+}
+
 impl FanOut {
     /// Whether a command without keys must go through a fan-out.
     #[inline]
@@ -205,8 +212,12 @@ impl FanOut {
     }
 
     fn fail(&self, error: Value) -> Progress {
-        let partly = "the command was applied in some partitions, and failed or timed out in others; repeat it to finish";
-        Progress::Done(if self.has_written { Value::error("UNCERTAIN", partly) } else { error })
+        Progress::Done(if self.has_written { partly_applied() } else { error })
+    }
+
+    /// Whether a part has changed data, or may have.
+    pub(super) fn has_written(&self) -> bool {
+        self.has_written
     }
 
     /// The readers of a feed need the flush of its partitions as one transaction. The fan-out then covers only gossip, which has none.

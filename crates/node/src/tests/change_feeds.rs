@@ -334,6 +334,35 @@ fn a_scan_shows_the_keys_of_its_start_and_its_cursor_has_the_rest() {
     assert_eq!(rest, (0..round).map(|index| format!("k:{index:02} set new")).collect::<Vec<_>>());
 }
 
+/// A flush covers gossip first, and then the other keyspaces as one transaction. Its first step may end in a job.
+#[test]
+fn a_flush_reaches_the_keyspaces_with_feeds_after_gossip() {
+    for inline_budget_ns in [0, 1_000_000] {
+        let cluster = &mut Cluster::current(3, |options| options.inline_budget_ns = inline_budget_ns);
+        ok(cluster, "KEYSPACE CREATE k PARTITIONS 2 FEED 1mb");
+        ok(cluster, "KEYSPACE CREATE g REPLICATION gossip");
+        ["SET k:a 1", "SET g:a 1", "SET a 1", "FLUSHALL"].iter().for_each(|command| ok(cluster, command));
+        for key in ["k:a", "g:a", "a"] {
+            assert_eq!(cluster.call(1, 1, &format!("EXISTS {key}")), Value::Integer(0), "{key}");
+        }
+    }
+}
+
+#[test]
+fn a_flush_that_fails_after_gossip_is_uncertain() {
+    let cluster = &mut with_feed("PARTITIONS 3 FEED 1mb");
+    ok(cluster, "KEYSPACE CREATE g REPLICATION gossip");
+    ["SET k:a 1", "SET g:a 1"].iter().for_each(|command| ok(cluster, command));
+    cluster.loses =
+        Box::new(|_, _, frame| matches!(frame.0, Frame::Module { module: Module::Transactions, .. }));
+    let reply = cluster.call(1, 1, "FLUSHALL");
+    assert!(matches!(&reply, Value::Error(error) if error.code == "UNCERTAIN"), "{reply:?}");
+    assert_eq!(
+        ["g:a", "k:a"].map(|key| cluster.call(1, 1, &format!("EXISTS {key}"))),
+        [0, 1].map(Value::Integer)
+    );
+}
+
 /// Only the partition that the reader's node leads begins its scan before the flush.
 #[test]
 fn a_scan_that_starts_during_a_flush_empties_the_copy_and_starts_over() {

@@ -61,7 +61,9 @@ impl Connection {
         let catalog = shared.catalog.clone_routing();
         self.submit(cost_ns, scope, move || {
             let progress = fan_out.advance(replies, &round, &catalog);
-            Outcome::Advanced(Some(fan_out).filter(|_| !matches!(progress, Progress::Done(_))), progress)
+            // A finished fan-out may be large, and is freed here unless a transaction has yet to follow it.
+            let is_needed = !matches!(progress, Progress::Done(_)) || fan_out.atomic_rest().is_some();
+            Outcome::Advanced(is_needed.then_some(fan_out), progress)
         });
         None
     }

@@ -36,7 +36,7 @@ impl Connection {
             swap.databases.iter().any(|it| catalog.database_groups(*it).binary_search(&group).is_ok())
         };
         match self.barrier.as_deref() {
-            Some((_, Barrier::Transaction)) => true,
+            Some((_, Barrier::Transaction { .. })) => true,
             Some((header, Barrier::FanOut(_) | Barrier::FanOutInJob)) => {
                 header.is_write || swap.databases.contains(&header.database)
             }
