@@ -98,6 +98,32 @@ fn a_chain_does_not_quiesce_while_a_member_has_missed_an_epoch() {
     }
 }
 
+/// The follower got its assignment just as the leader went quiet, and then never heard from it.
+#[test]
+fn a_leader_stays_awake_for_a_follower_that_has_asked_for_its_assignment() {
+    let mut cluster = Cluster::current(3, |options| {
+        (options.quiesce_all_above_groups, options.quiesce_after_ms) = (0, 100)
+    });
+    assert_eq!(cluster.call(1, 1, "KEYSPACE CREATE a REPLICATION leader-follower ACKS 1"), Value::ok());
+    let group = cluster.nodes[&1].catalog().resolve(0, b"a:n").expect("the key has a group");
+    let role = |cluster: &Cluster, id| cluster.nodes[&id].plane.groups.get(group).map(|it| it.view().role);
+    for delay_ms in (0..700).step_by(50) {
+        let controller = cluster.nodes[&1].raft(CATALOG).and_then(Raft::leader).expect("it is elected").0;
+        let follower = (1..=3)
+            .find(|id| *id != controller && role(&cluster, *id) != Some("leader"))
+            .expect("one is left");
+        cluster.loses = Box::new(move |from, _, frame| {
+            from == follower && matches!(frame.0, Frame::Module { module: Module::Controller, .. })
+        });
+        cluster.crash(follower, true);
+        cluster.start(follower);
+        cluster.advance(delay_ms);
+        cluster.loses = Box::new(|_, _, _| false);
+        cluster.advance(2_000);
+        assert_eq!(role(&cluster, follower), Some("follower"), "after a delay of {delay_ms} ms");
+    }
+}
+
 #[test]
 fn a_leader_that_cannot_reach_its_followers_is_replaced() {
     let mut cluster = cluster_with("leader-follower ACKS 1");

@@ -177,6 +177,11 @@ impl GroupController for Monitor {
                 if cx.effects.saved.is_some() {
                     self.resume(cx);
                 }
+                // A follower reports only while it is out of step. Its leader must not go quiet before they have met.
+                if self.lease_holders(cx.descriptor).all(|holder| holder != from) {
+                    self.lease_holders(cx.descriptor)
+                        .for_each(|node| cx.order(node, Bytes::from_static(hint::RESUME)));
+                }
             }
         }
     }
