@@ -46,7 +46,8 @@ impl Services<'_> {
             format!("the cluster's nodes are now {}", ids.join(", ")),
         );
         if self.is_removed() {
-            let message = "this node was removed from the cluster; stop it and delete its data directory";
+            let message = "this node was removed from the cluster; once `keypact node remove` has succeeded, stop it \
+                           and delete its data directory";
             self.log(LogLevel::Warn, "removal", None, message.to_owned());
         }
     }
