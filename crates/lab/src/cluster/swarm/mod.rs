@@ -63,6 +63,15 @@ static SOMETIMES: LazyLock<Vec<&'static str>> =
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SwarmScenario;
 
+/// Where a seed has the first feature, it mostly gets the second too, without which the first would have little to disturb.
+const COMPANIONS: [(Feature, Feature); 5] = [
+    (Feature::WrongClock, Feature::KeyDeadlines),
+    (Feature::WrongClock, Feature::Alter),
+    (Feature::DelayedFrames, Feature::Pipelines),
+    (Feature::Backup, Feature::Transactions),
+    (Feature::Blocking, Feature::Move),
+];
+
 /// Draws the workloads, the operations, and those faults that the simulator does not inject itself.
 fn draw_features(random: &mut Random) -> Vec<Feature> {
     let mut features = vec![random.pick(Feature::WORKLOADS)];
@@ -74,6 +83,11 @@ fn draw_features(random: &mut Random) -> Vec<Feature> {
     ];
     let common = Feature::WORKLOADS.iter().chain(Feature::OPERATIONS).map(|feature| (*feature, 300_000));
     features.extend(common.chain(rare).filter(|(_, ppm)| random.chance(*ppm)).map(|(feature, _)| feature));
+    for (feature, companion) in COMPANIONS {
+        if features.contains(&feature) && random.chance(500_000) {
+            features.push(companion);
+        }
+    }
     features
 }
 
@@ -83,7 +97,13 @@ fn draw_faults(features: Vec<Feature>, random: &mut Random) -> (Swarm, Stage) {
     let mut stage = Stage { features, ..Stage::default() };
     // TCP loses no request or push from the middle of a connection.
     (swarm.faults, swarm.client_loss_ppm) = (swarm.faults.without(FaultSet::of(&[FaultKind::ClientLoss])), 0);
+    if swarm.faults.and(DAMAGE) != FaultSet::NONE && random.chance(500_000) {
+        let further = [FaultKind::Skew, FaultKind::SlowDisk];
+        swarm.faults = FaultSet::of(&swarm.faults.iter().chain(further).collect::<Vec<_>>());
+    }
     if stage.has(Feature::WrongClock) {
+        stage.clock_error_ms =
+            random.between(2 * HOUR_MS, 5 * HOUR_MS).cast_signed() * random.pick(&[1, 1, -1]);
         // Only a minority of the clocks may be wrong.
         swarm.faults = swarm.faults.without(FaultSet::of(&[FaultKind::Jump]));
     }
@@ -120,7 +140,7 @@ fn draw_keyspaces(stage: &Stage, random: &mut Random) -> Vec<Keyspace> {
     if stage.has(Feature::Eviction) || random.chance(200_000) {
         keyspaces.push(Keyspace::new("s3", 0, Class::Cache));
     }
-    if random.chance(500_000) {
+    if random.chance(if stage.has(Feature::WrongClock) { 850_000 } else { 400_000 }) {
         keyspaces.push(Keyspace::new("s4", 0, Class::Convergent));
     }
     if stage.has(Feature::Swap) || random.chance(100_000) {
@@ -189,12 +209,9 @@ fn assemble_clients(stage: Stage, random: &mut Random) -> SwarmClients {
     mix
 }
 
-/// Gives one machine a clock that is two to five hours ahead or behind, and now and then one a full disk.
-fn draw_machines(disks: &mut [NodeDisk], has_wrong_clock: bool, loses_disks: bool, random: &mut Random) {
-    if has_wrong_clock {
-        let error_ms = random.between(2 * HOUR_MS, 5 * HOUR_MS).cast_signed() * random.pick(&[1, 1, -1]);
-        disks[random.index(disks.len())].clock_error_ms = error_ms;
-    }
+/// Gives one machine the wrong clock, and now and then one a full disk.
+fn draw_machines(disks: &mut [NodeDisk], clock_error_ms: i64, loses_disks: bool, random: &mut Random) {
+    disks[random.index(disks.len())].clock_error_ms = clock_error_ms;
     // A bypassed node leaves fewer copies than a lost disk needs.
     if !loses_disks && random.chance(150_000) {
         super::fill_disk(disks, random);
@@ -214,7 +231,7 @@ impl Scenario for SwarmScenario {
         let (swarm, mut stage) = draw_faults(draw_features(random), random);
         stage.keyspaces = draw_keyspaces(&stage, random);
         let (geography, loses_disks) = (stage.geography.clone(), stage.loses_disks);
-        let (is_upgrading, has_wrong_clock) = (stage.has(Feature::Upgrade), stage.has(Feature::WrongClock));
+        let (is_upgrading, clock_error_ms) = (stage.has(Feature::Upgrade), stage.clock_error_ms);
         let mut setup = assemble(swarm, assemble_clients(stage, random));
         if is_upgrading {
             setup.disks.fill_with(|| NodeDisk::released(CLUSTER_VERSION - 1, Some(CLUSTER_VERSION - 1)));
@@ -224,7 +241,7 @@ impl Scenario for SwarmScenario {
         }
         WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
         super::draw_relocations(&mut setup, random);
-        draw_machines(&mut setup.disks, has_wrong_clock, loses_disks, random);
+        draw_machines(&mut setup.disks, clock_error_ms, loses_disks, random);
         let checkpoint_after_bytes = random.pick(&[4_000, 40_000]);
         let memory_budget_bytes = random.pick(&[None, None, None, Some(16_000)]);
         // Heartbeats are much of a seed's cost, so few seeds have as many as the defaults send.

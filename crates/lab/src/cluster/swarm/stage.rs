@@ -105,6 +105,8 @@ pub(super) struct Stage {
     pub(super) loses_disks: bool,
     /// Whether a majority of the clocks may be wrong by up to an hour.
     pub(super) clocks_jump: bool,
+    /// How far the one wrong clock is ahead.
+    pub(super) clock_error_ms: i64,
     /// The first three are linearizable and in database 0.
     pub(super) keyspaces: Vec<Keyspace>,
     /// The keyspace of the latest operation. Clients prefer it, so that they meet the operation.
@@ -236,7 +238,7 @@ impl Stage {
     /// Draws the options of a policy that fits the keyspace's class.
     pub(super) fn draw_policy(&mut self, at: usize, random: &mut Random) -> String {
         let replication = match self.keyspaces[at].class {
-            Class::Convergent if random.chance(600_000) => Replication::Gossip,
+            Class::Convergent if random.chance(700_000) => Replication::Gossip,
             Class::Cache if random.chance(400_000) => Replication::Asynchronous,
             Class::Cache if !self.has(Feature::Feeds) && random.chance(300_000) => Replication::Gossip,
             _ => random.pick(&self.replications),

@@ -158,8 +158,11 @@ impl Workload for Backups {
     /// The pauses between pages let writes and other operations meet the backup.
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
         match self.current {
-            Some(_) => Some(client.random.between(1, 30 * MILLISECOND_NS)),
-            None => think_ns(client, 900).filter(|_| !client.is_healed()),
+            Some(_) => Some(client.random.between(1, 20 * MILLISECOND_NS)),
+            None => {
+                let longest_ms = client.random.pick(&[50, 500]);
+                think_ns(client, longest_ms).filter(|_| !client.is_healed())
+            }
         }
     }
 

@@ -5,7 +5,7 @@ use keypact_simulator::{Random, Violation};
 
 use crate::clients::{self, Answer, Workload};
 use crate::cluster::swarm::features::Feature;
-use crate::cluster::swarm::stage::{Keyspace, Shared, Stage, think_ns};
+use crate::cluster::swarm::stage::{Class, Keyspace, Shared, Stage, think_ns};
 
 type Client<'a> = clients::Client<'a, Request>;
 
@@ -51,11 +51,21 @@ fn draw_creation(stage: &mut Stage, random: &mut Random) -> Option<String> {
     Some(format!("CREATE n{at} {}", stage.draw_policy(at, random)))
 }
 
+/// A drain may leave two replicas, of which one lost disk or one wrong clock is no minority.
+fn may_drain(stage: &Stage) -> bool {
+    let may_leave_two = stage.nodes == 3 || stage.geography.is_some();
+    !(may_leave_two && (stage.loses_disks || stage.has(Feature::WrongClock)))
+}
+
 /// Returns the words after `KEYSPACE`.
 fn draw(feature: Feature, stage: &mut Stage, random: &mut Random) -> Option<(Request, String)> {
     let needs_ranges = matches!(feature, Feature::Split | Feature::Merge);
-    let at =
-        stage.pick(|keyspace| !keyspace.is_in_default && (keyspace.is_ranged || !needs_ranges), random)?;
+    let fits = |keyspace: &Keyspace| !keyspace.is_in_default && (keyspace.is_ranged || !needs_ranges);
+    // Only one keyspace can change into gossip and out of it.
+    let convergent = stage.pick(|keyspace| fits(keyspace) && keyspace.class == Class::Convergent, random);
+    let at = convergent
+        .filter(|_| feature == Feature::Alter && random.chance(400_000))
+        .or_else(|| stage.pick(fits, random))?;
     let (name, prefix) = (stage.keyspaces[at].name.clone(), &stage.keyspaces[at].prefix);
     let [from, to] = [(); 2].map(|()| random.between(1, stage.nodes));
     stage.focus = at;
@@ -66,11 +76,10 @@ fn draw(feature: Feature, stage: &mut Stage, random: &mut Random) -> Option<(Req
         Feature::Alter => (Request::Relocate, format!("ALTER {name} {}", stage.draw_policy(at, random))),
         Feature::Split => (Request::Relocate, format!("SPLIT {name} {prefix}:k{}", random.between(1, 3))),
         Feature::Merge => (Request::Relocate, format!("MERGE {name}")),
-        // Two replicas do not survive a lost disk.
-        Feature::Drain if stage.loses_disks && stage.nodes == 3 => return None,
+        Feature::Drain if !may_drain(stage) => return None,
         Feature::Drain if random.chance(250_000) => (Request::Relocate, "DRAIN 1 CANCEL".to_owned()),
         Feature::Drain => (Request::Counted("drained"), "DRAIN 1".to_owned()),
-        _ if random.chance(400_000) => (Request::Counted("manual-failover"), format!("FAILOVER {name}")),
+        _ if random.chance(600_000) => (Request::Counted("manual-failover"), format!("FAILOVER {name}")),
         _ => (Request::Counted("move-accepted"), format!("MOVE {name} 0 {from} {to}")),
     })
 }

@@ -308,7 +308,7 @@ impl Workload for Resets {
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        think_ns(client, if self.current.is_some() { 30 } else { 2_000 }).filter(|_| !client.is_healed())
+        think_ns(client, if self.current.is_some() { 30 } else { 1_000 }).filter(|_| !client.is_healed())
     }
 
     fn unfinished(&self) -> Option<String> {

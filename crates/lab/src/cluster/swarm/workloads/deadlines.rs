@@ -3,7 +3,7 @@
 //!
 //! | property | must hold |
 //! |---|---|
-//! | `deadline-is-kept` | the time to live is never absent, and never longer than it was set unless clocks jump |
+//! | `deadline-is-kept` | the time to live is never absent, and never longer than it was set unless clocks jump or one is behind |
 //! | `expiry-is-not-early` | a long-lived key is there at every linearizable read, and finally in any keyspace |
 //! | `expiry-is-final` | a key that a linearizable read found expired never returns |
 //! | `liveness` | finally the short-lived keys are gone, unless clocks jump |
@@ -57,8 +57,11 @@ impl Deadlines {
         let is_field =
             stage.pick_feature(Deadlines::FEATURES, client.random) == Some(Feature::FieldDeadlines);
         // Gossip has no deadlines of fields.
-        let classes = [Class::Linearizable, Class::Convergent];
-        let site = stage.pick_site(&classes[..if is_field { 1 } else { 2 }], client.random);
+        let convergent = stage.pick(|keyspace| keyspace.class == Class::Convergent, client.random);
+        let site = match convergent.filter(|_| !is_field && client.random.chance(500_000)) {
+            Some(at) => stage.site(at),
+            None => stage.pick_site(&[Class::Linearizable], client.random),
+        };
         let key = stage.stem(site, client.random.below(4), &format!("d{}", self.entries.len()));
         let lifetime_ms =
             if client.random.chance(600_000) { LONG_MS } else { client.random.between(1, 1_200) };
@@ -115,7 +118,11 @@ impl Workload for Deadlines {
         let &Value::Integer(left_ms) = reply else { return Err(unexpected(reply)) };
         let (is_gone, is_long) = (left_ms == -2, entry.lifetime_ms == LONG_MS);
         let describe = || format!("the time to live of {entry:?} is {left_ms}");
-        let is_bounded = stage.clocks_jump || left_ms <= (entry.lifetime_ms + SKEW_MS).cast_signed();
+        // Where only two clocks are heard, the earlier one counts. A node with a corrupt disk is never heard again.
+        let is_behind = stage.clock_error_ms < 0;
+        let may_stay = stage.clocks_jump || is_behind && stage.loses_disks;
+        let is_bounded =
+            stage.clocks_jump || is_behind || left_ms <= (entry.lifetime_ms + SKEW_MS).cast_signed();
         require(left_ms != -1 && is_bounded, "deadline-is-kept", describe)?;
         if stage.keyspace(entry.site).class == Class::Linearizable {
             require(!(is_long && is_gone), "expiry-is-not-early", describe)?;
@@ -124,7 +131,7 @@ impl Workload for Deadlines {
         let counter = if entry.is_field { "field-seen-expired" } else { "key-seen-expired" };
         stage.counters.add(counter, u64::from(is_gone && !is_long));
         entry.is_gone = is_gone;
-        entry.is_final = client.is_healed() && if is_long { !is_gone } else { is_gone || stage.clocks_jump };
+        entry.is_final = client.is_healed() && if is_long { !is_gone } else { is_gone || may_stay };
         Ok(())
     }
 

@@ -3,15 +3,16 @@
 //! | property | must hold |
 //! |---|---|
 //! | `served-once` | no job is handed out twice, and none whose push was refused |
-//! | `waiter-is-served` | no wait times out while a job that was acknowledged before it stays in the queue |
+//! | `waiter-is-served` | no wait times out punctually while a job that was acknowledged before it stays in the queue |
 //! | `job-is-kept` | finally every acknowledged job was handed out or is pending; a list may lose one for each uncertain `BLPOP` |
+//! | `job-is-handed-out` | a job leaves a list only for a consumer that gets it, or whose reply is uncertain |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use keypact_node::Node;
 use keypact_resp::Value;
-use keypact_simulator::Violation;
+use keypact_simulator::{MILLISECOND_NS, Violation};
 
 use crate::clients::{self, Answer, Workload, require};
 use crate::cluster::history::parse_element;
@@ -42,6 +43,8 @@ struct Queue {
     pending: BTreeSet<u64>,
     /// The `BLPOP`s without a definite reply so far.
     open_pops: usize,
+    /// The same for the moves to the list of pending jobs. `None` for a stream.
+    open_moves: Option<usize>,
     timeouts_ns: Vec<Range<u64>>,
     /// The ids of stream entries that await their `XACK`.
     finished_ids: Vec<String>,
@@ -49,6 +52,15 @@ struct Queue {
 }
 
 impl Queue {
+    /// The count of calls without a definite reply to which this step adds.
+    fn open_calls(&mut self, step: &Step) -> Option<&mut usize> {
+        match step {
+            Step::Push(_) => None,
+            Step::Pop(true) => Some(&mut self.open_pops),
+            Step::Pop(false) | Step::Drain => self.open_moves.as_mut(),
+        }
+    }
+
     fn take_jobs(&mut self, reply: &Value, sent_ns: u64) -> Result<usize, Violation> {
         let words = strings(reply);
         let ids = words.iter().filter(|word| word.first().is_some_and(u8::is_ascii_digit));
@@ -75,9 +87,15 @@ impl Queue {
             })?;
         }
         let acknowledged = self.pushed.iter().filter_map(|(job, at_ns)| at_ns.and(Some(job)));
-        let lost: Vec<_> = acknowledged
-            .filter(|job| !self.popped.contains_key(job) && !self.pending.contains(job))
-            .collect();
+        let (pending, lost): (Vec<&u64>, Vec<&u64>) = acknowledged
+            .filter(|job| !self.popped.contains_key(job))
+            .partition(|job| self.pending.contains(job));
+        require(self.open_moves.is_none_or(|moves| pending.len() <= moves), "job-is-handed-out", || {
+            format!(
+                "{} has moved the jobs {pending:?}, after {:?} uncertain moves",
+                self.key, self.open_moves
+            )
+        })?;
         require(!self.is_drained || lost.len() <= self.open_pops, "job-is-kept", || {
             format!("{} has lost the jobs {lost:?}, after {} uncertain pops", self.key, self.open_pops)
         })
@@ -140,7 +158,11 @@ impl Queues {
             .unwrap_or_else(|| stage.pick_site(&[Class::Linearizable], client.random));
         let tag = if self.uses_streams { "stream" } else { "list" };
         let key = stage.stem(site, client.random.below(4), tag);
-        self.queues.entry(site).or_insert(Queue { key, ..Queue::default() });
+        self.queues.entry(site).or_insert(Queue {
+            key,
+            open_moves: (!self.uses_streams).then_some(0),
+            ..Queue::default()
+        });
         Some(*self.current.insert(site))
     }
 
@@ -192,9 +214,9 @@ impl Workload for Queues {
             Step::Push(first..self.jobs)
         } else {
             let may_lose = !self.uses_streams && client.random.chance(400_000);
-            queue.open_pops += usize::from(may_lose);
             Step::Pop(may_lose)
         };
+        queue.open_calls(&step).into_iter().for_each(|open| *open += 1);
         let commands = self.commands(site, &step);
         let stage = self.stage.borrow();
         client.connect_anywhere(100_000);
@@ -212,6 +234,9 @@ impl Workload for Queues {
         stage.screen(&[site], &mut answer)?;
         let queue = self.queues.get_mut(&site).expect("the site has a queue");
         let (reply, is_error) = (answer.last(), matches!(answer.last(), Value::Error(_)));
+        if !answer.replies.iter().any(is_uncertain) {
+            queue.open_calls(&step).into_iter().for_each(|open| *open -= 1);
+        }
         match step {
             Step::Push(jobs) => {
                 self.is_served = has_succeeded && client.is_healed();
@@ -221,11 +246,14 @@ impl Workload for Queues {
                     queue.pushed.retain(|job, _| !jobs.contains(job));
                 }
             }
-            Step::Pop(may_lose) => {
-                queue.open_pops -= usize::from(may_lose && !is_uncertain(reply));
+            Step::Pop(_) => {
                 let counter = if self.uses_streams { "entry-consumed" } else { "blocked-client-served" };
                 stage.counters.add(counter, queue.take_jobs(reply, answer.sent_ns)? as u64);
-                queue.timeouts_ns.extend(reply.is_null().then_some(answer.sent_ns..answer.now_ns));
+                // A late timeout may stand for a partition that was unavailable.
+                let is_punctual = answer.now_ns < answer.sent_ns + (BLOCK_MS + 100) * MILLISECOND_NS;
+                queue
+                    .timeouts_ns
+                    .extend((reply.is_null() && is_punctual).then_some(answer.sent_ns..answer.now_ns));
             }
             Step::Drain => {
                 let popped = &answer.replies[answer.replies.len() - 2];
@@ -265,6 +293,7 @@ mod tests {
             (Queue { popped: [(1, 5)].into(), ..queue() }, None),
             (Queue { pending: [1].into(), ..queue() }, None),
             (Queue { open_pops: 1, ..queue() }, None),
+            (Queue { pending: [1].into(), open_moves: Some(0), ..queue() }, Some("job-is-handed-out")),
             (queue(), Some("job-is-kept")),
             (Queue { popped: [(1, 5), (2, 5)].into(), ..queue() }, Some("served-once")),
             (Queue { popped: [(1, 30)].into(), timeouts_ns: vec![0..5, 9..20], ..queue() }, None),
