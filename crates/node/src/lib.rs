@@ -18,6 +18,9 @@
 //! Invariant: a write is acknowledged only after its group committed it, and reported as not applied only if it had no effect. Every other
 //! outcome is `UNCERTAIN`.
 
+// Clippy accepts this exception only for a whole crate. It still checks the library without it.
+#![cfg_attr(test, allow(clippy::disallowed_macros, reason = "tests enable injected bugs per thread"))]
+
 mod acl;
 mod api;
 pub mod backup;

@@ -86,11 +86,7 @@ impl NodeBug {
 
 /// Lets a scripted test show that it detects a bug, while other tests run without it.
 #[cfg(test)]
-#[allow(
-    clippy::disallowed_macros,
-    clippy::disallowed_types,
-    reason = "tests run in parallel, one per thread"
-)]
+#[allow(clippy::disallowed_types, reason = "tests run in parallel, one per thread")]
 mod scripted {
     use core::cell::Cell;
 
