@@ -36,6 +36,7 @@ pub(super) struct Plan {
     pub(super) preparations: Vec<Preparation>,
     /// The command and its database. A restore has several commands instead.
     pub(super) request: (u8, String),
+    /// In reverse order.
     pub(super) checks: Vec<Check>,
     /// The counter of its successes.
     pub(super) counter: &'static str,
@@ -89,7 +90,8 @@ impl Plan {
                     (0..stage.keyspaces.len())
                         .filter(|other| *other != at && stage.keyspaces[*other].database > 0),
                 );
-                plan.checks.push(check(3 - database, format!("STRLEN {key}"), 1, 0));
+                // This check comes second, because a node that is cut off would hold it until the node has returned.
+                plan.checks.insert(0, check(3 - database, format!("STRLEN {key}"), 1, 0));
                 plan.preparations.extend(
                     (stage.nodes >= 5 && random.chance(700_000)).then_some(Preparation::LoseFollower),
                 );
