@@ -79,15 +79,22 @@ def recorded_transfers(nodes):
 
 def test_twenty_random_moments_of_a_bank(cluster, node, tmp_path):
     create_bank(cluster.nodes[0])
-    feed = Reader(cluster.nodes, "*")
+    feed, committed = Reader(cluster.nodes, "*"), {}
+
+    def has_all_transfers():
+        entries = (each for each in flatten(feed.drain()) if each.operation == "sadd")
+        committed.update({each.values[0].decode(): each.time for each in entries})
+        return committed.keys() >= times.keys()
+
     with ExitStack() as stack:
         with recorded_transfers(cluster.nodes) as times:
             wait_for(lambda: len(times) > 20, "transfers before the full backup")
             backup, count = stack.enter_context(following(cluster.nodes[1], tmp_path)), len(times)
             wait_for(lambda: len(times) > count + 60, "transfers after it")
+        # A backup may lack a transaction that is still committing at its end, so it stops once the feed has them all.
+        wait_for(has_all_transfers, "the last transfers in the feed")
         backup.stop()
-    committed = {each.values[0].decode(): each.time for each in flatten(feed.drain()) if each.operation == "sadd"}
-    assert committed.keys() >= times.keys()
+    assert has_all_transfers()
     ((start, end),) = ranges(tmp_path)
     inside = [at for at in committed.values() if start < at <= end]
     for at in [random.choice(inside) - random.randrange(2) for _ in range(20)]:
