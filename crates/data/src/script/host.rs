@@ -11,6 +11,9 @@ use crate::key_log::KeyLog;
 use crate::usage::{Declared, ScriptUsage};
 use crate::{Command, CommandId, Flags, Partition, Place, entry};
 
+/// The first cluster version that admits scripts.
+const SCRIPTS_VERSION: u32 = 2;
+
 pub(super) const OUT_OF_MEMORY: ErrorReply =
     ErrorReply::fixed("OOM", "command not allowed when used memory > 'maxmemory'.");
 const NOT_ALLOWED: ErrorReply = ErrorReply::fixed("ERR", "This Redis command is not allowed from script");
@@ -212,7 +215,8 @@ impl<'a> Host<'a> {
         if let Some(restrictions) = &caller.restrictions {
             self.authorize(restrictions, &command)?;
         }
-        let version = self.environment.cluster_version();
+        // A new replica can lead before its node has a catalog, and so a cluster version.
+        let version = self.environment.cluster_version().max(SCRIPTS_VERSION);
         if command.required_version() > version {
             return Err(NEEDS_UPGRADE);
         } else if version >= REVISED_VERSION {

@@ -56,10 +56,10 @@ fn a_script_runs_only_the_commands_of_its_cluster_version() {
     let mut engine = Engine::new(Limits::default());
     for (name, needed, expected) in [("hlen", 2, 0), ("delex", 3, 0), ("only-in-tests", 4, 4)] {
         let request = [call(&format!("return redis.call('{name}', 'k')"))];
-        for cluster_version in 2..=4 {
+        for cluster_version in 0..=4 {
             let (mut partition, environment) = (Partition::new([1; 16]), OnePartition { cluster_version });
             let replies = engine.evaluate(&mut partition, &environment, 1, 7, &mut request.iter()).replies;
-            match cluster_version < needed {
+            match cluster_version.max(2) < needed {
                 true => assert_error(&replies[0], "needs a later cluster version", name),
                 false => assert_eq!(replies, [Value::Integer(expected)], "{name}"),
             }
