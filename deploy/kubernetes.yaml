@@ -68,7 +68,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: "keypact"}
       containers:
         - name: keypact
-          image: "keypact:0.1.0"
+          image: "keypact:0.1.1"
           args:
             - serve
             - --dir=/data/node
