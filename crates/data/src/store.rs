@@ -491,7 +491,10 @@ impl Store {
     }
 
     pub(crate) fn assert_invariants(&self) {
-        for (at, slot) in self.contents.iter_from(Location::of_rank(0)) {
+        // A pass over the buckets costs more than the checks of a small partition, so there is only one.
+        let mut entries = Vec::with_capacity(self.contents.len());
+        self.contents.iter_from(Location::of_rank(0)).for_each(|(at, slot)| {
+            entries.push(slot);
             assert!(self.locate(slot.key()) == at, "an entry is at its key's location");
             assert!(self.contents.find(at, slot.key()).is_some(), "an entry can be found");
             let indexed = |deadline| self.contents.deadlines.contains(deadline, at);
@@ -500,16 +503,16 @@ impl Store {
             assert!(slot.first_field_deadline().is_none_or(indexed), "a field deadline is in the index");
             if self.target.is_importing {
                 // A value may be between two patches.
-                continue;
+                return;
             }
             slot.expiring_hash().inspect(|hash| hash.assert_deadlines());
             if slot.kind() == Kind::Stream {
                 slot.collection().assert_idle_lists();
                 slot.collection().assert_records();
             }
-        }
+        });
         let ordered = self.scope.order.map_or(0, |_| self.contents.len());
         assert!(self.contents.ordered.len() == ordered, "a range partition indexes every key");
-        self.contents.assert_totals();
+        self.contents.assert_totals(&entries);
     }
 }

@@ -112,15 +112,16 @@ impl Contents {
 
     /// The entries from `start` on, by location and key.
     pub(crate) fn iter_from(&self, start: Location) -> impl Iterator<Item = (Location, &Slot)> {
-        (start.bucket..self.buckets.len() as u16).flat_map(move |bucket| {
-            let slots =
-                self.bucket(bucket.into()).iter_from(if bucket == start.bucket { start.tag } else { 0 });
+        let buckets = self.buckets.iter().enumerate().skip(start.bucket.into());
+        buckets.filter(|(_, table)| table.len() > 0).flat_map(move |(index, table)| {
+            let bucket = index as u16;
+            let slots = table.iter_from(if bucket == start.bucket { start.tag } else { 0 });
             slots.map(move |slot| (Location { bucket, tag: slot.tag() }, slot))
         })
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Slot> {
-        self.buckets.iter().flat_map(|bucket| bucket.iter_from(0))
+        self.buckets.iter().filter(|bucket| bucket.len() > 0).flat_map(|bucket| bucket.iter_from(0))
     }
 
     /// The entry that the deadline index names; the least key if several match.
@@ -246,28 +247,30 @@ impl Contents {
         Some(result)
     }
 
-    pub(super) fn assert_totals(&self) {
-        assert!(self.iter().count() == self.len, "len is the number of entries");
+    /// Compares the totals with `entries`, which are all entries of the table.
+    pub(super) fn assert_totals(&self, entries: &[&Slot]) {
+        let slots = || entries.iter().copied();
+        assert!(entries.len() == self.len, "len is the number of entries");
         assert!(
-            self.iter().map(Slot::payload_bytes).sum::<u64>() == self.payload_bytes,
+            slots().map(Slot::payload_bytes).sum::<u64>() == self.payload_bytes,
             "payload_bytes is the sum"
         );
         assert!(
-            self.iter().filter_map(Slot::deadline).count() == self.deadlines.len(),
+            slots().filter_map(Slot::deadline).count() == self.deadlines.len(),
             "no deadline is left over"
         );
         assert!(
-            self.iter().filter_map(Slot::expiring_hash).count() == self.field_deadlines.len(),
+            slots().filter_map(Slot::expiring_hash).count() == self.field_deadlines.len(),
             "no field deadline is left over"
         );
-        let sum = |size: fn(&Slot) -> u64| self.iter().map(size).sum::<u64>();
+        let sum = |size: fn(&Slot) -> u64| slots().map(size).sum::<u64>();
         assert!(sum(|slot| slot.key().len() as u64) == self.key_bytes, "key_bytes is the sum");
         assert!(sum(large_element_bytes) == self.large_element_bytes, "large_element_bytes is the sum");
         assert!(
             sum(|slot| may_exceed_gossip(slot).into()) == self.may_exceed_gossip as u64,
             "unsuitable entries are counted"
         );
-        let prefixed = self.iter().filter_map(|slot| prefix_of(slot.key())).count();
+        let prefixed = slots().filter_map(|slot| prefix_of(slot.key())).count();
         assert!(self.prefix_counts.iter().sum::<u64>() == prefixed as u64, "every prefix is counted");
     }
 }
