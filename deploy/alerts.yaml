@@ -2,7 +2,7 @@
 groups:
   - name: keypact
     rules:
-      # These three cover every kind of condition in docs/health.md. Their value is the number of partitions affected.
+      # These three cover every kind of condition in docs/operate/monitoring.md. Their value is the number of partitions affected.
       - alert: KeypactCommandsRefused
         expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{severity="critical"}) > 0)
         for: 1m

@@ -16,7 +16,7 @@ from harness import ROOT, wait_for
 
 MANIFEST = ROOT / "deploy/kubernetes.yaml"
 HEADER = """\
-# A three-node cluster. It needs the image of deploy/Dockerfile and the Secret `keypact`; see docs/deployment.md.
+# A three-node cluster. It needs the image of deploy/Dockerfile and the Secret `keypact`; see docs/operate/deploying.md.
 # Generated from deploy/helm/keypact by `UPDATE=1 cargo xtask e2e -- -k generated`.
 """
 ZONE = "topology.kubernetes.io/zone"

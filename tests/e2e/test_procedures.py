@@ -1,4 +1,4 @@
-"""Runs every numbered step of docs/operations.md as written, in three network namespaces."""
+"""Runs every numbered step of docs/operate/nodes.md as written, in three network namespaces."""
 
 import os
 import re
@@ -16,7 +16,7 @@ SECRETS = {"KEYPACT_PASSWORD": "a password", "KEYPACT_JOIN_TOKEN": "a token of e
 
 def steps():
     """The hosts and the commands of each step."""
-    for step in re.split(r"^\d+\. ", (ROOT / "docs/operations.md").read_text(), flags=re.MULTILINE)[1:]:
+    for step in re.split(r"^\d+\. ", (ROOT / "docs/operate/nodes.md").read_text(), flags=re.MULTILINE)[1:]:
         found = re.match(r"On (?:every host|`(db\d)`),.*?```sh\n(.*?)```", step, re.DOTALL)
         assert found, f"a step names no host or command: {step}"
         yield [found[1]] if found[1] else HOSTS, textwrap.dedent(found[2])

@@ -1,4 +1,4 @@
-"""Checks the support table in docs/commands.md, for every command and replication, against real nodes and Redis."""
+"""Checks the support table in docs/reference/commands.md, for every command and replication, against real nodes and Redis."""
 
 import hashlib
 import random
@@ -15,7 +15,7 @@ DATABASES = {"raft": 1, "chain": 2, "leader-follower": 3, "gossip": 4}
 ROW = re.compile(
     r"^\| `([^`]+)` \|.* \| (same|different|unsupported)[^|]*\| (same|different|unsupported)[^|]*\|$", re.M
 )
-TABLE = {name: cells for name, *cells in ROW.findall((ROOT / "docs/commands.md").read_text())}
+TABLE = {name: cells for name, *cells in ROW.findall((ROOT / "docs/reference/commands.md").read_text())}
 SCRIPT = b"return(1)"
 DUMP = bytes.fromhex("0001760a009108ceb219388ace")  # The string "v".
 LIBRARY = """#!lua name=support

@@ -81,14 +81,14 @@ def follow(run, path, first_port):
 
 def test_the_tutorial_works_as_written(tmp_path):
     with shell(tmp_path) as run:
-        follow(run, ROOT / "docs/tutorial.md", free_port(3))
+        follow(run, ROOT / "docs/start/tutorial.md", free_port(3))
 
 
 def test_each_pattern_page_has_an_example_that_works(tmp_path):
-    pages = [page for page in sorted(ROOT.glob("docs/protocols/*.md")) if page.name != "README.md"]
+    pages = [page for page in sorted(ROOT.glob("docs/internals/patterns/*.md")) if page.name != "README.md"]
     assert pages
     with up(tmp_path) as first_port, shell(tmp_path) as run:
-        for page in [*pages, ROOT / "docs/routing.md"]:
+        for page in [*pages, ROOT / "docs/build/clients.md"]:
             follow(run, page, first_port)
 
 

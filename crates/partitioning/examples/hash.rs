@@ -42,7 +42,7 @@ fn spread(map: &mut Map<Slot>, nodes: u64, path: &Path) -> Result<(), Failure> {
     let wanted = Map::from_lows(map.version(), slots.into_iter().zip(placed).collect())?;
     for step in Plan::between(map, &wanted, |_| 1 << 20).steps {
         println!("moving {step}");
-        // A real system copies the slots' keys here; see `docs/protocols/range.md`.
+        // A real system copies the slots' keys here; see `docs/internals/patterns/range.md`.
         map.assign(&step.slice, &step.from, &step.to)?;
         save(map, path)?;
     }

@@ -49,7 +49,7 @@ fn advance(executor: &mut Executor<RangeKey>, log: &mut File) -> Result<String, 
         write(log, &record)?;
     }
     let Some(id) = executor.started().next() else { return Ok("nothing now".into()) };
-    // A real system copies the range's keys here; see `docs/protocols/range.md`.
+    // A real system copies the range's keys here; see `docs/internals/patterns/range.md`.
     write(log, &executor.switch(id)?)?;
     Ok(executor.step(id).map_or_else(String::new, |(step, _)| step.to_string()))
 }

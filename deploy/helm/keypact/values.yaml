@@ -53,7 +53,7 @@ storage:
   # Empty for the default class.
   className: ""
 
-# Further node settings by their keys, such as `maxmemory_policy: allkeys-lru` or `standalone: true`. See docs/configuration.md.
+# Further node settings by their keys, such as `maxmemory_policy: allkeys-lru` or `standalone: true`. See docs/reference/settings.md.
 settings: {}
 
 # `error`, `warn`, `info` or `debug`. Empty for `info`.

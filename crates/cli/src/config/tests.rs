@@ -241,7 +241,7 @@ fn numeric_listen_addresses_of_the_first_release_are_accepted() {
 #[test]
 fn the_manual_lists_every_key_with_its_default() {
     let manual =
-        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md")).unwrap();
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/settings.md")).unwrap();
     let default_of = |key: &str| {
         manual.lines().find_map(|line| line.strip_prefix(&format!("| `{key}` |"))?.split('|').next())
     };

@@ -6,7 +6,7 @@
 //! that was delivered anywhere before the read began.
 //!
 //! *Sources.* "Paper" refers to Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm"
-//! (2014), and "thesis" to Ongaro, "Consensus: Bridging Theory and Practice" (2014). `docs/protocols/raft.md`
+//! (2014), and "thesis" to Ongaro, "Consensus: Bridging Theory and Practice" (2014). `docs/internals/patterns/raft.md`
 //! lists the differences.
 //!
 //! ```text

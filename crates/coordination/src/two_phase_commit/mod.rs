@@ -61,7 +61,7 @@
 //! - Gray and Lamport, "Consensus on transaction commit" (2006): why an unreplicated coordinator blocks.
 //! - Corbett et al., "Spanner" (2012): replicated groups as participants and coordinator.
 //!
-//! `docs/protocols/two-phase-commit.md` lists the differences.
+//! `docs/internals/patterns/two-phase-commit.md` lists the differences.
 
 mod config;
 mod coordinator;

@@ -130,7 +130,7 @@ pub(crate) const ROWS: &[Spec] = &[
     // The node changes the catalog instead. Only a script, or a node of an earlier release, reaches the handler.
     row!(245 "swapdb" 3, FLUSH.and(Flags::FAST), NONE &[], Server "4.0.0" "O(N) in partitions",
         "Exchanges two databases.", "index1 index2", &[], Mutate(|_, _| Err(NO_SWAP)), CONSTANT)
-        .differs("[Policies move with the data](keyspaces.md#swapping-databases). Refused in scripts, and in a transaction with other commands on data."),
+        .differs("[Policies move with the data](../operate/changing-keyspaces.md#swapping-databases). Refused in scripts, and in a transaction with other commands on data."),
 ];
 
 fn del(write: &mut Write<'_>, arguments: &Arguments) -> Reply {

@@ -7,7 +7,7 @@ const LOG: Flags = ALWAYS.and(Flags::ADMIN).and(Flags::DANGEROUS);
 const NODES: &str = "request_policy:all_nodes";
 const SPECIAL: &str = "response_policy:special";
 const CHECKPOINTS: &str =
-    "Writes [checkpoints](storage.md#saving-on-request) of this node's replicas, not an RDB file.";
+    "Writes [checkpoints](../operate/nodes.md#saving-on-request) of this node's replicas, not an RDB file.";
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
@@ -22,7 +22,7 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(1624 "shutdown" -1, OPERATOR.and(Flags::NO_MULTI).and(Flags::ALLOW_BUSY), NONE &[], Server "1.0.0"
         "O(N) in this node's data with SAVE",
         "Stops this node.", "[NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]", &[], Node)
-        .differs("[Stops this node only](operations.md#stop-a-node-from-a-client), and loses nothing with `NOSAVE`."),
+        .differs("[Stops this node only](../operate/nodes.md#stop-a-node-from-a-client), and loses nothing with `NOSAVE`."),
     row!(1626 "memory|stats" 2, Flags::NONE, NONE &[], Server "4.0.0" "O(N) in clients and local replicas",
         "Breaks this node's memory use down.", "", &[VARIES, SHARDS, SPECIAL], Node)
         .differs("Has no figures of the allocator or of hash tables."),

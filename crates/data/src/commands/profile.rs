@@ -21,7 +21,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Stops tracking hot keys, and keeps the results.", "", &[SPECIAL], Node),
     row!(1805 "hotkeys|get" 2, ADMINISTER, NONE &[], Server "8.6.0" "O(1)",
         "Returns the hottest keys.", "", &[VARIES, SPECIAL, "response_policy:special"], Node)
-        .differs("Covers [this node's clients](profile.md#hotkeys). Durations are those of `SLOWLOG`, and the sizes of replies are estimates."),
+        .differs("Covers [this node's clients](../operate/monitoring.md#hotkeys). Durations are those of `SLOWLOG`, and the sizes of replies are estimates."),
     row!(1806 "hotkeys|reset" 2, ADMINISTER, NONE &[], Server "8.6.0" "O(1)",
         "Discards the results.", "", &[SPECIAL], Node),
     row!(1807 "hotkeys|help" 2, ALWAYS, NONE &[], Server "8.6.1" "O(1)",

@@ -6,7 +6,7 @@ const SLOWLOG: Flags = ALWAYS.and(Flags::ADMIN).and(Flags::DANGEROUS);
 const NODES: &str = "request_policy:all_nodes";
 const SPECIAL: &str = "response_policy:special";
 const SCOPE: &str =
-    "Covers this node, or [all nodes](operations.md#clients-of-all-nodes) with `cluster_clients`.";
+    "Covers this node, or [all nodes](../operate/monitoring.md#clients-of-all-nodes) with `cluster_clients`.";
 const FILTERS: &str = "[ID client-id ...] [TYPE type] [USER username] [ADDR address] [LADDR address] [SKIPME yes-or-no] \
     [MAXAGE seconds] [IDLE seconds] [NAME name] [FLAGS flags] [LIB-NAME name] [LIB-VER version] [DB index] [CAPA capabilities] [IP ip]";
 
@@ -94,7 +94,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Returns settings by pattern.", "parameter ...", &[], Node),
     row!(293 "config|set" -4, OPERATOR, NONE &[], Server "2.0.0" "O(N) in parameters",
         "Changes parameters.", "parameter value [parameter value ...]", &[NODES, ALL_OK], Node)
-        .differs("Takes the parameters listed in [Configuration](configuration.md); encoding thresholds have no effect."),
+        .differs("Takes the parameters listed in [Configuration](settings.md); encoding thresholds have no effect."),
     row!(294 "config|resetstat" 2, OPERATOR, NONE &[], Server "2.0.0" "O(1)",
         "Resets this node's statistics.", "", &[], Node),
     row!(292 "config|help" 2, ALWAYS, NONE &[], Server "5.0.0" "O(1)",

@@ -27,12 +27,12 @@ pub(crate) const ROWS: &[Spec] = &[
         "Starts a transaction.", "", &[], Node),
     row!(513 "exec" 1, CONNECTION.and(Flags::SKIP_SLOWLOG), NONE &[], Transactions "1.2.0" "That of the queued commands",
         "Runs the queued commands atomically.", "", &[], Node)
-        .differs("Across partitions, the keyspaces must support [transactions](transactions.md)."),
+        .differs("Across partitions, the keyspaces must support [transactions](../build/transactions.md)."),
     row!(514 "discard" 1, TRANSACTION, NONE &[], Transactions "2.0.0" "O(N)",
         "Drops the queued commands.", "", &[], Node),
     row!(515 "watch" -2, TRANSACTION, REST META, Transactions "2.2.0" "O(N)",
         "Makes the next transaction abort if a key changes.", "key [key ...]", &[], Node)
-        .differs("Across partitions, the keyspaces must support [transactions](transactions.md)."),
+        .differs("Across partitions, the keyspaces must support [transactions](../build/transactions.md)."),
     row!(516 "unwatch" 1, TRANSACTION, NONE &[], Transactions "2.2.0" "O(1)",
         "Forgets the watched keys.", "", &[], Node),
     row!(517 "eval" -3, CALL_RW, COUNT_2 STEP, Scripting "2.6.0" "Depends on the script",
@@ -137,11 +137,11 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(562 "once" -2, Flags::NOSCRIPT.and(Flags::MAY_REPLICATE), NONE &[], Transactions "0.2.0" "That of the command",
         "Runs a command or transaction at most once; a repeat returns the first reply.",
         "token [EX seconds | PX milliseconds] [command [arg ...]]", &[], Node)
-        .differs("Not in Redis; see [Transactions](transactions.md)."),
+        .differs("Not in Redis; see [Transactions](../build/transactions.md)."),
     row!(1625 "waitaof" 4, Flags::NOSCRIPT, NONE &[], Generic "7.2.0" "O(1)",
         "Waits until this connection's writes are synced to disks.", "numlocal numreplicas timeout",
         &[SHARDS, "response_policy:agg_min"], Node)
-        .differs("The [local disk](storage.md#waiting-for-the-disk) is that of the partition's leader."),
+        .differs("The [local disk](../build/clients.md#waiting-for-the-disk) is that of the partition's leader."),
     row!(1637 "script|show" 3, Flags::NOSCRIPT.and(Flags::STALE), NONE &[], Scripting "8.0.0" "O(1)",
         "Returns a cached script's source.", "sha1", &[], Node),
     row!(1741 "client|caching" 3, CONNECTION, NONE &[], Connection "6.0.0" "O(1)",

@@ -1,4 +1,4 @@
-//! `docs/commands.md` lists what the table has. UPDATE=1 rewrites its tables.
+//! `docs/reference/commands.md` lists what the table has. UPDATE=1 rewrites its tables.
 #![allow(
     clippy::disallowed_methods,
     reason = "a test reads and writes the document; the crate itself has no files"
@@ -76,7 +76,7 @@ fn tables() -> String {
 
 #[test]
 fn the_document_has_every_command() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/commands.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/commands.md");
     let text = std::fs::read_to_string(&path).unwrap();
     let (head, rest) = text.split_once(START).unwrap();
     let (written, tail) = rest.split_once(END).unwrap();

@@ -39,7 +39,7 @@
 //! Hadzilacos & Toueg, "A Modular Approach to Fault-Tolerant Broadcasts and Related Problems" (1994), for
 //! reliable broadcast and its orders. Demers et al., "Epidemic Algorithms for Replicated Database
 //! Maintenance" (1987), for repair by anti-entropy. Birman & Joseph, "Exploiting Virtual Synchrony in
-//! Distributed Systems" (1987), for views. `docs/protocols/fifo.md` lists the differences.
+//! Distributed Systems" (1987), for views. `docs/internals/patterns/fifo.md` lists the differences.
 //!
 //! # Source layout
 //!

@@ -9,7 +9,7 @@
 //! bounded: a message that does not fit is dropped and requested again.
 //!
 //! This is CBCAST from Birman, Schiper & Stephenson, "Lightweight Causal and Atomic Group Multicast" (1991),
-//! with the vector clocks of Fidge (1988) and Mattern (1989). `docs/protocols/causal.md` lists the
+//! with the vector clocks of Fidge (1988) and Mattern (1989). `docs/internals/patterns/causal.md` lists the
 //! differences.
 //!
 //! After a view change, the messages of a departed member are still delivered as long as a remaining member

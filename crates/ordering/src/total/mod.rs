@@ -37,7 +37,7 @@
 //!
 //! Chandra & Toueg (1996), section 7, for the equivalence of total order broadcast and consensus. Hadzilacos
 //! & Toueg (1994), for the names of the properties. Kaashoek & Tanenbaum (1991), for detecting duplicates by
-//! a per-sender count. `docs/protocols/total.md` lists the differences.
+//! a per-sender count. `docs/internals/patterns/total.md` lists the differences.
 //!
 //! # Source layout
 //!

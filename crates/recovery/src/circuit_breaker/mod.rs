@@ -29,7 +29,7 @@
 //! ```
 //!
 //! Sources: Nygard, "Release It!", 2007; resilience4j for the states, windows, rates and comparisons.
-//! `docs/protocols/circuit-breaker.md` lists the differences.
+//! `docs/internals/patterns/circuit-breaker.md` lists the differences.
 
 mod breaker;
 mod config;

@@ -33,7 +33,7 @@
 //!
 //! Sources: Birrell & Nelson 1984 (at-most-once RPC); Lee et al., RIFL, SOSP 2015 (results stored with the
 //! effect, acknowledged sequence numbers); Ongaro's dissertation, section 6.3 (sessions).
-//! `docs/protocols/idempotency.md` lists the differences.
+//! `docs/internals/patterns/idempotency.md` lists the differences.
 
 #[cfg(feature = "std")]
 mod file;

@@ -41,7 +41,7 @@
 //!
 //! Van Renesse & Schneider, "Chain Replication for Supporting High Throughput and Availability" (OSDI 2004).
 //! Reads at every member follow Terrace & Freedman, "Object Storage on CRAQ" (USENIX ATC 2009), and the five
-//! member states follow the design notes of 3FS (DeepSeek, 2025). `docs/protocols/chain.md` lists the
+//! member states follow the design notes of 3FS (DeepSeek, 2025). `docs/internals/patterns/chain.md` lists the
 //! differences.
 //!
 //! # Source layout

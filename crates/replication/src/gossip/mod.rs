@@ -49,7 +49,7 @@
 //! anti-entropy. Almeida, Shoker & Baquero, "Delta State Replicated Data Types" (2018), for deltas and the
 //! condition for applying one. Van Renesse et al., "Efficient Reconciliation and Flow Control for
 //! Anti-Entropy Protocols" (2008), for exchanging digests and then only what is missing, within a budget.
-//! `docs/protocols/gossip.md` lists the differences.
+//! `docs/internals/patterns/gossip.md` lists the differences.
 //!
 //! # Source layout
 //!

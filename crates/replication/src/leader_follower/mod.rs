@@ -42,7 +42,7 @@
 //!
 //! Alsberg & Day, "A Principle for Resilient Sharing of Distributed Resources" (1976); Liskov & Cowling,
 //! "Viewstamped Replication Revisited" (2012), for what a view change must collect; Gray & Cheriton, "Leases"
-//! (1989). `docs/protocols/leader-follower.md` lists the differences.
+//! (1989). `docs/internals/patterns/leader-follower.md` lists the differences.
 //!
 //! # Source layout
 //!

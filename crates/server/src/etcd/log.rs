@@ -14,7 +14,7 @@ const INLINE_BYTES_MAX: usize = 64 << 10;
 const PART_BYTES: usize = 512 << 10;
 const ENTRIES_PER_TRANSACTION: usize = 8;
 const ENTRIES_PER_READ: u32 = 32;
-const ROLLED_BACK: &str = "etcd has lost catalog entries, or `catalog` names the wrong etcd; see \"Lost etcd\" in docs/operations.md";
+const ROLLED_BACK: &str = "etcd has lost catalog entries, or `catalog` names the wrong etcd; see \"Lost etcd\" in docs/operate/nodes.md";
 
 #[derive(Serialize, Deserialize)]
 enum Content<'a> {

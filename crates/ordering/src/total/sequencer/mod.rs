@@ -38,7 +38,7 @@
 //! PB method with a resilience degree of half the group. Birman & Joseph (1987) and Oki & Liskov,
 //! "Viewstamped Replication" (1988), for the collection. Chandra & Toueg, "Unreliable Failure Detectors for
 //! Reliable Distributed Systems" (1996), section 7, show that total order broadcast needs consensus.
-//! `docs/protocols/total.md` lists the differences.
+//! `docs/internals/patterns/total.md` lists the differences.
 //!
 //! # Source layout
 //!
