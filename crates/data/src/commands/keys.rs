@@ -117,7 +117,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Lists the subcommands of MEMORY.", "", &[], Node),
     row!(246 "dump" 2, Flags::READONLY, ONE LOOK, Generic "2.6.0" "O(N)",
         "Serializes a value in Redis's format.", "key", &[VARIES], Read(dump::dump), Data(WORD, dump::dump_cost))
-        .differs("The payload is not compressed. Redis and Valkey restore it, except a stream with a field or value of exactly 16,378 or 2,097,146 bytes."),
+        .differs("The payload is not compressed. [Which servers restore it](formats.md#dump-payloads) depends on the value."),
     row!(247 "restore" -4, GROW.and(Flags::DANGEROUS), ONE REPLACE, Generic "2.6.0" "O(N log N)",
         "Creates a key from the result of DUMP.",
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",

@@ -68,7 +68,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Turns replies on or off.", "ON | OFF | SKIP", &[], Node),
     row!(316 "client|no-evict" 3, OPERATOR, NONE &[], Connection "7.0.0" "O(1)",
         "Exempts the connection from client eviction.", "ON | OFF", &[], Node)
-        .differs("Only sets the flag: clients are never evicted."),
+        .differs("Clients are evicted by the node's [memory budget](../operate/capacity.md), not by `maxmemory-clients`."),
     row!(276 "client|help" 2, ALWAYS, NONE &[], Connection "5.0.0" "O(1)",
         "Lists the subcommands of CLIENT.", "", &[], Node),
     row!(280 "command" -1, ALWAYS.and(Flags::CONTAINER), NONE &[], Server "2.8.13" "O(N) in commands",
@@ -94,7 +94,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Returns settings by pattern.", "parameter ...", &[], Node),
     row!(293 "config|set" -4, OPERATOR, NONE &[], Server "2.0.0" "O(N) in parameters",
         "Changes parameters.", "parameter value [parameter value ...]", &[NODES, ALL_OK], Node)
-        .differs("Takes the parameters listed in [Configuration](settings.md); encoding thresholds have no effect."),
+        .differs("Takes the parameters listed in [Settings](settings.md#config-set); encoding thresholds have no effect."),
     row!(294 "config|resetstat" 2, OPERATOR, NONE &[], Server "2.0.0" "O(1)",
         "Resets this node's statistics.", "", &[], Node),
     row!(292 "config|help" 2, ALWAYS, NONE &[], Server "5.0.0" "O(1)",
