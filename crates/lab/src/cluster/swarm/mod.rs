@@ -72,6 +72,21 @@ const COMPANIONS: [(Feature, Feature); 5] = [
     (Feature::Blocking, Feature::Move),
 ];
 
+/// Sets of features that meet only after a long sequence of steps, which further operations and faults would nearly always interrupt.
+/// A *focused* seed has one of these sets and one more workload, linearizable keyspaces only on Raft, and none of the simulator's faults.
+const FOCUSES: [&[Feature]; 3] = [
+    &[Feature::Swap],
+    &[Feature::WrongClock, Feature::KeyDeadlines, Feature::Alter],
+    &[Feature::DelayedFrames, Feature::Pipelines],
+];
+const FOCUSED_PPM: u32 = 150_000;
+
+fn draw_focus(random: &mut Random) -> Vec<Feature> {
+    let mut features = random.pick(&FOCUSES).to_vec();
+    features.push(random.pick(Feature::WORKLOADS));
+    features
+}
+
 /// Draws the workloads, the operations, and those faults that the simulator does not inject itself.
 fn draw_features(random: &mut Random) -> Vec<Feature> {
     let mut features = vec![random.pick(Feature::WORKLOADS)];
@@ -92,8 +107,11 @@ fn draw_features(random: &mut Random) -> Vec<Feature> {
 }
 
 /// The faults of scenario `cluster` in a shorter run, and the stage without its keyspaces.
-fn draw_faults(features: Vec<Feature>, random: &mut Random) -> (Swarm, Stage) {
+fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) -> (Swarm, Stage) {
     let (mut swarm, _) = super::draw_faults(random);
+    if is_focused {
+        swarm = Swarm { liveness_ns: swarm.liveness_ns, ..Swarm::calm(swarm.nodes) };
+    }
     let mut stage = Stage { features, ..Stage::default() };
     // TCP loses no request or push from the middle of a connection.
     (swarm.faults, swarm.client_loss_ppm) = (swarm.faults.without(FaultSet::of(&[FaultKind::ClientLoss])), 0);
@@ -110,6 +128,9 @@ fn draw_faults(features: Vec<Feature>, random: &mut Random) -> (Swarm, Stage) {
     if stage.has(Feature::Regions) || stage.has(Feature::Edges) {
         let geography = stage.geography.insert(Geography::draw(random).within(30 * MILLISECOND_NS));
         (swarm.nodes, swarm.faults) = (geography.nodes().count(), swarm.faults.without(DAMAGE));
+    } else if is_focused {
+        // With five nodes, a partition's majority can be a minority of the catalog.
+        swarm.nodes = if stage.has(Feature::Swap) { 5 } else { 3 };
     } else if swarm.faults.and(DAMAGE) == FaultSet::NONE {
         let sizes: &[usize] = if stage.has(Feature::Swap) { &[3, 4, 5, 5] } else { &[3, 3, 4, 4, 5] };
         swarm.nodes = if random.chance(30_000) { 9 } else { random.pick(sizes) };
@@ -118,16 +139,19 @@ fn draw_faults(features: Vec<Feature>, random: &mut Random) -> (Swarm, Stage) {
     swarm.fault_gap_ns = swarm.fault_gap_ns.clamp(SECOND_NS / 2, 2 * SECOND_NS);
     swarm.loss_ppm = swarm.loss_ppm.min(20_000);
     swarm.crash_after_send_ppm /= 5;
-    swarm.safety_ns = random.between(3 * SECOND_NS, 6 * SECOND_NS);
+    swarm.safety_ns = if is_focused { 7 * SECOND_NS } else { random.between(3 * SECOND_NS, 6 * SECOND_NS) };
     if stage.has(Feature::Backup) || stage.has(Feature::Restore) {
         swarm.liveness_ns += ABANDONED_BACKUP_NS;
     }
     stage.nodes = swarm.nodes as u64;
     stage.loses_disks = swarm.faults.and(DAMAGE) != FaultSet::NONE;
     stage.clocks_jump = swarm.faults.has(FaultKind::Jump);
-    stage.replications = vec![Replication::Raft, Replication::Raft, Replication::Synchronous];
-    // Other faults can shorten a chain to the one member whose disk is then damaged.
-    stage.replications.extend((!stage.loses_disks).then_some(Replication::Chain));
+    stage.replications = vec![Replication::Raft, Replication::Raft];
+    if !is_focused {
+        stage.replications.push(Replication::Synchronous);
+        // Other faults can shorten a chain to the one member whose disk is then damaged.
+        stage.replications.extend((!stage.loses_disks).then_some(Replication::Chain));
+    }
     (swarm, stage)
 }
 
@@ -228,7 +252,9 @@ impl Scenario for SwarmScenario {
     }
 
     fn setup(&self, random: &mut Random) -> SwarmSetup {
-        let (swarm, mut stage) = draw_faults(draw_features(random), random);
+        let is_focused = random.chance(FOCUSED_PPM);
+        let features = if is_focused { draw_focus(random) } else { draw_features(random) };
+        let (swarm, mut stage) = draw_faults(features, is_focused, random);
         stage.keyspaces = draw_keyspaces(&stage, random);
         let (geography, loses_disks) = (stage.geography.clone(), stage.loses_disks);
         let (is_upgrading, clock_error_ms) = (stage.has(Feature::Upgrade), stage.clock_error_ms);
