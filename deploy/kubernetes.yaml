@@ -110,7 +110,11 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [keypact, node, can-stop, --wait=240, --allow-unreplicated]
+                # The hook logs in as the built-in user, since `default` may be off or have another password.
+                command:
+                  - sh
+                  - -c
+                  - KEYPACT_USER=keypact-operator KEYPACT_PASSWORD=$(keypact operator-password --dir=/data/node) exec keypact node can-stop --wait=240 --allow-unreplicated
           resources:
             limits:
               memory: 2Gi
@@ -123,6 +127,11 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        # For the temporary files of `keypact import`. It has no size limit, since exceeding one would evict the pod.
+        - name: tmp
+          emptyDir: {}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -63,8 +63,14 @@ class Pod:
     def __init__(self, stateful_set, ordinal, network, directory, domain=""):
         self.name, self.host = f"{stateful_set['metadata']['name']}-{ordinal}", network.add(ordinal + 1)
         self.prefix, self.hosts = network.enter(ordinal + 1), directory / "hosts"
-        self.volumes = {"data": directory / self.name, "tls": directory / "secret"}
-        [self.container] = stateful_set["spec"]["template"]["spec"]["containers"]
+        spec = stateful_set["spec"]["template"]["spec"]
+        self.volumes, self.programs = {"data": directory / self.name}, directory / f"{self.name}-bin"
+        for volume in spec["volumes"]:
+            self.volumes[volume["name"]] = directory / ("secret" if "secret" in volume else f"{self.name}-empty")
+        self.programs.mkdir()
+        (self.programs / "keypact").symlink_to(os.path.abspath(BINARY))
+        [self.container] = spec["containers"]
+        self.mounts = {mount["mountPath"]: self.volumes[mount["name"]] for mount in self.container["volumeMounts"]}
         self.ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
         self.fields = {
             "metadata.name": self.name,
@@ -76,13 +82,15 @@ class Pod:
             print(self.host, self.address, file=hosts)
 
     def expand(self, text):
-        for mount in self.container["volumeMounts"]:
-            text = re.sub(f"(^|(?<==)){mount['mountPath']}(?=/)", str(self.volumes[mount["name"]]), text)
+        text = re.sub(f"(^|(?<==))({'|'.join(self.mounts)})(?=/)", lambda path: str(self.mounts[path[0]]), text)
         return re.sub(r"\$\((\w+)\)", lambda name: self.env[name[1]], text)
 
     def start(self):
-        self.volumes["data"].mkdir(exist_ok=True)
-        self.env = {"PATH": os.environ["PATH"]}
+        for volume in self.volumes.values():
+            volume.mkdir(exist_ok=True)
+        # The container's root is read-only, so without a volume at /tmp no temporary file can be created.
+        temporary = self.mounts.get("/tmp", "/nonexistent")
+        self.env = {"PATH": f"{self.programs}:{os.environ['PATH']}", "TMPDIR": str(temporary)}
         for variable in self.container["env"]:
             match variable.get("valueFrom"):
                 case {"secretKeyRef": {"key": key}}:
@@ -91,17 +99,17 @@ class Pod:
                     self.env[variable["name"]] = self.fields[path]
                 case _:
                     self.env[variable["name"]] = self.expand(variable["value"])
-        self.process = subprocess.Popen(self.command(map(self.expand, self.container["args"])), env=self.env)
+        self.process = self.execute(["keypact", *self.container["args"]])
 
-    def command(self, args):
+    def execute(self, command, **pipes):
+        """Starts a command in the container."""
         with_hosts = ["unshare", "-m", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', self.hosts]
-        return [*self.prefix, *with_hosts, BINARY, *args]
+        return subprocess.Popen([*self.prefix, *with_hosts, *map(self.expand, command)], env=self.env, **pipes)
 
     def pre_stop(self):
         """Starts the hook."""
-        program, *args = self.container["lifecycle"]["preStop"]["exec"]["command"]
-        assert program == "keypact"
-        return subprocess.Popen(self.command(args), env=self.env, stderr=subprocess.PIPE, text=True)
+        command = self.container["lifecycle"]["preStop"]["exec"]["command"]
+        return self.execute(command, stderr=subprocess.PIPE, text=True)
 
     def kill(self):
         if self.process:
@@ -125,8 +133,14 @@ class Pod:
     def wait_ready(self):
         wait_for(lambda: all(map(self.passes, ["startupProbe", "livenessProbe", "readinessProbe"])), self.name, 60)
 
-    def __call__(self, *args, port="client", password=SECRET["password"]):
-        options = {"password": password, "socket_timeout": 30, "retry": Retry(NoBackoff(), 0), "protocol": 2}
+    def __call__(self, *args, port="client", user=None, password=SECRET["password"]):
+        options = {
+            "username": user,
+            "password": password,
+            "socket_timeout": 30,
+            "retry": Retry(NoBackoff(), 0),
+            "protocol": 2,
+        }
         if "KEYPACT_TLS_CA" in self.env:
             files = {"ssl_ca_certs": "CA", "ssl_certfile": "CERT", "ssl_keyfile": "KEY"}
             options |= {name: self.env[f"KEYPACT_TLS_{variable}"] for name, variable in files.items()}

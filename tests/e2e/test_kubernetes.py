@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -90,9 +91,12 @@ def start_pods(network, tmp_path):
         pod.kill()
 
 
-def test_pods_form_one_cluster_and_survive_a_lost_volume(start_pods):
+def test_pods_form_one_cluster_and_survive_a_lost_volume_without_the_default_user(start_pods):
+    def ask(pod, *command):
+        return pod(*command, user="admin", password="of-the-admin")
+
     def is_replicated(pod):
-        groups = json.loads(pod("KEYPACT", "STATUS"))["groups"]
+        groups = json.loads(ask(pod, "KEYPACT", "STATUS"))["groups"]
         return [member["seat"] for group in groups for member in group["members"]] == ["voter"] * 6
 
     def settle():
@@ -101,8 +105,12 @@ def test_pods_form_one_cluster_and_survive_a_lost_volume(start_pods):
         wait_for(lambda: all(map(is_replicated, pods)), "three voters in both groups", 60)
 
     pods = start_pods(MANIFEST.read_text(), "keypact")
+    admin = ("ACL", "SETUSER", "admin", "on", ">of-the-admin", "~*", "+@all")
+    wait_for(lambda: pods[0](*admin) == b"OK", "a new user")
     settle()
-    wait_for(lambda: pods[0]("SET", "k", "kept") == b"OK", "a write")
+    wait_for(lambda: ask(pods[0], "ACL", "SETUSER", "default", "off") == b"OK", "a change of the default user")
+    wait_for(lambda: b"user default off" in b"".join(ask(pods[2], "ACL", "LIST")), "the change at the hook's pod")
+    wait_for(lambda: ask(pods[0], "SET", "k", "kept") == b"OK", "a write")
     for pod, loses_volume in [(pods[1], False), (pods[0], True)]:
         pod.kill()
         if loses_volume:
@@ -115,7 +123,7 @@ def test_pods_form_one_cluster_and_survive_a_lost_volume(start_pods):
             finally:
                 hook.kill()
         settle()
-        assert pod("GET", "k") == b"kept"
+        assert ask(pod, "GET", "k") == b"kept"
 
 
 def assert_may_stop(pod):
@@ -132,6 +140,28 @@ def test_one_pod_is_a_cluster_that_can_grow(start_pods):
     assert_may_stop(first)
     pods = start_pods(render("one", {"size": 3, "clusterDomain": ""}), "one")
     assert [pod("INCR", "n") for pod in pods] == [2, 3, 4]
+
+
+def run_in(pod, command, given=b""):
+    """As `kubectl exec -i` does."""
+    with pod.execute(command, stdin=subprocess.PIPE) as process:
+        try:
+            process.communicate(given, timeout=60)
+        finally:
+            process.kill()
+    assert process.returncode == 0, command
+
+
+def test_an_import_and_the_command_of_the_notes_run_in_a_pod(start_pods):
+    values = {"size": 1, "clusterDomain": ""}
+    [pod] = start_pods(render("one", values), "one")
+    run_in(pod, ["keypact", "import", "-"], b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8\r\nimported\r\n")
+    assert pod("GET", "k") == b"imported"
+    assert pod("ACL", "SETUSER", "default", "off") == b"OK"
+    done = helm("install", "one", CHART, "--dry-run=client", values=values)
+    assert done.returncode == 0, done.stderr
+    [status] = [line for line in done.stdout.splitlines() if line.startswith("Status:")]
+    run_in(pod, shlex.split(status.partition(" -- ")[2]))
 
 
 def test_pods_with_tls_zones_and_sentinel(start_pods, tmp_path):

@@ -13,6 +13,11 @@
 {{- range until (int (min .Values.size 3)) }}{{ if . }},{{ end }}{{ $.Release.Name }}-{{ . }}.{{ include "keypact.domain" $ }}:7001{{ end }}
 {{- end }}
 
+{{/* The start of a shell command that runs `keypact` in a pod as the built-in user, which no ACL change can lock out. */}}
+{{- define "keypact.asOperator" -}}
+KEYPACT_USER=keypact-operator KEYPACT_PASSWORD=$(keypact operator-password --dir=/data/node) exec keypact
+{{- end }}
+
 {{/* A value as text. Helm would print a large integer with an exponent. */}}
 {{- define "keypact.text" -}}
 {{ if kindIs "float64" . }}{{ int64 . }}{{ else }}{{ . }}{{ end }}

@@ -159,7 +159,11 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [keypact, node, can-stop, --wait=240, --allow-unreplicated]
+                # The hook logs in as the built-in user, since `default` may be off or have another password.
+                command:
+                  - sh
+                  - -c
+                  - {{ include "keypact.asOperator" . }} node can-stop --wait=240 --allow-unreplicated
           {{- with .Values.resources }}
           resources:
             {{- toYaml . | nindent 12 }}
@@ -170,17 +174,21 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /tls, readOnly: true}
             {{- end }}
-      {{- if .Values.tls.enabled }}
       volumes:
+        # For the temporary files of `keypact import`. It has no size limit, since exceeding one would evict the pod.
+        - name: tmp
+          emptyDir: {}
+        {{- if .Values.tls.enabled }}
         - name: tls
           secret:
             secretName: {{ .Values.tls.secretName | default (printf "%s-tls" .Release.Name) | quote }}
             # Mode 0440: readable by `fsGroup`.
             defaultMode: 288
-      {{- end }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
