@@ -1,4 +1,4 @@
-"""Runs every numbered step of docs/operate/nodes.md as written, in three network namespaces."""
+"""Runs every numbered step of docs/operate/nodes.md, and those of a backup, as written in three network namespaces."""
 
 import os
 import re
@@ -14,9 +14,16 @@ HOSTS = ["db1", "db2", "db3"]
 SECRETS = {"KEYPACT_PASSWORD": "a password", "KEYPACT_JOIN_TOKEN": "a token of enough length"}
 
 
+def procedures():
+    """The text that holds the steps, in the order in which they run."""
+    backup = re.search(r"^## Back up\n.*?^## ", (ROOT / "docs/operate/backup.md").read_text(), re.MULTILINE | re.DOTALL)
+    assert backup and "\n1. " in backup[0], "the backup page has no steps under its heading Back up"
+    return (ROOT / "docs/operate/nodes.md").read_text() + backup[0]
+
+
 def steps():
     """The hosts and the commands of each step."""
-    for step in re.split(r"^\d+\. ", (ROOT / "docs/operate/nodes.md").read_text(), flags=re.MULTILINE)[1:]:
+    for step in re.split(r"^\d+\. ", procedures(), flags=re.MULTILINE)[1:]:
         found = re.match(r"On (?:every host|`(db\d)`),.*?```sh\n(.*?)```", step, re.DOTALL)
         assert found, f"a step names no host or command: {step}"
         yield [found[1]] if found[1] else HOSTS, textwrap.dedent(found[2])
