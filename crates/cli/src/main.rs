@@ -75,6 +75,7 @@ enum Command {
     Serve(cmd::serve::Serve),
     Check(cmd::check::Check),
     Completions(cmd::completions::Completions),
+    Man(cmd::man::ManualPages),
     CommandTable(cmd::command_table::CommandTable),
 }
 
@@ -105,6 +106,7 @@ fn main() -> ExitCode {
         Command::Serve(serve) => serve.run(),
         Command::Check(check) => check.run(),
         Command::Completions(completions) => completions.run(),
+        Command::Man(pages) => pages.run(),
         Command::CommandTable(table) => table.run(),
     };
     match result {
@@ -119,7 +121,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// The command line, for completions.
+/// The command line, for completions and manual pages.
 fn command_line() -> clap::Command {
     <Arguments as clap::CommandFactory>::command()
 }

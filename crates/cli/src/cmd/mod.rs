@@ -12,6 +12,7 @@ pub(crate) mod init;
 pub(crate) mod keyspace;
 #[cfg(feature = "lab")]
 pub(crate) mod lab;
+pub(crate) mod man;
 pub(crate) mod migrate;
 pub(crate) mod node;
 pub(crate) mod operator_password;
