@@ -1,26 +1,75 @@
-"""The README's example gives the replies it shows, and relative links in the documentation resolve."""
+"""The README's examples work in order, links in the documentation resolve, and its pages keep the manual's rules."""
 
 import re
 import shlex
 import subprocess
 from urllib.parse import unquote, urlsplit
 
-from harness import ROOT, up
+from harness import ROOT, wait_for
+from test_tutorial import check, shell, steps
 
+README = ROOT / "README.md"
 README_PORT = 7001
+# `.ci/run` runs the first, and the step `install` of `cargo xtask verify` tests installation.
+BUILD_COMMANDS = ["cargo test", "cargo install --locked --path crates/cli"]
+UPGRADE_DETAIL = re.compile(
+    r"\b(?:[Cc]luster|[Aa]t|[Bb]efore|[Bb]elow|[Ff]rom|[Nn]eeds?|[Ss]ince|[Uu]ntil)\s+\[?versions?\s+\d\b(?!\.\d)"
+    r"|\b(?=[a-f]*\d)(?=\d*[a-f])[0-9a-f]{7}\b"
+)
+MAY_NAME_VERSIONS = ("docs/operate/upgrades.md", "docs/decisions/", "CONTRIBUTING.md")
 
 
-def test_the_readme_example_gives_the_replies_shown(tmp_path):
-    blocks = re.findall(r"```console\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
-    steps = re.split(r"^\$ ", "".join(blocks), flags=re.MULTILINE)[1:]
-    assert steps, "the README has no example"
-    with up(tmp_path) as first_port:
-        for step in steps:
-            line, expected = step.split("\n", 1)
-            program, flag, port, *words = shlex.split(line)
-            assert (program, flag) == ("redis-cli", "-p"), line
-            command = [program, "--no-raw", flag, str(first_port + int(port) - README_PORT), *words]
-            assert subprocess.check_output(command, text=True, timeout=60) == expected, line
+def check_readme_example(first_port):
+    """Runs the README's first `console` block against three nodes from `first_port` on, and compares the replies."""
+    example = steps(re.search(r"```console\n.*?```", README.read_text(), re.DOTALL)[0])
+    assert example, "the README has no example"
+    for line, shown in example:
+        program, flag, port, *words = shlex.split(line)
+        assert (program, flag) == ("redis-cli", "-p"), line
+        command = [program, "--no-raw", flag, str(first_port + int(port) - README_PORT), *words]
+        assert subprocess.check_output(command, text=True, timeout=60) == shown, line
+
+
+def readme_commands():
+    """Each command in order, with its output. In a `sh` block, `redis-cli` must print OK and others anything."""
+    for language, block in re.findall(r"^```(\w*)\n(.*?)^```", README.read_text(), re.DOTALL | re.MULTILINE):
+        assert language in ("console", "sh"), f"this block would not be run: {block}"
+        if language == "console":
+            yield from steps(f"```console\n{block}```")
+            continue
+        for line in block.splitlines():
+            yield line.partition("#")[0].strip(), "OK\n" if line.startswith("redis-cli") else "..."
+
+
+def start_in_another_terminal(run, command, output):
+    run(f"{command} > {output} &")
+    wait_for(lambda: output.exists() and "127.0.0.1" in output.read_text(), f"{command} to list its nodes", timeout=60)
+
+
+def test_all_examples_of_the_readme_work_in_order(network, tmp_path):
+    """The network namespace lets the commands use their own ports."""
+    with shell(tmp_path) as run:
+        try:
+            for number, (command, shown) in enumerate(readme_commands()):
+                if command.startswith("keypact up"):
+                    start_in_another_terminal(run, command, tmp_path / f"up-{number}.txt")
+                elif command not in BUILD_COMMANDS:
+                    check(run, command, shown)
+            [console] = re.findall(r"<(http://127.*?)>", README.read_text())
+            check(run, f"curl --fail --silent --noproxy '*' {console}", "...<title>...")
+        finally:
+            run("kill $(jobs -p); wait")
+
+
+def test_the_readme_has_under_1000_words():
+    assert len(README.read_text().split()) < 1000
+
+
+def markdown_files():
+    command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "*.md"]
+    pages = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()
+    assert "README.md" in pages
+    return [page for page in pages if (ROOT / page).exists()]
 
 
 def prose(page):
@@ -44,9 +93,7 @@ def broken_links(page):
 
 
 def test_relative_links_resolve():
-    pages = subprocess.check_output(["git", "ls-files", "*.md"], cwd=ROOT, text=True).splitlines()
-    assert "README.md" in pages
-    broken = [f"{page}: {link}" for page in pages for link in broken_links(ROOT / page)]
+    broken = [f"{page}: {link}" for page in markdown_files() for link in broken_links(ROOT / page)]
     assert not broken, "\n".join(broken)
 
 
@@ -54,3 +101,22 @@ def test_missing_files_and_headings_are_reported(tmp_path):
     page = tmp_path / "page.md"
     page.write_text("# A `title`\n[a](page.md#a-title) [b](#other) [`c`](gone.md) `d[0](code)`\n")
     assert list(broken_links(page)) == ["#other", "gone.md"]
+
+
+def test_only_the_upgrade_page_names_cluster_versions_and_release_hashes():
+    pages = [page for page in markdown_files() if not page.startswith(MAY_NAME_VERSIONS)]
+    found = [f"{page}: {text}" for page in pages for text in UPGRADE_DETAIL.findall((ROOT / page).read_text())]
+    assert not found, "\n".join(found)
+
+
+def test_cluster_versions_and_hashes_are_recognized():
+    for text in ["needs [cluster\nversion 3](x.md)", "still at [version 2]", "Before version 4,", "`93ef05c`"]:
+        assert UPGRADE_DETAIL.search(text), text
+    for text in ["reports version 7.4.0", "since version 6.2", "1048576 bytes", "defaced"]:
+        assert not UPGRADE_DETAIL.search(text), text
+
+
+def test_the_addresses_that_releases_print_lead_on():
+    for name in ["configuration", "deployment", "health", "operations"]:
+        assert re.search(r"\]\((operate|reference)/", (ROOT / f"docs/{name}.md").read_text()), name
+    assert "lost-etcd" in anchors(ROOT / "docs/operations.md")

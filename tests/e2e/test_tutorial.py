@@ -1,5 +1,6 @@
-"""Runs the commands of the tutorial and the pattern pages in a shell, and compares their output with the page."""
+"""Runs the commands of the tutorial, the policies and the patterns in a shell, and compares their output with the page."""
 
+import json
 import os
 import re
 import select
@@ -7,10 +8,12 @@ import signal
 import subprocess
 from contextlib import contextmanager
 
-from harness import BINARY, ROOT, up, wait_for
+import pytest
+from harness import BINARY, ROOT, keypact, up, wait_for
 from ports import free_port
 
 PAGE_PORT = 7001
+POLICIES = ROOT / "docs/start/policies.md"
 REPEAT = "# repeat until you see this"
 # A command runs on through its indented lines. Its output runs to the next prompt.
 STEP = re.compile(r"^\$ (.*\n(?: {4}.*\n)*)((?:(?!\$ ).*\n)*)", re.MULTILINE)
@@ -90,6 +93,20 @@ def test_each_pattern_page_has_an_example_that_works(tmp_path):
     with up(tmp_path) as first_port, shell(tmp_path) as run:
         for page in [*pages, ROOT / "docs/build/clients.md"]:
             follow(run, page, first_port)
+
+
+def test_the_policy_for_each_use_works(tmp_path):
+    with up(tmp_path) as first_port, shell(tmp_path) as run:
+        follow(run, POLICIES, first_port)
+        [examples] = re.findall(r"```sh\n(.*?)```", POLICIES.read_text(), re.DOTALL)
+        for command in examples.replace(str(PAGE_PORT), str(first_port)).splitlines():
+            check(run, command, "...")
+
+
+@pytest.mark.parametrize("use", ["cache", "session", "queue", "lock", "leaderboard", "ledger"])
+def test_the_policy_for_each_use_is_the_advisors(use):
+    advice = json.loads(keypact("advise", "--name", use, "--use", use, "--json").stdout)
+    assert re.findall(rf"KEYSPACE CREATE {use} .*", POLICIES.read_text()) == [advice["command"]]
 
 
 def test_only_an_ellipsis_matches_other_text():
