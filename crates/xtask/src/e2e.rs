@@ -29,10 +29,10 @@ impl Python {
 
     /// Checks all Python files with ruff, and those that are not tests with mypy.
     pub(crate) fn lint(&self, repository: &Repository) -> Result<(), Failure> {
-        let directories = ["tests", "benches", "examples"];
+        let directories = ["tests", "benches", "examples", "docs"];
         self.tool(repository, "ruff").argument("check").arguments(directories).run()?;
         self.tool(repository, "ruff").arguments(["format", "--check"]).arguments(directories).run()?;
-        self.tool(repository, "mypy").arguments(["--strict", "benches", "examples"]).run()
+        self.tool(repository, "mypy").arguments(["--strict", "benches", "examples", "docs"]).run()
     }
 }
 
