@@ -1,4 +1,4 @@
-"""Runs the commands of the tutorial, the policies and the patterns in a shell, and compares their output with the page."""
+"""Runs the commands of docs/start, docs/build and the patterns in a shell, and compares their output with the page."""
 
 import json
 import os
@@ -91,8 +91,14 @@ def test_each_pattern_page_has_an_example_that_works(tmp_path):
     pages = [page for page in sorted(ROOT.glob("docs/internals/patterns/*.md")) if page.name != "README.md"]
     assert pages
     with up(tmp_path) as first_port, shell(tmp_path) as run:
-        for page in [*pages, ROOT / "docs/build/clients.md"]:
+        for page in pages:
             follow(run, page, first_port)
+
+
+def test_the_examples_for_applications_work(tmp_path):
+    with up(tmp_path) as first_port, shell(tmp_path) as run:
+        for name in ("clients", "transactions", "scripts", "messages", "caching"):
+            follow(run, ROOT / f"docs/build/{name}.md", first_port)
 
 
 def test_the_policy_for_each_use_works(tmp_path):
