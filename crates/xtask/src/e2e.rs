@@ -29,9 +29,9 @@ impl Python {
 
     /// Checks all Python files with ruff, and those that are not tests with mypy.
     pub(crate) fn lint(&self, repository: &Repository) -> Result<(), Failure> {
-        let directories = ["tests", "benches", "examples", "docs"];
-        self.tool(repository, "ruff").argument("check").arguments(directories).run()?;
-        self.tool(repository, "ruff").arguments(["format", "--check"]).arguments(directories).run()?;
+        let paths = ["tests", "benches", "examples", "docs/preprocessor.py"];
+        self.tool(repository, "ruff").argument("check").arguments(paths).run()?;
+        self.tool(repository, "ruff").arguments(["format", "--check"]).arguments(paths).run()?;
         self.tool(repository, "mypy").arguments(["--strict", "benches", "examples", "docs"]).run()
     }
 }
