@@ -10,7 +10,7 @@ const TEXT_BYTES_MAX: usize = 4_096;
 /// JavaScript rounds larger integers.
 const EXACT_MAX: u64 = 1 << 53;
 
-pub(super) fn from_reply(value: &Value) -> Json {
+pub(crate) fn from_reply(value: &Value) -> Json {
     match value {
         Value::Simple(text) => (*text).into(),
         Value::Status(bytes)

@@ -4,7 +4,7 @@
 //! command as a client would.
 
 mod history;
-mod json;
+pub(crate) mod json;
 mod routes;
 mod sampler;
 
