@@ -10,6 +10,7 @@ COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /src/target/dist/keypact /usr/local/bin/
 USER 10001:10001
 VOLUME /data
+WORKDIR /data
 # Clients, peers, admin HTTP.
 EXPOSE 7001 7101 7201
 ENTRYPOINT ["keypact"]

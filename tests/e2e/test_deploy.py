@@ -1,4 +1,4 @@
-"""The files in deploy/ for systemd, Prometheus and Grafana. Those for Kubernetes are in test_kubernetes.py."""
+"""The files in deploy/ for systemd, Prometheus and Grafana, and the workflows. Kubernetes has test_kubernetes.py."""
 
 import json
 import re
@@ -22,6 +22,12 @@ def test_systemd_accepts_the_unit(tmp_path):
     unit.write_text((DEPLOY / unit.name).read_text().replace("/usr/local/bin/keypact", BINARY))
     assert unit.name not in run("systemd-analyze", "verify", unit)
     assert "\nRestartPreventExitStatus=2 3\n" in unit.read_text()
+
+
+def test_actionlint_accepts_the_workflows():
+    workflows = list((ROOT / ".github/workflows").glob("*.yml"))
+    assert workflows
+    run("actionlint", *workflows)
 
 
 def test_every_query_parses_and_names_metrics_that_exist(tmp_path):

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import tarfile
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from harness import ROOT, Connection, up
 
 pytestmark = pytest.mark.timeout(3600)
 TARGET = Path(os.environ.get("KEYPACT_TARGET_DIR", ROOT / "target"))
+VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 
 
 def install_and_serve(directory, *source):
@@ -26,7 +28,8 @@ def test_from_git(tmp_path):
 
 def test_from_packaged_crates(tmp_path):
     patches = []
-    for package in (TARGET / "package").glob("*.crate"):
+    # The directory keeps the packages of earlier versions.
+    for package in (TARGET / "package").glob(f"*-{VERSION}.crate"):
         with tarfile.open(package) as archive:
             archive.extractall(tmp_path)
         name = package.stem.rsplit("-", 1)[0]

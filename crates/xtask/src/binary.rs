@@ -29,7 +29,7 @@ impl Choice {
 }
 
 /// The absolute path, because tests change their directory.
-fn existing_file(text: &str) -> Result<PathBuf, String> {
+pub(crate) fn existing_file(text: &str) -> Result<PathBuf, String> {
     let path = std::path::absolute(text).map_err(|error| error.to_string())?;
     if path.is_file() { Ok(path) } else { Err("no such file".to_string()) }
 }

@@ -29,10 +29,12 @@ impl Python {
 
     /// Checks all Python files with ruff, and those that are not tests with mypy.
     pub(crate) fn lint(&self, repository: &Repository) -> Result<(), Failure> {
-        let paths = ["tests", "benches", "examples", "docs/preprocessor.py"];
+        let paths = ["tests", "benches", "examples", "docs/preprocessor.py", "deploy/python"];
         self.tool(repository, "ruff").argument("check").arguments(paths).run()?;
         self.tool(repository, "ruff").arguments(["format", "--check"]).arguments(paths).run()?;
-        self.tool(repository, "mypy").arguments(["--strict", "benches", "examples", "docs"]).run()
+        self.tool(repository, "mypy")
+            .arguments(["--strict", "benches", "examples", "docs", "deploy/python"])
+            .run()
     }
 }
 
@@ -48,6 +50,7 @@ impl Programs {
         let mut variables = vec![
             ("KEYPACT_BIN".to_string(), server.to_path_buf()),
             ("KEYPACT_EXAMPLES".to_string(), repository.target.join("debug/examples")),
+            ("KEYPACT_XTASK".to_string(), repository.xtask()),
         ];
         let releases: &[Release] = if long { &RELEASES } else { std::slice::from_ref(LATEST) };
         for release in releases {

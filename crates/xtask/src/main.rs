@@ -2,6 +2,7 @@
 
 mod bench;
 mod binary;
+mod dist;
 mod e2e;
 mod process;
 mod ratchet;
@@ -37,6 +38,8 @@ enum TaskName {
     Verify(verify::Options),
     /// Compiles the tools and the release that the gate needs. CI runs this in the background.
     Prepare,
+    /// Builds a Linux archive, a Debian package, a Python wheel and a container image, and prints their paths.
+    Dist(dist::Options),
     /// Formats, applies clippy's own repairs, and writes improved style figures down.
     #[command(after_help = "Example:\n  cargo xtask fix")]
     Fix,
@@ -161,6 +164,7 @@ fn run(task: &TaskName) -> Result<ExitCode, Failure> {
         TaskName::Sim { more } => return simulate(&repository, more),
         TaskName::Prepare => verify::prepare(&repository)?,
         TaskName::Seeds { names, choice } => verify::rewrite_seeds(&repository, choice, names)?,
+        TaskName::Dist(options) => drop(dist::build(&repository, options)?),
         TaskName::Fix => fix(&repository)?,
         TaskName::Plant => build(&repository, Build::Plant)?,
         TaskName::Server => build(&repository, Build::Server)?,

@@ -142,6 +142,18 @@ impl Task {
         self
     }
 
+    /// Removes an environment variable.
+    pub(crate) fn without_variable(mut self, name: &str) -> Task {
+        self.command.env_remove(name);
+        self
+    }
+
+    /// Runs the program in this directory instead.
+    pub(crate) fn directory(mut self, path: &Path) -> Task {
+        self.command.current_dir(path);
+        self
+    }
+
     /// Kills the program, and what it started, after this time.
     pub(crate) fn within(mut self, limit: Duration) -> Task {
         self.limit = Some(limit);

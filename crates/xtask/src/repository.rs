@@ -108,7 +108,7 @@ impl Repository {
         let task = Task::cargo(self, ["build", "--quiet", "--bin", "keypact"]);
         let (task, folder) = match build {
             Build::Server => self.release_in("server", task),
-            Build::Dist => (task.arguments(["--profile", "dist"]), self.target.join("dist")),
+            Build::Dist => (task.arguments(["--locked", "--profile", "dist"]), self.target.join("dist")),
             // With the features that `cargo test` selects, so that nothing is compiled again.
             Build::Debug => (
                 Task::cargo(self, ["test", "--quiet", "--no-run", "--test", "cli"]),
@@ -151,6 +151,11 @@ impl Repository {
         let all = [&unsimulated[..], &simulated].concat();
         let task = with_setting(with_setting(task, "opt-level=0", &unsimulated), "opt-level=1", &simulated);
         with_setting(with_setting(task, "incremental=true", &all), "codegen-units=64", &all)
+    }
+
+    /// Where `cargo xtask` has built this program. Tests run it directly, since cargo would wait for other steps' builds.
+    pub(crate) fn xtask(&self) -> PathBuf {
+        self.target.join("debug/keypact-xtask")
     }
 
     /// The version of the compiler, as one line.

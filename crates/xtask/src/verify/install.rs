@@ -1,12 +1,18 @@
-//! Installation from Git and from packaged crates.
+//! Installation from Git, from packaged crates, and from the packages of `cargo xtask dist`.
 
 use super::Context;
 use super::unit::Unit;
+use crate::dist;
 use crate::process::{Failure, Task};
+use crate::repository::Build;
 
-/// Packages every crate. A long run also installs the binary both ways and starts it outside the checkout.
+/// Packages every crate. A long run also installs the binary in every way and starts it outside the checkout.
 pub(super) fn units(_: &Context) -> Result<Vec<Unit>, Failure> {
-    Ok(vec![Unit::new("install/package", package), Unit::new("install/serve", serve).long_only_if(true)])
+    Ok(vec![
+        Unit::new("install/package", package),
+        Unit::new("install/serve", serve).long_only_if(true),
+        Unit::new("install/dist", distribute).long_only_if(true),
+    ])
 }
 
 fn package(context: &Context) -> Result<String, Failure> {
@@ -20,4 +26,17 @@ fn serve(context: &Context) -> Result<String, Failure> {
     let pytest = context.python()?.tool(context.repository, "pytest");
     pytest.argument("tests/install").variable("KEYPACT_TARGET_DIR", &context.repository.target).run()?;
     Ok("installed and started".to_owned())
+}
+
+/// Builds the packages of a release. The gate runs the same tests on packages of its own binary.
+fn distribute(context: &Context) -> Result<String, Failure> {
+    let pytest = context.python()?.tool(context.repository, "pytest");
+    let packages = dist::build(context.repository, &dist::Options::default())?;
+    pytest
+        .argument("tests/e2e/test_packages.py")
+        .variable("KEYPACT_PACKAGES", packages)
+        .variable("KEYPACT_BIN", context.repository.keypact(Build::Dist)?)
+        .variable("KEYPACT_XTASK", context.repository.xtask())
+        .run()?;
+    Ok("built and installed".to_owned())
 }

@@ -196,7 +196,7 @@ const STEPS: &[Step] = &[
     },
     Step {
         name: "install",
-        about: "the crates can be packaged; with --long, installed binaries serve",
+        about: "the crates can be packaged; with --long, installed binaries and the packages of a release serve",
         units: Several(install::units),
     },
     Step {

@@ -1,0 +1,69 @@
+# A tag vX.Y.Z builds and tests the packages, and attaches them to a draft release. See "Release" in CONTRIBUTING.md.
+name: release
+
+on:
+  push:
+    tags: ["v[0-9]+.[0-9]+.[0-9]+"]
+
+permissions:
+  contents: read
+
+jobs:
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      # The packages need the glibc of the system that builds them, and the image gets its libraries.
+      image: rust:1.95-bookworm
+      # The tests create mount and network namespaces.
+      options: --privileged
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+
+      - name: Check that the tag names this version
+        run: |
+          version=$(cargo pkgid --locked --package keypact-cli)
+          if [ "v${version##*@}" != "$GITHUB_REF_NAME" ]; then
+            echo "::error::The tag is $GITHUB_REF_NAME, but Cargo.toml has version ${version##*@}."
+            exit 1
+          fi
+
+      - name: Install the tools, and the security updates for the image
+        env:
+          DEBIAN_FRONTEND: noninteractive
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get update
+          apt-get upgrade --yes
+          apt-get install --yes --no-install-recommends \
+            adduser busybox ca-certificates dpkg-dev iproute2 python3-venv redis-tools systemd zip
+
+      - name: Build and test the packages
+        run: cargo xtask verify --long --only install --unit install/dist
+
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages
+          path: target/distrib
+          if-no-files-found: error
+
+  attach:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          name: packages
+
+      - name: Create the draft release
+        env:
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          sha256sum --check --strict SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --generate-notes --title "Keypact ${GITHUB_REF_NAME#v}" ./*

@@ -1,0 +1,73 @@
+//! The files below an installation prefix, which the archive and the Debian package share.
+
+use std::path::{Path, PathBuf};
+
+use super::tree::{DATA, EXECUTABLE, Tree, files};
+use super::{Job, LICENSE_FILES};
+use crate::process::{Failure, Task, read_file};
+
+/// Where the files will be installed.
+pub(super) struct Prefix {
+    /// Its absolute path.
+    pub(super) path: &'static str,
+    /// The directory below it in which zsh looks for completions.
+    pub(super) zsh_functions: &'static str,
+}
+
+impl Prefix {
+    /// Adds the files to the directory `base` of `tree`.
+    pub(super) fn fill(&self, job: &Job, tree: &Tree, base: &str) -> Result<(), Failure> {
+        tree.copy(format!("{base}/bin/keypact"), EXECUTABLE, &job.binary)?;
+        let completions = [
+            ("bash", "share/bash-completion/completions", "keypact"),
+            ("fish", "share/fish/vendor_completions.d", "keypact.fish"),
+            ("zsh", self.zsh_functions, "_keypact"),
+        ];
+        for (shell, directory, name) in completions {
+            let script = Task::new(job.repository, &job.binary).arguments(["completions", shell]).output()?;
+            tree.write(&format!("{base}/{directory}/{name}"), DATA, script)?;
+        }
+        add_manual_pages(job, tree, &format!("{base}/share/man/man1"))?;
+        self.add_units(job, tree, &format!("{base}/lib/systemd/system"))?;
+        add_documents(job, tree, &format!("{base}/share/doc/keypact"))
+    }
+
+    /// The unit of the repository, and a template made from it for further nodes on the same host.
+    fn add_units(&self, job: &Job, tree: &Tree, directory: &str) -> Result<(), Failure> {
+        let unit = read_file(&job.source("deploy/keypact.service"))?;
+        let unit = replace(&unit, "=/usr/local/bin/", &format!("={}/bin/", self.path))?;
+        let template = replace(&unit, "/keypact.env", "/keypact-%i.env")?;
+        let template = replace(&template, "/var/lib/keypact/node", "/var/lib/keypact/node-%i")?;
+        let template = replace(&template, "=Keypact node", "=Keypact node %i")?;
+        tree.write(&format!("{directory}/keypact.service"), DATA, unit)?;
+        tree.write(&format!("{directory}/keypact@.service"), DATA, template)
+    }
+}
+
+fn add_manual_pages(job: &Job, tree: &Tree, directory: &str) -> Result<(), Failure> {
+    let generated = job.path("man");
+    Task::new(job.repository, &job.binary).argument("man").argument(&generated).run()?;
+    tree.copy_directory(directory, &generated)?;
+    let directory = tree.path(directory);
+    job.gzip(&files(&directory)?.iter().map(|page| directory.join(page)).collect::<Vec<_>>())
+}
+
+/// The files keep their paths, so that the links between them hold.
+fn add_documents(job: &Job, tree: &Tree, directory: &str) -> Result<(), Failure> {
+    let is_document =
+        |file: &PathBuf| file.extension().is_some_and(|end| end == "md" || end == "png" || end == "svg");
+    let manual =
+        files(&job.source("docs"))?.into_iter().filter(is_document).map(|file| Path::new("docs").join(file));
+    let others = LICENSE_FILES.into_iter().chain(["README.md", "deploy/keypact.env"]).map(PathBuf::from);
+    manual
+        .chain(others)
+        .try_for_each(|file| tree.copy(Path::new(directory).join(&file), DATA, &job.source(&file)))
+}
+
+fn replace(unit: &str, old: &str, new: &str) -> Result<String, Failure> {
+    if unit.contains(old) {
+        Ok(unit.replace(old, new))
+    } else {
+        Err(Failure::found(format!("deploy/keypact.service lacks `{old}`, which the packages replace")))
+    }
+}

@@ -1,0 +1,302 @@
+"""Each package of `cargo xtask dist` installs outside the checkout, and serves the README's example.
+
+KEYPACT_PACKAGES names a directory with the packages of KEYPACT_BIN. Without it, they are built with little compression.
+"""
+
+import base64
+import csv
+import filecmp
+import gzip
+import hashlib
+import io
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import tarfile
+import tomllib
+import zipfile
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+import yaml
+from harness import BINARY, ROOT, Connection, up, wait_for
+from private_root import container, copy_of_this_system
+from test_manual import check_readme_example
+
+XTASK = os.environ.get("KEYPACT_XTASK", ROOT / "target/debug/keypact-xtask")
+VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+SETTINGS = "/etc/keypact/keypact.env"
+NOBODY = (65534, 65534)
+
+
+def run(*command, **options):
+    done = subprocess.run(command, capture_output=True, text=True, timeout=240, **options)
+    assert done.returncode == 0, f"{command}: exit {done.returncode}\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def dist(directory, **options):
+    run(XTASK, "dist", "--binary", BINARY, "--compression", "1", "--out", directory, **options)
+    return directory
+
+
+@pytest.fixture(scope="module")
+def packages(tmp_path_factory):
+    if "KEYPACT_PACKAGES" in os.environ:
+        yield Path(os.environ["KEYPACT_PACKAGES"])
+        return
+    directory = tmp_path_factory.mktemp("packages")
+    yield dist(directory)
+    shutil.rmtree(directory)
+
+
+@pytest.fixture
+def scratch(tmp_path):
+    """Unlike `tmp_path`, it is not kept, since it gets copies of the binary."""
+    (directory := tmp_path / "scratch").mkdir()
+    yield directory
+    shutil.rmtree(directory)
+
+
+@pytest.fixture
+def system(scratch):
+    with copy_of_this_system(scratch / "root") as system:
+        yield system
+
+
+def package(packages, suffix):
+    [name] = [name for name in (packages / "SHA256SUMS").read_text().split() if name.endswith(suffix)]
+    assert VERSION in name
+    return packages / name
+
+
+def check_example(command, directory):
+    """Runs `up` through the words of `command`, and the README's example on its nodes."""
+    script = directory / "start"
+    script.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, command))} "$@"\n')
+    script.chmod(0o755)
+    with up(directory, binary=script) as port:
+        check_readme_example(port)
+
+
+@contextmanager
+def serving(command, port, password=None):
+    """Yields a connection to the node that `command` starts. The node must stop cleanly on SIGTERM."""
+
+    def connect():
+        assert process.poll() is None, "the node exited"
+        connection = Connection("127.0.0.1", port)
+        if password:
+            connection("AUTH", password)
+        return connection if connection("EXISTS", "key") in (0, 1) else connection.close()
+
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL) as process:
+        try:
+            with wait_for(connect, "the node to serve", timeout=60) as connection:
+                yield connection
+        finally:
+            process.terminate()
+    assert process.returncode == 0
+
+
+def unit_command(system, path, instance=""):
+    """Prepares the state directory as systemd would, and returns the unit's command with its user and variables."""
+    text = system.path(path).read_text().replace("%i", instance)
+    unit = dict(re.findall(r"^(\w+)=(.*)$", text, re.MULTILINE))
+    assignments = unit["Environment"] + "\n" + system.path(unit["EnvironmentFile"]).read_text()
+    env = dict(re.findall(r"^(\w+)=(.*)$", assignments, re.MULTILINE))
+    uid, gid = system.run("getent", "passwd", unit["User"]).split(":")[2:4]
+    assert uid != "0"
+    state = f"/var/lib/{unit['StateDirectory']}"
+    system.run("install", "-d", "-o", uid, "-g", gid, "-m", unit["StateDirectoryMode"], state)
+    return system.command(*unit["ExecStart"].split(), user=(uid, gid), cwd="/", env=env)
+
+
+def check_units(system, prefix):
+    """Chooses the settings file's first set-up, and runs both units side by side."""
+    assert "keypact" not in system.run("systemd-analyze", "verify", "keypact.service", "keypact@second.service")
+    settings = system.path(SETTINGS).read_text().replace("#KEYPACT_BOOTSTRAP", "KEYPACT_BOOTSTRAP", 1)
+    system.path(SETTINGS).write_text(settings)
+    system.path("/etc/keypact/keypact-second.env").write_text(settings + "KEYPACT_ADVERTISE=127.0.0.1:7002\n")
+    first = unit_command(system, f"{prefix}/lib/systemd/system/keypact.service")
+    second = unit_command(system, f"{prefix}/lib/systemd/system/keypact@.service", "second")
+    with serving(first, 7001) as one, serving(second, 7002) as other:
+        assert one("SET", "key", "kept") == "OK"
+        assert other("GET", "key") is None
+
+
+def check_installed_files(system, prefix, zsh_functions):
+    assert filecmp.cmp(system.path(f"{prefix}/bin/keypact"), BINARY, shallow=False)
+    share = system.path(f"{prefix}/share")
+    completions = {
+        "bash": "bash-completion/completions/keypact",
+        "fish": "fish/vendor_completions.d/keypact.fish",
+        "zsh": f"zsh/{zsh_functions}/_keypact",
+    }
+    for shell, path in completions.items():
+        assert (share / path).read_text() == run(BINARY, "completions", shell)
+    pages = {page.name: gzip.decompress(page.read_bytes()).decode() for page in share.glob("man/man1/keypact*")}
+    assert "keypact\\-serve(1)" in pages["keypact.1.gz"]
+    assert "\\-\\-wait" in pages["keypact-node-can-stop.1.gz"]
+    assert ".nf\n  keypact up " in pages["keypact-up.1.gz"]
+    assert "keypact-command-table.1.gz" not in pages
+    assert (share / "doc/keypact/docs/start/tutorial.md").is_file()
+    assert (share / "doc/keypact/LICENSE-APACHE").is_file()
+
+
+def test_the_checksums_cover_four_packages(packages):
+    assert run("sha256sum", "--check", "--strict", "SHA256SUMS", cwd=packages).count("\n") == 4
+
+
+def test_the_archive_installs_below_usr_local(packages, system, scratch, network):
+    archive = package(packages, ".tar.gz")
+    shutil.copy(archive, system.path("/tmp"))
+    system.run("tar", "-xzf", archive.name, "-C", "/usr/local", "--strip-components=1")
+    check_installed_files(system, "/usr/local", "site-functions")
+    check_example(system.command("keypact", user=NOBODY), scratch)
+    system.run("useradd", "--system", "keypact")
+    system.run("install", "-D", "-m", "600", "/usr/local/share/doc/keypact/deploy/keypact.env", SETTINGS)
+    check_units(system, "/usr/local")
+
+
+def test_the_debian_package_serves_and_keeps_settings_and_data(packages, system, scratch, network):
+    deb = package(packages, ".deb")
+    depends = run("dpkg-deb", "--field", deb, "Depends")
+    assert re.findall(r"(\S+) \(>= ", depends) == ["libc6", "libgcc-s1", "libstdc++6"], depends
+    shutil.copy(deb, system.path("/tmp"))
+    # Container images tell dpkg to omit documentation. The triggers would index all manual pages.
+    install = ["dpkg", "--no-triggers", "--path-include=/*", "--install", deb.name]
+    assert "systemctl enable --now keypact" in system.run(*install)
+    assert system.run("dpkg", "--verify", "keypact") == ""
+    assert system.path(SETTINGS).stat().st_mode & 0o777 == 0o600
+    check_installed_files(system, "/usr", "vendor-completions")
+    check_example(system.command("keypact", user=NOBODY), scratch)
+    check_units(system, "/usr")
+
+    edited = system.path(SETTINGS).read_text()
+    assert "one at a time" in system.run(*install)
+    assert system.path(SETTINGS).read_text() == edited
+    with serving(unit_command(system, "/usr/lib/systemd/system/keypact.service"), 7001) as node:
+        assert node("GET", "key") == b"kept"
+
+    enabled = system.path("/etc/systemd/system/multi-user.target.wants/keypact.service")
+    assert not enabled.is_symlink()
+    system.run("systemctl", "--root=/", "enable", "keypact")
+    assert enabled.is_symlink()
+    system.run("dpkg", "--no-triggers", "--purge", "keypact")
+    assert not enabled.is_symlink() and not system.path(SETTINGS).exists()
+    assert not system.path("/usr/bin/keypact").exists()
+    assert list(system.path("/var/lib/keypact/node").iterdir())
+
+
+def test_the_wheel_installs_a_command_and_a_module(packages, scratch):
+    wheel, python = package(packages, ".whl"), scratch / "venv/bin/python"
+    with zipfile.ZipFile(wheel) as contents:
+        record = f"keypact-{VERSION}.dist-info/RECORD"
+        rows = {name: rest for name, *rest in csv.reader(contents.read(record).decode().splitlines())}
+        assert sorted(rows) == sorted(contents.namelist()) and rows.pop(record) == ["", ""]
+        for name, row in rows.items():
+            data = contents.read(name)
+            digest = base64.urlsafe_b64encode(hashlib.sha256(data).digest()).decode().rstrip("=")
+            assert row == [f"sha256={digest}", str(len(data))], name
+    needed = re.findall(r"Name: GLIBC_2\.(\d+)", run("readelf", "--version-info", "--wide", BINARY))
+    assert int(re.search(r"-manylinux_2_(\d+)_", wheel.name)[1]) >= max(map(int, needed))
+
+    run(sys.executable, "-m", "venv", "--without-pip", scratch / "venv")
+    run(sys.executable, "-m", "pip", "--python", python, "install", "--no-index", "--disable-pip-version-check", wheel)
+    assert filecmp.cmp(python.with_name("keypact"), BINARY, shallow=False)
+    assert run("keypact", "--version", env={"PATH": str(python.parent)}) == f"keypact {VERSION}\n"
+    assert subprocess.run([python, "-m", "keypact", "--no-such-flag"], cwd=scratch, capture_output=True).returncode == 2
+    check_example([python, "-m", "keypact"], scratch)
+
+
+def unpack_image(path, directory):
+    """Checks every digest and size, and both manifests. Returns the settings of the container."""
+    with tarfile.open(path) as archive:
+
+        def blob_path(descriptor):
+            return "blobs/" + descriptor["digest"].replace(":", "/")
+
+        def read(descriptor, media_type):
+            data = archive.extractfile(blob_path(descriptor)).read()
+            assert descriptor["mediaType"] == f"application/vnd.oci.image.{media_type}"
+            assert (descriptor["digest"], descriptor["size"]) == (sha256(data), len(data))
+            return data
+
+        assert json.load(archive.extractfile("oci-layout")) == {"imageLayoutVersion": "1.0.0"}
+        [entry] = json.load(archive.extractfile("index.json"))["manifests"]
+        manifest = json.loads(read(entry, "manifest.v1+json"))
+        config = json.loads(read(manifest["config"], "config.v1+json"))
+        for descriptor, diff_id in zip(manifest["layers"], config["rootfs"]["diff_ids"], strict=True):
+            layer = gzip.decompress(read(descriptor, "layer.v1.tar+gzip"))
+            assert sha256(layer) == diff_id
+            with tarfile.open(fileobj=io.BytesIO(layer)) as files:
+                assert {(file.name, file.uid) for file in files if file.uid} == {("./data", 10001)}
+            subprocess.run(["tar", "--extract", "--numeric-owner", "-C", directory], input=layer, check=True)
+        docker = {"Config": blob_path(manifest["config"]), "Layers": list(map(blob_path, manifest["layers"]))}
+        assert json.load(archive.extractfile("manifest.json")) == [docker | {"RepoTags": [f"keypact:{VERSION}"]}]
+    assert (config["os"], config["architecture"]) == ("linux", run("dpkg", "--print-architecture").strip())
+    return config["config"]
+
+
+def sha256(data):
+    return "sha256:" + hashlib.sha256(data).hexdigest()
+
+
+def check_against_dockerfile(config):
+    final_stage = (ROOT / "deploy/Dockerfile").read_text().rpartition("\nFROM ")[2]
+    lines = dict(re.findall(r"^([A-Z]+) (.*)$", final_stage, re.MULTILINE))
+    assert (config["User"], config["WorkingDir"]) == (lines["USER"], lines["WORKDIR"])
+    assert (config["Entrypoint"], config["Cmd"]) == (json.loads(lines["ENTRYPOINT"]), json.loads(lines["CMD"]))
+    assert list(config["Volumes"]) == [lines["VOLUME"]]
+    assert list(config["ExposedPorts"]) == [f"{port}/tcp" for port in lines["EXPOSE"].split()]
+
+
+def test_the_image_runs_from_its_own_root(packages, scratch, network):
+    (root := scratch / "root").mkdir()
+    config = unpack_image(package(packages, ".oci.tar"), root)
+    check_against_dockerfile(config)
+    assert filecmp.cmp(root / "usr/local/bin/keypact", BINARY, shallow=False)
+    manifests = yaml.safe_load_all((ROOT / "deploy/kubernetes.yaml").read_text())
+    [pod] = next(m for m in manifests if m["kind"] == "StatefulSet")["spec"]["template"]["spec"]["containers"]
+    assert pod["image"] == f"keypact:{VERSION}"
+    # A container engine provides this file.
+    (root / "etc/hosts").write_text("127.0.0.1 localhost db1\n")
+
+    process = {"user": config["User"].split(":"), "cwd": config["WorkingDir"]}
+    with container(root, dict(variable.split("=", 1) for variable in config["Env"])) as image:
+        assert image.run("sh", "-c", "mktemp > /dev/null && id -un", **process) == "keypact\n"
+        assert int(image.run("grep", "-c", "BEGIN CERTIFICATE", "/etc/ssl/certs/ca-certificates.crt", **process)) > 100
+        check_example(image.command(*config["Entrypoint"], **process), scratch)
+
+        env = {"KEYPACT_BOOTSTRAP": "true", "KEYPACT_ADVERTISE": "db1:7001", "KEYPACT_PASSWORD": "of-the-test"}
+        default_command = image.command(*config["Entrypoint"], *config["Cmd"], env=env, **process)
+        with serving(default_command, 7001, env["KEYPACT_PASSWORD"]) as node:
+            assert node("SET", "key", "value") == "OK"
+            image.run(*pod["lifecycle"]["preStop"]["exec"]["command"], env=env, **process)
+
+
+def test_missing_tools_and_another_program_are_refused(tmp_path):
+    def errors(binary, **env):
+        command = [XTASK, "dist", "--binary", binary, "--out", tmp_path / "out"]
+        done = subprocess.run(command, env=os.environ | env, capture_output=True, text=True, timeout=120)
+        assert done.returncode == 1 and not list(tmp_path.glob("out/*"))
+        return done.stderr
+
+    missing = errors(BINARY, CARGO=shutil.which("cargo"), PATH=str(tmp_path))
+    assert "dpkg-shlibdeps is missing: apt-get install dpkg-dev\n" in missing and "install zip" in missing
+    assert f"not `keypact {VERSION}`" in errors(shutil.which("tar"))
+    assert "must be seconds since 1970" in errors(BINARY, SOURCE_DATE_EPOCH="yesterday")
+
+
+@pytest.mark.long
+def test_the_same_binary_gives_the_same_packages(scratch):
+    env = os.environ | {"SOURCE_DATE_EPOCH": "1700000000"}
+    first = dist(scratch / "first", env=env, umask=0o022)
+    second = dist(scratch / "another directory", env=env | {"TZ": "EST5", "GZIP": "--rsyncable"}, umask=0o077)
+    assert (first / "SHA256SUMS").read_text() == (second / "SHA256SUMS").read_text()
