@@ -220,7 +220,7 @@ def test_the_contract_follows_a_removal_that_leaves_too_few_followers(cluster):
     node, (gone, _) = cluster.leader("catalog"), cluster.followers("catalog")
     assert node("KEYSPACE", "CREATE", "k", "REPLICATION", "leader-follower", "ACKS", 2) == "OK"
     node.cli("node", "remove", gone.id)
-    wait_for(lambda: "1 of 1 followers" in keyspace(node, "CONTRACT", "k")["acknowledgement"])
+    wait_for(lambda: "1 of 1 follower." in keyspace(node, "CONTRACT", "k")["acknowledgement"])
 
 
 def test_ranges_split_by_size_through_a_kill(cluster):

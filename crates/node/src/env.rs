@@ -156,6 +156,12 @@ impl Shared {
         }
     }
 
+    /// Whether this node knows that it is no longer a member of the cluster.
+    pub(crate) fn is_removed(&self) -> bool {
+        let config = &self.options.config;
+        self.peers.roster().is_gone(config.id, config.incarnation)
+    }
+
     /// The name of the group's keyspace, or `catalog`.
     pub(crate) fn keyspace_name(&self, group: GroupId) -> &str {
         let keyspace = self.catalog.group(group).and_then(|group| self.catalog.keyspace(group.keyspace));

@@ -7,14 +7,36 @@ use crate::env::Shared;
 
 pub(crate) fn uncertain(shared: &mut Shared) -> Value {
     shared.counters.uncertain += 1;
+    if shared.is_removed() {
+        return uncertain_after_removal();
+    }
     Value::error(
         "UNCERTAIN",
         "the leader was lost after the command reached it; it may or may not have been applied; read before you try again",
     )
 }
 
+fn uncertain_after_removal() -> Value {
+    Value::error(
+        "UNCERTAIN",
+        "this node was removed from the cluster, and got no reply to the command; it may or may not have been applied; \
+         connect to another node, and read before you try again",
+    )
+}
+
+/// Takes the place of any other `NOQUORUM`, since trying again here would never help.
+pub(crate) fn removed() -> Value {
+    Value::error(
+        "CLUSTERDOWN",
+        "NOQUORUM this node was removed from the cluster; nothing was applied; connect to another node",
+    )
+}
+
 pub(crate) fn write_timed_out(shared: &mut Shared) -> Value {
     shared.counters.uncertain += 1;
+    if shared.is_removed() {
+        return uncertain_after_removal();
+    }
     Value::error(
         "UNCERTAIN",
         "the command did not commit in time; it may or may not have been applied; read before you try again",
@@ -23,6 +45,9 @@ pub(crate) fn write_timed_out(shared: &mut Shared) -> Value {
 
 pub(crate) fn no_leader(shared: &mut Shared, group: GroupId) -> Value {
     shared.counters.no_quorum += 1;
+    if shared.is_removed() {
+        return removed();
+    }
     let name = shared.keyspace_name(group);
     let kind = if group == crate::CATALOG { "the" } else { "keyspace" };
     let partition = match shared.partition_number(group) {
@@ -41,8 +66,27 @@ pub(crate) fn no_leader(shared: &mut Shared, group: GroupId) -> Value {
     )
 }
 
+/// A stale read that had to go to the leader because of `MAXSTALENESS`, and got no answer.
+pub(crate) fn too_stale(shared: &mut Shared, group: GroupId, bound_ms: u64) -> Value {
+    shared.counters.no_quorum += 1;
+    if shared.is_removed() {
+        return removed();
+    }
+    let name = shared.keyspace_name(group);
+    Value::error(
+        "CLUSTERDOWN",
+        format!(
+            "NOQUORUM no leader for keyspace {name} in time, and without one a read could be older than its \
+             MAXSTALENESS of {bound_ms} ms; nothing was read; try again"
+        ),
+    )
+}
+
 pub(crate) fn lost_read(shared: &mut Shared) -> Value {
     shared.counters.no_quorum += 1;
+    if shared.is_removed() {
+        return removed();
+    }
     Value::error(
         "CLUSTERDOWN",
         "NOQUORUM the leader was lost before this read was answered; nothing was read; try again",

@@ -60,6 +60,7 @@ mod session;
 mod timers;
 mod transaction;
 mod wire;
+mod wording;
 
 pub use api::config::{ConfigError, Member, NodeConfig, Reads};
 pub use api::event::{Event, SessionId};
@@ -103,9 +104,14 @@ pub mod internal {
     pub use crate::session::library_source;
     pub use crate::session::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
     pub use crate::wire::blob::Blob;
+    pub use crate::wording::{agreeing, counted, grouped};
 
     pub mod health {
         pub use crate::health::*;
+    }
+
+    pub mod traffic {
+        pub use crate::controller::traffic::*;
     }
 }
 

@@ -92,6 +92,7 @@ pub(crate) fn snapshot(answers: &Answers, keyspaces: &[Json]) -> Snapshot {
                 replicas: 0,
                 partitions: vec![partition],
                 unmet: None,
+                max_staleness_ms: None,
             }),
         }
     }
@@ -147,5 +148,6 @@ fn described_keyspace(info: &Json) -> Option<KeyspaceLayout> {
         replicas: number("replicas"),
         partitions: items(&info["layout"]).iter().map(partition).collect::<Option<_>>()?,
         unmet: None,
+        max_staleness_ms: info["maxstaleness"].as_u64(),
     })
 }

@@ -16,16 +16,17 @@ pub(crate) const ROWS: &[Spec] = &[
         "Manages keyspaces and their replicas.", "", &[], Node),
     row!(641 "keyspace|create" -3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions and in keys of `default`",
         "Creates a keyspace that owns the keys `name:*`, or one database.",
-        "name [REPLICATION raft|chain|leader-follower|gossip] [PARTITIONING hash|range|ring] [PARTITIONS n] [REPLICAS n] \
+        "name [REPLICATION raft|chain|leader-follower|gossip] [PARTITIONING hash|range|ring] [PARTITIONS n] [REPLICAS n|auto] \
          [ACKS n] [READS level] [DURABILITY always|everysec|none] [DATABASE n] [MAXMEMORY size] [EVICTION policy] \
-         [ATOMICITY global|partition] [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] \
+         [ATOMICITY global|partition] [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] [FEED size|off] \
          [HOME region] [REGIONS a,b] [SURVIVE zone|region] [READERS a,b] [MAXSTALENESS ms] [SPLIT point ...] [ADOPT] [DRYRUN]", &[], Node),
     row!(642 "keyspace|alter" -4, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
         "Changes a keyspace's policy while it serves, or cancels such a change.",
-        "name [REPLICATION raft|chain|leader-follower|gossip] [PARTITIONING hash|range|ring] [PARTITIONS n] [REPLICAS n] \
+        "name [REPLICATION raft|chain|leader-follower|gossip] [PARTITIONING hash|range|ring] [PARTITIONS n] [REPLICAS n|auto] \
          [ACKS n] [READS level] [DURABILITY always|everysec|none] [MAXMEMORY size] [EVICTION policy] \
-         [ATOMICITY global|partition] [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] \
-         [HOME region] [REGIONS a,b] [SURVIVE zone|region] [READERS a,b] [MAXSTALENESS ms] [SPLIT point ...] [DRYRUN] [CANCEL]", &[], Node),
+         [ATOMICITY global|partition] [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] [FEED size|off] \
+         [HOME region|none] [REGIONS a,b|none] [SURVIVE zone|region|none] [READERS a,b|none] [MAXSTALENESS ms|none] \
+         [SPLIT point ...] [DRYRUN] [CANCEL]", &[], Node),
     row!(643 "keyspace|drop" -3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
         "Deletes a keyspace and all its keys, or returns the keys to `default`.", "name [KEEP] [DRYRUN]", &[], Node),
     row!(644 "keyspace|list" 2, INSPECT, NONE &[], Cluster "0.1.0" "O(N) in keyspaces",

@@ -8,7 +8,9 @@ const SPECIAL: &str = "response_policy:special";
 const SCOPE: &str =
     "Covers this node, or [all nodes](../operate/monitoring.md#clients-of-all-nodes) with `cluster_clients`.";
 const FILTERS: &str = "[ID client-id ...] [TYPE type] [USER username] [ADDR address] [LADDR address] [SKIPME yes-or-no] \
-    [MAXAGE seconds] [IDLE seconds] [NAME name] [FLAGS flags] [LIB-NAME name] [LIB-VER version] [DB index] [CAPA capabilities] [IP ip]";
+    [MAXAGE seconds] [IDLE seconds] [NAME name] [FLAGS flags] [LIB-NAME name] [LIB-VER version] [DB index] [CAPA capabilities] [IP ip] \
+    [NOT-ID client-id ...] [NOT-TYPE type] [NOT-USER username] [NOT-ADDR address] [NOT-LADDR address] [NOT-NAME name] \
+    [NOT-FLAGS flags] [NOT-LIB-NAME name] [NOT-LIB-VER version] [NOT-DB index] [NOT-CAPA capabilities] [NOT-IP ip]";
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[

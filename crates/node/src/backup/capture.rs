@@ -205,6 +205,7 @@ impl Capture {
         self.enter(Phase::Pause, Questions::new());
         self.deadline_ns = cx.now_ns() + PAUSE_NS;
         if cx.now_ns() >= self.give_up_ns {
+            let reason = if cx.is_removed() { "this node was removed from the cluster" } else { &reason };
             self.reply = Some(Value::error("CLUSTERDOWN", format!("the backup cannot start: {reason}")));
         }
     }

@@ -9,6 +9,7 @@ use super::policy::{
     PARTITIONS_MAX, Partitioning, Policy, PolicyError, REPLICAS_MAX, ReadPolicy, Replication,
 };
 use super::{DATABASES, geography};
+use crate::wording::{agreeing, counted};
 
 /// The options that only a copy of the keys can change, and `DATABASE`.
 const STRUCTURAL: [&str; 7] =
@@ -29,13 +30,12 @@ pub(crate) fn quoted(word: &[u8]) -> String {
     format!("'{}{}'", shown.escape_ascii(), if shown.len() < word.len() { "..." } else { "" })
 }
 
+fn keywords() -> impl Iterator<Item = &'static str> {
+    STRUCTURAL.into_iter().chain(ALTERABLE).chain(geography::OPTIONS).chain(FLAGS)
+}
+
 fn keyword(word: &[u8]) -> Option<&'static str> {
-    STRUCTURAL
-        .into_iter()
-        .chain(ALTERABLE)
-        .chain(geography::OPTIONS)
-        .chain(FLAGS)
-        .find(|option| word.eq_ignore_ascii_case(option.as_bytes()))
+    keywords().find(|option| word.eq_ignore_ascii_case(option.as_bytes()))
 }
 
 /// Whether releases without this option took its name for a split point.
@@ -142,8 +142,10 @@ impl<'a> Options<'a> {
         }
         let partitions = policy.split_points.len() as u32 + 1;
         if self.has("PARTITIONS") && policy.partitions != partitions {
-            let (wanted, points) = (policy.partitions, policy.partitions - 1);
-            return Err(PolicyError(format!("{wanted} range partitions need exactly {points} SPLIT points")));
+            let wanted = counted(policy.partitions, "range partition");
+            let need = agreeing(policy.partitions, "needs", "need");
+            let points = counted(policy.partitions - 1, "SPLIT point");
+            return Err(PolicyError(format!("{wanted} {need} exactly {points}")));
         }
         policy.partitions = partitions;
         policy.validate()?;
@@ -358,5 +360,22 @@ impl fmt::Display for Policy {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_help_lists_every_option() {
+        let rows: [(&[u8], &[&str]); 2] = [(b"create", &[]), (b"alter", &["DATABASE", "ADOPT"])];
+        for (subcommand, refused) in rows {
+            let syntax = keypact_data::table::find_subcommand("keyspace", subcommand).unwrap().syntax;
+            let words: Vec<&str> = syntax.split([' ', '[', ']']).collect();
+            for option in keywords() {
+                assert_eq!(words.contains(&option), !refused.contains(&option), "{option} in {syntax}");
+            }
+        }
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::extensions::Extensions;
 use crate::Reads;
+use crate::wording::counted;
 
 /// The most partitions of one keyspace.
 pub(crate) const PARTITIONS_MAX: u32 = 1_024;
@@ -366,8 +367,9 @@ impl Policy {
             None => ("ACKS", self.acks, usize::from(self.acks) + 1),
         };
         if needed > nodes {
+            let needed = counted(needed, "node");
             return Err(PolicyError(format!(
-                "{option} {value} needs {needed} nodes, but {nodes} can hold replicas"
+                "{option} {value} needs {needed}, but {nodes} can hold replicas"
             )));
         }
         Ok(self)

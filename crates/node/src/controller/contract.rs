@@ -6,6 +6,7 @@ use keypact_resp::Value;
 
 use super::reply::{map, text};
 use crate::catalog::{Atomicity, Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication};
+use crate::wording::counted;
 
 pub(super) fn contract(name: &str, policy: &Policy, replicas: usize, region_loss: Option<Value>) -> Value {
     let mut fields = vec![("keyspace", text(name)), ("replication", text(policy.replication.name()))];
@@ -59,8 +60,8 @@ fn acknowledgement(policy: &Policy, replicas: usize) -> String {
     let holders = match policy.replication {
         Replication::Raft => format!("a majority of the replicas ({} of {replicas})", replicas / 2 + 1),
         Replication::Chain => format!("every serving member of the chain ({replicas} when all are up)"),
-        Replication::LeaderFollower => format!("the leader and {acks} of {others} followers"),
-        Replication::Gossip => format!("the replica that took it and {acks} of {others} others"),
+        Replication::LeaderFollower => format!("the leader and {acks} of {}", counted(others, "follower")),
+        Replication::Gossip => format!("the replica that took it and {acks} of {}", counted(others, "other")),
     };
     match durability(policy) {
         Durability::Always => format!("The write is synced to disk at {holders}."),
@@ -189,7 +190,7 @@ fn atomicity(policy: &Policy) -> String {
 fn memory(policy: &Policy) -> String {
     let limit = match policy.max_memory {
         0 => "At the node's maxmemory".to_owned(),
-        bytes => format!("At {bytes} bytes in all partitions together"),
+        bytes => format!("At {} in all partitions together", counted(bytes, "byte")),
     };
     match policy.eviction {
         Eviction::NoEviction => {

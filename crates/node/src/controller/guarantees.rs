@@ -7,6 +7,7 @@ use keypact_resp::Value;
 use super::contract::{clauses, durability, refused_commands};
 use super::reply::{map, text};
 use crate::catalog::{Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication, Survive};
+use crate::wording::counted;
 
 /// A policy as it is applied, and the replicas of each partition.
 type Terms<'a> = (&'a Policy, usize);
@@ -63,7 +64,7 @@ fn given_up(from: Terms<'_>, to: Terms<'_>) -> Value {
         .map(|((guarantee, _), _)| text(guarantee))
         .collect();
     if from.1 > to.1 {
-        lost.push(text(format!("Each partition has {} replicas rather than {}.", from.1, to.1)));
+        lost.push(text(format!("Each partition has {} rather than {}.", counted(from.1, "replica"), to.1)));
     }
     Value::Array(lost)
 }

@@ -212,6 +212,9 @@ pub(super) fn unavailable(cx: &Services<'_>) -> Value {
             "this needs cluster version 2, which begins once every node is upgraded and running",
         );
     }
+    if cx.is_removed() {
+        return crate::errors::removed();
+    }
     Value::error(
         "CLUSTERDOWN",
         "NOQUORUM the catalog has no leader that this node can reach; nothing was applied",

@@ -256,10 +256,13 @@ impl Task {
         {
             return Some(error);
         }
-        Some(ErrorReply::fixed(
-            "TRYAGAIN",
-            "the feed waits for a leader, for a transaction in doubt or for a keyspace change; repeat the call",
-        ))
+        let reason = match cx.is_removed() {
+            true => "this node was removed from the cluster; repeat the call at another node",
+            false => {
+                "the feed waits for a leader, for a transaction in doubt or for a keyspace change; repeat the call"
+            }
+        };
+        Some(ErrorReply::fixed("TRYAGAIN", reason))
     }
 
     /// Tells the merge which logs not to wait for. Returns whether that is news.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Condition, Fault, Health, KeyspaceLayout, Kind, Layout, Observation, PartitionLayout, Quorum};
 use crate::CATALOG;
+use crate::wording::counted;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NodeState {
@@ -49,6 +50,10 @@ impl Snapshot {
         if let NodeState::Observed(observation) = self.nodes.get(&node)? { Some(observation) } else { None }
     }
 
+    pub(super) fn state(&self, node: u64) -> Option<&NodeState> {
+        self.nodes.get(&node)
+    }
+
     pub(super) fn is_up(&self, node: u64) -> bool {
         self.nodes.get(&node).is_some_and(|state| !matches!(state, NodeState::Down(_)))
     }
@@ -57,7 +62,13 @@ impl Snapshot {
         self.faults.contains(&(partition.group, node, fault))
     }
 
-    fn is_disk_full(&self, node: u64) -> bool {
+    /// Whether the node counts as down only because whoever asked it could not authenticate.
+    pub(super) fn refuses_password(&self, node: u64) -> bool {
+        let Some(NodeState::Down(Some(error))) = self.nodes.get(&node) else { return false };
+        ["WRONGPASS", "NOAUTH"].iter().any(|code| error.contains(code))
+    }
+
+    pub(super) fn is_disk_full(&self, node: u64) -> bool {
         self.observation(node).is_some_and(|observation| observation.is_disk_full)
     }
 
@@ -98,6 +109,7 @@ impl Snapshot {
         health.conditions.extend(self.layout.keyspaces.iter().filter_map(unmet_placement));
         health.conditions.extend(is_offline.then(|| self.offline_condition()));
         health.conditions.sort_by_key(|condition| condition.kind);
+        health.causes = self.causes(&health.conditions);
         health
     }
 
@@ -112,6 +124,12 @@ impl Snapshot {
         for (id, state) in &self.nodes {
             let texts = match state {
                 NodeState::Down(_) if is_offline || self.layout.edges.contains(id) => Vec::new(),
+                NodeState::Down(Some(error)) if self.refuses_password(*id) => {
+                    let text = format!(
+                        "runs, but does not accept the password ({error}); give all nodes the same one"
+                    );
+                    vec![(Kind::NodeDown, text)]
+                }
                 NodeState::Down(error) => {
                     let cause = error.as_ref().map_or(String::new(), |error| format!(": {error}"));
                     vec![(
@@ -185,8 +203,9 @@ impl Snapshot {
         let (kind, text) = match partition.quorum {
             _ if is_short => {
                 let serving = up().filter(is_member).count();
+                let members = counted(members, "replica");
                 let text = format!(
-                    "has no quorum: it needs {needed} of its {members} replicas and has {serving}; start the nodes \
+                    "has no quorum: it needs {needed} of its {members} and has {serving}; start the nodes \
                      that are down, or use `keypact recover` if they are lost"
                 );
                 (Kind::NoQuorum, text)
@@ -273,7 +292,8 @@ impl Snapshot {
                 true => "add a node, or lower REPLICAS",
                 false => "`KEYSPACE MOVES` shows the repair",
             };
-            let text = format!("is under-replicated: it has {count} of {wanted} replicas; {advice}");
+            let text =
+                format!("is under-replicated: it has {count} of {}; {advice}", counted(wanted, "replica"));
             verdicts.push((Kind::ReplicaMissing, None, text));
         }
         verdicts
@@ -294,8 +314,9 @@ fn reduced_by_draining(keyspace: &KeyspaceLayout) -> Option<Condition> {
     let KeyspaceLayout { name, replicas, partitions, .. } = keyspace;
     let kept = partitions.iter().map(|partition| partition.wanted).min().filter(|kept| kept < replicas)?;
     let message = format!(
-        "keyspace {name} keeps only {kept} of its {replicas} replicas, because nodes are drained; add a node, or \
-         run `keypact node drain --cancel`"
+        "keyspace {name} keeps only {kept} of its {}, because nodes are drained; add a node, or \
+         run `keypact node drain --cancel`",
+        counted(*replicas, "replica")
     );
     Some(Condition { keyspace: Some(name.clone()), ..Condition::new(Kind::ReplicasReduced, None, message) })
 }

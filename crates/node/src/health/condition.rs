@@ -1,7 +1,10 @@
 //! Conditions: the ways in which a cluster can be unhealthy.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
+use super::Cause;
+use crate::wording::counted;
 use serde::{Serialize, Serializer};
 
 /// The most runs of partition numbers that a [`Summary`] spells out.
@@ -124,6 +127,9 @@ pub struct Health {
     pub under_replicated_partitions: usize,
     /// Ordered by kind, so the worst come first.
     pub conditions: Vec<Condition>,
+    /// The same conditions, grouped for people.
+    #[serde(skip)]
+    pub causes: Vec<Cause>,
 }
 
 impl Health {
@@ -134,36 +140,42 @@ impl Health {
 
     /// The conditions for people, to whom a failed node should not mean a thousand lines.
     pub fn summaries(&self) -> Vec<Summary> {
-        let (mut summaries, mut positions) = (Vec::new(), BTreeMap::new());
-        for Condition { kind, severity, node, keyspace, partition, message } in &self.conditions {
-            let next = summaries.len();
-            let at = partition.map_or(next, |_| *positions.entry((kind, node, keyspace)).or_insert(next));
-            if at == next {
-                summaries.push(Summary {
-                    kind: *kind,
-                    severity: *severity,
-                    node: *node,
-                    keyspace: keyspace.clone(),
-                    partitions: Vec::new(),
-                    message: message.clone(),
-                });
-            }
-            summaries[at].partitions.extend(partition);
-        }
-        for Summary { partitions, message, .. } in &mut summaries {
-            match partitions.get(1..).unwrap_or_default() {
-                [] => {}
-                [other] => *message += &format!(" (also partition {other})"),
-                others => *message += &format!(" (also {} more partitions: {})", others.len(), runs(others)),
-            }
-        }
-        summaries
+        summarize(self.conditions.iter())
     }
 }
 
+pub(super) fn summarize<'a>(conditions: impl Iterator<Item = &'a Condition>) -> Vec<Summary> {
+    let (mut summaries, mut positions) = (Vec::new(), BTreeMap::new());
+    for Condition { kind, severity, node, keyspace, partition, message } in conditions {
+        let next = summaries.len();
+        let at = partition.map_or(next, |_| *positions.entry((kind, node, keyspace)).or_insert(next));
+        if at == next {
+            summaries.push(Summary {
+                kind: *kind,
+                severity: *severity,
+                node: *node,
+                keyspace: keyspace.clone(),
+                partitions: Vec::new(),
+                message: message.clone(),
+            });
+        }
+        summaries[at].partitions.extend(partition);
+    }
+    for Summary { partitions, message, .. } in &mut summaries {
+        match partitions.get(1..).unwrap_or_default() {
+            [] => {}
+            [other] => *message += &format!(" (also partition {other})"),
+            others => {
+                *message += &format!(" (also {}: {})", counted(others.len(), "more partition"), runs(others))
+            }
+        }
+    }
+    summaries
+}
+
 /// Ascending numbers as `1-4, 7`.
-fn runs(numbers: &[u32]) -> String {
-    let runs = numbers.chunk_by(|a, b| a + 1 == *b).enumerate().take(RUNS_MAX + 1);
+pub(super) fn runs<N: Copy + Into<u64> + Display>(numbers: &[N]) -> String {
+    let runs = numbers.chunk_by(|a, b| (*a).into() + 1 == (*b).into()).enumerate().take(RUNS_MAX + 1);
     let texts = runs.map(|(at, run)| match run {
         _ if at == RUNS_MAX => "...".to_owned(),
         [first, .., last] => format!("{first}-{last}"),

@@ -1,5 +1,6 @@
 //! What the catalog says should exist, as far as health depends on it.
 
+use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{
@@ -7,6 +8,7 @@ use crate::catalog::{
     Replication, partition_name,
 };
 use crate::controller::unmet_placements;
+use crate::wording::counted;
 use crate::{CATALOG, DEFAULT, Node};
 
 /// What `REPLICAS auto` means in a cluster with enough nodes.
@@ -83,6 +85,9 @@ pub struct KeyspaceLayout {
     /// Why the nodes do not meet its regional options.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unmet: Option<String>,
+    /// Its `MAXSTALENESS`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_staleness_ms: Option<u64>,
 }
 
 impl KeyspaceLayout {
@@ -96,6 +101,14 @@ impl KeyspaceLayout {
     }
 }
 
+/// Where a node runs. A name that is not set is empty.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Site {
+    pub node: u64,
+    pub region: String,
+    pub zone: String,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Layout {
     /// Of two layouts, the one with the higher revision is newer.
@@ -105,6 +118,9 @@ pub struct Layout {
     /// Nodes that may be away. A partition lists their replicas only if it has no others.
     #[serde(default)]
     pub edges: Vec<u64>,
+    /// Empty if the layout comes from an earlier release.
+    #[serde(default)]
+    pub sites: Vec<Site>,
     /// Whether partitions continue without replicas whose disks are full.
     pub tolerates_full_disks: bool,
     /// The catalog, then the active keyspaces.
@@ -128,8 +144,9 @@ impl Layout {
             .count();
         let short = self.keyspaces.iter().filter(|keyspace| keyspace.replicas > remaining);
         let warning = |KeyspaceLayout { name, replicas, .. }: &KeyspaceLayout| {
+            let replicas = counted(*replicas, "replica");
             format!(
-                "without node {node}, keyspace {name} keeps only {remaining} of its {replicas} replicas and \
+                "without node {node}, keyspace {name} keeps only {remaining} of its {replicas} and \
                  tolerates fewer failures; add a node"
             )
         };
@@ -161,7 +178,13 @@ impl Node {
             let wanted = if quorum == Quorum::External { 0 } else { active.len() };
             let [joining, leaving, edges] = Default::default();
             let partition = PartitionLayout { group, quorum, wanted, active, joining, leaving, edges };
-            KeyspaceLayout { name: name.to_owned(), replicas: 0, partitions: vec![partition], unmet: None }
+            KeyspaceLayout {
+                name: name.to_owned(),
+                replicas: 0,
+                partitions: vec![partition],
+                unmet: None,
+                max_staleness_ms: None,
+            }
         };
         let quorum = if self.options().external_catalog { Quorum::External } else { Quorum::Majority };
         let mut keyspaces = vec![founding("catalog", CATALOG.0, quorum)];
@@ -186,16 +209,23 @@ impl Node {
                 replicas: replicas(&[]),
                 partitions: groups.map(|group| partition(group, wanted, &edges)).collect(),
                 unmet: unmet.get(&keyspace.id).cloned(),
+                max_staleness_ms: keyspace.policy.max_staleness_ms(),
             }
         };
         let active =
             catalog.topology().keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active);
         keyspaces.extend(active.map(describe));
+        let site = |id: NodeId| Site {
+            node: id.0,
+            region: self.region_of(id).to_owned(),
+            zone: self.zone_of(id).to_owned(),
+        };
         Layout {
             revision: catalog.revision(),
             nodes,
             drained,
             edges,
+            sites: ids().map(site).collect(),
             tolerates_full_disks: catalog.supports(Feature::CapacityReports),
             keyspaces,
         }

@@ -36,16 +36,24 @@ impl Snapshot {
             .iter()
             .filter(|keyspace| keyspace.partitions.iter().all(|partition| self.copies_up(partition) > 0));
         let (writable, readable): (Vec<_>, Vec<_>) = held.partition(|keyspace| is_writable(keyspace));
+        let (bounded, readable): (Vec<_>, Vec<_>) =
+            readable.into_iter().partition(|keyspace| keyspace.max_staleness_ms.is_some());
         let served = [("reads and writes of", writable), ("stale reads of", readable)];
         let served: Vec<String> = served
             .iter()
             .filter(|(_, keyspaces)| !keyspaces.is_empty())
             .map(|(what, keyspaces)| format!("{what} {}", names(keyspaces)))
             .collect();
-        let message = format!(
+        let mut message = format!(
             "this edge site is offline, and catches up when it reaches the other nodes again; it still serves {}",
             if served.is_empty() { "only Pub/Sub".to_owned() } else { served.join(", and ") }
         );
+        if !bounded.is_empty() {
+            message += &format!(
+                "; it refuses reads of {} once it has been offline for MAXSTALENESS",
+                names(&bounded)
+            );
+        }
         Condition::new(Kind::EdgeOffline, None, message)
     }
 }

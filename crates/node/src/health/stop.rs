@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::{PartitionLayout, Snapshot};
+use crate::wording::counted;
 
 /// A partition that cannot do without the node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -62,11 +63,8 @@ impl Snapshot {
         } else if causes.is_empty() {
             causes.push("replicas are missing".to_owned());
         }
-        let noun = if needed == 1 { "replica" } else { "replicas" };
-        Some((
-            permanent,
-            format!("needs {needed} current {noun} and would have {remaining}: {}", causes.join(", ")),
-        ))
+        let needed = counted(needed, "current replica");
+        Some((permanent, format!("needs {needed} and would have {remaining}: {}", causes.join(", "))))
     }
 
     /// Whether two nodes reach each other without the help of `stopped`.

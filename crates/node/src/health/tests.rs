@@ -25,6 +25,7 @@ fn cluster(quorum: Quorum) -> Cluster {
             edges: Vec::new(),
         }],
         unmet: None,
+        max_staleness_ms: None,
     };
     let nodes: Vec<u64> = (1..=5).collect();
     let keyspaces =
@@ -35,6 +36,7 @@ fn cluster(quorum: Quorum) -> Cluster {
             nodes,
             drained: Vec::new(),
             edges: Vec::new(),
+            sites: Vec::new(),
             tolerates_full_disks: true,
             keyspaces,
         },
@@ -84,6 +86,16 @@ impl Cluster {
         let partition = &mut self.layout.keyspaces[1].partitions[0];
         (partition.wanted, partition.active) = (wanted, active.to_vec());
         (partition.joining, partition.leaving) = (joining.to_vec(), leaving.to_vec());
+        self
+    }
+
+    /// Each name is `REGION/ZONE`.
+    fn located(mut self, names: [&str; 5]) -> Cluster {
+        let site = |(node, name): (u64, &str)| {
+            let (region, zone) = name.split_once('/').unwrap();
+            Site { node, region: region.to_owned(), zone: zone.to_owned() }
+        };
+        self.layout.sites = (1..).zip(names).map(site).collect();
         self
     }
 
@@ -166,6 +178,43 @@ fn warnings_leave_a_cluster_healthy() {
     assert!(health.is_healthy());
     assert!(!cluster(RAFT).down(&[5]).snapshot().assess().is_healthy());
     assert!(Kind::ALL.is_sorted_by_key(|kind| kind.severity()), "the worst conditions are listed first");
+}
+
+#[test]
+fn conditions_are_grouped_by_their_cause() {
+    let regional = || cluster(RAFT).located(["us/a", "eu/a", "eu/b", "us/b", "us/b"]);
+    let rows: [(Cluster, &[&str]); 8] = [
+        (regional(), &[]),
+        (
+            regional().down(&[3]),
+            &["node 3 does not answer; 2 partitions are under-replicated (catalog and k); start it,"],
+        ),
+        (
+            regional().down(&[2, 3]).fault(&[1], Fault::NoLeader),
+            &[
+                "region eu (nodes 2-3) does not answer; 1 partition is unavailable (k) and 1 partition is under-replicated (catalog)",
+            ],
+        ),
+        (regional().down(&[4, 5]), &["zone b of region us (nodes 4-5) does not answer; 1 partition is"]),
+        (regional().down(&[2, 3, 5]), &["region eu (nodes 2-3) and node 5 do not answer"]),
+        (cluster(RAFT).down(&[3, 5]), &["nodes 3, 5 do not answer"]),
+        (regional().down(&[5]).full(1), &["node 1 has a nearly full disk", "node 5 does not answer"]),
+        (
+            regional().down(&[5]).fault(&[1, 2, 3], Fault::NoLeader),
+            &["k has no leader", "node 5 does not answer"],
+        ),
+    ];
+    for (cluster, starts) in rows {
+        let health = cluster.snapshot().assess();
+        let messages: Vec<&str> = health.causes.iter().map(|cause| cause.message.as_str()).collect();
+        assert_eq!(messages.len(), starts.len(), "{messages:?}");
+        assert!(
+            messages.iter().zip(starts).all(|(message, start)| message.starts_with(start)),
+            "{messages:?}"
+        );
+        let grouped: usize = health.causes.iter().map(|cause| cause.conditions.len()).sum();
+        assert_eq!(grouped, health.summaries().len(), "no condition is lost");
+    }
 }
 
 #[test]

@@ -572,7 +572,8 @@ impl Stream {
             } else if scope.has_passed(header.routed_ns.max(self.progress_ns), patience_ms)
                 || scope.is_past_deadline(header.arrived_ns.max(self.progress_ns))
             {
-                queue.answer(self.group, &header, errors::no_leader(scope.env.shared, self.group), scope.env);
+                let error = self.no_leader(&header, queue, scope.env.shared);
+                queue.answer(self.group, &header, error, scope.env);
             } else {
                 self.put_back(request);
             }

@@ -54,7 +54,7 @@ impl Services<'_> {
 
     /// Whether this node knows that it is no longer a member of the cluster.
     pub(crate) fn is_removed(&self) -> bool {
-        self.roster().is_gone(self.id(), self.env.config().incarnation)
+        self.env.shared.is_removed()
     }
 
     /// Sends the roster to one peer or to all. `joins` asks for this node to be admitted.

@@ -19,6 +19,27 @@ use crate::runtime::Core;
 const NODE_USAGE: &str =
     "try KEYPACT NODE ADD id incarnation resp peer http, REMOVE id, TRANSFER group id, or TOKEN";
 
+/// The command table has one row for `KEYPACT`, so it cannot supply this as it does for other commands.
+const HELP: [&str; 17] = [
+    "KEYPACT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "STATUS [OBSERVED]",
+    "    Returns this node's view of the cluster as JSON.",
+    "VERIFY",
+    "    Makes the replicas hash their state, for `keypact verify`.",
+    "JOIN request",
+    "    Answers the encrypted request of a node that is joining.",
+    "NODE ADD id incarnation resp peer http",
+    "    Adds a node to the cluster.",
+    "NODE REMOVE id",
+    "    Removes a node from the cluster.",
+    "NODE TRANSFER group id",
+    "    Makes a node the leader of a group.",
+    "NODE TOKEN",
+    "    Returns the token with which nodes join.",
+    "HELP",
+    "    Lists the subcommands of KEYPACT.",
+];
+
 /// The JSON of `KEYPACT STATUS` and `/status`.
 #[derive(Serialize)]
 pub(super) struct AssessedStatus<'a> {
@@ -110,7 +131,8 @@ pub(super) fn execute(core: &mut Core, command: &Command) -> Reply {
             tracing::info!(?order, ?result, "operator command");
             result.map(|()| Value::ok()).map_err(|why| refusal(&why))
         }
-        _ => Err(ErrorReply::err("unknown subcommand. Try KEYPACT STATUS, VERIFY or NODE.")),
+        "help" => Ok(Value::Array(HELP.map(Value::Simple).into())),
+        _ => Err(ErrorReply::err("unknown subcommand. Try KEYPACT STATUS, VERIFY, NODE or HELP.")),
     }
 }
 

@@ -12,7 +12,7 @@ use super::{Shared, coordinators, keyspaces, moves};
 use crate::catalog::{
     Catalog, Change, DEFAULT_KEYSPACE, Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceId,
     KeyspaceState, NAME_BYTES_MAX, Options, PlacementState, Policy, RegionalCoordinator, Replication,
-    SYSTEM_DATABASE, Span, Swap, SwapStep, System, number, quoted,
+    SYSTEM_DATABASE, Span, Swap, SwapStep, System, Table, number, quoted,
 };
 use crate::controller::info::{find_keyspace, stored_policy};
 use crate::controller::members::removal_obstacle;
@@ -20,6 +20,7 @@ use crate::controller::message::Message;
 use crate::controller::placement::{Moves, has_movable_leader, host_of, target_nodes};
 use crate::controller::reply::{integer, map, node_ids, optional, text};
 use crate::services::Services;
+use crate::wording::{agreeing, counted};
 
 /// What must hold before a request is answered.
 #[derive(Clone, Debug)]
@@ -67,7 +68,7 @@ pub(super) fn decide(
     let catalog = cx.catalog();
     match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
         (b"create", [name, options @ ..]) => {
-            let (name, options) = (valid_name(name)?, Options::parse(options)?);
+            let (name, options) = (valid_name(catalog, name)?, Options::parse(options)?);
             let (home, policy) = (free_home(catalog, options.database()?)?, options.create()?);
             match (options.has("ADOPT"), options.has("DRYRUN")) {
                 (true, _) if options.has("DATABASE") => {
@@ -125,13 +126,18 @@ pub(super) fn decide(
     }
 }
 
-fn valid_name(name: &[u8]) -> Result<String, String> {
+fn valid_name(catalog: &Catalog, name: &[u8]) -> Result<String, String> {
     let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-.".contains(byte);
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.iter().all(is_allowed) {
         return Err(format!(
             "a keyspace name has 1 to {NAME_BYTES_MAX} ASCII letters, digits, '_', '-' or '.', unlike {}",
             quoted(name)
         ));
+    }
+    // These are no names in a URL or a path. Releases allowed them, so a restore may still create them.
+    let is_restoring = catalog.records(Table::Backup).next().is_some();
+    if matches!(name, b"." | b"..") && !is_restoring {
+        return Err(format!("a keyspace cannot be named {}", quoted(name)));
     }
     // Status and metrics name groups after their keyspaces.
     if name == b"catalog" {
@@ -360,7 +366,8 @@ fn failover(
             return Err(if begun == 0 {
                 reason
             } else {
-                format!("{reason}; {begun} earlier partitions are failing over")
+                let are = agreeing(begun, "is", "are");
+                format!("{reason}; {} {are} failing over", counted(begun, "earlier partition"))
             });
         }
     }
@@ -492,9 +499,9 @@ fn drain(catalog: &Catalog, shared: &Shared, node: NodeId, mode: Mode) -> Result
         let remaining = planner.capacity(&keyspace.policy);
         let needed = usize::from(keyspace.policy.replicas.unwrap_or(keyspace.policy.acks + 1));
         if needed > remaining {
-            let name = &keyspace.name;
+            let (name, needed) = (&keyspace.name, counted(needed, "node"));
             return Err(format!(
-                "keyspace '{name}' needs {needed} nodes and {remaining} would remain; add a node, or lower its REPLICAS and ACKS"
+                "keyspace '{name}' needs {needed} and {remaining} would remain; add a node, or lower its REPLICAS and ACKS"
             ));
         }
     }

@@ -34,6 +34,7 @@ use crate::catalog::{
     Catalog, CatalogCommand, Feature, GroupDescriptor, Keyspace, Layout, Policy, Swap, Update,
 };
 use crate::services::Services;
+use crate::wording::counted;
 use calls::{Call, Calls};
 use keyspaces::Keyspaces;
 use moves::Mover;
@@ -72,8 +73,12 @@ impl Shared {
     fn check_writable(&self, policy: &Policy, nodes: &[NodeId]) -> Result<(), String> {
         let alive = nodes.iter().filter(|node| self.nodes.is_alive(**node)).count();
         let needed = policy.writable_replicas(nodes.len());
-        let refusal =
-            || format!("the keyspace needs {needed} running nodes to accept writes, but has {alive}");
+        let refusal = || {
+            format!(
+                "the keyspace needs {} to accept writes, but has {alive}",
+                counted(needed, "running node")
+            )
+        };
         (alive >= needed).then_some(()).ok_or_else(refusal)
     }
 

@@ -6,6 +6,7 @@ use keypact_protocol::NodeId;
 
 use super::{Candidate, Moves, Partition, Planner, target_nodes};
 use crate::catalog::{Catalog, Feature, Policy, Replication, Survive};
+use crate::wording::counted;
 
 /// Round trips that differ by less than this are no reason to move a replica.
 const DISTANCE_STEP_MS: u32 = 20;
@@ -243,8 +244,9 @@ impl Planner<'_> {
                  cluster has them in {voting}"
             )),
             Some(Survive::Region) if !self.can_spread(policy, replicas) => Err(format!(
-                "SURVIVE region is impossible: {replication} with {replicas} replicas can lose {} of them, and the \
+                "SURVIVE region is impossible: {replication} with {} can lose {} of them, and the \
                  nodes in {} cannot hold them that thinly; add nodes or regions, or change REPLICAS",
+                counted(replicas, "replica"),
                 region_limit(policy, replicas),
                 Vec::from_iter(regions).join(", ")
             )),
@@ -263,8 +265,9 @@ impl Planner<'_> {
             return Ok(());
         }
         Err(format!(
-            "SURVIVE zone needs nodes in {needed} zones of the home region, which has {zones}; add nodes there, or \
-             give REPLICAS to accept fewer"
+            "SURVIVE zone needs nodes in {} of the home region, which has {zones}; add nodes there, or \
+             give REPLICAS to accept fewer",
+            counted(needed, "zone")
         ))
     }
 

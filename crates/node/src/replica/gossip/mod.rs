@@ -34,6 +34,7 @@ use super::leader_follower::quiescence::may_quiesce;
 use crate::api::job::JobId;
 use crate::catalog::{Durability, GroupDescriptor};
 use crate::jobs::Output;
+use crate::wording::counted;
 use crate::{LogLevel, Traffic};
 use peers::Peers;
 use replies::Replies;
@@ -271,7 +272,11 @@ impl Adapter for GossipAdapter {
         }
         if protocol.counters().transfers_joined > self.repairs_logged {
             self.repairs_logged = protocol.counters().transfers_joined;
-            fx.log(LogLevel::Info, "gossip", format!("repaired from a peer; {} keys", self.keys()));
+            fx.log(
+                LogLevel::Info,
+                "gossip",
+                format!("repaired from a peer; {}", counted(self.keys(), "key")),
+            );
         }
         let has_work = self.work.is_blocked();
         if has_work && !self.work.is_changing() {

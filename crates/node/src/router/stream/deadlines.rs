@@ -4,13 +4,15 @@
 //! about whether a command or its reply was lost.
 
 use keypact_protocol::NodeId;
+use keypact_resp::Value;
 
 use super::{Sent, Stream};
-use crate::catalog::Feature;
+use crate::catalog::{Feature, ReadPolicy};
+use crate::env::Shared;
 use crate::progress::round_ns;
 use crate::replica::{Admission, Replica};
 use crate::router::Scope;
-use crate::router::queue::Queue;
+use crate::router::queue::{Header, Queue};
 use crate::wire::{Frame, Inquiry, Signal, StreamStatus};
 use crate::{Traffic, errors};
 
@@ -40,7 +42,7 @@ impl Stream {
             let error = if is_busy {
                 errors::overloaded(scope.env.shared)
             } else {
-                errors::no_leader(scope.env.shared, self.group)
+                self.no_leader(&request.header, queue, scope.env.shared)
             };
             queue.answer(self.group, &request.header, error, scope.env);
         }
@@ -49,6 +51,8 @@ impl Stream {
         {
             let error = if header.is_write {
                 errors::write_timed_out(scope.env.shared)
+            } else if let Some(bound_ms) = self.staleness_bound_ms(&header, queue, scope.env.shared) {
+                errors::too_stale(scope.env.shared, self.group, bound_ms)
             } else {
                 errors::lost_read(scope.env.shared)
             };
@@ -58,6 +62,21 @@ impl Stream {
         if !self.waiting.is_empty() {
             self.resume(queue, scope.env);
         }
+    }
+
+    /// The error for a command that no leader has taken in time.
+    pub(super) fn no_leader(&self, header: &Header, queue: &Queue, shared: &mut Shared) -> Value {
+        match self.staleness_bound_ms(header, queue, shared) {
+            Some(bound_ms) => errors::too_stale(shared, self.group, bound_ms),
+            None => errors::no_leader(shared, self.group),
+        }
+    }
+
+    /// The keyspace's `MAXSTALENESS`, if the command is a read that would need no leader without it.
+    fn staleness_bound_ms(&self, header: &Header, queue: &Queue, shared: &Shared) -> Option<u64> {
+        let policy = &shared.catalog.group(self.group)?.policy;
+        let is_stale = queue.is_read_only || policy.reads == ReadPolicy::Stale;
+        policy.max_staleness_ms().filter(|_| is_stale && !header.is_write && !header.needs_leader)
     }
 
     fn sweep_sent(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
