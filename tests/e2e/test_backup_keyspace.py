@@ -45,7 +45,7 @@ def test_default_leaves_a_prefix_to_its_new_keyspace(node, tmp_path):
         run(c, "MSET plain old cart:1 old")
         node.cli("backup", tmp_path)
         run(c, "FLUSHALL", "KEYSPACE CREATE cart", "SET cart:1 new")
-        assert "1 keys were left out" in node.cli("restore", tmp_path, "--keyspace", "default").stderr
+        assert "1 key was left out" in node.cli("restore", tmp_path, "--keyspace", "default").stderr
         assert run(c, "MGET plain cart:1") == [[b"old", b"new"]]
 
 

@@ -191,7 +191,7 @@ def test_the_command_line_reports_how_a_change_ended(cluster, end, code):
         fill(node, f"k{batch}", 5000, "v")
     arguments = f"keyspace alter default --partitions 3 --port {node.port}".split()
     with subprocess.Popen([BINARY, *arguments], stderr=subprocess.PIPE, text=True) as process:
-        assert re.match("preparing|copying", process.stderr.readline())
+        assert re.match("preparing|copying", next(line for line in process.stderr if not line.startswith("estimating")))
         if end == "interrupt":
             process.send_signal(signal.SIGINT)
         elif end == "cancel":

@@ -210,7 +210,8 @@ def test_a_truncated_tail_is_dropped_and_damage_changes_nothing(node, tmp_path):
     transaction = encode("MULTI") + encode("INCR", "n") + encode("EXEC")
     for length in (1, 16, 30, len(transaction) - len(encode("EXEC")), len(transaction) - 1):
         done = node.cli("import", log(tmp_path, "INCR n", tail=transaction[:length]), "--replace")
-        assert f"last {length} bytes" in done.stderr and node("GET", "n") == b"1"
+        assert f"last {length} {'byte is' if length == 1 else 'bytes are'} ignored" in done.stderr
+        assert node("GET", "n") == b"1"
     for tail in (b"\0" * 9, b"*1\r\n$2\r\nPING\r\n", b"*-1\r\n", b"*1\r\n$99999999999\r\n"):
         assert imported(node, log(tmp_path, "INCR n", tail=tail + transaction), code=2) == {}
 

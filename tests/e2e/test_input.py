@@ -84,8 +84,8 @@ def test_check_reads_a_json_array_with_comments_and_other_fields(tmp_path):
 @pytest.mark.parametrize(
     "table, code, message",
     [
-        ("Verdicts;;\r\n Valid ;Path;Check;Note\r\nFALSE;h;CHECK;x\r\n;;;\r\n", 0, "1 of 1 rows right"),
-        ('\ufeff"path","check","valid"\n"h","CHECK","true"', 1, "0 of 1 rows right"),
+        ("Verdicts;;\r\n Valid ;Path;Check;Note\r\nFALSE;h;CHECK;x\r\n;;;\r\n", 0, "1 of 1 row right"),
+        ('\ufeff"path","check","valid"\n"h","CHECK","true"', 1, "0 of 1 row right"),
         ("path\tcheck\tvalid\n", 2, "no rows"),
         ("path\tcheck\tvalid\nh\tCHECK\tperhaps", 2, '"perhaps" is not true or false'),
     ],

@@ -15,7 +15,7 @@ use rcgen::{
 
 use crate::address;
 use crate::failure::Failure;
-use crate::output::{say, say_json};
+use crate::output::{counted, say, say_json};
 
 const DIRECTORY: &str = "tls";
 const AUTHORITY_DAYS: u32 = 3_650;
@@ -64,7 +64,7 @@ impl Cert {
                 &serde_json::json!({ "tls_cert": cert, "tls_key": key, "tls_ca": ca, "days": self.days }),
             );
         }
-        say(format!("Wrote {cert}, {key} and {ca}, valid for {} days.", self.days));
+        say(format!("Wrote {cert}, {key} and {ca}, valid for {}.", counted(self.days, "day")));
         Ok(())
     }
 }

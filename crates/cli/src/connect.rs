@@ -1,7 +1,7 @@
 //! How administrative commands reach a cluster: endpoints, credentials and TLS.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use clap::Args;
@@ -11,6 +11,7 @@ use rustls::ClientConfig;
 use crate::address;
 use crate::config::{PASSWORD_VARIABLE, trim_secret};
 use crate::failure::Failure;
+use crate::output::note;
 use crate::probe::{Answer, Asking};
 use crate::tls::tls_config;
 
@@ -18,6 +19,9 @@ const DEFAULT_HOST: &str = "127.0.0.1";
 const DEFAULT_PORT: u16 = 7001;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const HEADING: &str = "Connection";
+const DENIED: &str = "authentication failed";
+
+static REMOVAL_NOTED: Once = Once::new();
 
 // The connection flags of every administrative command.
 #[derive(Args, Clone)]
@@ -68,6 +72,40 @@ fn endpoints(text: &str) -> Result<Endpoints, String> {
     if list.addresses.is_empty() { Err("the list is empty".to_owned()) } else { Ok(list) }
 }
 
+/// Whether a node was reached, and did not answer for want of the right password, or because it has none.
+pub(crate) fn wants_password(error: &str) -> bool {
+    ["NOAUTH ", "WRONGPASS ", "ERR AUTH "].iter().any(|reply| error.contains(reply))
+}
+
+/// What every command says of an error that [`wants_password`].
+pub(crate) fn denial(address: &str, error: &str) -> String {
+    format!("{DENIED} at {address} ({error}): check --user, and {PASSWORD_VARIABLE} or --password")
+}
+
+pub(crate) fn is_denial(failure: &Failure) -> bool {
+    failure.text.starts_with(DENIED)
+}
+
+/// Why a node gave no status.
+pub(crate) fn explain(address: &str, error: &str) -> String {
+    match error {
+        _ if wants_password(error) => denial(address, error),
+        _ if error.starts_with("NOPERM ") => format!("{address}: {error}"),
+        _ => format!("{address} does not answer: {error}"),
+    }
+}
+
+fn note_removal(answer: &Answer) {
+    if answer.is_removed() {
+        let Answer { node, address, .. } = answer;
+        REMOVAL_NOTED.call_once(|| {
+            note(format!(
+                "warning: node {node} at {address} was removed from the cluster; name another node"
+            ));
+        });
+    }
+}
+
 impl Connect {
     fn uses_endpoints(&self) -> bool {
         self.host.is_none() && self.port.is_none() && !self.endpoints.is_empty()
@@ -102,7 +140,7 @@ impl Connect {
     /// An authenticated connection to the first endpoint that responds.
     pub(crate) fn open(&self, reply_timeout: Duration) -> Result<Connection, Failure> {
         let (credentials, addresses) = (self.credentials()?, self.addresses());
-        let mut causes = Vec::new();
+        let (mut causes, mut denied) = (Vec::new(), None);
         for (index, address) in addresses.iter().enumerate() {
             // A hung node still accepts connections. Only the last endpoint gets the full timeout.
             let answer = if index + 1 == addresses.len() { reply_timeout } else { CONNECT_TIMEOUT };
@@ -118,10 +156,13 @@ impl Connect {
             match checked {
                 Ok(connection) => return Ok(connection),
                 Err(error @ ClientError::Connect { .. }) => causes.push(error.to_string()),
+                Err(error) if wants_password(&error.to_string()) => {
+                    denied.get_or_insert_with(|| denial(address, &error.to_string()));
+                }
                 Err(error) => causes.push(format!("{address}: {error}")),
             }
         }
-        Err(Failure::cannot(causes.join("; ")))
+        Err(Failure::cannot(denied.unwrap_or_else(|| causes.join("; "))))
     }
 
     /// The same connection without a user or password.
@@ -133,25 +174,34 @@ impl Connect {
         Ok(Asking::new(self.credentials()?, timeout))
     }
 
-    /// The status of the first endpoint that responds. Adjacent ports are tried only if none was named.
+    /// The status of the first endpoint that responds, a removed node last. Adjacent ports are tried only if none was named.
     pub(crate) fn first_answer(&self, asking: &Asking) -> Result<Answer, Failure> {
         if !self.is_explicit() {
             return self.nearest_answer(asking);
         }
-        let mut causes = Vec::new();
+        let (mut causes, mut refusal, mut removed) = (Vec::new(), None, None);
         for address in self.addresses() {
             match asking.ask(&address) {
+                Ok(answer) if answer.is_removed() => removed = removed.or(Some(answer)),
                 Ok(answer) => return Ok(answer),
-                Err(error) => causes.push(format!("{address} does not answer: {error}")),
+                Err(error) if wants_password(&error) || error.starts_with("NOPERM ") => {
+                    refusal.get_or_insert_with(|| explain(&address, &error));
+                }
+                Err(error) => causes.push(explain(&address, &error)),
             }
         }
-        Err(Failure::wrong(format!("{}; name a running node with --port or --endpoints", causes.join("; "))))
+        let silence = || format!("{}; name a running node with --port or --endpoints", causes.join("; "));
+        removed.inspect(note_removal).ok_or_else(|| Failure::wrong(refusal.unwrap_or_else(silence)))
     }
 
     /// As [`Connect::first_answer`], but also tries the ports adjacent to `--port`. For read-only commands.
     pub(crate) fn nearest_answer(&self, asking: &Asking) -> Result<Answer, Failure> {
         let (host, port) = self.host_and_port();
-        if self.uses_endpoints() { self.first_answer(asking) } else { asking.ask_near(host, port) }
+        if self.uses_endpoints() {
+            self.first_answer(asking)
+        } else {
+            asking.ask_near(host, port).inspect(note_removal)
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use keypact_node::internal::health::{Health, Layout, NodeState, Snapshot};
 
-use crate::output::{self, grouped, note};
+use crate::output::{self, counted, grouped, note};
 use crate::probe::{Answer, Asking};
 
 pub(crate) type Answers = BTreeMap<u64, Result<Answer, String>>;
@@ -31,15 +31,15 @@ fn with_layout(layout: Layout, answers: &Answers) -> Snapshot {
     Snapshot::new(layout, answers.iter().map(|(id, answer)| (*id, state(answer))).collect())
 }
 
-/// The verdict goes to standard output, and the conditions to standard error.
+/// The verdict goes to standard output, and the conditions, by cause, to standard error.
 pub(crate) fn say(health: &Health) {
     output::say(format!(
-        "\n{}: {} partitions unavailable, {} under-replicated",
+        "\n{}: {} unavailable, {} under-replicated",
         if health.is_healthy() { "healthy" } else { "not healthy" },
-        grouped(health.unavailable_partitions as u64),
+        counted(health.unavailable_partitions, "partition"),
         grouped(health.under_replicated_partitions as u64),
     ));
-    for row in health.summaries() {
-        note(format!("{}: {}", row.severity.name(), row.message));
+    for cause in &health.causes {
+        note(format!("{}: {}", cause.severity.name(), cause.message));
     }
 }

@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use comfy_table::{CellAlignment, Table, presets};
+pub(crate) use keypact_node::internal::{agreeing, counted, grouped};
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -46,29 +47,9 @@ pub(crate) fn table(header: &[&str], right: &[&str], rows: &[Vec<String>]) -> St
     text.lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
 }
 
-/// Digits in groups of three: `12,345`.
-pub(crate) fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::with_capacity(digits.len() * 4 / 3 + 1);
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn digits_are_grouped() {
-        for (number, text) in [(0, "0"), (999, "999"), (1_000, "1,000"), (1_234_567, "1,234,567")] {
-            assert_eq!(grouped(number), text);
-        }
-    }
 
     #[test]
     fn a_table_aligns_numbers_right() {

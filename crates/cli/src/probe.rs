@@ -9,8 +9,7 @@ use keypact_client::{Connection, Timeouts, Value};
 use keypact_node::internal::health::{Layout, Observation};
 use serde::{Deserialize, Serialize};
 
-use crate::config::PASSWORD_VARIABLE;
-use crate::connect::Credentials;
+use crate::connect::{Credentials, denial, wants_password};
 use crate::failure::Failure;
 use crate::output::note;
 use crate::regions::Site;
@@ -315,10 +314,7 @@ impl Asking {
             Err(error) => error,
         };
         if wants_password(&error) {
-            return Err(Failure::wrong(format!(
-                "authentication failed at {} ({error}): check --user, and {PASSWORD_VARIABLE} or --password",
-                address(port)
-            )));
+            return Err(Failure::wrong(denial(&address(port), &error)));
         }
         if ["TLS", "NOPERM ", "fatal alert"].iter().any(|cause| error.contains(cause))
             && !error.contains("timed out")
@@ -427,11 +423,6 @@ pub(crate) fn is_stranger<'a>(id: u64, mut told: impl Iterator<Item = &'a Answer
     told.any(|answer| answer.node == id && !has_seat(answer))
         && others.peek().is_some()
         && others.all(|answer| answer.nodes.iter().all(|member| member.id != id))
-}
-
-/// Whether a node was reached, and did not answer for want of the right password, or because it has none.
-fn wants_password(error: &str) -> bool {
-    ["NOAUTH ", "WRONGPASS ", "ERR AUTH "].iter().any(|reply| error.contains(reply))
 }
 
 /// At a member's address there must be that member.

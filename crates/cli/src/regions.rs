@@ -4,6 +4,7 @@ use keypact_node::internal::check_region_name;
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
+use crate::output::counted;
 
 /// The round trip between the regions of a local cluster, unless another is asked for.
 pub(crate) const LOCAL_RTT_MS: u16 = 80;
@@ -80,8 +81,9 @@ impl Spread<'_> {
     pub(crate) fn check(&self, nodes: usize) -> Result<(), Failure> {
         if self.names.len() > nodes {
             return Err(Failure::cannot(format!(
-                "--regions has {} names for {nodes} nodes",
-                self.names.len()
+                "--regions has {} for {}",
+                counted(self.names.len(), "name"),
+                counted(nodes, "node")
             )));
         }
         Ok(())

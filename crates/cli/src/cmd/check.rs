@@ -13,7 +13,7 @@ use keypact_checker::{
 use keypact_checker::{check_delivery_file, check_expected, check_file_with, check_list_file, read_file};
 
 use crate::failure::Failure;
-use crate::output::{grouped, note, say, say_json, table};
+use crate::output::{counted, grouped, note, say, say_json, table};
 
 const AFTER: &str = r#"Examples:
   keypact check --model kv history.jsonl
@@ -221,11 +221,18 @@ impl Check {
                 &["ms", "operations"],
                 &shown,
             ));
-            say(format!("\n{right} of {} rows right, in {:.1} s", rows.len(), start.elapsed().as_secs_f64()));
+            say(format!(
+                "\n{right} of {} right, in {:.1} s",
+                counted(rows.len(), "row"),
+                start.elapsed().as_secs_f64()
+            ));
         }
         match rows.len() - right {
             0 => Ok(()),
-            wrong => Err(Failure { code: 1, text: silent_or(self.json, || format!("{wrong} rows wrong")) }),
+            wrong => Err(Failure {
+                code: 1,
+                text: silent_or(self.json, || format!("{} wrong", counted(wrong, "row"))),
+            }),
         }
     }
 }
@@ -256,7 +263,7 @@ fn row_cells(row: &Row) -> Vec<String> {
         Some(report) => (
             judgement(report.verdict),
             format!("{:.1}", report.elapsed_ms),
-            grouped(report.operations as u64),
+            counted(report.operations, "operation"),
         ),
         None => ("-", "-".to_owned(), "-".to_owned()),
     };
@@ -270,10 +277,10 @@ fn say_report(file: &Path, report: &Report) {
         say(format!("{}: {}{reason}", file.display(), judgement(report.verdict)));
     }
     say(format!(
-        "  {} operations ({} of unknown outcome) on {} keys, model {}, initially {}, {}, {:.1} ms",
-        grouped(report.operations as u64),
+        "  {} ({} of unknown outcome) on {}, model {}, initially {}, {}, {:.1} ms",
+        counted(report.operations, "operation"),
         grouped(report.unknown as u64),
-        grouped(report.keys as u64),
+        counted(report.keys, "key"),
         report.model,
         report.initial,
         report.format.map_or("", |format| format.name()),
@@ -291,13 +298,13 @@ fn say_list_report(report: &ListReport) {
         names => format!("not strictly serializable: {}", names.join(", ")),
     };
     say(format!(
-        "{}: {names}\n  {} transactions ({} of unknown outcome, {} not applied) on {} keys, {} dependencies, model {}, {}, {:.1} ms",
+        "{}: {names}\n  {} ({} of unknown outcome, {} not applied) on {}, {}, model {}, {}, {:.1} ms",
         report.path.display(),
-        grouped((report.committed + report.unknown + report.aborted) as u64),
+        counted(report.committed + report.unknown + report.aborted, "transaction"),
         grouped(report.unknown as u64),
         grouped(report.aborted as u64),
-        grouped(report.keys as u64),
-        grouped(report.edges as u64),
+        counted(report.keys, "key"),
+        counted(report.edges, "dependency"),
         report.model,
         report.format.name(),
         report.elapsed_ms,
@@ -319,11 +326,11 @@ fn say_delivery_report(report: &DeliveryReport) {
         "; agreement was not checked, because the history has no rest event"
     };
     say(format!(
-        "{}: {verdict}\n  {} deliveries of {} messages at {} processes, {:.1} ms{rest}",
+        "{}: {verdict}\n  {} of {} at {}, {:.1} ms{rest}",
         report.path.display(),
-        grouped(report.deliveries as u64),
-        grouped(report.messages as u64),
-        grouped(report.processes as u64),
+        counted(report.deliveries, "delivery"),
+        counted(report.messages, "message"),
+        counted(report.processes, "process"),
         report.elapsed_ms,
     ));
     if let Some(violation) = &report.violation {

@@ -17,7 +17,7 @@ use crate::cluster::{self, Plan};
 use crate::failure::Failure;
 use crate::fleet::{Event, Fleet};
 use crate::load::{Load, Promised, Recorded, longest_gap_ns, quantile};
-use crate::output::{grouped, note, say, say_json, table};
+use crate::output::{agreeing, counted, grouped, note, say, say_json, table};
 use crate::regions::{LOCAL_RTT_MS, Spread};
 use crate::{ports, probe, random, signals};
 
@@ -156,9 +156,10 @@ impl Demo {
         fleet.wait_until_serving(events)?;
         self.place(fleet, events)?;
         self.tell(format!(
-            "{} nodes are ready; {} clients read and write for {} s",
+            "{} nodes are ready; {} {} for {} s",
             fleet.running(),
-            self.clients,
+            counted(self.clients, "client"),
+            agreeing(self.clients, "reads and writes", "read and write"),
             self.seconds
         ));
         let addresses: Vec<String> = fleet.places().map(|place| place.member.resp.clone()).collect();
@@ -215,8 +216,8 @@ impl Demo {
             _ => "the leader",
         };
         self.tell(format!(
-            "killed node {node}, {role} (process {pid}), after {} operations",
-            grouped(load.operations())
+            "killed node {node}, {role} (process {pid}), after {}",
+            counted(load.operations(), "operation")
         ));
         wait_for_end(fleet, events, index, pid)?;
         let region = self.regions.get(index).cloned();
@@ -239,9 +240,9 @@ impl Demo {
     fn judge(&self, mut seen: Seen, folder: &Temporary) -> Result<(), Failure> {
         let lost = seen.promised.lost(&seen.found);
         self.tell(format!(
-            "checking the history of {} clients: {} operations",
-            self.clients,
-            grouped(seen.operations.len() as u64)
+            "checking the history of {}: {}",
+            counted(self.clients, "client"),
+            counted(seen.operations.len(), "operation")
         ));
         let history = History::merge(std::mem::take(&mut seen.operations));
         let history = history
@@ -269,7 +270,8 @@ impl Demo {
         }
         let kept = figures.kept.unwrap_or_default();
         Err(Failure::wrong(format!(
-            "{lost} acknowledged writes lost, verdict {}; the history and the nodes' directories are kept in {}",
+            "{} lost, verdict {}; the history and the nodes' directories are kept in {}",
+            counted(lost, "acknowledged write"),
             verdict_text(report.verdict),
             kept.display()
         )))

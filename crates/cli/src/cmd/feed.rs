@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 
 use self::lines::Lines;
 use crate::config::trim_secret;
-use crate::connect::{Connect, Credentials};
+use crate::connect::{Connect, Credentials, denial, wants_password};
 use crate::failure::Failure;
 use crate::output::note;
 use crate::{feeds, signals};
@@ -258,7 +258,12 @@ async fn async_client(connect: &Connect) -> Result<Client, Failure> {
         Err(error) if error.code() == Some("WRONGPASS") && trim_secret(&given) != given => open(&given).await,
         opened => opened,
     };
-    opened.map_err(|error| Failure::cannot(error.detail().map_or_else(|| error.to_string(), str::to_owned)))
+    opened.map_err(|error| {
+        let detail = error.detail().map_or_else(|| error.to_string(), str::to_owned);
+        let reply = format!("{} {detail}", error.code().unwrap_or_default());
+        let is_denied = wants_password(&reply);
+        Failure::cannot(if is_denied { denial(&connect.addresses().join(", "), &reply) } else { detail })
+    })
 }
 
 /// Reports the first signal, or that the reader of standard output has left. A second signal exits at once.

@@ -11,7 +11,7 @@ use crate::cmd::keyspace::PolicyArgs;
 use crate::config;
 use crate::default_keyspace;
 use crate::failure::Failure;
-use crate::output::say;
+use crate::output::{counted, say};
 use crate::ports::{self, HTTP_OFFSET, PEER_OFFSET};
 use crate::random;
 use crate::regions::{self, Spread};
@@ -67,8 +67,8 @@ impl Init {
         let members = members(&self.nodes)?;
         if self.regions.len() > 1 && self.regions.len() != members.len() {
             return Err(Failure::cannot(format!(
-                "--regions needs one name, or one for each of the {} nodes",
-                members.len()
+                "--regions needs one name, or one for each of the {}",
+                counted(members.len(), "node")
             )));
         }
         let regions = Spread { names: &self.regions, rtt_ms: 0 };
@@ -87,7 +87,12 @@ impl Init {
             password: password.as_deref(),
         };
         let places = cluster::form_with(&self.out, &plan, &self.founding)?;
-        say(format!("Cluster {} of {} nodes, in {}:", self.name, members.len(), self.out.display()));
+        say(format!(
+            "Cluster {} of {}, in {}:",
+            self.name,
+            counted(members.len(), "node"),
+            self.out.display()
+        ));
         for place in &places {
             say(format!("  {}  node {} at {}", place.folder.display(), place.member.id, place.member.resp));
         }

@@ -10,7 +10,7 @@ use crate::connect::{Connect, Credentials};
 use crate::failure::Failure;
 use crate::feeds::FeedOffer;
 use crate::migrate::{self, FollowOptions, Server, Source, export};
-use crate::output::{grouped, say, say_json};
+use crate::output::{agreeing, counted, grouped, say, say_json};
 use crate::redis_config;
 use crate::tls::tls_config;
 
@@ -136,13 +136,15 @@ impl Import {
 
 fn compare(source: &Server, target: &Server, json: bool) -> Result<(), Failure> {
     let result = migrate::compare(source, target, source.database).map_err(Failure::cannot)?;
-    let [keys, libraries, different, changing] =
-        [result.keys, result.libraries, result.different, result.changing].map(grouped);
+    let (keys, libraries) = (counted(result.keys, "key"), counted(result.libraries, "function library"));
+    let different =
+        format!("{} {}", grouped(result.different), agreeing(result.different, "differs", "differ"));
+    let changing = grouped(result.changing);
     if json {
         say_json(&result)?;
     } else {
         say(format!(
-            "compared {keys} keys and {libraries} function libraries in {:.1} s: {different} differ, {changing} kept changing",
+            "compared {keys} and {libraries} in {:.1} s: {different}, {changing} kept changing",
             result.seconds
         ));
     }
@@ -150,9 +152,13 @@ fn compare(source: &Server, target: &Server, json: bool) -> Result<(), Failure> 
         (0, 0) => Ok(()),
         (0, _) => Err(Failure {
             code: 3,
-            text: format!("{changing} keys could not be compared while they are written"),
+            text: format!(
+                "{} could not be compared while {} written",
+                counted(result.changing, "key"),
+                agreeing(result.changing, "it is", "they are")
+            ),
         }),
-        _ => Err(Failure::wrong(format!("{different} differ; see above"))),
+        _ => Err(Failure::wrong(format!("{different}; see above"))),
     }
 }
 
@@ -230,23 +236,20 @@ impl Shared {
         let started = Instant::now();
         let mut report = migrate::copy(source, target, self.replace)?;
         report.seconds = started.elapsed().as_secs_f64();
-        let [keys, libraries, expired, failed] =
-            [report.keys, report.libraries, report.expired, report.failed].map(grouped);
+        let [keys, expired] = [report.keys, report.expired].map(|count| counted(count, "key"));
+        let (libraries, failed) = (counted(report.libraries, "function library"), grouped(report.failed));
         if self.json {
             say_json(&report)?;
         } else {
-            say(format!(
-                "copied {keys} keys and {libraries} function libraries in {:.1} s; {expired} keys had expired",
-                report.seconds
-            ));
+            say(format!("copied {keys} and {libraries} in {:.1} s; {expired} had expired", report.seconds));
         }
         match (report.failed, report.lost) {
             (0, _) => Ok(()),
             (_, 0) => Err(Failure::wrong(format!("{failed} not copied; see above"))),
             (_, lost) => Err(Failure::wrong(format!(
-                "{failed} not copied; see above. The target evicted or otherwise lost {} keys after it had stored them: \
+                "{failed} not copied; see above. The target evicted or otherwise lost {} that it had stored: \
                  raise its memory limit, and run this again with --replace",
-                grouped(lost)
+                counted(lost, "key")
             ))),
         }
     }

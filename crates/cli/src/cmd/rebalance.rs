@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use super::keyspace::render::{items, rows, size};
 use super::node::Target;
 use crate::failure::Failure;
-use crate::output::{note, say};
+use crate::output::{counted, note, say};
 
 const AFTER: &str = "\
 Examples:
@@ -145,8 +145,7 @@ fn bytes(moves: &[Json]) -> u64 {
 }
 
 fn summary(moves: &[Json]) -> String {
-    let plural = if moves.len() == 1 { "" } else { "s" };
-    let text = format!("{} move{plural}, {} to copy", moves.len(), size(bytes(moves)));
+    let text = format!("{}, {} to copy", counted(moves.len(), "move"), size(bytes(moves)));
     match moves.iter().filter(|row| row["state"] == "blocked").count() {
         0 => text,
         blocked => format!("{text}, {blocked} blocked by a node that is down"),

@@ -21,6 +21,7 @@ use keypact_server::{Identity, ServeError, Shutdown};
 use self::logger::Logger;
 use crate::config::{self, Config};
 use crate::failure::Failure;
+use crate::output::counted;
 use crate::signals;
 
 const AFTER: &str = "\
@@ -113,8 +114,10 @@ impl Serve {
         let served = keypact_server::run_with(config.settings, config.options, shutdown)
             .map_err(|error| failure(&error))?;
         Ok(format!(
-            "node {} stopped as asked, after {} connections and {} commands",
-            own.id, served.connections, served.commands
+            "node {} stopped as asked, after {} and {}",
+            own.id,
+            counted(served.connections, "connection"),
+            counted(served.commands, "command")
         ))
     }
 }

@@ -10,7 +10,7 @@ use keypact_lab::internal::PAIR_PREFIX;
 use keypact_lab::{Options, PLANTS_BUILT_IN, Progress, SimReport};
 
 use crate::failure::Failure;
-use crate::output::{grouped, note, say, say_json, table};
+use crate::output::{counted, grouped, note, say, say_json, table};
 use crate::random;
 
 const AFTER: &str = "\
@@ -156,10 +156,10 @@ impl Sim {
                     shown = Instant::now();
                     let simulated = progress.simulated_ns / 1_000_000_000;
                     note(format!(
-                        "{} of {} seeds, {} simulated seconds",
+                        "{} of {}, {}",
                         progress.done,
-                        progress.seeds,
-                        grouped(simulated)
+                        counted(progress.seeds, "seed"),
+                        counted(simulated, "simulated second")
                     ));
                 }
             }
@@ -246,9 +246,13 @@ fn judge(report: &SimReport, json: bool) -> Result<(), Failure> {
     let text = match (report.violations.len(), never.is_empty()) {
         (0, true) => return Ok(()),
         (0, false) => {
-            format!("coverage counters still at 0 after {} seeds: {}", report.seeds, never.join(", "))
+            format!(
+                "coverage counters still at 0 after {}: {}",
+                counted(report.seeds, "seed"),
+                never.join(", ")
+            )
         }
-        (count, _) => format!("{count} violations"),
+        (count, _) => counted(count, "violation"),
     };
     Err(Failure { code: 1, text: if json { String::new() } else { text } })
 }

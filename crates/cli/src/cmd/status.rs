@@ -11,7 +11,7 @@ use super::keyspace::change::describe;
 use crate::connect::Connect;
 use crate::failure::Failure;
 use crate::health::{self, Answers};
-use crate::output::{grouped, say, say_json, table};
+use crate::output::{counted, grouped, say, say_json, table};
 use crate::probe::{Answer, Asking, DEFAULT_GROUP, Group, RoundTrip, best_view};
 use crate::regions::{Site, node_table};
 
@@ -134,9 +134,9 @@ impl Status {
                 )));
             }
             return Err(Failure::wrong(format!(
-                "keyspace {DEFAULT_GROUP} has no leader: {} of {} nodes answer, and a majority must reach each other to elect one",
+                "keyspace {DEFAULT_GROUP} has no leader: {} of {} answer, and a majority must reach each other to elect one",
                 view.nodes.iter().filter(|node| node.alive).count(),
-                view.nodes.len()
+                counted(view.nodes.len(), "node")
             )));
         }
         match view.problems.first().filter(|_| self.check) {

@@ -13,7 +13,7 @@ use crate::config;
 use crate::default_keyspace;
 use crate::failure::Failure;
 use crate::fleet::{Event, Fleet};
-use crate::output::{note, say, say_json};
+use crate::output::{counted, note, say, say_json};
 use crate::ports::{self, NODES_MAX};
 use crate::probe::{Answer, is_stranger};
 use crate::regions::{self, LOCAL_RTT_MS, Site, Spread, node_table};
@@ -217,8 +217,8 @@ impl Up {
         // The command that formed the cluster also starts it again, whatever has become of it since.
         if let Some(nodes) = self.nodes.filter(|nodes| usize::from(*nodes) != places.len()) {
             note(format!(
-                "{shown} holds a cluster of {} nodes, not of {nodes}; use `keypact node` to add or remove nodes",
-                places.len()
+                "{shown} holds a cluster of {}, not of {nodes}; use `keypact node` to add or remove nodes",
+                counted(places.len(), "node")
             ));
         }
         if places.iter().any(|place| self.has_other_region(place)) {

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::status::Target;
 use crate::failure::Failure;
-use crate::output::{grouped, note, say, say_json, table};
+use crate::output::{agreeing, counted, grouped, note, say, say_json, table};
 use crate::probe::{Answer, Asking, Replica};
 
 const AFTER: &str = "\
@@ -122,10 +122,18 @@ fn request_hashes(asking: &Asking, first: &Answer) -> Result<(), Failure> {
 impl Verify {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let (asking, first) = self.target.connect().map_err(|failure| Failure::cannot(failure.text))?;
+        if first.is_removed() {
+            return Err(Failure::cannot(
+                "nothing was compared, because a removed node knows no current replicas",
+            ));
+        }
         let mut report = self.collect(&asking, &first)?;
         let count = |verdict| report.comparisons().filter(|group| group.result == verdict).count();
-        let (different, incomplete, total) =
-            (count(Verdict::Different), count(Verdict::Incomplete), report.comparisons().count());
+        let (different, incomplete, total) = (
+            count(Verdict::Different),
+            count(Verdict::Incomplete),
+            counted(report.comparisons().count(), "partition"),
+        );
         report.ok = !report.groups.is_empty() && different + incomplete == 0 && report.unreachable.is_empty();
         match self.json {
             true => say_json(&report)?,
@@ -134,12 +142,14 @@ impl Verify {
         match different {
             _ if report.ok => Ok(()),
             0 => Err(Failure::cannot(format!(
-                "not everything was compared: {incomplete} of {total} partitions are incomplete and {} of {} nodes do not answer; see `keypact status --check`, or raise --timeout",
+                "not everything was compared: {incomplete} of {total} {} incomplete and {} of {} {} not answer; see `keypact status --check`, or raise --timeout",
+                agreeing(incomplete, "is", "are"),
                 report.unreachable.len(),
-                first.nodes.len()
+                counted(first.nodes.len(), "node"),
+                agreeing(report.unreachable.len(), "does", "do")
             ))),
             _ => Err(Failure::wrong(format!(
-                "replicas differ in {different} of {total} partitions: keep copies of the data directories, then replace the node that differs from the others"
+                "replicas differ in {different} of {total}: keep copies of the data directories, then replace the node that differs from the others"
             ))),
         }
     }
@@ -187,7 +197,7 @@ impl Verify {
                 });
             }
             if began.elapsed() >= progress_at {
-                note(format!("compared {done} of {} partitions", groups.len()));
+                note(format!("compared {done} of {}", counted(groups.len(), "partition")));
                 progress_at += PROGRESS_INTERVAL;
             }
         }

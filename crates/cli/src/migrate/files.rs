@@ -8,9 +8,10 @@ use keypact_data::rdb::decode::{Record, has_signature};
 use keypact_resp::Arguments;
 
 use super::locate::{Input, Located, about, locate, multi_part_stem};
+use super::meter::{Meter, Pace};
 use super::rdb::{self, Summary};
 use super::writer::{Writer, now_ms};
-use crate::output::{grouped, note};
+use crate::output::{agreeing, counted, note};
 
 /// A diskless primary sends these hexadecimal digits before and after its RDB file. `redis-cli --rdb -` keeps the second copy.
 const MARK_BYTES: usize = 40;
@@ -42,12 +43,12 @@ impl Files {
         let Located { inputs, has_manifest } = locate(path)?;
         let (mut replay, mut has_commands) = (Replay::new(now_ms() as u64), false);
         for (index, input) in inputs.iter().enumerate() {
-            note(format!("checking {}", input.name));
             let preview = |command| {
                 replay.preview(command);
                 Ok(())
             };
-            let contents = read(input, |source| rdb::read_file(source, &mut Writer::discarding()), preview)?;
+            let contents =
+                read(input, "checking", |source| rdb::read_file(source, &mut Writer::discarding()), preview)?;
             check(&contents, index, inputs.len(), has_manifest)
                 .map_err(io::Error::other)
                 .map_err(about(&input.name))?;
@@ -63,7 +64,9 @@ impl Files {
     }
 
     pub(super) fn copy(&self, writer: &mut Writer) -> io::Result<()> {
-        let mut source = self.inputs[0].reader()?;
+        let meter = writer.meter();
+        self.inputs.iter().for_each(|input| meter.expect(input.bytes));
+        let mut source = self.inputs[0].reader(|bytes| meter.advance(bytes))?;
         let has_rdb = skip_to_contents(&mut source)?;
         let Some(replay) = &self.replay else {
             return if has_rdb { rdb::read_file(&mut source, writer).map(drop) } else { Ok(()) };
@@ -73,7 +76,10 @@ impl Files {
         }
         replay.problems().for_each(|reason| writer.omit("a command of the append-only file", reason));
         replay.libraries().try_for_each(|code| writer.library(code))?;
-        for replayed in replay.keys() {
+        // The keys that commands have changed share the commands' bytes equally.
+        let (bytes, keys) = (u128::from(meter.remaining()), replay.keys().count() as u128);
+        for (at, replayed) in (0..).zip(replay.keys()) {
+            meter.advance((bytes * (at + 1) / keys - bytes * at / keys) as u64);
             if writer.enter(replayed.database)? {
                 writer.begin(replayed.key.to_vec(), replayed.expiry_ms);
                 match replayed.payload {
@@ -106,9 +112,10 @@ fn warn(contents: &Contents, is_lone_part: bool) {
         note("warning: the file was saved without a checksum");
     }
     if contents.incomplete_bytes > 0 {
-        let bytes = grouped(contents.incomplete_bytes);
+        let bytes = counted(contents.incomplete_bytes, "byte");
+        let are = agreeing(contents.incomplete_bytes, "is", "are");
         note(format!(
-            "warning: the file ends within a command or transaction; its last {bytes} bytes are ignored, as Redis would"
+            "warning: the file ends within a command or transaction; its last {bytes} {are} ignored, as Redis would"
         ));
     }
     if is_lone_part {
@@ -137,14 +144,28 @@ fn skip_to_contents(source: &mut dyn BufRead) -> io::Result<bool> {
     }
 }
 
+/// Announces a pass over a file, and returns the function that reports how far it has come.
+fn begin_pass(activity: &str, input: &Input) -> impl FnMut(u64) + use<> {
+    let (label, meter, mut pace) = (format!("{activity} {}", input.name), Meter::default(), Pace::new());
+    note(&label);
+    meter.expect(input.bytes);
+    move |bytes| {
+        meter.advance(bytes);
+        if let Some(percent) = meter.percent().filter(|_| pace.is_due()) {
+            note(format!("{label}: {percent}%"));
+        }
+    }
+}
+
 /// Reads one file: its RDB part with `read_rdb`, and each command with `take`.
 fn read(
     input: &Input,
+    activity: &str,
     read_rdb: impl FnOnce(&mut dyn BufRead) -> io::Result<Summary>,
     mut take: impl FnMut(Arguments) -> io::Result<()>,
 ) -> io::Result<Contents> {
     let read = || {
-        let mut source = input.reader()?;
+        let mut source = input.reader(begin_pass(activity, input))?;
         let rdb = skip_to_contents(&mut source)?.then(|| read_rdb(&mut source)).transpose()?;
         if source.fill_buf()?.first().is_some_and(u8::is_ascii_hexdigit) {
             let mut mark = [0; MARK_BYTES];
@@ -164,7 +185,6 @@ fn read(
 }
 
 fn load(input: &Input, replay: &mut Replay) -> io::Result<()> {
-    note(format!("replaying {}", input.name));
     replay.begin_file();
     let replay = std::cell::RefCell::new(replay);
     let load_base = |source: &mut dyn BufRead| {
@@ -179,7 +199,7 @@ fn load(input: &Input, replay: &mut Replay) -> io::Result<()> {
             Record::ModuleData(_) | Record::End { .. } => Ok(()),
         })
     };
-    read(input, load_base, |command| replay.borrow_mut().apply(command)).map(drop)
+    read(input, "replaying", load_base, |command| replay.borrow_mut().apply(command)).map(drop)
 }
 
 /// Copies the keys of the base that no command names.

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use flate2::read::MultiGzDecoder;
 use keypact_data::rdb::aof::{Manifest, parse_manifest};
 
+use super::meter::Observed;
 use super::spool::temporary_file;
 use crate::output::note;
 
@@ -20,7 +21,8 @@ const GZIP_SIGNATURE: [u8; 2] = [0x1f, 0x8b];
 pub(super) struct Input {
     pub(super) name: String,
     file: File,
-    bytes: u64,
+    /// As stored, so compressed if it is.
+    pub(super) bytes: u64,
 }
 
 pub(super) struct Located {
@@ -50,10 +52,11 @@ impl Input {
         io::copy(source, &mut file).map(|bytes| Input { name, file, bytes }).map_err(failed)
     }
 
-    /// The contents from the start, decompressed.
-    pub(super) fn reader(&self) -> io::Result<Box<dyn BufRead + '_>> {
+    /// The contents from the start, decompressed. `on_read` gets the number of stored bytes that each read took.
+    pub(super) fn reader<'a>(&'a self, on_read: impl FnMut(u64) + 'a) -> io::Result<Box<dyn BufRead + 'a>> {
         (&self.file).rewind()?;
-        let mut reader = BufReader::with_capacity(BUFFER_BYTES, (&self.file).take(self.bytes));
+        let mut reader =
+            BufReader::with_capacity(BUFFER_BYTES, Observed((&self.file).take(self.bytes), on_read));
         if reader.fill_buf()?.starts_with(&GZIP_SIGNATURE) {
             return Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(reader))));
         }
@@ -133,7 +136,7 @@ fn find_in(directory: &Path) -> io::Result<PathBuf> {
 fn read_manifest(path: &Path) -> io::Result<Manifest> {
     let read = || {
         let mut text = Vec::new();
-        Input::open(path)?.reader()?.take(MAX_MANIFEST_BYTES).read_to_end(&mut text)?;
+        Input::open(path)?.reader(drop)?.take(MAX_MANIFEST_BYTES).read_to_end(&mut text)?;
         parse_manifest(&text)
     };
     read().map_err(about(path.display()))

@@ -19,6 +19,7 @@ mod ledger;
 mod libraries;
 pub(crate) mod link;
 mod locate;
+mod meter;
 mod peer;
 mod rdb;
 mod scan;

@@ -1,6 +1,6 @@
 //! A RESP2 connection whose replies are read piece by piece, since one `DUMP` can be larger than memory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use keypact_resp::encode_command;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 
-use super::link::{cluster_id_in, permanent};
+use super::link::{cluster_id_in, number, permanent};
 use crate::config::trim_secret;
 use crate::connect::Credentials;
 
@@ -236,16 +236,26 @@ impl Peer {
 
     /// The databases that hold keys. Changes the selected one.
     pub(super) fn databases(&mut self) -> io::Result<BTreeSet<u64>> {
+        Ok(self.key_counts()?.into_keys().collect())
+    }
+
+    /// As [`Peer::databases`], with the number of keys in each.
+    pub(super) fn key_counts(&mut self) -> io::Result<BTreeMap<u64, u64>> {
         if !self.is_keypact()? {
-            let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
-            return Ok(self.info("keyspace")?.lines().filter_map(number).collect());
+            let row = |line: &str| {
+                let (database, fields) = line.strip_prefix("db")?.split_once(':')?;
+                let keys = fields.split(',').find_map(|field| field.strip_prefix("keys=")?.parse().ok());
+                Some((database.parse().ok()?, keys.unwrap_or(0)))
+            };
+            return Ok(self.info("keyspace")?.lines().filter_map(row).collect());
         }
         // A node's `INFO` counts only its own replicas.
-        let mut databases = BTreeSet::new();
+        let mut databases = BTreeMap::new();
         for database in 0..KEYPACT_DATABASES {
             self.require(&[b"SELECT", database.to_string().as_bytes()])?;
-            if self.require(&[b"DBSIZE"])? != [b"0"] {
-                databases.insert(database);
+            let keys = self.require(&[b"DBSIZE"])?.concat();
+            if keys != b"0" {
+                databases.insert(database, number(&keys).unwrap_or(0));
             }
         }
         Ok(databases)

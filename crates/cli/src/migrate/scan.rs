@@ -21,7 +21,10 @@ pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
             .omit("the keys of other nodes", "this node lists only its own; repeat for each with --replace");
     }
     copy_functions(peer, writer)?;
-    for database in peer.databases()? {
+    let key_counts = peer.key_counts()?;
+    let copied = key_counts.iter().filter(|(database, _)| writer.copies(**database));
+    writer.meter().expect(copied.map(|(_, keys)| keys).sum());
+    for database in key_counts.into_keys() {
         if writer.enter(database)? {
             copy_database(peer, database, writer, |_| true)?;
         } else {
@@ -96,7 +99,9 @@ fn copy_keys(
         encode_command(&[b"DUMP", key], &mut commands);
     }
     peer.send_encoded(&commands)?;
+    let meter = writer.meter();
     for key in keys {
+        meter.advance(1);
         let expiry = match peer.head()? {
             Head::Integer(-1) => Ok(None),
             // A missing key gives -2, which counts as expired.

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::mpsc::Receiver;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use keypact_client::recovery::SECOND_NS;
 use keypact_client::recovery::retry::Policy;
@@ -10,11 +10,11 @@ use keypact_data::rdb::Detail;
 use serde::Serialize;
 
 use super::ledger::{Entry, Ledger, warn_unchecked};
+use super::meter::{Pace, lead};
 use super::peer::{Head, Peer, Server, unexpected};
 use super::writer::{Batch, Expect, Step, now_ms};
-use crate::output::{grouped, note};
+use crate::output::{counted, grouped, note};
 
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_FOR_NS: u64 = 30 * SECOND_NS;
 const MAX_LISTED_PROBLEMS: usize = 1_000;
 const MAX_NAME_BYTES: usize = 256;
@@ -113,19 +113,15 @@ impl Target {
     }
 
     pub(super) fn run(mut self, batches: Receiver<Batch>) -> io::Result<Report> {
-        let (mut last_progress, mut sent_bytes) = (Instant::now(), 0);
+        let (mut pace, mut sent_bytes) = (Pace::new(), 0);
         for batch in batches {
-            let errors = self.send(&batch)?;
+            let (errors, percent) = (self.send(&batch)?, batch.percent);
             sent_bytes += batch.commands.len() as u64;
             let cleanup = self.account(batch, errors)?;
             self.send(&cleanup)?;
-            if last_progress.elapsed() >= PROGRESS_INTERVAL {
-                note(format!(
-                    "{} keys copied, {} MiB sent",
-                    grouped(self.report.keys),
-                    grouped(sent_bytes >> 20)
-                ));
-                last_progress = Instant::now();
+            if pace.is_due() {
+                let keys = counted(self.report.keys, "key");
+                note(format!("{}{keys} copied, {} MiB sent", lead(percent), grouped(sent_bytes >> 20)));
             }
         }
         self.check_copied_keys()?;
@@ -310,7 +306,7 @@ fn check_item(head: Head, peer: &mut Peer, expect: Expect) -> io::Result<Option<
         (Head::Error(error), _) if lacks_field_expiry(&error) => Some(NO_FIELD_EXPIRY.to_owned()),
         (Head::Error(error), _) => Some(error),
         (Head::Integer(found), Expect::Length(length)) if found as u64 != length => {
-            Some(format!("the target has {found} elements instead of {length}"))
+            Some(format!("the target has {} instead of {length}", counted(found, "element")))
         }
         (Head::Integer(found), Expect::Intact(least)) if (found as u64) < least => Some(LOST.to_owned()),
         (Head::Bulk(length), _) => peer.end_bulk(length).map(|()| None)?,

@@ -12,6 +12,7 @@ use keypact_data::rdb::{Detail, MAX_PAYLOAD_BYTES};
 use keypact_resp::{encode_bulk, encode_command};
 
 use super::ledger::Check;
+use super::meter::Meter;
 
 const BATCH_STEPS: usize = 16_384;
 const BATCH_BYTES: usize = 2 << 20;
@@ -76,6 +77,8 @@ pub(super) struct Batch {
     pub(super) database: u64,
     pub(super) commands: BytesMut,
     pub(super) steps: Vec<Step>,
+    /// How much of the source had been read at its end.
+    pub(super) percent: Option<u64>,
 }
 
 /// The key being written.
@@ -109,6 +112,7 @@ pub(super) struct Writer {
     max_payload_bytes: usize,
     in_transaction: bool,
     keeps_expired: bool,
+    meter: Meter,
     batch: Batch,
     current: Current,
     /// Encoded items that wait for their command.
@@ -131,6 +135,11 @@ impl Writer {
         Writer { stream_detail, max_payload_bytes, ..self }
     }
 
+    /// Whoever reads the source reports to it, and each batch carries its percentage.
+    pub(super) fn meter(&self) -> Meter {
+        self.meter.clone()
+    }
+
     pub(super) fn stream_detail(&self) -> Detail {
         self.stream_detail
     }
@@ -148,7 +157,7 @@ impl Writer {
     pub(super) fn flush(&mut self) -> io::Result<()> {
         self.set_transaction(false);
         let next = Batch { database: self.batch.database, ..Batch::default() };
-        let batch = std::mem::replace(&mut self.batch, next);
+        let batch = Batch { percent: self.meter.percent(), ..std::mem::replace(&mut self.batch, next) };
         let sent = self.batches.as_ref().map_or(Ok(()), |batches| batches.send(batch));
         sent.map_err(|_| io::Error::other("the target has failed"))
     }
@@ -169,9 +178,13 @@ impl Writer {
         self.flush().map(|()| self.batch.database = database)
     }
 
+    pub(super) fn copies(&self, database: u64) -> bool {
+        self.only_database.is_none_or(|only| only == database)
+    }
+
     /// Selects the database of the next keys, if that is another. Returns false if its keys are not to be copied.
     pub(super) fn enter(&mut self, database: u64) -> io::Result<bool> {
-        let is_copied = self.only_database.is_none_or(|only| only == database);
+        let is_copied = self.copies(database);
         if is_copied && database != self.batch.database {
             self.select(database)?;
         }

@@ -35,7 +35,7 @@ use self::session::{Error, Session};
 use crate::connect::Connect;
 use crate::failure::Failure;
 use crate::feeds::FeedOffer;
-use crate::output::{grouped, note, say, say_json};
+use crate::output::{counted, note, say, say_json};
 
 const AFTER: &str = "\
 Examples:
@@ -167,7 +167,7 @@ impl Summary {
         let (Manifest { created_ms, keys, bytes, keyspaces, .. }, seconds) =
             (&self.manifest, began.elapsed().as_secs_f64());
         if !json {
-            say(format!("{verb} {} keys ({}) in {seconds:.1} s", grouped(*keys), HumanBytes(*bytes)));
+            say(format!("{verb} {} ({}) in {seconds:.1} s", counted(*keys, "key"), HumanBytes(*bytes)));
             return Ok(());
         }
         let mut fields = json!({

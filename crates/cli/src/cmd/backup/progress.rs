@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 
-use crate::output::{grouped, note};
+use crate::output::{counted, note};
 
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -18,7 +18,7 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn keys(label: &'static str, total: u64) -> Progress {
-        Progress::new(label, total, |keys| format!("{} keys", grouped(keys)))
+        Progress::new(label, total, |keys| counted(keys, "key"))
     }
 
     pub(super) fn bytes(label: &'static str, total: u64) -> Progress {
@@ -26,7 +26,7 @@ impl Progress {
     }
 
     pub(super) fn files(label: &'static str, total: u64) -> Progress {
-        Progress::new(label, total, |files| format!("{} files", grouped(files)))
+        Progress::new(label, total, |files| counted(files, "file"))
     }
 
     fn new(label: &'static str, total: u64, amount: fn(u64) -> String) -> Progress {

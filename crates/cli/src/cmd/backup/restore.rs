@@ -18,7 +18,7 @@ use super::users::UserFilter;
 use super::{S3Flags, Summary, check, time};
 use crate::connect::Connect;
 use crate::failure::Failure;
-use crate::output::{grouped, note, say, say_json};
+use crate::output::{agreeing, counted, note, say, say_json};
 
 const AFTER: &str = "\
 Examples:
@@ -128,7 +128,7 @@ impl Restore {
         summary.extra =
             json!({ "at_ms": at_ms, "changes": survey.as_ref().map_or(0, |survey| survey.changes) });
         if let Some((survey, tally)) = survey.zip(tally) {
-            note(format!("applied {} changes, up to {}", grouped(survey.changes), time::show(at_ms)));
+            note(format!("applied {}, up to {}", counted(survey.changes, "change"), time::show(at_ms)));
             count_keys(&mut summary, &survey, &tally);
         }
         summary.print("restored", began, self.json)
@@ -205,7 +205,9 @@ fn count_keys(summary: &mut Summary, survey: &Survey, tally: &Tally) {
         .for_each(|each| each.keys = tally.keys.get(&each.name).copied().unwrap_or(0));
     (manifest.keys, manifest.bytes) = (tally.keys.values().sum(), tally.bytes);
     if tally.foreign_keys > 0 {
-        let count = grouped(tally.foreign_keys);
-        summary.warn(format!("{count} keys were left out, because another keyspace now owns their prefix"));
+        let keys = counted(tally.foreign_keys, "key");
+        let [were, their] =
+            [("was", "were"), ("its", "their")].map(|(one, many)| agreeing(tally.foreign_keys, one, many));
+        summary.warn(format!("{keys} {were} left out, because another keyspace now owns {their} prefix"));
     }
 }

@@ -1,19 +1,22 @@
 //! Begins a change that copies keys, and follows it. The cluster carries it out, so nothing depends on this process.
 
-use std::sync::mpsc::{self, Receiver};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
 use super::render::{items, size};
 use super::{Named, dry_run};
 use crate::failure::Failure;
-use crate::output::{grouped, note, say, say_json};
+use crate::output::{counted, note, say, say_json};
 use crate::signals;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A change that ends sooner shows no progress.
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long nodes that answer may fail to tell the progress, as they do while the catalog has no leader.
 const FAILING_MAX: Duration = Duration::from_secs(60);
@@ -55,11 +58,12 @@ impl Change<'_> {
         let earlier_cancellation = self.listed()?.map(|row| row["cancelled_id"].clone());
         let (sender, signals) = mpsc::channel();
         signals::watch(move |_| _ = sender.send(()))?;
-        self.begin(&signals)?;
+        let mut progress = Progress::new();
+        self.begin(&signals, &mut progress)?;
         if wait.no_wait && self.patiently(&signals, Change::running)?.is_some() {
+            drop(progress);
             return self.keyspace.report("changing").map(|()| self.note_progress_command());
         }
-        let mut progress = Progress::new();
         while let Some(row) = self.patiently(&signals, Change::running)? {
             progress.show(&row);
             self.pause(&signals)?;
@@ -82,9 +86,30 @@ impl Change<'_> {
         self.keyspace.send(self.subcommand, &self.options)
     }
 
+    /// A node first estimates the change, and then waits a while for its end. So the command is sent from another thread, and this
+    /// one shows the progress meanwhile.
+    fn send_watched(&self, signals: &Receiver<()>, progress: &mut Progress) -> Result<Json, Failure> {
+        let keyspace = Named { name: self.keyspace.name.clone(), target: self.keyspace.target.clone() };
+        let (subcommand, options, (sender, reply)) = (self.subcommand, self.options.clone(), mpsc::channel());
+        thread::spawn(move || sender.send(keyspace.send(subcommand, &options)));
+        let (mut patience, mut row) = (QUIET_PERIOD, json!({ "phase": "estimating" }));
+        loop {
+            match reply.recv_timeout(std::mem::take(&mut patience)) {
+                Ok(result) => return result,
+                Err(RecvTimeoutError::Disconnected) => {
+                    return Err(Failure::cannot("the outcome is not known"));
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+            row = self.running().ok().flatten().unwrap_or(row);
+            progress.show(&row);
+            self.pause(signals)?;
+        }
+    }
+
     /// An election may hide whether the change has begun.
-    fn begin(&self, signals: &Receiver<()>) -> Result<(), Failure> {
-        let Err(failure) = self.send() else { return Ok(()) };
+    fn begin(&self, signals: &Receiver<()>, progress: &mut Progress) -> Result<(), Failure> {
+        let Err(failure) = self.send_watched(signals, progress) else { return Ok(()) };
         if !failure.text.starts_with("UNCERTAIN") && !failure.text.ends_with("the outcome is not known") {
             return Err(failure);
         }
@@ -156,10 +181,10 @@ pub(crate) fn describe(change: &Json) -> String {
     let (word, number) =
         (|name| change[name].as_str().unwrap_or("?"), |name| change[name].as_u64().unwrap_or(0));
     let mut text = format!(
-        "{}, {}%, {} keys, {}",
+        "{}, {}%, {}, {}",
         word("phase"),
         number("percent"),
-        grouped(number("keys_copied")),
+        counted(number("keys_copied"), "key"),
         size(number("bytes_copied"))
     );
     if word("phase") == "catching-up" {

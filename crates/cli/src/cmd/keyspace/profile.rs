@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 use super::render::{items, rows, size};
 use crate::cmd::node::Target;
 use crate::failure::Failure;
-use crate::output::{grouped, say, say_json};
+use crate::output::{counted, grouped, say, say_json};
 
 pub(super) const AFTER: &str = "\
 Examples:
@@ -87,10 +87,10 @@ fn profile(reply: &Json) -> Vec<Option<String>> {
     let number = |value: &Json| value.as_u64().unwrap_or(0);
     let names = |field: &str| reply[field].as_object().into_iter().flatten().map(|(name, _)| name.as_str());
     let mut head = vec![format!(
-        "{} {}: {} requests in {} s, {} a second, {} reads",
+        "{} {}: {} in {} s, {} a second, {} reads",
         reply["kind"].as_str().unwrap_or_default(),
         reply["name"].as_str().unwrap_or_default().escape_debug(),
-        grouped(number(&reply["requests"])),
+        counted(number(&reply["requests"]), "request"),
         grouped(number(&reply["window_ms"]).div_ceil(1_000)),
         grouped(per_second(reply)),
         percent(&reply["read_share"]),

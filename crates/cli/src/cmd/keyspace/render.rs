@@ -4,7 +4,7 @@ use comfy_table::{ContentArrangement, Table, presets};
 use keypact_client::Value;
 use serde_json::Value as Json;
 
-use crate::output::{grouped, table};
+use crate::output::{counted, grouped, table};
 
 const POLICY_COLUMNS: [&str; 11] = [
     "name",
@@ -132,10 +132,10 @@ pub(super) fn info(info: &Json) -> String {
         _ => format!("\nthe last change was cancelled: {}{}", field("cancelled"), running_change(info)),
     };
     format!(
-        "{}\n\n{}\n\n{} keys, {}{limit}{change}",
+        "{}\n\n{}\n\n{}, {}{limit}{change}",
         rows_with(&POLICY_COLUMNS, &OPTIONAL_COLUMNS, std::slice::from_ref(info)),
         rows(&["partition", "start", "end", "keys", "bytes", "replicas"], &partitions),
-        field("keys"),
+        info["keys"].as_u64().map_or_else(|| format!("{} keys", field("keys")), |keys| counted(keys, "key")),
         field("bytes"),
     )
 }

@@ -12,7 +12,7 @@ use super::{COMMIT_SECONDS, Target, deadline};
 use crate::cluster::{self, Furnished};
 use crate::cmd::keyspace::render::items;
 use crate::failure::Failure;
-use crate::output::note;
+use crate::output::{counted, note};
 use crate::ports;
 use crate::regions::{self, Site};
 
@@ -92,7 +92,7 @@ impl Add {
         let progress = |view: &View| match standing(view) {
             _ if !view.is_alive(id) => format!("waiting for node {id} to start"),
             Standing::Learns { missing: Some(missing) } => {
-                format!("node {id} is catching up: {missing} entries to go")
+                format!("node {id} is catching up: {} to go", counted(missing, "entry"))
             }
             _ => format!("node {id} is catching up"),
         };

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{Target, deadline};
 use crate::failure::Failure;
-use crate::output::{note, say, say_json};
+use crate::output::{counted, note, say, say_json};
 
 pub(super) const AFTER: &str = "\
 Examples:
@@ -56,8 +56,7 @@ impl CanStop {
         }
         let count = match obstacles.len() {
             0 => return Ok(()),
-            1 => "1 partition".to_owned(),
-            count => format!("{count} partitions"),
+            count => counted(count, "partition"),
         };
         let hint = match obstacles.iter().all(|obstacle| obstacle.permanent) {
             true => "; --allow-unreplicated accepts that",

@@ -13,7 +13,7 @@ use serde_json::Value as Json;
 use super::deadline;
 use super::view::View;
 use crate::cmd::keyspace::render::to_json;
-use crate::connect::Connect;
+use crate::connect::{Connect, explain, is_denial};
 use crate::failure::Failure;
 use crate::health;
 use crate::output::{note, say, say_json};
@@ -33,7 +33,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 const RESEND_SECONDS: u64 = 2;
 
 // Which cluster a command addresses, and how it prints.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct Target {
     #[command(flatten)]
     connect: Connect,
@@ -104,9 +104,7 @@ impl Target {
             return Err(Failure::cannot("several endpoints are given; name the node by its id"));
         };
         let answer = self.connect.asking(STATUS_TIMEOUT)?.ask(address);
-        answer
-            .map(|answer| answer.node)
-            .map_err(|error| Failure::cannot(format!("{address} does not answer: {error}")))
+        answer.map(|answer| answer.node).map_err(|error| Failure::cannot(explain(address, &error)))
     }
 
     /// Warns of the keyspaces that would have fewer replicas without the node.
@@ -211,6 +209,9 @@ impl Target {
         let opened =
             self.known.borrow().iter().find_map(|address| credentials.open(address, COMMAND_TIMEOUTS).ok());
         opened.map_or_else(|| self.connect.open(COMMAND_TIMEOUTS.answer), Ok).map_err(|failure| {
+            if is_denial(&failure) {
+                return failure;
+            }
             Failure::cannot(format!(
                 "no node of the cluster answers ({}); name one with --endpoints, or --host and --port",
                 failure.text

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
+use crate::output::{agreeing, counted};
 use tracing_subscriber::EnvFilter;
 
 /// The variable that sets the log level.
@@ -93,7 +94,12 @@ fn write_lines(queue: &Receiver<Vec<u8>>, counts: &Counts) {
         let dropped = counts.dropped.swap(0, Ordering::Relaxed);
         if dropped > 0 {
             line.extend(
-                format!("{dropped} log lines were dropped: standard error was not writable\n").bytes(),
+                format!(
+                    "{} {} dropped: standard error was not writable\n",
+                    counted(dropped, "log line"),
+                    agreeing(dropped, "was", "were")
+                )
+                .bytes(),
             );
         }
         if io::stderr().write_all(&line).is_err() {

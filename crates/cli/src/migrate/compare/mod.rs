@@ -16,7 +16,7 @@ use super::link::{Link, Pipeline};
 use super::peer::Server;
 use super::target::quoted;
 use super::topology::{Topology, scan_all};
-use crate::output::{grouped, note};
+use crate::output::{counted, note};
 use digest::{Digester, KEYS_PER_PIPELINE, Summary};
 
 /// A key counts as different once both sides have stayed as they are for this long.
@@ -200,7 +200,7 @@ impl Comparer {
             }
         }
         if self.noted_at.elapsed() >= PROGRESS_INTERVAL {
-            note(format!("{} keys compared", grouped(self.result.keys)));
+            note(format!("{} compared", counted(self.result.keys, "key")));
             self.noted_at = Instant::now();
         }
         if self.suspects.len() >= MAX_SUSPECTS { self.recheck() } else { Ok(()) }

@@ -11,7 +11,7 @@ use crate::migrate::compare::digest::{Digester, KEYS_PER_PIPELINE, hash};
 use crate::migrate::follow::deadlines::Shift;
 use crate::migrate::link::permanent;
 use crate::migrate::topology::scan_all;
-use crate::output::{grouped, note};
+use crate::output::{counted, note};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -30,7 +30,7 @@ impl Pass {
     fn count(&mut self, keys: usize) {
         self.keys += keys as u64;
         if self.noted_at.elapsed() >= PROGRESS_INTERVAL {
-            note(format!("{}: {} keys read", self.name, grouped(self.keys)));
+            note(format!("{}: {} read", self.name, counted(self.keys, "key")));
             self.noted_at = Instant::now();
         }
     }

@@ -12,7 +12,7 @@ use super::Options;
 use crate::feeds::{Error, Source};
 use crate::migrate::follow::progress::Phase;
 use crate::migrate::link::{field, integer};
-use crate::output::{grouped, note, say, say_json};
+use crate::output::{counted, note, say, say_json};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An older measurement of the lag is not shown.
@@ -38,20 +38,20 @@ struct Status {
 
 impl Status {
     fn line(&self) -> String {
-        let changes = grouped(self.changes);
+        let changes = counted(self.changes, "change");
         match (self.phase, self.lag_ms.zip(self.lag_bytes)) {
             (Phase::Connecting, _) => "connecting".to_owned(),
             (Phase::Copying, _) => {
-                format!("copying all keys: {} changes applied", grouped(self.copied_changes))
+                format!("copying all keys: {} applied", counted(self.copied_changes, "change"))
             }
-            (Phase::Following, None) => format!("following: {changes} changes applied"),
+            (Phase::Following, None) => format!("following: {changes} applied"),
             (Phase::Following, Some((lag_ms, bytes))) => {
-                let (seconds, bytes) = (lag_ms as f64 / 1e3, grouped(bytes));
-                format!("following: {seconds:.1} s behind ({bytes} bytes), {changes} changes applied")
+                let (seconds, bytes) = (lag_ms as f64 / 1e3, counted(bytes, "byte"));
+                format!("following: {seconds:.1} s behind ({bytes}), {changes} applied")
             }
             (Phase::Finishing, _) => "storing a checksum and restoring expiry times".to_owned(),
             (Phase::Done, _) => {
-                format!("caught up after {changes} changes; the target no longer follows the source")
+                format!("caught up after {changes}; the target no longer follows the source")
             }
         }
     }

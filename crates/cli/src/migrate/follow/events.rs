@@ -23,9 +23,10 @@ use crate::migrate::libraries;
 use crate::migrate::link::{
     LIMITS, Link, Pipeline, bytes, error_in, info_field, integer, item, number, permanent, text,
 };
+use crate::migrate::meter::{Meter, Pace, lead};
 use crate::migrate::peer::Peer;
 use crate::migrate::topology::scan_all;
-use crate::output::note;
+use crate::output::{counted, note};
 
 const IDLE_WAIT: Duration = Duration::from_millis(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -252,8 +253,22 @@ impl<'a> Scanner<'a> {
             task.retry(|| self.journal.link.require_all(database, &deletions)).map(drop)
         })?;
         let mut source = task.source();
-        for database in source.databases(task.options.database)? {
+        let databases = source.databases(task.options.database)?;
+        let (meter, mut pace, mut read) = (Meter::default(), Pace::new(), 0);
+        let mut count = Pipeline::default();
+        count.push(&[b"DBSIZE"]);
+        for database in &databases {
+            // A source that refuses it only lacks the percentage.
+            let replies = source.require_all(*database, &count).unwrap_or_default();
+            meter.expect(replies.first().and_then(integer).map_or(0, i64::unsigned_abs));
+        }
+        for database in databases {
             source.scan(database, &[], |_, keys| {
+                if pace.is_due() {
+                    note(format!("{}{} copied", lead(meter.percent()), counted(read, "key")));
+                }
+                read += keys.len();
+                meter.advance(keys.len() as u64);
                 self.copy(&keys.into_iter().map(|key| (database, key)).collect::<Vec<_>>())
             })?;
         }

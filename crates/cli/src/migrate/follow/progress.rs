@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use crate::output::grouped;
+use crate::output::counted;
 
 /// An *epoch* starts with each full copy. An *offset* counts the bytes of the replication stream, or keyspace events.
 #[derive(Default)]
@@ -127,21 +127,19 @@ impl Status {
     }
 
     pub(super) fn line(&self) -> String {
-        let writes = grouped(self.writes);
+        let writes = counted(self.writes, "write");
         match self.phase {
             Phase::Connecting => "connecting to the source".to_owned(),
             Phase::Copying => "copying all keys".to_owned(),
             Phase::Following => {
                 let seconds = self.lag_ms.unwrap_or(0) as f64 / 1e3;
                 let bytes =
-                    self.lag_bytes.map(|bytes| format!(" ({} bytes)", grouped(bytes))).unwrap_or_default();
-                let pending = grouped(self.pending_keys);
-                format!(
-                    "following: {seconds:.1} s behind{bytes}, {writes} writes applied, {pending} keys pending"
-                )
+                    self.lag_bytes.map(|bytes| format!(" ({})", counted(bytes, "byte"))).unwrap_or_default();
+                let pending = counted(self.pending_keys, "key");
+                format!("following: {seconds:.1} s behind{bytes}, {writes} applied, {pending} pending")
             }
             Phase::Finishing => "restoring expiry times".to_owned(),
-            Phase::Done => format!("caught up after {writes} writes; Keypact no longer follows the source"),
+            Phase::Done => format!("caught up after {writes}; Keypact no longer follows the source"),
         }
     }
 }

@@ -21,6 +21,13 @@ pub(super) enum Chunk {
 }
 
 impl Chunk {
+    pub(super) fn length(&self) -> usize {
+        match self {
+            Chunk::Memory { bytes, .. } => bytes.len(),
+            Chunk::Disk { length, .. } => *length,
+        }
+    }
+
     pub(super) fn read(&self) -> io::Result<Vec<u8>> {
         match self {
             Chunk::Memory { bytes, .. } => Ok(bytes.clone()),

@@ -13,6 +13,7 @@ use super::recopy::for_each_command;
 use super::state::State;
 use super::task::Task;
 use crate::migrate::link::{Pipeline, number, permanent};
+use crate::migrate::meter::Observed;
 use crate::migrate::target::{Target, is_fatal};
 use crate::migrate::topology::scan_all;
 use crate::migrate::writer::{Batch, Step, Writer};
@@ -79,7 +80,10 @@ pub(super) fn load(task: &Task, file: &[Chunk], state: &mut State) -> io::Result
 }
 
 fn copy_file(task: &Task, file: &[Chunk], writer: &mut Writer) -> io::Result<u64> {
-    let (mut input, mut warnings) = (BufReader::with_capacity(1 << 16, Reader::new(file)), BTreeSet::new());
+    let meter = writer.meter();
+    meter.expect(file.iter().map(|chunk| chunk.length() as u64).sum());
+    let observed = Observed(Reader::new(file), |bytes| meter.advance(bytes));
+    let (mut input, mut warnings) = (BufReader::with_capacity(1 << 16, observed), BTreeSet::new());
     let summary = rdb::read_records(&mut input, |file, record| match record {
         Record::Key(key) if !task.owns(key.database, &key.name) => file.skip_value(&key),
         Record::Key(key) => rdb::copy_key(file, &key, key.database, writer),

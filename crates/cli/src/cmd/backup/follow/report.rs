@@ -12,7 +12,7 @@ use super::tail::Status;
 use crate::cmd::backup::time;
 use crate::failure::Failure;
 use crate::feeds::{Error, Source};
-use crate::output::{grouped, note, say, say_json};
+use crate::output::{counted, note, say, say_json};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// For a log, which gets a line each time.
@@ -70,8 +70,9 @@ impl Report {
             if self.line.is_hidden() {
                 self.line = ProgressBar::new_spinner();
             }
-            let (count, lag_s) = (grouped(status.transactions), status.lag_ms() as f64 / 1_000.0);
-            let text = format!("following: {count} transactions added, {lag_s:.1} s behind");
+            let (count, lag_s) =
+                (counted(status.transactions, "transaction"), status.lag_ms() as f64 / 1_000.0);
+            let text = format!("following: {count} added, {lag_s:.1} s behind");
             if !self.line.is_hidden() {
                 self.line.set_message(text);
             } else if now >= self.line_due {

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::{cluster_id, rebuild};
 use crate::cmd::backup::keyspaces::{Regions, fit};
 use crate::failure::Failure;
-use crate::output::{grouped, table};
+use crate::output::{agreeing, counted, grouped, table};
 
 const TRANSACTIONS_SHOWN: usize = 20;
 
@@ -40,7 +40,11 @@ fn row(partition: &PartitionReport) -> Vec<String> {
         (Loss::Nothing, _) => "no acknowledged write".to_owned(),
         (Loss::Everything, _) => "ALL KEYS".to_owned(),
         (_, 0) => "writes that had not reached a survivor".to_owned(),
-        (_, count) => format!("recent writes; {count} entries are discarded to keep transactions whole"),
+        (_, count) => format!(
+            "recent writes; {} {} discarded to keep transactions whole",
+            counted(count, "entry"),
+            agreeing(count, "is", "are")
+        ),
     };
     vec![
         partition.keyspace.clone(),
@@ -110,8 +114,8 @@ impl Report {
             let partial =
                 self.transactions.iter().filter(|transaction| transaction.outcome == "partial").count();
             lines.push(format!(
-                "{} transactions in all, {partial} of them partial; --json lists them",
-                self.transactions.len()
+                "{} in all, {partial} of them partial; --json lists them",
+                counted(self.transactions.len(), "transaction")
             ));
         }
         lines.extend_from_slice(&self.warnings);
