@@ -62,6 +62,7 @@ enum Command {
     Backup(cmd::backup::Backup),
     Restore(cmd::backup::Restore),
     Recover(cmd::backup::Recover),
+    Debug(cmd::debug::Diagnose),
     Demo(cmd::demo::Demo),
     #[cfg(feature = "lab")]
     Sim(cmd::sim::Sim),
@@ -93,6 +94,7 @@ fn main() -> ExitCode {
         Command::Backup(backup) => backup.run(),
         Command::Restore(restore) => restore.run(),
         Command::Recover(recover) => recover.run(),
+        Command::Debug(debug) => debug.run(),
         Command::Demo(demo) => demo.run(),
         #[cfg(feature = "lab")]
         Command::Sim(sim) => sim.run(),
