@@ -51,6 +51,8 @@ def test_all_examples_of_the_readme_work_in_order(network, tmp_path):
     with shell(tmp_path) as run:
         try:
             for number, (command, shown) in enumerate(readme_commands()):
+                # The binary under test stands in for the one that Cargo would build.
+                command = command.replace("cargo run --release --", "keypact")
                 if command.startswith("keypact up"):
                     start_in_another_terminal(run, command, tmp_path / f"up-{number}.txt")
                 elif command not in BUILD_COMMANDS:

@@ -49,7 +49,8 @@ def test_every_page_is_in_the_contents_or_redirects(site):
 def test_links_anchors_and_redirects_resolve(site):
     pages = {path: Page(path) for path in site.rglob("*.html")}
     assert "operate/nodes.html" in pages[site / "operations.html"].links
-    assert "../repository/examples/leader_election.py.html" in pages[site / "start/policies.html"].links
+    links = pages[site / "start/policies.html"].links
+    assert any(link.endswith("/repository/examples/leader_election.py.html") for link in links)
     broken = []
     for path, page in pages.items():
         for url in map(urlsplit, page.links):
