@@ -166,7 +166,7 @@ def test_an_import_shows_a_percentage(node, tmp_path, source):
 
 
 def test_an_adoption_shows_progress_before_the_node_replies(make_cluster):
-    [node] = make_cluster(1, command_timeout_ms=120_000).nodes
+    [node] = make_cluster(1, command_timeout_ms=120_000, script_time_limit_ms=60_000).nodes
     assert node("SET", "u:1", "v") == "OK"
     with node.connect() as busy:
         busy.send("EVAL", "while true do end", 1, "u:1")
