@@ -128,6 +128,10 @@ features! {
     ForwardedTerms = 4,
     /// The entry of `SWAPDB` in each partition names the catalog revision that commands must have been routed by.
     SwapFences = 4,
+    /// A node's part of a traffic profile states which commands had keys of several tags or prefixes.
+    CommandSpans = 4,
+    /// Servers ask each other for their slow commands, clients, rates and long histories, and their samples count hits and evictions.
+    ConsoleReports = 4,
 }
 
 impl Feature {

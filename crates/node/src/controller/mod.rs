@@ -23,6 +23,7 @@ mod reply;
 mod requests;
 mod survey;
 mod swap;
+pub(crate) mod traffic;
 mod uplink;
 
 use bytes::Bytes;

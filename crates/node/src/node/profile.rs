@@ -1,9 +1,11 @@
 //! What a server needs to attribute its clients' commands to keyspaces.
 
 use keypact_protocol::NodeId;
+use keypact_resp::Value;
 
 use super::Node;
 use crate::catalog::{DATABASES, DEFAULT_KEYSPACE, Feature, KeyspaceState};
+use crate::controller::traffic::DryRun;
 
 /// Which keys belong to which keyspace. A *home* is a database as it was numbered before any `SWAPDB`.
 #[derive(Clone, Debug, Default)]
@@ -48,5 +50,17 @@ impl Node {
     #[must_use]
     pub fn shares_profiles(&self) -> bool {
         self.catalog().supports(Feature::Profiles)
+    }
+
+    /// Whether all peers understand a profile that states what each command's keys spanned.
+    #[must_use]
+    pub fn shares_command_spans(&self) -> bool {
+        self.catalog().supports(Feature::CommandSpans)
+    }
+
+    /// The change that `reply` describes, if it is a reply to `DRYRUN`. O(keyspaces).
+    #[must_use]
+    pub fn dry_run_of(&self, reply: &Value) -> Option<DryRun> {
+        DryRun::new(reply, &self.claims().keyspaces, self.options().maxmemory_policy)
     }
 }

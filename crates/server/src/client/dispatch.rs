@@ -15,6 +15,7 @@ use super::output::reply_bytes;
 use crate::access::{Account, is_keypact};
 use crate::admin::{self, Outcome};
 use crate::platform::clock;
+use crate::profile::dry_run;
 use crate::runtime::Core;
 use crate::sentinel;
 
@@ -37,6 +38,8 @@ enum Class {
     Data,
     /// Goes to the node and may wait without a deadline.
     Blocking,
+    /// Goes to the node, and may be a dry run, whose reply the server completes.
+    KeyspaceChange,
     /// The server answers it, independently of earlier commands.
     Immediate,
     /// The server answers it once earlier commands are answered.
@@ -93,6 +96,7 @@ fn classify(spec: &Spec) -> Class {
         "sync" => Class::Sync,
         "set" | "once" | "client|caching" => Class::Fast,
         "wait" | "waitaof" | "feed|read" => Class::Blocking,
+        "keyspace|create" | "keyspace|alter" | "keyspace|drop" => Class::KeyspaceChange,
         name if name.ends_with("subscribe") => Class::Subscription,
         _ if admin::answers(spec) => Class::Server,
         _ if spec.flags.contains(Flags::BLOCKING) => Class::Blocking,
@@ -113,6 +117,7 @@ pub(super) enum FollowUp {
     Multi,
     Exec,
     RdbTransfer,
+    DryRun,
 }
 
 fn may_write(command: &Command) -> bool {
@@ -152,7 +157,8 @@ fn refusal(profile: &Profile, command: &Command, class: Class) -> Option<ErrorRe
             spec.name
         )));
     }
-    let uses_data = matches!(class, Class::Fast | Class::Data | Class::Blocking | Class::Watch);
+    let uses_data =
+        matches!(class, Class::Fast | Class::Data | Class::Blocking | Class::KeyspaceChange | Class::Watch);
     (profile.is_select_refused && uses_data).then(|| ErrorReply::err(SELECT_REFUSED))
 }
 
@@ -308,6 +314,7 @@ impl Core {
             Class::Data if is_long_read => Some(FollowUp::None),
             Class::Fast | Class::Data | Class::Exec | Class::Discard | Class::Watch => None,
             Class::Blocking => Some(FollowUp::Blocking),
+            Class::KeyspaceChange => dry_run::is_requested(&command).then_some(FollowUp::DryRun),
             Class::Select => Some(FollowUp::Select(database_of(&command))),
             Class::Subscription => Some(FollowUp::Subscription),
             Class::Multi => Some(FollowUp::Multi),
@@ -475,6 +482,13 @@ impl Core {
                 FollowUp::Multi => connection.transaction.insert(Box::default()).is_refused = !value.is_ok(),
                 FollowUp::Exec => value = self.finish_exec(id, value),
                 FollowUp::RdbTransfer => value = self.on_backup_reply(id, value),
+                FollowUp::DryRun => {
+                    let Some(reply) = dry_run::complete(self, (id, seq), value) else {
+                        self.world.clients.current(id).awaited = Some((seq, FollowUp::None));
+                        continue;
+                    };
+                    value = reply;
+                }
             }
             self.world.clients.deliver(id, seq, value, Some(follow_up));
         }

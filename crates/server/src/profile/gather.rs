@@ -11,6 +11,7 @@ use keypact_resp::{ErrorReply, Value};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+use super::dry_run::Check;
 use super::reply::{self, Member, Viewer};
 use super::summary::{self, Row, Summary};
 use super::table::Subject;
@@ -66,6 +67,7 @@ pub(crate) enum Asker {
     /// A connection, and the number of its command.
     Client((SessionId, u64)),
     Console(oneshot::Sender<Value>),
+    DryRun(Box<Check>),
 }
 
 struct Pending {
@@ -163,7 +165,10 @@ fn answer(core: &mut Core, question: &Question) -> Option<Box<Answer>> {
 pub(crate) fn receive(core: &mut Core, from: NodeId, message: Message) {
     match message {
         Message::Ask { id, question } => {
-            let answer = answer(core, &question);
+            let mut answer = answer(core, &question);
+            if let Some(answer) = answer.as_mut().filter(|_| !core.node.shares_command_spans()) {
+                answer.summary.usage.forget_spans();
+            }
             send_to_profiles(core, from, Message::Answer { id, answer });
         }
         Message::Answer { id, answer } => {
@@ -190,6 +195,7 @@ pub(crate) fn poll(core: &mut Core) {
             Asker::Client((id, seq)) => core.world.clients.reply(id, seq, value),
             // The browser may have left.
             Asker::Console(sender) => _ = sender.send(value),
+            Asker::DryRun(check) => check.take_profile(core, &value),
         }
     }
 }

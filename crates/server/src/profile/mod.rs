@@ -3,12 +3,14 @@
 //! ```text
 //! command -> recorder -> table: one entry per keyspace or prefix -> usage (exact), samples (hot keys, sizes)
 //! KEYSPACE PROFILE -> gather: asks every node for a summary -> reply
+//! DRYRUN -> dry_run: gathers the profile of the keys that change, and adds the commands that would fail to the node's reply
 //! ```
 //!
 //! A command is counted at the node that its client is connected to, and a script's commands where the script ran.
 //!
 //! Invariant: a command or feature that was used with a prefix since the last reset is in that prefix's counts or in its possible uses.
 
+pub(crate) mod dry_run;
 mod gather;
 pub(crate) mod hotkeys;
 mod recorder;
@@ -78,6 +80,13 @@ impl Core {
         if clients.profiler.is_on {
             clients.profiler.table.tick(clock::now_ns());
         }
+    }
+
+    /// The name of each keyspace and prefix, whether it is a keyspace, and its requests at this node. O(entries).
+    pub(crate) fn profiled_requests(&mut self) -> impl Iterator<Item = (Vec<u8>, bool, u64)> + use<> {
+        let profiler = &mut self.world.clients.profiler;
+        let rows = if profiler.is_on { summary::rows(&mut profiler.table, clock::now_ns()) } else { Vec::new() };
+        rows.into_iter().map(|row| (row.name, row.is_keyspace, row.reads + row.writes))
     }
 
     /// The parameter `keypact-profile`. A profile with a gap would miss commands, so each change starts a new one.

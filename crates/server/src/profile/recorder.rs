@@ -7,7 +7,7 @@ use keypact_data::{Command, Family, Flags, Place, Spec, once};
 
 use super::scope::Scope;
 use super::table::Table;
-use super::usage::{self, Features, Source, Use, spanning};
+use super::usage::{self, Features, Source, Use, spanning, spans};
 
 /// The keys of one command that are looked at. With more, it counts as possible for every prefix.
 const KEYS_MAX: usize = 1 << 16;
@@ -178,8 +178,16 @@ impl Span {
 
     /// `feature` with the variants that apply. Keys that were not looked at may cross anything.
     fn features(&self, feature: Features) -> Features {
-        let crosses_prefixes = self.scopes.len() > 1 || self.is_truncated;
-        spanning(feature, self.crosses_tags || self.is_truncated, crosses_prefixes)
+        spanning(feature, self.crosses_tags || self.is_truncated, self.crosses_prefixes())
+    }
+
+    fn crosses_prefixes(&self) -> bool {
+        self.scopes.len() > 1 || self.is_truncated
+    }
+
+    /// The same for the command itself, which `has_several` keys or not.
+    fn spans(&self, has_several: bool) -> u32 {
+        spans(has_several, self.crosses_tags || self.is_truncated, self.crosses_prefixes())
     }
 
     fn count(&self, table: &mut Table, used: Use) {
@@ -337,15 +345,20 @@ impl Profiler {
         if span.scopes.is_empty() {
             span.add_scope(table.scope_of_key(database, b""));
         }
-        let mut used = traits.use_of(command);
+        let (mut used, has_several) = (traits.use_of(command), count > 1 || is_indirect);
+        // Inside `MULTI` nothing blocks, so such a command only adds its keys to those of the transaction.
+        let may_block = used.features & usage::BLOCKING != 0;
+        used.options |=
+            if is_queued && may_block { spans(false, false, false) } else { span.spans(has_several) };
         if used.features & usage::SCRIPT != 0 {
             used.features |= span.features(usage::SCRIPT);
-        } else if (count > 1 || is_indirect) && used.features & usage::WATCH == 0 {
+        } else if has_several && used.features & usage::WATCH == 0 {
             used.features |= span.features(usage::MULTI_KEY);
         }
         // Inside `MULTI` these need a database with one partition, like a script that declares no keys.
         if is_queued && matches!(command.spec().name, "keys" | "scan" | "randomkey") {
             used.features |= spanning(usage::UNDECLARED, true, true);
+            used.options |= spans(true, true, true);
             key_patterns(command).iter().for_each(|it| span.add_scope(table.resolve_key(database, it).0));
         }
         span.count(table, used);
@@ -398,6 +411,7 @@ impl Profiler {
         used.features &= !usage::BLOCKING;
         if undeclared.key {
             used.features |= spanning(usage::UNDECLARED, undeclared.tag, undeclared.prefix);
+            used.options |= spans(true, undeclared.tag, undeclared.prefix);
         }
         span.count(
             &mut self.table,

@@ -12,7 +12,7 @@ use super::gather::Answer;
 use super::recorder::type_name;
 use super::samples::{KEY_BYTES_MAX, Sizes, heaviest};
 use super::summary::{Row, Summary};
-use super::usage::{CommandCount, FEATURES, Usage};
+use super::usage::{CommandCount, FEATURES, SPAN_BITS, SPANS, Usage};
 use crate::access::Account;
 
 const HOT_KEYS_MAX: usize = 16;
@@ -85,7 +85,7 @@ fn counts(counts: impl Iterator<Item = (&'static str, u64)>) -> Value {
 fn command_fields(Summary { usage, possible, .. }: &Summary) -> Fields {
     let all = || known(&usage.commands).chain(known(&usage.script_commands));
     let mut options = BTreeMap::<&str, u32>::new();
-    for (spec, command) in all().filter(|(_, command)| command.options != 0) {
+    for (spec, command) in all().filter(|(_, command)| command.options & !SPAN_BITS != 0) {
         *options.entry(spec.name).or_default() |= command.options;
     }
     let by_name = |commands| counts(known(commands).map(|(spec, command)| (spec.name, command.count)));
@@ -101,6 +101,19 @@ fn command_fields(Summary { usage, possible, .. }: &Summary) -> Fields {
         ("possible_features", names(features.map(|at| FEATURES[at]))),
         ("types", counts(all().filter_map(|(spec, command)| Some((type_name(spec)?, command.count))))),
     ]
+}
+
+/// Null unless every node reports spans: a list that left out a node's commands would look complete.
+fn span_fields(usage: &Usage, members: &[Member<'_>]) -> Fields {
+    let is_known = answers(members).all(|answer| answer.summary.usage.has_spans());
+    let by_command = |commands| {
+        let spanned = |options: u32| SPANS.into_iter().filter(move |(_, bit)| options & bit != 0);
+        let spanning = known(commands).filter(|(_, command)| spanned(command.options).next().is_some());
+        let rows = spanning
+            .map(|(spec, command)| (spec.name, names(spanned(command.options).map(|(name, _)| name))));
+        if is_known { map(rows.collect::<BTreeMap<_, _>>()) } else { Value::Null }
+    };
+    vec![("spans", by_command(&usage.commands)), ("script_spans", by_command(&usage.script_commands))]
 }
 
 fn feature_fields(usage: &Usage) -> Fields {
@@ -189,8 +202,8 @@ pub(super) fn profile(name: &[u8], is_keyspace: bool, members: &[Member<'_>], vi
         ("read_share", share(usage.reads, usage.requests())),
     ];
     let sampled = [vec![("value_bytes", sizes(&sum.sizes))], hot_key_fields(&sum, viewer)].concat();
-    map([totals, command_fields(&sum), sampled, feature_fields(usage), cluster_fields(members, load)]
-        .concat())
+    let features = [feature_fields(usage), span_fields(usage, members)].concat();
+    map([totals, command_fields(&sum), sampled, features, cluster_fields(members, load)].concat())
 }
 
 pub(super) fn list(members: &[Member<'_>], viewer: &Viewer) -> Value {

@@ -195,3 +195,26 @@ fn a_set_of_uses_holds_every_command_number_in_the_bytes_of_version_3() {
     set.insert(last, 0);
     assert!(set.contains(last) && !set.contains(last - 1));
 }
+
+#[test]
+fn no_two_commands_share_a_bit_in_a_set_of_uses() {
+    let known = || table::TABLE.iter().map(|spec| spec.id.0);
+    for id in known().chain(2_048..3_072) {
+        let mut set = super::usage::UseSet::default();
+        set.insert(id, 0);
+        // The command that exists only in tests is numbered far from the others.
+        let others = known().filter(|other| *other != id && usize::from(*other) < table::MAX_IDS - 1);
+        let shared: Vec<u16> = others.filter(|other| set.contains(*other)).collect();
+        assert_eq!(shared, [0_u16; 0], "renumber command {id}");
+    }
+}
+
+#[test]
+fn counts_without_spans_are_told_from_those_that_spanned_nothing() {
+    let mut client = Client::new();
+    client.run("GET a:1; BRPOP a:1 0; EVAL script 1 a:1");
+    let mut usage = client.summary("a").usage;
+    assert!(usage.has_spans());
+    usage.forget_spans();
+    assert!(!usage.has_spans() && usage.commands.iter().all(|command| command.options == 0));
+}

@@ -1,5 +1,8 @@
 //! The exact part of a profile: which commands and features were used, and how often.
 
+use std::sync::LazyLock;
+
+use keypact_data::table::{self, CommandId};
 use serde::{Deserialize, Serialize};
 
 /// One bit for each of [`FEATURES`].
@@ -40,6 +43,21 @@ pub(super) fn spanning(feature: Features, crosses_tags: bool, crosses_prefixes: 
     feature * (1 | Features::from(crosses_tags) << 1 | Features::from(crosses_prefixes) << 2)
 }
 
+/// What the keys of a command spanned, by name and by bit among its options. For a command of a script, the span is that between
+/// its keys and the declared ones. Cluster version 3 leaves these bits unused.
+pub(super) const SPANS: [(&str, u32); 3] = [("keys", 1 << 29), ("tags", 1 << 30), ("prefixes", 1 << 31)];
+/// Tells a command that spanned nothing from one whose node does not report spans.
+const HAS_SPANS: u32 = 1 << 28;
+/// The other bits are options.
+pub(super) const SPAN_BITS: u32 = 0xf << 28;
+
+/// The bits of [`SPANS`] that apply.
+#[inline]
+pub(super) fn spans(keys: bool, tags: bool, prefixes: bool) -> u32 {
+    let bits = SPANS.iter().zip([keys, tags, prefixes]).filter(|(_, applies)| *applies);
+    bits.fold(HAS_SPANS, |all, ((_, bit), _)| all | bit)
+}
+
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(super) enum Source {
     #[default]
@@ -74,7 +92,7 @@ impl Use {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct CommandCount {
     pub(super) id: u16,
-    /// All that it was used with.
+    /// All that it was used with, and its [`SPANS`].
     pub(super) options: u32,
     pub(super) count: u64,
 }
@@ -154,6 +172,18 @@ impl Usage {
         }
     }
 
+    /// Whether the commands state their [`SPANS`], or none can have any. Ask it of one node's counts, and not of a sum.
+    pub(super) fn has_spans(&self) -> bool {
+        let is_used = |feature: Features| self.feature(feature.trailing_zeros() as usize) > 0;
+        let mut commands = self.commands.iter().chain(&self.script_commands);
+        ![MULTI_KEY, SCRIPT, UNDECLARED].into_iter().any(is_used)
+            || commands.any(|it| it.options & HAS_SPANS != 0)
+    }
+
+    pub(super) fn forget_spans(&mut self) {
+        self.commands.iter_mut().chain(&mut self.script_commands).for_each(|it| it.options &= !SPAN_BITS);
+    }
+
     pub(super) fn halve(&mut self) {
         let commands = self.commands.iter_mut().chain(&mut self.script_commands).map(|it| &mut it.count);
         for count in commands.chain(&mut self.features).chain([&mut self.reads, &mut self.writes]) {
@@ -164,8 +194,21 @@ impl Usage {
 
 /// Peers exchange a [`UseSet`] without a length, so cluster version 3 has fixed this number.
 const COMMAND_WORDS: usize = 32;
+const COMMAND_BITS: u16 = 64 * COMMAND_WORDS as u16;
 
-/// Commands and features that may have been used. Commands whose numbers differ by 2048 share a bit, which can only enlarge the set.
+/// The bits that belong to no command of version 3. They never change, since later commands have numbers from [`COMMAND_BITS`] on.
+static SPARE_BITS: LazyLock<Vec<u16>> =
+    LazyLock::new(|| (0..COMMAND_BITS).filter(|id| table::by_id(CommandId(*id)).is_none()).collect());
+
+/// The word and mask of a command in a [`UseSet`]. A later command takes a spare bit, which earlier releases ignore.
+#[inline]
+fn position(id: u16) -> (usize, u64) {
+    let bit =
+        id.checked_sub(COMMAND_BITS).map_or(id, |later| SPARE_BITS[usize::from(later) % SPARE_BITS.len()]);
+    (usize::from(bit / 64), 1 << (bit % 64))
+}
+
+/// Commands and features that may have been used.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct UseSet {
     commands: [u64; COMMAND_WORDS],
@@ -175,12 +218,14 @@ pub(super) struct UseSet {
 impl UseSet {
     #[inline]
     pub(super) fn insert(&mut self, id: u16, features: Features) {
-        self.commands[usize::from(id / 64) % COMMAND_WORDS] |= 1 << (id % 64);
+        let (word, mask) = position(id);
+        self.commands[word] |= mask;
         self.features |= features;
     }
 
     pub(super) fn contains(&self, id: u16) -> bool {
-        self.commands[usize::from(id / 64) % COMMAND_WORDS] >> (id % 64) & 1 == 1
+        let (word, mask) = position(id);
+        self.commands[word] & mask != 0
     }
 
     pub(super) fn add(&mut self, other: &UseSet) {
