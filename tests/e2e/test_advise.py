@@ -1,6 +1,7 @@
 """`keypact advise` for a stated use, and for the traffic of a running cluster."""
 
 import json
+import re
 
 import pytest
 from harness import Error, keypact, wait_for
@@ -71,6 +72,17 @@ def test_an_altered_keyspace_serves_the_traffic_that_was_refused(shared_cluster)
     apply(node, advice["command"], "shop", replication=best["replication"], partitions=1, replicas=best["replicas"])
     assert run(node, script, "GET shop:b") == b"1"
     assert "stale" not in json.loads(node.cli("keyspace", "info", "shop", "--json").stdout)["reads"]
+
+
+def test_on_nodes_that_evict_a_queue_is_protected_and_stays_in_one_partition(make_cluster):
+    node = make_cluster(1, maxmemory="200mb", maxmemory_policy="allkeys-lru").nodes[0]
+    run(node, *["ZADD jobs:due 1 a", "ZPOPMIN jobs:due"] * 20)
+    text = node.cli("advise", "--prefix", "jobs", timeout=280).stdout
+    command, reason = text.splitlines()[:2]
+    assert "eviction drops waiting jobs" in reason and "Warning" not in text and "One key gets" in text
+    scores = [int(score) for score in re.findall(r"^ \d+ .*? partitions? +(\d+) ", text, re.M)]
+    assert len(scores) > 1 and scores == sorted(scores, reverse=True), text
+    apply(node, command, "jobs", eviction="noeviction", partitions=1)
 
 
 def test_a_prefix_that_a_script_or_transaction_lists_stays_in_default(node):

@@ -1,8 +1,10 @@
 //! `keypact advise`: picks a keyspace policy from requirements, or from the traffic of a running cluster.
 
 use clap::{ArgGroup, Args, ValueEnum};
+use indicatif::ProgressBar;
 use keypact_lab::advice::{self, Advice, Excluded, Refusal, Requirements};
 use keypact_lab::internal::{Geography, Proposal, RegionalAdvice, Subject};
+use keypact_lab::report::Table;
 use keypact_node::Survive;
 
 use super::keyspace::render::items;
@@ -22,7 +24,7 @@ Examples:
   keypact advise --keyspace default --port 7001
   keypact advise --prefix cart --port 7001 --writable-when-partitioned
 
-Policies whose contracts meet the requirements are simulated and ranked. Nothing is created or changed. With --keyspace or --prefix, \
+The first line is the command that applies the advice; send it with any Redis client. Policies whose contracts meet the requirements are simulated and ranked. Nothing is created or changed. With --keyspace or --prefix, \
 the commands, the cluster's size and its round trips come from the running cluster; otherwise none is needed.
 With regions, policies are ranked by the latency that their round trips add.
 
@@ -82,7 +84,7 @@ pub(crate) struct Advise {
     /// The new keyspace's name, which is the prefix of its keys
     #[arg(long, default_value_t = Requirements::default().name)]
     name: String,
-    /// What the keyspace is for; `cache` implies --evict, and defaults to --reads session --loss some [default: what the name suggests]
+    /// What the keyspace is for; rules out the policies that harm it. `cache` implies --evict, and if given here, --reads session --loss some [default: what the name suggests]
     #[arg(long = "use", value_name = "USE")]
     usage: Option<Use>,
     /// What a read must see: all acknowledged writes, the session's own, or any earlier state [default: the strongest possible]
@@ -181,13 +183,9 @@ impl Advise {
         if self.target.json {
             return say_json(&advice);
         }
-        let verdict = advice.command.as_ref().map(|command| format!("Recommended:\n  {command}"));
-        say_table(&advice.table());
-        say_verdict(
-            &advice.excluded,
-            verdict.as_deref().unwrap_or("The present policy and placement are best."),
-            &advice.notes,
-        );
+        let verdict = advice.command.as_deref().unwrap_or("Keep the present policy and placement.");
+        say_verdict(verdict, &advice.reason, &advice.notes);
+        say_ranking(&advice.table(), &advice.excluded);
         Ok(())
     }
 
@@ -199,12 +197,12 @@ impl Advise {
             let geography = self.places.describe(geography, self.nodes)?;
             return self.say_regional(RegionalAdvice::new(self.requirements(), &geography));
         }
-        let advice = advice::advise(self.requirements(), &|step| note(step));
+        let advice = with_progress(|progress| advice::advise(self.requirements(), progress));
         let advice = advice.map_err(|refusal| self.refuse(refusal))?;
         if self.target.json {
             return say_json(&advice);
         }
-        say_advice(&advice, &format!("Recommended:\n  {}", advice.command));
+        say_advice(&advice, &advice.command);
         Ok(())
     }
 
@@ -231,14 +229,16 @@ impl Advise {
         let drained =
             items(&nodes).iter().filter(|node| node["drained"] == true || node["edge"] == true).count();
         wanted.nodes = items(&profile["nodes"]).len().saturating_sub(drained).max(1) as u64;
-        let proposal = Proposal::new(subject, &profile, wanted, self.rtt_ms.is_some(), &|step| note(step));
+        let proposal = with_progress(|progress| {
+            Proposal::new(subject, &profile, wanted, self.rtt_ms.is_some(), progress)
+        });
         let proposal = proposal.map_err(|refusal| self.refuse(refusal))?;
         if self.target.json {
             return say_json(&proposal.to_json());
         }
         let verdict = match proposal.is_present_best() {
             true => format!("The present policy is best: {}.", proposal.present),
-            false => format!("Recommended instead of {}:\n  {}", proposal.present, proposal.advice.command),
+            false => proposal.advice.command.clone(),
         };
         say_advice(&proposal.advice, &verdict);
         Ok(())
@@ -252,16 +252,31 @@ impl Advise {
     }
 }
 
-fn say_advice(advice: &Advice, verdict: &str) {
-    say_table(&advice.table());
-    say_verdict(&advice.excluded, verdict, &advice.notes);
+/// On a terminal the progress is erased, so that the advice comes first.
+fn with_progress<T>(work: impl FnOnce(&(dyn Fn(&str) + Sync)) -> T) -> T {
+    let spinner = ProgressBar::new_spinner();
+    let result =
+        work(&|step| if spinner.is_hidden() { note(step) } else { spinner.set_message(step.to_owned()) });
+    spinner.finish_and_clear();
+    result
 }
 
-fn say_verdict(ruled_out: &[Excluded], verdict: &str, notes: &[String]) {
+fn say_advice(advice: &Advice, verdict: &str) {
+    say_verdict(verdict, &advice.reason, &advice.notes);
+    say_ranking(&advice.table(), &advice.excluded);
+}
+
+/// A command stands alone on the first line, so that it can be copied or piped to a client.
+fn say_verdict(verdict: &str, reason: &str, notes: &[String]) {
+    say(format!("{verdict}\n{reason}\n"));
+    notes.iter().for_each(|text| say(format!("- {text}")));
+}
+
+fn say_ranking(ranking: &Table, ruled_out: &[Excluded]) {
+    say("");
+    say_table(ranking);
     say("\nRuled out:");
     for excluded in ruled_out {
         say(format!("  {}: {}", excluded.policy, excluded.reason));
     }
-    say(format!("\n{verdict}\n"));
-    notes.iter().for_each(|text| say(format!("- {text}")));
 }

@@ -75,7 +75,7 @@ impl Layout {
 }
 
 /// What a candidate's replication and layout leave open.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Extras {
     pub(super) eviction: Option<Eviction>,
     /// `ATOMICITY partition`, where there are no transactions.
@@ -84,7 +84,7 @@ pub(super) struct Extras {
 
 impl Extras {
     pub(super) fn of(wanted: &Requirements) -> Extras {
-        let never = wanted.enforced_use().and_then(Use::harm_of_eviction).map(|_| Eviction::NoEviction);
+        let never = wanted.forbids_eviction().then_some(Eviction::NoEviction);
         Extras {
             eviction: wanted.evict.then_some(Eviction::AllKeysLru).or(never),
             // Clients wrap a cache's pipelines in MULTI without needing atomicity.

@@ -1,15 +1,18 @@
 //! Advice for keys that exist, from their policy and their traffic.
 
+use std::collections::BTreeSet;
+
+use keypact_node::internal::traffic::{Crossing, Traffic};
 use keypact_node::{Atomicity, Eviction, Partitioning, ReadPolicy, Replication};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
 use super::candidate::{Candidate, Extras, Layout, REPLICAS_MAX, REPLICAS_USUAL, REPLICATIONS};
 use super::notes::notes;
-use super::profile::{Boundary, Crossing, Profile, Reach};
+use super::profile::Profile;
 use super::requirements::{Need, RTT_MS_MAX};
 use super::subject::Subject;
-use super::{Advice, Entry, Excluded, Reads, Refusal, Requirements, Use, evaluate, trial};
+use super::{Advice, Entry, Excluded, Reads, Refusal, Requirements, evaluate, trial};
 use crate::report::rounded;
 
 /// At most this many refused commands are named.
@@ -19,6 +22,9 @@ const NAMED_MAX: usize = 12;
 pub(super) struct Case {
     subject: Subject,
     profile: Profile,
+    crossings: Vec<Crossing>,
+    /// The commands in use that gossip refuses: those of the application, and those of inspection tools.
+    refused_by_gossip: (Vec<String>, Vec<String>),
     present: Candidate,
     pub(super) wanted: Requirements,
 }
@@ -34,30 +40,31 @@ impl Case {
         let profile = Profile::deserialize(profile).map_err(|error| {
             Refusal::Invalid(format!("cannot read the reply of KEYSPACE PROFILE: {error}"))
         })?;
-        if profile.requests == 0 && !profile.missing_nodes.is_empty() {
+        let traffic = &profile.traffic;
+        if traffic.requests == 0 && !traffic.missing_nodes.is_empty() {
             return Err(Refusal::Invalid(format!(
                 "{} has had no traffic at the nodes that answered, and node {} sent no profile. Ask again when all \
-                 nodes answer, or describe the application with `keypact advise --use`",
+                 nodes answer, or describe the application without a cluster, with the flags --name and --use",
                 subject.title(),
-                profile.missing_ids()
+                traffic.missing_ids()
             )));
         }
-        if profile.requests == 0
+        if traffic.requests == 0
             && subject.is_prefix
             && let Some(reason) = profile.uncounted_traffic(&subject.name)
         {
             return Err(Refusal::Invalid(format!("{} {reason}", subject.title())));
         }
-        if profile.requests == 0 {
+        if traffic.requests == 0 {
             return Err(Refusal::Invalid(format!(
                 "{} has had no traffic since the nodes started or its profile was reset. Run the application and ask \
-                 again, or describe it with `keypact advise --use`",
+                 again, or describe it without a cluster, with the flags --name and --use",
                 subject.title()
             )));
         }
         wanted.name.clone_from(&subject.name);
-        wanted.read_share = (profile.reads as f64 / profile.requests as f64).min(1.0);
-        wanted.range_queries |= profile.uses("keyrange");
+        wanted.read_share = (profile.reads as f64 / traffic.requests as f64).min(1.0);
+        wanted.range_queries |= traffic.uses("keyrange");
         if let Some(us) = profile.round_trip_us.filter(|_| !keeps_rtt) {
             wanted.rtt_ms = (us as f64 / 1e3).min(RTT_MS_MAX);
         }
@@ -65,19 +72,19 @@ impl Case {
         let present = subject.home.candidate(wanted.nodes)?;
         // Unless told otherwise, keep the tolerance that the present replicas were chosen for.
         wanted.survive = wanted.survive.or(Some((present.replicas - 1) / 2).filter(|failures| *failures > 1));
-        let mut wanted = wanted.with_defaults();
-        // The commands say more than a name, and so does eviction that is in use.
-        wanted.assumed_use = wanted.assumed_use.filter(|usage| {
-            let contradicts = present.evicts() && usage.harm_of_eviction().is_some();
-            !contradicts && !matches!(usage, Use::Queue | Use::Leaderboard)
-        });
+        let wanted = wanted.with_defaults();
         wanted.check_conflicts()?;
-        Ok(Case { subject, profile, present, wanted })
+        let (crossings, refused_by_gossip) = (traffic.crossings(), profile.refused_by_gossip());
+        Ok(Case { subject, crossings, refused_by_gossip, profile, present, wanted })
     }
 
-    /// The present layout if it can occupy all nodes, since another would copy every key for little gain.
+    /// The present layout if it can occupy all nodes or one key has most of the load, since another would copy every key for little gain.
     fn layout(&self) -> Layout {
-        let (present, spread) = (self.present.layout(), Layout::spread(&self.wanted));
+        let (present, mut spread) = (self.present.layout(), Layout::spread(&self.wanted));
+        // Range partitions split only where there is a load to divide.
+        if self.profile.hot_key_share().is_some() && !spread.splits {
+            spread = spread.undivided();
+        }
         // Advice for regions is about latency, which more partitions do not lower.
         let is_enough = self.wanted.spans_regions
             || u64::from(present.partitions) >= self.wanted.nodes
@@ -90,8 +97,7 @@ impl Case {
     /// The present policy comes first, and wins ties.
     fn candidates(&self) -> Vec<Candidate> {
         let (present, wanted, layout) = (&self.present, &self.wanted, self.layout());
-        let never = wanted.enforced_use().and_then(Use::harm_of_eviction).is_some();
-        let kept = Some(present.policy.eviction).filter(|_| present.evicts() && !never);
+        let kept = Some(present.policy.eviction).filter(|_| present.evicts() && !wanted.forbids_eviction());
         // A new keyspace would otherwise follow the nodes' `maxmemory_policy`, which the keys may be exempt from today.
         let exempt = self.subject.is_prefix.then_some(Eviction::NoEviction);
         let extras = Extras {
@@ -106,13 +112,34 @@ impl Case {
                 ..present.clone()
             });
         }
+        // Another eviction policy takes no copy of the keys.
+        if let Some(eviction) =
+            extras.eviction.filter(|it| *it != present.policy.eviction && !self.subject.is_prefix)
+        {
+            let name = format!("{} EVICTION {}", present.name, eviction.name());
+            let mut mended = Candidate { name, is_present: false, ..present.clone() };
+            mended.policy.eviction = eviction;
+            candidates.push(mended);
+        }
+        let mut seen: BTreeSet<_> =
+            candidates.iter().map(|known| (known.read_only, self.changes(known))).collect();
         for replication in REPLICATIONS {
             let [divided, single] = [layout, layout.undivided()]
                 .map(|layout| Candidate::new(replication, layout, extras, wanted));
             let may_gain = self.profile.spans_tags() || !self.refusals(&divided).is_empty();
             let tries_single = layout.is_divided() && may_gain && self.objections(&single).is_empty();
             let new = [Some(divided), tries_single.then_some(single)].into_iter().flatten();
-            candidates.extend(new.filter(|candidate| !self.changes(candidate).is_empty()));
+            for candidate in new {
+                let changes = self.changes(&candidate);
+                // An adoption with the same policy gives a prefix its own placement.
+                let is_new = match self.subject.is_prefix {
+                    true => wanted.spans_regions || !changes.is_empty(),
+                    false => !changes.is_empty() && seen.insert((candidate.read_only, changes)),
+                };
+                if is_new {
+                    candidates.push(candidate);
+                }
+            }
         }
         for candidate in &mut candidates {
             let Layout { partitioning, partitions, .. } = candidate.layout();
@@ -123,40 +150,29 @@ impl Case {
         candidates
     }
 
-    /// Whether the policy refuses a request whose keys lie on both sides of `boundary`.
-    fn refuses(&self, candidate: &Candidate, boundary: Boundary, crossing: &Crossing) -> bool {
-        let is_beyond = crossing.reach.is_beyond(&candidate.policy);
-        match boundary {
-            Boundary::Prefix if self.subject.is_prefix => {
-                !candidate.is_present && (is_beyond || crossing.reach.is_beyond(&self.present.policy))
-            }
-            Boundary::Prefix => {
-                // Another prefix is certainly another keyspace only if this one owns a prefix. No policy joins the two.
-                let is_curable = self.subject.home.prefix.is_some() && crossing.reach != Reach::OnePartition;
-                let may_leave = self.subject.has_neighbours || self.profile.uses("move");
-                may_leave && is_beyond && (is_curable || !crossing.reach.is_beyond(&self.present.policy))
-            }
-            _ => is_beyond && Boundary::within(&candidate.policy) == Some(boundary),
-        }
-    }
-
     /// What the candidate would refuse of the application's traffic.
     fn refusals(&self, candidate: &Candidate) -> Vec<String> {
         let mut refusals = Vec::new();
-        let names = if candidate.is_gossip() { self.profile.refused_by_gossip() } else { Vec::new() };
+        let names = if candidate.is_gossip() { &self.refused_by_gossip.0[..] } else { &[] };
         if !names.is_empty() {
             let more = names.len().saturating_sub(NAMED_MAX);
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
             refusals.push(format!("refuses {}{more}", names[..names.len().min(NAMED_MAX)].join(", ")));
         }
-        for boundary in [Boundary::Tag, Boundary::Key, Boundary::Prefix] {
-            for crossing in self.profile.crossings(boundary) {
-                // What the present policy would refuse as well, the application probably does not send.
-                let is_sent = crossing.is_certain || !self.refuses(&self.present, boundary, &crossing);
-                if is_sent && self.refuses(candidate, boundary, &crossing) {
-                    let verb = if crossing.is_certain { "refuses" } else { "may refuse" };
-                    refusals.push(format!("{verb} {} with {}", crossing.commands, boundary.words()));
-                }
+        let (today, new) = (
+            self.subject.situation(&self.present.policy),
+            (!candidate.is_present).then_some(&candidate.policy),
+        );
+        for crossing in &self.crossings {
+            // What the present policy would refuse as well, the application probably does not send.
+            let is_sent = crossing.is_certain || !today.refuses(None, crossing);
+            if is_sent && today.refuses(new, crossing) {
+                let verb = if crossing.is_certain { "refuses" } else { "may refuse" };
+                refusals.push(format!(
+                    "{verb} {} with {}",
+                    crossing.commands.join(", "),
+                    crossing.boundary.words()
+                ));
             }
         }
         refusals
@@ -263,8 +279,15 @@ impl Case {
     fn notes(&self, candidate: &Candidate) -> Vec<String> {
         let (name, present, is_change) = (&self.subject.name, &self.present, !candidate.is_present);
         let (losses, limit) = (self.losses(candidate), present.policy.max_memory);
-        let inspections = self.profile.inspections();
+        let (inspections, hot_share) = (&self.refused_by_gossip.1, self.profile.hot_key_share());
         let own = [
+            (
+                hot_share.is_some(),
+                format!(
+                    "One key gets {:.0} % of the requests, so more partitions would not spread the load.",
+                    100.0 * hot_share.unwrap_or(0.0)
+                ),
+            ),
             (
                 candidate.is_gossip() && !inspections.is_empty(),
                 format!(
@@ -298,12 +321,13 @@ impl Case {
         let mut candidate = candidate.clone();
         candidate.policy.max_memory = if is_change && self.subject.is_prefix { 0 } else { limit };
         let own = own.into_iter().filter(|note| note.0).map(|note| note.1);
-        own.chain(notes(&self.wanted, &candidate)).collect()
+        own.chain(notes(&self.wanted, &candidate, hot_share.is_some())).collect()
     }
 
     /// How far the profile can be trusted.
     pub(super) fn basis(&self) -> Vec<String> {
-        let Profile { requests, window_ms, observed_ms, missing_nodes, round_trip_us, .. } = &self.profile;
+        let Profile { window_ms, round_trip_us, traffic, .. } = &self.profile;
+        let Traffic { requests, observed_ms, missing_nodes, .. } = traffic;
         let mut basis = vec![format!(
             "The profile of {} covers {} s, at {} requests a second. Commands that did not run in that time are not considered.",
             self.subject.title(),
@@ -313,10 +337,10 @@ impl Case {
         if !missing_nodes.is_empty() {
             basis.push(format!(
                 "Warning: node {} sent no profile. The advice may refuse commands that only its clients use.",
-                self.profile.missing_ids()
+                self.profile.traffic.missing_ids()
             ));
         }
-        basis.extend(self.profile.short_observations().map(|(node, ms)| format!(
+        basis.extend(self.profile.traffic.short_observations().map(|(node, ms)| format!(
             "Warning: the profile of node {node} covers only {} s. The advice may refuse commands that only its clients use.",
             ms.div_ceil(1_000)
         )));
@@ -351,24 +375,36 @@ impl Case {
         if !entries.is_empty() {
             return Ok((entries, excluded));
         }
-        let relax = if self.wanted.writable_when_partitioned {
-            "drop --writable-when-partitioned"
-        } else if self.subject.is_prefix {
-            "change the whole keyspace, as `keypact advise --keyspace default` recommends"
-        } else {
-            "ask for fewer guarantees"
-        };
         Err(Refusal::Conflict {
             conflict: format!(
                 "no policy gives these guarantees and serves the traffic of {}{}",
                 self.subject.title(),
                 refusals.concat()
             ),
-            relax: vec![
-                relax.to_owned(),
-                "stop using those commands and run KEYSPACE RESETPROFILE".to_owned(),
-            ],
+            relax: self.remedies(),
         })
+    }
+
+    /// What to do if no policy is eligible.
+    fn remedies(&self) -> Vec<String> {
+        let first = if self.wanted.writable_when_partitioned {
+            "drop --writable-when-partitioned"
+        } else if self.subject.is_prefix && self.present.evicts() && self.wanted.forbids_eviction() {
+            "protect all of default with `KEYSPACE ALTER default EVICTION noeviction`"
+        } else if self.subject.is_prefix {
+            "change the whole keyspace, on which --keyspace default advises"
+        } else {
+            "ask for fewer guarantees"
+        };
+        let assumed = self.wanted.assumed_use.map(|usage| Need::AssumedUse(usage).relaxed());
+        let last = "stop using those commands and run `KEYSPACE RESETPROFILE`".to_owned();
+        [first.to_owned()].into_iter().chain(assumed).chain([last]).collect()
+    }
+
+    /// Why the present policy must change, if it is not eligible.
+    pub(super) fn fault_of_present(&self) -> Option<String> {
+        let objection = self.objections(&self.present).into_iter().next()?;
+        Some(format!("The present policy {objection}."))
     }
 }
 
@@ -398,6 +434,7 @@ impl Proposal {
         let mix = case.profile.mix(trial(&case.wanted, None).nodes);
         let mut advice = evaluate(case.wanted.clone(), Some(mix), entries, excluded, progress)?;
         advice.notes.extend(case.basis());
+        advice.reason = case.fault_of_present().unwrap_or(advice.reason);
         Ok(Proposal { advice, present: case.candidates().swap_remove(0).name.replace(" (present)", "") })
     }
 

@@ -28,8 +28,9 @@ const SIMULATED_NODES_MAX: u64 = 7;
 /// The same above [`LONG_RTT_MS`], where runs cover more simulated time.
 const DISTANT_NODES_MAX: u64 = 5;
 const LONG_RTT_MS: f64 = 100.0;
-/// Scores within this factor of the best count as equal.
-const TIE: f64 = 0.9;
+/// The factor in the score of the present policy, or else of the one with the strongest guarantees. A small gain is not worth a
+/// copy of all keys or a weaker contract.
+const PREFERENCE: f64 = 1.1;
 /// With too few nodes for a failover, no policy is available during a fault, and throughput must decide.
 const AVAILABILITY_MIN: f64 = 0.1;
 
@@ -49,7 +50,8 @@ pub struct Ranked {
     pub replicas: u64,
     /// How many nodes can fail at once while it keeps taking writes.
     pub survives: u64,
-    /// What it is ranked by: its throughput, times its availability during the faults.
+    /// What it is ranked by: its throughput, times its availability during the faults. The present policy, or else the one with
+    /// the strongest guarantees, gets 10 % more.
     pub score: f64,
     /// Its simulated results.
     #[serde(flatten)]
@@ -72,6 +74,8 @@ pub struct Excluded {
 pub struct Advice {
     /// The command that creates the best policy.
     pub command: String,
+    /// Why it is the best, in one sentence.
+    pub reason: String,
     /// The notes of the best policy.
     pub notes: Vec<String>,
     /// The requirements, with defaults filled in.
@@ -139,13 +143,13 @@ fn simulate(wanted: &Requirements, mix: Option<Mix>, entry: &Entry) -> Result<Ra
     })
 }
 
-/// Orders by score. Within [`TIE`] of the best, the earlier candidate wins.
-fn rank(mut remaining: Vec<Ranked>) -> Vec<Ranked> {
-    let mut ranking = Vec::new();
-    while let Some(best) = remaining.iter().map(|entry| entry.score).reduce(f64::max) {
-        let first = remaining.iter().position(|entry| entry.score >= TIE * best);
-        ranking.push(remaining.remove(first.unwrap_or(0)));
+/// Orders by score. Of equal ones, the earlier candidate wins.
+fn rank(mut ranking: Vec<Ranked>) -> Vec<Ranked> {
+    // The present policy has no command, and comes first if it is eligible.
+    for (index, entry) in ranking.iter_mut().enumerate() {
+        entry.score *= if index == 0 || entry.command.is_empty() { PREFERENCE } else { 1.0 };
     }
+    ranking.sort_by(|one, other| other.score.total_cmp(&one.score));
     ranking
 }
 
@@ -177,7 +181,19 @@ fn evaluate(
         });
     };
     let (source, caveat, simulated_nodes) = (Source::Simulated, RATE_CAVEAT, trial(&requirements, mix).nodes);
-    Ok(Advice { command, notes, requirements, source, caveat, simulated_nodes, ranking, excluded, mix })
+    let reason = notes::reason(&requirements, ranking.len(), "the best score");
+    Ok(Advice {
+        command,
+        reason,
+        notes,
+        requirements,
+        source,
+        caveat,
+        simulated_nodes,
+        ranking,
+        excluded,
+        mix,
+    })
 }
 
 /// The policies to simulate for a new keyspace, and the others.
@@ -187,7 +203,7 @@ fn shortlist(wanted: &Requirements) -> (Vec<Entry>, Vec<Excluded>) {
         let objections = wanted.objections(&candidate);
         if objections.is_empty() {
             let command = format!("KEYSPACE CREATE {} {}", wanted.name, candidate.options);
-            entries.push(Entry { command, notes: notes::notes(wanted, &candidate), candidate });
+            entries.push(Entry { command, notes: notes::notes(wanted, &candidate, false), candidate });
         } else {
             excluded.push(Excluded {
                 policy: candidate.name,
@@ -232,12 +248,14 @@ impl Advice {
             [vec![rank.to_string(), entry.policy.clone(), rounded(entry.score)], entry.figures.cells()]
                 .concat()
         };
-        let (ties, clients) = match self.mix {
-            Some(_) => ("the present policy comes first, then the stronger guarantee", "as profiled"),
-            None => ("the stronger guarantee comes first", "next to each node"),
+        let clients = if self.mix.is_some() { "as profiled" } else { "next to each node" };
+        let preferred = match self.ranking.iter().any(|entry| entry.command.is_empty()) {
+            true => "the present policy",
+            false if self.mix.is_some() => "the smallest change or else the strongest guarantee",
+            false => "the strongest guarantee",
         };
         let mut notes = vec![format!(
-            "Score: ops/s times the mean availability in the crash and the partition. Within 10 %, {ties}."
+            "Score: ops/s times the mean availability in the crash and the partition, plus 10 % for {preferred}."
         )];
         notes.extend(trial(&self.requirements, self.mix).legend());
         Table {

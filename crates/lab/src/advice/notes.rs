@@ -3,28 +3,55 @@
 use keypact_node::{Atomicity, Durability, Eviction, Partitioning, ReadPolicy};
 
 use super::candidate::{Candidate, REPLICAS_MAX, REPLICAS_USUAL};
-use super::{Requirements, Use};
+use super::uses::Harm;
+use super::{Loss, Requirements, Use};
 
-pub(super) fn notes(wanted: &Requirements, candidate: &Candidate) -> Vec<String> {
-    let fixed = [guarantees(candidate), partitions(candidate), cluster(wanted, candidate)].concat();
+/// `has_hot_key`: one key gets most of the requests.
+pub(super) fn notes(wanted: &Requirements, candidate: &Candidate, has_hot_key: bool) -> Vec<String> {
+    let fixed =
+        [guarantees(candidate), partitions(candidate, has_hot_key), cluster(wanted, candidate)].concat();
     let mut notes = usage(wanted, candidate);
     notes.extend(fixed.into_iter().filter(|note| note.0).map(|note| note.1.to_owned()));
     notes.extend([eviction(wanted, candidate), replicas(wanted, candidate)].into_iter().flatten());
     notes
 }
 
-fn usage(wanted: &Requirements, candidate: &Candidate) -> Vec<String> {
-    let Some(usage) = wanted.usage.or(Use::suggested_by(&wanted.name)) else { return Vec::new() };
-    let name = usage.name();
-    if let Some(objection) = usage.objection(candidate) {
-        return vec![format!("Warning: the name suggests a {name}, which this policy breaks: {objection}.")];
+/// Why the best of `eligible` policies is advised, in one sentence. `rank` is how it leads them, such as "the best score".
+pub(super) fn reason(wanted: &Requirements, eligible: usize, rank: &str) -> String {
+    let standing = match eligible {
+        1 => "is the only policy that meets the requirements".to_owned(),
+        _ => format!("has {rank} of the {eligible} policies that meet the requirements"),
+    };
+    merit(wanted).map_or_else(|| format!("It {standing}."), |merit| format!("It {merit}, and {standing}."))
+}
+
+/// What matters most about the eligible policies, as a predicate.
+fn merit(wanted: &Requirements) -> Option<String> {
+    match wanted.enforced_use().and_then(Use::contents) {
+        _ if wanted.writable_when_partitioned => {
+            Some("takes writes on both sides of a network partition".to_owned())
+        }
+        _ if wanted.evict => Some("evicts keys when memory runs out".to_owned()),
+        Some(contents) => Some(format!("loses no {contents} to eviction or a failover")),
+        None => {
+            (wanted.loss == Some(Loss::None)).then(|| "loses no acknowledged write to a failure".to_owned())
+        }
     }
+}
+
+fn usage(wanted: &Requirements, candidate: &Candidate) -> Vec<String> {
+    let Some(usage) = wanted.enforced_use() else { return Vec::new() };
     let assumed = wanted.assumed_use.map(|_| {
-        format!("The name suggests a {name}, so the advice is for one. If it is not, pass --use other.")
+        format!(
+            "The name suggests a {}, so the advice is for one. If it is not, pass --use other.",
+            usage.name()
+        )
     });
-    let warnings =
-        usage.warnings(candidate).into_iter().map(|warning| format!("Warning for a {name}: {warning}."));
-    assumed.into_iter().chain(warnings).collect()
+    let price = |harm: Harm| match wanted.necessity(harm) {
+        Some(need) => format!("Under every policy with {}, {}.", need.flag(), harm.effect),
+        None => unreachable!("a policy with avoidable harm is ruled out"),
+    };
+    assumed.into_iter().chain(usage.harms(candidate).map(price)).collect()
 }
 
 /// Notes, each after whether it applies.
@@ -62,7 +89,7 @@ fn guarantees(candidate: &Candidate) -> Notes {
     ]
 }
 
-fn partitions(candidate: &Candidate) -> Notes {
+fn partitions(candidate: &Candidate, has_hot_key: bool) -> Notes {
     let (policy, layout) = (&candidate.policy, candidate.layout());
     let (is_range, is_weak) = (layout.partitioning == Partitioning::Range, !policy.supports_transactions());
     let divides_writes = policy.atomicity() == Atomicity::Partition;
@@ -86,7 +113,7 @@ fn partitions(candidate: &Candidate) -> Notes {
             "The keyspace starts as one partition, as simulated, and splits as it grows.",
         ),
         (
-            !layout.is_divided() && !candidate.is_gossip(),
+            !layout.is_divided() && !candidate.is_gossip() && !has_hot_key,
             "In one partition, a script or blocking command can combine any keys of the keyspace, but one node leads all \
              writes. If the keys of each such command share a {tag}, more hash PARTITIONS spread the load.",
         ),
@@ -112,15 +139,11 @@ fn cluster(wanted: &Requirements, candidate: &Candidate) -> Notes {
 fn eviction(wanted: &Requirements, candidate: &Candidate) -> Option<String> {
     let (policy, name) = (&candidate.policy, &wanted.name);
     if !candidate.evicts() {
-        return (wanted.assumed_use == Some(Use::Cache)).then(|| {
-            format!(
-                "To let it evict keys, pass --use cache, or run KEYSPACE ALTER {name} MAXMEMORY 1gb EVICTION allkeys-lru."
-            )
-        });
+        return None;
     }
     let limit = (policy.max_memory == 0).then(|| {
         format!(
-            "Keys are evicted only at the nodes' maxmemory, until you set a limit: KEYSPACE ALTER {name} MAXMEMORY 1gb."
+            "Keys are evicted only at the nodes' maxmemory, until you set a limit with `KEYSPACE ALTER {name} MAXMEMORY 1gb`."
         )
     });
     let ignores_reads =

@@ -5,8 +5,8 @@ use std::fmt;
 use keypact_node::{CLUSTER_NODES_MAX, Partitioning};
 use serde::Serialize;
 
-use super::Use;
 use super::candidate::{Candidate, Extras, Layout, REPLICAS_MAX};
+use super::uses::{Cause, Harm, Use};
 use crate::comparison::RTT_MS;
 
 pub(super) const RTT_MS_MAX: f64 = 500.0;
@@ -82,7 +82,7 @@ pub struct Requirements {
     pub scripts: bool,
     /// How many nodes may fail at once while writes continue, 0 to 6. `None` asks for one, if there are three nodes.
     pub survive: Option<u64>,
-    /// What the name suggests, unless that conflicts with the other fields.
+    /// What the name suggests, unless `usage` is given.
     pub(super) assumed_use: Option<Use>,
     /// Whether the number of replicas follows from regions, and not from `survive`.
     #[serde(skip)]
@@ -169,11 +169,17 @@ impl Need {
         }
     }
 
-    fn relaxed(self) -> String {
+    /// The flag, and where it comes from if it was not given.
+    fn origin(self) -> String {
+        self.flag() + if matches!(self, Need::AssumedUse(_)) { ", assumed from the name" } else { "" }
+    }
+
+    pub(super) fn relaxed(self) -> String {
         match self {
             Need::Reads(_) => "use --reads eventual".to_owned(),
             Need::NoLoss => "use --loss some".to_owned(),
             Need::Survive { .. } => "lower --survive".to_owned(),
+            Need::AssumedUse(usage) => format!("pass --use other if it is no {}", usage.name()),
             _ => format!("drop {}", self.flag()),
         }
     }
@@ -202,7 +208,9 @@ impl Need {
             Need::Transactions if is_gossip => "gossip has no agreed order of writes",
             Need::Transactions if is_asynchronous => "a failover can lose a prepared transaction",
             Need::Transactions if candidate.has_stale_reads() => "follower reads are not serializable",
-            Need::Evict | Need::Use(Use::Cache) if !candidate.evicts() => "it has no eviction policy",
+            Need::Evict | Need::Use(Use::Cache) | Need::AssumedUse(Use::Cache) if !candidate.evicts() => {
+                "it has no eviction policy"
+            }
             Need::Scripts if is_gossip => "gossip refuses EVAL and FCALL",
             Need::Survive { failures, nodes } if candidate.survives(nodes) < failures => {
                 "too few replicas or catalog voters would remain"
@@ -219,7 +227,7 @@ pub(super) fn name_problem(name: &str) -> Option<String> {
     if !(1..=64).contains(&name.len()) || !name.bytes().all(is_allowed) {
         return Some("must be 1 to 64 ASCII letters, digits, '_', '-' or '.'".to_owned());
     }
-    ["default", "catalog"].contains(&name).then(|| format!("{name} is reserved"))
+    ["default", "catalog", ".", ".."].contains(&name).then(|| format!("{name} is reserved"))
 }
 
 fn conflict(conflict: String, relax: Vec<String>) -> Result<(), Refusal> {
@@ -251,54 +259,79 @@ impl Requirements {
         }))
     }
 
-    /// A use that is only assumed never weakens a guarantee, turns on eviction or causes a conflict.
+    /// A use that is only assumed never weakens the reads or allows a loss of writes.
     pub(super) fn with_defaults(mut self) -> Requirements {
         let (is_weak, is_cache) = (self.writable_when_partitioned, self.usage == Some(Use::Cache));
         let strongest = if is_cache { Reads::Session } else { Reads::Linearizable };
         self.reads.get_or_insert(if is_weak { Reads::Eventual } else { strongest });
         self.loss.get_or_insert(if is_weak || is_cache || self.nodes == 1 { Loss::Some } else { Loss::None });
         self.survive.get_or_insert(u64::from(self.nodes >= 3));
-        self.evict |= is_cache;
-        self.assumed_use = None;
-        let suggested = Use::suggested_by(&self.name).filter(|_| self.usage.is_none());
-        let assumed = Requirements { assumed_use: suggested, ..self.clone() };
-        if assumed.is_met() { assumed } else { self }
+        self.assumed_use = Use::suggested_by(&self.name).filter(|_| self.usage.is_none());
+        self.evict |= self.enforced_use() == Some(Use::Cache);
+        self
     }
 
     pub(super) fn enforced_use(&self) -> Option<Use> {
         self.usage.or(self.assumed_use)
     }
 
+    pub(super) fn need_of_use(&self) -> Option<Need> {
+        self.usage
+            .filter(|usage| *usage != Use::Other)
+            .map(Need::Use)
+            .or(self.assumed_use.map(Need::AssumedUse))
+    }
+
+    /// Whether the use must be protected from the nodes' eviction policy.
+    pub(super) fn forbids_eviction(&self) -> bool {
+        !self.evict && self.enforced_use().and_then(Use::contents).is_some()
+    }
+
+    /// The requirement because of which every policy does this harm, if there is one.
+    pub(super) fn necessity(&self, harm: Harm) -> Option<Need> {
+        match harm.cause {
+            Cause::Gossip | Cause::StaleReads => {
+                self.writable_when_partitioned.then_some(Need::WritableWhenPartitioned)
+            }
+            Cause::Eviction => self.evict.then_some(Need::Evict),
+            Cause::LostWrites => None,
+        }
+    }
+
     pub(super) fn failures(&self) -> u64 {
         self.survive.unwrap_or(0)
     }
 
-    /// Scripts and blocking commands cannot span partitions.
+    /// Scripts and blocking commands cannot span partitions, and neither can the one sorted set of a leaderboard.
     pub(super) fn needs_one_partition(&self) -> bool {
-        self.scripts || self.enforced_use() == Some(Use::Queue)
+        self.scripts || matches!(self.enforced_use(), Some(Use::Queue | Use::Leaderboard))
     }
 
     pub(super) fn needs(&self) -> Vec<Need> {
         let needs = [
-            self.usage.filter(|usage| *usage != Use::Other).map(Need::Use),
-            self.assumed_use.map(Need::AssumedUse),
+            self.need_of_use(),
             self.reads.map(Need::Reads),
             (self.loss == Some(Loss::None)).then_some(Need::NoLoss),
             self.writable_when_partitioned.then_some(Need::WritableWhenPartitioned),
             self.range_queries.then_some(Need::RangeQueries),
             self.transactions.then_some(Need::Transactions),
-            (self.evict && self.usage != Some(Use::Cache)).then_some(Need::Evict),
+            (self.evict && self.enforced_use() != Some(Use::Cache)).then_some(Need::Evict),
             self.scripts.then_some(Need::Scripts),
             (self.failures() > 0).then_some(Need::Survive { failures: self.failures(), nodes: self.nodes }),
         ];
         needs.into_iter().flatten().collect()
     }
 
-    /// Each flag that the candidate fails, with the reason.
+    /// Each flag that the candidate fails, with the reason. It also fails its use by any harm that another policy avoids.
     pub(super) fn objections(&self, candidate: &Candidate) -> Vec<String> {
+        let avoidable = |need| match need {
+            Need::Use(usage) | Need::AssumedUse(usage) => {
+                usage.harms(candidate).find(|harm| self.necessity(*harm).is_none()).map(|harm| harm.effect)
+            }
+            _ => None,
+        };
         let unmet = self.needs().into_iter().filter_map(|need| {
-            let origin = if matches!(need, Need::AssumedUse(_)) { ", assumed from the name" } else { "" };
-            Some(format!("{}{origin} ({})", need.flag(), need.objection(candidate)?))
+            Some(format!("{} ({})", need.origin(), need.objection(candidate).or_else(|| avoidable(need))?))
         });
         let too_small = candidate.policy.clone().for_cluster(self.nodes as usize).err();
         unmet.chain(too_small.map(|error| format!("--nodes {} ({error})", self.nodes))).collect()
@@ -315,11 +348,12 @@ impl Requirements {
             let text = "--loss none conflicts with --nodes 1: the only copy is lost with that node's disk.";
             return conflict(text.to_owned(), vec!["use --nodes 3".to_owned(), Need::NoLoss.relaxed()]);
         }
-        if let Some((usage, harm)) = self.usage.zip(self.usage.and_then(Use::harm_of_eviction))
+        if let Some((usage, harm)) =
+            self.need_of_use().zip(self.enforced_use().and_then(Use::harm_of_eviction))
             && self.evict
         {
-            let text = format!("--evict conflicts with --use {}: {harm}.", usage.name());
-            return conflict(text, vec![Need::Evict.relaxed(), Need::Use(usage).relaxed()]);
+            let text = format!("--evict conflicts with {}: {harm}.", usage.origin());
+            return conflict(text, vec![Need::Evict.relaxed(), usage.relaxed()]);
         }
         if self.is_met() {
             return Ok(());
@@ -337,7 +371,7 @@ impl Requirements {
     }
 
     fn conflict_with_gossip(&self) -> Result<(), Refusal> {
-        let only = Candidate::new(("gossip ACKS 0", false), Layout::spread(self), Extras::default(), self);
+        let only = Candidate::new(("gossip ACKS 0", false), Layout::spread(self), Extras::of(self), self);
         let unmet = self.needs().into_iter().filter(|need| need.objection(&only).is_some());
         let writable = Need::WritableWhenPartitioned;
         let objections = self.objections(&only).join(" and ");

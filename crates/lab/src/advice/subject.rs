@@ -1,5 +1,6 @@
 //! The existing keys that advice is asked for, and their present policy.
 
+use keypact_node::internal::traffic::{Holder, Situation};
 use keypact_node::{Durability, Eviction, Policy, ReadPolicy};
 use serde::Deserialize;
 use serde_json::Value as Json;
@@ -16,7 +17,7 @@ const LISTED_MAX: usize = 12;
 pub(super) struct Listed {
     name: String,
     state: String,
-    pub(super) prefix: Option<String>,
+    prefix: Option<String>,
     replication: String,
     partitioning: String,
     partitions: u32,
@@ -84,7 +85,7 @@ pub struct Subject {
     /// Whether the keys are only one prefix of `home`.
     pub(super) is_prefix: bool,
     /// Whether there are other keyspaces. A transaction can reach those of any database.
-    pub(super) has_neighbours: bool,
+    has_neighbours: bool,
 }
 
 impl Subject {
@@ -146,6 +147,17 @@ impl Subject {
     #[must_use]
     pub fn profile_name(&self) -> String {
         format!("{}{}", self.name, if self.is_prefix { ":" } else { "" })
+    }
+
+    /// `policy` is that of their keyspace.
+    pub(super) fn situation<'a>(&self, policy: &'a Policy) -> Situation<'a> {
+        let holder = match self.home.prefix {
+            _ if self.is_prefix => Holder::PrefixOfDefault,
+            Some(_) => Holder::Prefix,
+            None if self.name == "default" => Holder::Default,
+            None => Holder::Database,
+        };
+        Situation { policy, holder, has_neighbours: self.has_neighbours }
     }
 
     pub(super) fn title(&self) -> String {

@@ -1,3 +1,4 @@
+mod consistency;
 mod existing;
 
 use keypact_node::Policy;
@@ -159,12 +160,17 @@ fn a_stated_or_assumed_use_rules_out_what_breaks_it() {
 }
 
 #[test]
-fn a_name_that_contradicts_the_flags_gets_a_warning() {
+fn a_name_that_contradicts_the_flags_is_a_conflict() {
+    let conflict = |change: fn(&mut Requirements)| wanted(change).check_conflicts().unwrap_err().to_string();
+    let queue = conflict(|wanted| (wanted.name, wanted.writable_when_partitioned) = ("queue".into(), true));
+    assert!(queue.contains("--use queue, assumed from the name (under gossip"), "{queue}");
+    let lock = conflict(|wanted| (wanted.name, wanted.evict) = ("lock".into(), true));
+    assert!(lock.contains("eviction releases held locks") && lock.contains("--use other"), "{lock}");
+}
+
+#[test]
+fn notes_state_the_price_of_a_flag_and_the_number_of_replicas() {
     let notes = |change: fn(&mut Requirements)| shortlist(&wanted(change)).0.remove(0).notes.join(" ");
-    let queue = notes(|wanted| (wanted.name, wanted.writable_when_partitioned) = ("queue".into(), true));
-    assert!(queue.contains("suggests a queue, which this policy breaks: under gossip"), "{queue}");
-    let lock = notes(|wanted| (wanted.name, wanted.evict) = ("lock".into(), true));
-    assert!(lock.contains("eviction releases held locks"), "{lock}");
     let counter =
         notes(|wanted| (wanted.usage, wanted.writable_when_partitioned) = (Some(Use::Counter), true));
     assert!(counter.contains("the same number"), "{counter}");
@@ -179,7 +185,7 @@ fn a_name_that_contradicts_the_flags_gets_a_warning() {
 }
 
 #[test]
-fn availability_can_outweigh_throughput() {
+fn the_ranking_follows_the_score_that_it_shows() {
     let entry = |policy: &str, throughput_per_s, percent| {
         let figures = Figures {
             throughput_per_s,
@@ -187,12 +193,22 @@ fn availability_can_outweigh_throughput() {
             partition_majority_availability_percent: Some(percent),
             ..Figures::default()
         };
-        let (policy, command, notes, score) = (policy.to_owned(), String::new(), Vec::new(), score(&figures));
+        let (policy, command, notes, score) =
+            (policy.to_owned(), policy.to_owned(), Vec::new(), score(&figures));
         Ranked { policy, replication: "", command, notes, replicas: 3, survives: 1, score, figures }
     };
-    let ranking =
-        rank(vec![entry("fast", 120.0, 70.0), entry("tied", 95.0, 99.0), entry("steady", 100.0, 99.0)]);
-    assert_eq!(ranking.iter().map(|entry| &entry.policy).collect::<Vec<_>>(), ["tied", "steady", "fast"]);
+    // The first candidate is preferred, and availability can outweigh throughput.
+    for (strongest_per_s, expected) in
+        [(95.0, ["strongest", "steady", "fast"]), (85.0, ["steady", "strongest", "fast"])]
+    {
+        let ranking = rank(vec![
+            entry("strongest", strongest_per_s, 99.0),
+            entry("fast", 120.0, 70.0),
+            entry("steady", 100.0, 99.0),
+        ]);
+        assert_eq!(ranking.iter().map(|entry| &entry.policy).collect::<Vec<_>>(), expected);
+        assert!(ranking.is_sorted_by(|one, other| one.score >= other.score));
+    }
 }
 
 #[test]

@@ -30,13 +30,53 @@ pub enum Use {
 
 /// Words in a keyspace's name that suggest a use, in the singular.
 const WORDS: [(Use, &[&str]); 7] = [
-    (Use::Cache, &["cache", "cached", "caching", "memo"]),
+    (Use::Cache, &["cache", "cached", "caching", "memoize"]),
     (Use::Queue, &["queue", "job", "task", "celery", "sidekiq", "resque", "rq", "bull", "bullmq"]),
     (Use::Session, &["session", "sess", "login"]),
     (Use::Lock, &["lock", "mutex", "lease", "redlock", "semaphore"]),
     (Use::Counter, &["counter", "count", "ratelimit", "quota", "sequence"]),
     (Use::Ledger, &["ledger", "bank", "balance", "wallet", "payment"]),
     (Use::Leaderboard, &["leaderboard", "ranking", "score", "highscore", "scoreboard"]),
+];
+
+/// What a policy can do to a use without making it impossible.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Harm {
+    pub(super) cause: Cause,
+    pub(super) effect: &'static str,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Cause {
+    Gossip,
+    StaleReads,
+    LostWrites,
+    Eviction,
+}
+
+/// A cache has none: what it loses can be rebuilt, and `--reads` says how stale it may be.
+const HARMS: [(Use, Cause, &str); 13] = [
+    (Use::Queue, Cause::LostWrites, "a failover can lose a queued job, or hand out a finished one again"),
+    (Use::Queue, Cause::StaleReads, "LLEN, LRANGE and XREAD can miss the newest jobs"),
+    (
+        Use::Session,
+        Cause::StaleReads,
+        "a user's next request, on another connection, can miss a login or logout",
+    ),
+    (Use::Session, Cause::LostWrites, "a failover can undo a login or logout"),
+    (Use::Session, Cause::Gossip, "a session library that creates sessions with SET NX gets errors"),
+    (Use::Session, Cause::Eviction, "eviction logs users out"),
+    (
+        Use::Counter,
+        Cause::Gossip,
+        "two INCRs can return the same number, so use no counter for ids or limits",
+    ),
+    (Use::Counter, Cause::LostWrites, "a failover can set a counter back, and INCR then repeats numbers"),
+    (Use::Counter, Cause::StaleReads, "GET can return less than an earlier INCR did"),
+    (Use::Counter, Cause::Eviction, "an evicted counter starts again from 0"),
+    (Use::Leaderboard, Cause::Gossip, "of concurrent ZADDs the last one wins, even with GT or LT"),
+    (Use::Leaderboard, Cause::LostWrites, "a failover can lose the latest scores"),
+    (Use::Leaderboard, Cause::Eviction, "eviction removes a whole leaderboard at once"),
 ];
 
 impl Use {
@@ -90,38 +130,28 @@ impl Use {
         })
     }
 
-    /// What a policy that the requirements allow can still do to this use.
-    pub(super) fn warnings(self, candidate: &Candidate) -> Vec<&'static str> {
-        let (is_gossip, is_lossy) = (candidate.is_gossip(), candidate.is_asynchronous());
-        let (is_stale, evicts) = (candidate.has_stale_reads(), candidate.evicts());
-        let warnings = [
-            (Use::Cache, is_stale, "another connection can still read an entry that was deleted or replaced"),
-            (Use::Queue, is_lossy, "a failover can lose a queued job, or hand out a finished one again"),
-            (Use::Queue, is_stale, "LLEN, LRANGE and XREAD can miss the newest jobs"),
-            (
-                Use::Session,
-                is_stale,
-                "a user's next request, on another connection, can miss a login or logout",
-            ),
-            (Use::Session, is_lossy, "a failover can undo a login or logout"),
-            (Use::Session, is_gossip, "a session library that creates sessions with SET NX gets errors"),
-            (Use::Session, evicts, "eviction logs users out"),
-            (
-                Use::Counter,
-                is_gossip,
-                "two INCRs can return the same number, so use no counter for ids or limits",
-            ),
-            (Use::Leaderboard, is_gossip, "of concurrent ZADDs the last one wins, even with GT or LT"),
-            (Use::Counter, is_lossy, "a failover can set a counter back, and INCR then repeats numbers"),
-            (Use::Counter, is_stale, "GET can return less than an earlier INCR did"),
-            (Use::Counter, evicts, "an evicted counter starts again from 0"),
-            (Use::Leaderboard, is_lossy, "a failover can lose the latest scores"),
-            (Use::Leaderboard, evicts, "eviction removes a whole leaderboard at once"),
-        ];
-        warnings
-            .into_iter()
-            .filter(|(usage, applies, _)| *usage == self && *applies)
-            .map(|row| row.2)
-            .collect()
+    /// What the policy can do to this use, apart from [`Use::objection`].
+    pub(super) fn harms(self, candidate: &Candidate) -> impl Iterator<Item = Harm> {
+        let applies = |cause| match cause {
+            Cause::Gossip => candidate.is_gossip(),
+            Cause::StaleReads => candidate.has_stale_reads(),
+            Cause::LostWrites => candidate.is_asynchronous(),
+            Cause::Eviction => candidate.evicts(),
+        };
+        let rows = HARMS.into_iter().filter(move |(usage, cause, _)| *usage == self && applies(*cause));
+        rows.map(|(_, cause, effect)| Harm { cause, effect })
+    }
+
+    /// What its user must not lose, unless it can be rebuilt or is not known.
+    pub(super) fn contents(self) -> Option<&'static str> {
+        match self {
+            Use::Queue => Some("job"),
+            Use::Session => Some("session"),
+            Use::Lock => Some("lock"),
+            Use::Counter => Some("increment"),
+            Use::Ledger => Some("payment"),
+            Use::Leaderboard => Some("score"),
+            Use::Cache | Use::Other => None,
+        }
     }
 }

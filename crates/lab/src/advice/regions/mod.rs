@@ -12,7 +12,7 @@ use serde_json::Value as Json;
 use super::candidate::{REPLICAS_MAX, REPLICAS_USUAL};
 use super::live::Case;
 use super::subject::Subject;
-use super::{Entry, Excluded, Reads, Refusal, Requirements, TIE, shortlist};
+use super::{Entry, Excluded, PREFERENCE, Reads, Refusal, Requirements, notes, shortlist};
 use crate::report::Table;
 pub use geography::{Geography, Region};
 use placement::Placement;
@@ -39,6 +39,8 @@ struct Placed {
     command: Option<String>,
     notes: Vec<String>,
     mean_ms: f64,
+    /// What it is ranked by, the lowest first: the mean, but less for the preferred one.
+    score: f64,
     latencies: Vec<Latency>,
 }
 
@@ -47,6 +49,8 @@ struct Placed {
 pub struct RegionalAdvice {
     /// `None` if nothing needs to change.
     pub command: Option<String>,
+    /// Why it is the best, in one sentence.
+    pub reason: String,
     /// What else to do or know.
     pub notes: Vec<String>,
     latencies: Vec<Latency>,
@@ -78,12 +82,15 @@ fn command(entry: &Entry, placement: &Placement<'_>, subject: Option<&Subject>) 
     })
 }
 
-/// The lowest mean latency. Within [`TIE`] of it, one that changes nothing wins, and then the earliest.
-fn take_best(remaining: &mut Vec<Placed>) -> Option<Placed> {
-    let best_ms = remaining.iter().map(|placed| placed.mean_ms).reduce(f64::min)?;
-    let tied = (0..remaining.len()).filter(|at| TIE * remaining[*at].mean_ms <= best_ms);
-    let at = tied.min_by_key(|at| remaining[*at].command.is_some())?;
-    Some(remaining.remove(at))
+/// Orders by score. Of equal ones, one that changes nothing wins, and then the earliest.
+fn by_score(mut ranking: Vec<Placed>) -> Vec<Placed> {
+    let keeps_present = ranking.iter().any(|placed| placed.command.is_none());
+    for (index, placed) in ranking.iter_mut().enumerate() {
+        let is_preferred = if keeps_present { placed.command.is_none() } else { index == 0 };
+        placed.score = placed.mean_ms / if is_preferred { PREFERENCE } else { 1.0 };
+    }
+    ranking.sort_by(|a, b| a.score.total_cmp(&b.score).then(a.command.is_some().cmp(&b.command.is_some())));
+    ranking
 }
 
 /// The entry with its best home, or why it has none.
@@ -120,12 +127,13 @@ fn place(
                 .iter()
                 .map(|it| it.share * (read_share * it.read_ms + (1.0 - read_share) * it.write_ms))
                 .sum(),
+            score: 0.0,
             latencies,
         }
     };
     let mut homes: Vec<Placed> = Placement::all(geography, candidate).into_iter().map(assess).collect();
     homes.sort_by(|a, b| a.mean_ms.total_cmp(&b.mean_ms));
-    take_best(&mut homes).ok_or("has too few regions or nodes for --survive")
+    by_score(homes).into_iter().next().ok_or("has too few regions or nodes for --survive")
 }
 
 fn across_regions(wanted: Requirements, geography: &Geography) -> Result<Requirements, Refusal> {
@@ -176,6 +184,7 @@ impl RegionalAdvice {
         let mut advice =
             RegionalAdvice::rank((entries, excluded), case.wanted.clone(), &geography, Some(subject))?;
         advice.notes.extend(case.basis());
+        advice.reason = case.fault_of_present().unwrap_or(advice.reason);
         Ok(advice)
     }
 
@@ -198,12 +207,13 @@ impl RegionalAdvice {
                 }
             }
         }
-        let ranking: Vec<Placed> = std::iter::from_fn(|| take_best(&mut eligible)).collect();
+        let ranking = by_score(eligible);
         let Placed { command, notes, latencies, .. } =
             ranking.first().cloned().ok_or_else(|| geography.conflict())?;
         let survive = geography.survival().name();
         Ok(RegionalAdvice {
             command,
+            reason: notes::reason(&requirements, ranking.len(), "the best score for latency"),
             notes,
             latencies,
             requirements,
@@ -220,9 +230,10 @@ impl RegionalAdvice {
         let mut rows = Vec::new();
         for (rank, placed) in (1u32..).zip(&self.ranking) {
             let home = placed.home.clone().unwrap_or_else(|| "-".to_owned());
-            let mut first = [rank.to_string(), placed.policy.clone(), home, format!("{:.0}", placed.mean_ms)];
+            let [mean, score] = [placed.mean_ms, placed.score].map(|ms| format!("{ms:.0}"));
+            let mut first = [rank.to_string(), placed.policy.clone(), home, mean, score];
             for Latency { region, read_ms, write_ms, .. } in &placed.latencies {
-                let [rank, policy, home, mean] = std::mem::take(&mut first);
+                let [rank, policy, home, mean, score] = std::mem::take(&mut first);
                 rows.push(vec![
                     rank,
                     policy,
@@ -231,6 +242,7 @@ impl RegionalAdvice {
                     format!("{read_ms:.0}"),
                     format!("{write_ms:.0}"),
                     mean,
+                    score,
                 ]);
             }
         }
@@ -238,11 +250,12 @@ impl RegionalAdvice {
         let flags: String = needs.into_iter().map(|need| need.flag() + " ").collect();
         Table {
             caption: format!("Requirements: {flags}--survive {}\n{CAVEAT}", self.survive),
-            header: vec!["rank", "policy", "home", "clients in", "read ms", "write ms", "mean ms"],
+            header: vec!["rank", "policy", "home", "clients in", "read ms", "write ms", "mean ms", "score"],
             text_columns: 4,
             rows,
             notes: vec![format!(
-                "Mean: over all clients, with {:.0} % reads. Within 10 %, the stronger guarantee comes first.",
+                "Mean: over all clients, with {:.0} % reads. Score: the mean, divided by 1.1 for the present policy or else the \
+                 strongest guarantee; the lowest wins.",
                 100.0 * self.requirements.read_share
             )],
         }

@@ -8,13 +8,13 @@ use super::super::subject::Subject;
 use super::super::{Reads, Refusal, Requirements};
 use super::weakest;
 
-fn merged(mut base: Json, changes: Json) -> Json {
+pub(super) fn merged(mut base: Json, changes: Json) -> Json {
     base.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
     base
 }
 
 /// `default`, and keyspace `app` with these changes.
-fn list(changes: Json) -> Json {
+pub(super) fn list(changes: Json) -> Json {
     let default = json!({
         "name": "default", "state": "active", "database": 0, "replication": "raft", "partitioning": "hash",
         "partitions": 1, "replicas": 3, "reads": "lease", "durability": "always", "atomicity": "global",
@@ -90,6 +90,11 @@ fn requests_across_tags_limit_the_partitions() {
     for (traffic, expected, named) in [
         (json!({ "commands": { "mget": 1, "del": 1 }, "cross_tag_multi_key": 1 }), [true, true], ""),
         (json!({ "commands": { "eval": 1, "blpop": 1 }, "scripts": 1, "multi_key": 1 }), [true, true], ""),
+        (
+            json!({ "commands": { "brpop": 1, "del": 1 }, "cross_tag_multi_key": 1, "spans": { "brpop": ["keys"], "del": ["keys", "tags"] } }),
+            [true, true],
+            "",
+        ),
         (json!({ "commands": { "mset": 1 }, "cross_tag_multi_key": 1 }), [true, false], "refuses MSET with"),
         (
             json!({ "commands": { "zunionstore": 1 }, "cross_tag_multi_key": 1 }),
