@@ -5,6 +5,7 @@
 //! observations from their peers, and the command line from each node. Neither needs a leader or a quorum.
 
 mod assess;
+mod causes;
 mod condition;
 mod layout;
 mod observe;
@@ -14,8 +15,9 @@ mod stop;
 mod tests;
 
 pub use assess::{NodeState, Snapshot};
+pub use causes::Cause;
 pub use condition::{Condition, Health, Kind, Severity, Summary};
-pub use layout::{KeyspaceLayout, Layout, PartitionLayout, Quorum};
+pub use layout::{KeyspaceLayout, Layout, PartitionLayout, Quorum, Site};
 pub use observe::{Fault, Finding, Observation, Observer, is_rebuilding_role};
 pub use stop::Obstacle;
 
