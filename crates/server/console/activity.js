@@ -1,7 +1,7 @@
 // Moves, transactions in doubt, loss reports, topics and the event log.
 
 import { badge, card, html, keyspaceLink, loaded, nodeLabel, parameter, table, tabs } from "./dom.js";
-import { bytes, clock, count, heading, UNKNOWN } from "./format.js";
+import { bytes, count, heading, moment, UNKNOWN } from "./format.js";
 import { read } from "./store.js";
 
 const COMMANDS_SHOWN = 5;
@@ -69,11 +69,11 @@ function plain(value) {
   return value instanceof Object ? Object.values(value).map(plain).join(" ") : String(value ?? UNKNOWN);
 }
 
-/** A table with one column for each field of the reply. @param {string} title @param {"transactions" | "topics"} kind @param {string} empty */
-export function listCard(title, kind, empty) {
-  return card(title, "", loaded(read(kind), (rows) => {
-    const fields = Object.keys(rows[0] ?? {}).filter((field) => kind !== "transactions" || !GROUP_ID_FIELDS.has(field));
-    return table(kind, fields.map(heading), rows, (row) => fields.map((field) => plain(row[field])), empty);
+/** It has one column for each field of the reply. */
+function transactionCard() {
+  return card("Transactions in doubt", "", loaded(read("transactions"), (rows) => {
+    const fields = Object.keys(rows[0] ?? {}).filter((field) => !GROUP_ID_FIELDS.has(field));
+    return table("transactions", fields.map(heading), rows, (row) => fields.map((field) => plain(row[field])), "No transaction is in doubt.");
   }));
 }
 
@@ -98,16 +98,16 @@ export function eventCard(cluster) {
   const events = mergedEvents(cluster).filter(({ kind, warning }) => (filter === "warnings" ? warning : (EVENT_KINDS.get(filter)?.includes(kind) ?? true)));
   return card("Events", tabs("kind", [["all", "All"], ["elections", "Elections"], ["moves", "Moves"], ["warnings", "Warnings"]]),
     table("events", ["Time", "Kind", "Event", "Logged by"], events, (event) => [
-      [cluster.now_ms - event.time_ms > 43200000 && `${new Date(event.time_ms).toLocaleDateString()} `, clock(event.time_ms)],
+      html("time", {}, moment(event.time_ms, cluster.now_ms)),
       badge({ tone: event.warning ? "warn" : "plain", label: event.kind }), event.message,
-      [...event.nodes].toSorted((a, b) => a - b).map((node) => nodeLabel(node)),
+      html("div", { class: "nodes" }, [...event.nodes].toSorted((a, b) => a - b).map((node) => nodeLabel(node))),
     ], "No events."));
 }
 
 /** @param {Cluster} cluster @returns {Child} */
 export function activityPage(cluster) {
   return [
-    html("h1", {}, "Activity"), changesCard(), moveCard(), listCard("Transactions in doubt", "transactions", "No transaction is in doubt."),
+    html("h1", {}, "Activity"), changesCard(), moveCard(), transactionCard(),
     loaded(read("keyspaces"), lossCard), eventCard(cluster),
   ];
 }

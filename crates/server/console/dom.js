@@ -1,8 +1,9 @@
 // Elements and widgets. Strings only ever become text nodes; the content security policy forbids parsing them as markup.
 
-import { count } from "./format.js";
+import { count, numberedNodes, percent } from "./format.js";
 
 const PAGE_ROWS = 25;
+const MISSING_REASONS = { down: "down", absent: "absent", silent: "no answer in time", upgrading: "until every node is upgraded" };
 
 /** @param {Element} element @param {Attributes} attributes @param {Child[]} children */
 function fill(element, attributes, children) {
@@ -48,10 +49,13 @@ export function parameter(name) {
   return new URLSearchParams(location.hash.slice(1)).get(name);
 }
 
-/** A link to the current view with some parameters changed. @param {Record<string, string | number>} changes */
+/** A link to the current view with some parameters changed, or removed by null. @param {Record<string, string | number | null>} changes */
 export function linkWith(changes) {
   const parameters = new URLSearchParams(location.hash.slice(1));
-  for (const [name, value] of Object.entries(changes)) parameters.set(name, String(value));
+  for (const [name, value] of Object.entries(changes)) {
+    if (value === null) parameters.delete(name);
+    else parameters.set(name, String(value));
+  }
   return `#${parameters}`;
 }
 
@@ -70,7 +74,7 @@ export function badge({ tone, label }) {
   return html("span", { class: `badge ${tone}` }, label);
 }
 
-/** @param {[label: string, value: string, tone?: Tone][]} figures */
+/** @param {Tile[]} figures */
 export function tiles(figures) {
   return html("dl", { class: "tiles" }, figures.map(([label, value, tone]) =>
     html("div", {}, html("dt", {}, label), html("dd", { class: tone }, value))));
@@ -103,26 +107,55 @@ export function note(text) {
   return html("p", { class: "note" }, text);
 }
 
+/** A share as a bar and a percentage. @param {number} part @param {number} whole @param {Tone} [tone] */
+export function meter(part, whole, tone) {
+  const share = whole > 0 ? (100 * part) / whole : 0;
+  return html("span", { class: `meter ${tone ?? ""}` },
+    svg("svg", { viewBox: "0 0 100 8", preserveAspectRatio: "none", "aria-hidden": "true" }, svg("rect", { width: Math.min(100, share).toFixed(1), height: 8 })),
+    percent(share));
+}
+
+/** Sets the parameter `match`, in `main.js`. @param {string} hint */
+export function searchForm(hint) {
+  return html("form", { role: "search" },
+    html("input", { type: "search", name: "match", value: parameter("match") ?? "", placeholder: hint, "aria-label": hint, autocomplete: "off", spellcheck: "false" }),
+    html("button", {}, "Search"));
+}
+
+/** Names the nodes that some figures lack. @param {Missing[]} missing */
+export function missingNodes(missing) {
+  const groups = Object.entries(MISSING_REASONS).flatMap(([reason, text]) => {
+    const ids = missing.filter((each) => each.reason === reason).map(({ node }) => node);
+    return ids.length > 0 ? `${numberedNodes(ids)} (${text})` : [];
+  });
+  const tone = missing.every(({ reason }) => reason === "absent") ? "plain" : "warn";
+  return groups.length > 0 && html("p", { class: `banner ${tone}` }, `Without ${groups.join(" and ")}.`);
+}
+
 /** @template T @param {Resource<T>} resource @param {(value: T) => Child} show @returns {Child} */
 export function loaded({ value, error }, show) {
+  // What a user may no longer see is not left on the page.
+  if (error && /^NO(AUTH|PERM) /.test(error)) {
+    return html("p", { class: "banner plain" }, "Not available: ", error.replace(/^NOAUTH /, ""), " · ", html("a", { href: `login${location.hash}` }, "Log in"));
+  }
   const warning = error && html("p", { class: "banner warn" }, value ? "Out of date: " : "Not available: ", error);
   return [warning, value ? show(value) : !error && note("Loading…")];
 }
 
 /**
  * A paged table. Headings that begin with `#` mark numeric columns.
- * @template T @param {string} name the page number's parameter @param {string[]} headings @param {T[]} rows
+ * @template T @param {string | null} name the page number's parameter, or null for all rows at once @param {string[]} headings @param {T[]} rows
  * @param {(row: T) => Child[]} cells @param {string} empty @returns {Child}
  */
 export function table(name, headings, rows, cells, empty) {
   if (rows.length === 0) return note(empty);
-  const last = Math.ceil(rows.length / PAGE_ROWS) - 1;
-  const page = Math.max(0, Math.min(last, Math.trunc(Number(parameter(name))) || 0));
-  const shown = rows.slice(page * PAGE_ROWS, (page + 1) * PAGE_ROWS);
+  const last = name === null ? 0 : Math.ceil(rows.length / PAGE_ROWS) - 1;
+  const page = Math.max(0, Math.min(last, Math.trunc(Number(parameter(name ?? ""))) || 0));
+  const shown = name === null ? rows : rows.slice(page * PAGE_ROWS, (page + 1) * PAGE_ROWS);
   /** @param {number} column */
   const align = (column) => ({ class: headings[column].startsWith("#") && "number" });
   /** @param {string} label @param {number} to */
-  const turn = (label, to) => html("a", { href: to !== page && to >= 0 && to <= last && linkWith({ [name]: to }) }, label);
+  const turn = (label, to) => html("a", { href: name !== null && to !== page && to >= 0 && to <= last && linkWith({ [name]: to }) }, label);
   return [
     html("div", { class: "scroll" }, html("table", {},
       html("thead", {}, html("tr", {}, headings.map((heading, column) => html("th", align(column), heading.replace("#", ""))))),

@@ -13,7 +13,7 @@ export function current(cluster, node) {
   return node.alive && last && cluster.now_ms - last.time_ms < SAMPLE_AGE_MAX_MS ? last.data : undefined;
 }
 
-/** @param {Condition} condition @returns {Health} */
+/** @param {Condition | Cause} condition @returns {Health} */
 export function conditionHealth({ kind, severity }) {
   return { tone: severity === "critical" ? "bad" : "warn", label: kind.replace("node_", "").replaceAll("_", " ") };
 }

@@ -6,6 +6,7 @@ import { badge, card, html, keyspaceLink, linkWith, loaded, nodeLabel, note, par
 import { feedCards } from "./feeds.js";
 import { bytes, count, heading, UNKNOWN } from "./format.js";
 import { keyspaceHealth, partitionHealth } from "./health.js";
+import { browseLink } from "./keys.js";
 import { owner, partitionMap, span } from "./partitions.js";
 import { placementFigures, readerCard } from "./regions.js";
 import { read } from "./store.js";
@@ -27,6 +28,12 @@ export function keyspaceList() {
       keyspace.partitioning, keyspace.reads, count(keyspace.partitions), keyspace.replicas, count(info?.keys), bytes(info?.bytes),
     ];
   }, "No keyspaces.")));
+}
+
+export function topicCard() {
+  return card("Topics", "channels with ordered delivery", loaded(read("topics"), (names) => table("topics", ["Name", "Order", "Channels"], names, (name) => [
+    name, read("topic", name).value?.order ?? UNKNOWN, [html("code", {}, name), " and ", html("code", {}, `${name}:*`)],
+  ], "No ordered topics.")));
 }
 
 /** @param {string} name */
@@ -77,7 +84,7 @@ export function keyspacePage(cluster, name) {
         ["Partitions", `${count(keyspace.partitions)} ${keyspace.partitioning}`], ["Reads", keyspace.reads],
         ["Durability", keyspace.durability], ["Keys", count(keyspace.keys)], ["Size", bytes(keyspace.bytes)], ...placementFigures(keyspace),
       ]),
-      html("p", {}, trafficLink(name, "Commands and hot keys")),
+      html("p", { class: "chips" }, browseLink(keyspace, "Browse keys"), trafficLink(name, "Commands and hot keys")),
       conditionCard((condition) => condition.keyspace === name), changeCard(keyspace.change ? [keyspace.change] : []),
       keyspace.cancelled && note(`The last change was cancelled: ${keyspace.cancelled}.`),
       drawings(keyspace), readerCard(cluster, [keyspace]), feedCards(cluster, keyspace), contract(name), partitionTable(keyspace),

@@ -1,60 +1,79 @@
 // The page frame and navigation.
 
-import { activityPage, listCard } from "./activity.js";
-import { conditionBanner } from "./conditions.js";
-import { badge, html, loaded, parameter, patch } from "./dom.js";
+import { activityPage } from "./activity.js";
+import { backupsPage } from "./backups.js";
+import { clientsPage } from "./clients.js";
+import { commandsPage } from "./commands.js";
+import { conditionBanner, outageBanner } from "./conditions.js";
+import { badge, html, linkWith, loaded, parameter, patch } from "./dom.js";
 import { clock, heading } from "./format.js";
-import { keyspaceList, keyspacePage } from "./keyspace.js";
+import { keysPage } from "./keys.js";
+import { keyspaceList, keyspacePage, topicCard } from "./keyspace.js";
+import { memoryPage } from "./memory.js";
 import { nodeList, nodePage, resourcePlots } from "./node.js";
 import { metricsPage, overviewPage } from "./overview.js";
-import { followPointer, windowTabs } from "./plot.js";
+import { followPointer, historyNote, windowTabs } from "./plot.js";
 import { regionCard } from "./regions.js";
-import { start, track } from "./store.js";
+import { refresh, start, track } from "./store.js";
 import { trafficPage } from "./traffic.js";
 
 /** @param {Cluster} cluster @returns {Child} */
 function keyspacesPage(cluster) {
   const name = parameter("name");
-  return name ? keyspacePage(cluster, name) : [html("h1", {}, "Keyspaces"), keyspaceList(), listCard("Topics", "topics", "No ordered topics.")];
+  return name ? keyspacePage(cluster, name) : [html("h1", {}, "Keyspaces"), keyspaceList(), topicCard()];
 }
 
 /** @param {Cluster} cluster @returns {Child} */
 function nodesPage(cluster) {
   const name = parameter("name");
   if (name) return nodePage(cluster, name);
-  return [html("h1", {}, "Nodes", windowTabs()), regionCard(cluster), nodeList(cluster), html("div", { class: "grid" }, resourcePlots(cluster))];
+  return [
+    html("h1", {}, "Nodes", windowTabs()), regionCard(cluster), nodeList(cluster), historyNote(cluster),
+    html("div", { class: "grid" }, resourcePlots(cluster)),
+  ];
 }
 
-/** @type {Map<string, (cluster: Cluster) => Child>} */
-const PAGES = new Map([
-  ["overview", overviewPage], ["nodes", nodesPage], ["keyspaces", keyspacesPage], ["traffic", trafficPage], ["metrics", metricsPage],
-  ["activity", activityPage],
-]);
+/** The pages by their heading in the navigation. @type {Record<string, Record<string, (cluster: Cluster) => Child>>} */
+const SECTIONS = {
+  Cluster: { overview: overviewPage, nodes: nodesPage, activity: activityPage, backups: backupsPage },
+  Data: { keyspaces: keyspacesPage, keys: keysPage, memory: memoryPage },
+  Load: { commands: commandsPage, traffic: trafficPage, clients: clientsPage, metrics: metricsPage },
+};
+const PAGES = new Map(Object.values(SECTIONS).flatMap((pages) => Object.entries(pages)));
 
-/** @param {Cluster} cluster @param {string | undefined} error */
-function problem(cluster, error) {
-  if (error) {
-    return `Node ${cluster.node}, which serves this page, is unreachable (${error}). The data below is from ${clock(cluster.now_ms)}. ` +
-      "Every node serves the console on its admin port.";
-  }
-  const down = cluster.nodes.filter((node) => !node.alive && !node.edge).map((node) => node.id);
-  return down.length > 0 && (down.length === 1 ? `Node ${down[0]} is down.` : `Nodes ${down.join(", ")} are down.`);
+/** @param {string} view @param {Resource<Cluster>} resource */
+function navigation(view, { value: cluster, error }) {
+  const minutes = parameter("minutes");
+  /** @param {string} name */
+  const link = (name) =>
+    html("a", { href: `#${new URLSearchParams({ view: name, ...(minutes && { minutes }) })}`, "aria-current": name === view && "page" }, heading(name));
+  return html("nav", {}, html("div", {},
+    html("a", { class: "brand", href: "#" }, html("img", { src: "console/icon.svg", alt: "" }), "Keypact"),
+    Object.entries(SECTIONS).map(([title, pages]) => [html("span", { class: "group" }, title), Object.keys(pages).map(link)]),
+    cluster && html("p", {}, badge(error ? { tone: "bad", label: "disconnected" } : { tone: "good", label: `connected to n${cluster.node}` }),
+      `${cluster.cluster.slice(0, 12)} · v${cluster.version}`)));
 }
+
+/** @param {Cluster} cluster @param {string} error */
+function disconnected(cluster, error) {
+  return html("p", { class: "banner bad" }, `Node ${cluster.node}, which serves this page, is unreachable (${error}). ` +
+    `The data below is from ${clock(cluster.now_ms)}. Every node serves the console on its admin port.`);
+}
+
+let renderedHash = location.hash;
 
 /** @param {Resource<Cluster>} resource */
-function render({ value: cluster, error }) {
+function render(resource) {
+  const { value: cluster, error } = resource;
   const view = parameter("view") ?? "overview";
-  const alert = cluster && problem(cluster, error);
   const page = PAGES.get(view) ?? overviewPage;
-  patch(document.body, html("body", {},
-    html("nav", {},
-      html("a", { class: "brand", href: "#" }, html("img", { src: "console/icon.svg", alt: "" }), "Keypact"),
-      [...PAGES.keys()].map((name) => html("a", { href: `#view=${name}`, "aria-current": name === view && "page" }, heading(name))),
-      cluster && html("p", {}, `cluster ${cluster.cluster.slice(0, 8)} · v${cluster.version}`,
-        badge(error ? { tone: "bad", label: "disconnected" } : { tone: "good", label: `connected to n${cluster.node}` }))),
-    html("div", { role: "alert" }, alert && html("p", { class: "banner bad" }, alert)),
+  patch(document.body, html("body", {}, navigation(view, resource), html("div", { class: "page" },
+    html("div", { role: "alert" }, cluster && (error ? disconnected(cluster, error) : outageBanner(cluster))),
     html("div", { role: "status" }, !error && conditionBanner()),
-    html("main", { class: cluster && error && "stale" }, cluster ? page(cluster) : loaded({ error }, page))));
+    html("main", { class: cluster && error && "stale" }, cluster ? page(cluster) : loaded({ error }, page)))));
+  // A field keeps what was typed into it, also where it has become another view's.
+  if (renderedHash !== location.hash) for (const form of document.forms) form.reset();
+  renderedHash = location.hash;
 }
 
 let frame = 0;
@@ -75,5 +94,12 @@ addEventListener("hashchange", () => {
   shown = place();
   schedule();
 });
+addEventListener("submit", (event) => {
+  event.preventDefault();
+  const match = event.target instanceof HTMLFormElement && new FormData(event.target).get("match");
+  if (typeof match === "string") location.hash = linkWith({ match, cursor: null, page: null });
+  refresh("keys");
+});
+addEventListener("click", ({ target }) => target instanceof HTMLElement && target.dataset.refresh && refresh(target.dataset.refresh));
 addEventListener("pointermove", (event) => followPointer(event) && schedule());
 start(schedule);

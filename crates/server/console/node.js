@@ -5,7 +5,8 @@ import { conditionCard } from "./conditions.js";
 import { badge, card, html, keyspaceLink, loaded, nodeLink, note, table, tiles } from "./dom.js";
 import { bytes, compact, count, duration, microseconds, percent, UNKNOWN } from "./format.js";
 import { current, nodeHealth, partitionHealth } from "./health.js";
-import { plot, windowTabs } from "./plot.js";
+import { historyNote, plot, windowTabs } from "./plot.js";
+import { commandTile, hitTile } from "./recent.js";
 import { byRegion, hasRegions } from "./regions.js";
 import { read } from "./store.js";
 
@@ -76,11 +77,14 @@ export function nodePage(cluster, name) {
       [resources?.maxmemory_bytes ? `Data, of ${bytes(resources.maxmemory_bytes)}` : "Data", bytes(sample?.data_bytes)],
       [resources?.disk_total_bytes ? `Disk free, of ${bytes(resources.disk_total_bytes)}` : "Disk free", bytes(resources?.disk_available_bytes)],
       ["Disk reserve", bytes(resources?.disk_reserve_bytes)],
+    ]),
+    tiles([
+      commandTile(alone), hitTile(alone), ["Clients", count(sample?.connections)],
       ["Leads", sample ? `${count(sample.leaders)} of ${count(sample.replicas)}` : UNKNOWN],
       [resources?.jobs_waiting ? `Jobs running, ${count(resources.jobs_waiting)} waiting` : "Jobs running", count(resources?.jobs_running)],
       ["Longest turn", microseconds(resources?.longest_turn_us)],
     ]),
-    conditionCard((condition) => condition.node === node.id),
+    conditionCard((condition) => condition.node === node.id), historyNote(alone),
     html("div", { class: "grid" }, resourcePlots(alone),
       plot(alone, "Throughput", "commands a second", (each) => each.commands_per_second, compact),
       plot(alone, "Latency", "99th percentile", (each) => each.p99_us, microseconds),

@@ -1,7 +1,7 @@
 // Draws a keyspace's partitions as hash slots, key ranges or a ring. Each is a link that selects it.
 
 import { colour, linkWith, svg } from "./dom.js";
-import { count } from "./format.js";
+import { count, counted, shorten } from "./format.js";
 import { isReachable, partitionHealth } from "./health.js";
 
 const [WIDTH, HEIGHT, SLOTS] = [560, 270, 16384];
@@ -16,12 +16,6 @@ export function owner({ replication }, { leader, replicas }) {
   return replication === "gossip" ? (replicas.find(isReachable)?.node ?? null) : leader;
 }
 
-/** @param {string} text @param {number} width */
-function shorten(text, width) {
-  const [letters, limit] = [Array.from(text), Math.floor(width / 7)];
-  return letters.length > limit ? `${letters.slice(0, limit - 1).join("")}…` : text;
-}
-
 /** Partitions in key order, wrapped like text. @param {KeyspaceInfo} keyspace @param {Partition} partition @returns {Child} */
 function cell(keyspace, partition) {
   const total = keyspace.layout.length;
@@ -33,8 +27,8 @@ function cell(keyspace, partition) {
   const centre = { x: x + width / 2, y: y + height / 2 };
   return [
     svg("rect", { x: x + 1, y: y + 1, width: width - 2, height: height - 2, rx: width / 40 }),
-    total <= 16 && svg("text", { ...centre, dy: -3, class: "name" }, shorten(span(keyspace, partition), width * 0.8)),
-    total <= 16 && svg("text", { ...centre, dy: 15 }, `${count(partition.keys)} keys`),
+    total <= 16 && svg("text", { ...centre, dy: -3, class: "name" }, shorten(span(keyspace, partition), Math.floor(width / 9))),
+    total <= 16 && svg("text", { ...centre, dy: 15 }, counted(partition.keys, "key")),
     total > 16 && total <= 128 && svg("text", { ...centre, dy: 4 }, partition.partition),
   ];
 }
@@ -72,7 +66,7 @@ export function partitionMap(keyspace, selected) {
         class: `partition ${paint}${health.tone === "warn" ? " degraded" : ""}`,
         "aria-current": partition === selected && "true",
       },
-      svg("title", {}, `Partition ${partition.partition}: ${span(keyspace, partition)}, ${count(partition.keys)} keys, ${health.label}`),
+      svg("title", {}, `Partition ${partition.partition}: ${span(keyspace, partition)}, ${counted(partition.keys, "key")}, ${health.label}`),
       (isRing ? arc : cell)(keyspace, partition));
     }));
 }

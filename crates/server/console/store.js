@@ -7,8 +7,10 @@ const ENTRIES_MAX = 600;
 /** Browsers open six connections to a host; node health must not wait for one. */
 const CONCURRENT_MAX = 3;
 const REQUEST_GAP_MS = 100;
+/** How often each kind of resource is fetched again, if not every second. */
+const INTERVALS_MS = new Map([["keys", Infinity], ["key", Infinity], ["past", 10000], ["topic", 10000], ["slow", 2000], ["clients", 2000]]);
 
-/** @type {Map<string, Resource<unknown> & {dueMs: number, wanted: boolean}>} */
+/** @type {Map<string, Resource<unknown> & {kind: string, dueMs: number, wanted: boolean}>} */
 const resources = new Map();
 /** @type {Cluster | undefined} */
 let cluster;
@@ -30,10 +32,13 @@ async function get(path) {
 /** @param {unknown} error */
 const reason = (error) => (error instanceof Error ? error.message : String(error));
 
-/** @template {keyof Replies} K @param {K} kind @param {string} [keyspace] @returns {Resource<Replies[K]>} */
-export function read(kind, keyspace) {
-  const path = keyspace === undefined ? kind : `${kind}/${encodeURIComponent(keyspace)}`;
-  const resource = resources.get(path) ?? { dueMs: 0, wanted: true };
+/** A browser would resolve `.` and `..`, however they are percent-encoded. The server reads `\xNN` as a byte. @param {string} name */
+const segment = (name) => encodeURIComponent(name === "." || name === ".." ? name.replaceAll(".", "\\x2e") : name);
+
+/** @template {keyof Replies} K @param {K} kind @param {string[]} names @returns {Resource<Replies[K]>} */
+export function read(kind, ...names) {
+  const path = [kind, ...names.map(segment)].join("/");
+  const resource = resources.get(path) ?? { kind, dueMs: 0, wanted: true };
   resource.wanted = true;
   resources.set(path, resource);
   return /** @type {Resource<Replies[K]>} */ (resource);
@@ -46,6 +51,14 @@ export function track(view) {
   for (const [path, resource] of resources) if (!resource.wanted) resources.delete(path);
 }
 
+/** Fetches the resources of this kind again soon. @param {string} kind */
+export function refresh(kind) {
+  for (const resource of resources.values()) if (resource.kind === kind) resource.dueMs = 0;
+}
+
+/** @param {Cluster} state */
+const liveness = ({ nodes }) => nodes.map(({ alive }) => alive).join();
+
 async function refreshCluster() {
   const cursors = cluster?.nodes.map((node) => `${node.id}=${node.sequence}`).join("&") ?? "";
   const next = /** @type {Cluster} */ (await get(`cluster?${cursors}`));
@@ -56,6 +69,7 @@ async function refreshCluster() {
     node.samples = [...known.samples, ...node.samples].slice(-ENTRIES_MAX);
     node.events = [...known.events, ...node.events].slice(-ENTRIES_MAX);
   }
+  if (liveness(next) !== (cluster && liveness(cluster))) refresh("health");
   cluster = next;
 }
 
@@ -82,7 +96,7 @@ async function pollResources(changed) {
     const isFirst = resource.dueMs === 0;
     resource.dueMs = Infinity;
     Object.assign(resource, await get(path).then((value) => ({ value, error: undefined }), (error) => ({ error: reason(error) })));
-    resource.dueMs = performance.now() + 1000;
+    resource.dueMs = performance.now() + (INTERVALS_MS.get(resource.kind) ?? 1000);
     if (isFirst) changed();
   }
 }

@@ -1,7 +1,8 @@
 // How clients use a keyspace or a prefix, from KEYSPACE PROFILE.
 
-import { card, html, keyspaceLink, loaded, nodeLink, parameter, table, tiles } from "./dom.js";
-import { bytes, compact, count, duration, heading, microseconds, percent, UNKNOWN } from "./format.js";
+import { card, html, keyspaceLink, loaded, missingNodes, nodeLink, note, parameter, table, tiles } from "./dom.js";
+import { bytes, count, duration, heading, microseconds, percent, perSecond, UNKNOWN } from "./format.js";
+import { commandTile, named, RECENT, sum } from "./recent.js";
 import { read } from "./store.js";
 
 /** @type {Feature[]} */
@@ -16,23 +17,35 @@ export function trafficLink(name, label) {
   return html("a", { href: `#${new URLSearchParams({ view: "traffic", name })}` }, label);
 }
 
+/** A profile's own rate is an average over many minutes, and would differ from that of other pages. @param {string} name */
+function rateOf(name) {
+  const rates = read("counts").value?.per_second.requests;
+  return rates && (named(rates, name) ?? 0);
+}
+
 /** @param {Gathered} reply */
 function missing({ missing_nodes: ids }) {
-  return ids.length > 0 && html("p", { class: "banner warn" }, `Without the clients of node ${ids.join(", ")}, which did not answer.`);
+  const known = read("counts").value?.missing ?? [];
+  const others = ids.filter((id) => !known.some(({ node }) => node === id));
+  return missingNodes([...known, ...others.map((node) => ({ node, reason: /** @type {const} */ ("silent") }))]);
 }
 
-/** @param {Gathered} reply */
-function clients({ nodes, round_trip_us: us }) {
+/** @param {Gathered} reply @param {string[]} names the keyspaces or the prefix that it covers */
+function clients({ nodes, round_trip_us: us }, names) {
   return card("Where clients connect", us !== null && `round trip between nodes: ${microseconds(us)}`,
-    table("nodes", ["Node", "Zone", "#Requests", "#A second"], nodes, (node) => [
-      nodeLink(node.id), node.zone || UNKNOWN, count(node.answered ? node.requests : null), compact(node.answered ? node.requests_per_second : null),
-    ], ""));
+    table("nodes", ["Node", "Zone", "#A second", "#Requests"], nodes, (node) => {
+      const rates = read("counts").value?.per_second.requests_by_node[node.id];
+      return [
+        nodeLink(node.id), node.zone || UNKNOWN, perSecond(rates && sum(names.map((name) => named(rates, name) ?? 0))),
+        count(node.answered ? node.requests : null),
+      ];
+    }, ""));
 }
 
-/** @param {string} title @param {Load[]} rows @param {(name: string) => Child} link @param {string} empty */
-function loads(title, rows, link, empty) {
-  return card(title, "", table(title, ["Name", "#Requests", "#A second", "#Reads"], rows, (row) => [
-    link(row.name), count(row.requests), compact(row.requests_per_second), row.requests > 0 ? percent(100 * row.read_share) : UNKNOWN,
+/** @param {string} title @param {Load[]} rows @param {string} suffix of each name @param {string} empty */
+function loads(title, rows, suffix, empty) {
+  return card(title, "", table(title, ["Name", "#A second", "#Requests", "#Reads"], rows, ({ name, requests, read_share }) => [
+    trafficLink(name + suffix, name + suffix), perSecond(rateOf(name + suffix)), count(requests), requests > 0 ? percent(100 * read_share) : UNKNOWN,
   ], empty));
 }
 
@@ -50,12 +63,13 @@ function commands(profile) {
 
 /** @param {Profile} profile @returns {Child} */
 function details(profile) {
+  const name = profile.kind === "keyspace" ? profile.name : `${profile.name}:*`;
   const sizes = profile.value_bytes;
   return [
     missing(profile),
     tiles([
-      [`Requests in ${duration(Math.round(profile.window_ms / 1000))}`, count(profile.requests)],
-      ["Requests a second", compact(profile.requests_per_second)], ["Reads", percent(profile.requests > 0 ? 100 * profile.read_share : null)],
+      [`Requests a second, ${RECENT}`, perSecond(rateOf(name))],
+      [`Requests in ${duration(Math.round(profile.window_ms / 1000))}`, count(profile.requests)], ["Reads", percent(profile.requests > 0 ? 100 * profile.read_share : null)],
       ["Median value", bytes(sizes.samples > 0 ? sizes.p50 : null)], ["Value, p99", bytes(sizes.samples > 0 ? sizes.p99 : null)],
     ]),
     html("div", { class: "grid wide" },
@@ -65,19 +79,23 @@ function details(profile) {
           (row) => [html("code", {}, row.key), count(row.requests), percent(100 * row.share)], "No hot keys to show.")),
       card("Features", "", table("features", ["Feature", "#Uses"], FEATURES.filter((name) => profile[name] > 0),
         (name) => [heading(name), count(profile[name])], "Only plain commands on one key.")),
-      clients(profile)),
-    profile.kind === "keyspace" && html("p", {}, "Policy and partitions of ", keyspaceLink(profile.name)),
+      clients(profile, [name])),
+    profile.kind === "keyspace" && html("p", { class: "note" }, "Policy and partitions of ", keyspaceLink(profile.name)),
   ];
 }
 
-/** @returns {Child} */
-export function trafficPage() {
+/** @param {Cluster} cluster @returns {Child} */
+export function trafficPage(cluster) {
   const name = parameter("name");
   if (name) return [html("h1", {}, `Traffic of ${name}`), loaded(read("profile", name), details)];
-  return [html("h1", {}, "Traffic"), loaded(read("profiles"), (list) => [
-    missing(list),
-    loads("Keyspaces", list.keyspaces, (keyspace) => trafficLink(keyspace, keyspace), ""),
-    loads("Busiest prefixes of default", list.prefixes, (prefix) => trafficLink(`${prefix}:*`, `${prefix}:*`), "No keys with a prefix were used."),
-    clients(list),
-  ])];
+  return [html("h1", {}, "Traffic", html("small", {}, `rates cover the ${RECENT}`)), loaded(read("profiles"), (list) => {
+    const names = list.keyspaces.map((keyspace) => keyspace.name);
+    return [
+      missing(list), tiles([commandTile(cluster), ["Requests to keyspaces a second", perSecond(read("counts").value && sum(names.map((each) => rateOf(each) ?? 0)))]]),
+      html("div", { class: "grid wide top" },
+        loads("Keyspaces", list.keyspaces, "", ""), loads("Busiest prefixes of default", list.prefixes, ":*", "No keys with a prefix were used.")),
+      clients(list, names),
+      note("A command without keys, such as PING, is no request to a keyspace. Totals of requests cover at most the last 20 minutes."),
+    ];
+  })];
 }

@@ -8,6 +8,12 @@ interface Sample {
   connections: number; uptime_s: number; not_ready: string | null;
   /** Absent from other nodes' samples until every node is upgraded. */
   resources?: Resources;
+  /** Likewise. */
+  cache?: CacheFigures;
+}
+
+interface CacheFigures {
+  hits_per_second: number; misses_per_second: number; evicted_per_second: number; expired_per_second: number; memory_limit_bytes: number;
 }
 
 interface Resources {
@@ -21,8 +27,12 @@ interface Condition {
   message: string;
 }
 
-/** The worst conditions come first. */
-interface ClusterHealth { partitions: number; unavailable_partitions: number; under_replicated_partitions: number; conditions: Condition[] }
+interface Cause { kind: string; severity: Condition["severity"]; nodes: number[]; message: string; conditions: Condition[] }
+
+/** The worst conditions and causes come first. */
+interface ClusterHealth {
+  partitions: number; unavailable_partitions: number; under_replicated_partitions: number; conditions: Condition[]; causes: Cause[];
+}
 
 interface LogEvent { kind: string; warning: boolean; group: number | null; message: string }
 
@@ -33,6 +43,7 @@ interface Member {
 
 interface Cluster {
   cluster: string; version: string; node: number; now_ms: number; nodes: Member[]; round_trips: { from: string; to: string; ms: number }[];
+  local_scans: boolean;
 }
 
 interface Placement { node: number; zone: string; drained: boolean }
@@ -40,6 +51,7 @@ interface Placement { node: number; zone: string; drained: boolean }
 interface Keyspace {
   name: string; state: string; database: number; prefix: string | null; replication: string; partitioning: string;
   partitions: number; replicas: number; acks: number | null; reads: string; durability: string; feed?: number;
+  maxmemory: number; eviction: string;
   home?: string | null; regions?: string[]; survive?: string | null; readers?: string[]; maxstaleness?: number | null;
   change?: Change | null; cancelled?: string | null;
 }
@@ -87,9 +99,40 @@ interface Profile extends Load, Gathered, Record<Feature, number> {
   value_bytes: { samples: number; p50: number; p99: number }; hot_keys: { key: string; requests: number; share: number }[]; hidden_hot_keys: number;
 }
 
+/** A node that a page of the whole cluster lacks. */
+interface Missing { node: number; reason: "down" | "absent" | "silent" | "upgrading" }
+
+interface Period {
+  commands: { name: string; calls: number; failed: number; total_us: number; p50_us: number; p99_us: number }[];
+  keyspaces: Record<string, { hits: number; misses: number; evicted: number; expired: number }>;
+}
+
+/** `requests` is by keyspace, and by prefix as `PREFIX:*`. */
+interface Counts {
+  recent: Period; lifetime: Period; missing: Missing[];
+  per_second: Record<"commands" | "evicted" | "requests", Record<string, number>> & { requests_by_node: Record<string, Record<string, number>> };
+}
+
+/** A word that the user may not see is null. */
+interface SlowCommand { node: number; id: number; time_ms: number; duration_us: number; words: (string | null)[]; address: string; client: string }
+
+interface Client {
+  id: string; address: string; name: string; user: string; library: string; flags: string; database: number; age_s: number; idle_s: number;
+  last_command: string; commands: number; output_bytes: number;
+}
+
+/** What the user may not ask for is null. */
+interface Key { name: string; is_shortened: boolean; kind: string | null; ttl_ms: number | null }
+
 interface Replies {
+  counts: Counts; slow: { commands: SlowCommand[]; thresholds_us: Record<string, number>; missing: Missing[] };
+  past: { now_ms: number; nodes: Record<string, { step_ms: number; samples: { age_ms: number; data: Sample }[] } | undefined>; missing: Missing[] };
+  clients: { nodes: Record<string, { connected: number; matching: number; clients: Client[] }>; missing: Missing[] };
+  keys: { user: string; keys: Key[]; next: string | null };
+  key: Key & { memory_bytes: number | null; length: number | null; rows: string[][]; next: string | null; error: string | null };
+  backup: { restoring: number; backing_up: number }; topics: string[]; topic: { name: string; order: string };
   profile: Profile; profiles: Gathered & { keyspaces: Load[]; prefixes: Load[] };
-  keyspaces: Keyspace[]; nodes: Placement[]; moves: Move[]; transactions: Record<string, unknown>[]; topics: Record<string, unknown>[];
+  keyspaces: Keyspace[]; nodes: Placement[]; moves: Move[]; transactions: Record<string, unknown>[];
   info: KeyspaceInfo; contract: Record<string, string>; losses: Loss[]; health: ClusterHealth;
   feeds: { bytes: Record<string, number>; readers: FeedReader[] };
 }
@@ -100,4 +143,5 @@ interface Resource<T> { value?: T; error?: string }
 type Child = Node | string | number | null | undefined | false | Child[];
 type Attributes = Record<string, string | number | false | undefined>;
 type Tone = "good" | "warn" | "bad" | "plain";
+type Tile = [label: string, value: string, tone?: Tone];
 interface Health { tone: Tone; label: string }

@@ -122,6 +122,13 @@ impl Node {
     pub fn shares_health(&self) -> bool {
         self.catalog().supports(Feature::HealthReports)
     }
+
+    /// Whether all peers answer the console's questions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shares_console_reports(&self) -> bool {
+        self.catalog().supports(Feature::ConsoleReports)
+    }
 }
 
 struct Pass<'a> {

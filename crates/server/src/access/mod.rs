@@ -187,6 +187,14 @@ impl Core {
         Ok(())
     }
 
+    /// Decides as [`Core::admit`] does, for a read that the console makes on a user's behalf.
+    pub(crate) fn admit_reader(&self, account: &Account, command: &Command) -> Result<(), ErrorReply> {
+        if self.access.is_joining {
+            return Err(NOT_JOINED);
+        }
+        self.check(account, command).map_err(|denial| denial.error())
+    }
+
     fn log_denial(&mut self, id: SessionId, denial: Denial, context: &'static str) {
         let counters = &mut self.world.clients.statistics.counters;
         counters.denied_commands += 1;

@@ -26,6 +26,12 @@ pub(crate) struct Account {
 }
 
 impl Account {
+    /// Whether some command could read the key. No pattern matches the empty key, not even `*`.
+    pub(crate) fn may_read(&self, key: &[u8]) -> bool {
+        let permissions = self.user.permissions();
+        permissions.is_unrestricted() || permissions.allows_reading(key)
+    }
+
     pub(crate) fn may_read_metrics(&self) -> bool {
         static METRICS: LazyLock<Command> =
             LazyLock::new(|| Command::from_parts(&[b"METRICS"]).expect("it is in the table"));

@@ -11,8 +11,8 @@ use super::{Reply, SYNTAX, copy, integer, keyword, number, unsupported};
 use crate::client::Connection;
 use crate::platform::clock;
 
-const ARGUMENTS_MAX: usize = 32;
-const ARGUMENT_BYTES_MAX: usize = 128;
+pub(super) const ARGUMENTS_MAX: usize = 32;
+pub(super) const ARGUMENT_BYTES_MAX: usize = 128;
 
 struct Entry {
     id: u64,

@@ -1,9 +1,11 @@
 //! A histogram with power-of-two buckets.
 
+use serde::{Deserialize, Serialize};
+
 const BUCKETS: usize = 28;
 
 /// Bucket `i` counts the values above 2^(i-1) up to and including 2^i; the last one also all larger values.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Log2 {
     counts: [u64; BUCKETS],
     sum: u64,
@@ -20,6 +22,29 @@ impl Log2 {
     pub(super) fn add(&mut self, other: &Log2) {
         self.counts.iter_mut().zip(other.counts).for_each(|(count, more)| *count += more);
         self.sum = self.sum.saturating_add(other.sum);
+    }
+
+    /// What was recorded since an earlier copy.
+    pub(super) fn since(&self, before: &Log2) -> Log2 {
+        let counts = std::array::from_fn(|bucket| self.counts[bucket].saturating_sub(before.counts[bucket]));
+        Log2 { counts, sum: self.sum.saturating_sub(before.sum) }
+    }
+
+    pub(super) fn sum(&self) -> u64 {
+        self.sum
+    }
+
+    /// Interpolated within its bucket. `None` if nothing was recorded.
+    pub(super) fn percentile(&self, percent: u64) -> Option<u64> {
+        let mut rank = (self.count() * percent).div_ceil(100).max(1);
+        for (bucket, count) in self.counts.into_iter().enumerate() {
+            if rank <= count {
+                let half = (1u64 << bucket) / 2;
+                return Some(half + half.saturating_mul(rank) / count);
+            }
+            rank -= count;
+        }
+        None
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -50,6 +75,14 @@ impl Log2 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_percentile_lies_within_its_bucket() {
+        let mut histogram = Log2::default();
+        assert_eq!(histogram.percentile(50), None);
+        (0..100).for_each(|at| histogram.record(if at < 90 { 100 } else { 1_000 }));
+        assert_eq!([45, 90, 95].map(|percent| histogram.percentile(percent)), [96, 128, 768].map(Some));
+    }
 
     #[test]
     fn a_bucket_includes_its_upper_bound() {

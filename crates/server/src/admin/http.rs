@@ -5,6 +5,7 @@
 
 mod guard;
 mod listener;
+mod viewer;
 
 use std::io;
 use std::net::TcpListener;
@@ -22,6 +23,7 @@ use keypact_node::internal::health::Summary;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::guard::Guard;
+pub(crate) use self::viewer::{Viewer, obstacle};
 use super::operator::AssessedStatus;
 use super::report::Report;
 use crate::Shutdown;
@@ -46,16 +48,18 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 type Questions = mpsc::Sender<Question>;
 
-/// Serves until `shutdown`.
+/// Serves until `shutdown`. With an [`obstacle`], the console shows no data.
 pub(crate) fn spawn(
     listener: TcpListener,
     questions: Questions,
     console: Router,
     users: watch::Receiver<Arc<Users>>,
+    obstacle: Option<&'static str>,
     tls: Option<Arc<Tls>>,
     shutdown: Shutdown,
 ) -> io::Result<JoinHandle<()>> {
-    let guard = Guard { users, is_local: tls.is_none() && listener.local_addr()?.ip().is_loopback() };
+    let guard =
+        Guard { users, is_local: tls.is_none() && listener.local_addr()?.ip().is_loopback(), obstacle };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     std::thread::Builder::new().name("http".to_owned()).spawn(move || {
         runtime.block_on(async move {
@@ -83,6 +87,7 @@ fn router(questions: Questions, console: Router, guard: Guard) -> Router {
     Router::new()
         .route("/health", get(async || "alive\n"))
         .route("/ready", get(ready))
+        .route("/login", get(guard::login).with_state(guard.clone()))
         .merge(guarded.route_layer(middleware::from_fn_with_state(guard, guard::authorize)))
         .fallback(async || {
             (StatusCode::NOT_FOUND, "not found; try /, /health, /ready, /metrics and /status\n")
@@ -159,7 +164,11 @@ mod tests {
     use super::*;
 
     fn guard(is_local: bool) -> Guard {
-        Guard { users: watch::channel(Arc::new(Users::new(Some("secret"), None))).1, is_local }
+        Guard {
+            users: watch::channel(Arc::new(Users::new(Some("secret"), None))).1,
+            is_local,
+            obstacle: None,
+        }
     }
 
     fn answer_of(listener: std::net::SocketAddr, path: &str, authorization: &str) -> String {
@@ -208,7 +217,8 @@ mod tests {
         drop(nobody);
         let shutdown = Shutdown::new();
         let thread =
-            spawn(listener, questions, Router::new(), guard(false).users, None, shutdown.clone()).unwrap();
+            spawn(listener, questions, Router::new(), guard(false).users, None, None, shutdown.clone())
+                .unwrap();
         let rows = [
             ("/health", "", 200),
             ("/ready", "", 503),
@@ -222,6 +232,8 @@ mod tests {
             ("/status", "Authorization: Basic ZGVmYXVsdDpzZWNyZXQ=\r\n", 503),
             ("/status", "Authorization: Basic b3RoZXI6c2VjcmV0\r\n", 401),
             ("/status", "Authorization: Basic %%\r\n", 401),
+            ("/login", "", 401),
+            ("/login", "Authorization: Bearer secret\r\n", 303),
             ("/nosuch", "", 404),
         ];
         for (path, authorization, expected) in rows {

@@ -151,8 +151,8 @@ fn serve(
     core.tls.clone_from(&tls);
     core.set_initial_parameters();
     core.access.exposure = Exposure::new(&listeners, &core.access.users);
-    let http =
-        http::spawn(listeners.http, questions, console, core.access.subscribe(), tls, http_shutdown.clone());
+    let (users, obstacle) = (core.access.subscribe(), http::obstacle(&listeners, &core.options));
+    let http = http::spawn(listeners.http, questions, console, users, obstacle, tls, http_shutdown.clone());
     let http = http.map_err(system("start the admin HTTP server"))?;
     let engine = Engine::new(core, credentials);
     let result = runtime.block_on(async {

@@ -110,7 +110,7 @@ impl NodeIo for World {
 
     fn reply(&mut self, session: SessionId, seq: u64, value: Value) {
         if Console::owns(session) {
-            return self.console.reply(session, value);
+            return self.console.reply(session, seq, value);
         }
         // Before the reply, so that a pipeline's first reply does not leave alone.
         if self.clients.unsent_count() >= EARLY_SEND_CLIENTS && !self.clients.is_touched(session) {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use keypact_node::{LogEvent, LogLevel};
 use serde::{Deserialize, Serialize};
 
-use super::sampler::{Resources, Sample};
+use super::sampler::{Cache, Resources, Sample};
 
 /// Ten minutes.
 const SAMPLES_MAX: usize = 600;
@@ -73,16 +73,20 @@ impl History {
     }
 
     /// Leaves the samples in the form in which they are sent to peers.
-    pub(super) fn take_resources(&mut self) -> Vec<Option<Resources>> {
-        self.samples.iter_mut().map(|entry| entry.data.resources.take()).collect()
+    pub(super) fn take_additions(&mut self) -> (Vec<Option<Resources>>, Vec<Option<Cache>>) {
+        self.samples.iter_mut().map(|entry| (entry.data.resources.take(), entry.data.cache.take())).unzip()
     }
 
-    /// Undoes [`History::take_resources`].
-    pub(super) fn with_resources(mut self, resources: Vec<Option<Resources>>) -> History {
-        self.samples
-            .iter_mut()
-            .zip(resources)
-            .for_each(|(entry, resources)| entry.data.resources = resources);
+    /// Undoes [`History::take_additions`].
+    pub(super) fn with_additions(
+        mut self,
+        resources: Vec<Option<Resources>>,
+        caches: Vec<Option<Cache>>,
+    ) -> History {
+        let (mut resources, mut caches) = (resources.into_iter(), caches.into_iter());
+        for entry in &mut self.samples {
+            (entry.data.resources, entry.data.cache) = (resources.next().flatten(), caches.next().flatten());
+        }
         self
     }
 

@@ -1,12 +1,17 @@
 //! The web console's data. The page itself is in `crates/server/console`.
 //!
-//! `routes` runs on the HTTP thread and passes each [`Request`] to the node's thread. That answers from `history`, or runs a read-only
-//! command as a client would.
+//! `routes` runs on the HTTP thread and passes each [`Request`] to the node's thread. That answers from `history`, gathers the
+//! `reports` of all nodes, or runs read-only commands as a client would.
 
+mod counts;
+mod day;
+mod gather;
 mod history;
 pub(crate) mod json;
+mod reports;
 mod routes;
 mod sampler;
+mod sessions;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -16,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use keypact_data::Command;
 use keypact_node::internal::health::{Health, Observation};
-use keypact_node::{Event, LogEvent, PeerFrame, SessionId, Traffic};
+use keypact_node::{LogEvent, PeerFrame, SessionId, Traffic};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
@@ -29,17 +34,17 @@ use crate::profile::{self, Asker};
 use crate::regions::{self, RoundTrip};
 use crate::runtime::{Core, Engine};
 use crate::sentinel::Announcement;
+use day::Day;
+use gather::{Gathered, Gathering};
 use history::History;
+use reports::Question;
 pub(crate) use routes::routes;
-use sampler::{Resources, Sampler};
+use sampler::{Cache, Reading, Resources, Sampler};
+use sessions::{Batch, SESSION_BIT, Sessions};
 
-/// Set in the session ids of the console's commands, and in no connection's.
-const SESSION_BIT: u64 = 1 << 63;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Peers are polled at most this often, however many browsers watch.
 const POLL_INTERVAL_NS: u64 = 400_000_000;
-/// The most commands in flight.
-const QUERIES_MAX: usize = 256;
 /// Longer messages take the bulk connection, so that they delay no vote.
 const CONTROL_BYTES_MAX: usize = 32 << 10;
 
@@ -48,9 +53,12 @@ pub(crate) enum Request {
     Cluster(BTreeMap<u64, u64>, oneshot::Sender<Overview>),
     Health(oneshot::Sender<Health>),
     Feeds(oneshot::Sender<FeedFigures>),
-    Command(Command, oneshot::Sender<Value>),
+    Run(Batch, oneshot::Sender<Vec<Value>>),
+    /// `OK` if the user may run the command, which does not run.
+    Admit(Arc<Account>, Command, oneshot::Sender<Value>),
+    Gather(Question, oneshot::Sender<Gathered>),
     /// `KEYSPACE PROFILE`, with the user whose key patterns apply.
-    Profile(Command, Option<Arc<Account>>, oneshot::Sender<Value>),
+    Profile(Command, Arc<Account>, oneshot::Sender<Value>),
 }
 
 #[derive(Serialize)]
@@ -61,6 +69,8 @@ pub(crate) struct Overview {
     now_ms: u64,
     nodes: Vec<NodeOverview>,
     round_trips: Vec<RoundTrip>,
+    /// Whether `SCAN` covers only what this node leads.
+    local_scans: bool,
 }
 
 #[derive(Serialize)]
@@ -95,6 +105,14 @@ enum Message {
     Clients(super::cluster_clients::Message),
     Redirects(super::redirects::Message),
     Profiles(profile::Message),
+    /// Replaces `HistoryWithResources` once [`Node::shares_console_reports`](keypact_node::Node::shares_console_reports).
+    HistoryWithCaches {
+        now_ms: u64,
+        history: History,
+        resources: Vec<Option<Resources>>,
+        caches: Vec<Option<Cache>>,
+    },
+    Reports(gather::Message),
 }
 
 pub(crate) struct Console {
@@ -102,8 +120,10 @@ pub(crate) struct Console {
     /// Copies of the peers' histories, kept current while a browser watches.
     peers: BTreeMap<NodeId, History>,
     polled_ns: u64,
-    queries: BTreeMap<SessionId, Option<oneshot::Sender<Value>>>,
-    last_session: u64,
+    sampler: Sampler,
+    day: Day,
+    sessions: Sessions,
+    gathering: Gathering,
 }
 
 impl Console {
@@ -114,8 +134,10 @@ impl Console {
             own: History::starting_at(start),
             peers: BTreeMap::new(),
             polled_ns: 0,
-            queries: BTreeMap::new(),
-            last_session: SESSION_BIT | start,
+            sampler: Sampler::new(),
+            day: Day::new(),
+            sessions: Sessions::starting_at(start),
+            gathering: Gathering::default(),
         }
     }
 
@@ -125,11 +147,8 @@ impl Console {
     }
 
     #[cold]
-    pub(crate) fn reply(&mut self, session: SessionId, value: Value) {
-        if let Some(answer) = self.queries.get_mut(&session).and_then(Option::take) {
-            // The browser may have left.
-            let _ = answer.send(value);
-        }
+    pub(crate) fn reply(&mut self, session: SessionId, seq: u64, value: Value) {
+        self.sessions.reply(session, seq, value);
     }
 
     pub(crate) fn record(&mut self, event: &LogEvent) {
@@ -140,7 +159,6 @@ impl Console {
 impl Engine {
     /// Samples this node's figures and answers the HTTP thread.
     pub(crate) async fn serve_console(self: Rc<Self>, mut requests: mpsc::Receiver<Request>) {
-        let mut sampler = Sampler::new();
         let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         loop {
@@ -149,46 +167,44 @@ impl Engine {
                 Some(request) = requests.recv() => Some(request),
             };
             let core = &mut *self.core.borrow_mut();
-            close_finished(core);
+            sessions::close_finished(core);
             match request {
-                None => {
-                    let sample = sampler.sample(core);
-                    core.world.console.own.add_sample(clock::wall_ms(), sample);
-                    core.share_observation();
-                    core.tick_profile();
-                }
+                None => tick(core),
                 Some(Request::Health(answer)) => _ = answer.send(core.health()),
                 Some(Request::Feeds(answer)) => _ = answer.send(FeedFigures::of(&core.node)),
                 Some(Request::Cluster(cursors, answer)) => _ = answer.send(overview(core, &cursors)),
-                Some(Request::Command(command, answer)) => submit(core, command, answer),
+                Some(Request::Run(batch, answer)) => sessions::submit(core, batch, answer),
+                Some(Request::Admit(account, command, answer)) => {
+                    _ = answer.send(
+                        core.admit_reader(&account, &command).map_or_else(Value::Error, |()| Value::ok()),
+                    );
+                }
+                Some(Request::Gather(question, answer)) => gather::start(core, &question, answer),
                 Some(Request::Profile(command, account, answer)) => {
-                    match profile::parse(core, &command, account) {
+                    match profile::parse(core, &command, Some(account)) {
                         Ok(query) => profile::start(core, Asker::Console(answer), query),
                         Err(error) => _ = answer.send(error.into()),
                     }
                 }
             }
+            gather::finish(core);
             self.touch();
         }
     }
 }
 
-fn submit(core: &mut Core, command: Command, answer: oneshot::Sender<Value>) {
+/// Runs once a second.
+fn tick(core: &mut Core) {
+    let reading = Reading::of(core);
     let console = &mut core.world.console;
-    if console.queries.len() < QUERIES_MAX {
-        console.last_session += 1;
-        let session = SessionId(console.last_session);
-        let previous = console.queries.insert(session, Some(answer));
-        assert!(previous.is_none() && Console::owns(session), "each query has a session of its own");
-        core.inbox.push(Event::Command { session, seq: 0, command });
+    if let Some((sample, totals)) = console.sampler.sample(reading) {
+        console.day.add(clock::now_ns(), &sample, &totals);
+        console.own.add_sample(clock::wall_ms(), sample);
     }
-}
-
-/// Closes the sessions that were answered, or whose answer nobody awaits.
-fn close_finished(core: &mut Core) {
-    let queries = &mut core.world.console.queries;
-    let finished = queries.extract_if(.., |_, answer| answer.as_ref().is_none_or(oneshot::Sender::is_closed));
-    core.inbox.extend(finished.map(|(session, _)| Event::SessionClosed(session)));
+    core.share_observation();
+    core.tick_profile();
+    let requests = sampler::requests(core);
+    core.world.console.sampler.rebase(requests);
 }
 
 fn overview(core: &mut Core, cursors: &BTreeMap<u64, u64>) -> Overview {
@@ -219,6 +235,7 @@ fn overview(core: &mut Core, cursors: &BTreeMap<u64, u64>) -> Overview {
         now_ms: clock::wall_ms(),
         nodes: nodes.collect(),
         round_trips: regions::round_trips(&core.node),
+        local_scans: core.node.options().local_scans,
     }
 }
 
@@ -271,8 +288,11 @@ pub(crate) fn receive(core: &mut Core, from: NodeId, payload: &[u8]) {
     let (now_ms, history) = match postcard::from_bytes(payload) {
         Ok(Message::Poll { after }) => {
             let (now_ms, mut history) = (clock::wall_ms(), core.world.console.own.after(after));
-            let resources = history.take_resources();
+            let (resources, caches) = history.take_additions();
             let reply = match core.node.shares_health() {
+                true if core.node.shares_console_reports() => {
+                    Message::HistoryWithCaches { now_ms, history, resources, caches }
+                }
                 true => Message::HistoryWithResources { now_ms, history, resources },
                 false => Message::History { now_ms, history },
             };
@@ -280,8 +300,12 @@ pub(crate) fn receive(core: &mut Core, from: NodeId, payload: &[u8]) {
         }
         Ok(Message::History { now_ms, history }) => (now_ms, history),
         Ok(Message::HistoryWithResources { now_ms, history, resources }) => {
-            (now_ms, history.with_resources(resources))
+            (now_ms, history.with_additions(resources, Vec::new()))
         }
+        Ok(Message::HistoryWithCaches { now_ms, history, resources, caches }) => {
+            (now_ms, history.with_additions(resources, caches))
+        }
+        Ok(Message::Reports(message)) => return gather::receive(core, from, message),
         Ok(Message::Observation(observation)) => return core.health.receive(from, observation),
         Ok(Message::Announcement(announcement)) => return core.sentinel.receive(from, announcement),
         Ok(Message::Redirects(message)) => return super::redirects::receive(core, from, message),

@@ -1,11 +1,16 @@
-//! The console's HTTP routes. All are `GET`, and each runs a fixed read-only command.
+//! The console's HTTP routes. All are `GET`, and run only read-only commands.
+//!
+//! A name in a path is in the text of [`json::name`].
+
+mod keys;
+mod nodes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path, RawQuery, State};
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
@@ -14,8 +19,10 @@ use keypact_resp::Value;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
+use super::sessions::Batch;
 use super::{Request, json};
 use crate::access::Account;
+use crate::admin::http::Viewer;
 
 const REQUESTS_MAX: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -44,7 +51,13 @@ const FILES: &[(&str, &str)] = files!(
     "conditions.js",
     "keyspace.js",
     "traffic.js",
-    "activity.js"
+    "activity.js",
+    "recent.js",
+    "commands.js",
+    "memory.js",
+    "clients.js",
+    "keys.js",
+    "backups.js"
 );
 
 type Requests = mpsc::Sender<Request>;
@@ -64,6 +77,16 @@ pub(crate) fn routes() -> (Router, mpsc::Receiver<Request>) {
         .route("/console/api/feeds", get(feeds))
         .route("/console/api/profiles", get(profile))
         .route("/console/api/profile/{name}", get(profile))
+        .route("/console/api/counts", get(nodes::counts))
+        .route("/console/api/slow", get(nodes::slow))
+        .route("/console/api/past/{minutes}", get(nodes::past))
+        .route("/console/api/clients", get(nodes::clients))
+        .route("/console/api/clients/{text}", get(nodes::clients))
+        .route("/console/api/keys/{database}/{cursor}/", get(keys::list))
+        .route("/console/api/keys/{database}/{cursor}/{name}", get(keys::list))
+        .route("/console/api/key/{database}/{cursor}/", get(keys::inspect))
+        .route("/console/api/key/{database}/{cursor}/{name}", get(keys::inspect))
+        .route("/console/api/topic/{name}", get(topic))
         .route("/console/api/{list}", get(list))
         .route("/console/api/{view}/{keyspace}", get(keyspace))
         .with_state(requests);
@@ -76,6 +99,7 @@ fn respond(kind: &'static str, body: impl Into<axum::body::Body>) -> Response {
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::CACHE_CONTROL, "no-store"),
+        (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
     ];
     (headers, body.into()).into_response()
 }
@@ -102,7 +126,12 @@ async fn ask<T>(
     requests: &Requests,
     request: impl FnOnce(oneshot::Sender<T>) -> Request,
 ) -> Result<T, Failure> {
-    let unavailable = || (StatusCode::SERVICE_UNAVAILABLE, "the node did not answer in time\n".to_owned());
+    let unavailable = || {
+        (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the node did not answer in time; a partition may be unavailable\n".to_owned(),
+        )
+    };
     let (answer, answered) = oneshot::channel();
     requests.try_send(request(answer)).map_err(|_| unavailable())?;
     tokio::time::timeout(TIMEOUT, answered).await.ok().and_then(Result::ok).ok_or_else(unavailable)
@@ -125,6 +154,7 @@ async fn health(State(requests): State<Requests>) -> Result<Response, Failure> {
         "unavailable_partitions": health.unavailable_partitions,
         "under_replicated_partitions": health.under_replicated_partitions,
         "conditions": health.summaries(),
+        "causes": health.causes,
     })))
 }
 
@@ -132,36 +162,50 @@ async fn feeds(State(requests): State<Requests>) -> Result<Response, Failure> {
     Ok(respond_json(&ask(&requests, Request::Feeds).await?))
 }
 
-async fn execute(requests: &Requests, words: &[&str]) -> Result<serde_json::Value, Failure> {
-    execute_as(requests, words, Request::Command).await
+fn parse(words: &[&[u8]]) -> Result<Command, Failure> {
+    Command::from_parts(words).map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
 }
 
-async fn execute_as(
-    requests: &Requests,
-    words: &[&str],
-    request: impl FnOnce(Command, oneshot::Sender<Value>) -> Request,
-) -> Result<serde_json::Value, Failure> {
-    let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-    let command =
-        Command::from_parts(&words).map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
-    match ask(requests, |answer| request(command, answer)).await? {
+fn checked(reply: Value) -> Result<Value, Failure> {
+    match reply {
         Value::Error(error) if error.code == "NOPERM" => Err((StatusCode::FORBIDDEN, error.to_string())),
         Value::Error(error) if error.code == "ERR" => Err((StatusCode::NOT_FOUND, error.to_string())),
         Value::Error(error) => Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string())),
-        value => Ok(json::from_reply(&value)),
+        value => Ok(value),
     }
 }
 
-/// There is no account if the port needs no credentials.
+/// Not 401, at which a browser would ask for a password each time that a page polls. The page links to `/login` instead.
+fn account_of(viewer: Viewer) -> Result<Arc<Account>, Failure> {
+    viewer.0.map_err(|reason| (StatusCode::FORBIDDEN, format!("{reason}\n")))
+}
+
+/// One reply for each command.
+async fn run(
+    requests: &Requests,
+    account: Option<Arc<Account>>,
+    commands: &[&[&[u8]]],
+) -> Result<Vec<Value>, Failure> {
+    let commands = commands.iter().map(|words| parse(words)).collect::<Result<_, _>>()?;
+    ask(requests, |answer| Request::Run(Batch { account, commands }, answer)).await
+}
+
+/// Runs a command that the permission to read metrics covers.
+async fn execute(requests: &Requests, words: &[&[u8]]) -> Result<serde_json::Value, Failure> {
+    Ok(json::from_reply(&checked(run(requests, None, &[words]).await?.remove(0))?))
+}
+
 async fn profile(
     State(requests): State<Requests>,
     name: Option<Path<String>>,
-    account: Option<Extension<Arc<Account>>>,
+    Extension(viewer): Extension<Viewer>,
 ) -> Result<Response, Failure> {
-    let words: Vec<&str> =
-        ["KEYSPACE", "PROFILE"].into_iter().chain(name.as_ref().map(|name| &name[..])).collect();
-    let request = |command, answer| Request::Profile(command, account.map(|account| account.0), answer);
-    Ok(respond_json(&execute_as(&requests, &words, request).await?))
+    let name = name.map(|name| json::parse_name(&name));
+    let words: Vec<&[u8]> = [&b"KEYSPACE"[..], b"PROFILE"].into_iter().chain(name.as_deref()).collect();
+    let command = parse(&words)?;
+    let reply =
+        ask(&requests, |answer| Request::Profile(command, viewer.account_or_nobody(), answer)).await?;
+    Ok(respond_json(&json::from_reply(&checked(reply)?)))
 }
 
 async fn list(State(requests): State<Requests>, Path(list): Path<String>) -> Result<Response, Failure> {
@@ -171,28 +215,38 @@ async fn list(State(requests): State<Requests>, Path(list): Path<String>) -> Res
         "moves" => ["KEYSPACE", "MOVES"],
         "transactions" => ["TXN", "LIST"],
         "topics" => ["TOPIC", "LIST"],
+        "backup" => ["BACKUP", "INFO"],
         _ => return Err(not_found()),
     };
-    Ok(respond_json(&execute(&requests, &words).await?))
+    Ok(respond_json(&execute(&requests, &words.map(str::as_bytes)).await?))
+}
+
+async fn topic(State(requests): State<Requests>, Path(name): Path<String>) -> Result<Response, Failure> {
+    Ok(respond_json(&execute(&requests, &[b"TOPIC", b"INFO", &json::parse_name(&name)]).await?))
 }
 
 async fn keyspace(
     State(requests): State<Requests>,
     Path((view, name)): Path<(String, String)>,
+    Extension(viewer): Extension<Viewer>,
 ) -> Result<Response, Failure> {
     if !["info", "contract", "losses"].contains(&view.as_str()) {
         return Err(not_found());
     }
-    let mut reply = execute(&requests, &["KEYSPACE", &view, &name]).await?;
-    // The permission to read metrics does not cover values: a lost command keeps only its name and key.
+    let mut reply = execute(&requests, &[b"KEYSPACE", view.as_bytes(), &json::parse_name(&name)]).await?;
+    // The permission to read metrics does not cover values: a lost command keeps only its name, and its key if the viewer may read that.
+    let account = viewer.account_or_nobody();
     let lost = reply
         .as_array_mut()
         .into_iter()
         .flatten()
         .filter_map(|loss| loss.get_mut("commands")?.as_array_mut());
     for words in lost.flatten().filter_map(serde_json::Value::as_array_mut) {
-        let parts: Vec<&[u8]> = words.iter().filter_map(|word| word.as_str()).map(str::as_bytes).collect();
-        let key = Command::from_parts(&parts).ok().and_then(|command| command.key_indices().next());
+        let parts: Vec<Vec<u8>> =
+            words.iter().filter_map(|word| word.as_str()).map(json::parse_name).collect();
+        let command = parse(&parts.iter().map(Vec::as_slice).collect::<Vec<_>>()).ok();
+        let key = command.and_then(|command| command.key_indices().next());
+        let key = key.filter(|at| account.may_read(&parts[*at]));
         *words = [Some(0), key].iter().filter_map(|at| words.get((*at)?).cloned()).collect();
     }
     Ok(respond_json(&reply))

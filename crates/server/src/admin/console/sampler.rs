@@ -1,12 +1,20 @@
 //! Turns a node's counters into one sample a second.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
+use keypact_node::ReplicaReport;
 use serde::{Deserialize, Serialize};
 
+use super::counts::{Calls, Count, Details, KeyCounts, Totals, per_second};
+use super::json;
 use crate::admin::{self, Log2};
 use crate::platform::{self, clock};
 use crate::runtime::{Core, turns};
+
+/// The seconds that a current rate covers. `recent.js` averages as many samples.
+const RECENT_SAMPLES: usize = 10;
+/// A rate over a shorter interval, such as the first after a start, would mislead.
+const INTERVAL_NS_MIN: u64 = 500_000_000;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Sample {
@@ -16,7 +24,7 @@ pub(super) struct Sample {
     p50_us: Option<u64>,
     p99_us: Option<u64>,
     /// The largest lag among the local replicas, in log entries.
-    lag: u64,
+    pub(super) lag: u64,
     replicas: usize,
     leaders: usize,
     keys: u64,
@@ -28,6 +36,9 @@ pub(super) struct Sample {
     /// Travels apart from the sample, whose positional encoding earlier releases read.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub(super) resources: Option<Resources>,
+    /// Likewise.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    pub(super) cache: Option<Cache>,
 }
 
 /// `None` where the system does not report a figure.
@@ -46,74 +57,31 @@ pub(super) struct Resources {
     jobs_waiting: u64,
 }
 
-fn cpu_seconds(usage: platform::Usage) -> f64 {
-    usage.user_seconds + usage.system_seconds
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Cache {
+    hits_per_second: f64,
+    misses_per_second: f64,
+    evicted_per_second: f64,
+    expired_per_second: f64,
+    /// The cgroup's limit or physical memory; 0 if unknown.
+    memory_limit_bytes: u64,
 }
 
-/// The counters at the previous sample. `CONFIG RESETSTAT` can lower them.
-pub(super) struct Sampler {
-    time_ns: u64,
-    commands: u64,
-    errors: u64,
-    cpu_seconds: Option<f64>,
-    latency_us: BTreeMap<u64, u64>,
-}
-
-impl Sampler {
-    pub(super) fn new() -> Sampler {
-        Sampler {
-            time_ns: clock::now_ns(),
-            commands: 0,
-            errors: 0,
-            cpu_seconds: None,
-            latency_us: BTreeMap::new(),
-        }
-    }
-
-    /// O(groups + commands).
-    pub(super) fn sample(&mut self, core: &Core) -> Sample {
-        let (context, statistics) = (clock::context(), &core.world.clients.statistics);
-        let mut latency_us = Log2::default();
-        for (_, counts) in statistics.commands().filter(|(spec, _)| !admin::answers(spec)) {
-            latency_us.add(&counts.latency_us);
-        }
-        let buckets = latency_us
-            .cumulative()
-            .scan(0, |before, (bound, seen)| Some((bound, seen - std::mem::replace(before, seen))));
-        let usage = platform::usage();
-        let now = Sampler {
-            time_ns: context.now_ns,
-            commands: statistics.lifetime_commands,
-            errors: statistics.counters.error_replies,
-            cpu_seconds: usage.map(cpu_seconds),
-            latency_us: buckets.collect(),
-        };
-        let before = std::mem::replace(self, now);
-        let seconds = (self.time_ns - before.time_ns).max(1) as f64 / 1e9;
-        let rate = |now: u64, before: u64| (now.saturating_sub(before) as f64 / seconds).round() as u64;
-        let added = |(bound, count): (&u64, &u64)| {
-            (*bound, count.saturating_sub(*before.latency_us.get(bound).unwrap_or(&0)))
-        };
-        let buckets: Vec<(u64, u64)> = self.latency_us.iter().map(added).collect();
-        let cpu_used = self.cpu_seconds.zip(before.cpu_seconds).map(|(now, before)| now - before);
-        let mut replicas = core.node.replica_reports(context);
-        replicas.retain(|replica| replica.group != keypact_node::CATALOG.0 && replica.copy.is_none());
+impl Sample {
+    /// The node's present state, without rates.
+    fn of(core: &Core, replicas: &[ReplicaReport], usage: Option<platform::Usage>) -> Sample {
         Sample {
-            commands_per_second: rate(self.commands, before.commands),
-            errors_per_second: rate(self.errors, before.errors),
-            p50_us: quantile(&buckets, 50),
-            p99_us: quantile(&buckets, 99),
             lag: replicas.iter().map(|replica| replica.lag).max().unwrap_or(0),
             replicas: replicas.len(),
-            leaders: replicas.iter().filter(|replica| matches!(replica.role, "leader" | "head")).count(),
+            leaders: replicas.iter().filter(|replica| leads(replica)).count(),
             keys: replicas.iter().map(|replica| replica.keys).sum(),
             data_bytes: core.node.used_memory(),
             resident_bytes: usage.map(|usage| usage.resident_bytes),
             connections: core.world.clients.len(),
-            uptime_s: (context.now_ns - core.started_ns) / 1_000_000_000,
+            uptime_s: (clock::now_ns() - core.started_ns) / 1_000_000_000,
             not_ready: core.readiness().err(),
             resources: Some(Resources {
-                cpu_percent: cpu_used.map(|used| (100.0 * used / seconds).round() as u64),
+                cpu_percent: usage.map(|_| 0),
                 disk_available_bytes: core.space.usage.map(|usage| usage.available_bytes),
                 disk_total_bytes: core.space.usage.map(|usage| usage.total_bytes),
                 disk_reserve_bytes: core.space.reserve_bytes,
@@ -122,30 +90,181 @@ impl Sampler {
                 jobs_running: core.node.job_report().running,
                 jobs_waiting: core.node.job_report().waiting,
             }),
+            cache: Some(Cache {
+                memory_limit_bytes: core.node.options().memory_limit_bytes,
+                ..Cache::default()
+            }),
+            ..Sample::default()
         }
+    }
+
+    /// With the rates and percentiles of an interval of any length.
+    pub(super) fn over(mut self, totals: &Totals) -> Sample {
+        let rate = |count: u64| per_second(count, totals.ns);
+        self.commands_per_second = rate(totals.commands).round() as u64;
+        self.errors_per_second = rate(totals.errors).round() as u64;
+        (self.p50_us, self.p99_us) = (totals.latency_us.percentile(50), totals.latency_us.percentile(99));
+        if let Some(percent) = self.resources.as_mut().and_then(|resources| resources.cpu_percent.as_mut()) {
+            *percent = (rate(totals.cpu_ns) / 1e7).round() as u64;
+        }
+        self.cache = self.cache.map(|cache| Cache {
+            hits_per_second: rate(totals.keys.hits),
+            misses_per_second: rate(totals.keys.misses),
+            evicted_per_second: rate(totals.keys.evicted),
+            expired_per_second: rate(totals.keys.expired),
+            ..cache
+        });
+        self
     }
 }
 
-/// Interpolates within power-of-two buckets, given as upper bound and count. `None` if all are empty.
-fn quantile(buckets: &[(u64, u64)], percent: u64) -> Option<u64> {
-    let mut rank = (buckets.iter().map(|(_, count)| count).sum::<u64>() * percent).div_ceil(100).max(1);
-    for &(bound, count) in buckets {
-        if rank <= count {
-            return Some(bound / 2 + bound / 2 * rank / count);
-        }
-        rank -= count;
-    }
-    None
+fn leads(replica: &ReplicaReport) -> bool {
+    matches!(replica.role, "leader" | "head")
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// A node's counters and state at one moment.
+#[derive(Default)]
+pub(super) struct Reading {
+    state: Sample,
+    replicas: Vec<ReplicaReport>,
+    ns: u64,
+    cpu_ns: u64,
+    errors: u64,
+    data_latency_us: Log2,
+    commands: BTreeMap<String, Calls>,
+    /// By group, since replicas come and go.
+    groups: BTreeMap<u64, KeyCounts>,
+    requests: BTreeMap<String, u64>,
+}
 
-    #[test]
-    fn a_quantile_lies_within_its_bucket() {
-        let buckets = [(64, 0), (128, 90), (1_024, 10)];
-        assert_eq!([45, 90, 95].map(|percent| quantile(&buckets, percent)), [96, 128, 768].map(Some));
-        assert_eq!(quantile(&[(64, 0)], 50), None);
+impl Reading {
+    /// O(groups + commands + prefixes).
+    pub(super) fn of(core: &mut Core) -> Reading {
+        let (requests, usage) = (requests(core), platform::usage());
+        let statistics = &core.world.clients.statistics;
+        let (mut commands, mut data_latency_us) = (BTreeMap::new(), Log2::default());
+        for (spec, counts) in statistics.commands().filter(|(_, counts)| counts.latency_us.count() > 0) {
+            let calls = Calls { failed: counts.failed, latency_us: counts.latency_us.clone() };
+            commands.insert(spec.name.to_owned(), calls);
+            if !admin::answers(spec) {
+                data_latency_us.add(&counts.latency_us);
+            }
+        }
+        let groups = core.node.partition_statistics().map(|(group, it)| {
+            (
+                group.0,
+                KeyCounts { hits: it.hits, misses: it.misses, evicted: it.evicted, expired: it.expired },
+            )
+        });
+        let mut replicas = core.node.replica_reports(clock::context());
+        replicas.retain(|replica| replica.group != keypact_node::CATALOG.0 && replica.copy.is_none());
+        Reading {
+            state: Sample::of(core, &replicas, usage),
+            replicas,
+            ns: clock::now_ns(),
+            cpu_ns: usage.map_or(0, |usage| ((usage.user_seconds + usage.system_seconds) * 1e9) as u64),
+            errors: statistics.counters.error_replies,
+            data_latency_us,
+            commands,
+            groups: groups.collect(),
+            requests,
+        }
+    }
+
+    fn details_since(&self, before: &Reading) -> Details {
+        let (mut groups, mut keyspaces) =
+            (self.groups.since(&before.groups), BTreeMap::<String, KeyCounts>::new());
+        for replica in &self.replicas {
+            let mut counts = groups.remove(&replica.group).unwrap_or_default();
+            // Each gossip replica counts only the keys that it chose to evict.
+            if !leads(replica) && replica.replication != "gossip" {
+                (counts.evicted, counts.expired) = (0, 0);
+            }
+            keyspaces.entry(replica.keyspace.clone()).or_default().add(&counts);
+        }
+        let (commands, mut requests) =
+            (self.commands.since(&before.commands), self.requests.since(&before.requests));
+        // A prefix takes its past requests along when it becomes a keyspace, or stops being one.
+        let is_keyspace = |name: &&String| !name.ends_with(":*");
+        if !self.requests.keys().filter(is_keyspace).eq(before.requests.keys().filter(is_keyspace)) {
+            let all = answered(&commands);
+            requests.values_mut().for_each(|count| *count = all.min(*count));
+        }
+        Details { ns: self.ns - before.ns, commands, keyspaces, requests }
+    }
+}
+
+fn answered(commands: &BTreeMap<String, Calls>) -> u64 {
+    commands.values().map(|calls| calls.latency_us.count()).sum()
+}
+
+/// The profile's counts, under the names of [`Details::requests`].
+pub(super) fn requests(core: &mut Core) -> BTreeMap<String, u64> {
+    let named = |(name, is_keyspace, count): (Vec<u8>, bool, u64)| {
+        (json::name(&name) + if is_keyspace { "" } else { ":*" }, count)
+    };
+    core.profiled_requests().map(named).collect()
+}
+
+pub(super) struct Sampler {
+    previous: Reading,
+    /// The last seconds, oldest first.
+    recent: VecDeque<Details>,
+    /// Since the process started.
+    keyspaces: BTreeMap<String, KeyCounts>,
+}
+
+impl Sampler {
+    pub(super) fn new() -> Sampler {
+        let cpu_ns =
+            platform::usage().map_or(0, |usage| ((usage.user_seconds + usage.system_seconds) * 1e9) as u64);
+        let previous = Reading { ns: clock::now_ns(), cpu_ns, ..Reading::default() };
+        Sampler { previous, recent: VecDeque::new(), keyspaces: BTreeMap::new() }
+    }
+
+    /// The sample of the interval since the previous one, and what it was made of.
+    pub(super) fn sample(&mut self, now: Reading) -> Option<(Sample, Totals)> {
+        let before = &self.previous;
+        if now.ns < before.ns + INTERVAL_NS_MIN {
+            return None;
+        }
+        let (details, mut keys) = (now.details_since(before), KeyCounts::default());
+        details.keyspaces.values().for_each(|counts| keys.add(counts));
+        let totals = Totals {
+            ns: details.ns,
+            cpu_ns: now.cpu_ns.since(&before.cpu_ns),
+            commands: answered(&details.commands),
+            errors: now.errors.since(&before.errors),
+            latency_us: now.data_latency_us.since(&before.data_latency_us),
+            keys,
+        };
+        self.keyspaces.retain(|name, _| details.keyspaces.contains_key(name));
+        self.keyspaces.add(&details.keyspaces);
+        if self.recent.len() == RECENT_SAMPLES {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(details);
+        self.previous = now;
+        Some((self.previous.state.clone().over(&totals), totals))
+    }
+
+    /// The profile halves its counts from time to time, so it is read again after each of its ticks.
+    pub(super) fn rebase(&mut self, requests: BTreeMap<String, u64>) {
+        self.previous.requests = requests;
+    }
+
+    pub(super) fn recent(&self) -> Details {
+        let mut sum = Details::default();
+        self.recent.iter().for_each(|second| sum.add(second));
+        sum
+    }
+
+    /// Since the process started. `CONFIG RESETSTAT` restarts the commands' counts.
+    pub(super) fn lifetime(&self) -> Details {
+        Details {
+            commands: self.previous.commands.clone(),
+            keyspaces: self.keyspaces.clone(),
+            ..Details::default()
+        }
     }
 }

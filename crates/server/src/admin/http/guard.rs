@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
-use axum::response::{AppendHeaders, IntoResponse, Response};
+use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use keypact_data::acl::DEFAULT_USER;
 use tokio::sync::watch;
 
+use super::Viewer;
 use crate::access::{Account, Users};
 
 const CHALLENGES: [&str; 2] = ["Basic realm=\"keypact\", charset=\"UTF-8\"", "Bearer"];
@@ -20,28 +21,41 @@ pub(super) struct Guard {
     pub(super) users: watch::Receiver<Arc<Users>>,
     /// A loopback port without TLS, which is open until the cluster has ACL users.
     pub(super) is_local: bool,
+    /// See [`super::viewer::obstacle`].
+    pub(super) obstacle: Option<&'static str>,
 }
 
 pub(super) async fn authorize(State(guard): State<Guard>, mut request: Request, next: Next) -> Response {
     let users = guard.users.borrow().clone();
-    if guard.is_local && !users.are_stored {
-        return next.run(request).await;
-    }
     let account = match request.headers().get(header::AUTHORIZATION) {
         Some(value) => authenticate(&users, value.as_bytes()),
         None => users.anonymous().filter(|account| account.may_read_metrics()),
     };
-    match account {
-        Some(account) if account.may_read_metrics() => {
-            request.extensions_mut().insert(account);
-            next.run(request).await
+    match &account {
+        _ if guard.is_local && !users.are_stored => {}
+        Some(account) if account.may_read_metrics() => {}
+        Some(_) => {
+            return (StatusCode::FORBIDDEN, "this user lacks the +metrics permission\n").into_response();
         }
-        Some(_) => (StatusCode::FORBIDDEN, "this user lacks the +metrics permission\n").into_response(),
-        None => {
-            let challenges = AppendHeaders(CHALLENGES.map(|challenge| (header::WWW_AUTHENTICATE, challenge)));
-            (StatusCode::UNAUTHORIZED, challenges, HOW).into_response()
-        }
+        None => return challenge(),
     }
+    let viewer = Viewer::new(request.headers(), account, guard.obstacle);
+    request.extensions_mut().insert(viewer);
+    next.run(request).await
+}
+
+/// Makes a browser ask for a user and password where the console opens without them. It then sends them with every request.
+pub(super) async fn login(State(guard): State<Guard>, headers: HeaderMap) -> Response {
+    let users = guard.users.borrow().clone();
+    match headers.get(header::AUTHORIZATION).and_then(|value| authenticate(&users, value.as_bytes())) {
+        Some(account) if account.may_read_metrics() => Redirect::to("./").into_response(),
+        _ => challenge(),
+    }
+}
+
+fn challenge() -> Response {
+    let challenges = AppendHeaders(CHALLENGES.map(|challenge| (header::WWW_AUTHENTICATE, challenge)));
+    (StatusCode::UNAUTHORIZED, challenges, HOW).into_response()
 }
 
 fn authenticate(users: &Users, authorization: &[u8]) -> Option<Arc<Account>> {

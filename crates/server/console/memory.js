@@ -1,0 +1,70 @@
+// Hit rate, evictions, and memory against its limits.
+
+import { card, html, keyspaceLink, loaded, meter, missingNodes, nodeLink, note, table, tiles } from "./dom.js";
+import { bytes, compact, count, percent, perSecond, UNKNOWN } from "./format.js";
+import { current } from "./health.js";
+import { historyNote, plot, windowTabs } from "./plot.js";
+import { hitRate, hitTile, named, rate, RECENT, recentHitRate } from "./recent.js";
+import { read } from "./store.js";
+
+/** From this share of a limit on, its meter warns. */
+const HIGH = 0.9;
+
+/** @param {number | null | undefined} used @param {number | undefined} limit @param {boolean} evicts @returns {Child[]} */
+function usage(used, limit, evicts = false) {
+  if (typeof used !== "number") return [UNKNOWN, limit ? bytes(limit) : UNKNOWN, UNKNOWN];
+  // A cache is meant to be full.
+  return [bytes(used), limit ? bytes(limit) : "none", limit ? meter(used, limit, !evicts && used >= HIGH * limit ? "warn" : undefined) : UNKNOWN];
+}
+
+/** @param {Cluster} cluster */
+export function cachePlots(cluster) {
+  return [
+    plot(cluster, "Hit rate", "of reads", ({ cache }) => hitRate(cache?.hits_per_second, cache?.misses_per_second), percent),
+    plot(cluster, "Evictions", "keys a second", ({ cache }) => cache?.evicted_per_second ?? null, compact),
+    plot(cluster, "Data", "in local replicas, MiB", (sample) => sample.data_bytes / 2 ** 20, compact),
+  ];
+}
+
+/** @param {Cluster} cluster */
+function nodeCard(cluster) {
+  const headings = ["Node", "#Data", "#maxmemory", "Used", "#Process", "#System limit", "Used", "#Hit rate", "#Evictions a second"];
+  return card("Memory by node", "data counts every replica", table("nodes", headings, cluster.nodes, (node) => {
+    const [sample, alone] = [current(cluster, node), { ...cluster, nodes: [node] }];
+    return [
+      nodeLink(node.id, node.alive ? "" : node.edge ? "absent" : "down"),
+      ...usage(sample?.data_bytes, sample?.resources?.maxmemory_bytes), ...usage(sample?.resident_bytes, sample?.cache?.memory_limit_bytes),
+      percent(recentHitRate(alone)), perSecond(rate(alone, ({ cache }) => cache?.evicted_per_second)),
+    ];
+  }, "No nodes."));
+}
+
+function keyspaceCard() {
+  const headings = ["Keyspace", "Eviction", "#Size", "#MAXMEMORY", "Used", "#Hit rate", "#Since start", "#Evictions a second", "#Evicted"];
+  return card("Memory by keyspace", "size counts one copy", loaded(read("keyspaces"), (keyspaces) => loaded(read("counts"), (counts) => [
+    missingNodes(counts.missing),
+    table("keyspaces", headings, keyspaces, ({ name, eviction, maxmemory }) => {
+      const [recent, lifetime] = [named(counts.recent.keyspaces, name), named(counts.lifetime.keyspaces, name)];
+      return [
+        keyspaceLink(name), eviction, ...usage(read("info", name).value?.bytes, maxmemory, eviction !== "noeviction"),
+        percent(hitRate(recent?.hits, recent?.misses)), percent(hitRate(lifetime?.hits, lifetime?.misses)),
+        perSecond(named(counts.per_second.evicted, name)), count(lifetime?.evicted),
+      ];
+    }, "No keyspaces."),
+    keyspaces.some(({ replication }) => replication === "gossip") && note("Gossip keyspaces count no hits or misses."),
+  ])));
+}
+
+/** @param {Cluster} cluster @returns {Child} */
+export function memoryPage(cluster) {
+  /** @param {keyof CacheFigures} field */
+  const figure = (field) => perSecond(rate(cluster, ({ cache }) => cache?.[field]));
+  return [
+    html("h1", {}, "Memory", html("small", {}, `rates cover the ${RECENT}`), windowTabs()), historyNote(cluster),
+    tiles([
+      hitTile(cluster), ["Hits a second", figure("hits_per_second")], ["Misses a second", figure("misses_per_second")],
+      ["Evictions a second", figure("evicted_per_second")], ["Expiries a second", figure("expired_per_second")],
+    ]),
+    html("div", { class: "grid" }, cachePlots(cluster)), keyspaceCard(), nodeCard(cluster),
+  ];
+}

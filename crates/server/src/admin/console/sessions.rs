@@ -1,0 +1,90 @@
+//! Runs the console's commands in the node, each batch in a session of its own, as a connection's would run.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use keypact_data::Command;
+use keypact_node::{Event, SessionId};
+use keypact_resp::Value;
+use tokio::sync::oneshot;
+
+use crate::access::Account;
+use crate::runtime::Core;
+
+/// Set in the session ids of the console's commands, and in no connection's.
+pub(super) const SESSION_BIT: u64 = 1 << 63;
+/// The most batches in flight.
+const SESSIONS_MAX: usize = 256;
+
+pub(crate) struct Batch {
+    /// Whose permissions apply. `None` for the console's own commands, which show no data.
+    pub(super) account: Option<Arc<Account>>,
+    pub(super) commands: Vec<Command>,
+}
+
+struct Session {
+    /// By the command's position.
+    replies: BTreeMap<u64, Value>,
+    commands: usize,
+    answer: Option<oneshot::Sender<Vec<Value>>>,
+}
+
+pub(super) struct Sessions {
+    open: BTreeMap<SessionId, Session>,
+    last: u64,
+}
+
+impl Sessions {
+    /// `start` must exceed the numbers that this node's previous process used.
+    pub(super) fn starting_at(start: u64) -> Sessions {
+        Sessions { open: BTreeMap::new(), last: SESSION_BIT | start }
+    }
+
+    pub(super) fn reply(&mut self, id: SessionId, seq: u64, value: Value) {
+        let Some(session) = self.open.get_mut(&id) else { return };
+        session.replies.insert(seq, value);
+        if let Some(answer) = session.answer.take_if(|_| session.replies.len() == session.commands) {
+            // The browser may have left.
+            _ = answer.send(std::mem::take(&mut session.replies).into_values().collect());
+        }
+    }
+}
+
+pub(super) fn submit(
+    core: &mut Core,
+    Batch { account, commands }: Batch,
+    answer: oneshot::Sender<Vec<Value>>,
+) {
+    let sessions = &mut core.world.console.sessions;
+    if commands.is_empty() {
+        _ = answer.send(Vec::new());
+        return;
+    }
+    if sessions.open.len() >= SESSIONS_MAX {
+        return;
+    }
+    sessions.last += 1;
+    let session = SessionId(sessions.last);
+    let state = Session { replies: BTreeMap::new(), commands: commands.len(), answer: Some(answer) };
+    let previous = sessions.open.insert(session, state);
+    assert!(previous.is_none() && session.0 & SESSION_BIT != 0, "each batch has a session of its own");
+    for (seq, mut command) in (0..).zip(commands) {
+        if let Some(Err(error)) = account.as_ref().map(|account| core.admit_reader(account, &command)) {
+            core.world.console.sessions.reply(session, seq, error.into());
+            continue;
+        }
+        // Looking at a key must not save it from eviction.
+        if account.is_some() && core.node.has_client_controls() {
+            command.set_no_touch();
+        }
+        core.inbox.push(Event::Command { session, seq, command });
+    }
+}
+
+/// Closes the sessions that were answered, or whose answer nobody awaits.
+pub(super) fn close_finished(core: &mut Core) {
+    let open = &mut core.world.console.sessions.open;
+    let finished =
+        open.extract_if(.., |_, session| session.answer.as_ref().is_none_or(oneshot::Sender::is_closed));
+    core.inbox.extend(finished.map(|(session, _)| Event::SessionClosed(session)));
+}
