@@ -20,7 +20,7 @@ use crate::admin::http::Viewer;
 const PAGE_ITEMS: usize = 50;
 /// A search for rare keys asks for more and more at a time, up to this count, and gives up after these rounds or this time.
 const SCAN_COUNT_MAX: usize = 4_000;
-const SCAN_ROUNDS_MAX: usize = 40;
+const SCAN_ROUNDS_MAX: usize = 400;
 const SCAN_TIME_MAX: Duration = Duration::from_secs(1);
 /// A longer key is listed by its start, and cannot be opened: it would not fit a URL.
 const KEY_BYTES_MAX: usize = 2_048;
@@ -142,10 +142,14 @@ impl Reader {
         let (mut cursor, mut keys, mut count, started) = (start, Vec::new(), PAGE_ITEMS, Instant::now());
         for _ in 0..SCAN_ROUNDS_MAX {
             let digits = count.to_string();
-            let reply = self
-                .read(&[b"SCAN", cursor.as_bytes(), b"MATCH", pattern, b"COUNT", digits.as_bytes()])
-                .await?;
-            let (next, mut found) = scanned(reply);
+            let words: [&[u8]; 6] =
+                [b"SCAN", cursor.as_bytes(), b"MATCH", pattern, b"COUNT", digits.as_bytes()];
+            let (next, mut found) = match self.read(&words).await {
+                Ok(reply) => scanned(reply),
+                // The keys before an unavailable partition are shown, and the next page reports it.
+                Err(_) if !keys.is_empty() => break,
+                Err(failure) => return Err(failure),
+            };
             found.retain(|key| self.account.may_read(key));
             // The search has reached many matches at once.
             if found.len() > 2 * PAGE_ITEMS && count > PAGE_ITEMS {
