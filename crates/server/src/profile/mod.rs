@@ -85,7 +85,8 @@ impl Core {
     /// The name of each keyspace and prefix, whether it is a keyspace, and its requests at this node. O(entries).
     pub(crate) fn profiled_requests(&mut self) -> impl Iterator<Item = (Vec<u8>, bool, u64)> + use<> {
         let profiler = &mut self.world.clients.profiler;
-        let rows = if profiler.is_on { summary::rows(&mut profiler.table, clock::now_ns()) } else { Vec::new() };
+        let rows =
+            if profiler.is_on { summary::rows(&mut profiler.table, clock::now_ns()) } else { Vec::new() };
         rows.into_iter().map(|row| (row.name, row.is_keyspace, row.reads + row.writes))
     }
 
