@@ -95,6 +95,13 @@ def verify(s):
     assert list(default["hashes"]) == [str(node.id) for node in s.running if node.id in VOTERS]
 
 
+@case("debug bundle")
+def debug_bundle(s):
+    index = s.json("debug", "bundle", s.directory / "bundle.tar.gz")["index"]
+    assert {f"node-{node.id}/status.json" for node in s.running} <= {row["path"] for row in index["files"]}
+    assert {row["path"].split("/")[0] for row in index["missing"]} == ({f"node-{s.down.id}"} if s.down else set())
+
+
 @case("node list", "keyspace nodes")
 def node_lists(s):
     rows = s.json("node", "list")["nodes"]

@@ -28,7 +28,7 @@ OWN_CLUSTER = {
     "demo": "test_the_demo_refuses_more_regions_than_default_can_have_replicas",
 }
 # These commands neither use a cluster nor let the user choose the size of one, apart from simulated ones.
-NO_CLUSTER = ["sim", "lab compare", "lab claims", "lab cap", "lab calibrate", "check", "completions"]
+NO_CLUSTER = ["sim", "lab compare", "lab claims", "lab cap", "lab calibrate", "check", "completions", "man"]
 
 
 @pytest.fixture(scope="module")
