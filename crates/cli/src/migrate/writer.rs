@@ -135,7 +135,7 @@ impl Writer {
         Writer { stream_detail, max_payload_bytes, ..self }
     }
 
-    /// Whoever reads the source reports to it, and each batch carries its percentage.
+    /// The source's reader reports to it, and each batch carries its percentage.
     pub(super) fn meter(&self) -> Meter {
         self.meter.clone()
     }

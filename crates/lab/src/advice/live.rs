@@ -117,9 +117,9 @@ impl Case {
             extras.eviction.filter(|it| *it != present.policy.eviction && !self.subject.is_prefix)
         {
             let name = format!("{} EVICTION {}", present.name, eviction.name());
-            let mut mended = Candidate { name, is_present: false, ..present.clone() };
-            mended.policy.eviction = eviction;
-            candidates.push(mended);
+            let mut altered = Candidate { name, is_present: false, ..present.clone() };
+            altered.policy.eviction = eviction;
+            candidates.push(altered);
         }
         let mut seen: BTreeSet<_> =
             candidates.iter().map(|known| (known.read_only, self.changes(known))).collect();

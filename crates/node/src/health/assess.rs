@@ -62,7 +62,7 @@ impl Snapshot {
         self.faults.contains(&(partition.group, node, fault))
     }
 
-    /// Whether the node counts as down only because whoever asked it could not authenticate.
+    /// Whether the node counts as down only because the client that queried it could not authenticate.
     pub(super) fn refuses_password(&self, node: u64) -> bool {
         let Some(NodeState::Down(Some(error))) = self.nodes.get(&node) else { return false };
         ["WRONGPASS", "NOAUTH"].iter().any(|code| error.contains(code))
