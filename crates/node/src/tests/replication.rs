@@ -124,6 +124,30 @@ fn a_leader_stays_awake_for_a_follower_that_has_asked_for_its_assignment() {
     }
 }
 
+/// The leader woke up for the follower's request, but went quiet again before any of its heartbeats had arrived.
+#[test]
+fn a_restarted_follower_keeps_its_leader_awake_until_it_has_caught_up() {
+    let mut cluster = Cluster::current(3, |options| {
+        (options.quiesce_all_above_groups, options.quiesce_after_ms) = (0, 100)
+    });
+    assert_eq!(cluster.call(1, 1, "KEYSPACE CREATE a REPLICATION leader-follower ACKS 1"), Value::ok());
+    cluster.advance(3_000);
+    let (group, controller) =
+        (cluster.group_of("a:n"), cluster.nodes[&1].raft(CATALOG).and_then(Raft::leader));
+    let role = |cluster: &Cluster, id| cluster.nodes[&id].plane.groups.get(group).map(|it| it.view().role);
+    let follows =
+        |id: &u64| controller.is_some_and(|it| it.0 != *id) && role(&cluster, *id) == Some("follower");
+    let follower = (1..=3).find(follows).expect("one is left");
+    cluster.loses = Box::new(move |_, to, frame| to == follower && matches!(frame.0, Frame::Replica { .. }));
+    cluster.crash(follower, false);
+    cluster.start(follower);
+    cluster.advance(3_000);
+    assert_eq!(role(&cluster, follower), Some("syncing"));
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.advance(3_000);
+    assert_eq!(role(&cluster, follower), Some("follower"));
+}
+
 #[test]
 fn a_leader_that_cannot_reach_its_followers_is_replaced() {
     let mut cluster = cluster_with("leader-follower ACKS 1");

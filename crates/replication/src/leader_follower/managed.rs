@@ -361,9 +361,12 @@ impl Managed {
     }
 
     /// The controller does not repeat assignments to members that have responded, so one that needs it asks.
+    ///
+    /// It goes on asking until it has caught up. An idle leader may have stopped its timers, and the requests make
+    /// the controller wake it.
     fn request_assignment(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         let member = &self.member;
-        if member.leader.is_some() && !member.diverged && self.configured_epoch == member.epoch() {
+        if member.leader.is_some() && self.serves_stale_reads() && self.configured_epoch == member.epoch() {
             return;
         }
         if now_ns >= self.next_hello_ns {
