@@ -63,6 +63,8 @@ pub(super) struct Capture {
     versions: Versions,
     /// The partitions that are not read to their end.
     parts: BTreeMap<GroupId, Part>,
+    /// How many attempts each replica has made fail. A deposed leader may go on claiming its role, but passes no read barrier.
+    failures: BTreeMap<(GroupId, NodeId), u32>,
     /// Catalog rows and database records that precede the next page.
     unsent: BytesMut,
     finished_keys: u64,
@@ -86,6 +88,7 @@ impl Capture {
             catalog_index: 0,
             versions: Versions::default(),
             parts: BTreeMap::new(),
+            failures: BTreeMap::new(),
             unsent: BytesMut::new(),
             finished_keys: 0,
             cursor: Value::Null,
@@ -111,11 +114,8 @@ impl Capture {
     }
 
     pub(super) fn advance(&mut self, cx: &mut Services<'_>) {
-        if let Some((group, _)) = self.round.awaited().filter(|_| self.phase != Phase::Survey) {
-            // The answer may wait for a job that has the partition.
-            let progress_ns = cx.job_progress_ns(group);
-            self.deadline_ns = self.deadline_ns.max(progress_ns + ATTEMPT_NS);
-            self.give_up_ns = self.give_up_ns.max(progress_ns + BEGIN_NS);
+        if cx.now_ns() >= self.deadline_ns && self.phase != Phase::Survey {
+            self.wait_for_jobs(cx);
         }
         let (now_ns, is_due) = (cx.now_ns(), cx.now_ns() >= self.deadline_ns);
         if self.phase == Phase::Survey {
@@ -144,6 +144,15 @@ impl Capture {
         }
         self.round.send_due(cx, self.job);
         wake_at(cx, self.renew_ns.min(self.deadline_ns));
+    }
+
+    /// Extends an overdue attempt or read whose answer may wait for a job that has the partition. Attempts that fail sooner
+    /// gain no time, or steady jobs in one partition would keep a backup alive that fails in another.
+    fn wait_for_jobs(&mut self, cx: &Services<'_>) {
+        let Some((group, _)) = self.round.awaited() else { return };
+        let progress_ns = cx.job_progress_ns(group);
+        self.deadline_ns = self.deadline_ns.max(progress_ns + ATTEMPT_NS);
+        self.give_up_ns = self.give_up_ns.max(progress_ns + BEGIN_NS);
     }
 
     fn survey(&mut self, cx: &Services<'_>) {
@@ -210,8 +219,9 @@ impl Capture {
         }
     }
 
-    fn on_lost(&mut self, cx: &Services<'_>, group: GroupId, NodeId(node): NodeId) {
-        let partition = layout::describe(cx.catalog(), group);
+    fn on_lost(&mut self, cx: &Services<'_>, group: GroupId, node: NodeId) {
+        *self.failures.entry((group, node)).or_default() += 1;
+        let (partition, NodeId(node)) = (layout::describe(cx.catalog(), group), node);
         if self.phase == Phase::Read {
             let reason = format!("the snapshot of {partition} on node {node} is no longer available");
             self.reply = Some(Value::error("TRYAGAIN", reason));
@@ -240,8 +250,7 @@ impl Capture {
                 self.catalog_index = self.catalog_index.max(catalog_index);
                 self.versions.merge(group, version);
                 if leads {
-                    let database = layout::database(cx.catalog(), group);
-                    self.parts.entry(group).or_insert(Part { node: from, database, keys: 0, cut: None });
+                    self.on_leader(cx, group, from);
                 }
             }
             Answer::Opened { keys } => self.on_opened(group, keys, None),
@@ -257,6 +266,15 @@ impl Capture {
                     self.announce_database();
                 }
             }
+        }
+    }
+
+    /// Of several replicas that claim to lead, the one that has failed least often is read.
+    fn on_leader(&mut self, cx: &Services<'_>, group: GroupId, node: NodeId) {
+        let failures = |node| self.failures.get(&(group, node)).copied().unwrap_or(0);
+        if self.parts.get(&group).is_none_or(|part| failures(node) < failures(part.node)) {
+            let database = layout::database(cx.catalog(), group);
+            self.parts.insert(group, Part { node, database, keys: 0, cut: None });
         }
     }
 

@@ -1,0 +1,57 @@
+//! The start of a backup, while replicas wrongly believe that they lead.
+
+use keypact_coordination::raft::Raft;
+use keypact_resp::Value;
+
+use super::cluster::Cluster;
+use super::deadlines::cluster;
+use crate::CATALOG;
+use crate::backup::FORMAT;
+use crate::notices::Module;
+use crate::wire::Frame;
+
+/// Gives keyspace `a` a leader that does not lead the catalog, and keeps all orders from it. Returns that node.
+fn lose_orders_to_leader(cluster: &mut Cluster) -> u64 {
+    let controller = cluster.nodes[&1].raft(CATALOG).and_then(Raft::leader).expect("it is elected").0;
+    let leader = controller % 3 + 1;
+    assert_eq!(cluster.call(1, 1, &format!("KEYSPACE FAILOVER a TO {leader}")), Value::ok());
+    cluster.advance(500);
+    cluster.loses =
+        Box::new(|_, _, frame| matches!(frame.0, Frame::Module { module: Module::Controller, .. }));
+    leader
+}
+
+/// The deposed head is the first to answer, because the backup runs at its node.
+#[test]
+fn a_backup_passes_over_a_head_that_does_not_know_that_it_was_deposed() {
+    let mut cluster = cluster(3, &["a REPLICATION chain"]);
+    let deposed = lose_orders_to_leader(&mut cluster);
+    cluster.loses = Box::new(move |from, to, frame| {
+        let is_of_chain =
+            matches!(frame.0, Frame::Replica { .. } | Frame::Module { module: Module::Controller, .. });
+        is_of_chain && (from == deposed || to == deposed)
+    });
+    cluster.advance(6_000);
+    let group = cluster.group_of("a:k");
+    let heads =
+        cluster.nodes.values().filter(|node| node.plane().groups.get(group).is_some_and(|it| it.leads()));
+    assert_eq!(heads.count(), 2);
+    let begun = cluster.call(deposed, 2, &format!("BACKUP BEGIN {FORMAT}"));
+    assert!(matches!(begun, Value::Array(_)), "{begun:?}");
+}
+
+/// A backup that never ended would hold all moves, and a move may be what repairs the partition.
+#[test]
+fn a_backup_that_cannot_start_gives_up_although_another_partition_has_jobs() {
+    let mut cluster = cluster(3, &["a REPLICATION leader-follower ACKS 1"]);
+    let leader = lose_orders_to_leader(&mut cluster);
+    cluster.advance(6_000);
+    let busy = cluster.raft(1).leader().expect("it is elected").0;
+    cluster.hold_jobs(busy);
+    cluster.ask(busy, 3, "SET k v");
+    cluster.settle();
+    assert!(cluster.held_jobs(busy) > 0);
+    let begun = cluster.ask(leader, 2, &format!("BACKUP BEGIN {FORMAT}"));
+    cluster.advance(30_000);
+    assert_eq!(cluster.told(begun), "-CLUSTERDOWN");
+}
