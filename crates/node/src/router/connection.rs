@@ -290,7 +290,13 @@ impl Connection {
 
     /// Returns whether a command left the queue.
     fn route_next(&mut self, scope: &mut Scope<'_, '_>) -> bool {
-        let Some(next) = self.queue.unrouted.front() else { return false };
+        let Some(next) = self.queue.unrouted.front_mut() else { return false };
+        // A new node did not know the cluster's version when the command arrived.
+        if scope.env.shared.catalog.supports(Feature::RevisedCommands)
+            && !matches!(next.request.header.recipient, Recipient::Module(_))
+        {
+            next.request.command.revise();
+        }
         let plan = match plan(&next.request, next.pinned_to, scope.env.shared) {
             Plan::ManyKeys => self.plan_many_keys(scope).unwrap_or(Plan::ManyKeys),
             plan => plan,

@@ -31,6 +31,24 @@ fn a_rolling_upgrade_raises_the_version_after_the_last_node() {
     assert_eq!(cluster.call(1, 1, "HSET h f v"), Value::Integer(1));
 }
 
+/// A new node learns the version only with the catalog, and holds its clients' commands until then.
+#[test]
+fn commands_that_wait_for_the_catalog_get_the_behaviour_of_its_version() {
+    let mut cluster = Cluster::asleep(3, |_| ());
+    for id in 1..=3 {
+        cluster.options.insert(id, NodeOptions::new(cluster.configs[&id].clone()));
+        cluster.start(id);
+    }
+    let commands = ["RPUSH list a", "OBJECT ENCODING list", "XGROUP CREATE stream group 0 MKSTREAM"];
+    let asked = commands.map(|text| cluster.ask(1, 1, text));
+    let blocked = cluster.ask(1, 1, "XREADGROUP GROUP group consumer BLOCK 0 STREAMS stream >");
+    assert_eq!(cluster.nodes[&1].cluster_version(), 1);
+    assert_eq!(cluster.until_told(&asked), [":1", "listpack", "+OK"]);
+    cluster.advance(1_000);
+    assert_eq!(cluster.call(2, 1, "DEL stream"), Value::Integer(1));
+    assert_eq!(cluster.until_told(&[blocked]), ["-NOGROUP"]);
+}
+
 #[test]
 fn the_version_1_api_serves_commands() {
     let mut cluster = Cluster::new(1, Reads::Lease);

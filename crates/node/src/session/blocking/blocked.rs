@@ -104,6 +104,10 @@ impl Blocked {
     }
 
     pub(super) fn attempt(&mut self, cx: &mut Services<'_>) {
+        // The node may have learned the cluster's version since the command arrived.
+        if cx.catalog().supports(Feature::RevisedCommands) {
+            self.command.revise();
+        }
         let command = match unresolved_stream(&self.command) {
             Some((index, query)) => {
                 self.phase = Phase::Resolving(index);
