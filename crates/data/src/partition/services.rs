@@ -73,6 +73,13 @@ impl Partition {
         self.store.clock_offset_ms
     }
 
+    /// The catalog revision at which the partition last gave up or regained a prefix; 0 if it never has.
+    #[doc(hidden)]
+    #[inline]
+    pub fn prefix_revision(&self) -> u64 {
+        self.store.scope.fence_epoch
+    }
+
     /// Whether `key` is inside the partition's range and under no fenced prefix.
     pub fn owns(&self, key: &[u8]) -> bool {
         self.store.scope.owns(key)

@@ -394,6 +394,12 @@ impl Catalog {
         self.topology.revision()
     }
 
+    /// Whether a keyspace is being created, and so may be in use at nodes whose catalog is newer.
+    #[inline]
+    pub(crate) fn is_creating_keyspace(&self) -> bool {
+        self.routes.is_creating
+    }
+
     pub(crate) fn topology(&self) -> &Topology {
         &self.topology
     }

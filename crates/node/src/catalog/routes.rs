@@ -72,6 +72,8 @@ pub(crate) struct Routes {
     prefixes: BTreeMap<Vec<u8>, Route>,
     /// Whether any name begins with this byte: most keys of `default` skip the search.
     first_bytes: [bool; 256],
+    /// Whether a keyspace is being created. It has no route yet, but a later catalog may have given it one.
+    pub(super) is_creating: bool,
 }
 
 impl Default for Routes {
@@ -98,12 +100,15 @@ impl Routes {
             prefixed: 0,
             prefixes: BTreeMap::new(),
             first_bytes: [false; 256],
+            is_creating: false,
         }
     }
 
     /// O(groups · log groups).
     pub(super) fn new(topology: &Topology, map: Databases) -> Routes {
         let mut routes = Routes { prefixed: map.number_of(0), map, ..Routes::empty() };
+        routes.is_creating =
+            topology.user_keyspaces().any(|keyspace| keyspace.state == KeyspaceState::Creating);
         for keyspace in topology.user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active) {
             let route = Route::new(keyspace.id, &keyspace.policy, &keyspace.groups, topology);
             let database = &mut routes.databases[usize::from(routes.map.number_of(keyspace.database))];

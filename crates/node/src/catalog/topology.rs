@@ -316,6 +316,11 @@ impl Topology {
         Ok(())
     }
 
+    /// The id that was given out last. Its keyspace may have been dropped since.
+    pub(crate) fn newest_keyspace(&self) -> KeyspaceId {
+        KeyspaceId(self.next_keyspace.saturating_sub(1))
+    }
+
     fn create(&mut self, name: String, database: u8, layout: Layout, roster: &Roster) -> Result<(), String> {
         let Layout { policy, nodes } = layout;
         policy.validate()?;

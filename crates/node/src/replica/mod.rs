@@ -10,6 +10,7 @@ mod chain;
 mod change_feed;
 mod checkpoint;
 pub(crate) mod clocks;
+mod coverage;
 mod eviction;
 mod execute;
 pub(crate) mod external;
@@ -54,6 +55,7 @@ use crate::notices::{Module, Notice};
 use crate::{CATALOG, DEFAULT, NodeConfig};
 use adapter::{Adapter, Effects, Output, Recovering, Setup, Step, View};
 use clocks::Clocks;
+use coverage::Coverage;
 pub(crate) use execute::{Admission, Freshness, draft};
 use loan::Holding;
 use maintenance::Maintenance;
@@ -115,8 +117,7 @@ pub(crate) struct Replica {
     partition: Holding,
     /// `None` for the catalog, and at cluster version 1.
     descriptor: Option<GroupDescriptor>,
-    /// A catalog revision from which on the group's key range has been what it is now.
-    span_revision: u64,
+    coverage: Coverage,
     fences: Fences,
     hold: relocation::Hold,
     reads: ReadPolicy,
@@ -176,7 +177,7 @@ impl Replica {
             adapter,
             partition: partition.map_or(Holding::Absent, Holding::Here),
             descriptor: None,
-            span_revision: 0,
+            coverage: Coverage::default(),
             fences: Fences::default(),
             hold: relocation::Hold::default(),
             reads: config.reads.into(),
@@ -253,9 +254,9 @@ impl Replica {
         self.reads
     }
 
-    /// A command for the whole partition that was routed before this revision may miss keys that have left it.
+    /// A command for the whole database that was routed before this revision may miss keys that are in other groups now.
     pub(crate) fn span_revision(&self) -> u64 {
-        self.span_revision.max(self.routed_since())
+        self.coverage.revision(self.partition()).max(self.routed_since())
     }
 
     pub(crate) fn first_led_term(&self) -> Option<u64> {
@@ -332,11 +333,7 @@ impl Replica {
             DEFAULT => catalog.default_reads().unwrap_or(env.config().reads.into()),
             _ => descriptor.policy.reads,
         };
-        if matches!(descriptor.span, Span::Range { .. })
-            && self.descriptor.as_ref().is_none_or(|known| known.span != descriptor.span)
-        {
-            self.span_revision = catalog.revision();
-        }
+        self.coverage.follow(catalog, self.descriptor.as_ref(), descriptor);
         if self.descriptor.as_ref() != Some(descriptor) {
             let (descriptor, is_reader) = (descriptor.clone(), self.is_reader());
             self.staleness.follow(&descriptor, is_reader);

@@ -190,7 +190,7 @@ impl Replica {
         }
         let has_moved = self.hold.role == Role::Retired || revision < self.routed_since();
         (has_moved && session != Module::Controller.session())
-            || (revision < self.span_revision && command.covers_keyspace())
+            || (revision < self.coverage.revision(self.partition()) && command.covers_keyspace())
             || shared.catalog.is_renumbered_since(self.group, revision)
     }
 

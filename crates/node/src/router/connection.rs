@@ -610,6 +610,9 @@ fn plan_by_catalog(
     {
         return Plan::Unconfirmed;
     }
+    if catalog.is_creating_keyspace() && is_unconfirmed() && may_miss_new_keyspace(header, command, shared) {
+        return Plan::Unconfirmed;
+    }
     if transaction::names_database(command) {
         return Plan::Transaction;
     }
@@ -622,6 +625,13 @@ fn plan_by_catalog(
         None if offload::has_many_keys(command) => Plan::ManyKeys,
         None => plan_by_keys(command, header.database, pinned_to, catalog),
     }
+}
+
+/// Whether the command must also reach a keyspace whose creation may have ended. An edge may stay offline, so its reads do not wait.
+#[cold]
+fn may_miss_new_keyspace(header: &Header, command: &Command, shared: &Shared) -> bool {
+    (command.covers_keyspace() || transaction_covers_keyspace(command))
+        && (header.is_write || !shared.options.location.is_edge())
 }
 
 /// Whether a lease proves that the command's database is empty.

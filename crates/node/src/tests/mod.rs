@@ -27,6 +27,7 @@ mod long_jobs;
 mod long_transactions;
 mod members;
 mod memory;
+mod new_keyspaces;
 mod payloads;
 mod pipelines;
 mod purge;
