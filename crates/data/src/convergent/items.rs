@@ -1,5 +1,7 @@
 //! The live items of a store, and the indexes over them.
 
+mod invariants;
+
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::Range;

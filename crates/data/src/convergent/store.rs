@@ -93,6 +93,23 @@ impl Store {
         self.items.removed_bytes
     }
 
+    /// Panics if the store contradicts itself. O(items).
+    #[doc(hidden)]
+    pub fn assert_invariants(&self) {
+        self.items.assert_invariants();
+        let mut live = self.items.by_dot().iter_from(0);
+        assert!(live.all(|entry| self.version.contains(entry.item.dot)), "the version has every live item");
+        let early = || self.removed_early.iter_from(0);
+        assert!(
+            early().is_sorted_by(|a, b| ends_before(a, Dot::new(b.replica, b.first))),
+            "early removals are sorted and disjoint"
+        );
+        assert!(
+            early().all(|span| !self.version.contains(Dot::new(span.replica, span.first))),
+            "a removal is early only until its dot arrives"
+        );
+    }
+
     /// The log of changed keys. A clone continues its own copy.
     #[doc(hidden)]
     pub fn changed_keys(&mut self) -> &mut crate::internal::ChangedKeys {

@@ -290,6 +290,7 @@ const WRITES: &[&str] = &[
 ];
 
 fn assert_sizes(store: &Store) {
+    store.assert_invariants();
     let items =
         || store.items.by_dot().iter_from(0).map(|entry| &entry.item).filter(|item| item.section.is_value());
     let keys: BTreeSet<_> = items().map(|item| item.key()).collect();

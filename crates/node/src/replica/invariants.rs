@@ -23,5 +23,8 @@ impl Replica {
         self.hold.assert_invariants();
         self.waiters.assert_invariants();
         self.partition.assert_invariants();
+        if let Some(store) = self.adapter().convergent_store() {
+            store.assert_invariants();
+        }
     }
 }
