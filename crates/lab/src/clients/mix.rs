@@ -36,6 +36,10 @@ impl<D: Director, P: WholeNode> Mix<D, P> {
         Mix { director, others: Vec::new(), phase: Phase::Waiting, nodes: Vec::new() }
     }
 
+    pub(crate) fn director(&self) -> &D {
+        &self.director.workload
+    }
+
     pub(crate) fn add<W: Workload + 'static>(&mut self, driver: Driver<W>) {
         self.others.push(Box::new(driver.numbered_from(self.len())));
     }

@@ -50,6 +50,10 @@ impl SwarmDirector {
         }
     }
 
+    pub(super) fn stage(&self) -> &Shared {
+        &self.stage
+    }
+
     /// The request for a missing keyspace, and a command that shows the result.
     fn set_up(&self, at: usize, options: &str) -> Vec<String> {
         let keyspace = &self.stage.borrow().keyspaces[at];

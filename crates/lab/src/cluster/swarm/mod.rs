@@ -36,6 +36,7 @@ use super::topics::{Settings, TopicWorkload};
 use super::{ClusterProcess, ClusterWatch, DAMAGE, assemble};
 use crate::clients::{Driver, Mix, Workload};
 use crate::node::disk::NodeDisk;
+use crate::node::driver::CLOCK_REBASED;
 use crate::node::workers::WorkerModel;
 
 type SwarmClients = Mix<SwarmDirector, ClusterProcess>;
@@ -289,9 +290,13 @@ impl Scenario for SwarmScenario {
         setup
     }
 
-    /// The workloads have judged their histories by now.
-    fn judge(&self, _: &World<ClusterProcess, SwarmClients, ClusterWatch>) -> Result<Judged, Violation> {
-        Ok(Judged::all_right(1))
+    /// The workloads have judged everything but the times in mirrors, as in scenario `feeds`.
+    fn judge(&self, world: &World<ClusterProcess, SwarmClients, ClusterWatch>) -> Result<Judged, Violation> {
+        let is_excused = world.counters().of(CLOCK_REBASED) > 0;
+        match &world.clients().director().stage().borrow().shifted_time {
+            Some(difference) if !is_excused => Err(Violation::new("mirror-equals-store", difference.clone())),
+            _ => Ok(Judged::all_right(1)),
+        }
     }
 
     fn count_run(&self, world: &World<ClusterProcess, SwarmClients, ClusterWatch>, counters: &mut Counters) {

@@ -116,6 +116,8 @@ pub(super) struct Stage {
     pub(super) running_operations: u32,
     /// Whether a request was sent that starts a feed again.
     pub(super) may_restart_feeds: bool,
+    /// How a time in a mirror differs from the store's. Only the whole run shows whether that has a cause.
+    pub(super) shifted_time: Option<String>,
     pub(super) backups: Vec<Backup>,
     pub(super) counters: Counters,
 }
