@@ -1,6 +1,7 @@
 //! What this node knows about the other nodes: membership, liveness, clocks and versions.
 
 mod distances;
+mod median_clock;
 mod round_trip;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use crate::wire::message::HEARTBEATS_LIMIT;
 use crate::wire::parts::{Assembly, Part};
 use crate::wire::{Frame, Signal, Versions};
 use crate::{Member, NodeIo, NodeOptions, PeerFrame, PeerMessage, Roster, Traffic};
+use median_clock::MedianClock;
 use round_trip::RoundTrip;
 pub(crate) use round_trip::distance_ms;
 
@@ -68,6 +70,7 @@ pub(crate) struct Peers {
     /// Frames that this node has passed on for others.
     relayed_frames: u64,
     clock_revision: u64,
+    median_clock: MedianClock,
     ping_round: u64,
     /// Raft heartbeats and votes of the current batch, sent as one message per peer.
     heartbeats: BTreeMap<NodeId, Vec<(GroupId, raft::Message)>>,
@@ -90,6 +93,7 @@ impl Peers {
             overlay: Overlay::new(options.config.id, options.config.incarnation.0, boot_id),
             relayed_frames: 0,
             clock_revision: 0,
+            median_clock: MedianClock::default(),
             ping_round: 0,
             heartbeats: BTreeMap::new(),
         }
@@ -205,7 +209,13 @@ impl Peers {
         if clock.is_none_or(|known| offset(reading).wrapping_sub(offset(known)) > CLOCK_JITTER_MS) {
             *clock = Some(reading);
             self.clock_revision += 1;
+            self.median_clock = MedianClock::of(self.peers.values().filter_map(|peer| peer.clock));
         }
+    }
+
+    /// The median of this node's wall clock and all that it has heard. `None` if it has heard none since it started.
+    pub(crate) fn median_wall_ms(&self, own: Context) -> Option<u64> {
+        self.median_clock.wall_ms(own)
     }
 
     pub(crate) fn clock(&self, id: NodeId) -> Option<Context> {

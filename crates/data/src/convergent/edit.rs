@@ -49,6 +49,8 @@ pub struct Settings {
     pub eviction: EvictionPolicy,
     /// Whether the commands come from a backup. Merging may have taken its collections beyond the limits on elements.
     pub is_restoring: bool,
+    /// How far the replica's clock may be behind. A time to live counts from that much later, so that it does not end early.
+    pub clock_lag_ms: u64,
 }
 
 /// Who executes a command, and when.

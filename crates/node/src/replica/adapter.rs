@@ -11,6 +11,7 @@ use keypact_protocol::{
 };
 use keypact_resp::Value;
 
+use super::clocks::Clocks;
 use crate::api::job::JobId;
 use crate::catalog::GroupDescriptor;
 use crate::env::{Call, Shared};
@@ -272,6 +273,9 @@ impl Output {
 pub(crate) struct Effects<'a> {
     pub(super) group: GroupId,
     pub(super) context: Context,
+    /// The node's wall clock, before it was bounded by `clocks`.
+    pub(super) own_wall_ms: u64,
+    pub(super) clocks: &'a Clocks,
     pub(super) io: &'a mut dyn NodeIo,
     pub(super) shared: &'a mut Shared,
     pub(super) output: &'a mut Output,
@@ -281,6 +285,12 @@ impl Effects<'_> {
     /// The clocks, with wall time bounded by the group's majority.
     pub(crate) fn context(&self) -> Context {
         self.context
+    }
+
+    /// See [`Clocks::lag_ms`].
+    pub(crate) fn clock_lag_ms(&self, last_write_ms: u64) -> u64 {
+        let own = Context { wall_ms: self.own_wall_ms, ..self.context };
+        self.clocks.lag_ms(own, &self.shared.peers, last_write_ms)
     }
 
     /// Answers [`OwnState::execute`].

@@ -38,6 +38,8 @@ pub(crate) struct Clocks {
     majority: usize,
     /// Whether this node's own clock is one of them.
     own_counts: bool,
+    /// Whether every voter's clock is known.
+    knows_all: bool,
     /// All peers' clocks, so that a voter's is known when it becomes one.
     heard: Vec<Heard>,
     /// Of the voters' offsets the one that makes a majority without this node's own clock, and the one that makes it with it. `None`: too
@@ -57,6 +59,7 @@ impl Clocks {
             next: None,
             majority: 1,
             own_counts: false,
+            knows_all: false,
             heard: Vec::new(),
             without_own_ms: None,
             with_own_ms: None,
@@ -127,6 +130,7 @@ impl Clocks {
         self.own_counts = self.voters.contains(&self.own);
         let voters = self.heard.iter().filter(|heard| self.voters.contains(&heard.peer));
         let mut offsets_ms: SmallVec<[i64; 8]> = voters.map(|heard| heard.offset_ms).collect();
+        self.knows_all = offsets_ms.len() + usize::from(self.own_counts) == self.voters.len();
         offsets_ms.sort_unstable_by(|a, b| b.cmp(a));
         self.without_own_ms = offsets_ms.get(self.majority - 1).copied();
         let others = self.majority.checked_sub(2).filter(|_| self.own_counts);
@@ -175,6 +179,20 @@ impl Clocks {
         let (earliest, latest) =
             (majority_ms.saturating_sub(self.bound_ms), majority_ms.saturating_add(self.bound_ms));
         Context { wall_ms: context.wall_ms.clamp(earliest, latest), ..context }
+    }
+
+    /// How far [`Clocks::bound`] may turn out to be behind once the remaining voters are heard; 0 if within the bound. O(1).
+    ///
+    /// Of two clocks that disagree, the earlier counts. That expires no key early, but a deadline counted from it has passed when
+    /// a third clock confirms the later one. The estimate is the median of all clocks that the node has heard. If it has heard
+    /// none, it is `last_write_ms`, the time of a write that the replica has stored.
+    pub(crate) fn lag_ms(&self, own: Context, peers: &Peers, last_write_ms: u64) -> u64 {
+        if self.knows_all {
+            return 0;
+        }
+        let estimate_ms = peers.median_wall_ms(own).unwrap_or(last_write_ms);
+        let lag_ms = estimate_ms.saturating_sub(self.bound(own).wall_ms);
+        if lag_ms > self.bound_ms { lag_ms } else { 0 }
     }
 
     /// Whether a majority of the clocks, including this node's, are within the bound of this node's.

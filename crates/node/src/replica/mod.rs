@@ -398,8 +398,15 @@ impl Replica {
         call: impl FnOnce(&mut dyn Adapter, &mut Effects<'_>) -> R,
     ) -> R {
         let (context, delivered) = (self.context(env.context), self.output.deliveries.len());
-        let mut fx =
-            Effects { group: self.group, context, io: env.io, shared: env.shared, output: &mut self.output };
+        let mut fx = Effects {
+            group: self.group,
+            context,
+            own_wall_ms: env.context.wall_ms,
+            clocks: &self.clocks,
+            io: env.io,
+            shared: env.shared,
+            output: &mut self.output,
+        };
         let result = call(&mut *self.adapter, &mut fx);
         self.view = self.adapter.view();
         if self.shipping.is_enabled {

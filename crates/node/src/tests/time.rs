@@ -1,5 +1,6 @@
 //! Time of a group: keys that expire while nobody asks for anything, and leaders whose wall clocks are wrong.
 
+use keypact_data::Command;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
@@ -172,6 +173,42 @@ fn a_relocation_from_gossip_keeps_keys_that_one_wrong_clock_takes_for_expired() 
     };
     assert!((1..=3).all(survives));
     assert!(!NodeBug::RelocationByOwnClock.planted_in(|| (1..=3).all(survives)));
+}
+
+/// Node 1 restarts while others are down, so it cannot tell which clock is wrong. The group's time jumps once they return.
+#[test]
+fn a_restarted_gossip_replica_sets_no_early_deadline_while_one_clock_is_behind() {
+    let rows: [(u64, &[u64]); 3] = [(1, &[3]), (2, &[3]), (1, &[2, 3])];
+    for (wrong, down) in rows {
+        let mut cluster = Cluster::current(3, |_| ());
+        cluster.skews_ms.insert(wrong, -DAY_MS);
+        cluster.advance(1_000);
+        for text in ["KEYSPACE CREATE k REPLICATION gossip", "MSET k:expire v k:gone v"] {
+            assert_eq!(cluster.call(1, 1, text), Value::ok(), "{text}");
+        }
+        cluster.advance(500);
+        down.iter().chain(&[1]).for_each(|node| cluster.crash(*node, true));
+        cluster.start(1);
+        cluster.advance(1_000);
+        let dump = cluster.call(1, 1, "DUMP k:expire");
+        let restore = [&b"RESTORE"[..], b"k:restore", b"3600000", dump.as_bytes().expect("the key exists")];
+        let restored = cluster.ask_together(1, 1, vec![Command::from_parts(&restore).unwrap()]);
+        assert_eq!(cluster.until_told(&restored), ["+OK"]);
+        assert_eq!(cluster.call(1, 1, "SET k:set v EX 3600"), Value::ok());
+        for text in ["EXPIRE k:expire 3600", "EXPIRE k:gone 0"] {
+            assert_eq!(cluster.call(1, 1, text), Value::Integer(1), "{text}");
+        }
+        assert_eq!(cluster.call(1, 1, "EXISTS k:gone"), Value::Integer(0));
+        down.iter().for_each(|node| cluster.start(*node));
+        cluster.advance(5_000);
+        for (node, key) in (1..=3).flat_map(|node| ["set", "expire", "restore"].map(|key| (node, key))) {
+            let left = cluster.call(node, 2, &format!("TTL k:{key}"));
+            assert!(
+                matches!(left, Value::Integer(3_590..=3_600)),
+                "{wrong}, {down:?}: {key} at {node}: {left:?}"
+            );
+        }
+    }
 }
 
 #[test]

@@ -124,6 +124,13 @@ impl<L: Replicated> Gossip<L> {
         &self.version
     }
 
+    /// The wall time of the latest timestamp that this replica has issued or accepted. It survives a restart.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_stamp_ms(&self) -> u64 {
+        self.clock.last().wall_ms
+    }
+
     /// Whether a session that has observed the events in `token` can read here without seeing older data.
     /// Each event must be applied here, or have been applied by every member before its dot was forgotten.
     /// O(spans).

@@ -46,7 +46,9 @@ pub(super) fn kind(call: &mut Call<'_, '_>) -> Reply {
 pub(super) fn expire(call: &mut Call<'_, '_>, clock: Clock) -> Reply {
     let conditions = Conditions::parse(call.command.arguments())?;
     let number = integer_or_error(call.argument(2))?;
-    let at_ms = clock.milliseconds(number, call.now_ms()).ok_or_else(|| invalid_time(call.name()))?;
+    // A time to live of zero or less deletes the key by any clock.
+    let from_ms = if number > 0 { call.latest_ms() } else { call.now_ms() };
+    let at_ms = clock.milliseconds(number, from_ms).ok_or_else(|| invalid_time(call.name()))?;
     if !conditions.allow(call.edit.items().expires_at(call.argument(1)), at_ms) {
         return count(0);
     }

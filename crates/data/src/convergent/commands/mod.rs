@@ -61,6 +61,11 @@ impl<'a> Call<'a, '_> {
         self.edit.origin.now_ms
     }
 
+    /// The time from which a time to live counts.
+    fn latest_ms(&self) -> u64 {
+        self.now_ms().saturating_add(self.edit.origin.settings.clock_lag_ms)
+    }
+
     /// The first argument, if it is absent or has this type.
     fn typed_key(&self, section: Section) -> Result<&'a [u8], ErrorReply> {
         self.has(self.argument(1), section).map(|_| self.argument(1))

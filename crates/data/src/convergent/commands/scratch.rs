@@ -69,6 +69,9 @@ pub(super) fn write(call: &mut Call<'_, '_>) -> Reply {
     scratch.set_notifications(call.edit.origin.settings.classes);
     scratch.changed_keys().set_enabled(true);
     let reply = apply(&mut scratch, call.now_ms(), 0, call.command)?;
+    if call.name() == "restore" && !call.arguments(4).any(|option| option.eq_ignore_ascii_case(b"absttl")) {
+        postpone_deadline(call, &mut scratch, destination)?;
+    }
     let log = scratch.changed_keys().take();
     let is_changed = |key: &&[u8]| log.extent != Extent::Listed || log.keys.iter().any(|(_, it)| it == key);
     let changed: BTreeSet<&[u8]> = call.command.keys().filter(is_changed).collect();
@@ -80,6 +83,19 @@ pub(super) fn write(call: &mut Call<'_, '_>) -> Reply {
     values.into_iter().for_each(|slot| put(call.edit, slot));
     call.edit.publish(scratch.take_events());
     Ok(reply)
+}
+
+/// Makes the time to live of a restored key count from [`Call::latest_ms`], as that of `SET` does.
+fn postpone_deadline(call: &Call<'_, '_>, scratch: &mut Partition, key: &[u8]) -> Result<(), ErrorReply> {
+    let (now_ms, lag_ms) = (call.now_ms(), call.latest_ms() - call.now_ms());
+    let deadline = scratch.view(now_ms).peek(key).and_then(Slot::deadline);
+    if let Some(at_ms) = deadline.filter(|_| lag_ms > 0) {
+        let at_ms = at_ms.saturating_add(lag_ms).min(i64::MAX as u64).to_string();
+        // `RESTORE` announces no `expire` event.
+        scratch.set_notifications(crate::EventClasses::default());
+        apply(scratch, now_ms, 0, &Command::from_parts(&[b"pexpireat", key, at_ms.as_bytes()])?)?;
+    }
+    Ok(())
 }
 
 /// The budgeted size of a value; an error if a gossip keyspace cannot hold it.

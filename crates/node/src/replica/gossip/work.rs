@@ -166,6 +166,7 @@ impl GossipAdapter {
         let mut settings = self.settings;
         settings.is_version_2 = !fx.shared.catalog.supports(Feature::GossipTypes);
         settings.is_restoring = fx.shared.holds.restores(&fx.shared.catalog, fx.group);
+        settings.clock_lag_ms = fx.clock_lag_ms(self.host.protocol().last_stamp_ms());
         // Subscribers must not learn of keys that cannot be read yet.
         if settings.is_restoring {
             settings.classes = keypact_data::EventClasses::default();

@@ -7,6 +7,9 @@
 //! | `expiry-is-not-early` | a long-lived key is there at every linearizable read, and finally in any keyspace |
 //! | `expiry-is-final` | a key that a linearizable read found expired never returns |
 //! | `liveness` | finally the short-lived keys are gone, unless clocks jump |
+//!
+//! A restarted gossip replica cannot always tell which clock is wrong (decision 0014). It may then set a deadline late by the error of a
+//! clock that is ahead. It may set one early only if its own clock is behind, and it has heard no other.
 
 use keypact_resp::Value;
 use keypact_simulator::Violation;
@@ -34,6 +37,8 @@ struct Entry {
     is_answered: bool,
     is_set: bool,
     is_gone: bool,
+    /// Whether a gossip replica that had heard no clock but a wrong one may have taken the write.
+    may_be_early: bool,
     /// Whether a read after the faults has shown what must hold in the end.
     is_final: bool,
 }
@@ -42,6 +47,8 @@ struct Entry {
 pub(in crate::cluster::swarm) struct Deadlines {
     stage: Shared,
     entries: Vec<Entry>,
+    /// The last connection that has reached a quorum, so that its node has heard another clock.
+    connection_with_quorum: Option<u64>,
 }
 
 impl Deadlines {
@@ -49,7 +56,7 @@ impl Deadlines {
         &[Feature::KeyDeadlines, Feature::FieldDeadlines];
 
     pub(in crate::cluster::swarm) fn new(stage: Shared) -> Deadlines {
-        Deadlines { stage, entries: Vec::new() }
+        Deadlines { stage, entries: Vec::new(), connection_with_quorum: None }
     }
 
     fn add(&mut self, client: &mut Client<'_>) -> String {
@@ -69,8 +76,18 @@ impl Deadlines {
             true => format!("HSETEX {key} PX {lifetime_ms} FIELDS 1 f v"),
             false => format!("SET {key} v PX {lifetime_ms}"),
         };
-        let (is_answered, is_set, is_gone, is_final) = Default::default();
-        self.entries.push(Entry { site, key, is_field, lifetime_ms, is_answered, is_set, is_gone, is_final });
+        let (is_answered, is_set, is_gone, may_be_early, is_final) = Default::default();
+        self.entries.push(Entry {
+            site,
+            key,
+            is_field,
+            lifetime_ms,
+            is_answered,
+            is_set,
+            is_gone,
+            may_be_early,
+            is_final,
+        });
         command
     }
 
@@ -110,6 +127,13 @@ impl Workload for Deadlines {
         let (stage, entry) = (&mut *self.stage.borrow_mut(), &mut self.entries[at]);
         stage.screen(&[entry.site], &mut answer)?;
         let is_read = std::mem::replace(&mut entry.is_answered, true);
+        let (is_gossip, is_behind) =
+            (stage.keyspace(entry.site).class == Class::Convergent, stage.clock_error_ms < 0);
+        let connection = Some(client.connection());
+        if !is_gossip && answer.error().is_none() {
+            self.connection_with_quorum = connection;
+        }
+        entry.may_be_early |= !is_read && is_gossip && is_behind && self.connection_with_quorum != connection;
         if !is_read || answer.error().is_some() {
             entry.is_set |= answer.error().is_none();
             return Ok(());
@@ -119,19 +143,23 @@ impl Workload for Deadlines {
         let (is_gone, is_long) = (left_ms == -2, entry.lifetime_ms == LONG_MS);
         let describe = || format!("the time to live of {entry:?} is {left_ms}");
         // Where only two clocks are heard, the earlier one counts. A node with a corrupt disk is never heard again.
-        let is_behind = stage.clock_error_ms < 0;
-        let may_stay = stage.clocks_jump || is_behind && stage.loses_disks;
-        let is_bounded =
-            stage.clocks_jump || is_behind || left_ms <= (entry.lifetime_ms + SKEW_MS).cast_signed();
+        let late_ms = if is_gossip { stage.clock_error_ms.max(0) } else { 0 };
+        let may_stay = stage.clocks_jump
+            || is_behind && stage.loses_disks
+            || left_ms > SKEW_MS.cast_signed() && late_ms > 0;
+        let is_bounded = stage.clocks_jump
+            || is_behind
+            || left_ms <= (entry.lifetime_ms + SKEW_MS).cast_signed() + late_ms;
         require(left_ms != -1 && is_bounded, "deadline-is-kept", describe)?;
-        if stage.keyspace(entry.site).class == Class::Linearizable {
+        if !is_gossip {
             require(!(is_long && is_gone), "expiry-is-not-early", describe)?;
             require(is_gone || !entry.is_gone, "expiry-is-final", describe)?;
         }
         let counter = if entry.is_field { "field-seen-expired" } else { "key-seen-expired" };
         stage.counters.add(counter, u64::from(is_gone && !is_long));
         entry.is_gone = is_gone;
-        entry.is_final = client.is_healed() && if is_long { !is_gone } else { is_gone || may_stay };
+        entry.is_final =
+            client.is_healed() && if is_long { !is_gone || entry.may_be_early } else { is_gone || may_stay };
         Ok(())
     }
 

@@ -1,0 +1,61 @@
+//! The median of a node's own wall clock and those of its peers. Of two in the middle it is the later.
+//!
+//! The own clock may be set at any moment, so only the two peers' clocks between which the median lies are kept.
+
+use keypact_protocol::Context;
+use smallvec::SmallVec;
+
+use crate::env::MS;
+
+/// Each bound is a peer's wall clock minus this node's monotonic clock, in milliseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct MedianClock {
+    earliest_ms: Option<i64>,
+    latest_ms: Option<i64>,
+}
+
+impl MedianClock {
+    /// Takes each peer's wall clock, with this node's monotonic clock at its arrival. O(peers · log peers).
+    pub(super) fn of(readings: impl Iterator<Item = Context>) -> MedianClock {
+        let offset_ms = |reading: Context| reading.wall_ms.wrapping_sub(reading.now_ns / MS).cast_signed();
+        let mut offsets_ms: SmallVec<[i64; 16]> = readings.map(offset_ms).collect();
+        offsets_ms.sort_unstable_by(|a, b| b.cmp(a));
+        let middle = offsets_ms.len() / 2;
+        MedianClock {
+            earliest_ms: offsets_ms.get(middle).copied(),
+            latest_ms: middle.checked_sub(1).map(|before| offsets_ms[before]),
+        }
+    }
+
+    /// `None` without any peer's clock.
+    pub(super) fn wall_ms(self, own: Context) -> Option<u64> {
+        let at = |offset_ms| (own.now_ns / MS).saturating_add_signed(offset_ms);
+        Some(own.wall_ms.clamp(at(self.earliest_ms?), self.latest_ms.map_or(u64::MAX, at)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_median_is_the_later_of_two_in_the_middle() {
+        let rows: [(u64, &[u64], Option<u64>); 9] = [
+            (50, &[], None),
+            (50, &[10], Some(50)),
+            (50, &[90], Some(90)),
+            (50, &[10, 90], Some(50)),
+            (10, &[50, 51], Some(50)),
+            (90, &[50, 51], Some(51)),
+            (50, &[90, 51, 49], Some(51)),
+            (10, &[10, 50, 51], Some(50)),
+            (90, &[90, 50, 51, 52], Some(52)),
+        ];
+        for (own_ms, peers_ms, expected) in rows {
+            let median =
+                MedianClock::of(peers_ms.iter().map(|&wall_ms| Context { now_ns: 70 * MS, wall_ms }));
+            let later = Context { now_ns: 75 * MS, wall_ms: own_ms + 5 };
+            assert_eq!(median.wall_ms(later), expected.map(|ms| ms + 5), "{own_ms} and {peers_ms:?}");
+        }
+    }
+}
