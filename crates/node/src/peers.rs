@@ -17,7 +17,7 @@ use crate::wire::message::HEARTBEATS_LIMIT;
 use crate::wire::parts::{Assembly, Part};
 use crate::wire::{Frame, Signal, Versions};
 use crate::{Member, NodeIo, NodeOptions, PeerFrame, PeerMessage, Roster, Traffic};
-use median_clock::MedianClock;
+pub(crate) use median_clock::MedianClock;
 use round_trip::RoundTrip;
 pub(crate) use round_trip::distance_ms;
 
@@ -71,6 +71,8 @@ pub(crate) struct Peers {
     relayed_frames: u64,
     clock_revision: u64,
     median_clock: MedianClock,
+    /// The latest time in this node's logs when it started, with its monotonic clock then.
+    logged_clock: Option<Context>,
     ping_round: u64,
     /// Raft heartbeats and votes of the current batch, sent as one message per peer.
     heartbeats: BTreeMap<NodeId, Vec<(GroupId, raft::Message)>>,
@@ -94,6 +96,7 @@ impl Peers {
             relayed_frames: 0,
             clock_revision: 0,
             median_clock: MedianClock::default(),
+            logged_clock: None,
             ping_round: 0,
             heartbeats: BTreeMap::new(),
         }
@@ -213,9 +216,18 @@ impl Peers {
         }
     }
 
-    /// The median of this node's wall clock and all that it has heard. `None` if it has heard none since it started.
-    pub(crate) fn median_wall_ms(&self, own: Context) -> Option<u64> {
-        self.median_clock.wall_ms(own)
+    pub(crate) fn median_clock(&self) -> MedianClock {
+        self.median_clock
+    }
+
+    /// Records the latest time in the logs that this node has recovered. A majority of clocks has reached it.
+    pub(crate) fn record_logged_time(&mut self, wall_ms: u64, now_ns: u64) {
+        self.logged_clock = Some(Context { now_ns, wall_ms });
+        self.clock_revision += 1;
+    }
+
+    pub(crate) fn logged_clock(&self) -> Option<Context> {
+        self.logged_clock
     }
 
     pub(crate) fn clock(&self, id: NodeId) -> Option<Context> {

@@ -411,6 +411,9 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
         Event::Durable(lsn) => plane.groups.on_durable(lsn, env),
         Event::Wake => fire_timers(plane, env),
         Event::Start => {
+            if let Some(wall_ms) = plane.groups.iter().filter_map(Replica::last_logged_ms).max() {
+                env.shared.peers.record_logged_time(wall_ms, env.context.now_ns);
+            }
             plane.groups.for_each(env, &|_| true, &mut |replica, env| {
                 replica.step(Step::Start, env);
                 replica.reconfigure(env);

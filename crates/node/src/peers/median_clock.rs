@@ -9,7 +9,7 @@ use crate::env::MS;
 
 /// Each bound is a peer's wall clock minus this node's monotonic clock, in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct MedianClock {
+pub(crate) struct MedianClock {
     earliest_ms: Option<i64>,
     latest_ms: Option<i64>,
 }
@@ -28,7 +28,7 @@ impl MedianClock {
     }
 
     /// `None` without any peer's clock.
-    pub(super) fn wall_ms(self, own: Context) -> Option<u64> {
+    pub(crate) fn wall_ms(self, own: Context) -> Option<u64> {
         let at = |offset_ms| (own.now_ns / MS).saturating_add_signed(offset_ms);
         Some(own.wall_ms.clamp(at(self.earliest_ms?), self.latest_ms.map_or(u64::MAX, at)))
     }

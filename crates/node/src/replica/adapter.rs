@@ -289,8 +289,7 @@ impl Effects<'_> {
 
     /// See [`Clocks::lag_ms`].
     pub(crate) fn clock_lag_ms(&self, last_write_ms: u64) -> u64 {
-        let own = Context { wall_ms: self.own_wall_ms, ..self.context };
-        self.clocks.lag_ms(own, &self.shared.peers, last_write_ms)
+        self.clocks.lag_ms(Context { wall_ms: self.own_wall_ms, ..self.context }, last_write_ms)
     }
 
     /// Answers [`OwnState::execute`].

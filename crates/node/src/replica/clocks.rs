@@ -9,7 +9,7 @@
 use keypact_protocol::{Context, NodeId, Plant, planted};
 use smallvec::SmallVec;
 
-use crate::peers::Peers;
+use crate::peers::{MedianClock, Peers};
 
 const NS_PER_MS: u64 = 1_000_000;
 
@@ -46,6 +46,10 @@ pub(crate) struct Clocks {
     /// few were heard; with `majority` 1 no peer is needed.
     without_own_ms: Option<i64>,
     with_own_ms: Option<i64>,
+    /// Of all peers, voters or not.
+    median: MedianClock,
+    /// The offset of a clock that has run on from the latest time in the node's logs at its start.
+    logged_ms: Option<i64>,
 }
 
 impl Clocks {
@@ -63,6 +67,8 @@ impl Clocks {
             heard: Vec::new(),
             without_own_ms: None,
             with_own_ms: None,
+            median: MedianClock::default(),
+            logged_ms: None,
         }
     }
 
@@ -84,6 +90,8 @@ impl Clocks {
         }
         let counted: SmallVec<[NodeId; 8]> =
             self.voters.iter().chain(self.next.iter().flatten()).copied().collect();
+        self.median = peers.median_clock();
+        self.logged_ms = peers.logged_clock().map(offset_ms);
         self.keep(|_| false);
         for peer in counted {
             if let Some(reading) = peers.clock(peer) {
@@ -102,7 +110,7 @@ impl Clocks {
         if peer == self.own || !(is_peer || self.counts(peer)) {
             return;
         }
-        let offset_ms = signed(wall_ms).saturating_sub(signed(now_ns / NS_PER_MS));
+        let offset_ms = offset_ms(Context { now_ns, wall_ms });
         match self.heard.iter_mut().find(|heard| heard.peer == peer) {
             Some(heard) => heard.offset_ms = offset_ms,
             None => self.heard.push(Heard { peer, offset_ms }),
@@ -178,7 +186,24 @@ impl Clocks {
         }
         let (earliest, latest) =
             (majority_ms.saturating_sub(self.bound_ms), majority_ms.saturating_add(self.bound_ms));
-        Context { wall_ms: context.wall_ms.clamp(earliest, latest), ..context }
+        let wall_ms = context.wall_ms.clamp(earliest, latest);
+        Context {
+            wall_ms: if self.knows_all { wall_ms } else { self.not_before_logs(context, wall_ms) },
+            ..context
+        }
+    }
+
+    /// Keeps time from going back across a restart, while the clocks that were heard disagree.
+    ///
+    /// Of two clocks the earlier counts. If that one is hours behind, a new or idle group would set deadlines that have passed when
+    /// the third voter returns. But the node's logs show that a majority has reached a later time, so time runs on from there. It
+    /// never passes the median of the clocks, and yields to a majority that agrees, which may have been set back.
+    fn not_before_logs(&self, own: Context, wall_ms: u64) -> u64 {
+        let logged_ms = self.logged_ms.map_or(0, |ms| (own.now_ns / NS_PER_MS).saturating_add_signed(ms));
+        if logged_ms <= wall_ms.saturating_add(2 * self.bound_ms) || self.majority_agrees(own) {
+            return wall_ms;
+        }
+        self.median.wall_ms(own).map_or(wall_ms, |median_ms| median_ms.min(logged_ms).max(wall_ms))
     }
 
     /// How far [`Clocks::bound`] may turn out to be behind once the remaining voters are heard; 0 if within the bound. O(1).
@@ -186,18 +211,18 @@ impl Clocks {
     /// Of two clocks that disagree, the earlier counts. That expires no key early, but a deadline counted from it has passed when
     /// a third clock confirms the later one. The estimate is the median of all clocks that the node has heard. If it has heard
     /// none, it is `last_write_ms`, the time of a write that the replica has stored.
-    pub(crate) fn lag_ms(&self, own: Context, peers: &Peers, last_write_ms: u64) -> u64 {
+    pub(crate) fn lag_ms(&self, own: Context, last_write_ms: u64) -> u64 {
         if self.knows_all {
             return 0;
         }
-        let estimate_ms = peers.median_wall_ms(own).unwrap_or(last_write_ms);
+        let estimate_ms = self.median.wall_ms(own).unwrap_or(last_write_ms);
         let lag_ms = estimate_ms.saturating_sub(self.bound(own).wall_ms);
         if lag_ms > self.bound_ms { lag_ms } else { 0 }
     }
 
     /// Whether a majority of the clocks, including this node's, are within the bound of this node's.
     pub(crate) fn majority_agrees(&self, context: Context) -> bool {
-        let own_ms = signed(context.wall_ms).saturating_sub(signed(context.now_ns / NS_PER_MS));
+        let own_ms = offset_ms(context);
         let agrees = |heard: &&Heard| {
             self.voters.contains(&heard.peer) && heard.offset_ms.abs_diff(own_ms) <= self.bound_ms
         };
@@ -208,6 +233,11 @@ impl Clocks {
     pub(crate) fn ahead_ms(&self, context: Context) -> i64 {
         self.majority_ms(context).map_or(0, |ms| signed(context.wall_ms).saturating_sub(signed(ms)))
     }
+}
+
+/// A wall clock minus this node's monotonic clock.
+fn offset_ms(reading: Context) -> i64 {
+    signed(reading.wall_ms).saturating_sub(signed(reading.now_ns / NS_PER_MS))
 }
 
 fn signed(number: u64) -> i64 {

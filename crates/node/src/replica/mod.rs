@@ -236,6 +236,11 @@ impl Replica {
         self.partition.summary().map_or(0, |summary| summary.applied_stamp_ms)
     }
 
+    /// The Unix time of a partition's last entry. The catalog has none, because its timestamps are never rebased.
+    pub(crate) fn last_logged_ms(&self) -> Option<u64> {
+        Some(self.adapter.tail()?.next_stamp_ms(0).saturating_sub(self.partition.clock_offset_ms()?))
+    }
+
     /// Whether this replica takes writes.
     pub(crate) fn leads(&self) -> bool {
         self.view.leader == Some(self.node)

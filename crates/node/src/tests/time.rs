@@ -211,6 +211,43 @@ fn a_restarted_gossip_replica_sets_no_early_deadline_while_one_clock_is_behind()
     }
 }
 
+/// Nodes 1 and 2 restart without node 3. The new keyspace has no earlier entry whose timestamp could hold its time.
+#[test]
+fn a_restarted_leader_sets_no_early_deadline_while_one_clock_is_behind() {
+    for (wrong, replication) in [(1, "raft"), (2, "raft"), (1, "chain"), (2, "leader-follower ACKS 1")] {
+        let mut cluster = Cluster::current(3, |_| ());
+        cluster.skews_ms.insert(wrong, -DAY_MS);
+        cluster.advance(1_000);
+        assert_eq!(cluster.call(1, 1, "SET plain v"), Value::ok());
+        (1..=3).for_each(|node| cluster.crash(node, true));
+        (1..=2).for_each(|node| cluster.start(node));
+        cluster.advance(3_000);
+        for text in [&format!("KEYSPACE CREATE k REPLICATION {replication} REPLICAS 3"), "SET k:a v EX 3600"]
+        {
+            assert_eq!(cluster.call(1, 1, text), Value::ok(), "{text}");
+        }
+        cluster.start(3);
+        cluster.advance(5_000);
+        let left = cluster.call(1, 1, "TTL k:a");
+        assert!(matches!(left, Value::Integer(3_590..=3_600)), "{wrong}, {replication}: {left:?}");
+    }
+}
+
+/// The logs are a day ahead of two clocks that agree, so those count, and the leader rebases.
+#[test]
+fn a_restart_expires_nothing_early_after_the_clocks_were_set_back() {
+    let mut cluster = Cluster::current(3, |_| ());
+    cluster.skews_ms.extend([(1, DAY_MS), (2, DAY_MS), (3, DAY_MS)]);
+    cluster.advance(1_000);
+    assert_eq!(cluster.call(1, 1, "SET k v EX 3600"), Value::ok());
+    (1..=3).for_each(|node| cluster.crash(node, true));
+    cluster.skews_ms.clear();
+    (1..=2).for_each(|node| cluster.start(node));
+    cluster.advance(10_000);
+    let left = cluster.call(1, 1, "TTL k");
+    assert!(matches!(left, Value::Integer(3_585..=3_595)), "{left:?}");
+}
+
 #[test]
 fn a_node_with_a_wrong_clock_reports_times_within_the_bound_of_the_majority() {
     for skew_ms in [DAY_MS, -DAY_MS] {
