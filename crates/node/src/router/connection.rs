@@ -284,19 +284,16 @@ impl Connection {
         if queue.revision != catalog.revision() && queue.routed == 0 {
             (queue.revision, queue.is_stalled) = (catalog.revision(), false);
             self.streams.forget_dropped(catalog);
+            if catalog.supports(Feature::RevisedCommands) {
+                queue.revise_unrouted();
+            }
         }
         queue.revision == catalog.revision() && !queue.is_stalled
     }
 
     /// Returns whether a command left the queue.
     fn route_next(&mut self, scope: &mut Scope<'_, '_>) -> bool {
-        let Some(next) = self.queue.unrouted.front_mut() else { return false };
-        // A new node did not know the cluster's version when the command arrived.
-        if scope.env.shared.catalog.supports(Feature::RevisedCommands)
-            && !matches!(next.request.header.recipient, Recipient::Module(_))
-        {
-            next.request.command.revise();
-        }
+        let Some(next) = self.queue.unrouted.front() else { return false };
         let plan = match plan(&next.request, next.pinned_to, scope.env.shared) {
             Plan::ManyKeys => self.plan_many_keys(scope).unwrap_or(Plan::ManyKeys),
             plan => plan,
@@ -603,14 +600,7 @@ fn plan_by_catalog(
     let pinned_to = pinned_to.filter(|group| {
         catalog.swap_revision() == 0 || catalog.database_groups(header.database).contains(group)
     });
-    // Other writes create the database, and so learn of one that exists.
-    if catalog.database_groups(header.database).is_empty()
-        && is_unconfirmed()
-        && if header.is_write { command.covers_keyspace() } else { !is_leased(header, shared) }
-    {
-        return Plan::Unconfirmed;
-    }
-    if catalog.is_creating_keyspace() && is_unconfirmed() && may_miss_new_keyspace(header, command, shared) {
+    if may_miss_keyspace(header, command, shared) && is_unconfirmed() {
         return Plan::Unconfirmed;
     }
     if transaction::names_database(command) {
@@ -627,10 +617,20 @@ fn plan_by_catalog(
     }
 }
 
-/// Whether the command must also reach a keyspace whose creation may have ended. An edge may stay offline, so its reads do not wait.
-#[cold]
-fn may_miss_new_keyspace(header: &Header, command: &Command, shared: &Shared) -> bool {
-    (command.covers_keyspace() || transaction_covers_keyspace(command))
+/// Whether the command may concern a keyspace that is in use at other nodes, but has no route in the local catalog.
+#[inline]
+fn may_miss_keyspace(header: &Header, command: &Command, shared: &Shared) -> bool {
+    if shared.catalog.database_groups(header.database).is_empty() {
+        // Other writes create the database, and so learn of one that exists.
+        let is_in_doubt =
+            if header.is_write { command.covers_keyspace() } else { !is_leased(header, shared) };
+        if is_in_doubt {
+            return true;
+        }
+    }
+    // The creation may have ended. An edge may stay offline, so its reads do not wait.
+    shared.catalog.is_creating_keyspace()
+        && (command.covers_keyspace() || transaction_covers_keyspace(command))
         && (header.is_write || !shared.options.location.is_edge())
 }
 

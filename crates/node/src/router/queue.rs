@@ -111,6 +111,14 @@ impl Queue {
         !self.resends.is_empty() && self.resends.contains_key(&header.order)
     }
 
+    /// Gives the clients' waiting commands the current behaviour. A new node did not know the cluster's version when they arrived.
+    pub(super) fn revise_unrouted(&mut self) {
+        let requests = self.unrouted.iter_mut().map(|queued| &mut queued.request);
+        for request in requests.filter(|it| !matches!(it.header.recipient, Recipient::Module(_))) {
+            request.command.revise();
+        }
+    }
+
     /// Counts a command's deadline from `at_ns`, when its current copy was not applied. An earlier copy of a resent one may have been.
     #[inline]
     pub(super) fn postpone_deadline(&self, header: &mut Header, at_ns: u64) {
