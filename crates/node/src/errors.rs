@@ -101,6 +101,11 @@ pub(crate) fn overloaded(shared: &mut Shared) -> Value {
     )
 }
 
+/// Answers the attempt of a blocked client whose registration has ended. Unlike a null reply, it does not say that its keys are empty.
+pub(crate) fn attempt_withdrawn() -> Value {
+    Value::error("TRYAGAIN", "the wait was interrupted; nothing was applied; try again")
+}
+
 pub(crate) fn repartitioning() -> Value {
     Value::error("TRYAGAIN", "the key is moving to another partition; nothing was applied; try again")
 }

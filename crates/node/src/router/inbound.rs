@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use keypact_data::{Command, once};
 use keypact_protocol::{GroupId, NodeId};
-use keypact_resp::Value;
 
 use super::stream::RETENTION_MARGIN_MS;
 use crate::env::{Env, MS, Resume, Table};
@@ -148,7 +147,7 @@ impl Stream {
             return true;
         }
         if turn == Turn::Withdrawn {
-            self.sender.reply(place, Resolution::Value(Value::NullArray), None, env);
+            self.sender.reply(place, Resolution::Value(errors::attempt_withdrawn()), None, env);
             return true;
         }
         if env.shared.feeds.has_subscribers() && !is_write {

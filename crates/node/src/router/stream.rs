@@ -280,7 +280,7 @@ impl Stream {
             Turn::Now => {}
             Turn::Later => return Some(request),
             Turn::Withdrawn => {
-                queue.answer(self.group, &header, Value::NullArray, env);
+                queue.answer(self.group, &header, errors::attempt_withdrawn(), env);
                 return None;
             }
         }

@@ -434,3 +434,23 @@ fn a_withdrawal_does_not_affect_a_later_read_that_does_not_block() {
     let read = cluster.ask(follower, FIRST, "XREADGROUP GROUP g c STREAMS s >");
     assert_eq!(received(&mut cluster, &[read]), ["e0"]);
 }
+
+/// An older waiter at a silent node has the turn. The job was queued before the younger one began, so a null reply would be wrong.
+#[test]
+fn a_waiter_whose_attempt_is_withdrawn_does_not_time_out_while_an_element_is_free() {
+    for (is_local, loses_connection) in [(false, false), (true, false), (false, true)] {
+        let mut cluster = three_nodes();
+        let (leader, silent, other) = roles(&cluster);
+        block(&mut cluster, &[silent], 1, "BLPOP q 0");
+        cluster.paused.insert(silent);
+        cluster.call(leader, 1, "RPUSH q e0 e1");
+        let asked = cluster.ask(if is_local { leader } else { other }, FIRST + 1, "BLPOP q 0.4");
+        cluster.advance(200);
+        assert_eq!(cluster.told(asked), "nothing");
+        if loses_connection {
+            cluster.input(leader, crate::NodeInput::Unreachable(NodeId(other)));
+        }
+        cluster.advance(201);
+        assert_eq!(cluster.told(asked), "e0", "local: {is_local}, connection lost: {loses_connection}");
+    }
+}

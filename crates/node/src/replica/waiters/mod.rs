@@ -39,7 +39,7 @@ pub(crate) enum Turn {
     Now,
     /// It is a woken waiter's attempt, and an older waiter's comes first. Its stream is resumed later.
     Later,
-    /// It is the attempt of a waiter that has left. Answer it with a null array.
+    /// It is the attempt of a waiter that has left. Answer it with [`attempt_withdrawn`](crate::errors::attempt_withdrawn).
     Withdrawn,
 }
 

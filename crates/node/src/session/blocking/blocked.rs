@@ -57,6 +57,8 @@ pub(super) struct Blocked {
     pub(super) key_is_gone: bool,
     /// The reply if the attempt in flight finds nothing.
     pub(super) cancelled: Option<Value>,
+    /// Its time has run out, but nothing has shown yet that its keys are empty.
+    pub(super) needs_last_attempt: bool,
 }
 
 impl Blocked {
@@ -83,6 +85,7 @@ impl Blocked {
             has_turns: cx.catalog().supports(Feature::WaiterTurns),
             key_is_gone: false,
             cancelled: None,
+            needs_last_attempt: false,
         };
         // The router refuses a command whose keys are in several partitions.
         let is_within =

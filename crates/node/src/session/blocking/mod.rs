@@ -20,12 +20,12 @@ use self::blocked::{Blocked, Evidence, Phase, error_code};
 use self::delayed::Delayed;
 use self::registrations::Registrations;
 use super::{Caller, Completion, Started, route, tag};
-use crate::SessionId;
 use crate::budgets::Allowance;
 use crate::env::MS;
 use crate::plant::NodeBug;
 use crate::services::{Routing, Services};
 use crate::wire::session::{Message, Position, Ticket};
+use crate::{SessionId, errors};
 
 /// How often waiters look for a new leader.
 const TICK_NS: u64 = 100 * MS;
@@ -257,7 +257,14 @@ impl Blocking {
             blocked.resolve(cx, index, &reply);
             return None;
         }
+        let is_withdrawn = code == Some("TRYAGAIN") && reply == errors::attempt_withdrawn();
+        if is_withdrawn && blocked.needs_last_attempt {
+            // The leader no longer knows the waiter, so this attempt waits for no turn.
+            blocked.attempt(cx);
+            return None;
+        }
         let keeps_waiting = reply.is_null()
+            || is_withdrawn
             || (blocked.has_waited && matches!(code, Some("CLUSTERDOWN" | "TRYAGAIN")))
             || (NodeBug::TimeoutDropsElement.is_planted() && blocked.cancelled.is_some());
         if let Some(reply) =
@@ -272,7 +279,10 @@ impl Blocking {
             self.registrations.register(cx, blocked);
         }
         self.waited += usize::from(!blocked.has_waited);
-        (blocked.phase, blocked.has_waited, blocked.evidence) = (Phase::Waiting, true, Evidence::Attempt);
+        (blocked.phase, blocked.has_waited) = (Phase::Waiting, true);
+        if !is_withdrawn {
+            blocked.evidence = Evidence::Attempt;
+        }
         None
     }
 
@@ -283,7 +293,11 @@ impl Blocking {
         }
         if matches!(blocked.phase, Phase::Waiting | Phase::Arriving { .. }) {
             blocked.attempt(cx);
+        } else if self.serving.contains(&id) {
+            // The attempt may be held behind that of a waiter whose node is cut off.
+            blocked.withdraw(cx);
         }
+        blocked.needs_last_attempt = blocked.cancelled.is_none();
         blocked.cancelled.get_or_insert(Value::NullArray);
         None
     }
@@ -294,7 +308,7 @@ impl Blocking {
         if matches!(blocked.phase, Phase::Waiting | Phase::Arriving { .. }) {
             return self.finish(cx, id, reply);
         }
-        blocked.cancelled = Some(reply);
+        (blocked.cancelled, blocked.needs_last_attempt) = (Some(reply), false);
         if self.serving.contains(&id) {
             blocked.withdraw(cx);
         }
