@@ -265,6 +265,7 @@ impl Topology {
             Change::Relocate(step) => self.relocate(step, roster)?,
             Change::StartMoves(groups) => groups.into_iter().for_each(|group| self.start_move(group, roster)),
             Change::FinishMove(group, version) => self.finish_move(group, version)?,
+            Change::DropLeaving(group, version) => _ = self.drop_leaving(group, version)?,
             Change::BeginSplit(source, at) => self.begin_split(source, at, roster)?,
             Change::SwitchSplit(target) => self.switch_split(target).ok_or("the split is out of date")?,
             Change::RestartSplit(target) => {
@@ -466,17 +467,20 @@ impl Topology {
     }
 
     fn finish_move(&mut self, id: GroupId, version: u64) -> Result<(), String> {
+        let group = self.drop_leaving(id, version)?;
+        group.replicas.iter_mut().for_each(|placement| placement.state = PlacementState::Active);
+        Ok(())
+    }
+
+    fn drop_leaving(&mut self, id: GroupId, version: u64) -> Result<&mut GroupDescriptor, String> {
         let group = self
             .groups
             .get_mut(&id.0)
             .filter(|group| group.version == version && group.staying().count() > 0);
         let group = group.ok_or("the move is out of date")?;
-        group.replicas = group
-            .staying()
-            .map(|placement| Placement { state: PlacementState::Active, ..*placement })
-            .collect();
+        group.replicas = group.staying().copied().collect();
         group.version += 1;
-        Ok(())
+        Ok(group)
     }
 
     /// The group, if a split of cluster version 2 can begin now.

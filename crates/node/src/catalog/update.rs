@@ -113,6 +113,8 @@ pub(crate) enum Change {
     Relocate(super::RelocationStep),
     /// The nodes on which each group is to have readers.
     Readers(#[serde(with = "repr")] Vec<(GroupId, Vec<NodeId>)>),
+    /// Drops a move's leaving replicas, if the descriptor still has this version. The joining ones still have to catch up.
+    DropLeaving(#[serde(with = "repr")] GroupId, u64),
 }
 
 impl Update {

@@ -132,6 +132,10 @@ features! {
     CommandSpans = 4,
     /// Servers ask each other for their slow commands, clients, rates and long histories, and their samples count hits and evictions.
     ConsoleReports = 4,
+    /// The rebase of a partition's clock repeats the partition's times in its change feed.
+    RecordedRebases = 4,
+    /// The catalog entry that drops the replaced replicas of a move which cannot finish.
+    EarlyDrops = 4,
 }
 
 impl Feature {

@@ -62,6 +62,10 @@ fn nodes(descriptor: &GroupDescriptor) -> Vec<NodeId> {
     descriptor.replicas.iter().map(|replica| replica.node).collect()
 }
 
+fn all_stay(mut members: impl Iterator<Item = NodeId>, descriptor: &GroupDescriptor) -> bool {
+    members.all(|member| descriptor.staying().any(|placement| placement.node == member))
+}
+
 /// In order of preference as a successor: those in `HOME` come first.
 fn placements(cx: &GroupContext<'_>) -> Vec<Placement> {
     let phase = |state| match state {

@@ -24,6 +24,11 @@ pub(crate) trait GroupController: Send + Sync + UnwindSafe + RefUnwindSafe {
     /// Whether every joining replica has caught up and every leaving one is out.
     fn is_settled(&self, descriptor: &GroupDescriptor) -> bool;
 
+    /// Whether every leaving replica is out of the group, whatever the joining ones do.
+    fn has_removed_leaving(&self, _descriptor: &GroupDescriptor) -> bool {
+        false
+    }
+
     /// Whether writes may still be acknowledged under an earlier `ACKS`.
     fn is_changing_acks(&self, _descriptor: &GroupDescriptor) -> bool {
         false

@@ -302,3 +302,52 @@ fn withhold_catalog(cluster: &mut Cluster, node: u64) {
             )
     });
 }
+
+/// The old replica can never return to its group. It stayed on its node, outdated, for as long as the new node was down.
+#[test]
+fn a_replaced_replica_is_dropped_although_the_new_node_has_gone_down() {
+    use crate::catalog::PlacementState::{Active, Joining, Leaving};
+
+    for replication in LEASED {
+        let mut cluster = Cluster::current(5, |_| ());
+        let create = format!("KEYSPACE CREATE a REPLICATION {replication} REPLICAS 3");
+        assert_eq!(cluster.call(1, 1, &create), Value::ok());
+        assert_eq!(cluster.call(1, 1, "INCR a:n"), Value::Integer(1));
+        let id = cluster.nodes[&1].catalog().resolve(0, b"a:n").expect("the key has a group");
+        let group =
+            |cluster: &Cluster, node| cluster.nodes[&node].catalog().group(id).expect("it exists").clone();
+        let old = group(&cluster, 1).leader.expect("it has served a write");
+        assert!(matches!(cluster.call(1, 1, &format!("KEYSPACE DRAIN {}", old.0)), Value::Array(_)));
+        // A chain removes a leaving member that fails. Otherwise it is removed once the new replica has caught up, which a restarted
+        // controller has never heard.
+        let is_chain = replication == "chain";
+        cluster.until(|cluster| {
+            let group = group(cluster, old.0);
+            if is_chain { group.is_moving() } else { group.leader.is_some_and(|leader| leader != old) }
+        });
+        let replicas = group(&cluster, old.0).replicas;
+        let new = replicas.iter().find(|replica| replica.state == Joining).expect("it is moving").node.0;
+        let restarted = if is_chain { old.0 } else { catalog_leader(&cluster) };
+        cluster.crash(new, true);
+        if restarted != new {
+            cluster.crash(restarted, true);
+            cluster.advance(3_000);
+            cluster.start(restarted);
+        }
+        cluster.advance(10_000);
+        let count = |cluster: &Cluster, state| {
+            group(cluster, old.0).replicas.iter().filter(|replica| replica.state == state).count()
+        };
+        assert_eq!(
+            [Active, Joining, Leaving].map(|state| count(&cluster, state)),
+            [2, 1, 0],
+            "{replication}"
+        );
+        let reports = cluster.nodes[&old.0].replica_reports(cluster.context());
+        assert!(reports.iter().all(|report| report.group != id.0), "{replication}");
+        assert_eq!(cluster.call(old.0, 2, "INCR a:n"), Value::Integer(2));
+
+        cluster.start(new);
+        cluster.until(|cluster| count(cluster, Active) == 3);
+    }
+}

@@ -8,7 +8,7 @@ use keypact_replication::chain::{Controller, Layout, MemberState, Message};
 use keypact_replication::control::{Decisions, FailoverError, Frame, Lease};
 
 use super::monitor::Leasing;
-use super::{Transfer, encoded, node_list, nodes, placements, send_orders};
+use super::{Transfer, all_stay, encoded, node_list, nodes, placements, send_orders};
 use crate::catalog::GroupDescriptor;
 use crate::controller::group::{GroupContext, GroupController};
 
@@ -114,6 +114,11 @@ impl GroupController for ChainController {
 
     fn is_settled(&self, descriptor: &GroupDescriptor) -> bool {
         self.version == Some(descriptor.version) && self.controller.is_settled()
+    }
+
+    fn has_removed_leaving(&self, descriptor: &GroupDescriptor) -> bool {
+        let members = self.controller.layout().members.iter().map(|member| member.node);
+        self.version == Some(descriptor.version) && self.leader().is_some() && all_stay(members, descriptor)
     }
 
     fn failover(

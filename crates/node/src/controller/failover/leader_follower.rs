@@ -7,7 +7,7 @@ use keypact_replication::leader_follower::{Controller, Message, Succession, Succ
 use keypact_resp::Value;
 
 use super::monitor::Leasing;
-use super::{Transfer, distance_ms, encoded, losses, node_list, nodes, placements, send_orders};
+use super::{Transfer, all_stay, distance_ms, encoded, losses, node_list, nodes, placements, send_orders};
 use crate::catalog::GroupDescriptor;
 use crate::controller::group::{GroupContext, GroupController};
 use crate::replica::leader_follower::{LISTED_BYTES_MAX, durability};
@@ -144,6 +144,11 @@ impl GroupController for LeaderFollowerController {
 
     fn is_settled(&self, descriptor: &GroupDescriptor) -> bool {
         self.version == Some(descriptor.version) && self.controller.is_settled()
+    }
+
+    fn has_removed_leaving(&self, descriptor: &GroupDescriptor) -> bool {
+        let members = self.controller.succession().config().members.iter().copied();
+        self.version == Some(descriptor.version) && self.leader().is_some() && all_stay(members, descriptor)
     }
 
     fn is_changing_acks(&self, descriptor: &GroupDescriptor) -> bool {

@@ -204,6 +204,10 @@ impl GroupController for Monitor {
         self.controller.is_settled(descriptor)
     }
 
+    fn has_removed_leaving(&self, descriptor: &GroupDescriptor) -> bool {
+        self.controller.has_removed_leaving(descriptor)
+    }
+
     fn is_changing_acks(&self, descriptor: &GroupDescriptor) -> bool {
         self.controller.is_changing_acks(descriptor)
     }

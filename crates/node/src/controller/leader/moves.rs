@@ -10,7 +10,9 @@ use keypact_protocol::{GroupId, NodeId, Wire};
 
 use super::Shared;
 use super::calls::Call;
-use crate::catalog::{Catalog, Change, GroupDescriptor, Location, Partitioning, PlacementState, Replication};
+use crate::catalog::{
+    Catalog, Change, Feature, GroupDescriptor, Location, Partitioning, Placement, PlacementState, Replication,
+};
 use crate::controller::placement::{Moves, target_nodes};
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
 use crate::services::Services;
@@ -86,14 +88,7 @@ impl Mover {
         // A backup may be reading a replica that the move would drop.
         let is_held = cx.now_ns() < cx.holds().replicas_until_ns();
         let running = running.filter(|group| !is_held || group.staying().count() == group.replicas.len());
-        let complete = running.filter(|group| match group.policy.replication {
-            Replication::Raft => shared
-                .nodes
-                .sample(group.id)
-                .is_some_and(|sample| sample.status.settled_version == Some(group.version)),
-            _ => group.staying().next().is_some() && shared.roles.is_settled(group),
-        });
-        complete.take(MOVES_MAX).map(|group| Change::FinishMove(group.id, group.version)).collect()
+        running.filter_map(|group| ending_of(group, cx.catalog(), shared)).take(MOVES_MAX).collect()
     }
 
     fn start(&mut self, cx: &mut Services<'_>, shared: &Shared) -> Option<Change> {
@@ -145,6 +140,29 @@ impl Mover {
         (!starting.is_empty())
             .then(|| Change::StartMoves(starting.into_iter().map(|(group, _)| group).collect()))
     }
+}
+
+/// The entry that ends a move, or as much of it as can end.
+fn ending_of(group: &GroupDescriptor, catalog: &Catalog, shared: &Shared) -> Option<Change> {
+    let is_complete = match group.policy.replication {
+        Replication::Raft => {
+            let sample = shared.nodes.sample(group.id);
+            sample.is_some_and(|sample| sample.status.settled_version == Some(group.version))
+        }
+        _ => group.staying().next().is_some() && shared.roles.is_settled(group),
+    };
+    if is_complete {
+        return Some(Change::FinishMove(group.id, group.version));
+    }
+    // A replica that is out of its group cannot return and only grows staler. It need not wait for a new node that has gone down.
+    let is_down = |placement: &Placement| {
+        placement.state == PlacementState::Joining && !shared.nodes.is_alive(placement.node)
+    };
+    let drops = group.staying().count() < group.replicas.len()
+        && group.replicas.iter().any(is_down)
+        && catalog.supports(Feature::EarlyDrops)
+        && shared.roles.has_removed_leaving(group);
+    drops.then_some(Change::DropLeaving(group.id, group.version))
 }
 
 /// Whether placement must wait until the catalog knows where the running nodes are. A distant node's first report takes a while.

@@ -125,12 +125,21 @@ impl Roles {
         }
     }
 
+    /// The group's controller, if the state that it saved last has committed.
+    fn committed(&self, group: GroupId) -> Option<&dyn GroupController> {
+        let is_saved = !self.unsaved.contains_key(&group)
+            && self.saving.as_ref().is_none_or(|saving| !saving.groups.contains(&group));
+        self.controllers.get(&group).filter(|_| is_saved).map(Box::as_ref)
+    }
+
     /// Whether the group has reached its descriptor, by a state that has committed.
     pub(super) fn is_settled(&self, descriptor: &GroupDescriptor) -> bool {
-        let group = &descriptor.id;
-        !self.unsaved.contains_key(group)
-            && self.saving.as_ref().is_none_or(|saving| !saving.groups.contains(group))
-            && self.controllers.get(group).is_some_and(|controller| controller.is_settled(descriptor))
+        self.committed(descriptor.id).is_some_and(|controller| controller.is_settled(descriptor))
+    }
+
+    /// Whether the group's leaving replicas are out of it, by a state that has committed.
+    pub(super) fn has_removed_leaving(&self, descriptor: &GroupDescriptor) -> bool {
+        self.committed(descriptor.id).is_some_and(|controller| controller.has_removed_leaving(descriptor))
     }
 
     pub(super) fn is_changing_acks(&self, descriptor: &GroupDescriptor) -> bool {
