@@ -56,6 +56,7 @@ bugs! {
     (FeedIgnoresKeyPatterns, "feed-ignores-key-patterns", "swarm", "a change feed shows keys that its reader's user may not read"),
     (TimeoutDropsElement, "timeout-drops-element", "swarm", "a blocked client times out although its attempt in flight has taken an element"),
     (ResentPopRunsTwice, "resent-pop-runs-twice", "swarm", "the resend of a blocking pop is not recognized, and takes a second element"),
+    (RebaseUnrecorded, "rebase-unrecorded", "feeds", "a change feed does not repeat the expiry times that a clock rebase has shifted"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

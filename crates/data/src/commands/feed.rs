@@ -1,13 +1,14 @@
-//! Commands and internal entries of change feeds: ids 1840 to 1869.
+//! Commands and internal entries of change feeds: ids 1840 to 1869, and 2048 to 2063.
 
 use super::internal::internal;
 use super::*;
-use crate::feed::{self, archive};
+use crate::feed::{self, archive, rebase};
 
 pub(crate) const CONFIGURE: CommandId = CommandId(1860);
 pub(crate) const BOUNDARY: CommandId = CommandId(1861);
 pub(crate) const EXPORT: CommandId = CommandId(1862);
 pub(crate) const IMPORT: CommandId = CommandId(1863);
+pub(crate) const REBASE_CLOCK: CommandId = CommandId(2048);
 
 const ALONE: Flags = Flags::NOSCRIPT.and(Flags::NO_MULTI);
 const READ: Flags = ALONE.and(Flags::READONLY);
@@ -40,4 +41,6 @@ pub(crate) const ROWS: &[Spec] = &[
         Data(WORD, archive::export_cost)),
     internal(IMPORT, "entry-feed-import", 2, Flags::WRITE, NONE, Mutate(archive::apply_import),
         Data(WORD, archive::import_cost)),
+    internal(REBASE_CLOCK, "entry-feed-rebase-clock", 2, Flags::WRITE, NONE, Mutate(rebase::apply),
+        Data(WORD, rebase::cost)),
 ];

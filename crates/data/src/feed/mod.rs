@@ -8,6 +8,7 @@
 pub(crate) mod archive;
 pub(crate) mod effects;
 mod log;
+pub(crate) mod rebase;
 mod record;
 pub(crate) mod scan;
 pub(crate) mod section;
@@ -23,6 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::archive::Archives;
 pub use self::archive::{export, import};
 pub use self::log::{Frontier, Log, Missing, Point};
+pub use self::rebase::rebase_clock;
 pub(crate) use self::record::Changes;
 pub use self::record::{Cause, Change, Operation, Record, Share, changes, last_tag, records};
 pub use self::scan::ScanPage;

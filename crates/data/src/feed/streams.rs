@@ -58,6 +58,16 @@ fn index_of<'a>(stream: &'a Collection<'_>) -> &'a Tree {
     stream.trees().expect("a stream is paged")[1]
 }
 
+fn pending_items<'a>(stream: &'a Collection<'_>) -> impl Iterator<Item = Item<'a>> {
+    index_of(stream).range(index_of(stream).with_prefix(b"p"))
+}
+
+/// Whether an entry that was deleted or trimmed is still pending in some group.
+pub(super) fn has_deleted_pending(stream: &Collection<'_>) -> bool {
+    let mut find = stream.entry_finder();
+    pending_items(stream).any(|(key, _)| find(u128_at(key, 9)).is_none())
+}
+
 fn entry_id(stream: &Collection<'_>, rank: usize) -> Id {
     stream.at(rank).map_or(Id::MAX, |(id, _)| u128_at(id, 0))
 }
@@ -147,6 +157,12 @@ impl Edit<'_> {
             change.bytes("TIME").number(delivered_ms.saturating_sub(self.clock_offset_ms));
             change.bytes("RETRYCOUNT").number(deliveries).all(["FORCE", "JUSTID"]);
         }
+    }
+
+    /// Every pending entry of every group.
+    pub(super) fn all_pending(&mut self) {
+        let stream = self.after;
+        self.pending(&Names::of(stream), pending_items(stream));
     }
 
     fn acknowledged<'i>(&mut self, names: &Names<'_>, items: impl Iterator<Item = Item<'i>>) {

@@ -285,3 +285,53 @@ fn retired_logs_pass_from_keeper_to_keeper_until_the_limit_follows_them() {
     third.apply(&command(&format!("SET text {}", "x".repeat(3_000))));
     assert_eq!((kept(third, 11), third.partition.feed_bytes()), (None, log(third).end_position()));
 }
+
+#[test]
+fn a_copy_has_the_same_times_after_a_clock_rebase_and_replicas_agree() {
+    let mut operations = BTreeSet::new();
+    for seed in seeds(24) {
+        let mut workload = Workload::new(seed, seed % 3 > 0);
+        let (mut source, mut restarted, mut copy) =
+            (with_feed(AMPLE_BYTES), with_feed(AMPLE_BYTES), new_copy());
+        for _ in 0..500 {
+            let Ok(mut command) = parse(&workload.command()) else { continue };
+            command.revise();
+            if command.spec().place() == keypact_data::Place::Partition && command.spec().is_write() {
+                assert_eq!(source.apply(&command), restarted.apply(&command));
+            }
+        }
+        restarted.restart();
+        let (before, rebase) = (log(&source).end_position(), feed::rebase_clock(source.now_ms - 60_000));
+        assert!(source.apply(&rebase).is_ok() && restarted.apply(&rebase).is_ok());
+        assert_eq!(log(&source).read(0, usize::MAX), log(&restarted).read(0, usize::MAX), "seed {seed}");
+        for changes in records_from(&source, before) {
+            operations.extend(feed::changes(&changes).map(|change| change.operation.name()));
+        }
+        records_from(&source, 0).iter().for_each(|changes| repeat(&mut copy, changes));
+        assert_copy(&source, &copy, seed);
+    }
+    assert!(operations.contains("pexpireat") && operations.contains("hpexpireat"), "{operations:?}");
+}
+
+#[test]
+fn a_clock_rebase_repeats_the_delivery_times_of_pending_entries() {
+    for is_deleted in [false, true] {
+        let (mut source, mut copy) = (with_feed(AMPLE_BYTES), new_copy());
+        for line in
+            ["XADD s 1 f v", "XADD s 2 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >"]
+        {
+            source.run(line);
+        }
+        if is_deleted {
+            source.run("XDEL s 1");
+        }
+        let wall_ms = source.now_ms - 60_000;
+        source.apply(&feed::rebase_clock(wall_ms));
+        copy.now_ms = wall_ms + 7;
+        records_from(&source, 0).iter().for_each(|changes| repeat(&mut copy, changes));
+        source.now_ms += 7;
+        let pending = "XPENDING s g - + 10";
+        assert_eq!(copy.run(pending), source.run(pending), "deleted: {is_deleted}");
+        assert_copy(&source, &copy, 0);
+    }
+}

@@ -3,6 +3,7 @@
 //! Expiry, eviction and clock rebases change replicated state, so the leader proposes them as entries. Listing, hashing and freeing are
 //! local, and run in slices between other work.
 
+use keypact_data::internal::feed;
 use keypact_data::{Command, ListingId, Partition, entry, once};
 use keypact_protocol::{Draft, Request, RequestId};
 use keypact_resp::Value;
@@ -15,6 +16,7 @@ use super::{Replica, draft};
 use crate::LogLevel;
 use crate::catalog::Feature;
 use crate::env::{Env, MS};
+use crate::plant::NodeBug;
 use crate::timers::{ReplicaTimer, TimerKey};
 
 /// A tick follows an expiry time by this much, so that it also removes the keys that expire meanwhile.
@@ -140,13 +142,16 @@ impl Replica {
         if ahead_ms <= 2 * env.config().clock_skew_bound_ms {
             return false;
         }
-        if !self.clocks.majority_agrees(env.context) {
+        // Fenced keys may already be served by another partition, with the times that they had when they were copied.
+        if !self.clocks.majority_agrees(env.context) || partition.relocation_fence().is_some() {
             let key = TimerKey::Replica(self.group, ReplicaTimer::Background);
             env.shared.timers.set_no_later(key, env.context.now_ns + REBASE_CHECK_NS);
             return false;
         }
-        let is_accepted =
-            self.propose_maintenance(Some(&entry::rebase_clock(env.context.wall_ms)), env).is_some();
+        let is_recorded =
+            env.shared.catalog.supports(Feature::RecordedRebases) && !NodeBug::RebaseUnrecorded.is_planted();
+        let rebase = if is_recorded { feed::rebase_clock } else { entry::rebase_clock };
+        let is_accepted = self.propose_maintenance(Some(&rebase(env.context.wall_ms)), env).is_some();
         if is_accepted {
             let message = format!(
                 "the log's time is {ahead_ms} ms ahead of a majority's clocks; rebasing expiry times"

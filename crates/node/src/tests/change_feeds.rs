@@ -442,3 +442,17 @@ fn gossip_and_older_clusters_refuse_a_feed() {
         assert!(matches!(&reply, Value::Error(it) if it.message.contains("cluster version")), "{reply:?}");
     }
 }
+
+#[test]
+fn expiry_times_are_repeated_after_all_clocks_were_set_back() {
+    let mut cluster = with_feed("FEED 1mb");
+    cluster.skews_ms.extend((1..=3).map(|node| (node, 60_000)));
+    cluster.advance(1_000);
+    ok(&mut cluster, "SET k:a v EX 3600");
+    let mut cursor = now(&mut cluster);
+    cluster.skews_ms.clear();
+    cluster.advance(5_000);
+    let Value::Integer(at_ms) = cluster.call(1, 1, "PEXPIRETIME k:a") else { panic!("not a time") };
+    assert!((3_590_000..3_600_000).contains(&(at_ms.cast_unsigned() - cluster.context().wall_ms)));
+    assert_eq!(read_all(&mut cluster, &mut cursor, 10), [format!("k:a pexpireat {at_ms}")]);
+}
