@@ -234,6 +234,10 @@ impl Peers {
         self.peers.get(&id)?.clock
     }
 
+    pub(crate) fn with_known_clocks(&self) -> impl Iterator<Item = NodeId> {
+        self.peers.iter().filter(|(_, peer)| peer.clock.is_some()).map(|(id, _)| *id)
+    }
+
     /// Changes whenever a peer's clock offset does.
     pub(crate) fn clock_revision(&self) -> u64 {
         self.clock_revision

@@ -57,6 +57,12 @@ impl Node {
         self.used_replicas().map(status).collect()
     }
 
+    /// The peers whose wall clocks this node has heard since it started.
+    #[doc(hidden)]
+    pub fn peers_with_known_clocks(&self) -> impl Iterator<Item = NodeId> {
+        self.shared.peers.with_known_clocks()
+    }
+
     /// How far this node's wall clock is ahead of the latest time that a majority of the voters have reached.
     #[must_use]
     pub fn clock_ahead_ms(&self, context: Context) -> i64 {

@@ -170,7 +170,7 @@ impl Scenario for FeedsScenario {
         Setup { swarm, configs, disks, clients, observer: (observer, watch) }
     }
 
-    /// The clients have judged everything but the times, which hold only if no clock has jumped or been rebased.
+    /// The clients have judged everything but the order of the changes' times, which holds only if no clock has jumped or been rebased.
     fn judge(&self, world: &World<ClusterProcess, FeedClients, Self::Observer>) -> Result<Judged, Violation> {
         let is_excused = world.faults().of(FaultKind::Jump) > 0 || world.counters().of(CLOCK_REBASED) > 0;
         let violation = world.clients().workload.facts.time_violation.clone().filter(|_| !is_excused);

@@ -204,10 +204,7 @@ impl Reader {
                     facts.store = None;
                     return Ok(());
                 }
-                if let Some(difference) = mirror.without_times().difference(&store.without_times()) {
-                    return Err(Violation::new("mirror-equals-store", difference));
-                }
-                facts.time_violation.get_or_insert(Violation::new("mirror-equals-store", difference));
+                return Err(Violation::new("mirror-equals-store", difference));
             }
             facts.counters.add("mirror-compared", 1);
         }
@@ -319,7 +316,7 @@ mod tests {
                 return Some(violation);
             }
         }
-        facts.time_violation
+        None
     }
 
     /// A `PEXPIRE` whose client had given up took effect just after the audit.

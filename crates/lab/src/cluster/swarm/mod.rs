@@ -6,6 +6,7 @@
 //!
 //! To add a feature, give it a row in [`features`], write its workload or operation, and add its clients in [`assemble_clients`].
 
+mod clocks;
 mod director;
 mod features;
 mod operations;
@@ -23,6 +24,7 @@ use keypact_simulator::{
     Violation, World,
 };
 
+use self::clocks::ClockWatch;
 use self::director::SwarmDirector;
 use self::features::Feature;
 pub use self::features::PAIR_PREFIX;
@@ -36,11 +38,12 @@ use super::topics::{Settings, TopicWorkload};
 use super::{ClusterProcess, ClusterWatch, DAMAGE, assemble};
 use crate::clients::{Driver, Mix, Workload};
 use crate::node::disk::NodeDisk;
-use crate::node::driver::CLOCK_REBASED;
 use crate::node::workers::WorkerModel;
 
 type SwarmClients = Mix<SwarmDirector, ClusterProcess>;
-type SwarmSetup = Setup<ClusterProcess, SwarmClients, ClusterWatch>;
+type SwarmObserver = (ClusterWatch, ClockWatch);
+type SwarmSetup = Setup<ClusterProcess, SwarmClients, SwarmObserver>;
+type SwarmWorld = World<ClusterProcess, SwarmClients, SwarmObserver>;
 
 const HOUR_MS: u64 = 3_600_000;
 /// A backup whose client has vanished delays moves for two minutes.
@@ -246,7 +249,7 @@ fn draw_machines(disks: &mut [NodeDisk], clock_error_ms: i64, loses_disks: bool,
 impl Scenario for SwarmScenario {
     type Process = ClusterProcess;
     type Clients = SwarmClients;
-    type Observer = ClusterWatch;
+    type Observer = SwarmObserver;
 
     fn name(&self) -> &'static str {
         "swarm"
@@ -287,19 +290,17 @@ impl Scenario for SwarmScenario {
                 options.location = geography.location(options.config.id).clone();
             }
         }
-        setup
+        let Setup { swarm, configs, disks, clients, observer } = setup;
+        let clocks = ClockWatch::new(Shared::clone(clients.director().stage()), &disks);
+        Setup { swarm, configs, disks, clients, observer: (observer, clocks) }
     }
 
-    /// The workloads have judged everything but the times in mirrors, as in scenario `feeds`.
-    fn judge(&self, world: &World<ClusterProcess, SwarmClients, ClusterWatch>) -> Result<Judged, Violation> {
-        let is_excused = world.counters().of(CLOCK_REBASED) > 0;
-        match &world.clients().director().stage().borrow().shifted_time {
-            Some(difference) if !is_excused => Err(Violation::new("mirror-equals-store", difference.clone())),
-            _ => Ok(Judged::all_right(1)),
-        }
+    /// The workloads have judged their histories by now.
+    fn judge(&self, _: &SwarmWorld) -> Result<Judged, Violation> {
+        Ok(Judged::all_right(1))
     }
 
-    fn count_run(&self, world: &World<ClusterProcess, SwarmClients, ClusterWatch>, counters: &mut Counters) {
+    fn count_run(&self, world: &SwarmWorld, counters: &mut Counters) {
         features::count_pairs(counters, world.faults());
     }
 

@@ -116,8 +116,10 @@ pub(super) struct Stage {
     pub(super) running_operations: u32,
     /// Whether a request was sent that starts a feed again.
     pub(super) may_restart_feeds: bool,
-    /// How a time in a mirror differs from the store's. Only the whole run shows whether that has a cause.
-    pub(super) shifted_time: Option<String>,
+    /// Whether a partition's clock was rebased before the upgrade, so that its feed has not repeated its times.
+    pub(super) has_unrecorded_rebase: bool,
+    /// When a node last ran that had heard too few clocks to overrule the wrong one.
+    pub(super) last_misled_ns: Option<u64>,
     pub(super) backups: Vec<Backup>,
     pub(super) counters: Counters,
 }

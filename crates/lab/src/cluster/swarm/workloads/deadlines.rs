@@ -8,8 +8,8 @@
 //! | `expiry-is-final` | a key that a linearizable read found expired never returns |
 //! | `liveness` | finally the short-lived keys are gone, unless clocks jump |
 //!
-//! A restarted gossip replica cannot always tell which clock is wrong (decision 0014). It may then set a deadline late by the error of a
-//! clock that is ahead. It may set one early only if its own clock is behind, and it has heard no other.
+//! A restarted gossip replica cannot tell which clock is wrong until it has heard enough others (decision 0014). A deadline may be off in
+//! the direction of the wrong clock only if some node was in that state while the write was in flight.
 
 use keypact_resp::Value;
 use keypact_simulator::Violation;
@@ -37,8 +37,8 @@ struct Entry {
     is_answered: bool,
     is_set: bool,
     is_gone: bool,
-    /// Whether a gossip replica that had heard no clock but a wrong one may have taken the write.
-    may_be_early: bool,
+    /// The error of the wrong clock if a gossip replica may have counted the time to live from it, and otherwise 0.
+    error_ms: i64,
     /// Whether a read after the faults has shown what must hold in the end.
     is_final: bool,
 }
@@ -47,8 +47,6 @@ struct Entry {
 pub(in crate::cluster::swarm) struct Deadlines {
     stage: Shared,
     entries: Vec<Entry>,
-    /// The last connection that has reached a quorum, so that its node has heard another clock.
-    connection_with_quorum: Option<u64>,
 }
 
 impl Deadlines {
@@ -56,7 +54,7 @@ impl Deadlines {
         &[Feature::KeyDeadlines, Feature::FieldDeadlines];
 
     pub(in crate::cluster::swarm) fn new(stage: Shared) -> Deadlines {
-        Deadlines { stage, entries: Vec::new(), connection_with_quorum: None }
+        Deadlines { stage, entries: Vec::new() }
     }
 
     fn add(&mut self, client: &mut Client<'_>) -> String {
@@ -76,7 +74,7 @@ impl Deadlines {
             true => format!("HSETEX {key} PX {lifetime_ms} FIELDS 1 f v"),
             false => format!("SET {key} v PX {lifetime_ms}"),
         };
-        let (is_answered, is_set, is_gone, may_be_early, is_final) = Default::default();
+        let (is_answered, is_set, is_gone, error_ms, is_final) = Default::default();
         self.entries.push(Entry {
             site,
             key,
@@ -85,7 +83,7 @@ impl Deadlines {
             is_answered,
             is_set,
             is_gone,
-            may_be_early,
+            error_ms,
             is_final,
         });
         command
@@ -129,11 +127,9 @@ impl Workload for Deadlines {
         let is_read = std::mem::replace(&mut entry.is_answered, true);
         let (is_gossip, is_behind) =
             (stage.keyspace(entry.site).class == Class::Convergent, stage.clock_error_ms < 0);
-        let connection = Some(client.connection());
-        if !is_gossip && answer.error().is_none() {
-            self.connection_with_quorum = connection;
+        if !is_read && is_gossip && stage.last_misled_ns >= Some(answer.sent_ns) {
+            entry.error_ms = stage.clock_error_ms;
         }
-        entry.may_be_early |= !is_read && is_gossip && is_behind && self.connection_with_quorum != connection;
         if !is_read || answer.error().is_some() {
             entry.is_set |= answer.error().is_none();
             return Ok(());
@@ -142,8 +138,8 @@ impl Workload for Deadlines {
         let &Value::Integer(left_ms) = reply else { return Err(unexpected(reply)) };
         let (is_gone, is_long) = (left_ms == -2, entry.lifetime_ms == LONG_MS);
         let describe = || format!("the time to live of {entry:?} is {left_ms}");
+        let late_ms = entry.error_ms.max(0);
         // Where only two clocks are heard, the earlier one counts. A node with a corrupt disk is never heard again.
-        let late_ms = if is_gossip { stage.clock_error_ms.max(0) } else { 0 };
         let may_stay = stage.clocks_jump
             || is_behind && stage.loses_disks
             || left_ms > SKEW_MS.cast_signed() && late_ms > 0;
@@ -159,7 +155,7 @@ impl Workload for Deadlines {
         stage.counters.add(counter, u64::from(is_gone && !is_long));
         entry.is_gone = is_gone;
         entry.is_final =
-            client.is_healed() && if is_long { !is_gone || entry.may_be_early } else { is_gone || may_stay };
+            client.is_healed() && if is_long { !is_gone || entry.error_ms < 0 } else { is_gone || may_stay };
         Ok(())
     }
 

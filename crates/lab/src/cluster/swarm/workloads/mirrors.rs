@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `mirror-accepts` | Redis would accept each change |
 //! | `gap-has-cause` | `FEEDGAP` and `FEEDLOST` need a scan, the cache, or a request that starts a feed again |
-//! | `mirror-equals-store` | finally the mirror equals a fresh scan; so do its times, unless a clock has jumped or been rebased |
+//! | `mirror-equals-store` | finally the mirror equals a fresh scan; so do its times, unless a clock was rebased before the upgrade |
 
 use keypact_checker::internal::Mirror;
 use keypact_resp::{ErrorReply, Value};
@@ -129,14 +129,10 @@ impl Reader {
         }
         if let Some(audit) = audit {
             let is_early = client.now_ns < *self.differs_since_ns.get_or_insert(client.now_ns) + SETTLE_NS;
-            // The rebase of a partition's clock shifts its times, and is not in the feed.
-            let difference = match stage.clocks_jump || !is_early {
+            let difference = match stage.has_unrecorded_rebase {
                 true => mirror.without_times().difference(&audit.without_times()),
                 false => mirror.difference(&audit),
             };
-            if !stage.clocks_jump && stage.shifted_time.is_none() && !is_early {
-                stage.shifted_time = mirror.difference(&audit);
-            }
             self.is_finished = difference.is_none();
             stage.counters.add("mirror-compared", self.is_finished.into());
             require(self.is_finished || is_early, "mirror-equals-store", || difference.unwrap_or_default())?;

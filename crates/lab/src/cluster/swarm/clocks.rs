@@ -1,0 +1,81 @@
+//! Tells the workloads when the documented limits of decision 0014 apply, so that they excuse a wrong time only then.
+
+use keypact_node::CLUSTER_VERSION;
+use keypact_protocol::NodeId;
+use keypact_simulator::{Observer, Violation};
+
+use super::stage::Shared;
+use crate::clients::WholeNode;
+use crate::cluster::ClusterProcess;
+use crate::node::disk::NodeDisk;
+use crate::node::driver::CLOCK_REBASED;
+
+pub(crate) struct ClockWatch {
+    stage: Shared,
+    /// The node whose clock is hours wrong.
+    wrong: Option<NodeId>,
+}
+
+impl ClockWatch {
+    pub(super) fn new(stage: Shared, disks: &[NodeDisk]) -> ClockWatch {
+        let wrong = (1..).zip(disks).find(|(_, disk)| disk.clock_error_ms != 0).map(|(id, _)| NodeId(id));
+        ClockWatch { stage, wrong }
+    }
+}
+
+/// Whether the wrong clock can decide a gossip replica's time, given the other clocks that its node has heard since it started.
+fn is_misled(node: NodeId, heard: &[NodeId], nodes: usize, wrong: NodeId, is_ahead: bool) -> bool {
+    match (node == wrong, is_ahead) {
+        // Its own clock counts until it has heard two others, and a majority of the group's.
+        (true, true) => heard.len() < 2.max(nodes - 2),
+        (false, true) => heard == [wrong],
+        (true, false) => heard.is_empty(),
+        (false, false) => false,
+    }
+}
+
+impl Observer<ClusterProcess> for ClockWatch {
+    fn stepped(
+        &mut self,
+        now_ns: u64,
+        id: NodeId,
+        process: &ClusterProcess,
+        _: &NodeDisk,
+    ) -> Result<(), Violation> {
+        let (stage, node) = (&mut *self.stage.borrow_mut(), process.node());
+        stage.has_unrecorded_rebase |=
+            node.cluster_version() < CLUSTER_VERSION && process.logged(CLOCK_REBASED) > 0;
+        if let Some(wrong) = self.wrong {
+            let heard: Vec<NodeId> = node.peers_with_known_clocks().collect();
+            if is_misled(id, &heard, stage.nodes as usize, wrong, stage.clock_error_ms > 0) {
+                stage.last_misled_ns = Some(now_ns);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_clock_is_excused_only_until_enough_others_are_heard() {
+        // Node 1 has the wrong clock. Each row has a node, whom it has heard, the cluster's size, and the result if ahead and if behind.
+        let rows: [(u64, &[u64], usize, [bool; 2]); 8] = [
+            (1, &[], 3, [true, true]),
+            (1, &[2], 3, [true, false]),
+            (1, &[2, 3], 3, [false, false]),
+            (1, &[2, 3], 5, [true, false]),
+            (1, &[2, 3, 4], 5, [false, false]),
+            (2, &[], 3, [false, false]),
+            (2, &[1], 3, [true, false]),
+            (2, &[1, 3], 5, [false, false]),
+        ];
+        for (node, heard, nodes, expected) in rows {
+            let heard: Vec<NodeId> = heard.iter().copied().map(NodeId).collect();
+            let found = [true, false].map(|ahead| is_misled(NodeId(node), &heard, nodes, NodeId(1), ahead));
+            assert_eq!(found, expected, "node {node} of {nodes} has heard {heard:?}");
+        }
+    }
+}
