@@ -153,7 +153,10 @@ fn node_cases(size: usize) -> Vec<(Partition, Command)> {
 
 fn feed_cases(size: usize) -> Vec<(Partition, Command)> {
     let pages = [feed::export(GroupId(1), b"", 1000 * size), feed::import(&vec![0; 1000 * size])];
-    pages.into_iter().map(|command| (Partition::new([0; 16]), command)).collect()
+    let mut recording = prepared("_ list", size);
+    apply(&mut recording, &feed::configure(feed::Setting { version: 1, limit_bytes: 1 << 20 }));
+    let empty = pages.into_iter().map(|command| (Partition::new([0; 16]), command));
+    empty.chain([(recording, feed::rebase_clock(1))]).collect()
 }
 
 /// Prepares `write`, and returns the entry that commits it.
