@@ -7,12 +7,16 @@
 //! the changes, encoded like the full backup; nothing in position.kpf
 //! ```
 //! Only the changes are encrypted, so a writer needs no secret to find where to continue.
+//!
+//! In a store without conditional writes, two writers can both add the same file. There, a writer reads its last file back before
+//! it goes on, and each file names the checksum of the one before, so that a reader never combines the files of two writers.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::encoding::Encoding;
+use crate::location::Creation;
 use crate::manifest::hex;
 use crate::{Error, Location, Reader};
 
@@ -38,6 +42,23 @@ pub struct Position {
 struct Header {
     run: String,
     position: Position,
+    /// The checksum of the last file of changes before this file, if another writer could have replaced that one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    previous: Option<String>,
+}
+
+impl Header {
+    fn follows(&self, checksum: &[u8]) -> bool {
+        self.previous.as_ref().is_none_or(|previous| previous.as_bytes() == checksum)
+    }
+}
+
+/// A file whose checksum is right.
+struct Checked {
+    checksum: Bytes,
+    header: Header,
+    /// The changes, still encoded.
+    stored: Bytes,
 }
 
 fn file_name(index: u64) -> String {
@@ -54,11 +75,13 @@ pub struct Appender {
     location: Location,
     encoding: Encoding,
     header: Header,
+    /// The name and contents of the last file, if it has yet to be read back.
+    unconfirmed: Option<(String, Bytes)>,
 }
 
 impl Appender {
     pub(crate) fn new(location: Location, encoding: Encoding, run: String, position: Position) -> Appender {
-        Appender { location, encoding, header: Header { run, position } }
+        Appender { location, encoding, header: Header { run, position, previous: None }, unconfirmed: None }
     }
 
     /// What is durable so far.
@@ -70,8 +93,18 @@ impl Appender {
     /// Durably adds a file of changes or, if there are none, records the new position.
     ///
     /// # Errors
-    /// [`Error::Followed`] if another writer has added the file; [`Error::Storage`]. The appender must then be dropped.
+    /// [`Error::Followed`] if another writer has added the file or replaced the last; [`Error::Storage`]. The appender must then be dropped.
     pub fn append(&mut self, changes: &[u8], cursor: &str, complete_ms: u64) -> Result<(), Error> {
+        self.write(changes, cursor, complete_ms).map_err(|error| match error {
+            Error::Exists(name) => Error::Followed(name),
+            error => error,
+        })
+    }
+
+    fn write(&mut self, changes: &[u8], cursor: &str, complete_ms: u64) -> Result<(), Error> {
+        if let Some((name, file)) = self.unconfirmed.take() {
+            self.location.confirm(&name, &file)?;
+        }
         let Position { files, complete_ms: earlier_ms, .. } = self.header.position;
         self.header.position = Position {
             files: files + u64::from(!changes.is_empty()),
@@ -85,14 +118,16 @@ impl Appender {
                 self.encoding.encode(changes).map_err(|error| self.location.failed("encode", error))?,
             );
         }
-        let file = [hex(&Sha256::digest(&rest)).as_bytes(), b"\n", &rest].concat().into();
+        let checksum = hex(&Sha256::digest(&rest));
+        let file: Bytes = [checksum.as_bytes(), b"\n", &rest].concat().into();
         if changes.is_empty() {
             return self.location.write(POSITION, file);
         }
-        self.location.write_new(&file_name(files), file).map_err(|error| match error {
-            Error::Exists(name) => Error::Followed(name),
-            error => error,
-        })
+        let name = file_name(files);
+        let is_unguarded = self.location.write_new(&name, file.clone())? == Creation::Unguarded;
+        self.header.previous = is_unguarded.then_some(checksum);
+        self.unconfirmed = is_unguarded.then_some((name, file));
+        Ok(())
     }
 }
 
@@ -103,22 +138,23 @@ fn split_line(bytes: &Bytes) -> Option<(Bytes, Bytes)> {
 
 #[doc(hidden)]
 impl Reader {
-    /// Returns the position after a file, and its changes as they are stored.
-    fn check(&self, name: &str, file: &Bytes) -> Result<(Position, Bytes), Error> {
+    fn check(&self, name: &str, file: &Bytes) -> Result<Checked, Error> {
         let rest = split_line(file).filter(|(checksum, rest)| *checksum == hex(&Sha256::digest(rest)));
-        let (_, rest) = rest.ok_or_else(|| self.location.damaged(name, "has a wrong checksum"))?;
+        let (checksum, rest) = rest.ok_or_else(|| self.location.damaged(name, "has a wrong checksum"))?;
         let parsed =
             split_line(&rest).and_then(|(line, stored)| Some((serde_json::from_slice(&line).ok()?, stored)));
-        let (Header { run, position }, stored) = parsed
+        let (header, stored): (Header, _) = parsed
             .ok_or_else(|| self.location.damaged(name, "has a format that this release does not know"))?;
-        if run != self.manifest().run || index_of(name).is_some_and(|index| index + 1 != position.files) {
+        if header.run != self.manifest().run
+            || index_of(name).is_some_and(|index| index + 1 != header.position.files)
+        {
             return Err(self.location.damaged(name, "belongs elsewhere"));
         }
-        Ok((position, stored))
+        Ok(Checked { checksum, header, stored })
     }
 
-    fn position_in(&self, name: &str) -> Result<Position, Error> {
-        Ok(self.check(name, &self.location.read(name, FILE_BYTES_MAX)?)?.0)
+    fn read_checked(&self, name: &str) -> Result<Checked, Error> {
+        self.check(name, &self.location.read(name, FILE_BYTES_MAX)?)
     }
 
     /// The end of the changes, which checks that no file is missing. `None` for a backup that no feed continues.
@@ -129,27 +165,39 @@ impl Reader {
         let Some(start) = &self.manifest().feed else { return Ok(None) };
         // A writer may be at work. Files are listed after the position is read, so that none that it counts is missing.
         let has_idled = self.location.has(POSITION)?;
-        let idle = has_idled.then(|| self.position_in(POSITION)).transpose()?;
+        let idle = has_idled.then(|| self.read_checked(POSITION)).transpose()?.map(|file| file.header);
         let mut indexes: Vec<u64> = self.location.list()?.iter().filter_map(|name| index_of(name)).collect();
         indexes.sort_unstable();
         let files = (0..).zip(&indexes).take_while(|(expected, index)| expected == *index).count() as u64;
-        if files < indexes.len() as u64 || idle.as_ref().is_some_and(|idle| idle.files > files) {
+        if files < indexes.len() as u64 || idle.as_ref().is_some_and(|idle| idle.position.files > files) {
             // A listing can miss a file that is added meanwhile, and still show the next.
-            self.position_in(&file_name(files))?;
+            self.read_checked(&file_name(files))?;
         }
-        match (idle, files.checked_sub(1)) {
-            (Some(idle), _) if idle.files == files => Ok(Some(idle)),
-            (_, Some(last)) => self.position_in(&file_name(last)).map(Some),
-            (_, None) => Ok(Some(start.position())),
-        }
+        let last = || files.checked_sub(1).map(|last| self.read_checked(&file_name(last))).transpose();
+        Ok(Some(match idle.filter(|idle| idle.position.files == files) {
+            Some(Header { position, previous: None, .. }) => position,
+            idle => match (idle, last()?) {
+                (Some(idle), Some(last)) if idle.follows(&last.checksum) => idle.position,
+                (_, last) => last.map_or_else(|| start.position(), |last| last.header.position),
+            },
+        }))
     }
 
     /// The first `files` files of changes as they are stored, each with the position after it. Needs no key.
     pub fn stored_changes(&self, files: u64) -> impl Iterator<Item = Result<(Position, Bytes), Error>> {
-        (0..files).step_by(READ_AHEAD as usize).flat_map(move |first| {
+        let checked = (0..files).step_by(READ_AHEAD as usize).flat_map(move |first| {
             let names: Vec<String> = (first..files.min(first + READ_AHEAD)).map(file_name).collect();
             let read = self.location.read_all(&names, FILE_BYTES_MAX);
             names.into_iter().zip(read).map(|(name, file)| self.check(&name, &file?))
+        });
+        let mut previous = Bytes::new();
+        checked.map(move |file| {
+            let Checked { checksum, header, stored } = file?;
+            if !header.follows(&std::mem::replace(&mut previous, checksum)) {
+                let name = file_name(header.position.files - 1);
+                return Err(self.location.damaged(&name, "does not continue the file before it"));
+            }
+            Ok((header.position, stored))
         })
     }
 

@@ -10,6 +10,7 @@ mod encoding;
 mod location;
 mod manifest;
 mod reader;
+mod refusal;
 mod series;
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,8 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, future, stream};
@@ -12,11 +13,26 @@ use object_store::path::Path;
 use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 use tokio::runtime::Runtime;
 
+use crate::refusal::{Connector, Refusal};
 use crate::{Error, directory, with_causes};
 
 /// How long a request is retried. Shorter than the time for which the cluster keeps an idle backup.
 const RETRY_FOR: Duration = Duration::from_secs(60);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(3);
+/// A store that has refused a conditional write is asked again after this time. Asking always would upload each file twice.
+const REFUSAL_LASTS: Duration = Duration::from_secs(60);
+/// The S3 client repeats a conditional write neither after a timeout nor after a conflict with a write that is still in flight.
+const CREATE_ATTEMPTS: u32 = 3;
+const CREATE_PAUSE: Duration = Duration::from_secs(1);
+
+/// How a new file was kept from replacing another.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Creation {
+    /// By the store, so no other writer can have created it.
+    Exclusive,
+    /// By looking first. Another writer that looked at the same moment may still replace it.
+    Unguarded,
+}
 
 /// Settings for `s3://` locations. The standard `AWS_*` variables supply the rest.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +57,8 @@ pub struct Location {
     runtime: Runtime,
     /// What it was opened with.
     origin: (OsString, S3Options),
+    /// When the store last refused a conditional write.
+    refused_at: Mutex<Option<Instant>>,
 }
 
 impl Location {
@@ -61,7 +79,8 @@ impl Location {
         let (store, prefix) = opened.map_err(unusable)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| unusable(error.to_string()))?;
-        Ok(Location { name, store, prefix, directory, runtime, origin: (target.to_owned(), s3.clone()) })
+        let origin = (target.to_owned(), s3.clone());
+        Ok(Location { name, store, prefix, directory, runtime, origin, refused_at: Mutex::default() })
     }
 
     /// Opens a subdirectory, or with an empty `name` this location again, for use on any thread.
@@ -161,15 +180,51 @@ impl Location {
         written.map(drop).map_err(|error| self.failed("write to", error))
     }
 
-    /// As [`Location::write`], but fails if the file exists with other contents.
-    pub(crate) fn write_new(&self, file: &str, bytes: Bytes) -> Result<(), Error> {
-        if self.put(file, bytes.clone(), PutMode::Create).is_ok() {
-            return Ok(());
+    /// As [`Location::write`], but fails with [`Error::Exists`] if the file exists with other contents.
+    pub(crate) fn write_new(&self, file: &str, bytes: Bytes) -> Result<Creation, Error> {
+        let is_refused = self.refused_at().is_some_and(|time| time.elapsed() < REFUSAL_LASTS);
+        if !is_refused && self.write_conditionally(file, &bytes)? {
+            return Ok(Creation::Exclusive);
         }
-        // Some stores have no conditional write, and a retried request can collide with itself.
-        if !self.list()?.iter().any(|name| name == file) {
-            return self.write(file, bytes);
+        if self.has(file)? {
+            self.confirm(file, &bytes)?;
+        } else {
+            self.write(file, bytes)?;
         }
+        Ok(Creation::Unguarded)
+    }
+
+    /// Returns `false` if the store has no conditional write. A failure that may pass is no reason to write without one.
+    fn write_conditionally(&self, file: &str, bytes: &Bytes) -> Result<bool, Error> {
+        let (began, mut attempt) = (Instant::now(), 1);
+        loop {
+            let Err(error) = self.put(file, bytes.clone(), PutMode::Create) else { return Ok(true) };
+            if is_unsupported(&error) {
+                *self.refused_at() = Some(Instant::now());
+                return Ok(false);
+            }
+            // A repeated request can collide with itself.
+            if self.has(file)? {
+                return self.confirm(file, bytes).map(|()| true);
+            }
+            // File systems without hard links report that with various codes.
+            if self.directory.is_some() {
+                return Ok(false);
+            }
+            if attempt == CREATE_ATTEMPTS || began.elapsed() > RETRY_FOR {
+                return Err(error);
+            }
+            attempt += 1;
+            std::thread::sleep(CREATE_PAUSE);
+        }
+    }
+
+    fn refused_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.refused_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Fails with [`Error::Exists`] unless the file has these contents.
+    pub(crate) fn confirm(&self, file: &str, bytes: &Bytes) -> Result<(), Error> {
         match self.read(file, bytes.len()) {
             Ok(found) if found == bytes => Ok(()),
             Err(error @ Error::Storage { .. }) => Err(error),
@@ -200,6 +255,13 @@ impl Location {
             directory::remove_staged_files(directory).ok();
         }
     }
+}
+
+fn is_unsupported(error: &Error) -> bool {
+    let Error::Storage { source, .. } = error else { return false };
+    // `AWS_CONDITIONAL_PUT=disabled` makes the client itself refuse.
+    matches!(source.downcast_ref(), Some(object_store::Error::NotImplemented { .. }))
+        || Refusal::is_cause_of(&**source)
 }
 
 pub(crate) type Opened = Result<(Box<dyn ObjectStore>, Path), String>;
@@ -261,5 +323,5 @@ pub(crate) fn configure(
     let backoff = BackoffConfig { max_backoff: RETRY_PAUSE_MAX, ..BackoffConfig::default() };
     let max_retries = RETRY_FOR.div_duration_f64(backoff.init_backoff) as usize;
     let retry = RetryConfig { backoff, max_retries, retry_timeout: RETRY_FOR };
-    Ok(builder.with_bucket_name(bucket).with_region(region).with_retry(retry))
+    Ok(builder.with_bucket_name(bucket).with_region(region).with_retry(retry).with_http_connector(Connector))
 }

@@ -3,10 +3,12 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
 use crate::changes::Appender;
 use crate::encoding::Encoding;
+use crate::location::Creation;
 use crate::manifest::{FILE_BYTES, FeedStart, MANIFEST, MANIFEST_BYTES_MAX, hex, run_of};
 use crate::{Error, Keyspace, Location, Manifest, series};
 
@@ -91,7 +93,7 @@ impl<'a> Writer<'a> {
         self.location.write(&name, stored.into())
     }
 
-    /// Completes the backup durably, and deletes the data files of interrupted runs.
+    /// Completes the backup durably, and deletes the data files of interrupted runs if the store has conditional writes.
     ///
     /// # Errors
     /// [`Error::Exists`] if another backup finished there first; [`Error::Storage`].
@@ -100,7 +102,7 @@ impl<'a> Writer<'a> {
             self.close_file()?;
         }
         let (location, manifest) = (self.location, Manifest { keyspaces, keys, ..self.manifest });
-        let (encoded, names) = (manifest.encode(), location.list()?);
+        let (encoded, names) = (Bytes::from(manifest.encode()), location.list()?);
         let (own, stale): (Vec<_>, Vec<_>) = names
             .iter()
             .filter(|name| run_of(name).is_some())
@@ -111,7 +113,10 @@ impl<'a> Writer<'a> {
         if encoded.len() > MANIFEST_BYTES_MAX {
             return Err(location.damaged(MANIFEST, "would exceed 64 MiB"));
         }
-        location.write_new(MANIFEST, encoded.into())?;
+        if location.write_new(MANIFEST, encoded.clone())? == Creation::Unguarded {
+            // The other files stay, because they may be those of a run whose manifest is about to replace this one.
+            return location.confirm(MANIFEST, &encoded).map(|()| manifest);
+        }
         // The backup is complete even if the credentials do not allow deleting.
         stale.into_iter().try_for_each(|name| location.delete(name)).ok();
         Ok(manifest)
