@@ -86,3 +86,27 @@ def test_a_passphrase_comes_from_a_file_or_the_environment(node, tmp_path):
     assert "restore has started" not in node.log()
     node.cli("restore", target, "--passphrase-file", file)
     assert node("MGET", "a", "b") == [SECRET.encode()] * 2
+
+
+def test_key_files_work_as_editors_save_them(node, tmp_path):
+    file = tmp_path / "file"
+    for n, (encoding, end) in enumerate([("utf-8-sig", "\n"), ("utf-16", "\r\n"), ("latin-1", " \t\r")]):
+        file.write_bytes(f"# caf\u00e9{end}{RECIPIENTS[0]}{end}".encode(encoding))
+        node.cli("backup", tmp_path / str(n), "--recipients-file", file)
+        file.write_bytes(f"# caf\u00e9{end}{IDENTITIES[0]}{end}".encode(encoding))
+        assert "warning" not in keypact("restore", tmp_path / str(n), "--check", "--identity", file).stderr
+    message = refusal(node, "backup", tmp_path / "wrong", "--recipients-file", file)
+    assert f"{file}:2: a recipient is a public key" in message and IDENTITIES[0] not in message
+
+
+@pytest.mark.long
+def test_white_space_in_a_passphrase_is_kept_and_reported(node, tmp_path):
+    def run(command, name, text, *flags, encoding="utf-8"):
+        (tmp_path / "file").write_bytes(text.encode(encoding))
+        return node.cli(command, tmp_path / name, "--passphrase-file", tmp_path / "file", *flags, check=False)
+
+    assert "white space" in run("backup", "spaced", "open sesame \n").stderr
+    assert run("restore", "spaced", "open sesame \r\n", "--check").returncode == 0
+    assert "not that of this backup" in run("restore", "spaced", "open sesame\n", "--check").stderr
+    assert "warning" not in run("backup", "clean", "open sesame\r\n", encoding="utf-16").stderr
+    assert run("restore", "clean", " open sesame \n", "--check").returncode == 0

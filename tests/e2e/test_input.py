@@ -95,3 +95,12 @@ def test_check_reads_tables_from_spreadsheets(table, code, message, tmp_path):
     (tmp_path / "table").write_text(table.replace("CHECK", "linearizable:register"))
     done = keypact("check", "--expected", tmp_path / "table", check=False)
     assert done.returncode == code and message in done.stdout + done.stderr
+
+
+def test_flags_take_sizes_and_durations_with_units(node):
+    node.cli("keyspace", "create", "cart", "--maxmemory", "1.5 GB", "--feed", "0.5mb")
+    shown = json.loads(node.cli("keyspace", "info", "cart", "--json").stdout)
+    assert (shown["maxmemory"], shown["feed"]) == (3 << 29, 1 << 19)
+    node.cli("verify", "--timeout", "1min 30s")
+    done = node.cli("node", "can-stop", 1, "--wait", "1:30", check=False)
+    assert done.returncode == 2 and "hours and minutes, or minutes and seconds" in done.stderr

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::io::{self, Read, Write};
-use std::path::Path;
 use std::sync::Arc;
 
 use age::secrecy::{ExposeSecret, SecretString};
@@ -59,7 +58,8 @@ pub struct Encoding {
 #[derive(Clone, Default)]
 pub struct Keys {
     identities: Vec<Arc<Identity>>,
-    passphrase: Option<String>,
+    /// Tried in this order.
+    passphrases: Vec<String>,
 }
 
 fn parse_recipient(text: &str) -> Result<Recipient, Error> {
@@ -160,45 +160,48 @@ impl Encoding {
 }
 
 impl Keys {
-    /// Adds the identities of a file as `age-keygen` writes it.
+    /// Adds the identities in the text of a file as `age-keygen` writes it.
     ///
     /// # Errors
     /// [`Error::Key`].
-    pub fn add_identity_file(&mut self, path: &Path) -> Result<(), Error> {
-        let unusable = |reason: String| Error::Key(format!("cannot use {}: {reason}", path.display()));
-        let file = std::fs::File::open(path).map(io::BufReader::new);
+    pub fn add_identities(&mut self, text: &str) -> Result<(), Error> {
         let parsed =
-            file.and_then(age::IdentityFile::from_buffer).map_err(|error| unusable(error.to_string()))?;
-        let identities = parsed.into_identities().map_err(|error| unusable(error.to_string()))?;
+            age::IdentityFile::from_buffer(text.as_bytes()).map_err(|error| Error::Key(error.to_string()))?;
+        let identities = parsed.into_identities().map_err(|error| Error::Key(error.to_string()))?;
         if identities.is_empty() {
-            return Err(unusable(String::from("it holds no identity")));
+            return Err(Error::Key(String::from("it holds no identity")));
         }
         self.identities.extend(identities.into_iter().map(Arc::new));
         Ok(())
     }
 
-    /// Sets the passphrase.
-    pub fn set_passphrase(&mut self, passphrase: String) {
-        self.passphrase = Some(passphrase);
+    /// Adds a passphrase to try. Each attempt takes about a second.
+    pub fn add_passphrase(&mut self, passphrase: String) {
+        if !self.passphrases.contains(&passphrase) {
+            self.passphrases.push(passphrase);
+        }
     }
 
     /// Whether there is neither an identity nor a passphrase.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.identities.is_empty() && self.passphrase.is_none()
+        self.identities.is_empty() && self.passphrases.is_empty()
     }
 
     /// The identities for the files of one backup.
     pub(crate) fn unlock(&self, manifest: &Manifest) -> Result<Keys, Error> {
-        match (&manifest.encryption, &self.passphrase) {
-            (Some(Encryption::Passphrase(sealed)), Some(passphrase)) => {
-                let identity: Identity = Box::new(unseal(sealed, passphrase)?);
-                Ok(Keys { identities: vec![Arc::new(identity)], passphrase: None })
+        let identities = match &manifest.encryption {
+            Some(Encryption::Passphrase(sealed)) => {
+                let mut unsealed = Err(missing(manifest));
+                for passphrase in &self.passphrases {
+                    unsealed = unsealed.or_else(|_| unseal(sealed, passphrase));
+                }
+                vec![Arc::new(Box::new(unsealed?) as Identity)]
             }
-            (Some(Encryption::Passphrase(_)), None) => Err(missing(manifest)),
-            (Some(Encryption::Recipients(_)), _) if self.identities.is_empty() => Err(missing(manifest)),
-            _ => Ok(Keys { identities: self.identities.clone(), passphrase: None }),
-        }
+            Some(Encryption::Recipients(_)) if self.identities.is_empty() => return Err(missing(manifest)),
+            _ => self.identities.clone(),
+        };
+        Ok(Keys { identities, passphrases: Vec::new() })
     }
 
     /// `Ok(None)` if the bytes are malformed, or decode to more than `max_bytes`.

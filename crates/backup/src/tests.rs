@@ -137,11 +137,10 @@ fn an_encrypted_backup_is_continued_without_a_secret() -> Result<(), Box<dyn std
     let end = reader.position()?.ok_or("the backup has a feed")?;
     reader.into_appender(encoding, end).append(b"four", "7", 7)?;
     let mut reader = Reader::open(directory.open()?)?;
-    let (path, mut keys) = (directory.0.join("identity"), Keys::default());
+    let mut keys = Keys::default();
     for identity in [age::pq::Identity::generate(), identity] {
         assert!(matches!(changes(&reader), Err(Error::Key(_))));
-        fs::write(&path, identity.to_string().expose_secret())?;
-        keys.add_identity_file(&path)?;
+        keys.add_identities(identity.to_string().expose_secret())?;
         reader.unlock(&keys)?;
     }
     assert_eq!(changes(&reader)?, b"onetwothreefour");

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use clap::Args;
 use rcgen::{
@@ -15,13 +15,14 @@ use rcgen::{
 
 use crate::address;
 use crate::failure::Failure;
+use crate::input::duration::{self, DAY};
+use crate::input::key_file::KeyFile;
 use crate::output::{counted, say, say_json};
 
 const DIRECTORY: &str = "tls";
 const AUTHORITY_DAYS: u32 = 3_650;
 /// The longest validity that Apple's clients accept.
 const NODE_DAYS: u32 = 824;
-const DAY: Duration = Duration::from_secs(86_400);
 /// Named by every certificate, for tools on the node's own host.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
@@ -46,7 +47,7 @@ pub(crate) struct Cert {
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// How long the certificate is valid
-    #[arg(long, default_value_t = NODE_DAYS, value_parser = clap::value_parser!(u32).range(1..=i64::from(AUTHORITY_DAYS)))]
+    #[arg(long, default_value_t = NODE_DAYS, value_parser = duration::within::<u32>(DAY, 1..=AUTHORITY_DAYS.into()))]
     days: u32,
     /// Print JSON
     #[arg(long)]
@@ -89,13 +90,9 @@ pub(crate) fn issue_for_node(cluster: &Path, node: &Path, hosts: &[&str]) -> Res
 
 fn issue(authority: &Path, out: &Path, hosts: &[&str], days: u32) -> Result<(), Failure> {
     let read = |name: &str| {
-        let path = authority.join(name);
-        fs::read_to_string(&path).map_err(|error| {
-            Failure::cannot(format!(
-                "cannot read {}: {error}; `keypact init --tls` creates it",
-                path.display()
-            ))
-        })
+        let with_advice =
+            |failure: Failure| Failure::cannot(format!("{}; `keypact init --tls` creates it", failure.text));
+        KeyFile::read(&authority.join(name)).map(|file| file.ascii_text()).map_err(with_advice)
     };
     let issuer = Issuer::new(authority_parameters(), KeyPair::from_pem(&read("ca.key")?).map_err(failed)?);
     let name = |text: &&str| {

@@ -13,7 +13,7 @@ use keypact_node::{Eviction, Location, Policy, Reads};
 use keypact_server::{Bind, Options, Settings, TlsFiles};
 use serde::{Deserialize, Deserializer, de};
 
-use self::numbers::{LimitTable, Size, TimeoutTable};
+use self::numbers::{LimitTable, Milliseconds, Size, TimeoutTable};
 pub(crate) use self::overrides::Flags;
 use self::overrides::Override;
 pub(crate) use self::template::Template;
@@ -65,7 +65,7 @@ struct File {
     region: String,
     edge: bool,
     region_compression: Option<bool>,
-    simulated_rtt_ms: u64,
+    simulated_rtt_ms: Milliseconds,
     #[serde(deserialize_with = "label")]
     zone: String,
     #[serde(deserialize_with = "label")]
@@ -267,7 +267,7 @@ impl File {
         settings.bind = Bind { resp: self.resp, peer: self.peer, http: self.http, listeners: None };
         settings.node.reads = self.reads.unwrap_or(settings.node.reads);
         options.region_compression = self.region_compression.unwrap_or(options.region_compression);
-        options.simulated_rtt_ms = self.simulated_rtt_ms;
+        options.simulated_rtt_ms = self.simulated_rtt_ms.into();
         options.maxmemory_bytes = self.maxmemory.map_or(0, u64::from);
         options.maxmemory_policy = self.maxmemory_policy.unwrap_or(options.maxmemory_policy);
         options.disk_reserve_bytes = self.disk_reserve.map(u64::from);

@@ -16,6 +16,7 @@ use rustls::{
 };
 
 use crate::failure::Failure;
+use crate::input::key_file::KeyFile;
 
 /// Where Debian, Red Hat and macOS keep their trusted certificates.
 const SYSTEM_ROOTS: [&str; 3] =
@@ -47,7 +48,7 @@ pub(crate) fn tls_config(
         .with_custom_certificate_verifier(Arc::new(verifier));
     let Some((cert, key)) = identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
     // The parser's errors can quote the key.
-    let private = PrivateKeyDer::from_pem_file(key)
+    let private = PrivateKeyDer::from_pem_slice(KeyFile::read(key)?.ascii_text().as_bytes())
         .ok()
         .and_then(|private| provider.key_provider.load_private_key(private).ok())
         .ok_or_else(|| {
@@ -65,10 +66,8 @@ pub(crate) fn tls_config(
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    let bytes = std::fs::read(path)
-        .map_err(|error| Failure::cannot(format!("cannot read {}: {error}", path.display())))?;
-    let pem = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-    let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+    let pem = KeyFile::read(path)?.ascii_text();
+    let found = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
     let found = found.ok().filter(|found| !found.is_empty());
     found.ok_or_else(|| Failure::cannot(format!("{} contains no PEM certificate", path.display())))
 }

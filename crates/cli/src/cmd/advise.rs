@@ -11,6 +11,7 @@ use super::keyspace::render::items;
 use super::lab::say_table;
 use super::node::Target;
 use crate::failure::Failure;
+use crate::input::duration;
 use crate::output::{note, say, say_json};
 
 mod regions;
@@ -115,7 +116,7 @@ pub(crate) struct Advise {
     #[arg(long, value_name = "N")]
     nodes: Option<u64>,
     /// Round-trip time between nodes or regions, 0 to 500 [default: 0.5, or the measured one]
-    #[arg(long, value_name = "MS")]
+    #[arg(long, value_name = "MS", value_parser = duration::fractional_milliseconds)]
     rtt_ms: Option<f64>,
     /// Share of requests that are reads, 0 to 1
     #[arg(long, value_name = "P", default_value_t = Requirements::default().read_share)]

@@ -13,6 +13,7 @@ use keypact_checker::{
 use keypact_checker::{check_delivery_file, check_expected, check_file_with, check_list_file, read_file};
 
 use crate::failure::Failure;
+use crate::input::duration::{self, SECOND};
 use crate::output::{counted, grouped, note, say, say_json, table};
 
 const AFTER: &str = r#"Examples:
@@ -47,7 +48,7 @@ pub(crate) struct Check {
     #[arg(long, value_name = "VALUE|nil", conflicts_with = "expected", allow_hyphen_values = true)]
     init: Option<String>,
     /// How long each file may take: 500ms, 60s, 5m
-    #[arg(long, default_value = "60s", value_parser = parse_duration)]
+    #[arg(long, default_value = "60s", value_parser = parse_limit)]
     limit: Duration,
     /// Also write the history in EDN, for other checkers
     #[arg(long, value_name = "OUT", conflicts_with = "expected")]
@@ -83,19 +84,11 @@ fn parse_model(text: &str) -> Result<Model, String> {
     }
 }
 
-/// `500ms`, `60s`, `5m`; a bare number means seconds.
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| String::from("a number with ms, s or m"))?;
-    let milliseconds = match unit {
-        "ms" => Some(number),
-        "" | "s" => number.checked_mul(1_000),
-        "m" => number.checked_mul(60_000),
-        _ => None,
-    };
-    let milliseconds = milliseconds.filter(|ms| *ms > 0).ok_or("a number above 0 with ms, s or m")?;
-    Ok(Duration::from_millis(milliseconds))
+fn parse_limit(text: &str) -> Result<Duration, String> {
+    let limit = Some(duration::parse_in(text, SECOND)?).filter(|limit| !limit.is_zero());
+    limit
+        .filter(|limit| u64::try_from(limit.as_millis()).is_ok())
+        .ok_or_else(|| "expected a limit above 0, such as 60s".into())
 }
 
 impl Check {
@@ -344,11 +337,11 @@ mod tests {
 
     #[test]
     fn durations_have_units() {
-        for (text, ms) in [("500ms", 500), ("60s", 60_000), ("5m", 300_000), ("7", 7_000)] {
-            assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
+        for (text, ms) in [("500ms", 500), ("60s", 60_000), ("5m", 300_000), ("7", 7_000), ("1.5s", 1_500)] {
+            assert_eq!(parse_limit(text), Ok(Duration::from_millis(ms)), "{text}");
         }
-        for text in ["", "s", "0s", "5h", "-1s", "1.5s", "99999999999999999999s", "18446744073709551615m"] {
-            assert!(parse_duration(text).is_err(), "{text}");
+        for text in ["", "s", "0s", "-1s", "99999999999999999999s", "18446744073709551615m"] {
+            assert!(parse_limit(text).is_err(), "{text}");
         }
     }
 }

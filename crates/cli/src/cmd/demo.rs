@@ -16,6 +16,7 @@ use serde::Serialize;
 use crate::cluster::{self, Plan};
 use crate::failure::Failure;
 use crate::fleet::{Event, Fleet};
+use crate::input::duration::{self, MILLISECOND, SECOND};
 use crate::load::{Load, Promised, Recorded, longest_gap_ns, quantile};
 use crate::output::{agreeing, counted, grouped, note, say, say_json, table};
 use crate::regions::{LOCAL_RTT_MS, Spread};
@@ -53,7 +54,7 @@ const END_LIMIT: Duration = Duration::from_secs(10);
 #[command(after_help = AFTER)]
 pub(crate) struct Demo {
     /// How long the load lasts
-    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u64).range(2..=600))]
+    #[arg(long, default_value_t = 6, value_parser = duration::within::<u64>(SECOND, 2..=600))]
     seconds: u64,
     /// How many clients
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
@@ -70,7 +71,7 @@ pub(crate) struct Demo {
     regions: Vec<String>,
     /// The simulated round trip between the regions
     #[arg(long, value_name = "MS", requires = "regions", default_value_t = LOCAL_RTT_MS)]
-    #[arg(value_parser = clap::value_parser!(u16).range(..=400))]
+    #[arg(value_parser = duration::within::<u16>(MILLISECOND, 0..=400))]
     rtt_ms: u16,
     /// Print JSON
     #[arg(long)]

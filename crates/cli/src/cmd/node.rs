@@ -8,6 +8,7 @@ use keypact_node::internal::health::Quorum;
 use super::keyspace::render::items;
 use super::rebalance::MoveArgs;
 use crate::failure::Failure;
+use crate::input::duration;
 use crate::output::{say, say_json};
 use add::Add;
 use can_stop::CanStop;
@@ -127,7 +128,7 @@ struct Remove {
     /// The node's id
     node: u64,
     /// How long to wait until it has left its groups; 0: do not wait
-    #[arg(long, alias = "patience", default_value_t = 60, value_name = "SECONDS")]
+    #[arg(long, alias = "patience", default_value = "60s", value_name = "DURATION", value_parser = duration::seconds)]
     timeout: u64,
 }
 
@@ -138,7 +139,7 @@ struct Transfer {
     /// The node's id
     node: u64,
     /// How long to wait until it leads
-    #[arg(long, alias = "patience", default_value_t = 30, value_name = "SECONDS")]
+    #[arg(long, alias = "patience", default_value = "30s", value_name = "DURATION", value_parser = duration::seconds)]
     timeout: u64,
 }
 

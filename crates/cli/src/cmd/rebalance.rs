@@ -9,6 +9,7 @@ use serde_json::{Value as Json, json};
 use super::keyspace::render::{items, rows, size};
 use super::node::Target;
 use crate::failure::Failure;
+use crate::input::duration;
 use crate::output::{counted, note, say};
 
 const AFTER: &str = "\
@@ -52,8 +53,8 @@ pub(super) struct MoveArgs {
     /// Show the plan and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// How long to wait for the next move to end, seconds; 0: do not wait at all
-    #[arg(long, alias = "patience", default_value_t = 600, value_name = "SECONDS")]
+    /// How long to wait for the next move to end; 0: do not wait at all
+    #[arg(long, alias = "patience", default_value = "600s", value_name = "DURATION", value_parser = duration::seconds)]
     timeout: u64,
 }
 

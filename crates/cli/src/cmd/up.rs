@@ -13,6 +13,7 @@ use crate::config;
 use crate::default_keyspace;
 use crate::failure::Failure;
 use crate::fleet::{Event, Fleet};
+use crate::input::duration::{self, MILLISECOND};
 use crate::output::{counted, note, say, say_json};
 use crate::ports::{self, NODES_MAX};
 use crate::probe::{Answer, is_stranger};
@@ -54,7 +55,7 @@ pub(crate) struct Up {
     #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = regions::parse_name)]
     regions: Vec<String>,
     /// The simulated round trip between those regions [default: 80]
-    #[arg(long, value_name = "MS", requires = "regions", value_parser = clap::value_parser!(u16).range(..=400))]
+    #[arg(long, value_name = "MS", requires = "regions", value_parser = duration::within::<u16>(MILLISECOND, 0..=400))]
     rtt_ms: Option<u16>,
     /// The cluster's directory
     #[arg(long, default_value = "./keypact-data", value_name = "DIR")]

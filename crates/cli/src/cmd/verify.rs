@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::status::Target;
 use crate::failure::Failure;
+use crate::input::duration;
 use crate::output::{agreeing, counted, grouped, note, say, say_json, table};
 use crate::probe::{Answer, Asking, Replica};
 
@@ -30,7 +31,7 @@ pub(crate) struct Verify {
     #[command(flatten)]
     target: Target,
     /// How long to wait for the hashes
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration::seconds)]
     timeout: u64,
     /// Print JSON
     #[arg(long)]

@@ -1,9 +1,9 @@
 //! The tables `[timeouts]` and `[limits]`. One row per key gives its type, its destination and its description.
 
-use keypact_server::parse_bytes;
 use serde::{Deserialize, Deserializer, de};
 
 use super::Config;
+use crate::input::{duration, size};
 
 /// Bytes, as a number or as text such as `"64mb"`.
 #[derive(Clone, Copy, Debug)]
@@ -24,13 +24,33 @@ impl From<Size> for usize {
 impl<'de> Deserialize<'de> for Size {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Size, D::Error> {
         let value = toml::Value::deserialize(deserializer)?;
-        let bytes = value.as_integer().or_else(|| parse_bytes(value.as_str()?)?.try_into().ok());
-        let wrong = || {
-            de::Error::custom(format!(
-                "{value} is not a size: write bytes, or a whole number with a unit, as in \"64mb\""
-            ))
+        let bytes = size::parse(&value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+            .and_then(|bytes| i64::try_from(bytes).map(|_| bytes).map_err(|_| "it is too large".into()));
+        bytes.map(Size).map_err(|reason| de::Error::custom(format!("{value} is not a size: {reason}")))
+    }
+}
+
+/// Milliseconds, as a number or as text such as `"10s"`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Milliseconds(u64);
+
+impl From<Milliseconds> for u64 {
+    fn from(duration: Milliseconds) -> u64 {
+        duration.0
+    }
+}
+
+impl<'de> Deserialize<'de> for Milliseconds {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Milliseconds, D::Error> {
+        let ms = match toml::Value::deserialize(deserializer)? {
+            toml::Value::String(text) if text.contains(|c: char| c.is_ascii_digit()) => {
+                // TOML's integers end here, and sums of timeouts rely on that.
+                duration::within(duration::MILLISECOND, 0..=i64::MAX as u64)(&text)
+                    .map_err(|reason| format!("{text:?} is not a duration: {reason}"))
+            }
+            value => u64::deserialize(value).map_err(|error| error.message().to_owned()),
         };
-        bytes.and_then(|bytes| bytes.try_into().ok()).map(Size).ok_or_else(wrong)
+        ms.map(Milliseconds).map_err(de::Error::custom)
     }
 }
 
@@ -55,21 +75,21 @@ macro_rules! table {
 
 table! {
     TimeoutTable {
-        heartbeat_ms: u64 => settings.node, "Interval of a leader's heartbeats.";
-        election_timeout_ms: u64 => settings.node, "Silence after which a follower starts an election. Must be equal on all nodes.";
-        election_jitter_ms: u64 => settings.node, "Largest random addition to the election timeout.";
+        heartbeat_ms: Milliseconds => settings.node, "Interval of a leader's heartbeats.";
+        election_timeout_ms: Milliseconds => settings.node, "Silence after which a follower starts an election. Must be equal on all nodes.";
+        election_jitter_ms: Milliseconds => settings.node, "Largest random addition to the election timeout.";
         drift_bound_ppm: u64 => settings.node, "Assumed bound on the drift between monotonic clocks. Leases are shortened by it.";
-        clock_skew_bound_ms: u64 => settings.node, "How far a leader's timestamps may be from the majority's wall clocks.";
-        disk_hang_ms: u64 => settings.node, "A leader whose log write takes longer steps down.";
-        hold_ms: u64 => settings.node, "A command waits this long for a leader or for space in the log, and is then refused.";
-        forward_timeout_ms: u64 => settings.node, "A forwarded write without a reply or progress in this time is resent or answered with UNCERTAIN.";
-        command_timeout_ms: u64 => options, "Every command that does not block is answered within this time of its arrival or last progress.";
-        handshake_ms: u64 => settings.limits, "Limit on connecting to a peer, and on the handshake (times three with a region). DNS look-ups do not count.";
-        peer_silence_ms: u64 => options, "Both connections to a peer are reset when either is silent this long.";
-        client_stall_ms: u64 => options, "A client at output_bytes that neither reads nor sends for this long is disconnected.";
-        script_time_limit_ms: u64 => options, "How long a script may run; 0 for one minute.";
-        join_timeout_ms: u64 => first_start, "A new node exits if it could not join in this time.";
-        drain_ms: u64 => options, "How long a stopping node waits for commands in flight and for clients to read the replies.";
+        clock_skew_bound_ms: Milliseconds => settings.node, "How far a leader's timestamps may be from the majority's wall clocks.";
+        disk_hang_ms: Milliseconds => settings.node, "A leader whose log write takes longer steps down.";
+        hold_ms: Milliseconds => settings.node, "A command waits this long for a leader or for space in the log, and is then refused.";
+        forward_timeout_ms: Milliseconds => settings.node, "A forwarded write without a reply or progress in this time is resent or answered with UNCERTAIN.";
+        command_timeout_ms: Milliseconds => options, "Every command that does not block is answered within this time of its arrival or last progress.";
+        handshake_ms: Milliseconds => settings.limits, "Limit on connecting to a peer, and on the handshake (times three with a region). DNS look-ups do not count.";
+        peer_silence_ms: Milliseconds => options, "Both connections to a peer are reset when either is silent this long.";
+        client_stall_ms: Milliseconds => options, "A client at output_bytes that neither reads nor sends for this long is disconnected.";
+        script_time_limit_ms: Milliseconds => options, "How long a script may run; 0 for one minute.";
+        join_timeout_ms: Milliseconds => first_start, "A new node exits if it could not join in this time.";
+        drain_ms: Milliseconds => options, "How long a stopping node waits for commands in flight and for clients to read the replies.";
     }
 }
 

@@ -63,6 +63,7 @@ fn the_default_command_timeout_covers_longer_waits() {
         |keys: &str| read(&format!("{RIGHT}[timeouts]\n{keys}")).unwrap().options.command_timeout_ms;
     assert_eq!(timeout_ms("hold_ms = 5"), 10_000);
     assert_eq!(timeout_ms("hold_ms = 30000"), 33_000);
+    assert_eq!(timeout_ms("hold_ms = '0.5 min'"), 33_000);
     assert_eq!(timeout_ms("hold_ms = 3600000"), 3_600_000);
     assert_eq!(timeout_ms("hold_ms = 30000\ncommand_timeout_ms = 500"), 500);
 }

@@ -6,6 +6,7 @@ use serde_json::Value as Json;
 
 use crate::cmd::keyspace::render::items;
 use crate::failure::Failure;
+use crate::input::duration::{self, MILLISECOND};
 use crate::probe::Answer;
 use crate::regions::{Spread, parse_name};
 
@@ -29,7 +30,7 @@ pub(super) struct RegionArgs {
     #[arg(long, value_name = "A:B=MS,..", value_delimiter = ',', value_parser = parse_round_trip)]
     region_rtt_ms: Vec<(String, String, f64)>,
     /// Reads may be this old; implies --reads eventual unless --reads is given
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(..=STALENESS_MS_MAX))]
+    #[arg(long, value_name = "MS", value_parser = duration::within::<u64>(MILLISECOND, 0..=STALENESS_MS_MAX))]
     pub(super) max_staleness: Option<u64>,
 }
 
@@ -47,7 +48,9 @@ fn parse_round_trip(text: &str) -> Result<(String, String, f64), String> {
     let parts =
         text.split_once('=').and_then(|(pair, ms)| Some((pair.split_once(':').filter(|(a, b)| a != b)?, ms)));
     let ((a, b), ms) = parts.ok_or("expected two regions and milliseconds, as in us:eu=80")?;
-    Ok((parse_name(a)?, parse_name(b)?, parse_number(ms, RTT_MS_MAX)?))
+    let ms = Some(duration::fractional_milliseconds(ms)?).filter(|ms| (0.0..=RTT_MS_MAX).contains(ms));
+    let ms = ms.ok_or_else(|| format!("expected a round trip of 0ms to {RTT_MS_MAX}ms"))?;
+    Ok((parse_name(a)?, parse_name(b)?, ms))
 }
 
 fn add(geography: &mut Geography, new: Region) {

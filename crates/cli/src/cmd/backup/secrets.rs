@@ -2,10 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use keypact_backup::internal::{Keys, Protection};
+use keypact_backup::internal::{Encoding, Keys, Protection};
 
 use crate::config::trim_secret;
 use crate::failure::Failure;
+use crate::input::key_file::KeyFile;
+use crate::output::note;
 
 const HEADING: &str = "Encryption";
 const PASSPHRASE_VARIABLE: &str = "KEYPACT_BACKUP_PASSPHRASE";
@@ -33,40 +35,78 @@ pub(super) struct DecryptFlags {
     passphrase_file: Option<PathBuf>,
 }
 
-fn read(path: &Path) -> Result<String, Failure> {
-    std::fs::read_to_string(path)
-        .map_err(|error| Failure::cannot(format!("cannot read {}: {error}", path.display())))
+/// A passphrase with all that its file or variable holds, apart from a byte order mark and the final line endings.
+///
+/// Existing backups are encrypted with exactly this text, so nothing more can be removed from it.
+struct Passphrase {
+    exact: String,
+    /// What its author probably sees in an editor.
+    visible: String,
 }
 
-fn passphrase(file: Option<&Path>) -> Result<Option<String>, Failure> {
-    let text = match (file, std::env::var_os(PASSPHRASE_VARIABLE)) {
-        (Some(path), _) => read(path)?,
-        (None, Some(text)) => {
-            text.into_string().map_err(|_| Failure::cannot("the passphrase is not UTF-8"))?
+impl Passphrase {
+    fn read(file: Option<&Path>) -> Result<Option<Passphrase>, Failure> {
+        let (text, utf16) = match (file, std::env::var_os(PASSPHRASE_VARIABLE)) {
+            (Some(path), _) => {
+                let file = KeyFile::read(path)?;
+                // UTF-16 without a byte order mark can be valid UTF-8 too, and releases have read it as that.
+                (file.as_utf8().map(str::to_owned).or_else(|| file.as_utf16()), file.as_utf16())
+            }
+            (None, Some(text)) => (text.into_string().ok(), None),
+            (None, None) => return Ok(None),
+        };
+        let text =
+            text.ok_or_else(|| Failure::cannot("the passphrase is not Unicode text; save it as UTF-8"))?;
+        let exact = trim_secret(&text).to_owned();
+        // A script that failed to fetch its secret must not write an open backup.
+        if exact.is_empty() {
+            return Err(Failure::cannot(format!(
+                "the passphrase is empty; check its file or {PASSPHRASE_VARIABLE}"
+            )));
         }
-        (None, None) => return Ok(None),
-    };
-    // A script that failed to fetch its secret must not write an open backup.
-    match trim_secret(&text) {
-        "" => {
-            Err(Failure::cannot(format!("the passphrase is empty; check its file or {PASSPHRASE_VARIABLE}")))
-        }
-        passphrase => Ok(Some(passphrase.to_owned())),
+        let visible = trim_secret(&utf16.unwrap_or(text)).trim().replace("\r\n", "\n");
+        Ok(Some(Passphrase { exact, visible }))
     }
+
+    /// What its author may not know to be part of it.
+    fn surprise(&self) -> Option<&'static str> {
+        if self.exact.contains('\0') {
+            Some("has zero bytes, as in UTF-16 without a byte order mark")
+        } else if self.exact.contains(['\r', '\n']) {
+            Some("has several lines")
+        } else {
+            (self.exact != self.visible).then_some("starts or ends with white space")
+        }
+    }
+}
+
+fn recipients_in(path: &Path) -> Result<Vec<String>, Failure> {
+    let mut recipients = Vec::new();
+    for (line, key) in (1..).zip(KeyFile::read(path)?.age_lines()).filter(|(_, key)| !key.is_empty()) {
+        Encoding::new(false, &Protection::Recipients(vec![key.clone()]))
+            .map_err(|error| Failure::cannot(format!("{}:{line}: {error}", path.display())))?;
+        recipients.push(key);
+    }
+    if recipients.is_empty() {
+        note(format!("warning: {} holds no recipient", path.display()));
+    }
+    Ok(recipients)
 }
 
 impl EncryptFlags {
     pub(super) fn protection(&self) -> Result<Protection, Failure> {
         if self.recipient.is_empty() && self.recipients_file.is_empty() {
-            return Ok(
-                passphrase(self.passphrase_file.as_deref())?.map_or(Protection::None, Protection::Passphrase)
-            );
+            let Some(passphrase) = Passphrase::read(self.passphrase_file.as_deref())? else {
+                return Ok(Protection::None);
+            };
+            if let Some(surprise) = passphrase.surprise() {
+                note(format!("warning: the passphrase {surprise}; a restore will need exactly this text"));
+            }
+            return Ok(Protection::Passphrase(passphrase.exact));
         }
-        let mut recipients = self.recipient.clone();
+        let mut recipients: Vec<String> = self.recipient.iter().map(|key| key.trim().to_owned()).collect();
         for path in &self.recipients_file {
-            let text = read(path)?;
-            let keys = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-            recipients.extend(keys.map(str::to_owned));
+            recipients.extend(recipients_in(path)?);
         }
         Ok(Protection::Recipients(recipients))
     }
@@ -75,9 +115,16 @@ impl EncryptFlags {
 impl DecryptFlags {
     pub(super) fn keys(&self) -> Result<Keys, Failure> {
         let mut keys = Keys::default();
-        self.identity.iter().try_for_each(|path| keys.add_identity_file(path))?;
-        if let Some(passphrase) = passphrase(self.passphrase_file.as_deref())? {
-            keys.set_passphrase(passphrase);
+        for path in &self.identity {
+            let mut lines = KeyFile::read(path)?.age_lines();
+            // A copy from the terminal includes the public key.
+            lines.iter_mut().filter(|line| line.starts_with("age1")).for_each(String::clear);
+            keys.add_identities(&lines.join("\n"))
+                .map_err(|error| Failure::cannot(format!("cannot use {}: {error}", path.display())))?;
+        }
+        if let Some(Passphrase { exact, visible }) = Passphrase::read(self.passphrase_file.as_deref())? {
+            keys.add_passphrase(exact);
+            keys.add_passphrase(visible);
         }
         Ok(keys)
     }

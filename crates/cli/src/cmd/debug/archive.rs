@@ -5,9 +5,9 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use chrono::{DateTime, SecondsFormat, Utc};
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use jiff::Timestamp;
 use serde::Serialize;
 
 use super::collect::Part;
@@ -53,7 +53,7 @@ struct Missing<'a> {
 }
 
 impl<'a> Index<'a> {
-    pub(super) fn new(first: &'a Answer, now: DateTime<Utc>, parts: &'a [Part]) -> Index<'a> {
+    pub(super) fn new(first: &'a Answer, now: Timestamp, parts: &'a [Part]) -> Index<'a> {
         let (mut files, mut missing) = (Vec::new(), Vec::new());
         for part in parts {
             let (path, description) = (part.path(), part.description);
@@ -64,7 +64,7 @@ impl<'a> Index<'a> {
         }
         Index {
             format: 1,
-            created: now.to_rfc3339_opts(SecondsFormat::Secs, true),
+            created: format!("{now:.0}"),
             keypact_version: env!("CARGO_PKG_VERSION"),
             cluster: &first.cluster,
             asked_node: first.node,
@@ -104,7 +104,7 @@ impl<'a> Index<'a> {
 pub(super) fn write(
     path: &Path,
     directory: &str,
-    now: DateTime<Utc>,
+    now: Timestamp,
     index: &Index<'_>,
     parts: &[Part],
 ) -> io::Result<u64> {
@@ -117,7 +117,7 @@ pub(super) fn write(
             let mut header = tar::Header::new_ustar();
             header.set_size(text.len() as u64);
             header.set_mode(0o644);
-            header.set_mtime(now.timestamp().unsigned_abs());
+            header.set_mtime(now.as_second().unsigned_abs());
             archive.append_data(&mut header, format!("{directory}/{name}"), text.as_bytes())?;
         }
         archive.into_inner()?.finish()?.sync_all()?;

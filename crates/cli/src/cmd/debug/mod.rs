@@ -10,14 +10,15 @@ mod redact;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chrono::Utc;
 use clap::{Args, Subcommand};
+use jiff::Timestamp;
 use serde_json::json;
 
 use self::archive::Index;
 use super::keyspace::render::size;
 use crate::connect::Connect;
 use crate::failure::Failure;
+use crate::input::duration::{self, SECOND};
 use crate::output::{counted, note, say, say_json};
 
 const AFTER: &str = "\
@@ -53,7 +54,7 @@ struct Bundle {
     /// The .tar.gz file to write; it must not exist [default: keypact-debug-TIME.tar.gz]
     file: Option<PathBuf>,
     /// How long to wait for a node to connect, and for each of its replies
-    #[arg(long, value_name = "SECONDS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = duration::within::<u64>(SECOND, 1..=600))]
     timeout: u64,
     /// Print JSON
     #[arg(long)]
@@ -72,8 +73,8 @@ impl Diagnose {
 
 impl Bundle {
     fn run(self) -> Result<(), Failure> {
-        let now = Utc::now();
-        let name = format!("keypact-debug-{}", now.format("%Y%m%dT%H%M%SZ"));
+        let now = Timestamp::now();
+        let name = format!("keypact-debug-{}", now.strftime("%Y%m%dT%H%M%SZ"));
         let path = self.file.unwrap_or_else(|| format!("{name}.tar.gz").into());
         if path.symlink_metadata().is_ok() {
             return Err(Failure::cannot(format!("{} exists already; name another file", path.display())));

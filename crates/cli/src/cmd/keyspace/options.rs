@@ -2,6 +2,27 @@
 
 use clap::Args;
 
+use crate::input::duration::{self, MILLISECOND};
+use crate::input::size;
+
+// These three rewrite a value in the form that nodes of every release read.
+
+fn parse_size(text: &str) -> Result<String, String> {
+    size::parse(text).map(size::for_node)
+}
+
+fn parse_feed(text: &str) -> Result<String, String> {
+    if text.eq_ignore_ascii_case("off") { Ok(text.to_owned()) } else { parse_size(text) }
+}
+
+fn parse_staleness(text: &str) -> Result<String, String> {
+    if text.eq_ignore_ascii_case("none") {
+        Ok(text.to_owned())
+    } else {
+        duration::count(text, MILLISECOND).map(|ms| ms.to_string())
+    }
+}
+
 // The flags that choose a keyspace's policy. The policy's own parser checks their values.
 #[derive(Args, Default)]
 pub(crate) struct PolicyArgs {
@@ -42,16 +63,16 @@ struct Alterable {
     #[arg(long, value_name = "SCOPE")]
     atomicity: Option<String>,
     /// Memory limit of the keyspace, such as 512mb; 0 for none
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     maxmemory: Option<String>,
     /// At the memory limit: noeviction, allkeys-lru, allkeys-lfu, volatile-ttl, another of Redis's policies, or auto for the nodes' maxmemory_policy
     #[arg(long, value_name = "POLICY")]
     eviction: Option<String>,
     /// Keep the latest SIZE of changes in each partition, such as 64mb, for `keypact feed`, continuous backups and standbys; or off
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = parse_feed)]
     feed: Option<String>,
     /// Range: split a partition above this size; 0 for never
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     split_size: Option<String>,
     /// Range: split a partition above this many requests a second; 0 for never
     #[arg(long, value_name = "N")]
@@ -75,7 +96,7 @@ pub(super) struct RegionArgs {
     #[arg(long, value_name = "REGION,..")]
     readers: Option<String>,
     /// A stale read is at most this old, or goes to the leader
-    #[arg(long, alias = "maxstaleness", value_name = "MS")]
+    #[arg(long, alias = "maxstaleness", value_name = "MS", value_parser = parse_staleness)]
     max_staleness: Option<String>,
 }
 

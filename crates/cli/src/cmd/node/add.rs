@@ -12,6 +12,7 @@ use super::{COMMIT_SECONDS, Target, deadline};
 use crate::cluster::{self, Furnished};
 use crate::cmd::keyspace::render::items;
 use crate::failure::Failure;
+use crate::input::duration;
 use crate::output::{counted, note};
 use crate::ports;
 use crate::regions::{self, Site};
@@ -40,8 +41,8 @@ pub(super) struct Add {
     /// Its id [default: one that was never used]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     id: Option<u64>,
-    /// How long to wait until it has caught up; 0: do not wait [default: 60; 0 for another host]
-    #[arg(long, alias = "patience", value_name = "SECONDS")]
+    /// How long to wait until it has caught up; 0: do not wait [default: 60s; 0 for another host]
+    #[arg(long, alias = "patience", value_name = "DURATION", value_parser = duration::seconds)]
     timeout: Option<u64>,
 }
 

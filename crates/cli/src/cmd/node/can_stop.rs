@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::{Target, deadline};
 use crate::failure::Failure;
+use crate::input::duration;
 use crate::output::{counted, note, say, say_json};
 
 pub(super) const AFTER: &str = "\
@@ -33,7 +34,7 @@ pub(super) struct CanStop {
     /// The node's id [default: the node at --host and --port]
     node: Option<u64>,
     /// Wait up to this long for the answer to become yes
-    #[arg(long, default_value_t = 0, value_name = "SECONDS")]
+    #[arg(long, default_value_t = 0, value_name = "DURATION", value_parser = duration::seconds)]
     wait: u64,
     /// Accept an outage of partitions that tolerate no failure even when healthy, such as those with REPLICAS 1
     #[arg(long)]
