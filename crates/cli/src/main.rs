@@ -2,7 +2,7 @@
 //!
 //! One file per command in `cmd`; what several of them need stands beside this file:
 //! `config` (a node's TOML), `cluster` (folders of nodes), `ports`, `fleet` (node processes), `probe` (asking nodes how they are),
-//! `load` (clients that record what they were told), `signals`, `output`, `failure` (exit codes).
+//! `load` (clients that record what they were told), `signals`, `input` (times, sizes and key files), `output`, `failure` (exit codes).
 
 mod address;
 mod certificates;
@@ -15,6 +15,7 @@ mod failure;
 mod feeds;
 mod fleet;
 mod health;
+mod input;
 mod load;
 mod migrate;
 mod output;
@@ -60,6 +61,7 @@ enum Command {
     Import(cmd::migrate::Import),
     Export(cmd::migrate::Export),
     Backup(cmd::backup::Backup),
+    Changes(cmd::backup::Changes),
     Restore(cmd::backup::Restore),
     Recover(cmd::backup::Recover),
     Debug(cmd::debug::Diagnose),
@@ -92,6 +94,7 @@ fn main() -> ExitCode {
         Command::Import(import) => import.run(),
         Command::Export(export) => export.run(),
         Command::Backup(backup) => backup.run(),
+        Command::Changes(changes) => changes.run(),
         Command::Restore(restore) => restore.run(),
         Command::Recover(recover) => recover.run(),
         Command::Debug(debug) => debug.run(),
