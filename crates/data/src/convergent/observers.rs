@@ -1,9 +1,11 @@
 //! What a store reports to its node: keyspace events, and elements for blocked clients.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use keypact_ordering::clock::{Dot, ReplicaId};
 
-use super::item::Section;
+use super::item::{Cell, Section};
 use super::{Settings, Store};
 use crate::KeyEvent;
 use crate::demand::{Changes, Supplier, Supply, Wanted};
@@ -26,6 +28,11 @@ impl Settings {
 
 #[doc(hidden)]
 impl Store {
+    /// The value of a string key, whatever its deadline. The lookup does not count as an access.
+    pub fn peek_string(&self, key: &[u8]) -> Option<Cow<'_, [u8]>> {
+        self.items.value(Cell::string(key))
+    }
+
     /// Whether [`Store::take_events`] has any.
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()

@@ -1,5 +1,7 @@
 //! What a node asks of a partition besides commands: statistics, events, eviction, hashing and splitting.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use keypact_partitioning::range::RangeKey;
 use keypact_resp::Value;
@@ -83,6 +85,13 @@ impl Partition {
     /// Whether `key` is inside the partition's range and under no fenced prefix.
     pub fn owns(&self, key: &[u8]) -> bool {
         self.store.scope.owns(key)
+    }
+
+    /// The value of a string key. The lookup counts neither as a hit or miss nor as an access.
+    #[doc(hidden)]
+    pub fn peek_string(&self, key: &[u8]) -> Option<Cow<'_, [u8]>> {
+        let slot = self.view(0).peek(key).filter(|slot| self.owns(key) && slot.kind() == Kind::String)?;
+        Some(slot.text().whole())
     }
 
     /// The reply to an `SADD` whose members all exist at `wall_ms`; `None` for any other command.

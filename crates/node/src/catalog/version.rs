@@ -136,6 +136,14 @@ features! {
     RecordedRebases = 4,
     /// The catalog entry that drops the replaced replicas of a move which cannot finish.
     EarlyDrops = 4,
+    /// A leader tells a reader at the end of a feed which time its next record would have.
+    FeedTimes = 4,
+    /// A dropped keyspace is closed first, and keeps its groups while named readers finish its feed.
+    ClosedKeyspaces = 4,
+    /// The row of a named reader has the user to whom it belongs.
+    ReaderOwners = 4,
+    /// Observations of health tell whether a stopped import has suspended expiry.
+    ImportObservations = 4,
 }
 
 impl Feature {

@@ -79,6 +79,7 @@ kinds! {
     DiskLow "disk_low" Warning,
     LinkRelayed "link_relayed" Warning,
     ReplicasReduced "replicas_reduced" Warning,
+    ExpirySuspended "expiry_suspended" Warning,
 }
 
 impl Serialize for Kind {

@@ -7,6 +7,7 @@
 mod assess;
 mod causes;
 mod condition;
+mod imports;
 mod layout;
 mod observe;
 mod offline;

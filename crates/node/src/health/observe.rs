@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use keypact_protocol::{Context, GroupId, NodeId};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
+use super::imports::{Imports, STATE_KEY};
 use crate::catalog::Feature;
 use crate::env::{MS, Shared};
 use crate::replica::Replica;
@@ -54,6 +55,15 @@ pub struct Observation {
     /// Peers that it reaches only through another node, each with that node.
     pub relayed: Vec<(u64, u64)>,
     pub findings: Vec<Finding>,
+    /// It holds the state of an import that stopped with postponed deadlines. Not a [`Fault`], because the command lines of
+    /// releases ignore an unknown field, but refuse an unknown variant.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not", deserialize_with = "trailing_flag")]
+    pub has_suspended_expiry: bool,
+}
+
+/// An encoding by position ends before a last field that is unset.
+fn trailing_flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+    Ok(bool::deserialize(deserializer).unwrap_or(false))
 }
 
 /// Whether a replica with this role, in any protocol's terms, has yet to become a full member of its group.
@@ -69,12 +79,13 @@ struct Goal {
     is_lagging: bool,
 }
 
-/// Replicas that are behind, and groups that wait for a commit. Under load some always are; what matters is for how long.
+/// Replicas that are behind, groups that wait for a commit, and imports that are idle. What matters is for how long.
 #[derive(Debug, Default)]
 struct Waits {
     goals: BTreeMap<(GroupId, NodeId), Goal>,
     /// The commit index, and since when the leader has been waiting at it.
     commits: BTreeMap<GroupId, (u64, u64)>,
+    imports: Imports,
 }
 
 /// Observes a node. To detect lag it must be used about once a second.
@@ -96,6 +107,7 @@ impl Observer {
             node.plane.groups.iter().filter(|replica| replica.group() != CATALOG || follows_catalog)
         {
             pass.replica(replica);
+            pass.import(replica);
         }
         for (group, _) in shared.catalog.placed_on(node.id(), node.config().incarnation) {
             pass.report_if(node.plane.groups.get(group.id).is_none(), group.id, node.id(), Fault::Rebuilding);
@@ -109,6 +121,8 @@ impl Observer {
             is_restoring: node.is_restoring(),
             unreachable: unreachable.map(|peer| peer.0).collect(),
             relayed: node.relayed_peers().into_iter().map(|(peer, via)| (peer.0, via.0)).collect(),
+            has_suspended_expiry: pass.after.imports.has_suspended_expiry(context.now_ns)
+                && shared.catalog.supports(Feature::ImportObservations),
             findings: pass.findings,
             ..Observation::default()
         }
@@ -201,6 +215,19 @@ impl Pass<'_> {
             own,
             Fault::MemoryFull,
         );
+    }
+
+    /// Only a leader looks, since the state also stands still at a follower that is cut off. Gossip has no leader.
+    fn import(&mut self, replica: &Replica) {
+        let (group, before) = (replica.group(), &self.before.imports);
+        if !replica.leads() && replica.adapter().own_state().is_none() {
+            return;
+        }
+        match replica.peek_string(STATE_KEY) {
+            Some(state) => self.after.imports.record(before, group, &state, self.now_ns),
+            None if replica.is_lent() => self.after.imports.keep(before, group),
+            None => {}
+        }
     }
 
     fn reaches_majority(&self, peers: &[PeerProgress]) -> bool {

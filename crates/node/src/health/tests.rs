@@ -181,6 +181,18 @@ fn warnings_leave_a_cluster_healthy() {
 }
 
 #[test]
+fn suspended_expiry_is_one_warning_and_otherwise_leaves_the_encoding_as_released() {
+    let suspend = |seen: &mut Observation| seen.has_suspended_expiry = true;
+    let health = cluster(RAFT).observing(1, suspend).observing(2, suspend).snapshot().assess();
+    assert!(matches!(health.conditions[..], [Condition { kind: Kind::ExpirySuspended, .. }]));
+    for (has_suspended_expiry, length) in [(false, 9), (true, 10)] {
+        let observation = Observation { has_suspended_expiry, ..Observation::default() };
+        let bytes = postcard::to_allocvec(&observation).unwrap();
+        assert_eq!((bytes.len(), postcard::from_bytes(&bytes).unwrap()), (length, observation));
+    }
+}
+
+#[test]
 fn conditions_are_grouped_by_their_cause() {
     let regional = || cluster(RAFT).located(["us/a", "eu/a", "eu/b", "us/b", "us/b"]);
     let rows: [(Cluster, &[&str]); 8] = [

@@ -55,6 +55,14 @@ impl super::Replica {
         (&mut *self.adapter as &mut dyn core::any::Any).downcast_mut()
     }
 
+    /// The value of a string key in any kind of replica, without a trace in statistics or access times.
+    pub(crate) fn peek_string(&self, key: &[u8]) -> Option<std::borrow::Cow<'_, [u8]>> {
+        match self.gossip() {
+            Some(adapter) => adapter.store().peek_string(key),
+            None => self.partition()?.peek_string(key),
+        }
+    }
+
     /// How many events of each writer a gossip replica holds.
     pub(crate) fn gossip_events(&self) -> BTreeMap<u64, u64> {
         let adapter = self.gossip();
