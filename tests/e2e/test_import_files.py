@@ -377,3 +377,18 @@ def test_only_a_payload_may_exceed_the_argument_limit(node):
     with node.connect() as client:
         client.socket.sendall(encode("RESTORE", "k", 0, "")[:-6] + b"$%d\r\n" % ((256 << 20) + 1))
         assert "invalid bulk length" in str(client.read())
+
+
+@pytest.mark.parametrize(
+    ("start", "repeated"),
+    [
+        (b"*1\r\n$5\r\nMULTI\r\n", b"*2\r\n$3\r\nDEL\r\n$999\r\n%s\r\n" % bytes(999)),
+        (b"*9999\r\n", b"$9999\r\n%s\r\n" % bytes(9999)),
+    ],
+    ids=["transaction", "command"],
+)
+def test_a_small_file_that_expands_to_a_huge_command_or_transaction_is_refused(node, tmp_path, start, repeated):
+    path = tmp_path / "small.aof.gz"
+    path.write_bytes(gzip.compress(start) + gzip.compress(repeated * ((1 << 20) // len(repeated))) * 40)
+    done = node.cli("import", path, check=False)
+    assert (done.returncode, "expands to over 32 MiB" in done.stderr) == (2, True), done.stderr

@@ -1,6 +1,7 @@
 //! Imports RDB files and append-only files. They are read in full first, so that a damaged one changes nothing.
 
-use std::io::{self, BufRead};
+use std::cell::Cell;
+use std::io::{self, BufRead, Read};
 use std::path::Path;
 
 use keypact_data::rdb::aof::{Commands, Replay};
@@ -16,6 +17,9 @@ use crate::output::{agreeing, counted, note};
 /// A diskless primary sends these hexadecimal digits before and after its RDB file. `redis-cli --rdb -` keeps the second copy.
 const MARK_BYTES: usize = 40;
 const MAX_FRAMING_BYTES: u64 = 256;
+/// A command or transaction is held in memory until it ends. It may have this size, or [`MAX_EXPANSION`] times that of its file.
+const MIN_UNIT_BYTES: u64 = 32 << 20;
+const MAX_EXPANSION: u64 = 20;
 
 pub(super) struct Files {
     /// Only the first can start with an RDB file.
@@ -133,7 +137,7 @@ fn skip_to_contents(source: &mut dyn BufRead) -> io::Result<bool> {
             start if has_signature(start) => return Ok(true),
             [] | [b'*' | b'#', ..] => return Ok(false),
             [b'\n' | b'$' | b'+', ..] => {
-                io::Read::take(&mut *source, MAX_FRAMING_BYTES).skip_until(b'\n')?;
+                Read::take(&mut *source, MAX_FRAMING_BYTES).skip_until(b'\n')?;
             }
             _ => {
                 return Err(io::Error::other(
@@ -157,6 +161,36 @@ fn begin_pass(activity: &str, input: &Input) -> impl FnMut(u64) + use<> {
     }
 }
 
+/// Fails once `read_bytes`, which its user resets after each command, exceeds the limit. Only a compressed file can get there.
+struct Bounded<'a> {
+    source: &'a mut dyn BufRead,
+    limit_bytes: u64,
+    read_bytes: &'a Cell<u64>,
+}
+
+impl BufRead for Bounded<'_> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        if self.read_bytes.get() > self.limit_bytes {
+            let limit = self.limit_bytes >> 20;
+            return Err(io::Error::other(format!(
+                "one command or transaction in it expands to over {limit} MiB; if you trust the file, decompress it first"
+            )));
+        }
+        self.source.fill_buf()
+    }
+
+    fn consume(&mut self, length: usize) {
+        self.read_bytes.set(self.read_bytes.get() + length as u64);
+        self.source.consume(length);
+    }
+}
+
+impl Read for Bounded<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.fill_buf()?.read(buffer).inspect(|length| self.consume(*length))
+    }
+}
+
 /// Reads one file: its RDB part with `read_rdb`, and each command with `take`.
 fn read(
     input: &Input,
@@ -173,9 +207,13 @@ fn read(
                 return Err(io::Error::other("more data follows the end of the RDB file"));
             }
         }
+        let (limit_bytes, unit_bytes) =
+            (MIN_UNIT_BYTES.max(input.bytes.saturating_mul(MAX_EXPANSION)), Cell::new(0));
+        let mut source = Bounded { source: &mut source, limit_bytes, read_bytes: &unit_bytes };
         let (mut commands, mut count) =
             (Commands::new(&mut source, rdb.as_ref().map_or(0, |rdb| rdb.bytes)), 0);
         while let Some(command) = commands.next_command()? {
+            unit_bytes.set(0);
             take(command)?;
             count += 1;
         }
