@@ -151,6 +151,20 @@ def test_the_operator_is_never_locked_out(protected, tmp_path):
     assert logs_in(protected, "root", "SECRET") and not logs_in(protected, "default", PASSWORD)
 
 
+def test_line_ends_and_encodings_do_not_change_what_is_read(node, tmp_path):
+    text, path = "# It's a comment.\ntimeout 7\n\nuser app on >SECRET ~é:* +get\n", tmp_path / "redis.conf"
+    path.write_text(text, encoding="utf-8")
+    expected = run(node, "--config", path, "--dry-run")
+    assert len(expected) == 2
+    for line_end, encoding in [("\r", "utf-8"), ("\r\n", "utf-16"), ("\r", "utf-16-le"), ("\n", "utf-16-be")]:
+        path.write_bytes(text.replace("\n", line_end).encode(encoding))
+        assert run(node, "--config", path, "--dry-run") == expected, (line_end, encoding)
+    path.write_bytes(b'user app on ">SECRET\rx"\n')
+    run(node, "--config", path)
+    with node.connect() as connection:
+        assert connection("AUTH", "app", "SECRET\rx") == "OK"
+
+
 def test_a_file_that_cannot_be_read_changes_nothing(node, tmp_path):
     before = node("CONFIG", "GET", "timeout"), node("ACL", "LIST")
     cases = {

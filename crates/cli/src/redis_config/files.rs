@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use keypact_data::glob;
 use keypact_resp::internal::split_inline;
 
+use crate::input::key_file::decode_utf16;
+
 const FILE_BYTES_MAX: u64 = 32 << 20;
 const FILES_MAX: usize = 1_000;
 
@@ -123,7 +125,9 @@ fn contents(path: &Path) -> Result<Vec<u8>, String> {
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut text))
         .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    if text.contains(&0) || text.len() as u64 > FILE_BYTES_MAX {
+    let is_too_large = text.len() as u64 > FILE_BYTES_MAX;
+    let text = decode_utf16(&text).map_or(text, String::into_bytes);
+    if text.contains(&0) || is_too_large {
         return Err(format!("{} is not a text file of at most {} MiB", path.display(), FILE_BYTES_MAX >> 20));
     }
     Ok(text)
@@ -132,8 +136,22 @@ fn contents(path: &Path) -> Result<Vec<u8>, String> {
 /// With their numbers, and without comments and blank lines.
 fn lines(text: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    let numbered = (1..).zip(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii));
-    numbered.filter(|(_, line)| !line.is_empty() && !line.starts_with(b"#"))
+    // The end-of-file mark of DOS.
+    let text = text.strip_suffix(b"\x1a").unwrap_or(text);
+    let lines = text.split(|byte| *byte == b'\n').flat_map(split_at_carriage_returns);
+    (1..).zip(lines.map(<[u8]>::trim_ascii)).filter(|(_, line)| !line.is_empty() && !line.starts_with(b"#"))
+}
+
+/// A carriage return ends a line too, except within quotes, where Redis takes it as part of the value.
+fn split_at_carriage_returns(text: &[u8]) -> Vec<&[u8]> {
+    let text = text.strip_suffix(b"\r").unwrap_or(text);
+    let is_whole = |line: &[u8]| line.trim_ascii().starts_with(b"#") || split_inline(line).is_ok();
+    let lines: Vec<&[u8]> = text.split(|byte| *byte == b'\r').collect();
+    if lines.iter().all(|line| is_whole(line)) || text.trim_ascii().starts_with(b"#") || !is_whole(text) {
+        lines
+    } else {
+        vec![text]
+    }
 }
 
 fn directive<'a>(mut words: impl Iterator<Item = &'a [u8]>, file: &Path, line: usize) -> Directive {
