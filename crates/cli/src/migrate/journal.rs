@@ -9,6 +9,9 @@ use keypact_resp::Value;
 
 use super::link::{Link, Pipeline, bytes, error_in, permanent};
 
+/// The error of a try that had no effect, because the key changed after it was read.
+pub(super) const ABORTED: &str = "the transaction was aborted";
+
 pub(super) enum Outcome {
     Replies(Vec<Value>),
     /// Applied, but the replies never arrived.
@@ -84,7 +87,7 @@ impl Journal {
                 self.link.disconnect();
                 Ok(Outcome::Refused(queued.iter().chain([&error]).find_map(error_in).unwrap_or_default()))
             }
-            _ => Err(io::Error::other("the transaction was aborted")),
+            _ => Err(io::Error::other(ABORTED)),
         }
     }
 

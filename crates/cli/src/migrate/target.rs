@@ -29,6 +29,8 @@ const SETTLE_PAUSE: Duration = Duration::from_secs(1);
 /// A key that is gone this close to its expiry time may have expired by the target's clock.
 const CLOCK_SKEW_MS: i64 = 1_000;
 const LOST: &str = "the target no longer holds all of it: it was evicted, or a client changed it";
+/// Starts the error for a list or stream that is shorter or longer than what was sent.
+const OTHER_LENGTH: &str = "the target has";
 const NO_FIELD_EXPIRY: &str = "some of its fields expire, which the target does not support (it needs Redis 7.4 or Valkey 9); \
                                upgrade the target, or HPERSIST the fields";
 
@@ -59,6 +61,7 @@ pub(super) struct Target {
     /// The first error of the key in progress, which can span batches.
     error: Option<String>,
     ledger: Ledger,
+    accepts_evictions: bool,
     report: Report,
 }
 
@@ -94,8 +97,14 @@ impl Target {
             connection: Some((peer, None)),
             error: None,
             ledger: Ledger::new(),
+            accepts_evictions: false,
             report: Report::default(),
         })
+    }
+
+    /// For a mirror, which no client writes to: a key that is not whole is deleted, and is no failure.
+    pub(super) fn accepting_evictions(self, accepts_evictions: bool) -> Target {
+        Target { accepts_evictions, ..self }
     }
 
     pub(super) fn max_argument_bytes(&mut self) -> io::Result<usize> {
@@ -128,7 +137,7 @@ impl Target {
         Ok(self.report)
     }
 
-    /// Reports the copied keys that are gone or incomplete. It deletes none, since a client may have made the change.
+    /// Reports the copied keys that are gone or incomplete. Except in a mirror it deletes none, since a client may have made the change.
     fn check_copied_keys(&mut self) -> io::Result<()> {
         let (mut entries, mut has_settled) = (self.ledger.drain()?.peekable(), false);
         while let Some(first) = entries.next() {
@@ -150,9 +159,13 @@ impl Target {
                 std::thread::sleep(SETTLE_PAUSE);
                 (errors, has_settled) = (self.send(&checks)?, true);
             }
+            let mut cleanup = Batch { database, ..Batch::default() };
             for (entry, error) in part.into_iter().zip(errors) {
                 match error {
                     None => {}
+                    Some(error) if error == LOST && self.accepts_evictions => {
+                        unlink(&entry.key, &mut cleanup)
+                    }
                     Some(error) if error == LOST => self.lose(&entry),
                     Some(error) => {
                         warn_unchecked(error);
@@ -160,6 +173,7 @@ impl Target {
                     }
                 }
             }
+            self.send(&cleanup)?;
         }
         Ok(())
     }
@@ -243,14 +257,16 @@ impl Target {
                             self.report.keys += 1;
                             self.ledger.push(batch.database, &key, expires_ms, check);
                         }
+                        Some(reason) if self.accepts_evictions && reason.starts_with(OTHER_LENGTH) => {
+                            unlink(&key, &mut cleanup)
+                        }
                         Some(reason) => {
                             self.problem(
                                 format!("key {} of database {}", quoted(&key), batch.database),
                                 reason,
                             );
                             if is_multipart {
-                                keypact_resp::encode_command(&[b"UNLINK", &key], &mut cleanup.commands);
-                                cleanup.steps.push(Step::Reply(Expect::Success));
+                                unlink(&key, &mut cleanup);
                             }
                         }
                     }
@@ -290,6 +306,11 @@ impl Target {
     }
 }
 
+fn unlink(key: &[u8], batch: &mut Batch) {
+    keypact_resp::encode_command(&[b"UNLINK", key], &mut batch.commands);
+    batch.steps.push(Step::Reply(Expect::Success));
+}
+
 fn check_reply(peer: &mut Peer, expect: Expect) -> io::Result<Option<String>> {
     match peer.head()? {
         Head::Array(count) => {
@@ -306,7 +327,7 @@ fn check_item(head: Head, peer: &mut Peer, expect: Expect) -> io::Result<Option<
         (Head::Error(error), _) if lacks_field_expiry(&error) => Some(NO_FIELD_EXPIRY.to_owned()),
         (Head::Error(error), _) => Some(error),
         (Head::Integer(found), Expect::Length(length)) if found as u64 != length => {
-            Some(format!("the target has {} instead of {length}", counted(found, "element")))
+            Some(format!("{OTHER_LENGTH} {} instead of {length}", counted(found, "element")))
         }
         (Head::Integer(found), Expect::Intact(least)) if (found as u64) < least => Some(LOST.to_owned()),
         (Head::Bulk(length), _) => peer.end_bulk(length).map(|()| None)?,

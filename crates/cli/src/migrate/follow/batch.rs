@@ -1,27 +1,30 @@
-//! The commands of one transaction at the target, and the keys that become dirty if some of them fail.
-
-use std::collections::BTreeSet;
+//! The commands of one transaction at the target.
 
 use keypact_data::{Command, describe};
+use keypact_resp::Value;
 
 use super::layout::Layout;
-use super::task::{Key, Task};
+use super::moves::{Halves, is_divisible};
+use super::task::Key;
 use crate::migrate::link::{Pipeline, number};
 
 /// A batch is committed when it reaches one of these. A transaction of the source is divided only at several times as much.
-const FULL: Size = Size { commands: 16_384, keys: 32_768, moves: 256, repeats: 4_096, bytes: 2 << 20 };
+const FULL: Size =
+    Size { commands: 16_384, keys: 32_768, moves: 256, repeats: 4_096, divided: 0, bytes: 2 << 20 };
 /// Within the limits of a transaction across partitions.
 const LARGEST: Size =
-    Size { commands: 1 << 19, keys: 131_000, moves: 1_000, repeats: 65_536, bytes: 12 << 20 };
+    Size { commands: 1 << 19, keys: 131_000, moves: 1_000, repeats: 65_536, divided: 0, bytes: 12 << 20 };
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Size {
     commands: usize,
     keys: usize,
     /// Commands that may carry data from one partition to another.
-    moves: usize,
+    pub(super) moves: usize,
     /// The target evaluates a transaction in one round for each move, and each round repeats the writes before it.
     repeats: usize,
+    /// Moves that are sent as two commands, and need no round. Their limit varies.
+    pub(super) divided: usize,
     bytes: usize,
 }
 
@@ -33,7 +36,9 @@ impl Size {
             || (keys > 1
                 && !is_key_by_key(command)
                 && command.keys().zip(command.keys().skip(1)).any(is_apart));
-        Size { commands: 1, keys, moves: is_move.into(), repeats: 0, bytes: command.encoded_len() }
+        let divided = usize::from(is_move && is_divisible(command));
+        let moves = usize::from(is_move) - divided;
+        Size { commands: 1 + divided, keys, moves, repeats: 0, divided, bytes: command.encoded_len() }
     }
 
     /// `other` comes later.
@@ -43,6 +48,7 @@ impl Size {
             keys: self.keys + other.keys,
             moves: self.moves + other.moves,
             repeats: self.repeats + other.repeats + other.moves * (self.commands + self.bytes / 1_024),
+            divided: self.divided + other.divided,
             bytes: self.bytes + other.bytes,
         }
     }
@@ -59,6 +65,14 @@ impl Size {
         self.exceeds(FULL)
     }
 
+    pub(super) fn is_full_of_moves(self) -> bool {
+        self.moves > FULL.moves || self.repeats > FULL.repeats
+    }
+
+    pub(super) fn spare_bytes(self, layout: &Layout) -> usize {
+        capacity(layout).1.saturating_sub(self.bytes)
+    }
+
     pub(super) fn is_too_large(self, layout: &Layout) -> bool {
         self.exceeds(Size { bytes: capacity(layout).1, ..LARGEST })
     }
@@ -70,7 +84,7 @@ pub(in crate::migrate) fn capacity(layout: &Layout) -> (usize, usize) {
 }
 
 /// Whether each key's result is independent of the other keys.
-fn is_key_by_key(command: &Command) -> bool {
+pub(super) fn is_key_by_key(command: &Command) -> bool {
     matches!(command.spec().name, "del" | "unlink" | "mset")
 }
 
@@ -96,124 +110,135 @@ pub(super) fn keys(database: u64, command: &Command) -> impl Iterator<Item = (u6
     })
 }
 
+pub(super) fn written_keys(database: u64, command: &Command) -> impl Iterator<Item = Key> {
+    let written = keys(database, command).filter(|(_, _, is_written)| *is_written);
+    written.map(|(database, key, _)| (database, key.to_vec()))
+}
+
 pub(super) enum Entry {
     Select,
     /// A command of the source, in this database.
     Replay(u64, Command),
+    /// The same for a move between partitions. It is sent whole unless it has been given halves.
+    Move(u64, Command, Option<Box<Halves>>),
     /// A part of a key's fresh copy.
-    Copy(Command),
+    Copy(u64, Command),
+    /// Asks whether the key exists. It fails if the key does not.
+    Probe(Key),
     /// Not sent, so it has no reply. These keys are copied instead.
     Skip(Vec<Key>),
 }
 
+impl Entry {
+    /// The source's command that the entry applies, with its database.
+    pub(super) fn replayed(&self) -> Option<(u64, &Command)> {
+        match self {
+            Entry::Replay(database, command) | Entry::Move(database, command, _) => {
+                Some((*database, command))
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) fn replies(&self) -> usize {
+        match self {
+            Entry::Skip(_) => 0,
+            Entry::Move(_, _, Some(_)) => 2,
+            _ => 1,
+        }
+    }
+
+    /// The first reply, if any other makes the entry's keys dirty.
+    pub(super) fn expected_reply(&self) -> Option<&Value> {
+        match self {
+            Entry::Move(_, _, Some(halves)) => Some(&halves.expected),
+            Entry::Probe(_) => Some(const { &Value::Integer(1) }),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Default)]
 pub(super) struct Batch {
-    pub(super) commands: Pipeline,
     pub(super) entries: Vec<Entry>,
     pub(super) size: Size,
-    selected: u64,
 }
 
 impl Batch {
-    pub(super) fn new(database: u64) -> Batch {
-        Batch {
-            commands: Pipeline::default(),
-            entries: Vec::new(),
-            size: Size::default(),
-            selected: database,
-        }
-    }
-
-    pub(super) fn select(&mut self, database: u64) {
-        if std::mem::replace(&mut self.selected, database) != database {
-            self.commands.push(&[b"SELECT", database.to_string().as_bytes()]);
-            self.entries.push(Entry::Select);
-        }
-    }
-
-    pub(super) fn push(&mut self, database: u64, entry: Entry, size: Size) {
-        if let Entry::Replay(_, command) | Entry::Copy(command) = &entry {
-            self.select(database);
-            self.commands.push_all(command.arguments().iter());
-        }
+    pub(super) fn push(&mut self, entry: Entry, size: Size) {
         self.entries.push(entry);
         self.size = self.size.plus(size);
     }
 
     pub(super) fn skip(&mut self, keys: Vec<Key>) {
-        self.size = self.size.plus(Size { commands: 1, keys: keys.len(), ..Size::default() });
-        self.entries.push(Entry::Skip(keys));
+        let size = Size { commands: 1, keys: keys.len(), ..Size::default() };
+        self.push(Entry::Skip(keys), size);
     }
 }
 
-/// The keys that may differ from the source's, and wait for a fresh copy.
-#[derive(Clone, Default)]
-pub(super) struct Dirty {
-    /// Commands are replayed on these, so a copy must be written at its exact place in the stream.
-    pub(super) ordered: BTreeSet<Key>,
-    /// In keyspaces without transactions. They are only ever copied.
-    pub(super) unordered: BTreeSet<Key>,
-    /// They passed their state to another key, which could pass it back. They stay dirty until both are copied together.
-    retained: BTreeSet<Key>,
+/// A batch as it is sent.
+pub(super) struct Encoded {
+    pub(super) commands: Pipeline,
+    /// In the order of their replies.
+    pub(super) entries: Vec<Entry>,
+    selected: u64,
 }
 
-impl Dirty {
-    pub(super) fn len(&self) -> usize {
-        self.ordered.len() + self.unordered.len()
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Key> {
-        self.ordered.iter().chain(&self.unordered)
-    }
-
-    /// Returns whether the key was clean.
-    pub(super) fn mark(&mut self, layout: &Layout, key: Key) -> bool {
-        if layout.is_transactional(key.0, &key.1) { &mut self.ordered } else { &mut self.unordered }
-            .insert(key)
-    }
-
-    /// All keys must be transactional.
-    pub(super) fn swap(&mut self, first: u64, second: u64) {
-        assert!(self.unordered.is_empty(), "a swap would change their keyspaces");
-        let swap =
-            |database| if [first, second].contains(&database) { first + second - database } else { database };
-        for keys in [&mut self.ordered, &mut self.retained] {
-            *keys = std::mem::take(keys).into_iter().map(|(database, key)| (swap(database), key)).collect();
-        }
-    }
-
-    pub(super) fn mark_copied(&mut self, key: &Key) {
-        if !self.retained.remove(key) {
-            self.ordered.remove(key);
-        }
-    }
-
-    /// Marks what an entry wrote, if it failed or may have read a dirty key.
-    pub(super) fn account(&mut self, task: &Task, layout: &Layout, entry: &Entry, has_failed: bool) {
-        let (database, command) = match entry {
-            Entry::Replay(database, command) if has_failed || !self.ordered.is_empty() => {
-                (*database, command)
+impl Encoded {
+    /// The commands start and end in the database `home`.
+    pub(super) fn new(entries: Vec<Entry>, home: u64) -> Encoded {
+        let mut encoded = Encoded { commands: Pipeline::default(), entries: Vec::new(), selected: home };
+        for entry in entries {
+            match &entry {
+                Entry::Move(database, _, Some(halves)) => {
+                    let commands = encoded.select(*database);
+                    halves.commands.iter().for_each(|half| commands.push_all(half.iter()));
+                }
+                Entry::Replay(database, command)
+                | Entry::Move(database, command, None)
+                | Entry::Copy(database, command) => {
+                    encoded.select(*database).push_all(command.arguments().iter())
+                }
+                Entry::Probe((database, key)) => encoded.select(*database).push(&[b"EXISTS", key]),
+                Entry::Skip(_) => {}
+                Entry::Select => unreachable!("only encoding selects databases"),
             }
-            Entry::Skip(keys) => {
-                return keys
-                    .iter()
-                    .filter(|key| task.follows(key.0))
-                    .for_each(|key| _ = self.mark(layout, key.clone()));
-            }
-            _ => return,
+            encoded.entries.push(entry);
+        }
+        encoded.select(home);
+        encoded
+    }
+
+    fn select(&mut self, database: u64) -> &mut Pipeline {
+        if std::mem::replace(&mut self.selected, database) != database {
+            self.commands.push(&[b"SELECT", database.to_string().as_bytes()]);
+            self.entries.push(Entry::Select);
+        }
+        &mut self.commands
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::migrate::follow::recopy::for_each_command;
+
+    /// Commands of database 0, separated by semicolons. All moves cross partitions.
+    pub(in crate::migrate::follow) fn entries(commands: &str) -> Vec<Entry> {
+        let entry = |text: &str| {
+            let parts: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
+            let command = Command::from_parts(&parts).expect("a valid command");
+            if is_divisible(&command) { Entry::Move(0, command, None) } else { Entry::Replay(0, command) }
         };
-        let is_dirty =
-            |(database, key, _): (u64, &[u8], bool)| self.ordered.contains(&(database, key.to_vec()));
-        let spreads = !is_key_by_key(command)
-            && keys(database, command).nth(1).is_some()
-            && keys(database, command).any(is_dirty);
-        if has_failed || spreads {
-            let written = keys(database, command).filter(|(_, _, is_written)| *is_written);
-            let written: Vec<Key> = written.map(|(database, key, _)| (database, key.to_vec())).collect();
-            let (was_dirty, is_new): (Vec<Key>, Vec<Key>) =
-                written.into_iter().partition(|key| !self.mark(layout, key.clone()));
-            if spreads && !is_new.is_empty() {
-                self.retained.extend(was_dirty);
-            }
-        }
+        commands.split(';').map(entry).collect()
+    }
+
+    /// What the target would get, in the same notation.
+    pub(in crate::migrate::follow) fn sent(entries: Vec<Entry>) -> String {
+        let mut commands = Vec::new();
+        for_each_command(Encoded::new(entries, 0).commands.bytes, None, |command| {
+            commands.push(command.iter().map(String::from_utf8_lossy).collect::<Vec<_>>().join(" "));
+        });
+        commands.join(";")
     }
 }

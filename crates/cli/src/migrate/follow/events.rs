@@ -1,114 +1,59 @@
 //! Follows a source that refuses `PSYNC`: scans it, then copies again each key that a keyspace event names.
 //!
-//! Events are lost with their connection, so each new subscription starts with a scan. A copy can be repeated, so no position is stored.
+//! Events are lost with their connection, so each new subscription starts with a scan. So does any other gap in them, which `audit`
+//! finds. A copy can be repeated, so no position is stored.
 
+mod audit;
 mod setting;
+mod subscription;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
-use keypact_resp::ValueParser;
-
-use super::feed::{SAMPLE_INTERVAL, SILENCE_LIMIT};
+use super::copier::{Copier, Urgency};
 use super::layout::Layout;
-use super::recopy;
 use super::state::State;
 use super::task::{Complaints, End, Key, Task};
 use crate::migrate::journal::Journal;
 use crate::migrate::libraries;
-use crate::migrate::link::{
-    LIMITS, Link, Pipeline, bytes, error_in, info_field, integer, item, number, permanent, text,
-};
+use crate::migrate::link::{Link, Pipeline, integer};
 use crate::migrate::meter::{Meter, Pace, lead};
-use crate::migrate::peer::Peer;
 use crate::migrate::topology::scan_all;
 use crate::output::{counted, note};
+use audit::{Gap, Reading};
+use subscription::{IDLE_WAIT, Inbox, listen, lock};
 
-const IDLE_WAIT: Duration = Duration::from_millis(10);
+const AUDIT_INTERVAL: Duration = Duration::from_millis(200);
+/// For consumer groups and function libraries.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Commands that change many keys without an event.
-const BULK_COMMANDS: [&str; 3] = ["flushall", "flushdb", "swapdb"];
-/// Commands that change a consumer group without an event.
-const GROUP_COMMANDS: [&str; 6] = ["xreadgroup", "xack", "xackdel", "xnack", "xclaim", "xautoclaim"];
+/// For a source whose setting can be checked only by writing to it.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// Some operators run `CONFIG SET` all the time. A copy for that reason waits this many times as long as the last one took.
+const REST_PER_COPY: u32 = 4;
 
-/// What one subscription has received.
-#[derive(Default)]
-struct Inbox {
-    keys: BTreeSet<Key>,
-    events: u64,
-    is_closed: bool,
-}
-
-fn lock(inbox: &Mutex<Inbox>) -> MutexGuard<'_, Inbox> {
-    inbox.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Receives events until `is_done`. The reply to a `PING` follows all earlier events, which makes it a sample of the source's progress.
-fn listen(task: &Task, mut peer: Peer, inbox: &Mutex<Inbox>, is_done: &AtomicBool) -> io::Result<()> {
-    let (mut input, mut parser) = (BytesMut::new(), ValueParser::new(LIMITS));
-    let (mut pinged_at, mut awaits_pong, mut read_at) = (Instant::now(), false, Instant::now());
-    peer.set_timeout(IDLE_WAIT)?;
-    while !is_done.load(Relaxed) {
-        if !awaits_pong && pinged_at.elapsed() >= SAMPLE_INTERVAL {
-            (pinged_at, awaits_pong) = (Instant::now(), true);
-            peer.send(&[b"PING"])?;
-        }
-        if peer.read_into(&mut input)? {
-            read_at = Instant::now();
-        } else if read_at.elapsed() > SILENCE_LIMIT {
-            return Err(io::Error::other("the server does not answer"));
-        }
-        let mut inbox = lock(inbox);
-        while let Some(message) = parser.next(&mut input).map_err(io::Error::other)? {
-            error_in(&message).map_or(Ok(()), |error| Err(io::Error::other(error)))?;
-            if bytes(item(&message, 0)) != b"pmessage" {
-                task.progress().record_sample(pinged_at, inbox.events);
-                awaits_pong = false;
-            } else if let Some(database) =
-                event_database(bytes(item(&message, 2))).filter(|db| task.follows(*db))
-            {
-                inbox.keys.insert((database, bytes(item(&message, 3)).to_vec()));
-                inbox.events += 1;
-            }
-        }
-    }
-    Ok(())
-}
-
-fn event_database(channel: &[u8]) -> Option<u64> {
-    number(channel.strip_prefix(b"__keyevent@")?.split(|byte| *byte == b'_').next()?)
-}
-
-/// How often the commands without events have run.
-#[derive(Clone, PartialEq)]
-struct Calls {
-    bulk: Vec<String>,
-    groups: Vec<String>,
-}
-
-impl Calls {
-    /// `None` if the source has no command statistics.
-    fn read(source: &mut Link) -> io::Result<Option<Calls>> {
-        let info = text(&source.call(&[b"INFO", b"commandstats"])?);
-        let calls =
-            |name: &&str| info_field(&info, &format!("cmdstat_{name}")).unwrap_or_default().to_owned();
-        let (bulk, groups) =
-            (BULK_COMMANDS.iter().map(calls).collect(), GROUP_COMMANDS.iter().map(calls).collect());
-        Ok(info.contains("cmdstat_").then_some(Calls { bulk, groups }))
-    }
+/// The state of one subscription.
+struct Round<'a> {
+    epoch: u64,
+    inbox: &'a Mutex<Inbox>,
+    /// Whether the events are known to be on, and every gap in them would be noticed.
+    is_verified: bool,
+    reading: Reading,
+    may_have_changed_groups: bool,
+    /// Large keys that wait for the source's rest to end, each with the number of events up to which it is right.
+    waiting: BTreeMap<Key, u64>,
+    applied: u64,
+    probed_at: Instant,
 }
 
 pub(super) struct Scanner<'a> {
     task: &'a Task,
     journal: &'a mut Journal,
     state: &'a mut State,
-    layout: Layout,
     source: Link,
-    streams: BTreeSet<Key>,
+    copier: Copier<'a>,
     has_warned: bool,
 }
 
@@ -117,17 +62,10 @@ impl<'a> Scanner<'a> {
         task: &'a Task,
         journal: &'a mut Journal,
         state: &'a mut State,
-        layout: Layout,
+        layout: &Layout,
     ) -> Self {
-        Scanner {
-            source: task.source(),
-            task,
-            journal,
-            state,
-            layout,
-            streams: BTreeSet::new(),
-            has_warned: false,
-        }
+        let copier = Copier::new(task, layout.max_argument_bytes);
+        Scanner { source: task.source(), task, journal, state, copier, has_warned: false }
     }
 
     pub(super) fn run(mut self) -> io::Result<End> {
@@ -140,7 +78,7 @@ impl<'a> Scanner<'a> {
             self.task.check_cancelled()?;
             let followed = self.subscribe();
             self.task.progress().is_connected = false;
-            if complaints.tolerate(followed)?.is_some() {
+            if complaints.tolerate(followed)? == Some(true) {
                 setting::restore(&mut self.source, self.state);
                 return Ok(End::CaughtUp);
             }
@@ -148,73 +86,139 @@ impl<'a> Scanner<'a> {
         Ok(End::Unreachable)
     }
 
-    fn subscribe(&mut self) -> io::Result<()> {
+    /// Returns `true` once it has caught up, and `false` after a gap in the events.
+    fn subscribe(&mut self) -> io::Result<bool> {
         self.source.disconnect();
-        let is_verified = setting::enable(self.task, &mut self.source, self.journal, self.state)?;
-        let mut peer = self.source.dial()?;
-        peer.call(&[b"PSUBSCRIBE", b"__keyevent@*__:*"])?
-            .map_err(|error| permanent(format!("the source refuses PSUBSCRIBE: {error}")))?;
+        self.copier.disconnect();
+        let are_on = setting::enable(self.task, &mut self.source, self.journal, self.state)?;
+        self.state.begin_full_copy(self.task)?;
+        self.journal.store(self.task, self.state)?;
+        let (peer, hears_flushes) = subscription::subscribe(&self.source)?;
+        let reading = Reading::read(&mut self.source)?;
         let (task, inbox, is_done) = (self.task, Mutex::default(), AtomicBool::new(false));
         let epoch = task.progress().begin_epoch();
         task.progress().is_connected = true;
+        let mut round = Round {
+            epoch,
+            inbox: &inbox,
+            is_verified: are_on && reading.has_statistics() && (hears_flushes || !reading.is_replica()),
+            reading,
+            may_have_changed_groups: false,
+            waiting: BTreeMap::new(),
+            applied: 0,
+            probed_at: Instant::now(),
+        };
         std::thread::scope(|scope| {
             let listener = scope.spawn(|| {
                 listen(task, peer, &inbox, &is_done).inspect_err(|_| lock(&inbox).is_closed = true)
             });
-            let followed = self.follow(epoch, &inbox, is_verified);
+            let followed = self.follow(&mut round);
             is_done.store(true, Relaxed);
             let listened = listener.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            if followed? { Ok(()) } else { listened }
+            if followed? { Ok(true) } else { listened.map(|()| false) }
         })
     }
 
-    /// Returns `true` once it has caught up, and `false` if the subscription has ended.
-    fn follow(&mut self, epoch: u64, inbox: &Mutex<Inbox>, is_verified: bool) -> io::Result<bool> {
-        let mut calls = Calls::read(&mut self.source)?;
+    /// Returns `true` once it has caught up, and `false` if a new subscription is needed.
+    fn follow(&mut self, round: &mut Round<'_>) -> io::Result<bool> {
+        let started = Instant::now();
         self.copy_all()?;
-        let (mut polled_at, mut applied) = (Instant::now(), 0);
-        loop {
+        let rests_until = Instant::now() + started.elapsed() * REST_PER_COPY;
+        let (mut audited_at, mut polled_at, mut gap) = (None::<Instant>, Instant::now(), None);
+        while !lock(round.inbox).is_closed {
             self.task.check_cancelled()?;
-            let mut guard = lock(inbox);
-            let (keys, events, is_closed) = (std::mem::take(&mut guard.keys), guard.events, guard.is_closed);
-            drop(guard);
-            if is_closed {
-                return Ok(false);
+            if audited_at.is_none_or(|at| at.elapsed() >= AUDIT_INTERVAL) {
+                gap = self.audit(round)?.or(gap);
+                audited_at = Some(Instant::now());
             }
-            self.task.progress().pending_keys = keys.len() as u64;
-            self.copy(&keys.into_iter().collect::<Vec<_>>())?;
-            let mut progress = self.task.progress();
-            progress.record_applied(epoch, events);
-            (progress.writes, progress.pending_keys) = (progress.writes + events - applied, 0);
-            drop(progress);
-            let is_last = self.task.has_caught_up();
-            if is_last && !(is_verified && calls.is_some()) {
-                note("the source may not report every change, so all keys are copied once more");
-                return self.copy_all().map(|()| true);
+            if let Some(gap) = gap.filter(|_| self.task.finish_at.get().is_none()) {
+                self.task.progress().in_doubt_since.get_or_insert_with(Instant::now);
+                if gap != Gap::Reconfigured || Instant::now() >= rests_until {
+                    note(format!("{}; all keys are copied again", gap.reason()));
+                    return Ok(false);
+                }
             }
-            if is_last || polled_at.elapsed() >= POLL_INTERVAL {
-                calls = self.poll(calls.as_ref(), is_last)?;
+            let has_applied = self.apply_events(round)?;
+            if self.task.has_caught_up() {
+                return self.finish(round, gap).map(|()| true);
+            }
+            if polled_at.elapsed() >= POLL_INTERVAL {
+                self.poll(round)?;
                 polled_at = Instant::now();
             }
-            if is_last {
-                return Ok(true);
-            }
-            if std::mem::replace(&mut applied, events) == events {
+            if !has_applied {
                 std::thread::sleep(IDLE_WAIT);
             }
         }
+        Ok(false)
+    }
+
+    /// Returns whether there were any.
+    fn apply_events(&mut self, round: &mut Round<'_>) -> io::Result<bool> {
+        let mut inbox = lock(round.inbox);
+        let (mut keys, events) = (std::mem::take(&mut inbox.keys), inbox.events);
+        drop(inbox);
+        self.task.progress().pending_keys = (keys.len() + round.waiting.len()) as u64;
+        match self.copier.is_resting() {
+            true => keys.retain(|key| !round.waiting.contains_key(key)),
+            false => keys.extend(std::mem::take(&mut round.waiting).into_keys()),
+        }
+        let waiting = self.copier.copy(&keys.into_iter().collect::<Vec<_>>(), Urgency::Paced)?;
+        round.waiting.extend(waiting.into_iter().map(|key| (key, round.applied)));
+        let mut progress = self.task.progress();
+        progress.record_applied(round.epoch, events, round.waiting.values().min().copied());
+        progress.writes += events - round.applied;
+        progress.pending_keys = round.waiting.len() as u64;
+        Ok(std::mem::replace(&mut round.applied, events) != events)
+    }
+
+    fn audit(&mut self, round: &mut Round<'_>) -> io::Result<Option<Gap>> {
+        let before = std::mem::replace(&mut round.reading, Reading::read(&mut self.source)?);
+        round.may_have_changed_groups |= round.reading.may_have_changed_groups(&before);
+        let is_flushed = lock(round.inbox).is_flushed;
+        Ok(is_flushed.then_some(Gap::Replaced).or(round.reading.gap_since(&before)))
     }
 
     /// Copies what changes without events.
-    fn poll(&mut self, before: Option<&Calls>, is_last: bool) -> io::Result<Option<Calls>> {
-        let now = Calls::read(&mut self.source)?;
-        match before.zip(now.as_ref()) {
-            Some((before, now)) if before.bulk != now.bulk => self.copy_all()?,
-            // A blocked `XREADGROUP` is not counted until it returns.
-            Some((before, now)) if before.groups == now.groups && !is_last => {}
-            _ => self.copy(&self.streams.iter().cloned().collect::<Vec<_>>())?,
+    fn poll(&mut self, round: &mut Round<'_>) -> io::Result<()> {
+        if std::mem::take(&mut round.may_have_changed_groups) {
+            lock(round.inbox).keys.extend(self.copier.streams().cloned());
         }
-        self.copy_libraries().map(|()| now)
+        if round.probed_at.elapsed() >= PROBE_INTERVAL {
+            self.probe(round)?;
+        }
+        if self.state.postponed.is_any() {
+            self.journal.keep_alive(self.task, self.state)?;
+        }
+        self.copy_libraries()
+    }
+
+    /// Fails if the events are off, since this user cannot turn them on.
+    fn probe(&mut self, round: &mut Round<'_>) -> io::Result<()> {
+        if round.is_verified && !round.reading.has_setting() {
+            round.is_verified = setting::probe(self.task, &mut self.source)?;
+        }
+        round.probed_at = Instant::now();
+        Ok(())
+    }
+
+    /// Every event up to the request to finish has been taken.
+    fn finish(&mut self, round: &mut Round<'_>, earlier: Option<Gap>) -> io::Result<()> {
+        let gap = self.audit(round)?.or(earlier);
+        let has_probe_failed = self.probe(round).is_err();
+        let unverified = "the source may not report every change";
+        match gap.map(Gap::reason).or((has_probe_failed || !round.is_verified).then_some(unverified)) {
+            Some(reason) => {
+                note(format!("{reason}, so all keys are copied once more"));
+                self.copy_all()
+            }
+            None => {
+                let streams = self.copier.streams().map(|key| (key.clone(), round.applied));
+                round.waiting.extend(streams);
+                self.copier.copy(&round.waiting.keys().cloned().collect::<Vec<_>>(), Urgency::Now)?;
+                self.copy_libraries()
+            }
+        }
     }
 
     fn copy_libraries(&mut self) -> io::Result<()> {
@@ -269,23 +273,11 @@ impl<'a> Scanner<'a> {
                 }
                 read += keys.len();
                 meter.advance(keys.len() as u64);
-                self.copy(&keys.into_iter().map(|key| (database, key)).collect::<Vec<_>>())
+                let keys: Vec<Key> = keys.into_iter().map(|key| (database, key)).collect();
+                self.copier.copy(&keys, Urgency::Now).map(drop)
             })?;
         }
         task.progress().full_copies += 1;
         self.copy_libraries()
-    }
-
-    fn copy(&mut self, keys: &[Key]) -> io::Result<()> {
-        for keys in recopy::parts(keys) {
-            let dumps = recopy::read(&mut self.source, keys)?;
-            let commands = recopy::commands(&dumps, self.layout.max_argument_bytes, None)?;
-            recopy::write(self.task, &mut self.journal.link, &dumps, &commands)?;
-            keys.iter().for_each(|key| _ = self.streams.remove(key));
-            let streams = commands.iter().filter(|(_, command)| command.get(0) == Some(b"XSETID"));
-            self.streams.extend(streams.map(|(index, _)| keys[*index].clone()));
-            self.task.progress().recopied_keys += keys.len() as u64;
-        }
-        Ok(())
     }
 }

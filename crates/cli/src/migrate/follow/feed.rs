@@ -12,7 +12,7 @@ use bytes::{Buf, BytesMut};
 use super::queue::{Chunk, Store};
 use super::state::Position;
 use super::task::{Complaints, Task};
-use crate::migrate::link::{Link, info_field, is_permanent, number};
+use crate::migrate::link::{Link, info_field, integer, is_permanent, item, number};
 use crate::migrate::peer::{Peer, unexpected};
 
 /// Received bytes are passed on after this time at the latest.
@@ -24,6 +24,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 const MAX_LINE_BYTES: usize = 4 << 10;
 /// The length of the random text that ends a diskless transfer.
 const MARK_BYTES: usize = 40;
+const NO_PORT: &[u8] = b"65536";
 
 pub(super) enum Message {
     /// A whole RDB file, and where the stream continues after it.
@@ -112,6 +113,12 @@ impl Replica {
         let mut peer = self.control.dial()?;
         drop(peer.call(&[b"CLIENT", b"SETNAME", b"keypact-import"])?);
         drop(peer.call(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?);
+        // A Sentinel would list this connection as a replica that is down, unless its port is invalid. Clients that discover
+        // replicas by themselves may fail at such a port, so only a source that may have Sentinels gets it.
+        let sentinels = self.control.call(&[b"PUBSUB", b"NUMSUB", b"__sentinel__:hello"])?;
+        if integer(item(&sentinels, 1)) != Some(0) {
+            drop(peer.call(&[b"REPLCONF", b"listening-port", NO_PORT])?);
+        }
         // Otherwise Valkey writes an older RDB version, which cannot hold field expiry.
         if let Some(version) = info_field(&server, "valkey_version") {
             drop(peer.call(&[b"REPLCONF", b"version", version.as_bytes()])?);
@@ -212,9 +219,12 @@ impl Replica {
             }
             read?;
             if sampled_at.is_none_or(|at| at.elapsed() >= SAMPLE_INTERVAL) {
-                // `WAIT` at the source counts this replica, so it acknowledges only what the target has committed.
-                let applied = self.task.progress().applied();
-                peer.send(&[b"REPLCONF", b"ACK", applied.to_string().as_bytes()])?;
+                let is_stopping = self
+                    .control
+                    .info("server")
+                    .is_ok_and(|info| info.contains("\nshutdown_in_milliseconds:"));
+                let offset = acknowledgement(self.task.progress().applied(), is_stopping);
+                peer.send(&[b"REPLCONF", b"ACK", offset.to_string().as_bytes()])?;
                 self.sample();
                 sampled_at = Some(Instant::now());
             }
@@ -235,6 +245,15 @@ impl Replica {
             }
         }
     }
+}
+
+/// The offset to acknowledge, given the one up to which the target has committed.
+///
+/// `FAILOVER` hands the primary's role to the first replica whose offset equals the primary's, so this one stays a byte behind, and never
+/// says 0. `WAIT` still counts it, since `WAIT` adds a request to the stream. Only `SHUTDOWN` needs the exact offset, or it waits
+/// ten seconds.
+fn acknowledgement(applied: u64, is_source_stopping: bool) -> u64 {
+    if is_source_stopping { applied } else { applied.saturating_sub(1).max(1) }
 }
 
 /// The replication ID and offset in the reply to `INFO`.

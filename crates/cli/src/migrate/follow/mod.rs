@@ -1,17 +1,21 @@
 //! `keypact import --follow`: copies a running source, then applies its writes until the user ends it.
 //!
 //! ```text
-//!           ┌ feed (PSYNC) ─▶ queue ─▶ snapshot (first copy), replay (stream) ─▶ batch ─▶ state (commit with the position)
-//! per shard ┤                                    └─▶ recopy (keys that cannot be replayed)
-//!           └ events (where PSYNC is refused) ─────▶ recopy
+//!           ┌ feed (PSYNC) ─▶ queue ─▶ snapshot (first copy), replay (stream) ─▶ batch ─▶ moves, eviction ─▶ state (commit)
+//! per shard ┤                                    └─▶ dirty (keys that cannot be replayed) ─▶ recopy, copier
+//!           └ events (where PSYNC is refused) ─────▶ copier
 //! ```
 //! `docs/decisions/0061` gives the reasons.
 
 pub(super) mod batch;
+mod copier;
 pub(super) mod deadlines;
+mod dirty;
 mod events;
+mod eviction;
 mod feed;
 pub(super) mod layout;
+mod moves;
 pub(super) mod progress;
 mod queue;
 mod recopy;
@@ -30,9 +34,10 @@ pub(crate) use task::Options;
 
 use super::journal::Journal;
 use super::link::{Link, is_permanent, permanent};
+use super::meter::Pace;
 use super::topology::{Shard, Topology, scan_all};
 use crate::failure::Failure;
-use crate::output::{note, say, say_json};
+use crate::output::{counted, note, say, say_json};
 use deadlines::{Postponed, Shift};
 use events::Scanner;
 use layout::Layout;
@@ -64,7 +69,8 @@ pub(crate) fn follow(mut options: Options) -> Result<(), Failure> {
     check_sides(&mut options).map_err(|error| Failure::cannot(format!("{error}; nothing was changed")))?;
     let mut run = Run { options, finish_at, shown: None, has_advised: false };
     let unfinished = |error| Failure::cannot(format!("{error}. {UNFINISHED}"));
-    let (has_caught_up, postponed, mut status) = run.follow_all().map_err(unfinished)?;
+    let (Ended { has_caught_up, postponed, evicted_keys }, mut status) =
+        run.follow_all().map_err(unfinished)?;
     status.phase = Phase::Finishing;
     run.show(&status);
     clean_up(&run.options, postponed).map_err(unfinished)?;
@@ -72,6 +78,13 @@ pub(crate) fn follow(mut options: Options) -> Result<(), Failure> {
         return Err(Failure::wrong(
             "could not catch up, since the source did not answer or was resharding. Keypact no longer follows it, and may lack some of its data",
         ));
+    }
+    if evicted_keys > 0 {
+        return Err(Failure::wrong(format!(
+            "caught up, but Keypact has evicted at least {}; the keys that it holds are whole, and it no longer follows \
+             the source. To get all keys, raise its memory limit and import again with --replace",
+            counted(evicted_keys, "key")
+        )));
     }
     status.phase = Phase::Done;
     run.show(&status);
@@ -104,7 +117,15 @@ fn check_sides(options: &mut Options) -> io::Result<()> {
     Ok(())
 }
 
-type Worker = (Arc<Task>, Option<JoinHandle<io::Result<(End, Postponed)>>>);
+/// What the shards have left at the target.
+struct Ended {
+    has_caught_up: bool,
+    postponed: Postponed,
+    evicted_keys: u64,
+}
+
+/// The thread returns how it ended, the deadlines that it postponed, and the number of evicted keys.
+type Worker = (Arc<Task>, Option<JoinHandle<io::Result<(End, Postponed, u64)>>>);
 
 struct Run {
     options: Options,
@@ -114,12 +135,12 @@ struct Run {
 }
 
 impl Run {
-    /// Returns whether every shard caught up.
-    fn follow_all(&mut self) -> io::Result<(bool, Postponed, Status)> {
+    fn follow_all(&mut self) -> io::Result<(Ended, Status)> {
         let mut is_fresh = false;
         loop {
             let Some(topology) = self.await_source()? else {
-                return Ok((false, Postponed::ALL, Status::default()));
+                let ended = Ended { has_caught_up: false, postponed: Postponed::ALL, evicted_keys: 0 };
+                return Ok((ended, Status::default()));
             };
             self.options.source = topology.extend(&self.options.source);
             let mut workers = self.start(&topology, is_fresh);
@@ -185,23 +206,23 @@ impl Run {
         &mut self,
         topology: &Topology,
         workers: &mut [Worker],
-    ) -> io::Result<Option<(bool, Postponed, Status)>> {
-        let (mut has_caught_up, mut postponed, mut checked_at) = (true, Postponed::default(), Instant::now());
+    ) -> io::Result<Option<(Ended, Status)>> {
+        let mut ended = Ended { has_caught_up: true, postponed: Postponed::default(), evicted_keys: 0 };
+        let mut checked_at = Instant::now();
         loop {
             let mut status = Status::default();
             for (task, thread) in workers.iter_mut() {
                 if let Some(thread) = thread.take_if(|thread| thread.is_finished()) {
-                    let (end, own) =
+                    let (end, own, evicted_keys) =
                         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
                     match end {
                         End::CaughtUp => {}
-                        End::Unreachable => has_caught_up = false,
+                        End::Unreachable => ended.has_caught_up = false,
                         End::Resharded => return Ok(None),
                     }
-                    postponed = Postponed {
-                        keys: postponed.keys || own.keys,
-                        fields: postponed.fields || own.fields,
-                    };
+                    ended.postponed.keys |= own.keys;
+                    ended.postponed.fields |= own.fields;
+                    ended.evicted_keys = ended.evicted_keys.max(evicted_keys);
                 }
                 status.add(&task.progress());
             }
@@ -216,7 +237,7 @@ impl Run {
                 checked_at = Instant::now();
             }
             if has_ended {
-                return Ok(Some((has_caught_up, postponed, status)));
+                return Ok(Some((ended, status)));
             }
             if self.finish_at.get().is_none() || status.phase != Phase::Connecting {
                 self.show(&status);
@@ -245,7 +266,7 @@ impl Run {
     }
 }
 
-fn follow_shard(task: &Arc<Task>, mut is_fresh: bool) -> io::Result<(End, Postponed)> {
+fn follow_shard(task: &Arc<Task>, mut is_fresh: bool) -> io::Result<(End, Postponed, u64)> {
     let mut scans = task.options.scan;
     loop {
         let mut target = task.target();
@@ -256,11 +277,11 @@ fn follow_shard(task: &Arc<Task>, mut is_fresh: bool) -> io::Result<(End, Postpo
             journal.store(task, &mut state)?;
         }
         if scans {
-            let end = Scanner::new(task, &mut journal, &mut state, layout).run()?;
-            return Ok((end, state.postponed));
+            let end = Scanner::new(task, &mut journal, &mut state, &layout).run()?;
+            return Ok((end, state.postponed, state.evicted_keys(task)?));
         }
         match Replay::new(task, &mut journal, &mut state, layout).run() {
-            Stop::End(end) => return Ok((end, state.postponed)),
+            Stop::End(end) => return Ok((end, state.postponed, state.evicted_keys(task)?)),
             Stop::Failed(error) => return Err(error),
             Stop::Refused(reason) => {
                 note(format!(
@@ -308,7 +329,12 @@ fn try_clean_up(options: &Options, home: u64, postponed: Postponed) -> io::Resul
             state.position = None;
             target.require(&[b"SET", &state_key(shard), &serde_json::to_vec(state)?])?;
         }
+        let mut heartbeats = Pace::new();
         scan_all(&options.target, options.database, |link, database, keys| {
+            if let Some(state) = states.first_mut().filter(|_| heartbeats.is_due()) {
+                state.serial += 1;
+                target.require(&[b"SET", &state_key(0), &serde_json::to_vec(state)?])?;
+            }
             postponed.shift(Shift::Restore, link, database, &keys)
         })?;
     }

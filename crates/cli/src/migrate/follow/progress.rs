@@ -16,9 +16,13 @@ pub(super) struct Progress {
     pub(super) epoch: u64,
     pub(super) applied_epoch: u64,
     applied: u64,
+    /// The offset up to which no key waits for a copy either.
+    complete: u64,
+    /// Since when events may be missing.
+    pub(super) in_doubt_since: Option<Instant>,
     /// The source's latest known offset, and when it was asked for.
     sample: Option<(Instant, u64)>,
-    /// The samples that are not yet applied.
+    /// The samples beyond `complete`.
     unapplied: VecDeque<(Instant, u64)>,
     /// The offset at which to finish.
     goal: Option<u64>,
@@ -37,22 +41,39 @@ impl Progress {
     pub(super) fn begin_epoch(&mut self) -> u64 {
         (self.epoch, self.sample, self.goal) = (self.epoch + 1, None, None);
         self.unapplied.clear();
+        self.in_doubt_since = None;
         self.epoch
     }
 
     pub(super) fn record_sample(&mut self, asked_at: Instant, offset: u64) {
-        let is_applied = self.epoch == self.applied_epoch && offset <= self.applied;
+        let is_applied = self.epoch == self.applied_epoch && offset <= self.complete;
         if !is_applied && self.unapplied.back().is_none_or(|(_, last)| *last < offset) {
             self.unapplied.push_back((asked_at, offset));
         }
         (self.sample, self.heard_at) = (Some((asked_at, offset)), Some(Instant::now()));
     }
 
-    pub(super) fn record_applied(&mut self, epoch: u64, offset: u64) {
-        (self.applied_epoch, self.applied) = (epoch, offset);
-        while epoch == self.epoch && self.unapplied.front().is_some_and(|(_, sample)| *sample <= offset) {
+    /// `pending` is the offset after which the first key began to wait for a copy, if any does.
+    pub(super) fn record_applied(&mut self, epoch: u64, offset: u64, pending: Option<u64>) {
+        let complete = pending.unwrap_or(offset);
+        (self.applied_epoch, self.applied, self.complete) = (epoch, offset, complete);
+        while epoch == self.epoch && self.unapplied.front().is_some_and(|(_, sample)| *sample <= complete) {
             self.unapplied.pop_front();
         }
+    }
+
+    /// The age of the oldest write that has been neither replayed nor left to a copy.
+    pub(super) fn replay_lag(&self) -> Duration {
+        let first = self.unapplied.partition_point(|(_, sample)| *sample <= self.applied);
+        self.unapplied.get(first).map_or(Duration::ZERO, |(since, _)| since.elapsed())
+    }
+
+    /// At least 1 while anything is known to be missing.
+    fn lag_ms(&self) -> u64 {
+        let since =
+            self.unapplied.front().map(|(since, _)| *since).into_iter().chain(self.in_doubt_since).min();
+        let lag_ms = since.map_or(0, |since| 1 + since.elapsed().as_millis() as u64);
+        lag_ms.max((self.pending_keys > 0).into())
     }
 
     /// 0 during a full copy.
@@ -91,7 +112,7 @@ pub(super) struct Status {
     /// `psync` or `scan`.
     method: &'static str,
     shards: usize,
-    /// The age of the oldest write that is not applied. Unknown while connecting or copying.
+    /// The age of the oldest write that the target lacks. Unknown while connecting or copying.
     lag_ms: Option<u64>,
     lag_bytes: Option<u64>,
     pending_keys: u64,
@@ -109,10 +130,9 @@ impl Status {
         };
         self.phase = self.phase.min(phase);
         self.method = if shard.is_scanning || self.method == "scan" { "scan" } else { "psync" };
-        let lag_ms = shard.unapplied.front().map_or(0, |(since, _)| since.elapsed().as_millis() as u64);
         let lag_bytes = shard.sample.map_or(0, |(_, offset)| offset.saturating_sub(shard.applied));
         let is_known = self.phase == Phase::Following;
-        self.lag_ms = is_known.then(|| self.lag_ms.unwrap_or(0).max(lag_ms));
+        self.lag_ms = is_known.then(|| self.lag_ms.unwrap_or(0).max(shard.lag_ms()));
         self.lag_bytes =
             (is_known && self.method == "psync").then(|| self.lag_bytes.unwrap_or(0) + lag_bytes);
         self.shards += 1;

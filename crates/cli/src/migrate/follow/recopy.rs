@@ -1,7 +1,9 @@
 //! Copies single keys with `DUMP`.
 
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::mpsc::sync_channel;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use keypact_data::rdb::Detail;
@@ -10,30 +12,66 @@ use keypact_resp::{Arguments, CommandParser, Value};
 use super::deadlines::Postponed;
 use super::feed::replication_offset;
 use super::task::{Key, Task};
-use crate::migrate::link::{LIMITS, Link, Pipeline, error_in, integer, items, permanent, text};
+use crate::migrate::ledger::Check;
+use crate::migrate::link::{LIMITS, Link, Pipeline, bytes, error_in, integer, items, permanent, text};
 use crate::migrate::rdb;
 use crate::migrate::target::quoted;
-use crate::migrate::writer::{Batch, Expect, Step, Writer, now_ms};
+use crate::migrate::writer::{Batch, Collection, Expect, Step, Writer, now_ms};
 
 /// The source buffers the payloads of one pipeline.
 pub(super) const KEYS_PER_PIPELINE: usize = 512;
+/// How often a key is written, if the target keeps losing a part of it.
+pub(super) const ATTEMPTS: usize = 3;
+pub(super) const EVICTED_PART: &str =
+    "the target evicts it while it is being written; raise its memory limit";
+/// A replica that serves stale reads gets this long to show a key's length.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+const SETTLE_PAUSE: Duration = Duration::from_millis(20);
 
 /// One key as the source had it.
 pub(super) struct Dump {
     pub(super) key: Key,
     deadline_ms: Option<i64>,
-    /// Null if the key did not exist.
+    /// The reply to `DUMP`, which is null if the key did not exist, or an array of a list's elements.
     payload: Value,
+}
+
+impl Dump {
+    pub(super) fn of_list(key: Key, deadline_ms: Option<i64>, elements: Vec<Value>) -> Dump {
+        Dump { key, deadline_ms, payload: Value::Array(elements) }
+    }
+}
+
+/// What gives the target's keys the values of some dumps. Each item has the index of its dump.
+#[derive(Default)]
+pub(super) struct Copies {
+    pub(super) commands: Vec<(usize, Arguments)>,
+    /// For the keys that several commands fill, between which the target may evict them.
+    checks: Vec<(usize, Check)>,
 }
 
 pub(super) fn cannot_copy(key: &Key, reason: &str) -> io::Error {
     permanent(format!("cannot copy key {} of database {}: {reason}", quoted(&key.1), key.0))
 }
 
+/// The command that asks for a key's deadline, and the time that its reply counts from.
+fn deadline_command(source: &mut Link) -> io::Result<(&'static str, i64)> {
+    Ok(if source.has_absolute_deadlines()? { ("PEXPIRETIME", 0) } else { ("PTTL", now_ms()) })
+}
+
+/// The key's database must be selected. A missing key has a deadline that has passed.
+pub(super) fn deadline_of(source: &mut Link, key: &Key) -> io::Result<Option<i64>> {
+    let (name, start_ms) = deadline_command(source)?;
+    Ok(match integer(&source.require(&[name.as_bytes(), &key.1])?) {
+        None | Some(-1) => None,
+        Some(..0) => Some(1),
+        Some(at_ms) => Some(at_ms.saturating_add(start_ms)),
+    })
+}
+
 /// Returns the time that the deadlines in the replies count from.
 fn request(source: &mut Link, keys: &[Key], commands: &mut Pipeline) -> io::Result<i64> {
-    let (name, start_ms) =
-        if source.has_absolute_deadlines()? { ("PEXPIRETIME", 0) } else { ("PTTL", now_ms()) };
+    let (name, start_ms) = deadline_command(source)?;
     for (_, key) in keys {
         commands.push(&[name.as_bytes(), key]);
         commands.push(&[b"DUMP", key]);
@@ -90,12 +128,11 @@ pub(super) fn for_each_command(
     }
 }
 
-/// The commands that give the target's keys these values, each with the index of its key.
 pub(super) fn commands(
     dumps: &[Dump],
     max_argument_bytes: usize,
     mut postponed: Option<&mut Postponed>,
-) -> io::Result<Vec<(usize, Arguments)>> {
+) -> io::Result<Copies> {
     let (sender, batches) = sync_channel::<Batch>(1);
     let mut writer = Writer::new(sender, max_argument_bytes, true).with_stream_detail(Detail::All);
     let keeps_expired = postponed.is_some();
@@ -111,33 +148,48 @@ pub(super) fn commands(
         (encoder.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), batches)
     });
     written?;
-    let (mut commands, mut index) = (Vec::new(), 0);
+    let (mut copies, mut index, mut checks) = (Copies::default(), 0, Vec::new());
     for batch in batches {
         let mut owners = Vec::new();
         for step in batch.steps {
             match step {
                 Step::Reply(_) => owners.push(index),
                 Step::Key { error: Some(reason), .. } => return Err(cannot_copy(&dumps[index].key, &reason)),
-                Step::Key { .. } | Step::Expired => index += 1,
+                Step::Key { check, .. } => {
+                    checks.push((index, check));
+                    index += 1;
+                }
+                Step::Expired => index += 1,
                 _ => {}
             }
         }
         let mut owners = owners.into_iter();
         for_each_command(batch.commands, postponed.as_deref_mut(), |command| {
-            commands.push((owners.next().expect("every command has a reply"), command));
+            copies.commands.push((owners.next().expect("every command has a reply"), command));
         });
     }
-    Ok(commands)
+    let mut fills = vec![0; dumps.len()];
+    for (index, command) in &copies.commands {
+        fills[*index] +=
+            usize::from(matches!(command.get(0), Some(b"RPUSH" | b"SADD" | b"HSET" | b"ZADD" | b"XADD")));
+    }
+    copies.checks =
+        checks.into_iter().filter(|(index, check)| fills[*index] > 1 && check.command != "EXISTS").collect();
+    Ok(copies)
 }
 
 fn encode(dump: &Dump, keeps_expired: bool, writer: &mut Writer) -> io::Result<()> {
     let is_live = keeps_expired || dump.deadline_ms.is_none_or(|at| at > now_ms());
-    match dump.payload.as_bytes().filter(|_| is_live) {
-        Some(mut payload) => {
+    match (&dump.payload, dump.payload.as_bytes()) {
+        (Value::Array(elements), _) if is_live => {
+            writer.begin(dump.key.1.clone(), dump.deadline_ms);
+            elements.iter().try_for_each(|element| writer.item(Collection::List, bytes(element), &[]))?;
+        }
+        (_, Some(mut payload)) if is_live => {
             writer.begin(dump.key.1.clone(), dump.deadline_ms);
             rdb::read_payload(&mut payload, writer).unwrap_or_else(|error| writer.fail(error));
         }
-        None => {
+        _ => {
             writer.begin(dump.key.1.clone(), None);
             writer.command("UNLINK", &[], Expect::Success)?;
         }
@@ -145,13 +197,68 @@ fn encode(dump: &Dump, keeps_expired: bool, writer: &mut Writer) -> io::Result<(
     writer.finish()
 }
 
-/// Sends the [`commands`] of keys of one database, outside a transaction. Each key's first command resets it, so all can be resent.
-pub(super) fn write(
+/// How a collection's length at the target compares with the expected one.
+pub(super) enum Length {
+    Whole,
+    Missing,
+    Wrong,
+}
+
+pub(super) fn await_length(
+    target: &mut Link,
+    key: &Key,
+    command: &str,
+    expected: &RangeInclusive<u64>,
+) -> io::Result<Length> {
+    let started = Instant::now();
+    loop {
+        target.select(key.0)?;
+        match integer(&target.call(&[command.as_bytes(), &key.1])?).map(i64::unsigned_abs) {
+            Some(length) if expected.contains(&length) => return Ok(Length::Whole),
+            Some(0) => return Ok(Length::Missing),
+            _ if started.elapsed() >= SETTLE_TIME => return Ok(Length::Wrong),
+            _ => std::thread::sleep(SETTLE_PAUSE),
+        }
+    }
+}
+
+pub(super) fn discard(task: &Task, target: &mut Link, key: &Key) -> io::Result<()> {
+    task.retry(|| target.select(key.0).and_then(|()| target.require(&[b"UNLINK", &key.1]))).map(drop)
+}
+
+/// The indexes of the dumps of which the target holds only a part, once their commands have been sent.
+pub(super) fn partial(
     task: &Task,
     target: &mut Link,
     dumps: &[Dump],
-    commands: &[(usize, Arguments)],
-) -> io::Result<()> {
+    copies: &Copies,
+) -> io::Result<Vec<usize>> {
+    let mut partial = Vec::new();
+    for (index, Check { command, reply }) in &copies.checks {
+        let length =
+            task.retry(|| await_length(target, &dumps[*index].key, command, &(*reply..=u64::MAX)))?;
+        partial.extend(matches!(length, Length::Wrong).then_some(*index));
+    }
+    Ok(partial)
+}
+
+/// Writes keys of one database outside a transaction. Each is whole or missing afterwards.
+pub(super) fn write(task: &Task, target: &mut Link, dumps: &[Dump], copies: &Copies) -> io::Result<()> {
+    let mut due: Vec<usize> = (0..dumps.len()).collect();
+    for _ in 0..ATTEMPTS {
+        let commands = copies.commands.iter().filter(|(index, _)| due.binary_search(index).is_ok());
+        send(task, target, dumps, &commands.collect::<Vec<_>>())?;
+        due = partial(task, target, dumps, copies)?;
+        if due.is_empty() {
+            return Ok(());
+        }
+    }
+    due.iter().try_for_each(|index| discard(task, target, &dumps[*index].key))?;
+    Err(cannot_copy(&dumps[due[0]].key, EVICTED_PART))
+}
+
+/// Each key's first command resets it, so all can be resent.
+fn send(task: &Task, target: &mut Link, dumps: &[Dump], commands: &[&(usize, Arguments)]) -> io::Result<()> {
     const COMMANDS_PER_PIPELINE: usize = 8_192;
     task.retry(|| {
         for part in commands.chunks(COMMANDS_PER_PIPELINE) {

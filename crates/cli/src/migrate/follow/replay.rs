@@ -2,6 +2,7 @@
 //!
 //! Invariant: at the stored position, every key that the stored state does not list as dirty equals the source's.
 
+mod prepare;
 mod repair;
 mod streams;
 mod translate;
@@ -10,16 +11,19 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use keypact_data::{Command, CommandId};
 use keypact_resp::{Arguments, CommandParser, Value};
 
-use super::batch::{Batch, Dirty, Entry};
+use super::batch::{Batch, Encoded, Entry};
+use super::copier::Copier;
 use super::deadlines::Postponed;
+use super::dirty::Dirty;
 use super::feed::{Feed, Message};
 use super::layout::Layout;
+use super::moves::Window;
 use super::queue::Chunk;
 use super::recopy::{Dump, cannot_copy};
 use super::snapshot;
@@ -27,11 +31,16 @@ use super::state::{Position, State};
 use super::task::{Complaints, End, Task};
 use crate::migrate::journal::{Journal, Outcome};
 use crate::migrate::link::{LIMITS, Link, error_in, permanent};
+use crate::migrate::meter::Pace;
 use crate::output::note;
 
 const IDLE_WAIT: Duration = Duration::from_millis(20);
 /// With more names of dirty keys, no position is stored, and a restart copies everything.
 const MAX_STORED_DIRTY_BYTES: usize = 128 << 10;
+/// Counted for each of them, beside the name.
+const DIRTY_KEY_BYTES: usize = 8;
+/// If moves between partitions keep the replay this far behind, their keys are copied instead.
+const MAX_LAG_FOR_MOVES: Duration = Duration::from_secs(1);
 
 /// Why replaying stops.
 pub(super) enum Stop {
@@ -73,10 +82,20 @@ pub(super) struct Replay<'a> {
     /// The commands and argument counts that the target has executed without an error.
     proven: BTreeSet<(CommandId, usize)>,
     are_libraries_stale: bool,
+    copier: Copier<'a>,
+    /// The source gets a rest after `copies` that were slow to read.
+    rests_until: Instant,
+    window: Window,
+    copies_moves: bool,
+    eviction_checks: Pace,
 }
 
 fn shape(command: &Command) -> (CommandId, usize) {
     (command.id(), command.arguments().len().min(16))
+}
+
+fn copy_error(database: u64, command: &Command, reason: &str) -> Stop {
+    cannot_copy(&(database, command.keys().next().unwrap_or_default().to_vec()), reason).into()
 }
 
 impl<'a> Replay<'a> {
@@ -98,11 +117,16 @@ impl<'a> Replay<'a> {
             parser: CommandParser::new(LIMITS),
             received: state.position.as_ref().map_or(0, |position| position.offset),
             transaction: None,
-            batch: Batch::new(journal.database),
+            batch: Batch::default(),
             dirty,
             copies: VecDeque::new(),
             proven: BTreeSet::new(),
             are_libraries_stale: true,
+            copier: Copier::new(task, layout.max_argument_bytes),
+            rests_until: Instant::now(),
+            window: Window::new(),
+            copies_moves: false,
+            eviction_checks: Pace::new(),
             task,
             journal,
             state,
@@ -111,6 +135,9 @@ impl<'a> Replay<'a> {
     }
 
     pub(super) fn run(mut self) -> Stop {
+        if let Err(stop) = self.check_evictable() {
+            return stop;
+        }
         self.publish();
         let feed = Feed::start(self.task, self.position.as_ref());
         loop {
@@ -138,8 +165,12 @@ impl<'a> Replay<'a> {
         }
         // The stored state may list keys whose commands have since been confirmed.
         let is_outdated = self.position != self.state.position || self.state.dirty.len() != self.dirty.len();
-        if !self.batch.entries.is_empty() || (is_outdated && (is_idle || self.dirty.len() == 0)) {
+        let is_due = self.state.is_heartbeat_due() || (is_outdated && (is_idle || self.dirty.len() == 0));
+        if !self.batch.entries.is_empty() || is_due {
             self.commit()?;
+        }
+        if self.eviction_checks.is_due() {
+            self.check_evictable()?;
         }
         if self.position.is_some() {
             self.repair()?;
@@ -151,10 +182,13 @@ impl<'a> Replay<'a> {
         if is_idle && self.task.has_given_up() { Err(Stop::End(End::Unreachable)) } else { Ok(()) }
     }
 
-    fn publish(&self) {
+    fn publish(&mut self) {
         let mut progress = self.task.progress();
         progress.pending_keys = self.dirty.len() as u64;
-        self.position.iter().for_each(|position| progress.record_applied(self.epoch, position.offset));
+        if let Some(position) = &self.position {
+            progress.record_applied(self.epoch, position.offset, self.dirty.complete_up_to());
+        }
+        self.copies_moves &= progress.replay_lag() > MAX_LAG_FOR_MOVES;
     }
 
     fn receive(&mut self, message: Message) -> Result<(), Stop> {
@@ -190,11 +224,17 @@ impl<'a> Replay<'a> {
             note("the source cannot continue from the stored position, so all keys are copied again");
         }
         (self.input, self.parser, self.transaction) = (BytesMut::new(), CommandParser::new(LIMITS), None);
-        (self.batch, self.dirty) = (Batch::new(self.journal.database), Dirty::default());
+        (self.batch, self.dirty) = (Batch::default(), Dirty::default());
+        self.copier = Copier::new(self.task, self.layout.max_argument_bytes);
         self.copies.clear();
         self.state.postponed = Postponed::ALL;
+        self.state.others_may_postpone = self.task.shard.first_slot().is_some();
+        self.state.begin_full_copy(self.task)?;
+        if !self.state.evictable.is_empty() {
+            note("the target may evict keys, so a key that it lacks is copied whole when it is written");
+        }
         self.commit()?;
-        position.database = snapshot::load(self.task, file, self.state)?;
+        position.database = snapshot::load(self.task, file, self.journal, self.state)?;
         self.task.progress().full_copies += 1;
         (self.epoch, self.received, self.position) = (epoch, position.offset, Some(position));
         self.are_libraries_stale = true;
@@ -219,7 +259,9 @@ impl<'a> Replay<'a> {
     fn advance(&mut self, database: u64) -> Result<(), Stop> {
         let position = self.position.as_mut().expect("a stream follows a snapshot");
         (position.offset, position.database) = (self.received - self.input.len() as u64, database);
-        if std::mem::take(&mut self.is_torn) || self.batch.size.is_full() {
+        let size = self.batch.size;
+        if std::mem::take(&mut self.is_torn) || size.is_full() || size.divided >= self.window.moves() {
+            self.copies_moves |= size.is_full_of_moves();
             self.commit()?;
             self.publish();
         }
@@ -228,46 +270,54 @@ impl<'a> Replay<'a> {
 
     /// Whether the command's success can be assumed if its reply is lost. Some commands can outgrow the target's limits.
     fn is_proven(&self, entry: &Entry) -> bool {
-        let Entry::Replay(_, command) = entry else { return true };
-        self.proven.contains(&shape(command))
+        let Some((_, command)) = entry.replayed() else { return entry.expected_reply().is_none() };
+        entry.expected_reply().is_none()
+            && self.proven.contains(&shape(command))
             && !matches!(
                 command.spec().name,
                 "append" | "setrange" | "setbit" | "bitfield" | "restore" | "eval"
             )
     }
 
-    /// Returns whether the batch was applied and its replies were seen.
-    fn commit(&mut self) -> Result<bool, Stop> {
-        let mut batch = std::mem::replace(&mut self.batch, Batch::new(self.journal.database));
-        batch.select(self.journal.database);
+    /// The dirty keys after the batch, if its replies are lost.
+    fn assume(&self, batch: &Encoded) -> Dirty {
         let mut assumed = self.dirty.clone();
-        batch
-            .entries
-            .iter()
-            .for_each(|entry| assumed.account(self.task, &self.layout, entry, !self.is_proven(entry)));
-        let is_storable =
-            assumed.iter().map(|(_, key)| key.len() + 8).sum::<usize>() <= MAX_STORED_DIRTY_BYTES;
-        self.state.position = self.position.clone().filter(|_| is_storable && !self.is_torn);
-        self.state.dirty = assumed.iter().filter(|_| is_storable).cloned().collect();
-        let outcome = self.journal.commit(self.task, &batch.commands, self.state)?;
-        let is_write = |entry: &&Entry| matches!(entry, Entry::Replay(..) | Entry::Skip(_));
-        self.task.progress().writes += batch.entries.iter().filter(is_write).count() as u64;
-        match outcome {
-            Outcome::Replies(replies) => return self.account(&batch, &replies).map(|()| true),
-            Outcome::RepliesLost => self.dirty = assumed,
-            Outcome::Refused(reason) => self.recover(&batch, &reason)?,
+        for entry in &batch.entries {
+            assumed.account(self.task, &self.layout, entry, !self.is_proven(entry));
         }
-        Ok(false)
+        assumed
     }
 
-    fn account(&mut self, batch: &Batch, replies: &[Value]) -> Result<(), Stop> {
-        let (mut replies, mut has_reported) = (replies.iter(), false);
+    /// Returns whether the batch was applied and its replies were seen.
+    fn commit(&mut self) -> Result<bool, Stop> {
+        let batch = self.take_batch()?;
+        let name_bytes =
+            |dirty: &Dirty| dirty.iter().map(|(_, key)| key.len() + DIRTY_KEY_BYTES).sum::<usize>();
+        let stored = (self.dirty.len() * DIRTY_KEY_BYTES <= MAX_STORED_DIRTY_BYTES)
+            .then(|| self.assume(&batch))
+            .filter(|assumed| name_bytes(assumed) <= MAX_STORED_DIRTY_BYTES);
+        self.state.position = self.position.clone().filter(|_| stored.is_some() && !self.is_torn);
+        self.state.dirty = stored.iter().flat_map(Dirty::iter).cloned().collect();
+        let outcome = self.journal.commit(self.task, &batch.commands, self.state)?;
+        let is_write = |entry: &&Entry| entry.replayed().is_some() || matches!(entry, Entry::Skip(_));
+        self.task.progress().writes += batch.entries.iter().filter(is_write).count() as u64;
+        match &outcome {
+            Outcome::Replies(replies) => self.account(&batch, replies)?,
+            Outcome::RepliesLost => self.dirty = self.assume(&batch),
+            Outcome::Refused(reason) => self.recover(&batch, reason)?,
+        }
+        self.dirty.advance(self.position.as_ref().map_or(0, |position| position.offset));
+        Ok(matches!(outcome, Outcome::Replies(_)))
+    }
+
+    fn account(&mut self, batch: &Encoded, mut replies: &[Value]) -> Result<(), Stop> {
+        let mut has_reported = false;
         for entry in &batch.entries {
-            let error =
-                if matches!(entry, Entry::Skip(_)) { None } else { replies.next().and_then(error_in) };
-            match (entry, &error) {
-                (Entry::Replay(_, command), None) => _ = self.proven.insert(shape(command)),
-                (Entry::Replay(_, command), Some(error)) => {
+            let own = replies.split_off(..entry.replies()).unwrap_or_default();
+            let error = own.iter().find_map(error_in);
+            match (entry, entry.replayed(), &error) {
+                (_, Some((_, command)), None) => _ = self.proven.insert(shape(command)),
+                (_, Some((_, command)), Some(error)) => {
                     let reason =
                         format!("the target refused {}: {error}", command.spec().name.to_uppercase());
                     if command.keys().next().is_none() {
@@ -277,25 +327,22 @@ impl<'a> Replay<'a> {
                         note(format!("{reason}; its keys are copied instead"));
                     }
                 }
-                (Entry::Copy(command), Some(error)) => return Err(self.copy_error(command, error)),
-                (Entry::Select, Some(error)) => {
+                (Entry::Copy(database, command), _, Some(error)) => {
+                    return Err(copy_error(*database, command, error));
+                }
+                (Entry::Select, _, Some(error)) => {
                     return Err(Stop::NeedsFullCopy(format!("SELECT failed: {error}")));
                 }
                 _ => {}
             }
-            self.dirty.account(self.task, &self.layout, entry, error.is_some());
+            let is_unexpected = entry.expected_reply().is_some_and(|expected| own.first() != Some(expected));
+            self.dirty.account(self.task, &self.layout, entry, error.is_some() || is_unexpected);
         }
         Ok(())
     }
 
-    fn copy_error(&self, command: &Command, reason: &str) -> Stop {
-        let name = command.keys().next().unwrap_or_default();
-        let key = self.dirty.iter().find(|(_, key)| key == name).cloned();
-        cannot_copy(&key.unwrap_or((0, name.to_vec())), reason).into()
-    }
-
     /// The target refused a whole batch. Its keys are copied instead, which names the key if the refusal persists.
-    fn recover(&mut self, batch: &Batch, reason: &str) -> Result<(), Stop> {
+    fn recover(&mut self, batch: &Encoded, reason: &str) -> Result<(), Stop> {
         if batch.commands.count == 0 || ["OOM", "DISKFULL", "NOPERM"].iter().any(|code| reason.contains(code))
         {
             return Err(permanent(format!("the target refuses writes: {reason}")).into());
@@ -304,7 +351,7 @@ impl<'a> Replay<'a> {
         self.layout = self.task.retry(|| Layout::read(&mut self.journal.link, self.journal.database))?;
         for entry in &batch.entries {
             match entry {
-                Entry::Copy(command) => return Err(self.copy_error(command, reason)),
+                Entry::Copy(database, command) => return Err(copy_error(*database, command, reason)),
                 Entry::Replay(_, command) if command.keys().next().is_none() => {
                     return Err(Stop::NeedsFullCopy(format!("the target refused a transaction: {reason}")));
                 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufReader};
 use std::sync::mpsc::sync_channel;
+use std::time::Duration;
 
 use keypact_data::rdb::Detail;
 use keypact_data::rdb::decode::Record;
@@ -12,6 +13,7 @@ use super::queue::{Chunk, Reader};
 use super::recopy::for_each_command;
 use super::state::State;
 use super::task::Task;
+use crate::migrate::journal::Journal;
 use crate::migrate::link::{Pipeline, number, permanent};
 use crate::migrate::meter::Observed;
 use crate::migrate::target::{Target, is_fatal};
@@ -20,11 +22,19 @@ use crate::migrate::writer::{Batch, Step, Writer};
 use crate::migrate::{QUEUED_BATCHES, libraries, rdb};
 use crate::output::note;
 
+const TICK: Duration = Duration::from_millis(5);
+
 /// Deletes the shard's keys in one database, or in all that are followed.
-pub(super) fn purge(task: &Task, database: Option<u64>) -> io::Result<()> {
+pub(super) fn purge(
+    task: &Task,
+    database: Option<u64>,
+    journal: &mut Journal,
+    state: &mut State,
+) -> io::Result<()> {
     task.retry(|| {
         scan_all(&task.options.target, database.or(task.options.database), |target, database, keys| {
             task.check_cancelled()?;
+            journal.keep_alive(task, state)?;
             let mut commands = Pipeline::default();
             keys.iter()
                 .filter(|key| task.owns(database, key))
@@ -37,29 +47,35 @@ pub(super) fn purge(task: &Task, database: Option<u64>) -> io::Result<()> {
 /// Starts again if the target is away for long.
 ///
 /// Returns the database in which the stream continues. A replica passes on its primary's stream without a new `SELECT`.
-pub(super) fn load(task: &Task, file: &[Chunk], state: &mut State) -> io::Result<u64> {
+pub(super) fn load(task: &Task, file: &[Chunk], journal: &mut Journal, state: &mut State) -> io::Result<u64> {
     task.retry(|| {
-        purge(task, None)?;
+        purge(task, None, journal, state)?;
         // A function may have moved to another library, which could not be loaded beside the old one.
         libraries::mirror(&BTreeMap::new(), &mut task.target(), &mut state.libraries)?;
-        let mut target = Target::open(task.options.target.clone(), true)?;
+        let mut target =
+            Target::open(task.options.target.clone(), true)?.accepting_evictions(!state.evictable.is_empty());
         let max_argument_bytes = target.max_argument_bytes()?;
         let ((to_filter, decoded), (to_target, filtered)) = (sync_channel(1), sync_channel(QUEUED_BATCHES));
         let mut writer = Writer::new(to_filter, max_argument_bytes, true)
             .restricted_to(task.options.database)
             .with_stream_detail(Detail::All);
         writer.keep_expired(true);
-        let mut postponed = Postponed::default();
+        let (mut postponed, mut alive) = (Postponed::default(), Ok(()));
         let (read, sent) = std::thread::scope(|scope| {
             let sender = scope.spawn(move || target.run(filtered));
             let reader = scope.spawn(move || copy_file(task, file, &mut writer));
             for batch in decoded {
                 let batch = prepare(batch, &mut postponed, state);
-                if task.check_cancelled().is_err() || to_target.send(batch).is_err() {
+                alive = task.check_cancelled().and_then(|()| journal.keep_alive(task, state));
+                if alive.is_err() || to_target.send(batch).is_err() {
                     break;
                 }
             }
             drop(to_target);
+            while alive.is_ok() && !sender.is_finished() {
+                alive = journal.keep_alive(task, state);
+                std::thread::sleep(TICK);
+            }
             let resume = |panic| -> ! { std::panic::resume_unwind(panic) };
             (
                 reader.join().unwrap_or_else(|panic| resume(panic)),
@@ -68,7 +84,7 @@ pub(super) fn load(task: &Task, file: &[Chunk], state: &mut State) -> io::Result
         });
         let report =
             sent.map_err(|error| if is_fatal(&error.to_string()) { permanent(error) } else { error })?;
-        task.check_cancelled()?;
+        alive?;
         let database =
             read.map_err(|error| permanent(format!("cannot read the source's snapshot: {error}")))?;
         if report.failed > 0 {

@@ -2,16 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::time::{Duration, Instant};
 
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
 use super::deadlines::Postponed;
+use super::eviction::{Evictable, Evictions};
 use super::task::{Key, Task};
-use crate::migrate::journal::{Journal, Outcome, refused};
+use crate::migrate::journal::{ABORTED, Journal, Outcome, refused};
 use crate::migrate::link::{Pipeline, permanent};
 
 const KEY_PREFIX: &str = "keypact-import-follow-";
+/// The nodes report an import as stopped if its state, with postponed deadlines, stays unchanged for three times as long.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(in crate::migrate) fn state_key(shard: usize) -> Vec<u8> {
     format!("{KEY_PREFIX}{shard}").into_bytes()
@@ -46,16 +50,49 @@ pub(super) struct State {
     pub(super) dirty: Vec<Key>,
     pub(super) libraries: BTreeSet<String>,
     pub(super) postponed: Postponed,
+    /// Set if the source has other shards, since the nodes read only the state of the first.
+    pub(super) others_may_postpone: bool,
+    /// As they were when the last full copy began.
+    pub(super) evictable: Evictable,
+    pub(super) evictions: Evictions,
     /// Whether some consumer group's `entries-read` must be copied at the end.
     pub(super) has_uncounted_reads: bool,
     /// The source's own `notify-keyspace-events`, if it was changed.
     pub(super) events_setting: Option<String>,
+    #[serde(skip)]
+    stored_at: Option<Instant>,
 }
 
 impl State {
     pub(super) fn parse(stored: &Value) -> io::Result<Option<State>> {
         let state = stored.as_bytes().map(serde_json::from_slice).transpose();
         state.map_err(|error| permanent(format!("a key {KEY_PREFIX}* of the target is damaged: {error}")))
+    }
+
+    pub(super) fn is_heartbeat_due(&self) -> bool {
+        self.stored_at.is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL)
+    }
+
+    /// Earlier evictions no longer matter.
+    pub(super) fn begin_full_copy(&mut self, task: &Task) -> io::Result<()> {
+        let mut target = task.target();
+        self.evictable = task.retry(|| Evictable::read(&mut target, task.options.database))?;
+        if !self.evictable.is_empty() {
+            self.evictions = task.retry(|| Evictions::read(&task.options.target))?;
+        }
+        Ok(())
+    }
+
+    /// A lower bound of the keys that the target has evicted since the last full copy began.
+    pub(super) fn evicted_keys(&self, task: &Task) -> io::Result<u64> {
+        let mut target = task.target();
+        task.retry(|| {
+            match self.evictable.is_empty() && Evictable::read(&mut target, task.options.database)?.is_empty()
+            {
+                true => Ok(0),
+                false => Ok(Evictions::read(&task.options.target)?.since(&self.evictions)),
+            }
+        })
     }
 }
 
@@ -79,11 +116,40 @@ impl Journal {
     /// Applies `batch` and stores `state`, both exactly once or neither.
     pub(super) fn commit(&mut self, task: &Task, batch: &Pipeline, state: &mut State) -> io::Result<Outcome> {
         state.serial += 1;
-        let next = serde_json::to_vec(state)?;
-        task.retry(|| self.try_commit(batch, &next))?.ok_or_else(|| {
+        state.stored_at = Some(Instant::now());
+        let (next, mut may_recreate) = (serde_json::to_vec(state)?, !state.evictable.is_empty());
+        let outcome = task.retry(|| {
+            let tried = self.try_commit_or_recreate(batch, &next, may_recreate);
+            // Without the key, nothing tells whether this try was applied.
+            may_recreate &=
+                batch.count == 0 || tried.as_ref().is_err_and(|error| error.to_string() == ABORTED);
+            tried
+        });
+        outcome?.ok_or_else(|| {
             let key = self.key.escape_ascii();
             permanent(format!("the target's key {key} was changed or evicted; is another import following?"))
         })
+    }
+
+    /// The target may evict the key, like any other.
+    fn try_commit_or_recreate(
+        &mut self,
+        batch: &Pipeline,
+        next: &[u8],
+        may_recreate: bool,
+    ) -> io::Result<Option<Outcome>> {
+        match self.try_commit(batch, next)? {
+            None if may_recreate && self.watch()?.is_null() => {
+                self.overwrite(&self.stored.clone())?;
+                self.try_commit(batch, next)
+            }
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// Shows the nodes that the import is running. The state's position must be the stored one.
+    pub(super) fn keep_alive(&mut self, task: &Task, state: &mut State) -> io::Result<()> {
+        if state.is_heartbeat_due() { self.store(task, state) } else { Ok(()) }
     }
 
     pub(super) fn store(&mut self, task: &Task, state: &mut State) -> io::Result<()> {

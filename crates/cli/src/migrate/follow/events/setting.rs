@@ -9,7 +9,8 @@ use crate::migrate::journal::Journal;
 use crate::migrate::link::{Link, Pipeline, error_in, item, items, permanent, text};
 use crate::output::note;
 
-const NAME: &[u8] = b"notify-keyspace-events";
+pub(super) const NAME: &[u8] = b"notify-keyspace-events";
+pub(super) const PROBE_PREFIX: &str = "keypact-import-probe-";
 const ADVICE: &str = "the source must publish keyspace events: set its notify-keyspace-events to EA";
 /// A write of each class of events. Its event has the command's name.
 const PROBES: [&[&str]; 6] = [
@@ -20,6 +21,10 @@ const PROBES: [&[&str]; 6] = [
     &["zadd", "1", "v"],
     &["xadd", "*", "f", "v"],
 ];
+
+pub(super) fn publishes_all(flags: &str) -> bool {
+    flags.contains('E') && (flags.contains('A') || "g$lshzxet".chars().all(|class| flags.contains(class)))
+}
 
 /// Turns the events on if they are off. Returns whether they are known to be on.
 pub(super) fn enable(
@@ -33,8 +38,7 @@ pub(super) fn enable(
         return probe(task, source);
     }
     let flags = text(item(&reply, 1));
-    if flags.contains('E') && (flags.contains('A') || "g$lshzxet".chars().all(|class| flags.contains(class)))
-    {
+    if publishes_all(&flags) {
         return Ok(true);
     }
     state.events_setting = Some(flags.clone());
@@ -49,19 +53,31 @@ pub(super) fn enable(
     Ok(true)
 }
 
+/// Leaves a value that somebody else has set meanwhile.
 pub(super) fn restore(source: &mut Link, state: &State) {
-    if let Some(flags) = &state.events_setting
-        && let Err(error) = source.require(&[b"CONFIG", b"SET", NAME, flags.as_bytes()])
-    {
+    let Some(flags) = &state.events_setting else { return };
+    let restored = source.require(&[b"CONFIG", b"GET", NAME]).and_then(|reply| {
+        match is_extension(&text(item(&reply, 1)), flags) {
+            true => source.require(&[b"CONFIG", b"SET", NAME, flags.as_bytes()]).map(drop),
+            false => Ok(()),
+        }
+    });
+    if let Err(error) = restored {
         note(format!("warning: the source still publishes keyspace events: {error}"));
     }
 }
 
+/// Whether `current` is what [`enable`] has made of `own`. The server reorders the flags, and leaves out those that `A` includes.
+fn is_extension(current: &str, own: &str) -> bool {
+    publishes_all(current)
+        && current.chars().all(|flag| "AE".contains(flag) || own.contains(flag))
+        && current.contains('K') == own.contains('K')
+}
+
 /// For a source without `CONFIG`: creates and deletes a key of each type in one transaction, and looks for the events.
-fn probe(task: &Task, source: &mut Link) -> io::Result<bool> {
+pub(super) fn probe(task: &Task, source: &mut Link) -> io::Result<bool> {
     let first = crate::random::number()? >> 1;
-    let key =
-        (first..).map(|n| format!("keypact-import-probe-{n}")).find(|key| task.shard.has_key(key.as_bytes()));
+    let key = (first..).map(|n| format!("{PROBE_PREFIX}{n}")).find(|key| task.shard.has_key(key.as_bytes()));
     let key = key.expect("a shard has slots");
     let mut commands = Pipeline::default();
     commands.push(&[b"MULTI"]);

@@ -2,16 +2,24 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::{Duration, Instant};
 
 use keypact_data::Command;
 use keypact_partitioning::hash::Slot;
 
 use super::{Replay, Stop};
 use crate::migrate::follow::batch::{Entry, Size};
+use crate::migrate::follow::copier::{Copier, REST_PER_DUMP, Urgency};
 use crate::migrate::follow::recopy::{self, Dump, KEYS_PER_PIPELINE};
 use crate::migrate::follow::task::Key;
 use crate::migrate::libraries;
 use crate::migrate::link::{Link, Pipeline, bytes, field, integer, items, permanent};
+
+const KEYS_PER_TRANSACTION: usize = 4 * KEYS_PER_PIPELINE;
+/// How many keys are read before their copies are written.
+const KEYS_PER_ROUND: usize = 4 * KEYS_PER_TRANSACTION;
+/// A transaction that takes the source longer than this is followed by a rest.
+const SLOW_READ: Duration = Duration::from_millis(50);
 
 impl Replay<'_> {
     /// The batch must be empty. Does as much as the source allows now.
@@ -31,28 +39,33 @@ impl Replay<'_> {
             }
             self.are_libraries_stale = false;
         }
-        let unordered: Vec<Key> = self.dirty.unordered.iter().cloned().collect();
-        for keys in recopy::parts(&unordered) {
-            let Some(dumps) = self.complaints.tolerate(recopy::read(&mut self.source, keys))? else { break };
-            let commands = recopy::commands(&dumps, self.layout.max_argument_bytes, None)?;
-            recopy::write(self.task, &mut self.journal.link, &dumps, &commands)?;
-            keys.iter().for_each(|key| _ = self.dirty.unordered.remove(key));
-            self.task.progress().recopied_keys += keys.len() as u64;
-        }
-        if self.copies.is_empty() {
+        self.copy_unordered(Urgency::Paced)?;
+        if self.copies.is_empty() && Instant::now() >= self.rests_until {
             self.read_copies()?;
         }
         self.write_due_copies()
+    }
+
+    fn copy_unordered(&mut self, urgency: Urgency) -> io::Result<()> {
+        let keys: Vec<Key> = self.dirty.unordered().cloned().collect();
+        for keys in recopy::parts(&keys) {
+            let Some(waiting) = self.complaints.tolerate(self.copier.copy(keys, urgency))? else { break };
+            keys.iter()
+                .filter(|key| !waiting.contains(key))
+                .for_each(|key| self.dirty.mark_unordered_copied(key));
+        }
+        Ok(())
     }
 
     fn read_copies(&mut self) -> io::Result<()> {
         // A transaction at a cluster node is limited to one slot.
         let slot = |key: &[u8]| self.task.shard.first_slot().map(|_| Slot::of(key).number());
         let mut groups = BTreeMap::<_, Vec<Key>>::new();
-        for key in self.dirty.ordered.iter().take(4 * KEYS_PER_PIPELINE) {
+        for key in self.dirty.ordered().take(KEYS_PER_ROUND) {
             groups.entry((key.0, slot(&key.1))).or_default().push(key.clone());
         }
-        for keys in groups.values() {
+        for keys in groups.values().flat_map(|keys| keys.chunks(KEYS_PER_TRANSACTION)) {
+            let started = Instant::now();
             match self.complaints.tolerate(recopy::read_atomically(&mut self.source, keys))? {
                 Some((id, offset, dumps))
                     if self.position.as_ref().is_some_and(|position| position.id == id) =>
@@ -60,6 +73,10 @@ impl Replay<'_> {
                     self.copies.push_back((offset, dumps));
                 }
                 _ => break,
+            }
+            if started.elapsed() > SLOW_READ {
+                self.rests_until = Instant::now() + started.elapsed() * REST_PER_DUMP;
+                break;
             }
         }
         Ok(())
@@ -80,10 +97,10 @@ impl Replay<'_> {
         if !self.batch.entries.is_empty() {
             self.commit()?;
         }
-        let mut is_confirmed = true;
-        let commands =
+        let (mut is_confirmed, mut is_divided) = (true, false);
+        let mut copies =
             recopy::commands(dumps, self.layout.max_argument_bytes, Some(&mut self.state.postponed))?;
-        for (index, arguments) in commands {
+        for (index, arguments) in std::mem::take(&mut copies.commands) {
             let key = &dumps[index].key;
             let command =
                 Command::parse(arguments).map_err(|error| recopy::cannot_copy(key, &error.to_string()))?;
@@ -91,12 +108,18 @@ impl Replay<'_> {
                 let size = Size::of(key.0, &command, &self.layout);
                 if self.batch.size.plus(size).is_too_large(&self.layout) {
                     is_confirmed &= self.commit()?;
+                    is_divided = true;
                 }
-                self.batch.push(key.0, Entry::Copy(command), size);
+                self.batch.push(Entry::Copy(key.0, command), size);
             }
         }
         if self.commit()? && is_confirmed {
-            dumps.iter().for_each(|dump| self.dirty.mark_copied(&dump.key));
+            let partial = match is_divided {
+                true => recopy::partial(self.task, &mut self.journal.link, dumps, &copies)?,
+                false => Vec::new(),
+            };
+            let whole = dumps.iter().enumerate().filter(|(index, _)| !partial.contains(index));
+            whole.for_each(|(_, dump)| self.dirty.mark_copied(&dump.key));
             self.task.progress().recopied_keys += dumps.len() as u64;
         }
         Ok(())
@@ -104,21 +127,23 @@ impl Replay<'_> {
 
     /// Copies the last dirty keys without waiting for the stream. Returns `false` if the source must be asked again.
     pub(super) fn finish(&mut self) -> Result<bool, Stop> {
+        self.check_evictable()?;
+        self.copy_unordered(Urgency::Now)?;
         // They stay dirty, since the copies may be ahead of the position.
-        let keys: Vec<Key> = self.dirty.ordered.iter().cloned().collect();
-        for keys in recopy::parts(&keys) {
-            let Some(dumps) = self.complaints.tolerate(recopy::read(&mut self.source, keys))? else {
-                return Ok(false);
-            };
-            let commands = recopy::commands(&dumps, self.layout.max_argument_bytes, None)?;
-            recopy::write(self.task, &mut self.journal.link, &dumps, &commands)?;
+        let keys: Vec<Key> = self.dirty.ordered().cloned().collect();
+        // Replayed commands have changed them since any earlier copy, so this needs a copier that remembers none.
+        let mut copier = Copier::new(self.task, self.layout.max_argument_bytes);
+        if self.complaints.tolerate(copier.copy(&keys, Urgency::Now))?.is_none() {
+            return Ok(false);
         }
         if self.state.has_uncounted_reads {
             let copied =
                 copy_read_counters(&mut self.source, &mut self.journal.link, self.task.options.database);
             self.state.has_uncounted_reads = self.complaints.tolerate(copied)?.is_none();
         }
-        Ok(!self.state.has_uncounted_reads && !self.are_libraries_stale && self.dirty.unordered.is_empty())
+        Ok(!self.state.has_uncounted_reads
+            && !self.are_libraries_stale
+            && self.dirty.unordered().next().is_none())
     }
 }
 

@@ -4,7 +4,7 @@ use keypact_data::{Command, Place};
 use keypact_resp::Arguments;
 
 use super::{Replay, Stop, streams};
-use crate::migrate::follow::batch::{Entry, Size, keys};
+use crate::migrate::follow::batch::{Entry, Size, keys, written_keys};
 use crate::migrate::follow::layout::{DATABASES, Layout};
 use crate::migrate::follow::snapshot::purge;
 use crate::migrate::follow::task::{End, Key};
@@ -54,10 +54,16 @@ impl Replay<'_> {
                     if self.batch.size.plus(size).is_too_large(&self.layout) {
                         self.tear()?;
                     }
-                    self.batch.push(database, Entry::Replay(database, command), size);
+                    let entry = match size.divided {
+                        0 => Entry::Replay(database, command),
+                        _ => Entry::Move(database, command, None),
+                    };
+                    self.batch.push(entry, size);
                 }
                 Action::Copy(keys) => self.batch.skip(keys),
-                Action::Purge(database) => self.tear().and_then(|()| Ok(purge(self.task, database)?))?,
+                Action::Purge(database) => {
+                    self.tear().and_then(|()| Ok(purge(self.task, database, self.journal, self.state)?))?
+                }
                 Action::Swap(first, second) => self.swap(first, second)?,
             }
         }
@@ -129,11 +135,11 @@ impl Replay<'_> {
                 && command.argument(3).and_then(<[u8]>::first) >= Some(&FIRST_TYPE_WITH_DEADLINES))
             || command.spec().place() != Place::Partition
             || command.arguments().len() > MAX_ARGUMENTS
+            || (self.copies_moves && size.moves > 0)
             || size.is_too_large(&self.layout);
         if needs_copy || !keys(database, &command).all(is_replayable) {
-            let written = keys(database, &command)
-                .filter(|(database, _, is_written)| *is_written && self.task.follows(*database));
-            let written: Vec<Key> = written.map(|(database, key, _)| (database, key.to_vec())).collect();
+            let written: Vec<Key> =
+                written_keys(database, &command).filter(|key| self.task.follows(key.0)).collect();
             return (!written.is_empty()).then_some(Action::Copy(written));
         }
         let rewritten = self.state.postponed.rewrite(name, command.arguments());
@@ -190,7 +196,7 @@ impl Replay<'_> {
         let needs_full_copy = |reason: &str| Stop::NeedsFullCopy(format!("the source ran SWAPDB, {reason}"));
         if self.task.options.database.is_some()
             || !self.layout.is_all_transactional
-            || !self.dirty.unordered.is_empty()
+            || self.dirty.unordered().next().is_some()
         {
             return Err(needs_full_copy("which cannot be replayed"));
         }
@@ -199,6 +205,6 @@ impl Replay<'_> {
         self.layout = self.task.retry(|| Layout::read(&mut self.journal.link, self.journal.database))?;
         // They name their databases as these were at the time of reading.
         self.copies.clear();
-        Ok(())
+        self.check_evictable()
     }
 }
