@@ -20,7 +20,7 @@ use pages::{Mirror, Paged};
 const PIPELINE_BYTES: u64 = 1 << 20;
 /// For remembering the elements of large keys. Without that, a copy reads them from the target first.
 const MIRROR_BYTES: usize = 512 << 20;
-/// The rest after a large `DUMP`, as a multiple of its time. After pages, which delay nobody, it is as long as they took.
+/// The rest after a large `DUMP`, as a multiple of its time. After pages, which delay nobody, it is half as long as they took.
 pub(super) const REST_PER_DUMP: u32 = 9;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -151,7 +151,7 @@ impl<'a> Copier<'a> {
                 (None, paged.mirror(kind, known, &mut self.target, self.max_argument_bytes)?)
             }
         };
-        let busy = paged.busy();
+        let rest = paged.busy() / 2;
         match (list, mirror) {
             (Some(dump), _) => self.write(&[dump])?,
             (_, Some(mirror)) => {
@@ -162,8 +162,8 @@ impl<'a> Copier<'a> {
                     self.mirrors.insert(key.clone(), mirror);
                 }
             }
-            (None, None) => return Ok(busy + self.dump(std::slice::from_ref(key))? * REST_PER_DUMP),
+            (None, None) => return Ok(rest + self.dump(std::slice::from_ref(key))? * REST_PER_DUMP),
         }
-        Ok(busy)
+        Ok(rest)
     }
 }

@@ -3,6 +3,7 @@
 //! A scan returns every element that stays unchanged meanwhile. The write that changes another one leads to a further copy.
 
 use std::io;
+use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 use keypact_resp::Value;
@@ -186,13 +187,10 @@ impl<'a> Paged<'a> {
         target: &mut Link,
         max_argument_bytes: usize,
     ) -> io::Result<bool> {
-        let (task, key, mut cursor) = (self.task, self.key, Some(b"0".to_vec()));
+        let (task, key, started) = (self.task, self.key, Instant::now());
         let mut commands = Pipeline::default();
-        while let Some(at) = cursor {
+        let has_type = scan(self.source, key, kind, count, |page| {
             task.check_cancelled()?;
-            let started = Instant::now();
-            let Some(page) = Page::read(self.source, key, kind, &at, count)? else { return Ok(false) };
-            self.busy += started.elapsed();
             let changed: Vec<_> = page.elements(kind).filter(|element| elements.observe(element)).collect();
             if changed.iter().any(|element| element.name.len().max(element.value.len()) > max_argument_bytes)
             {
@@ -200,8 +198,11 @@ impl<'a> Paged<'a> {
                 return Err(cannot_copy(key, &reason));
             }
             add(&mut commands, kind, &key.1, &changed);
-            send_if_full(task, target, key, &mut commands)?;
-            cursor = page.next_cursor();
+            send_if_full(task, target, key, &mut commands)
+        })?;
+        self.busy += started.elapsed();
+        if !has_type {
+            return Ok(false);
         }
         for names in elements.end_pass().chunks(count as usize) {
             let head = [kind.remove.as_bytes(), &key.1];
@@ -216,15 +217,42 @@ impl<'a> Paged<'a> {
     }
 }
 
+/// Passes each page to `visit`, while the next is being read. Returns `false` if the key has another type.
+fn scan(
+    link: &mut Link,
+    key: &Key,
+    kind: &Kind,
+    count: u64,
+    mut visit: impl FnMut(&Page) -> io::Result<()>,
+) -> io::Result<bool> {
+    let (sender, pages) = sync_channel(1);
+    let read = move || {
+        let mut cursor = Some(b"0".to_vec());
+        while let Some(at) = cursor {
+            let Some(page) = Page::read(link, key, kind, &at, count)? else { return Ok(false) };
+            cursor = page.next_cursor();
+            if sender.send(page).is_err() {
+                break;
+            }
+        }
+        Ok(true)
+    };
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(read);
+        let visited = pages.into_iter().try_for_each(|page| visit(&page));
+        visited.and(reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}
+
 /// The target's elements. A key of another type is deleted.
 fn read_target(target: &mut Link, key: &Key, kind: &Kind, count: u64) -> io::Result<Elements> {
-    let (mut elements, mut cursor) = (Elements::default(), Some(b"0".to_vec()));
-    while let Some(at) = cursor {
-        let Some(page) = Page::read(target, key, kind, &at, count)? else {
-            return target.require(&[b"UNLINK", &key.1]).map(|_| Elements::default());
-        };
+    let mut elements = Elements::default();
+    let observe = |page: &Page| {
         page.elements(kind).for_each(|element| _ = elements.observe(&element));
-        cursor = page.next_cursor();
+        Ok(())
+    };
+    if !scan(target, key, kind, count, observe)? {
+        return target.require(&[b"UNLINK", &key.1]).map(|_| Elements::default());
     }
     elements.end_pass();
     Ok(elements)
