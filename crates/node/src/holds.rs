@@ -1,4 +1,4 @@
-//! What a backup, a restore or the scan of a feed asks the rest of the node to put off.
+//! What a backup, a restore or the reader of a feed asks the rest of the node to put off.
 
 use keypact_protocol::GroupId;
 
@@ -17,6 +17,8 @@ pub(crate) struct Holds {
     pub(crate) moves_until_ns: u64,
     /// The same for scans.
     pub(crate) scans_until_ns: u64,
+    /// At the last survey, a named reader had yet to read changes of a closed keyspace.
+    pub(crate) has_unread_closed_feed: bool,
     /// Clients' data commands are refused with `LOADING`.
     pub(crate) is_restoring: bool,
     /// Only those for this keyspace are.

@@ -16,7 +16,7 @@ pub type Origin = (u64, u64);
 
 /// Who runs a script. It is sent with the call, because the leader's copy of the users may be behind.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Caller(pub(crate) Vec<u8>);
+pub struct Caller(pub(crate) Vec<u8>, Option<Vec<u8>>);
 
 impl Caller {
     /// With `is_disk_full`, the script's writes fail with [`DISK_FULL`].
@@ -24,7 +24,15 @@ impl Caller {
         Caller(
             [&node.to_le_bytes()[..], &session.to_le_bytes(), &[is_disk_full.into()], &permissions.encode()]
                 .concat(),
+            None,
         )
+    }
+
+    /// Adds the user's name, which stays at the client's node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn named(self, user: &[u8]) -> Caller {
+        Caller(self.0, Some(user.to_vec()))
     }
 }
 
@@ -33,6 +41,12 @@ impl crate::Command {
     #[doc(hidden)]
     pub fn caller_permissions(&self) -> Option<Permissions> {
         self.caller.as_ref().map(|caller| Restrictions::decode(&caller.0).permissions)
+    }
+
+    /// The name that [`Caller::named`] has given its caller.
+    #[doc(hidden)]
+    pub fn caller_name(&self) -> Option<&[u8]> {
+        self.caller.as_ref()?.1.as_deref()
     }
 }
 

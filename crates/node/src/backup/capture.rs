@@ -16,6 +16,7 @@ use keypact_data::internal::feed::Point;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
+use super::layout::Extent;
 use super::marker::is_unfinished;
 use super::message::{Answer, Cut, Hold, Message, Question, Subject};
 use super::round::{Questions, Round, Versions, to_replicas};
@@ -49,6 +50,9 @@ struct Part {
 
 pub(super) struct Capture {
     pub(super) job: u64,
+    extent: Extent,
+    /// Whether any of the groups takes part in transactions.
+    has_transactions: bool,
     phase: Phase,
     round: Round,
     /// When the pause, the attempt, the read or the wait for the client ends.
@@ -75,9 +79,11 @@ pub(super) struct Capture {
 }
 
 impl Capture {
-    pub(super) fn new(job: u64, now_ns: u64) -> Capture {
+    pub(super) fn new(job: u64, extent: Extent, now_ns: u64) -> Capture {
         Capture {
             job,
+            extent,
+            has_transactions: true,
             phase: Phase::Pause,
             round: Round::default(),
             deadline_ns: now_ns,
@@ -99,7 +105,8 @@ impl Capture {
     fn hold(&self) -> Hold {
         match self.phase {
             Phase::Pause | Phase::Survey => Hold::Splits,
-            Phase::Open | Phase::Check => Hold::Transactions,
+            Phase::Open | Phase::Check if self.has_transactions => Hold::Transactions,
+            Phase::Open | Phase::Check => Hold::Splits,
             Phase::Idle | Phase::Read => Hold::Moves,
         }
     }
@@ -159,7 +166,8 @@ impl Capture {
         if cx.catalog().topology().split().is_some() {
             return self.retry(cx, String::from("a split is in progress"));
         }
-        (self.groups, self.deadline_ns) = (layout::groups(cx.catalog()), cx.now_ns() + ATTEMPT_NS);
+        (self.groups, self.deadline_ns) = (self.extent.groups(cx.catalog()), cx.now_ns() + ATTEMPT_NS);
+        self.has_transactions = self.groups.iter().any(|group| !layout::is_gossip(cx.catalog(), *group));
         (self.parts, self.versions) = Default::default();
         self.swap_revision = cx.catalog().swap_revision();
         let mut questions = to_replicas(cx, &self.groups, &|_| Question::Position);
@@ -188,13 +196,17 @@ impl Capture {
     fn finish_opening(&mut self, cx: &Services<'_>) {
         let is_swapped =
             cx.catalog().pending_swap().is_some() || cx.catalog().swap_revision() != self.swap_revision;
-        if is_swapped || layout::groups(cx.catalog()) != self.groups || is_unfinished(cx.catalog()) {
+        if is_swapped || self.extent.groups(cx.catalog()) != self.groups || is_unfinished(cx.catalog()) {
             return self.retry(cx, String::from("the keyspaces keep changing"));
         }
         assert!(self.parts.len() == self.groups.len(), "every partition has exactly one snapshot");
-        (self.unsent, self.cursor) = (layout::rows(cx.catalog()), self.describe_cut(cx));
+        if self.extent == Extent::Everything {
+            self.unsent = layout::rows(cx.catalog());
+        }
+        self.cursor = self.describe_cut(cx);
         self.announce_database();
-        let summaries = layout::summaries(cx.catalog(), &|group| self.parts[&group].keys);
+        let summaries =
+            layout::summaries(cx.catalog(), &|group| self.parts.get(&group).map_or(0, |it| it.keys));
         self.answer_client(cx, layout::to_value(summaries));
     }
 

@@ -5,7 +5,7 @@ use keypact_data::backup::put_row;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
-use crate::catalog::{KeyspaceDescriptor, KeyspaceState, Options, SPLIT_POINT_BYTES_MAX, Span, Table};
+use crate::catalog::{KeyspaceDescriptor, Options, SPLIT_POINT_BYTES_MAX, Span, Table};
 use crate::{Catalog, KeyOrdering, Partitioning, Policy, Replication};
 
 /// The tables in a backup, which names them by position: only append.
@@ -27,12 +27,28 @@ pub struct KeyspaceSummary {
 }
 
 pub(super) fn keyspaces(catalog: &Catalog) -> impl Iterator<Item = &KeyspaceDescriptor> {
-    catalog.topology().user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active)
+    catalog.topology().user_keyspaces().filter(|keyspace| keyspace.can_be_followed())
 }
 
 /// The groups that serve clients' keys. The list changes with every creation, drop and split.
 pub(super) fn groups(catalog: &Catalog) -> Vec<GroupId> {
-    keyspaces(catalog).flat_map(|keyspace| keyspace.groups.iter().copied()).collect()
+    Extent::Everything.groups(catalog)
+}
+
+/// The groups that a backup copies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Extent {
+    Everything,
+    /// `NOFEED`: those of the keyspaces without a feed, and no catalog rows.
+    WithoutFeed,
+}
+
+impl Extent {
+    pub(super) fn groups(self, catalog: &Catalog) -> Vec<GroupId> {
+        let wanted =
+            keyspaces(catalog).filter(|it| self == Extent::Everything || it.policy.feed_bytes() == 0);
+        wanted.flat_map(|keyspace| keyspace.groups.iter().copied()).collect()
+    }
 }
 
 pub(super) fn database(catalog: &Catalog, group: GroupId) -> u8 {

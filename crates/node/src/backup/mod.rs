@@ -99,7 +99,9 @@ impl Backups {
             ("backup|begin", None) if self.sources.backups() >= BACKUPS_MAX => {
                 return Err(ErrorReply::err(format!("at most {BACKUPS_MAX} backups can run at a time")));
             }
-            ("backup|begin", None) => Job::Backup(Box::new(Capture::new(id, cx.now_ns()))),
+            ("backup|begin", None) => {
+                Job::Backup(Box::new(Capture::new(id, extent_of(command)?, cx.now_ns())))
+            }
             ("backup|restore", None | Some(Job::Restore(_))) => {
                 let (scope, replaces) = Scope::parse(cx.catalog(), command)?;
                 Job::Restore(Box::new(Restore::begin(cx, id, scope, replaces)?))
@@ -210,6 +212,14 @@ impl Backups {
     }
 }
 
+fn extent_of(command: &Command) -> Result<layout::Extent, ErrorReply> {
+    match (command.argument(3), command.argument(4)) {
+        (None, _) => Ok(layout::Extent::Everything),
+        (Some(word), None) if word.eq_ignore_ascii_case(b"NOFEED") => Ok(layout::Extent::WithoutFeed),
+        _ => Err(ErrorReply::fixed("ERR", "syntax error")),
+    }
+}
+
 /// `BACKUP CATALOG`: the time and the revision. If that is above `known`, also the revision of the last `SWAPDB`, the keyspaces and the rows.
 fn catalog_since(cx: &Services<'_>, known: &[u8]) -> Value {
     let Some(known) = str::from_utf8(known).ok().and_then(|text| text.parse::<u64>().ok()) else {
@@ -233,13 +243,16 @@ fn info(cx: &Services<'_>) -> Value {
     let is_changing = catalog.topology().split().is_some()
         || catalog.topology().user_keyspaces().any(|keyspace| is_unsettled(keyspace.state))
         || Scope::Cluster.awaits_relocation(catalog);
+    // A restore cannot load keys into a closed keyspace.
+    let mut keyspaces = layout::summaries(catalog, &|_| 0);
+    keyspaces.retain(|each| catalog.keyspace_named(each.name.as_bytes()).is_some_and(|it| !it.is_closed()));
     let fields = [
         ("restoring", Value::Integer(marker::is_unfinished(catalog).into())),
         ("backing_up", Value::Integer((cx.holds().moves_until_ns > cx.now_ns()).into())),
         ("changing", Value::Integer(is_changing.into())),
         ("nodes", Value::Integer(nodes.count() as i64)),
         ("value_limit", Value::Integer(cx.options().config.value_limit_bytes as i64)),
-        ("keyspaces", layout::to_value(layout::summaries(catalog, &|_| 0))),
+        ("keyspaces", layout::to_value(keyspaces)),
     ];
     Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
 }

@@ -22,7 +22,7 @@ pub(crate) enum KeyspaceState {
     /// Its replicas are starting and `default` is giving up the prefix. No key is routed to it.
     Creating,
     Active,
-    /// Its groups are gone and `default` is taking the prefix back.
+    /// No key is routed to it. Once its groups are gone, `default` takes the prefix back.
     Dropping,
     /// A relocation is copying its keys out of `default`, which still serves them. It has no groups yet.
     Adopting,
@@ -42,6 +42,16 @@ pub(crate) struct KeyspaceDescriptor {
 }
 
 impl KeyspaceDescriptor {
+    /// Whether it is being dropped, and keeps its groups for the readers of its feed.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.state == KeyspaceState::Dropping && !self.groups.is_empty()
+    }
+
+    /// Whether feeds and backups list it. To them, a closed keyspace is one that gets no more writes.
+    pub(crate) fn can_be_followed(&self) -> bool {
+        self.state == KeyspaceState::Active || self.is_closed()
+    }
+
     pub(crate) fn is_system(&self) -> bool {
         self.database == super::SYSTEM_DATABASE
     }

@@ -234,6 +234,7 @@ impl Topology {
             Change::Create { name, database, layout } => self.create(name, database, layout, roster)?,
             Change::Activate(id) => self.advance(id, KeyspaceState::Creating)?.state = KeyspaceState::Active,
             Change::Alter { keyspace, policy, sets_reads } => self.alter(keyspace, policy, sets_reads)?,
+            Change::Close(id) => self.close_keyspace(id)?,
             Change::Drop(id) => self.drop_keyspace(id)?,
             Change::Forget(id) => {
                 self.advance(id, KeyspaceState::Dropping)?;
@@ -423,7 +424,7 @@ impl Topology {
         }
     }
 
-    fn drop_keyspace(&mut self, id: KeyspaceId) -> Result<(), String> {
+    fn close_keyspace(&mut self, id: KeyspaceId) -> Result<(), String> {
         let keyspace = self.keyspace(id).filter(|_| id != DEFAULT_KEYSPACE);
         let has_prefix =
             keyspace.ok_or("the keyspace does not exist or cannot be dropped")?.prefix().is_some();
@@ -434,8 +435,13 @@ impl Topology {
         if has_prefix {
             self.thaw_default();
         }
+        self.keyspaces.entry(id).and_modify(|keyspace| keyspace.state = KeyspaceState::Dropping);
+        Ok(())
+    }
+
+    fn drop_keyspace(&mut self, id: KeyspaceId) -> Result<(), String> {
+        self.close_keyspace(id)?;
         let Some(keyspace) = self.keyspaces.get_mut(&id) else { return Ok(()) };
-        keyspace.state = KeyspaceState::Dropping;
         keyspace.groups.clear();
         self.groups.retain(|_, group| group.keyspace != id);
         self.controllers.retain(|group, _| self.groups.contains_key(&group.0));

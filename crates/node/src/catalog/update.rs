@@ -115,6 +115,8 @@ pub(crate) enum Change {
     Readers(#[serde(with = "repr")] Vec<(GroupId, Vec<NodeId>)>),
     /// Drops a move's leaving replicas, if the descriptor still has this version. The joining ones still have to catch up.
     DropLeaving(#[serde(with = "repr")] GroupId, u64),
+    /// Begins a drop, but keeps the groups until [`Change::Drop`].
+    Close(KeyspaceId),
 }
 
 impl Update {

@@ -1,4 +1,6 @@
 //! Cursors, and their text: a letter for the kind, then base64 of the fields and a checksum that only this cluster computes.
+//!
+//! The Rust client compares the positions in two cursors (`catch_up.rs`), so a change of [`Cursor`] needs a new letter.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::message::Id;
-use crate::catalog::{KeyspaceId, KeyspaceState, repr};
+use crate::catalog::{KeyspaceId, repr};
 use crate::services::Services;
 
 const CHECKSUM_BYTES: usize = 6;
@@ -110,7 +112,7 @@ fn checksum(cx: &Services<'_>, letter: char, fields: &[u8]) -> [u8; CHECKSUM_BYT
 pub(crate) fn cursor_at(cx: &Services<'_>, points: &BTreeMap<GroupId, Point>) -> Option<String> {
     let topology = cx.catalog().topology();
     let mut cursor = Cursor { keyspaces: BTreeMap::new(), ended_feeds: topology.ended_feeds() };
-    for keyspace in topology.user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active) {
+    for keyspace in topology.user_keyspaces().filter(|keyspace| keyspace.can_be_followed()) {
         let Some(lineage) = topology.lineage(keyspace.id) else { continue };
         let groups = lineage.groups_at(lineage.revision(), &keyspace.groups);
         let logs =

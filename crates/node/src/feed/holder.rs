@@ -10,6 +10,7 @@ use keypact_protocol::{Bug, GroupId, NodeId};
 use super::link::Link;
 use super::message::{Answer, Ask, Message, Place, Question, Start, Subject, Window, frontier_of, ids_of};
 use super::scans::Scans;
+use crate::catalog::Feature;
 use crate::services::{Outcome, Services};
 use crate::session::leads;
 
@@ -41,6 +42,13 @@ fn log_of<'a>(partition: &'a Partition, ask: &Ask) -> Result<&'a Log, Answer> {
         true => partition.feed_log().ok_or(Answer::NotYet),
         false => partition.archived_feed_log(ask.subject.log).ok_or(Answer::Trimmed),
     }
+}
+
+/// The earliest time that the log's next record can have. An earlier release would take it for that of an unread record.
+fn next_time_ms(cx: &Services<'_>, ask: &Ask) -> Option<u64> {
+    let offset_ms = cx.partition(ask.keeper)?.clock_offset_ms();
+    let is_told = ask.keeper == ask.subject.log && cx.catalog().supports(Feature::FeedTimes);
+    is_told.then(|| cx.group_wall_ms(ask.keeper).saturating_sub(offset_ms))
 }
 
 impl Holder {
@@ -165,7 +173,7 @@ impl Holder {
                         window.frontier = ids_of(&frontier);
                     }
                 }
-                window.time_ms = log.time_at(window.start.position);
+                window.time_ms = log.time_at(window.start.position).or_else(|| next_time_ms(cx, ask));
                 let records = log.read(window.start.position, *max_bytes);
                 Ok((Answer::Window(Box::new(window)), records))
             }

@@ -42,7 +42,7 @@ pub(super) struct Lane {
     pub(super) end: Option<u64>,
     /// The end of the log at the first answer that covers all its keys.
     pub(super) goal: Option<u64>,
-    /// The time of the first record of the last answer.
+    /// See [`Window::time_ms`]. It is from the last answer.
     pub(super) next_time_ms: Option<u64>,
     /// The log may have grown since the last answer.
     pub(super) is_stale: bool,

@@ -110,7 +110,7 @@ pub(super) struct Window {
     #[serde(with = "repr")]
     pub(super) start: Point,
     pub(super) end: u64,
-    /// The time of the record at the start.
+    /// The time of the record at the start. At the end of a group's own log, from cluster version 4 on, the time of the next one.
     pub(super) time_ms: Option<u64>,
     /// Keys may have left the group since the asker's revision, or are about to.
     pub(super) is_moving: bool,

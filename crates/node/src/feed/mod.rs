@@ -34,10 +34,10 @@ use self::holder::Holder;
 use self::link::Link;
 use self::message::{Envelope, Message};
 pub use self::readers::FeedReader;
-use self::readers::Survey;
+use self::readers::{Survey, User};
 use self::request::{Options, Origin, Selection, reader_name};
 use self::task::{Finished, Purpose, Ran, Task};
-use crate::catalog::{Feature, KeyspaceState, Table};
+use crate::catalog::{Feature, Table};
 use crate::services::{Notice, Services};
 use crate::session::Caller;
 use crate::{LogLevel, SessionId, errors};
@@ -59,7 +59,7 @@ mod tag {
 enum Recipient {
     Client(Caller),
     /// The cursor is stored under this key first.
-    Catalog(Caller, Bytes),
+    Catalog(Caller, Bytes, User),
     /// A survey, and the index of the reader in it.
     Survey(u64, usize),
 }
@@ -101,7 +101,7 @@ fn map<const N: usize>(fields: [(&'static str, Value); N]) -> Value {
 }
 
 fn info(cx: &Services<'_>) -> Value {
-    let keyspaces = cx.catalog().topology().user_keyspaces().filter(|it| it.state == KeyspaceState::Active);
+    let keyspaces = cx.catalog().topology().user_keyspaces().filter(|it| it.can_be_followed());
     let rows = keyspaces.map(|keyspace| {
         map([
             ("keyspace", Value::bulk(keyspace.name.clone())),
@@ -187,14 +187,15 @@ impl Feeds {
                 (Purpose::Lag { is_strict: true }, Origin::of_read(cx, argument(3))?, Options::default())
             }
             "feed|save" => {
-                recipient =
-                    Recipient::Catalog(caller, readers::key_of(&selection, &reader_name(argument(3))?));
+                let key = readers::key_of(&selection, &reader_name(argument(3))?);
+                recipient = Recipient::Catalog(caller, key, User::of(command));
                 (Purpose::Resolve, Origin::of_read(cx, argument(4))?, Options::default())
             }
             _ => {
                 let key = readers::key_of(&selection, &reader_name(argument(3))?);
                 let exists = cx.catalog().record(Table::FeedReaders, &key).is_some();
-                self.change_catalog(cx, caller, readers::forget(key), Value::Integer(exists.into()));
+                let entry = readers::forget(cx, &User::of(command), key)?;
+                self.change_catalog(cx, caller, entry, Value::Integer(exists.into()));
                 return Ok(());
             }
         };
@@ -215,7 +216,7 @@ impl Feeds {
         let running = self.tasks.remove(&id)?;
         self.wakes.remove(&(running.wake_ns, id));
         running.watched.iter().for_each(|log| _ = self.watchers.remove(&(*log, id)));
-        if let Recipient::Client(caller) | Recipient::Catalog(caller, _) = &running.recipient {
+        if let Recipient::Client(caller) | Recipient::Catalog(caller, ..) = &running.recipient {
             self.by_session.remove(&caller.session);
         }
         Some(running)
@@ -258,6 +259,7 @@ impl Feeds {
         match survey.caller {
             Some(caller) => cx.reply(caller.session, caller.seq, survey.to_value()),
             None => {
+                cx.holds_mut().has_unread_closed_feed = survey.has_unread_closed_feed;
                 (self.readers, self.is_survey_due) = (survey.readers, false);
                 self.schedule_survey(cx, SURVEY_NS);
             }
@@ -400,13 +402,13 @@ impl Feeds {
                 self.surveys.entry(survey).and_modify(|survey| survey.record(index, lag));
                 return self.finish_survey(cx, survey);
             }
-            (Recipient::Catalog(caller, key), Ok(Finished::Cursor(cursor))) => {
-                match readers::save(cx, &key, &cursor) {
+            (Recipient::Catalog(caller, key, user), Ok(Finished::Cursor(cursor))) => {
+                match readers::save(cx, &user, &key, &cursor) {
                     Ok(entry) => return self.change_catalog(cx, caller, entry, Value::ok()),
                     Err(error) => (caller, error.into()),
                 }
             }
-            (Recipient::Client(caller) | Recipient::Catalog(caller, _), result) => match result {
+            (Recipient::Client(caller) | Recipient::Catalog(caller, ..), result) => match result {
                 Ok(Finished::Reply(reply)) => (caller, reply),
                 Ok(Finished::Lag(lag)) => {
                     let fields =

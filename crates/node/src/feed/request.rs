@@ -8,7 +8,7 @@ use keypact_resp::ErrorReply;
 
 use super::cursor::{Cursor, ScanCursor, Text};
 use crate::Catalog;
-use crate::catalog::{KEYSPACES_MAX, KeyspaceDescriptor, KeyspaceState, number, quoted};
+use crate::catalog::{KEYSPACES_MAX, KeyspaceDescriptor, number, quoted};
 use crate::plant::NodeBug;
 use crate::services::Services;
 
@@ -63,7 +63,7 @@ impl Selection {
         catalog: &'a Catalog,
     ) -> Result<Vec<&'a KeyspaceDescriptor>, ErrorReply> {
         let topology = catalog.topology();
-        let active = || topology.user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active);
+        let active = || topology.user_keyspaces().filter(|keyspace| keyspace.can_be_followed());
         let is_named =
             |name: &String| if let Selection::Named(names) = self { names.contains(name) } else { true };
         let found: Vec<_> =

@@ -58,8 +58,11 @@ pub(super) enum Purpose {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Lag {
     pub(super) bytes: u64,
+    /// 0 only if `bytes` is, whatever the clocks say.
     pub(super) age_ms: u64,
+    /// No leader has an unread record, or will make one, with an earlier time.
     pub(super) complete_ms: u64,
+    pub(super) has_unread_closed_feed: bool,
 }
 
 /// The result of a task, by its purpose.
@@ -554,10 +557,20 @@ impl Task {
     }
 
     fn lag(&mut self) -> Lag {
-        let (now_ms, lanes) = (self.arrived_ms, &self.planned().plan.lanes);
-        let complete_ms = lanes.iter().filter_map(|lane| lane.next_time_ms).fold(now_ms, u64::min);
-        let bytes = lanes.iter().map(|lane| lane.end.unwrap_or(0).saturating_sub(lane.position())).sum();
-        Lag { bytes, age_ms: now_ms - complete_ms, complete_ms }
+        let (now_ms, plan) = (self.arrived_ms, &self.planned().plan);
+        let mut lag = Lag { complete_ms: now_ms, ..Lag::default() };
+        for lane in &plan.lanes {
+            let time_ms = lane.next_time_ms.unwrap_or(now_ms);
+            let bytes = lane.end.unwrap_or(0).saturating_sub(lane.position());
+            lag.complete_ms = lag.complete_ms.min(time_ms);
+            if bytes > 0 {
+                let keyspace = plan.catalog.keyspace(plan.keyspaces[lane.keyspace].id);
+                lag.has_unread_closed_feed |= keyspace.is_some_and(|it| it.is_closed());
+                lag.age_ms = lag.age_ms.max(now_ms.saturating_sub(time_ms)).max(1);
+                lag.bytes += bytes;
+            }
+        }
+        lag
     }
 }
 

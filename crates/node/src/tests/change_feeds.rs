@@ -1,10 +1,12 @@
 //! Change feeds on whole nodes: what a reader gets, and what its cursor survives.
 
+use keypact_data::acl::{Caller, User};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, command};
 use crate::SessionId;
+use crate::backup::FORMAT;
 use crate::notices::Module;
 use crate::wire::Frame;
 
@@ -413,6 +415,144 @@ fn a_named_reader_continues_at_any_node() {
     cluster.until(|it| it.nodes[&2].feed_readers().first().is_some_and(|reader| reader.lag_bytes > 0));
     assert_eq!(cluster.call(2, READER, "FEED FORGET k mirror"), Value::Integer(1));
     assert_eq!(refusal(cluster, "FEED READ k @mirror"), "-NOREADER");
+}
+
+/// Runs a command as the server passes it on for a user. Only `root` may change users.
+fn run_as(cluster: &mut Cluster, node: u64, name: &str, text: &str) -> String {
+    let rules = ["on", if name == "root" { "+@all" } else { "+feed" }];
+    let user =
+        User::new(name.as_bytes(), 1).and_then(|it| it.with_rules(&mut rules.into_iter().map(str::as_bytes)));
+    let mut command = command(text);
+    command.set_caller(
+        Caller::new((node, 1), user.expect("it is valid").permissions(), false).named(name.as_bytes()),
+    );
+    let asked = cluster.ask_together(node, READER, vec![command]);
+    cluster.until_told(&asked);
+    match cluster.answer(asked[0]) {
+        Some(Value::Error(error)) => error.code.to_string(),
+        _ => "done".to_owned(),
+    }
+}
+
+#[test]
+fn a_named_reader_belongs_to_the_user_who_first_saved_it() {
+    let cluster = &mut with_feed("FEED 1mb");
+    ok(cluster, "FEED SAVE k old $");
+    for (user, text, expected) in [
+        ("ada", "FEED SAVE k mine $", "done"),
+        ("bob", "FEED SAVE k mine $", "NOPERM"),
+        ("bob", "FEED FORGET k mine", "NOPERM"),
+        ("root", "FEED SAVE k mine $", "done"),
+        ("ada", "FEED SAVE k mine @mine", "done"),
+        ("root", "FEED FORGET k mine", "done"),
+        ("bob", "FEED SAVE k mine $", "done"),
+        ("bob", "FEED SAVE k old @old", "done"),
+        ("ada", "FEED FORGET k old", "NOPERM"),
+    ] {
+        assert_eq!(run_as(cluster, 2, user, text), expected, "{user}: {text}");
+    }
+    (2..128).for_each(|n| assert_eq!(run_as(cluster, 1, "bob", &format!("FEED SAVE k r{n} @old")), "done"));
+    let outcomes = ["bob", "ada"].map(|user| run_as(cluster, 1, user, "FEED SAVE k more $"));
+    assert_eq!(outcomes, ["ERR", "done"]);
+}
+
+/// `lag_bytes`, `lag_ms` and `complete_ms`.
+fn lag(cluster: &mut Cluster, node: u64, cursor: &str) -> [i64; 3] {
+    match cluster.call(node, READER, &format!("FEED LAG k {cursor}")) {
+        Value::Map(fields) => [0, 1, 2].map(|at| if let Value::Integer(it) = fields[at].1 { it } else { -1 }),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_wrong_clock_neither_hides_a_lag_nor_makes_a_later_time_complete() {
+    for skew_ms in [-400, 400] {
+        let cluster = &mut with_feed("FEED 1mb");
+        let asked = cluster.key_leader("k:a") % 3 + 1;
+        cluster.skews_ms.insert(asked, skew_ms);
+        cluster.advance(1_000);
+        let cursor = now(cluster);
+        let [bytes, age_ms, complete_ms] = lag(cluster, asked, &cursor);
+        assert_eq!((bytes, age_ms), (0, 0));
+        assert!(complete_ms <= cluster.context().wall_ms as i64, "{skew_ms}");
+        ok(cluster, "SET k:a 1");
+        let [bytes, age_ms, _] = lag(cluster, asked, &cursor);
+        assert!(bytes > 0 && age_ms > 0, "{skew_ms}");
+    }
+}
+
+#[test]
+fn a_new_keyspace_gets_a_feed_while_a_named_reader_follows_all() {
+    let cluster = &mut with_feed("FEED 1mb");
+    for (command, name, bytes) in [
+        ("FEED SAVE k one $", "k", 1 << 20),
+        ("KEYSPACE CREATE early", "early", 0),
+        ("FEED SAVE * all $", "default", 0),
+        ("KEYSPACE CREATE plain", "plain", 1 << 20),
+        ("KEYSPACE CREATE adopted ADOPT", "adopted", 1 << 20),
+        ("KEYSPACE CREATE off FEED off", "off", 0),
+        ("KEYSPACE CREATE g REPLICATION gossip", "g", 0),
+        ("KEYSPACE ALTER default FEED 8kb", "default", 8 << 10),
+        ("KEYSPACE CREATE small DATABASE 2", "small", 8 << 10),
+        ("FEED FORGET * all", "k", 1 << 20),
+        ("KEYSPACE CREATE late", "late", 0),
+    ] {
+        ok(cluster, command);
+        until_relocated(cluster);
+        let keyspace = cluster.nodes[&1].catalog().keyspace_named(name.as_bytes());
+        assert_eq!(keyspace.map(|it| it.policy.feed_bytes()), Some(bytes), "{command}");
+    }
+}
+
+#[test]
+fn a_drop_waits_a_limited_time_for_a_named_reader_to_finish_the_feed() {
+    for does_finish in [true, false] {
+        let cluster = &mut with_feed("PARTITIONS 2 FEED 1mb");
+        let mut cursor = now(cluster);
+        ["FEED SAVE k mirror $", "SET k:a last"].iter().for_each(|command| ok(cluster, command));
+        let drops = [1, 2].map(|node| cluster.ask(node, 2, "KEYSPACE DROP k"));
+        cluster.advance(100);
+        let late = cluster.ask(3, 3, "SET k:a late");
+        cluster.advance(2_900);
+        assert_ne!(cluster.answer(late), Some(&Value::ok()));
+        assert_eq!(drops.map(|drop| cluster.told(drop)), ["nothing"; 2]);
+        if does_finish {
+            assert_eq!(read_all(cluster, &mut cursor, 10), ["k:a set last"]);
+            ok(cluster, &format!("FEED SAVE k mirror {cursor}"));
+        }
+        cluster.advance(2_500);
+        assert_eq!(cluster.answer(drops[0]).is_some(), does_finish);
+        cluster.advance(1_500);
+        assert_eq!(drops.map(|drop| cluster.answer(drop).cloned()), [Some(Value::ok()), Some(Value::ok())]);
+        assert_eq!(refusal(cluster, &format!("FEED READ k {cursor}")), "-NOFEED");
+    }
+}
+
+#[test]
+fn a_drop_that_waits_for_a_named_reader_ends_after_a_restart() {
+    let cluster = &mut with_feed("FEED 1mb");
+    ok(cluster, "FEED SAVE * all $");
+    cluster.ask(1, 2, "KEYSPACE DROP k");
+    cluster.advance(500);
+    assert!(cluster.nodes[&1].catalog().keyspace_named(b"k").is_some_and(|it| it.is_closed()));
+    (1..=3).for_each(|node| cluster.crash(node, false));
+    (1..=3).for_each(|node| cluster.start(node));
+    cluster.advance(6_000);
+    cluster.until(|it| it.nodes.values().all(|node| node.catalog().keyspace_named(b"k").is_none()));
+    ok(cluster, "SET k:a 1");
+}
+
+#[test]
+fn a_backup_can_leave_out_the_keyspaces_with_feeds() {
+    let cluster = &mut with_feed("FEED 1mb");
+    ["SET k:followed 1", "SET copied 1"].iter().for_each(|command| ok(cluster, command));
+    assert_eq!(refusal(cluster, &format!("BACKUP BEGIN {FORMAT} FEED")), "-ERR");
+    ok(cluster, &format!("BACKUP BEGIN {FORMAT} NOFEED"));
+    let mut stream = String::new();
+    while let Value::Array(page) = cluster.call(1, 1, "BACKUP READ") {
+        stream += &text(&page[1]);
+    }
+    assert!(stream.contains("copied") && !stream.contains("followed"), "{stream:?}");
 }
 
 #[test]

@@ -93,6 +93,12 @@ pub(crate) fn check_permissions(
     once::inner(command).map_or(Ok(()), |inner| permissions.check(&inner, b""))
 }
 
+/// Whether the node needs the user's name for the command, so that even that of an unrestricted user passes [`Core::admit`].
+#[inline]
+pub(crate) fn changes_named_reader(command: &Command) -> bool {
+    matches!(command.spec().name, "feed|save" | "feed|forget")
+}
+
 impl Core {
     pub(crate) fn is_on_sentinel_port(&self, id: SessionId) -> bool {
         self.world.clients.get(id).is_some_and(|connection| connection.profile.sentinel.is_some())
@@ -180,9 +186,10 @@ impl Core {
             return Err(DISK_FULL);
         }
         let reads_feed = matches!(command.spec().name, "feed|read" | "feed|scan");
-        if effective.spec().family() == Family::Scripting || reads_feed {
+        let changes_reader = changes_named_reader(command);
+        if effective.spec().family() == Family::Scripting || reads_feed || changes_reader {
             let caller = Caller::new((self.node.id().0, id.0), account.user.permissions(), is_disk_full);
-            command.set_caller(caller);
+            command.set_caller(if changes_reader { caller.named(account.name.as_ref()) } else { caller });
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use super::Pause;
 use super::connection::{Connection, Profile, Request};
 use super::input::reparse;
 use super::output::reply_bytes;
-use crate::access::{Account, is_keypact};
+use crate::access::{Account, changes_named_reader, is_keypact};
 use crate::admin::{self, Outcome};
 use crate::platform::clock;
 use crate::profile::dry_run;
@@ -287,7 +287,7 @@ impl Core {
             && connection.in_flight() > 0
             && spec.flags.contains(Flags::READONLY)
             && self.node.is_long_read(connection.profile.database, &command);
-        if (connection.profile.is_restricted || self.knows_of_full_disk())
+        if (connection.profile.is_restricted || self.knows_of_full_disk() || changes_named_reader(&command))
             && let Err(error) = self.admit(id, &mut command)
         {
             self.world.clients.statistics.count_rejection(spec.id);

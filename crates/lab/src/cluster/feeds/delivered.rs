@@ -186,7 +186,7 @@ impl Delivered {
                 && !self.markers.contains(&index)
                 && marker.keys.iter().any(|key| scope.covers(key, facts));
             require(!is_missing, "feed-complete", || {
-                format!("an empty reply, but no marker {index}: {marker:?}")
+                format!("told that nothing is left, but no marker {index}: {marker:?}")
             })?;
         }
         facts.counters.add("completeness-checked", 1);

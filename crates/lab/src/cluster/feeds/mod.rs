@@ -37,10 +37,11 @@ type FeedClients = Driver<FeedWorkload>;
 const WRITERS: usize = 3;
 const READERS: usize = 4;
 
-const SOMETIMES: [&str; 22] = [
+const SOMETIMES: [&str; 23] = [
     "mirror-compared",
     "total-checked",
     "completeness-checked",
+    "zero-lag-checked",
     "dependency-checked",
     "cross-partition-delivered",
     "expiry-delivered",

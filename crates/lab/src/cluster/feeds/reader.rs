@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `gap-has-cause` | `FEEDGAP` needs a small feed, one that may have started again, or a scan under faults |
 //! | `loss-has-cause` | `FEEDLOST` needs an asynchronous keyspace |
+//! | `lag-is-true` | `FEED LAG` gives 0 ms only with 0 bytes, and those only to a reader that has every acknowledged marker |
 //! | `mirror-equals-store` | after the last write, the mirror has exactly the store's keys and values |
 
 use keypact_resp::{ErrorReply, Value};
@@ -16,8 +17,8 @@ use super::facts::{Facts, NAMES};
 use super::operator::feed_size;
 use super::scope::Scope;
 use super::switches::Switches;
-use crate::clients::{Answer, NO_REPLY, unexpected};
-use crate::cluster::history::items;
+use crate::clients::{Answer, NO_REPLY, require, unexpected};
+use crate::cluster::history::{field, items};
 
 /// A mirror may differ for this long at the end. The store hides an expired key before it removes it, and a write without a reply may
 /// still take effect.
@@ -48,6 +49,8 @@ pub(super) struct Reader {
     is_main: bool,
     /// It reads the cache at the node that is cut off.
     follows_isolation: bool,
+    /// It stores its cursor in the cluster, so that a drop waits for it.
+    is_named: bool,
     think_max_ns: u64,
     position: Position,
     /// An earlier position, to which it may return.
@@ -70,6 +73,7 @@ impl Reader {
             },
             is_main,
             follows_isolation,
+            is_named: random.chance(300_000),
             think_max_ns: random.pick(&[60, 200, 500]) * MILLISECOND_NS,
             position: Position::default(),
             saved: None,
@@ -212,9 +216,26 @@ impl Reader {
         Ok(())
     }
 
+    /// Checks the reply to a `FEED LAG` of its position, if the call began with one.
+    fn check_lag(&self, answer: &Answer, facts: &mut Facts) -> Result<(), Violation> {
+        let number = |name| parse::<u64>(field(answer.replies.first()?, name)?);
+        let Some((bytes, age_ms)) = number("lag_bytes").zip(number("lag_ms")) else { return Ok(()) };
+        require((bytes == 0) == (age_ms == 0), "lag-is-true", || format!("{bytes} bytes, and {age_ms} ms"))?;
+        if bytes > 0 {
+            return Ok(());
+        }
+        facts.counters.add("zero-lag-checked", 1);
+        let checked = self.position.delivered.check_complete(answer.sent_ns, &self.scope, facts);
+        checked.map_err(|found| Violation::new("lag-is-true", found.detail))
+    }
+
     fn take(&mut self, answer: &Answer, facts: &mut Facts, random: &mut Random) -> Result<(), Violation> {
+        self.check_lag(answer, facts)?;
         // The node did not know yet that `default` has a feed.
-        if answer.replies.len() > 1 && feed_size(&answer.replies[0], 0).unwrap_or(0) == 0 {
+        if self.position.is_at_start()
+            && answer.replies.len() > 1
+            && feed_size(&answer.replies[0], 0).unwrap_or(0) == 0
+        {
             return Ok(());
         }
         if let Value::Error(error) = answer.last() {
@@ -264,6 +285,13 @@ impl Role for Reader {
             if self.scope.is_wildcard {
                 commands.insert(0, "FEED INFO".to_owned());
             }
+        } else if !is_scanning && random.chance(200_000) {
+            let selection = self.scope.selection();
+            let before = match self.is_named && random.chance(300_000) {
+                true => format!("FEED SAVE {selection} reader {cursor}"),
+                false => format!("FEED LAG {selection} {cursor}"),
+            };
+            commands.insert(0, before);
         }
         Some(Call { commands, block_ms: block_ms.unwrap_or(0), node, is_continuation: false })
     }

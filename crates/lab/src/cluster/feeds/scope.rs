@@ -39,10 +39,14 @@ impl Scope {
         }
     }
 
-    pub(super) fn command(&self, subcommand: &str, cursor: &str) -> String {
+    /// The keyspaces as a command names them.
+    pub(super) fn selection(&self) -> String {
         let names: Vec<&str> = self.keyspaces.iter().map(|at| NAMES[*at]).collect();
-        let names = if self.is_wildcard { "*".to_owned() } else { names.join(",") };
-        format!("FEED {subcommand} {names} {cursor}{}", self.pattern.0)
+        if self.is_wildcard { "*".to_owned() } else { names.join(",") }
+    }
+
+    pub(super) fn command(&self, subcommand: &str, cursor: &str) -> String {
+        format!("FEED {subcommand} {} {cursor}{}", self.selection(), self.pattern.0)
     }
 
     pub(super) fn any(&self, holds: impl Fn(usize) -> bool) -> bool {

@@ -50,7 +50,7 @@ impl Topology {
     }
 
     fn assert_partitions(&self, keyspace: &KeyspaceDescriptor) {
-        let has_groups = matches!(keyspace.state, KeyspaceState::Creating | KeyspaceState::Active);
+        let has_groups = keyspace.state == KeyspaceState::Creating || keyspace.can_be_followed();
         assert!(
             keyspace.groups.is_empty() != has_groups,
             "a keyspace has groups unless it is being dropped or adopted"

@@ -8,7 +8,7 @@ use keypact_resp::Value;
 use super::relocations::assessment::Assessment;
 use super::relocations::{blueprints, commands, dry_run};
 use super::transfers::{current_leader, displaced_leader, unreported_leader};
-use super::{Shared, coordinators, keyspaces, moves};
+use super::{Shared, coordinators, feed_readers, keyspaces, moves};
 use crate::catalog::{
     Catalog, Change, DEFAULT_KEYSPACE, Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceId,
     KeyspaceState, NAME_BYTES_MAX, Options, PlacementState, Policy, RegionalCoordinator, Replication,
@@ -69,7 +69,7 @@ pub(super) fn decide(
     match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
         (b"create", [name, options @ ..]) => {
             let (name, options) = (valid_name(catalog, name)?, Options::parse(options)?);
-            let (home, policy) = (free_home(catalog, options.database()?)?, options.create()?);
+            let (home, policy) = (free_home(catalog, options.database()?)?, new_policy(catalog, &options)?);
             match (options.has("ADOPT"), options.has("DRYRUN")) {
                 (true, _) if options.has("DATABASE") => {
                     Err("ADOPT takes over a prefix; a database that has keys is a keyspace already"
@@ -101,10 +101,7 @@ pub(super) fn decide(
             coordinators::check_drop(catalog, shared, keyspace)?;
             Ok(Decision::change(Change::Drop(keyspace.id), Goal::Dropped(keyspace.id)))
         }
-        (b"drop", [name] | [name @ b"default", ..]) => match find_keyspace(catalog, name)?.id {
-            DEFAULT_KEYSPACE => Err("keyspace 'default' cannot be dropped".to_owned()),
-            id => Ok(Decision::change(Change::Drop(id), Goal::Dropped(id))),
-        },
+        (b"drop", [name] | [name @ b"default", ..]) => drop_keyspace(catalog, find_keyspace(catalog, name)?),
         (b"losses", [name]) => Ok(Decision::reply(losses(shared, active(catalog, name)?))),
         (b"failover", [name, options @ ..]) => {
             let keyspace = active(catalog, name)?.clone();
@@ -123,6 +120,25 @@ pub(super) fn decide(
         }
         (b"nodes", []) => Ok(Decision::reply(describe_nodes(cx, shared))),
         _ => Err("syntax error".to_owned()),
+    }
+}
+
+fn new_policy(catalog: &Catalog, options: &Options<'_>) -> Result<Policy, String> {
+    let mut policy = options.create()?;
+    if !options.has("FEED") {
+        feed_readers::add_feed(catalog, &mut policy);
+    }
+    Ok(policy)
+}
+
+fn drop_keyspace(catalog: &Catalog, keyspace: &KeyspaceDescriptor) -> Result<Decision, String> {
+    let (id, goal) = (keyspace.id, Goal::Dropped(keyspace.id));
+    match id {
+        DEFAULT_KEYSPACE => Err("keyspace 'default' cannot be dropped".to_owned()),
+        // A repeated request must not end the wait for the readers.
+        _ if keyspace.is_closed() => Ok(Decision { goal, ..Decision::reply(Value::ok()) }),
+        _ if feed_readers::must_close(catalog, keyspace) => Ok(Decision::change(Change::Close(id), goal)),
+        _ => Ok(Decision::change(Change::Drop(id), goal)),
     }
 }
 
@@ -212,7 +228,7 @@ fn create(
 pub(super) fn resume_create(catalog: &Catalog, words: &[Vec<u8>]) -> Option<Decision> {
     let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
     let (keyspace, options) = (catalog.keyspace_named(words.get(1)?)?, Options::parse(&words[2..]).ok()?);
-    let mut policy = options.create().ok()?;
+    let mut policy = new_policy(catalog, &options).ok()?;
     policy.split_points.clear();
     let goal = Goal::Active { name: keyspace.name.clone(), failure: None };
     (policy == keyspace.policy && options.database() == Ok(catalog.database_of(keyspace)))
@@ -244,6 +260,7 @@ pub(super) fn create_database(cx: &Services<'_>, shared: &Shared, database: u8) 
     // A reader of all feeds expects the keys of every database.
     policy
         .set_feed_bytes(catalog.keyspace(DEFAULT_KEYSPACE).map_or(0, |default| default.policy.feed_bytes()));
+    feed_readers::add_feed(catalog, &mut policy);
     create(catalog, shared, name, home, policy)
 }
 

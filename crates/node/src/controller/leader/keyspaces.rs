@@ -4,6 +4,7 @@
 //! Creating: replicas start ─▶ each group answers ─▶ leaders spread ─▶ `default` fences the prefix ─▶ Active
 //!                                                                       └─ it has such keys ─▶ Dropping
 //! Dropping: all nodes stop routing to it ─▶ `default` lifts the fence ─▶ gone
+//!                                        └─ it is closed ─▶ named readers finish its feed ─▶ its groups are removed ─▶ Dropping
 //! ```
 //! Only the keyspace's state is in the catalog. Every step is idempotent, so a new leader starts from the first.
 
@@ -31,6 +32,11 @@ use crate::services::Services;
 const CREATE_NS: u64 = 120 * SECOND_NS;
 /// Time for the last writes before an unlogged fence to reach the replica that is scanned.
 const SPREAD_NS: u64 = SECOND_NS / 2;
+/// A closed keyspace stays at least this long. A followed backup records its progress every second, also while it has no changes, and
+/// the readers are surveyed every two.
+const CLOSED_NS_MIN: u64 = 5 * SECOND_NS / 2;
+/// It stays up to this long for a reader that is behind, so that the drop is answered before its timeout.
+const CLOSED_NS_MAX: u64 = 6 * SECOND_NS;
 /// The most commands in flight per keyspace.
 const CALLS_MAX: usize = 256;
 
@@ -43,6 +49,7 @@ enum Step {
     Fence,
     /// Looks for keys with the prefix, where `default` cannot keep a fence.
     Scan,
+    AwaitReaders,
     Unfence,
     Commit,
 }
@@ -59,6 +66,7 @@ struct Job {
 #[derive(Debug)]
 struct Task {
     state: KeyspaceState,
+    is_closed: bool,
     announcement: Announcement,
     /// When it began, or a group that it waited for last had jobs.
     began_ns: u64,
@@ -103,12 +111,14 @@ pub(super) fn check_default(catalog: &Catalog, shared: &Shared) -> Result<(), St
 impl Keyspaces {
     pub(super) fn follow_catalog(&mut self, cx: &mut Services<'_>) {
         let (catalog, now_ns) = (cx.catalog(), cx.now_ns());
-        self.tasks
-            .retain(|id, task| catalog.keyspace(*id).is_some_and(|keyspace| keyspace.state == task.state));
+        self.tasks.retain(|id, task| {
+            catalog.keyspace(*id).is_some_and(|it| (it.state, it.is_closed()) == (task.state, task.is_closed))
+        });
         let has_task = |state| matches!(state, KeyspaceState::Creating | KeyspaceState::Dropping);
         for keyspace in catalog.topology().keyspaces().filter(|keyspace| has_task(keyspace.state)) {
             self.tasks.entry(keyspace.id).or_insert_with(|| Task {
                 state: keyspace.state,
+                is_closed: keyspace.is_closed(),
                 announcement: Announcement::now(cx),
                 began_ns: now_ns,
                 step: Step::Propagate(catalog.revision()),
@@ -153,6 +163,7 @@ impl Task {
         if !shared.calls.any_running(&mut self.commit) && cx.now_ns() >= self.commit_ns {
             self.commit_ns = cx.now_ns() + RETRY_NS;
             let change = match (self.state, &self.failure) {
+                _ if self.is_closed => Change::Drop(keyspace.id),
                 (KeyspaceState::Dropping, _) => Change::Forget(keyspace.id),
                 (_, Some(_)) => Change::Drop(keyspace.id),
                 (_, None) => Change::Activate(keyspace.id),
@@ -170,6 +181,11 @@ impl Task {
             _ if !self.jobs.is_empty() => None,
             Step::Propagate(revision) if is_patient && !shared.nodes.have_reached(0, revision) => None,
             Step::Propagate(_) if self.state == KeyspaceState::Creating => Some(Step::Probe),
+            Step::Propagate(_) if self.is_closed => Some(Step::AwaitReaders),
+            Step::AwaitReaders => {
+                let wait_ns = if cx.holds().has_unread_closed_feed { CLOSED_NS_MAX } else { CLOSED_NS_MIN };
+                (cx.now_ns() >= self.step_began_ns + wait_ns).then_some(Step::Commit)
+            }
             Step::Probe => Some(Step::Settle),
             Step::Settle
                 if keyspace.database > 0
@@ -201,7 +217,7 @@ impl Task {
         let addressed = match step {
             Step::Probe => Some(keyspace),
             Step::Fence | Step::Scan | Step::Unfence => cx.catalog().keyspace(DEFAULT_KEYSPACE),
-            Step::Propagate(_) | Step::Settle | Step::Commit => None,
+            Step::Propagate(_) | Step::Settle | Step::AwaitReaders | Step::Commit => None,
         };
         let groups = addressed.into_iter().flat_map(|keyspace| &keyspace.groups);
         self.jobs = groups
@@ -210,7 +226,13 @@ impl Task {
         if step == Step::Settle {
             keyspace.groups.iter().for_each(|group| shared.transfers.restore(cx, &shared.nodes, *group));
         }
-        if step == Step::Commit {
+        if step == Step::Commit && self.is_closed && cx.holds().has_unread_closed_feed {
+            let text = format!(
+                "keyspace '{}' is dropped before a named reader has finished its feed",
+                keyspace.name
+            );
+            cx.log(LogLevel::Warn, "keyspace", None, text);
+        } else if step == Step::Commit && !self.is_closed {
             let outcome = match (self.state, &self.failure) {
                 (KeyspaceState::Dropping, _) => "is dropped".to_owned(),
                 (_, Some(reason)) => format!("is not created: {reason}"),

@@ -8,6 +8,7 @@ mod calls;
 mod coordinators;
 mod database_leases;
 mod distances;
+mod feed_readers;
 mod keyspaces;
 mod moves;
 mod nodes;
