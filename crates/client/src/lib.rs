@@ -6,6 +6,7 @@
 //! Every command is applied, not applied or uncertain: see [`Outcome`].
 
 mod aio;
+mod catch_up;
 mod connection;
 mod error;
 pub mod feed;
@@ -20,3 +21,9 @@ pub use outcome::Outcome;
 
 pub use keypact_resp::{ErrorReply, Value};
 pub use {keypact_recovery as recovery, redis, rustls};
+
+/// Plumbing for Keypact's own crates, outside the compatibility promise.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::catch_up::CatchUp;
+}

@@ -17,6 +17,7 @@ use super::call::Call;
 use super::nodes::Lease;
 use super::reply::UNAVAILABLE;
 use super::{Client, FOREVER};
+use crate::catch_up::CatchUp;
 use crate::feed::{Batch, Change, FeedError, ScanPage, Transaction};
 use crate::{ErrorReply, Value};
 
@@ -128,9 +129,6 @@ impl Feed {
     /// the code `NOFEED` or `NOREADER`.
     pub async fn open(&self, start: Start) -> Result<FeedStream, FeedError> {
         let mut reader = Reader::new(self.clone(), start);
-        if self.ends_when_caught_up {
-            reader.opened_ms = reader.caller.server_time_ms().await?;
-        }
         // The first read must not block: if it were repeated, `$` would skip the changes in between.
         let current = reader.read(Duration::ZERO).await?.into_iter();
         reader.caller.client.deadline = None;
@@ -215,8 +213,8 @@ struct Reader {
     feed: Feed,
     caller: Caller,
     position: Position,
-    /// The server's Unix time at the start, if the stream ends when it has caught up and the user may run `TIME`.
-    opened_ms: Option<u64>,
+    /// It gets a barrier only if the stream ends when it has caught up.
+    catch_up: CatchUp,
 }
 
 impl Reader {
@@ -228,7 +226,7 @@ impl Reader {
             Start::Reader(name) => Position::Start(format!("@{name}")),
             Start::Copy => Position::Scan("0".to_owned()),
         };
-        Reader { caller: Caller::new(&feed.client, true), feed, position, opened_ms: None }
+        Reader { caller: Caller::new(&feed.client, true), feed, position, catch_up: CatchUp::default() }
     }
 
     async fn run(mut self, replies: Sender<Events>) {
@@ -249,6 +247,10 @@ impl Reader {
 
     /// Leaves the position unchanged if it fails.
     async fn read(&mut self, block: Duration) -> Events {
+        if self.feed.ends_when_caught_up && self.catch_up.needs_barrier() {
+            let barrier = self.fetch_barrier().await?;
+            self.catch_up.set_barrier(barrier.as_deref());
+        }
         let mut command = match &self.position {
             Position::Scan(cursor) => return self.scan(self.feed.read_command("SCAN", cursor)).await,
             Position::Start(cursor) | Position::Read(cursor) => self.feed.read_command("READ", cursor),
@@ -258,11 +260,11 @@ impl Reader {
             command.arg("BLOCK").arg(block.as_millis() as u64);
         }
         let batch = Batch::try_from(self.caller.call(&command, block).await?)?;
-        let is_last = self.feed.ends_when_caught_up && self.has_caught_up(&batch).await;
+        self.catch_up.observe(&batch);
         let Batch { cursor, transactions } = batch;
         let has_moved = !matches!(&self.position, Position::Read(previous) if *previous == cursor);
         let announced = (has_moved || !transactions.is_empty()).then(|| Event::Cursor(cursor.clone()));
-        self.position = if is_last { Position::End } else { Position::Read(cursor) };
+        self.position = if self.catch_up.is_done() { Position::End } else { Position::Read(cursor) };
         Ok(transactions.into_iter().map(Event::Transaction).chain(announced).collect())
     }
 
@@ -276,21 +278,21 @@ impl Reader {
         Ok(vec![Event::Copy(page.changes), Event::Cursor(cursor)])
     }
 
-    /// Under constant writes no batch may ever be empty, so this also asks how far the cursor is complete.
-    async fn has_caught_up(&mut self, batch: &Batch) -> bool {
-        let Some(last) = batch.transactions.last() else { return true };
-        let Some(opened_ms) = self.opened_ms.filter(|opened_ms| last.time_ms() > *opened_ms) else {
-            return false;
-        };
-        let command = self.feed.command("LAG").arg(&batch.cursor).take();
-        // If this fails, so does the next read, which reports the error.
-        let Ok(Value::Array(fields)) = self.caller.call(&command, Duration::ZERO).await else { return false };
-        fields.chunks(2).any(|field| match field {
-            [name, Value::Integer(ms)] if name.as_bytes() == Some(b"complete_ms") => {
-                u64::try_from(*ms).is_ok_and(|ms| ms > opened_ms)
+    /// `None` if it is refused. The next read then reports its own error.
+    async fn fetch_barrier(&mut self) -> Result<Option<String>, FeedError> {
+        // A node whose catalog is behind would leave a new keyspace out.
+        if self.feed.keyspaces == "*" {
+            let confirm = redis::cmd("FEED").arg("INFO").arg("LATEST").take();
+            match self.caller.call(&confirm, Duration::ZERO).await {
+                Ok(_) | Err(FeedError::Refused(_)) => {}
+                Err(error) => return Err(error),
             }
-            _ => false,
-        })
+        }
+        let command = self.feed.command("READ").arg(&CatchUp::BARRIER_ARGUMENTS[..]).take();
+        match self.caller.call(&command, Duration::ZERO).await {
+            Err(FeedError::Refused(_)) => Ok(None),
+            reply => Ok(Some(Batch::try_from(reply?)?.cursor)),
+        }
     }
 }
 
@@ -307,17 +309,6 @@ impl Caller {
     fn new(client: &Client, is_exclusive: bool) -> Caller {
         let reply_timeout = client.cluster.options.reply_timeout;
         Caller { client: client.clone(), is_exclusive, lease: None, reply_timeout }
-    }
-
-    /// `None` if the user may not ask.
-    async fn server_time_ms(&mut self) -> Result<Option<u64>, FeedError> {
-        let parts = match self.call(&redis::cmd("TIME"), Duration::ZERO).await {
-            Ok(Value::Array(parts)) => parts,
-            Ok(_) | Err(FeedError::Refused(_)) => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        let part = |index: usize| str::from_utf8(parts.get(index)?.as_bytes()?).ok()?.parse::<u64>().ok();
-        Ok(part(0).zip(part(1)).and_then(|(seconds, us)| seconds.checked_mul(1_000)?.checked_add(us / 1_000)))
     }
 
     async fn call(&mut self, command: &Cmd, block: Duration) -> Result<Value, FeedError> {
