@@ -202,7 +202,7 @@ def test_a_backup_outlives_kills_a_node_and_an_alter(cluster, node, tmp_path):
 def test_the_catalog_is_followed(node, make_cluster, tmp_path):
     with node.connect() as c:
         run(c, "KEYSPACE ALTER default FEED 1mb", "KEYSPACE CREATE g REPLICATION gossip", "SET g:k old")
-        with following(node, tmp_path) as backup:
+        with following(node, tmp_path, "--copy-every", "1s") as backup:
             assert "keyspace g uses gossip" in backup.log()
             before = backup.covered()
             run(c, "SET g:k new", "KEYSPACE CREATE late PARTITIONS 2 FEED 1mb", "SET late:k 1")
@@ -225,7 +225,7 @@ def test_the_catalog_is_followed(node, make_cluster, tmp_path):
     restore(target, tmp_path)
     assert policies(target) == policies(node) and target("FEED", "INFO") == node("FEED", "INFO")
     with target.connect() as c:
-        assert run(c, "GET g:k", "SELECT 5", "GET k") == [b"old", "OK", b"5"]
+        assert run(c, "GET g:k", "SELECT 5", "GET k") == [b"new", "OK", b"5"]
         assert run(c, "FCALL answer 1 k", f"EVALSHA {DIGEST} 1 k", "AUTH ada secret") == [42, 1, "OK"]
 
 
@@ -233,16 +233,16 @@ def test_the_catalog_is_followed(node, make_cluster, tmp_path):
 def test_what_the_feed_does_not_cover_starts_a_new_full_backup(node, make_cluster, tmp_path):
     with node.connect() as c:
         run(c, "KEYSPACE ALTER default FEED 4kb", "KEYSPACE CREATE a FEED 4kb", "SET a:k v", "SET k v")
-        with following(node, tmp_path) as backup:
+        with following(node, tmp_path, "--copy-every", "1s") as backup:
             moments = [(backup.covered(), state(node, (0, 1)))]
-            for command in ("KEYSPACE DROP a", "KEYSPACE CREATE one DATABASE 1", "SWAPDB 0 1"):
+            for command in ("KEYSPACE DROP a", "KEYSPACE CREATE one DATABASE 1 FEED off", "SWAPDB 0 1"):
                 run(c, command)
                 backup.wait(lambda: len(backup.events("full")) > len(moments), "another full backup")
                 moments.append((backup.covered(), state(node, (0, 1))))
             assert "created without a feed" in backup.log() and backup.log().count("a new full backup") == 3
         run(c, "SELECT 1", *(f"SET {n} {n:0500}" for n in range(200)))
         missed = moment()
-        with following(node, tmp_path) as backup:
+        with following(node, tmp_path, "--copy-every", "1s") as backup:
             assert "FEEDGAP" in backup.log()
             moments.append((backup.covered(), state(node, (0, 1))))
     target = make_cluster(1).nodes[0]

@@ -279,7 +279,7 @@ def test_changes_of_keyspaces_and_flushes_need_no_new_copy(source, start_target,
     if program == "keypact":
         create(target, once="REPLICATION gossip")
     run(source, "MSET a 1 carts:1 1", "SET cart:1 1", f"SET once:1 1 PXAT {FUTURE_MS}")
-    exporter = export(source, target).following()
+    exporter = export(source, target, "--copy-every", "0").following()
     assert "keyspace once uses gossip" in exporter.errors.read_text()
     assert (keys(target), target("PEXPIRETIME", "once:1")) == ({"a", "carts:1", "cart:1", "once:1"}, FUTURE_MS)
     # All of this is read in one batch, in which the flushes of the keyspaces are apart.
@@ -295,7 +295,6 @@ def test_changes_of_keyspaces_and_flushes_need_no_new_copy(source, start_target,
         progress()
         source.cli("keyspace", "alter", "cart", "--partitions", 3, "--replication", "chain")
         progress()
-    run(source, "SET once:1 1", f"PEXPIREAT once:1 {FUTURE_MS}")
     assert exporter.finish()["full_copies"] == 1
     assert_equal(source, target)
 
@@ -324,7 +323,7 @@ def test_what_the_feed_does_not_cover_leads_to_a_new_copy(node, start_target, ex
         [
             (overflow, "FEEDGAP"),
             (["KEYSPACE DROP dropped"], "all keys are copied again"),
-            (["KEYSPACE CREATE plain", "SET plain:1 1"], "keyspace plain is new"),
+            (["KEYSPACE CREATE plain FEED off", "SET plain:1 1"], "keyspace plain is new"),
             (["SWAPDB 0 3"], "SWAPDB has moved"),
         ],
         start=2,

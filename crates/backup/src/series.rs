@@ -11,6 +11,8 @@ use crate::changes::POSITION;
 use crate::manifest::{MANIFEST, MANIFEST_BYTES_MAX};
 use crate::{Error, Location, Reader};
 
+/// In a full backup's directory, the series of later copies of its keyspaces without a feed.
+const COPIES: &str = "copies";
 /// A running writer changes a file every second.
 const WATCH_FOR: Duration = Duration::from_secs(3);
 
@@ -80,7 +82,35 @@ impl Series {
         if location.has(MANIFEST)? {
             location.delete(MANIFEST)?;
         }
+        if let Some(copies) = Series::copies_in(&location)? {
+            copies
+                .numbers()?
+                .into_iter()
+                .filter(|copy| *copy > 0)
+                .try_for_each(|copy| copies.delete(copy))?;
+        }
         location.delete_all()
+    }
+
+    /// Where the later copies of a full backup's keyspaces without a feed go. Its directory is made.
+    ///
+    /// # Errors
+    /// [`Error::Location`].
+    pub fn copies(&self, number: u64) -> Result<Series, Error> {
+        self.location(number, false)?.child(COPIES, true).map(Series::new)
+    }
+
+    /// Those copies, if any was begun.
+    ///
+    /// # Errors
+    /// [`Error::Location`] or [`Error::Storage`].
+    pub fn copies_of(backup: &Reader) -> Result<Option<Series>, Error> {
+        Series::copies_in(&backup.location)
+    }
+
+    fn copies_in(location: &Location) -> Result<Option<Series>, Error> {
+        let exists = location.entries()?.1.iter().any(|name| name == COPIES);
+        exists.then(|| location.child(COPIES, false).map(Series::new)).transpose()
     }
 
     /// Makes sure that no other process is writing. S3 has no locks, so there this watches the files for some seconds. Of two writers that

@@ -1,19 +1,27 @@
-//! What the commands that follow change feeds share: a connection that outlives its node, and the offer to turn feeds on.
+//! What the commands that follow change feeds share: a connection that outlives its node, the offer to turn feeds on, and
+//! periodic copies of the keyspaces that have none.
 
+pub(crate) mod copier;
+
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
-use keypact_client::feed::FeedError;
+use keypact_client::feed::{Batch, FeedError};
+use keypact_client::internal::CatchUp;
 use keypact_resp::{ErrorReply, Value};
 
 use crate::connect::Connect;
 use crate::failure::Failure;
+use crate::input::{duration, size};
 use crate::migrate::Server;
 use crate::migrate::link::{Link, bytes, field, integer, is_permanent, items, text};
 use crate::output::note;
 
 const DEFAULT_SIZE: &str = "64mb";
+/// What happens to the keys of a keyspace without a feed.
+const CONSEQUENCE: &str = "only copied periodically";
 const MIN_SIZE_BYTES: u64 = 4 << 10;
 /// A node that is silent for this long counts as failed, so `BLOCK` must be well below it.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -74,6 +82,15 @@ impl Keyspace {
     pub(crate) fn has_feed(&self) -> bool {
         self.feed_bytes > 0
     }
+}
+
+/// The reply to `FEED LAG`.
+#[derive(Clone, Copy)]
+pub(crate) struct Lag {
+    pub(crate) bytes: u64,
+    /// 0 only if `bytes` is.
+    pub(crate) age_ms: u64,
+    pub(crate) complete_ms: u64,
 }
 
 /// A blocking RESP2 connection to any node of a cluster, for replies of any size. It learns the other nodes' addresses,
@@ -181,6 +198,25 @@ impl Source {
         self.list_keyspaces(&[b"FEED", b"INFO", b"LATEST"])
     }
 
+    /// The latest keyspaces, and a cursor that follows every write to the selected ones that was acknowledged before the call.
+    pub(crate) fn barrier(&mut self, selection: &str) -> Result<(Vec<Keyspace>, String), Error> {
+        let keyspaces = self.latest_keyspaces()?;
+        let words = ["FEED", "READ", selection].into_iter().chain(CatchUp::BARRIER_ARGUMENTS);
+        let batch: Batch = self.fetch(&words.map(str::as_bytes).collect::<Vec<_>>())?;
+        Ok((keyspaces, batch.cursor))
+    }
+
+    pub(crate) fn lag(&mut self, selection: &str, cursor: &str) -> Result<Lag, Error> {
+        let reply = self.call(&[b"FEED", b"LAG", selection.as_bytes(), cursor.as_bytes()])?;
+        let number = |name| {
+            let number = integer(field(&reply, name)).map(i64::unsigned_abs);
+            number.ok_or(Error::Malformed(FeedError::Malformed(name)))
+        };
+        let (bytes, age_ms) = (number("lag_bytes")?, number("lag_ms")?);
+        // Earlier releases report 0 ms if the node's clock is behind.
+        Ok(Lag { bytes, age_ms: age_ms.max(u64::from(bytes > 0)), complete_ms: number("complete_ms")? })
+    }
+
     fn list_keyspaces(&mut self, command: &[&[u8]]) -> Result<Vec<Keyspace>, Error> {
         let number = |row, name| integer(field(row, name)).unwrap_or(0).unsigned_abs();
         let reply = self.call(command)?;
@@ -215,31 +251,32 @@ impl Source {
     }
 }
 
-// The flag of a command that has `--follow`.
+// The flags of a command that has `--follow`.
 #[derive(clap::Args, Clone)]
 pub(crate) struct FeedOffer {
     /// With --follow, turn on missing feeds without asking; each partition keeps SIZE of changes in memory [default: 64mb]
     #[arg(long, value_name = "SIZE", requires = "follow", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = DEFAULT_SIZE, value_parser = size)]
     enable_feed: Option<String>,
+    /// With --follow, copy the keyspaces without a feed this often, but at most a tenth of the time; 0 for only the start and the end
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration::parse, requires = "follow")]
+    pub(crate) copy_every: Duration,
 }
 
-fn size(text: &str) -> Result<String, &'static str> {
-    let bytes = keypact_server::parse_bytes(text).filter(|bytes| *bytes >= MIN_SIZE_BYTES);
-    bytes.map(|_| text.trim().to_owned()).ok_or("expected a size of at least 4kb, such as 64mb")
+fn size(text: &str) -> Result<String, String> {
+    let bytes = Some(size::parse(text)?).filter(|bytes| *bytes >= MIN_SIZE_BYTES);
+    bytes.map(size::for_node).ok_or_else(|| "expected a size of at least 4kb, such as 64mb".into())
 }
 
 impl FeedOffer {
     /// Names the `wanted` keyspaces that have no feed, and turns it on if the flag or the user says so.
     /// Returns the wanted keyspaces as they are afterwards.
     ///
-    /// `consequence` completes "its keys are ...", as in "copied once, and not followed".
     /// Call this before watching for signals, so that Ctrl-C ends the prompt.
     pub(crate) fn make(
         &self,
         source: &mut Source,
         wanted: impl Fn(&Keyspace) -> bool,
-        consequence: &str,
     ) -> Result<Vec<Keyspace>, Failure> {
         let list = |source: &mut Source| {
             source.patiently(Source::keyspaces).map(|all| all.into_iter().filter(&wanted).collect::<Vec<_>>())
@@ -254,17 +291,17 @@ impl FeedOffer {
             without_feed.partition(|name| gossip.contains(name));
         for name in unable {
             note(format!(
-                "warning: keyspace {name} uses gossip, which cannot have a feed, so its keys are {consequence}"
+                "warning: keyspace {name} uses gossip, which cannot have a feed, so its keys are {CONSEQUENCE}"
             ));
         }
         let accepted = match &self.enable_feed {
             Some(size) => Some(size.as_str()),
-            None => ask(&able, consequence)?.then_some(DEFAULT_SIZE),
+            None => ask(&able)?.then_some(DEFAULT_SIZE),
         };
         for name in able {
             let Some(size) = accepted else {
                 note(format!(
-                    "warning: keyspace {name} has no feed, so its keys are {consequence}. \
+                    "warning: keyspace {name} has no feed, so its keys are {CONSEQUENCE}. \
                      To turn it on, pass --enable-feed, or run: KEYSPACE ALTER {name} FEED {DEFAULT_SIZE}"
                 ));
                 continue;
@@ -275,15 +312,57 @@ impl FeedOffer {
         }
         Ok(list(source)?)
     }
+
+    /// `known` are the keyspaces that [`FeedOffer::make`] has returned.
+    pub(crate) fn extend(&self, known: &[Keyspace]) -> StandingOffer {
+        StandingOffer {
+            size: self.enable_feed.clone(),
+            known: known.iter().map(|row| row.name.clone()).collect(),
+        }
+    }
+}
+
+/// Applies `--enable-feed` to keyspaces that appear later. The cluster does that itself only for a named reader of all keyspaces.
+pub(crate) struct StandingOffer {
+    size: Option<String>,
+    /// A feed that an operator turns off in one of these stays off.
+    known: BTreeSet<String>,
+}
+
+impl StandingOffer {
+    /// Call this before a new copy of all keys. A keyspace that gets no feed is named, and then copied periodically.
+    pub(crate) fn make(
+        &mut self,
+        source: &mut Source,
+        wanted: impl Fn(&Keyspace) -> bool,
+    ) -> Result<(), Error> {
+        let keyspaces: Vec<Keyspace> = source.keyspaces()?.into_iter().filter(wanted).collect();
+        for Keyspace { name, .. } in
+            keyspaces.iter().filter(|row| !row.has_feed() && !self.known.contains(&row.name))
+        {
+            let warning = format!("warning: keyspace {name} has no feed, so its keys are {CONSEQUENCE}");
+            match &self.size {
+                Some(size) if !source.gossip_keyspaces()?.contains(name) => {
+                    match source.enable_feed(name, size) {
+                        Ok(()) => note(format!("turned on the feed of {name}, with {size} per partition")),
+                        Err(error) => note(format!("{warning}. It cannot be turned on: {error}")),
+                    }
+                }
+                _ => note(warning),
+            }
+        }
+        self.known = keyspaces.into_iter().map(|row| row.name).collect();
+        Ok(())
+    }
 }
 
 /// `false` without a terminal.
-fn ask(names: &[&String], consequence: &str) -> Result<bool, Failure> {
+fn ask(names: &[&String]) -> Result<bool, Failure> {
     if names.is_empty() || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(false);
     }
     let names: Vec<&str> = names.iter().map(|name| name.as_str()).collect();
-    note(format!("These keyspaces have no feed, so their keys would be {consequence}: {}", names.join(", ")));
+    note(format!("These keyspaces have no feed, so their keys would be {CONSEQUENCE}: {}", names.join(", ")));
     note(format!(
         "Turn their feeds on? Each partition then keeps {DEFAULT_SIZE} of changes in memory. [y/N]"
     ));

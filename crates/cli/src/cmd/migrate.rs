@@ -28,7 +28,7 @@ Examples:
 Without --follow, stop writes to a running source first: it is read key by key.
 
 Exit codes: 0 all copied; 1 some keys were not copied, each named on standard error; 2 stopped early.
-With --follow: 0 caught up after Ctrl-C; 1 could not catch up; 2 failed; 130 stopped. Run it again after 2 or 130.
+With --follow: 0 caught up after Ctrl-C; 1 could not catch up, or Keypact evicted keys; 2 failed; 130 stopped. Run it again after 2 or 130.
 With --compare: 0 equal; 1 different; 2 failed; 3 equal, except keys that kept changing.";
 
 const EXPORT_HELP: &str = "\
@@ -42,6 +42,7 @@ Without --follow, stop writes to the cluster first: it is read key by key.
 
 Exit codes: 0 all copied; 1 some keys were not copied, each named on standard error; 2 stopped early.
 With --follow: 0 caught up after Ctrl-C or SIGTERM; 1 could not catch up; 2 failed; 130 stopped. Run it again to resume.
+Keyspaces without a feed, such as gossip, are copied periodically and after Ctrl-C. With --json, lag_ms covers all keyspaces, feed_lag_ms and lag_bytes those with a feed, and copied_keyspaces names the others.
 With --promote: 0 done; 1 done, but the copy was incomplete; 2 failed.";
 
 /// Copy all keys and functions from a running Redis or Valkey, or from its files

@@ -26,7 +26,7 @@ pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
     writer.meter().expect(copied.map(|(_, keys)| keys).sum());
     for database in key_counts.into_keys() {
         if writer.enter(database)? {
-            copy_database(peer, database, writer, |_| true)?;
+            copy_database(peer, (database, b"*"), writer, |_| Ok(()))?;
         } else {
             note(format!(
                 "database {database} also holds keys; to copy all databases, end the URL after the port"
@@ -36,21 +36,26 @@ pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
     Ok(())
 }
 
+/// Copies the keys that match a glob pattern. `on_page` sees their names first, and may remove some or end the copy.
+///
 /// The writer must have entered the database.
 pub(super) fn copy_database(
     peer: &mut Peer,
-    database: u64,
+    (database, pattern): (u64, &[u8]),
     writer: &mut Writer,
-    is_wanted: impl Fn(&[u8]) -> bool,
+    mut on_page: impl FnMut(&mut Vec<Vec<u8>>) -> io::Result<()>,
 ) -> io::Result<()> {
+    let options: &[&[u8]] = if pattern == b"*" { &[] } else { &[b"MATCH", pattern] };
     // Redis has `PEXPIRETIME` since 7.0. The call is incomplete, so it needs no key.
     let has_expire_time = !peer.call(&[b"PEXPIRETIME"])?.is_err_and(|error| is_unknown_command(&error));
     peer.require(&[b"SELECT", database.to_string().as_bytes()])?;
     let (mut cursor, mut window) = (b"0".to_vec(), 1);
     loop {
-        let mut reply = peer.require(&[b"SCAN", &cursor, b"COUNT", b"1000"])?.into_iter();
+        let mut reply =
+            peer.require(&[&[b"SCAN", &cursor[..], b"COUNT", b"1000"], options].concat())?.into_iter();
         cursor = reply.next().ok_or_else(unexpected)?;
-        let wanted: Vec<Vec<u8>> = reply.filter(|key| is_wanted(key)).collect();
+        let mut wanted: Vec<Vec<u8>> = reply.collect();
+        on_page(&mut wanted)?;
         let mut keys = &wanted[..];
         while let Some(part @ [_, ..]) = keys.split_off(..window.min(keys.len())) {
             let bytes_per_key = copy_keys(peer, part, has_expire_time, writer)? / part.len() as u64;

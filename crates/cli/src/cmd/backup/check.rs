@@ -7,8 +7,11 @@ use keypact_backup::{Error, Reader};
 use keypact_node::backup::FORMAT;
 use serde_json::json;
 
+use super::copies::PeriodicCopy;
+use super::layout::names_without_feed;
 use super::progress::Progress;
 use super::ranges::{self, Candidate, Range};
+use super::survey::describe_copy;
 use super::{Summary, entries};
 use crate::failure::Failure;
 use crate::output::{note, say};
@@ -57,6 +60,20 @@ fn verify_checksums(backup: &Reader, files: u64) -> Result<(), Error> {
     backup.stored_changes(files).try_for_each(|file| file.map(drop))
 }
 
+/// Verifies the newest periodic copy, and says how old a restore of the keyspaces without a feed would be.
+fn verify_copy(backup: &Reader, keys: &Keys, from_ms: u64) -> Result<Vec<String>, Failure> {
+    let names = names_without_feed(&backup.manifest().keyspaces);
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (copy, damage) = PeriodicCopy::choose(backup, None, Some(keys).filter(|keys| !keys.is_empty()))?;
+    if !damage.is_empty() {
+        return Err(Failure::wrong(damage.join("\n")));
+    }
+    let time_ms = copy.map_or(from_ms, |copy| copy.time_ms);
+    Ok(names.iter().map(|name| describe_copy(name, time_ms)).collect())
+}
+
 /// `keypact restore --check`. The summary is that of the newest full backup.
 pub(super) fn run(backups: Vec<Result<Reader, Error>>, keys: &Keys, json: bool) -> Result<(), Failure> {
     let began = Instant::now();
@@ -66,6 +83,7 @@ pub(super) fn run(backups: Vec<Result<Reader, Error>>, keys: &Keys, json: bool) 
     // They come first, because reading everything can take long.
     ranges.iter().filter(|_| !json).for_each(|range| say(format!("restorable: {range}")));
     let (mut described, mut summary, mut warnings) = (Vec::new(), None, Vec::new());
+    let mut copied = Vec::new();
     for Candidate { mut backup, range: Range { from_ms, to_ms }, files } in candidates {
         let files = files?;
         check_format(&backup)?;
@@ -79,11 +97,13 @@ pub(super) fn run(backups: Vec<Result<Reader, Error>>, keys: &Keys, json: bool) 
             verify(&backup, &mut |_| Ok(()))?;
             verify_changes(&backup, files)?;
         }
+        copied = if files > 0 { verify_copy(&backup, keys, from_ms)? } else { Vec::new() };
         described.push(
             json!({ "location": backup.name(), "from_ms": from_ms, "to_ms": to_ms, "change_files": files }),
         );
         summary = Some(Summary::new(backup.manifest()));
     }
+    warnings.extend(copied);
     warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
     let ranges: Vec<_> =
         ranges.iter().map(|range| json!({ "from_ms": range.from_ms, "to_ms": range.to_ms })).collect();

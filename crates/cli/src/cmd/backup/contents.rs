@@ -11,7 +11,7 @@ use keypact_data::backup::{Replay, put_database, put_row};
 use keypact_resp::ErrorReply;
 
 use super::entries::{self, Entry};
-use super::layout::Layout;
+use super::layout::{Layout, names_without_feed};
 use super::progress::Progress;
 use super::records::{Data, Record, Records, invalid};
 use super::session::Error;
@@ -81,6 +81,7 @@ impl<'a> Contents<'a> {
             next_hash = pass.last.checked_add(1);
             pass.finish(&mut output)?;
         }
+        send_copy(survey, &mut output)?;
         (output.send)(&output.buffer)?;
         Ok(Some(output.tally))
     }
@@ -101,6 +102,9 @@ impl<'a> Contents<'a> {
         let (survey, is_first) = (pass.survey, pass.first == 0);
         let (layout, mut records) = (Layout::new(&self.backup.manifest().keyspaces), Records::default());
         let sends_rows = is_first && survey.rows.is_none() && survey.only.is_none();
+        let copied = survey.copy.as_ref().map_or(Vec::new(), |copy| names_without_feed(copy.keyspaces()));
+        let is_wanted =
+            |name: &&str| survey.includes(name) && copied.iter().all(|other| other.as_str() != *name);
         self.read_files(if is_first { "restoring" } else { "restoring more keys" }, &mut |file| {
             records.read(file, &mut |record| match record {
                 Record::Row { table, key, value } => {
@@ -110,7 +114,7 @@ impl<'a> Contents<'a> {
                     Ok(())
                 }
                 Record::Data(data) => {
-                    let owner = layout.owner(data.database, data.key).filter(|name| survey.includes(name));
+                    let owner = layout.owner(data.database, data.key).filter(is_wanted);
                     let Some(name) =
                         owner.filter(|name| data.is_token || !survey.flushes.contains_key(*name))
                     else {
@@ -166,6 +170,20 @@ impl<'a> Contents<'a> {
         }
         Ok(())
     }
+}
+
+/// Sends the keyspaces without a feed, if a periodic copy has them.
+fn send_copy(survey: &Survey, output: &mut Output<'_, '_>) -> Result<(), Error> {
+    let Some(copy) = &survey.copy else { return Ok(()) };
+    let (layout, mut records) = (Layout::new(copy.keyspaces()), Records::default());
+    for file in copy.files() {
+        records.read(&file?, &mut |record| {
+            let Record::Data(data) = record else { return Ok(()) };
+            let owner = layout.owner(data.database, data.key).filter(|name| survey.includes(name));
+            owner.map_or(Ok(()), |name| output.put(name, &data))
+        })?;
+    }
+    Ok(())
 }
 
 /// The changed keys whose hashes are in a range.

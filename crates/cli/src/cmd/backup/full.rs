@@ -48,20 +48,33 @@ pub(super) fn copy(
     rate: u64,
 ) -> Result<Manifest, Error> {
     let mut progress = Progress::keys("backing up", keyspaces.iter().map(|keyspace| keyspace.keys).sum());
+    let keys = read(session, rate, |keys, bytes| {
+        writer.write(bytes)?;
+        progress.set(keys);
+        Ok(())
+    })?;
+    Ok(writer.finish(keyspaces, keys)?)
+}
+
+/// Passes on each page of the snapshots, with the number of keys so far. Returns the number of all keys.
+pub(super) fn read(
+    session: &mut Session,
+    rate: u64,
+    mut each: impl FnMut(u64, &[u8]) -> Result<(), Error>,
+) -> Result<u64, Error> {
     let mut keys = 0;
     loop {
         let began = Instant::now();
         let page = match session.call(&[b"BACKUP", b"READ"])? {
             Value::Array(page) => page,
-            Value::Null => return Ok(writer.finish(keyspaces, keys)?),
+            Value::Null => return Ok(keys),
             _ => return Err(Error::Unexpected),
         };
         let [Value::Integer(count), Value::Bulk(bytes)] = &page[..] else {
             return Err(Error::Unexpected);
         };
-        writer.write(bytes)?;
         keys = count.unsigned_abs();
-        progress.set(keys);
+        each(keys, bytes)?;
         let share_ns = (bytes.len() as u64 * 1_000_000_000).checked_div(rate).unwrap_or(0);
         std::thread::sleep(Duration::from_nanos(share_ns).saturating_sub(began.elapsed()));
     }

@@ -11,6 +11,13 @@ pub(super) fn has_feed(keyspace: &Keyspace) -> bool {
     keyspace.policy.parse::<Policy>().is_ok_and(|policy| policy.feed_bytes() > 0)
 }
 
+pub(super) fn names_without_feed(keyspaces: &[Keyspace]) -> Vec<String> {
+    let mut names: Vec<String> =
+        keyspaces.iter().filter(|each| !has_feed(each)).map(|each| each.name.clone()).collect();
+    names.sort();
+    names
+}
+
 pub(super) fn find<'a>(keyspaces: &'a [Keyspace], name: &str) -> Option<&'a Keyspace> {
     keyspaces.iter().find(|keyspace| keyspace.name == name)
 }

@@ -1,7 +1,9 @@
-//! `keypact backup`, `keypact restore` and `keypact recover`.
+//! `keypact backup`, `keypact changes`, `keypact restore` and `keypact recover`.
 
+mod changes;
 mod check;
 mod contents;
+mod copies;
 mod entries;
 mod follow;
 mod full;
@@ -28,6 +30,7 @@ use keypact_backup::{Location, Manifest, S3Options, Writer};
 use keypact_node::backup::FORMAT;
 use serde_json::{Value, json};
 
+pub(crate) use self::changes::Changes;
 pub(crate) use self::recover::Recover;
 pub(crate) use self::restore::Restore;
 use self::secrets::EncryptFlags;
@@ -35,6 +38,7 @@ use self::session::{Error, Session};
 use crate::connect::Connect;
 use crate::failure::Failure;
 use crate::feeds::FeedOffer;
+use crate::input::{duration, size};
 use crate::output::{counted, note, say, say_json};
 
 const AFTER: &str = "\
@@ -45,6 +49,7 @@ Examples:
 
 The cluster keeps serving. A backup holds all keys, policies, ONCE tokens, scripts, functions, topics and users, and no transaction in part. An existing backup is never overwritten.
 With --follow, the command keeps adding the changes, so that `keypact restore --at` can restore any moment. Ctrl-C catches up and ends it, and the same command resumes.
+Keyspaces without a feed, such as gossip, are copied periodically and after Ctrl-C; exit code 1 means that this last copy failed. With --json, complete_ms and lag_ms cover all keyspaces, feed_complete_ms and feed_lag_ms those with a feed, and copied_keyspaces names the others.
 S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.";
 
 /// How often a backup or restore is tried when nodes fail under it.
@@ -57,7 +62,7 @@ pub(crate) struct Backup {
     /// A directory on this host, or s3://bucket/prefix
     target: OsString,
     /// Bytes to read per second, which limits the effect on clients; 0 for no limit
-    #[arg(long, value_name = "SIZE", default_value = "32mb", value_parser = size)]
+    #[arg(long, value_name = "SIZE", default_value = "32mb", value_parser = rate)]
     rate: u64,
     /// Keep adding the change feed until interrupted, or resume doing so
     #[arg(long)]
@@ -65,10 +70,10 @@ pub(crate) struct Backup {
     #[command(flatten)]
     offer: FeedOffer,
     /// With --follow, take a new full backup this often, which shortens a restore; 0 for never
-    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = time::parse_duration, requires = "follow")]
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration::parse, requires = "follow")]
     full_every: Duration,
     /// With --follow, delete the full backups and changes that only older moments need, such as 7d [default: keep all]
-    #[arg(long, value_name = "TIME", value_parser = time::parse_duration, requires = "follow")]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "follow")]
     keep: Option<Duration>,
     /// Do not compress the files
     #[arg(long)]
@@ -107,9 +112,9 @@ impl S3Flags {
     }
 }
 
-fn size(text: &str) -> Result<u64, &'static str> {
-    let rate = keypact_server::parse_bytes(text).filter(|rate| !(1..1_000).contains(rate));
-    rate.ok_or("expected 0, or a size of at least 1kb such as 50mb")
+fn rate(text: &str) -> Result<u64, String> {
+    let rate = Some(size::parse_rate(text)?).filter(|rate| !(1..1_000).contains(rate));
+    rate.ok_or_else(|| "expected 0, or a size of at least 1kb such as 50mb".into())
 }
 
 impl Backup {

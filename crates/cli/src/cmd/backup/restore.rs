@@ -3,12 +3,14 @@
 use std::ffi::OsString;
 use std::time::Instant;
 
+use keypact_backup::internal::Keys;
 use keypact_backup::{Location, Reader};
 use serde_json::json;
 
 use super::contents::{Contents, Tally};
+use super::copies::PeriodicCopy;
 use super::keyspaces::Regions;
-use super::layout::find;
+use super::layout::{find, names_without_feed};
 use super::load::Load;
 use super::ranges::{self, Candidate};
 use super::secrets::DecryptFlags;
@@ -18,6 +20,7 @@ use super::users::UserFilter;
 use super::{S3Flags, Summary, check, time};
 use crate::connect::Connect;
 use crate::failure::Failure;
+use crate::input::{moment, size};
 use crate::output::{agreeing, counted, note, say, say_json};
 
 const AFTER: &str = "\
@@ -30,6 +33,7 @@ Examples:
 
 The cluster may have any number of nodes, and must hold no keys. Every checksum is verified before anything changes. Until the restore finishes, clients get -LOADING. If it is interrupted, run it again.
 With --keyspace, all this holds for that keyspace alone, and the others keep serving.
+To find the time of a mistake for --at, use `keypact changes`.
 Exit codes: 0 done; 1 the backup is damaged or incomplete; 2 any other failure.";
 
 const RERUN: &str = "The restore did not finish: run it again, or end it with `keypact restore --abort`.";
@@ -41,8 +45,8 @@ pub(crate) struct Restore {
     /// A directory on this host, or s3://bucket/prefix
     #[arg(required_unless_present = "abort")]
     source: Option<OsString>,
-    /// Restore this moment of a followed backup: RFC 3339, local time without an offset, or Unix seconds or milliseconds [default: the latest]
-    #[arg(long, value_name = "TIME", value_parser = time::parse_moment, conflicts_with_all = ["check", "abort"])]
+    /// Restore this moment of a followed backup: a date and time, which is local unless it names a zone; Unix seconds or milliseconds; or '10m ago' [default: the latest]
+    #[arg(long, value_name = "TIME", value_parser = moment::parse, conflicts_with_all = ["check", "abort"])]
     at: Option<u64>,
     /// Restore only this keyspace's keys, while the others keep serving
     #[arg(long, value_name = "NAME", conflicts_with_all = ["check", "abort", "allow_no_password"])]
@@ -79,10 +83,10 @@ pub(crate) struct Restore {
     s3: S3Flags,
 }
 
-fn memory(text: &str) -> Result<u64, &'static str> {
-    keypact_server::parse_bytes(text)
+fn memory(text: &str) -> Result<u64, String> {
+    Some(size::parse(text)?)
         .filter(|bytes| *bytes >= 1_000_000)
-        .ok_or("expected a size of at least 1mb")
+        .ok_or_else(|| "expected a size of at least 1mb".into())
 }
 
 impl Restore {
@@ -99,7 +103,7 @@ impl Restore {
         candidate.backup.unlock(&keys)?;
         // Wrong credentials should not cost a pass over the whole backup.
         Session::open(&self.connect)?.info()?;
-        let survey = self.survey(&candidate)?;
+        let survey = self.survey(&candidate, &keys)?;
         let was_protected = self.requires_password();
         let open = self.verify(&candidate.backup, survey.as_ref(), was_protected)?;
         let mut summary = Summary::new(candidate.backup.manifest());
@@ -135,11 +139,24 @@ impl Restore {
     }
 
     /// `None` if the full backup is restored as it is.
-    fn survey(&self, candidate: &Candidate) -> Result<Option<Survey>, Failure> {
-        if matches!(candidate.files, Ok(0)) && self.keyspace.is_none() {
+    fn survey(&self, candidate: &Candidate, keys: &Keys) -> Result<Option<Survey>, Failure> {
+        let manifest = candidate.backup.manifest();
+        let is_restored = |name: &String| self.keyspace.as_ref().is_none_or(|only| only == name);
+        let (copy, warnings) = match manifest.feed().is_some()
+            && names_without_feed(&manifest.keyspaces).iter().any(is_restored)
+        {
+            true => PeriodicCopy::choose(&candidate.backup, self.at, Some(keys))?,
+            false => (None, Vec::new()),
+        };
+        if matches!(candidate.files, Ok(0))
+            && self.keyspace.is_none()
+            && copy.is_none()
+            && warnings.is_empty()
+        {
             return Ok(None);
         }
-        let survey = Survey::new(candidate, self.at, self.keyspace.as_deref())?;
+        let mut survey = Survey::new(candidate, self.at, self.keyspace.as_deref(), copy)?;
+        survey.warnings.extend(warnings);
         if let Some(name) = self.keyspace.as_ref().filter(|name| find(&survey.keyspaces, name).is_none()) {
             let names: Vec<&str> = survey.keyspaces.iter().map(|keyspace| keyspace.name.as_str()).collect();
             let time = time::show(self.at.unwrap_or(candidate.range.to_ms));

@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use keypact_backup::Keyspace;
 
+use super::copies::PeriodicCopy;
 use super::entries::{self, Entry};
 use super::layout::{find, has_feed};
 use super::progress::Progress;
@@ -14,7 +15,7 @@ use super::time;
 use crate::failure::Failure;
 
 /// A transaction has its time before it is committed, so it can be in a file that is complete well beyond that time.
-const COMMIT_DELAY_MS_MAX: u64 = 60_000;
+pub(super) const COMMIT_DELAY_MS_MAX: u64 = 60_000;
 
 pub(super) struct Survey {
     /// Later changes are left out.
@@ -30,6 +31,8 @@ pub(super) struct Survey {
     pub(super) keyspaces: Vec<Keyspace>,
     /// The catalog rows at the moment, unless they are those of the full backup.
     pub(super) rows: Option<Vec<u8>>,
+    /// Replaces the full backup for the keyspaces without a feed.
+    pub(super) copy: Option<PeriodicCopy>,
     pub(super) warnings: Vec<String>,
     /// Hashes of the changed keys. A collision only makes one more key pass through memory.
     touched: HashSet<u64>,
@@ -38,12 +41,17 @@ pub(super) struct Survey {
     later: Vec<Keyspace>,
 }
 
+pub(super) fn describe_copy(keyspace: &str, time_ms: u64) -> String {
+    format!("keyspace '{keyspace}' has no feed, so it is restored as it was at {}", time::show(time_ms))
+}
+
 impl Survey {
     /// Without `at_ms`, all changes count.
     pub(super) fn new(
         candidate: &Candidate,
         at_ms: Option<u64>,
         only: Option<&str>,
+        copy: Option<PeriodicCopy>,
     ) -> Result<Survey, Failure> {
         let base = &candidate.backup.manifest().keyspaces;
         let mut survey = Survey {
@@ -54,14 +62,18 @@ impl Survey {
             flushes: BTreeMap::new(),
             keyspaces: base.clone(),
             rows: None,
+            copy: None,
             warnings: Vec::new(),
             touched: HashSet::new(),
             hasher: RandomState::new(),
             later: Vec::new(),
         };
         survey.read(candidate)?;
-        let is_followed = !matches!(candidate.files, Ok(0));
-        for old in base.iter().filter(|old| is_followed && !has_feed(old)) {
+        let is_followed = copy.is_some() || !matches!(candidate.files, Ok(0));
+        let (copied, copied_ms) = copy
+            .as_ref()
+            .map_or((&base[..], candidate.range.from_ms), |copy| (copy.keyspaces(), copy.time_ms));
+        for old in copied.iter().filter(|old| is_followed && !has_feed(old)) {
             // Its keys may not fit a later policy.
             survey
                 .keyspaces
@@ -69,12 +81,10 @@ impl Survey {
                 .filter(|new| new.name == old.name)
                 .for_each(|new| new.clone_from(old));
             if survey.includes(&old.name) {
-                let (name, time) = (&old.name, time::show(candidate.range.from_ms));
-                survey
-                    .warnings
-                    .push(format!("keyspace '{name}' has no feed, so it is restored as it was at {time}"));
+                survey.warnings.push(describe_copy(&old.name, copied_ms));
             }
         }
+        survey.copy = copy;
         Ok(survey)
     }
 

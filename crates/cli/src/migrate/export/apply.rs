@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use keypact_client::feed::Change;
+use keypact_client::feed::{Cause, Change};
 use keypact_resp::{Arguments, Value};
 
 use super::Stop;
+use super::seen::Seen;
 use super::standby::Standby;
 use crate::migrate::link::{Link, Pipeline, items};
 use crate::migrate::target::quoted;
@@ -61,6 +62,10 @@ impl Standby {
         for run in changes.chunk_by(|first, second| first.key.is_none() && second.key.is_none()) {
             match run[0].command() {
                 Some(command) => self.add_command(&run[0], &command, missing)?,
+                // The scan starts over. Whatever it does not show again is deleted at its end.
+                None if run[0].cause == Cause::Scan && self.seen.is_some() => {
+                    self.seen = Some(Seen::default())
+                }
                 None => self.add_flushes(run)?,
             }
         }
@@ -79,6 +84,10 @@ impl Standby {
             return Ok(());
         }
         let name = std::str::from_utf8(&change.operation).unwrap_or_default();
+        let has_old_value = self.seen.as_mut().is_some_and(|seen| seen.insert(database, &key));
+        if has_old_value && (name, change.cause) != ("set", Cause::Scan) {
+            self.push(database, &[b"UNLINK", &key])?;
+        }
         if let Some((_, warning)) = missing.0.iter().find(|(lacked, _)| *lacked == name) {
             if self.state.missing_operations.insert(name.to_owned()) {
                 note(format!("warning: key {} of database {database}: {warning}", quoted(&key)));
@@ -137,15 +146,35 @@ impl Standby {
         for key in pending.map(|(_, key)| key.clone()).collect::<BTreeSet<_>>() {
             self.push(database, &[b"UNLINK", &key])?;
         }
-        self.for_each_page(Some(database), prefix, |standby, link, _, keys| {
-            let mut apart = Pipeline::default();
-            for key in keys.iter().filter(|key| is_wanted(key)) {
-                match standby.layout.is_transactional(database, key) {
-                    true => standby.push(database, &[b"UNLINK", key])?,
-                    false => apart.push(&[b"UNLINK", key]),
-                }
-            }
+        self.for_each_page(Some(database), prefix, |standby, link, _, mut keys| {
+            keys.retain(|key| is_wanted(key));
+            let apart = standby.unlink(database, &keys)?;
             Ok(link.require_all(database, &apart).map(drop)?)
         })
+    }
+
+    /// Adds the deletion of those of the target's keys that a copy in place has not written.
+    pub(super) fn delete_unseen(&mut self, database: u64, mut keys: Vec<Vec<u8>>) -> Result<(), Stop> {
+        let seen = self.seen.as_ref().expect("a copy in place is running");
+        let is_other =
+            |key: &[u8]| self.is_state_key(database, key) || self.state.keyspaces.lacks_feed(database, key);
+        keys.retain(|key| !seen.contains(database, key) && !is_other(key));
+        let apart = self.unlink(database, &keys)?;
+        if apart.count > 0 {
+            self.ask(|link| link.require_all(database, &apart))?;
+        }
+        Ok(())
+    }
+
+    /// Adds the deletion of the keys. Returns that of those which the target keeps outside transactions.
+    fn unlink(&mut self, database: u64, keys: &[Vec<u8>]) -> Result<Pipeline, Stop> {
+        let mut apart = Pipeline::default();
+        for key in keys {
+            match self.layout.is_transactional(database, key) {
+                true => self.push(database, &[b"UNLINK", key])?,
+                false => apart.push(&[b"UNLINK", key]),
+            }
+        }
+        Ok(apart)
     }
 }

@@ -11,6 +11,7 @@ use crate::migrate::compare::digest::{Digester, KEYS_PER_PIPELINE, hash};
 use crate::migrate::follow::deadlines::Shift;
 use crate::migrate::link::permanent;
 use crate::migrate::topology::scan_all;
+use crate::migrate::writer::now_ms;
 use crate::output::{counted, note};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -56,9 +57,12 @@ impl Standby {
             stop => stop,
         })?;
         warn_of(&self.state.missing_operations);
+        let age = |time_ms: u64| (now_ms() - time_ms as i64).max(0) as f64 / 1e3;
+        let age = self.state.copied_ms.map(|time_ms| format!(", which began {:.1} s ago", age(time_ms)));
         for name in self.state.keyspaces.names(false) {
             note(format!(
-                "warning: keyspace {name} has no feed, so the target lacks its changes since the copy"
+                "warning: keyspace {name} has no feed, so the target lacks its changes since the copy{}",
+                age.as_deref().unwrap_or_default()
             ));
         }
         Ok(())
@@ -114,8 +118,10 @@ impl Standby {
         let mut pass = Pass::new("expiry times");
         self.for_each_page(self.server.database, "", |standby, link, database, mut keys| {
             pass.count(keys.len());
-            // No change will delete the keys that were copied once.
-            keys.retain(|key| !standby.state.keyspaces.is_copied_once(database, key));
+            // No change will delete the keys of a keyspace without a feed. Those of an earlier copy may be postponed, though.
+            keys.retain(|key| {
+                matches!(shift, Shift::Restore) || !standby.state.keyspaces.lacks_feed(database, key)
+            });
             // Fails if another process has taken over, and may be shifting the other way.
             standby.commit()?;
             Ok(standby.state.postponed.shift(shift, link, database, &keys)?)

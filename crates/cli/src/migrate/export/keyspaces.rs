@@ -11,7 +11,7 @@ const DEFAULT: &str = "default";
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub(super) database: u64,
-    /// Otherwise it was copied once.
+    /// Otherwise it is copied periodically.
     pub(super) has_feed: bool,
 }
 
@@ -72,12 +72,18 @@ impl Keyspaces {
         }
     }
 
-    pub(super) fn is_copied_once(&self, database: u64, key: &[u8]) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn lacks_feed(&self, database: u64, key: &[u8]) -> bool {
         self.owner(database, key).is_some_and(|(_, entry)| !entry.has_feed)
     }
 
-    pub(super) fn databases_copied_once(&self) -> BTreeSet<u64> {
-        self.0.values().filter(|entry| !entry.has_feed).map(|entry| entry.database).collect()
+    /// Databases and glob patterns that cover the keyspaces without a feed. Names have no special characters of patterns.
+    pub(super) fn patterns_without_feed(&self) -> BTreeSet<(u64, String)> {
+        let without_feed = self.iter().filter(|(_, entry)| !entry.has_feed);
+        without_feed.map(|(name, entry)| (entry.database, self.prefix(name, entry.database) + "*")).collect()
     }
 
     /// How `current` differs in a way that the feed does not cover. `can_join` if the feed includes new keyspaces.

@@ -2,15 +2,18 @@
 //!
 //! ```text
 //! run (FEED SCAN, FEED READ) ─▶ apply (changes to commands) ─▶ standby (commit with the cursor) ─▶ finish (restore deadlines)
+//! periodic (SCAN and DUMP of the keyspaces without a feed)
 //! monitor (FEED LAG, FEED SAVE, the status)
 //! ```
-//! `docs/decisions/0077` gives the reasons.
+//! `docs/decisions/0077` and `0085` give the reasons.
 
 mod apply;
 mod finish;
 mod keyspaces;
 mod monitor;
+mod periodic;
 mod run;
+mod seen;
 mod standby;
 pub(super) mod state;
 
@@ -22,7 +25,7 @@ use super::follow::progress::Phase;
 use super::peer::Server;
 use super::writer::now_ms;
 use crate::failure::Failure;
-use crate::feeds::{FeedOffer, Keyspace, Source};
+use crate::feeds::{FeedOffer, Keyspace, Source, StandingOffer};
 use crate::output::{note, say, say_json};
 use monitor::Monitor;
 use run::Run;
@@ -50,8 +53,8 @@ enum Stop {
     BatchFull,
     /// Only a new copy can continue, for this reason.
     NeedsCopy(String),
-    /// The user asked to finish, and the source does not answer.
-    SourceSilent,
+    /// The user asked to finish, and the target cannot get all writes, for this reason.
+    Incomplete(String),
 }
 
 impl From<io::Error> for Stop {
@@ -74,6 +77,10 @@ impl FinishRequest {
         self.0.get().is_some()
     }
 
+    fn time(&self) -> Option<Instant> {
+        self.0.get().copied()
+    }
+
     /// Call this after each failure of a request. Returns whether `patience` has passed since the first one, and since the
     /// request to finish. One attempt can take longer than that, so its start does not count.
     fn has_waited(&self, first_failure: &mut Option<Instant>, patience: Duration) -> bool {
@@ -85,7 +92,7 @@ impl FinishRequest {
 /// Runs until SIGINT or SIGTERM. SIGHUP, or a second signal, ends the process and leaves the cursor stored.
 pub(crate) fn follow(options: &Options, offer: &FeedOffer) -> Result<(), Failure> {
     let request = FinishRequest::default();
-    let (source, standby) = prepare(options, offer, &request)?;
+    let (source, standby, standing) = prepare(options, offer, &request)?;
     let signalled = request.clone();
     crate::signals::watch(move |signal| {
         if signal == "SIGHUP" || !signalled.make() {
@@ -95,13 +102,13 @@ pub(crate) fn follow(options: &Options, offer: &FeedOffer) -> Result<(), Failure
         note("catching up; press Ctrl-C again to stop at once");
     })?;
     let monitor = Monitor::start(source.duplicate(), options);
-    let outcome = Run::new(source, standby, &monitor, request).run();
-    let has_caught_up = outcome.map_err(Failure::cannot)?;
+    let run = Run::new(source, standby, &monitor, request, standing, offer.copy_every);
+    let obstacle = run.run().map_err(Failure::cannot)?;
     monitor.forget_reader();
-    if !has_caught_up {
-        return Err(Failure::wrong(
-            "could not catch up, since the source did not answer. The target no longer follows it, and may lack some of its data",
-        ));
+    if let Some(reason) = obstacle {
+        return Err(Failure::wrong(format!(
+            "could not catch up, since {reason}. The target no longer follows the source, and may lack some of its data"
+        )));
     }
     monitor.enter(Phase::Done);
     Ok(())
@@ -112,7 +119,7 @@ fn prepare(
     options: &Options,
     offer: &FeedOffer,
     request: &FinishRequest,
-) -> Result<(Source, Standby), Failure> {
+) -> Result<(Source, Standby, StandingOffer), Failure> {
     let unchanged = |error: io::Error| Failure::cannot(format!("{error}; nothing was changed"));
     let mut standby = Standby::open(&options.target, request.clone()).map_err(unchanged)?;
     let mut source = Source::new(&options.source);
@@ -133,11 +140,11 @@ fn prepare(
     }
     let is_wanted =
         |keyspace: &Keyspace| options.target.database.is_none_or(|only| only == keyspace.database);
-    let keyspaces = offer.make(&mut source, is_wanted, "copied once, and not followed")?;
+    let keyspaces = offer.make(&mut source, is_wanted)?;
     if !keyspaces.iter().any(Keyspace::has_feed) {
         return Err(unchanged(io::Error::other(NO_FEED)));
     }
-    Ok((source, standby))
+    Ok((source, standby, offer.extend(&keyspaces)))
 }
 
 /// Ends following for good, without the source.
@@ -148,9 +155,10 @@ pub(crate) fn promote(target: &Server, json: bool) -> Result<(), Failure> {
     let is_complete = state.cursor.is_some();
     let last_change_ms = state.last_change_ms.filter(|_| is_complete);
     if json {
-        say_json(
-            &serde_json::json!({ "complete": is_complete, "last_change_ms": last_change_ms, "copied_once": state.keyspaces.names(false) }),
-        )?;
+        say_json(&serde_json::json!({
+            "complete": is_complete, "last_change_ms": last_change_ms,
+            "copied_once": state.keyspaces.names(false), "copied_ms": state.copied_ms,
+        }))?;
     } else {
         let age = |time_ms: u64| (now_ms() - time_ms as i64).max(0) as f64 / 1e3;
         let last = last_change_ms.map(|time_ms| format!("; its last change is {:.1} s old", age(time_ms)));

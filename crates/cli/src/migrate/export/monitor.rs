@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use super::Options;
+use super::keyspaces::Keyspaces;
 use crate::feeds::{Error, Source};
 use crate::migrate::follow::progress::Phase;
-use crate::migrate::link::{field, integer};
 use crate::output::{counted, note, say, say_json};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -26,9 +26,13 @@ const ADVICE: &str = "To switch, stop the writes to the source and press Ctrl-C.
 #[derive(Clone, Default, Serialize)]
 struct Status {
     phase: Phase,
-    /// The age of the oldest change that is not applied. Unknown while copying, or without the source.
+    /// The age of the oldest write that the target may lack. Unknown while copying, or without the source.
     lag_ms: Option<u64>,
+    /// The same for the keyspaces with a feed.
+    feed_lag_ms: Option<u64>,
     lag_bytes: Option<u64>,
+    /// Those without a feed.
+    copied_keyspaces: Vec<String>,
     /// Applied from the feed.
     changes: u64,
     /// Applied by the latest copy.
@@ -39,7 +43,7 @@ struct Status {
 impl Status {
     fn line(&self) -> String {
         let changes = counted(self.changes, "change");
-        match (self.phase, self.lag_ms.zip(self.lag_bytes)) {
+        match (self.phase, self.feed_lag_ms.zip(self.lag_bytes)) {
             (Phase::Connecting, _) => "connecting".to_owned(),
             (Phase::Copying, _) => {
                 format!("copying all keys: {} applied", counted(self.copied_changes, "change"))
@@ -68,9 +72,14 @@ struct Position {
 struct Board {
     status: Status,
     position: Option<Position>,
+    /// Those that the target has.
+    keyspaces: Keyspaces,
     measured_at: Option<Instant>,
+    /// The start of the last copy of the keyspaces without a feed.
+    copied_at: Option<Instant>,
     json: bool,
-    last_line: String,
+    /// The last line without the age of that copy, and that age in minutes.
+    last_line: (String, u64),
     has_advised: bool,
 }
 
@@ -84,16 +93,27 @@ impl Board {
     fn show(&mut self) {
         let is_current = self.measured_at.is_some_and(|time| time.elapsed() < LAG_LIFETIME);
         if !is_current || self.status.phase != Phase::Following {
-            (self.status.lag_ms, self.status.lag_bytes) = (None, None);
+            (self.status.feed_lag_ms, self.status.lag_bytes) = (None, None);
         }
-        let line = self.status.line();
-        match (self.json, self.status.phase) {
-            (true, _) => say_json(&self.status).expect("a status has only numbers and names"),
-            (false, _) if line == self.last_line => {}
-            (false, Phase::Done) => say(&line),
-            (false, _) => note(&line),
+        let copy_age_ms = match self.status.copied_keyspaces.is_empty() {
+            true => Some(0),
+            false => self.copied_at.map(|time| (time.elapsed().as_millis() as u64).max(1)),
+        };
+        self.status.lag_ms =
+            self.status.feed_lag_ms.zip(copy_age_ms).map(|(feed_ms, copy_ms)| feed_ms.max(copy_ms));
+        let (line, names) = (self.status.line(), self.status.copied_keyspaces.join(", "));
+        let shown = (line.clone(), copy_age_ms.map_or(u64::MAX, |age_ms| age_ms / 60_000));
+        match (self.json, self.status.phase, copy_age_ms) {
+            (true, ..) => say_json(&self.status).expect("a status has only numbers and names"),
+            _ if shown == self.last_line => {}
+            (_, Phase::Done, _) => say(&line),
+            (_, Phase::Following, None) => note(format!("{line}; copying {names} again")),
+            (_, Phase::Following, Some(age_ms @ 1..)) => {
+                note(format!("{line}; the copy of {names} is {} s old", age_ms / 1_000))
+            }
+            _ => note(&line),
         }
-        self.last_line = line;
+        self.last_line = shown;
         if self.status.phase == Phase::Following && !std::mem::replace(&mut self.has_advised, true) {
             note(ADVICE);
         }
@@ -116,7 +136,13 @@ impl Monitor {
         let status = Status { phase: Phase::Connecting, ..Status::default() };
         let board = Arc::new(Mutex::new(Board { status, json: options.json, ..Board::default() }));
         let ((forget, forgotten), (end, ended)) = (mpsc::channel(), mpsc::channel());
-        let reader = Reader { source, name: reader_name(options), saved: None, has_warned: false };
+        let reader = Reader {
+            source,
+            database: options.target.database,
+            name: reader_name(options),
+            saved: None,
+            has_warned: false,
+        };
         let (measured, shown) = (Arc::clone(&board), Arc::downgrade(&board));
         std::thread::spawn(move || {
             reader.run(&measured, &forgotten);
@@ -143,11 +169,19 @@ impl Monitor {
         let mut board = lock(&self.board);
         board.status.full_copies += 1;
         (board.status.phase, board.status.copied_changes, board.position) = (Phase::Copying, 0, None);
+        board.measured_at = None;
         board.show();
     }
 
     pub(super) fn record_copied(&self, changes: usize) {
         lock(&self.board).status.copied_changes += changes as u64;
+    }
+
+    /// `copied_at` is the start of the last copy of those without a feed.
+    pub(super) fn record_keyspaces(&self, keyspaces: &Keyspaces, copied_at: Option<Instant>) {
+        let mut board = lock(&self.board);
+        board.status.copied_keyspaces = keyspaces.names(false).into_iter().map(str::to_owned).collect();
+        (board.keyspaces, board.copied_at) = (keyspaces.clone(), copied_at);
     }
 
     /// The target has all changes up to `cursor`.
@@ -176,6 +210,8 @@ fn reader_name(options: &Options) -> String {
 
 struct Reader {
     source: Source,
+    /// The only one that is followed.
+    database: Option<u64>,
     name: String,
     /// The keyspaces for which the name may be stored.
     saved: Option<String>,
@@ -202,13 +238,16 @@ impl Reader {
         }
     }
 
+    /// The lag is unknown while the source has a keyspace that the target does not follow.
     fn measure(&mut self, position: &Position, board: &Mutex<Board>) {
-        let command: [&[u8]; 4] =
-            [b"FEED", b"LAG", position.selection.as_bytes(), position.cursor.as_bytes()];
-        let lag = self.source.call(&command).ok();
-        let number = |name| integer(field(lag.as_ref()?, name)).map(i64::unsigned_abs);
+        let current = self.source.latest_keyspaces().ok().map(|all| Keyspaces::new(all, self.database));
+        let lag = self.source.lag(&position.selection, &position.cursor).ok();
         let mut board = lock(board);
-        (board.status.lag_ms, board.status.lag_bytes) = (number("lag_ms"), number("lag_bytes"));
+        let is_covered = current.is_some_and(|current| {
+            board.keyspaces.uncovered_change(&current, self.database.is_none()).is_none()
+        });
+        (board.status.feed_lag_ms, board.status.lag_bytes) =
+            lag.filter(|_| is_covered).map(|lag| (lag.age_ms, lag.bytes)).unzip();
         board.measured_at = Some(Instant::now());
     }
 

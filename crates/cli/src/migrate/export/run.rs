@@ -1,31 +1,30 @@
 //! Copies the source, follows its feeds, and decides what to do when either is interrupted.
 
+mod copy;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use keypact_client::feed::{Batch, Change, ScanPage};
+use keypact_client::feed::{Batch, Change};
+use keypact_client::internal::CatchUp;
 
 use super::apply::Missing;
 use super::keyspaces::Keyspaces;
 use super::monitor::Monitor;
 use super::standby::Standby;
 use super::state::Stage;
-use super::{FinishRequest, NO_FEED, Stop, UNFINISHED};
-use crate::feeds::{Error, Source};
-use crate::migrate::follow::deadlines::Postponed;
-use crate::migrate::follow::layout::Layout;
+use super::{FinishRequest, Stop, UNFINISHED};
+use crate::feeds::copier::Copier;
+use crate::feeds::{Error, Keyspace, Source, StandingOffer};
 use crate::migrate::follow::progress::Phase;
 use crate::migrate::follow::task::{Complaints, PATIENCE};
-use crate::migrate::link::{field, info_field, integer, is_permanent, permanent, text};
-use crate::migrate::target::is_fatal;
-use crate::migrate::topology::Topology;
-use crate::migrate::{Transfer, libraries, scan};
+use crate::migrate::libraries;
+use crate::migrate::link::permanent;
 use crate::output::note;
 
 /// Transactions in one read. The source also ends a reply after about 4 MiB.
 const READ_COUNT: usize = 10_000;
-const SCAN_COUNT: &[u8] = b"5000";
 /// Also how long a signal may go unnoticed.
 const BLOCK_MS: &[u8] = b"200";
 /// How often the keyspaces, the function libraries and an idle target are checked.
@@ -43,8 +42,9 @@ pub(super) struct Run<'a> {
     /// Those that the target is known to have.
     libraries: Option<BTreeMap<String, Vec<u8>>>,
     has_warned_of_libraries: bool,
-    /// The source's time after the request to finish.
-    goal_ms: Option<i64>,
+    offer: StandingOffer,
+    /// Each copy returns the Unix time at which it began.
+    copier: Copier<u64>,
 }
 
 impl<'a> Run<'a> {
@@ -53,6 +53,8 @@ impl<'a> Run<'a> {
         standby: Standby,
         monitor: &'a Monitor,
         request: FinishRequest,
+        offer: StandingOffer,
+        copy_every: Duration,
     ) -> Run<'a> {
         Run {
             source,
@@ -63,17 +65,18 @@ impl<'a> Run<'a> {
             needs_copy: false,
             libraries: None,
             has_warned_of_libraries: false,
-            goal_ms: None,
+            offer,
+            copier: Copier::new(copy_every),
         }
     }
 
-    /// Returns whether the target caught up before it was handed over.
-    pub(super) fn run(mut self) -> io::Result<bool> {
+    /// Returns why the target had not caught up when it was handed over, or `None` if it had.
+    pub(super) fn run(mut self) -> io::Result<Option<String>> {
         self.claim()?;
         let mut is_last_copy = false;
         loop {
             match self.follow_and_finish() {
-                Ok(has_caught_up) => return Ok(has_caught_up),
+                Ok(obstacle) => return Ok(obstacle),
                 Err(Stop::Failed(error)) => return Err(self.explain(error)),
                 Err(Stop::StateChanged) => {
                     // The flag was for what the target held at the start. An application may have moved there since.
@@ -92,7 +95,7 @@ impl<'a> Run<'a> {
                     self.needs_copy = true;
                     std::thread::sleep(COPY_PAUSE);
                 }
-                Err(Stop::BatchFull | Stop::SourceSilent) => {
+                Err(Stop::BatchFull | Stop::Incomplete(_)) => {
                     unreachable!("they are handled where they arise")
                 }
             }
@@ -115,18 +118,20 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn follow_and_finish(&mut self) -> Result<bool, Stop> {
-        let has_caught_up = match self.catch_up() {
-            Ok(()) => true,
-            Err(Stop::SourceSilent) => false,
+    fn follow_and_finish(&mut self) -> Result<Option<String>, Stop> {
+        let outcome = self.catch_up();
+        self.copier.reset();
+        let obstacle = match outcome {
+            Ok(()) => None,
+            Err(Stop::Incomplete(reason)) => Some(reason),
             Err(stop) => return Err(stop),
         };
         self.standby.discard();
         self.monitor.enter(Phase::Finishing);
-        self.standby.finish().map(|()| has_caught_up)
+        self.standby.finish().map(|()| obstacle)
     }
 
-    /// Returns once the target has every change that the source had at the request to finish.
+    /// Returns once the target has every write that the source had acknowledged at the request to finish.
     fn catch_up(&mut self) -> Result<(), Stop> {
         if !self.needs_copy {
             self.standby.resume()?;
@@ -135,21 +140,24 @@ impl<'a> Run<'a> {
             self.copy()?;
         }
         self.check()?;
-        let (selection, mut checked_at) = (self.selection(), Instant::now());
-        self.monitor.record_applied(0, &selection, &self.cursor());
+        let (selection, mut checked_at, mut catch_up) =
+            (self.selection(), Instant::now(), CatchUp::default());
+        let mut cursor = self.standby.state.cursor.clone().expect("a copy has ended");
+        self.monitor.record_applied(0, &selection, &cursor);
         self.monitor.enter(Phase::Following);
         loop {
-            if self.request.is_made() && self.goal_ms.is_none() {
-                let info = text(&self.ask(|source| source.call(&[b"INFO", b"server"]))?);
-                let time_us =
-                    info_field(&info, "server_time_usec").and_then(|digits| digits.parse::<i64>().ok());
-                self.goal_ms = Some(time_us.map_or(i64::MAX, |time_us| time_us / 1_000));
+            let is_catching_up = self.request.is_made() && !catch_up.is_done();
+            if is_catching_up && catch_up.needs_barrier() {
+                let (keyspaces, barrier) = self.ask(|source| source.barrier(&selection))?;
+                self.uncovered_change(keyspaces).map_or(Ok(()), |reason| Err(Stop::NeedsCopy(reason)))?;
+                catch_up.set_barrier(Some(&barrier));
             }
-            let is_drained = self.apply_batch(&selection)?;
-            let has_caught_up = match self.goal_ms {
-                Some(goal_ms) => is_drained || self.complete_ms(&selection)? > goal_ms,
-                None => false,
-            };
+            let batch = self.apply_batch(&selection, &cursor, !is_catching_up)?;
+            let changes = batch.transactions.iter().map(|transaction| transaction.changes.len()).sum();
+            self.monitor.record_applied(changes, &selection, &batch.cursor);
+            catch_up.observe(&batch);
+            cursor = batch.cursor;
+            let has_caught_up = self.advance_periodic_copies()? && catch_up.is_done();
             if has_caught_up || checked_at.elapsed() >= CHECK_INTERVAL {
                 self.check()?;
                 checked_at = Instant::now();
@@ -167,7 +175,7 @@ impl<'a> Run<'a> {
             match attempt(&mut self.source) {
                 Ok(value) => return Ok(value),
                 Err(Error::Unavailable(_)) if self.request.has_waited(&mut first_failure, PATIENCE) => {
-                    return Err(Stop::SourceSilent);
+                    return Err(Stop::Incomplete("the source did not answer".to_owned()));
                 }
                 Err(Error::Unavailable(error)) => complaints.pause("source", &error),
                 Err(error) if error.is_gap() || error.has_code("NOFEED") => {
@@ -182,22 +190,10 @@ impl<'a> Run<'a> {
         self.standby.state.keyspaces.selection(self.standby.server.database)
     }
 
-    fn cursor(&self) -> String {
-        self.standby.state.cursor.clone().expect("a copy has ended")
-    }
-
-    /// The source's time before which the target has all changes.
-    fn complete_ms(&mut self, selection: &str) -> Result<i64, Stop> {
-        let cursor = self.cursor();
-        let lag =
-            self.ask(|source| source.call(&[b"FEED", b"LAG", selection.as_bytes(), cursor.as_bytes()]))?;
-        Ok(integer(field(&lag, "complete_ms")).unwrap_or(0))
-    }
-
-    /// Reads and commits the next transactions. Returns whether there were none.
-    fn apply_batch(&mut self, selection: &str) -> Result<bool, Stop> {
-        let (cursor, mut count) = (self.cursor(), READ_COUNT);
-        let block: &[&[u8]] = if self.goal_ms.is_none() { &[b"BLOCK", BLOCK_MS] } else { &[] };
+    /// Reads and commits the transactions after the cursor. The target stores the next cursor, unless a copy in place is running.
+    fn apply_batch(&mut self, selection: &str, cursor: &str, may_block: bool) -> Result<Batch, Stop> {
+        let mut count = READ_COUNT;
+        let block: &[&[u8]] = if may_block { &[b"BLOCK", BLOCK_MS] } else { &[] };
         let batch = loop {
             let limit = count.to_string();
             let (selection, cursor, limit) = (selection.as_bytes(), cursor.as_bytes(), limit.as_bytes());
@@ -210,19 +206,17 @@ impl<'a> Run<'a> {
             }
             self.standby.discard();
         };
-        self.standby.state.cursor = Some(batch.cursor.clone());
+        self.standby.state.cursor = self.standby.seen.is_none().then(|| batch.cursor.clone());
         if let Some(time_ms) = batch.transactions.iter().map(|transaction| transaction.time_ms()).max() {
             self.standby.state.last_change_ms = self.standby.state.last_change_ms.max(Some(time_ms));
             self.standby.commit()?;
         }
-        let changes = batch.transactions.iter().map(|transaction| transaction.changes.len()).sum();
-        self.monitor.record_applied(changes, selection, &batch.cursor);
-        Ok(batch.transactions.is_empty())
+        Ok(batch)
     }
 
     /// Returns how many fit into one transaction of the target. A single one always does, if need be in parts.
     fn add_transactions(&mut self, batch: &Batch) -> Result<usize, Stop> {
-        self.standby.batch.is_divisible = batch.transactions.len() == 1;
+        self.standby.batch.is_divisible = batch.transactions.len() == 1 || self.standby.seen.is_some();
         for (index, transaction) in batch.transactions.iter().enumerate() {
             match self.add(&transaction.changes) {
                 Err(Stop::BatchFull) => return Ok(index),
@@ -250,18 +244,24 @@ impl<'a> Run<'a> {
     /// Looks for the changes that no feed has, and finds out if the target has restarted without its data.
     fn check(&mut self) -> Result<(), Stop> {
         self.check_keyspaces()?;
+        self.monitor.record_keyspaces(&self.standby.state.keyspaces, self.copier.schedule.covered());
         self.standby.commit()?;
         self.mirror_libraries()
     }
 
+    fn uncovered_change(&self, current: Vec<Keyspace>) -> Option<String> {
+        let only = self.standby.server.database;
+        self.standby.state.keyspaces.uncovered_change(&Keyspaces::new(current, only), only.is_none())
+    }
+
     fn check_keyspaces(&mut self) -> Result<(), Stop> {
-        let (only, known) = (self.standby.server.database, self.standby.state.keyspaces.clone());
-        let change = |current| known.uncovered_change(&Keyspaces::new(current, only), only.is_none());
-        if change(self.ask(Source::keyspaces)?).is_none() {
+        let listed = self.ask(Source::keyspaces)?;
+        if self.uncovered_change(listed).is_none() {
             return Ok(());
         }
-        // The node's catalog may be older than the target's state, and a new copy empties the target.
-        change(self.ask(Source::latest_keyspaces)?).map_or(Ok(()), |reason| Err(Stop::NeedsCopy(reason)))
+        // The node's catalog may be older than the target's state, which is no reason for a new copy.
+        let latest = self.ask(Source::latest_keyspaces)?;
+        self.uncovered_change(latest).map_or(Ok(()), |reason| Err(Stop::NeedsCopy(reason)))
     }
 
     fn mirror_libraries(&mut self) -> Result<(), Stop> {
@@ -282,99 +282,5 @@ impl<'a> Run<'a> {
             _ => {}
         }
         Ok(())
-    }
-
-    /// Replaces all keys of the target.
-    fn copy(&mut self) -> Result<(), Stop> {
-        let only = self.standby.server.database;
-        let keyspaces = Keyspaces::new(self.ask(Source::keyspaces)?, only);
-        if keyspaces.names(true).is_empty() {
-            return Err(permanent(NO_FEED).into());
-        }
-        self.standby.layout = self.standby.ask(|target| Layout::read(target, only.unwrap_or(0)))?;
-        for (name, entry) in keyspaces.iter().filter(|(_, entry)| entry.has_feed) {
-            self.standby.require_transactions(entry.database, &keyspaces.prefix(name, entry.database))?;
-        }
-        // An outdated target is worth more than an empty one, so it is kept until the source can be read.
-        let selection = keyspaces.selection(only);
-        self.ask(|source| source.call(&[b"FEED", b"READ", selection.as_bytes(), b"$", b"ALLKEYS"]))?;
-        for database in keyspaces.databases_copied_once() {
-            self.ask(|source| {
-                source.call(&[b"SELECT", database.to_string().as_bytes()])?;
-                source.call(&[b"DBSIZE"])
-            })?;
-        }
-        self.monitor.begin_copy();
-        self.clear_target(keyspaces)?;
-        // First, so that the feed's cursor does not age meanwhile.
-        self.copy_keyspaces_without_feed()?;
-        let mut scan_cursor = "0".to_owned();
-        while self.standby.state.cursor.is_none() {
-            let (selection, cursor) = (selection.as_bytes(), scan_cursor.as_bytes());
-            let scan: [&[u8]; 7] = [b"FEED", b"SCAN", selection, cursor, b"ALLKEYS", b"COUNT", SCAN_COUNT];
-            let page: ScanPage = self.ask(|source| source.fetch(&scan))?;
-            self.add(&page.changes)?;
-            self.standby.state.cursor = page.feed_cursor;
-            self.standby.commit()?;
-            self.monitor.record_copied(page.changes.len());
-            scan_cursor = page.scan_cursor;
-        }
-        self.needs_copy = false;
-        Ok(())
-    }
-
-    fn clear_target(&mut self, keyspaces: Keyspaces) -> Result<(), Stop> {
-        let standby = &mut self.standby;
-        (standby.state.stage, standby.state.cursor, standby.batch.is_divisible) =
-            (Stage::Following, None, true);
-        standby.commit()?;
-        for database in standby.ask(|target| target.databases(standby.server.database))? {
-            standby.clear(database)?;
-            standby.commit()?;
-        }
-        let state = &mut standby.state;
-        (state.keyspaces, state.postponed, state.last_change_ms) = (keyspaces, Postponed::default(), None);
-        state.missing_operations.clear();
-        standby.commit()
-    }
-
-    /// Their deadlines stay as they are, since no change will delete their keys.
-    fn copy_keyspaces_without_feed(&mut self) -> Result<(), Stop> {
-        let (standby, server) = (&self.standby, self.source.server());
-        let (keyspaces, databases) =
-            (&standby.state.keyspaces, standby.state.keyspaces.databases_copied_once());
-        if databases.is_empty() {
-            return Ok(());
-        }
-        note(format!("copying the keyspaces without a feed once: {}", keyspaces.names(false).join(", ")));
-        let is_wanted = |database, key: &[u8]| {
-            keyspaces.is_copied_once(database, key) && !standby.is_state_key(database, key)
-        };
-        let copied = Transfer::open(standby.server.clone(), true)
-            .map_err(|error| ("target", error))
-            .and_then(|transfer| {
-                transfer.run(|writer| {
-                    for link in Topology::discover(server)?.links(server) {
-                        let mut peer = link.dial()?;
-                        for database in &databases {
-                            writer.enter(*database)?;
-                            scan::copy_database(&mut peer, *database, writer, |key| {
-                                is_wanted(*database, key)
-                            })?;
-                        }
-                    }
-                    Ok(())
-                })
-            });
-        match copied {
-            Ok(report) if report.failed == 0 => Ok(()),
-            Ok(report) => Err(permanent(format!("{} not copied; see above", report.failed)).into()),
-            Err((side, error)) => {
-                let reason = format!("{side}: {error}");
-                let persists =
-                    is_permanent(&error) || is_fatal(&error.to_string()) || reason.contains("NOPERM");
-                Err(if persists { permanent(reason).into() } else { Stop::NeedsCopy(reason) })
-            }
-        }
     }
 }

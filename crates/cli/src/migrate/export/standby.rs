@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use bytes::Bytes;
 use keypact_resp::{CommandParser, Value};
 
+use super::keyspaces::Keyspaces;
+use super::seen::Seen;
 use super::state::{STATE_KEY, Stage, State};
 use super::{FinishRequest, Stop};
 use crate::migrate::follow::batch::capacity;
@@ -23,6 +26,12 @@ use crate::output::note;
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Commands and bytes. Redis closes a connection that has queued 1 GiB, with about 100 bytes added to each command.
 const REDIS_CAPACITY: (usize, usize) = (1 << 22, 384 << 20);
+/// Commands and bytes at which a copy commits. Each commit waits for two round trips, and blocks the target while it runs.
+const COPY_BATCH: (usize, usize) = (50_000, 4 << 20);
+const QUEUED_PAGES: usize = 64;
+
+/// Some keys of the target, with their database. `None` follows the last.
+pub(super) type Page = io::Result<Option<(u64, Vec<Vec<u8>>)>>;
 
 /// The commands of the next transaction.
 #[derive(Default)]
@@ -36,6 +45,13 @@ pub(super) struct Batch {
     pub(super) is_divisible: bool,
 }
 
+impl Batch {
+    /// Whether a copy should commit it.
+    pub(super) fn is_large(&self) -> bool {
+        self.commands.count >= COPY_BATCH.0 || self.commands.bytes.len() >= COPY_BATCH.1
+    }
+}
+
 pub(super) struct Standby {
     /// It has a cluster id if it is Keypact.
     pub(super) server: Server,
@@ -44,6 +60,8 @@ pub(super) struct Standby {
     /// What the next commit stores.
     pub(super) state: State,
     pub(super) batch: Batch,
+    /// Set while a copy overwrites an earlier one in place.
+    pub(super) seen: Option<Seen>,
     /// The databases that the target is known to have.
     databases: BTreeSet<u64>,
     /// The source's cluster id.
@@ -89,6 +107,7 @@ impl Standby {
             journal: Journal::new(link, home, STATE_KEY.into(), true),
             state: State::default(),
             batch: Batch::default(),
+            seen: None,
             databases: BTreeSet::from([home]),
             source: String::new(),
             replace: false,
@@ -157,8 +176,10 @@ impl Standby {
             Stage::Diverged => "the target differs from the source, since a change failed there",
             Stage::Following | Stage::Finished(_) => return Ok(state),
         };
+        let is_same_source = (&state.source, state.database) == (&source, database);
+        let keyspaces = if is_same_source { state.keyspaces.clone() } else { Keyspaces::default() };
         match self.replace {
-            true => Ok(State { source, database, stage: Stage::Following, cursor: None, ..state }),
+            true => Ok(State { source, database, stage: Stage::Following, cursor: None, keyspaces, ..state }),
             false => Err(needs_replace(obstacle)),
         }
     }
@@ -184,7 +205,7 @@ impl Standby {
         &mut self,
         mut change: impl FnMut(&mut Standby, Option<State>) -> io::Result<State>,
     ) -> io::Result<()> {
-        self.batch = Batch::default();
+        (self.batch, self.seen) = (Batch::default(), None);
         self.state = retry(&self.request.clone(), || {
             let stored = State::parse(&self.journal.watch()?)?;
             let state = State { serial: crate::random::number()? >> 1, ..change(self, stored)? };
@@ -193,9 +214,9 @@ impl Standby {
         Ok(())
     }
 
-    /// Forgets the batch, and the changes to the state since the last commit.
+    /// Forgets the batch, a copy in progress, and the changes to the state since the last commit.
     pub(super) fn discard(&mut self) {
-        self.batch = Batch::default();
+        (self.batch, self.seen) = (Batch::default(), None);
         self.state = serde_json::from_slice(&self.journal.stored).expect("this process has encoded it");
     }
 
@@ -267,6 +288,19 @@ impl Standby {
             "{what} failed at the target, which another client may have written ({error})"
         ))
         .into())
+    }
+
+    /// Lists the target's keys on a thread, which starts over after a transient error, and ends once the receiver is dropped.
+    pub(super) fn list_keys(&self) -> Receiver<Page> {
+        let (server, request, (pages, receiver)) =
+            (self.server.clone(), self.request.clone(), sync_channel(QUEUED_PAGES));
+        std::thread::spawn(move || {
+            let send = |page: Page| pages.send(page).map_err(|_| permanent("the scan was stopped"));
+            let scan =
+                || scan_all(&server, server.database, |_, database, keys| send(Ok(Some((database, keys)))));
+            send(retry(&request, scan).map(|()| None)).ok();
+        });
+        receiver
     }
 
     /// Passes the target's keys to `visit`, a page at a time, and starts over after a transient error.

@@ -43,6 +43,9 @@ pub(super) struct State {
     pub(super) cursor: Option<String>,
     /// The commit time of the latest transaction that was applied.
     pub(super) last_change_ms: Option<u64>,
+    /// When the last copy of the keyspaces without a feed began, on the clock of the export's host.
+    pub(super) copied_ms: Option<u64>,
+    /// Empty unless the target's keys are from this source.
     pub(super) keyspaces: Keyspaces,
     pub(super) libraries: BTreeSet<String>,
     pub(super) postponed: Postponed,

@@ -1,8 +1,10 @@
 //! `keypact backup --follow`.
 //!
 //! One thread adds the feed to the newest full backup. When the next is due, a second takes it and a third adds the feed to that one,
-//! and the first ends once the new backup is complete. This thread starts and ends them.
+//! and the first ends once the new backup is complete. This thread starts and ends them, and the periodic copies of the keyspaces
+//! without a feed.
 
+mod copies;
 mod report;
 mod tail;
 mod target;
@@ -22,7 +24,7 @@ use self::target::{Followed, NO_FEED, Target};
 use super::session::Error;
 use super::{Backup, Summary, time};
 use crate::failure::Failure;
-use crate::feeds::{self, Source};
+use crate::feeds::{self, Source, StandingOffer};
 use crate::output::note;
 use crate::signals;
 
@@ -30,11 +32,11 @@ const POLL: Duration = Duration::from_millis(25);
 /// Full backups that fail, or that the feed does not continue for long, are spaced out up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const PAUSE_MIN: Duration = Duration::from_millis(250);
-const CONSEQUENCE: &str = "restored only as of a full backup";
 
 struct Follower<'a> {
     flags: &'a Backup,
     source: Source,
+    offer: StandingOffer,
     target: Arc<Target>,
     report: Report,
     current: Option<Followed>,
@@ -54,16 +56,19 @@ pub(super) fn run(flags: &Backup) -> Result<(), Failure> {
     check_access(&mut source)?;
     let series = Series::new(Location::open(&flags.target, &flags.s3.options(), true)?);
     let _lock = series.lock()?;
-    let target = Target { series, cluster: source.cluster_id().to_owned(), encoding, rate: flags.rate };
+    let (cluster, copy_every) = (source.cluster_id().to_owned(), flags.offer.copy_every);
+    let target = Target { series, cluster, encoding, rate: flags.rate, copy_every };
     let latest = target.latest()?;
-    if !flags.offer.make(&mut source, |_| true, CONSEQUENCE)?.iter().any(feeds::Keyspace::has_feed) {
+    let keyspaces = flags.offer.make(&mut source, |_| true)?;
+    if !keyspaces.iter().any(feeds::Keyspace::has_feed) {
         return Err(Failure::cannot(NO_FEED));
     }
     let must_stop = watch_signals()?;
-    let current = latest.map(|backup| Target::resume(backup, &protection, source.duplicate())).transpose()?;
+    let current = latest.map(|backup| target.resume(backup, &protection, source.duplicate())).transpose()?;
     let mut follower = Follower {
         flags,
         source,
+        offer: flags.offer.extend(&keyspaces),
         last_number: target.series.numbers()?.last().copied().unwrap_or(0),
         target: Arc::new(target),
         report: Report::new(&flags.target, flags.json),
@@ -112,14 +117,23 @@ impl Follower<'_> {
                 next.join().map_err(|_| Failure::cannot("the thread of the full backup has panicked"))?;
             self.on_full(taken, must_stop)?;
         }
+        let mut last_copy = None;
+        if let Some(Followed { copies, .. }) = &mut self.current {
+            copies.advance(&self.target, &mut self.source, self.signalled_at);
+            last_copy = self.signalled_at.and_then(|time| copies.outcome(time));
+        }
         // An unfinished full backup is of no use while the one before is up to date. The next run deletes it.
-        if let Some(current) = self.current.take_if(|current| must_stop || current.tail.has_halted()) {
+        if let Some(current) =
+            self.current.take_if(|current| last_copy.is_some() || current.tail.has_halted())
+        {
             let (age, is_after_signal) =
                 (current.began.elapsed(), self.signalled_at.is_some_and(|time| time < current.began));
             match current.tail.catch_up() {
                 Ok(status) => {
-                    status.map(|status| self.report.stopped(&status, &mut self.source)).transpose()?;
-                    return Ok(true);
+                    status
+                        .map(|status| self.report.stopped(&status, &current.copies, &mut self.source))
+                        .transpose()?;
+                    return last_copy.transpose().map(|_| true);
                 }
                 // The full backup itself has everything up to the signal.
                 Err(Halt::NeedsFull(_)) if is_after_signal => return Ok(true),
@@ -127,18 +141,25 @@ impl Follower<'_> {
             }
         }
         let every_ms = self.flags.full_every.as_millis() as u64;
-        let is_old =
-            |current: &Followed| every_ms > 0 && time::now_ms() >= current.manifest.created_ms + every_ms;
+        let is_old = |current: &Followed| {
+            !must_stop && every_ms > 0 && time::now_ms() >= current.manifest.created_ms + every_ms
+        };
         let may_start = self.next.is_none() && (must_stop || Instant::now() >= self.not_before);
         if may_start && self.current.as_ref().is_none_or(is_old) {
             self.report.clear();
+            // An error is left to the full backup, which meets it too.
+            if self.current.is_none() && !must_stop {
+                self.offer.make(&mut self.source, |_| true).ok();
+            }
             self.last_number += 1;
             let (target, number) = (Arc::clone(&self.target), self.last_number);
             let source = self.source.duplicate();
             self.next = Some(thread::spawn(move || target.take_full(number, source)));
         }
-        if let Some(status) = self.current.as_ref().and_then(|current| current.tail.status()) {
-            self.report.progress(&status, &mut self.source, self.next.is_some())?;
+        if let Some(current) = &self.current
+            && let Some(status) = current.tail.status()
+        {
+            self.report.progress(&status, &current.copies, &mut self.source, self.next.is_some())?;
         }
         Ok(false)
     }

@@ -8,6 +8,7 @@ use indicatif::ProgressBar;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
+use super::copies::Copies;
 use super::tail::Status;
 use crate::cmd::backup::time;
 use crate::failure::Failure;
@@ -40,6 +41,13 @@ fn reader_name(target: &OsStr) -> String {
     format!("backup-{label}-{:02x}{:02x}{:02x}", digest[0], digest[1], digest[2])
 }
 
+/// The time before which the backup has the acknowledged writes of every keyspace, and its age.
+fn overall(status: &Status, copies: &Copies) -> (u64, u64) {
+    let complete_ms =
+        copies.complete_ms().map_or(status.complete_ms, |copied_ms| copied_ms.min(status.complete_ms));
+    (complete_ms, status.lag_ms() + (status.complete_ms - complete_ms))
+}
+
 impl Report {
     pub(super) fn new(target: &OsStr, json: bool) -> Report {
         let (reader, now) = (Some(reader_name(target)), Instant::now());
@@ -56,6 +64,7 @@ impl Report {
     pub(super) fn progress(
         &mut self,
         status: &Status,
+        copies: &Copies,
         source: &mut Source,
         is_copying: bool,
     ) -> Result<(), Failure> {
@@ -65,14 +74,18 @@ impl Report {
         }
         self.due = now + INTERVAL;
         if self.json {
-            self.say_json("progress", status)?;
+            self.say_json("progress", status, copies)?;
         } else if !is_copying {
             if self.line.is_hidden() {
                 self.line = ProgressBar::new_spinner();
             }
             let (count, lag_s) =
                 (counted(status.transactions, "transaction"), status.lag_ms() as f64 / 1_000.0);
-            let text = format!("following: {count} added, {lag_s:.1} s behind");
+            let mut text = format!("following: {count} added, {lag_s:.1} s behind");
+            if !copies.names.is_empty() {
+                let age_s = overall(status, copies).1 as f64 / 1_000.0;
+                text += &format!("; the copy of {} is {age_s:.0} s old", copies.names.join(", "));
+            }
             if !self.line.is_hidden() {
                 self.line.set_message(text);
             } else if now >= self.line_due {
@@ -84,19 +97,29 @@ impl Report {
         Ok(())
     }
 
-    pub(super) fn stopped(&mut self, status: &Status, source: &mut Source) -> Result<(), Failure> {
+    pub(super) fn stopped(
+        &mut self,
+        status: &Status,
+        copies: &Copies,
+        source: &mut Source,
+    ) -> Result<(), Failure> {
         self.clear();
         self.save(status, source);
         if self.json {
-            return self.say_json("stopped", status);
+            return self.say_json("stopped", status, copies);
         }
-        say(format!("the backup is complete up to {}", time::show(status.complete_ms - 1)));
+        say(format!(
+            "the backup is complete up to {}",
+            time::show(overall(status, copies).0.saturating_sub(1))
+        ));
         Ok(())
     }
 
-    fn say_json(&self, event: &str, status: &Status) -> Result<(), Failure> {
+    fn say_json(&self, event: &str, status: &Status, copies: &Copies) -> Result<(), Failure> {
+        let (complete_ms, lag_ms) = overall(status, copies);
         say_json(&json!({
-            "event": event, "complete_ms": status.complete_ms, "lag_ms": status.lag_ms(),
+            "event": event, "complete_ms": complete_ms, "lag_ms": lag_ms,
+            "feed_complete_ms": status.complete_ms, "feed_lag_ms": status.lag_ms(), "copied_keyspaces": copies.names,
             "transactions": status.transactions, "reader": self.reader,
         }))
     }

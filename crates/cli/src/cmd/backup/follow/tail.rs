@@ -15,13 +15,14 @@ use keypact_backup::Keyspace;
 use keypact_backup::internal::Appender;
 use keypact_client::Value;
 use keypact_client::feed::Batch;
+use keypact_client::internal::CatchUp;
 
 use crate::cmd::backup::keyspaces::DEFAULT;
 use crate::cmd::backup::layout::{Layout, find, has_feed};
 use crate::cmd::backup::{entries, session};
 use crate::failure::Failure;
-use crate::feeds::{self, Source};
-use crate::migrate::link::{field, integer, items};
+use crate::feeds::{self, Lag, Source};
+use crate::migrate::link::items;
 use crate::output::note;
 
 const FILE_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,6 +37,8 @@ const SMALL_REPLY_PAUSE: Duration = Duration::from_millis(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long catching up waits for an unavailable cluster.
 const STOP_PATIENCE: Duration = Duration::from_secs(30);
+/// How long it then waits for the slowest clock, so that `restore --at` accepts the time of every stored change.
+const CLOCK_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Why following was interrupted.
 pub(super) enum Halt {
@@ -66,14 +69,14 @@ pub(super) struct Status {
     pub(super) complete_ms: u64,
     /// Since this process began to add to this full backup.
     pub(super) transactions: u64,
-    /// The cluster's time, and when it was read.
-    clock: (u64, Instant),
+    /// The age of the oldest change that is not stored, and when that was asked for.
+    measured: (u64, Instant),
 }
 
 impl Status {
-    /// How much of the latest time a restore would lack.
+    /// How much of the latest time a restore would lack. It is never 0, since a write may have followed the measurement.
     pub(super) fn lag_ms(&self) -> u64 {
-        (self.clock.0 + self.clock.1.elapsed().as_millis() as u64).saturating_sub(self.complete_ms)
+        (self.measured.0 + self.measured.1.elapsed().as_millis() as u64).max(1)
     }
 }
 
@@ -108,7 +111,9 @@ impl Tail {
             buffer: Vec::new(),
             due: Instant::now(),
             transactions: 0,
-            clock: (0, Instant::now()),
+            latest_ms: 0,
+            measured: None,
+            catch_up: CatchUp::default(),
             catalog: Catalog { revision: 0, swaps, keyspaces, names: BTreeSet::new(), rows: None },
         };
         Tail { shared, thread: thread::spawn(move || reader.run()) }
@@ -177,13 +182,17 @@ struct FeedReader {
     cursor: String,
     due: Instant,
     transactions: u64,
-    clock: (u64, Instant),
+    /// The latest time of any change, or of the node that was asked.
+    latest_ms: u64,
+    /// See [`Status::measured`].
+    measured: Option<(u64, Instant)>,
+    catch_up: CatchUp,
     catalog: Catalog,
 }
 
 impl FeedReader {
     fn run(mut self) -> Result<(), Halt> {
-        let (mut stop_ms, mut failing_since) = (None, None::<Instant>);
+        let (mut goal, mut failing_since) = (None, None::<Instant>);
         while !self.shared.is_abandoned.load(Ordering::Relaxed) {
             let is_stopping = self.shared.must_catch_up.load(Ordering::Relaxed);
             let earlier_ms = self.appender.position().complete_ms;
@@ -193,8 +202,12 @@ impl FeedReader {
                     if failing_since.take_if(|_| complete_ms > earlier_ms).is_some() {
                         note("reading the feed again");
                     }
-                    if is_stopping && complete_ms > *stop_ms.get_or_insert(self.clock.0) {
-                        break;
+                    if self.catch_up.is_done() {
+                        let (goal_ms, since) = *goal.get_or_insert((self.latest_ms, Instant::now()));
+                        if complete_ms > goal_ms || since.elapsed() > CLOCK_PATIENCE {
+                            break;
+                        }
+                        thread::sleep(SMALL_REPLY_PAUSE);
                     }
                 }
                 Err(Halt::Unavailable(error)) => {
@@ -203,7 +216,7 @@ impl FeedReader {
                         Instant::now()
                     });
                     if !self.buffer.is_empty() && Instant::now() >= self.due {
-                        self.write(0)?;
+                        self.write(None)?;
                     }
                     if is_stopping && since.elapsed() > STOP_PATIENCE {
                         return Err(Halt::Unavailable(error));
@@ -217,18 +230,28 @@ impl FeedReader {
     }
 
     fn step(&mut self, is_stopping: bool) -> Result<(), Halt> {
+        if is_stopping && self.catch_up.needs_barrier() {
+            self.catch_up.set_barrier(Some(&self.source.barrier("*")?.1));
+        }
         let wait =
             if is_stopping { Duration::ZERO } else { self.due.saturating_duration_since(Instant::now()) };
         let bytes = self.read(wait.min(BLOCK))?;
         if is_stopping || Instant::now() >= self.due || self.buffer.len() >= FILE_BYTES {
-            let lag = self.source.call(&[b"FEED", b"LAG", b"*", self.cursor.as_bytes()])?;
-            let complete_ms = integer(field(&lag, "complete_ms")).ok_or_else(unexpected)?;
-            self.poll_catalog()?;
-            self.write(complete_ms.unsigned_abs())?;
+            let measured = self.measure()?;
+            self.write(measured)?;
         } else if (1..SMALL_REPLY_BYTES).contains(&bytes) {
             thread::sleep(SMALL_REPLY_PAUSE);
         }
         Ok(())
+    }
+
+    /// The lag of the cursor, and when it was asked for. `None` if it may leave out a keyspace that the node did not know yet.
+    fn measure(&mut self) -> Result<Option<(Lag, Instant)>, Halt> {
+        let (asked_at, keyspaces) = (Instant::now(), self.catalog.names.len());
+        let lag = self.source.lag("*", &self.cursor)?;
+        self.source.latest_keyspaces()?;
+        self.poll_catalog()?;
+        Ok((self.catalog.names.len() == keyspaces).then_some((lag, asked_at)))
     }
 
     /// Returns the bytes that it has added to the buffer.
@@ -246,7 +269,9 @@ impl FeedReader {
         let before = self.buffer.len();
         changes().for_each(|change| entries::put_change(change, &mut self.buffer));
         self.transactions += batch.transactions.len() as u64;
+        self.latest_ms = changes().map(|change| change.time_ms).fold(self.latest_ms, u64::max);
         self.cursor.clone_from(&batch.cursor);
+        self.catch_up.observe(&batch);
         Ok(self.buffer.len() - before)
     }
 
@@ -257,7 +282,7 @@ impl FeedReader {
             return Err(unexpected());
         };
         let (time_ms, revision) = (time_ms.unsigned_abs(), revision.unsigned_abs());
-        self.clock = (time_ms, Instant::now());
+        self.latest_ms = self.latest_ms.max(time_ms);
         let [Value::Integer(swaps), keyspaces, Value::Bulk(rows), ..] = news else {
             let is_outdated = revision < known.revision;
             let outdated = || Halt::Unavailable(io::Error::other("the node's catalog is outdated"));
@@ -280,15 +305,18 @@ impl FeedReader {
         Ok(())
     }
 
-    fn write(&mut self, complete_ms: u64) -> Result<(), Halt> {
+    fn write(&mut self, measured: Option<(Lag, Instant)>) -> Result<(), Halt> {
+        let complete_ms = measured.map_or(0, |(lag, _)| lag.complete_ms);
         self.due = Instant::now() + FILE_INTERVAL;
         let appended = self.appender.append(&self.buffer, &self.cursor, complete_ms);
         appended.map_err(|error| Halt::Failed(error.into()))?;
         self.buffer.clear();
         self.buffer.shrink_to(2 * FILE_BYTES);
         let (cursor, complete_ms) = (self.cursor.clone(), self.appender.position().complete_ms);
-        let status = Status { cursor, complete_ms, transactions: self.transactions, clock: self.clock };
-        *self.shared.status() = (complete_ms > 0).then_some(status);
+        self.measured = measured.map(|(lag, asked_at)| (lag.age_ms, asked_at)).or(self.measured);
+        let transactions = self.transactions;
+        *self.shared.status() =
+            self.measured.map(|measured| Status { cursor, complete_ms, transactions, measured });
         Ok(())
     }
 }

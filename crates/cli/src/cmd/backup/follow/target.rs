@@ -7,6 +7,7 @@ use keypact_backup::{Manifest, Reader, Writer};
 use keypact_node::backup::FORMAT;
 use keypact_resp::ErrorReply;
 
+use super::copies::Copies;
 use super::tail::Tail;
 use crate::cmd::backup::layout::has_feed;
 use crate::cmd::backup::session::{Error, Session};
@@ -23,12 +24,14 @@ pub(super) struct Target {
     pub(super) cluster: String,
     pub(super) encoding: Encoding,
     pub(super) rate: u64,
+    pub(super) copy_every: Duration,
 }
 
 /// A finished full backup to which the feed is being added.
 pub(super) struct Followed {
     pub(super) manifest: Manifest,
     pub(super) tail: Tail,
+    pub(super) copies: Copies,
     /// When this process began to take or resume it.
     pub(super) began: Instant,
 }
@@ -38,8 +41,8 @@ fn is_other(one: &str, other: &str) -> bool {
 }
 
 impl Target {
-    /// The newest finished full backup. Fails if it is of another cluster.
-    pub(super) fn latest(&self) -> Result<Option<Reader>, Failure> {
+    /// The newest finished full backup, with its number. Fails if it is of another cluster.
+    pub(super) fn latest(&self) -> Result<Option<(u64, Reader)>, Failure> {
         for number in self.series.numbers()?.into_iter().rev() {
             let Some(backup) = self.series.open(number)? else { continue };
             if let Some(feed) = backup.manifest().feed().filter(|feed| is_other(&feed.cluster, &self.cluster))
@@ -51,14 +54,15 @@ impl Target {
                     self.cluster
                 )));
             }
-            return Ok(Some(backup));
+            return Ok(Some((number, backup)));
         }
         Ok(None)
     }
 
     /// `None`, after saying why, if a new full backup is needed.
     pub(super) fn resume(
-        backup: Reader,
+        &self,
+        (number, backup): (u64, Reader),
         protection: &Protection,
         source: Source,
     ) -> Result<Option<Followed>, Failure> {
@@ -69,7 +73,8 @@ impl Target {
                 note(format!("resuming {name} from {}", time::show(position.complete_ms.max(feed.time_ms))));
                 let appender = backup.into_appender(encoding, position);
                 let tail = Tail::start(source, appender, manifest.keyspaces.clone(), feed.swaps);
-                return Ok(Some(Followed { manifest, tail, began: Instant::now() }));
+                let copies = Copies::new(number, &manifest, None, self.copy_every);
+                return Ok(Some(Followed { manifest, tail, copies, began: Instant::now() }));
             }
             (_, _, Err(error @ keypact_backup::Error::Damaged { .. })) => error.to_string(),
             (_, _, Err(error)) => return Err(error.into()),
@@ -108,7 +113,10 @@ impl Target {
         }
         let tail = Tail::start(source, appender, keyspaces.clone(), start.swaps);
         match full::copy(&mut session, writer, keyspaces, self.rate) {
-            Ok(manifest) => Ok(Followed { manifest, tail, began }),
+            Ok(manifest) => {
+                let copies = Copies::new(number, &manifest, Some(began), self.copy_every);
+                Ok(Followed { manifest, tail, copies, began })
+            }
             Err(error) => {
                 tail.abandon();
                 Err(error)

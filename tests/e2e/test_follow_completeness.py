@@ -1,0 +1,220 @@
+"""A followed backup or export that reports completeness has every acknowledged write, or says what it lacks."""
+
+import json
+import signal
+from pathlib import Path
+
+import pytest
+import test_export_follow
+from changing import fields, keyspace, layout, run
+from feeds import create, repeating, sizes
+from followed_backup import following, moment, ranges
+from harness import Error, keypact, wait_for
+from test_backup_follow import restore
+from test_export_follow import assert_equal, keys, url
+from test_upgrade import release
+
+cleanup, export = test_export_follow.cleanup, test_export_follow.export
+source, start_target = test_export_follow.source, test_export_follow.start_target
+
+
+def readers(node):
+    return list(map(fields, node("FEED", "READERS")))
+
+
+@pytest.mark.parametrize("offset", ["-10", pytest.param("-0.45", marks=pytest.mark.long)])
+def test_a_wrong_clock_does_not_end_catching_up(make_cluster, start_target, export, tmp_path, offset):
+    cluster, target = make_cluster(start=False), start_target()
+    asked, leader, _ = cluster.nodes
+    [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    asked.env = {"LD_PRELOAD": str(library), "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    cluster.start()
+    leader.lead()
+    assert keyspace(leader, "ALTER default FEED 64mb") == "OK"
+    wait_for(lambda: sizes(asked)["default"], "the feed")
+    exporter, value = export(asked, target).following(), "x" * (1 << 20)
+    with following(asked, tmp_path / "backup") as backup:
+        processes = (exporter.process, backup.process)
+        for process in processes:
+            process.send_signal(signal.SIGSTOP)
+        # These take several replies, and are newer than the present of the node that is asked.
+        run(leader, *(("SET", f"key{n}", value) for n in range(16)))
+        for process in processes:
+            process.send_signal(signal.SIGINT)
+            process.send_signal(signal.SIGCONT)
+        assert [process.wait(60) for process in processes] == [0, 0], backup.log()
+    expected = {f"key{n}" for n in range(16)}
+    assert keys(target) == expected
+    restore(leader, tmp_path / "backup")
+    assert keys(leader) == expected
+
+
+def test_catching_up_ends_although_no_reply_is_empty(source):
+    create(source, k="PARTITIONS 3 FEED 1mb")
+    run(source, *(f"SET k:{n} early" for n in range(50)))
+    with repeating(lambda: run(source, *(f"SET k:{n} late" for n in range(50))), pause=0) as progress:
+        progress(1)
+        done = source.cli("feed", "k", "--from", "oldest", "--until-caught-up", "--count", 1)
+    assert done.stdout.count("early") == 50
+
+
+def test_new_and_adopted_keyspaces_are_followed(source, make_cluster, tmp_path):
+    run(source, "SET session:1 old", "ACL SETUSER copier on >secret +backup +feed +info +cluster|nodes %R~*")
+    with following(source, tmp_path, "--user", "copier", "--password", "secret") as backup:
+        backup.wait(lambda: readers(source), "the named reader")
+        run(source, "KEYSPACE CREATE orders", "SET orders:1 paid")
+        backup.covered()
+        assert len(backup.events("full")) == 1
+        source.cli("keyspace", "create", "session", "--adopt")
+        backup.wait(lambda: len(backup.events("full")) > 1, "another full backup")
+        run(source, "SET session:1 new")
+        backup.covered()
+        assert backup.events("progress")[-1]["copied_keyspaces"] == []
+    target = make_cluster(1).nodes[0]
+    assert restore(target, tmp_path)["warnings"] == []
+    assert target("MGET", "session:1", "orders:1") == [b"new", b"paid"]
+
+
+@pytest.mark.parametrize("is_released", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_a_backup_copies_gossip_periodically_and_at_its_end(make_cluster, tmp_path, is_released):
+    node = make_cluster(1, **({"binary": release("93ef05c")} if is_released else {})).nodes[0]
+    create(node, g="REPLICATION gossip")
+    run(node, "SET g:gone 1", "SADD g:set a", "SET followed 1")
+    with following(node, tmp_path, "--enable-feed", "--copy-every", "200ms") as backup:
+        first = moment()
+        run(node, "DEL g:gone", "SADD g:set b")
+        backup.covered()
+    target = make_cluster(1).nodes[0]
+    assert "keyspace 'g' has no feed" in restore(target, tmp_path)["warnings"][0]
+    assert (keys(target), target("SCARD", "g:set")) == ({"g:set", "followed"}, 2)
+    resumed = moment()
+    with following(node, tmp_path, "--copy-every", "0") as backup:
+        backup.covered(resumed)
+        run(node, "SET g:last 1")
+        written = moment()
+        backup.wait(lambda: backup.events("progress")[-1]["feed_complete_ms"] > written, "the feed")
+        event = backup.events("progress")[-1]
+        assert event["complete_ms"] < written and event["copied_keyspaces"] == ["g"]
+        assert event["lag_ms"] > event["feed_lag_ms"]
+        backup.stop()
+        assert backup.events("stopped")[0]["complete_ms"] > written
+    restore(target, tmp_path)
+    assert keys(target) == {"g:set", "g:last", "followed"}
+    restore(target, tmp_path, "--at", first, "--keyspace", "g", "--replace")
+    assert keys(target) == {"g:set", "g:gone"}
+    newest = max(tmp_path.glob("*/copies/*/*.kpb*"))
+    newest.write_bytes(b"damaged")
+    assert keypact("restore", tmp_path, "--check", check=False).returncode == 1
+    assert any(newest.name in warning for warning in restore(target, tmp_path)["warnings"])
+    assert keys(target) == {"g:set", "followed"}
+
+
+def test_an_export_copies_gossip_periodically_and_at_its_end(source, start_target, export):
+    create(source, g="REPLICATION gossip")
+    run(source, "SET g:gone 1", "SADD g:set a b", "SET followed 1")
+    exporter = export(source, target := start_target(), "--copy-every", "200ms").following()
+    run(source, "DEL g:gone", "SREM g:set a", "SET g:new 1")
+    exporter.wait(lambda: keys(target) == {"g:set", "g:new", "followed"}, "another copy")
+    exporter.kill()
+    exporter = export(source, target, "--copy-every", "0").following()
+    status = wait_for(lambda: (status := exporter.status())["lag_ms"] is not None and status, "a copy")
+    assert status["lag_ms"] > status["feed_lag_ms"] == 0 and status["copied_keyspaces"] == ["g"]
+    run(source, "SET g:last 1")
+    assert exporter.finish()["full_copies"] == 0
+    assert_equal(source, target)
+
+
+@pytest.mark.long
+def test_a_last_copy_that_fails_is_reported(cluster, start_target, export, tmp_path):
+    create(cluster.nodes[0], cache="REPLICAS 1")
+    holder = cluster.node(wait_for(lambda: layout(cluster.nodes[0], "cache")[0]["leader"]))
+    (node := next(node for node in cluster.nodes if node is not holder)).lead()
+    run(node, "KEYSPACE ALTER default FEED 1mb", "SET cache:1 1")
+    exporter = export(node, target := start_target(), "--copy-every", "0").following()
+    with following(node, tmp_path / "backup", "--copy-every", "0") as backup:
+        run(node, "SET cache:2 1", "SET key 1")
+        holder.kill()
+        backup.process.send_signal(signal.SIGINT)
+        exporter.finish(code=1)
+        assert backup.process.wait(90) == 1 and "keyspaces without a feed: cache" in backup.log()
+    assert "the last copy of cache failed" in exporter.errors.read_text()
+    assert keys(target) == {"cache:1", "key"}
+
+
+def test_every_write_before_a_drop_can_be_restored(source, tmp_path):
+    create(source, k="PARTITIONS 2 FEED 1mb")
+    counts = [0]
+
+    def count():
+        reply = source("EVAL", "return redis.call('EXISTS', KEYS[1]) == 1 and redis.call('INCR', KEYS[1])", 1, "k:n")
+        return isinstance(reply, int) and not counts.append(reply)
+
+    run(source, "SET k:n 0")
+    with following(source, tmp_path) as backup:
+        backup.wait(lambda: readers(source), "the named reader")
+        with repeating(count) as progress:
+            progress()
+            before = moment()
+            assert keyspace(source, "DROP k") == "OK"
+        backup.wait(lambda: len(backup.events("full")) == 2, "another full backup")
+        backup.stop()
+    source.cli("restore", tmp_path, "--keyspace", "k", "--at", before)
+    source.cli("restore", tmp_path, "--keyspace", "k", "--at", ranges(tmp_path)[0][1], "--replace")
+    assert int(source("GET", "k:n")) >= counts[-1]
+
+
+@pytest.mark.parametrize("program", ["valkey", pytest.param("keypact", marks=pytest.mark.long)])
+def test_a_standby_keeps_its_keys_during_a_new_copy(node, start_target, export, program):
+    assert keyspace(node, "ALTER default FEED 4kb") == "OK"
+    run(
+        node,
+        "SET gone 1",
+        "RPUSH list a b",
+        "SET retyped 1",
+        "SET timed 1 EX 9999",
+        "SADD kept a",
+        "SELECT 2",
+        "SET x 1",
+    )
+    exporter, present = export(node, target := start_target(program)).following(), []
+    exporter.process.send_signal(signal.SIGSTOP)
+    run(node, "DEL gone retyped", "LPOP list", "SADD retyped a", "PERSIST timed", "SELECT 2", "DEL x")
+    run(node, *(f"SET key{n} {'x' * 1000}" for n in range(20)))
+    with repeating(lambda: not present.append(target("EXISTS", "kept")), pause=0) as progress:
+        progress()
+        exporter.process.send_signal(signal.SIGCONT)
+        exporter.wait(lambda: exporter.status()["full_copies"] == 2, "a new copy")
+        exporter.following()
+    assert set(present) == {1}
+    assert exporter.finish()["full_copies"] == 2
+    assert_equal(node, target)
+
+
+def test_a_standby_is_not_emptied_if_the_source_fails_during_a_new_copy(source, start_target, export):
+    run(source, "SET kept 1", "SET timed 1 EX 9999")
+    target, is_armed = start_target(), False
+
+    def kill_source(request):
+        if is_armed and b'"cursor":null' in request and request.endswith(b"EXEC\r\n"):
+            source.kill()
+
+    with test_export_follow.proxy_to(target, kill_source) as proxy:
+        exporter, is_armed = export(source, proxy).following(), True
+        with source.connect() as c:
+            c.send("KEYSPACE", "CREATE", "new", "FEED", "off")
+            exporter.said("retrying: source")
+    done = keypact("export", "--promote", "--json", url(target), check=False)
+    assert (done.returncode, json.loads(done.stdout)["complete"]) == (1, False)
+    assert keys(target) == {"kept", "timed"} and target("TTL", "timed") <= 9999
+
+
+def test_a_named_reader_belongs_to_its_user(source):
+    run(source, *(f"ACL SETUSER {name} on nopass +@all -@dangerous ~{name}:*" for name in ("ada", "bob")))
+    with source.connect() as ada, source.connect() as bob:
+        assert ada("AUTH", "ada", "x") == bob("AUTH", "bob", "x") == ada("FEED", "SAVE", "default", "r", "$") == "OK"
+        assert source("FEED", "SAVE", "default", "s", "$") == "OK"
+        for name in ("r", "s"):
+            for reply in (bob("FEED", "SAVE", "default", name, "$"), bob("FEED", "FORGET", "default", name)):
+                assert isinstance(reply, Error) and reply.startswith("NOPERM")
+        assert [reader["user"] for reader in readers(source)] == [b"ada", b"default"]
+    assert source("FEED", "FORGET", "default", "r") == 1
