@@ -19,15 +19,21 @@ const READERS_MAX: usize = 1_024;
 /// So that one user cannot keep the others from having any.
 const READERS_PER_USER_MAX: usize = 128;
 
-/// The time of the save, the cursor and the owner.
-fn split_row(value: &[u8]) -> Option<(u64, &[u8], Option<&[u8]>)> {
+/// The value of a reader's row.
+struct Row<'a> {
+    saved_ms: u64,
+    cursor: &'a [u8],
+    owner: Option<&'a [u8]>,
+}
+
+fn split_row(value: &[u8]) -> Option<Row<'_>> {
     let (saved_ms, rest) = value.split_first_chunk()?;
     let mut parts = rest.splitn(2, |byte| *byte == b' ');
-    Some((u64::from_be_bytes(*saved_ms), parts.next()?, parts.next()))
+    Some(Row { saved_ms: u64::from_be_bytes(*saved_ms), cursor: parts.next()?, owner: parts.next() })
 }
 
 fn owner_of(value: &[u8]) -> Option<&[u8]> {
-    split_row(value)?.2
+    split_row(value)?.owner
 }
 
 /// Who saves or deletes a reader.
@@ -99,7 +105,7 @@ pub struct FeedReader {
 
 impl FeedReader {
     fn decode(key: &[u8], value: &[u8]) -> Option<FeedReader> {
-        let ((name, keyspaces), (saved_ms, cursor, owner)) =
+        let ((name, keyspaces), Row { saved_ms, cursor, owner }) =
             (str::from_utf8(key).ok()?.split_once(' ')?, split_row(value)?);
         Some(FeedReader {
             name: name.to_owned(),
@@ -137,7 +143,7 @@ pub(super) fn stored_cursor(
     name: &str,
 ) -> Result<Cursor, ErrorReply> {
     let row = cx.catalog().record(Table::FeedReaders, &key_of(selection, name));
-    row.and_then(|value| Cursor::from_text(cx, split_row(value)?.1)).ok_or_else(|| {
+    row.and_then(|value| Cursor::from_text(cx, split_row(value)?.cursor)).ok_or_else(|| {
         ErrorReply::new(
             "NOREADER",
             format!("no cursor is stored for reader '{name}' of '{}'", selection.text()),
