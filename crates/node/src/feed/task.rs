@@ -27,6 +27,7 @@ use super::{SECOND_NS, info, readers, tag};
 use crate::catalog::GroupSet;
 use crate::env::MS;
 use crate::jobs::Lane as JobLane;
+use crate::plant::NodeBug;
 use crate::services::Services;
 
 /// A waiting reader asks again this often, in case a message was lost.
@@ -566,7 +567,8 @@ impl Task {
             if bytes > 0 {
                 let keyspace = plan.catalog.keyspace(plan.keyspaces[lane.keyspace].id);
                 lag.has_unread_closed_feed |= keyspace.is_some_and(|it| it.is_closed());
-                lag.age_ms = lag.age_ms.max(now_ms.saturating_sub(time_ms)).max(1);
+                let least_ms = u64::from(!NodeBug::LagByClock.is_planted());
+                lag.age_ms = lag.age_ms.max(now_ms.saturating_sub(time_ms)).max(least_ms);
                 lag.bytes += bytes;
             }
         }

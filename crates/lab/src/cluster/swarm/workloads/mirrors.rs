@@ -1,4 +1,5 @@
 //! Readers that copy whole keyspaces from their change feeds, with the keys of all other workloads. Client 0 adds writes of every type.
+//! Some readers are named, so that a drop of one of their keyspaces closes it first.
 //!
 //! | property | must hold |
 //! |---|---|
@@ -34,6 +35,7 @@ struct Reader {
     /// The names of its keyspaces, separated by commas. Empty before it starts.
     keyspaces: String,
     has_cache: bool,
+    is_named: bool,
     scan: Option<Scan>,
     /// The cursor of the feed, and the keys before it.
     copy: Option<(String, Mirror)>,
@@ -61,6 +63,7 @@ impl Reader {
         let mut reader = Reader {
             keyspaces: keyspaces.iter().map(|each| &*each.name).collect::<Vec<_>>().join(","),
             has_cache: keyspaces.iter().any(|each| each.class == Class::Cache),
+            is_named: random.chance(150_000),
             ..Reader::default()
         };
         reader.begin_scan();
@@ -71,13 +74,18 @@ impl Reader {
         self.scan = Some(Scan { cursor: "0".to_owned(), mirror: Mirror::default() });
     }
 
-    fn command(&self, random: &mut Random) -> String {
+    /// Only the reply to the last command counts.
+    fn commands(&self, random: &mut Random) -> Vec<String> {
+        let keyspaces = &self.keyspaces;
         match (&self.scan, &self.copy) {
             (Some(Scan { cursor, .. }), _) => {
-                format!("FEED SCAN {} {cursor} COUNT {}", self.keyspaces, random.pick(&[20, 1_000]))
+                vec![format!("FEED SCAN {keyspaces} {cursor} COUNT {}", random.pick(&[20, 1_000]))]
             }
             (_, Some((cursor, _))) => {
-                format!("FEED READ {} {cursor} {}", self.keyspaces, random.pick(&["", "BLOCK 100"]))
+                let saves = self.is_named && random.chance(300_000);
+                let save = saves.then(|| format!("FEED SAVE {keyspaces} mirror {cursor}"));
+                let read = format!("FEED READ {keyspaces} {cursor} {}", random.pick(&["", "BLOCK 100"]));
+                save.into_iter().chain([read]).collect()
             }
             (None, None) => unreachable!("a reader begins with a scan"),
         }
@@ -169,7 +177,7 @@ impl Workload for Mirrors {
                 if reader.keyspaces.is_empty() {
                     *reader = Reader::start(&stage, client.random);
                 }
-                vec![reader.command(client.random)]
+                reader.commands(client.random)
             }
         };
         client.connect_anywhere(200_000);
