@@ -96,6 +96,11 @@ def test_twenty_random_moments_of_a_bank(cluster, node, tmp_path):
         backup.stop()
     assert has_all_transfers()
     ((start, end),) = ranges(tmp_path)
+    # A time is raised to that of the transactions delivered before it, which differ between readers. The backup's own times count.
+    listed = keypact("changes", tmp_path, "--json", "--operation", "sadd").stdout.splitlines()
+    recorded = {row["values"][0]: row["time_ms"] for row in map(json.loads, listed)}
+    assert recorded.keys() >= {entry for entry, (sent, _) in times.items() if sent > start}
+    committed.update(recorded)
     inside = [at for at in committed.values() if start < at <= end]
     for at in [random.choice(inside) - random.randrange(2) for _ in range(20)]:
         restore(node, tmp_path, "--at", at)
