@@ -39,6 +39,7 @@ mod groups;
 #[doc(hidden)]
 mod health;
 mod holds;
+mod input;
 mod interpreters;
 mod jobs;
 mod large_frames;
@@ -108,6 +109,10 @@ pub mod internal {
 
     pub mod health {
         pub use crate::health::*;
+    }
+
+    pub mod input {
+        pub use crate::input::*;
     }
 
     pub mod traffic {

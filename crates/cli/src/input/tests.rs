@@ -135,6 +135,7 @@ fn durations_are_read() {
         (".5d", 12 * HOUR_MS),
         ("7D", 168 * HOUR_MS),
         ("P7D", 168 * HOUR_MS),
+        ("p1dt30m", 24 * HOUR_MS + 30 * 60_000),
         ("1w", 168 * HOUR_MS),
         ("4294967295d", 4_294_967_295 * 24 * HOUR_MS),
     ];
@@ -147,6 +148,9 @@ fn durations_are_read() {
         ("6M", "minutes or months"),
         ("1 month", "vary in length"),
         ("P1Y", "vary in length"),
+        ("P1M", "vary in length"),
+        ("PT", "expected"),
+        ("P", "expected"),
         ("1:30", "hours and minutes"),
         ("1,500s", "1500 or 1.500"),
         ("-1s", "negative"),

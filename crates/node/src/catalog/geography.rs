@@ -5,8 +5,9 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::Location;
-use super::options::{named, number, quoted};
+use super::options::{named, quoted};
 use super::policy::{Policy, PolicyError, Replication, Survive};
+use crate::input::duration;
 
 pub(super) const OPTIONS: [&str; 5] = ["HOME", "REGIONS", "SURVIVE", "READERS", "MAXSTALENESS"];
 const REGION_BYTES_MAX: usize = 63;
@@ -25,6 +26,13 @@ pub(crate) struct Geography {
     pub(crate) survive: Option<Survive>,
     pub(crate) readers: Vec<String>,
     pub(crate) max_staleness_ms: Option<u64>,
+}
+
+fn staleness_ms(value: &[u8]) -> Result<u64, PolicyError> {
+    let parse = duration::within(duration::MILLISECOND, 0..=STALENESS_MS_MAX);
+    parse(&String::from_utf8_lossy(value)).map_err(|cause| {
+        PolicyError(format!("MAXSTALENESS must be a duration, not {}: {cause}", quoted(value)))
+    })
 }
 
 fn is_unset(value: &[u8]) -> bool {
@@ -102,10 +110,7 @@ impl Geography {
                 let parse = |value| named(option, value, Survive::from_name, Survive::NAMES);
                 self.survive = value.map(parse).transpose()?;
             }
-            "MAXSTALENESS" => {
-                let parse = |value| number(option, value, 0, STALENESS_MS_MAX);
-                self.max_staleness_ms = value.map(parse).transpose()?;
-            }
+            "MAXSTALENESS" => self.max_staleness_ms = value.map(staleness_ms).transpose()?,
             _ => unreachable!("every option has an arm"),
         }
         Ok(())

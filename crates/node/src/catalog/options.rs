@@ -9,6 +9,7 @@ use super::policy::{
     PARTITIONS_MAX, Partitioning, Policy, PolicyError, REPLICAS_MAX, ReadPolicy, Replication,
 };
 use super::{DATABASES, geography};
+use crate::input;
 use crate::wording::{agreeing, counted};
 
 /// The options that only a copy of the keys can change, and `DATABASE`.
@@ -206,7 +207,7 @@ fn set(policy: &mut Policy, option: &str, value: &[u8]) -> Result<(), PolicyErro
         "MAXMEMORY" => policy.max_memory = size(option, value)?,
         "FEED" if value.eq_ignore_ascii_case(b"off") => policy.set_feed_bytes(0),
         "FEED" => {
-            let bytes = size(option, value).ok().filter(|bytes| !(1..FEED_BYTES_MIN).contains(bytes));
+            let bytes = Some(size(option, value)?).filter(|bytes| !(1..FEED_BYTES_MIN).contains(bytes));
             policy.set_feed_bytes(bytes.ok_or_else(|| {
                 PolicyError(format!(
                     "FEED must be off, or a size of at least 4kb such as 64mb, not {}",
@@ -259,24 +260,13 @@ pub(crate) fn number(option: &str, value: &[u8], min: u64, max: u64) -> Result<u
     })
 }
 
-/// Parses a number of bytes with the units of `redis.conf`.
+/// Parses a number of bytes that a reply can hold.
 fn size(option: &str, value: &[u8]) -> Result<u64, PolicyError> {
-    let (digits, unit) = value.split_at(value.iter().take_while(|byte| byte.is_ascii_digit()).count());
-    let factor: Option<i64> = match unit.trim_ascii().to_ascii_lowercase().as_slice() {
-        b"" | b"b" => Some(1),
-        b"k" => Some(1_000),
-        b"m" => Some(1_000_000),
-        b"g" => Some(1_000_000_000),
-        b"kb" | b"kib" => Some(1 << 10),
-        b"mb" | b"mib" => Some(1 << 20),
-        b"gb" | b"gib" => Some(1 << 30),
-        _ => None,
-    };
-    let count = str::from_utf8(digits).ok().and_then(|digits| digits.parse::<i64>().ok());
-    let bytes = count.zip(factor).and_then(|(count, factor)| count.checked_mul(factor));
-    bytes.map(i64::unsigned_abs).ok_or_else(|| {
-        PolicyError(format!("{option} must be a size such as 65536, 100mb or 2gb, not {}", quoted(value)))
-    })
+    let bytes = input::size::parse(&String::from_utf8_lossy(value));
+    let fitting = bytes.and_then(|bytes| i64::try_from(bytes).or(Err(String::from("the size is too large"))));
+    fitting
+        .map(i64::unsigned_abs)
+        .map_err(|cause| PolicyError(format!("{option} must be a size, not {}: {cause}", quoted(value))))
 }
 
 impl Policy {

@@ -49,6 +49,15 @@ fn on_node_1(options: &str) -> Layout {
 }
 
 #[test]
+fn options_take_sizes_and_durations_as_people_type_them() {
+    let parse = |text: &str| text.parse::<Policy>().expect("a legal policy");
+    assert_eq!(
+        parse("MAXMEMORY 1.5gb FEED 0.5Mi MAXSTALENESS 1m30s"),
+        parse("MAXMEMORY 1536mb FEED 512kb MAXSTALENESS 90000")
+    );
+}
+
+#[test]
 fn illegal_policies_are_refused_with_the_reason() {
     let cases = [
         ("REPLICATION paxos", "must be one of raft"),
@@ -65,6 +74,9 @@ fn illegal_policies_are_refused_with_the_reason() {
         ("REPLICAS 8", "between 1 and 7"),
         ("MAXMEMORY 99999999999gb", "must be a size"),
         ("MAXMEMORY -1", "must be a size"),
+        ("MAXMEMORY 9000000tb", "too large"),
+        ("FEED 1,500mb", "write 1500 or 1.500"),
+        ("MAXSTALENESS 6M", "minutes or months"),
         ("SPLIT a", "needs PARTITIONING range"),
         ("PARTITIONING range SPLIT a b a", "given twice"),
         ("PARTITIONING range PARTITIONS 4", "exactly 3 SPLIT points"),

@@ -1,18 +1,19 @@
 //! Durations, such as `90s`, `7 days`, `1h30m`, `01:30:00` and `PT10M`.
 
-use std::ops::RangeInclusive;
-use std::time::Duration;
-
-use jiff::{Span, SpanRelativeTo};
+use core::ops::RangeInclusive;
+use core::time::Duration;
 
 use super::number::Decimal;
 use super::unwrapped;
 
-pub(crate) const MILLISECOND: Duration = Duration::from_millis(1);
-pub(crate) const SECOND: Duration = Duration::from_secs(1);
+/// One millisecond.
+pub const MILLISECOND: Duration = Duration::from_millis(1);
+/// One second.
+pub const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
-pub(crate) const DAY: Duration = Duration::from_secs(86_400);
+/// A day always has 24 hours.
+pub const DAY: Duration = Duration::from_secs(86_400);
 /// Its milliseconds can be added to a Unix time without overflow.
 const LONGEST: Duration = Duration::from_millis(i64::MAX as u64);
 
@@ -33,31 +34,32 @@ const NOT_FIXED: &str = "months and years vary in length; write days, such as 30
 const TOO_LONG: &str = "the duration is too long";
 
 /// For a flag without a unit of its own, where only 0 needs none.
-pub(crate) fn parse(text: &str) -> Result<Duration, String> {
+pub fn parse(text: &str) -> Result<Duration, String> {
     read(text, None).and_then(|duration| if duration > LONGEST { Err(TOO_LONG.into()) } else { Ok(duration) })
 }
 
 /// A number without a unit counts `unit`.
-pub(crate) fn parse_in(text: &str, unit: Duration) -> Result<Duration, String> {
+pub fn parse_in(text: &str, unit: Duration) -> Result<Duration, String> {
     read(text, Some(unit))
 }
 
 /// The duration as a number of `unit`. It is rounded up, so that nothing but zero gives zero, which often means "do not wait".
-pub(crate) fn count(text: &str, unit: Duration) -> Result<u64, String> {
+pub fn count(text: &str, unit: Duration) -> Result<u64, String> {
     parse_in(text, unit)?.as_nanos().div_ceil(unit.as_nanos()).try_into().map_err(|_| TOO_LONG.into())
 }
 
-pub(crate) fn seconds(text: &str) -> Result<u64, String> {
+/// The duration in whole seconds, which a number without a unit counts too.
+pub fn seconds(text: &str) -> Result<u64, String> {
     count(text, SECOND)
 }
 
-/// With their fraction. The caller checks the range.
-pub(crate) fn fractional_milliseconds(text: &str) -> Result<f64, String> {
+/// The duration in milliseconds, with their fraction. The caller checks the range.
+pub fn fractional_milliseconds(text: &str) -> Result<f64, String> {
     text.trim().parse().or_else(|_| Ok(parse_in(text, MILLISECOND)?.as_nanos() as f64 / 1e6))
 }
 
 /// A flag's parser that applies [`count`], and checks the result.
-pub(crate) fn within<T: TryFrom<u64>>(
+pub fn within<T: TryFrom<u64>>(
     unit: Duration,
     range: RangeInclusive<u64>,
 ) -> impl Fn(&str) -> Result<T, String> + Clone {
@@ -72,10 +74,11 @@ pub(crate) fn within<T: TryFrom<u64>>(
 
 fn read(text: &str, default_unit: Option<Duration>) -> Result<Duration, String> {
     let text = unwrapped(text);
-    if text.starts_with(['P', 'p']) {
-        return read_iso_8601(text);
-    }
-    let parts = if text.contains(':') { clock_parts(text)? } else { parts(text)? };
+    let parts = match text.strip_prefix(['P', 'p']) {
+        Some(rest) => iso_8601_parts(rest)?,
+        None if text.contains(':') => clock_parts(text)?,
+        None => parts(text)?,
+    };
     let mut total_ns: u128 = 0;
     for &(number, name) in &parts {
         let unit = match (name, parts.len()) {
@@ -128,8 +131,17 @@ fn clock_parts(text: &str) -> Result<Vec<(Decimal, &str)>, String> {
     }
 }
 
-fn read_iso_8601(text: &str) -> Result<Duration, String> {
-    let span: Span = text.parse().map_err(|_| EXPECTED)?;
-    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| NOT_FIXED)?;
-    Ok(duration.unsigned_abs())
+/// Reads what follows the P of `P1DT2H30M`. M stands for months before the T, and for minutes after it.
+fn iso_8601_parts(text: &str) -> Result<Vec<(Decimal, &str)>, String> {
+    let (date, time) = text.split_once(['T', 't']).map_or((text, None), |(date, time)| (date, Some(time)));
+    let date = Some(date).filter(|date| !date.is_empty() || time.is_none());
+    let mut all = Vec::new();
+    for (text, symbols) in [(date, &["w", "d"][..]), (time, &["h", "m", "s"][..])] {
+        for (number, name) in text.map(parts).transpose()?.unwrap_or_default() {
+            let symbol = symbols.iter().find(|symbol| symbol.eq_ignore_ascii_case(name));
+            let is_calendar = ["y", "m"].iter().any(|symbol| symbol.eq_ignore_ascii_case(name));
+            all.push((number, *symbol.ok_or(if is_calendar { NOT_FIXED } else { EXPECTED })?));
+        }
+    }
+    Ok(all)
 }

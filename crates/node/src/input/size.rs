@@ -19,7 +19,7 @@ fn factor(unit: &str) -> Option<u64> {
 }
 
 /// Returns bytes.
-pub(crate) fn parse(text: &str) -> Result<u64, String> {
+pub fn parse(text: &str) -> Result<u64, String> {
     let (number, unit) = Decimal::split(unwrapped(text))?.ok_or(EXPECTED)?;
     let factor = factor(&unit.trim_start().to_ascii_lowercase()).ok_or(EXPECTED)?;
     if factor == 1 && !number.is_whole() {
@@ -29,13 +29,13 @@ pub(crate) fn parse(text: &str) -> Result<u64, String> {
 }
 
 /// Returns bytes per second. The text may end in `/s`.
-pub(crate) fn parse_rate(text: &str) -> Result<u64, String> {
+pub fn parse_rate(text: &str) -> Result<u64, String> {
     let text = unwrapped(text).to_ascii_lowercase();
     parse(["/s", "/sec"].iter().find_map(|suffix| text.strip_suffix(suffix)).unwrap_or(&text))
 }
 
 /// The size as a whole number with a unit, which nodes of every release read.
-pub(crate) fn for_node(bytes: u64) -> String {
+pub fn for_node(bytes: u64) -> String {
     let units = [(30, "gb"), (20, "mb"), (10, "kb")];
     let unit = units.into_iter().find(|(shift, _)| bytes > 0 && bytes.trailing_zeros() >= *shift);
     unit.map_or(bytes.to_string(), |(shift, unit)| format!("{}{unit}", bytes >> shift))
