@@ -27,7 +27,10 @@ impl Fences {
         if group.keyspace != DEFAULT_KEYSPACE || !group.policy.replication.is_tunable() {
             return Fences::default();
         }
-        let claiming = catalog.topology.keyspaces().filter(|keyspace| states.contains(&keyspace.state));
+        let claiming = catalog
+            .topology
+            .keyspaces()
+            .filter(|keyspace| states.contains(&keyspace.state) || keyspace.is_closed());
         Fences(claiming.filter_map(|keyspace| keyspace.prefix()).map(String::into_bytes).collect())
     }
 

@@ -528,6 +528,22 @@ fn a_drop_waits_a_limited_time_for_a_named_reader_to_finish_the_feed() {
     }
 }
 
+/// Such a `default` has no fence in its log. Feeds would still attribute the key to the closed keyspace.
+#[test]
+fn a_leader_follower_default_does_not_take_the_keys_of_a_closed_keyspace() {
+    let cluster = &mut Cluster::current(3, |_| ());
+    ok(cluster, "KEYSPACE ALTER default REPLICATION leader-follower");
+    until_relocated(cluster);
+    ["KEYSPACE CREATE k FEED 1mb", "FEED SAVE k mirror $"].iter().for_each(|command| ok(cluster, command));
+    let drop = cluster.ask(1, 2, "KEYSPACE DROP k");
+    cluster.advance(100);
+    let early = cluster.ask(3, 3, "SET k:a early");
+    cluster.advance(2_000);
+    assert_ne!(cluster.answer(early), Some(&Value::ok()));
+    cluster.until_told(&[drop]);
+    ok(cluster, "SET k:a late");
+}
+
 #[test]
 fn a_drop_that_waits_for_a_named_reader_ends_after_a_restart() {
     let cluster = &mut with_feed("FEED 1mb");
