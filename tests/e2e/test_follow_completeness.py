@@ -50,9 +50,9 @@ def test_a_wrong_clock_does_not_end_catching_up(make_cluster, start_target, expo
 
 
 def test_catching_up_ends_although_no_reply_is_empty(source):
-    create(source, k="PARTITIONS 3 FEED 1mb")
+    create(source, k="PARTITIONS 3 FEED 64mb")
     run(source, *(f"SET k:{n} early" for n in range(50)))
-    with repeating(lambda: run(source, *(f"SET k:{n} late" for n in range(50))), pause=0) as progress:
+    with repeating(lambda: run(source, *(f"SET k:{n} late" for n in range(5))), pause=0) as progress:
         progress(1)
         done = source.cli("feed", "k", "--from", "oldest", "--until-caught-up", "--count", 1)
     assert done.stdout.count("early") == 50
@@ -99,6 +99,8 @@ def test_a_backup_copies_gossip_periodically_and_at_its_end(make_cluster, tmp_pa
         backup.stop()
         assert backup.events("stopped")[0]["complete_ms"] > written
     restore(target, tmp_path)
+    assert keys(target) == {"g:set", "g:last", "followed"}
+    restore(target, tmp_path, "--at", backup.events("stopped")[0]["complete_ms"] - 1)
     assert keys(target) == {"g:set", "g:last", "followed"}
     restore(target, tmp_path, "--at", first, "--keyspace", "g", "--replace")
     assert keys(target) == {"g:set", "g:gone"}

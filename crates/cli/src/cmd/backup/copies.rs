@@ -19,7 +19,7 @@ pub(super) fn format() -> String {
 pub(super) struct PeriodicCopy {
     backup: Reader,
     kept: Option<Vec<Bytes>>,
-    /// It has no later write.
+    /// It has no later write, except that the last copy before a stop may have those made while it began.
     pub(super) time_ms: u64,
 }
 

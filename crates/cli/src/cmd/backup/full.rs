@@ -19,6 +19,12 @@ fn optional(session: &mut Session, command: &[&[u8]]) -> Result<Option<Value>, E
     }
 }
 
+/// Empty if the server does not tell it.
+pub(super) fn cluster_id(session: &mut Session) -> Result<String, Error> {
+    let info = optional(session, &[b"INFO", b"server"])?.as_ref().map(text).unwrap_or_default();
+    Ok(info_field(&info, "keypact_cluster_id").unwrap_or_default().to_owned())
+}
+
 /// Starts the snapshots. Returns the keyspaces, and where the feed continues if there is one.
 pub(super) fn begin(
     session: &mut Session,
@@ -29,9 +35,8 @@ pub(super) fn begin(
     let [cursor @ Value::Bulk(_), Value::Integer(time_ms), Value::Integer(swaps), ..] = items(&cut) else {
         return Ok((keyspaces, None));
     };
-    let info = optional(session, &[b"INFO", b"server"])?.as_ref().map(text).unwrap_or_default();
     let start = FeedStart {
-        cluster: info_field(&info, "keypact_cluster_id").unwrap_or_default().to_owned(),
+        cluster: cluster_id(session)?,
         cursor: text(cursor),
         time_ms: time_ms.unsigned_abs(),
         swaps: swaps.unsigned_abs(),

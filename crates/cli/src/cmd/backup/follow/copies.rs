@@ -10,7 +10,7 @@ use keypact_data::backup::put_database;
 use keypact_node::backup::FORMAT;
 use keypact_resp::ErrorReply;
 
-use super::target::Target;
+use super::target::{Target, is_other};
 use crate::cmd::backup::layout::{Layout, names_without_feed};
 use crate::cmd::backup::records::{Record, Records};
 use crate::cmd::backup::session::{self, Error, Session};
@@ -63,9 +63,11 @@ impl Copies {
                 source.move_to_next_node();
             }
             let (target, source) = (Arc::clone(target), source.duplicate());
-            let (number, names) = (self.number, self.names.clone());
+            let (number, names, is_last) = (self.number, self.names.clone(), stopped.is_some());
             self.copier.start(move |cancellation| {
-                Attempt { target, source, names, cancellation }.run(number).map_err(|failure| failure.text)
+                Attempt { target, source, names, is_last, cancellation }
+                    .run(number)
+                    .map_err(|failure| failure.text)
             });
         }
     }
@@ -90,6 +92,8 @@ struct Attempt {
     target: Arc<Target>,
     source: Source,
     names: Vec<String>,
+    /// It began after the request to stop.
+    is_last: bool,
     cancellation: Cancellation,
 }
 
@@ -98,11 +102,15 @@ impl Attempt {
     fn run(mut self, full_number: u64) -> Result<u64, Failure> {
         let complete_ms = self.leaders_time_ms()?;
         let mut session = Session::open_any(self.source.server())?;
+        if is_other(&full::cluster_id(&mut session)?, &self.target.cluster) {
+            return Err(Failure::cannot("another cluster now answers at this address"));
+        }
         let keyspaces = begin(&mut session)?;
         if names_without_feed(&keyspaces) != self.names {
             return Err(Failure::cannot("the keyspaces have changed since the full backup"));
         }
-        let time_ms = self.leaders_time_ms()?;
+        // A restore of the moment up to which the stopped backup is reported as complete must use its last copy.
+        let time_ms = if self.is_last { complete_ms.saturating_sub(1) } else { self.leaders_time_ms()? };
         let series = self.target.series.copies(full_number)?;
         let number = series.numbers()?.last().map_or(1, |last| last + 1);
         let location = series.location(number, true)?;

@@ -133,6 +133,10 @@ impl Follower<'_> {
                     status
                         .map(|status| self.report.stopped(&status, &current.copies, &mut self.source))
                         .transpose()?;
+                    // A restore would choose a full backup that has finished meanwhile, so that one must catch up too.
+                    if self.next.as_ref().is_some_and(JoinHandle::is_finished) {
+                        return Ok(false);
+                    }
                     return last_copy.transpose().map(|_| true);
                 }
                 // The full backup itself has everything up to the signal.

@@ -36,7 +36,7 @@ pub(super) struct Followed {
     pub(super) began: Instant,
 }
 
-fn is_other(one: &str, other: &str) -> bool {
+pub(super) fn is_other(one: &str, other: &str) -> bool {
     !one.is_empty() && !other.is_empty() && one != other
 }
 
