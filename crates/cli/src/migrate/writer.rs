@@ -112,6 +112,7 @@ pub(super) struct Writer {
     max_payload_bytes: usize,
     in_transaction: bool,
     keeps_expired: bool,
+    overwrites: bool,
     meter: Meter,
     batch: Batch,
     current: Current,
@@ -154,6 +155,11 @@ impl Writer {
         self.keeps_expired = keeps_expired;
     }
 
+    /// For a target whose keys are in use. No batch ends within a key, and a key that has vanished at the source is deleted.
+    pub(super) fn overwrite_in_place(&mut self) {
+        self.overwrites = true;
+    }
+
     pub(super) fn flush(&mut self) -> io::Result<()> {
         self.set_transaction(false);
         let next = Batch { database: self.batch.database, ..Batch::default() };
@@ -171,7 +177,8 @@ impl Writer {
 
     fn flush_if_full(&mut self) -> io::Result<()> {
         let is_full = self.batch.steps.len() >= BATCH_STEPS || self.batch.commands.len() >= BATCH_BYTES;
-        if is_full { self.flush() } else { Ok(()) }
+        let splits_key = self.overwrites && self.current.commands > 0;
+        if is_full && !splits_key { self.flush() } else { Ok(()) }
     }
 
     pub(super) fn select(&mut self, database: u64) -> io::Result<()> {
@@ -346,6 +353,10 @@ impl Writer {
     pub(super) fn finish(&mut self) -> io::Result<()> {
         self.set_transaction(false);
         self.send_chunk()?;
+        if self.overwrites && self.current.commands == 0 && self.current.error.is_none() {
+            self.start_command("UNLINK", 0, Expect::Success);
+            (self.current.is_expired, self.current.has_sent_expiry) = (true, true);
+        }
         if let Some(at_ms) =
             self.current.expiry.filter(|_| self.current.commands > 0 && !self.current.has_sent_expiry)
         {

@@ -96,6 +96,7 @@ impl PeriodicCopy {
     }
 
     fn overwrite(&mut self, writer: &mut Writer) -> io::Result<()> {
+        writer.overwrite_in_place();
         for link in Topology::discover(&self.source)?.links(&self.source) {
             let mut peer = link.dial()?;
             for (database, pattern) in self.keyspaces.patterns_without_feed() {
