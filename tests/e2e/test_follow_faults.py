@@ -38,11 +38,18 @@ def test_an_eviction_policy_that_evicts_nothing_costs_one_new_copy(node, start_s
     assert node("CONFIG", "SET", "maxmemory-policy", "allkeys-lru") == "OK"
     follower.wait(lambda: follower.status()["full_copies"] == 2, "a new copy")
     source.run("INCR counter", "RPUSH list a b", "LMOVE list other LEFT LEFT")
-    # As if it had been evicted.
-    assert node("DEL", "keypact-import-follow-0") == 1
     settle(source, node, follower)
     assert follower.finish()["full_copies"] == 2
     assert_equal(source, node)
+
+
+def test_a_flush_of_a_target_that_may_evict_is_not_taken_for_an_eviction(node, start_source, follow):
+    source = start_source()
+    source.run("SET kept 1")
+    assert node("CONFIG", "SET", "maxmemory-policy", "allkeys-lru") == "OK"
+    follower = follow(source, node).following()
+    assert node("FLUSHALL") == "OK"
+    assert follower.process.wait(60) == 2 and "was changed or evicted" in follower.errors.read_text()
 
 
 def test_gaps_in_the_events_lead_to_a_new_copy(node, start_source, follow):

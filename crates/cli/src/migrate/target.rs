@@ -43,6 +43,9 @@ pub(crate) struct Report {
     pub(crate) failed: u64,
     /// The failed keys that the target acknowledged, and no longer held at the end.
     pub(crate) lost: u64,
+    /// The partly evicted keys that were deleted.
+    #[serde(skip)]
+    pub(super) dropped: u64,
     pub(crate) seconds: f64,
     /// The first failures. Standard error has them all.
     problems: Vec<Problem>,
@@ -164,6 +167,7 @@ impl Target {
                 match error {
                     None => {}
                     Some(error) if error == LOST && self.accepts_evictions => {
+                        self.report.dropped += 1;
                         unlink(&entry.key, &mut cleanup)
                     }
                     Some(error) if error == LOST => self.lose(&entry),
@@ -258,6 +262,7 @@ impl Target {
                             self.ledger.push(batch.database, &key, expires_ms, check);
                         }
                         Some(reason) if self.accepts_evictions && reason.starts_with(OTHER_LENGTH) => {
+                            self.report.dropped += 1;
                             unlink(&key, &mut cleanup)
                         }
                         Some(reason) => {

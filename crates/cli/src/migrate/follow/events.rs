@@ -128,10 +128,10 @@ impl<'a> Scanner<'a> {
         while !lock(round.inbox).is_closed {
             self.task.check_cancelled()?;
             if audited_at.is_none_or(|at| at.elapsed() >= AUDIT_INTERVAL) {
-                gap = self.audit(round)?.or(gap);
+                gap = self.audit(round)?.into_iter().chain(gap).min();
                 audited_at = Some(Instant::now());
             }
-            if let Some(gap) = gap.filter(|_| self.task.finish_at.get().is_none()) {
+            if let Some(gap) = gap.filter(|gap| *gap != Gap::Unsure && self.task.finish_at.get().is_none()) {
                 self.task.progress().in_doubt_since.get_or_insert_with(Instant::now);
                 if gap != Gap::Reconfigured || Instant::now() >= rests_until {
                     note(format!("{}; all keys are copied again", gap.reason()));

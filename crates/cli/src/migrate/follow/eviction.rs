@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use keypact_data::Command;
+use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
 use super::batch::{Entry, keys};
@@ -28,8 +29,10 @@ impl Evictable {
         // A keyspace that follows the nodes' policy is listed with `noeviction`. A database without keyspaces reports that policy.
         let unused = (0..DATABASES).rev().find(|at| items(&list).iter().all(|it| database(it) != *at));
         let is_unlisted = unused.is_none() || items(&list).is_empty();
+        // A user who may not list the keyspaces cannot know that none of them evicts.
+        let is_hidden = matches!(&list, Value::Error(error) if error.code == "NOPERM");
         for asked in unused.into_iter().chain(is_unlisted.then_some(only.unwrap_or(0))) {
-            if has_eviction_policy(target, asked)? {
+            if is_hidden || has_eviction_policy(target, asked)? {
                 prefixes.extend((0..DATABASES).map(|database| (database, Vec::new())));
             }
         }

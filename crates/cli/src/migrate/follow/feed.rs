@@ -12,7 +12,7 @@ use bytes::{Buf, BytesMut};
 use super::queue::{Chunk, Store};
 use super::state::Position;
 use super::task::{Complaints, Task};
-use crate::migrate::link::{Link, info_field, integer, is_permanent, item, number};
+use crate::migrate::link::{Link, info_field, integer, is_permanent, item, number, text};
 use crate::migrate::peer::{Peer, unexpected};
 
 /// Received bytes are passed on after this time at the latest.
@@ -106,6 +106,16 @@ impl Replica {
         let _ = self.sender.send(message);
     }
 
+    /// A restricted user may be allowed only one of the two commands.
+    fn has_sentinels(&mut self) -> io::Result<bool> {
+        let subscribers = self.control.call(&[b"PUBSUB", b"NUMSUB", b"__sentinel__:hello"])?;
+        match integer(item(&subscribers, 1)) {
+            Some(count) => Ok(count > 0),
+            None => Ok(text(&self.control.call(&[b"CLIENT", b"LIST", b"TYPE", b"pubsub"])?)
+                .contains(" name=sentinel-")),
+        }
+    }
+
     /// Follows until the connection fails, or returns the source's refusal.
     fn connect(&mut self) -> io::Result<String> {
         self.control.disconnect();
@@ -115,8 +125,7 @@ impl Replica {
         drop(peer.call(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?);
         // A Sentinel would list this connection as a replica that is down, unless its port is invalid. Clients that discover
         // replicas by themselves may fail at such a port, so only a source that may have Sentinels gets it.
-        let sentinels = self.control.call(&[b"PUBSUB", b"NUMSUB", b"__sentinel__:hello"])?;
-        if integer(item(&sentinels, 1)) != Some(0) {
+        if self.has_sentinels()? {
             drop(peer.call(&[b"REPLCONF", b"listening-port", NO_PORT])?);
         }
         // Otherwise Valkey writes an older RDB version, which cannot hold field expiry.

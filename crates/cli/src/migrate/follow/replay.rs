@@ -231,7 +231,9 @@ impl<'a> Replay<'a> {
         self.state.others_may_postpone = self.task.shard.first_slot().is_some();
         self.state.begin_full_copy(self.task)?;
         if !self.state.evictable.is_empty() {
-            note("the target may evict keys, so a key that it lacks is copied whole when it is written");
+            note(
+                "the target may evict keys, or hides KEYSPACE LIST, so a key that it lacks is copied whole when it is written",
+            );
         }
         self.commit()?;
         position.database = snapshot::load(self.task, file, self.journal, self.state)?;

@@ -90,7 +90,7 @@ pub(super) fn load(task: &Task, file: &[Chunk], journal: &mut Journal, state: &m
         if report.failed > 0 {
             return Err(permanent(format!("{} not copied; see above", report.failed)));
         }
-        state.postponed = postponed;
+        (state.postponed, state.evicted) = (postponed, state.evicted.max(report.dropped));
         Ok(database)
     })
 }

@@ -55,12 +55,16 @@ pub(super) struct State {
     /// As they were when the last full copy began.
     pub(super) evictable: Evictable,
     pub(super) evictions: Evictions,
+    /// How many keys are known to have been evicted since then. The nodes forget their counts when they restart.
+    pub(super) evicted: u64,
     /// Whether some consumer group's `entries-read` must be copied at the end.
     pub(super) has_uncounted_reads: bool,
     /// The source's own `notify-keyspace-events`, if it was changed.
     pub(super) events_setting: Option<String>,
     #[serde(skip)]
     stored_at: Option<Instant>,
+    #[serde(skip)]
+    next_count_at: Option<Instant>,
 }
 
 impl State {
@@ -76,6 +80,7 @@ impl State {
     /// Earlier evictions no longer matter.
     pub(super) fn begin_full_copy(&mut self, task: &Task) -> io::Result<()> {
         let mut target = task.target();
+        self.evicted = 0;
         self.evictable = task.retry(|| Evictable::read(&mut target, task.options.database))?;
         if !self.evictable.is_empty() {
             self.evictions = task.retry(|| Evictions::read(&task.options.target))?;
@@ -89,10 +94,21 @@ impl State {
         task.retry(|| {
             match self.evictable.is_empty() && Evictable::read(&mut target, task.options.database)?.is_empty()
             {
-                true => Ok(0),
-                false => Ok(Evictions::read(&task.options.target)?.since(&self.evictions)),
+                true => Ok(self.evicted),
+                false => Ok(Evictions::read(&task.options.target)?.since(&self.evictions).max(self.evicted)),
             }
         })
+    }
+
+    /// Looks for the first eviction now and then. A node that does not answer makes that slow, and so rarer.
+    fn count_evictions_if_due(&mut self, task: &Task) -> io::Result<()> {
+        let began = Instant::now();
+        if self.evicted == 0 && !self.evictable.is_empty() && self.next_count_at.is_none_or(|at| at <= began)
+        {
+            self.evicted = self.evicted_keys(task)?;
+            self.next_count_at = Some(began + HEARTBEAT_INTERVAL.max(began.elapsed() * 10));
+        }
+        Ok(())
     }
 }
 
@@ -115,11 +131,13 @@ impl Journal {
 
     /// Applies `batch` and stores `state`, both exactly once or neither.
     pub(super) fn commit(&mut self, task: &Task, batch: &Pipeline, state: &mut State) -> io::Result<Outcome> {
+        state.count_evictions_if_due(task)?;
         state.serial += 1;
         state.stored_at = Some(Instant::now());
         let (next, mut may_recreate) = (serde_json::to_vec(state)?, !state.evictable.is_empty());
         let outcome = task.retry(|| {
-            let tried = self.try_commit_or_recreate(batch, &next, may_recreate);
+            let tried = self
+                .try_commit_or_recreate(batch, &next, || Ok(may_recreate && state.evicted_keys(task)? > 0));
             // Without the key, nothing tells whether this try was applied.
             may_recreate &=
                 batch.count == 0 || tried.as_ref().is_err_and(|error| error.to_string() == ABORTED);
@@ -131,15 +149,15 @@ impl Journal {
         })
     }
 
-    /// The target may evict the key, like any other.
+    /// The target may evict the key, like any other. If it has evicted nothing, somebody has deleted the key, and perhaps all others.
     fn try_commit_or_recreate(
         &mut self,
         batch: &Pipeline,
         next: &[u8],
-        may_recreate: bool,
+        may_recreate: impl FnOnce() -> io::Result<bool>,
     ) -> io::Result<Option<Outcome>> {
         match self.try_commit(batch, next)? {
-            None if may_recreate && self.watch()?.is_null() => {
+            None if self.watch()?.is_null() && may_recreate()? => {
                 self.overwrite(&self.stored.clone())?;
                 self.try_commit(batch, next)
             }

@@ -15,13 +15,15 @@ const ADMIN_COMMANDS: [&str; 3] = ["debug", "replicaof", "slaveof"];
 /// Commands that change a consumer group without an event.
 const GROUP_COMMANDS: [&str; 6] = ["xreadgroup", "xack", "xackdel", "xnack", "xclaim", "xautoclaim"];
 
-/// Why events may be missing.
-#[derive(Clone, Copy, PartialEq, Debug)]
+/// Why events may be missing, from the surest cause to the least.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Gap {
     TurnedOff,
     Replaced,
     /// Nothing looks wrong now, but the events may have been off between the readings.
     Reconfigured,
+    /// Before Redis 7.0, a monitor's `CONFIG GET` looks like a `CONFIG SET`. This is too common for more than one last copy.
+    Unsure,
 }
 
 impl Gap {
@@ -29,7 +31,7 @@ impl Gap {
         match self {
             Gap::TurnedOff => "the source's notify-keyspace-events was changed",
             Gap::Replaced => "the source may have flushed or replaced its keys",
-            Gap::Reconfigured => "the source was reconfigured, which may have hidden changes",
+            Gap::Reconfigured | Gap::Unsure => "the source was reconfigured, which may have hidden changes",
         }
     }
 }
@@ -88,7 +90,6 @@ impl Reading {
         let added = |command| self.calls(command).saturating_sub(before.calls(command));
         // Before Redis 7.0, all subcommands count together, so the reading's own `CONFIG GET` does too.
         let own = u64::from(self.has_setting());
-        let settings = added("config|set") + added("config").saturating_sub(own);
         if self.flags.as_deref().is_some_and(|flags| !publishes_all(flags)) {
             Some(Gap::TurnedOff)
         } else if IDENTITY.iter().any(is_changed)
@@ -96,9 +97,11 @@ impl Reading {
             || self.calls("info") < before.calls("info")
         {
             Some(Gap::Replaced)
-        } else {
+        } else if added("config|set") > own || self.has_run_any(before, &ADMIN_COMMANDS) {
             // If the setting is known to be on, it takes two changes to have been off.
-            (settings > own || self.has_run_any(before, &ADMIN_COMMANDS)).then_some(Gap::Reconfigured)
+            Some(Gap::Reconfigured)
+        } else {
+            (added("config") > 2 * own).then_some(Gap::Unsure)
         }
     }
 }
@@ -126,7 +129,7 @@ mod tests {
             ("cmdstat_config|set:calls=2", Some("AE"), Some(Gap::Reconfigured)),
             ("cmdstat_config|set:calls=1", None, Some(Gap::Reconfigured)),
             ("cmdstat_config:calls=2", Some("AE"), None),
-            ("cmdstat_config:calls=3", Some("AE"), Some(Gap::Reconfigured)),
+            ("cmdstat_config:calls=3", Some("AE"), Some(Gap::Unsure)),
         ] {
             assert_eq!(reading(lines, flags).gap_since(&reading("", flags)), expected, "{lines} {flags:?}");
         }

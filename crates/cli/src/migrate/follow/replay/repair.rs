@@ -64,6 +64,12 @@ impl Replay<'_> {
         for key in self.dirty.ordered().take(KEYS_PER_ROUND) {
             groups.entry((key.0, slot(&key.1))).or_default().push(key.clone());
         }
+        // The time that a command spends on the network costs the source nothing.
+        let pinged = Instant::now();
+        if groups.is_empty() || self.complaints.tolerate(self.source.call(&[b"PING"]))?.is_none() {
+            return Ok(());
+        }
+        let round_trip = pinged.elapsed();
         for keys in groups.values().flat_map(|keys| keys.chunks(KEYS_PER_TRANSACTION)) {
             let started = Instant::now();
             match self.complaints.tolerate(recopy::read_atomically(&mut self.source, keys))? {
@@ -74,8 +80,9 @@ impl Replay<'_> {
                 }
                 _ => break,
             }
-            if started.elapsed() > SLOW_READ {
-                self.rests_until = Instant::now() + started.elapsed() * REST_PER_DUMP;
+            let busy = started.elapsed().saturating_sub(round_trip);
+            if busy > SLOW_READ {
+                self.rests_until = Instant::now() + busy * REST_PER_DUMP;
                 break;
             }
         }
