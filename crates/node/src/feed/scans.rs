@@ -45,9 +45,18 @@ fn close(cx: &mut Services<'_>, scan: u64, parts: BTreeMap<GroupId, Part>) {
 
 impl Scans {
     /// Begins a scan of a partition that is here, unless it has begun. Returns the point whose state it shows, or `None` if it must wait.
-    pub(super) fn open(&mut self, cx: &mut Services<'_>, scan: u64, group: GroupId) -> Option<Point> {
+    pub(super) fn open(
+        &mut self,
+        cx: &mut Services<'_>,
+        (scan, group): (u64, GroupId),
+        reader_revision: u64,
+    ) -> Option<Point> {
         if let Some(part) = self.0.get(&scan).and_then(|lease| lease.parts.get(&group)) {
             return Some(part.start);
+        }
+        // An older catalog than the reader's may not route any key to a new keyspace yet, and the scan would show none.
+        if cx.catalog().revision() < reader_revision {
+            return None;
         }
         let catalog = cx.catalog().clone_routing();
         let partition = cx.partition_mut(group).filter(|partition| partition.feed_scan_count() < OPEN_MAX)?;

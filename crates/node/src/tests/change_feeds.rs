@@ -612,3 +612,39 @@ fn expiry_times_are_repeated_after_all_clocks_were_set_back() {
     assert!((3_590_000..3_600_000).contains(&(at_ms.cast_unsigned() - cluster.context().wall_ms)));
     assert_eq!(read_all(&mut cluster, &mut cursor, 10), [format!("k:a pexpireat {at_ms}")]);
 }
+
+/// The leader's catalog decides which keys a scan shows, and it had not seen the keyspace become active.
+#[test]
+fn a_scan_waits_until_its_leader_knows_that_the_keyspace_is_active() {
+    use crate::{CATALOG, DEFAULT, PeerMessage};
+
+    let cluster = &mut Cluster::current(3, |_| ());
+    cluster.advance(5_000);
+    let origin = cluster.nodes[&1].raft(CATALOG).and_then(|raft| raft.leader()).expect("it is elected").0;
+    let behind = origin % 3 + 1;
+    // The keyspace becomes active only after this node has written its manifest.
+    cluster.worlds.get_mut(&origin).expect("it exists").checkpoints_hang = true;
+    cluster.ask(origin, 9, "KEYSPACE CREATE k PARTITIONS 3 REPLICAS 1 FEED 1mb");
+    cluster.until(|cluster| cluster.nodes[&behind].catalog().groups().count() == 4);
+    cluster.loses = Box::new(move |_, to, frame| {
+        let is_catalog = matches!(
+            frame.0,
+            Frame::Message(PeerMessage::Group { group: CATALOG, .. })
+                | Frame::Module { module: Module::Controller, .. }
+        );
+        to == behind && is_catalog
+    });
+    cluster.worlds.get_mut(&origin).expect("it exists").checkpoints_hang = false;
+    let is_active = |cluster: &Cluster, id| cluster.nodes[&id].catalog().resolve(0, b"k:0") != Some(DEFAULT);
+    cluster.until(|cluster| is_active(cluster, origin));
+    for key in 10..22 {
+        assert_eq!(cluster.call(origin, 1, &format!("SET k:{key} v")), Value::ok());
+    }
+    let asked = cluster.ask(origin, READER, "FEED SCAN k 0 COUNT 100");
+    cluster.advance(100);
+    assert!(!is_active(cluster, behind));
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.until_told(&[asked]);
+    let reply = cluster.answer(asked).expect("it was answered");
+    assert_eq!((text(&items(reply)[0]), items(&items(reply)[1]).len()), ("0".to_owned(), 12));
+}
