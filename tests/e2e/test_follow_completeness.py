@@ -97,10 +97,11 @@ def test_a_backup_copies_gossip_periodically_and_at_its_end(make_cluster, tmp_pa
         assert event["complete_ms"] < written and event["copied_keyspaces"] == ["g"]
         assert event["lag_ms"] > event["feed_lag_ms"]
         backup.stop()
-        assert backup.events("stopped")[0]["complete_ms"] > written
+        complete_ms = backup.events("stopped")[0]["complete_ms"]
+        assert complete_ms > written
     restore(target, tmp_path)
     assert keys(target) == {"g:set", "g:last", "followed"}
-    restore(target, tmp_path, "--at", backup.events("stopped")[0]["complete_ms"] - 1)
+    restore(target, tmp_path, "--at", complete_ms - 1)
     assert keys(target) == {"g:set", "g:last", "followed"}
     restore(target, tmp_path, "--at", first, "--keyspace", "g", "--replace")
     assert keys(target) == {"g:set", "g:gone"}
