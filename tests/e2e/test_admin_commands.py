@@ -211,9 +211,12 @@ def test_client_commands_cover_the_cluster_by_a_setting(make_cluster):
     wait_for(lambda: admin("CLIENT", "UNBLOCK", ids[70]) == 1)
     assert workers[70].read() is None
     assert admin("CLIENT", "KILL", "ID", ids[70], ids[-1]) == 2 and workers[70].input.read() == b""
-    assert admin("CLIENT", "KILL", f"127.0.0.1:{workers[71].socket.getsockname()[1]}") == "OK"
+    # Connections to different nodes can have the same local port, and that address would close all of them.
+    ports = [worker.socket.getsockname()[1] for worker in workers]
+    alone = next(at for at in range(71, 140) if ports.count(ports[at]) == 1)
+    assert admin("CLIENT", "KILL", f"127.0.0.1:{ports[alone]}") == "OK"
     cluster.nodes[2].pause()
-    assert listed() == ids[:70] + ids[72:140]
+    assert listed() == ids[:70] + ids[71:alone] + ids[alone + 1 : 140]
     cluster.nodes[2].kill()
     assert admin("CLIENT", "KILL", "NAME", "worker") == 138 and listed() == []
     with admin.connect() as client:
