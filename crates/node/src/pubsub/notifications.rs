@@ -3,6 +3,9 @@
 //!
 //! The setting is cluster-wide. A change goes straight to the other nodes, so that it precedes the client's next
 //! write, and into the catalog, which settles concurrent changes and informs nodes that were away.
+//!
+//! A channel's name has the number of a database. A leader may apply a command that was routed after a `SWAPDB` before its own catalog has
+//! the new numbers, so such events wait for the catalog.
 
 use std::collections::VecDeque;
 
@@ -11,7 +14,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::{PubSub, peers};
-use crate::catalog::{Table, Update};
+use crate::catalog::{Catalog, KeyspaceId, Table, Update};
 use crate::services::Services;
 use crate::session::{leads, put, tag};
 use crate::wire::session::Message;
@@ -22,6 +25,26 @@ const RETRY_NS: u64 = 1_000_000_000;
 const EVENTS_AT_ONCE_MAX: usize = 4_096;
 const SLICE_EVENTS: usize = 1_024;
 const SLICE_GAP_NS: u64 = 100_000;
+/// While this many events wait for the catalog, further ones are lost.
+const UNNUMBERED_EVENTS_MAX: usize = 65_536;
+
+/// The events of one batch of a partition's entries.
+struct Batch {
+    keyspace: KeyspaceId,
+    /// Its commands were routed by this catalog revision, or by a later one.
+    routed_since: u64,
+    events: Vec<KeyEvent>,
+}
+
+impl Batch {
+    /// Whether its commands may have been routed by numbers that this catalog does not have yet.
+    fn awaits(&self, catalog: &Catalog) -> bool {
+        let is_swapped = |it| catalog.is_being_swapped(catalog.database_of(it));
+        catalog.revision() < self.routed_since
+            || (catalog.pending_swap().is_some_and(|swap| swap.id < self.routed_since)
+                && catalog.keyspace(self.keyspace).is_some_and(is_swapped))
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct Notifications {
@@ -32,6 +55,11 @@ pub(crate) struct Notifications {
     saving: Option<u16>,
     /// Events in order, with their database.
     unpublished: VecDeque<(u8, std::vec::IntoIter<KeyEvent>)>,
+    /// The batches that wait for the catalog, in order, and the number of their events.
+    unnumbered: Vec<Batch>,
+    unnumbered_events: usize,
+    /// The catalog revision that all of them wait beyond.
+    released_revision: u64,
 }
 
 impl Notifications {
@@ -95,13 +123,43 @@ impl Notifications {
         else {
             return;
         };
-        let keyspace =
-            cx.catalog().group(group).and_then(|descriptor| cx.catalog().keyspace(descriptor.keyspace));
+        let Some(keyspace) = cx.catalog().group(group).map(|descriptor| descriptor.keyspace) else {
+            // Before cluster version 2, the catalog describes no groups.
+            return self.enqueue(cx, pubsub, 0, events);
+        };
+        self.release(cx, pubsub);
+        let routed_since = cx.partition(group).map_or(0, |partition| partition.routed_since());
+        let batch = Batch { keyspace, routed_since, events };
+        if !batch.awaits(cx.catalog()) {
+            self.number(cx, pubsub, batch);
+        } else if self.unnumbered_events < UNNUMBERED_EVENTS_MAX {
+            self.unnumbered_events += batch.events.len();
+            self.unnumbered.push(batch);
+        }
+    }
+
+    /// Publishes the events that no longer wait for the catalog.
+    pub(crate) fn release(&mut self, cx: &mut Services<'_>, pubsub: &PubSub) {
+        let revision = cx.catalog().revision();
+        if std::mem::replace(&mut self.released_revision, revision) == revision {
+            return;
+        }
+        let ready: Vec<Batch> = self.unnumbered.extract_if(.., |batch| !batch.awaits(cx.catalog())).collect();
+        for batch in ready {
+            self.unnumbered_events -= batch.events.len();
+            self.number(cx, pubsub, batch);
+        }
+    }
+
+    fn number(&mut self, cx: &mut Services<'_>, pubsub: &PubSub, batch: Batch) {
+        if let Some(database) = cx.catalog().keyspace(batch.keyspace).map(|it| cx.catalog().database_of(it)) {
+            self.enqueue(cx, pubsub, database, batch.events);
+        }
+    }
+
+    fn enqueue(&mut self, cx: &mut Services<'_>, pubsub: &PubSub, database: u8, events: Vec<KeyEvent>) {
         let count = events.len();
-        self.unpublished.push_back((
-            keyspace.map_or(0, |keyspace| cx.catalog().database_of(keyspace)),
-            events.into_iter(),
-        ));
+        self.unpublished.push_back((database, events.into_iter()));
         // Ordinary writes pay for their own events, so a backlog can only shrink.
         self.publish(cx, pubsub, if count > EVENTS_AT_ONCE_MAX { SLICE_EVENTS } else { count });
     }

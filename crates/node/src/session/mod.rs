@@ -343,6 +343,7 @@ impl Sessions {
             Notice::Start | Notice::CatalogChanged => {
                 self.scripts.catalog_changed(cx);
                 self.notifications.catalog_changed(cx);
+                self.notifications.release(cx, &self.pubsub);
                 self.blocking.catalog_changed(cx);
             }
             Notice::Timer(tag::BLOCKING) => done = self.blocking.on_timer(cx),

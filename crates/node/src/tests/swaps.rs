@@ -7,6 +7,7 @@ use keypact_resp::Value;
 use super::cluster::Cluster;
 use crate::internal::NodeBug;
 use crate::replica::Replica;
+use crate::wire::Frame;
 use crate::{CATALOG, NodeInput};
 
 fn replica(cluster: &Cluster, node: u64, group: GroupId) -> &Replica {
@@ -80,4 +81,39 @@ fn a_node_that_missed_a_swap_is_not_served_by_the_old_numbers() {
         assert_eq!(run(), ["-TRYAGAIN", "-TRYAGAIN", ":1"], "{takes_over}");
         assert_eq!(NodeBug::SwapMissed.planted_in(run), ["old", "+OK", ":2"], "{takes_over}");
     }
+}
+
+/// The write comes from a node that has the new numbers, and the partition's leader does not have them yet.
+#[test]
+fn a_notification_after_a_swap_has_the_new_number() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let controller = (1..=3).find(|node| replica(&cluster, *node, CATALOG).leads()).expect("it is ready");
+    let (leader, writer) = (controller % 3 + 1, (controller + 1) % 3 + 1);
+    let failover = format!("KEYSPACE FAILOVER one TO {leader}");
+    succeed(&mut cluster, writer, &["KEYSPACE CREATE one DATABASE 1", &failover, "SELECT 2"]);
+    let group = cluster.nodes[&writer].catalog().database_groups(1)[0];
+    let context = cluster.context();
+    let (node, world) = cluster.nodes.get_mut(&leader).zip(cluster.worlds.get_mut(&leader)).expect("it runs");
+    node.set_notifications("E$", context, world).expect("the cluster is current");
+    cluster.call(leader, 3, "PSUBSCRIBE __keyevent@*");
+    cluster.advance(500);
+
+    let applied = replica(&cluster, leader, group).view().applied;
+    let swap = cluster.ask(writer, 2, "SWAPDB 1 2");
+    while replica(&cluster, leader, group).view().applied == applied {
+        if !cluster.settle_step() {
+            cluster.wake_next();
+        }
+    }
+    // The frames must not be relayed either.
+    cluster.loses = Box::new(move |from, to, frame| {
+        to == leader && (from == controller || matches!(frame.0, Frame::Overlay(_)))
+    });
+    assert_eq!(cluster.until_told(&[swap]), ["+OK"]);
+    succeed(&mut cluster, writer, &["SET name new"]);
+    assert!(cluster.nodes[&leader].catalog().pending_swap().is_some(), "it has missed the end");
+    cut_off(&mut cluster, Vec::new());
+    cluster.until(|cluster| !cluster.worlds[&leader].pushes.is_empty());
+    let [(_, Value::Push(message))] = &cluster.worlds[&leader].pushes[..] else { panic!("not one message") };
+    assert_eq!(message[2], Value::bulk("__keyevent@2__:set"));
 }
