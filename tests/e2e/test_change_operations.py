@@ -57,6 +57,22 @@ def test_a_dry_run_states_the_copy_and_the_contract(shared_cluster):
     assert keyspace(node, "MOVES") == [] and keyspace(node, "INFO", "dry")["partitions"] == 1
 
 
+def test_a_reason_names_a_key_only_to_users_who_may_read_it(node):
+    run(node, "KEYSPACE CREATE hr", "XADD hr:secret-log 1-0 f v")
+    run(node, *(f"ACL SETUSER {name} on >x +@all ~{name}:*" for name in ("hr", "shop")))
+    for user in ("shop", "hr"):
+        with node.connect() as connection:
+            assert connection("AUTH", user, "x") == "OK"
+            for line in ("ALTER hr REPLICATION gossip DRYRUN", "ALTER hr REPLICATION gossip", "INFO hr", "LIST"):
+                reply = str(connection("KEYSPACE", *line.split()))
+                assert "is a stream" in reply and ("hr:secret-log" in reply) == (user == "hr"), (user, line, reply)
+    assert "secret-log" in node.http("/console/api/info/hr")[1]
+    run(node, "ACL SETUSER default resetkeys ~shop:*")
+    for path in ("keyspaces", "info/hr", "cluster"):
+        page = node.http(f"/console/api/{path}")[1]
+        assert "a key is a stream" in page and "secret-log" not in page, path
+
+
 def test_the_estimate_allows_for_the_form_of_gossip(node):
     run(node, *[("HSET", f"k{n}", *[word for f in range(20) for word in (f, "v" * 10)]) for n in range(100)])
     for replication in ("gossip", "raft"):

@@ -68,7 +68,7 @@ def test_a_bundle_has_every_node_and_no_secret_or_key(make_cluster, tmp_path):
     assert isinstance(node("marker-command"), Error) and isinstance(node("AUTH", "marker-user", "marker-wrong"), Error)
     keyspace(node, "ALTER streams REPLICATION gossip")
     wait_for(lambda: b"marker-stream" in (policy(node, "streams")["cancelled"] or b""), "the cancellation")
-    assert any("marker-stream" in each.http("/console/api/cluster")[1] for each in cluster.nodes)
+    assert any("a key is a stream" in each.http("/console/api/cluster")[1] for each in cluster.nodes)
     secrets = [node("KEYPACT", "NODE", "TOKEN").decode(), hashlib.sha256(b"marker-secret").hexdigest(), number]
     # `INFO` has a line of text for each running change, which a bundle has only in its status.
     wait_for(lambda: b"keyspace_changes:0" in node("INFO"), "the end of all changes")

@@ -4,13 +4,14 @@
 
 mod exposure;
 mod log;
+mod reasons;
 mod users;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use keypact_data::acl::{Caller, DISK_FULL, Denial};
-use keypact_data::{Command, Family, Flags, Place, once};
+use keypact_data::{Command, Family, Flags, Place, Spec, once};
 use keypact_node::{Node, SessionId};
 use keypact_resp::ErrorReply;
 use tokio::sync::watch;
@@ -19,6 +20,7 @@ pub(crate) use users::{Account, Users, hash, hex};
 
 pub(crate) use self::exposure::Exposure;
 use self::log::{Event, Log};
+pub(crate) use self::reasons::{hide_keys, without_key};
 use crate::admin;
 use crate::client::Connection;
 use crate::disk::space::Refusal;
@@ -94,9 +96,8 @@ pub(crate) fn check_permissions(
 }
 
 /// Whether the node needs the user's name for the command, so that even that of an unrestricted user passes [`Core::admit`].
-#[inline]
-pub(crate) fn changes_named_reader(command: &Command) -> bool {
-    matches!(command.spec().name, "feed|save" | "feed|forget")
+pub(crate) fn changes_named_reader(spec: &Spec) -> bool {
+    matches!(spec.name, "feed|save" | "feed|forget")
 }
 
 impl Core {
@@ -186,7 +187,7 @@ impl Core {
             return Err(DISK_FULL);
         }
         let reads_feed = matches!(command.spec().name, "feed|read" | "feed|scan");
-        let changes_reader = changes_named_reader(command);
+        let changes_reader = changes_named_reader(command.spec());
         if effective.spec().family() == Family::Scripting || reads_feed || changes_reader {
             let caller = Caller::new((self.node.id().0, id.0), account.user.permissions(), is_disk_full);
             command.set_caller(if changes_reader { caller.named(account.name.as_ref()) } else { caller });

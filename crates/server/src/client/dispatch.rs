@@ -12,7 +12,7 @@ use super::Pause;
 use super::connection::{Connection, Profile, Request};
 use super::input::reparse;
 use super::output::reply_bytes;
-use crate::access::{Account, changes_named_reader, is_keypact};
+use crate::access::{Account, changes_named_reader, hide_keys, is_keypact};
 use crate::admin::{self, Outcome};
 use crate::platform::clock;
 use crate::profile::dry_run;
@@ -40,6 +40,10 @@ enum Class {
     Blocking,
     /// Goes to the node, and may be a dry run, whose reply the server completes.
     KeyspaceChange,
+    /// Any other `KEYSPACE` command that goes to the node.
+    Keyspace,
+    /// Goes to the node with the name of its user.
+    NamedReader,
     /// The server answers it, independently of earlier commands.
     Immediate,
     /// The server answers it once earlier commands are answered.
@@ -53,6 +57,13 @@ enum Class {
     Reset,
     Quit,
     Sync,
+}
+
+impl Class {
+    fn uses_data(self) -> bool {
+        use Class::{Blocking, Data, Fast, Keyspace, KeyspaceChange, NamedReader, Watch};
+        matches!(self, Fast | Data | Blocking | KeyspaceChange | Keyspace | NamedReader | Watch)
+    }
 }
 
 /// The [`Class`] of each command id.
@@ -99,6 +110,8 @@ fn classify(spec: &Spec) -> Class {
         "keyspace|create" | "keyspace|alter" | "keyspace|drop" => Class::KeyspaceChange,
         name if name.ends_with("subscribe") => Class::Subscription,
         _ if admin::answers(spec) => Class::Server,
+        _ if spec.container() == Some("keyspace") => Class::Keyspace,
+        _ if changes_named_reader(spec) => Class::NamedReader,
         _ if spec.flags.contains(Flags::BLOCKING) => Class::Blocking,
         _ if spec.flags.contains(Flags::FAST) => Class::Fast,
         _ => Class::Data,
@@ -118,6 +131,8 @@ pub(super) enum FollowUp {
     Exec,
     RdbTransfer,
     DryRun,
+    /// The reply may name a key that the user may not read.
+    HideKeys,
 }
 
 fn may_write(command: &Command) -> bool {
@@ -157,9 +172,7 @@ fn refusal(profile: &Profile, command: &Command, class: Class) -> Option<ErrorRe
             spec.name
         )));
     }
-    let uses_data =
-        matches!(class, Class::Fast | Class::Data | Class::Blocking | Class::KeyspaceChange | Class::Watch);
-    (profile.is_select_refused && uses_data).then(|| ErrorReply::err(SELECT_REFUSED))
+    (profile.is_select_refused && class.uses_data()).then(|| ErrorReply::err(SELECT_REFUSED))
 }
 
 /// The command in RESP; without a copy unless it was an inline command.
@@ -287,17 +300,12 @@ impl Core {
             && connection.in_flight() > 0
             && spec.flags.contains(Flags::READONLY)
             && self.node.is_long_read(connection.profile.database, &command);
-        if (connection.profile.is_restricted || self.knows_of_full_disk() || changes_named_reader(&command))
+        let is_restricted = connection.profile.is_restricted;
+        if (is_restricted || self.knows_of_full_disk() || class == Class::NamedReader)
             && let Err(error) = self.admit(id, &mut command)
         {
             self.world.clients.statistics.count_rejection(spec.id);
-            return match class {
-                Class::Exec if is_in_transaction => self.abort(
-                    id,
-                    ErrorReply::new("EXECABORT", format!("Transaction discarded because of: {error}")),
-                ),
-                _ => self.reject(id, error, class == Class::Select),
-            };
+            return self.deny(id, error, class, is_in_transaction);
         }
         self.world.clients.statistics.count_call(spec.id);
         self.world.clients.observe(id, &command);
@@ -312,14 +320,29 @@ impl Core {
             Class::Immediate | Class::Server => return self.serve(id, &command),
             Class::Sync => return self.begin_rdb_transfer(id, command),
             Class::Data if is_long_read => Some(FollowUp::None),
-            Class::Fast | Class::Data | Class::Exec | Class::Discard | Class::Watch => None,
+            Class::Fast | Class::Data | Class::NamedReader | Class::Exec | Class::Discard | Class::Watch => {
+                None
+            }
             Class::Blocking => Some(FollowUp::Blocking),
-            Class::KeyspaceChange => dry_run::is_requested(&command).then_some(FollowUp::DryRun),
+            Class::KeyspaceChange if dry_run::is_requested(&command) => Some(FollowUp::DryRun),
+            Class::KeyspaceChange | Class::Keyspace => is_restricted.then_some(FollowUp::HideKeys),
             Class::Select => Some(FollowUp::Select(database_of(&command))),
             Class::Subscription => Some(FollowUp::Subscription),
             Class::Multi => Some(FollowUp::Multi),
         };
         self.submit(id, command, class != Class::Fast, follow_up);
+    }
+
+    /// Answers a command that was not admitted.
+    #[cold]
+    fn deny(&mut self, id: SessionId, error: ErrorReply, class: Class, is_in_transaction: bool) {
+        match class {
+            Class::Exec if is_in_transaction => self.abort(
+                id,
+                ErrorReply::new("EXECABORT", format!("Transaction discarded because of: {error}")),
+            ),
+            _ => self.reject(id, error, class == Class::Select),
+        }
     }
 
     /// Gives a command to the node. With a follow-up, the connection waits for the reply.
@@ -470,13 +493,18 @@ impl Core {
                 self.world.push_to_client(id, value);
                 continue;
             };
+            if matches!(follow_up, FollowUp::DryRun | FollowUp::HideKeys) && connection.profile.is_restricted
+            {
+                let account = connection.profile.account.as_ref();
+                hide_keys(&mut value, &|key| account.is_some_and(|account| account.may_read(key)));
+            }
             match follow_up {
                 // A null would claim that the timeout has passed.
                 FollowUp::Cancelled if value.is_null() => {
                     connection.mute_last();
                     connection.close_after_replies();
                 }
-                FollowUp::None | FollowUp::Blocking | FollowUp::Cancelled => {}
+                FollowUp::None | FollowUp::Blocking | FollowUp::Cancelled | FollowUp::HideKeys => {}
                 FollowUp::Select(database) => finish_select(&mut connection.profile, database, &value),
                 FollowUp::Subscription => self.refresh_subscribed(id),
                 FollowUp::Multi => connection.transaction.insert(Box::default()).is_refused = !value.is_ok(),

@@ -6,6 +6,7 @@ use keypact_node::{LogEvent, LogLevel};
 use serde::{Deserialize, Serialize};
 
 use super::sampler::{Cache, Resources, Sample};
+use crate::access::without_key;
 
 /// Ten minutes.
 const SAMPLES_MAX: usize = 600;
@@ -54,11 +55,13 @@ impl History {
         if matches!(event.kind, "script" | "checkpoint") {
             return;
         }
+        // Everyone who may read metrics sees the events.
+        let message = without_key(&event.message, &|_| false);
         let data = Event {
             kind: event.kind.to_owned(),
             warning: event.level != LogLevel::Info,
             group: event.group.map(|group| group.0),
-            message: event.message.chars().take(MESSAGE_CHARS_MAX).collect(),
+            message: message.as_ref().unwrap_or(&event.message).chars().take(MESSAGE_CHARS_MAX).collect(),
         };
         self.sequence += 1;
         push(&mut self.events, Entry { sequence: self.sequence, time_ms, data }, EVENTS_MAX);

@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::sessions::Batch;
 use super::{Request, json};
-use crate::access::Account;
+use crate::access::{Account, hide_keys};
 use crate::admin::http::Viewer;
 
 const REQUESTS_MAX: usize = 64;
@@ -195,6 +195,17 @@ async fn execute(requests: &Requests, words: &[&[u8]]) -> Result<serde_json::Val
     Ok(json::from_reply(&checked(run(requests, None, &[words]).await?.remove(0))?))
 }
 
+/// The same for a command whose reply may have the reason of a cancelled change.
+async fn execute_for(
+    account: &Account,
+    requests: &Requests,
+    words: &[&[u8]],
+) -> Result<serde_json::Value, Failure> {
+    let mut reply = run(requests, None, &[words]).await?.remove(0);
+    hide_keys(&mut reply, &|key| account.may_read(key));
+    Ok(json::from_reply(&checked(reply)?))
+}
+
 async fn profile(
     State(requests): State<Requests>,
     name: Option<Path<String>>,
@@ -208,7 +219,11 @@ async fn profile(
     Ok(respond_json(&json::from_reply(&checked(reply)?)))
 }
 
-async fn list(State(requests): State<Requests>, Path(list): Path<String>) -> Result<Response, Failure> {
+async fn list(
+    State(requests): State<Requests>,
+    Path(list): Path<String>,
+    Extension(viewer): Extension<Viewer>,
+) -> Result<Response, Failure> {
     let words = match list.as_str() {
         "keyspaces" => ["KEYSPACE", "LIST"],
         "nodes" => ["KEYSPACE", "NODES"],
@@ -218,7 +233,7 @@ async fn list(State(requests): State<Requests>, Path(list): Path<String>) -> Res
         "backup" => ["BACKUP", "INFO"],
         _ => return Err(not_found()),
     };
-    Ok(respond_json(&execute(&requests, &words.map(str::as_bytes)).await?))
+    Ok(respond_json(&execute_for(&viewer.account_or_nobody(), &requests, &words.map(str::as_bytes)).await?))
 }
 
 async fn topic(State(requests): State<Requests>, Path(name): Path<String>) -> Result<Response, Failure> {
@@ -233,9 +248,10 @@ async fn keyspace(
     if !["info", "contract", "losses"].contains(&view.as_str()) {
         return Err(not_found());
     }
-    let mut reply = execute(&requests, &[b"KEYSPACE", view.as_bytes(), &json::parse_name(&name)]).await?;
-    // The permission to read metrics does not cover values: a lost command keeps only its name, and its key if the viewer may read that.
     let account = viewer.account_or_nobody();
+    let mut reply =
+        execute_for(&account, &requests, &[b"KEYSPACE", view.as_bytes(), &json::parse_name(&name)]).await?;
+    // The permission to read metrics does not cover values: a lost command keeps only its name, and its key if the viewer may read that.
     let lost = reply
         .as_array_mut()
         .into_iter()
