@@ -199,6 +199,21 @@ def test_many_blocked_readers_all_get_each_change(nodes, count):
                 assert sorted(map(parse, *connection.read()[1])) == sorted(expected)
 
 
+@pytest.mark.parametrize("count", [60, pytest.param(900, marks=pytest.mark.long)])
+def test_idle_watchers_get_their_own_keys_after_other_writes(nodes, count):
+    create(nodes[0], k="PARTITIONS 4 FEED 16mb")
+    cursor = Reader.from_now(nodes, "k").cursor
+    with ExitStack() as stack:
+        connections = [stack.enter_context(nodes[n % 3].connect()) for n in range(count)]
+        for n, connection in enumerate(connections):
+            connection.send("FEED", "READ", "k", cursor, "MATCH", f"k:config:{n}", "BLOCK", 0)
+        for n, connection in enumerate(connections):
+            run(nodes[n % 2], f"MSET k:a {n} k:b {n}", f"SET k:c {n}")
+            assert not has_reply(connection)
+            run(nodes[2], f"MSET k:config:{n} new k:a {n}")
+            assert lines(map(parse, flatten(connection.read()[1]))) == [f"set k:config:{n} new"]
+
+
 @pytest.mark.parametrize("line", ["ALTER k FEED off", "DROP k"])
 def test_a_blocked_reader_learns_that_its_feed_is_gone(nodes, line):
     create(nodes[0], k="PARTITIONS 2 FEED 1mb")

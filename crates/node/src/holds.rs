@@ -2,7 +2,7 @@
 
 use keypact_protocol::GroupId;
 
-use crate::catalog::KeyspaceId;
+use crate::catalog::{GroupDescriptor, KeyspaceId, Relocation};
 use crate::notices::Module;
 use crate::{Catalog, SessionId};
 
@@ -13,7 +13,7 @@ pub(crate) struct Holds {
     pub(crate) transactions_until_ns: u64,
     /// No automatic split starts before this.
     pub(crate) splits_until_ns: u64,
-    /// No move drops a replica before this.
+    /// No move drops a replica before this, unless it is a repair or a drain.
     pub(crate) moves_until_ns: u64,
     /// The same for scans.
     pub(crate) scans_until_ns: u64,
@@ -26,9 +26,24 @@ pub(crate) struct Holds {
 }
 
 impl Holds {
-    /// No replica that a backup or a scan may be reading is dropped before this.
-    pub(crate) fn replicas_until_ns(&self) -> u64 {
-        self.moves_until_ns.max(self.scans_until_ns)
+    /// What may be reading the group's replicas, so that none should be dropped now. Nothing holds up a drain.
+    pub(crate) fn reader_of(
+        &self,
+        catalog: &Catalog,
+        group: &GroupDescriptor,
+        now_ns: u64,
+    ) -> Option<&'static str> {
+        let readers = [(self.moves_until_ns, "a backup"), (self.scans_until_ns, "a FEED SCAN")];
+        let (_, reader) = readers.into_iter().find(|(until_ns, _)| now_ns < *until_ns)?;
+        let is_drained =
+            group.replicas.iter().any(|placement| catalog.topology().is_draining(placement.node));
+        (!is_drained).then_some(reader)
+    }
+
+    /// Whether the retired sources of a relocation stay for such a reader.
+    pub(crate) fn keeps_sources(&self, catalog: &Catalog, relocation: &Relocation, now_ns: u64) -> bool {
+        let mut sources = relocation.sources.iter().filter_map(|group| catalog.group(*group)).peekable();
+        sources.peek().is_some() && sources.all(|group| self.reader_of(catalog, group, now_ns).is_some())
     }
 
     /// Whether a restore of the cluster, or of the group's keyspace, is unfinished.

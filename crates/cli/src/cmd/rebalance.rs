@@ -147,8 +147,10 @@ fn bytes(moves: &[Json]) -> u64 {
 
 fn summary(moves: &[Json]) -> String {
     let text = format!("{}, {} to copy", counted(moves.len(), "move"), size(bytes(moves)));
-    match moves.iter().filter(|row| row["state"] == "blocked").count() {
-        0 => text,
-        blocked => format!("{text}, {blocked} blocked by a node that is down"),
+    let mut blocked = moves.iter().filter(|row| row["state"] == "blocked");
+    // A node of an earlier release names no obstacle.
+    match blocked.next().map(|row| row["obstacle"].as_str().unwrap_or("a node is down")) {
+        None => text,
+        Some(obstacle) => format!("{text}, {} blocked: {obstacle}", 1 + blocked.count()),
     }
 }

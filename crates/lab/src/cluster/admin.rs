@@ -75,6 +75,12 @@ pub(super) fn has_state(row: &Value, state: &str) -> bool {
     field(row, "state").and_then(Value::as_bytes) == Some(state.as_bytes())
 }
 
+/// Whether a row of `KEYSPACE MOVES` waits for a node. A move that waits for a scan or a backup must still end.
+pub(super) fn awaits_node(row: &Value) -> bool {
+    let obstacle = field(row, "obstacle").and_then(Value::as_bytes).unwrap_or_default();
+    has_state(row, "blocked") && !obstacle.ends_with(b"may read the old replica")
+}
+
 impl Admin {
     /// A client's timeout, given the one for a cluster without distances.
     pub(super) fn timeout_ns(&self, local_ns: u64) -> u64 {
@@ -222,7 +228,7 @@ fn plan_audit(keyspaces: &[Keyspace], loses_disks: bool) -> VecDeque<Task> {
 
 fn passes_audit(task: Task, reply: &Value, keyspaces: &mut [Keyspace]) -> bool {
     match task {
-        Task::AwaitMoves => items(reply).is_some_and(|rows| rows.iter().all(|row| has_state(row, "blocked"))),
+        Task::AwaitMoves => items(reply).is_some_and(|rows| rows.iter().all(awaits_node)),
         // A gossip replica may need more time.
         Task::FinalRead(at, key) => {
             !keyspaces[at].contract.may_have_been(Replication::Gossip)

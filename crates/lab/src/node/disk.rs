@@ -31,6 +31,8 @@ pub struct NodeDisk {
     pub(crate) aimed_faults: AimedFaults,
     /// How far the machine's wall clock is ahead, besides the simulator's own errors.
     pub(crate) clock_error_ms: i64,
+    /// The error is corrected once the simulator's wall clock is this far from its start.
+    pub(crate) clock_error_lasts_ms: u64,
     /// Whether the cluster must reach the newest version before the run ends.
     pub(crate) must_upgrade: bool,
 }
@@ -52,6 +54,7 @@ impl NodeDisk {
             workers: WorkerModel::default(),
             aimed_faults: AimedFaults::default(),
             clock_error_ms: 0,
+            clock_error_lasts_ms: u64::MAX,
             must_upgrade: false,
         }
     }
@@ -89,7 +92,11 @@ impl NodeDisk {
 
     /// The clocks as this machine shows them.
     pub(crate) fn clocks(&self, context: Context) -> Context {
-        Context { wall_ms: context.wall_ms.saturating_add_signed(self.clock_error_ms), ..context }
+        /// The wall time at which every run begins.
+        const START_MS: u64 = 1_704_067_200_000;
+        let is_wrong = context.wall_ms.saturating_sub(START_MS) < self.clock_error_lasts_ms;
+        let error_ms = if is_wrong { self.clock_error_ms } else { 0 };
+        Context { wall_ms: context.wall_ms.saturating_add_signed(error_ms), ..context }
     }
 
     pub(crate) fn raise_format(&mut self, version: u32) {

@@ -235,7 +235,12 @@ impl Capture {
         *self.failures.entry((group, node)).or_default() += 1;
         let (partition, NodeId(node)) = (layout::describe(cx.catalog(), group), node);
         if self.phase == Phase::Read {
-            let reason = format!("the snapshot of {partition} on node {node} is no longer available");
+            let has_left =
+                cx.catalog().group(group).is_none_or(|it| it.staying().all(|it| it.node.0 != node));
+            let is_drained = has_left
+                && cx.roster().nodes().iter().any(|it| cx.catalog().topology().is_draining(it.node_id()));
+            let cause = if is_drained { super::DRAINED } else { "is no longer available" };
+            let reason = format!("the snapshot of {partition} on node {node} {cause}");
             self.reply = Some(Value::error("TRYAGAIN", reason));
         } else {
             let reason = "is unavailable or has transactions in doubt";

@@ -33,6 +33,9 @@ use crate::{LogLevel, SessionId, errors};
 
 /// Names the record stream that this release reads and writes.
 pub const FORMAT: &str = "keypact-backup-1";
+/// The end of the error for a snapshot that a drain has taken away. That happens at most once for each replica that is dropped.
+#[doc(hidden)]
+pub const DRAINED: &str = "has moved during a drain";
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// Small enough that encoding one does not delay clients noticeably.

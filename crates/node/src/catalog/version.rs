@@ -144,6 +144,8 @@ features! {
     ReaderOwners = 4,
     /// Observations of health tell whether a stopped import has suspended expiry.
     ImportObservations = 4,
+    /// A leader tells a reader that its partition serves too many scans.
+    ScanLimits = 4,
 }
 
 impl Feature {

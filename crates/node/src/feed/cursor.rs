@@ -21,7 +21,7 @@ const CHECKSUM_BYTES: usize = 6;
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
 /// What a reader has delivered of one log.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Progress {
     /// Everything before it is delivered.
     pub(super) position: u64,
@@ -43,7 +43,7 @@ impl Progress {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) struct KeyspaceCursor {
     /// That of the last handoff which the reader has passed, or of the start of the lineage.
     pub(super) revision: u64,
@@ -51,11 +51,42 @@ pub(super) struct KeyspaceCursor {
     pub(super) logs: Vec<Progress>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+/// Its order serves only maps; see [`Cursor::is_behind`].
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Cursor {
     pub(super) keyspaces: BTreeMap<KeyspaceId, KeyspaceCursor>,
     /// The number of the cluster's feeds that had ended when it was made.
     pub(super) ended_feeds: u64,
+}
+
+impl Cursor {
+    fn logs_mut(&mut self) -> impl Iterator<Item = &mut Progress> {
+        self.keyspaces.values_mut().flat_map(|keyspace| &mut keyspace.logs)
+    }
+
+    pub(super) fn without_times(&self) -> Cursor {
+        let mut cursor = self.clone();
+        cursor.logs_mut().for_each(|log| log.time_ms = 0);
+        cursor
+    }
+
+    /// Takes the later times of a cursor at the same place, so that no reader's times fall.
+    pub(super) fn raise_times(&mut self, other: &Cursor) {
+        let others = other.keyspaces.values().flat_map(|keyspace| &keyspace.logs);
+        self.logs_mut().zip(others).for_each(|(log, other)| log.time_ms = log.time_ms.max(other.time_ms));
+    }
+
+    /// Whether the other has come further in any log.
+    pub(super) fn is_behind(&self, other: &Cursor) -> bool {
+        self.ended_feeds < other.ended_feeds
+            || self.keyspaces.iter().any(|(id, own)| {
+                other.keyspaces.get(id).is_some_and(|other| {
+                    let is_less = |(own, other): (&Progress, &Progress)| own.position < other.position;
+                    own.revision < other.revision
+                        || (own.revision == other.revision && own.logs.iter().zip(&other.logs).any(is_less))
+                })
+            })
+    }
 }
 
 /// How far a `FEED SCAN` has come.

@@ -126,7 +126,7 @@ impl Holder {
             Question::Read { .. } if cx.lacks_feed_setting(ask.keeper) => return Err(Answer::NotYet),
             Question::Read { start: Start::Now { .. }, .. } if is_moving => return Err(Answer::NotYet),
             Question::Read { start: Start::Now { scan: Some(scan) }, .. } => {
-                Some(self.scans.open(cx, (scan, ask.keeper), ask.revision).ok_or(Answer::NotYet)?)
+                Some(self.scans.open(cx, (scan, ask.keeper), ask.revision)?)
             }
             _ => None,
         };

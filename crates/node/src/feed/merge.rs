@@ -8,6 +8,7 @@
 
 use core::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::sync::Arc;
 
 use keypact_data::internal::feed::{Point, Record, Share};
 use keypact_protocol::Bug;
@@ -15,9 +16,11 @@ use keypact_resp::ErrorReply;
 use smallvec::SmallVec;
 
 use super::lane::{Lookup, State};
+use super::lookouts::Audience;
 use super::output::{Header, Output, Part};
 use super::plan::Plan;
 use super::request::{gap, lost};
+use crate::plant::NodeBug;
 
 /// A transaction's time is raised to that of its predecessors by at most this much, so that one wrong clock does not last.
 const RAISE_MS_MAX: u64 = 5_000;
@@ -55,11 +58,30 @@ pub(super) struct Merge {
     pub(super) steps: u64,
     /// Whether it has failed at a flush of only some of a keyspace's partitions.
     pub(super) has_partial_flush: bool,
+    /// Set while a lookout's merge runs. That has no output, and stops before a transaction that any of these readers wants.
+    pub(super) audience: Option<Arc<Audience>>,
+    /// The readers for which it has stopped.
+    pub(super) concerned: Vec<u64>,
 }
 
 impl Merge {
     pub(super) fn new(plan: Plan, output: Output, mode: Mode) -> Merge {
-        Merge { plan, output, mode, passed: 0, skipped_handoffs: 0, steps: 0, has_partial_flush: false }
+        Merge {
+            plan,
+            output,
+            mode,
+            passed: 0,
+            skipped_handoffs: 0,
+            steps: 0,
+            has_partial_flush: false,
+            audience: None,
+            concerned: Vec::new(),
+        }
+    }
+
+    #[inline]
+    fn must_stop(&self) -> bool {
+        self.output.is_full() || !self.concerned.is_empty()
     }
 
     /// Whether everything is delivered that had committed when the call first heard from each log.
@@ -84,7 +106,9 @@ impl Merge {
     /// An estimate for [`Merge::run`].
     pub(super) fn cost_ns(&self) -> u64 {
         const BYTE_NS: u64 = 5;
-        self.plan.lanes.iter().map(|lane| 50 + lane.backlog_bytes() * BYTE_NS).sum()
+        const READERS_PER_NS: u64 = 2;
+        let byte_ns = BYTE_NS + self.audience.as_ref().map_or(0, |it| it.len() as u64 / READERS_PER_NS);
+        self.plan.lanes.iter().map(|lane| 50 + lane.backlog_bytes() * byte_ns).sum()
     }
 
     /// Delivers what it can. It stops when it has reached the reader's start.
@@ -99,7 +123,7 @@ impl Merge {
             }
             // The next record of such a lane may be the earliest.
             let awaits_records = self.plan.lanes.iter().any(|lane| lane.is_starved() && !lane.is_late);
-            if self.output.is_full() || (self.mode == Mode::Reading && awaits_records) {
+            if self.must_stop() || (self.mode == Mode::Reading && awaits_records) {
                 return Ok(());
             }
             self.drain()?;
@@ -200,7 +224,7 @@ impl Merge {
                 let lane = &self.plan.lanes[index];
                 if lane.position() >= fences[index]
                     || (lane.is_starved() && !lane.is_late)
-                    || self.output.is_full()
+                    || self.must_stop()
                 {
                     return Ok(());
                 }
@@ -268,7 +292,12 @@ impl Merge {
         let own_ms = records.iter().map(|record| record.time_ms).max().unwrap_or(0);
         let earlier_ms = involved.iter().map(|lane| plan.lanes[*lane].progress.time_ms).max().unwrap_or(0);
         let time_ms = earlier_ms.clamp(own_ms, own_ms + RAISE_MS_MAX);
-        if self.mode != Mode::Skipping {
+        if let Some(audience) = &self.audience {
+            self.concerned = audience.concerned_by(&records);
+            if !self.concerned.is_empty() && !NodeBug::LookoutOvershoots.is_planted() {
+                return Ok(());
+            }
+        } else if self.mode != Mode::Skipping {
             let parts = involved.iter().zip(&records).map(|(lane, record)| {
                 let keyspace = plan.keyspace_of(*lane);
                 Part { changes: &record.changes, label: &keyspace.label, partitions: keyspace.partitions }

@@ -148,6 +148,8 @@ pub(super) enum Answer {
     Page {
         is_last: bool,
     },
+    /// The partition serves as many scans as it can. From cluster version 4 on; before, the answer is `NotYet`.
+    TooManyScans,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

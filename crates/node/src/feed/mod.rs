@@ -4,6 +4,7 @@
 //! at the client's node    task.rs      one call           plan.rs     its logs, from the cursor and the catalog
 //!                         merge.rs     their order        lane.rs     one log          output.rs   the reply
 //!                         questions.rs retries            readers.rs  named readers    cursor.rs
+//!                         lookouts.rs  one read for many blocked readers
 //! at a group's leader     holder.rs    answers            scans.rs    the scans of its replicas
 //! ```
 //! The logs are part of the partitions (`keypact_data`'s `feed`), and the catalog has their lineage.
@@ -12,6 +13,7 @@ mod cursor;
 mod holder;
 mod lane;
 mod link;
+mod lookouts;
 mod merge;
 mod message;
 mod output;
@@ -29,12 +31,14 @@ use keypact_data::{Command, describe};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
 
+use self::cursor::Cursor;
 pub(crate) use self::cursor::cursor_at;
 use self::holder::Holder;
 use self::link::Link;
+use self::lookouts::{Arrival, Lookouts};
 use self::message::{Envelope, Message};
 pub use self::readers::FeedReader;
-use self::readers::{Survey, User};
+use self::readers::{Save, Survey, User};
 use self::request::{Options, Origin, Selection, reader_name};
 use self::task::{Finished, Purpose, Ran, Task};
 use crate::catalog::{Feature, Table};
@@ -58,10 +62,19 @@ mod tag {
 /// Who gets a task's result.
 enum Recipient {
     Client(Caller),
-    /// The cursor is stored under this key first.
-    Catalog(Caller, Bytes, User),
+    /// The cursor is stored first.
+    Catalog(Caller, Save),
+    /// The parked readers get a lookout's error.
+    Audience,
     /// A survey, and the index of the reader in it.
     Survey(u64, usize),
+}
+
+/// A change of the catalog in flight.
+enum Change {
+    Save(Save, Cursor),
+    /// With whether the reader existed.
+    Forget(bool),
 }
 
 struct Running {
@@ -78,6 +91,7 @@ struct Running {
 pub(crate) struct Feeds {
     link: Link,
     holder: Holder,
+    lookouts: Lookouts,
     tasks: BTreeMap<u64, Running>,
     last_id: u64,
     by_session: BTreeMap<SessionId, u64>,
@@ -88,8 +102,8 @@ pub(crate) struct Feeds {
     watchers: BTreeSet<(GroupId, u64)>,
     /// The catalog revision that the tasks were last told of.
     revision: u64,
-    /// By tag, the changes of the catalog in flight, each with its reply in case of success.
-    changes: BTreeMap<u64, (Caller, Value)>,
+    /// By tag.
+    changes: BTreeMap<u64, (Caller, Change)>,
     surveys: BTreeMap<u64, Survey>,
     is_survey_due: bool,
     /// The result of the last survey without a client.
@@ -138,7 +152,7 @@ impl Feeds {
 
     /// The number of such connections. O(calls).
     pub(crate) fn blocked_count(&self) -> usize {
-        self.tasks.values().filter(|running| running.task.may_block()).count()
+        self.by_session.values().filter(|id| self.tasks[id].task.may_block()).count()
     }
 
     /// Ends such a call as its timeout would, or with an error. Returns whether there was one.
@@ -188,14 +202,15 @@ impl Feeds {
             }
             "feed|save" => {
                 let key = readers::key_of(&selection, &reader_name(argument(3))?);
-                recipient = Recipient::Catalog(caller, key, User::of(command));
-                (Purpose::Resolve, Origin::of_read(cx, argument(4))?, Options::default())
+                let origin = Origin::of_read(cx, argument(4))?;
+                recipient = Recipient::Catalog(caller, Save::new(cx, User::of(command), key, &origin));
+                (Purpose::Resolve, origin, Options::default())
             }
             _ => {
                 let key = readers::key_of(&selection, &reader_name(argument(3))?);
                 let exists = cx.catalog().record(Table::FeedReaders, &key).is_some();
                 let entry = readers::forget(cx, &User::of(command), key)?;
-                self.change_catalog(cx, caller, entry, Value::Integer(exists.into()));
+                self.change_catalog(cx, caller, entry, Change::Forget(exists));
                 return Ok(());
             }
         };
@@ -219,13 +234,41 @@ impl Feeds {
         if let Recipient::Client(caller) | Recipient::Catalog(caller, ..) = &running.recipient {
             self.by_session.remove(&caller.session);
         }
+        self.lookouts.remove(id);
+        self.unpark(id);
         Some(running)
     }
 
-    fn change_catalog(&mut self, cx: &mut Services<'_>, caller: Caller, entry: Bytes, reply: Value) {
+    /// Takes a reader from its lookout, if it has one. A lookout ends with its last reader.
+    fn unpark(&mut self, id: u64) {
+        if let Some(lookout) = self.lookouts.leave(id) {
+            self.remove(lookout);
+        }
+    }
+
+    fn change_catalog(&mut self, cx: &mut Services<'_>, caller: Caller, entry: Bytes, change: Change) {
         self.last_id += 1;
-        self.changes.insert(self.last_id, (caller, reply));
+        self.changes.insert(self.last_id, (caller, change));
         cx.change_catalog(self.last_id, entry);
+    }
+
+    fn save(&mut self, cx: &mut Services<'_>, caller: Caller, mut save: Save, cursor: Cursor) {
+        match save.entry(cx, &cursor) {
+            Ok(entry) => self.change_catalog(cx, caller, entry, Change::Save(save, cursor)),
+            Err(error) => cx.reply(caller.session, caller.seq, error.into()),
+        }
+    }
+
+    fn finish_change(&mut self, cx: &mut Services<'_>, tag: u64, outcome: Value) {
+        let Some((caller, change)) = self.changes.remove(&tag) else { return };
+        let reply = match change {
+            Change::Save(save, cursor) if save.may_repeat(&outcome) => {
+                return self.save(cx, caller, save, cursor);
+            }
+            Change::Forget(has_existed) if outcome.is_ok() => Value::Integer(has_existed.into()),
+            _ => outcome,
+        };
+        cx.reply(caller.session, caller.seq, reply);
     }
 
     fn survey(&mut self, cx: &mut Services<'_>, caller: Option<Caller>) {
@@ -314,11 +357,7 @@ impl Feeds {
                 self.link.incoming.extend(running.postponed.drain(..));
                 self.active.insert(id);
             }
-            Notice::Reply { tag, value } => {
-                if let Some((caller, reply)) = self.changes.remove(&tag) {
-                    cx.reply(caller.session, caller.seq, if value.is_ok() { reply } else { value });
-                }
-            }
+            Notice::Reply { tag, value } => self.finish_change(cx, tag, value),
             Notice::Closed(session) => {
                 if let Some(mut running) =
                     self.by_session.get(&session).copied().and_then(|id| self.remove(id))
@@ -369,21 +408,65 @@ impl Feeds {
             self.receive(cx, from, envelope);
         }
         while let Some(id) = self.active.pop_first() {
-            let Some(running) = self.tasks.get_mut(&id) else { continue };
-            if let Some(result) = running.task.advance(cx, &mut self.link) {
-                self.finish(cx, id, result);
-                continue;
-            }
-            // Before the answers, because the report of a change may overtake one.
-            for log in running.task.asked_logs().filter(|log| running.watched.insert(*log)) {
-                self.watchers.insert((log, id));
-            }
-            self.wakes.remove(&(running.wake_ns, id));
-            running.wake_ns = running.task.wake_ns(cx);
-            self.wakes.insert((running.wake_ns, id));
+            self.advance(cx, id);
         }
         self.set_timer(cx);
         self.link.flush(cx);
+    }
+
+    fn advance(&mut self, cx: &mut Services<'_>, id: u64) {
+        let Some(running) = self.tasks.get_mut(&id) else { return };
+        if let Some(cursor) = self.lookouts.cursor_of(id) {
+            if running.task.is_block_over(cx) {
+                self.finish(cx, id, Ok(Finished::of_read(cx, cursor, Vec::new())));
+            }
+            return;
+        }
+        let audience = self.lookouts.depart(id);
+        if let Some(result) = running.task.advance(cx, &mut self.link, audience.as_ref()) {
+            return self.finish(cx, id, result);
+        }
+        // Before the answers, because the report of a change may overtake one.
+        for log in running.task.asked_logs().filter(|log| running.watched.insert(*log)) {
+            self.watchers.insert((log, id));
+        }
+        // A lone reader would gain nothing, and hear of a change one round trip later.
+        let parked = (self.by_session.len() > 1).then(|| running.task.park(cx, &mut self.link)).flatten();
+        self.wakes.remove(&(running.wake_ns, id));
+        running.wake_ns = match parked {
+            Some(_) => running.task.block_end_ns().expect("only a blocked reader is parked"),
+            None => running.task.wake_ns(cx),
+        };
+        self.wakes.insert((running.wake_ns, id));
+        if let Some((selection, cursor, filter)) = parked {
+            let task = |lookout| Task::lookout(cx, lookout, selection.clone(), cursor.clone());
+            let lookout = self.start(Recipient::Audience, task);
+            self.lookouts.add(lookout, &selection, cursor.clone(), (id, filter));
+            self.settle_lookout(cx, lookout, cursor, Vec::new());
+        } else if let Some((cursor, concerned)) = audience.and_then(|_| running.task.sighting()) {
+            self.settle_lookout(cx, id, cursor, concerned);
+        }
+    }
+
+    /// Notes where a lookout has stopped, and lets the readers continue that want the next transaction.
+    fn settle_lookout(&mut self, cx: &Services<'_>, id: u64, cursor: Cursor, concerned: Vec<u64>) {
+        if let Arrival::Joined { heir, raised } = self.lookouts.arrive(id, cursor) {
+            self.remove(id);
+            raised.into_iter().for_each(|cursor| self.resume(cx, heir, cursor));
+        }
+        self.active.extend((!concerned.is_empty()).then_some(id));
+        for reader in concerned {
+            // It may have left while a job had the merge.
+            let Some(cursor) = self.lookouts.cursor_of(reader).cloned() else { continue };
+            self.resume(cx, reader, cursor);
+            self.unpark(reader);
+        }
+    }
+
+    fn resume(&mut self, cx: &Services<'_>, id: u64, cursor: Cursor) {
+        let running = self.tasks.get_mut(&id).expect("a task that ends is taken from the lookouts");
+        running.task.resume(cx, &mut self.link, cursor);
+        self.active.insert(id);
     }
 
     /// For the next task that is not due yet.
@@ -394,19 +477,21 @@ impl Feeds {
     }
 
     fn finish(&mut self, cx: &mut Services<'_>, id: u64, result: Result<Finished, ErrorReply>) {
+        let audience = self.lookouts.remove(id);
         let Some(Running { recipient, .. }) = self.remove(id) else { return };
         let (caller, reply) = match (recipient, result) {
+            (Recipient::Audience, result) => {
+                let Err(error) = result else { unreachable!("a lookout has no changes and no timeout") };
+                return audience.into_iter().for_each(|reader| self.finish(cx, reader, Err(error.clone())));
+            }
             (Recipient::Survey(survey, index), result) => {
                 let lag = result
                     .map(|it| if let Finished::Lag(lag) = it { lag } else { unreachable!("it measures") });
                 self.surveys.entry(survey).and_modify(|survey| survey.record(index, lag));
                 return self.finish_survey(cx, survey);
             }
-            (Recipient::Catalog(caller, key, user), Ok(Finished::Cursor(cursor))) => {
-                match readers::save(cx, &user, &key, &cursor) {
-                    Ok(entry) => return self.change_catalog(cx, caller, entry, Value::ok()),
-                    Err(error) => (caller, error.into()),
-                }
+            (Recipient::Catalog(caller, save), Ok(Finished::Cursor(cursor))) => {
+                return self.save(cx, caller, save, cursor);
             }
             (Recipient::Client(caller) | Recipient::Catalog(caller, ..), result) => match result {
                 Ok(Finished::Reply(reply)) => (caller, reply),

@@ -71,6 +71,8 @@ pub(super) struct Output {
     /// Whether `items` are changes rather than transactions.
     is_flat: bool,
     pub(super) items: Vec<Value>,
+    /// Whether the filter has dropped a change.
+    pub(super) has_filtered: bool,
     bytes: usize,
     ids: BytesMut,
 }
@@ -166,6 +168,8 @@ impl Output {
             }
             if self.filter.allows(change.key) {
                 changes.push(self.render(header, part, &change));
+            } else {
+                self.has_filtered = true;
             }
         }
     }

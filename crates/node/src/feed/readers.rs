@@ -8,7 +8,7 @@ use keypact_data::Command;
 use keypact_resp::{ErrorReply, Value};
 
 use super::cursor::{Cursor, Text};
-use super::request::Selection;
+use super::request::{Origin, Selection};
 use super::task::Lag;
 use crate::catalog::{Feature, RecordChange, Table, Update};
 use crate::services::Services;
@@ -18,6 +18,9 @@ use crate::session::{Caller, put};
 const READERS_MAX: usize = 1_024;
 /// So that one user cannot keep the others from having any.
 const READERS_PER_USER_MAX: usize = 128;
+
+/// How often a save is proposed if other saves of the same reader keep overtaking it.
+const SAVE_ATTEMPTS_MAX: u32 = 32;
 
 /// The value of a reader's row.
 struct Row<'a> {
@@ -51,19 +54,13 @@ impl User {
         User { name: command.caller_name().map(<[u8]>::to_vec), is_administrator }
     }
 
-    /// Fails if the reader belongs to another user. Returns the condition under which that still holds when the change is applied.
-    fn check_owner(&self, cx: &Services<'_>, key: &[u8]) -> Result<Option<RecordChange>, ErrorReply> {
-        let row = cx.catalog().record(Table::FeedReaders, key);
+    /// Fails if the reader belongs to another user.
+    fn check_owner(&self, row: Option<&Bytes>) -> Result<(), ErrorReply> {
         match row.and_then(|value| owner_of(value)) {
-            _ if self.is_administrator || !cx.catalog().supports(Feature::ReaderOwners) => Ok(None),
-            Some(owner) if Some(owner) == self.name.as_deref() => Ok(None),
-            Some(_) => Err(ErrorReply::fixed("NOPERM", "this reader belongs to another user")),
-            // This node's catalog may be behind.
-            None => Ok(Some(RecordChange::ExpectValue {
-                table: Table::FeedReaders,
-                key: Bytes::copy_from_slice(key),
-                value: row.cloned(),
-            })),
+            Some(owner) if !self.is_administrator && Some(owner) != self.name.as_deref() => {
+                Err(ErrorReply::fixed("NOPERM", "this reader belongs to another user"))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -151,25 +148,74 @@ pub(super) fn stored_cursor(
     })
 }
 
-/// The catalog entry that stores a cursor.
-pub(super) fn save(cx: &Services<'_>, user: &User, key: &[u8], cursor: &Cursor) -> Result<Bytes, ErrorReply> {
-    let (condition, row) = (user.check_owner(cx, key)?, cx.catalog().record(Table::FeedReaders, key));
-    if row.is_none() {
-        user.check_limits(cx)?;
-    }
-    let mut value = [&cx.wall_ms().to_be_bytes()[..], cursor.to_text(cx).as_bytes()].concat();
-    let saver = user.name.as_deref().filter(|_| cx.catalog().supports(Feature::ReaderOwners));
-    if let Some(owner) = row.and_then(|value| owner_of(value)).or(saver) {
-        value.push(b' ');
-        value.extend_from_slice(owner);
-    }
-    Ok(Update::Records(condition.into_iter().chain([put(Table::FeedReaders, key, &value)]).collect())
-        .encode())
+/// The condition that a reader's row is still as this node's catalog has it.
+fn is_unchanged(cx: &Services<'_>, key: &Bytes) -> Option<RecordChange> {
+    let (table, value) = (Table::FeedReaders, cx.catalog().record(Table::FeedReaders, key).cloned());
+    cx.catalog().supports(Feature::ReaderOwners).then(|| RecordChange::ExpectValue {
+        table,
+        key: key.clone(),
+        value,
+    })
 }
 
-/// The catalog entry that deletes one.
+/// One `FEED SAVE`.
+///
+/// Its entry applies only to the row for which it was made, and is made again if that has changed. A cursor may lie before the one that
+/// was stored when the command arrived, since a user may want to read again. It may not lie before one that was stored later.
+pub(super) struct Save {
+    user: User,
+    key: Bytes,
+    row_at_arrival: Option<Bytes>,
+    /// Its cursor is `0`, which means the same however late it comes.
+    is_rewind: bool,
+    attempts: u32,
+}
+
+impl Save {
+    pub(super) fn new(cx: &Services<'_>, user: User, key: Bytes, origin: &Origin) -> Save {
+        let row_at_arrival = cx.catalog().record(Table::FeedReaders, &key).cloned();
+        Save { user, key, row_at_arrival, is_rewind: matches!(origin, Origin::Oldest), attempts: 0 }
+    }
+
+    /// The catalog entry that stores the cursor.
+    pub(super) fn entry(&mut self, cx: &Services<'_>, cursor: &Cursor) -> Result<Bytes, ErrorReply> {
+        let row = cx.catalog().record(Table::FeedReaders, &self.key);
+        self.user.check_owner(row)?;
+        if row.is_none() {
+            self.user.check_limits(cx)?;
+        }
+        let newer = row.filter(|_| !self.is_rewind && row != self.row_at_arrival.as_ref());
+        let stored = newer.and_then(|value| Cursor::from_text(cx, split_row(value)?.cursor));
+        if stored.is_some_and(|stored| cursor.is_behind(&stored)) {
+            let text = "another save has moved this reader further meanwhile; nothing was changed";
+            return Err(ErrorReply::fixed("TRYAGAIN", text));
+        }
+        let mut value = [&cx.wall_ms().to_be_bytes()[..], cursor.to_text(cx).as_bytes()].concat();
+        let saver = self.user.name.as_deref().filter(|_| cx.catalog().supports(Feature::ReaderOwners));
+        if let Some(owner) = row.and_then(|value| owner_of(value)).or(saver) {
+            value.push(b' ');
+            value.extend_from_slice(owner);
+        }
+        self.attempts += 1;
+        let changes =
+            is_unchanged(cx, &self.key).into_iter().chain([put(Table::FeedReaders, &self.key, &value)]);
+        Ok(Update::Records(changes.collect()).encode())
+    }
+
+    /// Whether its entry has failed only because the row had changed. This node's catalog then has that change.
+    pub(super) fn may_repeat(&self, outcome: &Value) -> bool {
+        self.attempts < SAVE_ATTEMPTS_MAX
+            && matches!(outcome, Value::Error(error) if error.message.starts_with("CONFLICT"))
+    }
+}
+
+/// The catalog entry that deletes a reader.
 pub(super) fn forget(cx: &Services<'_>, user: &User, key: Bytes) -> Result<Bytes, ErrorReply> {
-    let condition = user.check_owner(cx, &key)?;
+    let row = cx.catalog().record(Table::FeedReaders, &key);
+    user.check_owner(row)?;
+    // This node's catalog may not have the owner yet.
+    let may_have_other_owner = !user.is_administrator && row.and_then(|value| owner_of(value)).is_none();
+    let condition = is_unchanged(cx, &key).filter(|_| may_have_other_owner);
     let deletion = RecordChange::Delete { table: Table::FeedReaders, key };
     Ok(Update::Records(condition.into_iter().chain([deletion]).collect()).encode())
 }

@@ -6,12 +6,13 @@ use keypact_data::glob;
 use keypact_data::internal::feed::{Point, ScanPage};
 use keypact_protocol::GroupId;
 
+use super::message::Answer;
 use super::tag;
-use crate::Catalog;
+use crate::catalog::{Catalog, Feature};
 use crate::services::Services;
 
-/// Each open scan adds work to every write of its partition. Further ones wait.
-const OPEN_MAX: usize = 64;
+/// Each open scan adds work to every write of its partition. Further ones wait briefly, and then fail.
+pub(super) const OPEN_MAX: usize = 64;
 /// Beyond this many leases, finished scans give up the last page that they keep for a repeated call.
 const LEASES_MAX: usize = 1_024;
 
@@ -44,28 +45,31 @@ fn close(cx: &mut Services<'_>, scan: u64, parts: BTreeMap<GroupId, Part>) {
 }
 
 impl Scans {
-    /// Begins a scan of a partition that is here, unless it has begun. Returns the point whose state it shows, or `None` if it must wait.
+    /// Begins a scan of a partition that is here, unless it has begun. Returns the point whose state it shows, or why it must wait.
     pub(super) fn open(
         &mut self,
         cx: &mut Services<'_>,
         (scan, group): (u64, GroupId),
         reader_revision: u64,
-    ) -> Option<Point> {
+    ) -> Result<Point, Answer> {
         if let Some(part) = self.0.get(&scan).and_then(|lease| lease.parts.get(&group)) {
-            return Some(part.start);
+            return Ok(part.start);
         }
         // An older catalog than the reader's may not route any key to a new keyspace yet, and the scan would show none.
         if cx.catalog().revision() < reader_revision {
-            return None;
+            return Err(Answer::NotYet);
         }
-        let catalog = cx.catalog().clone_routing();
-        let partition = cx.partition_mut(group).filter(|partition| partition.feed_scan_count() < OPEN_MAX)?;
-        let start = partition.feed_point()?;
+        let (catalog, may_tell) = (cx.catalog().clone_routing(), cx.catalog().supports(Feature::ScanLimits));
+        let partition = cx.partition_mut(group).ok_or(Answer::NotYet)?;
+        if partition.feed_scan_count() >= OPEN_MAX {
+            return Err(if may_tell { Answer::TooManyScans } else { Answer::NotYet });
+        }
+        let start = partition.feed_point().ok_or(Answer::NotYet)?;
         partition.begin_feed_scan(scan);
         let part = Part { start, catalog, pages: 0, page: ScanPage::default() };
         self.0.entry(scan).or_default().parts.insert(group, part);
         self.renew(cx, scan, GroupId(0), true);
-        Some(start)
+        Ok(start)
     }
 
     /// The next page, or the last one again. `None` if the scan has neither.

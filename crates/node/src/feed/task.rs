@@ -9,14 +9,19 @@
 //! every transaction with a retired group whose log is gone.
 
 mod answers;
+mod parking;
+
+use std::sync::Arc;
 
 use keypact_data::internal::feed::Frontier;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
 
+use self::parking::Pace;
 use super::cursor::{Cursor, ScanCursor, Text};
 use super::lane::State;
 use super::link::Link;
+use super::lookouts::Audience;
 use super::merge::{Merge, Mode};
 use super::message::{Ask, Message, Question, Start, Subject, frontier_of, ids_of};
 use super::output::{Header, Label, Output};
@@ -73,6 +78,12 @@ pub(super) enum Finished {
     Cursor(Cursor),
 }
 
+impl Finished {
+    pub(super) fn of_read(cx: &Services<'_>, cursor: &Cursor, transactions: Vec<Value>) -> Finished {
+        Finished::Reply(Value::Array(vec![Value::bulk(cursor.to_text(cx)), Value::Array(transactions)]))
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     Planning,
@@ -110,6 +121,8 @@ pub(super) struct Task {
     /// When it last advanced, or began to wait for a leader after it was caught up.
     progress_ns: u64,
     poll_ns: u64,
+    /// Only a lookout has one.
+    pace: Option<Pace>,
 }
 
 impl Task {
@@ -140,6 +153,7 @@ impl Task {
             arrived_ms: cx.wall_ms(),
             progress_ns: cx.now_ns(),
             poll_ns: cx.now_ns() + POLL_NS,
+            pace: None,
         }
     }
 
@@ -153,11 +167,12 @@ impl Task {
         self.questions.logs()
     }
 
-    /// Does what can be done. Returns its result, or `None` if it waits.
+    /// Does what can be done. Returns its result, or `None` if it waits. A lookout needs its audience.
     pub(super) fn advance(
         &mut self,
         cx: &mut Services<'_>,
         link: &mut Link,
+        audience: Option<&Arc<Audience>>,
     ) -> Option<Result<Finished, ErrorReply>> {
         if self.is_in_job() {
             return None;
@@ -175,7 +190,7 @@ impl Task {
             let step = match (self.failure.take(), phase) {
                 (Some(failure), _) => Err(failure),
                 (_, Phase::Planning) => self.plan(cx, link),
-                (_, Phase::Merging) => self.merge(cx, link),
+                (_, Phase::Merging) => self.merge(cx, link, audience),
                 (_, Phase::Paging) => self.page(cx, link),
                 _ if !self.questions.is_empty() => Ok(None),
                 (_, Phase::Locating) => self.located(cx, link),
@@ -197,7 +212,7 @@ impl Task {
             Some(result) => Some(result),
             None => {
                 self.questions.send_due(cx, link);
-                self.follow_lateness().then(|| self.advance(cx, link))?
+                self.follow_lateness().then(|| self.advance(cx, link, audience))?
             }
         }
     }
@@ -212,6 +227,7 @@ impl Task {
                 // Only the merge polls, and moves that time on.
                 let poll_ns = if self.phase == Phase::Merging { self.poll_ns } else { u64::MAX };
                 let others_ns = self.questions.due_ns.min(poll_ns).min(self.deadline_ns(cx));
+                let others_ns = self.pace.and_then(Pace::resume_ns).map_or(others_ns, |it| it.min(others_ns));
                 block_ns.min(others_ns.max(cx.now_ns() + 1))
             }
         }
@@ -226,10 +242,14 @@ impl Task {
         self.options.block_ms = None;
     }
 
-    fn block_end_ns(&self) -> Option<u64> {
+    pub(super) fn block_end_ns(&self) -> Option<u64> {
         let end_ns =
             |ms: u64| if ms == 0 { u64::MAX } else { self.arrived_ns.saturating_add(ms.saturating_mul(MS)) };
         self.options.block_ms.map(end_ns)
+    }
+
+    pub(super) fn is_block_over(&self, cx: &Services<'_>) -> bool {
+        self.block_end_ns().is_none_or(|end_ns| cx.now_ns() >= end_ns)
     }
 
     fn is_idle(&self) -> bool {
@@ -490,7 +510,7 @@ impl Task {
         Ok(None)
     }
 
-    fn merge(&mut self, cx: &mut Services<'_>, link: &mut Link) -> Step {
+    fn merge(&mut self, cx: &mut Services<'_>, link: &mut Link, audience: Option<&Arc<Audience>>) -> Step {
         let is_idle = self.is_idle();
         if cx.now_ns() >= self.poll_ns {
             self.poll_ns = cx.now_ns() + POLL_NS;
@@ -499,7 +519,8 @@ impl Task {
         }
         self.progress_ns = if is_idle { cx.now_ns() } else { self.progress_ns };
         while core::mem::take(&mut self.is_dirty) {
-            let (merge, id) = (self.merge.take().expect("no job has it"), self.id);
+            let (mut merge, id) = (self.merge.take().expect("no job has it"), self.id);
+            merge.audience = audience.cloned();
             let cost_ns = merge.cost_ns();
             if !cx.admit_inline(cost_ns) {
                 self.changed_in_job = Some(Vec::new());
@@ -509,7 +530,7 @@ impl Task {
             self.on_merged(cx, Ran::of(merge));
             self.failure.take().map_or(Ok(()), Err)?;
         }
-        let is_over = self.block_end_ns().is_none_or(|end_ns| cx.now_ns() >= end_ns);
+        let is_over = self.is_block_over(cx);
         let (has_changes, merge) = (self.has_changes(), self.merge.as_ref().expect("no job has it"));
         let (has_started, is_full, is_caught_up) =
             (merge.mode == Mode::Reading, merge.output.is_full(), merge.is_caught_up());
@@ -528,6 +549,9 @@ impl Task {
     }
 
     fn ask_for_merge(&mut self, cx: &Services<'_>, link: &mut Link) {
+        if self.must_pause(cx.now_ns()) {
+            return;
+        }
         for index in 0..self.planned().plan.lanes.len() {
             let lane = &self.merge.as_ref().expect("no job has it").plan.lanes[index];
             match lane.wanted.filter(|id| lane.state == State::Active && !lane.lookups.contains_key(id)) {
@@ -543,8 +567,7 @@ impl Task {
 
     fn read_reply(&mut self, cx: &Services<'_>) -> Finished {
         let Merge { plan, output, .. } = self.planned();
-        let transactions = Value::Array(core::mem::take(&mut output.items));
-        Finished::Reply(Value::Array(vec![Value::bulk(plan.cursor().to_text(cx)), transactions]))
+        Finished::of_read(cx, &plan.cursor(), core::mem::take(&mut output.items))
     }
 
     fn scan_reply(&mut self, cx: &Services<'_>) -> Finished {
@@ -588,6 +611,7 @@ pub(super) struct Ran {
 impl Ran {
     fn of(mut merge: Box<Merge>) -> Ran {
         let (steps, mode, result) = (merge.steps, merge.mode, merge.run());
+        merge.audience = None;
         Ran { result, has_advanced: merge.steps > steps, has_started: merge.mode != mode, merge }
     }
 }

@@ -12,24 +12,24 @@ use crate::wire::Frame;
 
 const READER: u64 = 7;
 
-fn ok(cluster: &mut Cluster, text: &str) {
+pub(super) fn ok(cluster: &mut Cluster, text: &str) {
     let node = *cluster.nodes.keys().next().expect("a node runs");
     let reply = cluster.call(node, 1, text);
     assert!(!matches!(reply, Value::Error(_)), "{text}: {reply:?}");
 }
 
-fn with_feed(options: &str) -> Cluster {
+pub(super) fn with_feed(options: &str) -> Cluster {
     let mut cluster = Cluster::current(3, |_| ());
     ok(&mut cluster, &format!("KEYSPACE CREATE k {options}"));
     cluster
 }
 
-fn items(value: &Value) -> &[Value] {
+pub(super) fn items(value: &Value) -> &[Value] {
     let Value::Array(items) = value else { panic!("not a list: {value:?}") };
     items
 }
 
-fn text(value: &Value) -> String {
+pub(super) fn text(value: &Value) -> String {
     match value {
         Value::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         Value::Null => "-".to_owned(),
@@ -45,7 +45,7 @@ fn describe(changes: &Value) -> String {
     changes.join(", ")
 }
 
-fn parse(reply: &Value) -> (String, Vec<String>) {
+pub(super) fn parse(reply: &Value) -> (String, Vec<String>) {
     (text(&items(reply)[0]), items(&items(reply)[1]).iter().map(describe).collect())
 }
 
@@ -64,7 +64,7 @@ fn read_all(cluster: &mut Cluster, cursor: &mut String, count: usize) -> Vec<Str
     all
 }
 
-fn now(cluster: &mut Cluster) -> String {
+pub(super) fn now(cluster: &mut Cluster) -> String {
     let mut cursor = "$".to_owned();
     assert_eq!(read_all(cluster, &mut cursor, 10), [""; 0]);
     cursor

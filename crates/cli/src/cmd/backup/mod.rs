@@ -127,12 +127,13 @@ impl Backup {
         let location = Location::open(&self.target, &self.s3.options(), true)?;
         let manifest = loop {
             match self.copy(&mut session, &location, &encoding) {
-                Err(error) if error.is_transient() && attempt < ATTEMPTS => {
-                    note(format!("{error}; starting over"))
+                Err(error) if error.is_displaced() || (error.is_transient() && attempt < ATTEMPTS) => {
+                    note(format!("{error}; starting over"));
+                    attempt += u32::from(!error.is_displaced());
                 }
                 result => break result?,
             }
-            (session, attempt) = (Session::open(&self.connect)?, attempt + 1);
+            session = Session::open(&self.connect)?;
         };
         Summary::new(&manifest).print("backed up", began, self.json)
     }

@@ -34,6 +34,11 @@ impl Error {
         ["TRYAGAIN", "UNCERTAIN", "CLUSTERDOWN"].iter().any(|code| self.has_code(code))
     }
 
+    /// Whether a drain has moved a replica that the backup was reading.
+    pub(super) fn is_displaced(&self) -> bool {
+        matches!(self, Error::Refused(reply) if reply.message.ends_with(keypact_node::backup::DRAINED))
+    }
+
     pub(super) fn is_transient(&self) -> bool {
         matches!(self, Error::Connection(_)) || self.has_code("TRYAGAIN")
     }

@@ -8,7 +8,7 @@ use keypact_resp::Value;
 use super::change::{each, parse, received, text};
 use super::commands::ELEMENTS;
 use super::facts::{NAMES, owner};
-use crate::cluster::admin::has_state;
+use crate::cluster::admin::awaits_node;
 use crate::cluster::history::{field, items};
 
 /// Three calls, which ask for the keys, their types and their values.
@@ -28,7 +28,7 @@ impl Audit {
     pub(super) fn answered(&mut self, replies: &[Value]) -> Option<Vec<String>> {
         let mut replies = replies.iter().map(received);
         let Some(keys) = &self.keys else {
-            items(&replies.next()?)?.iter().all(|row| has_state(row, "blocked")).then_some(())?;
+            items(&replies.next()?)?.iter().all(awaits_node).then_some(())?;
             let keys = self.keys.insert(each(&replies.next()?, parse)?);
             return Some(keys.iter().map(|key| format!("TYPE {key}")).collect());
         };

@@ -75,6 +75,8 @@ pub(super) struct Facts {
     pub(super) flushes: Flushes,
     /// The seed has no faults.
     pub(super) is_calm: bool,
+    /// A drain was requested, which may take the replica of a scan.
+    pub(super) has_drained: bool,
     /// Every keyspace has had a feed, so that writes can begin.
     pub(super) is_ready: bool,
     pub(super) is_healed: bool,

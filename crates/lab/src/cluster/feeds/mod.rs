@@ -167,6 +167,14 @@ impl Scenario for FeedsScenario {
             }
             (options.quiesce_after_ms, options.command_timeout_ms) = (100, 4_000);
         }
+        // All clocks are set back together, so that the partitions rebase their times.
+        if !is_calm && random.chance(50_000) {
+            let lasts_ms = random.between(4_000, 6_000);
+            setup
+                .disks
+                .iter_mut()
+                .for_each(|disk| (disk.clock_error_ms, disk.clock_error_lasts_ms) = (60_000, lasts_ms));
+        }
         let Setup { swarm, configs, disks, clients, observer } = setup;
         Setup { swarm, configs, disks, clients, observer: (observer, watch) }
     }

@@ -77,6 +77,7 @@ impl Operator {
                     (facts.keyspaces[at].state, facts.keyspaces[at].dropped_ns) = (State::Active, u64::MAX);
                     return None;
                 }
+                facts.has_drained |= command.starts_with("KEYSPACE DRAIN");
                 return Some((Awaited::Task(task), command));
             }
         };

@@ -2,7 +2,7 @@
 //!
 //! | property | must hold |
 //! |---|---|
-//! | `gap-has-cause` | `FEEDGAP` needs a small feed, one that may have started again, or a scan under faults |
+//! | `gap-has-cause` | `FEEDGAP` needs a small feed, one that may have started again, or a scan under faults or during a drain |
 //! | `loss-has-cause` | `FEEDLOST` needs an asynchronous keyspace |
 //! | `lag-is-true` | `FEED LAG` gives 0 ms only with 0 bytes, and those only to a reader that has every acknowledged marker |
 //! | `mirror-equals-store` | after the last write, the mirror has exactly the store's keys and values |
@@ -119,7 +119,9 @@ impl Reader {
             "UNCERTAIN" if error.message == NO_REPLY => return Ok(()),
             // The node may not know yet that there is a feed.
             "NOFEED" if self.position.is_at_start() || has_restarted => return Ok(()),
-            "FEEDGAP" if self.position.is_scanning && !facts.is_calm => (Some("scan-interrupted"), ""),
+            "FEEDGAP" if self.position.is_scanning && (!facts.is_calm || facts.has_drained) => {
+                (Some("scan-interrupted"), "")
+            }
             "FEEDGAP" if has_restarted && is_small => (Some("gap-of-either-kind"), ""),
             "FEEDGAP" if has_restarted => (Some("gap-after-restart"), ""),
             "FEEDGAP" => (is_small.then_some("gap-behind-retention"), "gap-has-cause"),

@@ -10,7 +10,7 @@ use keypact_simulator::{Counters, MILLISECOND_NS, Random, SECOND_NS, Violation};
 use super::features::Feature;
 use super::stage::{Class, Shared};
 use crate::clients::{Answer, Client, Controls, Director, Phase, Workload};
-use crate::cluster::admin::has_state;
+use crate::cluster::admin::{awaits_node, has_state};
 use crate::cluster::history::{field, items};
 use crate::cluster::regions::outages::Schedule;
 
@@ -130,8 +130,7 @@ impl Workload for SwarmDirector {
             self.take_set_up(client.index, &answer.replies, client.random);
         } else if let [.., info @ Value::Map(_), moves] = &answer.replies[..] {
             self.is_restoring = field(info, "restoring") != Some(&Value::Integer(0));
-            let have_moves_ended =
-                items(moves).is_some_and(|rows| rows.iter().all(|row| has_state(row, "blocked")));
+            let have_moves_ended = items(moves).is_some_and(|rows| rows.iter().all(awaits_node));
             if have_moves_ended && !self.is_restoring {
                 self.phase = Phase::Healed;
             }

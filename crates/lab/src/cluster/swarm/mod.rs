@@ -217,7 +217,7 @@ fn assemble_clients(stage: Stage, random: &mut Random) -> SwarmClients {
     add(clients, any(Deadlines::FEATURES).then(|| Deadlines::new(stage())));
     add(clients, any(&[Feature::Eviction]).then(|| Evictions::new(stage())));
     add(clients, caching);
-    add(clients, any(&[Feature::Feeds]).then(|| Mirrors::new(stage())));
+    add(clients, any(&[Feature::Feeds]).then(|| Mirrors::new(stage(), random)));
     let topics = Settings {
         clients_per_topic: 4,
         think_max_ns: 400 * MILLISECOND_NS,

@@ -113,9 +113,9 @@ pub(super) fn decide(
             move_replica(catalog, group, member(catalog, from)?, member(catalog, to)?)
         }
         (b"rebalance", mode) => Ok(rebalance(cx, shared, Mode::parse(mode)?)),
-        (b"drain", [node, mode @ ..]) => drain(catalog, shared, member(catalog, node)?, Mode::parse(mode)?),
+        (b"drain", [node, mode @ ..]) => drain(cx, shared, member(catalog, node)?, Mode::parse(mode)?),
         (b"moves", []) => {
-            let moves = describe_moves(catalog, shared, shared.planner(catalog, None).repair(), false);
+            let moves = describe_moves(cx, shared, shared.planner(catalog, None).repair(), false);
             Ok(Decision::reply(Value::Array([moves, super::relocations::rows(cx, shared)].concat())))
         }
         (b"nodes", []) => Ok(Decision::reply(describe_nodes(cx, shared))),
@@ -490,7 +490,7 @@ fn rebalance(cx: &Services<'_>, shared: &mut Shared, mode: Mode) -> Decision {
     }
     let catalog = cx.catalog();
     let planned = shared.planner(catalog, None).rebalance();
-    let mut decision = Decision::reply(Value::Array(describe_moves(catalog, shared, planned.clone(), true)));
+    let mut decision = Decision::reply(Value::Array(describe_moves(cx, shared, planned.clone(), true)));
     if mode == Mode::Run {
         decision.changes = moves::queue(&planned);
         let queued = queued_with(catalog, planned);
@@ -501,7 +501,8 @@ fn rebalance(cx: &Services<'_>, shared: &mut Shared, mode: Mode) -> Decision {
     decision
 }
 
-fn drain(catalog: &Catalog, shared: &Shared, node: NodeId, mode: Mode) -> Result<Decision, String> {
+fn drain(cx: &Services<'_>, shared: &Shared, node: NodeId, mode: Mode) -> Result<Decision, String> {
+    let catalog = cx.catalog();
     if mode == Mode::Cancel {
         return Ok(Decision::change(Change::Drain(node, false), Goal::Committed));
     }
@@ -523,7 +524,7 @@ fn drain(catalog: &Catalog, shared: &Shared, node: NodeId, mode: Mode) -> Result
         }
     }
     let planned = planner.repair();
-    let mut decision = Decision::reply(Value::Array(describe_moves(catalog, shared, planned.clone(), false)));
+    let mut decision = Decision::reply(Value::Array(describe_moves(cx, shared, planned.clone(), false)));
     if mode == Mode::Run {
         decision.changes = [vec![Change::Drain(node, true)], moves::queue(&planned)].concat();
     }
@@ -536,7 +537,8 @@ fn queued_with(catalog: &Catalog, planned: Moves) -> BTreeMap<GroupId, Vec<NodeI
 }
 
 /// One row for each partition that is moving, queued or `planned` to, or changing its leader.
-fn describe_moves(catalog: &Catalog, shared: &Shared, planned: Moves, restores_leaders: bool) -> Vec<Value> {
+fn describe_moves(cx: &Services<'_>, shared: &Shared, planned: Moves, restores_leaders: bool) -> Vec<Value> {
+    let catalog = cx.catalog();
     let queued = queued_with(catalog, planned);
     let mut rows = Vec::new();
     for keyspace in catalog.topology().keyspaces() {
@@ -557,10 +559,13 @@ fn describe_moves(catalog: &Catalog, shared: &Shared, planned: Moves, restores_l
             let leader = transfer.or(nodes.first().copied().filter(|_| has_movable_leader(group)));
             // A gossip replica leaves only once it has handed over the writes that it alone holds.
             let givers = removed.clone().filter(|_| group.policy.replication == Replication::Gossip);
-            let state = match givers.chain(added.iter().copied()).all(|node| shared.nodes.is_alive(node)) {
-                false => "blocked",
-                true if is_running => "running",
-                true => "queued",
+            let down = givers.chain(added.iter().copied()).find(|node| !shared.nodes.is_alive(*node));
+            let obstacle = down.map(|NodeId(node)| format!("node {node} is down"));
+            let obstacle = obstacle.or_else(|| moves::obstacle(cx, shared, group));
+            let state = match obstacle {
+                Some(_) => "blocked",
+                None if is_running => "running",
+                None => "queued",
             };
             rows.push(map(vec![
                 ("keyspace", text(&keyspace.name)),
@@ -571,6 +576,7 @@ fn describe_moves(catalog: &Catalog, shared: &Shared, planned: Moves, restores_l
                 ("bytes", integer(shared.nodes.bytes(group.id).saturating_mul(added.len() as u64))),
                 ("state", text(state)),
                 ("kind", text("move")),
+                ("obstacle", obstacle.map_or(Value::Null, text)),
             ]));
         }
     }

@@ -16,7 +16,7 @@ use crate::catalog::{
 use crate::controller::placement::{Moves, target_nodes};
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
 use crate::services::Services;
-use crate::{DEFAULT, LogLevel};
+use crate::{DEFAULT, LogLevel, Member};
 
 /// The most replicas that are added at a time, in the cluster and on one node.
 const MOVES_MAX: usize = 32;
@@ -85,9 +85,7 @@ impl Mover {
 
     fn finish(&self, cx: &Services<'_>, shared: &Shared) -> Vec<Change> {
         let running = self.running.keys().filter_map(|group| cx.catalog().group(*group));
-        // A backup may be reading a replica that the move would drop.
-        let is_held = cx.now_ns() < cx.holds().replicas_until_ns();
-        let running = running.filter(|group| !is_held || group.staying().count() == group.replicas.len());
+        let running = running.filter(|group| awaited_reader(cx, shared, group).is_none());
         running.filter_map(|group| ending_of(group, cx.catalog(), shared)).take(MOVES_MAX).collect()
     }
 
@@ -104,8 +102,12 @@ impl Mover {
             .running
             .iter()
             .filter(|(group, since_ns)| now_ns - **since_ns < copy_ns(**group).saturating_add(STALLED_NS));
-        let placements =
-            progressing.filter_map(|(group, _)| catalog.group(*group)).flat_map(|group| &group.replicas);
+        let placements = progressing
+            .filter_map(|(group, _)| catalog.group(*group))
+            .filter(|group| {
+                awaited_reader(cx, shared, group).is_none() || ending_of(group, catalog, shared).is_none()
+            })
+            .flat_map(|group| &group.replicas);
         let mut receivers: Vec<NodeId> = placements
             .filter(|placement| placement.state == PlacementState::Joining)
             .map(|placement| placement.node)
@@ -140,6 +142,25 @@ impl Mover {
         (!starting.is_empty())
             .then(|| Change::StartMoves(starting.into_iter().map(|(group, _)| group).collect()))
     }
+}
+
+/// The backup or scan for which a move keeps the replica that it would drop. A repair waits for neither.
+fn awaited_reader(cx: &Services<'_>, shared: &Shared, group: &GroupDescriptor) -> Option<&'static str> {
+    let reader = cx.holds().reader_of(cx.catalog(), group, cx.now_ns())?;
+    let is_sound = |placement: &Placement| {
+        let has_same_disk =
+            |it: &Member| it.node_id() == placement.node && it.incarnation == placement.incarnation.0;
+        (shared.nodes.is_alive(placement.node) || cx.catalog().is_edge(placement.node))
+            && cx.roster().nodes().iter().any(has_same_disk)
+    };
+    (group.staying().count() < group.replicas.len() && group.replicas.iter().all(is_sound)).then_some(reader)
+}
+
+/// Why a move that has copied its data does not end.
+pub(super) fn obstacle(cx: &Services<'_>, shared: &Shared, group: &GroupDescriptor) -> Option<String> {
+    let reader =
+        awaited_reader(cx, shared, group).filter(|_| ending_of(group, cx.catalog(), shared).is_some())?;
+    Some(format!("{reader} is running, and may read the old replica"))
 }
 
 /// The entry that ends a move, or as much of it as can end.

@@ -193,5 +193,7 @@ pub(in crate::controller) fn cancellation<'a>(catalog: &'a Catalog, name: &[u8])
 
 /// Whether it is complete, except that a backup keeps its retired sources.
 pub(in crate::controller) fn only_lingers(view: ClusterView<'_>, relocation: &Relocation) -> bool {
-    relocation.is_switched() && !relocation.is_trimming() && view.now_ns < view.holds.replicas_until_ns()
+    relocation.is_switched()
+        && !relocation.is_trimming()
+        && view.holds.keeps_sources(view.catalog, relocation, view.now_ns)
 }

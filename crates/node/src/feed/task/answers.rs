@@ -12,7 +12,19 @@ use crate::feed::message::{Answer, Ask, Question, Subject, Window};
 use crate::feed::output::{Header, Part};
 use crate::feed::questions::Outcome;
 use crate::feed::request::{Origin, gap, lost};
+use crate::feed::{SECOND_NS, scans};
 use crate::services::Services;
+
+/// A scan waits this long for another to end.
+const CROWDED_NS: u64 = SECOND_NS;
+
+fn too_many_scans(keyspace: &str) -> ErrorReply {
+    let text = format!(
+        "a partition of keyspace '{keyspace}' already serves its limit of {} scans; finish one, or wait until an abandoned one expires",
+        scans::OPEN_MAX
+    );
+    ErrorReply::new("TRYAGAIN", text)
+}
 
 impl Task {
     /// Notes that a log may have grown.
@@ -66,7 +78,7 @@ impl Task {
         answer: Answer,
         mut payload: Vec<Bytes>,
     ) -> Result<(), ErrorReply> {
-        let (phase, merge) = (self.phase, self.planned());
+        let (phase, arrived_ns, merge) = (self.phase, self.arrived_ns, self.planned());
         let index = merge.plan.index_of(ask.subject.log).expect("a question ends with its plan");
         let lane = &mut merge.plan.lanes[index];
         lane.is_late = false;
@@ -97,8 +109,12 @@ impl Task {
             (Answer::Page { is_last }, _) => {
                 self.take_page(cx, index, &payload.pop().unwrap_or_default(), is_last)
             }
+            (Answer::TooManyScans, _) if cx.now_ns() < arrived_ns + CROWDED_NS => {
+                self.questions.repeat(ask, cx.now_ns())
+            }
+            (Answer::TooManyScans, _) => return Err(too_many_scans(merge.plan.keyspace_of(index).name())),
             (_, Question::Page { .. }) => {
-                return Err(gap("the scan has timed out, or its replica was replaced"));
+                return Err(gap("the scan has timed out, or its replica has moved to another node"));
             }
             (answer, question) => self.take_refusal(cx, link, index, &answer, question)?,
         }

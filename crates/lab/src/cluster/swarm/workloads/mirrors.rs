@@ -1,5 +1,6 @@
 //! Readers that copy whole keyspaces from their change feeds, with the keys of all other workloads. Client 0 adds writes of every type.
-//! Some readers are named, so that a drop of one of their keyspaces closes it first.
+//! Some readers are named, so that a drop of one of their keyspaces closes it first. In some seeds all readers are *watchers*: they block
+//! at the same node for only some keys, so that they share a lookout.
 //!
 //! | property | must hold |
 //! |---|---|
@@ -8,6 +9,7 @@
 //! | `mirror-equals-store` | finally the mirror equals a fresh scan; so do its times, unless a clock was rebased before the upgrade |
 
 use keypact_checker::internal::Mirror;
+use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_simulator::{Random, SECOND_NS, Violation};
 
@@ -23,6 +25,7 @@ type Client<'a> = clients::Client<'a, ()>;
 const READERS: usize = 2;
 /// A scan hides an expired key before the feed has its removal, so the two may differ for this long without a change.
 const SETTLE_NS: u64 = 8 * SECOND_NS;
+const PATTERNS: [&str; 3] = ["*[0-3]", "*[a-m4-6]", "*[^0-3a-m]"];
 
 /// A scan in progress.
 struct Scan {
@@ -36,6 +39,8 @@ struct Reader {
     keyspaces: String,
     has_cache: bool,
     is_named: bool,
+    /// The `MATCH` option of a watcher, or nothing.
+    filter: String,
     scan: Option<Scan>,
     /// The cursor of the feed, and the keys before it.
     copy: Option<(String, Mirror)>,
@@ -55,15 +60,21 @@ fn apply(mirror: &mut Mirror, changes: &[Change]) -> Result<(), Violation> {
 }
 
 impl Reader {
-    fn start(stage: &Stage, random: &mut Random) -> Reader {
+    fn start(stage: &Stage, is_watcher: bool, random: &mut Random) -> Reader {
         let mut keyspaces: Vec<_> =
             stage.keyspaces.iter().filter(|each| each.class != Class::Convergent).collect();
-        random.shuffle(&mut keyspaces);
-        keyspaces.truncate(random.pick(&[1, 2, 3, 8]));
+        if is_watcher {
+            // Watchers often have the same keyspaces, and of those only `default` is sure to exist.
+            keyspaces.truncate(random.pick(&[1, 3, 3]));
+        } else {
+            random.shuffle(&mut keyspaces);
+            keyspaces.truncate(random.pick(&[1, 2, 3, 8]));
+        }
         let mut reader = Reader {
             keyspaces: keyspaces.iter().map(|each| &*each.name).collect::<Vec<_>>().join(","),
             has_cache: keyspaces.iter().any(|each| each.class == Class::Cache),
             is_named: random.chance(150_000),
+            filter: if is_watcher { format!("MATCH {}", random.pick(&PATTERNS)) } else { String::new() },
             ..Reader::default()
         };
         reader.begin_scan();
@@ -76,15 +87,18 @@ impl Reader {
 
     /// Only the reply to the last command counts.
     fn commands(&self, random: &mut Random) -> Vec<String> {
-        let keyspaces = &self.keyspaces;
+        let Reader { keyspaces, filter, .. } = self;
         match (&self.scan, &self.copy) {
             (Some(Scan { cursor, .. }), _) => {
-                vec![format!("FEED SCAN {keyspaces} {cursor} COUNT {}", random.pick(&[20, 1_000]))]
+                vec![format!("FEED SCAN {keyspaces} {cursor} {filter} COUNT {}", random.pick(&[20, 1_000]))]
             }
             (_, Some((cursor, _))) => {
                 let saves = self.is_named && random.chance(300_000);
                 let save = saves.then(|| format!("FEED SAVE {keyspaces} mirror {cursor}"));
-                let read = format!("FEED READ {keyspaces} {cursor} {}", random.pick(&["", "BLOCK 100"]));
+                let block_ms =
+                    if filter.is_empty() { random.chance(500_000).then_some(100) } else { Some(BLOCK_MS) };
+                let block = block_ms.map(|block_ms| format!("BLOCK {block_ms}")).unwrap_or_default();
+                let read = format!("FEED READ {keyspaces} {cursor} {filter} {block}");
                 save.into_iter().chain([read]).collect()
             }
             (None, None) => unreachable!("a reader begins with a scan"),
@@ -154,11 +168,13 @@ pub(in crate::cluster::swarm) struct Mirrors {
     stage: Shared,
     generation: Generation,
     readers: [Reader; READERS],
+    has_watchers: bool,
 }
 
 impl Mirrors {
-    pub(in crate::cluster::swarm) fn new(stage: Shared) -> Mirrors {
-        Mirrors { stage, generation: Generation::default(), readers: Default::default() }
+    pub(in crate::cluster::swarm) fn new(stage: Shared, random: &mut Random) -> Mirrors {
+        let has_watchers = random.chance(300_000);
+        Mirrors { stage, generation: Generation::default(), readers: Default::default(), has_watchers }
     }
 }
 
@@ -175,12 +191,19 @@ impl Workload for Mirrors {
             None => self.generation.draw(client.random),
             Some(reader) => {
                 if reader.keyspaces.is_empty() {
-                    *reader = Reader::start(&stage, client.random);
+                    *reader = Reader::start(&stage, self.has_watchers, client.random);
                 }
                 reader.commands(client.random)
             }
         };
-        client.connect_anywhere(200_000);
+        // The first node may be down for good, so a watcher also tries the others.
+        if self.has_watchers && client.index > 0 && client.random.chance(500_000) {
+            if client.node() != Some(NodeId(1)) {
+                client.connect(NodeId(1));
+            }
+        } else {
+            client.connect_anywhere(200_000);
+        }
         stage.call(client, 0, (), &commands, BLOCK_MS);
     }
 
@@ -203,6 +226,7 @@ impl Workload for Mirrors {
             Some(reader) if reader.scan.is_some() && reader.differs_since_ns.is_none() => {
                 think_ns(client, 30)
             }
+            Some(_) if self.has_watchers && !client.is_healed() => think_ns(client, 30),
             Some(_) => Some(client.random.between(1, SECOND_NS / 3)),
         }
     }

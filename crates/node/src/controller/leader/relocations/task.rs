@@ -347,7 +347,8 @@ impl Task {
         let (now_ns, since_ns) = (cx.now_ns(), self.stage.since_ns);
         // A backup or a long read may still use a retired source.
         let is_in_use = !relocation.is_trimming()
-            && (now_ns < (since_ns + RETIRED_NS).max(cx.holds().replicas_until_ns())
+            && (now_ns < since_ns + RETIRED_NS
+                || cx.holds().keeps_sources(cx.catalog(), relocation, now_ns)
                 || relocation.sources.iter().any(|source| cx.is_recent(cx.job_progress_ns(*source))));
         let is_known = shared.nodes.have_reached(0, revision) || now_ns > since_ns + STRAGGLER_NS;
         let feeds = self.stage.feeds.get_or_insert_with(|| FeedCopies::new(cx, relocation));
