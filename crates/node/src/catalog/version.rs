@@ -142,8 +142,8 @@ features! {
     ClosedKeyspaces = 4,
     /// The row of a named reader has the user to whom it belongs.
     ReaderOwners = 4,
-    /// Observations of health tell whether a stopped import has suspended expiry.
-    ImportObservations = 4,
+    /// Observations of health have the faults of imports, followed backups and standbys.
+    ToolObservations = 4,
     /// A leader tells a reader that its partition serves too many scans.
     ScanLimits = 4,
 }

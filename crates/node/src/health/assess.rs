@@ -120,11 +120,7 @@ impl Snapshot {
                         `keypact restore` again, or `keypact restore --abort`";
             conditions.push(Condition::new(Kind::Restoring, None, text.to_owned()));
         }
-        if self.observations().any(|(_, observation)| observation.has_suspended_expiry) {
-            let text = "an import has stopped or stalled, and the keys that it copied do not expire; run the same \
-                        `keypact import --follow` again and end it with Ctrl-C, which also works without the source";
-            conditions.push(Condition::new(Kind::ExpirySuspended, None, text.to_owned()));
-        }
+        conditions.extend(super::tools::conditions(self.observations().map(|(_, observation)| observation)));
         let is_offline = self.is_offline_edge();
         for (id, state) in &self.nodes {
             let texts = match state {

@@ -58,7 +58,9 @@ impl Snapshot {
                 Kind::DiskFull | Kind::ReplicaLagging if is_full(condition.node) => {
                     Origin::Shared(Kind::DiskFull, condition.node)
                 }
-                Kind::PlacementUnmet | Kind::ReplicasReduced => Origin::Alone(at),
+                Kind::PlacementUnmet | Kind::ReplicasReduced | Kind::FollowerOmitsKeyspace => {
+                    Origin::Alone(at)
+                }
                 kind if condition.keyspace.is_some() => Origin::Shared(kind, condition.node),
                 _ => Origin::Alone(at),
             };

@@ -80,6 +80,9 @@ kinds! {
     LinkRelayed "link_relayed" Warning,
     ReplicasReduced "replicas_reduced" Warning,
     ExpirySuspended "expiry_suspended" Warning,
+    FollowerGap "follower_gap" Warning,
+    FollowerBehind "follower_behind" Warning,
+    FollowerOmitsKeyspace "follower_omits_keyspace" Warning,
 }
 
 impl Serialize for Kind {

@@ -14,6 +14,7 @@ mod offline;
 mod stop;
 #[cfg(test)]
 mod tests;
+mod tools;
 
 pub use assess::{NodeState, Snapshot};
 pub use causes::Cause;
@@ -21,5 +22,6 @@ pub use condition::{Condition, Health, Kind, Severity, Summary};
 pub use layout::{KeyspaceLayout, Layout, PartitionLayout, Quorum, Site};
 pub use observe::{Fault, Finding, Observation, Observer, is_rebuilding_role};
 pub use stop::Obstacle;
+pub use tools::ToolFault;
 
 pub use crate::catalog::partition_name;

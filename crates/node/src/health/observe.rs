@@ -6,6 +6,7 @@ use keypact_protocol::{Context, GroupId, NodeId};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::imports::{Imports, STATE_KEY};
+use super::tools::{Followers, ToolFault};
 use crate::catalog::Feature;
 use crate::env::{MS, Shared};
 use crate::replica::Replica;
@@ -55,15 +56,14 @@ pub struct Observation {
     /// Peers that it reaches only through another node, each with that node.
     pub relayed: Vec<(u64, u64)>,
     pub findings: Vec<Finding>,
-    /// It holds the state of an import that stopped with postponed deadlines. Not a [`Fault`], because the command lines of
-    /// releases ignore an unknown field, but refuse an unknown variant.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not", deserialize_with = "trailing_flag")]
-    pub has_suspended_expiry: bool,
+    /// These are no [`Fault`]s, because the command lines of releases ignore an unknown field, but refuse an unknown variant.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
+    pub tools: Vec<ToolFault>,
 }
 
-/// An encoding by position ends before a last field that is unset.
-fn trailing_flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
-    Ok(bool::deserialize(deserializer).unwrap_or(false))
+/// An encoding by position ends before a last field that is empty.
+fn trailing_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<ToolFault>, D::Error> {
+    Ok(Vec::deserialize(deserializer).unwrap_or_default())
 }
 
 /// Whether a replica with this role, in any protocol's terms, has yet to become a full member of its group.
@@ -92,6 +92,7 @@ struct Waits {
 #[derive(Debug, Default)]
 pub struct Observer {
     waits: Waits,
+    followers: Followers,
 }
 
 impl Observer {
@@ -116,13 +117,17 @@ impl Observer {
             // What an edge node has yet to deliver is no fault of the others.
             pass.findings.retain(|finding| finding.node == node.id().0);
         }
+        let mut tools = self.followers.observe(&node.feed_readers(), &shared.catalog, context.now_ns);
+        tools.extend(
+            pass.after.imports.has_suspended_expiry(context.now_ns).then_some(ToolFault::ExpirySuspended),
+        );
+        tools.retain(|_| shared.catalog.supports(Feature::ToolObservations));
         let unreachable = shared.peers.others().filter(|peer| !shared.peers.is_alive(*peer));
         Observation {
             is_restoring: node.is_restoring(),
             unreachable: unreachable.map(|peer| peer.0).collect(),
             relayed: node.relayed_peers().into_iter().map(|(peer, via)| (peer.0, via.0)).collect(),
-            has_suspended_expiry: pass.after.imports.has_suspended_expiry(context.now_ns)
-                && shared.catalog.supports(Feature::ImportObservations),
+            tools,
             findings: pass.findings,
             ..Observation::default()
         }

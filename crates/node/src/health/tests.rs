@@ -182,14 +182,23 @@ fn warnings_leave_a_cluster_healthy() {
 
 #[test]
 fn suspended_expiry_is_one_warning_and_otherwise_leaves_the_encoding_as_released() {
-    let suspend = |seen: &mut Observation| seen.has_suspended_expiry = true;
+    let suspend = |seen: &mut Observation| seen.tools.push(ToolFault::ExpirySuspended);
     let health = cluster(RAFT).observing(1, suspend).observing(2, suspend).snapshot().assess();
     assert!(matches!(health.conditions[..], [Condition { kind: Kind::ExpirySuspended, .. }]));
-    for (has_suspended_expiry, length) in [(false, 9), (true, 10)] {
-        let observation = Observation { has_suspended_expiry, ..Observation::default() };
+    for (tools, length) in [(Vec::new(), 9), (vec![ToolFault::ExpirySuspended], 11)] {
+        let observation = Observation { tools, ..Observation::default() };
         let bytes = postcard::to_allocvec(&observation).unwrap();
         assert_eq!((bytes.len(), postcard::from_bytes(&bytes).unwrap()), (length, observation));
     }
+}
+
+#[test]
+fn a_follower_is_behind_only_if_most_nodes_say_so() {
+    let report = |seen: &mut Observation| seen.tools.push(ToolFault::Behind("backup-live".to_owned()));
+    let minority = || cluster(RAFT).observing(1, report).observing(2, report);
+    assert_eq!(minority().snapshot().assess().conditions, []);
+    let health = minority().observing(3, report).snapshot().assess();
+    assert!(matches!(health.conditions[..], [Condition { kind: Kind::FollowerBehind, .. }]));
 }
 
 #[test]

@@ -6,6 +6,7 @@ use keypact_resp::Value;
 use super::change_feeds::{items, now, ok, parse, text, with_feed};
 use super::cluster::{Asked, Cluster};
 use crate::backup::{DRAINED, FORMAT};
+use crate::health::{Observer, ToolFault};
 use crate::internal::NodeBug;
 use crate::{Event, SessionId};
 
@@ -172,4 +173,25 @@ fn a_scan_does_not_hold_up_the_replacement_of_a_dead_node() {
     ok(&mut cluster, &format!("KEYSPACE MOVE k 0 {dead} {spare}"));
     cluster.advance(10_000);
     assert_eq!(moves(&mut cluster), "[]");
+}
+
+#[test]
+fn health_has_the_followers_that_are_behind_have_a_gap_or_omit_a_keyspace() {
+    let cluster = &mut with_feed("FEED 4kb");
+    let mut observer = Observer::default();
+    let mut faults_after = |cluster: &mut Cluster, commands: &[&str], ms| {
+        commands.iter().for_each(|command| ok(cluster, command));
+        cluster.advance(ms);
+        observer.observe(&cluster.nodes[&2], cluster.context()).tools
+    };
+    let name = || "backup-live".to_owned();
+    let saves = ["FEED SAVE * backup-live $", "FEED SAVE * search $"];
+    assert_eq!(faults_after(cluster, &saves, 3_000), [ToolFault::Omits(name(), "default".to_owned())]);
+    let changes = ["KEYSPACE ALTER default FEED 1mb", "KEYSPACE CREATE g REPLICATION gossip", saves[0]];
+    assert_eq!(faults_after(cluster, &changes, 3_000), []);
+    assert_eq!(faults_after(cluster, &[], 31_000), [ToolFault::Stopped(name())]);
+    assert_eq!(faults_after(cluster, &[saves[0], "SET k:a 1"], 3_000), []);
+    assert_eq!(faults_after(cluster, &[], 30_000), [ToolFault::Behind(name())]);
+    write_other_keys(cluster, 100);
+    assert_eq!(faults_after(cluster, &[], 3_000), [ToolFault::Gap(name())]);
 }

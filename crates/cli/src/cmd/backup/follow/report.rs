@@ -18,12 +18,15 @@ use crate::output::{counted, note, say, say_json};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// For a log, which gets a line each time.
 const LINE_INTERVAL: Duration = Duration::from_secs(60);
+/// An unchanged cursor is saved this often, so that the cluster can tell an idle backup from one that has stopped.
+const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Report {
     json: bool,
     /// Of the named reader. `None` once the cluster has refused it.
     reader: Option<String>,
     saved_cursor: String,
+    save_due: Instant,
     line: ProgressBar,
     due: Instant,
     line_due: Instant,
@@ -52,7 +55,7 @@ impl Report {
     pub(super) fn new(target: &OsStr, json: bool) -> Report {
         let (reader, now) = (Some(reader_name(target)), Instant::now());
         let line = ProgressBar::hidden();
-        Report { json, reader, saved_cursor: String::new(), line, due: now, line_due: now }
+        Report { json, reader, saved_cursor: String::new(), save_due: now, line, due: now, line_due: now }
     }
 
     /// Makes room for other output on a terminal.
@@ -126,9 +129,12 @@ impl Report {
 
     /// The reader only shows the lag, so the backup does not depend on it.
     fn save(&mut self, status: &Status, source: &mut Source) {
-        let Some(name) = self.reader.as_ref().filter(|_| status.cursor != self.saved_cursor) else { return };
+        let is_due = status.cursor != self.saved_cursor || Instant::now() >= self.save_due;
+        let Some(name) = self.reader.as_ref().filter(|_| is_due) else { return };
         match source.call(&[b"FEED", b"SAVE", b"*", name.as_bytes(), status.cursor.as_bytes()]) {
-            Ok(_) => self.saved_cursor.clone_from(&status.cursor),
+            Ok(_) => {
+                (self.saved_cursor, self.save_due) = (status.cursor.clone(), Instant::now() + SAVE_INTERVAL)
+            }
             Err(error @ Error::Refused(_)) if error.has_code("NOPERM") => {
                 note(format!("warning: the metrics will not show this backup's lag: {error}"));
                 self.reader = None;

@@ -1,0 +1,138 @@
+//! The faults of the tools that follow a cluster or feed it: followed backups, standbys and imports.
+//!
+//! A followed backup or a standby shows as a named reader, whose name begins with `backup-` or `export-`.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Condition, Kind, Observation};
+use crate::catalog::{Catalog, Replication};
+use crate::env::MS;
+use crate::feed::FeedReader;
+
+/// A follower is behind once it lacks a change of this age, or has not reported for this long.
+const BEHIND_MS: u64 = 30_000;
+
+/// Nodes send these to each other, encoded by position: only append variants.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ToolFault {
+    /// An import has stopped with postponed deadlines.
+    ExpirySuspended,
+    /// The follower with this reader lacks old changes.
+    Behind(String),
+    /// The feed cannot continue from its cursor.
+    Gap(String),
+    /// It does not follow this keyspace, which could have a feed.
+    Omits(String, String),
+    /// It has stopped, so nothing copies the keyspaces without a feed.
+    Stopped(String),
+}
+
+/// The tool that a named reader stands for.
+fn tool_of(reader: &str) -> Option<&'static str> {
+    match reader.split_once('-')?.0 {
+        "backup" => Some("followed backup"),
+        "export" => Some("standby"),
+        _ => None,
+    }
+}
+
+/// By name and keyspaces: the time of each follower's last save, and since when this node has known it. The saver's clock may be wrong.
+#[derive(Debug, Default)]
+pub(super) struct Followers(BTreeMap<(String, String), (u64, u64)>);
+
+impl Followers {
+    pub(super) fn observe(
+        &mut self,
+        readers: &[FeedReader],
+        catalog: &Catalog,
+        now_ns: u64,
+    ) -> Vec<ToolFault> {
+        let (before, mut faults) = (core::mem::take(&mut self.0), Vec::new());
+        for reader in readers.iter().filter(|reader| tool_of(&reader.name).is_some()) {
+            let (name, key) = (|| reader.name.clone(), (reader.name.clone(), reader.keyspaces.clone()));
+            let unchanged = before.get(&key).filter(|(saved_ms, _)| *saved_ms == reader.saved_ms);
+            let since_ns = unchanged.map_or(now_ns, |(_, since_ns)| *since_ns);
+            self.0.insert(key, (reader.saved_ms, since_ns));
+            let is_silent = now_ns - since_ns >= BEHIND_MS * MS;
+            let keyspaces = catalog.topology().user_keyspaces().filter(|_| reader.keyspaces == "*");
+            let unfollowed: Vec<_> =
+                keyspaces.filter(|it| it.can_be_followed() && it.policy.feed_bytes() == 0).collect();
+            let has_code = |code| reader.error.as_ref().is_some_and(|error| error.starts_with(code));
+            if ["FEEDGAP", "FEEDLOST", "NOFEED"].into_iter().any(has_code) {
+                faults.push(ToolFault::Gap(name()));
+            } else if reader.lag_ms >= BEHIND_MS {
+                faults.push(ToolFault::Behind(name()));
+            } else if is_silent && !unfollowed.is_empty() {
+                faults.push(ToolFault::Stopped(name()));
+            }
+            let omitted = unfollowed.iter().filter(|it| it.policy.replication != Replication::Gossip);
+            faults.extend(omitted.map(|keyspace| ToolFault::Omits(name(), keyspace.name.clone())));
+        }
+        faults.sort();
+        faults.dedup();
+        faults
+    }
+}
+
+/// Every node judges each follower by its own clock and catalog, so a delay counts only if most of them report it.
+pub(super) fn conditions<'a>(observations: impl Iterator<Item = &'a Observation>) -> Vec<Condition> {
+    let (mut nodes, mut reports) = (0, BTreeMap::<&ToolFault, usize>::new());
+    for observation in observations {
+        nodes += 1;
+        observation.tools.iter().for_each(|fault| *reports.entry(fault).or_default() += 1);
+    }
+    reports.retain(|fault, count| {
+        !matches!(fault, ToolFault::Behind(_) | ToolFault::Stopped(_)) || 2 * *count > nodes
+    });
+    reports.into_keys().map(ToolFault::condition).collect()
+}
+
+impl ToolFault {
+    fn condition(&self) -> Condition {
+        let seconds = BEHIND_MS / 1_000;
+        let about = |kind, reader: &str, text: String| {
+            let tool = tool_of(reader).unwrap_or("follower");
+            let end = match kind {
+                Kind::FollowerOmitsKeyspace => "",
+                _ => ", or delete the reader with `keypact feed KEYSPACES --forget NAME` if it is retired",
+            };
+            Condition::new(kind, None, format!("the {tool} with the reader {reader} {text}{end}"))
+        };
+        match self {
+            ToolFault::ExpirySuspended => {
+                let text = "an import has stopped or stalled, and the keys that it copied do not expire; run the same \
+                            `keypact import --follow` again and end it with Ctrl-C, which also works without the source";
+                Condition::new(Kind::ExpirySuspended, None, text.to_owned())
+            }
+            ToolFault::Behind(reader) => {
+                let text = format!(
+                    "lacks writes that are over {seconds} s old; check that it runs and reaches its target"
+                );
+                about(Kind::FollowerBehind, reader, text)
+            }
+            ToolFault::Stopped(reader) => {
+                let text = format!(
+                    "has not reported for {seconds} s, so it may lack writes to keyspaces without a feed; check that it runs"
+                );
+                about(Kind::FollowerBehind, reader, text)
+            }
+            ToolFault::Gap(reader) => {
+                let text =
+                    "has missed changes and needs a new copy, which it takes by itself; check that it runs";
+                about(Kind::FollowerGap, reader, text.to_owned())
+            }
+            ToolFault::Omits(reader, keyspace) => {
+                let text = format!(
+                    "has at most periodic copies of keyspace {keyspace}; turn its feed on with `KEYSPACE ALTER {keyspace} FEED 64mb`"
+                );
+                Condition {
+                    keyspace: Some(keyspace.clone()),
+                    ..about(Kind::FollowerOmitsKeyspace, reader, text)
+                }
+            }
+        }
+    }
+}
