@@ -36,6 +36,7 @@ Examples:
   keypact export redis://new-host:6379 --port 7001
   keypact export --follow redis://standby:6379      copy, then apply every change until Ctrl-C
   keypact export --follow --enable-feed=256mb redis://standby:7001
+  keypact export --follow --service redis://standby:6379      a signal only pauses it
   keypact export --promote redis://standby:6379     make it usable after the source is lost
 
 Without --follow, stop writes to the cluster first: it is read key by key.
@@ -76,6 +77,9 @@ pub(crate) struct Export {
     /// After the copy, apply the cluster's changes until Ctrl-C; with --replace, first delete the target's keys
     #[arg(long)]
     follow: bool,
+    /// With --follow, let Ctrl-C and SIGTERM only catch up and pause: the target stays a standby until --promote
+    #[arg(long, requires = "follow")]
+    service: bool,
     /// End following for good, and let the target's keys expire; needs only the target
     #[arg(long, conflicts_with_all = ["follow", "replace", "enable_feed"])]
     promote: bool,
@@ -171,7 +175,10 @@ impl Export {
         }
         let (source, target) = (self.shared.cluster()?, self.shared.redis(&self.target)?);
         match self.follow {
-            true => export::follow(&export::Options { source, target, replace, json }, &self.offer),
+            true => export::follow(
+                &export::Options { source, target, replace, is_service: self.service, json },
+                &self.offer,
+            ),
             false => self.shared.copy(&Source::Server(source), target),
         }
     }

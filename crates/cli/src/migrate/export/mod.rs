@@ -27,13 +27,13 @@ use super::writer::now_ms;
 use crate::failure::Failure;
 use crate::feeds::{FeedOffer, Keyspace, Source, StandingOffer};
 use crate::output::{note, say, say_json};
-use monitor::Monitor;
+use monitor::{Monitor, ReaderEnd};
 use run::Run;
 use standby::Standby;
 
 const NO_FEED: &str = "no keyspace to export has a feed, so there is nothing to follow";
-const UNFINISHED: &str = "No key expires at the target until you resume with the same command and end it with Ctrl-C, \
-                          or run it with --promote instead of --follow";
+const UNFINISHED: &str = "No key expires at the target until you resume without --service and end it with Ctrl-C, \
+                          or run the command with --promote instead of --follow";
 
 pub(crate) struct Options {
     pub(crate) source: Server,
@@ -41,6 +41,8 @@ pub(crate) struct Options {
     pub(crate) target: Server,
     /// Allows deleting keys that did not come from this source.
     pub(crate) replace: bool,
+    /// A signal only pauses the export, and leaves the deadlines postponed.
+    pub(crate) is_service: bool,
     pub(crate) json: bool,
 }
 
@@ -103,14 +105,16 @@ pub(crate) fn follow(options: &Options, offer: &FeedOffer) -> Result<(), Failure
     })?;
     let monitor = Monitor::start(source.duplicate(), options);
     let run = Run::new(source, standby, &monitor, request, standing, offer.copy_every);
-    let obstacle = run.run().map_err(Failure::cannot)?;
-    monitor.forget_reader();
+    let obstacle = run.run(options.is_service).map_err(Failure::cannot)?;
+    // The reader of a paused export stays, so that the cluster's health shows how far it falls behind.
+    monitor.end_reader(if options.is_service { ReaderEnd::Save } else { ReaderEnd::Forget });
     if let Some(reason) = obstacle {
+        let state = if options.is_service { "is still a standby" } else { "no longer follows the source" };
         return Err(Failure::wrong(format!(
-            "could not catch up, since {reason}. The target no longer follows the source, and may lack some of its data"
+            "could not catch up, since {reason}. The target {state}, and may lack some of the source's data"
         )));
     }
-    monitor.enter(Phase::Done);
+    monitor.enter(if options.is_service { Phase::Paused } else { Phase::Done });
     Ok(())
 }
 

@@ -12,16 +12,20 @@ use super::Options;
 use super::keyspaces::Keyspaces;
 use crate::feeds::{Error, Source};
 use crate::migrate::follow::progress::Phase;
+use crate::migrate::link::{field, items, text};
 use crate::output::{counted, note, say, say_json};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An older measurement of the lag is not shown.
 const LAG_LIFETIME: Duration = Duration::from_secs(3);
-/// How long the exit waits for the reader to be deleted.
-const FORGET_PATIENCE: Duration = Duration::from_secs(5);
+/// How long the exit waits for the reader to be saved or deleted.
+const END_PATIENCE: Duration = Duration::from_secs(5);
 const MAX_NAME_BYTES: usize = 100;
-const ADVICE: &str = "To switch, stop the writes to the source and press Ctrl-C. \
-                      Until then, only the source expires keys, and TTL at the target is 1,585 years too high";
+const SWITCH: &str = "To switch, stop the writes to the source and press Ctrl-C";
+const SWITCH_OF_SERVICE: &str =
+    "To switch, stop the writes to the source, stop this service, and run `keypact export --promote`";
+const ADVICE: &str =
+    "Until then, only the source expires keys, and TTL at the target is 1,585 years too high";
 
 #[derive(Clone, Default, Serialize)]
 struct Status {
@@ -57,6 +61,9 @@ impl Status {
             (Phase::Done, _) => {
                 format!("caught up after {changes}; the target no longer follows the source")
             }
+            (Phase::Paused, _) => {
+                format!("caught up after {changes}, and paused; the target is still a standby")
+            }
         }
     }
 }
@@ -80,13 +87,14 @@ struct Board {
     json: bool,
     /// The last line without the age of that copy, and that age in minutes.
     last_line: (String, u64),
-    has_advised: bool,
+    /// How to switch to the target, until that has been said.
+    switch: Option<&'static str>,
 }
 
 impl Board {
     /// Returns whether it did.
     fn show_unless_done(&mut self) -> bool {
-        (self.status.phase != Phase::Done).then(|| self.show()).is_some()
+        (!matches!(self.status.phase, Phase::Done | Phase::Paused)).then(|| self.show()).is_some()
     }
 
     /// Prints JSON always, and text if it has changed.
@@ -106,7 +114,7 @@ impl Board {
         match (self.json, self.status.phase, copy_age_ms) {
             (true, ..) => say_json(&self.status).expect("a status has only numbers and names"),
             _ if shown == self.last_line => {}
-            (_, Phase::Done, _) => say(&line),
+            (_, Phase::Done | Phase::Paused, _) => say(&line),
             (_, Phase::Following, None) => note(format!("{line}; copying {names} again")),
             (_, Phase::Following, Some(age_ms @ 1..)) => {
                 note(format!("{line}; the copy of {names} is {} s old", age_ms / 1_000))
@@ -114,8 +122,8 @@ impl Board {
             _ => note(&line),
         }
         self.last_line = shown;
-        if self.status.phase == Phase::Following && !std::mem::replace(&mut self.has_advised, true) {
-            note(ADVICE);
+        if let Some(switch) = self.switch.take_if(|_| self.status.phase == Phase::Following) {
+            note(format!("{switch}. {ADVICE}"));
         }
     }
 }
@@ -124,9 +132,16 @@ fn lock(board: &Mutex<Board>) -> MutexGuard<'_, Board> {
     board.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// What becomes of the named reader at the exit.
+pub(super) enum ReaderEnd {
+    Save,
+    /// Its lag would only grow.
+    Forget,
+}
+
 pub(super) struct Monitor {
     board: Arc<Mutex<Board>>,
-    forget: Sender<()>,
+    end: Sender<ReaderEnd>,
     /// Closes when the reader's thread ends.
     ended: Receiver<()>,
 }
@@ -134,8 +149,9 @@ pub(super) struct Monitor {
 impl Monitor {
     pub(super) fn start(source: Source, options: &Options) -> Monitor {
         let status = Status { phase: Phase::Connecting, ..Status::default() };
-        let board = Arc::new(Mutex::new(Board { status, json: options.json, ..Board::default() }));
-        let ((forget, forgotten), (end, ended)) = (mpsc::channel(), mpsc::channel());
+        let switch = Some(if options.is_service { SWITCH_OF_SERVICE } else { SWITCH });
+        let board = Arc::new(Mutex::new(Board { status, json: options.json, switch, ..Board::default() }));
+        let ((end, ends), (running, ended)) = (mpsc::channel(), mpsc::channel());
         let reader = Reader {
             source,
             database: options.target.database,
@@ -145,8 +161,8 @@ impl Monitor {
         };
         let (measured, shown) = (Arc::clone(&board), Arc::downgrade(&board));
         std::thread::spawn(move || {
-            reader.run(&measured, &forgotten);
-            drop(end);
+            reader.run(&measured, &ends);
+            drop(running);
         });
         std::thread::spawn(move || {
             std::thread::sleep(INTERVAL);
@@ -154,7 +170,7 @@ impl Monitor {
                 std::thread::sleep(INTERVAL);
             }
         });
-        Monitor { board, forget, ended }
+        Monitor { board, end, ended }
     }
 
     /// Prints a new phase at once.
@@ -191,10 +207,9 @@ impl Monitor {
         board.position = Some(Position { selection: selection.to_owned(), cursor: cursor.to_owned() });
     }
 
-    /// Deletes the named reader, whose lag would grow from now on.
-    pub(super) fn forget_reader(&self) {
-        if self.forget.send(()).is_ok() {
-            _ = self.ended.recv_timeout(FORGET_PATIENCE);
+    pub(super) fn end_reader(&self, end: ReaderEnd) {
+        if self.end.send(end).is_ok() {
+            _ = self.ended.recv_timeout(END_PATIENCE);
         }
     }
 }
@@ -220,16 +235,18 @@ struct Reader {
 
 impl Reader {
     /// Errors are left to the export, which meets them too.
-    fn run(mut self, board: &Mutex<Board>, forgotten: &Receiver<()>) {
+    fn run(mut self, board: &Mutex<Board>, ends: &Receiver<ReaderEnd>) {
         let mut is_first = true;
         loop {
             // The first measurement comes early, so that the status soon has a lag.
-            match forgotten.recv_timeout(if is_first { INTERVAL / 10 } else { INTERVAL }) {
-                Ok(()) => return self.forget(),
+            let end = ends.recv_timeout(if is_first { INTERVAL / 10 } else { INTERVAL });
+            let position = lock(board).position.clone();
+            match end {
+                Ok(ReaderEnd::Forget) => return self.forget(),
+                Ok(ReaderEnd::Save) => return position.iter().for_each(|position| self.save(position)),
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {}
             }
-            let position = lock(board).position.clone();
             if let Some(position) = position {
                 self.measure(&position, board);
                 self.save(&position);
@@ -254,6 +271,7 @@ impl Reader {
     fn save(&mut self, Position { selection, cursor }: &Position) {
         if self.saved.as_ref() != Some(selection) {
             self.forget();
+            self.forget_others(selection);
             self.saved = Some(selection.clone());
         }
         let command: [&[u8]; 5] =
@@ -263,6 +281,15 @@ impl Reader {
             && !std::mem::replace(&mut self.has_warned, true)
         {
             note(format!("warning: the lag is not in the cluster's metrics: {error}"));
+        }
+    }
+
+    /// An earlier process may have left the name stored for other keyspaces, where its lag would only grow.
+    fn forget_others(&mut self, selection: &str) {
+        let Ok(readers) = self.source.call(&[b"FEED", b"READERS"]) else { return };
+        let own = items(&readers).iter().filter(|reader| text(field(reader, "name")) == self.name);
+        for other in own.map(|reader| text(field(reader, "keyspaces"))).filter(|other| other != selection) {
+            _ = self.source.call(&[b"FEED", b"FORGET", other.as_bytes(), self.name.as_bytes()]);
         }
     }
 

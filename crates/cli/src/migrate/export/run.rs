@@ -70,12 +70,12 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Returns why the target had not caught up when it was handed over, or `None` if it had.
-    pub(super) fn run(mut self) -> io::Result<Option<String>> {
+    /// Returns why the target had not caught up at the end, or `None` if it had. Unless it `only_pauses`, it then hands the target over.
+    pub(super) fn run(mut self, only_pauses: bool) -> io::Result<Option<String>> {
         self.claim()?;
         let mut is_last_copy = false;
         loop {
-            match self.follow_and_finish() {
+            match self.follow_and_finish(only_pauses) {
                 Ok(obstacle) => return Ok(obstacle),
                 Err(Stop::Failed(error)) => return Err(self.explain(error)),
                 Err(Stop::StateChanged) => {
@@ -118,7 +118,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn follow_and_finish(&mut self) -> Result<Option<String>, Stop> {
+    fn follow_and_finish(&mut self, only_pauses: bool) -> Result<Option<String>, Stop> {
         let outcome = self.catch_up();
         self.copier.reset();
         let obstacle = match outcome {
@@ -127,6 +127,9 @@ impl<'a> Run<'a> {
             Err(stop) => return Err(stop),
         };
         self.standby.discard();
+        if only_pauses {
+            return Ok(obstacle);
+        }
         self.monitor.enter(Phase::Finishing);
         self.standby.finish().map(|()| obstacle)
     }

@@ -103,6 +103,8 @@ pub(in crate::migrate) enum Phase {
     Following,
     Finishing,
     Done,
+    /// Only an export that runs as a service ends so.
+    Paused,
 }
 
 /// All shards together.
@@ -159,7 +161,9 @@ impl Status {
                 format!("following: {seconds:.1} s behind{bytes}, {writes} applied, {pending} pending")
             }
             Phase::Finishing => "restoring expiry times".to_owned(),
-            Phase::Done => format!("caught up after {writes}; Keypact no longer follows the source"),
+            Phase::Done | Phase::Paused => {
+                format!("caught up after {writes}; Keypact no longer follows the source")
+            }
         }
     }
 }
