@@ -50,8 +50,6 @@ spec:
       # Service links would set KEYPACT_PORT, which Keypact reads.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # The preStop hook's wait, and a minute to stop.
-      terminationGracePeriodSeconds: 300
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -59,6 +57,8 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      # The preStop hook's wait, and a minute to stop.
+      terminationGracePeriodSeconds: 300
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname

@@ -31,6 +31,8 @@ EVERYTHING = {
         "standalone": True,
         "parameters": "timeout=300, slowlog-max-len=7",
     },
+    "backup": {"enabled": True, "secretName": "backup", "storage": {"size": "1Gi", "className": "slow"}},
+    "standby": {"enabled": True, "target": "rediss://standby.example:6379", "user": "exporter"},
     "logLevel": "warn",
     "podAnnotations": {"example.com/note": "a: b"},
     "nodeSelector": {"pool": "stores"},
@@ -58,7 +60,7 @@ def find(manifests, kind, name):
 
 
 class Pod:
-    """The StatefulSet's container, in namespaces whose /etc/hosts stands in for the headless Service."""
+    """A StatefulSet's or a Deployment's container, in namespaces whose /etc/hosts stands in for the headless Service."""
 
     def __init__(self, stateful_set, ordinal, network, directory, domain=""):
         self.name, self.host = f"{stateful_set['metadata']['name']}-{ordinal}", network.add(ordinal + 1)
@@ -71,13 +73,13 @@ class Pod:
         (self.programs / "keypact").symlink_to(os.path.abspath(BINARY))
         [self.container] = spec["containers"]
         self.mounts = {mount["mountPath"]: self.volumes[mount["name"]] for mount in self.container["volumeMounts"]}
-        self.ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
+        self.ports = {port["name"]: port["containerPort"] for port in self.container.get("ports", [])}
         self.fields = {
             "metadata.name": self.name,
             "spec.nodeName": f"machine-{ordinal}",
             "metadata.labels['topology.kubernetes.io/zone']": "abc"[ordinal % 3],
         }
-        self.address, self.process = f"{self.name}.{stateful_set['spec']['serviceName']}{domain}", None
+        self.address, self.process = f"{self.name}.{stateful_set['spec'].get('serviceName')}{domain}", None
         with self.hosts.open("a") as hosts:
             print(self.host, self.address, file=hosts)
 

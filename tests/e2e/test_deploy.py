@@ -17,11 +17,12 @@ def run(*command):
     return done.stdout + done.stderr
 
 
-def test_systemd_accepts_the_unit(tmp_path):
-    unit = tmp_path / "keypact.service"
-    unit.write_text((DEPLOY / unit.name).read_text().replace("/usr/local/bin/keypact", BINARY))
-    assert unit.name not in run("systemd-analyze", "verify", unit)
-    assert "\nRestartPreventExitStatus=2 3\n" in unit.read_text()
+def test_systemd_accepts_the_units(tmp_path):
+    units = [tmp_path / name for name in ("keypact.service", "keypact-backup.service", "keypact-standby.service")]
+    for unit in units:
+        unit.write_text((DEPLOY / unit.name).read_text().replace("/usr/local/bin/keypact", BINARY))
+    assert "keypact" not in run("systemd-analyze", "verify", *units)
+    assert "\nRestartPreventExitStatus=2 3\n" in units[0].read_text()
 
 
 def test_actionlint_accepts_the_workflows():

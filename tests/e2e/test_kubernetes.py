@@ -38,7 +38,7 @@ def test_the_chart_passes_lint_and_matches_the_kubernetes_schemas(tmp_path):
     (tmp_path / "all.yaml").write_text(render("store", EVERYTHING))
     command = [Path(sys.executable).with_name("kubernetes-validate"), "--strict", MANIFEST, tmp_path / "all.yaml"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
-    assert (done.returncode, (done.stdout + done.stderr).count("passed")) == (0, 4 + 5), done.stdout + done.stderr
+    assert (done.returncode, (done.stdout + done.stderr).count("passed")) == (0, 4 + 8), done.stdout + done.stderr
 
 
 def test_regions_come_from_the_machines_and_are_the_only_strict_spread():
@@ -58,6 +58,8 @@ def test_regions_come_from_the_machines_and_are_the_only_strict_spread():
         ({"maxmemory": "1 lot"}, "maxmemory"),
         ({"maxmemory": "2gb"}, "at least 3328Mi"),
         ({"settings": {"password": "x"}}, "password"),
+        ({"standby": {"enabled": True}}, "needs standby.target"),
+        ({"backup": {"target": "/backups"}}, "target"),
         ({"tls": {"clientAuth": True}}, "needs tls.enabled"),
         ({"sentinel": {"names": ["a,b"]}}, "names"),
         ({"sentinel": {"passwordKey": "discovery"}}, "needs sentinel.enabled"),
@@ -162,6 +164,34 @@ def test_an_import_and_the_command_of_the_notes_run_in_a_pod(start_pods):
     assert done.returncode == 0, done.stderr
     [status] = [line for line in done.stdout.splitlines() if line.startswith("Status:")]
     run_in(pod, shlex.split(status.partition(" -- ")[2]))
+
+
+def test_the_pods_of_a_backup_and_a_standby_catch_up_before_they_stop(start_pods, network, tmp_path):
+    [target] = start_pods(render("far", {"size": 1, "clusterDomain": ""}), "far")
+    standby = {"enabled": True, "target": f"redis://:{SECRET['password']}@{target.address}:7001"}
+    manifests = render("near", {"size": 1, "clusterDomain": "", "backup": {"enabled": True}, "standby": standby})
+    workloads = [("StatefulSet", "near"), ("Deployment", "near-backup"), ("Deployment", "near-standby")]
+    pods = [Pod(find(manifests, *workload), n, network, tmp_path) for n, workload in enumerate(workloads, 1)]
+    source, *followers = pods
+    # The first pod has the number 0 in Kubernetes, and here the standby has that address.
+    with source.hosts.open("a") as hosts:
+        print(source.host, "near-0.near-peers", file=hosts)
+    try:
+        source.start()
+        source.wait_ready()
+        for count, follower in enumerate(followers, 1):
+            follower.start()
+            wait_for(lambda count=count: len(source("FEED", "READERS")) == count, follower.name, 60)
+        assert source("SET", "k", "last", "EX", 1000) == b"OK"
+        for follower in followers:
+            follower.process.terminate()
+            assert follower.process.wait(60) == 0
+        assert target("GET", "k") == b"last" and target("TTL", "k") > 10**9
+        with followers[0].execute(["keypact", "changes", "/backup/live"], stdout=subprocess.PIPE) as listing:
+            assert b"last" in listing.communicate(timeout=60)[0]
+    finally:
+        for pod in pods:
+            pod.kill()
 
 
 def test_pods_with_tls_zones_and_sentinel(start_pods, tmp_path):

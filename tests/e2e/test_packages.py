@@ -119,7 +119,8 @@ def unit_command(system, path, instance=""):
 
 def check_units(system, prefix):
     """Chooses the settings file's first set-up, and runs both units side by side."""
-    assert "keypact" not in system.run("systemd-analyze", "verify", "keypact.service", "keypact@second.service")
+    units = ["keypact.service", "keypact@second.service", "keypact-backup.service", "keypact-standby.service"]
+    assert "keypact" not in system.run("systemd-analyze", "verify", *units)
     settings = system.path(SETTINGS).read_text().replace("#KEYPACT_BOOTSTRAP", "KEYPACT_BOOTSTRAP", 1)
     system.path(SETTINGS).write_text(settings)
     system.path("/etc/keypact/keypact-second.env").write_text(settings + "KEYPACT_ADVERTISE=127.0.0.1:7002\n")

@@ -53,6 +53,36 @@ storage:
   # Empty for the default class.
   className: ""
 
+# Runs `keypact backup --follow`. See docs/operate/backup.md.
+backup:
+  enabled: false
+  # s3://bucket/prefix. Empty for a volume of its own, which outlasts the release.
+  target: ""
+  storage: {size: 20Gi, className: ""}
+  flags: [--enable-feed, --keep=7d]
+  # An existing Secret whose keys become variables, such as AWS_ACCESS_KEY_ID or KEYPACT_BACKUP_PASSPHRASE.
+  secretName: ""
+  # For `--s3-role-credentials`.
+  serviceAccountName: ""
+  # The Keypact user, empty for `default`, and the key of its password in the release's Secret.
+  user: ""
+  passwordKey: password
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+
+# Runs `keypact export --follow --service`. Only `keypact export --promote` ends the standby.
+standby:
+  enabled: false
+  # redis://host:port or rediss://host:port.
+  target: ""
+  flags: [--enable-feed]
+  # An existing Secret whose keys become variables, such as KEYPACT_REDIS_PASSWORD.
+  secretName: ""
+  user: ""
+  passwordKey: password
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+
 # Further node settings by their keys, such as `maxmemory_policy: allkeys-lru` or `standalone: true`. See docs/reference/settings.md.
 settings: {}
 

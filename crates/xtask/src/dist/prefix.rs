@@ -32,10 +32,16 @@ impl Prefix {
         add_documents(job, tree, &format!("{base}/share/doc/keypact"))
     }
 
-    /// The unit of the repository, and a template made from it for further nodes on the same host.
+    /// The units of the repository, and a template made from the node's for further nodes on the same host.
     fn add_units(&self, job: &Job, tree: &Tree, directory: &str) -> Result<(), Failure> {
-        let unit = read_file(&job.source("deploy/keypact.service"))?;
-        let unit = replace(&unit, "=/usr/local/bin/", &format!("={}/bin/", self.path))?;
+        let read = |name: &str| {
+            let unit = read_file(&job.source(format!("deploy/{name}")))?;
+            replace(&unit, "=/usr/local/bin/", &format!("={}/bin/", self.path))
+        };
+        for name in ["keypact-backup.service", "keypact-standby.service"] {
+            tree.write(&format!("{directory}/{name}"), DATA, read(name)?)?;
+        }
+        let unit = read("keypact.service")?;
         let template = replace(&unit, "/keypact.env", "/keypact-%i.env")?;
         let template = replace(&template, "/var/lib/keypact/node", "/var/lib/keypact/node-%i")?;
         let template = replace(&template, "=Keypact node", "=Keypact node %i")?;
@@ -68,6 +74,6 @@ fn replace(unit: &str, old: &str, new: &str) -> Result<String, Failure> {
     if unit.contains(old) {
         Ok(unit.replace(old, new))
     } else {
-        Err(Failure::found(format!("deploy/keypact.service lacks `{old}`, which the packages replace")))
+        Err(Failure::found(format!("a unit in deploy/ lacks `{old}`, which the packages replace")))
     }
 }

@@ -13,6 +13,44 @@
 {{- range until (int (min .Values.size 3)) }}{{ if . }},{{ end }}{{ $.Release.Name }}-{{ . }}.{{ include "keypact.domain" $ }}:7001{{ end }}
 {{- end }}
 
+{{- define "keypact.image" -}}
+{{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+{{- end }}
+
+{{/* What all pods of the release have in common. */}}
+{{- define "keypact.podSettings" -}}
+# Service links would set KEYPACT_PORT, which Keypact reads.
+enableServiceLinks: false
+automountServiceAccountToken: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector: {{ toJson . }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{- define "keypact.tlsVolume" -}}
+- name: tls
+  secret:
+    secretName: {{ .Values.tls.secretName | default (printf "%s-tls" .Release.Name) | quote }}
+    # Mode 0440: readable by `fsGroup`.
+    defaultMode: 288
+{{- end }}
+
 {{/* The start of a shell command that runs `keypact` in a pod as the built-in user, which no ACL change can lock out. */}}
 {{- define "keypact.asOperator" -}}
 KEYPACT_USER=keypact-operator KEYPACT_PASSWORD=$(keypact operator-password --dir=/data/node) exec keypact
@@ -47,6 +85,7 @@ KEYPACT_USER=keypact-operator KEYPACT_PASSWORD=$(keypact operator-password --dir
 {{- if .Values.settings.edge }}{{ fail "settings.edge would leave the cluster without a voter; run edge nodes outside the chart" }}{{ end }}
 {{- if and .Values.tls.clientAuth (not .Values.tls.enabled) }}{{ fail "tls.clientAuth needs tls.enabled" }}{{ end }}
 {{- if and .Values.sentinel.passwordKey (not .Values.sentinel.enabled) }}{{ fail "sentinel.passwordKey needs sentinel.enabled" }}{{ end }}
+{{- if and (.Values.standby).enabled (not (.Values.standby).target) }}{{ fail "standby.enabled needs standby.target" }}{{ end }}
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" .Release.Name) }}
 {{- fail "the release's name must start with a letter, and have at most 52 letters, digits and hyphens" }}
 {{- end }}

@@ -20,30 +20,9 @@ spec:
       annotations: {{ toJson . }}
       {{- end }}
     spec:
-      # Service links would set KEYPACT_PORT, which Keypact reads.
-      enableServiceLinks: false
-      automountServiceAccountToken: false
+      {{- include "keypact.podSettings" . | nindent 6 }}
       # The preStop hook's wait, and a minute to stop.
       terminationGracePeriodSeconds: 300
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        - name: {{ quote . }}
-        {{- end }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{ toJson . }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{ toJson . }}
-      {{- end }}
       {{- with .Values.zones.names }}
       affinity:
         nodeAffinity:
@@ -78,7 +57,7 @@ spec:
             matchLabels: {{ include "keypact.selector" . }}
       containers:
         - name: keypact
-          image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+          image: {{ include "keypact.image" . }}
           args:
             - serve
             - --dir=/data/node
@@ -183,11 +162,7 @@ spec:
         - name: tmp
           emptyDir: {}
         {{- if .Values.tls.enabled }}
-        - name: tls
-          secret:
-            secretName: {{ .Values.tls.secretName | default (printf "%s-tls" .Release.Name) | quote }}
-            # Mode 0440: readable by `fsGroup`.
-            defaultMode: 288
+        {{- include "keypact.tlsVolume" . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:
