@@ -106,7 +106,7 @@ def test_an_interrupted_restore_closes_only_its_keyspace(cluster, tmp_path):
         wait_for(lambda node=node: node("GET", "plain") == b"v")
         commands = ("GET cart:1", "SET cart:new v", "MSET plain w cart:1 w", "DBSIZE", "EVAL return 1 cart:1")
         for command in (*commands, "BLPOP cart:list 1", "FEED SCAN cart 0", f"BACKUP BEGIN {FORMAT}"):
-            assert node(*command.split()).startswith("LOADING"), command
+            assert str(node(*command.split())).startswith("LOADING"), (node, command)
     assert "a restore is unfinished" in second.cli("status", check=False).stderr
     assert "keyspace 'cart' is unfinished" in second.cli("restore", tmp_path / "b", check=False).stderr
     second.cli("keyspace", "alter", "default", "--partitions", 2)

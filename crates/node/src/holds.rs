@@ -2,7 +2,7 @@
 
 use keypact_protocol::GroupId;
 
-use crate::catalog::{GroupDescriptor, KeyspaceId, Relocation};
+use crate::catalog::{GroupDescriptor, Relocation};
 use crate::notices::Module;
 use crate::{Catalog, SessionId};
 
@@ -19,10 +19,6 @@ pub(crate) struct Holds {
     pub(crate) scans_until_ns: u64,
     /// At the last survey, a named reader had yet to read changes of a closed keyspace.
     pub(crate) has_unread_closed_feed: bool,
-    /// Clients' data commands are refused with `LOADING`.
-    pub(crate) is_restoring: bool,
-    /// Only those for this keyspace are.
-    pub(crate) restoring_keyspace: Option<KeyspaceId>,
 }
 
 impl Holds {
@@ -45,18 +41,11 @@ impl Holds {
         let mut sources = relocation.sources.iter().filter_map(|group| catalog.group(*group)).peekable();
         sources.peek().is_some() && sources.all(|group| self.reader_of(catalog, group, now_ns).is_some())
     }
+}
 
-    /// Whether a restore of the cluster, or of the group's keyspace, is unfinished.
-    #[inline]
-    pub(crate) fn restores(&self, catalog: &Catalog, group: GroupId) -> bool {
-        let has_group = |id| catalog.group(group).is_some_and(|group| group.keyspace == id);
-        self.is_restoring || self.restoring_keyspace.is_some_and(has_group)
-    }
-
-    /// Whether a restore forbids the data commands of this router connection. Those of `Transactions` are clients' too.
-    #[inline]
-    pub(crate) fn refuses(&self, session: SessionId, catalog: &Catalog, group: GroupId) -> bool {
-        self.restores(catalog, group)
-            && ![Module::Session, Module::Controller, Module::Backup].map(Module::session).contains(&session)
-    }
+/// Whether a restore forbids the data commands of this router connection. Those of `Transactions` are clients' too.
+#[inline]
+pub(crate) fn restore_refuses(session: SessionId, catalog: &Catalog, group: GroupId) -> bool {
+    catalog.restores(group)
+        && ![Module::Session, Module::Controller, Module::Backup].map(Module::session).contains(&session)
 }

@@ -91,7 +91,7 @@ impl<'a> Services<'a> {
 
     /// Whether a restore of the cluster, or of the group's keyspace, is unfinished.
     pub(crate) fn is_restoring(&self, group: GroupId) -> bool {
-        self.env.shared.holds.restores(&self.env.shared.catalog, group)
+        self.catalog().restores(group)
     }
 
     pub(crate) fn holds_mut(&mut self) -> &mut Holds {

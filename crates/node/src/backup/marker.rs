@@ -10,13 +10,10 @@ use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 
 use super::layout;
-use crate::catalog::{Feature, KeyspaceDescriptor, KeyspaceState, Table, quoted};
+use crate::catalog::{Feature, KeyspaceDescriptor, KeyspaceState, Restoring, Table, quoted};
 use crate::services::Services;
 use crate::{Catalog, LogLevel};
 
-const CLUSTER_KEY: &[u8] = b"restore";
-/// Followed by the name.
-const KEYSPACE_KEY: &[u8] = b"restore/";
 const NAME_BYTES_MAX: usize = 64;
 
 /// What a restore fills, and closes to clients meanwhile.
@@ -32,18 +29,12 @@ pub(crate) fn is_unfinished(catalog: &Catalog) -> bool {
     Scope::unfinished(catalog).is_some()
 }
 
-/// Makes the node's holds match the marker.
-pub(super) fn follow(cx: &mut Services<'_>) {
-    let scope = Scope::unfinished(cx.catalog());
-    let is_restoring = scope == Some(Scope::Cluster);
-    let name = if let Some(Scope::Keyspace(name)) = &scope { Some(name) } else { None };
-    let keyspace = name.and_then(|name| cx.catalog().keyspace_named(name)).map(|keyspace| keyspace.id);
-    let holds = cx.holds_mut();
-    if (holds.is_restoring, holds.restoring_keyspace) == (is_restoring, keyspace) {
+/// Logs the start or the end of a restore, if the catalog no longer has what was `logged` last.
+pub(super) fn log_change(cx: &mut Services<'_>, logged: &mut Restoring) {
+    if core::mem::replace(logged, cx.catalog().restoring()) == cx.catalog().restoring() {
         return;
     }
-    (holds.is_restoring, holds.restoring_keyspace) = (is_restoring, keyspace);
-    let message = match scope {
+    let message = match Scope::unfinished(cx.catalog()) {
         Some(Scope::Cluster) => {
             "a restore has started; data commands are refused until it finishes".to_owned()
         }
@@ -78,16 +69,16 @@ impl Scope {
     }
 
     pub(super) fn unfinished(catalog: &Catalog) -> Option<Scope> {
-        catalog.records(Table::Backup).find_map(|(key, _)| match key.strip_prefix(KEYSPACE_KEY) {
+        catalog.records(Table::Backup).find_map(|(key, _)| match key.strip_prefix(Restoring::KEYSPACE_KEY) {
             Some(name) => Some(Scope::Keyspace(Bytes::copy_from_slice(name))),
-            None => (key == CLUSTER_KEY).then_some(Scope::Cluster),
+            None => (key == Restoring::CLUSTER_KEY).then_some(Scope::Cluster),
         })
     }
 
     pub(super) fn key(&self) -> Bytes {
         match self {
-            Scope::Cluster => Bytes::from_static(CLUSTER_KEY),
-            Scope::Keyspace(name) => [KEYSPACE_KEY, &name[..]].concat().into(),
+            Scope::Cluster => Bytes::from_static(Restoring::CLUSTER_KEY),
+            Scope::Keyspace(name) => [Restoring::KEYSPACE_KEY, &name[..]].concat().into(),
         }
     }
 

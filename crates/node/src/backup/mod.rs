@@ -27,7 +27,7 @@ use self::message::Message;
 use self::restore::Restore;
 pub use self::salvage::{Loss, PartitionReport, Salvage, Salvaged, TransactionReport};
 use self::sources::Sources;
-use crate::catalog::{Feature, KeyspaceState};
+use crate::catalog::{Feature, KeyspaceState, Restoring};
 use crate::services::{Notice, Services};
 use crate::{LogLevel, SessionId, errors};
 
@@ -58,6 +58,7 @@ pub(crate) struct Backups {
     jobs: BTreeMap<SessionId, (Job, Option<u64>)>,
     sources: Sources,
     last_tag: u64,
+    logged: Restoring,
 }
 
 impl Backups {
@@ -137,7 +138,7 @@ impl Backups {
 
     pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
         match notice {
-            Notice::Start | Notice::CatalogChanged => marker::follow(cx),
+            Notice::Start | Notice::CatalogChanged => marker::log_change(cx, &mut self.logged),
             Notice::Timer(_) => self.sources.tick(cx),
             Notice::Closed(session) => self.end(cx, session),
             Notice::Done { group, .. } if cx.is_lent(group) => return cx.postpone(group, notice),

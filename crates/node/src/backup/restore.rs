@@ -9,12 +9,15 @@
 //! Invariant: keys are deleted only under `loading`, which is set only after the closed scope was found empty, or is to be replaced.
 //! That check starts once the nodes of all running replicas have the marker, so it sees every write that they accepted.
 //! Each change of the marker is conditional on the table's revision, so a new attempt displaces the one before.
+//!
+//! A node that was down, or crashed before it had stored the marker, may return without it. So before its keys are checked or deleted, each partition
+//! with a log is told to refuse commands that were routed by a catalog without the marker.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use keypact_data::backup::{self, Operation};
-use keypact_data::{Command, entry};
+use keypact_data::{Command, entry, relocation};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
 
@@ -24,7 +27,7 @@ use super::round::{Round, Versions, to_replicas};
 use super::routing::{Router, batches};
 use super::{SECOND_NS, layout, wake_at};
 use crate::CATALOG;
-use crate::catalog::{RecordChange, System, Table, Update};
+use crate::catalog::{Feature, RecordChange, System, Table, Update};
 use crate::services::Services;
 
 const CLOSED: &[u8] = b"closed";
@@ -253,6 +256,14 @@ impl Restore {
         self.push(group, Call::Data(command));
     }
 
+    /// Has the partition refuse commands that were routed without the marker. A displaced attempt must not fence its successor.
+    fn push_fence(&mut self, cx: &Services<'_>, group: GroupId) {
+        let catalog = cx.catalog();
+        if catalog.supports(Feature::SwapFences) && catalog.table_revision(Table::Backup) == self.revision {
+            self.push(group, Call::Data(relocation::require_revision(catalog.revision())));
+        }
+    }
+
     fn start(&mut self, cx: &Services<'_>, step: Step) {
         let groups = self.scope.groups(cx.catalog());
         match step {
@@ -276,6 +287,12 @@ impl Restore {
                 );
                 for group in groups {
                     match (layout::is_gossip(cx.catalog(), group), operation) {
+                        (false, Operation::Check | Operation::Clear) => {
+                            self.push_fence(cx, group);
+                            self.push_entry(group, operation);
+                            // The fence has no number. An asynchronous failover may have lost the first without leaving a gap.
+                            self.push_fence(cx, group);
+                        }
                         (false, _) => self.push_entry(group, operation),
                         (true, Operation::Check) => self.push(group, keyless(b"DBSIZE")),
                         (true, Operation::Clear) => self.push(group, keyless(b"FLUSHDB")),

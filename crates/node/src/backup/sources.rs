@@ -147,7 +147,7 @@ impl Sources {
             Question::Closed { revision } => {
                 let is_current = cx.catalog().table_revision(Table::Backup) >= *revision;
                 // A keyspace may be in use, and a transaction that began before the marker must not write among the loaded keys.
-                let is_idle = cx.holds().is_restoring || !cx.has_key_locks(group);
+                let is_idle = cx.catalog().restoring().is_cluster || !cx.has_key_locks(group);
                 (is_current && cx.is_restoring(group) && is_idle).then_some(Answer::Confirmed)
             }
             Question::Read => return self.read(cx, from, subject),

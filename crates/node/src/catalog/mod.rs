@@ -18,6 +18,7 @@ mod policy;
 mod records;
 mod relocation;
 pub(crate) mod repr;
+mod restoring;
 mod routes;
 mod snapshot;
 mod store;
@@ -56,6 +57,7 @@ pub(crate) use records::{RecordChange, Table, topic_of};
 pub(crate) use relocation::{
     Blueprint, Cancellation, Phase, Purpose, Reader, Relocation, RelocationStep, Transition,
 };
+pub(crate) use restoring::Restoring;
 pub(crate) use snapshot::{CatalogLoader, CatalogWriter};
 pub use store::{LeaseHolder, StoreEvent, StoreRequest};
 pub(crate) use system::{RegionalCoordinator, SYSTEM_DATABASE, System};
@@ -242,13 +244,16 @@ impl Catalog {
         let result = self.records.apply(changes);
         if revisions(self) != before {
             Arc::make_mut(&mut self.topology).raise_revision();
+            if Restoring::stored_in(self) != self.restoring() {
+                self.rebuild_routes();
+            }
         }
         result
     }
 
     fn rebuild_routes(&mut self) {
         let map = Databases::stored_in(self).expect("the record was checked when the catalog was decoded");
-        self.routes = Arc::new(Routes::new(&self.topology, map));
+        self.routes = Arc::new(Routes::new(&self.topology, map, Restoring::stored_in(self)));
         let active =
             self.topology.user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active);
         let summaries = active.map(|KeyspaceDescriptor { name, policy, .. }| Keyspace {
@@ -310,7 +315,10 @@ impl Catalog {
         }
         self.topology.assert_invariants(&self.roster);
         let map = Databases::stored_in(self).expect("the database numbers are a permutation of the homes");
-        assert!(*self.routes == Routes::new(&self.topology, map), "the routes follow from the topology");
+        assert!(
+            *self.routes == Routes::new(&self.topology, map, Restoring::stored_in(self)),
+            "the routes follow from the topology"
+        );
         assert!(self.swap_revision() <= self.revision(), "the last swap has led to a revision that exists");
     }
 

@@ -9,7 +9,7 @@ use keypact_protocol::GroupId;
 use super::databases::Databases;
 use super::descriptor::{DEFAULT_KEYSPACE, KeyspaceId, KeyspaceState, Span};
 use super::topology::Topology;
-use super::{DATABASES, NAME_BYTES_MAX, Policy};
+use super::{DATABASES, NAME_BYTES_MAX, Policy, Restoring};
 use crate::DEFAULT;
 
 /// The partitions of one keyspace.
@@ -74,6 +74,7 @@ pub(crate) struct Routes {
     first_bytes: [bool; 256],
     /// Whether a keyspace is being created. It has no route yet, but a later catalog may have given it one.
     pub(super) is_creating: bool,
+    pub(super) restoring: Restoring,
 }
 
 impl Default for Routes {
@@ -96,6 +97,7 @@ impl Routes {
     fn empty() -> Routes {
         Routes {
             databases: Default::default(),
+            restoring: Restoring::default(),
             map: Databases::default(),
             prefixed: 0,
             prefixes: BTreeMap::new(),
@@ -105,8 +107,8 @@ impl Routes {
     }
 
     /// O(groups · log groups).
-    pub(super) fn new(topology: &Topology, map: Databases) -> Routes {
-        let mut routes = Routes { prefixed: map.number_of(0), map, ..Routes::empty() };
+    pub(super) fn new(topology: &Topology, map: Databases, restoring: Restoring) -> Routes {
+        let mut routes = Routes { prefixed: map.number_of(0), map, restoring, ..Routes::empty() };
         routes.is_creating =
             topology.user_keyspaces().any(|keyspace| keyspace.state == KeyspaceState::Creating);
         for keyspace in topology.user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active) {

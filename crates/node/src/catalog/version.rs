@@ -126,7 +126,7 @@ features! {
     KeyspaceRestores = 3,
     /// Forwarded commands name the term for which they were sent, and a leader refuses writes for any other.
     ForwardedTerms = 4,
-    /// The entry of `SWAPDB` in each partition names the catalog revision that commands must have been routed by.
+    /// An entry of `SWAPDB`, or of a restore, in each partition names the catalog revision that commands must have been routed by.
     SwapFences = 4,
     /// A node's part of a traffic profile states which commands had keys of several tags or prefixes.
     CommandSpans = 4,

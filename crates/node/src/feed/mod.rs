@@ -133,7 +133,7 @@ fn is_restoring(cx: &Services<'_>, command: &Command) -> bool {
         let keyspaces = selection.and_then(|selection| selection.resolve(cx.catalog()));
         keyspaces.is_ok_and(|keyspaces| keyspaces.iter().any(|keyspace| keyspace.id == id))
     };
-    cx.holds().is_restoring || cx.holds().restoring_keyspace.is_some_and(is_selected)
+    cx.catalog().restoring().is_cluster || cx.catalog().restoring().keyspace.is_some_and(is_selected)
 }
 
 impl Feeds {

@@ -39,7 +39,8 @@ pub(super) struct Evictions {
 impl Shared {
     /// The keyspace's own `EVICTION`, or else this node's `maxmemory_policy`. A restore is never undone by the latter.
     pub(crate) fn eviction_of(&self, keyspace: &KeyspaceDescriptor) -> Eviction {
-        let is_restoring = self.holds.is_restoring || self.holds.restoring_keyspace == Some(keyspace.id);
+        let restoring = self.catalog.restoring();
+        let is_restoring = restoring.is_cluster || restoring.keyspace == Some(keyspace.id);
         match keyspace.policy.chosen_eviction() {
             // A gossip value is restored by many commands. An eviction between two would leave a part of it.
             _ if is_restoring && keyspace.policy.replication == Replication::Gossip => Eviction::NoEviction,

@@ -586,7 +586,7 @@ fn plan_by_catalog(
     if let Some(group) = pinned_to.filter(|_| matches!(header.recipient, Recipient::Module(_))) {
         return Plan::Group(group);
     }
-    if shared.holds.is_restoring {
+    if catalog.restoring().is_cluster {
         return Plan::Refuse(errors::loading);
     }
     // Checked here too, so that it is never forwarded.

@@ -154,8 +154,11 @@ impl Stream {
             replica.prepare_forwarded_read(client.0, freshness, env);
         }
         // A sender with a newer catalog has seen the restore end.
-        if env.shared.holds.refuses(SessionId(self.sender.key.session), &env.shared.catalog, replica.group())
-            && conditions.revision <= env.shared.catalog.revision()
+        if crate::holds::restore_refuses(
+            SessionId(self.sender.key.session),
+            &env.shared.catalog,
+            replica.group(),
+        ) && conditions.revision <= env.shared.catalog.revision()
         {
             self.sender.reply(place, Resolution::Value(errors::loading()), None, env);
         } else if replica.is_misrouted(client.1, conditions.revision, &command, env.shared) {

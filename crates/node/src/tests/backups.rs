@@ -1,14 +1,16 @@
 //! The start of a backup, while replicas wrongly believe that they lead.
 
-use keypact_coordination::raft::Raft;
+use keypact_coordination::raft::{Body, Raft};
+use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use super::deadlines::cluster;
-use crate::CATALOG;
+
 use crate::backup::FORMAT;
 use crate::notices::Module;
 use crate::wire::Frame;
+use crate::{CATALOG, NodeInput};
 
 /// Gives keyspace `a` a leader that does not lead the catalog, and keeps all orders from it. Returns that node.
 fn lose_orders_to_leader(cluster: &mut Cluster) -> u64 {
@@ -54,4 +56,34 @@ fn a_backup_that_cannot_start_gives_up_although_another_partition_has_jobs() {
     let begun = cluster.ask(leader, 2, &format!("BACKUP BEGIN {FORMAT}"));
     cluster.advance(30_000);
     assert_eq!(cluster.told(begun), "-CLUSTERDOWN");
+}
+
+/// The node returns without the marker, and comes to lead the partition before it hears from the catalog.
+#[test]
+fn a_node_that_missed_the_start_of_a_restore_does_not_serve_its_keyspace() {
+    let mut cluster = cluster(3, &["a REPLICATION raft"]);
+    let controller = cluster.nodes[&1].raft(CATALOG).and_then(Raft::leader).expect("it is elected").0;
+    let (absent, leader, group) = (controller % 3 + 1, (controller + 1) % 3 + 1, cluster.group_of("a:k"));
+    assert_eq!(cluster.call(controller, 1, &format!("KEYSPACE FAILOVER a TO {leader}")), Value::ok());
+    cluster.advance(500);
+    cluster.crash(absent, true);
+    let begun = cluster.ask(controller, 2, &format!("BACKUP RESTORE {FORMAT} KEYSPACE a REPLACE"));
+    assert_eq!(cluster.until_told(&[begun]), ["+OK"]);
+
+    cluster.loses = Box::new(move |from, to, frame| {
+        to == absent && (from == controller || matches!(frame.0, Frame::Overlay(_)))
+    });
+    cluster.start(absent);
+    cluster.advance(1_000);
+    let context = cluster.context();
+    let (node, world) = cluster.nodes.get_mut(&leader).zip(cluster.worlds.get_mut(&leader)).expect("it runs");
+    let transfer = Body::Transfer { to: NodeId(absent) };
+    node.with_controller(context, world, |_, cx| cx.ask_raft(group, transfer)).expect("it leads");
+    cluster.input(leader, NodeInput::Wake);
+    cluster.until(|cluster| cluster.nodes[&absent].plane().groups.get(group).is_some_and(|it| it.leads()));
+    assert!(!cluster.nodes[&absent].is_restoring(), "it has missed the marker");
+    let asked = [cluster.ask(absent, 1, "GET a:k"), cluster.ask(absent, 2, "SET a:k v")];
+    cluster.advance(500);
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(cluster.until_told(&asked), ["-LOADING"; 2]);
 }

@@ -173,7 +173,7 @@ impl Driver {
             return Ok(None);
         };
         let plan = match plan {
-            _ if cx.holds().is_restoring => return Ok(Some(Ending::Aborted(errors::loading()))),
+            _ if cx.catalog().restoring().is_cluster => return Ok(Some(Ending::Aborted(errors::loading()))),
             _ if self.id.attempt == u16::MAX => return Ok(Some(self.time_out(cx))),
             Ok(plan) if plan.claims.keys().any(|group| cx.is_restoring(*group)) => {
                 return Ok(Some(Ending::Aborted(errors::loading())));

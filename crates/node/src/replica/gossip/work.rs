@@ -165,7 +165,7 @@ impl GossipAdapter {
     fn settings(&self, fx: &Effects<'_>) -> Settings {
         let mut settings = self.settings;
         settings.is_version_2 = !fx.shared.catalog.supports(Feature::GossipTypes);
-        settings.is_restoring = fx.shared.holds.restores(&fx.shared.catalog, fx.group);
+        settings.is_restoring = fx.shared.catalog.restores(fx.group);
         settings.clock_lag_ms = fx.clock_lag_ms(self.host.protocol().last_stamp_ms());
         // Subscribers must not learn of keys that cannot be read yet.
         if settings.is_restoring {
