@@ -58,7 +58,7 @@ bugs! {
     (ResentPopRunsTwice, "resent-pop-runs-twice", "swarm", "the resend of a blocking pop is not recognized, and takes a second element"),
     (RebaseUnrecorded, "rebase-unrecorded", "feeds", "a change feed does not repeat the expiry times that a clock rebase has shifted"),
     (LagByClock, "lag-by-clock", "feeds", "a reader's lag is 0 ms if its unread changes are no older than the clock of the node that it asks"),
-    (LookoutOvershoots, "lookout-overshoots", "swarm", "a parked reader of a feed continues after the transaction that has woken it"),
+    (SharedReadOvershoots, "shared-read-overshoots", "swarm", "a parked reader of a feed continues after the transaction that has woken it"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -16,10 +16,10 @@ use keypact_resp::ErrorReply;
 use smallvec::SmallVec;
 
 use super::lane::{Lookup, State};
-use super::lookouts::Audience;
 use super::output::{Header, Output, Part};
 use super::plan::Plan;
 use super::request::{gap, lost};
+use super::shared_reads::ParkedReaders;
 use crate::plant::NodeBug;
 
 /// A transaction's time is raised to that of its predecessors by at most this much, so that one wrong clock does not last.
@@ -58,8 +58,8 @@ pub(super) struct Merge {
     pub(super) steps: u64,
     /// Whether it has failed at a flush of only some of a keyspace's partitions.
     pub(super) has_partial_flush: bool,
-    /// Set while a lookout's merge runs. That has no output, and stops before a transaction that any of these readers wants.
-    pub(super) audience: Option<Arc<Audience>>,
+    /// Set while a shared read's merge runs. That has no output, and stops before a transaction that any of these readers wants.
+    pub(super) parked_readers: Option<Arc<ParkedReaders>>,
     /// The readers for which it has stopped.
     pub(super) concerned: Vec<u64>,
 }
@@ -74,7 +74,7 @@ impl Merge {
             skipped_handoffs: 0,
             steps: 0,
             has_partial_flush: false,
-            audience: None,
+            parked_readers: None,
             concerned: Vec::new(),
         }
     }
@@ -107,7 +107,7 @@ impl Merge {
     pub(super) fn cost_ns(&self) -> u64 {
         const BYTE_NS: u64 = 5;
         const READERS_PER_NS: u64 = 2;
-        let byte_ns = BYTE_NS + self.audience.as_ref().map_or(0, |it| it.len() as u64 / READERS_PER_NS);
+        let byte_ns = BYTE_NS + self.parked_readers.as_ref().map_or(0, |it| it.len() as u64 / READERS_PER_NS);
         self.plan.lanes.iter().map(|lane| 50 + lane.backlog_bytes() * byte_ns).sum()
     }
 
@@ -292,9 +292,9 @@ impl Merge {
         let own_ms = records.iter().map(|record| record.time_ms).max().unwrap_or(0);
         let earlier_ms = involved.iter().map(|lane| plan.lanes[*lane].progress.time_ms).max().unwrap_or(0);
         let time_ms = earlier_ms.clamp(own_ms, own_ms + RAISE_MS_MAX);
-        if let Some(audience) = &self.audience {
-            self.concerned = audience.concerned_by(&records);
-            if !self.concerned.is_empty() && !NodeBug::LookoutOvershoots.is_planted() {
+        if let Some(parked_readers) = &self.parked_readers {
+            self.concerned = parked_readers.concerned_by(&records);
+            if !self.concerned.is_empty() && !NodeBug::SharedReadOvershoots.is_planted() {
                 return Ok(());
             }
         } else if self.mode != Mode::Skipping {

@@ -4,7 +4,7 @@
 //! at the client's node    task.rs      one call           plan.rs     its logs, from the cursor and the catalog
 //!                         merge.rs     their order        lane.rs     one log          output.rs   the reply
 //!                         questions.rs retries            readers.rs  named readers    cursor.rs
-//!                         lookouts.rs  one read for many blocked readers
+//!                         shared_reads.rs  one read for many blocked readers
 //! at a group's leader     holder.rs    answers            scans.rs    the scans of its replicas
 //! ```
 //! The logs are part of the partitions (`keypact_data`'s `feed`), and the catalog has their lineage.
@@ -13,7 +13,6 @@ mod cursor;
 mod holder;
 mod lane;
 mod link;
-mod lookouts;
 mod merge;
 mod message;
 mod output;
@@ -22,6 +21,7 @@ mod questions;
 mod readers;
 mod request;
 mod scans;
+mod shared_reads;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,11 +35,11 @@ use self::cursor::Cursor;
 pub(crate) use self::cursor::cursor_at;
 use self::holder::Holder;
 use self::link::Link;
-use self::lookouts::{Arrival, Lookouts};
 use self::message::{Envelope, Message};
 pub use self::readers::FeedReader;
 use self::readers::{Save, Survey, User};
 use self::request::{Options, Origin, Selection, reader_name};
+use self::shared_reads::{Overlap, SharedReads};
 use self::task::{Finished, Purpose, Ran, Task};
 use crate::catalog::{Feature, Table};
 use crate::services::{Notice, Services};
@@ -64,8 +64,8 @@ enum Recipient {
     Client(Caller),
     /// The cursor is stored first.
     Catalog(Caller, Save),
-    /// The parked readers get a lookout's error.
-    Audience,
+    /// The parked readers get a shared read's error.
+    ParkedReaders,
     /// A survey, and the index of the reader in it.
     Survey(u64, usize),
 }
@@ -91,7 +91,7 @@ struct Running {
 pub(crate) struct Feeds {
     link: Link,
     holder: Holder,
-    lookouts: Lookouts,
+    shared_reads: SharedReads,
     tasks: BTreeMap<u64, Running>,
     last_id: u64,
     by_session: BTreeMap<SessionId, u64>,
@@ -234,15 +234,15 @@ impl Feeds {
         if let Recipient::Client(caller) | Recipient::Catalog(caller, ..) = &running.recipient {
             self.by_session.remove(&caller.session);
         }
-        self.lookouts.remove(id);
+        self.shared_reads.remove(id);
         self.unpark(id);
         Some(running)
     }
 
-    /// Takes a reader from its lookout, if it has one. A lookout ends with its last reader.
+    /// Takes a reader from its shared read, if it has one. A shared read ends with its last reader.
     fn unpark(&mut self, id: u64) {
-        if let Some(lookout) = self.lookouts.leave(id) {
-            self.remove(lookout);
+        if let Some(shared_read) = self.shared_reads.leave(id) {
+            self.remove(shared_read);
         }
     }
 
@@ -416,14 +416,14 @@ impl Feeds {
 
     fn advance(&mut self, cx: &mut Services<'_>, id: u64) {
         let Some(running) = self.tasks.get_mut(&id) else { return };
-        if let Some(cursor) = self.lookouts.cursor_of(id) {
+        if let Some(cursor) = self.shared_reads.cursor_of(id) {
             if running.task.is_block_over(cx) {
                 self.finish(cx, id, Ok(Finished::of_read(cx, cursor, Vec::new())));
             }
             return;
         }
-        let audience = self.lookouts.depart(id);
-        if let Some(result) = running.task.advance(cx, &mut self.link, audience.as_ref()) {
+        let parked_readers = self.shared_reads.begin_advance(id);
+        if let Some(result) = running.task.advance(cx, &mut self.link, parked_readers.as_ref()) {
             return self.finish(cx, id, result);
         }
         // Before the answers, because the report of a change may overtake one.
@@ -439,32 +439,32 @@ impl Feeds {
         };
         self.wakes.insert((running.wake_ns, id));
         if let Some((selection, cursor, filter)) = parked {
-            let task = |lookout| Task::lookout(cx, lookout, selection.clone(), cursor.clone());
-            let lookout = self.start(Recipient::Audience, task);
-            self.lookouts.add(lookout, &selection, cursor.clone(), (id, filter));
-            self.settle_lookout(cx, lookout, cursor, Vec::new());
-        } else if let Some((cursor, concerned)) = audience.and_then(|_| running.task.sighting()) {
-            self.settle_lookout(cx, id, cursor, concerned);
+            let task = |shared_read| Task::shared_read(cx, shared_read, selection.clone(), cursor.clone());
+            let shared_read = self.start(Recipient::ParkedReaders, task);
+            self.shared_reads.add(shared_read, &selection, cursor.clone(), (id, filter));
+            self.settle_shared_read(cx, shared_read, cursor, Vec::new());
+        } else if let Some((cursor, concerned)) = parked_readers.and_then(|_| running.task.take_progress()) {
+            self.settle_shared_read(cx, id, cursor, concerned);
         }
     }
 
-    /// Notes where a lookout has stopped, and lets the readers continue that want the next transaction.
-    fn settle_lookout(&mut self, cx: &Services<'_>, id: u64, cursor: Cursor, concerned: Vec<u64>) {
-        if let Arrival::Joined { heir, raised } = self.lookouts.arrive(id, cursor) {
+    /// Notes where a shared read has stopped, and lets the readers continue that want the next transaction.
+    fn settle_shared_read(&mut self, cx: &Services<'_>, id: u64, cursor: Cursor, concerned: Vec<u64>) {
+        if let Overlap::Merged { target, raised } = self.shared_reads.record_place(id, cursor) {
             self.remove(id);
-            raised.into_iter().for_each(|cursor| self.resume(cx, heir, cursor));
+            raised.into_iter().for_each(|cursor| self.resume(cx, target, cursor));
         }
         self.active.extend((!concerned.is_empty()).then_some(id));
         for reader in concerned {
             // It may have left while a job had the merge.
-            let Some(cursor) = self.lookouts.cursor_of(reader).cloned() else { continue };
+            let Some(cursor) = self.shared_reads.cursor_of(reader).cloned() else { continue };
             self.resume(cx, reader, cursor);
             self.unpark(reader);
         }
     }
 
     fn resume(&mut self, cx: &Services<'_>, id: u64, cursor: Cursor) {
-        let running = self.tasks.get_mut(&id).expect("a task that ends is taken from the lookouts");
+        let running = self.tasks.get_mut(&id).expect("a task that ends is taken from the shared reads");
         running.task.resume(cx, &mut self.link, cursor);
         self.active.insert(id);
     }
@@ -477,12 +477,14 @@ impl Feeds {
     }
 
     fn finish(&mut self, cx: &mut Services<'_>, id: u64, result: Result<Finished, ErrorReply>) {
-        let audience = self.lookouts.remove(id);
+        let parked_readers = self.shared_reads.remove(id);
         let Some(Running { recipient, .. }) = self.remove(id) else { return };
         let (caller, reply) = match (recipient, result) {
-            (Recipient::Audience, result) => {
-                let Err(error) = result else { unreachable!("a lookout has no changes and no timeout") };
-                return audience.into_iter().for_each(|reader| self.finish(cx, reader, Err(error.clone())));
+            (Recipient::ParkedReaders, result) => {
+                let Err(error) = result else { unreachable!("a shared read has no changes and no timeout") };
+                return parked_readers
+                    .into_iter()
+                    .for_each(|reader| self.finish(cx, reader, Err(error.clone())));
             }
             (Recipient::Survey(survey, index), result) => {
                 let lag = result

@@ -21,13 +21,13 @@ use self::parking::Pace;
 use super::cursor::{Cursor, ScanCursor, Text};
 use super::lane::State;
 use super::link::Link;
-use super::lookouts::Audience;
 use super::merge::{Merge, Mode};
 use super::message::{Ask, Message, Question, Start, Subject, frontier_of, ids_of};
 use super::output::{Header, Label, Output};
 use super::plan::{Beginning, Plan};
 use super::questions::Questions;
 use super::request::{Options, Origin, Selection, gap};
+use super::shared_reads::ParkedReaders;
 use super::{SECOND_NS, info, readers, tag};
 use crate::catalog::GroupSet;
 use crate::env::MS;
@@ -121,7 +121,7 @@ pub(super) struct Task {
     /// When it last advanced, or began to wait for a leader after it was caught up.
     progress_ns: u64,
     poll_ns: u64,
-    /// Only a lookout has one.
+    /// Only a shared read has one.
     pace: Option<Pace>,
 }
 
@@ -167,12 +167,12 @@ impl Task {
         self.questions.logs()
     }
 
-    /// Does what can be done. Returns its result, or `None` if it waits. A lookout needs its audience.
+    /// Does what can be done. Returns its result, or `None` if it waits. A shared read needs its parked readers.
     pub(super) fn advance(
         &mut self,
         cx: &mut Services<'_>,
         link: &mut Link,
-        audience: Option<&Arc<Audience>>,
+        parked_readers: Option<&Arc<ParkedReaders>>,
     ) -> Option<Result<Finished, ErrorReply>> {
         if self.is_in_job() {
             return None;
@@ -190,7 +190,7 @@ impl Task {
             let step = match (self.failure.take(), phase) {
                 (Some(failure), _) => Err(failure),
                 (_, Phase::Planning) => self.plan(cx, link),
-                (_, Phase::Merging) => self.merge(cx, link, audience),
+                (_, Phase::Merging) => self.merge(cx, link, parked_readers),
                 (_, Phase::Paging) => self.page(cx, link),
                 _ if !self.questions.is_empty() => Ok(None),
                 (_, Phase::Locating) => self.located(cx, link),
@@ -212,7 +212,7 @@ impl Task {
             Some(result) => Some(result),
             None => {
                 self.questions.send_due(cx, link);
-                self.follow_lateness().then(|| self.advance(cx, link, audience))?
+                self.follow_lateness().then(|| self.advance(cx, link, parked_readers))?
             }
         }
     }
@@ -510,7 +510,12 @@ impl Task {
         Ok(None)
     }
 
-    fn merge(&mut self, cx: &mut Services<'_>, link: &mut Link, audience: Option<&Arc<Audience>>) -> Step {
+    fn merge(
+        &mut self,
+        cx: &mut Services<'_>,
+        link: &mut Link,
+        parked_readers: Option<&Arc<ParkedReaders>>,
+    ) -> Step {
         let is_idle = self.is_idle();
         if cx.now_ns() >= self.poll_ns {
             self.poll_ns = cx.now_ns() + POLL_NS;
@@ -520,7 +525,7 @@ impl Task {
         self.progress_ns = if is_idle { cx.now_ns() } else { self.progress_ns };
         while core::mem::take(&mut self.is_dirty) {
             let (mut merge, id) = (self.merge.take().expect("no job has it"), self.id);
-            merge.audience = audience.cloned();
+            merge.parked_readers = parked_readers.cloned();
             let cost_ns = merge.cost_ns();
             if !cx.admit_inline(cost_ns) {
                 self.changed_in_job = Some(Vec::new());
@@ -611,7 +616,7 @@ pub(super) struct Ran {
 impl Ran {
     fn of(mut merge: Box<Merge>) -> Ran {
         let (steps, mode, result) = (merge.steps, merge.mode, merge.run());
-        merge.audience = None;
+        merge.parked_readers = None;
         Ran { result, has_advanced: merge.steps > steps, has_started: merge.mode != mode, merge }
     }
 }

@@ -57,7 +57,7 @@ fn changes_of_woken_watcher() -> Vec<String> {
 #[test]
 fn a_parked_watcher_gets_the_first_change_that_it_wants() {
     assert_eq!(changes_of_woken_watcher(), ["k:config:1 set first", "- flush"]);
-    assert_ne!(NodeBug::LookoutOvershoots.planted_in(changes_of_woken_watcher)[0], "k:config:1 set first");
+    assert_ne!(NodeBug::SharedReadOvershoots.planted_in(changes_of_woken_watcher)[0], "k:config:1 set first");
 }
 
 #[test]
@@ -80,11 +80,11 @@ fn a_parked_watcher_times_out_leaves_and_fails_like_any_other() {
 }
 
 #[test]
-fn a_lookout_that_is_behind_reads_without_pauses() {
+fn a_shared_read_that_is_behind_reads_without_pauses() {
     let cluster = &mut with_feed("FEED 64mb");
     let asked = watch(cluster, 2, 2, 0);
     write_other_keys(cluster, 3);
-    // The lookout asks now, so its next round is 5 ms away.
+    // The shared read asks now, so its next round is 5 ms away.
     ok(cluster, "SET k:a 1");
     (0..8).for_each(|n| ok(cluster, &format!("SETRANGE k:large{n} 0 {}", "x".repeat(1 << 20))));
     ok(cluster, "SET k:config:0 new");

@@ -1,4 +1,4 @@
-//! A task as a parked reader or as a [lookout](crate::feed::lookouts).
+//! A task as a parked reader or as a [shared read](crate::feed::shared_reads).
 
 use super::{POLL_NS, Phase, Purpose, Task};
 use crate::env::MS;
@@ -7,10 +7,10 @@ use crate::feed::link::Link;
 use crate::feed::request::{Filter, Options, Origin, Selection};
 use crate::services::Services;
 
-/// A lookout that has caught up asks at most once in each such period. Writes then share its questions, and lookouts get the same answers and so meet.
+/// A shared read that has caught up asks at most once in each such period. Writes then share its questions, and shared reads get the same answers and so meet.
 const ROUND_NS: u64 = 5 * MS;
 
-/// When a lookout may ask next.
+/// When a shared read may ask next.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pace {
     next_round_ns: u64,
@@ -24,13 +24,18 @@ impl Pace {
 }
 
 impl Task {
-    pub(in crate::feed) fn lookout(cx: &Services<'_>, id: u64, selection: Selection, cursor: Cursor) -> Task {
+    pub(in crate::feed) fn shared_read(
+        cx: &Services<'_>,
+        id: u64,
+        selection: Selection,
+        cursor: Cursor,
+    ) -> Task {
         let options = Options { block_ms: Some(0), ..Options::default() };
         let task = Task::new(cx, id, Purpose::Read, selection, Origin::At(cursor), options);
         Task { pace: Some(Pace::default()), ..task }
     }
 
-    /// Whether it is a lookout that has asked in this round, and has all that the answers told of.
+    /// Whether it is a shared read that has asked in this round, and has all that the answers told of.
     pub(super) fn must_pause(&mut self, now_ns: u64) -> bool {
         let (Some(pace), Some(merge)) = (&mut self.pace, &self.merge) else { return false };
         let is_behind = merge.plan.lanes.iter().any(|lane| lane.is_starved() || lane.wanted.is_some());
@@ -39,7 +44,7 @@ impl Task {
         pace.is_waiting
     }
 
-    /// Stops reading if it has caught up, may wait, and has found only changes that it does not want. Returns what its lookout needs.
+    /// Stops reading if it has caught up, may wait, and has found only changes that it does not want. Returns what its shared read needs.
     pub(in crate::feed) fn park(
         &mut self,
         cx: &Services<'_>,
@@ -54,15 +59,15 @@ impl Task {
         Some((self.selection.clone(), cursor, self.options.filter.clone()))
     }
 
-    /// Continues from a lookout's cursor.
+    /// Continues from a shared read's cursor.
     pub(in crate::feed) fn resume(&mut self, cx: &Services<'_>, link: &mut Link, cursor: Cursor) {
         self.start_over(cx, link);
         (self.origin, self.progress_ns, self.poll_ns) =
             (Origin::At(cursor), cx.now_ns(), cx.now_ns() + POLL_NS);
     }
 
-    /// A lookout's cursor, and the readers for which it has stopped there. `None` while it plans, or while a job has its merge.
-    pub(in crate::feed) fn sighting(&mut self) -> Option<(Cursor, Vec<u64>)> {
+    /// A shared read's cursor, and the readers for which it has stopped there. `None` while it plans, or while a job has its merge.
+    pub(in crate::feed) fn take_progress(&mut self) -> Option<(Cursor, Vec<u64>)> {
         let merge = self.merge.as_mut()?;
         self.is_dirty |= !merge.concerned.is_empty();
         Some((merge.plan.cursor(), core::mem::take(&mut merge.concerned)))

@@ -1,6 +1,6 @@
 //! Readers that copy whole keyspaces from their change feeds, with the keys of all other workloads. Client 0 adds writes of every type.
 //! Some readers are named, so that a drop of one of their keyspaces closes it first. In some seeds all readers are *watchers*: they block
-//! at the same node for only some keys, so that they share a lookout.
+//! at the same node for only some keys, so that they share one read.
 //!
 //! | property | must hold |
 //! |---|---|
