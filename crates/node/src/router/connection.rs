@@ -372,8 +372,7 @@ impl Connection {
             return Ok(self.hand_to(Module::Controller, Request { header, command }, scope));
         }
         if command.spec().place() == Place::Partition || super::slot_keys::SlotScan::answers(&command) {
-            let catalog = &scope.env.shared.catalog;
-            return FanOut::new(command, header.database).map(|it| Barrier::FanOut(it.for_feeds(catalog)));
+            return FanOut::new(command, header.database).map(Barrier::FanOut);
         }
         if let Some(module) = module_of(&command) {
             return Ok(self.hand_to(module, Request { header, command }, scope));

@@ -69,7 +69,7 @@ pub(super) struct FanOut {
     items: Vec<Value>,
     /// A part has changed data, or may have.
     has_written: bool,
-    /// See [`FanOut::for_feeds`].
+    /// See [`FanOut::consider_feeds`].
     is_atomic: bool,
 }
 
@@ -221,15 +221,15 @@ impl FanOut {
     }
 
     /// The readers of a feed need the flush of its partitions as one transaction. The fan-out then covers only gossip, which has none.
-    pub(super) fn for_feeds(self, catalog: &Catalog) -> FanOut {
+    /// Call this before each attempt, since a split may have refused the previous one.
+    pub(super) fn consider_feeds(&mut self, catalog: &Catalog) {
         let name = self.command.spec().name;
         let mut fed = catalog
             .topology()
             .user_keyspaces()
             .filter(|it| it.policy.feed_bytes() > 0 && it.groups.len() > 1);
-        let is_atomic = matches!(name, "flushall" | "flushdb")
+        self.is_atomic = matches!(name, "flushall" | "flushdb")
             && fed.any(|keyspace| name == "flushall" || catalog.database_of(keyspace) == self.database);
-        FanOut { is_atomic, ..self }
     }
 
     /// The flush that must follow as a transaction, if there is one.

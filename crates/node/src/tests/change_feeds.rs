@@ -1,14 +1,17 @@
 //! Change feeds on whole nodes: what a reader gets, and what its cursor survives.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+
 use keypact_data::acl::{Caller, User};
-use keypact_protocol::GroupId;
+use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, command};
-use crate::SessionId;
 use crate::backup::FORMAT;
 use crate::notices::Module;
 use crate::wire::Frame;
+use crate::{Event, SessionId};
 
 const READER: u64 = 7;
 
@@ -114,6 +117,32 @@ fn a_flush_of_several_partitions_is_one_change() {
     let mut cursor = now(cluster);
     ["SET k:a 1", "FLUSHALL", "SET k:b 2"].iter().for_each(|command| ok(cluster, command));
     assert_eq!(read_all(cluster, &mut cursor, 10), ["k:a set 1", "- flush", "k:b set 2"]);
+}
+
+/// Found by seed 420003798 of `swarm`.
+#[test]
+fn a_flush_that_a_split_overtakes_is_one_change() {
+    let cluster = &mut with_feed("PARTITIONING range FEED 1mb");
+    ["SET k:a 1", "SET k:z 1"].iter().for_each(|command| ok(cluster, command));
+    let mut cursor = now(cluster);
+    let delayed = Rc::new(RefCell::new(Vec::new()));
+    let kept = Rc::clone(&delayed);
+    cluster.loses = Box::new(move |_, to, frame| {
+        let is_forward = matches!(frame.0, Frame::Forward { .. });
+        kept.borrow_mut().extend(is_forward.then(|| (to, frame.clone())));
+        is_forward
+    });
+    let sender = cluster.key_leader("k:a") % 3 + 1;
+    let flush = cluster.ask(sender, 8, "FLUSHALL");
+    cluster.loses = Box::new(|_, _, _| false);
+    ok(cluster, "KEYSPACE SPLIT k m");
+    cluster.until(|it| it.group_of("k:a") != it.group_of("k:z"));
+    assert_eq!(cluster.told(flush), "nothing");
+    for (to, frame) in delayed.take() {
+        cluster.input(to, Event::Peer { from: NodeId(sender), frame });
+    }
+    assert_eq!(cluster.until_told(&[flush]), ["+OK"]);
+    assert_eq!(read_all(cluster, &mut cursor, 10), ["- flush"]);
 }
 
 #[test]

@@ -50,6 +50,9 @@ impl Connection {
     pub(super) fn advance_fan_out(&mut self, scope: &mut Scope<'_, '_>) -> Option<Progress> {
         let (Header { arrived_ns, .. }, barrier) = self.barrier.as_deref_mut()?;
         let Barrier::FanOut(fan_out) = barrier else { unreachable!("matched by the caller") };
+        if self.queue.parts.is_empty() {
+            fan_out.consider_feeds(&scope.env.shared.catalog);
+        }
         let (replies, round) = (core::mem::take(&mut self.queue.parts), fan_out.round(*arrived_ns, scope));
         let (cost_ns, shared) = (fan_out.cost_ns(&replies), &mut *scope.env.shared);
         if shared.jobs.admit_inline(cost_ns) {
