@@ -1,4 +1,4 @@
-//! The node's injected bugs ("plants"). A build with the `plant` feature can enable one at a time, to show that the simulator detects it.
+//! The injected bugs ("plants") of the node and of the followers. A build with the `plant` feature can enable one at a time, to show that the simulator detects it.
 //!
 //! The table is in this crate so that a new row rebuilds only the crates above it. Without the feature, [`NodeBug::is_planted`] is `false`
 //! at compile time and the bugs are not in the binary.
@@ -8,7 +8,7 @@ use core::sync::atomic::{AtomicU32, Ordering};
 
 macro_rules! bugs {
     ($(($bug:ident, $name:literal, $scenario:literal, $about:literal),)*) => {
-        /// A bug that can be injected into the node to test the simulator.
+        /// A bug that can be injected into the node or a follower to test the simulator.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[non_exhaustive]
         pub enum NodeBug {
@@ -59,6 +59,14 @@ bugs! {
     (RebaseUnrecorded, "rebase-unrecorded", "feeds", "a change feed does not repeat the expiry times that a clock rebase has shifted"),
     (LagByClock, "lag-by-clock", "feeds", "a reader's lag is 0 ms if its unread changes are no older than the clock of the node that it asks"),
     (SharedReadOvershoots, "shared-read-overshoots", "swarm", "a parked reader of a feed continues after the transaction that has woken it"),
+    (BackupEndsEarly, "backup-ends-early", "swarm", "a followed backup stops without reading the feed up to a barrier"),
+    (BackupOmitsKeyspace, "backup-omits-keyspace", "swarm", "a followed backup goes on although a keyspace was created without a feed, or has lost its feed"),
+    (StandbyEndsEarly, "standby-ends-early", "swarm", "an export counts as caught up without reading the feed up to a barrier"),
+    (StandbyKeepsOldKeys, "standby-keeps-old-keys", "swarm", "a new copy into a standby does not delete the keys that the source no longer has"),
+    (StandbyMissesSwap, "standby-misses-swap", "swarm", "an export goes on after SWAPDB has renumbered its keyspaces"),
+    (BatchAppliedTwice, "batch-applied-twice", "swarm", "an import or export repeats a transaction whose reply was lost"),
+    (ImportEndsEarly, "import-ends-early", "swarm", "an import catches up to an offset that its source had named before the request to finish"),
+    (ImportMissesEvents, "import-misses-events", "swarm", "an import by keyspace events does not notice that some were never published"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.
