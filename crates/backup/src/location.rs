@@ -3,12 +3,13 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, future, stream};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 use tokio::runtime::Runtime;
@@ -50,13 +51,13 @@ pub struct S3Options {
 #[derive(Debug)]
 pub struct Location {
     pub(crate) name: String,
-    store: Box<dyn ObjectStore>,
+    store: Arc<dyn ObjectStore>,
     prefix: Path,
     /// Set for a directory, which is written without `store`.
     pub(crate) directory: Option<PathBuf>,
     runtime: Runtime,
-    /// What it was opened with.
-    origin: (OsString, S3Options),
+    /// What it was opened with. `None` if the files are in memory.
+    origin: Option<(OsString, S3Options)>,
     /// When the store last refused a conditional write.
     refused_at: Mutex<Option<Instant>>,
 }
@@ -77,15 +78,40 @@ impl Location {
             Some(_) => (Err(String::from("expected a directory or s3://bucket/prefix")), None),
         };
         let (store, prefix) = opened.map_err(unusable)?;
+        let origin = Some((target.to_owned(), s3.clone()));
+        Ok(Location { directory, origin, ..Location::in_store(name, store.into(), prefix)? })
+    }
+
+    /// An empty location whose files are kept in memory, for the simulator.
+    #[doc(hidden)]
+    pub fn in_memory() -> Result<Location, Error> {
+        Location::in_store(String::from("memory://backup"), Arc::new(InMemory::new()), Path::default())
+    }
+
+    fn in_store(name: String, store: Arc<dyn ObjectStore>, prefix: Path) -> Result<Location, Error> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| unusable(error.to_string()))?;
-        let origin = (target.to_owned(), s3.clone());
-        Ok(Location { name, store, prefix, directory, runtime, origin, refused_at: Mutex::default() })
+        let runtime = runtime.map_err(|error| Error::Location(format!("cannot use {name}: {error}")))?;
+        Ok(Location {
+            name,
+            store,
+            prefix,
+            directory: None,
+            runtime,
+            origin: None,
+            refused_at: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.origin.is_none()
     }
 
     /// Opens a subdirectory, or with an empty `name` this location again, for use on any thread.
     pub(crate) fn child(&self, name: &str, create: bool) -> Result<Location, Error> {
-        let (mut target, s3) = self.origin.clone();
+        let Some((mut target, s3)) = self.origin.clone() else {
+            let prefix = if name.is_empty() { self.prefix.clone() } else { self.path(name) };
+            return Location::in_store(format!("memory://backup/{prefix}"), Arc::clone(&self.store), prefix);
+        };
         if !name.is_empty() && !target.as_bytes().ends_with(b"/") {
             target.push("/");
         }

@@ -130,7 +130,8 @@ impl Series {
             }
         }
         let before = self.activity()?;
-        if before.is_some() {
+        // No other process can reach files in memory.
+        if before.is_some() && !self.root.is_in_memory() {
             std::thread::sleep(WATCH_FOR);
         }
         if self.activity()? == before { Ok(WriterLock { _directory: None }) } else { Err(followed()) }

@@ -50,6 +50,12 @@ impl<'a> Writer<'a> {
         Ok(Writer { location, manifest, buffer: Vec::new(), encoding: encoding.clone() })
     }
 
+    /// Replaces the Unix time at which the backup began, which is otherwise that of the system's clock.
+    #[doc(hidden)]
+    pub fn set_created_ms(&mut self, created_ms: u64) {
+        self.manifest.created_ms = created_ms;
+    }
+
     /// Records where the feed continues this backup.
     #[doc(hidden)]
     pub fn set_feed(&mut self, start: FeedStart) {

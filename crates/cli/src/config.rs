@@ -9,6 +9,7 @@ use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
 use keypact_checker::text;
+pub(crate) use keypact_migrate::server::trim_secret;
 use keypact_node::{Eviction, Location, Policy, Reads};
 use keypact_server::{Bind, Options, Settings, TlsFiles};
 use serde::{Deserialize, Deserializer, de};
@@ -180,11 +181,6 @@ pub(crate) fn catalog_from(
 ) -> Result<(Option<keypact_etcd::Config>, toml::Table), Failure> {
     let (file, keys) = merge(Path::new(""), "", &flags.with_environment()?)?;
     Ok((file.etcd(Path::new("")).map_err(Failure::cannot)?, keys))
-}
-
-/// A password from a file or a variable, without the byte order mark and line ending that tools add.
-pub(crate) fn trim_secret(text: &str) -> &str {
-    text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n'])
 }
 
 /// Names the cause of an error where the parser's message does not.

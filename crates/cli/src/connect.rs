@@ -1,15 +1,16 @@
 //! How administrative commands reach a cluster: endpoints, credentials and TLS.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Once};
+use std::sync::Once;
 use std::time::Duration;
 
 use clap::Args;
 use keypact_client::{ClientError, Connection, Timeouts, Value};
-use rustls::ClientConfig;
+pub(crate) use keypact_migrate::server::Credentials;
+use keypact_migrate::server::Server;
 
 use crate::address;
-use crate::config::{PASSWORD_VARIABLE, trim_secret};
+use crate::config::PASSWORD_VARIABLE;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::probe::{Answer, Asking};
@@ -137,6 +138,10 @@ impl Connect {
         Ok(Credentials { user: self.user.clone(), password: self.password.clone(), tls: tls.transpose()? })
     }
 
+    pub(crate) fn server(&self) -> Result<Server, Failure> {
+        Ok(Server::new(self.addresses(), self.credentials()?, None))
+    }
+
     /// An authenticated connection to the first endpoint that responds.
     pub(crate) fn open(&self, reply_timeout: Duration) -> Result<Connection, Failure> {
         let (credentials, addresses) = (self.credentials()?, self.addresses());
@@ -202,35 +207,5 @@ impl Connect {
         } else {
             asking.ask_near(host, port).inspect(note_removal)
         }
-    }
-}
-
-/// What it takes to connect to any node of one cluster.
-#[derive(Clone, Default)]
-pub(crate) struct Credentials {
-    pub(crate) user: Option<String>,
-    pub(crate) password: Option<String>,
-    pub(crate) tls: Option<Arc<ClientConfig>>,
-}
-
-impl Credentials {
-    pub(crate) fn open(&self, address: &str, timeouts: Timeouts) -> Result<Connection, ClientError> {
-        let mut connection = match &self.tls {
-            Some(config) => Connection::open_tls(address, timeouts, Arc::clone(config))?,
-            None => Connection::open(address, timeouts)?,
-        };
-        let user = self.user.as_deref().filter(|user| !user.is_empty());
-        let mut authenticate = |password: &str| match user {
-            Some(user) => connection.auth_user(user, password),
-            None if password.is_empty() => Ok(()),
-            None => connection.auth(password),
-        };
-        let given = self.password.as_deref().unwrap_or_default();
-        match authenticate(trim_secret(given)) {
-            // The line ending may be part of the password.
-            Err(ClientError::Refused(_)) if trim_secret(given) != given => authenticate(given)?,
-            result => result?,
-        }
-        Ok(connection)
     }
 }

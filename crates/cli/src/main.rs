@@ -11,13 +11,10 @@ mod cmd;
 mod config;
 mod connect;
 mod default_keyspace;
-mod failure;
-mod feeds;
 mod fleet;
 mod health;
 mod input;
 mod load;
-mod migrate;
 mod output;
 mod ports;
 mod private;
@@ -31,6 +28,7 @@ mod tls;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use keypact_migrate::failure;
 
 const AFTER: &str = "\
 Try it:

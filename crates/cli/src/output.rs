@@ -1,32 +1,8 @@
 //! What people and programs read.
 
-use std::io::Write;
-
 use comfy_table::{CellAlignment, Table, presets};
+pub(crate) use keypact_migrate::output::{note, say, say_json};
 pub(crate) use keypact_node::internal::{agreeing, counted, grouped};
-use serde::Serialize;
-
-use crate::failure::Failure;
-
-/// Writes a line to standard output, at once even into a pipe. Whoever closed it does not want it: that is no error.
-pub(crate) fn say(text: impl AsRef<str>) {
-    let mut out = std::io::stdout().lock();
-    let _ = writeln!(out, "{}", text.as_ref()).and_then(|()| out.flush());
-}
-
-/// Writes a line to standard error, for people who wait.
-pub(crate) fn note(text: impl AsRef<str>) {
-    let mut out = std::io::stderr().lock();
-    let _ = writeln!(out, "{}", text.as_ref());
-}
-
-/// Writes a value as one line of JSON.
-pub(crate) fn say_json(value: &impl Serialize) -> Result<(), Failure> {
-    let text = serde_json::to_string(value)
-        .map_err(|error| Failure::cannot(format!("cannot write JSON: {error}")))?;
-    say(text);
-    Ok(())
-}
 
 /// A table without frame; columns named in `right` are numbers.
 pub(crate) fn table(header: &[&str], right: &[&str], rows: &[Vec<String>]) -> String {

@@ -11,8 +11,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
-    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys,
-    OtherError, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys, OtherError,
+    RootCertStore, SignatureScheme,
 };
 
 use crate::failure::Failure;
@@ -181,29 +181,4 @@ fn describe(refusal: &CertificateError, server_name: &ServerName<'_>) -> String 
         (_, Some(other)) => format!("cannot be verified ({other})"),
         (_, None) => "has an unsupported signature algorithm or extension".to_owned(),
     }
-}
-
-/// The text of a connection's error, with the likely cause if TLS failed.
-pub(crate) fn explain(error: &io::Error) -> String {
-    use AlertDescription as Alert;
-    let cause = match error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) {
-        Some(Error::Other(cause)) => return cause.to_string(),
-        Some(Error::InvalidMessage(_)) => "the reply is not TLS; does that port use TLS?",
-        Some(Error::InvalidCertificate(_)) => {
-            "the server did not prove that it holds its certificate's key, or the key is of an unsupported kind"
-        }
-        Some(Error::AlertReceived(Alert::CertificateRequired)) => "the server requires a client certificate",
-        Some(Error::AlertReceived(Alert::HandshakeFailure)) => {
-            "the server ended the TLS handshake; it may require a client certificate, or other cipher suites"
-        }
-        Some(Error::AlertReceived(
-            Alert::UnknownCA
-            | Alert::BadCertificate
-            | Alert::CertificateExpired
-            | Alert::UnsupportedCertificate,
-        )) => "the server refused the client certificate",
-        Some(Error::AlertReceived(Alert::ProtocolVersion)) => "the server supports neither TLS 1.2 nor 1.3",
-        _ => return error.to_string(),
-    };
-    cause.to_owned()
 }

@@ -147,7 +147,7 @@ impl Repository {
         let names =
             self.packages.iter().map(Package::bare_name).filter(|name| !["driver", "xtask"].contains(name));
         let (unsimulated, simulated): (Vec<&str>, Vec<&str>) =
-            names.partition(|name| ["cli", "backup", "etcd", "client", "server"].contains(name));
+            names.partition(|name| ["cli", "backup", "migrate", "etcd", "client", "server"].contains(name));
         let all = [&unsimulated[..], &simulated].concat();
         let task = with_setting(with_setting(task, "opt-level=0", &unsimulated), "opt-level=1", &simulated);
         with_setting(with_setting(task, "incremental=true", &all), "codegen-units=64", &all)

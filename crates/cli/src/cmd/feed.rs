@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use keypact_client::feed::{self, Event, FeedError, FeedStream, Start};
 use keypact_client::{Client, Options};
+use keypact_migrate::feeds;
 use rustix::event::{PollFd, PollFlags, poll};
 use tokio::sync::{mpsc, watch};
 
@@ -17,7 +18,7 @@ use crate::config::trim_secret;
 use crate::connect::{Connect, Credentials, denial, wants_password};
 use crate::failure::Failure;
 use crate::output::note;
-use crate::{feeds, signals};
+use crate::signals;
 
 mod lines;
 mod readers;

@@ -4,15 +4,17 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::Args;
+use keypact_migrate::copy::{self, Source};
+use keypact_migrate::finish::FinishRequest;
+use keypact_migrate::server::Server;
+use keypact_migrate::{export, import};
 
-use crate::address;
+use super::feed_offer::FeedFlags;
 use crate::connect::{Connect, Credentials};
 use crate::failure::Failure;
-use crate::feeds::FeedOffer;
-use crate::migrate::{self, FollowOptions, Server, Source, export};
-use crate::output::{agreeing, counted, grouped, say, say_json};
-use crate::redis_config;
+use crate::output::{agreeing, counted, grouped, note, say, say_json};
 use crate::tls::tls_config;
+use crate::{address, redis_config, signals};
 
 const IMPORT_HELP: &str = "\
 Examples:
@@ -84,7 +86,7 @@ pub(crate) struct Export {
     #[arg(long, conflicts_with_all = ["follow", "replace", "enable_feed"])]
     promote: bool,
     #[command(flatten)]
-    offer: FeedOffer,
+    offer: FeedFlags,
     #[command(flatten)]
     shared: Shared,
 }
@@ -123,12 +125,14 @@ impl Import {
             Some(url) if !path.exists() => Source::Server(self.shared.redis(url)?),
             _ => Source::File(path),
         };
-        let target = self.shared.cluster()?;
+        let target = self.shared.connect.server()?;
         let Shared { replace, json, .. } = self.shared;
         match source {
             Source::Server(source) if self.follow => {
                 let (database, scan) = (source.database, self.scan);
-                migrate::follow(FollowOptions { source, target, database, replace, scan, json })
+                let request = FinishRequest::default();
+                finish_at_signal(request.clone(), &["SIGINT"], "without catching up", import::UNFINISHED)?;
+                import::follow(import::Options { source, target, database, replace, scan, json }, request)
             }
             Source::Server(source) if self.compare => compare(&source, &target, json),
             Source::File(_) if self.follow || self.compare => Err(Failure::cannot(
@@ -139,8 +143,25 @@ impl Import {
     }
 }
 
+/// Makes the request at the first of the `finishing` signals. Any other signal, or a second one, ends the process.
+fn finish_at_signal(
+    request: FinishRequest,
+    finishing: &'static [&'static str],
+    when: &'static str,
+    advice: &'static str,
+) -> Result<(), Failure> {
+    signals::watch(move |signal| {
+        if !finishing.contains(&signal) || !request.make() {
+            note(format!("stopped by {signal} {when}. {advice}"));
+            std::process::exit(Failure::interrupted().code.into());
+        }
+        note("catching up; press Ctrl-C again to stop at once");
+    })
+}
+
 fn compare(source: &Server, target: &Server, json: bool) -> Result<(), Failure> {
-    let result = migrate::compare(source, target, source.database).map_err(Failure::cannot)?;
+    let result =
+        keypact_migrate::compare::compare(source, target, source.database).map_err(Failure::cannot)?;
     let (keys, libraries) = (counted(result.keys, "key"), counted(result.libraries, "function library"));
     let different =
         format!("{} {}", grouped(result.different), agreeing(result.different, "differs", "differ"));
@@ -173,11 +194,19 @@ impl Export {
         if self.promote {
             return export::promote(&self.shared.redis(&self.target)?, json);
         }
-        let (source, target) = (self.shared.cluster()?, self.shared.redis(&self.target)?);
+        let (source, target) = (self.shared.connect.server()?, self.shared.redis(&self.target)?);
         match self.follow {
             true => export::follow(
                 &export::Options { source, target, replace, is_service: self.service, json },
-                &self.offer,
+                &self.offer.offer(),
+                |request| {
+                    finish_at_signal(
+                        request,
+                        &["SIGINT", "SIGTERM"],
+                        "before it had finished",
+                        export::UNFINISHED,
+                    )
+                },
             ),
             false => self.shared.copy(&Source::Server(source), target),
         }
@@ -207,10 +236,6 @@ fn split_database(location: &str) -> Result<(&str, Option<u64>), Failure> {
 }
 
 impl Shared {
-    fn cluster(&self) -> Result<Server, Failure> {
-        Ok(Server::new(self.connect.addresses(), self.connect.credentials()?, None))
-    }
-
     /// Errors never repeat the URL, which may hold a password.
     fn redis(&self, url: &str) -> Result<Server, Failure> {
         let (is_secure, rest) = match url.trim().split_once("://") {
@@ -242,7 +267,7 @@ impl Shared {
 
     fn copy(&self, source: &Source, target: Server) -> Result<(), Failure> {
         let started = Instant::now();
-        let mut report = migrate::copy(source, target, self.replace)?;
+        let mut report = copy::copy(source, target, self.replace)?;
         report.seconds = started.elapsed().as_secs_f64();
         let [keys, expired] = [report.keys, report.expired].map(|count| counted(count, "key"));
         let (libraries, failed) = (counted(report.libraries, "function library"), grouped(report.failed));

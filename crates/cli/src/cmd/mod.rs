@@ -9,6 +9,7 @@ pub(crate) mod completions;
 pub(crate) mod debug;
 pub(crate) mod demo;
 pub(crate) mod feed;
+mod feed_offer;
 pub(crate) mod init;
 pub(crate) mod keyspace;
 #[cfg(feature = "lab")]

@@ -29,7 +29,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("simulator", &["protocol"]),
     ("server", &["node", "storage", "resp", "etcd"]),
     ("client", &["recovery", "partitioning", "resp"]),
-    ("lab", &["node", "storage", "simulator", "checker"]),
+    ("migrate", &["node", "client", "backup"]),
+    ("lab", &["node", "storage", "simulator", "checker", "migrate"]),
     ("cli", &["server", "client", "lab", "checker", "backup"]),
 ];
 

@@ -4,15 +4,16 @@ use std::time::Instant;
 
 use keypact_backup::internal::Keys;
 use keypact_backup::{Error, Reader};
+use keypact_migrate::backup::copies::PeriodicCopy;
+use keypact_migrate::backup::entries;
+use keypact_migrate::backup::layout::names_without_feed;
+use keypact_migrate::backup::progress::Progress;
+use keypact_migrate::backup::ranges::{self, Candidate, Range};
+use keypact_migrate::backup::summary::Summary;
+use keypact_migrate::backup::survey::describe_copy;
 use keypact_node::backup::FORMAT;
 use serde_json::json;
 
-use super::copies::PeriodicCopy;
-use super::layout::names_without_feed;
-use super::progress::Progress;
-use super::ranges::{self, Candidate, Range};
-use super::survey::describe_copy;
-use super::{Summary, entries};
 use crate::failure::Failure;
 use crate::output::{note, say};
 
@@ -108,5 +109,9 @@ pub(super) fn run(backups: Vec<Result<Reader, Error>>, keys: &Keys, json: bool) 
     let ranges: Vec<_> =
         ranges.iter().map(|range| json!({ "from_ms": range.from_ms, "to_ms": range.to_ms })).collect();
     let extra = json!({ "ranges": ranges, "full_backups": described });
-    Summary { warnings, extra, ..summary.expect("a source has a backup") }.print("verified", began, json)
+    Summary { warnings, extra, ..summary.expect("a source has a backup") }.print(
+        "verified",
+        began.elapsed(),
+        json,
+    )
 }

@@ -2,44 +2,30 @@
 
 mod changes;
 mod check;
-mod contents;
-mod copies;
-mod entries;
-mod follow;
-mod full;
-mod keyspaces;
-mod layout;
-mod load;
-mod progress;
-mod ranges;
-mod records;
 mod recover;
 mod restore;
 mod secrets;
-mod session;
-mod survey;
-mod time;
-mod users;
 
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
 
-use indicatif::HumanBytes;
 use keypact_backup::internal::Encoding;
 use keypact_backup::{Location, Manifest, S3Options, Writer};
+use keypact_migrate::backup::session::{Error, Session};
+use keypact_migrate::backup::summary::Summary;
+use keypact_migrate::backup::{ATTEMPTS, follow, full};
 use keypact_node::backup::FORMAT;
-use serde_json::{Value, json};
 
 pub(crate) use self::changes::Changes;
 pub(crate) use self::recover::Recover;
 pub(crate) use self::restore::Restore;
 use self::secrets::EncryptFlags;
-use self::session::{Error, Session};
+use super::feed_offer::FeedFlags;
 use crate::connect::Connect;
 use crate::failure::Failure;
-use crate::feeds::FeedOffer;
 use crate::input::{duration, size};
-use crate::output::{counted, note, say, say_json};
+use crate::output::note;
+use crate::signals;
 
 const AFTER: &str = "\
 Examples:
@@ -52,8 +38,7 @@ With --follow, the command keeps adding the changes, so that `keypact restore --
 Keyspaces without a feed, such as gossip, are copied periodically and after Ctrl-C; exit code 1 means that this last copy failed. With --json, complete_ms and lag_ms cover all keyspaces, feed_complete_ms and feed_lag_ms those with a feed, and copied_keyspaces names the others.
 S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.";
 
-/// How often a backup or restore is tried when nodes fail under it.
-const ATTEMPTS: u32 = 3;
+const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Copy a running cluster's data to a directory or S3
 #[derive(clap::Args)]
@@ -68,7 +53,7 @@ pub(crate) struct Backup {
     #[arg(long)]
     follow: bool,
     #[command(flatten)]
-    offer: FeedOffer,
+    offer: FeedFlags,
     /// With --follow, take a new full backup this often, which shortens a restore; 0 for never
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration::parse, requires = "follow")]
     full_every: Duration,
@@ -117,13 +102,17 @@ fn rate(text: &str) -> Result<u64, String> {
     rate.ok_or_else(|| "expected 0, or a size of at least 1kb such as 50mb".into())
 }
 
+fn open_session(connect: &Connect) -> Result<Session, Failure> {
+    Session::new(connect.open(GREETING_TIMEOUT)?)
+}
+
 impl Backup {
     pub(crate) fn run(self) -> Result<(), Failure> {
         if self.follow {
-            return follow::run(&self);
+            return self.follow();
         }
         let encoding = Encoding::new(!self.no_compress, &self.encrypt.protection()?)?;
-        let (began, mut session, mut attempt) = (Instant::now(), Session::open(&self.connect)?, 1);
+        let (began, mut session, mut attempt) = (Instant::now(), open_session(&self.connect)?, 1);
         let location = Location::open(&self.target, &self.s3.options(), true)?;
         let manifest = loop {
             match self.copy(&mut session, &location, &encoding) {
@@ -133,9 +122,33 @@ impl Backup {
                 }
                 result => break result?,
             }
-            session = Session::open(&self.connect)?;
+            session = open_session(&self.connect)?;
         };
-        Summary::new(&manifest).print("backed up", began, self.json)
+        Summary::new(&manifest).print("backed up", began.elapsed(), self.json)
+    }
+
+    fn follow(&self) -> Result<(), Failure> {
+        let options = follow::Options {
+            protection: self.encrypt.protection()?,
+            source: self.connect.server()?,
+            target: self.target.clone(),
+            compresses: !self.no_compress,
+            rate: self.rate,
+            offer: self.offer.offer(),
+            full_every: self.full_every,
+            keep: self.keep,
+            json: self.json,
+        };
+        let open_target = || Location::open(&self.target, &self.s3.options(), true);
+        follow::run(&options, open_target, |request| {
+            signals::watch(move |name| {
+                if !request.make() {
+                    // Every file is written atomically.
+                    std::process::exit(Failure::interrupted().code.into());
+                }
+                note(format!("{name}: catching up; a second signal stops at once"));
+            })
+        })
     }
 
     fn copy(
@@ -150,40 +163,11 @@ impl Backup {
     }
 }
 
-/// The result of a backup, a check or a restore.
-struct Summary {
-    manifest: Manifest,
-    /// Printed already.
-    warnings: Vec<String>,
-    /// An object with more fields for `--json`.
-    extra: Value,
-}
-
-impl Summary {
-    fn new(manifest: &Manifest) -> Summary {
-        Summary { manifest: manifest.clone(), warnings: Vec::new(), extra: Value::Null }
-    }
-
-    fn warn(&mut self, warning: String) {
-        note(format!("warning: {warning}"));
-        self.warnings.push(warning);
-    }
-
-    fn print(self, verb: &str, began: Instant, json: bool) -> Result<(), Failure> {
-        let (Manifest { created_ms, keys, bytes, keyspaces, .. }, seconds) =
-            (&self.manifest, began.elapsed().as_secs_f64());
-        if !json {
-            say(format!("{verb} {} ({}) in {seconds:.1} s", counted(*keys, "key"), HumanBytes(*bytes)));
-            return Ok(());
-        }
-        let mut fields = json!({
-            "created_ms": created_ms, "keys": keys, "bytes": bytes, "seconds": seconds,
-            "keyspaces": keyspaces, "warnings": self.warnings,
-            "stored_bytes": self.manifest.stored_bytes(), "encrypted": self.manifest.is_encrypted(),
-        });
-        for (name, value) in self.extra.as_object().into_iter().flatten() {
-            fields[name] = value.clone();
-        }
-        say_json(&fields)
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_shown_moment_is_read_back() {
+        let shown = keypact_migrate::backup::time::show(1_905_256_979_120);
+        assert_eq!(crate::input::moment::parse(&shown), Ok(1_905_256_979_120));
     }
 }

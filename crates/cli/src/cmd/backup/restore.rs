@@ -3,21 +3,20 @@
 use std::ffi::OsString;
 use std::time::Instant;
 
-use keypact_backup::internal::Keys;
 use keypact_backup::{Location, Reader};
+use keypact_migrate::backup::contents::{Contents, Tally};
+use keypact_migrate::backup::keyspaces::Regions;
+use keypact_migrate::backup::load::Load;
+use keypact_migrate::backup::ranges;
+use keypact_migrate::backup::session::Error;
+use keypact_migrate::backup::summary::Summary;
+use keypact_migrate::backup::survey::Survey;
+use keypact_migrate::backup::time;
+use keypact_migrate::backup::users::UserFilter;
 use serde_json::json;
 
-use super::contents::{Contents, Tally};
-use super::copies::PeriodicCopy;
-use super::keyspaces::Regions;
-use super::layout::{find, names_without_feed};
-use super::load::Load;
-use super::ranges::{self, Candidate};
 use super::secrets::DecryptFlags;
-use super::session::{Error, Session};
-use super::survey::Survey;
-use super::users::UserFilter;
-use super::{S3Flags, Summary, check, time};
+use super::{S3Flags, check, open_session};
 use crate::connect::Connect;
 use crate::failure::Failure;
 use crate::input::{moment, size};
@@ -102,8 +101,8 @@ impl Restore {
         check::check_format(&candidate.backup)?;
         candidate.backup.unlock(&keys)?;
         // Wrong credentials should not cost a pass over the whole backup.
-        Session::open(&self.connect)?.info()?;
-        let survey = self.survey(&candidate, &keys)?;
+        open_session(&self.connect)?.info()?;
+        let survey = Survey::plan(&candidate, self.at, self.keyspace.as_deref(), &keys)?;
         let was_protected = self.requires_password();
         let open = self.verify(&candidate.backup, survey.as_ref(), was_protected)?;
         let mut summary = Summary::new(candidate.backup.manifest());
@@ -119,7 +118,7 @@ impl Restore {
             regions: if self.ignore_regions { Regions::Ignore } else { Regions::Keep },
             advice: RERUN,
         };
-        let (warnings, tally) = load.run(&mut Session::open(&self.connect)?)?;
+        let (warnings, tally) = load.run(&mut open_session(&self.connect)?)?;
         summary.warnings.extend(warnings);
         // A node without a configured password is also opened by a default user that relies on one.
         let is_opened = || was_protected && !self.requires_password();
@@ -135,37 +134,7 @@ impl Restore {
             note(format!("applied {}, up to {}", counted(survey.changes, "change"), time::show(at_ms)));
             count_keys(&mut summary, &survey, &tally);
         }
-        summary.print("restored", began, self.json)
-    }
-
-    /// `None` if the full backup is restored as it is.
-    fn survey(&self, candidate: &Candidate, keys: &Keys) -> Result<Option<Survey>, Failure> {
-        let manifest = candidate.backup.manifest();
-        let is_restored = |name: &String| self.keyspace.as_ref().is_none_or(|only| only == name);
-        let (copy, warnings) = match manifest.feed().is_some()
-            && names_without_feed(&manifest.keyspaces).iter().any(is_restored)
-        {
-            true => PeriodicCopy::choose(&candidate.backup, self.at, Some(keys))?,
-            false => (None, Vec::new()),
-        };
-        if matches!(candidate.files, Ok(0))
-            && self.keyspace.is_none()
-            && copy.is_none()
-            && warnings.is_empty()
-        {
-            return Ok(None);
-        }
-        let mut survey = Survey::new(candidate, self.at, self.keyspace.as_deref(), copy)?;
-        survey.warnings.extend(warnings);
-        if let Some(name) = self.keyspace.as_ref().filter(|name| find(&survey.keyspaces, name).is_none()) {
-            let names: Vec<&str> = survey.keyspaces.iter().map(|keyspace| keyspace.name.as_str()).collect();
-            let time = time::show(self.at.unwrap_or(candidate.range.to_ms));
-            let names = names.join(", ");
-            return Err(Failure::cannot(format!(
-                "at {time} the backup has no keyspace {name:?}, only: {names}"
-            )));
-        }
-        Ok(Some(survey))
+        summary.print("restored", began.elapsed(), self.json)
     }
 
     /// Checks the full backup. Returns the names of the users that would open a protected cluster, if the flags allow that.
@@ -198,11 +167,11 @@ impl Restore {
 
     /// Whether a client without credentials is kept from restoring, and so from taking over the cluster.
     fn requires_password(&self) -> bool {
-        !Session::open(&self.connect.anonymous()).is_ok_and(|mut session| session.info().is_ok())
+        !open_session(&self.connect.anonymous()).is_ok_and(|mut session| session.info().is_ok())
     }
 
     fn abort(&self) -> Result<(), Failure> {
-        Session::open(&self.connect)?.call(&[b"BACKUP", b"ABORT"])?;
+        open_session(&self.connect)?.call(&[b"BACKUP", b"ABORT"])?;
         if self.json {
             return say_json(&json!({ "aborted": true }));
         }

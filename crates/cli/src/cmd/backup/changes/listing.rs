@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use keypact_backup::Keyspace;
 use keypact_data::glob;
+use keypact_migrate::backup::entries::Entry;
+use keypact_migrate::backup::layout::{find, has_feed};
+use keypact_migrate::backup::ranges::Range;
 
 use super::row::Row;
-use crate::cmd::backup::entries::Entry;
-use crate::cmd::backup::layout::{find, has_feed};
-use crate::cmd::backup::ranges::Range;
 
 /// The rows that wait to be sorted. Beyond this, the earliest are released, and a late one is then listed out of order.
 const WAITING_BYTES_MAX: usize = 64 << 20;

@@ -9,14 +9,16 @@ use std::time::Duration;
 
 use keypact_backup::Location;
 use keypact_backup::internal::Keys;
+use keypact_migrate::backup::entries;
+use keypact_migrate::backup::progress::Progress;
+use keypact_migrate::backup::ranges::{self, Candidate, Range};
+use keypact_migrate::backup::survey::COMMIT_DELAY_MS_MAX;
+use keypact_migrate::backup::time;
 
 use self::listing::{Filter, Listing};
 use self::row::Row;
-use super::progress::Progress;
-use super::ranges::{self, Candidate, Range};
 use super::secrets::DecryptFlags;
-use super::survey::COMMIT_DELAY_MS_MAX;
-use super::{S3Flags, check, entries, time};
+use super::{S3Flags, check};
 use crate::failure::Failure;
 use crate::input::{duration, moment};
 use crate::output::{counted, note};

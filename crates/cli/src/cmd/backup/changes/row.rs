@@ -2,9 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use keypact_migrate::backup::time;
 use serde_json::{Value, json};
-
-use crate::cmd::backup::time;
 
 /// How much of the values a line of text shows. Keys are shown whole.
 const SHOWN_VALUES: usize = 4;

@@ -6,17 +6,17 @@ use std::time::{Duration, Instant};
 
 use keypact_backup::{Keyspace, Location, Reader, S3Options, Writer};
 use keypact_client::Timeouts;
+use keypact_migrate::backup::contents::Contents;
+use keypact_migrate::backup::keyspaces::{DEFAULT, Regions, fit};
+use keypact_migrate::backup::load::Load;
+use keypact_migrate::backup::progress::Progress;
+use keypact_migrate::backup::session::{REPLY_TIMEOUT, Session};
 use keypact_node::backup::{FORMAT, Salvaged};
 use keypact_node::{Member, Partitioning, Policy, Replication};
 use keypact_server::{Identity, Listeners, ServeError, Served, Shutdown};
 
 use super::cluster_id;
 use super::survivors::Survivor;
-use crate::cmd::backup::contents::Contents;
-use crate::cmd::backup::keyspaces::{DEFAULT, Regions, fit};
-use crate::cmd::backup::load::Load;
-use crate::cmd::backup::progress::Progress;
-use crate::cmd::backup::session::{REPLY_TIMEOUT, Session};
 use crate::connect::Credentials;
 use crate::failure::Failure;
 
@@ -129,7 +129,7 @@ impl Nodes {
         let (credentials, began) = (Credentials { password, ..Credentials::default() }, Instant::now());
         let connect = |address: &String| {
             let opened = credentials.open(address, Timeouts { answer: REPLY_TIMEOUT, ..Timeouts::default() });
-            let mut session = Session(opened.map_err(Failure::cannot)?);
+            let mut session = Session::new(opened.map_err(Failure::cannot)?)?;
             session.call(&[b"DBSIZE"])?;
             Ok(session)
         };

@@ -3,12 +3,12 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use indicatif::HumanDuration;
+use keypact_migrate::backup::keyspaces::{Regions, fit};
 use keypact_node::backup::{Loss, PartitionReport, Salvaged, TransactionReport};
 use keypact_server::Identity;
 use serde::Serialize;
 
 use super::{cluster_id, rebuild};
-use crate::cmd::backup::keyspaces::{Regions, fit};
 use crate::failure::Failure;
 use crate::output::{agreeing, counted, grouped, table};
 

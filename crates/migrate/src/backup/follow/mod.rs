@@ -1,0 +1,235 @@
+//! `keypact backup --follow`.
+//!
+//! One thread adds the feed to the newest full backup. When the next is due, a second takes it and a third adds the feed to that one,
+//! and the first ends once the new backup is complete. This thread starts and ends them, and the periodic copies of the keyspaces
+//! without a feed.
+
+mod copies;
+mod report;
+mod tail;
+mod target;
+
+use std::ffi::OsString;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keypact_backup::Location;
+use keypact_backup::internal::{Encoding, Protection, Series};
+use serde_json::json;
+
+use self::report::Report;
+use self::tail::Halt;
+use self::target::{Followed, NO_FEED, Target};
+use super::session::Error;
+use super::summary::Summary;
+use crate::failure::Failure;
+use crate::feeds::{self, FeedOffer, Source, StandingOffer};
+use crate::finish::FinishRequest;
+use crate::host::thread::{self, JoinHandle};
+use crate::host::{self, Instant};
+use crate::output::note;
+use crate::server::Server;
+
+const POLL: Duration = Duration::from_millis(25);
+/// Full backups that fail, or that the feed does not continue for long, are spaced out up to this.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+
+pub struct Options {
+    pub source: Server,
+    /// The directory or URL, as the user has given it.
+    pub target: OsString,
+    pub protection: Protection,
+    pub compresses: bool,
+    /// The bytes of a full backup to read per second, or 0 for no limit.
+    pub rate: u64,
+    pub offer: FeedOffer,
+    /// The age at which a full backup gets a successor, or zero for never.
+    pub full_every: Duration,
+    /// How long a moment stays restorable. With `None`, nothing is deleted.
+    pub keep: Option<Duration>,
+    pub json: bool,
+}
+
+struct Follower<'a> {
+    options: &'a Options,
+    source: Source,
+    offer: StandingOffer,
+    target: Arc<Target>,
+    report: Report,
+    current: Option<Followed>,
+    /// The full backup in progress.
+    next: Option<JoinHandle<Result<Followed, Error>>>,
+    last_number: u64,
+    /// No full backup starts before this.
+    not_before: Instant,
+    pause: Duration,
+}
+
+/// Runs until the request to finish. It opens the target once the cluster has answered, and passes the request to `on_start` once
+/// it will ask the user nothing more.
+pub fn run(
+    options: &Options,
+    open_target: impl FnOnce() -> Result<Location, keypact_backup::Error>,
+    on_start: impl FnOnce(FinishRequest) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let encoding = Encoding::new(options.compresses, &options.protection)?;
+    let mut source = Source::new(&options.source);
+    source.greet()?;
+    check_access(&mut source)?;
+    let series = Series::new(open_target()?);
+    let _lock = series.lock()?;
+    let (cluster, copy_every) = (source.cluster_id().to_owned(), options.offer.copy_every);
+    let target = Target { series, cluster, encoding, rate: options.rate, copy_every };
+    let latest = target.latest()?;
+    let keyspaces = options.offer.make(&mut source, |_| true)?;
+    if !keyspaces.iter().any(feeds::Keyspace::has_feed) {
+        return Err(Failure::cannot(NO_FEED));
+    }
+    let request = FinishRequest::default();
+    on_start(request.clone())?;
+    let current =
+        latest.map(|backup| target.resume(backup, &options.protection, source.duplicate())).transpose()?;
+    let mut follower = Follower {
+        options,
+        source,
+        offer: options.offer.extend(&keyspaces),
+        last_number: target.series.numbers()?.last().copied().unwrap_or(0),
+        target: Arc::new(target),
+        report: Report::new(&options.target, options.json),
+        current: current.flatten(),
+        next: None,
+        not_before: Instant::now(),
+        pause: PAUSE_MIN,
+    };
+    follower.prune();
+    while !follower.step(request.time())? {
+        thread::sleep(POLL);
+    }
+    Ok(())
+}
+
+fn check_access(source: &mut Source) -> Result<(), Failure> {
+    source.patiently(Source::keyspaces)?;
+    match source.patiently(|source| source.call(&[b"BACKUP", b"CATALOG", u64::MAX.to_string().as_bytes()])) {
+        Err(error) if error.has_code("NOPERM") => {
+            Err(Failure::cannot(format!("{error}; a followed backup needs +backup, +feed and %R~*")))
+        }
+        reply => Ok(reply.map(drop)?),
+    }
+}
+
+impl Follower<'_> {
+    /// Returns whether the command is done. `signalled_at` is the time of the request to finish.
+    fn step(&mut self, signalled_at: Option<Instant>) -> Result<bool, Failure> {
+        let must_stop = signalled_at.is_some();
+        if let Some(next) = self.next.take_if(|next| next.is_finished()) {
+            let taken =
+                next.join().map_err(|_| Failure::cannot("the thread of the full backup has panicked"))?;
+            self.on_full(taken, must_stop)?;
+        }
+        let mut last_copy = None;
+        if let Some(Followed { copies, .. }) = &mut self.current {
+            copies.advance(&self.target, &mut self.source, signalled_at);
+            last_copy = signalled_at.and_then(|time| copies.outcome(time));
+        }
+        // An unfinished full backup is of no use while the one before is up to date. The next run deletes it.
+        if let Some(current) =
+            self.current.take_if(|current| last_copy.is_some() || current.tail.has_halted())
+        {
+            let (age, is_after_signal) =
+                (current.began.elapsed(), signalled_at.is_some_and(|time| time < current.began));
+            match current.tail.catch_up() {
+                Ok(status) => {
+                    status
+                        .map(|status| self.report.stopped(&status, &current.copies, &mut self.source))
+                        .transpose()?;
+                    // A restore would choose a full backup that has finished meanwhile, so that one must catch up too.
+                    if self.next.as_ref().is_some_and(JoinHandle::is_finished) {
+                        return Ok(false);
+                    }
+                    return last_copy.transpose().map(|_| true);
+                }
+                // The full backup itself has everything up to the signal.
+                Err(Halt::NeedsFull(_)) if is_after_signal => return Ok(true),
+                Err(halt) => self.on_halt(halt, age)?,
+            }
+        }
+        let every_ms = self.options.full_every.as_millis() as u64;
+        let is_old = |current: &Followed| {
+            !must_stop && every_ms > 0 && host::wall_ms() >= current.manifest.created_ms + every_ms
+        };
+        let may_start = self.next.is_none() && (must_stop || Instant::now() >= self.not_before);
+        if may_start && self.current.as_ref().is_none_or(is_old) {
+            self.report.clear();
+            // An error is left to the full backup, which meets it too.
+            if self.current.is_none() && !must_stop {
+                self.offer.make(&mut self.source, |_| true).ok();
+            }
+            self.last_number += 1;
+            let (target, number) = (Arc::clone(&self.target), self.last_number);
+            let source = self.source.duplicate();
+            self.next = Some(thread::spawn(move || target.take_full(number, source)));
+        }
+        if let Some(current) = &self.current
+            && let Some(status) = current.tail.status()
+        {
+            self.report.progress(&status, &current.copies, &mut self.source, self.next.is_some())?;
+        }
+        Ok(false)
+    }
+
+    fn on_full(&mut self, taken: Result<Followed, Error>, must_stop: bool) -> Result<(), Failure> {
+        let followed = match taken {
+            Ok(followed) => followed,
+            Err(error) if self.current.is_some() || (!must_stop && may_pass(&error)) => {
+                note(format!("the full backup failed: {error}; trying again"));
+                // The node may answer, and still be cut off from the others.
+                self.source.move_to_next_node();
+                self.back_off();
+                return Ok(());
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let summary = Summary { extra: json!({ "event": "full" }), ..Summary::new(&followed.manifest) };
+        summary.print("backed up", followed.began.elapsed(), self.options.json)?;
+        // Catching up makes the two ranges of time overlap. Whatever halts the old one is the new one's to report.
+        if let Some(previous) = self.current.replace(followed) {
+            previous.tail.catch_up().ok();
+        }
+        self.prune();
+        Ok(())
+    }
+
+    fn on_halt(&mut self, halt: Halt, age: Duration) -> Result<(), Failure> {
+        self.report.clear();
+        match halt {
+            Halt::NeedsFull(reason) => note(format!("warning: {reason}; taking a new full backup")),
+            Halt::Unavailable(error) => return Err(Failure::cannot(format!("cannot catch up: {error}"))),
+            Halt::Failed(failure) => return Err(failure),
+        }
+        if age > PAUSE_MAX {
+            self.pause = PAUSE_MIN;
+        }
+        self.back_off();
+        Ok(())
+    }
+
+    fn back_off(&mut self) {
+        self.not_before = Instant::now() + self.pause;
+        self.pause = (self.pause * 2).min(PAUSE_MAX);
+    }
+
+    fn prune(&self) {
+        if let Err(error) = self.target.prune(self.options.keep) {
+            note(format!("warning: old files are left: {error}"));
+        }
+    }
+}
+
+/// Whether a later attempt at a full backup may succeed.
+fn may_pass(error: &Error) -> bool {
+    let is_busy =
+        matches!(error, Error::Refused(reply) if reply.message.contains("backups can run at a time"));
+    error.is_transient() || error.is_failover() || error.has_code("LOADING") || is_busy
+}

@@ -1,0 +1,151 @@
+//! The full backups in the target of a followed backup: resuming the last, taking another, and deleting old ones.
+
+use std::time::Duration;
+
+use keypact_backup::internal::{Encoding, Protection, Series};
+use keypact_backup::{Manifest, Reader, Writer};
+use keypact_node::backup::FORMAT;
+use keypact_resp::ErrorReply;
+
+use super::copies::Copies;
+use super::tail::Tail;
+use crate::backup::layout::has_feed;
+use crate::backup::session::{Error, Session};
+use crate::backup::{full, time};
+use crate::failure::Failure;
+use crate::feeds::Source;
+use crate::host::{self, Instant};
+use crate::output::note;
+
+pub(super) const NO_FEED: &str = "no keyspace has a feed, so there is nothing to follow; pass --enable-feed";
+
+pub(super) struct Target {
+    pub(super) series: Series,
+    /// The ID of the cluster that is followed; empty if unknown.
+    pub(super) cluster: String,
+    pub(super) encoding: Encoding,
+    pub(super) rate: u64,
+    pub(super) copy_every: Duration,
+}
+
+/// A finished full backup to which the feed is being added.
+pub(super) struct Followed {
+    pub(super) manifest: Manifest,
+    pub(super) tail: Tail,
+    pub(super) copies: Copies,
+    /// When this process began to take or resume it.
+    pub(super) began: Instant,
+}
+
+pub(super) fn is_other(one: &str, other: &str) -> bool {
+    !one.is_empty() && !other.is_empty() && one != other
+}
+
+impl Target {
+    /// The newest finished full backup, with its number. Fails if it is of another cluster.
+    pub(super) fn latest(&self) -> Result<Option<(u64, Reader)>, Failure> {
+        for number in self.series.numbers()?.into_iter().rev() {
+            let Some(backup) = self.series.open(number)? else { continue };
+            if let Some(feed) = backup.manifest().feed().filter(|feed| is_other(&feed.cluster, &self.cluster))
+            {
+                return Err(Failure::cannot(format!(
+                    "{} is a backup of cluster {}, and this is cluster {}; choose another target",
+                    backup.name(),
+                    feed.cluster.escape_debug(),
+                    self.cluster
+                )));
+            }
+            return Ok(Some((number, backup)));
+        }
+        Ok(None)
+    }
+
+    /// `None`, after saying why, if a new full backup is needed.
+    pub(super) fn resume(
+        &self,
+        (number, backup): (u64, Reader),
+        protection: &Protection,
+        source: Source,
+    ) -> Result<Option<Followed>, Failure> {
+        let (manifest, name) = (backup.manifest().clone(), backup.name().to_owned());
+        let encoding = Encoding::continuing(&manifest, protection)?;
+        let reason = match (manifest.feed(), encoding, backup.position()) {
+            (Some(feed), Some(encoding), Ok(Some(position))) => {
+                note(format!("resuming {name} from {}", time::show(position.complete_ms.max(feed.time_ms))));
+                let appender = backup.into_appender(encoding, position);
+                let tail = Tail::start(source, appender, manifest.keyspaces.clone(), feed.swaps);
+                let copies = Copies::new(number, &manifest, None, self.copy_every);
+                return Ok(Some(Followed { manifest, tail, copies, began: Instant::now() }));
+            }
+            (_, _, Err(error @ keypact_backup::Error::Damaged { .. })) => error.to_string(),
+            (_, _, Err(error)) => return Err(error.into()),
+            (_, None, _) => format!("{name} is not encrypted to the same keys"),
+            _ => format!("{name} was taken without a feed"),
+        };
+        note(format!("{reason}; taking a new full backup"));
+        Ok(None)
+    }
+
+    /// The feed is added from the start, since it may not retain the changes of a whole full backup.
+    pub(super) fn take_full(&self, number: u64, source: Source) -> Result<Followed, Error> {
+        let taken = self.try_full(number, source);
+        // After any other failure of the files, they may be complete or another writer's.
+        if taken.as_ref().is_err_and(|error| !matches!(error, Error::Files(_))) {
+            self.series.delete(number).ok();
+        }
+        taken
+    }
+
+    fn try_full(&self, number: u64, source: Source) -> Result<Followed, Error> {
+        let (began, location) = (Instant::now(), self.series.location(number, true)?);
+        let mut writer = Writer::encoded(&location, FORMAT, &self.encoding)?;
+        writer.set_created_ms(host::wall_ms());
+        let mut session = Session::open_any(source.server())?;
+        let (keyspaces, start) = full::begin(&mut session, &mut writer)?;
+        let Some((start, appender)) = start.zip(writer.appender()?) else {
+            let starting = ErrorReply::new("TRYAGAIN", "a feed has not started yet");
+            return Err(Error::Refused(if keyspaces.iter().any(has_feed) {
+                starting
+            } else {
+                ErrorReply::err(NO_FEED)
+            }));
+        };
+        if is_other(&start.cluster, &self.cluster) {
+            return Err(Error::Refused(ErrorReply::err("another cluster now answers at this address")));
+        }
+        let tail = Tail::start(source, appender, keyspaces.clone(), start.swaps);
+        match full::copy(&mut session, writer, keyspaces, self.rate) {
+            Ok(manifest) => {
+                let copies = Copies::new(number, &manifest, Some(began), self.copy_every);
+                Ok(Followed { manifest, tail, copies, began })
+            }
+            Err(error) => {
+                tail.abandon();
+                Err(error)
+            }
+        }
+    }
+
+    /// Deletes unfinished full backups, and with `keep` those that no moment in that much time needs. None may be in progress.
+    pub(super) fn prune(&self, keep: Option<Duration>) -> Result<(), keypact_backup::Error> {
+        let oldest_ms = keep.map_or(0, |keep| host::wall_ms().saturating_sub(keep.as_millis() as u64));
+        let (mut has_newer, mut is_covered) = (false, false);
+        for number in self.series.numbers()?.into_iter().rev().filter(|number| *number > 0) {
+            match self.series.open(number) {
+                Ok(Some(backup)) if is_covered => {
+                    note(format!("deleting {}, which is older than --keep", backup.name()));
+                    self.series.delete(number)?;
+                }
+                Ok(Some(backup)) => {
+                    (has_newer, is_covered) = (true, backup.manifest().created_ms < oldest_ms)
+                }
+                // An older one may only have lost its manifest.
+                Ok(None) if has_newer && !is_covered => {}
+                Ok(None) => self.series.delete(number)?,
+                Err(keypact_backup::Error::Damaged { .. }) => has_newer = true,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,87 @@
+//! The steps of a full backup.
+
+use std::time::Duration;
+
+use keypact_backup::internal::FeedStart;
+use keypact_backup::{Keyspace, Manifest, Writer};
+use keypact_client::Value;
+use keypact_node::backup::FORMAT;
+
+use super::progress::Progress;
+use super::session::{self, Error, Session};
+use crate::host::{Instant, thread};
+use crate::link::{info_field, items, text};
+
+/// `None` if the server does not know the command, or the user may not run it.
+fn optional(session: &mut Session, command: &[&[u8]]) -> Result<Option<Value>, Error> {
+    match session.call(command) {
+        Err(Error::Refused(_)) => Ok(None),
+        reply => reply.map(Some),
+    }
+}
+
+/// Empty if the server does not tell it.
+pub fn cluster_id(session: &mut Session) -> Result<String, Error> {
+    let info = optional(session, &[b"INFO", b"server"])?.as_ref().map(text).unwrap_or_default();
+    Ok(info_field(&info, "keypact_cluster_id").unwrap_or_default().to_owned())
+}
+
+/// Starts the snapshots. Returns the keyspaces, and where the feed continues if there is one.
+pub fn begin(
+    session: &mut Session,
+    writer: &mut Writer<'_>,
+) -> Result<(Vec<Keyspace>, Option<FeedStart>), Error> {
+    let keyspaces = session::keyspaces(&session.call(&[b"BACKUP", b"BEGIN", FORMAT.as_bytes()])?)?;
+    let cut = optional(session, &[b"BACKUP", b"CURSOR"])?.unwrap_or(Value::Null);
+    let [cursor @ Value::Bulk(_), Value::Integer(time_ms), Value::Integer(swaps), ..] = items(&cut) else {
+        return Ok((keyspaces, None));
+    };
+    let start = FeedStart {
+        cluster: cluster_id(session)?,
+        cursor: text(cursor),
+        time_ms: time_ms.unsigned_abs(),
+        swaps: swaps.unsigned_abs(),
+    };
+    writer.set_feed(start.clone());
+    Ok((keyspaces, Some(start)))
+}
+
+/// Reads the snapshots at `rate` bytes a second, or without a limit if that is 0, and completes the backup.
+pub fn copy(
+    session: &mut Session,
+    mut writer: Writer<'_>,
+    keyspaces: Vec<Keyspace>,
+    rate: u64,
+) -> Result<Manifest, Error> {
+    let mut progress = Progress::keys("backing up", keyspaces.iter().map(|keyspace| keyspace.keys).sum());
+    let keys = read(session, rate, |keys, bytes| {
+        writer.write(bytes)?;
+        progress.set(keys);
+        Ok(())
+    })?;
+    Ok(writer.finish(keyspaces, keys)?)
+}
+
+/// Passes on each page of the snapshots, with the number of keys so far. Returns the number of all keys.
+pub fn read(
+    session: &mut Session,
+    rate: u64,
+    mut each: impl FnMut(u64, &[u8]) -> Result<(), Error>,
+) -> Result<u64, Error> {
+    let mut keys = 0;
+    loop {
+        let began = Instant::now();
+        let page = match session.call(&[b"BACKUP", b"READ"])? {
+            Value::Array(page) => page,
+            Value::Null => return Ok(keys),
+            _ => return Err(Error::Unexpected),
+        };
+        let [Value::Integer(count), Value::Bulk(bytes)] = &page[..] else {
+            return Err(Error::Unexpected);
+        };
+        keys = count.unsigned_abs();
+        each(keys, bytes)?;
+        let share_ns = (bytes.len() as u64 * 1_000_000_000).checked_div(rate).unwrap_or(0);
+        thread::sleep(Duration::from_nanos(share_ns).saturating_sub(began.elapsed()));
+    }
+}

@@ -1,0 +1,155 @@
+//! Loads a backup into a cluster, and starts over if nodes fail meanwhile.
+
+use std::time::Duration;
+
+use keypact_node::backup::FORMAT;
+use keypact_resp::{ErrorReply, Value};
+
+use super::ATTEMPTS;
+use super::contents::{Contents, Tally};
+use super::keyspaces::{Plan, Regions, Words};
+use super::layout::{Layout, find};
+use super::session::{Error, Info, Session};
+use super::users::UserFilter;
+use crate::failure::Failure;
+use crate::host::{Instant, thread};
+use crate::output::note;
+
+const LOAD_BYTES: usize = 1 << 20;
+const FAILOVER_PAUSE: Duration = Duration::from_secs(1);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The code of a refusal after which the restore was aborted.
+const UNCHANGED: &str = "UNCHANGED";
+
+pub struct Load<'a> {
+    pub contents: Contents<'a>,
+    pub skip_users: bool,
+    /// Whether the one keyspace that is restored may hold keys.
+    pub replaces: bool,
+    pub regions: Regions,
+    /// Follows an error that leaves the restore unfinished.
+    pub advice: &'a str,
+}
+
+impl Load<'_> {
+    /// Returns the warnings, which are already printed, and the keys unless they are those of the full backup.
+    pub fn run(&self, session: &mut Session) -> Result<(Vec<String>, Option<Tally>), Failure> {
+        let (saved, only, mut attempt) = (self.contents.keyspaces(), self.contents.only(), 0);
+        loop {
+            attempt += 1;
+            let info = settled_info(session, only)?;
+            let plan = match only {
+                Some(name) => Plan::for_keyspace(saved, name, &info, self.regions)?,
+                None => Plan::new(saved, &info, self.regions)?,
+            };
+            match self.attempt(session, &plan, LOAD_BYTES.min(info.value_limit)) {
+                Ok(tally) => return Ok((plan.warnings, tally)),
+                Err(error) if error.is_failover() && attempt < ATTEMPTS => {
+                    note(format!("{error}; starting over"))
+                }
+                Err(error) => return Err(self.explain(error, &plan)),
+            }
+            thread::sleep(FAILOVER_PAUSE);
+        }
+    }
+
+    fn explain(&self, error: Error, plan: &Plan) -> Failure {
+        let advice = self.advice;
+        let hint =
+            "If this cluster cannot place the keyspaces in the backup's regions, pass --ignore-regions.";
+        let Error::Refused(reply) = &error else {
+            let failure = Failure::from(error);
+            return Failure { text: format!("{}\n{advice}", failure.text), ..failure };
+        };
+        let message = &reply.message;
+        Failure::cannot(match (&*reply.code, self.contents.only()) {
+            ("NOTEMPTY", None) => format!("the cluster is not empty: {message}; nothing was restored"),
+            ("NOTEMPTY", Some(_)) => {
+                format!("{message}; nothing was restored. Pass --replace to delete them")
+            }
+            (UNCHANGED, _) if plan.names_regions => format!("{message}; nothing was restored. {hint}"),
+            ("BUSY" | UNCHANGED, _) => format!("{message}; nothing was restored"),
+            ("ERR", _) if plan.names_regions => format!("{message}\n{advice} {hint}"),
+            _ => format!("{error}\n{advice}"),
+        })
+    }
+
+    fn attempt(&self, session: &mut Session, plan: &Plan, load_bytes: usize) -> Result<Option<Tally>, Error> {
+        let mut begin: Vec<&[u8]> = vec![b"BACKUP", b"RESTORE", FORMAT.as_bytes()];
+        if let Some(name) = self.contents.only() {
+            begin.extend([b"KEYSPACE", name.as_bytes()]);
+            begin.extend(self.replaces.then_some(&b"REPLACE"[..]));
+        }
+        session.call(&begin)?;
+        plan.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
+        match change_keyspaces(session, &plan.before_loading) {
+            // The keyspace could not be created, so nothing is half done.
+            Err(Error::Refused(reply)) if reply.code == "ERR" && self.contents.only().is_some() => {
+                session.call(&[b"BACKUP", b"LOAD", b""])?;
+                session.call(&[b"BACKUP", b"ABORT"])?;
+                return Err(Error::Refused(ErrorReply::new(UNCHANGED, reply.message)));
+            }
+            result => result?,
+        }
+        if plan.awaits_moves {
+            await_moves(session)?;
+        }
+        let mut filter = UserFilter::default();
+        let tally = self.contents.send(&Layout::new(&plan.keyspaces), &mut |bytes| {
+            let filtered = self.skip_users.then(|| filter.pass(bytes)).transpose().map_err(Error::Refused)?;
+            let mut chunks = filtered.as_deref().unwrap_or(bytes).chunks(load_bytes);
+            chunks.try_for_each(|bytes| session.call(&[b"BACKUP", b"LOAD", bytes]).map(drop))
+        })?;
+        change_keyspaces(session, &plan.after_loading)?;
+        session.call(&[b"BACKUP", b"FINISH"])?;
+        Ok(tally)
+    }
+}
+
+/// The restore of one existing keyspace does not wait for the others.
+fn settled_info(session: &mut Session, only: Option<&str>) -> Result<Info, Failure> {
+    let (mut info, began) = (session.info()?, Instant::now());
+    // An interrupted run may have left a creation or a drop in progress.
+    while info.is_changing && only.is_none_or(|name| find(&info.keyspaces, name).is_none()) {
+        if began.elapsed() > SETTLE_TIMEOUT {
+            return Err(Failure::cannot(
+                "a keyspace is still being created, dropped, split or altered; try again later",
+            ));
+        }
+        thread::sleep(Duration::from_millis(50));
+        info = session.info()?;
+    }
+    Ok(info)
+}
+
+fn await_moves(session: &mut Session) -> Result<(), Error> {
+    let began = Instant::now();
+    while session.call(&[b"KEYSPACE", b"MOVES"])? != Value::Array(Vec::new()) {
+        if began.elapsed() > SETTLE_TIMEOUT {
+            let reason = "keyspace 'default' has not moved into its REGIONS yet; see KEYSPACE MOVES";
+            return Err(Error::Refused(ErrorReply::new("ERR", reason)));
+        }
+        thread::sleep(Duration::from_millis(50));
+    }
+    Ok(())
+}
+
+fn change_keyspaces(session: &mut Session, commands: &[Words]) -> Result<(), Error> {
+    for command in commands {
+        // Fails if another restore has taken over, whose keyspaces this must not drop.
+        session.call(&[b"BACKUP", b"LOAD", b""])?;
+        if command[0] == b"CREATE" {
+            note(format!("creating keyspace {}", command[1].escape_ascii()));
+        }
+        let container = (command[0] != b"SWAPDB").then_some(&b"KEYSPACE"[..]);
+        let words: Vec<&[u8]> = container.into_iter().chain(command.iter().map(Vec::as_slice)).collect();
+        let mut attempt = 1;
+        while let Err(error) = session.call(&words) {
+            if command[0] != b"ALTER" || !error.is_failover() || attempt == ATTEMPTS {
+                return Err(error);
+            }
+            attempt += 1;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,129 @@
+//! One copy of the keyspaces without a feed: it overwrites their keys, and then deletes those that the source no longer has.
+//!
+//! The target may keep such keys outside transactions, so these writes do not go with the state. The copy watches that instead, and
+//! ends once the target is promoted or taken over. Deadlines stay as they are, since no change will delete the keys.
+
+use std::io;
+use std::time::Duration;
+
+use super::keyspaces::Keyspaces;
+use super::seen::Seen;
+use super::state::{STATE_KEY, Stage, State};
+use crate::copy::Transfer;
+use crate::feeds::copier::Cancellation;
+use crate::host::Instant;
+use crate::link::{Link, Pipeline, is_permanent, permanent};
+use crate::scan;
+use crate::server::Server;
+use crate::target::is_fatal;
+use crate::topology::{Topology, scan_matching};
+use crate::writer::Writer;
+
+const STATE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) struct PeriodicCopy {
+    source: Server,
+    target: Server,
+    keyspaces: Keyspaces,
+    /// See [`State::owner`].
+    owner: (u64, u64),
+    cancellation: Cancellation,
+    /// For reading the state.
+    link: Link,
+    checked_at: Option<Instant>,
+    seen: Seen,
+}
+
+impl PeriodicCopy {
+    pub(super) fn new(
+        source: Server,
+        target: Server,
+        keyspaces: Keyspaces,
+        owner: (u64, u64),
+        cancellation: Cancellation,
+    ) -> PeriodicCopy {
+        let link = Link::new(&target, None);
+        PeriodicCopy {
+            source,
+            target,
+            keyspaces,
+            owner,
+            cancellation,
+            link,
+            checked_at: None,
+            seen: Seen::default(),
+        }
+    }
+
+    /// An error is permanent if a repetition would meet it again.
+    pub(super) fn run(mut self) -> io::Result<()> {
+        let copied = Transfer::open(self.target.clone(), true)
+            .map_err(|error| ("target", error))
+            .and_then(|transfer| transfer.run(|writer| self.overwrite(writer)))
+            .and_then(|report| self.delete_unseen().map(|()| report).map_err(|error| ("target", error)));
+        match copied {
+            Ok(report) if report.failed == 0 => Ok(()),
+            Ok(report) => Err(permanent(format!("{} not copied; see above", report.failed))),
+            Err((side, error)) => {
+                let reason = format!("{side}: {error}");
+                let persists =
+                    is_permanent(&error) || is_fatal(&error.to_string()) || reason.contains("NOPERM");
+                Err(if persists { permanent(reason) } else { io::Error::other(reason) })
+            }
+        }
+    }
+
+    fn home(&self) -> u64 {
+        self.target.database.unwrap_or(0)
+    }
+
+    fn is_wanted(&self, database: u64, key: &[u8]) -> bool {
+        self.keyspaces.lacks_feed(database, key) && (database, key) != (self.home(), STATE_KEY.as_bytes())
+    }
+
+    /// Fails unless this process still follows into the target.
+    fn check_state(&mut self) -> io::Result<()> {
+        if self.cancellation.is_requested() {
+            return Err(io::Error::other("the copy was cancelled"));
+        }
+        if self.checked_at.is_none_or(|time| time.elapsed() >= STATE_CHECK_INTERVAL) {
+            self.link.select(self.home())?;
+            let state = State::parse(&self.link.require(&[b"GET", STATE_KEY.as_bytes()])?)?;
+            if !state.is_some_and(|state| state.owner == self.owner && state.stage == Stage::Following) {
+                return Err(io::Error::other("the target's state has changed"));
+            }
+            self.checked_at = Some(Instant::now());
+        }
+        Ok(())
+    }
+
+    fn overwrite(&mut self, writer: &mut Writer) -> io::Result<()> {
+        writer.overwrite_in_place();
+        for link in Topology::discover(&self.source)?.links(&self.source) {
+            let mut peer = link.dial()?;
+            for (database, pattern) in self.keyspaces.patterns_without_feed() {
+                writer.enter(database)?;
+                scan::copy_database(&mut peer, (database, pattern.as_bytes()), writer, |keys| {
+                    keys.retain(|key| self.is_wanted(database, key) && self.seen.insert(database, key));
+                    self.check_state()
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn delete_unseen(&mut self) -> io::Result<()> {
+        let target = self.target.clone();
+        for (database, pattern) in self.keyspaces.patterns_without_feed() {
+            scan_matching(&target, Some(database), pattern.as_bytes(), |link, _, keys| {
+                let mut deletions = Pipeline::default();
+                let is_stale =
+                    |key: &&Vec<u8>| self.is_wanted(database, key) && !self.seen.contains(database, key);
+                keys.iter().filter(is_stale).for_each(|key| deletions.push(&[b"UNLINK", key]));
+                self.check_state()?;
+                link.require_all(database, &deletions).map(drop)
+            })?;
+        }
+        Ok(())
+    }
+}

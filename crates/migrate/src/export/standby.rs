@@ -1,0 +1,341 @@
+//! The target of an export: who may write to it, and the transactions that do.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use keypact_resp::{CommandParser, Value};
+
+use super::keyspaces::Keyspaces;
+use super::seen::Seen;
+use super::state::{STATE_KEY, Stage, State};
+use super::{FinishRequest, Stop};
+use crate::host::channel::{Receiver, sync_channel};
+use crate::host::{self, thread};
+use crate::import::batch::capacity;
+use crate::import::layout::Layout;
+use crate::import::task::Complaints;
+use crate::journal::{Journal, Outcome, refused};
+use crate::link::{LIMITS, Link, Pipeline, error_in, info_field, is_permanent, permanent};
+use crate::output::note;
+use crate::server::Server;
+use crate::target::quoted;
+use crate::topology::{scan_all, scan_matching};
+
+/// How long finishing waits for a target that does not answer.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Commands and bytes. Redis closes a connection that has queued 1 GiB, with about 100 bytes added to each command.
+const REDIS_CAPACITY: (usize, usize) = (1 << 22, 384 << 20);
+/// Commands and bytes at which a copy commits. Each commit waits for two round trips, and blocks the target while it runs.
+const COPY_BATCH: (usize, usize) = (50_000, 4 << 20);
+const QUEUED_PAGES: usize = 64;
+
+/// Some keys of the target, with their database. `None` follows the last.
+pub(super) type Page = io::Result<Option<(u64, Vec<Vec<u8>>)>>;
+
+/// The commands of the next transaction.
+#[derive(Default)]
+pub(super) struct Batch {
+    commands: Pipeline,
+    /// `None` for the journal's database.
+    selected: Option<u64>,
+    /// The keys that the source's changes name.
+    pub(super) keys: Vec<(u64, Bytes)>,
+    /// Whether a full batch is committed in parts. Otherwise [`Standby::push`] fails.
+    pub(super) is_divisible: bool,
+}
+
+impl Batch {
+    /// Whether a copy should commit it.
+    pub(super) fn is_large(&self) -> bool {
+        self.commands.count >= COPY_BATCH.0 || self.commands.bytes.len() >= COPY_BATCH.1
+    }
+}
+
+pub(super) struct Standby {
+    /// It has a cluster id if it is Keypact.
+    pub(super) server: Server,
+    pub(super) layout: Layout,
+    journal: Journal,
+    /// What the next commit stores.
+    pub(super) state: State,
+    pub(super) batch: Batch,
+    /// Set while a copy overwrites an earlier one in place.
+    pub(super) seen: Option<Seen>,
+    /// The databases that the target is known to have.
+    databases: BTreeSet<u64>,
+    /// The source's cluster id.
+    source: String,
+    pub(super) replace: bool,
+    /// This process, once it has tried to claim the target.
+    owner: Option<(u64, u64)>,
+    request: FinishRequest,
+}
+
+/// Repeats a request to the target until it succeeds or fails permanently, or until finishing has waited too long.
+fn retry<T>(request: &FinishRequest, mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let (mut first_failure, mut complaints) = (None, Complaints::default());
+    loop {
+        match attempt() {
+            Err(error) if !is_permanent(&error) && !request.has_waited(&mut first_failure, PATIENCE) => {
+                complaints.pause("target", &error)
+            }
+            result => return result,
+        }
+    }
+}
+
+impl Standby {
+    /// Changes nothing.
+    pub(super) fn open(server: &Server, request: FinishRequest) -> io::Result<Standby> {
+        let (mut link, home) = (Link::new(server, None), server.database.unwrap_or(0));
+        if info_field(&link.info("server")?, "keypact_version").is_some() {
+            link.discover_nodes()?;
+        } else if link.info("cluster")?.contains("cluster_enabled:1") {
+            return Err(permanent(
+                "the target is a Redis Cluster, which has no transactions across slots; follow into a standalone server or Keypact",
+            ));
+        } else if !link.has_absolute_deadlines()? {
+            return Err(permanent("the target is older than Redis 7.0"));
+        } else if info_field(&link.info("replication")?, "role") == Some("slave") {
+            return Err(permanent("the target is a replica; name its primary"));
+        }
+        link.select(home)?;
+        Ok(Standby {
+            server: link.server().clone(),
+            layout: Layout::read(&mut link, home)?,
+            journal: Journal::new(link, home, STATE_KEY.into(), true),
+            state: State::default(),
+            batch: Batch::default(),
+            seen: None,
+            databases: BTreeSet::from([home]),
+            source: String::new(),
+            replace: false,
+            owner: None,
+            request,
+        })
+    }
+
+    /// Runs `attempt` on a new connection, and again after each transient error.
+    pub(super) fn ask<T>(&self, mut attempt: impl FnMut(&mut Link) -> io::Result<T>) -> io::Result<T> {
+        let mut link = Link::new(&self.server, None);
+        retry(&self.request, || attempt(&mut link))
+    }
+
+    pub(super) fn is_state_key(&self, database: u64, key: &[u8]) -> bool {
+        database == self.journal.database && key == STATE_KEY.as_bytes()
+    }
+
+    pub(super) fn stored_state(&mut self) -> io::Result<Option<State>> {
+        self.journal.link.select(self.journal.database)?;
+        State::parse(&self.journal.link.require(&[b"GET", STATE_KEY.as_bytes()])?)
+    }
+
+    /// Fails if the cluster with this id may not be exported to the target. Changes nothing there.
+    pub(super) fn check(&mut self, source: &str, replace: bool) -> io::Result<()> {
+        if self.server.cluster_id.as_deref() == Some(source) {
+            return Err(permanent("the target is a node of the source"));
+        }
+        (self.source, self.replace) = (source.to_owned(), replace);
+        self.require_transactions(self.journal.database, STATE_KEY)?;
+        let stored = self.stored_state()?;
+        self.admit(stored).map(drop)
+    }
+
+    /// Fails if keys that begin with `prefix` cannot be written together with the cursor.
+    pub(super) fn require_transactions(&self, database: u64, prefix: &str) -> io::Result<()> {
+        if self.layout.is_transactional(database, prefix.as_bytes()) {
+            return Ok(());
+        }
+        Err(permanent(format!(
+            "the target's keyspace for {prefix}* in database {database} takes no part in transactions; \
+             give it raft, chain or synchronous leader-follower replication"
+        )))
+    }
+
+    /// The state from which to continue.
+    fn admit(&self, stored: Option<State>) -> io::Result<State> {
+        let (source, database) = (self.source.clone(), self.server.database);
+        let Some(state) = stored else {
+            if !self.replace {
+                self.require_empty()?;
+            }
+            return Ok(State { source, database, ..State::default() });
+        };
+        let obstacle = match state.stage {
+            Stage::Promoted => {
+                return Err(permanent(format!(
+                    "the target was promoted; to overwrite it, delete its key {STATE_KEY} and pass --replace"
+                )));
+            }
+            _ if self.owner.is_some_and(|own| own < state.owner) => {
+                return Err(permanent("another export has taken over the target"));
+            }
+            _ if state.source != source => "the target holds a copy of another cluster",
+            _ if state.database != database => "the target holds a copy of other databases",
+            Stage::Diverged => "the target differs from the source, since a change failed there",
+            Stage::Following | Stage::Finished(_) => return Ok(state),
+        };
+        let is_same_source = (&state.source, state.database) == (&source, database);
+        let keyspaces = if is_same_source { state.keyspaces.clone() } else { Keyspaces::default() };
+        match self.replace {
+            true => Ok(State { source, database, stage: Stage::Following, cursor: None, keyspaces, ..state }),
+            false => Err(needs_replace(obstacle)),
+        }
+    }
+
+    fn require_empty(&self) -> io::Result<()> {
+        scan_all(&self.server, self.server.database, |_, database, keys| match keys.is_empty() {
+            true => Ok(()),
+            false => Err(needs_replace(&format!("database {database} of the target holds keys"))),
+        })
+    }
+
+    /// Reads the target's state and makes this process its owner. An earlier owner stops at its next commit.
+    pub(super) fn claim(&mut self) -> io::Result<()> {
+        self.rewrite_state(|standby, stored| {
+            let mut state = standby.admit(stored)?;
+            state.owner = *standby.owner.get_or_insert((state.owner.0 + 1, host::random()? >> 1));
+            Ok(state)
+        })
+    }
+
+    /// Replaces the target's state with the result of `change`, even if another export stored it.
+    pub(super) fn rewrite_state(
+        &mut self,
+        mut change: impl FnMut(&mut Standby, Option<State>) -> io::Result<State>,
+    ) -> io::Result<()> {
+        (self.batch, self.seen) = (Batch::default(), None);
+        self.state = retry(&self.request.clone(), || {
+            let stored = State::parse(&self.journal.watch()?)?;
+            let state = State { serial: host::random()? >> 1, ..change(self, stored)? };
+            self.journal.overwrite(&state.encode()).map(|()| state)
+        })?;
+        Ok(())
+    }
+
+    /// Forgets the batch, a copy in progress, and the changes to the state since the last commit.
+    pub(super) fn discard(&mut self) {
+        (self.batch, self.seen) = (Batch::default(), None);
+        self.state = serde_json::from_slice(&self.journal.stored).expect("this process has encoded it");
+    }
+
+    /// Adds a command to the batch.
+    pub(super) fn push(&mut self, database: u64, command: &[&[u8]]) -> Result<(), Stop> {
+        let limit = self.layout.max_argument_bytes;
+        if command.iter().any(|argument| argument.len() > limit) {
+            let what = describe(command.iter().copied());
+            return Err(permanent(format!(
+                "{what} has an argument over the target's limit of {limit} bytes"
+            ))
+            .into());
+        }
+        if !self.databases.contains(&database) {
+            // Inside a transaction, the commands after a failed `SELECT` would run in the wrong database.
+            let missing = |error| permanent(format!("cannot use database {database} of the target: {error}"));
+            self.ask(|link| link.select(database)).map_err(missing)?;
+            self.databases.insert(database);
+        }
+        self.make_room(command.iter().map(|argument| argument.len()).sum())?;
+        self.select(database);
+        self.batch.commands.push(command);
+        Ok(())
+    }
+
+    fn make_room(&mut self, bytes: usize) -> Result<(), Stop> {
+        let (max_commands, max_bytes) =
+            if self.server.cluster_id.is_some() { capacity(&self.layout) } else { REDIS_CAPACITY };
+        let queued = &self.batch.commands;
+        if queued.count == 0 || (queued.count < max_commands && queued.bytes.len() + bytes <= max_bytes) {
+            return Ok(());
+        }
+        if !self.batch.is_divisible {
+            return Err(Stop::BatchFull);
+        }
+        if self.state.cursor.take().is_some() {
+            note("warning: a transaction is too large for the target, and is applied in parts");
+        }
+        self.commit()
+    }
+
+    fn select(&mut self, database: u64) {
+        if self.batch.selected.replace(database).unwrap_or(self.journal.database) != database {
+            self.batch.commands.push(&[b"SELECT", database.to_string().as_bytes()]);
+        }
+    }
+
+    /// Applies the batch and stores the state, both exactly once or neither.
+    pub(super) fn commit(&mut self) -> Result<(), Stop> {
+        self.select(self.journal.database);
+        let next_batch = Batch { is_divisible: self.batch.is_divisible, ..Batch::default() };
+        let mut commands = std::mem::replace(&mut self.batch, next_batch).commands;
+        self.state.serial += 1;
+        let next = self.state.encode();
+        let replies = match retry(&self.request, || self.journal.try_commit(&commands, &next))? {
+            None => return Err(Stop::StateChanged),
+            Some(Outcome::Refused(reason)) => return Err(refused(&reason).into()),
+            Some(Outcome::RepliesLost) => return Ok(()),
+            Some(Outcome::Replies(replies)) => replies,
+        };
+        let failure = |(index, reply): (usize, &Value)| Some((index, error_in(reply)?));
+        let Some((index, error)) = replies.iter().enumerate().find_map(failure) else { return Ok(()) };
+        (self.state.stage, self.state.cursor) = (Stage::Diverged, None);
+        self.commit()?;
+        let mut parser = CommandParser::new(LIMITS);
+        let command = std::iter::from_fn(|| parser.next(&mut commands.bytes).ok().flatten()).nth(index);
+        let what = describe(command.iter().flat_map(|command| command.iter()));
+        Err(needs_replace(&format!(
+            "{what} failed at the target, which another client may have written ({error})"
+        ))
+        .into())
+    }
+
+    /// Lists the target's keys on a thread, which starts over after a transient error, and ends once the receiver is dropped.
+    pub(super) fn list_keys(&self) -> Receiver<Page> {
+        let (server, request, (pages, receiver)) =
+            (self.server.clone(), self.request.clone(), sync_channel(QUEUED_PAGES));
+        thread::spawn(move || {
+            let send = |page: Page| pages.send(page).map_err(|_| permanent("the scan was stopped"));
+            let scan =
+                || scan_all(&server, server.database, |_, database, keys| send(Ok(Some((database, keys)))));
+            send(retry(&request, scan).map(|()| None)).ok();
+        });
+        receiver
+    }
+
+    /// Passes the target's keys to `visit`, a page at a time, and starts over after a transient error.
+    pub(super) fn for_each_page(
+        &mut self,
+        database: Option<u64>,
+        prefix: &str,
+        mut visit: impl FnMut(&mut Standby, &mut Link, u64, Vec<Vec<u8>>) -> Result<(), Stop>,
+    ) -> Result<(), Stop> {
+        // The names of keyspaces have no special characters of patterns.
+        let (server, pattern, mut stop) = (self.server.clone(), format!("{prefix}*"), None);
+        let scanned = retry(&self.request.clone(), || {
+            scan_matching(&server, database, pattern.as_bytes(), |link, database, mut keys| {
+                keys.retain(|key| !self.is_state_key(database, key));
+                visit(self, link, database, keys).map_err(|reason| match reason {
+                    Stop::Failed(error) => error,
+                    reason => {
+                        stop = Some(reason);
+                        permanent("the scan was stopped")
+                    }
+                })
+            })
+        });
+        stop.map_or(scanned.map_err(Stop::Failed), Err)
+    }
+}
+
+pub(super) fn needs_replace(obstacle: &str) -> io::Error {
+    permanent(format!("{obstacle}; pass --replace to delete its keys and copy the source"))
+}
+
+/// A command's name and key.
+fn describe<'a>(mut command: impl Iterator<Item = &'a [u8]>) -> String {
+    let name = command.next().unwrap_or_default().to_ascii_uppercase();
+    let key = command.nth(usize::from(name == b"XGROUP")).unwrap_or_default();
+    format!("{} of key {}", name.escape_ascii(), quoted(key))
+}

@@ -1,0 +1,60 @@
+//! The servers that a tool connects to.
+
+use std::sync::Arc;
+
+use keypact_client::{ClientError, Connection, Timeouts};
+use rustls::ClientConfig;
+
+/// A Redis server, or the nodes of a Keypact cluster.
+#[derive(Clone)]
+pub struct Server {
+    pub(crate) addresses: Vec<String>,
+    pub(crate) credentials: Credentials,
+    /// The only database to copy.
+    pub database: Option<u64>,
+    /// Once it is known, an address at which another cluster answers counts as unreachable.
+    pub(crate) cluster_id: Option<String>,
+}
+
+impl Server {
+    pub fn new(addresses: Vec<String>, credentials: Credentials, database: Option<u64>) -> Server {
+        Server { addresses, credentials, database, cluster_id: None }
+    }
+}
+
+/// What it takes to connect to any node of one cluster.
+#[derive(Clone, Default)]
+pub struct Credentials {
+    pub user: Option<String>,
+    pub password: Option<String>,
+    pub tls: Option<Arc<ClientConfig>>,
+}
+
+impl Credentials {
+    /// Opens a real connection, for a command that the simulator does not run.
+    #[allow(clippy::disallowed_methods, reason = "no follower calls this")]
+    pub fn open(&self, address: &str, timeouts: Timeouts) -> Result<Connection, ClientError> {
+        let mut connection = match &self.tls {
+            Some(config) => Connection::open_tls(address, timeouts, Arc::clone(config))?,
+            None => Connection::open(address, timeouts)?,
+        };
+        let user = self.user.as_deref().filter(|user| !user.is_empty());
+        let mut authenticate = |password: &str| match user {
+            Some(user) => connection.auth_user(user, password),
+            None if password.is_empty() => Ok(()),
+            None => connection.auth(password),
+        };
+        let given = self.password.as_deref().unwrap_or_default();
+        match authenticate(trim_secret(given)) {
+            // The line ending may be part of the password.
+            Err(ClientError::Refused(_)) if trim_secret(given) != given => authenticate(given)?,
+            result => result?,
+        }
+        Ok(connection)
+    }
+}
+
+/// A password from a file or a variable, without the byte order mark and line ending that tools add.
+pub fn trim_secret(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n'])
+}
