@@ -5,6 +5,7 @@
 
 use std::io;
 
+use keypact_node::internal::NodeBug;
 use keypact_resp::Value;
 
 use super::link::{Link, Pipeline, bytes, error_in, permanent};
@@ -97,7 +98,9 @@ impl Journal {
     pub(super) fn try_commit(&mut self, batch: &Pipeline, next: &[u8]) -> io::Result<Option<Outcome>> {
         assert!(self.is_transactional || batch.count == 0, "commands need a transaction");
         let found = self.watch()?;
-        if bytes(&found) == next {
+        if bytes(&found) == next && NodeBug::BatchAppliedTwice.is_planted() {
+            return self.execute(batch, next).map(Some);
+        } else if bytes(&found) == next {
             self.link.disconnect();
             self.stored = next.to_vec();
             return Ok(Some(Outcome::RepliesLost));

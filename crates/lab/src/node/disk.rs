@@ -7,6 +7,9 @@ use keypact_storage::MemoryDisk;
 use crate::cluster::AimedFaults;
 use crate::node::workers::WorkerModel;
 
+/// The wall time at which every run begins.
+pub(crate) const WALL_START_MS: u64 = 1_704_067_200_000;
+
 /// The node's folder: what survives.
 #[derive(Clone, Debug)]
 pub struct NodeDisk {
@@ -92,9 +95,7 @@ impl NodeDisk {
 
     /// The clocks as this machine shows them.
     pub(crate) fn clocks(&self, context: Context) -> Context {
-        /// The wall time at which every run begins.
-        const START_MS: u64 = 1_704_067_200_000;
-        let is_wrong = context.wall_ms.saturating_sub(START_MS) < self.clock_error_lasts_ms;
+        let is_wrong = context.wall_ms.saturating_sub(WALL_START_MS) < self.clock_error_lasts_ms;
         let error_ms = if is_wrong { self.clock_error_ms } else { 0 };
         Context { wall_ms: context.wall_ms.saturating_add_signed(error_ms), ..context }
     }

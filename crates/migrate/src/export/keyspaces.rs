@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keypact_node::internal::NodeBug;
 use serde::{Deserialize, Serialize};
 
 use crate::feeds::Keyspace;
@@ -90,7 +91,7 @@ impl Keyspaces {
     pub(super) fn uncovered_change(&self, current: &Keyspaces, can_join: bool) -> Option<String> {
         let changed = self.iter().find_map(|(name, known)| match current.0.get(name) {
             None => Some(format!("keyspace {name} was dropped or moved to another database")),
-            Some(now) if now.database != known.database => {
+            Some(now) if now.database != known.database && !NodeBug::StandbyMissesSwap.is_planted() => {
                 Some(format!("SWAPDB has moved keyspace {name} to database {}", now.database))
             }
             Some(now) if now.has_feed != known.has_feed => Some(format!(

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use keypact_client::feed::{Batch, Change};
 use keypact_client::internal::CatchUp;
+use keypact_node::internal::NodeBug;
 
 use super::apply::Missing;
 use super::keyspaces::Keyspaces;
@@ -161,7 +162,9 @@ impl<'a> Run<'a> {
             self.monitor.record_applied(changes, &selection, &batch.cursor);
             catch_up.observe(&batch);
             cursor = batch.cursor;
-            let has_caught_up = self.advance_periodic_copies()? && catch_up.is_done();
+            let has_read_all =
+                catch_up.is_done() || (self.request.is_made() && NodeBug::StandbyEndsEarly.is_planted());
+            let has_caught_up = self.advance_periodic_copies()? && has_read_all;
             if has_caught_up || checked_at.elapsed() >= CHECK_INTERVAL {
                 self.check()?;
                 checked_at = Instant::now();

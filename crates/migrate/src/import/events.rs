@@ -25,6 +25,7 @@ use crate::meter::{Meter, Pace, lead};
 use crate::output::{counted, note};
 use crate::topology::scan_all;
 use audit::{Gap, Reading};
+use keypact_node::internal::NodeBug;
 use subscription::{IDLE_WAIT, Inbox, listen, lock};
 
 const AUDIT_INTERVAL: Duration = Duration::from_millis(200);
@@ -177,7 +178,9 @@ impl<'a> Scanner<'a> {
         let before = std::mem::replace(&mut round.reading, Reading::read(&mut self.source)?);
         round.may_have_changed_groups |= round.reading.may_have_changed_groups(&before);
         let is_flushed = lock(round.inbox).is_flushed;
-        Ok(is_flushed.then_some(Gap::Replaced).or(round.reading.gap_since(&before)))
+        Ok(is_flushed
+            .then_some(Gap::Replaced)
+            .or(round.reading.gap_since(&before).filter(|_| !NodeBug::ImportMissesEvents.is_planted())))
     }
 
     /// Copies what changes without events.

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use keypact_node::internal::NodeBug;
 use serde::Serialize;
 
 use crate::host::Instant;
@@ -84,7 +85,9 @@ impl Progress {
 
     /// Whether everything that the source had at `time` is applied. Every call must pass the same time.
     pub(super) fn has_caught_up_to(&mut self, time: Instant) -> bool {
-        let offset = self.sample.filter(|(asked_at, _)| *asked_at > time).map(|(_, offset)| offset);
+        let is_later =
+            |(asked_at, _): &(Instant, u64)| *asked_at > time || NodeBug::ImportEndsEarly.is_planted();
+        let offset = self.sample.filter(is_later).map(|(_, offset)| offset);
         self.goal = self.goal.or(offset);
         self.epoch == self.applied_epoch && self.goal.is_some_and(|goal| goal <= self.applied)
     }

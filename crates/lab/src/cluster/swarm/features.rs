@@ -50,6 +50,7 @@ macro_rules! features {
 
 pub(super) const PARTITIONS: FaultSet =
     FaultSet::of(&[FaultKind::Partition, FaultKind::OneWay, FaultKind::Partial, FaultKind::Chained]);
+pub(super) const CLOCK_FAULTS: FaultSet = FaultSet::of(&[FaultKind::Skew, FaultKind::Jump, FaultKind::Drift]);
 
 features! {
     WORKLOADS: [
@@ -83,6 +84,11 @@ features! {
         PlannedStop "planned-stop" Counted(&["stopped-as-planned"]),
         Upgrade "upgrade" Counted(&["upgraded-to-newest"]),
     ],
+    FOLLOWERS: [
+        FollowedBackup "followed-backup" Counted(&["backup-completed"]),
+        Standby "standby" Counted(&["standby-completed"]),
+        Import "import" Counted(&["import-completed"]),
+    ],
     FAULTS: [
         Partitions "partitions" Struck(PARTITIONS),
         Messages "message-faults" Struck(FaultSet::of(&[FaultKind::Loss, FaultKind::Duplicate, FaultKind::Reorder])),
@@ -90,7 +96,7 @@ features! {
         Pauses "pauses" Struck(FaultSet::of(&[FaultKind::Pause, FaultKind::Suspend, FaultKind::Slow])),
         Disks "disk-faults" Struck(FaultSet::of(&[FaultKind::SlowDisk, FaultKind::HungDisk, FaultKind::FailedSync])),
         LostDisk "lost-disk" Struck(DAMAGE),
-        Clocks "clock-faults" Struck(FaultSet::of(&[FaultKind::Skew, FaultKind::Jump, FaultKind::Drift])),
+        Clocks "clock-faults" Struck(CLOCK_FAULTS),
         WrongClock "wrong-clock" Counted(&["clock-hours-wrong"]),
         DelayedFrames "delayed-frames" Counted(&["frames-delayed-across-elections"]),
         Regions "regions" Counted(&["region-lost", "region-cut-off"]),
@@ -111,7 +117,10 @@ static PAIRS: LazyLock<Vec<([Feature; 2], &'static str)>> = LazyLock::new(|| {
 
 impl Feature {
     fn all() -> impl Iterator<Item = Feature> {
-        [Feature::WORKLOADS, Feature::OPERATIONS, Feature::FAULTS].into_iter().flatten().copied()
+        [Feature::WORKLOADS, Feature::OPERATIONS, Feature::FOLLOWERS, Feature::FAULTS]
+            .into_iter()
+            .flatten()
+            .copied()
     }
 
     fn has_occurred(self, counters: &Counters, faults: &FaultCounts) -> bool {

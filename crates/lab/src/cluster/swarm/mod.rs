@@ -1,4 +1,4 @@
-//! Scenario `swarm`: each seed draws a random subset of all [`workloads`], [`operations`] and faults, and runs them together.
+//! Scenario `swarm`: each seed draws a random subset of all [`workloads`], [`operations`], [`followers`] and faults, and runs them together.
 //!
 //! This is swarm testing (Groce et al., 2012). A feature that is always on can keep another from reaching a state, and with random subsets
 //! every pair of features meets, sometimes undisturbed by the rest. All clients use the same few keyspaces, so that an operation hits the
@@ -9,7 +9,9 @@
 mod clocks;
 mod director;
 mod features;
+mod followers;
 mod operations;
+mod snapshot;
 mod stage;
 mod workloads;
 
@@ -26,10 +28,11 @@ use keypact_simulator::{
 
 use self::clocks::ClockWatch;
 use self::director::SwarmDirector;
-use self::features::Feature;
 pub use self::features::PAIR_PREFIX;
+use self::features::{CLOCK_FAULTS, Feature};
+use self::followers::{FollowedBackup, Import, Operator, Standby};
 use self::operations::{Backups, Changes, DelayedFrames, Resets, Stops};
-use self::stage::{Class, Keyspace, Shared, Stage};
+use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::workloads::{Bank, Deadlines, Evictions, Histories, Mirrors, Queues, Users};
 use super::caching::{CachedKeyspace, CachingWorkload};
 use super::keyspace::Replication;
@@ -62,7 +65,7 @@ const CHECKED: [&str; 8] = [
 ];
 
 static SOMETIMES: LazyLock<Vec<&'static str>> =
-    LazyLock::new(|| features::counter_names().chain(CHECKED).collect());
+    LazyLock::new(|| features::counter_names().chain(CHECKED).chain(followers::COUNTERS).collect());
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SwarmScenario;
@@ -84,6 +87,8 @@ const FOCUSES: [&[Feature]; 3] = [
     &[Feature::DelayedFrames, Feature::Pipelines],
 ];
 const FOCUSED_PPM: u32 = 150_000;
+/// A follower makes a seed much slower, so each is rarer than the other features.
+const FOLLOWER_PPM: u32 = 120_000;
 
 fn draw_focus(random: &mut Random) -> Vec<Feature> {
     let mut features = random.pick(&FOCUSES).to_vec();
@@ -93,7 +98,10 @@ fn draw_focus(random: &mut Random) -> Vec<Feature> {
 
 /// Draws the workloads, the operations, and those faults that the simulator does not inject itself.
 fn draw_features(random: &mut Random) -> Vec<Feature> {
-    let mut features = vec![random.pick(Feature::WORKLOADS)];
+    // A generator of their own leaves the seeds without a follower as they are, whatever changes here.
+    let mut own = random.clone().fork();
+    let followers = Feature::FOLLOWERS.iter().copied().filter(|_| own.chance(FOLLOWER_PPM));
+    let mut features: Vec<Feature> = followers.chain([random.pick(Feature::WORKLOADS)]).collect();
     let rare = [
         (Feature::WrongClock, 250_000),
         (Feature::DelayedFrames, 250_000),
@@ -144,12 +152,15 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
     swarm.loss_ppm = swarm.loss_ppm.min(20_000);
     swarm.crash_after_send_ppm /= 5;
     swarm.safety_ns = if is_focused { 7 * SECOND_NS } else { random.between(3 * SECOND_NS, 6 * SECOND_NS) };
-    if stage.has(Feature::Backup) || stage.has(Feature::Restore) {
+    if [Feature::Backup, Feature::Restore].iter().chain(Feature::FOLLOWERS).any(|feature| stage.has(*feature))
+    {
         swarm.liveness_ns += ABANDONED_BACKUP_NS;
     }
     stage.nodes = swarm.nodes as u64;
     stage.loses_disks = swarm.faults.and(DAMAGE) != FaultSet::NONE;
     stage.clocks_jump = swarm.faults.has(FaultKind::Jump);
+    stage.are_clocks_right =
+        !stage.has(Feature::WrongClock) && swarm.faults.and(CLOCK_FAULTS) == FaultSet::NONE;
     stage.replications = vec![Replication::Raft, Replication::Raft];
     if !is_focused {
         stage.replications.push(Replication::Synchronous);
@@ -177,12 +188,16 @@ fn draw_keyspaces(stage: &Stage, random: &mut Random) -> Vec<Keyspace> {
             Keyspace::new("s6", 2, Class::Linearizable),
         ]);
     }
+    if stage.has(Feature::Import) {
+        keyspaces.push(Keyspace::new("s7", IMPORTED_DATABASE, Class::Imported));
+    }
     keyspaces
 }
 
 /// Clients that cache the keys of one database.
 fn draw_caching(stage: &Stage, random: &mut Random) -> CachingWorkload {
-    let database = stage.keyspaces[random.index(stage.keyspaces.len())].database;
+    let at = stage.pick(|keyspace| keyspace.class != Class::Imported, random).expect("`default` is one");
+    let database = stage.keyspaces[at].database;
     let local = stage.keyspaces.iter().filter(|keyspace| keyspace.database == database);
     let mut keyspaces: Vec<_> = local
         .map(|each| {
@@ -234,6 +249,12 @@ fn assemble_clients(stage: Stage, random: &mut Random) -> SwarmClients {
     add(clients, any(&[Feature::Backup, Feature::Restore]).then(|| Backups::new(stage())));
     add(clients, any(&[Feature::PlannedStop, Feature::Upgrade]).then(|| Stops::new(stage(), random)));
     add(clients, any(&[Feature::DelayedFrames]).then(|| DelayedFrames::new(stage())));
+    add(
+        clients,
+        any(&[Feature::FollowedBackup]).then(|| Operator::new(stage(), FollowedBackup::new(), random)),
+    );
+    add(clients, any(&[Feature::Standby]).then(|| Operator::new(stage(), Standby::new(random), random)));
+    add(clients, any(&[Feature::Import]).then(|| Operator::new(stage(), Import::new(random), random)));
     mix
 }
 

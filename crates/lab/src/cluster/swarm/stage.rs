@@ -30,6 +30,8 @@ pub(super) type Shared = Rc<RefCell<Stage>>;
 const TIMEOUT_NS: u64 = 1_500 * MILLISECOND_NS;
 /// The `MAXMEMORY` of the cache.
 pub(super) const CACHE_BYTES: usize = 4_000;
+/// The database of an import, and the last that is used.
+pub(super) const IMPORTED_DATABASE: u8 = 3;
 
 /// What a keyspace guarantees, whichever of its policies is in force.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,6 +41,8 @@ pub(super) enum Class {
     Convergent,
     /// It may be asynchronous, or evict keys.
     Cache,
+    /// It is linearizable, and only an import writes to it.
+    Imported,
 }
 
 #[derive(Debug)]
@@ -79,6 +83,11 @@ impl Keyspace {
         self.database == 0 && self.name != "default"
     }
 
+    /// Whether it owns one of the two databases that `SWAPDB` exchanges.
+    pub(super) fn is_swapped(&self) -> bool {
+        (1..=2).contains(&self.database)
+    }
+
     pub(super) fn is_being_reset(&self) -> bool {
         self.open_resets > 0
     }
@@ -103,6 +112,8 @@ pub(super) struct Stage {
     /// The linearizable replications that survive the seed's faults.
     pub(super) replications: Vec<Replication>,
     pub(super) loses_disks: bool,
+    /// Whether all wall clocks show the true time.
+    pub(super) are_clocks_right: bool,
     /// Whether a majority of the clocks may be wrong by up to an hour.
     pub(super) clocks_jump: bool,
     /// How far the one wrong clock is ahead.

@@ -15,6 +15,7 @@ use keypact_backup::internal::Appender;
 use keypact_client::Value;
 use keypact_client::feed::Batch;
 use keypact_client::internal::CatchUp;
+use keypact_node::internal::NodeBug;
 
 use crate::backup::keyspaces::DEFAULT;
 use crate::backup::layout::{Layout, find, has_feed};
@@ -158,13 +159,14 @@ fn uncovered(old: &[Keyspace], new: &[Keyspace]) -> Option<String> {
     for keyspace @ Keyspace { name, .. } in old {
         match find(new, name) {
             None => return Some(format!("keyspace {name} was dropped")),
-            Some(now) if has_feed(now) == has_feed(keyspace) => {}
+            Some(now) if has_feed(now) == has_feed(keyspace) || NodeBug::BackupOmitsKeyspace.is_planted() => {
+            }
             Some(_) => return Some(format!("the feed of keyspace {name} was turned on or off")),
         }
     }
     let (layout, follows_default) = (Layout::new(new), find(new, DEFAULT).is_some_and(has_feed));
     for keyspace @ Keyspace { name, .. } in new.iter().filter(|each| find(old, &each.name).is_none()) {
-        if !has_feed(keyspace) {
+        if !has_feed(keyspace) && !NodeBug::BackupOmitsKeyspace.is_planted() {
             return Some(format!("keyspace {name} was created without a feed"));
         }
         if layout.has_prefix(name) && !follows_default {
@@ -196,6 +198,9 @@ impl FeedReader {
         let (mut goal, mut failing_since) = (None, None::<Instant>);
         while !self.shared.is_abandoned.load(Ordering::Relaxed) {
             let is_stopping = self.shared.must_catch_up.load(Ordering::Relaxed);
+            if is_stopping && NodeBug::BackupEndsEarly.is_planted() {
+                return self.write(None);
+            }
             let earlier_ms = self.appender.position().complete_ms;
             match self.step(is_stopping) {
                 Ok(()) => {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use keypact_client::feed::{Change, ScanPage};
+use keypact_node::internal::NodeBug;
 
 use super::Run;
 use crate::export::keyspaces::Keyspaces;
@@ -44,7 +45,7 @@ impl Run<'_> {
         // First, so that the feed's cursor does not age meanwhile.
         self.copy_keyspaces_without_feed()?;
         let mut cursor = self.scan()?;
-        if self.standby.seen.is_some() {
+        if self.standby.seen.is_some() && !NodeBug::StandbyKeepsOldKeys.is_planted() {
             cursor = self.delete_unseen(cursor)?;
         }
         (self.standby.state.cursor, self.standby.seen, self.needs_copy) = (Some(cursor), None, false);

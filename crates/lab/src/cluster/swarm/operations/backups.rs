@@ -1,46 +1,16 @@
 //! Takes backups with the commands that `keypact backup` sends. The workloads check what they hold.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
-use keypact_data::backup::{Operation, Reader, Sink, entry};
-use keypact_data::{Command, Partition};
 use keypact_node::backup::FORMAT;
-use keypact_resp::{ErrorReply, Value};
+use keypact_resp::Value;
 use keypact_simulator::{MILLISECOND_NS, Violation};
 
-use crate::clients::{self, Answer, Workload, parse_command, unexpected};
-use crate::cluster::history::items;
+use crate::clients::{self, Answer, Workload};
+use crate::cluster::swarm::snapshot::Snapshot;
 use crate::cluster::swarm::stage::{Shared, Site, think_ns};
 
 type Client<'a> = clients::Client<'a, ()>;
-
-/// A time before every deadline, at which the keys of a backup are loaded and read.
-const FROZEN_MS: u64 = 1;
-
-/// The keys of a backup.
-#[derive(Default)]
-struct Records {
-    database: u8,
-    /// Each encoded record, with its database and key.
-    all: Vec<(u8, Vec<u8>, Vec<u8>)>,
-}
-
-impl Sink for Records {
-    fn database(&mut self, database: u64) -> Result<(), ErrorReply> {
-        self.database = u8::try_from(database).map_err(|_| ErrorReply::err("no such database"))?;
-        Ok(())
-    }
-
-    fn row(&mut self, _: u64, _: &[u8], _: &[u8]) -> Result<(), ErrorReply> {
-        Ok(())
-    }
-
-    fn data(&mut self, key: &[u8], record: &[u8], _: Option<&Command>) -> Result<(), ErrorReply> {
-        self.all.push((self.database, key.to_vec(), record.to_vec()));
-        Ok(())
-    }
-}
 
 #[derive(Default)]
 pub(in crate::cluster::swarm) struct Backup {
@@ -48,58 +18,18 @@ pub(in crate::cluster::swarm) struct Backup {
     pub(in crate::cluster::swarm) period_ns: Range<u64>,
     /// The sites that were intact during that period.
     sites: Vec<Site>,
-    reader: Reader,
-    records: Records,
-    /// Each database as a restore would load it.
-    databases: BTreeMap<u8, Partition>,
+    pub(in crate::cluster::swarm) snapshot: Snapshot,
 }
 
 impl Backup {
     pub(in crate::cluster::swarm) fn covers(&self, site: Site) -> bool {
         self.sites.contains(&site)
     }
-
-    /// Runs a read command on the keys of a database.
-    pub(in crate::cluster::swarm) fn read(&self, database: u8, command: &str) -> Value {
-        self.databases[&database].read(FROZEN_MS, &parse_command(command))
-    }
-
-    /// The records of a database's keys with this prefix.
-    pub(super) fn records(&self, database: u8, prefix: &str) -> Vec<u8> {
-        let fitting = self
-            .records
-            .all
-            .iter()
-            .filter(|(own, key, _)| *own == database && key.starts_with(prefix.as_bytes()));
-        fitting.flat_map(|(.., record)| record).copied().collect()
-    }
-
-    fn load(&mut self) -> Result<(), ErrorReply> {
-        if !self.reader.is_at_boundary() {
-            return Err(ErrorReply::err("the backup ends inside a record"));
-        }
-        for database in 0..=2 {
-            let (mut partition, records) = (Partition::new([0; 16]), self.records(database, ""));
-            for (number, operation) in (0..).zip([Operation::Clear, Operation::Load(&records)]) {
-                if let Value::Error(error) =
-                    partition.apply(number + 1, FROZEN_MS, 0, &entry(1, number, operation))
-                {
-                    return Err(error);
-                }
-            }
-            self.databases.insert(database, partition);
-        }
-        Ok(())
-    }
 }
 
 pub(in crate::cluster::swarm) struct Backups {
     stage: Shared,
     current: Option<Backup>,
-}
-
-fn malformed(error: &ErrorReply) -> Violation {
-    Violation::new("backup-is-valid", error.to_string())
 }
 
 impl Backups {
@@ -140,14 +70,12 @@ impl Workload for Backups {
                 self.current = Some(backup);
             }
             Value::Null => {
-                backup.load().map_err(|error| malformed(&error))?;
+                backup.snapshot.finish()?;
                 stage.counters.add("backup-taken", 1);
                 stage.backups.push(backup);
             }
             page => {
-                let bytes =
-                    items(page).and_then(|parts| parts.get(1)?.as_bytes()).ok_or_else(|| unexpected(page))?;
-                backup.reader.read(bytes, &mut backup.records).map_err(|error| malformed(&error))?;
+                backup.snapshot.add_page(page)?;
                 self.current = Some(backup);
             }
         }

@@ -58,10 +58,14 @@ impl Plan {
         let at = match feature {
             Feature::Drop => stage.pick(|each| each.owns_prefix() && !each.is_in_default, random),
             Feature::Restore => stage.pick(
-                |each| each.name != "default" && !each.is_in_default && each.class != Class::Cache,
+                |each| {
+                    each.name != "default"
+                        && !each.is_in_default
+                        && matches!(each.class, Class::Linearizable | Class::Convergent)
+                },
                 random,
             ),
-            Feature::Swap => stage.pick(|each| each.database > 0, random),
+            Feature::Swap => stage.pick(Keyspace::is_swapped, random),
             _ => stage.pick(|each| each.class == Class::Linearizable, random),
         }?;
         let Keyspace { name, prefix, database, .. } = &stage.keyspaces[at];
@@ -88,7 +92,7 @@ impl Plan {
                 (plan.request.1, plan.counter) = ("SWAPDB 1 2".to_owned(), "databases-swapped");
                 plan.keyspaces.extend(
                     (0..stage.keyspaces.len())
-                        .filter(|other| *other != at && stage.keyspaces[*other].database > 0),
+                        .filter(|other| *other != at && stage.keyspaces[*other].is_swapped()),
                 );
                 // This check comes second, because a node that is cut off would hold it until the node has returned.
                 plan.checks.insert(0, check(3 - database, format!("STRLEN {key}"), 1, 0));

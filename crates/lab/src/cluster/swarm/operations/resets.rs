@@ -149,7 +149,7 @@ impl Reset {
                 let keyspace = &stage.keyspaces[self.plan.keyspaces[0]];
                 let prefix =
                     if keyspace.database == 0 { format!("{}:", keyspace.prefix) } else { String::new() };
-                self.records = backup.records(keyspace.database, &prefix);
+                self.records = backup.snapshot.records(keyspace.database, &prefix);
                 self.plan.preparations.pop();
                 return;
             }

@@ -109,7 +109,7 @@ impl Workload for Bank {
             for backup in stage.backups.iter().filter(|backup| sites.iter().all(|site| backup.covers(*site)))
             {
                 let reads = &commands[1..commands.len() - 1];
-                let total: i64 = reads.iter().map(|command| sum(&backup.read(0, command))).sum();
+                let total: i64 = reads.iter().map(|command| sum(&backup.snapshot.read(0, command))).sum();
                 require(total == 0, "constant-total", || {
                     format!("the backup of {:?} sums to {total}", backup.period_ns)
                 })?;

@@ -215,7 +215,7 @@ impl Histories {
     fn with_backups(stage: &Stage, History { site, key, .. }: &History) -> Result<Key, Violation> {
         let mut key = key.clone();
         for (connection, backup) in (0..).zip(&stage.backups).filter(|(_, backup)| backup.covers(*site)) {
-            let reply = backup.read(stage.keyspace(*site).database, &key.read_command());
+            let reply = backup.snapshot.read(stage.keyspace(*site).database, &key.read_command());
             let outcome = key.outcome(false, &reply).ok_or_else(|| unexpected(&reply))?;
             let (invoked_ns, returned_ns) = (backup.period_ns.start, backup.period_ns.end);
             key.operations.push(Operation {

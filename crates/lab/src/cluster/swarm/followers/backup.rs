@@ -1,0 +1,166 @@
+//! `keypact backup --follow` into files in memory. Each success is checked by the reading half of `keypact restore`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keypact_backup::Location;
+use keypact_backup::internal::{Keys, Protection, Series};
+use keypact_migrate::backup::contents::Contents as Restore;
+use keypact_migrate::backup::layout::Layout;
+use keypact_migrate::backup::survey::Survey;
+use keypact_migrate::backup::{follow, ranges};
+use keypact_migrate::failure::Failure;
+use keypact_migrate::feeds::FeedOffer;
+use keypact_simulator::{MILLISECOND_NS, Random, Violation};
+
+use super::contents::Contents;
+use super::gateway;
+use super::operator::{Client, Follower};
+use super::process::{Program, run_silently};
+use super::redis::Redis;
+use super::witnesses::Witnesses;
+use crate::clients::Answer;
+use crate::cluster::swarm::features::Feature;
+use crate::cluster::swarm::snapshot::Snapshot;
+use crate::cluster::swarm::stage::{IMPORTED_DATABASE, Stage};
+use crate::node::disk::WALL_START_MS;
+
+/// The flags `--enable-feed` and `--copy-every`. A small feed makes the follower miss changes.
+pub(super) fn draw_offer(stage: &Stage, random: &mut Random) -> FeedOffer {
+    let sizes: &[_] = match stage.has(Feature::Feeds) {
+        true => &[None, Some("8mb")],
+        false => &[Some("8mb"), Some("8mb"), Some("4kb")],
+    };
+    let copy_every = Duration::from_millis(random.pick(&[0, 300, 10_000]));
+    FeedOffer { size: random.pick(sizes).map(str::to_owned), copy_every }
+}
+
+pub(in crate::cluster::swarm) struct FollowedBackup {
+    files: Arc<Series>,
+    witnesses: Witnesses,
+    /// The Unix time up to which the current run has called the backup complete.
+    complete_ms: Option<u64>,
+    /// The restore of the last run that has succeeded.
+    restored: Contents,
+}
+
+impl FollowedBackup {
+    pub(in crate::cluster::swarm) fn new() -> FollowedBackup {
+        let files = Arc::new(Series::new(Location::in_memory().expect("memory can hold files")));
+        FollowedBackup {
+            files,
+            witnesses: Witnesses::default(),
+            complete_ms: None,
+            restored: Contents::default(),
+        }
+    }
+
+    /// The stream that a restore of this moment would load.
+    fn read(&self, at_ms: Option<u64>) -> Result<Vec<u8>, Failure> {
+        let candidate = ranges::choose(ranges::open(self.files.location(0, false)?)?, at_ms)?;
+        let survey = Survey::plan(&candidate, at_ms, None, &Keys::default())?;
+        let restore = Restore { backup: &candidate.backup, survey: survey.as_ref(), memory_bytes: u64::MAX };
+        let mut stream = Vec::new();
+        restore.send(&Layout::new(restore.keyspaces()), &mut |bytes| {
+            stream.extend_from_slice(bytes);
+            Ok(())
+        })?;
+        Ok(stream)
+    }
+
+    /// `None` if the backup cannot restore this moment.
+    fn restore(&self, at_ms: Option<u64>) -> Result<Option<Contents>, Violation> {
+        let stream = match run_silently(|| self.read(at_ms)) {
+            Err(failure) if failure.text.starts_with("the backup cannot restore") => return Ok(None),
+            stream => stream.map_err(|failure| Violation::new("copy-is-usable", failure.text))?,
+        };
+        let mut snapshot = Snapshot::default();
+        snapshot.add(&stream)?;
+        snapshot.finish()?;
+        Ok(Some(Contents::of(snapshot.databases().filter(|(database, _)| *database != IMPORTED_DATABASE))))
+    }
+
+    /// Restores the last moment that was called complete, and an earlier one. Only the earlier one may lie between two full backups.
+    fn check_moments(&self, last_ms: u64, stage: &mut Stage, random: &mut Random) -> Result<(), Violation> {
+        for at_ms in [last_ms, last_ms - random.below(2_000)] {
+            let Some(restored) = self.restore(Some(at_ms))? else {
+                if at_ms == last_ms {
+                    return Err(Violation::new(
+                        "moment-is-exact",
+                        format!("{at_ms} is complete, but not restorable"),
+                    ));
+                }
+                continue;
+            };
+            let from_ns = at_ms.saturating_sub(WALL_START_MS) * MILLISECOND_NS;
+            let checked = self.witnesses.check(
+                &restored,
+                (from_ns, from_ns + MILLISECOND_NS),
+                stage,
+                "moment-is-exact",
+            )?;
+            stage.counters.add("moment-checked", checked);
+        }
+        Ok(())
+    }
+}
+
+impl Follower for FollowedBackup {
+    const COMPLETED: &'static str = "backup-completed";
+
+    fn program(&mut self, _: bool, stage: &mut Stage, random: &mut Random) -> Program {
+        let options = follow::Options {
+            source: gateway::cluster(stage.nodes, random),
+            target: "memory://backup".into(),
+            protection: Protection::None,
+            compresses: false,
+            rate: random.pick(&[0, 0, 50_000]),
+            offer: draw_offer(stage, random),
+            full_every: Duration::from_millis(random.pick(&[0, 0, 1_500])),
+            keep: random.pick(&[None, None, Some(Duration::from_secs(1))]),
+            json: true,
+        };
+        self.complete_ms = None;
+        let files = Arc::clone(&self.files);
+        Box::new(move |on_start| follow::run(&options, || files.location(0, true), on_start))
+    }
+
+    fn redis(&mut self) -> Option<&mut Redis> {
+        None
+    }
+
+    fn write(&mut self, client: &mut Client<'_>, stage: &Stage) {
+        self.witnesses.write("backup", client, stage);
+    }
+
+    fn written(&mut self, answer: &Answer) {
+        self.witnesses.answered(answer);
+    }
+
+    fn reported(&mut self, status: &serde_json::Value, _: u64, _: &mut Stage) -> Result<(), Violation> {
+        if status["event"] == "stopped" {
+            self.complete_ms = status["complete_ms"].as_u64();
+        }
+        Ok(())
+    }
+
+    fn succeeded(
+        &mut self,
+        requested_ns: u64,
+        stage: &mut Stage,
+        random: &mut Random,
+    ) -> Result<(), Violation> {
+        self.restored = self.restore(None)?.expect("only a moment can be out of range");
+        let checked =
+            self.witnesses.check(&self.restored, (requested_ns, u64::MAX), stage, "success-is-complete")?;
+        stage.counters.add("witness-checked", checked);
+        match self.complete_ms.filter(|_| stage.are_clocks_right) {
+            Some(complete_ms) => self.check_moments(complete_ms - 1, stage, random),
+            None => Ok(()),
+        }
+    }
+
+    fn audit(&mut self, cluster: &Snapshot, now_ns: u64, stage: &mut Stage) -> Result<bool, Violation> {
+        self.witnesses.compare(&self.restored, cluster, now_ns, stage)
+    }
+}

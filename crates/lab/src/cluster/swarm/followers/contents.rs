@@ -1,0 +1,150 @@
+//! Keys and values in a form that does not depend on how a store has encoded or ordered them.
+
+use std::collections::BTreeMap;
+
+use keypact_data::{Command, Partition};
+use keypact_migrate::import::original_deadline;
+use keypact_resp::Value;
+
+use crate::cluster::feeds::change::{each, parse, received, text};
+use crate::cluster::history::{field, items};
+use crate::cluster::swarm::snapshot::FROZEN_MS;
+
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Entry {
+    /// The type, and then the elements.
+    value: Vec<String>,
+    /// Under the empty name the key's own, and otherwise those of its fields.
+    deadlines_ms: BTreeMap<String, i64>,
+}
+
+impl Entry {
+    pub(super) fn earliest_deadline_ms(&self) -> Option<i64> {
+        self.deadlines_ms.values().copied().min()
+    }
+}
+
+/// Runs a read command.
+pub(super) fn read(partition: &Partition, words: &[&[u8]]) -> Value {
+    received(&partition.read(FROZEN_MS, &Command::from_parts(words).expect("the command is valid")))
+}
+
+fn show(value: &Value) -> String {
+    match value {
+        Value::Array(parts) | Value::Set(parts) => parts.iter().map(show).collect::<Vec<_>>().join(" "),
+        value => text(value).map_or_else(|| format!("{value:?}"), |text| text.0.escape_ascii().to_string()),
+    }
+}
+
+fn elements(value: &Value) -> Vec<String> {
+    match value {
+        Value::Array(parts) | Value::Set(parts) => parts.iter().map(show).collect(),
+        Value::Map(pairs) => {
+            pairs.iter().map(|(name, value)| format!("{}={}", show(name), show(value))).collect()
+        }
+        value => vec![show(value)],
+    }
+}
+
+/// The groups with their pending entries, but without the times of delivery.
+fn describe_groups(partition: &Partition, key: &[u8]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for group in items(&read(partition, &[b"XINFO", b"GROUPS", key])).unwrap_or_default() {
+        lines.extend(elements(group));
+        let name = field(group, "name").and_then(Value::as_bytes).unwrap_or_default();
+        let pending = read(partition, &[b"XPENDING", key, name, b"-", b"+", b"1000000"]);
+        let describe =
+            |entry: &Value| Some([0, 1, 3].map(|at| show(&items(entry).unwrap_or_default()[at])).join(" "));
+        lines.extend(each::<_, Vec<_>>(&pending, describe).unwrap_or_default());
+    }
+    lines
+}
+
+fn describe(partition: &Partition, key: &[u8]) -> Entry {
+    let ask = |name: &str, rest: &[&[u8]]| read(partition, &[&[name.as_bytes(), key], rest].concat());
+    let kind = ask("TYPE", &[]).as_status().map(<[u8]>::to_vec).unwrap_or_default();
+    let mut deadlines_ms = BTreeMap::from([(String::new(), parse(&ask("PEXPIRETIME", &[])).unwrap_or(-1))]);
+    let mut value = match &kind[..] {
+        b"string" => elements(&ask("GET", &[])),
+        b"list" => elements(&ask("LRANGE", &[b"0", b"-1"])),
+        b"set" => elements(&ask("SMEMBERS", &[])),
+        b"zset" => elements(&ask("ZRANGE", &[b"0", b"-1", b"WITHSCORES"])),
+        b"stream" => [elements(&ask("XRANGE", &[b"-", b"+"])), describe_groups(partition, key)].concat(),
+        _ => {
+            for name in items(&ask("HKEYS", &[])).unwrap_or_default() {
+                let reply = ask("HPEXPIRETIME", &[b"FIELDS", b"1", name.as_bytes().unwrap_or_default()]);
+                deadlines_ms.insert(format!("field {}", show(name)), show(&reply).parse().unwrap_or(-1));
+            }
+            elements(&ask("HGETALL", &[]))
+        }
+    };
+    if matches!(&kind[..], b"set" | b"hash") {
+        value.sort();
+    }
+    value.insert(0, kind.escape_ascii().to_string());
+    deadlines_ms.retain(|_, at_ms| *at_ms >= 0);
+    Entry { value, deadlines_ms }
+}
+
+pub(super) fn keys(partition: &Partition) -> Vec<Vec<u8>> {
+    let mut keys: Vec<_> =
+        each(&read(partition, &[b"KEYS", b"*"]), |key| Some(text(key)?.0)).unwrap_or_default();
+    keys.sort();
+    keys
+}
+
+/// By database and key.
+#[derive(Default)]
+pub(super) struct Contents(BTreeMap<(u8, String), Entry>);
+
+impl Contents {
+    pub(super) fn of<'a>(databases: impl IntoIterator<Item = (u8, &'a Partition)>) -> Contents {
+        let entries = databases.into_iter().flat_map(|(database, partition)| {
+            keys(partition)
+                .into_iter()
+                .map(move |key| ((database, key.escape_ascii().to_string()), describe(partition, &key)))
+        });
+        Contents(entries.collect())
+    }
+
+    pub(super) fn has(&self, database: u8, key: &str) -> bool {
+        self.0.contains_key(&(database, key.to_owned()))
+    }
+
+    fn deadlines_ms(&mut self) -> impl Iterator<Item = &mut i64> {
+        self.0.values_mut().flat_map(|entry| entry.deadlines_ms.values_mut())
+    }
+
+    /// A key whose deadline a follower has postponed.
+    pub(super) fn postponed_key(&self) -> Option<&(u8, String)> {
+        let is_postponed =
+            |entry: &Entry| entry.deadlines_ms.values().any(|at_ms| original_deadline(*at_ms).is_some());
+        self.0.iter().find(|(_, entry)| is_postponed(entry)).map(|(name, _)| name)
+    }
+
+    pub(super) fn restore_deadlines(&mut self) {
+        self.deadlines_ms().for_each(|at_ms| *at_ms = original_deadline(*at_ms).unwrap_or(*at_ms));
+    }
+
+    /// Describes the first key in which this copy differs from its source. A key is skipped if `is_exempt` holds for it on either side.
+    /// Without `compares_times`, it matters only whether there is a deadline.
+    pub(super) fn difference(
+        &self,
+        source: &Contents,
+        compares_times: bool,
+        is_exempt: impl Fn(&str, &Entry) -> bool,
+    ) -> Option<String> {
+        self.0.keys().chain(source.0.keys()).find_map(|name| {
+            let (copied, original) = (self.0.get(name), source.0.get(name));
+            let is_equal = copied.zip(original).is_some_and(|(a, b)| {
+                a == b
+                    || (!compares_times
+                        && a.value == b.value
+                        && a.deadlines_ms.keys().eq(b.deadlines_ms.keys()))
+            });
+            let is_skipped = copied.into_iter().chain(original).any(|entry| is_exempt(&name.1, entry));
+            (!is_equal && !is_skipped)
+                .then(|| format!("{name:?} is {copied:?} in the copy, but {original:?} at the source"))
+        })
+    }
+}

@@ -1,0 +1,42 @@
+//! Runs `keypact backup --follow`, `export --follow` and `import --follow` against the cluster, with the code of the real commands.
+//!
+//! ```text
+//! operator ── starts, interrupts, kills ─▶ process ── sockets ─┬─▶ gateway ─▶ the simulated nodes
+//!    └── after exit code 0: backup, standby or import checks   └─▶ redis, a model of the other server
+//! ```
+//!
+//! | property | must hold |
+//! |---|---|
+//! | `success-is-complete` | after exit code 0, the copy has every write that was acknowledged before the request to finish |
+//! | `lag-is-true` | a standby that reports a lag of 0 has every write that was acknowledged before the measurement |
+//! | `moment-is-exact` | if all clocks are right, a restore of a moment has the writes before it, and none that were sent later |
+//! | `copy-equals-store` | finally a backup or standby has exactly the cluster's keys and values |
+//! | `copy-is-usable` | a backup can be restored, a standby accepts each change, and no deadline stays postponed after the end |
+
+mod backup;
+mod contents;
+mod gateway;
+mod import;
+mod operator;
+mod process;
+mod redis;
+mod socket;
+mod standby;
+mod witnesses;
+
+pub(super) use self::backup::FollowedBackup;
+pub(super) use self::import::Import;
+pub(super) use self::operator::Operator;
+pub(super) use self::standby::Standby;
+
+/// The counters of the situations and checks that the followers must reach.
+pub(super) const COUNTERS: [&str; 8] = [
+    "follower-killed",
+    "follower-failed",
+    "witness-checked",
+    "lag-checked",
+    "moment-checked",
+    "copy-compared",
+    "import-compared",
+    "import-by-events",
+];

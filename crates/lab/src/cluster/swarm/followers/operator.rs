@@ -1,0 +1,324 @@
+//! The workload of one follower. It starts the command, interrupts or kills it, and starts it again, until a last run has been checked.
+
+use std::collections::VecDeque;
+
+use keypact_migrate::failure::Failure;
+use keypact_migrate::host::Stream;
+use keypact_node::backup::FORMAT;
+use keypact_resp::Value;
+use keypact_simulator::{MILLISECOND_NS, Random, SECOND_NS, Violation};
+
+use super::gateway::{self, Gateway};
+use super::process::{Process, Program};
+use super::redis::{self, Redis};
+use crate::clients::{self, Answer, Workload};
+use crate::cluster::swarm::snapshot::Snapshot;
+use crate::cluster::swarm::stage::{Shared, Stage, think_ns};
+use crate::node::disk::WALL_START_MS;
+
+pub(super) type Client<'a> = clients::Client<'a, ()>;
+
+/// The clients, by index. The timer makes no calls, and the gateway's connections follow the auditor.
+const TIMER: usize = 0;
+const APPLICATION: usize = 1;
+const AUDITOR: usize = 2;
+const FIRST_CONNECTION: usize = 3;
+
+const HOUR_MS: i64 = 3_600_000;
+/// How many lines of the follower's output a violation shows.
+const LOG_LINES: usize = 25;
+
+/// One of the commands, with the application that writes to its source and the checks of its copy.
+pub(in crate::cluster::swarm) trait Follower {
+    /// The counter of the runs that have succeeded.
+    const COMPLETED: &'static str;
+    /// Whether each copy is compared with a snapshot of the cluster, and not only the last. The application then stops writing at the
+    /// request to finish.
+    const AUDITS_EACH_RUN: bool = false;
+
+    /// The next run of the command. With `is_last`, its copy will be audited.
+    fn program(&mut self, is_last: bool, stage: &mut Stage, random: &mut Random) -> Program;
+
+    /// The server besides the cluster, if there is one.
+    fn redis(&mut self) -> Option<&mut Redis>;
+
+    /// Lets the application write to the source.
+    fn write(&mut self, client: &mut Client<'_>, stage: &Stage);
+
+    /// Takes the end of a call that [`Follower::write`] has made.
+    fn written(&mut self, _: &Answer) {}
+
+    /// Takes a line of JSON that the command has printed.
+    fn reported(&mut self, _: &serde_json::Value, _now_ns: u64, _: &mut Stage) -> Result<(), Violation> {
+        Ok(())
+    }
+
+    /// Checks the copy after exit code 0.
+    fn succeeded(
+        &mut self,
+        requested_ns: u64,
+        stage: &mut Stage,
+        random: &mut Random,
+    ) -> Result<(), Violation>;
+
+    /// Compares that copy with a later snapshot of the cluster. Returns whether that needs no repetition.
+    fn audit(&mut self, cluster: &Snapshot, now_ns: u64, stage: &mut Stage) -> Result<bool, Violation>;
+}
+
+struct Run {
+    process: Process,
+    interrupt_at_ns: Option<u64>,
+    kill_at_ns: Option<u64>,
+    /// When it was interrupted, and whether the faults and operations had ended by then.
+    request: Option<(u64, bool)>,
+}
+
+enum State {
+    Stopped { until_ns: u64 },
+    Running(Run),
+    Auditing { is_last: bool },
+    Done,
+}
+
+pub(in crate::cluster::swarm) struct Operator<F> {
+    stage: Shared,
+    follower: F,
+    state: State,
+    gateway: Gateway,
+    /// What the wall clock of the follower's machine shows at time 0.
+    wall_start_ms: u64,
+    /// When the timer next acts.
+    wake_ns: Option<u64>,
+    /// The snapshot that the auditor is reading.
+    snapshot: Option<Snapshot>,
+    log: VecDeque<String>,
+}
+
+impl<F: Follower> Operator<F> {
+    pub(in crate::cluster::swarm) fn new(stage: Shared, follower: F, random: &mut Random) -> Operator<F> {
+        let error_ms = random.pick(&[0, 0, 0, 400, -400, 3 * HOUR_MS, -3 * HOUR_MS]);
+        Operator {
+            stage,
+            follower,
+            state: State::Stopped { until_ns: 0 },
+            gateway: Gateway::default(),
+            wall_start_ms: WALL_START_MS.saturating_add_signed(error_ms),
+            wake_ns: None,
+            snapshot: None,
+            log: VecDeque::new(),
+        }
+    }
+
+    fn log(&mut self, now_ns: u64, line: &str) {
+        self.log.push_back(format!("\n    {} ms: {line}", now_ns / MILLISECOND_NS));
+        self.log.drain(..self.log.len().saturating_sub(LOG_LINES));
+    }
+
+    fn with_log(&self, text: &str) -> String {
+        format!("{text}{}", self.log.iter().map(String::as_str).collect::<String>())
+    }
+
+    fn stop(&mut self, client: &mut Client<'_>) {
+        self.state = State::Stopped { until_ns: client.now_ns + client.random.between(1, SECOND_NS / 3) };
+    }
+
+    fn start(&mut self, client: &mut Client<'_>, stage: &mut Stage) {
+        let (now_ns, is_last, random) = (client.now_ns, client.is_healed(), &mut *client.random);
+        let program = self.follower.program(is_last, stage, random);
+        let longest_ns = random.pick(&[SECOND_NS / 3, 2 * SECOND_NS, 4 * SECOND_NS, 10 * SECOND_NS]);
+        let end_ns = now_ns + random.below(longest_ns);
+        let (interrupt_at_ns, kill_at_ns) = match random.below(10) {
+            0..=2 => (None, Some(end_ns)),
+            3 => (Some(end_ns), Some(end_ns + random.below(SECOND_NS / 3))),
+            _ => (Some(end_ns), None),
+        };
+        let process = Process::start(program, now_ns, self.wall_start_ms, random.fork());
+        self.state = State::Running(Run { process, interrupt_at_ns, kill_at_ns, request: None });
+        self.log(now_ns, "(started)");
+    }
+
+    /// Starts, interrupts or kills the process if that is due. After the faults, it is interrupted at once and never killed.
+    fn signal(&mut self, client: &mut Client<'_>, stage: &mut Stage) {
+        let (now_ns, is_healed) = (client.now_ns, client.is_healed());
+        let is_due = |at_ns: Option<u64>| at_ns.is_some_and(|at_ns| at_ns <= now_ns);
+        match &mut self.state {
+            State::Stopped { until_ns } if *until_ns <= now_ns => self.start(client, stage),
+            State::Running(run) if is_due(run.kill_at_ns) && !is_healed => {
+                stage.counters.add("follower-killed", 1);
+                self.log(now_ns, "(killed)");
+                self.stop(client);
+            }
+            State::Running(run)
+                if run.request.is_none()
+                    && (is_healed || is_due(run.interrupt_at_ns))
+                    && run.process.interrupt() =>
+            {
+                run.request = Some((now_ns, is_healed));
+                self.log(now_ns, "(interrupted)");
+            }
+            _ => {}
+        }
+    }
+
+    fn exited(
+        &mut self,
+        exit: Result<(), Failure>,
+        request: Option<(u64, bool)>,
+        client: &mut Client<'_>,
+        stage: &mut Stage,
+    ) -> Result<(), Violation> {
+        self.stop(client);
+        if let Err(Failure { code, text }) = exit {
+            stage.counters.add("follower-failed", 1);
+            self.log(client.now_ns, &format!("(exit code {code}) {text}"));
+            // Nobody else writes to a standby.
+            return clients::require(!text.contains("failed at the target"), "copy-is-usable", || text);
+        }
+        self.log(client.now_ns, "(exit code 0)");
+        let unasked = || Violation::new("success-is-complete", "the follower has ended without a request");
+        let (requested_ns, is_last) = request.ok_or_else(unasked)?;
+        stage.counters.add(F::COMPLETED, 1);
+        if is_last || F::AUDITS_EACH_RUN {
+            self.state = State::Auditing { is_last };
+            client.wake(AUDITOR, client.now_ns);
+        }
+        self.follower.succeeded(requested_ns, stage, client.random)
+    }
+
+    fn run_process(&mut self, client: &mut Client<'_>, stage: &mut Stage) -> Result<(), Violation> {
+        let State::Running(run) = &self.state else { return Ok(()) };
+        let (activity, request) = (run.process.run(client.now_ns)?, run.request);
+        for pipe in activity.opened {
+            match self.follower.redis().filter(|_| pipe.address == redis::ADDRESS) {
+                Some(redis) => redis.accept(pipe),
+                None => self.gateway.accept(pipe, stage.nodes),
+            }
+        }
+        for (stream, line) in activity.lines {
+            self.log(client.now_ns, &line);
+            if stream == Stream::Output {
+                let status = serde_json::from_str(&line).expect("the followers run with --json");
+                self.follower.reported(&status, client.now_ns, stage)?;
+            }
+        }
+        activity.exit.map_or(Ok(()), |exit| self.exited(exit, request, client, stage))
+    }
+
+    /// Does everything that is due, and sets the timer.
+    fn advance(&mut self, client: &mut Client<'_>, stage: &mut Stage) -> Result<(), Violation> {
+        let now_ns = client.now_ns;
+        self.signal(client, stage);
+        self.follower.redis().into_iter().for_each(|redis| redis.advance(now_ns, !stage.have_faults_ended));
+        self.run_process(client, stage)?;
+        let redis_ns = self.follower.redis().and_then(|redis| redis.receive(now_ns));
+        self.gateway.take_ready().for_each(|slot| client.wake(FIRST_CONNECTION + slot, now_ns));
+        let own_ns = match &self.state {
+            State::Stopped { until_ns } => [Some(*until_ns), None, None],
+            State::Running(run) => [run.process.deadline_ns(), run.interrupt_at_ns, run.kill_at_ns],
+            State::Auditing { .. } | State::Done => [None; 3],
+        };
+        let next_ns = own_ns.into_iter().chain([redis_ns]).flatten().filter(|at_ns| *at_ns > now_ns).min();
+        self.wake_ns.take_if(|wake_ns| *wake_ns <= now_ns);
+        if let Some(next_ns) = next_ns.filter(|next_ns| self.wake_ns.is_none_or(|wake_ns| *next_ns < wake_ns))
+        {
+            self.wake_ns = Some(next_ns);
+            client.wake(TIMER, next_ns);
+        }
+        Ok(())
+    }
+
+    fn is_writing(&self) -> bool {
+        let is_checking =
+            matches!(self.state, State::Running(Run { request: Some(_), .. }) | State::Auditing { .. });
+        !(F::AUDITS_EACH_RUN && is_checking)
+    }
+
+    fn read_snapshot(&mut self, client: &mut Client<'_>, stage: &Stage) {
+        if matches!(self.state, State::Auditing { .. }) {
+            let command = if self.snapshot.is_some() {
+                "BACKUP READ".to_owned()
+            } else {
+                format!("BACKUP BEGIN {FORMAT}")
+            };
+            client.connect_anywhere(if self.snapshot.is_some() { 0 } else { 1_000_000 });
+            stage.call(client, 0, (), &[command], 0);
+        }
+    }
+
+    fn take_page(
+        &mut self,
+        client: &mut Client<'_>,
+        reply: &Value,
+        stage: &mut Stage,
+    ) -> Result<(), Violation> {
+        match (reply, self.snapshot.take()) {
+            (Value::Error(_), _) => client.disconnect(),
+            (_, None) => self.snapshot = Some(Snapshot::default()),
+            (Value::Null, Some(mut snapshot)) => {
+                snapshot.finish()?;
+                let is_last = matches!(self.state, State::Auditing { is_last: true });
+                self.stop(client);
+                if self.follower.audit(&snapshot, client.now_ns, stage)? && is_last {
+                    self.state = State::Done;
+                }
+            }
+            (page, Some(snapshot)) => self.snapshot.insert(snapshot).add_page(page)?,
+        }
+        Ok(())
+    }
+}
+
+impl<F: Follower> Workload for Operator<F> {
+    type Purpose = ();
+
+    fn clients(&self) -> usize {
+        FIRST_CONNECTION + gateway::CONNECTIONS
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        let shared = Shared::clone(&self.stage);
+        let stage = &mut *shared.borrow_mut();
+        match client.index {
+            TIMER => {}
+            APPLICATION if self.is_writing() && !client.is_healed() => self.follower.write(client, stage),
+            APPLICATION => {}
+            AUDITOR => self.read_snapshot(client, stage),
+            index => {
+                // A follower's own timeouts are longer than a run, as if no connection were ever reset.
+                let timeout_ns = stage.timeout_ns() * client.random.pick(&[1, 1, 1, 4]) + SECOND_NS / 4;
+                self.gateway.act(index - FIRST_CONNECTION, client, timeout_ns);
+            }
+        }
+        if let Err(violation) = self.advance(client, stage) {
+            client.report(Violation::new(violation.property, self.with_log(&violation.detail)));
+        }
+    }
+
+    fn answered(&mut self, client: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
+        let shared = Shared::clone(&self.stage);
+        let (stage, mut result) = (&mut *shared.borrow_mut(), Ok(()));
+        match client.index {
+            APPLICATION => self.follower.written(&answer),
+            AUDITOR => result = self.take_page(client, answer.last(), stage),
+            index => self.gateway.answered(index - FIRST_CONNECTION, answer),
+        }
+        let result = result.and_then(|()| self.advance(client, stage));
+        result.map_err(|violation| Violation::new(violation.property, self.with_log(&violation.detail)))
+    }
+
+    /// The application's first action also starts the follower.
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        match client.index {
+            APPLICATION if client.is_healed() => self.log.is_empty().then_some(0),
+            APPLICATION => think_ns(client, 60),
+            AUDITOR if matches!(self.state, State::Auditing { .. }) => {
+                think_ns(client, 100).filter(|_| self.snapshot.is_none()).or(Some(0))
+            }
+            _ => None,
+        }
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        (!matches!(self.state, State::Done)).then(|| self.with_log("the last run of a follower"))
+    }
+}

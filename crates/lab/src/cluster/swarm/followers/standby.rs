@@ -1,0 +1,95 @@
+//! `keypact export --follow` into the modelled Redis.
+
+use keypact_migrate::export;
+use keypact_simulator::{Random, SECOND_NS, Violation};
+
+use super::backup::draw_offer;
+use super::contents::Contents;
+use super::gateway;
+use super::operator::{Client, Follower};
+use super::process::Program;
+use super::redis::Redis;
+use super::witnesses::Witnesses;
+use crate::clients::{Answer, require};
+use crate::cluster::swarm::snapshot::Snapshot;
+use crate::cluster::swarm::stage::{IMPORTED_DATABASE, Stage};
+
+/// The export shows no older measurement of its lag.
+const LAG_LIFETIME_NS: u64 = 3 * SECOND_NS;
+
+pub(in crate::cluster::swarm) struct Standby {
+    redis: Redis,
+    witnesses: Witnesses,
+    /// Whether the current run only pauses at its end, and so leaves the deadlines postponed.
+    is_service: bool,
+}
+
+impl Standby {
+    pub(in crate::cluster::swarm) fn new(random: &mut Random) -> Standby {
+        Standby { redis: Redis::new(random.fork()), witnesses: Witnesses::default(), is_service: false }
+    }
+
+    fn contents(&self) -> Contents {
+        Contents::of(self.redis.databases().filter(|(database, _)| *database != IMPORTED_DATABASE))
+    }
+}
+
+impl Follower for Standby {
+    const COMPLETED: &'static str = "standby-completed";
+
+    fn program(&mut self, is_last: bool, stage: &mut Stage, random: &mut Random) -> Program {
+        // After the end of any other run, the standby expires keys by its own clock.
+        self.is_service = is_last || random.chance(600_000);
+        let (source, offer) = (gateway::cluster(stage.nodes, random), draw_offer(stage, random));
+        let options = export::Options {
+            source,
+            target: Redis::server(None),
+            replace: true,
+            is_service: self.is_service,
+            json: true,
+        };
+        Box::new(move |on_start| export::follow(&options, &offer, on_start))
+    }
+
+    fn redis(&mut self) -> Option<&mut Redis> {
+        Some(&mut self.redis)
+    }
+
+    fn write(&mut self, client: &mut Client<'_>, stage: &Stage) {
+        self.witnesses.write("standby", client, stage);
+    }
+
+    fn written(&mut self, answer: &Answer) {
+        self.witnesses.answered(answer);
+    }
+
+    fn reported(
+        &mut self,
+        status: &serde_json::Value,
+        now_ns: u64,
+        stage: &mut Stage,
+    ) -> Result<(), Violation> {
+        if status["lag_ms"] == 0 {
+            let measured_ns = now_ns.saturating_sub(LAG_LIFETIME_NS);
+            let checked =
+                self.witnesses.check(&self.contents(), (measured_ns, u64::MAX), stage, "lag-is-true")?;
+            stage.counters.add("lag-checked", checked);
+        }
+        Ok(())
+    }
+
+    fn succeeded(&mut self, requested_ns: u64, stage: &mut Stage, _: &mut Random) -> Result<(), Violation> {
+        let contents = self.contents();
+        let checked =
+            self.witnesses.check(&contents, (requested_ns, u64::MAX), stage, "success-is-complete")?;
+        stage.counters.add("witness-checked", checked);
+        let postponed = contents.postponed_key().filter(|_| !self.is_service);
+        require(postponed.is_none(), "copy-is-usable", || format!("{postponed:?} will not expire"))
+    }
+
+    fn audit(&mut self, cluster: &Snapshot, now_ns: u64, stage: &mut Stage) -> Result<bool, Violation> {
+        let mut contents = self.contents();
+        contents.restore_deadlines();
+        self.witnesses.compare(&contents, cluster, now_ns, stage)
+    }
+}

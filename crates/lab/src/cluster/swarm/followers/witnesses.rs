@@ -1,0 +1,129 @@
+//! Checks a backup or standby against the cluster.
+//!
+//! While other clients write, only *witnesses* can be checked: keys that are written once, and perhaps deleted once. At the end, all keys can.
+
+use keypact_simulator::{SECOND_NS, Violation};
+
+use super::contents::{Contents, Entry};
+use crate::clients::{Answer, Client, require};
+use crate::cluster::swarm::snapshot::Snapshot;
+use crate::cluster::swarm::stage::{Class, IMPORTED_DATABASE, Site, Stage};
+
+/// Other clients still make their final calls, and keys still expire. So only a difference that lasts this long counts.
+const SETTLE_NS: u64 = 8 * SECOND_NS;
+/// It must also outlast this many runs of the follower.
+const SETTLE_ROUNDS: u32 = 3;
+
+#[derive(Clone, Copy, Debug)]
+struct Write {
+    sent_ns: u64,
+    acknowledged_ns: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Witness {
+    site: Site,
+    key: String,
+    creation: Write,
+    deletion: Option<Write>,
+}
+
+#[derive(Default)]
+pub(super) struct Witnesses {
+    all: Vec<Witness>,
+    /// The index of the witness whose call is in flight.
+    current: usize,
+    /// The last difference between the copy and the cluster, since when it was seen, and how often.
+    difference: Option<(String, u64, u32)>,
+}
+
+impl Witnesses {
+    /// Creates or deletes a witness. `tag` tells the followers' witnesses apart.
+    pub(super) fn write(&mut self, tag: &str, client: &mut Client<'_, ()>, stage: &Stage) {
+        let write = Write { sent_ns: client.now_ns, acknowledged_ns: None };
+        self.current = client.random.index(3 * self.all.len() + 1);
+        // A gossip replica may not have heard of the key yet, and would delete nothing.
+        let is_deletable = |witness: &&mut Witness| {
+            let is_linearizable = stage.keyspace(witness.site).class == Class::Linearizable;
+            is_linearizable && witness.creation.acknowledged_ns.is_some() && witness.deletion.is_none()
+        };
+        let (site, command) = if let Some(witness) = self.all.get_mut(self.current).filter(is_deletable) {
+            witness.deletion = Some(write);
+            (witness.site, format!("DEL {}", witness.key))
+        } else {
+            let site = stage.pick_site(&[Class::Linearizable, Class::Convergent], client.random);
+            self.current = self.all.len();
+            let key = format!("{}{}", stage.stem(site, client.random.below(4), tag), self.current);
+            let command = format!("{} {key} x", client.random.pick(&["SET", "RPUSH"]));
+            self.all.push(Witness { site, key, creation: write, deletion: None });
+            (site, command)
+        };
+        client.connect_anywhere(100_000);
+        stage.call(client, stage.keyspace(site).database, (), &[command], 0);
+    }
+
+    pub(super) fn answered(&mut self, answer: &Answer) {
+        let witness = &mut self.all[self.current];
+        let write = witness.deletion.as_mut().unwrap_or(&mut witness.creation);
+        write.acknowledged_ns = answer.error().is_none().then_some(answer.now_ns);
+    }
+
+    /// Requires the copy to have the writes that were acknowledged before `from_ns`, and none that were sent after `until_ns`.
+    /// Returns the number of witnesses that it could check.
+    pub(super) fn check(
+        &self,
+        copy: &Contents,
+        (from_ns, until_ns): (u64, u64),
+        stage: &Stage,
+        property: &'static str,
+    ) -> Result<u64, Violation> {
+        let mut checked = 0;
+        for witness in self.all.iter().filter(|witness| stage.is_intact(witness.site)) {
+            let keyspace = stage.keyspace(witness.site);
+            let is_included = |write: Write| write.acknowledged_ns.is_some_and(|at_ns| at_ns < from_ns);
+            // A periodic copy may have the writes that were made while it began.
+            let is_excluded =
+                |write: Write| write.sent_ns > until_ns && keyspace.class == Class::Linearizable;
+            let must_exist = match (witness.creation, witness.deletion) {
+                (creation, deletion) if is_included(creation) && deletion.is_none_or(is_excluded) => true,
+                (creation, deletion) if is_excluded(creation) || deletion.is_some_and(is_included) => false,
+                _ => continue,
+            };
+            require(copy.has(keyspace.database, &witness.key) == must_exist, property, || {
+                let verb = if must_exist { "lacks" } else { "has" };
+                format!("the copy of {from_ns} ns {verb} {witness:?}")
+            })?;
+            checked += 1;
+        }
+        Ok(checked)
+    }
+
+    /// Returns whether the copy equals the cluster.
+    pub(super) fn compare(
+        &mut self,
+        copy: &Contents,
+        cluster: &Snapshot,
+        now_ns: u64,
+        stage: &mut Stage,
+    ) -> Result<bool, Violation> {
+        let may_lack_feed = |key: &str| {
+            let mut others = stage.keyspaces.iter().filter(|keyspace| keyspace.class != Class::Linearizable);
+            others.any(|keyspace| key.starts_with(&keyspace.prefix))
+        };
+        // No change reports the expiry of a key without a feed, so each side goes by its own clock.
+        let is_exempt = |key: &str, entry: &Entry| {
+            key == "keypact-export-follow" || (may_lack_feed(key) && entry.earliest_deadline_ms().is_some())
+        };
+        let cluster =
+            Contents::of(cluster.databases().filter(|(database, _)| *database != IMPORTED_DATABASE));
+        let Some(difference) = copy.difference(&cluster, !stage.has_unrecorded_rebase, is_exempt) else {
+            stage.counters.add("copy-compared", 1);
+            return Ok(true);
+        };
+        self.difference.take_if(|(earlier, ..)| *earlier != difference);
+        let (difference, since_ns, rounds) = self.difference.get_or_insert((difference, now_ns, 0));
+        *rounds += 1;
+        let is_early = now_ns < *since_ns + SETTLE_NS || *rounds < SETTLE_ROUNDS;
+        require(is_early, "copy-equals-store", || difference.clone()).map(|()| false)
+    }
+}
