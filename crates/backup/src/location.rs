@@ -47,6 +47,14 @@ pub struct S3Options {
     pub role_credentials: bool,
 }
 
+/// What a location was opened with.
+#[derive(Clone, Debug)]
+enum Origin {
+    Target(OsString, S3Options),
+    /// With the function that runs before and after each request.
+    Memory(fn()),
+}
+
 /// Where a backup is stored.
 #[derive(Debug)]
 pub struct Location {
@@ -56,8 +64,7 @@ pub struct Location {
     /// Set for a directory, which is written without `store`.
     pub(crate) directory: Option<PathBuf>,
     runtime: Runtime,
-    /// What it was opened with. `None` if the files are in memory.
-    origin: Option<(OsString, S3Options)>,
+    origin: Origin,
     /// When the store last refused a conditional write.
     refused_at: Mutex<Option<Instant>>,
 }
@@ -78,39 +85,46 @@ impl Location {
             Some(_) => (Err(String::from("expected a directory or s3://bucket/prefix")), None),
         };
         let (store, prefix) = opened.map_err(unusable)?;
-        let origin = Some((target.to_owned(), s3.clone()));
-        Ok(Location { directory, origin, ..Location::in_store(name, store.into(), prefix)? })
+        let origin = Origin::Target(target.to_owned(), s3.clone());
+        Ok(Location { directory, ..Location::in_store(name, store.into(), prefix, origin)? })
     }
 
-    /// An empty location whose files are kept in memory, for the simulator.
+    /// An empty location whose files are kept in memory, for the simulator. It calls `delay` before and after each request.
     #[doc(hidden)]
-    pub fn in_memory() -> Result<Location, Error> {
-        Location::in_store(String::from("memory://backup"), Arc::new(InMemory::new()), Path::default())
+    pub fn in_memory(delay: fn()) -> Result<Location, Error> {
+        let (name, store) = (String::from("memory://backup"), Arc::new(InMemory::new()));
+        Location::in_store(name, store, Path::default(), Origin::Memory(delay))
     }
 
-    fn in_store(name: String, store: Arc<dyn ObjectStore>, prefix: Path) -> Result<Location, Error> {
+    fn in_store(
+        name: String,
+        store: Arc<dyn ObjectStore>,
+        prefix: Path,
+        origin: Origin,
+    ) -> Result<Location, Error> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Error::Location(format!("cannot use {name}: {error}")))?;
-        Ok(Location {
-            name,
-            store,
-            prefix,
-            directory: None,
-            runtime,
-            origin: None,
-            refused_at: Mutex::default(),
-        })
+        Ok(Location { name, store, prefix, directory: None, runtime, origin, refused_at: Mutex::default() })
     }
 
     pub(crate) fn is_in_memory(&self) -> bool {
-        self.origin.is_none()
+        matches!(self.origin, Origin::Memory(_))
+    }
+
+    fn block_on<T>(&self, request: impl Future<Output = T>) -> T {
+        let delay = if let Origin::Memory(delay) = self.origin { delay } else { || () };
+        delay();
+        let result = self.runtime.block_on(request);
+        delay();
+        result
     }
 
     /// Opens a subdirectory, or with an empty `name` this location again, for use on any thread.
     pub(crate) fn child(&self, name: &str, create: bool) -> Result<Location, Error> {
-        let Some((mut target, s3)) = self.origin.clone() else {
+        let Origin::Target(mut target, s3) = self.origin.clone() else {
             let prefix = if name.is_empty() { self.prefix.clone() } else { self.path(name) };
-            return Location::in_store(format!("memory://backup/{prefix}"), Arc::clone(&self.store), prefix);
+            let (name, store) = (format!("memory://backup/{prefix}"), Arc::clone(&self.store));
+            return Location::in_store(name, store, prefix, self.origin.clone());
         };
         if !name.is_empty() && !target.as_bytes().ends_with(b"/") {
             target.push("/");
@@ -146,7 +160,7 @@ impl Location {
 
     /// The names of the files, and of the subdirectories.
     pub(crate) fn entries(&self) -> Result<(Vec<String>, Vec<String>), Error> {
-        let listed = self.runtime.block_on(self.store.list_with_delimiter(Some(&self.prefix)));
+        let listed = self.block_on(self.store.list_with_delimiter(Some(&self.prefix)));
         let listed = listed.map_err(|error| self.failed("list", error))?;
         let name = |path: &Path| path.filename().map(str::to_owned);
         let files = listed.objects.iter().filter_map(|object| name(&object.location)).collect();
@@ -154,7 +168,7 @@ impl Location {
     }
 
     pub(crate) fn has(&self, file: &str) -> Result<bool, Error> {
-        match self.runtime.block_on(self.store.head(&self.path(file))) {
+        match self.block_on(self.store.head(&self.path(file))) {
             Ok(_) => Ok(true),
             Err(object_store::Error::NotFound { .. }) => Ok(false),
             Err(error) => Err(self.failed("read", error)),
@@ -167,7 +181,7 @@ impl Location {
             let found = self.store.get(&self.path(file)).await.ok()?;
             Some(found).filter(|found| found.meta.size <= max_bytes as u64)?.bytes().await.ok()
         });
-        let results = self.runtime.block_on(future::join_all(reads));
+        let results = self.block_on(future::join_all(reads));
         // A second attempt finds out what is wrong.
         let mut explained = Vec::new();
         for (file, result) in files.iter().zip(results) {
@@ -180,9 +194,9 @@ impl Location {
     }
 
     pub(crate) fn read(&self, file: &str, max_bytes: usize) -> Result<Bytes, Error> {
-        match self.runtime.block_on(self.store.get(&self.path(file))) {
+        match self.block_on(self.store.get(&self.path(file))) {
             Ok(found) if found.meta.size > max_bytes as u64 => Err(self.damaged(file, "is too long")),
-            Ok(found) => self.runtime.block_on(found.bytes()).map_err(|error| self.failed("read", error)),
+            Ok(found) => self.block_on(found.bytes()).map_err(|error| self.failed("read", error)),
             // A missing bucket gives the same status as a missing file.
             Err(object_store::Error::NotFound { .. }) => match self.list() {
                 Err(no_bucket @ Error::Location(_)) => Err(no_bucket),
@@ -202,7 +216,7 @@ impl Location {
             let written = directory::write(directory, file, &bytes, mode == PutMode::Overwrite);
             return written.map_err(|error| self.failed("write to", error));
         }
-        let written = self.runtime.block_on(self.store.put_opts(&self.path(file), bytes.into(), mode.into()));
+        let written = self.block_on(self.store.put_opts(&self.path(file), bytes.into(), mode.into()));
         written.map(drop).map_err(|error| self.failed("write to", error))
     }
 
@@ -259,9 +273,7 @@ impl Location {
     }
 
     pub(crate) fn delete(&self, file: &str) -> Result<(), Error> {
-        self.runtime
-            .block_on(self.store.delete(&self.path(file)))
-            .map_err(|error| self.failed("delete from", error))
+        self.block_on(self.store.delete(&self.path(file))).map_err(|error| self.failed("delete from", error))
     }
 
     /// Deletes all files, and a directory itself.
@@ -271,7 +283,7 @@ impl Location {
         }
         let paths: Vec<_> = self.list()?.iter().map(|file| Ok(self.path(file))).collect();
         let deleted = async { self.store.delete_stream(stream::iter(paths).boxed()).try_collect().await };
-        let deleted: Result<Vec<Path>, _> = self.runtime.block_on(deleted);
+        let deleted: Result<Vec<Path>, _> = self.block_on(deleted);
         deleted.map(drop).map_err(|error| self.failed("delete from", error))
     }
 

@@ -36,6 +36,13 @@ impl Error {
     }
 }
 
+#[doc(hidden)]
+impl From<keypact_migrate::failure::Failure> for Error {
+    fn from(failure: keypact_migrate::failure::Failure) -> Error {
+        Error::new(failure.text)
+    }
+}
+
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)

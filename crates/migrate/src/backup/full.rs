@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use keypact_backup::internal::FeedStart;
-use keypact_backup::{Keyspace, Manifest, Writer};
+use keypact_backup::{Keyspace, Writer};
 use keypact_client::Value;
 use keypact_node::backup::FORMAT;
 
@@ -46,20 +46,19 @@ pub fn begin(
     Ok((keyspaces, Some(start)))
 }
 
-/// Reads the snapshots at `rate` bytes a second, or without a limit if that is 0, and completes the backup.
+/// Writes the snapshots at `rate` bytes a second, or without a limit if that is 0. Returns the number of keys, for [`Writer::finish`].
 pub fn copy(
     session: &mut Session,
-    mut writer: Writer<'_>,
-    keyspaces: Vec<Keyspace>,
+    writer: &mut Writer<'_>,
+    keyspaces: &[Keyspace],
     rate: u64,
-) -> Result<Manifest, Error> {
+) -> Result<u64, Error> {
     let mut progress = Progress::keys("backing up", keyspaces.iter().map(|keyspace| keyspace.keys).sum());
-    let keys = read(session, rate, |keys, bytes| {
+    read(session, rate, |keys, bytes| {
         writer.write(bytes)?;
         progress.set(keys);
         Ok(())
-    })?;
-    Ok(writer.finish(keyspaces, keys)?)
+    })
 }
 
 /// Passes on each page of the snapshots, with the number of keys so far. Returns the number of all keys.

@@ -82,7 +82,10 @@ struct Board {
     position: Option<Position>,
     /// Those that the target has.
     keyspaces: Keyspaces,
+    /// When the lag was last asked for.
     measured_at: Option<Instant>,
+    /// When the target last ceased to be at its position.
+    withdrawn_at: Option<Instant>,
     /// The start of the last copy of the keyspaces without a feed.
     copied_at: Option<Instant>,
     json: bool,
@@ -182,11 +185,17 @@ impl Monitor {
         }
     }
 
+    /// The target is no longer known to be at its cursor, so the lag is unknown.
+    pub(super) fn withdraw_position(&self) {
+        let mut board = lock(&self.board);
+        (board.position, board.measured_at, board.withdrawn_at) = (None, None, Some(Instant::now()));
+    }
+
     pub(super) fn begin_copy(&self) {
+        self.withdraw_position();
         let mut board = lock(&self.board);
         board.status.full_copies += 1;
-        (board.status.phase, board.status.copied_changes, board.position) = (Phase::Copying, 0, None);
-        board.measured_at = None;
+        (board.status.phase, board.status.copied_changes) = (Phase::Copying, 0);
         board.show();
     }
 
@@ -258,15 +267,19 @@ impl Reader {
 
     /// The lag is unknown while the source has a keyspace that the target does not follow.
     fn measure(&mut self, position: &Position, board: &Mutex<Board>) {
+        let asked_at = Instant::now();
         let current = self.source.latest_keyspaces().ok().map(|all| Keyspaces::new(all, self.database));
         let lag = self.source.lag(&position.selection, &position.cursor).ok();
         let mut board = lock(board);
+        if board.withdrawn_at.is_some_and(|time| time >= asked_at) {
+            return;
+        }
         let is_covered = current.is_some_and(|current| {
             board.keyspaces.uncovered_change(&current, self.database.is_none()).is_none()
         });
         (board.status.feed_lag_ms, board.status.lag_bytes) =
             lag.filter(|_| is_covered).map(|lag| (lag.age_ms, lag.bytes)).unzip();
-        board.measured_at = Some(Instant::now());
+        board.measured_at = Some(asked_at);
     }
 
     fn save(&mut self, Position { selection, cursor }: &Position) {

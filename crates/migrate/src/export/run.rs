@@ -81,6 +81,7 @@ impl<'a> Run<'a> {
                 Ok(obstacle) => return Ok(obstacle),
                 Err(Stop::Failed(error)) => return Err(self.explain(error)),
                 Err(Stop::StateChanged) => {
+                    self.monitor.withdraw_position();
                     // The flag was for what the target held at the start. An application may have moved there since.
                     self.standby.replace = false;
                     self.claim()?;

@@ -88,7 +88,7 @@ fn simulation() -> Option<Arc<dyn Simulation>> {
     CURRENT.with_borrow(Option::clone)
 }
 
-/// Runs `body` on this thread inside the simulation. Unless the simulation has started the thread, `body` must not wait.
+/// Runs `body` on this thread inside the simulation. Unless the simulation has started the thread, its waits return at once.
 pub fn within<T>(simulation: Arc<dyn Simulation>, body: impl FnOnce() -> T) -> T {
     struct Restore(Option<Arc<dyn Simulation>>);
 
@@ -102,7 +102,7 @@ pub fn within<T>(simulation: Arc<dyn Simulation>, body: impl FnOnce() -> T) -> T
     body()
 }
 
-pub(crate) fn random() -> io::Result<u64> {
+pub fn random() -> io::Result<u64> {
     simulation().map_or_else(system::random, |simulation| Ok(simulation.random()))
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{Event, simulation, within};
 
-pub(crate) fn sleep(duration: Duration) {
+pub fn sleep(duration: Duration) {
     match simulation() {
         Some(simulation) => simulation.wait(None, Some(simulation.now() + duration)),
         None => thread::sleep(duration),

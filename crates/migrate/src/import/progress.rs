@@ -9,6 +9,9 @@ use serde::Serialize;
 use crate::host::Instant;
 use crate::output::counted;
 
+/// After this time, a sample no longer shows that the source has no further writes.
+const SAMPLE_LIFETIME: Duration = Duration::from_secs(3);
+
 /// An *epoch* starts with each full copy. An *offset* counts the bytes of the replication stream, or keyspace events.
 #[derive(Default)]
 pub(super) struct Progress {
@@ -70,10 +73,11 @@ impl Progress {
         self.unapplied.get(first).map_or(Duration::ZERO, |(since, _)| since.elapsed())
     }
 
-    /// At least 1 while anything is known to be missing.
+    /// At least 1 while anything is known to be missing, and once the source has not named its offset for some time.
     fn lag_ms(&self) -> u64 {
-        let since =
-            self.unapplied.front().map(|(since, _)| *since).into_iter().chain(self.in_doubt_since).min();
+        let old_sample = self.sample.filter(|(asked_at, _)| asked_at.elapsed() >= SAMPLE_LIFETIME);
+        let samples = self.unapplied.front().copied().into_iter().chain(old_sample);
+        let since = samples.map(|(asked_at, _)| asked_at).chain(self.in_doubt_since).min();
         let lag_ms = since.map_or(0, |since| 1 + since.elapsed().as_millis() as u64);
         lag_ms.max((self.pending_keys > 0).into())
     }
@@ -169,5 +173,24 @@ impl Status {
                 format!("caught up after {writes}; Keypact no longer follows the source")
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_recent_sample_gives_a_lag_of_zero() {
+        let (mut progress, asked_at) = (Progress::new(), Instant::now());
+        progress.record_applied(0, 7, None);
+        // A time in the future cannot age during the test.
+        progress.record_sample(asked_at + 1_000 * SAMPLE_LIFETIME, 7);
+        assert_eq!(progress.lag_ms(), 0);
+        progress.record_sample(asked_at, 7);
+        while asked_at.elapsed() < SAMPLE_LIFETIME {
+            crate::host::thread::sleep(SAMPLE_LIFETIME / 10);
+        }
+        assert!(progress.lag_ms() > 3_000);
     }
 }

@@ -159,7 +159,8 @@ impl Backup {
     ) -> Result<Manifest, Error> {
         let mut writer = Writer::encoded(location, FORMAT, encoding)?;
         let (keyspaces, _) = full::begin(session, &mut writer)?;
-        full::copy(session, writer, keyspaces, self.rate)
+        let keys = full::copy(session, &mut writer, &keyspaces, self.rate)?;
+        Ok(writer.finish(keyspaces, keys)?)
     }
 }
 

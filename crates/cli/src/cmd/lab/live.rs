@@ -22,12 +22,6 @@ use crate::{ports, probe, random, signals};
 const POLL: Duration = Duration::from_millis(50);
 const CALL_LIMIT: Duration = Duration::from_secs(60);
 
-impl From<Failure> for Error {
-    fn from(failure: Failure) -> Error {
-        Error::new(failure.text)
-    }
-}
-
 /// Launches one cluster at a time.
 pub(super) struct Processes {
     interrupted: Arc<AtomicBool>,

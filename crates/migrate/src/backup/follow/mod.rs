@@ -19,7 +19,7 @@ use serde_json::json;
 
 use self::report::Report;
 use self::tail::Halt;
-use self::target::{Followed, NO_FEED, Target};
+use self::target::{Claim, Followed, NO_FEED, Target};
 use super::session::Error;
 use super::summary::Summary;
 use crate::failure::Failure;
@@ -59,7 +59,7 @@ struct Follower<'a> {
     report: Report,
     current: Option<Followed>,
     /// The full backup in progress.
-    next: Option<JoinHandle<Result<Followed, Error>>>,
+    next: Option<(JoinHandle<Result<Followed, Error>>, Claim)>,
     last_number: u64,
     /// No full backup starts before this.
     not_before: Instant,
@@ -123,7 +123,7 @@ impl Follower<'_> {
     /// Returns whether the command is done. `signalled_at` is the time of the request to finish.
     fn step(&mut self, signalled_at: Option<Instant>) -> Result<bool, Failure> {
         let must_stop = signalled_at.is_some();
-        if let Some(next) = self.next.take_if(|next| next.is_finished()) {
+        if let Some((next, _)) = self.next.take_if(|(next, _)| next.is_finished()) {
             let taken =
                 next.join().map_err(|_| Failure::cannot("the thread of the full backup has panicked"))?;
             self.on_full(taken, must_stop)?;
@@ -138,16 +138,14 @@ impl Follower<'_> {
             self.current.take_if(|current| last_copy.is_some() || current.tail.has_halted())
         {
             let (age, is_after_signal) =
-                (current.began.elapsed(), signalled_at.is_some_and(|time| time < current.began));
+                (current.began.elapsed(), signalled_at.is_some_and(|time| current.was_taken_after(time)));
             match current.tail.catch_up() {
+                // A restore would choose a full backup that is getting its manifest, so that one must catch up too.
+                Ok(_) if self.next.as_ref().is_some_and(|(_, claim)| !claim.make()) => return Ok(false),
                 Ok(status) => {
                     status
                         .map(|status| self.report.stopped(&status, &current.copies, &mut self.source))
                         .transpose()?;
-                    // A restore would choose a full backup that has finished meanwhile, so that one must catch up too.
-                    if self.next.as_ref().is_some_and(JoinHandle::is_finished) {
-                        return Ok(false);
-                    }
                     return last_copy.transpose().map(|_| true);
                 }
                 // The full backup itself has everything up to the signal.
@@ -168,8 +166,9 @@ impl Follower<'_> {
             }
             self.last_number += 1;
             let (target, number) = (Arc::clone(&self.target), self.last_number);
-            let source = self.source.duplicate();
-            self.next = Some(thread::spawn(move || target.take_full(number, source)));
+            let (source, claim) = (self.source.duplicate(), Claim::default());
+            let own = claim.clone();
+            self.next = Some((thread::spawn(move || target.take_full(number, source, &own)), claim));
         }
         if let Some(current) = &self.current
             && let Some(status) = current.tail.status()

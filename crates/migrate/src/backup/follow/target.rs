@@ -1,5 +1,7 @@
 //! The full backups in the target of a followed backup: resuming the last, taking another, and deleting old ones.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use keypact_backup::internal::{Encoding, Protection, Series};
@@ -35,6 +37,25 @@ pub(super) struct Followed {
     pub(super) copies: Copies,
     /// When this process began to take or resume it.
     pub(super) began: Instant,
+    is_resumed: bool,
+}
+
+impl Followed {
+    /// Whether the full backup itself has every write that was acknowledged before `moment`.
+    pub(super) fn was_taken_after(&self, moment: Instant) -> bool {
+        !self.is_resumed && moment < self.began
+    }
+}
+
+/// Decides a race: a full backup gets its manifest only if its thread makes the claim before the command makes it to exit.
+#[derive(Clone, Default)]
+pub(super) struct Claim(Arc<AtomicBool>);
+
+impl Claim {
+    /// Returns whether this is the first call.
+    pub(super) fn make(&self) -> bool {
+        !self.0.swap(true, Ordering::Relaxed)
+    }
 }
 
 pub(super) fn is_other(one: &str, other: &str) -> bool {
@@ -75,7 +96,13 @@ impl Target {
                 let appender = backup.into_appender(encoding, position);
                 let tail = Tail::start(source, appender, manifest.keyspaces.clone(), feed.swaps);
                 let copies = Copies::new(number, &manifest, None, self.copy_every);
-                return Ok(Some(Followed { manifest, tail, copies, began: Instant::now() }));
+                return Ok(Some(Followed {
+                    manifest,
+                    tail,
+                    copies,
+                    began: Instant::now(),
+                    is_resumed: true,
+                }));
             }
             (_, _, Err(error @ keypact_backup::Error::Damaged { .. })) => error.to_string(),
             (_, _, Err(error)) => return Err(error.into()),
@@ -87,8 +114,8 @@ impl Target {
     }
 
     /// The feed is added from the start, since it may not retain the changes of a whole full backup.
-    pub(super) fn take_full(&self, number: u64, source: Source) -> Result<Followed, Error> {
-        let taken = self.try_full(number, source);
+    pub(super) fn take_full(&self, number: u64, source: Source, claim: &Claim) -> Result<Followed, Error> {
+        let taken = self.try_full(number, source, claim);
         // After any other failure of the files, they may be complete or another writer's.
         if taken.as_ref().is_err_and(|error| !matches!(error, Error::Files(_))) {
             self.series.delete(number).ok();
@@ -96,7 +123,7 @@ impl Target {
         taken
     }
 
-    fn try_full(&self, number: u64, source: Source) -> Result<Followed, Error> {
+    fn try_full(&self, number: u64, source: Source, claim: &Claim) -> Result<Followed, Error> {
         let (began, location) = (Instant::now(), self.series.location(number, true)?);
         let mut writer = Writer::encoded(&location, FORMAT, &self.encoding)?;
         writer.set_created_ms(host::wall_ms());
@@ -114,10 +141,16 @@ impl Target {
             return Err(Error::Refused(ErrorReply::err("another cluster now answers at this address")));
         }
         let tail = Tail::start(source, appender, keyspaces.clone(), start.swaps);
-        match full::copy(&mut session, writer, keyspaces, self.rate) {
+        let finished = full::copy(&mut session, &mut writer, &keyspaces, self.rate).and_then(|keys| {
+            match claim.make() {
+                true => Ok(writer.finish(keyspaces, keys)?),
+                false => Err(Error::Refused(ErrorReply::err("the command is ending"))),
+            }
+        });
+        match finished {
             Ok(manifest) => {
                 let copies = Copies::new(number, &manifest, Some(began), self.copy_every);
-                Ok(Followed { manifest, tail, copies, began })
+                Ok(Followed { manifest, tail, copies, began, is_resumed: false })
             }
             Err(error) => {
                 tail.abandon();

@@ -90,7 +90,10 @@ impl Reading {
         let added = |command| self.calls(command).saturating_sub(before.calls(command));
         // Before Redis 7.0, all subcommands count together, so the reading's own `CONFIG GET` does too.
         let own = u64::from(self.has_setting());
-        if self.flags.as_deref().is_some_and(|flags| !publishes_all(flags)) {
+        if [before, self]
+            .iter()
+            .any(|reading| reading.flags.as_deref().is_some_and(|flags| !publishes_all(flags)))
+        {
             Some(Gap::TurnedOff)
         } else if IDENTITY.iter().any(is_changed)
             || self.has_run_any(before, &BULK_COMMANDS)
@@ -133,5 +136,7 @@ mod tests {
         ] {
             assert_eq!(reading(lines, flags).gap_since(&reading("", flags)), expected, "{lines} {flags:?}");
         }
+        let turned_on = reading("cmdstat_config|set:calls=1", Some("AE"));
+        assert_eq!(turned_on.gap_since(&reading("", Some(""))), Some(Gap::TurnedOff));
     }
 }

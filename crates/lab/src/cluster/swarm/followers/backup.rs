@@ -11,6 +11,7 @@ use keypact_migrate::backup::survey::Survey;
 use keypact_migrate::backup::{follow, ranges};
 use keypact_migrate::failure::Failure;
 use keypact_migrate::feeds::FeedOffer;
+use keypact_migrate::host;
 use keypact_simulator::{MILLISECOND_NS, Random, Violation};
 
 use super::contents::Contents;
@@ -35,6 +36,13 @@ pub(super) fn draw_offer(stage: &Stage, random: &mut Random) -> FeedOffer {
     FeedOffer { size: random.pick(sizes).map(str::to_owned), copy_every }
 }
 
+/// Lets other threads run, and a signal or a kill arrive, between the requests to the store.
+fn await_store() {
+    let mut random = Random::new(host::random().expect("a simulation has random numbers"));
+    let longest_ms = if random.chance(20_000) { 300 } else { 2 };
+    host::thread::sleep(Duration::from_nanos(random.below(longest_ms * MILLISECOND_NS)));
+}
+
 pub(in crate::cluster::swarm) struct FollowedBackup {
     files: Arc<Series>,
     witnesses: Witnesses,
@@ -46,7 +54,7 @@ pub(in crate::cluster::swarm) struct FollowedBackup {
 
 impl FollowedBackup {
     pub(in crate::cluster::swarm) fn new() -> FollowedBackup {
-        let files = Arc::new(Series::new(Location::in_memory().expect("memory can hold files")));
+        let files = Arc::new(Series::new(Location::in_memory(await_store).expect("memory can hold files")));
         FollowedBackup {
             files,
             witnesses: Witnesses::default(),

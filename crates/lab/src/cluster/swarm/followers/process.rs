@@ -141,7 +141,8 @@ impl Simulation for Scheduler {
             drop(state);
             return unwind();
         }
-        let number = state.running.expect("only a thread of the process waits");
+        // Without a running thread, the caller is the simulator.
+        let Some(number) = state.running else { return };
         let thread = state.threads.get_mut(&number).expect("the running thread has not ended");
         thread.event = event.map(|event| (event.clone(), event.count()));
         thread.deadline_ns = deadline.map(|deadline| deadline.as_nanos().try_into().unwrap_or(u64::MAX));
@@ -242,7 +243,7 @@ impl Drop for Process {
     }
 }
 
-/// Runs a part of a command that never waits, and discards its output.
+/// Runs a part of a command that has one thread and no sockets. It takes no time, and its output is discarded.
 pub(super) fn run_silently<T>(body: impl FnOnce() -> T) -> T {
     host::within(Scheduler::new(0, 0, Random::new(0)), body)
 }
