@@ -40,11 +40,16 @@ pub(super) struct Copies {
 }
 
 impl Copies {
-    /// `began` is when this process began to take the full backup, or `None` if it resumes it.
-    pub(super) fn new(number: u64, full: &Manifest, began: Option<Instant>, period: Duration) -> Copies {
+    /// The full backup has the writes before `complete_ms`. With `began`, it counts as a copy of that time, and otherwise one is due at once.
+    pub(super) fn new(
+        number: u64,
+        full: &Manifest,
+        complete_ms: u64,
+        began: Option<Instant>,
+        period: Duration,
+    ) -> Copies {
         let mut copier = Copier::new(period);
         began.into_iter().for_each(|began| copier.schedule.record(began, Duration::ZERO));
-        let complete_ms = full.feed().map_or(0, |feed| feed.time_ms.min(full.created_ms));
         Copies { number, names: names_without_feed(&full.keyspaces), complete_ms, copier }
     }
 

@@ -80,13 +80,14 @@ pub fn run(
     let series = Series::new(open_target()?);
     let _lock = series.lock()?;
     let (cluster, copy_every) = (source.cluster_id().to_owned(), options.offer.copy_every);
-    let target = Target { series, cluster, encoding, rate: options.rate, copy_every };
+    let request = FinishRequest::default();
+    let target =
+        Target { series, cluster, encoding, rate: options.rate, copy_every, request: request.clone() };
     let latest = target.latest()?;
     let keyspaces = options.offer.make(&mut source, |_| true)?;
     if !keyspaces.iter().any(feeds::Keyspace::has_feed) {
         return Err(Failure::cannot(NO_FEED));
     }
-    let request = FinishRequest::default();
     on_start(request.clone())?;
     let current =
         latest.map(|backup| target.resume(backup, &options.protection, source.duplicate())).transpose()?;

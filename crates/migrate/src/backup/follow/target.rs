@@ -16,6 +16,7 @@ use crate::backup::session::{Error, Session};
 use crate::backup::{full, time};
 use crate::failure::Failure;
 use crate::feeds::Source;
+use crate::finish::FinishRequest;
 use crate::host::{self, Instant};
 use crate::output::note;
 
@@ -28,6 +29,7 @@ pub(super) struct Target {
     pub(super) encoding: Encoding,
     pub(super) rate: u64,
     pub(super) copy_every: Duration,
+    pub(super) request: FinishRequest,
 }
 
 /// A finished full backup to which the feed is being added.
@@ -95,7 +97,13 @@ impl Target {
                 note(format!("resuming {name} from {}", time::show(position.complete_ms.max(feed.time_ms))));
                 let appender = backup.into_appender(encoding, position);
                 let tail = Tail::start(source, appender, manifest.keyspaces.clone(), feed.swaps);
-                let copies = Copies::new(number, &manifest, None, self.copy_every);
+                let copies = Copies::new(
+                    number,
+                    &manifest,
+                    feed.time_ms.min(manifest.created_ms),
+                    None,
+                    self.copy_every,
+                );
                 return Ok(Some(Followed {
                     manifest,
                     tail,
@@ -140,6 +148,8 @@ impl Target {
         if is_other(&start.cluster, &self.cluster) {
             return Err(Error::Refused(ErrorReply::err("another cluster now answers at this address")));
         }
+        // A gossip partition's snapshot can be as old as the request for it.
+        let complete_ms = start.time_ms.saturating_sub(began.elapsed().as_millis() as u64);
         let tail = Tail::start(source, appender, keyspaces.clone(), start.swaps);
         let finished = full::copy(&mut session, &mut writer, &keyspaces, self.rate).and_then(|keys| {
             match claim.make() {
@@ -149,7 +159,9 @@ impl Target {
         });
         match finished {
             Ok(manifest) => {
-                let copies = Copies::new(number, &manifest, Some(began), self.copy_every);
+                // That time precedes the first moment that can be restored, so this cannot serve as the last copy.
+                let copied = Some(began).filter(|_| !self.request.is_made());
+                let copies = Copies::new(number, &manifest, complete_ms, copied, self.copy_every);
                 Ok(Followed { manifest, tail, copies, began, is_resumed: false })
             }
             Err(error) => {

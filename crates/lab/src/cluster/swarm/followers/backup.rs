@@ -19,7 +19,7 @@ use super::gateway;
 use super::operator::{Client, Follower};
 use super::process::{Program, run_silently};
 use super::redis::Redis;
-use super::witnesses::Witnesses;
+use super::witnesses::{Claim, Witnesses};
 use crate::clients::Answer;
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::snapshot::Snapshot;
@@ -101,12 +101,10 @@ impl FollowedBackup {
                 continue;
             };
             let from_ns = at_ms.saturating_sub(WALL_START_MS) * MILLISECOND_NS;
-            let checked = self.witnesses.check(
-                &restored,
-                (from_ns, from_ns + MILLISECOND_NS),
-                stage,
-                "moment-is-exact",
-            )?;
+            // An earlier moment has the keyspaces without a feed as of their last copy before it, and the restore says so.
+            let (until_ns, covers_gossip) = (from_ns + MILLISECOND_NS, at_ms == last_ms);
+            let claim = Claim { property: "moment-is-exact", from_ns, until_ns, covers_gossip };
+            let checked = self.witnesses.check(&restored, claim, stage)?;
             stage.counters.add("moment-checked", checked);
         }
         Ok(())
@@ -159,8 +157,11 @@ impl Follower for FollowedBackup {
         random: &mut Random,
     ) -> Result<(), Violation> {
         self.restored = self.restore(None)?.expect("only a moment can be out of range");
-        let checked =
-            self.witnesses.check(&self.restored, (requested_ns, u64::MAX), stage, "success-is-complete")?;
+        let checked = self.witnesses.check(
+            &self.restored,
+            Claim::at_least("success-is-complete", requested_ns),
+            stage,
+        )?;
         stage.counters.add("witness-checked", checked);
         match self.complete_ms.filter(|_| stage.are_clocks_right) {
             Some(complete_ms) => self.check_moments(complete_ms - 1, stage, random),

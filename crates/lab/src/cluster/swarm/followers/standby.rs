@@ -9,7 +9,7 @@ use super::gateway;
 use super::operator::{Client, Follower};
 use super::process::Program;
 use super::redis::Redis;
-use super::witnesses::Witnesses;
+use super::witnesses::{Claim, Witnesses};
 use crate::clients::{Answer, require};
 use crate::cluster::swarm::snapshot::Snapshot;
 use crate::cluster::swarm::stage::{IMPORTED_DATABASE, Stage};
@@ -72,7 +72,7 @@ impl Follower for Standby {
         if status["lag_ms"] == 0 {
             let measured_ns = now_ns.saturating_sub(LAG_LIFETIME_NS);
             let checked =
-                self.witnesses.check(&self.contents(), (measured_ns, u64::MAX), stage, "lag-is-true")?;
+                self.witnesses.check(&self.contents(), Claim::at_least("lag-is-true", measured_ns), stage)?;
             stage.counters.add("lag-checked", checked);
         }
         Ok(())
@@ -81,7 +81,7 @@ impl Follower for Standby {
     fn succeeded(&mut self, requested_ns: u64, stage: &mut Stage, _: &mut Random) -> Result<(), Violation> {
         let contents = self.contents();
         let checked =
-            self.witnesses.check(&contents, (requested_ns, u64::MAX), stage, "success-is-complete")?;
+            self.witnesses.check(&contents, Claim::at_least("success-is-complete", requested_ns), stage)?;
         stage.counters.add("witness-checked", checked);
         let postponed = contents.postponed_key().filter(|_| !self.is_service);
         require(postponed.is_none(), "copy-is-usable", || format!("{postponed:?} will not expire"))

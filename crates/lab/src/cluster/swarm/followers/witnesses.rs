@@ -28,6 +28,24 @@ struct Witness {
     deletion: Option<Write>,
 }
 
+/// What a follower has said of its copy.
+#[derive(Clone, Copy)]
+pub(super) struct Claim {
+    pub(super) property: &'static str,
+    /// The copy has the writes that were acknowledged before this time.
+    pub(super) from_ns: u64,
+    /// It has none that were sent after this time.
+    pub(super) until_ns: u64,
+    /// Whether it includes the keyspaces that may use gossip, and so lack a feed.
+    pub(super) covers_gossip: bool,
+}
+
+impl Claim {
+    pub(super) fn at_least(property: &'static str, from_ns: u64) -> Claim {
+        Claim { property, from_ns, until_ns: u64::MAX, covers_gossip: true }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Witnesses {
     all: Vec<Witness>,
@@ -68,22 +86,19 @@ impl Witnesses {
         write.acknowledged_ns = answer.error().is_none().then_some(answer.now_ns);
     }
 
-    /// Requires the copy to have the writes that were acknowledged before `from_ns`, and none that were sent after `until_ns`.
     /// Returns the number of witnesses that it could check.
-    pub(super) fn check(
-        &self,
-        copy: &Contents,
-        (from_ns, until_ns): (u64, u64),
-        stage: &Stage,
-        property: &'static str,
-    ) -> Result<u64, Violation> {
+    pub(super) fn check(&self, copy: &Contents, claim: Claim, stage: &Stage) -> Result<u64, Violation> {
+        let Claim { property, from_ns, until_ns, covers_gossip } = claim;
         let mut checked = 0;
         for witness in self.all.iter().filter(|witness| stage.is_intact(witness.site)) {
             let keyspace = stage.keyspace(witness.site);
-            let is_included = |write: Write| write.acknowledged_ns.is_some_and(|at_ns| at_ns < from_ns);
+            let is_linearizable = keyspace.class == Class::Linearizable;
+            let is_included = |write: Write| {
+                (is_linearizable || covers_gossip)
+                    && write.acknowledged_ns.is_some_and(|at_ns| at_ns < from_ns)
+            };
             // A periodic copy may have the writes that were made while it began.
-            let is_excluded =
-                |write: Write| write.sent_ns > until_ns && keyspace.class == Class::Linearizable;
+            let is_excluded = |write: Write| is_linearizable && write.sent_ns > until_ns;
             let must_exist = match (witness.creation, witness.deletion) {
                 (creation, deletion) if is_included(creation) && deletion.is_none_or(is_excluded) => true,
                 (creation, deletion) if is_excluded(creation) || deletion.is_some_and(is_included) => false,
