@@ -1,6 +1,7 @@
 """A followed backup or export that reports completeness has every acknowledged write, or says what it lacks."""
 
 import json
+import os
 import signal
 from pathlib import Path
 
@@ -125,6 +126,15 @@ def test_an_export_copies_gossip_periodically_and_at_its_end(source, start_targe
     run(source, "SET g:last 1")
     assert exporter.finish()["full_copies"] == 0
     assert_equal(source, target)
+
+
+def test_the_time_of_a_gossip_copy_does_not_come_from_the_clock_of_the_backup(node, tmp_path):
+    create(node, g="REPLICATION gossip")
+    [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    env = os.environ | {"LD_PRELOAD": str(library), "FAKETIME": "-3h", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    before = moment()
+    with following(node, tmp_path, "--enable-feed", "--copy-every", "0", env=env) as backup:
+        assert backup.events("progress")[-1]["complete_ms"] > before - 600_000
 
 
 @pytest.mark.long

@@ -109,8 +109,12 @@ impl Session {
 
     /// Connects to the first of the nodes that answers, even if it now belongs to another cluster.
     pub fn open_any(server: &Server) -> Result<Session, Error> {
-        let peer = Server { cluster_id: None, ..server.clone() }.connect();
-        let connection = peer.and_then(|peer| Connection::new(peer, REPLY_TIMEOUT));
+        Session::open(&Server { cluster_id: None, ..server.clone() })
+    }
+
+    /// Connects to the first of the cluster's nodes that answers.
+    pub(crate) fn open(server: &Server) -> Result<Session, Error> {
+        let connection = server.connect().and_then(|peer| Connection::new(peer, REPLY_TIMEOUT));
         Ok(Session(Transport::Host(connection.map_err(Error::Connection)?)))
     }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! run (FEED SCAN, FEED READ) ─▶ apply (changes to commands) ─▶ standby (commit with the cursor) ─▶ finish (restore deadlines)
-//! periodic (SCAN and DUMP of the keyspaces without a feed)
+//! periodic (SCAN and DUMP of the keyspaces without a feed, and a snapshot for the last copy)
 //! monitor (FEED LAG, FEED SAVE, the status)
 //! ```
 //! `docs/decisions/0077` and `0085` give the reasons.
@@ -14,6 +14,7 @@ mod monitor;
 mod periodic;
 mod run;
 mod seen;
+mod snapshot;
 mod standby;
 pub(super) mod state;
 

@@ -3,21 +3,24 @@
 //! The target may keep such keys outside transactions, so these writes do not go with the state. The copy watches that instead, and
 //! ends once the target is promoted or taken over. Deadlines stay as they are, since no change will delete the keys.
 
-use std::io;
+use std::io::{self, BufReader};
 use std::time::Duration;
+
+use keypact_data::rdb::decode::Record;
 
 use super::keyspaces::Keyspaces;
 use super::seen::Seen;
+use super::snapshot::Snapshot;
 use super::state::{STATE_KEY, Stage, State};
 use crate::copy::Transfer;
 use crate::feeds::copier::Cancellation;
 use crate::host::Instant;
 use crate::link::{Link, Pipeline, is_permanent, permanent};
-use crate::scan;
 use crate::server::Server;
 use crate::target::is_fatal;
 use crate::topology::{Topology, scan_matching};
 use crate::writer::Writer;
+use crate::{rdb, scan};
 
 const STATE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -55,11 +58,11 @@ impl PeriodicCopy {
         }
     }
 
-    /// An error is permanent if a repetition would meet it again.
-    pub(super) fn run(mut self) -> io::Result<()> {
+    /// An error is permanent if a repetition would meet it again. The last copy has the writes of all gossip replicas.
+    pub(super) fn run(mut self, is_last: bool) -> io::Result<()> {
         let copied = Transfer::open(self.target.clone(), true)
             .map_err(|error| ("target", error))
-            .and_then(|transfer| transfer.run(|writer| self.overwrite(writer)))
+            .and_then(|transfer| transfer.run(|writer| self.overwrite(is_last, writer)))
             .and_then(|report| self.delete_unseen().map(|()| report).map_err(|error| ("target", error)));
         match copied {
             Ok(report) if report.failed == 0 => Ok(()),
@@ -97,8 +100,23 @@ impl PeriodicCopy {
         Ok(())
     }
 
-    fn overwrite(&mut self, writer: &mut Writer) -> io::Result<()> {
+    fn overwrite(&mut self, is_last: bool, writer: &mut Writer) -> io::Result<()> {
         writer.overwrite_in_place();
+        let snapshot = if is_last { Snapshot::begin(&self.source, &self.keyspaces)? } else { None };
+        let Some(snapshot) = snapshot else { return self.scan(writer) };
+        let read = rdb::read_records(&mut BufReader::new(snapshot), |file, record| match record {
+            Record::Key(key) if self.is_wanted(key.database, &key.name) => {
+                self.check_state()?;
+                self.seen.insert(key.database, &key.name);
+                rdb::copy_key(file, &key, key.database, writer)
+            }
+            Record::Key(key) => file.skip_value(&key),
+            _ => Ok(()),
+        });
+        read.map(drop)
+    }
+
+    fn scan(&mut self, writer: &mut Writer) -> io::Result<()> {
         for link in Topology::discover(&self.source)?.links(&self.source) {
             let mut peer = link.dial()?;
             for (database, pattern) in self.keyspaces.patterns_without_feed() {

@@ -12,8 +12,8 @@ use keypact_client::feed::{Batch, FeedError};
 use keypact_client::internal::CatchUp;
 use keypact_resp::{ErrorReply, Value};
 
-pub(crate) use self::offer::StandingOffer;
 pub use self::offer::{DEFAULT_SIZE, FeedOffer};
+pub(crate) use self::offer::{StandingOffer, gossip_keyspaces};
 use crate::failure::Failure;
 use crate::host::{Instant, thread};
 use crate::link::{Link, field, integer, is_permanent, items, text};

@@ -40,7 +40,7 @@ impl FeedOffer {
         if keyspaces.iter().all(Keyspace::has_feed) {
             return Ok(keyspaces);
         }
-        let gossip = source.patiently(gossip_keyspaces)?;
+        let gossip = source.patiently(gossip_keyspaces)?.unwrap_or_default();
         let without_feed = keyspaces.iter().filter(|row| !row.has_feed()).map(|row| &row.name);
         let (unable, able): (Vec<&String>, Vec<&String>) =
             without_feed.partition(|name| gossip.contains(name));
@@ -94,7 +94,7 @@ impl StandingOffer {
         {
             let warning = format!("warning: keyspace {name} has no feed, so its keys are {CONSEQUENCE}");
             match &self.size {
-                Some(size) if !gossip_keyspaces(source)?.contains(name) => {
+                Some(size) if !gossip_keyspaces(source)?.unwrap_or_default().contains(name) => {
                     match enable_feed(source, name, size) {
                         Ok(()) => note(format!("turned on the feed of {name}, with {size} per partition")),
                         Err(error) => note(format!("{warning}. It cannot be turned on: {error}")),
@@ -122,14 +122,14 @@ fn ask(names: &[&String]) -> Result<bool, Failure> {
     Ok(["yes", "y"].iter().any(|word| answer.trim().eq_ignore_ascii_case(word)))
 }
 
-/// Empty if the user may not list keyspaces.
-fn gossip_keyspaces(source: &mut Source) -> Result<Vec<String>, Error> {
+/// `None` if the user may not list keyspaces.
+pub(crate) fn gossip_keyspaces(source: &mut Source) -> Result<Option<Vec<String>>, Error> {
     let list = match source.call(&[b"KEYSPACE", b"LIST"]) {
-        Err(Error::Refused(_)) => return Ok(Vec::new()),
+        Err(Error::Refused(_)) => return Ok(None),
         result => result?,
     };
     let rows = items(&list).iter().filter(|row| bytes(field(row, "replication")) == b"gossip");
-    Ok(rows.map(|row| text(field(row, "name"))).collect())
+    Ok(Some(rows.map(|row| text(field(row, "name"))).collect()))
 }
 
 /// Returns once the node that answers lists the feed.

@@ -149,9 +149,12 @@ impl Run<'_> {
     fn periodic_copy(&self) -> impl FnOnce(Cancellation) -> std::io::Result<u64> + Send + use<> {
         let (source, target) = (self.source.server().clone(), self.standby.server.clone());
         let (keyspaces, owner) = (self.standby.state.keyspaces.clone(), self.standby.state.owner);
+        let request = self.request.clone();
         move |cancellation| {
             let began_ms = now_ms().unsigned_abs();
-            PeriodicCopy::new(source, target, keyspaces, owner, cancellation).run().map(|()| began_ms)
+            PeriodicCopy::new(source, target, keyspaces, owner, cancellation)
+                .run(request.is_made())
+                .map(|()| began_ms)
         }
     }
 
