@@ -137,6 +137,23 @@ def test_the_time_of_a_gossip_copy_does_not_come_from_the_clock_of_the_backup(no
         assert backup.events("progress")[-1]["complete_ms"] > before - 600_000
 
 
+def test_the_last_copy_of_gossip_names_a_node_that_it_cannot_reach(cluster, start_target, export, tmp_path):
+    node, _, lost = cluster.nodes
+    node.lead()
+    create(node, g="REPLICATION gossip")
+    run(node, "KEYSPACE ALTER default FEED 1mb", "SET g:first 1")
+    exporter = export(node, target := start_target(), "--copy-every", "0").following()
+    with following(node, tmp_path / "backup", "--copy-every", "0") as backup:
+        lost.kill()
+        wait_for(lambda: b" disconnected" in node("CLUSTER", "NODES"), "the failure to be noticed")
+        run(node, "RPUSH g:last a b")
+        backup.stop()
+        exporter.finish()
+        for log in (backup.log(), exporter.errors.read_text()):
+            assert f":{lost.port} is unreachable, so the copy lacks any writes to g " in log
+    assert (keys(target), target("LRANGE", "g:last", 0, -1)) == ({"g:first", "g:last"}, [b"a", b"b"])
+
+
 @pytest.mark.long
 def test_a_last_copy_that_fails_is_reported(cluster, start_target, export, tmp_path):
     create(cluster.nodes[0], cache="REPLICAS 1")

@@ -7,10 +7,12 @@ use keypact_backup::{Keyspace, Writer};
 use keypact_client::Value;
 use keypact_node::backup::FORMAT;
 
+use super::layout::uses_gossip;
 use super::progress::Progress;
 use super::session::{self, Error, Session};
 use crate::host::{Instant, thread};
 use crate::link::{info_field, items, text};
+use crate::output::note;
 
 /// `None` if the server does not know the command, or the user may not run it.
 fn optional(session: &mut Session, command: &[&[u8]]) -> Result<Option<Value>, Error> {
@@ -26,12 +28,31 @@ pub fn cluster_id(session: &mut Session) -> Result<String, Error> {
     Ok(info_field(&info, "keypact_cluster_id").unwrap_or_default().to_owned())
 }
 
+/// Call this once snapshots of the keyspaces have begun. They have not waited for the gossip writes of nodes that are unreachable.
+pub(crate) fn warn_of_unreachable_nodes(session: &mut Session, keyspaces: &[Keyspace]) -> Result<(), Error> {
+    let gossip: Vec<&str> =
+        keyspaces.iter().filter(|each| uses_gossip(each)).map(|each| &*each.name).collect();
+    if gossip.is_empty() {
+        return Ok(());
+    }
+    let nodes = optional(session, &[b"CLUSTER", b"NODES"])?.as_ref().map(text).unwrap_or_default();
+    let unreachable = nodes.lines().filter(|line| line.split(' ').any(|word| word == "disconnected"));
+    for address in unreachable.filter_map(|line| line.split([' ', '@']).nth(1)) {
+        note(format!(
+            "warning: node {address} is unreachable, so the copy lacks any writes to {} that only this node has",
+            gossip.join(", ")
+        ));
+    }
+    Ok(())
+}
+
 /// Starts the snapshots. Returns the keyspaces, and where the feed continues if there is one.
 pub fn begin(
     session: &mut Session,
     writer: &mut Writer<'_>,
 ) -> Result<(Vec<Keyspace>, Option<FeedStart>), Error> {
     let keyspaces = session::keyspaces(&session.call(&[b"BACKUP", b"BEGIN", FORMAT.as_bytes()])?)?;
+    warn_of_unreachable_nodes(session, &keyspaces)?;
     let cut = optional(session, &[b"BACKUP", b"CURSOR"])?.unwrap_or(Value::Null);
     let [cursor @ Value::Bulk(_), Value::Integer(time_ms), Value::Integer(swaps), ..] = items(&cut) else {
         return Ok((keyspaces, None));

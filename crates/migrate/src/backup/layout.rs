@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 
 use keypact_backup::Keyspace;
-use keypact_node::Policy;
+use keypact_node::{Policy, Replication};
 
 use super::keyspaces::DEFAULT;
 
 pub fn has_feed(keyspace: &Keyspace) -> bool {
     keyspace.policy.parse::<Policy>().is_ok_and(|policy| policy.feed_bytes() > 0)
+}
+
+pub(super) fn uses_gossip(keyspace: &Keyspace) -> bool {
+    keyspace.policy.parse::<Policy>().is_ok_and(|policy| policy.replication == Replication::Gossip)
 }
 
 pub fn names_without_feed(keyspaces: &[Keyspace]) -> Vec<String> {

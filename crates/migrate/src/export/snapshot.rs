@@ -9,6 +9,7 @@ use keypact_node::backup::FORMAT;
 use keypact_resp::Value;
 
 use super::keyspaces::Keyspaces;
+use crate::backup::full;
 use crate::backup::layout::{find, has_feed};
 use crate::backup::session::{self, Error, Session};
 use crate::feeds::{Source, gossip_keyspaces};
@@ -62,6 +63,7 @@ impl Snapshot {
                 return Err(transient(format!("keyspace {name} has changed")));
             }
         }
+        full::warn_of_unreachable_nodes(&mut session, &current).map_err(transient)?;
         let encoder = FileEncoder::new(FileFormat::Redis, |_| None, true);
         Ok(Some(Snapshot { session, encoder: Some(encoder), unread: Cursor::default() }))
     }

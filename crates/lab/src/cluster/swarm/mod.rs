@@ -11,6 +11,7 @@ mod director;
 mod features;
 mod followers;
 mod operations;
+mod peers;
 mod snapshot;
 mod stage;
 mod workloads;
@@ -32,6 +33,7 @@ pub use self::features::PAIR_PREFIX;
 use self::features::{CLOCK_FAULTS, Feature};
 use self::followers::{FollowedBackup, Import, Operator, Standby};
 use self::operations::{Backups, Changes, DelayedFrames, Resets, Stops};
+use self::peers::PeerWatch;
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::workloads::{Bank, Deadlines, Evictions, Histories, Mirrors, Queues, Users};
 use super::caching::{CachedKeyspace, CachingWorkload};
@@ -44,7 +46,7 @@ use crate::node::disk::NodeDisk;
 use crate::node::workers::WorkerModel;
 
 type SwarmClients = Mix<SwarmDirector, ClusterProcess>;
-type SwarmObserver = (ClusterWatch, ClockWatch);
+type SwarmObserver = (ClusterWatch, (ClockWatch, PeerWatch));
 type SwarmSetup = Setup<ClusterProcess, SwarmClients, SwarmObserver>;
 type SwarmWorld = World<ClusterProcess, SwarmClients, SwarmObserver>;
 
@@ -313,7 +315,8 @@ impl Scenario for SwarmScenario {
         }
         let Setup { swarm, configs, disks, clients, observer } = setup;
         let clocks = ClockWatch::new(Shared::clone(clients.director().stage()), &disks);
-        Setup { swarm, configs, disks, clients, observer: (observer, clocks) }
+        let peers = PeerWatch(Shared::clone(clients.director().stage()));
+        Setup { swarm, configs, disks, clients, observer: (observer, (clocks, peers)) }
     }
 
     /// The workloads have judged their histories by now.

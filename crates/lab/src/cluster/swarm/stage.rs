@@ -131,6 +131,8 @@ pub(super) struct Stage {
     pub(super) has_unrecorded_rebase: bool,
     /// When a node last ran that had heard too few clocks to overrule the wrong one.
     pub(super) last_misled_ns: Option<u64>,
+    /// When a node last ran that took another for dead.
+    pub(super) last_unreachable_ns: u64,
     pub(super) backups: Vec<Backup>,
     pub(super) counters: Counters,
 }

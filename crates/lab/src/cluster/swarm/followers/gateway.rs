@@ -108,9 +108,17 @@ impl Gateway {
         }
     }
 
-    pub(super) fn answered(&mut self, slot: usize, answer: Answer) {
+    /// With `is_lost`, the connection breaks before the replies arrive.
+    pub(super) fn answered(
+        &mut self,
+        slot: usize,
+        client: &mut Client<'_, ()>,
+        answer: Answer,
+        is_lost: bool,
+    ) {
         let connection = self.0[slot].as_mut().expect("a connection outlasts its call");
-        if answer.is_broken {
+        if answer.is_broken || is_lost {
+            client.disconnect();
             connection.pipe.reset();
             self.0[slot] = None;
             return;

@@ -85,6 +85,8 @@ pub(in crate::cluster::swarm) struct Operator<F> {
     follower: F,
     state: State,
     gateway: Gateway,
+    /// The chance that a connection to a node breaks after its commands have run.
+    loss_ppm: u32,
     /// What the wall clock of the follower's machine shows at time 0.
     wall_start_ms: u64,
     /// When the timer next acts.
@@ -102,6 +104,7 @@ impl<F: Follower> Operator<F> {
             follower,
             state: State::Stopped { until_ns: 0 },
             gateway: Gateway::default(),
+            loss_ppm: random.pick(&[0, 0, 5_000, 30_000]),
             wall_start_ms: WALL_START_MS.saturating_add_signed(error_ms),
             wake_ns: None,
             snapshot: None,
@@ -284,7 +287,7 @@ impl<F: Follower> Workload for Operator<F> {
             APPLICATION => {}
             AUDITOR => self.read_snapshot(client, stage),
             index => {
-                // A follower's own timeouts are longer than a run, as if no connection were ever reset.
+                // A follower's own timeouts would outlast the faults, so its connection is reset sooner.
                 let timeout_ns = stage.timeout_ns() * client.random.pick(&[1, 1, 1, 4]) + SECOND_NS / 4;
                 self.gateway.act(index - FIRST_CONNECTION, client, timeout_ns);
             }
@@ -300,7 +303,10 @@ impl<F: Follower> Workload for Operator<F> {
         match client.index {
             APPLICATION => self.follower.written(&answer),
             AUDITOR => result = self.take_page(client, answer.last(), stage),
-            index => self.gateway.answered(index - FIRST_CONNECTION, answer),
+            index => {
+                let is_lost = !stage.have_faults_ended && client.random.chance(self.loss_ppm);
+                self.gateway.answered(index - FIRST_CONNECTION, client, answer, is_lost);
+            }
         }
         let result = result.and_then(|()| self.advance(client, stage));
         result.map_err(|violation| Violation::new(violation.property, self.with_log(&violation.detail)))

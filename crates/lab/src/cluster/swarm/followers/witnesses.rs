@@ -89,6 +89,8 @@ impl Witnesses {
     /// Returns the number of witnesses that it could check.
     pub(super) fn check(&self, copy: &Contents, claim: Claim, stage: &Stage) -> Result<u64, Violation> {
         let Claim { property, from_ns, until_ns, covers_gossip } = claim;
+        // A copy lacks the gossip writes that only an unreachable node or an edge has.
+        let covers_gossip = covers_gossip && stage.last_unreachable_ns < from_ns && stage.geography.is_none();
         let mut checked = 0;
         for witness in self.all.iter().filter(|witness| stage.is_intact(witness.site)) {
             let keyspace = stage.keyspace(witness.site);
