@@ -1,7 +1,7 @@
 //! The tools that copy a cluster's data: `keypact import`, `export`, `backup` and `restore`.
 //!
 //! This crate is plumbing for the `keypact` binary, outside the compatibility promise. It has everything that decides what is copied and
-//! when a copy is complete. It reaches clocks, threads, sockets and the terminal only through its module `host`, so the simulator runs the
+//! when a copy is complete. Its followers reach clocks, threads, sockets and the terminal only through `host`, so the simulator runs the
 //! same code against whole nodes (`docs/decisions/0087`).
 //!
 //! ```text

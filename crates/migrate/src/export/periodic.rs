@@ -60,10 +60,17 @@ impl PeriodicCopy {
 
     /// An error is permanent if a repetition would meet it again. The last copy has the writes of all gossip replicas.
     pub(super) fn run(mut self, is_last: bool) -> io::Result<()> {
+        let (snapshot, refusal) =
+            match is_last.then(|| Snapshot::begin(&self.source, &self.keyspaces)).transpose() {
+                Ok(snapshot) => (snapshot.flatten(), None),
+                // One replica's keys are better than none, although the copy then does not count.
+                Err(error) => (None, Some(("source", error))),
+            };
         let copied = Transfer::open(self.target.clone(), true)
             .map_err(|error| ("target", error))
-            .and_then(|transfer| transfer.run(|writer| self.overwrite(is_last, writer)))
-            .and_then(|report| self.delete_unseen().map(|()| report).map_err(|error| ("target", error)));
+            .and_then(|transfer| transfer.run(|writer| self.overwrite(snapshot, writer)))
+            .and_then(|report| self.delete_unseen().map(|()| report).map_err(|error| ("target", error)))
+            .and_then(|report| refusal.map_or(Ok(report), Err));
         match copied {
             Ok(report) if report.failed == 0 => Ok(()),
             Ok(report) => Err(permanent(format!("{} not copied; see above", report.failed))),
@@ -100,9 +107,8 @@ impl PeriodicCopy {
         Ok(())
     }
 
-    fn overwrite(&mut self, is_last: bool, writer: &mut Writer) -> io::Result<()> {
+    fn overwrite(&mut self, snapshot: Option<Snapshot>, writer: &mut Writer) -> io::Result<()> {
         writer.overwrite_in_place();
-        let snapshot = if is_last { Snapshot::begin(&self.source, &self.keyspaces)? } else { None };
         let Some(snapshot) = snapshot else { return self.scan(writer) };
         let read = rdb::read_records(&mut BufReader::new(snapshot), |file, record| match record {
             Record::Key(key) if self.is_wanted(key.database, &key.name) => {
@@ -110,7 +116,7 @@ impl PeriodicCopy {
                 self.seen.insert(key.database, &key.name);
                 rdb::copy_key(file, &key, key.database, writer)
             }
-            Record::Key(key) => file.skip_value(&key),
+            Record::Key(key) => self.check_state().and_then(|()| file.skip_value(&key)),
             _ => Ok(()),
         });
         read.map(drop)

@@ -4,11 +4,12 @@
 
 use std::io::{self, Cursor, Read};
 
+use keypact_backup::Keyspace;
 use keypact_data::internal::{FileEncoder, FileFormat};
 use keypact_node::backup::FORMAT;
 use keypact_resp::Value;
 
-use super::keyspaces::Keyspaces;
+use super::keyspaces::{Entry, Keyspaces};
 use crate::backup::full;
 use crate::backup::layout::{find, has_feed};
 use crate::backup::session::{self, Error, Session};
@@ -47,8 +48,8 @@ impl Snapshot {
         let reply = match session.call(&[b"BACKUP", b"BEGIN", FORMAT.as_bytes(), b"NOFEED"]) {
             Err(error) if is_unavailable(&error) => {
                 note(format!(
-                    "warning: the last copy reads one replica of a gossip keyspace, so it may lack the latest writes at the \
-                     others. To include them, the user needs +backup and the cluster this release ({error})"
+                    "warning: if a keyspace without a feed uses gossip, its last copy reads only one replica, and may lack the \
+                     latest writes at the others. Those need a user with +backup, and a cluster of this release ({error})"
                 ));
                 return Ok(None);
             }
@@ -56,12 +57,15 @@ impl Snapshot {
         };
         // The keys of a keyspace that the snapshots leave out would be deleted at the target.
         let current = session::keyspaces(&reply).map_err(transient)?;
-        for (name, known) in keyspaces.iter().filter(|(_, known)| !known.has_feed) {
-            if find(&current, name)
-                .is_none_or(|now| has_feed(now) || u64::from(now.database) != known.database)
-            {
-                return Err(transient(format!("keyspace {name} has changed")));
-            }
+        let has_moved = |(name, known): (&str, Entry)| {
+            !known.has_feed
+                && find(&current, name).is_none_or(|now| u64::from(now.database) != known.database)
+        };
+        let has_gained_feed = |now: &Keyspace| {
+            has_feed(now) && keyspaces.lacks_feed(now.database.into(), format!("{}:", now.name).as_bytes())
+        };
+        if keyspaces.iter().any(has_moved) || current.iter().any(has_gained_feed) {
+            return Err(transient("the keyspaces have changed"));
         }
         full::warn_of_unreachable_nodes(&mut session, &current).map_err(transient)?;
         let encoder = FileEncoder::new(FileFormat::Redis, |_| None, true);

@@ -69,8 +69,9 @@ impl Copies {
                 source.move_to_next_node();
             }
             let (target, source) = (Arc::clone(target), source.duplicate());
-            let (number, names, is_last) = (self.number, self.names.clone(), stopped.is_some());
+            let (number, names) = (self.number, self.names.clone());
             self.copier.start(move |cancellation| {
+                let is_last = target.request.is_made();
                 Attempt { target, source, names, is_last, cancellation }
                     .run(number)
                     .map_err(|failure| failure.text)

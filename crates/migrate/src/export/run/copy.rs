@@ -16,6 +16,7 @@ use crate::export::state::Stage;
 use crate::export::{NO_FEED, Stop};
 use crate::feeds::copier::Cancellation;
 use crate::feeds::{Keyspace, Source};
+use crate::finish::FinishRequest;
 use crate::host::Instant;
 use crate::host::channel::RecvTimeoutError;
 use crate::import::deadlines::Postponed;
@@ -145,11 +146,14 @@ impl Run<'_> {
         }
     }
 
-    /// Returns a function that copies the keyspaces without a feed, and gives the Unix time at which it began.
-    fn periodic_copy(&self) -> impl FnOnce(Cancellation) -> std::io::Result<u64> + Send + use<> {
+    /// Returns a function that copies the keyspaces without a feed, and gives the Unix time at which it began. It makes the last
+    /// copy if the `request` to finish has been made by then.
+    fn periodic_copy(
+        &self,
+        request: FinishRequest,
+    ) -> impl FnOnce(Cancellation) -> std::io::Result<u64> + Send + use<> {
         let (source, target) = (self.source.server().clone(), self.standby.server.clone());
         let (keyspaces, owner) = (self.standby.state.keyspaces.clone(), self.standby.state.owner);
-        let request = self.request.clone();
         move |cancellation| {
             let began_ms = now_ms().unsigned_abs();
             PeriodicCopy::new(source, target, keyspaces, owner, cancellation)
@@ -164,12 +168,15 @@ impl Run<'_> {
             return Ok(());
         }
         note(format!("copying the keyspaces without a feed: {names}"));
-        match self.periodic_copy()(Cancellation::default()) {
+        match self.periodic_copy(FinishRequest::default())(Cancellation::default()) {
             Ok(began_ms) => self.standby.state.copied_ms = Some(began_ms),
             Err(error) if is_permanent(&error) => return Err(error.into()),
             Err(error) => return Err(Stop::NeedsCopy(error.to_string())),
         }
-        self.copier.schedule.record(began, began.elapsed());
+        // It was not made as a last copy, so it must not count as one.
+        if !self.request.is_made() {
+            self.copier.schedule.record(began, began.elapsed());
+        }
         Ok(())
     }
 
@@ -188,7 +195,7 @@ impl Run<'_> {
             return Err(Stop::Incomplete(format!("the last copy of {names} failed ({})", self.copier.error)));
         }
         if self.copier.is_due(requested) {
-            let copy = self.periodic_copy();
+            let copy = self.periodic_copy(self.request.clone());
             self.copier.start(move |cancellation| copy(cancellation).map_err(|error| error.to_string()));
         }
         Ok(requested.is_some_and(|time| self.copier.schedule.covers(time)))
