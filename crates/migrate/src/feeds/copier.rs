@@ -36,8 +36,9 @@ impl Schedule {
         self.covered
     }
 
+    /// A copy that began at the same reading of the clock may have begun earlier, and so was not made as the last.
     pub(crate) fn covers(&self, moment: Instant) -> bool {
-        self.covered.is_some_and(|covered| covered >= moment)
+        self.covered.is_some_and(|covered| covered > moment)
     }
 
     /// Whether the copies since the request to finish have failed for too long.
@@ -166,6 +167,8 @@ mod tests {
         let (start, mut schedule) = (Instant::now(), Schedule::new(60 * SECOND));
         let at = |seconds: u32| start + seconds * SECOND;
         schedule.record(at(0), 2 * SECOND);
+        assert!(!schedule.covers(at(1)) && schedule.is_due(at(2), Some(at(1))));
+        schedule.record(at(1), SECOND);
         assert!(!schedule.covers(at(1)) && schedule.is_due(at(2), Some(at(1))));
         schedule.record(at(2), SECOND);
         assert!(schedule.covers(at(1)) && !schedule.is_due(at(100), Some(at(1))));

@@ -60,7 +60,7 @@ impl Witnesses {
     pub(super) fn write(&mut self, tag: &str, client: &mut Client<'_, ()>, stage: &Stage) {
         let write = Write { sent_ns: client.now_ns, acknowledged_ns: None };
         self.current = client.random.index(3 * self.all.len() + 1);
-        // A gossip replica may not have heard of the key yet, and would delete nothing.
+        // A gossip replica may not have received the key yet, and would delete nothing.
         let is_deletable = |witness: &&mut Witness| {
             let is_linearizable = stage.keyspace(witness.site).class == Class::Linearizable;
             is_linearizable && witness.creation.acknowledged_ns.is_some() && witness.deletion.is_none()
