@@ -13,6 +13,8 @@ use crate::cluster::swarm::stage::{Class, IMPORTED_DATABASE, Site, Stage};
 const SETTLE_NS: u64 = 8 * SECOND_NS;
 /// It must also outlast this many runs of the follower.
 const SETTLE_ROUNDS: u32 = 3;
+/// The application writes about a hundred times in a run.
+const CREATION_PPM: u32 = 4_000;
 
 #[derive(Clone, Copy, Debug)]
 struct Write {
@@ -50,38 +52,44 @@ impl Claim {
 pub(super) struct Witnesses {
     all: Vec<Witness>,
     /// The index of the witness whose call is in flight.
-    current: usize,
+    current: Option<usize>,
     /// The last difference between the copy and the cluster, since when it was seen, and how often.
     difference: Option<(String, u64, u32)>,
 }
 
 impl Witnesses {
-    /// Creates or deletes a witness. `tag` tells the followers' witnesses apart.
+    /// Creates or deletes a witness, or rarely creates a keyspace. `tag` tells the followers' writes apart.
     pub(super) fn write(&mut self, tag: &str, client: &mut Client<'_, ()>, stage: &Stage) {
+        client.connect_anywhere(100_000);
+        if client.random.chance(CREATION_PPM) {
+            // It can have no feed, and only the final comparison knows of it.
+            let commands =
+                [format!("KEYSPACE CREATE {tag} REPLICATION gossip ACKS 1"), format!("SET {tag}:key x")];
+            return stage.call(client, 0, (), &commands, 0);
+        }
         let write = Write { sent_ns: client.now_ns, acknowledged_ns: None };
-        self.current = client.random.index(3 * self.all.len() + 1);
+        let index = self.current.insert(client.random.index(3 * self.all.len() + 1));
         // A gossip replica may not have received the key yet, and would delete nothing.
         let is_deletable = |witness: &&mut Witness| {
             let is_linearizable = stage.keyspace(witness.site).class == Class::Linearizable;
             is_linearizable && witness.creation.acknowledged_ns.is_some() && witness.deletion.is_none()
         };
-        let (site, command) = if let Some(witness) = self.all.get_mut(self.current).filter(is_deletable) {
+        let (site, command) = if let Some(witness) = self.all.get_mut(*index).filter(is_deletable) {
             witness.deletion = Some(write);
             (witness.site, format!("DEL {}", witness.key))
         } else {
             let site = stage.pick_site(&[Class::Linearizable, Class::Convergent], client.random);
-            self.current = self.all.len();
-            let key = format!("{}{}", stage.stem(site, client.random.below(4), tag), self.current);
+            *index = self.all.len();
+            let key = format!("{}{index}", stage.stem(site, client.random.below(4), tag));
             let command = format!("{} {key} x", client.random.pick(&["SET", "RPUSH"]));
             self.all.push(Witness { site, key, creation: write, deletion: None });
             (site, command)
         };
-        client.connect_anywhere(100_000);
         stage.call(client, stage.keyspace(site).database, (), &[command], 0);
     }
 
     pub(super) fn answered(&mut self, answer: &Answer) {
-        let witness = &mut self.all[self.current];
+        let Some(witness) = self.current.take().map(|index| &mut self.all[index]) else { return };
         let write = witness.deletion.as_mut().unwrap_or(&mut witness.creation);
         write.acknowledged_ns = answer.error().is_none().then_some(answer.now_ns);
     }

@@ -47,10 +47,6 @@ fn draw_adoption(stage: &mut Stage, random: &mut Random) -> Option<String> {
 fn draw_creation(stage: &mut Stage, random: &mut Random) -> Option<String> {
     let at = Some(stage.keyspaces.len()).filter(|at| *at < KEYSPACES_MAX)?;
     stage.add_keyspace(&format!("n{at}"));
-    // A keyspace that can have no feed must not escape a follower.
-    if (stage.has(Feature::FollowedBackup) || stage.has(Feature::Standby)) && random.chance(500_000) {
-        stage.keyspaces[at].class = Class::Convergent;
-    }
     stage.focus = at;
     Some(format!("CREATE n{at} {}", stage.draw_policy(at, random)))
 }
