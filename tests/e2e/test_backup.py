@@ -82,7 +82,7 @@ def test_refusals_change_nothing(node, tmp_path):
     for path in list(tmp_path.iterdir()):
         good = path.read_bytes()
         path.unlink()
-        for replacement in (good[:-1], good[:99] + b"?" + good[100:], good):
+        for replacement in (good[:-1], good[:99] + bytes([good[99] ^ 1]) + good[100:], good):
             done = node.cli("restore", tmp_path, check=False)
             assert done.returncode == 1 and path.name in done.stderr
             path.write_bytes(replacement)
