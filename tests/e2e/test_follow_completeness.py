@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -152,6 +153,43 @@ def test_the_last_copy_of_gossip_names_a_node_that_it_cannot_reach(cluster, star
         for log in (backup.log(), exporter.errors.read_text()):
             assert f":{lost.port} is unreachable, so the copy lacks any writes to g " in log
     assert (keys(target), target("LRANGE", "g:last", 0, -1)) == ({"g:first", "g:last"}, [b"a", b"b"])
+
+
+def test_an_export_that_may_not_take_a_snapshot_scans_gossip_and_warns(source, start_target, export):
+    create(source, g="REPLICATION gossip")
+    run(source, "ACL SETUSER copier on >secret +feed +info +function|list +cluster|nodes +@read +select %R~*")
+    flags = ["--user", "copier", "--password", "secret", "--copy-every", "0"]
+    exporter = export(source, target := start_target(), *flags).following()
+    run(source, "SET g:last 1")
+    exporter.finish()
+    assert "its last copy reads only one replica" in exporter.errors.read_text()
+    assert keys(target) == {"g:last"}
+
+
+@pytest.mark.long
+def test_an_export_whose_snapshot_is_refused_scans_gossip_and_fails(source, start_target, export):
+    create(source, g="REPLICATION gossip")
+    exporter = export(source, target := start_target(), "--copy-every", "0").following()
+    run(source, "SET g:last 1")
+    with ExitStack() as backups:
+        for _ in range(4):
+            assert isinstance(backups.enter_context(source.connect())("BACKUP", "BEGIN", "keypact-backup-1"), list)
+        exporter.finish(code=1)
+    assert "the last copy of g failed" in exporter.errors.read_text()
+    assert keys(target) == {"g:last"}
+
+
+@pytest.mark.long
+def test_the_last_copy_of_gossip_keeps_every_type_and_deadline(source, start_target, export):
+    create(source, g="REPLICATION gossip PARTITIONS 4")
+    run(source, "SET g:gone 1", "SADD g:set old")
+    exporter = export(source, target := start_target(), "--copy-every", "0").following()
+    run(source, "DEL g:gone", "SREM g:set old", "SADD g:set a b", "HSET g:hash f v", "RPUSH g:list a b a")
+    run(source, "ZADD g:zset 1.5 a 2 b", "INCRBY g:count 7", "SET g:session x EX 100000")
+    run(source, ("SET", "g:large", "x" * (5 << 20)))
+    exporter.finish()
+    assert target("PEXPIRETIME", "g:session") == source("PEXPIRETIME", "g:session")
+    assert_equal(source, target)
 
 
 @pytest.mark.long
