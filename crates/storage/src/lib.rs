@@ -68,6 +68,7 @@
 //! | `witness` | see [`Witness`] |
 //! | `wal-<sequence>.log`, `spare-<number>.log` | log segments; files for future segments |
 //! | `checkpoint-<group>-<id>.snap` | a checkpoint |
+//! | `feed-<number>.seg` | changes that a feed's reader has yet to read |
 //!
 //! Numbers in names have 16 hexadecimal digits. The metadata files, except `lock`, consist of a magic number,
 //! version, length, checksum and contents.
@@ -133,6 +134,7 @@ mod disk;
 mod double_write;
 mod error;
 mod extent;
+mod feed_files;
 mod file_disk;
 mod folder;
 mod inventory;
@@ -155,6 +157,8 @@ pub use batch::{Appender, Batch};
 pub use checkpoint::{CHUNK_BYTES_MAX, CheckpointReader, CheckpointWriter, Checkpoints, META_BYTES_MAX};
 pub use disk::{Disk, File};
 pub use error::{Damage, StorageError};
+#[doc(hidden)]
+pub use feed_files::FeedFiles;
 pub use file_disk::FileDisk;
 pub use folder::{DIRECTORY_VERSION, Folder, peek_identity};
 pub use layout::{FORMAT_VERSION, RECORD_BYTES_MAX, SECTOR_BYTES, checksum};

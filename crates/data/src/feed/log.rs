@@ -9,6 +9,7 @@ use keypact_coordination::two_phase_commit::TransactionId;
 use keypact_protocol::{Bug, GroupId};
 
 use super::record::{self, Share, put_id, put_number, take_id, take_number};
+use super::segment::{IdRanges, Segment, SegmentHeader, SegmentView};
 
 const SEGMENT_BYTES_MAX: u64 = 64 << 10;
 /// A small log has about this many segments.
@@ -73,58 +74,18 @@ impl Extend<TransactionId> for Frontier {
     }
 }
 
-/// The lowest and the highest id of each coordinator among a segment's shares.
-#[derive(Default)]
-struct IdRanges(Vec<[TransactionId; 2]>);
-
-impl IdRanges {
-    fn add(&mut self, id: TransactionId) {
-        match self.0.iter_mut().find(|[lowest, _]| lowest.coordinator == id.coordinator) {
-            Some([lowest, highest]) => (*lowest, *highest) = (id.min(*lowest), id.max(*highest)),
-            None => self.0.push([id, id]),
-        }
-    }
-
-    fn highest(&self) -> impl Iterator<Item = TransactionId> {
-        self.0.iter().map(|[_, highest]| *highest)
-    }
-}
-
-struct Segment {
+/// A segment to which no record is added any more.
+struct Sealed {
     start: u64,
     bytes: Bytes,
     ids: IdRanges,
-}
-
-/// A sealed segment, or the open one.
-#[derive(Clone, Copy)]
-struct Part<'a> {
-    start: u64,
-    bytes: &'a [u8],
-    ids: &'a IdRanges,
-    shared: Option<&'a Bytes>,
-}
-
-impl<'a> Part<'a> {
-    /// The encoded records from a position on, with their own positions.
-    fn records_from(self, position: u64) -> impl Iterator<Item = (u64, &'a [u8])> {
-        let mut at = position.max(self.start);
-        record::split(&self.bytes[(at - self.start) as usize..]).map(move |record| {
-            at += record.len() as u64;
-            (at - record.len() as u64, record)
-        })
-    }
-
-    fn share(self, bytes: &[u8]) -> Bytes {
-        self.shared.map_or_else(|| Bytes::copy_from_slice(bytes), |shared| shared.slice_ref(bytes))
-    }
 }
 
 /// The retained records of one group.
 #[derive(Default)]
 pub struct Log {
     first: Point,
-    sealed: VecDeque<Segment>,
+    sealed: VecDeque<Sealed>,
     open_start: u64,
     open: Vec<u8>,
     open_ids: IdRanges,
@@ -175,13 +136,15 @@ impl Log {
     }
 
     /// The segments from the one with this position on.
-    fn parts_from(&self, position: u64) -> impl DoubleEndedIterator<Item = Part<'_>> {
+    fn views_from(&self, position: u64) -> impl DoubleEndedIterator<Item = (SegmentView<'_>, &IdRanges)> {
         let skipped = self.sealed.partition_point(|it| it.start + it.bytes.len() as u64 <= position);
-        let sealed = self.sealed.range(skipped..);
-        let open = Part { start: self.open_start, bytes: &self.open, ids: &self.open_ids, shared: None };
-        sealed
-            .map(|it| Part { start: it.start, bytes: &it.bytes, ids: &it.ids, shared: Some(&it.bytes) })
-            .chain([open])
+        let sealed = self.sealed.range(skipped..).map(|it| (SegmentView::new(it.start, &it.bytes), &it.ids));
+        let open = SegmentView { start: self.open_start, bytes: &self.open, shared: None };
+        sealed.chain([(open, &self.open_ids)])
+    }
+
+    fn view_at(&self, position: u64) -> SegmentView<'_> {
+        self.views_from(position).next().expect("there is an open segment").0
     }
 
     /// Checks that the log has all records from `position` on, and the history up to `seen`, which is not before that.
@@ -196,10 +159,7 @@ impl Log {
             return Err(Missing::Lost);
         }
         let tag = match seen.position.checked_sub(1).filter(|last| *last >= self.first.position) {
-            Some(last) => {
-                let part = self.parts_from(last).next().expect("there is an open segment");
-                record::last_tag(&part.bytes[..(seen.position - part.start) as usize])
-            }
+            Some(last) => self.view_at(last).tag_at(seen.position),
             None => Some(self.first.tag),
         };
         let is_known = seen.tag == 0 || tag == Some(seen.tag) || Bug::FeedLossUnnoticed.is_planted();
@@ -209,28 +169,21 @@ impl Log {
     /// Whole records from a [checked](Log::check) position on, until they reach `max_bytes`.
     pub fn read(&self, position: u64, max_bytes: usize) -> Vec<Bytes> {
         let (mut pieces, mut left) = (Vec::new(), max_bytes);
-        for part in self.parts_from(position) {
-            let rest = &part.bytes[position.saturating_sub(part.start) as usize..];
-            let mut length = if rest.len() <= left { rest.len() } else { 0 };
-            for record in record::split(&rest[length..]) {
-                if length >= left {
-                    break;
-                }
-                length += record.len();
-            }
-            if length == 0 {
+        for (view, _) in self.views_from(position) {
+            let piece = view.read(position, left);
+            if piece.is_empty() {
                 break;
             }
-            pieces.push(part.share(&rest[..length]));
-            left = left.saturating_sub(length);
+            left = left.saturating_sub(piece.len());
+            pieces.push(piece);
         }
         pieces
     }
 
     /// Up to `max_bytes` from a retained position on, cut anywhere.
     pub(super) fn copy_into(&self, position: u64, mut max_bytes: usize, out: &mut Vec<u8>) {
-        for part in self.parts_from(position) {
-            let rest = &part.bytes[position.saturating_sub(part.start) as usize..];
+        for (view, _) in self.views_from(position) {
+            let rest = view.bytes_from(position);
             out.extend_from_slice(&rest[..rest.len().min(max_bytes)]);
             max_bytes = max_bytes.saturating_sub(rest.len());
             if max_bytes == 0 {
@@ -241,25 +194,19 @@ impl Log {
 
     /// The time of the record at a checked position.
     pub fn time_at(&self, position: u64) -> Option<u64> {
-        self.parts_from(position).next()?.records_from(position).next().map(|(_, it)| record::time_of(it))
+        self.view_at(position).records_from(position).next().map(|(_, it)| record::time_of(it))
     }
 
     /// The share of a transaction, and its position, if that is not before the checked `position`.
     pub fn find(&self, id: TransactionId, position: u64) -> Option<(u64, Bytes)> {
-        let may_have =
-            |part: &Part<'_>| part.ids.0.iter().any(|[lowest, highest]| (*lowest..=*highest).contains(&id));
-        self.parts_from(position).filter(may_have).find_map(|part| {
-            let (start, found) = part.records_from(position).find(|(_, it)| record::id_of(it) == Some(id))?;
-            Some((start, part.share(found)))
-        })
+        let mut candidates = self.views_from(position).filter(|(_, ids)| ids.may_have(id));
+        candidates.find_map(|(view, _)| view.find(id, position))
     }
 
     /// The position after the last share of any of these transactions; 0 if there is none.
     pub fn end_of_shares(&self, frontier: &Frontier) -> u64 {
-        let has_any = |part: &Part<'_>| part.ids.0.iter().any(|[lowest, _]| frontier.contains(*lowest));
-        let records = self.parts_from(0).rfind(has_any).into_iter().flat_map(|part| part.records_from(0));
-        let shares = records.filter(|(_, it)| record::id_of(it).is_some_and(|id| frontier.contains(id)));
-        shares.last().map_or(0, |(start, it)| start + it.len() as u64)
+        let last = self.views_from(0).rfind(|(_, ids)| ids.has_any(frontier));
+        last.map_or(0, |(view, _)| view.end_of_shares(frontier))
     }
 
     /// The position after the last share that has such a participant; 0 if there is none.
@@ -287,7 +234,7 @@ impl Log {
         self.fences.push_back((epoch, self.end_position()));
     }
 
-    /// Adds a record, and drops the segments that are not needed to keep `limit_bytes`.
+    /// Adds a record. Returns whether that has sealed a segment, after which the log should be [trimmed](Log::trim).
     #[inline]
     pub(super) fn append(
         &mut self,
@@ -296,16 +243,17 @@ impl Log {
         changes: &[u8],
         tag: u32,
         limit_bytes: u64,
-    ) {
+    ) -> bool {
         record::encode(&mut self.open, time_ms, share, changes, tag);
         if let Some(share) = share {
             self.index_share(share, self.end_position());
             self.committed.raise(share.id);
         }
-        if self.open.len() as u64 >= (limit_bytes / SEGMENTS_MIN).min(SEGMENT_BYTES_MAX) {
+        let is_full = self.open.len() as u64 >= (limit_bytes / SEGMENTS_MIN).min(SEGMENT_BYTES_MAX);
+        if is_full {
             self.seal();
-            self.trim(limit_bytes);
         }
+        is_full
     }
 
     /// Adds the whole records that `bytes` begins with, and returns their size.
@@ -339,17 +287,42 @@ impl Log {
         self.open.clear();
         let start = self.open_start;
         self.open_start += bytes.len() as u64;
-        self.sealed.push_back(Segment { start, bytes, ids: core::mem::take(&mut self.open_ids) });
+        self.sealed.push_back(Sealed { start, bytes, ids: core::mem::take(&mut self.open_ids) });
     }
 
+    /// Gives a header to the segment that begins at `start`, and has at least one record.
+    fn describe(&self, start: Point, records: Bytes, ids: IdRanges) -> Segment {
+        let tag = record::last_tag(&records).expect("the segment has a record");
+        let end = Point { position: start.position + records.len() as u64, tag };
+        let is_inside = |(_, position): &(u64, u64)| (start.position + 1..=end.position).contains(position);
+        let fences = self.fences.iter().copied().filter(is_inside).collect();
+        Segment {
+            header: SegmentHeader { start, end, time_ms: record::time_of(&records), fences, ids },
+            records,
+        }
+    }
+
+    /// Adds all of its segments to `out`. They share the records of the sealed ones.
+    pub(super) fn copy_segments(&self, out: &mut VecDeque<Segment>) {
+        let mut start = self.first;
+        for (view, ids) in self.views_from(0).filter(|(view, _)| !view.bytes.is_empty()) {
+            let segment = self.describe(start, view.share(view.bytes), ids.clone());
+            start = segment.header.end;
+            out.push_back(segment);
+        }
+    }
+
+    /// Moves the segments that are not needed to keep `limit_bytes` to `trimmed`.
+    ///
     /// A segment stays until `limit_bytes` follow it, so a reader that keeps up also gets a record larger than the limit.
-    pub(super) fn trim(&mut self, limit_bytes: u64) {
+    pub(super) fn trim(&mut self, limit_bytes: u64, trimmed: &mut VecDeque<Segment>) {
         let end = self.end_position();
-        let is_spare = |oldest: &mut Segment| end - (oldest.start + oldest.bytes.len() as u64) >= limit_bytes;
-        while let Some(Segment { start, bytes, ids }) = self.sealed.pop_front_if(is_spare) {
-            let tag = record::last_tag(&bytes).expect("a sealed segment has a record");
-            self.first = Point { position: start + bytes.len() as u64, tag };
+        let is_spare = |oldest: &mut Sealed| end - (oldest.start + oldest.bytes.len() as u64) >= limit_bytes;
+        while let Some(Sealed { bytes, ids, .. }) = self.sealed.pop_front_if(is_spare) {
             self.dropped.extend(ids.highest());
+            let segment = self.describe(self.first, bytes, ids);
+            self.first = segment.header.end;
+            trimmed.push_back(segment);
         }
         self.participants.retain(|_, end| *end > self.first.position);
         while let Some((epoch, _)) = self.fences.pop_front_if(|(_, position)| *position < self.first.position)
@@ -371,7 +344,7 @@ impl Log {
 
     /// Each segment, and whether it is sealed.
     pub(super) fn segments(&self) -> impl Iterator<Item = (Bytes, bool)> {
-        self.parts_from(0).map(|part| (part.share(part.bytes), part.shared.is_some()))
+        self.views_from(0).map(|(view, _)| (view.share(view.bytes), view.shared.is_some()))
     }
 
     /// Encodes everything but the records.
@@ -420,7 +393,39 @@ mod tests {
         log.segments().for_each(|(bytes, is_sealed)| _ = copy.append_encoded(&bytes, is_sealed));
         let found = |log: &Log| [7, 8, 9].map(|id| log.end_of_shares_with(|group| group.0 == id));
         assert_eq!([found(&log), found(&copy)], [[ends[2], ends[1], 0]; 2]);
-        (0..2).for_each(|_| log.append(0, None, &[0; 512], 1, 512));
+        (0..2).for_each(|_| _ = log.append(0, None, &[0; 512], 1, 512));
+        log.trim(512, &mut VecDeque::new());
         assert_eq!(found(&log), [0; 3]);
+    }
+
+    #[test]
+    fn trimmed_segments_lead_up_to_the_log_and_keep_their_fences_and_shares() {
+        let (mut log, mut segments) = (Log::default(), VecDeque::new());
+        let id = |number| TransactionId { coordinator: GroupId(5), epoch: 1, number };
+        let mut fences = Vec::new();
+        for number in 1..=50 {
+            let share = Share { id: id(number), prepared_at: 0, participants: vec![GroupId(5), GroupId(6)] };
+            log.append(number, Some(&share), &[], number as u32, 1_024);
+            log.trim(100, &mut segments);
+            log.note_fence(number);
+            fences.push((number, log.end_position()));
+        }
+        assert_eq!(segments.back().map(|segment| segment.header.end), Some(log.first()));
+        log.copy_segments(&mut segments);
+        let mut point = Point::default();
+        for Segment { header, .. } in &segments {
+            assert_eq!(core::mem::replace(&mut point, header.end), header.start);
+            let mut bytes = Vec::new();
+            header.encode(&mut bytes);
+            assert_eq!(SegmentHeader::decode(&mut &bytes[..]).as_ref(), Some(header));
+        }
+        assert_eq!(point, log.end());
+        assert_eq!(segments.iter().flat_map(|it| it.header.fences.clone()).collect::<Vec<_>>(), fences);
+        for (number, end) in fences {
+            let segment = segments.iter().find(|it| it.header.may_have_share(id(number))).unwrap();
+            let view = SegmentView::new(segment.header.start.position, &segment.records);
+            let (start, record) = view.find(id(number), 0).unwrap();
+            assert_eq!((start + record.len() as u64, view.tag_at(end)), (end, Some(number as u32)));
+        }
     }
 }

@@ -12,9 +12,10 @@ pub(crate) mod rebase;
 mod record;
 pub(crate) mod scan;
 pub(crate) mod section;
+mod segment;
 pub(crate) mod streams;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use keypact_coordination::two_phase_commit::TransactionId;
 use keypact_protocol::GroupId;
@@ -28,6 +29,7 @@ pub use self::rebase::rebase_clock;
 pub(crate) use self::record::Changes;
 pub use self::record::{Cause, Change, Operation, Record, Share, changes, last_tag, records};
 pub use self::scan::ScanPage;
+pub use self::segment::{Segment, SegmentHeader, SegmentView};
 use crate::commands::feed::{BOUNDARY, CONFIGURE};
 use crate::commands::{backup, internal, relocation};
 use crate::partition::{Reply, Write, argument};
@@ -61,6 +63,8 @@ pub(crate) struct Feed {
     changes: Changes,
     /// Local to this replica.
     pub(crate) scans: Vec<scan::Scan>,
+    /// The segments that have left the log, until the replica takes them. They are local too.
+    trimmed: VecDeque<Segment>,
 }
 
 #[derive(Default)]
@@ -184,7 +188,9 @@ impl Store {
         if feed.changes.is_too_large || feed.changes.bytes.len() > record::RECORD_BYTES_MAX {
             self.restart_feed();
         } else if let Some(State { log, archives, .. }) = feed.state.as_deref_mut() {
-            log.append(time_ms, share, &feed.changes.bytes, tag, feed.setting.limit_bytes);
+            if log.append(time_ms, share, &feed.changes.bytes, tag, feed.setting.limit_bytes) {
+                log.trim(feed.setting.limit_bytes, &mut feed.trimmed);
+            }
             archives.trim(log, feed.setting.limit_bytes, &mut self.garbage);
         }
         let changes = &mut self.feed.changes;
@@ -262,7 +268,7 @@ pub(crate) fn apply_configure(write: &mut Write<'_>, arguments: &Arguments) -> R
             store.restart_feed();
         } else if let Some(State { log, archives, .. }) = store.feed.state.as_deref_mut() {
             store.garbage.add_buffers(log.segments().map(|(bytes, _)| bytes).collect());
-            log.trim(limit_bytes);
+            log.trim(limit_bytes, &mut store.feed.trimmed);
             archives.trim(log, limit_bytes, &mut store.garbage);
         }
     }
@@ -298,6 +304,32 @@ impl Partition {
     /// The end of [`Partition::feed_log`].
     pub fn feed_point(&self) -> Option<Point> {
         self.feed_log().map(Log::end)
+    }
+
+    /// Whether segments have left the feed's log since they were last taken.
+    #[inline]
+    pub fn has_trimmed_segments(&self) -> bool {
+        !self.store.feed.trimmed.is_empty()
+    }
+
+    /// Takes those segments, oldest first. The owner of a partition with a feed must do so, or they accumulate.
+    pub fn take_trimmed_segments(&mut self) -> VecDeque<Segment> {
+        core::mem::take(&mut self.store.feed.trimmed)
+    }
+
+    /// Drops the oldest of those segments, except for about a quarter of the feed's size.
+    pub fn limit_trimmed_segments(&mut self) {
+        let Feed { trimmed, setting, .. } = &mut self.store.feed;
+        let end = trimmed.back().map_or(0, |newest| newest.header.end.position);
+        let is_spare = |oldest: &mut Segment| end - oldest.header.end.position > setting.limit_bytes / 4;
+        while trimmed.pop_front_if(is_spare).is_some() {}
+    }
+
+    /// The segments that are still in the feed's log, oldest first.
+    pub fn feed_segments(&self) -> VecDeque<Segment> {
+        let mut segments = VecDeque::new();
+        self.feed_log().into_iter().for_each(|log| log.copy_segments(&mut segments));
+        segments
     }
 
     /// The log of a group that this partition has replaced.
