@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use keypact_data::internal::feed::Segment;
 use keypact_protocol::{Context, DraftArena, GroupId, NodeId};
 
 use crate::budgets::Budgets;
@@ -12,7 +13,7 @@ use crate::capacity::copies::SecondCopies;
 use crate::capacity::disks::Disks;
 use crate::capacity::limits::Limits;
 use crate::capacity::usage::Usage;
-use crate::catalog::Feature;
+use crate::catalog::{Feature, KeyspaceId};
 use crate::completion::{Completion, Origin};
 use crate::feeds::Feeds;
 use crate::holds::Holds;
@@ -42,6 +43,13 @@ pub(crate) type Table<K, V> = hashbrown::HashMap<K, V, foldhash::fast::FixedStat
 pub(crate) enum Resume {
     Stream(GroupId, Origin),
     Connection(SessionId),
+}
+
+/// Consecutive segments that have left the memory of a replica's change feed.
+pub(crate) struct TrimmedSegments {
+    pub(crate) keyspace: KeyspaceId,
+    pub(crate) log: GroupId,
+    pub(crate) segments: VecDeque<Segment>,
 }
 
 /// A call into a module.
@@ -90,6 +98,7 @@ pub(crate) struct Shared {
     pub(crate) completions: VecDeque<Completion>,
     pub(crate) resumes: VecDeque<Resume>,
     pub(crate) calls: VecDeque<Call>,
+    pub(crate) trimmed_segments: Vec<TrimmedSegments>,
     /// Something that routing depends on changed in this batch.
     pub(crate) routes_changed: bool,
     pub(crate) is_leaving: bool,
@@ -126,6 +135,7 @@ impl Shared {
             completions: VecDeque::new(),
             resumes: VecDeque::new(),
             calls: VecDeque::new(),
+            trimmed_segments: Vec::new(),
             routes_changed: false,
             is_leaving: false,
             keeps_default_leader: false,

@@ -19,6 +19,8 @@ pub(crate) struct Holds {
     pub(crate) scans_until_ns: u64,
     /// At the last survey, a named reader had yet to read changes of a closed keyspace.
     pub(crate) has_unread_closed_feed: bool,
+    /// A feed file may still have values of a keyspace whose `REGIONS` exclude this node, so no purge begins.
+    pub(crate) may_have_excluded_feed: bool,
 }
 
 impl Holds {

@@ -89,12 +89,13 @@ pub use wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
 /// Plumbing for Keypact's own crates, outside the compatibility promise.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::api::feed_files::{BlockAddress, FeedFileEvent, FeedFileRequest};
     pub use crate::api::invalidation::{Invalidation, Redirect};
     pub use crate::api::job::{Job, JobId};
     pub use crate::capacity::disks::DiskSpace;
     pub use crate::catalog::check_region_name;
     pub use crate::controller::ChangeStatus;
-    pub use crate::feed::FeedReader;
+    pub use crate::feed::{FeedReader, RetentionReport};
     pub use crate::jobs::{JOBS_MAX, JobReport};
     pub use crate::memory::{Budget, MemoryReport};
     pub use crate::node::layouts::GroupLayout;

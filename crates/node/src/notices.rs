@@ -7,6 +7,7 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
+use crate::api::feed_files::FeedFileEvent;
 use crate::jobs::Output;
 use crate::{Member, Roster, SessionId};
 
@@ -115,6 +116,10 @@ pub(crate) enum Notice {
     Applied {
         group: GroupId,
     },
+    /// Feed: segments have left a feed's memory, and wait in `Services::take_trimmed_segments`.
+    FeedTrimmed,
+    /// Feed: an answer of the driver.
+    FeedFiles(FeedFileEvent),
     /// Acl: a script tried a command that its user may not run.
     Denied(Origin, Denial),
 }

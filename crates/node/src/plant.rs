@@ -59,6 +59,7 @@ bugs! {
     (RebaseUnrecorded, "rebase-unrecorded", "feeds", "a change feed does not repeat the expiry times that a clock rebase has shifted"),
     (LagByClock, "lag-by-clock", "feeds", "a reader's lag is 0 ms if its unread changes are no older than the clock of the node that it asks"),
     (SharedReadOvershoots, "shared-read-overshoots", "swarm", "a parked reader of a feed continues after the transaction that has woken it"),
+    (RetainedFenceForgotten, "retained-fence-forgotten", "swarm", "a reader of changes on disk takes the fence of a relocation among them for one that it has passed"),
     (BackupEndsEarly, "backup-ends-early", "swarm", "a followed backup stops without reading the feed up to a barrier"),
     (BackupOmitsKeyspace, "backup-omits-keyspace", "swarm", "a followed backup goes on although a keyspace was created without a feed, or has lost its feed"),
     (StandbyEndsEarly, "standby-ends-early", "swarm", "an export counts as caught up without reading the feed up to a barrier"),

@@ -10,7 +10,8 @@ const STALLED_MS = 30000;
 /** @param {Cluster} cluster @param {Keyspace[]} keyspaces */
 export function feedCard(cluster, keyspaces) {
   const held = new Map(Object.entries(read("feeds").value?.bytes ?? {}));
-  return keyspaces.length > 0 && card("Change feeds", "",
+  const onDisk = read("feeds").value?.disk_bytes;
+  return keyspaces.length > 0 && card("Change feeds", onDisk ? `n${cluster.node} also keeps ${bytes(onDisk)} on disk for readers that are behind` : "",
     table("feeds", ["Keyspace", "#Size per partition", `#Held on n${cluster.node}`], keyspaces,
       ({ name, feed }) => [keyspaceLink(name), bytes(feed), bytes(held.get(name))], ""));
 }

@@ -134,7 +134,7 @@ interface Replies {
   profile: Profile; profiles: Gathered & { keyspaces: Load[]; prefixes: Load[] };
   keyspaces: Keyspace[]; nodes: Placement[]; moves: Move[]; transactions: Record<string, unknown>[];
   info: KeyspaceInfo; contract: Record<string, string>; losses: Loss[]; health: ClusterHealth;
-  feeds: { bytes: Record<string, number>; readers: FeedReader[] };
+  feeds: { bytes: Record<string, number>; disk_bytes: number; readers: FeedReader[] };
 }
 
 /** The latest reply, and the error of the latest attempt if that failed. */

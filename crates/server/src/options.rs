@@ -29,6 +29,8 @@ pub struct Options {
     pub script_time_limit_ms: u64,
     /// The size of each partition's table of `ONCE` tokens.
     pub once_max_bytes: u64,
+    /// Disk space for changes that have left a feed's memory before a named reader has read them; 0 keeps none.
+    pub feed_disk_bytes: u64,
     /// Memory for this node's data; 0 for no limit.
     pub maxmemory_bytes: u64,
     /// The eviction policy of keyspaces that chose no `EVICTION`.
@@ -153,6 +155,7 @@ impl Default for Options {
             move_bytes_per_second: 50 << 20,
             script_time_limit_ms: 0,
             once_max_bytes: 256 << 20,
+            feed_disk_bytes: 8 << 30,
             maxmemory_bytes: 0,
             maxmemory_policy: keypact_node::Eviction::NoEviction,
             local_scans: false,

@@ -200,6 +200,7 @@ impl Settings {
         node.default_policy = options.default_policy.clone();
         node.move_bytes_per_second = options.move_bytes_per_second;
         node.once_max_bytes = options.once_max_bytes;
+        node.feed_disk_bytes = options.feed_disk_bytes;
         node.workers = options.worker_count();
         if options.script_time_limit_ms > 0 {
             node.script_limits = node.script_limits.with_time_ms(options.script_time_limit_ms);

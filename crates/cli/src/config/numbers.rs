@@ -118,6 +118,7 @@ table! {
         checkpoint_bytes_per_second: Size => settings.limits, "Write rate of checkpoints and received snapshots, unless the log is filling up.";
         move_bytes_per_second: Size => options, "Rate at which a node sends snapshots to replicas that are being added.";
         once_max_bytes: Size => options, "Size of each partition's table of ONCE tokens.";
+        feed_disk_bytes: Size => options, "Disk space for changes that named readers of feeds have yet to read; 0 keeps none.";
         segment_bytes: Size => settings.limits, "Size of one log file.";
         log_bytes: Size => settings.limits, "Above this size of all log files, the groups with the oldest records are checkpointed. The default grows with the data.";
         control_bytes: Size => settings.limits, "Send queue to one peer for votes and heartbeats.";

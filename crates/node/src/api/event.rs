@@ -3,6 +3,7 @@
 use keypact_data::Command;
 use keypact_protocol::{GroupId, Lsn, NodeId, SnapshotChunk};
 
+use super::feed_files::FeedFileEvent;
 use super::job::JobId;
 use crate::{PeerFrame, StoreEvent};
 
@@ -84,4 +85,7 @@ pub enum Event {
     /// The files before that one are durably deleted.
     #[doc(hidden)]
     PurgeFinished,
+    /// The answer to [`NodeIo::feed_files`](crate::NodeIo::feed_files).
+    #[doc(hidden)]
+    FeedFiles(FeedFileEvent),
 }

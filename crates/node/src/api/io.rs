@@ -7,6 +7,7 @@ use keypact_coordination::raft;
 use keypact_protocol::{GroupId, Lsn, NodeId, SnapshotChunk};
 use keypact_resp::Value;
 
+use super::feed_files::FeedFileRequest;
 use super::invalidation::Invalidation;
 use super::job::Job;
 use crate::{PeerFrame, Roster, SessionId, StoreRequest};
@@ -95,6 +96,9 @@ pub trait NodeIo {
     /// Deletes those older files, whose records no group needs. Answered by `PurgeFinished`.
     #[doc(hidden)]
     fn finish_purge(&mut self) {}
+    /// Answered by `FeedFiles`. A driver needs it only if it sets [`NodeOptions::feed_disk_bytes`](crate::NodeOptions::feed_disk_bytes).
+    #[doc(hidden)]
+    fn feed_files(&mut self, _request: FeedFileRequest) {}
     /// The cluster's members or their addresses changed.
     fn roster_changed(&mut self, roster: &Roster);
     /// Durably raises the data directory's format. Answered by `FormatRaised`.

@@ -2,6 +2,7 @@
 
 pub(crate) mod config;
 pub(crate) mod event;
+pub(crate) mod feed_files;
 pub(crate) mod invalidation;
 pub(crate) mod io;
 pub(crate) mod job;

@@ -77,6 +77,9 @@ pub struct NodeOptions {
     /// How long a `FEED SCAN` lasts without a call. It keeps retired groups meanwhile, so the simulator shortens it.
     #[doc(hidden)]
     pub scan_lease_ns: u64,
+    /// The disk space for changes that have left a feed's memory before a named reader has read them; 0 keeps none.
+    #[doc(hidden)]
+    pub feed_disk_bytes: u64,
 }
 
 impl NodeOptions {
@@ -112,6 +115,7 @@ impl NodeOptions {
             copy_turn_bytes: 64 << 10,
             copy_pause_ns: 0,
             scan_lease_ns: 60_000_000_000,
+            feed_disk_bytes: 0,
         }
     }
 

@@ -146,6 +146,8 @@ features! {
     ToolObservations = 4,
     /// A leader tells a reader that its partition serves too many scans.
     ScanLimits = 4,
+    /// The files that retain feeds for named readers, and the messages with which a leader finds and fetches those of other nodes.
+    FeedRetention = 4,
 }
 
 impl Feature {

@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use keypact_data::Partition;
-use keypact_data::internal::feed::{Log, Missing, Point};
+use keypact_data::internal::feed::{Log, Point};
 use keypact_protocol::{Bug, GroupId, NodeId};
+use keypact_resp::Value;
 
+use super::history::{Chain, History, Obstacle};
 use super::link::Link;
 use super::message::{Answer, Ask, Message, Place, Question, Start, Subject, Window, frontier_of, ids_of};
+use super::retention::{Anchor, Loaded, Retention};
 use super::scans::Scans;
 use crate::catalog::Feature;
 use crate::services::{Outcome, Services};
@@ -17,30 +20,32 @@ use crate::session::leads;
 /// Further questions are dropped, and their readers ask again.
 const WAITING_MAX: usize = 65_536;
 
-type Reply = Result<(Answer, Vec<Bytes>), Answer>;
+type Reply = Result<(Answer, Vec<Bytes>), Obstacle>;
+
+/// A question that waits for a read barrier, for its partition, or for segments from disk.
+struct Waiting {
+    from: NodeId,
+    ask: Box<Ask>,
+    loaded: Loaded,
+}
 
 #[derive(Default)]
 pub(super) struct Holder {
-    /// The questions that wait for a read barrier or for a partition, by tag, and the same as a set.
-    waiting: BTreeMap<u64, (NodeId, Box<Ask>)>,
+    /// By tag, and the same as a set.
+    waiting: BTreeMap<u64, Waiting>,
     subjects: BTreeSet<(NodeId, Subject)>,
     last_tag: u64,
     /// The nodes to tell when a group's log grows.
     watchers: BTreeMap<GroupId, BTreeSet<NodeId>>,
     pub(super) scans: Scans,
+    pub(super) retention: Retention,
 }
 
-fn check(log: &Log, Place { position, seen }: Place) -> Result<(), Answer> {
-    log.check(position, seen).map_err(|missing| match missing {
-        Missing::Trimmed => Answer::Trimmed,
-        Missing::Lost => Answer::Lost,
-    })
-}
-
-fn log_of<'a>(partition: &'a Partition, ask: &Ask) -> Result<&'a Log, Answer> {
+/// `None` for a retired log of which the partition has no copy.
+fn log_of<'a>(partition: &'a Partition, ask: &Ask) -> Result<Option<&'a Log>, Answer> {
     match ask.keeper == ask.subject.log {
-        true => partition.feed_log().ok_or(Answer::NotYet),
-        false => partition.archived_feed_log(ask.subject.log).ok_or(Answer::Trimmed),
+        true => partition.feed_log().map(Some).ok_or(Answer::NotYet),
+        false => Ok(partition.archived_feed_log(ask.subject.log)),
     }
 }
 
@@ -60,21 +65,44 @@ impl Holder {
             let leader = cx.view(group).and_then(|view| view.leader);
             return link.send(from, Message::Answer(subject, Answer::Elsewhere(leader)), Vec::new());
         }
-        let needs_barrier = ask.is_strict && !is_page;
+        let (needs_barrier, waiting) =
+            (ask.is_strict && !is_page, Waiting { from, ask, loaded: Loaded::new() });
         if cx.is_lent(group) {
             link.send(from, Message::Answer(subject, Answer::Working), Vec::new());
         } else if !needs_barrier {
-            return self.answer(cx, link, from, &ask);
+            return self.answer(cx, link, waiting);
         }
-        if self.waiting.len() < WAITING_MAX && self.subjects.insert((from, subject)) {
-            self.last_tag += 1;
-            self.waiting.insert(self.last_tag, (from, ask));
-            match needs_barrier {
-                true => cx.read_barrier(group, self.last_tag),
-                false => {
-                    self.resume(cx, link, group, self.last_tag, Outcome::Applied(keypact_resp::Value::ok()))
-                }
-            }
+        match self.wait(waiting) {
+            Some(tag) if needs_barrier => cx.read_barrier(group, tag),
+            Some(tag) => self.resume(cx, link, group, tag, Outcome::Applied(Value::ok())),
+            None => {}
+        }
+    }
+
+    /// Returns its tag, unless too many wait or it repeats one of them.
+    fn wait(&mut self, waiting: Waiting) -> Option<u64> {
+        if self.waiting.len() >= WAITING_MAX || !self.subjects.insert((waiting.from, waiting.ask.subject)) {
+            return None;
+        }
+        self.last_tag += 1;
+        self.waiting.insert(self.last_tag, waiting);
+        Some(self.last_tag)
+    }
+
+    /// Continues with the questions whose segments have been loaded.
+    pub(super) fn resume_loaded(&mut self, cx: &mut Services<'_>, link: &mut Link) {
+        for (tag, mut loaded) in self.retention.take_finished() {
+            let Some(waiting) = self.waiting.get_mut(&tag) else { continue };
+            let group = waiting.ask.keeper;
+            let may_answer = !loaded.is_empty() && leads(cx, group);
+            waiting.loaded.append(&mut loaded);
+            self.resume(
+                cx,
+                link,
+                group,
+                tag,
+                if may_answer { Outcome::Applied(Value::ok()) } else { Outcome::NotApplied },
+            );
         }
     }
 
@@ -90,16 +118,28 @@ impl Holder {
         if cx.is_lent(group) {
             return cx.postpone(group, crate::services::Notice::Done { group, tag, outcome });
         }
-        let Some((from, ask)) = self.waiting.remove(&tag) else { return };
-        self.subjects.remove(&(from, ask.subject));
+        let Some(waiting) = self.waiting.remove(&tag) else { return };
+        self.subjects.remove(&(waiting.from, waiting.ask.subject));
         match outcome {
-            Outcome::Applied(_) => self.answer(cx, link, from, &ask),
-            _ => link.send(from, Message::Answer(ask.subject, Answer::NotYet), Vec::new()),
+            Outcome::Applied(_) => self.answer(cx, link, waiting),
+            _ => link.send(waiting.from, Message::Answer(waiting.ask.subject, Answer::NotYet), Vec::new()),
         }
     }
 
-    fn answer(&mut self, cx: &mut Services<'_>, link: &mut Link, from: NodeId, ask: &Ask) {
-        let (answer, payload) = self.decide(cx, ask).unwrap_or_else(|refusal| (refusal, Vec::new()));
+    fn answer(&mut self, cx: &mut Services<'_>, link: &mut Link, waiting: Waiting) {
+        let (answer, payload) = match self.decide(cx, link, &waiting.ask, &waiting.loaded) {
+            Ok(reply) => reply,
+            Err(Obstacle::Refusal(refusal)) => (refusal, Vec::new()),
+            Err(Obstacle::Unloaded(ends)) if self.retention.has_room() => {
+                let log = waiting.ask.subject.log;
+                return self
+                    .wait(waiting)
+                    .into_iter()
+                    .for_each(|tag| self.retention.load(cx, link, tag, log, &ends));
+            }
+            Err(Obstacle::Unloaded(_)) => (Answer::NotYet, Vec::new()),
+        };
+        let Waiting { from, ask, .. } = waiting;
         if ask.is_strict
             && ask.keeper == ask.subject.log
             && matches!(answer, Answer::Window(_) | Answer::Undecided)
@@ -110,33 +150,62 @@ impl Holder {
         link.send(from, Message::Answer(ask.subject, answer), payload);
     }
 
-    fn decide(&mut self, cx: &mut Services<'_>, ask: &Ask) -> Reply {
+    /// If the reader is behind the records in memory: its position, and the end of the chain of segments that it needs first.
+    fn locate_chain(
+        &mut self,
+        cx: &mut Services<'_>,
+        link: &mut Link,
+        ask: &Ask,
+    ) -> Result<Option<(u64, Point)>, Answer> {
+        let (group, log) = (ask.subject.log, log_of(cx.partition(ask.keeper).ok_or(Answer::NotYet)?, ask)?);
+        let Some(position) = ask.question.retained_position() else { return Ok(None) };
+        let anchor = match log.map(Log::first) {
+            Some(first) if position >= first.position => return Ok(None),
+            Some(first) => first.into(),
+            None => Anchor::Fence(cx.catalog().topology().final_fence_epoch(group).ok_or(Answer::Trimmed)?),
+        };
+        match self.retention.locate(cx, link, group, position, anchor) {
+            // The log in memory refuses the question itself.
+            Err(Answer::Trimmed) => Ok(None),
+            located => located.map(|end| Some((position, end))),
+        }
+    }
+
+    fn decide(&mut self, cx: &mut Services<'_>, link: &mut Link, ask: &Ask, loaded: &Loaded) -> Reply {
         if let Question::Page { scan, number, count, pattern } = &ask.question {
             let page = self.scans.page(cx, (*scan, ask.keeper), *number, *count, pattern.as_deref());
             return page
                 .map(|page| (Answer::Page { is_last: page.is_last }, vec![page.changes]))
-                .ok_or(Answer::Trimmed);
+                .ok_or(Answer::Trimmed.into());
         }
         if cx.catalog().revision() < ask.lineage[1] {
-            return Err(Answer::NotYet);
+            return Err(Answer::NotYet.into());
         }
         let is_moving = ask.keeper == ask.subject.log && cx.may_have_moved_since(ask.keeper, ask.revision);
         let start = match ask.question {
             Question::Read { start: Start::At(_), .. } => None,
-            Question::Read { .. } if cx.lacks_feed_setting(ask.keeper) => return Err(Answer::NotYet),
-            Question::Read { start: Start::Now { .. }, .. } if is_moving => return Err(Answer::NotYet),
+            Question::Read { .. } if cx.lacks_feed_setting(ask.keeper) => return Err(Answer::NotYet.into()),
+            Question::Read { start: Start::Now { .. }, .. } if is_moving => return Err(Answer::NotYet.into()),
             Question::Read { start: Start::Now { scan: Some(scan) }, .. } => {
                 Some(self.scans.open(cx, (scan, ask.keeper), ask.revision)?)
             }
             _ => None,
         };
+        let chain = self.locate_chain(cx, link, ask)?;
+        let chain = chain.map(|(position, end)| Chain {
+            index: self.retention.index(ask.subject.log),
+            loaded,
+            position,
+            end,
+        });
         let partition = cx.partition(ask.keeper).ok_or(Answer::NotYet)?;
-        let (log, is_own) = (log_of(partition, ask)?, ask.keeper == ask.subject.log);
+        let (history, is_own) =
+            (History { log: log_of(partition, ask)?, chain }, ask.keeper == ask.subject.log);
         let mut undecided = partition.undecided_transactions().filter(|_| is_own);
         match &ask.question {
             Question::Find { id, from } => {
-                check(log, *from)?;
-                Ok(match log.find((*id).into(), from.position) {
+                history.check(*from)?;
+                Ok(match history.find((*id).into(), from.position)? {
                     Some((position, record)) => (Answer::Found { position }, vec![record]),
                     None if undecided.any(|(other, _)| other == (*id).into()) => {
                         (Answer::Undecided, Vec::new())
@@ -146,35 +215,38 @@ impl Holder {
             }
             Question::Settle { frontier, unreadable, from } => {
                 // Otherwise a share that follows the reader's start may be gone.
-                check(log, *from)?;
+                history.check(*from)?;
                 let frontier = frontier_of(frontier);
                 let is_unreadable = |group: &GroupId| unreadable.contains(*group);
                 if undecided.any(|(id, groups)| frontier.contains(id) || groups.iter().any(is_unreadable)) {
-                    return Err(Answer::NotYet);
+                    return Err(Answer::NotYet.into());
                 }
-                let position = log.end_of_shares(&frontier).max(log.end_of_shares_with(is_unreadable));
+                let after_unreadable = history.log.map_or(0, |log| log.end_of_shares_with(is_unreadable));
+                let position = history.end_of_shares(&frontier)?.max(after_unreadable);
                 Ok((Answer::Settled { position, is_moving }, Vec::new()))
             }
             Question::Read { start: wanted, max_bytes, fences } => {
-                let fences = fences.iter().map(|epoch| log.fence_position(*epoch)).collect();
-                let (start, end, time_ms, frontier) =
-                    (start.unwrap_or(log.end()), log.end_position(), None, Vec::new());
-                let mut window = Window { start, end, time_ms, is_moving, fences, frontier, floor: 0 };
-                match wanted {
-                    Start::At(place) => window.start = locate(log, *place)?,
-                    Start::Oldest => {
+                let fences = fences.iter().map(|epoch| history.fence_position(*epoch)).collect();
+                let (end, time_ms, frontier) = (history.end_position(), None, Vec::new());
+                let mut window =
+                    Window { start: Point::default(), end, time_ms, is_moving, fences, frontier, floor: 0 };
+                match (wanted, history.log) {
+                    (Start::At(place), _) => window.start = locate(&history, *place)?,
+                    (_, None) => return Err(Answer::Trimmed.into()),
+                    (Start::Oldest, Some(log)) => {
                         (window.start, window.floor) = (log.first(), log.last_fence_position(ask.lineage[0]));
                         window.frontier = ids_of(log.dropped_transactions());
                     }
-                    Start::Now { .. } => {
-                        check(log, Place { position: start.position, seen: start })?;
+                    (Start::Now { .. }, Some(log)) => {
+                        window.start = start.unwrap_or(log.end());
+                        log.check(window.start.position, window.start)?;
                         let mut frontier = log.committed_transactions().clone();
                         frontier.extend(undecided.map(|(id, _)| id));
                         window.frontier = ids_of(&frontier);
                     }
                 }
-                window.time_ms = log.time_at(window.start.position).or_else(|| next_time_ms(cx, ask));
-                let records = log.read(window.start.position, *max_bytes);
+                window.time_ms = history.time_at(window.start.position).or_else(|| next_time_ms(cx, ask));
+                let records = history.read(window.start.position, *max_bytes)?;
                 Ok((Answer::Window(Box::new(window)), records))
             }
             Question::Page { .. } => unreachable!("answered above"),
@@ -189,9 +261,11 @@ impl Holder {
     }
 }
 
-fn locate(log: &Log, place: Place) -> Result<Point, Answer> {
-    match check(log, place) {
-        Err(Answer::Trimmed) if Bug::FeedGapUnnoticed.is_planted() => Ok(log.first()),
-        checked => checked.map(|()| Point { position: place.position, tag: 0 }),
+fn locate(history: &History<'_>, place: Place) -> Result<Point, Obstacle> {
+    match (history.check(place), history.log) {
+        (Err(Obstacle::Refusal(Answer::Trimmed)), Some(log)) if Bug::FeedGapUnnoticed.is_planted() => {
+            Ok(log.first())
+        }
+        (checked, _) => checked.map(|()| Point { position: place.position, tag: 0 }),
     }
 }

@@ -6,6 +6,7 @@ use keypact_data::internal::feed::{Frontier, Point};
 use keypact_protocol::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
+use super::retention::Anchor;
 use crate::catalog::GroupSet;
 use crate::catalog::repr::{self, Repr};
 
@@ -76,6 +77,19 @@ pub(super) enum Question {
     Settle { frontier: Vec<Id>, unreadable: GroupSet, from: Place },
     /// The page with this number, which is the next or the last one of a scan.
     Page { scan: u64, number: u64, count: usize, pattern: Option<Vec<u8>> },
+}
+
+impl Question {
+    /// The reader's position, if segments on disk can answer the question. Their headers do not name the participants of shares.
+    pub(super) fn retained_position(&self) -> Option<u64> {
+        match self {
+            Question::Read { start: Start::At(from), .. } | Question::Find { from, .. } => {
+                Some(from.position)
+            }
+            Question::Settle { from, unreadable, .. } if unreadable.is_empty() => Some(from.position),
+            _ => None,
+        }
+    }
 }
 
 /// Pairs an answer with its question.
@@ -165,6 +179,29 @@ pub(super) enum Message {
         #[serde(with = "repr")]
         first: GroupId,
         is_open: bool,
+    },
+    /// Asks which segments on the receiver's disk lead from `position` to the anchor. This and the next three need cluster version 4.
+    ListSegments {
+        #[serde(with = "repr")]
+        log: GroupId,
+        position: u64,
+        anchor: Anchor,
+    },
+    /// Its payload is the headers of the latest of them, from the anchor backwards.
+    SegmentList {
+        #[serde(with = "repr")]
+        log: GroupId,
+        anchor: Anchor,
+    },
+    FetchSegments {
+        id: u64,
+        #[serde(with = "repr")]
+        log: GroupId,
+        anchors: Vec<Anchor>,
+    },
+    /// Its payload is the records of all segments that were asked for, or nothing.
+    Segments {
+        id: u64,
     },
 }
 

@@ -6,10 +6,13 @@
 //!                         questions.rs retries            readers.rs  named readers    cursor.rs
 //!                         shared_reads.rs  one read for many blocked readers
 //! at a group's leader     holder.rs    answers            scans.rs    the scans of its replicas
+//!                         history.rs   a log's records in memory and on disk
+//! at every replica        retention/   the records on disk, for named readers
 //! ```
 //! The logs are part of the partitions (`keypact_data`'s `feed`), and the catalog has their lineage.
 
 mod cursor;
+mod history;
 mod holder;
 mod lane;
 mod link;
@@ -20,6 +23,7 @@ mod plan;
 mod questions;
 mod readers;
 mod request;
+mod retention;
 mod scans;
 mod shared_reads;
 mod task;
@@ -39,6 +43,7 @@ use self::message::{Envelope, Message};
 pub use self::readers::FeedReader;
 use self::readers::{Save, Survey, User};
 use self::request::{Options, Origin, Selection, reader_name};
+pub use self::retention::RetentionReport;
 use self::shared_reads::{Overlap, SharedReads};
 use self::task::{Finished, Purpose, Ran, Task};
 use crate::catalog::{Feature, Table};
@@ -54,6 +59,7 @@ mod tag {
     pub(super) const TASKS: u64 = 0;
     pub(super) const SCANS: u64 = 1;
     pub(super) const SURVEY: u64 = 2;
+    pub(super) const RETENTION: u64 = 3;
     /// Jobs.
     pub(super) const MERGE: u64 = 0;
     pub(super) const ENCODING: u64 = 1;
@@ -139,6 +145,10 @@ fn is_restoring(cx: &Services<'_>, command: &Command) -> bool {
 impl Feeds {
     pub(crate) fn readers(&self) -> &[FeedReader] {
         &self.readers
+    }
+
+    pub(crate) fn retention_report(&self) -> RetentionReport {
+        self.holder.retention.report()
     }
 
     fn blocking_task(&self, session: SessionId) -> Option<u64> {
@@ -303,6 +313,7 @@ impl Feeds {
             Some(caller) => cx.reply(caller.session, caller.seq, survey.to_value()),
             None => {
                 cx.holds_mut().has_unread_closed_feed = survey.has_unread_closed_feed;
+                self.holder.retention.observe(&survey.readers, cx.now_ns());
                 (self.readers, self.is_survey_due) = (survey.readers, false);
                 self.schedule_survey(cx, SURVEY_NS);
             }
@@ -341,7 +352,17 @@ impl Feeds {
                 if core::mem::replace(&mut self.revision, cx.catalog().revision()) != cx.catalog().revision()
                 {
                     self.active.extend(self.tasks.keys());
+                    self.holder.retention.delete_excluded(cx);
                 }
+            }
+            Notice::FeedTrimmed => self.holder.retention.collect(cx, None),
+            Notice::FeedFiles(event) => {
+                self.holder.retention.on_file_event(cx, &mut self.link, event);
+                self.holder.resume_loaded(cx, &mut self.link);
+            }
+            Notice::Timer(tag::RETENTION) => {
+                self.holder.retention.tick(cx, &mut self.link);
+                self.holder.resume_loaded(cx, &mut self.link);
             }
             Notice::Timer(tag::SCANS) => self.holder.scans.expire(cx),
             Notice::Timer(tag::SURVEY) => self.survey(cx, None),
@@ -393,6 +414,11 @@ impl Feeds {
                 }
                 running.task.on_answer(cx, &mut self.link, (from, subject), answer, payload);
                 self.active.insert(subject.task);
+            }
+            about_segments => {
+                let payload = payload.into_iter().next().unwrap_or_default();
+                self.holder.retention.receive(cx, &mut self.link, from, about_segments, payload);
+                self.holder.resume_loaded(cx, &mut self.link);
             }
         }
     }

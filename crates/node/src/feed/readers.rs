@@ -114,6 +114,12 @@ impl FeedReader {
         })
     }
 
+    /// Whether it has missed changes, and must start again from a copy.
+    #[must_use]
+    pub fn has_gap(&self) -> bool {
+        matches!(self.error.as_deref().and_then(|text| text.split(' ').next()), Some("FEEDGAP" | "FEEDLOST"))
+    }
+
     fn to_value(&self) -> Value {
         let known =
             |number: u64| if self.error.is_none() { Value::Integer(number as i64) } else { Value::Null };
@@ -128,6 +134,11 @@ impl FeedReader {
             ("user", self.user.clone().map_or(Value::Null, Value::bulk)),
         ])
     }
+}
+
+/// The named readers in the catalog, without their lag.
+pub(super) fn stored<'a>(cx: &'a Services<'_>) -> impl Iterator<Item = FeedReader> + 'a {
+    cx.catalog().records(Table::FeedReaders).filter_map(|(key, value)| FeedReader::decode(key, value))
 }
 
 pub(super) fn key_of(selection: &Selection, name: &str) -> Bytes {
@@ -230,8 +241,7 @@ pub(super) struct Survey {
 
 impl Survey {
     pub(super) fn new(cx: &Services<'_>, caller: Option<Caller>) -> Survey {
-        let rows = cx.catalog().records(Table::FeedReaders);
-        let readers: Vec<_> = rows.filter_map(|(key, value)| FeedReader::decode(key, value)).collect();
+        let readers: Vec<_> = stored(cx).collect();
         Survey { caller, awaited: readers.len(), readers, has_unread_closed_feed: false }
     }
 

@@ -3,13 +3,18 @@
 use std::collections::BTreeMap;
 
 use super::Node;
-use crate::feed::FeedReader;
+use crate::feed::{FeedReader, RetentionReport};
 
 #[doc(hidden)]
 impl Node {
     /// The named readers, with their lag as of the last few seconds.
     pub fn feed_readers(&self) -> Vec<FeedReader> {
         self.feeds.readers().to_vec()
+    }
+
+    /// What this node keeps on disk for them.
+    pub fn feed_retention(&self) -> RetentionReport {
+        self.feeds.retention_report()
     }
 
     /// For each keyspace with a feed, the size of the changes that this node's replicas retain. O(groups).

@@ -450,6 +450,7 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
         }
         Event::PurgeBegun(last) => plane.lifecycle.on_purge_begun(last, env),
         Event::PurgeFinished => plane.lifecycle.on_purge_finished(env),
+        Event::FeedFiles(event) => env.notify(Module::Feed, Notice::FeedFiles(event)),
         Event::LogSize { bytes } => plane.groups.on_log_size(bytes, env),
         Event::FormatRaised(version) => {
             env.log(

@@ -82,6 +82,8 @@ pub(super) fn replay(partition: &mut Partition, delivery: &Delivery) -> Result<u
     if partition.has_discarded() {
         _ = partition.reclaim(usize::MAX);
     }
+    // The feed's files have most of them from before the restart.
+    partition.limit_trimmed_segments();
     Ok(cost_ns)
 }
 

@@ -234,6 +234,7 @@ impl Replica {
     pub(crate) fn stop(mut self, env: &mut Env<'_>) {
         self.cancel_batch(env);
         self.end_feed(env);
+        self.pass_on_whole_feed(env);
         self.fail_all(env);
         self.set_usage(crate::memory::Usage::default(), env);
         self.account(0, env.shared);

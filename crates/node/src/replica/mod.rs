@@ -460,6 +460,7 @@ impl Replica {
         self.publish_changes(env);
         self.update_feed(env);
         self.report_feed_growth(env);
+        self.pass_on_trimmed_segments(env);
         self.serve_waiters(env);
         let has_resumed = self.advance_locks(env) | self.advance_hold(env);
         let has_proposed = self.maintain(env);

@@ -53,7 +53,7 @@ pub(super) fn parse(reply: &Value) -> (String, Vec<String>) {
 }
 
 /// Reads until nothing is left, at each node in turn.
-fn read_all(cluster: &mut Cluster, cursor: &mut String, count: usize) -> Vec<String> {
+pub(super) fn read_all(cluster: &mut Cluster, cursor: &mut String, count: usize) -> Vec<String> {
     let mut all = Vec::new();
     for node in cluster.nodes.keys().copied().collect::<Vec<_>>().into_iter().cycle() {
         let (next, transactions) =
@@ -73,7 +73,7 @@ pub(super) fn now(cluster: &mut Cluster) -> String {
     cursor
 }
 
-fn refusal(cluster: &mut Cluster, text: &str) -> String {
+pub(super) fn refusal(cluster: &mut Cluster, text: &str) -> String {
     let asked = cluster.ask(1, READER, text);
     cluster.until_told(&[asked]).remove(0)
 }
@@ -89,7 +89,7 @@ fn until_switched(cluster: &mut Cluster, source: GroupId) {
     assert!(has_switched);
 }
 
-fn until_relocated(cluster: &mut Cluster) {
+pub(super) fn until_relocated(cluster: &mut Cluster) {
     cluster.until(|it| {
         it.nodes.values().all(|node| node.catalog().topology().relocations().iter().count() == 0)
     });

@@ -9,7 +9,7 @@ use keypact_protocol::{Context, GroupId, Incarnation, Lsn, NodeId, SnapshotChunk
 use keypact_resp::{Arguments, Value, Version};
 
 use super::wan::Wan;
-use crate::internal::Job;
+use crate::internal::{FeedFileEvent, FeedFileRequest, Job};
 use crate::{
     DEFAULT, Event, LogEvent, Member, Node, NodeConfig, NodeInput, NodeIo, NodeOptions, NodeRecovery,
     Outside, PeerFrame, PeerMessage, Reads, Roster, SessionId, StartError, Traffic,
@@ -29,6 +29,8 @@ pub(super) struct World {
     /// The last record that the running purge will erase.
     pub(super) purging: Option<u64>,
     pub(super) checkpoints: BTreeMap<GroupId, Checkpoint>,
+    /// The labels and bodies of each feed file. An empty body stands for a damaged one.
+    pub(super) feed_files: BTreeMap<u64, Vec<(Bytes, Bytes)>>,
     writing: BTreeMap<GroupId, Checkpoint>,
     incoming: BTreeMap<GroupId, Checkpoint>,
     sends: Vec<(NodeId, PeerMessage)>,
@@ -183,6 +185,31 @@ impl NodeIo for World {
         assert!(Lsn(last) < self.dropped_before, "no group needs the records");
         self.log[..last as usize].iter_mut().for_each(|(_, record)| record.clear());
         self.answers.push_back(Event::PurgeFinished);
+    }
+
+    fn feed_files(&mut self, request: FeedFileRequest) {
+        let files = &mut self.feed_files;
+        self.answers.push_back(Event::FeedFiles(match request {
+            FeedFileRequest::Scan { file } => {
+                FeedFileEvent::Scanned { file, labels: files[&file].iter().map(|it| it.0.clone()).collect() }
+            }
+            FeedFileRequest::Append { address: (file, index), label, body } => {
+                assert_eq!(files.entry(file).or_default().len(), index, "blocks come in order");
+                files.entry(file).or_default().push((label, body));
+                FeedFileEvent::Appended { file, result: Ok(()) }
+            }
+            FeedFileRequest::Read { id, addresses } => {
+                let read = |(file, index): (u64, usize)| {
+                    Some(files[&file][index].1.clone()).filter(|it| !it.is_empty())
+                };
+                let bodies: Option<_> = addresses.into_iter().map(read).collect();
+                FeedFileEvent::Read { id, result: bodies.ok_or_else(|| "damaged".to_owned()) }
+            }
+            FeedFileRequest::Delete { file } => {
+                assert!(files.remove(&file).is_some(), "a file is deleted once");
+                FeedFileEvent::Deleted { file, result: Ok(()) }
+            }
+        }));
     }
 
     fn raise_format(&mut self, version: u32) {
@@ -430,7 +457,9 @@ impl Cluster {
     pub(super) fn start(&mut self, id: u64) {
         let node = self.recover(id).expect("what a node wrote it can read");
         self.nodes.insert(id, node);
-        self.input(id, NodeInput::Start);
+        let files: Vec<u64> = self.worlds[&id].feed_files.keys().copied().collect();
+        let found = (!files.is_empty()).then_some(Event::FeedFiles(FeedFileEvent::Found { files }));
+        self.batch(id, [Event::Start].into_iter().chain(found).collect());
     }
 
     /// Power goes: what is not durable is gone, and every peer's connection to it breaks if `noticed`.
@@ -438,8 +467,9 @@ impl Cluster {
         self.nodes.remove(&id).expect("it was running");
         let world = self.worlds.get_mut(&id).expect("every node has a folder");
         world.log.truncate(usize::try_from(world.durable).expect("logs of stories are short"));
-        let World { log, durable, dropped_before, checkpoints, format, .. } = core::mem::take(world);
-        *world = World { log, durable, dropped_before, checkpoints, format, ..World::default() };
+        let World { log, durable, dropped_before, checkpoints, feed_files, format, .. } =
+            core::mem::take(world);
+        *world = World { log, durable, dropped_before, checkpoints, feed_files, format, ..World::default() };
         self.packets.retain(|packet| packet.from != id && packet.to != id);
         self.frames.retain(|(from, to, _)| *from != id && *to != id);
         if noticed {

@@ -13,6 +13,7 @@ mod disk_space;
 mod distances;
 mod eviction;
 mod feed_regressions;
+mod feed_retention;
 mod feed_sharing;
 mod forwarding;
 mod gossip_edges;

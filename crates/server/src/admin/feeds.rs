@@ -10,6 +10,9 @@ use serde::Serialize;
 pub(crate) struct FeedFigures {
     /// The changes in this node's replicas, by keyspace.
     pub(super) bytes: BTreeMap<String, u64>,
+    /// The changes in this node's files, and how much it has read from those.
+    pub(super) disk_bytes: u64,
+    pub(super) disk_read_bytes: u64,
     /// The named readers of the whole cluster.
     pub(super) readers: Vec<ReaderFigures>,
 }
@@ -34,16 +37,20 @@ pub(super) struct Lag {
 
 impl FeedFigures {
     pub(super) fn of(node: &Node) -> FeedFigures {
-        let bytes = node.feed_bytes().into_iter().collect();
-        FeedFigures { bytes, readers: node.feed_readers().into_iter().map(ReaderFigures::of).collect() }
+        let retention = node.feed_retention();
+        FeedFigures {
+            bytes: node.feed_bytes().into_iter().collect(),
+            disk_bytes: retention.disk_bytes,
+            disk_read_bytes: retention.read_bytes,
+            readers: node.feed_readers().into_iter().map(ReaderFigures::of).collect(),
+        }
     }
 }
 
 impl ReaderFigures {
     fn of(reader: FeedReader) -> ReaderFigures {
+        let has_gap = reader.has_gap();
         let FeedReader { name, keyspaces, saved_ms, lag_bytes, lag_ms, error, .. } = reader;
-        let code = error.as_deref().and_then(|text| text.split(' ').next());
-        let has_gap = matches!(code, Some("FEEDGAP" | "FEEDLOST"));
         let lag = error.is_none().then_some(Lag { bytes: lag_bytes, ms: lag_ms });
         ReaderFigures { name, keyspaces, saved_ms, lag, has_gap, error }
     }

@@ -334,11 +334,13 @@ fn keyspace(info: &mut Info<'_>) {
 }
 
 fn feeds(info: &mut Info<'_>) {
-    let FeedFigures { bytes, readers } = FeedFigures::of(&info.core.node);
+    let FeedFigures { bytes, disk_bytes, disk_read_bytes, readers } = FeedFigures::of(&info.core.node);
     info.put_bytes("feed_bytes", bytes.values().sum());
     for (index, (keyspace, bytes)) in bytes.iter().enumerate() {
         info.put(&format!("feed{index}"), &format_args!("keyspace={keyspace},bytes={bytes}"));
     }
+    info.put_bytes("feed_disk_bytes", disk_bytes);
+    info.put("feed_disk_read_bytes", &disk_read_bytes);
     info.put("feed_readers", &readers.len());
     for (index, reader) in readers.iter().enumerate() {
         let lag = reader.lag.map(|lag| format!(",lag_bytes={},lag_ms={}", lag.bytes, lag.ms));

@@ -1,12 +1,14 @@
-//! The data directory: identity, recovery, and the threads that write the log and the checkpoints.
+//! The data directory: identity, recovery, and the threads that write the log, the checkpoints and the feed files.
 
 mod checkpoint_thread;
+mod feed_thread;
 mod identity;
 mod log_thread;
 mod recovery;
 pub(crate) mod space;
 
 pub(crate) use checkpoint_thread::{ANSWERS, Answer, CheckpointThread, Job};
+pub(crate) use feed_thread::FeedThread;
 pub(crate) use identity::read_identity;
 pub use identity::{Identity, identity_of, init, peek_identity};
 pub(crate) use log_thread::{LogFigures, LogThread, PurgeStep};

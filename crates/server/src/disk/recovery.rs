@@ -14,6 +14,7 @@ pub(crate) struct Opened {
     pub(crate) checkpoints: Checkpoints<FileDisk>,
     pub(crate) folder: Folder<FileDisk>,
     pub(crate) witness: Witness<FileDisk>,
+    pub(crate) disk: FileDisk,
 }
 
 /// Loads the checkpoints and replays the log. Missing or truncated files are found here, before the node can vote.
@@ -75,5 +76,5 @@ pub(crate) fn recover(
     if let Some(reason) = disk.direct_io_fallback() {
         tracing::info!(reason, "direct I/O is unavailable: the log is written through the page cache");
     }
-    Ok(Opened { node, recovered, checkpoints, folder, witness })
+    Ok(Opened { node, recovered, checkpoints, folder, witness, disk: disk.clone() })
 }

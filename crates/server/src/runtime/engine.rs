@@ -231,8 +231,8 @@ impl Engine {
         }
     }
 
-    /// The checkpoints' thread answers.
-    pub(crate) async fn hear_checkpoints(self: Rc<Self>, mut answers: mpsc::Receiver<Answer>) {
+    /// Takes the answers of the checkpoint thread or of the feed thread.
+    pub(crate) async fn hear_disk_thread(self: Rc<Self>, mut answers: mpsc::Receiver<Answer>) {
         loop {
             match answers.recv().await {
                 Some(Ok(input)) => self.input(input),

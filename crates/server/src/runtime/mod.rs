@@ -33,7 +33,7 @@ pub(crate) use world::World;
 use crate::access::Exposure;
 use crate::admin::http;
 use crate::disk::space::Usage;
-use crate::disk::{self, CheckpointThread, LogThread, Opened};
+use crate::disk::{self, CheckpointThread, FeedThread, LogThread, Opened};
 use crate::io_threads::IoThreads;
 use crate::peer::{Credentials, Links};
 use crate::tls::Tls;
@@ -129,7 +129,7 @@ fn serve(
     (listeners, sentinel): (Listeners, Option<std::net::TcpListener>),
     shutdown: &Shutdown,
 ) -> Result<(Served, Vec<OwnedFd>), ServeError> {
-    let Opened { node, recovered, checkpoints, folder, witness } = opened;
+    let Opened { node, recovered, checkpoints, folder, witness, disk } = opened;
     let (credentials, directory) = (credentials(&identity, &node), settings.folder.clone());
     let runtime = build_runtime().map_err(system("start the runtime"))?;
     let _saver = witness.spawn_saver().map_err(system("start the witness thread"))?;
@@ -139,6 +139,9 @@ fn serve(
     let rate = settings.limits.checkpoint_bytes_per_second;
     let checkpoints = CheckpointThread::spawn(checkpoints, folder, Some(directory.clone()), rate, answers)
         .map_err(system("start the checkpoint thread"))?;
+    let (answers, feed_answers) = mpsc::channel(disk::ANSWERS);
+    let (feed_files, found_files) =
+        FeedThread::spawn(disk, answers).map_err(system("start the feed thread"))?;
     let (questions, http_questions) = mpsc::channel(http::QUESTIONS);
     let (console, console_requests) = crate::admin::console::routes();
     tell_addresses(&listeners);
@@ -146,8 +149,10 @@ fn serve(
     let (workers, job_results) = Workers::new(&options);
     let io_threads = IoThreads::spawn(options.io_thread_count(), news.clone(), options.release_memory)
         .map_err(system("start the I/O threads"))?;
-    let world = World::new(node.id(), links, recovered.appender, checkpoints, workers, io_threads, &options);
+    let threads = (checkpoints, feed_files);
+    let world = World::new(node.id(), links, recovered.appender, threads, workers, io_threads, &options);
     let mut core = Core::new(node, identity, world, log, witness, settings, options);
+    core.inbox.extend(found_files);
     core.tls.clone_from(&tls);
     core.set_initial_parameters();
     core.access.exposure = Exposure::new(&listeners, &core.access.users);
@@ -161,7 +166,8 @@ fn serve(
         engine.core.borrow_mut().step_inbox();
         engine.start_event_loop(news);
         engine.spawn("space", engine.clone().watch_space(directory));
-        engine.spawn("checkpoints", engine.clone().hear_checkpoints(checkpoint_answers));
+        engine.spawn("checkpoints", engine.clone().hear_disk_thread(checkpoint_answers));
+        engine.spawn("feed files", engine.clone().hear_disk_thread(feed_answers));
         engine.spawn("jobs", engine.clone().receive_job_results(job_results));
         engine.spawn("http", engine.clone().answer_http(http_questions));
         engine.spawn("console", engine.clone().serve_console(console_requests));

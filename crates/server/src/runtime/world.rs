@@ -12,7 +12,7 @@ use super::Workers;
 use crate::Options;
 use crate::admin::console::Console;
 use crate::client::Clients;
-use crate::disk::{CheckpointThread, Job, PurgeStep};
+use crate::disk::{CheckpointThread, FeedThread, Job, PurgeStep};
 use crate::io_threads::IoThreads;
 use crate::peer::Links;
 use crate::platform::clock;
@@ -29,6 +29,7 @@ pub(crate) struct World {
     pub(crate) console: Console,
     pub(super) appender: Appender,
     pub(super) checkpoints: CheckpointThread,
+    feed_files: FeedThread,
     pub(crate) workers: Workers,
     /// When the node wants to be woken; `u64::MAX` for never.
     pub(super) wake_at_ns: u64,
@@ -48,7 +49,7 @@ impl World {
         node: NodeId,
         links: Links,
         appender: Appender,
-        checkpoints: CheckpointThread,
+        (checkpoints, feed_files): (CheckpointThread, FeedThread),
         workers: Workers,
         io_threads: IoThreads,
         options: &Options,
@@ -61,6 +62,7 @@ impl World {
             console: Console::new(),
             appender,
             checkpoints,
+            feed_files,
             workers,
             wake_at_ns: u64::MAX,
             drop_before: None,
@@ -160,6 +162,10 @@ impl NodeIo for World {
 
     fn checkpoint_delete(&mut self, group: GroupId) {
         self.checkpoints.ask(Job::Delete { group });
+    }
+
+    fn feed_files(&mut self, request: internal::FeedFileRequest) {
+        self.feed_files.ask(request);
     }
 
     fn raise_format(&mut self, version: u32) {

@@ -90,6 +90,12 @@ impl Topology {
         self.lineages.by_keyspace.get(&keyspace)
     }
 
+    /// The epoch of the fence with which a retired group's log ends. O(lineages).
+    pub(crate) fn final_fence_epoch(&self, group: GroupId) -> Option<u64> {
+        let mut handoffs = self.lineages.by_keyspace.values().flat_map(|lineage| &lineage.handoffs);
+        handoffs.find(|it| it.retires_sources && it.sources.contains(&group)).map(|it| it.fence_epoch)
+    }
+
     /// Whether the feed continues through a switched relocation.
     pub(crate) fn has_handoff(&self, relocation: &Relocation) -> bool {
         let mut handoffs = self.lineage(relocation.keyspace).into_iter().flat_map(|it| &it.handoffs);

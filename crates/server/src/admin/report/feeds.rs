@@ -31,6 +31,16 @@ impl Report {
     pub(super) fn encode_feeds(&self, out: &mut Out<'_, '_>) -> fmt::Result {
         let bytes = self.feeds.bytes.clone().into_iter();
         out.gauges("feed_bytes", "Changes that the feeds of the local replicas hold", "keyspace", bytes)?;
+        out.gauge(
+            "feed_disk_bytes",
+            "Changes that this node keeps on disk for named readers",
+            self.feeds.disk_bytes,
+        )?;
+        out.counter(
+            "feed_disk_read_bytes",
+            "Changes that it has read from there",
+            self.feeds.disk_read_bytes,
+        )?;
         for (name, help, field) in READER_GAUGES {
             out.metric(name, help, MetricType::Gauge, |mut encoder| {
                 self.feeds.readers.iter().try_for_each(|reader| {

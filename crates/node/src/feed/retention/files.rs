@@ -1,0 +1,176 @@
+//! This node's feed files: what each holds, and how much disk space they take.
+//!
+//! The segments of all logs are appended to one file at a time, one per block. A file is only ever deleted whole.
+//!
+//! ```text
+//! label   keyspace, group, the segment's header
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use keypact_data::internal::feed::{Segment, SegmentHeader};
+use keypact_protocol::GroupId;
+
+use crate::api::feed_files::{BlockAddress, FeedFileRequest};
+use crate::catalog::KeyspaceId;
+use crate::services::Services;
+
+const FILE_BYTES_MAX: u64 = 8 << 20;
+/// A small limit is divided among about this many files.
+const FILES_MIN: u64 = 16;
+/// A segment counts at least this much towards the limit, which thereby also bounds the memory of the index.
+const CHARGE_BYTES_MIN: u64 = 16 << 10;
+
+#[derive(Default)]
+pub(super) struct File {
+    /// For each of its logs, the lowest and the highest position at which a segment ends.
+    pub(super) ends: BTreeMap<GroupId, (u64, u64)>,
+    pub(super) keyspaces: BTreeSet<KeyspaceId>,
+    blocks: usize,
+    bytes: u64,
+    charged_bytes: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Files {
+    /// By number, which is also by age.
+    files: BTreeMap<u64, File>,
+    /// Those of an earlier process that have yet to be scanned. The last is being scanned.
+    unscanned: Vec<u64>,
+    /// The file to which segments are appended, and the number of the next one.
+    open: Option<u64>,
+    next_number: u64,
+    bytes: u64,
+    charged_bytes: u64,
+    /// The size of each segment that waits to be written, and their sum.
+    queue: VecDeque<u64>,
+    queued_bytes: u64,
+}
+
+fn encode_label(keyspace: KeyspaceId, log: GroupId, header: &SegmentHeader) -> Bytes {
+    let mut label = postcard::to_allocvec(&(keyspace, log.0)).expect("a vector takes any length");
+    header.encode(&mut label);
+    label.into()
+}
+
+fn decode_label(label: &[u8]) -> Option<(KeyspaceId, GroupId, SegmentHeader)> {
+    let ((keyspace, log), mut rest) = postcard::take_from_bytes(label).ok()?;
+    Some((keyspace, GroupId(log), SegmentHeader::decode(&mut rest)?))
+}
+
+impl Files {
+    pub(super) fn is_empty(&self) -> bool {
+        self.files.is_empty() && !self.is_scanning()
+    }
+
+    pub(super) fn is_scanning(&self) -> bool {
+        !self.unscanned.is_empty()
+    }
+
+    /// The size of their segments.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn queued_bytes(&self) -> u64 {
+        self.queued_bytes
+    }
+
+    /// The configured limit, or else half of the space that the files could take before the disk's reserve.
+    pub(super) fn limit_bytes(&self, cx: &Services<'_>) -> u64 {
+        let room_bytes = cx.disk_headroom_bytes().map_or(u64::MAX, |free| free.midpoint(self.bytes));
+        cx.options().feed_disk_bytes.min(room_bytes)
+    }
+
+    /// The oldest file, while all together exceed the limit.
+    pub(super) fn surplus(&self, limit_bytes: u64) -> Option<u64> {
+        self.files.keys().next().copied().filter(|_| self.charged_bytes > limit_bytes)
+    }
+
+    pub(super) fn numbers(&self, is_chosen: impl Fn(&File) -> bool) -> Vec<u64> {
+        self.files.iter().filter(|(_, file)| is_chosen(file)).map(|(number, _)| *number).collect()
+    }
+
+    /// Begins to scan the files of an earlier process. It takes one at a time, so that writes need not wait for all.
+    pub(super) fn scan(&mut self, cx: &mut Services<'_>, numbers: Vec<u64>) {
+        self.next_number = numbers.last().map_or(0, |last| last + 1).max(self.next_number);
+        self.unscanned = numbers;
+        self.scan_next(cx);
+    }
+
+    fn scan_next(&self, cx: &mut Services<'_>) {
+        if let Some(&file) = self.unscanned.last() {
+            cx.ask_feed_files(FeedFileRequest::Scan { file });
+        }
+    }
+
+    /// Returns the file's segments.
+    pub(super) fn on_scanned(
+        &mut self,
+        cx: &mut Services<'_>,
+        number: u64,
+        labels: &[Bytes],
+    ) -> Vec<(GroupId, SegmentHeader, BlockAddress)> {
+        assert_eq!(self.unscanned.pop(), Some(number), "one file is scanned at a time");
+        self.scan_next(cx);
+        self.files.insert(number, File::default());
+        let add = |(keyspace, log, header)| {
+            let address = self.add(number, keyspace, log, &header);
+            (log, header, address)
+        };
+        labels.iter().map_while(|label| decode_label(label)).map(add).collect()
+    }
+
+    fn add(
+        &mut self,
+        number: u64,
+        keyspace: KeyspaceId,
+        log: GroupId,
+        header: &SegmentHeader,
+    ) -> BlockAddress {
+        let (file, end, bytes) =
+            (self.files.entry(number).or_default(), header.end.position, header.len_bytes());
+        let (lowest, highest) = file.ends.entry(log).or_insert((end, end));
+        (*lowest, *highest) = (end.min(*lowest), end.max(*highest));
+        file.keyspaces.insert(keyspace);
+        file.blocks += 1;
+        file.bytes += bytes;
+        file.charged_bytes += bytes.max(CHARGE_BYTES_MIN);
+        self.bytes += bytes;
+        self.charged_bytes += bytes.max(CHARGE_BYTES_MIN);
+        (number, file.blocks - 1)
+    }
+
+    /// The block can be read at once, because the driver keeps the order of requests.
+    pub(super) fn append(
+        &mut self,
+        cx: &mut Services<'_>,
+        keyspace: KeyspaceId,
+        log: GroupId,
+        Segment { header, records }: &Segment,
+    ) -> BlockAddress {
+        let full_bytes = (self.limit_bytes(cx) / FILES_MIN).min(FILE_BYTES_MAX);
+        let has_room = |number: &u64| self.files.get(number).is_some_and(|it| it.charged_bytes < full_bytes);
+        let number = self.open.filter(has_room).unwrap_or(self.next_number);
+        (self.open, self.next_number) = (Some(number), self.next_number.max(number + 1));
+        let (address, label) = (self.add(number, keyspace, log, header), encode_label(keyspace, log, header));
+        self.queue.push_back(header.len_bytes());
+        self.queued_bytes += header.len_bytes();
+        cx.ask_feed_files(FeedFileRequest::Append { address, label, body: records.clone() });
+        address
+    }
+
+    pub(super) fn on_appended(&mut self) {
+        self.queued_bytes -= self.queue.pop_front().expect("each answer has its request");
+    }
+
+    /// Returns what the file has held, unless it was deleted before.
+    pub(super) fn delete(&mut self, cx: &mut Services<'_>, number: u64) -> Option<File> {
+        let file = self.files.remove(&number)?;
+        self.bytes -= file.bytes;
+        self.charged_bytes -= file.charged_bytes;
+        cx.ask_feed_files(FeedFileRequest::Delete { file: number });
+        Some(file)
+    }
+}

@@ -1,0 +1,94 @@
+//! The position in each log from which on some named reader has yet to read it.
+
+use std::collections::BTreeMap;
+
+use keypact_protocol::GroupId;
+
+use crate::feed::SECOND_NS;
+use crate::feed::cursor::{Cursor, Text};
+use crate::feed::plan::{Beginning, Plan};
+use crate::feed::readers::{self, FeedReader};
+use crate::feed::request::Selection;
+use crate::services::Services;
+
+/// A cursor that has had a gap for this long needs nothing any more. A shorter gap may end when a node returns.
+const GAP_PATIENCE_NS: u64 = 30 * SECOND_NS;
+/// The positions are computed at most once in this time for each reader, however often the catalog changes.
+const PAUSE_PER_READER_NS: u64 = 500_000;
+
+#[derive(Default)]
+pub(super) struct Needs {
+    positions: BTreeMap<GroupId, u64>,
+    /// The catalog's applied index for which they hold.
+    computed_at: Option<u64>,
+    pause_until_ns: u64,
+    /// The stored cursors that have a gap, and since when.
+    gaps: BTreeMap<String, u64>,
+    /// After a restart the catalog may lack a reader, for which the files were written.
+    awaits_catalog: bool,
+}
+
+impl Needs {
+    /// Takes everything as needed until the catalog has been confirmed.
+    pub(super) fn await_catalog(&mut self) {
+        self.awaits_catalog = true;
+    }
+
+    pub(super) fn observe(&mut self, surveyed: &[FeedReader], now_ns: u64) {
+        let earlier = core::mem::take(&mut self.gaps);
+        for reader in surveyed.iter().filter(|reader| reader.error.is_some()) {
+            let since_ns = earlier.get(&reader.cursor).copied().or(reader.has_gap().then_some(now_ns));
+            self.gaps.extend(since_ns.map(|since_ns| (reader.cursor.clone(), since_ns)));
+        }
+        if !earlier.is_empty() {
+            self.computed_at = None;
+        }
+    }
+
+    fn is_current(&self, cx: &Services<'_>) -> bool {
+        self.computed_at == Some(cx.catalog().applied_index()) && !self.awaits_catalog
+    }
+
+    /// Returns whether the positions are current.
+    pub(super) fn refresh(&mut self, cx: &mut Services<'_>) -> bool {
+        self.awaits_catalog &= cx.catalog_confirmed_ns().is_none();
+        if self.awaits_catalog {
+            cx.confirm_catalog();
+        } else if !self.is_current(cx) && cx.now_ns() >= self.pause_until_ns {
+            self.compute(cx);
+        }
+        self.is_current(cx)
+    }
+
+    fn compute(&mut self, cx: &Services<'_>) {
+        self.positions.clear();
+        (self.computed_at, self.pause_until_ns) = (Some(cx.catalog().applied_index()), cx.now_ns());
+        for FeedReader { keyspaces, cursor, .. } in readers::stored(cx) {
+            self.pause_until_ns += PAUSE_PER_READER_NS;
+            if self.gaps.get(&cursor).is_some_and(|since_ns| cx.now_ns() >= since_ns + GAP_PATIENCE_NS) {
+                continue;
+            }
+            let plan = Selection::parse(keyspaces.as_bytes())
+                .ok()
+                .zip(Cursor::from_text(cx, cursor.as_bytes()))
+                .and_then(|(selection, cursor)| {
+                    Plan::new(cx.catalog(), &selection, Beginning::At(&cursor)).ok()
+                });
+            for lane in plan.iter().flat_map(|plan| &plan.lanes) {
+                let lowest = self.positions.entry(lane.group).or_insert(lane.position());
+                *lowest = lane.position().min(*lowest);
+            }
+        }
+    }
+
+    /// The position from which on the log is needed. It is 0 where that is not known yet, and `u64::MAX` without a reader.
+    ///
+    /// A segment that ends exactly there is needed too, because it may have the fence at which the log ends.
+    pub(super) fn position(&self, cx: &Services<'_>, log: GroupId) -> u64 {
+        // A relocation's target may take writes before this node has heard of the switch.
+        if !self.is_current(cx) || cx.catalog().topology().may_activate(log) {
+            return 0;
+        }
+        self.positions.get(&log).copied().unwrap_or(u64::MAX)
+    }
+}

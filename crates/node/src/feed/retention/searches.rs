@@ -1,0 +1,104 @@
+//! A leader's searches for segments that only other nodes have, at most one for each log.
+//!
+//! A search asks all live nodes for the chain that ends with the latest missing segment. Each answer fills that hole, and the next
+//! search looks for the hole before it, if there is one. The readers' repeated questions drive all of that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_protocol::{GroupId, NodeId};
+
+use super::index::Anchor;
+use crate::env::MS;
+use crate::feed::SECOND_NS;
+use crate::feed::link::Link;
+use crate::feed::message::{Answer, Message};
+use crate::services::Services;
+
+const RESEND_NS: u64 = 250 * MS;
+/// A result holds for this long, and a search that no reader asks for is given up after it.
+const LIFETIME_NS: u64 = SECOND_NS;
+/// A node that drops segments as fast as it learns of others' finds ever later holes. It gives up after this many.
+const SETBACKS_MAX: u32 = 3;
+
+struct Search {
+    hole: Anchor,
+    awaited: BTreeSet<NodeId>,
+    /// When it last sent or received anything.
+    active_ns: u64,
+    setbacks: u32,
+}
+
+#[derive(Default)]
+pub(super) struct Searches(BTreeMap<GroupId, Search>);
+
+impl Searches {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Looks for the segments from `position` up to `hole`. Returns the answer for the reader that needs them.
+    pub(super) fn seek(
+        &mut self,
+        cx: &Services<'_>,
+        link: &mut Link,
+        log: GroupId,
+        position: u64,
+        hole: Anchor,
+    ) -> Answer {
+        let (mut setbacks, now_ns) = (0, cx.now_ns());
+        let mut send = |search: &mut Search| {
+            search.active_ns = now_ns;
+            let message = Message::ListSegments { log, position, anchor: search.hole };
+            search.awaited.iter().for_each(|node| link.send(*node, message.clone(), Vec::new()));
+        };
+        if let Some(search) = self.0.get_mut(&log) {
+            search.awaited.retain(|node| cx.is_alive(*node));
+            if !search.awaited.is_empty() {
+                if now_ns >= search.active_ns + RESEND_NS {
+                    send(search);
+                }
+                return Answer::NotYet;
+            }
+            if search.hole == hole || search.setbacks >= SETBACKS_MAX {
+                return Answer::Trimmed;
+            }
+            setbacks = search.setbacks + u32::from(hole > search.hole);
+        }
+        let nodes = cx.roster().nodes().iter().map(crate::Member::node_id);
+        let awaited: BTreeSet<_> = nodes.filter(|node| *node != cx.id() && cx.is_alive(*node)).collect();
+        if awaited.is_empty() {
+            return Answer::Trimmed;
+        }
+        let mut search = Search { hole, awaited, active_ns: now_ns, setbacks };
+        send(&mut search);
+        self.0.insert(log, search);
+        Answer::NotYet
+    }
+
+    /// Takes a node's answer. Returns whether it was awaited. One node that has the segment ends the search.
+    pub(super) fn accept(
+        &mut self,
+        from: NodeId,
+        log: GroupId,
+        hole: Anchor,
+        has_it: bool,
+        now_ns: u64,
+    ) -> bool {
+        let Some(search) = self.0.get_mut(&log).filter(|it| it.hole == hole && it.awaited.contains(&from))
+        else {
+            return false;
+        };
+        search.awaited.retain(|node| *node != from && !has_it);
+        search.active_ns = now_ns;
+        true
+    }
+
+    /// Makes the next question search again, because the index has lost segments.
+    pub(super) fn forget(&mut self, log: GroupId) {
+        self.0.remove(&log);
+    }
+
+    pub(super) fn expire(&mut self, now_ns: u64) {
+        self.0.retain(|_, search| now_ns < search.active_ns + LIFETIME_NS);
+    }
+}
