@@ -2,6 +2,7 @@
 //!
 //! It has its own threads and connection, so that the status goes on while the export waits for either side.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use serde::Serialize;
 
 use super::Options;
 use super::keyspaces::Keyspaces;
-use crate::feeds::{Error, Source};
+use crate::feeds::{Error, Source, copy_reader_name};
 use crate::host::channel::{Receiver, RecvTimeoutError, Sender, channel};
 use crate::host::{Instant, thread};
 use crate::import::progress::Phase;
@@ -80,6 +81,8 @@ struct Position {
 struct Board {
     status: Status,
     position: Option<Position>,
+    /// The keyspaces for which the reader of a copy may be stored.
+    copy_selections: BTreeSet<String>,
     /// Those that the target has.
     keyspaces: Keyspaces,
     /// When the lag was last asked for.
@@ -145,6 +148,7 @@ pub(super) enum ReaderEnd {
 
 pub(super) struct Monitor {
     board: Arc<Mutex<Board>>,
+    copy_reader: String,
     end: Sender<ReaderEnd>,
     /// Closes when the reader's thread ends.
     ended: Receiver<()>,
@@ -174,7 +178,7 @@ impl Monitor {
                 thread::sleep(INTERVAL);
             }
         });
-        Monitor { board, end, ended }
+        Monitor { board, copy_reader: copy_reader_name(&reader_name(options)), end, ended }
     }
 
     /// Prints a new phase at once.
@@ -197,6 +201,16 @@ impl Monitor {
         board.status.full_copies += 1;
         (board.status.phase, board.status.copied_changes) = (Phase::Copying, 0);
         board.show();
+    }
+
+    /// Makes the cluster keep the changes from now on, until the target has a cursor again.
+    pub(super) fn retain_changes(&self, source: &mut Source, selection: &str) -> Result<(), Error> {
+        lock(&self.board).copy_selections.insert(selection.to_owned());
+        match source.save(selection, &self.copy_reader, "$") {
+            // The copy then has only as much time as the feed's memory gives it.
+            Err(Error::Refused(_)) => Ok(()),
+            result => result,
+        }
     }
 
     pub(super) fn record_copied(&self, changes: usize) {
@@ -252,17 +266,29 @@ impl Reader {
             let end = ends.recv_timeout(if is_first { INTERVAL / 10 } else { INTERVAL });
             let position = lock(board).position.clone();
             match end {
-                Ok(ReaderEnd::Forget) => return self.forget(),
-                Ok(ReaderEnd::Save) => return position.iter().for_each(|position| self.save(position)),
+                Ok(ReaderEnd::Forget) => self.forget(),
+                Ok(ReaderEnd::Save) => position.iter().for_each(|position| _ = self.save(position)),
                 Err(RecvTimeoutError::Disconnected) => return,
-                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Timeout) => {
+                    let Some(position) = position else { continue };
+                    self.measure(&position, board);
+                    if self.save(&position) && lock(board).position.is_some() {
+                        self.forget_copy(board);
+                    }
+                    is_first = false;
+                    continue;
+                }
             }
-            if let Some(position) = position {
-                self.measure(&position, board);
-                self.save(&position);
-                is_first = false;
-            }
+            return self.forget_copy(board);
         }
+    }
+
+    fn forget_copy(&mut self, board: &Mutex<Board>) {
+        let (mut selections, name) =
+            (std::mem::take(&mut lock(board).copy_selections), copy_reader_name(&self.name));
+        selections
+            .retain(|selection| matches!(self.source.forget(selection, &name), Err(Error::Unavailable(_))));
+        lock(board).copy_selections.append(&mut selections);
     }
 
     /// The lag is unknown while the source has a keyspace that the target does not follow.
@@ -282,34 +308,42 @@ impl Reader {
         board.measured_at = Some(asked_at);
     }
 
-    fn save(&mut self, Position { selection, cursor }: &Position) {
-        if self.saved.as_ref() != Some(selection) {
+    /// Returns whether the cursor is stored.
+    fn save(&mut self, Position { selection, cursor }: &Position) -> bool {
+        let is_new = self.saved.as_ref() != Some(selection);
+        if is_new {
             self.forget();
-            self.forget_others(selection);
             self.saved = Some(selection.clone());
         }
-        let command: [&[u8]; 5] =
-            [b"FEED", b"SAVE", selection.as_bytes(), self.name.as_bytes(), cursor.as_bytes()];
-        if let Err(error @ Error::Refused(_)) = self.source.call(&command)
+        let result = self.source.save(selection, &self.name, cursor);
+        if let Err(error @ Error::Refused(_)) = &result
             && !error.is_gap()
             && !std::mem::replace(&mut self.has_warned, true)
         {
-            note(format!("warning: the lag is not in the cluster's metrics: {error}"));
+            note(format!(
+                "warning: the cluster neither shows the lag nor keeps unread changes on disk: {error}"
+            ));
         }
+        if is_new {
+            self.forget_others(selection);
+        }
+        result.is_ok()
     }
 
-    /// An earlier process may have left the name stored for other keyspaces, where its lag would only grow.
+    /// An earlier process may have left the reader of a copy, or the name stored for other keyspaces. Their lag would only grow.
     fn forget_others(&mut self, selection: &str) {
         let Ok(readers) = self.source.call(&[b"FEED", b"READERS"]) else { return };
-        let own = items(&readers).iter().filter(|reader| text(field(reader, "name")) == self.name);
-        for other in own.map(|reader| text(field(reader, "keyspaces"))).filter(|other| other != selection) {
-            _ = self.source.call(&[b"FEED", b"FORGET", other.as_bytes(), self.name.as_bytes()]);
+        for reader in items(&readers) {
+            let (name, keyspaces) = (text(field(reader, "name")), text(field(reader, "keyspaces")));
+            if (name == self.name && keyspaces != selection) || name == copy_reader_name(&self.name) {
+                _ = self.source.forget(&keyspaces, &name);
+            }
         }
     }
 
     fn forget(&mut self) {
         if let Some(selection) = self.saved.take() {
-            _ = self.source.call(&[b"FEED", b"FORGET", selection.as_bytes(), self.name.as_bytes()]);
+            _ = self.source.forget(&selection, &self.name);
         }
     }
 }

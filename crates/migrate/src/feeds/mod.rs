@@ -66,6 +66,13 @@ impl From<Error> for Failure {
     }
 }
 
+/// The named reader that a follower has during a copy of all keys, so that the cluster keeps the changes since its start.
+///
+/// The follower's own reader cannot do that: its lag would be 0 although the keys are still missing.
+pub(crate) fn copy_reader_name(own_name: &str) -> String {
+    format!("copy-{own_name}")
+}
+
 /// A row of `FEED INFO`.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Keyspace {
@@ -194,6 +201,16 @@ impl Source {
         let words = ["FEED", "READ", selection].into_iter().chain(CatchUp::BARRIER_ARGUMENTS);
         let batch: Batch = self.fetch(&words.map(str::as_bytes).collect::<Vec<_>>())?;
         Ok((keyspaces, batch.cursor))
+    }
+
+    /// Stores the cursor of a named reader.
+    pub(crate) fn save(&mut self, selection: &str, name: &str, cursor: &str) -> Result<(), Error> {
+        self.call(&["FEED", "SAVE", selection, name, cursor].map(str::as_bytes)).map(drop)
+    }
+
+    /// Deletes a named reader, if it exists.
+    pub(crate) fn forget(&mut self, selection: &str, name: &str) -> Result<(), Error> {
+        self.call(&["FEED", "FORGET", selection, name].map(str::as_bytes)).map(drop)
     }
 
     pub(crate) fn lag(&mut self, selection: &str, cursor: &str) -> Result<Lag, Error> {

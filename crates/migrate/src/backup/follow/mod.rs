@@ -18,7 +18,7 @@ use keypact_backup::internal::{Encoding, Protection, Series};
 use serde_json::json;
 
 use self::report::Report;
-use self::tail::Halt;
+use self::tail::{Halt, StoredCursor};
 use self::target::{Claim, Followed, NO_FEED, Target};
 use super::session::Error;
 use super::summary::Summary;
@@ -51,6 +51,13 @@ pub struct Options {
     pub json: bool,
 }
 
+/// A full backup in progress.
+struct Next {
+    thread: JoinHandle<Result<Followed, Error>>,
+    claim: Claim,
+    stored: StoredCursor,
+}
+
 struct Follower<'a> {
     options: &'a Options,
     source: Source,
@@ -58,8 +65,7 @@ struct Follower<'a> {
     target: Arc<Target>,
     report: Report,
     current: Option<Followed>,
-    /// The full backup in progress.
-    next: Option<(JoinHandle<Result<Followed, Error>>, Claim)>,
+    next: Option<Next>,
     last_number: u64,
     /// No full backup starts before this.
     not_before: Instant,
@@ -107,6 +113,7 @@ pub fn run(
     while !follower.step(request.time())? {
         thread::sleep(POLL);
     }
+    follower.report.forget_copy(&mut follower.source);
     Ok(())
 }
 
@@ -124,9 +131,11 @@ impl Follower<'_> {
     /// Returns whether the command is done. `signalled_at` is the time of the request to finish.
     fn step(&mut self, signalled_at: Option<Instant>) -> Result<bool, Failure> {
         let must_stop = signalled_at.is_some();
-        if let Some((next, _)) = self.next.take_if(|(next, _)| next.is_finished()) {
-            let taken =
-                next.join().map_err(|_| Failure::cannot("the thread of the full backup has panicked"))?;
+        if let Some(next) = self.next.take_if(|next| next.thread.is_finished()) {
+            let taken = next
+                .thread
+                .join()
+                .map_err(|_| Failure::cannot("the thread of the full backup has panicked"))?;
             self.on_full(taken, must_stop)?;
         }
         let mut last_copy = None;
@@ -142,7 +151,7 @@ impl Follower<'_> {
                 (current.began.elapsed(), signalled_at.is_some_and(|time| current.was_taken_after(time)));
             match current.tail.catch_up() {
                 // A restore would choose a full backup that is getting its manifest, so that one must catch up too.
-                Ok(_) if self.next.as_ref().is_some_and(|(_, claim)| !claim.make()) => return Ok(false),
+                Ok(_) if self.next.as_ref().is_some_and(|next| !next.claim.make()) => return Ok(false),
                 Ok(status) => {
                     status
                         .map(|status| self.report.stopped(&status, &current.copies, &mut self.source))
@@ -167,9 +176,15 @@ impl Follower<'_> {
             }
             self.last_number += 1;
             let (target, number) = (Arc::clone(&self.target), self.last_number);
-            let (source, claim) = (self.source.duplicate(), Claim::default());
-            let own = claim.clone();
-            self.next = Some((thread::spawn(move || target.take_full(number, source, &own)), claim));
+            let (source, claim, stored) =
+                (self.source.duplicate(), Claim::default(), StoredCursor::default());
+            let (own_claim, own_stored) = (claim.clone(), stored.clone());
+            let thread = thread::spawn(move || target.take_full(number, source, &own_claim, own_stored));
+            self.next = Some(Next { thread, claim, stored });
+        }
+        // Otherwise the backup's own reader is about as far.
+        if let Some(next) = self.next.as_ref().filter(|_| self.current.is_none()) {
+            self.report.retain_changes(&next.stored.get(), &mut self.source);
         }
         if let Some(current) = &self.current
             && let Some(status) = current.tail.status()

@@ -12,7 +12,7 @@ use super::copies::Copies;
 use super::tail::Status;
 use crate::backup::time;
 use crate::failure::Failure;
-use crate::feeds::{Error, Source};
+use crate::feeds::{Error, Source, copy_reader_name};
 use crate::host::Instant;
 use crate::output::{counted, note, progress_bar, say, say_json};
 
@@ -28,6 +28,9 @@ pub(super) struct Report {
     reader: Option<String>,
     saved_cursor: String,
     save_due: Instant,
+    /// Whether the reader of a copy may be stored, which an earlier process may have left too, and when it is saved next.
+    may_have_copy_reader: bool,
+    copy_due: Instant,
     line: ProgressBar,
     due: Instant,
     line_due: Instant,
@@ -57,7 +60,17 @@ impl Report {
     pub(super) fn new(target: &OsStr, json: bool) -> Report {
         let (reader, now) = (Some(reader_name(target)), Instant::now());
         let line = ProgressBar::hidden();
-        Report { json, reader, saved_cursor: String::new(), save_due: now, line, due: now, line_due: now }
+        Report {
+            json,
+            reader,
+            saved_cursor: String::new(),
+            save_due: now,
+            may_have_copy_reader: true,
+            copy_due: now,
+            line,
+            due: now,
+            line_due: now,
+        }
     }
 
     /// Makes room for other output on a terminal.
@@ -129,16 +142,35 @@ impl Report {
         }))
     }
 
-    /// The reader only shows the lag, so the backup does not depend on it.
+    /// Makes the cluster keep the changes after the cursor of a full backup in progress, if that has one yet.
+    pub(super) fn retain_changes(&mut self, cursor: &str, source: &mut Source) {
+        let is_due = !cursor.is_empty() && Instant::now() >= self.copy_due;
+        let Some(name) = self.reader.as_ref().filter(|_| is_due) else { return };
+        (self.may_have_copy_reader, self.copy_due) = (true, Instant::now() + INTERVAL);
+        _ = source.save("*", &copy_reader_name(name), cursor);
+    }
+
+    /// Deletes the reader that [`Report::retain_changes`] has stored.
+    pub(super) fn forget_copy(&mut self, source: &mut Source) {
+        let Some(name) = self.reader.as_ref().filter(|_| self.may_have_copy_reader) else { return };
+        self.may_have_copy_reader =
+            matches!(source.forget("*", &copy_reader_name(name)), Err(Error::Unavailable(_)));
+        self.copy_due = Instant::now();
+    }
+
+    /// Without the reader the backup is just as complete, but it can fall only as far behind as the feeds' memory reaches.
     fn save(&mut self, status: &Status, source: &mut Source) {
         let is_due = status.cursor != self.saved_cursor || Instant::now() >= self.save_due;
         let Some(name) = self.reader.as_ref().filter(|_| is_due) else { return };
-        match source.call(&[b"FEED", b"SAVE", b"*", name.as_bytes(), status.cursor.as_bytes()]) {
-            Ok(_) => {
-                (self.saved_cursor, self.save_due) = (status.cursor.clone(), Instant::now() + SAVE_INTERVAL)
+        match source.save("*", name, &status.cursor) {
+            Ok(()) => {
+                (self.saved_cursor, self.save_due) = (status.cursor.clone(), Instant::now() + SAVE_INTERVAL);
+                self.forget_copy(source);
             }
             Err(error @ Error::Refused(_)) if error.has_code("NOPERM") => {
-                note(format!("warning: the metrics will not show this backup's lag: {error}"));
+                note(format!(
+                    "warning: the cluster neither shows this backup's lag nor keeps unread changes on disk: {error}"
+                ));
                 self.reader = None;
             }
             Err(_) => {}

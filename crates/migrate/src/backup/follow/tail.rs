@@ -95,6 +95,20 @@ impl Shared {
     }
 }
 
+/// The cursor up to which a tail has stored the feed, for another thread to read. It is empty before the tail starts.
+#[derive(Clone, Default)]
+pub(super) struct StoredCursor(Arc<Mutex<String>>);
+
+impl StoredCursor {
+    pub(super) fn get(&self) -> String {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set(&self, cursor: &str) {
+        cursor.clone_into(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+}
+
 /// A running thread.
 pub(super) struct Tail {
     shared: Arc<Shared>,
@@ -103,13 +117,21 @@ pub(super) struct Tail {
 
 impl Tail {
     /// `keyspaces` and `swaps` are those of the full backup.
-    pub(super) fn start(source: Source, appender: Appender, keyspaces: Vec<Keyspace>, swaps: u64) -> Tail {
+    pub(super) fn start(
+        source: Source,
+        appender: Appender,
+        keyspaces: Vec<Keyspace>,
+        swaps: u64,
+        stored: StoredCursor,
+    ) -> Tail {
+        stored.set(&appender.position().cursor);
         let shared = Arc::new(Shared::default());
         let reader = FeedReader {
             source,
             cursor: appender.position().cursor.clone(),
             appender,
             shared: Arc::clone(&shared),
+            stored,
             buffer: Vec::new(),
             due: Instant::now(),
             transactions: 0,
@@ -180,6 +202,7 @@ struct FeedReader {
     source: Source,
     appender: Appender,
     shared: Arc<Shared>,
+    stored: StoredCursor,
     /// The entries of the next file, and the cursor after them.
     buffer: Vec<u8>,
     cursor: String,
@@ -316,6 +339,7 @@ impl FeedReader {
         self.due = Instant::now() + FILE_INTERVAL;
         let appended = self.appender.append(&self.buffer, &self.cursor, complete_ms);
         appended.map_err(|error| Halt::Failed(error.into()))?;
+        self.stored.set(&self.cursor);
         self.buffer.clear();
         self.buffer.shrink_to(2 * FILE_BYTES);
         let (cursor, complete_ms) = (self.cursor.clone(), self.appender.position().complete_ms);

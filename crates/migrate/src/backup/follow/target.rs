@@ -10,7 +10,7 @@ use keypact_node::backup::FORMAT;
 use keypact_resp::ErrorReply;
 
 use super::copies::Copies;
-use super::tail::Tail;
+use super::tail::{StoredCursor, Tail};
 use crate::backup::layout::has_feed;
 use crate::backup::session::{Error, Session};
 use crate::backup::{full, time};
@@ -96,7 +96,13 @@ impl Target {
             (Some(feed), Some(encoding), Ok(Some(position))) => {
                 note(format!("resuming {name} from {}", time::show(position.complete_ms.max(feed.time_ms))));
                 let appender = backup.into_appender(encoding, position);
-                let tail = Tail::start(source, appender, manifest.keyspaces.clone(), feed.swaps);
+                let tail = Tail::start(
+                    source,
+                    appender,
+                    manifest.keyspaces.clone(),
+                    feed.swaps,
+                    StoredCursor::default(),
+                );
                 let copies = Copies::new(
                     number,
                     &manifest,
@@ -122,8 +128,14 @@ impl Target {
     }
 
     /// The feed is added from the start, since it may not retain the changes of a whole full backup.
-    pub(super) fn take_full(&self, number: u64, source: Source, claim: &Claim) -> Result<Followed, Error> {
-        let taken = self.try_full(number, source, claim);
+    pub(super) fn take_full(
+        &self,
+        number: u64,
+        source: Source,
+        claim: &Claim,
+        stored: StoredCursor,
+    ) -> Result<Followed, Error> {
+        let taken = self.try_full(number, source, claim, stored);
         // After any other failure of the files, they may be complete or another writer's.
         if taken.as_ref().is_err_and(|error| !matches!(error, Error::Files(_))) {
             self.series.delete(number).ok();
@@ -131,7 +143,13 @@ impl Target {
         taken
     }
 
-    fn try_full(&self, number: u64, source: Source, claim: &Claim) -> Result<Followed, Error> {
+    fn try_full(
+        &self,
+        number: u64,
+        source: Source,
+        claim: &Claim,
+        stored: StoredCursor,
+    ) -> Result<Followed, Error> {
         let (began, location) = (Instant::now(), self.series.location(number, true)?);
         let mut writer = Writer::encoded(&location, FORMAT, &self.encoding)?;
         writer.set_created_ms(host::wall_ms());
@@ -150,7 +168,7 @@ impl Target {
         }
         // A gossip partition's snapshot can be as old as the request for it.
         let complete_ms = start.time_ms.saturating_sub(began.elapsed().as_millis() as u64);
-        let tail = Tail::start(source, appender, keyspaces.clone(), start.swaps);
+        let tail = Tail::start(source, appender, keyspaces.clone(), start.swaps, stored);
         let finished = full::copy(&mut session, &mut writer, &keyspaces, self.rate).and_then(|keys| {
             match claim.make() {
                 true => Ok(writer.finish(keyspaces, keys)?),

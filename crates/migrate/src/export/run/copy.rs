@@ -102,6 +102,8 @@ impl Run<'_> {
     /// Returns the feed's cursor. It commits only between keys, so a collection is whole unless it exceeds one transaction.
     fn scan(&mut self) -> Result<String, Stop> {
         let (selection, mut scan_cursor) = (self.selection(), "0".to_owned());
+        let monitor = self.monitor;
+        self.ask(|source| monitor.retain_changes(source, &selection))?;
         loop {
             let (selection, cursor) = (selection.as_bytes(), scan_cursor.as_bytes());
             let scan: [&[u8]; 7] = [b"FEED", b"SCAN", selection, cursor, b"ALLKEYS", b"COUNT", SCAN_COUNT];
