@@ -127,6 +127,14 @@ fn draw_relocations<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, rando
     setup.disks.iter_mut().for_each(|disk| disk.aimed_faults = faults);
 }
 
+/// Gives the nodes room for the changes that named readers need: mostly ample, and sometimes a few segments or none. It leaves the
+/// generator as it is, so that the seeds without small feeds do not depend on it.
+fn draw_feed_disks<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &Random) {
+    let mut own = random.clone().fork().fork();
+    let sizes: &[u64] = if own.chance(750_000) { &[1 << 30] } else { &[0, 200 << 10, 1 << 20, 1 << 30] };
+    setup.configs.iter_mut().for_each(|(options, _)| options.feed_disk_bytes = own.pick(sizes));
+}
+
 /// The share of the administrator's requests that relocate keys. With none, groups live long enough for long histories.
 fn draw_relocation_ppm(random: &mut Random) -> u32 {
     random.pick(&[0, 200_000, 400_000, 700_000])

@@ -221,6 +221,9 @@ impl Process for ClusterProcess {
             counters.add("key-evicted", statistics.evicted);
             counters.add("field-expired", statistics.expired_fields);
         }
+        let retention = self.node().feed_retention();
+        counters.add("feed-bytes-read-from-disk", retention.read_bytes);
+        counters.add("feed-bytes-fetched", retention.fetched_bytes);
         let memory = self.node().memory_report();
         counters.add("snapshot-reloaded", memory.reloads);
         counters.add("checkpoint-for-memory", memory.forced_checkpoints);

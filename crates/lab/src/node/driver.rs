@@ -2,13 +2,14 @@
 //!
 //! A disk job writes when it begins and syncs when it ends, so a crash between the two meets the log in the middle of a write.
 
+mod feed_files;
 mod jobs;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use keypact_coordination::raft;
-use keypact_node::internal::{Invalidation, TrackingOptions};
+use keypact_node::internal::{FeedFileRequest, Invalidation, TrackingOptions};
 use keypact_node::{
     Event, LogEvent, Member, Node, NodeIo, NodeOptions, NodeRecovery, PeerFrame, Roster, SessionId,
 };
@@ -23,6 +24,7 @@ use crate::node::disk::NodeDisk;
 use crate::node::logins::Logins;
 use crate::node::process::{NodeReply, NodeRequest};
 use crate::node::workers::Workers;
+use feed_files::FeedDisk;
 use jobs::Alarm;
 
 /// The place of a connection's first push; later ones count up from it. A pushed error ends the connection.
@@ -47,6 +49,7 @@ enum Job {
     RaiseFormat(u32),
     BeginPurge,
     FinishPurge,
+    FeedFiles,
 }
 
 #[derive(Debug)]
@@ -89,6 +92,7 @@ pub(crate) struct World {
     incoming: Vec<CheckpointWriter<MemoryDisk>>,
     /// The checkpoint of each group that is being sent, so that it stays while a newer one comes.
     readers: BTreeMap<GroupId, CheckpointReader<MemoryFile>>,
+    feed_files: FeedDisk,
     jobs: VecDeque<(u64, Job)>,
     next_token: u64,
     /// Peers whose address it knows; as the server, it reaches nobody else.
@@ -157,6 +161,7 @@ fn recover(
         writers: Vec::new(),
         incoming: Vec::new(),
         readers: BTreeMap::new(),
+        feed_files: FeedDisk::new(disk.memory().clone()),
         jobs: VecDeque::new(),
         next_token: 0,
         links: node.roster().nodes().iter().map(Member::node_id).collect(),
@@ -191,6 +196,9 @@ impl NodeDriver {
         let (node, world) = recover(options, wal, disk, seed, context.now_ns)?;
         let mut driver = NodeDriver { node, world, connections: BTreeMap::new(), logins: Logins::default() };
         driver.step(Event::Start, context);
+        if let Some(found) = driver.world.feed_files.found() {
+            driver.step(Event::FeedFiles(found), context);
+        }
         Ok(driver)
     }
 
@@ -334,6 +342,7 @@ impl NodeDriver {
                 self.world.wal.finish_purge().ok()?;
                 Some(Event::PurgeFinished)
             }
+            Some((_, Job::FeedFiles)) => Some(Event::FeedFiles(self.world.feed_files.finish_one())),
             // Its group was deleted.
             None => None,
         };
@@ -477,6 +486,11 @@ impl NodeIo for World {
 
     fn checkpoint_delete(&mut self, group: GroupId) {
         self.job(Job::Checkpoint(CheckpointJob::Delete(group)), DiskWork::Checkpoint { bytes: 4_096 });
+    }
+
+    fn feed_files(&mut self, request: FeedFileRequest) {
+        let work = self.feed_files.ask(request);
+        self.job(Job::FeedFiles, work);
     }
 
     fn raise_format(&mut self, version: u32) {

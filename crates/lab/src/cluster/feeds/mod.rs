@@ -37,7 +37,7 @@ type FeedClients = Driver<FeedWorkload>;
 const WRITERS: usize = 3;
 const READERS: usize = 4;
 
-const SOMETIMES: [&str; 23] = [
+const SOMETIMES: [&str; 24] = [
     "mirror-compared",
     "total-checked",
     "completeness-checked",
@@ -55,6 +55,7 @@ const SOMETIMES: [&str; 23] = [
     "cursor-across-merge",
     "cursor-across-finished-alter",
     "gap-behind-retention",
+    "feed-bytes-read-from-disk",
     "gap-after-restart",
     "loss-reported",
     "scan-during-writes",
@@ -167,6 +168,7 @@ impl Scenario for FeedsScenario {
             }
             (options.quiesce_after_ms, options.command_timeout_ms) = (100, 4_000);
         }
+        super::draw_feed_disks(&mut setup, random);
         // All clocks are set back together, so that the partitions rebase their times.
         if !is_calm && random.chance(50_000) {
             let lasts_ms = random.between(4_000, 6_000);

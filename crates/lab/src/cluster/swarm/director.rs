@@ -32,7 +32,7 @@ impl SwarmDirector {
     pub(super) fn new(shared: &Shared, random: &mut Random) -> SwarmDirector {
         let stage = &mut *shared.borrow_mut();
         let mut missing: BTreeMap<_, _> =
-            stage.has(Feature::Feeds).then(|| (0, "FEED 8mb".to_owned())).into_iter().collect();
+            stage.has(Feature::Feeds).then(|| (0, stage.feed_option().to_owned())).into_iter().collect();
         for at in 1..stage.keyspaces.len() {
             if !stage.keyspaces[at].is_in_default {
                 missing.insert(at, stage.draw_policy(at, random));

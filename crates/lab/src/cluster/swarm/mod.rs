@@ -55,7 +55,7 @@ const HOUR_MS: u64 = 3_600_000;
 const ABANDONED_BACKUP_NS: u64 = 130 * SECOND_NS;
 
 /// The counters of checks that must have had something to check.
-const CHECKED: [&str; 8] = [
+const CHECKED: [&str; 10] = [
     "backup-read-checked",
     "backup-total-checked",
     "reset-checked",
@@ -64,6 +64,8 @@ const CHECKED: [&str; 8] = [
     "cached-value-confirmed",
     "cache-size-checked",
     "feed-filtered",
+    "feed-bytes-read-from-disk",
+    "feed-bytes-fetched",
 ];
 
 static SOMETIMES: LazyLock<Vec<&'static str>> =
@@ -91,6 +93,8 @@ const FOCUSES: [&[Feature]; 3] = [
 const FOCUSED_PPM: u32 = 150_000;
 /// A follower makes a seed much slower, so each is rarer than the other features.
 const FOLLOWER_PPM: u32 = 120_000;
+/// Of the seeds with feeds, these have such small ones that readers depend on the changes on disk.
+const SMALL_FEEDS_PPM: u32 = 350_000;
 
 fn draw_focus(random: &mut Random) -> Vec<Feature> {
     let mut features = random.pick(&FOCUSES).to_vec();
@@ -282,6 +286,7 @@ impl Scenario for SwarmScenario {
         let is_focused = random.chance(FOCUSED_PPM);
         let features = if is_focused { draw_focus(random) } else { draw_features(random) };
         let (swarm, mut stage) = draw_faults(features, is_focused, random);
+        stage.has_small_feeds = stage.has(Feature::Feeds) && random.clone().fork().chance(SMALL_FEEDS_PPM);
         stage.keyspaces = draw_keyspaces(&stage, random);
         let (geography, loses_disks) = (stage.geography.clone(), stage.loses_disks);
         let (is_upgrading, clock_error_ms) = (stage.has(Feature::Upgrade), stage.clock_error_ms);
@@ -313,6 +318,7 @@ impl Scenario for SwarmScenario {
                 options.location = geography.location(options.config.id).clone();
             }
         }
+        super::draw_feed_disks(&mut setup, random);
         let Setup { swarm, configs, disks, clients, observer } = setup;
         let clocks = ClockWatch::new(Shared::clone(clients.director().stage()), &disks);
         let peers = PeerWatch(Shared::clone(clients.director().stage()));

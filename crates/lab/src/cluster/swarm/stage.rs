@@ -125,6 +125,8 @@ pub(super) struct Stage {
     /// No operation begins once the faults have ended, and the final checks wait for those that are running.
     pub(super) have_faults_ended: bool,
     pub(super) running_operations: u32,
+    /// Whether the feeds hold only a few changes in memory.
+    pub(super) has_small_feeds: bool,
     /// Whether a request was sent that starts a feed again.
     pub(super) may_restart_feeds: bool,
     /// Whether a partition's clock was rebased before the upgrade, so that its feed has not repeated its times.
@@ -252,6 +254,10 @@ impl Stage {
         Ok(has_succeeded)
     }
 
+    pub(super) fn feed_option(&self) -> &'static str {
+        if self.has_small_feeds { "FEED 4kb" } else { "FEED 8mb" }
+    }
+
     /// Draws the options of a policy that fits the keyspace's class.
     pub(super) fn draw_policy(&mut self, at: usize, random: &mut Random) -> String {
         let replication = match self.keyspaces[at].class {
@@ -274,7 +280,7 @@ impl Stage {
             replication.draw_options(self.loses_disks, random)
         );
         if self.has(Feature::Feeds) && self.keyspaces[at].class != Class::Convergent {
-            options += " FEED 8mb";
+            options += &format!(" {}", self.feed_option());
         }
         if self.has(Feature::Eviction) && self.keyspaces[at].class == Class::Cache {
             options += &format!(

@@ -1,11 +1,12 @@
 //! Readers that copy whole keyspaces from their change feeds, with the keys of all other workloads. Client 0 adds writes of every type.
 //! Some readers are named, so that a drop of one of their keyspaces closes it first. In some seeds all readers are *watchers*: they block
-//! at the same node for only some keys, so that they share one read.
+//! at the same node for only some keys, so that they share one read. Where feeds are small, the other readers are named and slow, and
+//! so get their changes from the nodes' disks.
 //!
 //! | property | must hold |
 //! |---|---|
 //! | `mirror-accepts` | Redis would accept each change |
-//! | `gap-has-cause` | `FEEDGAP` and `FEEDLOST` need a scan, the cache, or a request that starts a feed again |
+//! | `gap-has-cause` | `FEEDGAP` and `FEEDLOST` need a scan, the cache, small feeds, or a request that starts a feed again |
 //! | `mirror-equals-store` | finally the mirror equals a fresh scan; so do its times, unless a clock was rebased before the upgrade |
 
 use keypact_checker::internal::Mirror;
@@ -39,6 +40,8 @@ struct Reader {
     keyspaces: String,
     has_cache: bool,
     is_named: bool,
+    /// It falls behind what the feeds hold in memory. A name of its own makes the nodes keep the rest on disk.
+    slow_name: Option<String>,
     /// The `MATCH` option of a watcher, or nothing.
     filter: String,
     scan: Option<Scan>,
@@ -60,7 +63,7 @@ fn apply(mirror: &mut Mirror, changes: &[Change]) -> Result<(), Violation> {
 }
 
 impl Reader {
-    fn start(stage: &Stage, is_watcher: bool, random: &mut Random) -> Reader {
+    fn start(stage: &Stage, index: usize, is_watcher: bool, random: &mut Random) -> Reader {
         let mut keyspaces: Vec<_> =
             stage.keyspaces.iter().filter(|each| each.class != Class::Convergent).collect();
         if is_watcher {
@@ -74,6 +77,7 @@ impl Reader {
             keyspaces: keyspaces.iter().map(|each| &*each.name).collect::<Vec<_>>().join(","),
             has_cache: keyspaces.iter().any(|each| each.class == Class::Cache),
             is_named: random.chance(150_000),
+            slow_name: (stage.has_small_feeds && !is_watcher).then(|| format!("slow{index}")),
             filter: if is_watcher { format!("MATCH {}", random.pick(&PATTERNS)) } else { String::new() },
             ..Reader::default()
         };
@@ -89,6 +93,18 @@ impl Reader {
     fn commands(&self, random: &mut Random) -> Vec<String> {
         let Reader { keyspaces, filter, .. } = self;
         match (&self.scan, &self.copy) {
+            (Some(Scan { cursor, .. }), None)
+                if let Some(name) = self.slow_name.as_ref().filter(|_| cursor == "0") =>
+            {
+                vec![format!("FEED SAVE {keyspaces} {name} $"), format!("FEED SCAN {keyspaces} 0 COUNT 20")]
+            }
+            (None, Some((cursor, _))) if let Some(name) = &self.slow_name => {
+                let count = random.pick(&[3, 20, 1_000]);
+                vec![
+                    format!("FEED SAVE {keyspaces} {name} {cursor}"),
+                    format!("FEED READ {keyspaces} {cursor} COUNT {count}"),
+                ]
+            }
             (Some(Scan { cursor, .. }), _) => {
                 vec![format!("FEED SCAN {keyspaces} {cursor} {filter} COUNT {}", random.pick(&[20, 1_000]))]
             }
@@ -112,7 +128,8 @@ impl Reader {
             // The keyspace may be in `default`, or the node may not know it yet.
             "NOFEED" => {}
             "FEEDGAP" | "FEEDLOST" => {
-                let has_cause = self.scan.is_some() || self.has_cache || stage.may_restart_feeds;
+                let has_cause =
+                    self.scan.is_some() || self.has_cache || stage.has_small_feeds || stage.may_restart_feeds;
                 require(has_cause, "gap-has-cause", || format!("{error:?} for {}", self.keyspaces))?;
             }
             _ => return Err(unexpected(&Value::Error(error.clone()))),
@@ -191,7 +208,7 @@ impl Workload for Mirrors {
             None => self.generation.draw(client.random),
             Some(reader) => {
                 if reader.keyspaces.is_empty() {
-                    *reader = Reader::start(&stage, self.has_watchers, client.random);
+                    *reader = Reader::start(&stage, client.index, self.has_watchers, client.random);
                 }
                 reader.commands(client.random)
             }
@@ -221,11 +238,13 @@ impl Workload for Mirrors {
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
         match client.index.checked_sub(1).map(|at| &self.readers[at]) {
-            None => think_ns(client, 100).filter(|_| !client.is_healed()),
+            None => think_ns(client, if self.stage.borrow().has_small_feeds { 20 } else { 100 })
+                .filter(|_| !client.is_healed()),
             Some(reader) if reader.is_finished => None,
             Some(reader) if reader.scan.is_some() && reader.differs_since_ns.is_none() => {
                 think_ns(client, 30)
             }
+            Some(Reader { slow_name: Some(_), .. }) if !client.is_healed() => think_ns(client, 3_000),
             Some(_) if self.has_watchers && !client.is_healed() => think_ns(client, 30),
             Some(_) => Some(client.random.between(1, SECOND_NS / 3)),
         }
