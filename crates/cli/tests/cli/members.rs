@@ -379,6 +379,28 @@ fn a_fourth_node_comes_leads_and_a_founder_goes() {
     });
 }
 
+/// A second process for it would fail, and its own removal would later move the directory of the node that has taken the id.
+#[test]
+fn a_removed_node_that_is_slow_to_stop_is_not_started_again() {
+    let folder = Folder::new("slow-to-stop");
+    let dir = folder.path("data");
+    let mut up = Up::start(&dir, free_port(), &[]);
+    let order = |up: &Up, words: &[&str]| {
+        let output = node(up, &dir, 1, words);
+        assert!(output.status.success(), "{}", text(&output.stderr));
+    };
+    order(&up, &["add"]);
+    signal(up.pid(0), rustix::process::Signal::STOP);
+    order(&up, &["remove", "1"]);
+    eventually("it is asked to stop", || up.stderr().contains("node 1 was removed from the cluster"));
+    // Starting this one takes a look at all directories.
+    order(&up, &["add", "--id", "5"]);
+    signal(up.pid(0), rustix::process::Signal::CONT);
+    eventually("its directory is put aside", || dir.join("removed-node-1-life-1").is_dir());
+    let said = up.stop();
+    assert!(!said.contains("node 1 was added"), "{said}");
+}
+
 /// Each refusal says why, ends with exit code 1, and changes nothing.
 #[test]
 fn orders_that_can_not_be_are_refused() {

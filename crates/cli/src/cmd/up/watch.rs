@@ -296,9 +296,11 @@ impl<'a> Watch<'a> {
         // What can't be looked at now is looked at again, and is no reason to stop those that serve.
         let Ok(folders) = cluster::node_folders(self.dir) else { return };
         for folder in folders {
-            let known = (0..self.fleet.places().len())
-                .any(|index| !self.fleet.is_retired(index) && self.fleet.place(index).folder == folder);
-            if known {
+            // A removed node keeps its directory until its process has ended.
+            let is_in_use = |index| !self.fleet.is_retired(index) || self.fleet.pid(index).is_some();
+            if (0..self.fleet.places().len())
+                .any(|index| is_in_use(index) && self.fleet.place(index).folder == folder)
+            {
                 continue;
             }
             // A folder that is still being written, or is no node's, is no reason to stop those that serve.
