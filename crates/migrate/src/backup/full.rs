@@ -11,7 +11,7 @@ use super::layout::uses_gossip;
 use super::progress::Progress;
 use super::session::{self, Error, Session};
 use crate::host::{Instant, thread};
-use crate::link::{info_field, items, text};
+use crate::link::{field, info_field, integer, items, text};
 use crate::output::note;
 
 /// `None` if the server does not know the command, or the user may not run it.
@@ -28,20 +28,36 @@ pub fn cluster_id(session: &mut Session) -> Result<String, Error> {
     Ok(info_field(&info, "keypact_cluster_id").unwrap_or_default().to_owned())
 }
 
-/// Call this once snapshots of the keyspaces have begun. They have not waited for the gossip writes of nodes that are unreachable.
-pub(crate) fn warn_of_unreachable_nodes(session: &mut Session, keyspaces: &[Keyspace]) -> Result<(), Error> {
+/// Names the nodes whose gossip writes the session's snapshots have not waited for. Call this once those have begun.
+pub(crate) fn warn_of_unheard_nodes(session: &mut Session, keyspaces: &[Keyspace]) -> Result<(), Error> {
     let gossip: Vec<&str> =
         keyspaces.iter().filter(|each| uses_gossip(each)).map(|each| &*each.name).collect();
     if gossip.is_empty() {
         return Ok(());
     }
+    let warn = |address: &str, state: &str, names: String| {
+        note(format!(
+            "warning: node {address} {state}, so the copy lacks any writes to {names} that only this node has"
+        ))
+    };
+    let info = optional(session, &[b"BACKUP", b"INFO"])?.unwrap_or(Value::Null);
+    if let Value::Array(nodes) = field(&info, "unheard_nodes") {
+        for node in nodes {
+            let state = if integer(field(node, "edge")) == Some(1) {
+                "is an edge, for which no backup waits"
+            } else {
+                "is unreachable"
+            };
+            let names: Vec<String> = items(field(node, "keyspaces")).iter().map(text).collect();
+            warn(&text(field(node, "address")), state, names.join(", "));
+        }
+        return Ok(());
+    }
+    // An earlier release shows only the nodes whose connection has failed.
     let nodes = optional(session, &[b"CLUSTER", b"NODES"])?.as_ref().map(text).unwrap_or_default();
     let unreachable = nodes.lines().filter(|line| line.split(' ').any(|word| word == "disconnected"));
     for address in unreachable.filter_map(|line| line.split([' ', '@']).nth(1)) {
-        note(format!(
-            "warning: node {address} is unreachable, so the copy lacks any writes to {} that only this node has",
-            gossip.join(", ")
-        ));
+        warn(address, "is unreachable", gossip.join(", "));
     }
     Ok(())
 }
@@ -52,7 +68,7 @@ pub fn begin(
     writer: &mut Writer<'_>,
 ) -> Result<(Vec<Keyspace>, Option<FeedStart>), Error> {
     let keyspaces = session::keyspaces(&session.call(&[b"BACKUP", b"BEGIN", FORMAT.as_bytes()])?)?;
-    warn_of_unreachable_nodes(session, &keyspaces)?;
+    warn_of_unheard_nodes(session, &keyspaces)?;
     let cut = optional(session, &[b"BACKUP", b"CURSOR"])?.unwrap_or(Value::Null);
     let [cursor @ Value::Bulk(_), Value::Integer(time_ms), Value::Integer(swaps), ..] = items(&cut) else {
         return Ok((keyspaces, None));

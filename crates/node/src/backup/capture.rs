@@ -65,6 +65,8 @@ pub(super) struct Capture {
     /// The newest catalog that any node reported. An older one might lack a keyspace.
     catalog_index: u64,
     versions: Versions,
+    /// The gossip replicas that the survey has not heard from. The snapshots may lack writes that only those have.
+    unheard: BTreeSet<(GroupId, NodeId)>,
     /// The partitions that are not read to their end.
     parts: BTreeMap<GroupId, Part>,
     /// How many attempts each replica has made fail. A deposed leader may go on claiming its role, but passes no read barrier.
@@ -93,6 +95,7 @@ impl Capture {
             swap_revision: 0,
             catalog_index: 0,
             versions: Versions::default(),
+            unheard: BTreeSet::new(),
             parts: BTreeMap::new(),
             failures: BTreeMap::new(),
             unsent: BytesMut::new(),
@@ -170,6 +173,9 @@ impl Capture {
         self.has_transactions = self.groups.iter().any(|group| !layout::is_gossip(cx.catalog(), *group));
         (self.parts, self.versions) = Default::default();
         self.swap_revision = cx.catalog().swap_revision();
+        let gossip = self.groups.iter().filter(|group| layout::is_gossip(cx.catalog(), **group));
+        let gossip = gossip.filter_map(|group| cx.catalog().group(*group));
+        self.unheard = gossip.flat_map(|group| group.replicas.iter().map(|it| (group.id, it.node))).collect();
         let mut questions = to_replicas(cx, &self.groups, &|_| Question::Position);
         // An edge may disconnect at any time, or have weeks of writes to send. It is asked only where no other replica runs.
         let is_dependable = |node| node == cx.id() || !cx.catalog().is_edge(node);
@@ -222,6 +228,26 @@ impl Capture {
         Value::Array(vec![cursor.map_or(Value::Null, Value::bulk), time_ms, swaps])
     }
 
+    /// For each member whose gossip writes may be missing: its id, its address, whether it is an edge, and the keyspaces.
+    pub(super) fn describe_unheard(&self, cx: &Services<'_>) -> Value {
+        let catalog = cx.catalog();
+        let describe = |member: &crate::Member| {
+            let groups = self.unheard.iter().filter(|(_, node)| *node == member.node_id());
+            let names: BTreeSet<&String> = groups
+                .filter_map(|(group, _)| Some(&catalog.keyspace(catalog.group(*group)?.keyspace)?.name))
+                .collect();
+            let fields = [
+                ("node", Value::Integer(member.id as i64)),
+                ("address", Value::bulk(member.resp.clone())),
+                ("edge", Value::Integer(catalog.is_edge(member.node_id()).into())),
+                ("keyspaces", Value::Array(names.iter().map(|name| Value::bulk((*name).clone())).collect())),
+            ];
+            (!names.is_empty())
+                .then(|| Value::Map(fields.map(|(name, value)| (Value::bulk(name), value)).into()))
+        };
+        Value::Array(catalog.nodes().iter().filter_map(describe).collect())
+    }
+
     fn retry(&mut self, cx: &Services<'_>, reason: String) {
         self.enter(Phase::Pause, Questions::new());
         self.deadline_ns = cx.now_ns() + PAUSE_NS;
@@ -266,6 +292,7 @@ impl Capture {
             Answer::Position { leads, catalog_index, version } => {
                 self.catalog_index = self.catalog_index.max(catalog_index);
                 self.versions.merge(group, version);
+                self.unheard.remove(&(group, from));
                 if leads {
                     self.on_leader(cx, group, from);
                 }

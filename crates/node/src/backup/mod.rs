@@ -66,7 +66,10 @@ impl Backups {
         let reply = match command.spec().name {
             "backup|help" => describe::help("backup"),
             _ if !cx.catalog().supports(Feature::Backups) => errors::needs_upgrade(),
-            "backup|info" => info(cx),
+            "backup|info" => match self.jobs.get(&session) {
+                Some((Job::Backup(capture), _)) => info(cx, Some(capture)),
+                _ => info(cx, None),
+            },
             "backup|catalog" => catalog_since(cx, command.argument(2).unwrap_or_default()),
             "backup|cursor" => match self.jobs.get(&session) {
                 Some((Job::Backup(capture), _)) => capture.cursor.clone(),
@@ -239,7 +242,7 @@ fn catalog_since(cx: &Services<'_>, known: &[u8]) -> Value {
     Value::Array(reply)
 }
 
-fn info(cx: &Services<'_>) -> Value {
+fn info(cx: &Services<'_>, backup: Option<&Capture>) -> Value {
     let catalog = cx.catalog();
     let nodes = catalog.nodes().iter().filter(|member| !catalog.topology().is_draining(member.node_id()));
     // A keyspace that is being adopted is one of the relocations.
@@ -258,5 +261,6 @@ fn info(cx: &Services<'_>) -> Value {
         ("value_limit", Value::Integer(cx.options().config.value_limit_bytes as i64)),
         ("keyspaces", layout::to_value(keyspaces)),
     ];
-    Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
+    let unheard = backup.map(|capture| ("unheard_nodes", capture.describe_unheard(cx)));
+    Value::Map(fields.into_iter().chain(unheard).map(|(name, value)| (Value::bulk(name), value)).collect())
 }
