@@ -11,6 +11,7 @@ use crate::link::{bytes, field, items, text};
 use crate::output::note;
 
 pub const DEFAULT_SIZE: &str = "64mb";
+const CHANGE_POLL: Duration = Duration::from_millis(250);
 /// What happens to the keys of a keyspace without a feed.
 const CONSEQUENCE: &str = "only copied periodically";
 
@@ -62,7 +63,7 @@ impl FeedOffer {
                 continue;
             };
             let failed = |error| Failure::cannot(format!("cannot turn on the feed of {name}: {error}"));
-            enable_feed(source, name, size).map_err(failed)?;
+            enable_feed_after_change(source, name, size).map_err(failed)?;
             note(format!("turned on the feed of {name}, with {size} per partition"));
         }
         Ok(list(source)?)
@@ -130,6 +131,24 @@ pub(crate) fn gossip_keyspaces(source: &mut Source) -> Result<Option<Vec<String>
     };
     let rows = items(&list).iter().filter(|row| bytes(field(row, "replication")) == b"gossip");
     Ok(Some(rows.map(|row| text(field(row, "name"))).collect()))
+}
+
+/// A feed cannot begin while its keyspace is being altered or split, so this waits for that to end.
+fn enable_feed_after_change(source: &mut Source, name: &str, size: &str) -> Result<(), Error> {
+    let mut has_said = false;
+    loop {
+        match enable_feed(source, name, size) {
+            Err(Error::Refused(reply)) if reply.message.contains(" is in progress") => {
+                if !std::mem::replace(&mut has_said, true) {
+                    note(format!(
+                        "waiting for a change of {name} to end before its feed is turned on; see KEYSPACE MOVES"
+                    ));
+                }
+                host::thread::sleep(CHANGE_POLL);
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Returns once the node that answers lists the feed.
