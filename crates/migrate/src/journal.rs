@@ -4,10 +4,12 @@
 //! the other arrives, and the key tells whether a try without a reply did.
 
 use std::io;
+use std::time::Duration;
 
 use keypact_node::internal::NodeBug;
 use keypact_resp::Value;
 
+use super::host::Instant;
 use super::link::{Link, Pipeline, bytes, error_in, permanent};
 
 /// The error of a try that had no effect, because the key changed after it was read.
@@ -28,13 +30,15 @@ pub(super) struct Journal {
     pub(super) key: Vec<u8>,
     /// The value that this process wrote last.
     pub(super) stored: Vec<u8>,
+    /// The shortest time in which the key was read.
+    pub(super) round_trip: Option<Duration>,
     /// Otherwise the key's keyspace has no transactions, and there are no commands to commit with it.
     is_transactional: bool,
 }
 
 impl Journal {
     pub(super) fn new(link: Link, database: u64, key: Vec<u8>, is_transactional: bool) -> Journal {
-        Journal { link, database, key, stored: Vec::new(), is_transactional }
+        Journal { link, database, key, stored: Vec::new(), round_trip: None, is_transactional }
     }
 
     /// Runs `SWAPDB` once, and leaves the key where it is. After an error, the databases may or may not be swapped.
@@ -56,7 +60,10 @@ impl Journal {
         }
         // As a write, this is never answered by a stale replica.
         commands.push(&[b"GETEX", &self.key]);
-        Ok(self.link.require_all(self.database, &commands)?.remove(commands.count - 1))
+        let began = Instant::now();
+        let value = self.link.require_all(self.database, &commands)?.remove(commands.count - 1);
+        self.round_trip = self.round_trip.into_iter().chain([began.elapsed()]).min();
+        Ok(value)
     }
 
     /// Replaces the value that [`Journal::watch`] has just read. That aborts any transaction that an earlier run left in flight.

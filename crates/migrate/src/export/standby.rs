@@ -29,6 +29,9 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const REDIS_CAPACITY: (usize, usize) = (1 << 22, 384 << 20);
 /// Commands and bytes at which a copy commits. Each commit waits for two round trips, and blocks the target while it runs.
 const COPY_BATCH: (usize, usize) = (50_000, 4 << 20);
+/// For each such time in the target's round trip, a copy puts one more of those into a commit, up to the limit.
+const ROUND_TRIP_PER_BATCH: Duration = Duration::from_millis(10);
+const BATCHES_MAX: usize = 8;
 const QUEUED_PAGES: usize = 64;
 
 /// Some keys of the target, with their database. `None` follows the last.
@@ -44,13 +47,6 @@ pub(super) struct Batch {
     pub(super) keys: Vec<(u64, Bytes)>,
     /// Whether a full batch is committed in parts. Otherwise [`Standby::push`] fails.
     pub(super) is_divisible: bool,
-}
-
-impl Batch {
-    /// Whether a copy should commit it.
-    pub(super) fn is_large(&self) -> bool {
-        self.commands.count >= COPY_BATCH.0 || self.commands.bytes.len() >= COPY_BATCH.1
-    }
 }
 
 pub(super) struct Standby {
@@ -243,9 +239,26 @@ impl Standby {
         Ok(())
     }
 
+    /// The most commands and bytes in one transaction of the target.
+    fn capacity(&self) -> (usize, usize) {
+        if self.server.cluster_id.is_some() { capacity(&self.layout) } else { REDIS_CAPACITY }
+    }
+
+    /// Whether a copy should commit the batch. A distant target gets larger ones, so that the copy does not mostly wait.
+    pub(super) fn has_large_batch(&self) -> bool {
+        let further =
+            self.journal.round_trip.unwrap_or_default().div_duration_f64(ROUND_TRIP_PER_BATCH) as usize;
+        // Half of the capacity leaves room to finish the last key.
+        let limit = |usual: usize, capacity: usize| {
+            (usual * (1 + further).min(BATCHES_MAX)).min(capacity / 2).max(usual)
+        };
+        let (queued, (max_commands, max_bytes)) = (&self.batch.commands, self.capacity());
+        queued.count >= limit(COPY_BATCH.0, max_commands)
+            || queued.bytes.len() >= limit(COPY_BATCH.1, max_bytes)
+    }
+
     fn make_room(&mut self, bytes: usize) -> Result<(), Stop> {
-        let (max_commands, max_bytes) =
-            if self.server.cluster_id.is_some() { capacity(&self.layout) } else { REDIS_CAPACITY };
+        let (max_commands, max_bytes) = self.capacity();
         let queued = &self.batch.commands;
         if queued.count == 0 || (queued.count < max_commands && queued.bytes.len() + bytes <= max_bytes) {
             return Ok(());

@@ -110,7 +110,7 @@ impl Run<'_> {
             let page: ScanPage = self.ask(|source| source.fetch(&scan))?;
             let (whole, last) = split_at_last_key(&page.changes);
             self.add(whole)?;
-            if !whole.is_empty() && self.standby.batch.is_large() {
+            if !whole.is_empty() && self.standby.has_large_batch() {
                 self.standby.commit()?;
             }
             self.add(last)?;
@@ -138,7 +138,7 @@ impl Run<'_> {
                     return Err(permanent("the thread that lists the target's keys has panicked").into());
                 }
             }
-            if self.standby.batch.is_large() {
+            if self.standby.has_large_batch() {
                 self.standby.commit()?;
             }
             if read_at.elapsed() >= READ_INTERVAL {
