@@ -65,20 +65,18 @@ fn read_header(file: &impl File, offset: u64, file_bytes: u64) -> io::Result<Opt
     Ok(is_whole.then(|| (label.into(), body)))
 }
 
-/// The feed files of a data directory, by number. Blocks are addressed by their index in a file.
+/// The feed files of a data directory, by number. Blocks are addressed by their index in a file. No file is kept open.
 #[derive(Debug)]
 pub struct FeedFiles<D: Disk> {
     disk: D,
     /// For each file that was scanned or created.
     bodies: BTreeMap<u64, Vec<Body>>,
-    /// The only file that can be appended to.
-    newest: Option<(u64, D::File)>,
 }
 
 impl<D: Disk> FeedFiles<D> {
     /// Reads nothing yet.
     pub fn new(disk: D) -> FeedFiles<D> {
-        FeedFiles { disk, bodies: BTreeMap::new(), newest: None }
+        FeedFiles { disk, bodies: BTreeMap::new() }
     }
 
     /// The numbers of the files that exist, in ascending order.
@@ -111,13 +109,12 @@ impl<D: Disk> FeedFiles<D> {
     /// # Errors
     /// The write has failed, or an earlier one to the same file has.
     pub fn append(&mut self, (number, index): (u64, usize), label: &[u8], body: &[u8]) -> io::Result<()> {
-        if index == 0 {
-            self.newest = Some((number, self.disk.create(&name_of(number))?));
-            self.bodies.insert(number, Vec::new());
+        let file =
+            if index == 0 { self.disk.create(&name_of(number)) } else { self.disk.open(&name_of(number)) }?;
+        let bodies = self.bodies.entry(number).or_default();
+        if bodies.len() != index {
+            return Err(damaged("the block before is missing"));
         }
-        let file = self.newest.as_ref().filter(|(newest, _)| *newest == number).map(|(_, file)| file);
-        let bodies = self.bodies.get_mut(&number).filter(|bodies| bodies.len() == index);
-        let (file, bodies) = file.zip(bodies).ok_or_else(|| damaged("the block before is missing"))?;
         let (offset, body_sum) = (bodies.last().map_or(0, |it| it.end()), checksum(body));
         let label_bytes = u32::try_from(label.len()).map_err(io::Error::other)?.to_le_bytes();
         let body_bytes = body.len() as u64;
@@ -152,7 +149,6 @@ impl<D: Disk> FeedFiles<D> {
     /// The file cannot be deleted.
     pub fn delete(&mut self, number: u64) -> io::Result<()> {
         self.bodies.remove(&number);
-        self.newest.take_if(|(newest, _)| *newest == number);
         match self.disk.remove(&name_of(number)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,

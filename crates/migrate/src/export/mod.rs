@@ -77,7 +77,10 @@ pub fn follow(
     on_start(request.clone())?;
     let monitor = Monitor::start(source.duplicate(), options);
     let run = Run::new(source, standby, &monitor, request, standing, offer.copy_every);
-    let obstacle = run.run(options.is_service).map_err(Failure::cannot)?;
+    let obstacle = run
+        .run(options.is_service)
+        .inspect_err(|_| monitor.end_reader(ReaderEnd::Keep))
+        .map_err(Failure::cannot)?;
     // The reader of a paused export stays, so that the cluster's health shows how far it falls behind.
     monitor.end_reader(if options.is_service { ReaderEnd::Save } else { ReaderEnd::Forget });
     if let Some(reason) = obstacle {

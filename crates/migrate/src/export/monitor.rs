@@ -139,8 +139,9 @@ fn lock(board: &Mutex<Board>) -> MutexGuard<'_, Board> {
     board.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What becomes of the named reader at the exit.
+/// What becomes of the named reader at the exit. That of a copy is deleted in any case.
 pub(super) enum ReaderEnd {
+    Keep,
     Save,
     /// Its lag would only grow.
     Forget,
@@ -165,6 +166,7 @@ impl Monitor {
             database: options.target.database,
             name: reader_name(options),
             saved: None,
+            may_have_others: false,
             has_warned: false,
         };
         let (measured, shown) = (Arc::clone(&board), Arc::downgrade(&board));
@@ -254,6 +256,8 @@ struct Reader {
     name: String,
     /// The keyspaces for which the name may be stored.
     saved: Option<String>,
+    /// Whether [`Reader::forget_others`] has yet to look.
+    may_have_others: bool,
     has_warned: bool,
 }
 
@@ -266,14 +270,20 @@ impl Reader {
             let end = ends.recv_timeout(if is_first { INTERVAL / 10 } else { INTERVAL });
             let position = lock(board).position.clone();
             match end {
+                Ok(ReaderEnd::Keep) => {}
                 Ok(ReaderEnd::Forget) => self.forget(),
-                Ok(ReaderEnd::Save) => position.iter().for_each(|position| _ = self.save(position)),
+                Ok(ReaderEnd::Save) => {
+                    if let Some(position) = position.filter(|position| self.save(position)) {
+                        self.forget_others(&position.selection, board);
+                    }
+                }
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {
                     let Some(position) = position else { continue };
                     self.measure(&position, board);
                     if self.save(&position) && lock(board).position.is_some() {
                         self.forget_copy(board);
+                        self.forget_others(&position.selection, board);
                     }
                     is_first = false;
                     continue;
@@ -310,10 +320,9 @@ impl Reader {
 
     /// Returns whether the cursor is stored.
     fn save(&mut self, Position { selection, cursor }: &Position) -> bool {
-        let is_new = self.saved.as_ref() != Some(selection);
-        if is_new {
+        if self.saved.as_ref() != Some(selection) {
             self.forget();
-            self.saved = Some(selection.clone());
+            (self.saved, self.may_have_others) = (Some(selection.clone()), true);
         }
         let result = self.source.save(selection, &self.name, cursor);
         if let Err(error @ Error::Refused(_)) = &result
@@ -324,18 +333,21 @@ impl Reader {
                 "warning: the cluster neither shows the lag nor keeps unread changes on disk: {error}"
             ));
         }
-        if is_new {
-            self.forget_others(selection);
-        }
         result.is_ok()
     }
 
     /// An earlier process may have left the reader of a copy, or the name stored for other keyspaces. Their lag would only grow.
-    fn forget_others(&mut self, selection: &str) {
-        let Ok(readers) = self.source.call(&[b"FEED", b"READERS"]) else { return };
+    fn forget_others(&mut self, selection: &str, board: &Mutex<Board>) {
+        let Some(Ok(readers)) = self.may_have_others.then(|| self.source.call(&[b"FEED", b"READERS"])) else {
+            return;
+        };
+        self.may_have_others = false;
         for reader in items(&readers) {
             let (name, keyspaces) = (text(field(reader, "name")), text(field(reader, "keyspaces")));
-            if (name == self.name && keyspaces != selection) || name == copy_reader_name(&self.name) {
+            if name == copy_reader_name(&self.name) {
+                // It goes with the next save, by when no copy needs it.
+                lock(board).copy_selections.insert(keyspaces);
+            } else if name == self.name && keyspaces != selection {
                 _ = self.source.forget(&keyspaces, &name);
             }
         }

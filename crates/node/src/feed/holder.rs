@@ -231,6 +231,10 @@ impl Holder {
                 let mut window =
                     Window { start: Point::default(), end, time_ms, is_moving, fences, frontier, floor: 0 };
                 match (wanted, history.log) {
+                    // The metrics ask often, and are not worth the load of a segment for its tag.
+                    (Start::At(place), _) if !ask.is_strict && chain.is_some() => {
+                        window.start.position = place.position
+                    }
                     (Start::At(place), _) => window.start = locate(&history, *place)?,
                     (_, None) => return Err(Answer::Trimmed.into()),
                     (Start::Oldest, Some(log)) => {

@@ -104,9 +104,9 @@ impl Lane {
         self.progress.position
     }
 
-    /// Where the next read starts. A dropped log has no such place, so that no segments on disk can bring it back during this call.
+    /// Where the next read starts.
     pub(super) fn place(&self) -> Place {
-        Place { position: if self.is_dropped { u64::MAX } else { self.fetched }, seen: self.seen }
+        Place { position: if self.is_dropped { Place::DROPPED } else { self.fetched }, seen: self.seen }
     }
 
     /// Whether it has fetched more than the reader has delivered.

@@ -56,6 +56,11 @@ pub(super) struct Place {
     pub(super) seen: Point,
 }
 
+impl Place {
+    /// The position in a retired log that the reader treats as empty, even if nodes still have it on disk.
+    pub(super) const DROPPED: u64 = u64::MAX;
+}
+
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Start {
     At(Place),
@@ -82,13 +87,12 @@ pub(super) enum Question {
 impl Question {
     /// The reader's position, if segments on disk can answer the question. Their headers do not name the participants of shares.
     pub(super) fn retained_position(&self) -> Option<u64> {
-        match self {
-            Question::Read { start: Start::At(from), .. } | Question::Find { from, .. } => {
-                Some(from.position)
-            }
-            Question::Settle { from, unreadable, .. } if unreadable.is_empty() => Some(from.position),
-            _ => None,
-        }
+        let from = match self {
+            Question::Read { start: Start::At(from), .. } | Question::Find { from, .. } => from,
+            Question::Settle { from, unreadable, .. } if unreadable.is_empty() => from,
+            _ => return None,
+        };
+        (from.position != Place::DROPPED).then_some(from.position)
     }
 }
 

@@ -196,6 +196,29 @@ fn a_reader_beyond_the_limit_gets_a_gap_and_then_costs_nothing() {
 }
 
 #[test]
+fn a_busy_keyspace_does_not_take_the_room_of_a_quiet_one() {
+    let (cluster, _) = &mut with_reader(1, "", 2 << 20);
+    ok(cluster, "KEYSPACE CREATE quiet FEED 4kb");
+    ok(cluster, "FEED SAVE quiet slow $");
+    (0..20).for_each(|n| ok(cluster, &format!("SET quiet:a {n:0500}")));
+    write(cluster, 0..300);
+    assert_eq!(refusal(cluster, "FEED READ k @slow"), "-FEEDGAP");
+    assert_eq!(parse(&cluster.call(1, 1, "FEED READ quiet @slow")).1.len(), 20);
+}
+
+#[test]
+fn a_leader_without_room_serves_its_reader_from_the_other_nodes() {
+    let (cluster, cursor) = &mut with_reader(3, "", AMPLE_BYTES);
+    let leader = leader(cluster);
+    cluster.nodes.get_mut(&leader).expect("it runs").set_disk_headroom(0);
+    for round in 0..8 {
+        let expected = write(cluster, round * 20..(round + 1) * 20);
+        assert_eq!(read_all(cluster, cursor, 1_000), expected);
+    }
+    assert_eq!(files(cluster)[leader as usize - 1], 0);
+}
+
+#[test]
 fn the_files_yield_to_a_disk_that_fills_up() {
     let (cluster, _) = &mut with_reader(1, "", AMPLE_BYTES);
     write(cluster, 0..100);

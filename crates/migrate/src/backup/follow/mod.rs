@@ -110,11 +110,14 @@ pub fn run(
         pause: PAUSE_MIN,
     };
     follower.prune();
-    while !follower.step(request.time())? {
-        thread::sleep(POLL);
-    }
+    let outcome = loop {
+        match follower.step(request.time()) {
+            Ok(false) => thread::sleep(POLL),
+            outcome => break outcome.map(drop),
+        }
+    };
     follower.report.forget_copy(&mut follower.source);
-    Ok(())
+    outcome
 }
 
 fn check_access(source: &mut Source) -> Result<(), Failure> {
@@ -182,8 +185,7 @@ impl Follower<'_> {
             let thread = thread::spawn(move || target.take_full(number, source, &own_claim, own_stored));
             self.next = Some(Next { thread, claim, stored });
         }
-        // Otherwise the backup's own reader is about as far.
-        if let Some(next) = self.next.as_ref().filter(|_| self.current.is_none()) {
+        if let Some(next) = &self.next {
             self.report.retain_changes(&next.stored.get(), &mut self.source);
         }
         if let Some(current) = &self.current

@@ -111,7 +111,9 @@ impl Report {
                 self.line_due = now + LINE_INTERVAL;
             }
         }
-        self.save(status, source);
+        if self.save(status, source) && !is_copying {
+            self.forget_copy(source);
+        }
         Ok(())
     }
 
@@ -159,13 +161,14 @@ impl Report {
     }
 
     /// Without the reader the backup is just as complete, but it can fall only as far behind as the feeds' memory reaches.
-    fn save(&mut self, status: &Status, source: &mut Source) {
+    /// Returns whether the cursor is stored.
+    fn save(&mut self, status: &Status, source: &mut Source) -> bool {
         let is_due = status.cursor != self.saved_cursor || Instant::now() >= self.save_due;
-        let Some(name) = self.reader.as_ref().filter(|_| is_due) else { return };
+        let Some(name) = self.reader.as_ref().filter(|_| is_due) else { return !is_due };
         match source.save("*", name, &status.cursor) {
             Ok(()) => {
                 (self.saved_cursor, self.save_due) = (status.cursor.clone(), Instant::now() + SAVE_INTERVAL);
-                self.forget_copy(source);
+                return true;
             }
             Err(error @ Error::Refused(_)) if error.has_code("NOPERM") => {
                 note(format!(
@@ -175,5 +178,6 @@ impl Report {
             }
             Err(_) => {}
         }
+        false
     }
 }

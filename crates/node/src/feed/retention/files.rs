@@ -1,12 +1,12 @@
 //! This node's feed files: what each holds, and how much disk space they take.
 //!
-//! The segments of all logs are appended to one file at a time, one per block. A file is only ever deleted whole.
+//! The segments of a keyspace's logs are appended to one file at a time, one per block. A file is only ever deleted whole.
 //!
 //! ```text
 //! label   keyspace, group, the segment's header
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use keypact_data::internal::feed::{Segment, SegmentHeader};
@@ -26,7 +26,8 @@ const CHARGE_BYTES_MIN: u64 = 16 << 10;
 pub(super) struct File {
     /// For each of its logs, the lowest and the highest position at which a segment ends.
     pub(super) ends: BTreeMap<GroupId, (u64, u64)>,
-    pub(super) keyspaces: BTreeSet<KeyspaceId>,
+    /// `None` if no block of it can be read.
+    pub(super) keyspace: Option<KeyspaceId>,
     blocks: usize,
     bytes: u64,
     charged_bytes: u64,
@@ -38,12 +39,12 @@ pub(super) struct Files {
     files: BTreeMap<u64, File>,
     /// Those of an earlier process that have yet to be scanned. The last is being scanned.
     unscanned: Vec<u64>,
-    /// The file to which segments are appended, and the number of the next one.
-    open: Option<u64>,
+    /// The file to which each keyspace's segments are appended.
+    open: BTreeMap<KeyspaceId, u64>,
     next_number: u64,
     bytes: u64,
     charged_bytes: u64,
-    /// The size of each segment that waits to be written, and their sum.
+    /// What each segment that waits to be written counts, and the sum of that.
     queue: VecDeque<u64>,
     queued_bytes: u64,
 }
@@ -83,9 +84,16 @@ impl Files {
         cx.options().feed_disk_bytes.min(room_bytes)
     }
 
-    /// The oldest file, while all together exceed the limit.
+    /// While all together exceed the limit, the oldest file of the keyspace that takes the most.
     pub(super) fn surplus(&self, limit_bytes: u64) -> Option<u64> {
-        self.files.keys().next().copied().filter(|_| self.charged_bytes > limit_bytes)
+        if self.charged_bytes <= limit_bytes {
+            return None;
+        }
+        let mut usage = BTreeMap::new();
+        for (number, file) in &self.files {
+            usage.entry(file.keyspace).or_insert((0, *number)).0 += file.charged_bytes;
+        }
+        usage.into_values().max().map(|(_, oldest)| oldest)
     }
 
     pub(super) fn numbers(&self, is_chosen: impl Fn(&File) -> bool) -> Vec<u64> {
@@ -133,7 +141,7 @@ impl Files {
             (self.files.entry(number).or_default(), header.end.position, header.len_bytes());
         let (lowest, highest) = file.ends.entry(log).or_insert((end, end));
         (*lowest, *highest) = (end.min(*lowest), end.max(*highest));
-        file.keyspaces.insert(keyspace);
+        file.keyspace = Some(keyspace);
         file.blocks += 1;
         file.bytes += bytes;
         file.charged_bytes += bytes.max(CHARGE_BYTES_MIN);
@@ -142,21 +150,24 @@ impl Files {
         (number, file.blocks - 1)
     }
 
-    /// The block can be read at once, because the driver keeps the order of requests.
+    /// The block can be read at once, because the driver keeps the order of requests. Until it is written, it counts as
+    /// `queued_bytes`.
     pub(super) fn append(
         &mut self,
         cx: &mut Services<'_>,
         keyspace: KeyspaceId,
         log: GroupId,
         Segment { header, records }: &Segment,
+        queued_bytes: u64,
     ) -> BlockAddress {
         let full_bytes = (self.limit_bytes(cx) / FILES_MIN).min(FILE_BYTES_MAX);
         let has_room = |number: &u64| self.files.get(number).is_some_and(|it| it.charged_bytes < full_bytes);
-        let number = self.open.filter(has_room).unwrap_or(self.next_number);
-        (self.open, self.next_number) = (Some(number), self.next_number.max(number + 1));
+        let number = self.open.get(&keyspace).copied().filter(has_room).unwrap_or(self.next_number);
+        self.open.insert(keyspace, number);
+        self.next_number = self.next_number.max(number + 1);
         let (address, label) = (self.add(number, keyspace, log, header), encode_label(keyspace, log, header));
-        self.queue.push_back(header.len_bytes());
-        self.queued_bytes += header.len_bytes();
+        self.queue.push_back(queued_bytes);
+        self.queued_bytes += queued_bytes;
         cx.ask_feed_files(FeedFileRequest::Append { address, label, body: records.clone() });
         address
     }
@@ -168,6 +179,7 @@ impl Files {
     /// Returns what the file has held, unless it was deleted before.
     pub(super) fn delete(&mut self, cx: &mut Services<'_>, number: u64) -> Option<File> {
         let file = self.files.remove(&number)?;
+        self.open.retain(|_, open| *open != number);
         self.bytes -= file.bytes;
         self.charged_bytes -= file.charged_bytes;
         cx.ask_feed_files(FeedFileRequest::Delete { file: number });

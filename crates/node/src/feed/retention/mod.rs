@@ -45,6 +45,8 @@ use crate::services::Services;
 const TICK_NS: u64 = SECOND_NS / 2;
 /// While this much waits for the disk, further segments are dropped.
 const QUEUED_BYTES_MAX: u64 = 256 << 20;
+/// What is trimmed at once counts at most this much there. One large record, or the feed of a retired group, does not show a slow disk.
+const BURST_BYTES_MAX: u64 = 16 << 20;
 /// After a failed write, segments are dropped for this long.
 const FAILURE_PAUSE_NS: u64 = SECOND_NS;
 const WARNING_PAUSE_NS: u64 = 60 * SECOND_NS;
@@ -125,7 +127,7 @@ impl Retention {
             return;
         }
         self.needs.refresh(cx);
-        // One entry can trim a whole feed, so the limit applies only to what was queued before.
+        let mut burst_bytes_left = BURST_BYTES_MAX;
         let is_behind = self.files.queued_bytes() >= QUEUED_BYTES_MAX || cx.now_ns() < self.failed_until_ns;
         for TrimmedSegments { keyspace, log, segments } in trimmed {
             let position = if is_excluded(cx, keyspace) { u64::MAX } else { self.needs.position(cx, log) };
@@ -134,7 +136,9 @@ impl Retention {
                 if is_behind {
                     self.warn(cx, "the disk does not keep up".to_owned());
                 } else if index.find_local(segment.header.end.into()).is_none() {
-                    let address = self.files.append(cx, keyspace, log, &segment);
+                    let queued_bytes = segment.header.len_bytes().min(burst_bytes_left);
+                    burst_bytes_left -= queued_bytes;
+                    let address = self.files.append(cx, keyspace, log, &segment, queued_bytes);
                     index.insert(segment.header, Location::Local(address));
                 }
             }
@@ -190,7 +194,7 @@ impl Retention {
 
     /// Deletes the files that have values of a keyspace whose `REGIONS` exclude this node. The purge of the log waits for that.
     pub(super) fn delete_excluded(&mut self, cx: &mut Services<'_>) {
-        for number in self.files.numbers(|file| file.keyspaces.iter().any(|id| is_excluded(cx, *id))) {
+        for number in self.files.numbers(|file| file.keyspace.is_some_and(|id| is_excluded(cx, id))) {
             self.purging.insert(number);
             self.delete(cx, number);
         }
@@ -268,7 +272,10 @@ impl Retention {
         self.collect(cx, Some(log));
         let hole = match self.indexes.get(&log).map_or(Err(anchor), |index| index.chain_end(position, anchor))
         {
-            Ok(end) => return Ok(end),
+            Ok(end) => {
+                self.searches.note_success(log);
+                return Ok(end);
+            }
             Err(_) if self.files.is_scanning() => return Err(Answer::NotYet),
             Err(_) if !self.is_wanted(cx) => return Err(Answer::Trimmed),
             Err(hole) => hole,

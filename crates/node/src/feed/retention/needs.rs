@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use keypact_protocol::GroupId;
 
+use crate::catalog::Table;
 use crate::feed::SECOND_NS;
 use crate::feed::cursor::{Cursor, Text};
 use crate::feed::plan::{Beginning, Plan};
@@ -13,14 +14,16 @@ use crate::services::Services;
 
 /// A cursor that has had a gap for this long needs nothing any more. A shorter gap may end when a node returns.
 const GAP_PATIENCE_NS: u64 = 30 * SECOND_NS;
-/// The positions are computed at most once in this time for each reader, however often the catalog changes.
+/// While readers only save their cursors, the positions are computed at most once in this time for each reader.
 const PAUSE_PER_READER_NS: u64 = 500_000;
 
 #[derive(Default)]
 pub(super) struct Needs {
     positions: BTreeMap<GroupId, u64>,
-    /// The catalog's applied index for which they hold.
-    computed_at: Option<u64>,
+    /// The catalog's applied index when they were computed.
+    applied_index: u64,
+    /// Its revision and its number of readers then. With others, the positions could lack a log.
+    shape: Option<(u64, usize)>,
     pause_until_ns: u64,
     /// The stored cursors that have a gap, and since when.
     gaps: BTreeMap<String, u64>,
@@ -41,28 +44,30 @@ impl Needs {
             self.gaps.extend(since_ns.map(|since_ns| (reader.cursor.clone(), since_ns)));
         }
         if !earlier.is_empty() {
-            self.computed_at = None;
+            self.shape = None;
         }
     }
 
-    fn is_current(&self, cx: &Services<'_>) -> bool {
-        self.computed_at == Some(cx.catalog().applied_index()) && !self.awaits_catalog
-    }
-
-    /// Returns whether the positions are current.
+    /// Call this before [`Needs::position`]. Returns whether the positions are known.
     pub(super) fn refresh(&mut self, cx: &mut Services<'_>) -> bool {
         self.awaits_catalog &= cx.catalog_confirmed_ns().is_none();
         if self.awaits_catalog {
             cx.confirm_catalog();
-        } else if !self.is_current(cx) && cx.now_ns() >= self.pause_until_ns {
-            self.compute(cx);
+            return false;
         }
-        self.is_current(cx)
+        let catalog = cx.catalog();
+        if self.shape.is_none() || self.applied_index != catalog.applied_index() {
+            let shape = Some((catalog.revision(), catalog.records(Table::FeedReaders).count()));
+            if core::mem::replace(&mut self.shape, shape) != shape || cx.now_ns() >= self.pause_until_ns {
+                self.compute(cx);
+            }
+        }
+        true
     }
 
     fn compute(&mut self, cx: &Services<'_>) {
         self.positions.clear();
-        (self.computed_at, self.pause_until_ns) = (Some(cx.catalog().applied_index()), cx.now_ns());
+        (self.applied_index, self.pause_until_ns) = (cx.catalog().applied_index(), cx.now_ns());
         for FeedReader { keyspaces, cursor, .. } in readers::stored(cx) {
             self.pause_until_ns += PAUSE_PER_READER_NS;
             if self.gaps.get(&cursor).is_some_and(|since_ns| cx.now_ns() >= since_ns + GAP_PATIENCE_NS) {
@@ -86,7 +91,7 @@ impl Needs {
     /// A segment that ends exactly there is needed too, because it may have the fence at which the log ends.
     pub(super) fn position(&self, cx: &Services<'_>, log: GroupId) -> u64 {
         // A relocation's target may take writes before this node has heard of the switch.
-        if !self.is_current(cx) || cx.catalog().topology().may_activate(log) {
+        if self.awaits_catalog || cx.catalog().topology().may_activate(log) {
             return 0;
         }
         self.positions.get(&log).copied().unwrap_or(u64::MAX)

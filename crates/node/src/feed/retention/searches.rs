@@ -17,7 +17,7 @@ use crate::services::Services;
 const RESEND_NS: u64 = 250 * MS;
 /// A result holds for this long, and a search that no reader asks for is given up after it.
 const LIFETIME_NS: u64 = SECOND_NS;
-/// A node that drops segments as fast as it learns of others' finds ever later holes. It gives up after this many.
+/// A node that drops segments as fast as it learns of others' finds ever later holes. It gives up after this many in a row.
 const SETBACKS_MAX: u32 = 3;
 
 struct Search {
@@ -91,6 +91,11 @@ impl Searches {
         search.awaited.retain(|node| *node != from && !has_it);
         search.active_ns = now_ns;
         true
+    }
+
+    /// Notes that a reader's chain was whole, so that the setbacks before did not keep it from reading.
+    pub(super) fn note_success(&mut self, log: GroupId) {
+        self.0.entry(log).and_modify(|search| search.setbacks = 0);
     }
 
     /// Makes the next question search again, because the index has lost segments.
