@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use keypact_coordination::two_phase_commit::TransactionId;
 use keypact_data::Partition;
 use keypact_data::internal::feed::{Log, Point};
 use keypact_protocol::{Bug, GroupId, NodeId};
@@ -228,27 +229,9 @@ impl Holder {
             Question::Read { start: wanted, max_bytes, fences } => {
                 let fences = fences.iter().map(|epoch| history.fence_position(*epoch)).collect();
                 let (end, time_ms, frontier) = (history.end_position(), None, Vec::new());
-                let mut window =
-                    Window { start: Point::default(), end, time_ms, is_moving, fences, frontier, floor: 0 };
-                match (wanted, history.log) {
-                    // The metrics ask often, and are not worth the load of a segment for its tag.
-                    (Start::At(place), _) if !ask.is_strict && chain.is_some() => {
-                        window.start.position = place.position
-                    }
-                    (Start::At(place), _) => window.start = locate(&history, *place)?,
-                    (_, None) => return Err(Answer::Trimmed.into()),
-                    (Start::Oldest, Some(log)) => {
-                        (window.start, window.floor) = (log.first(), log.last_fence_position(ask.lineage[0]));
-                        window.frontier = ids_of(log.dropped_transactions());
-                    }
-                    (Start::Now { .. }, Some(log)) => {
-                        window.start = start.unwrap_or(log.end());
-                        log.check(window.start.position, window.start)?;
-                        let mut frontier = log.committed_transactions().clone();
-                        frontier.extend(undecided.map(|(id, _)| id));
-                        window.frontier = ids_of(&frontier);
-                    }
-                }
+                let start = start.or(history.log.map(Log::end)).unwrap_or_default();
+                let mut window = Window { start, end, time_ms, is_moving, fences, frontier, floor: 0 };
+                choose_start(&mut window, &history, ask, *wanted, undecided.map(|(id, _)| id))?;
                 window.time_ms = history.time_at(window.start.position).or_else(|| next_time_ms(cx, ask));
                 let records = history.read(window.start.position, *max_bytes)?;
                 Ok((Answer::Window(Box::new(window)), records))
@@ -263,6 +246,36 @@ impl Holder {
             link.send(node, Message::Changed(group), Vec::new());
         }
     }
+}
+
+/// Sets where the window's records begin, and what a reader must know of a start that the leader has chosen. For [`Start::Now`], the
+/// window has its start already.
+fn choose_start(
+    window: &mut Window,
+    history: &History<'_>,
+    ask: &Ask,
+    wanted: Start,
+    undecided: impl Iterator<Item = TransactionId>,
+) -> Result<(), Obstacle> {
+    match (wanted, history.log) {
+        // The metrics ask often, and are not worth the load of a segment for its tag.
+        (Start::At(place), _) if !ask.is_strict && history.chain.is_some() => {
+            window.start = Point { position: place.position, tag: 0 }
+        }
+        (Start::At(place), _) => window.start = locate(history, place)?,
+        (_, None) => return Err(Answer::Trimmed.into()),
+        (Start::Oldest, Some(log)) => {
+            (window.start, window.floor) = (log.first(), log.last_fence_position(ask.lineage[0]));
+            window.frontier = ids_of(log.dropped_transactions());
+        }
+        (Start::Now { .. }, Some(log)) => {
+            log.check(window.start.position, window.start)?;
+            let mut frontier = log.committed_transactions().clone();
+            frontier.extend(undecided);
+            window.frontier = ids_of(&frontier);
+        }
+    }
+    Ok(())
 }
 
 fn locate(history: &History<'_>, place: Place) -> Result<Point, Obstacle> {

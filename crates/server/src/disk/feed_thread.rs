@@ -16,6 +16,8 @@ use super::Answer;
 pub(crate) struct FeedThread {
     requests: Option<Sender<FeedFileRequest>>,
     thread: Option<JoinHandle<()>>,
+    /// The files that existed at the start, until the node is told.
+    found: Vec<u64>,
 }
 
 fn carry_out(files: &mut FeedFiles<FileDisk>, request: FeedFileRequest) -> FeedFileEvent {
@@ -39,13 +41,9 @@ fn carry_out(files: &mut FeedFiles<FileDisk>, request: FeedFileRequest) -> FeedF
 }
 
 impl FeedThread {
-    /// Starts the thread. Also returns the event that tells the node of the existing files, if there are any.
-    pub(crate) fn spawn(
-        disk: FileDisk,
-        answers: mpsc::Sender<Answer>,
-    ) -> io::Result<(FeedThread, Option<Event>)> {
+    pub(crate) fn spawn(disk: FileDisk, answers: mpsc::Sender<Answer>) -> io::Result<FeedThread> {
         let (mut files, (requests, queue)) = (FeedFiles::new(disk), channel());
-        let found = Some(files.list()?).filter(|numbers| !numbers.is_empty());
+        let found = files.list()?;
         let run = move || {
             for request in queue {
                 // A node that stops no longer listens, but its last segments are still written.
@@ -53,8 +51,13 @@ impl FeedThread {
             }
         };
         let thread = std::thread::Builder::new().name("feed".to_owned()).spawn(run)?;
-        let event = found.map(|files| Event::FeedFiles(FeedFileEvent::Found { files }));
-        Ok((FeedThread { requests: Some(requests), thread: Some(thread) }, event))
+        Ok(FeedThread { requests: Some(requests), thread: Some(thread), found })
+    }
+
+    /// The event that tells the node of the existing files, if there are any.
+    pub(crate) fn take_found(&mut self) -> Option<Event> {
+        let files = std::mem::take(&mut self.found);
+        (!files.is_empty()).then_some(Event::FeedFiles(FeedFileEvent::Found { files }))
     }
 
     /// Queues a request. The node bounds their size.

@@ -13,3 +13,6 @@ pub(crate) use identity::read_identity;
 pub use identity::{Identity, identity_of, init, peek_identity};
 pub(crate) use log_thread::{LogFigures, LogThread, PurgeStep};
 pub(crate) use recovery::{Opened, recover};
+
+/// The threads that answer the node's own requests.
+pub(crate) type DiskThreads = (CheckpointThread, FeedThread);

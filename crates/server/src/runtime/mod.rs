@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use keypact_node::Node;
 use keypact_protocol::{Incarnation, NodeId};
-use keypact_storage::{FileDisk, Folder};
+use keypact_storage::{Checkpoints, FileDisk, Folder};
 use tokio::net::TcpListener;
 use tokio::runtime::{LocalOptions, LocalRuntime};
 use tokio::sync::{Notify, mpsc};
@@ -33,7 +33,7 @@ pub(crate) use world::World;
 use crate::access::Exposure;
 use crate::admin::http;
 use crate::disk::space::Usage;
-use crate::disk::{self, CheckpointThread, FeedThread, LogThread, Opened};
+use crate::disk::{self, CheckpointThread, DiskThreads, FeedThread, LogThread, Opened};
 use crate::io_threads::IoThreads;
 use crate::peer::{Credentials, Links};
 use crate::tls::Tls;
@@ -135,13 +135,8 @@ fn serve(
     let _saver = witness.spawn_saver().map_err(system("start the witness thread"))?;
     let (news, http_shutdown) = (Arc::new(Notify::new()), Shutdown::new());
     let log = LogThread::spawn(recovered.wal, news.clone()).map_err(system("start the log thread"))?;
-    let (answers, checkpoint_answers) = mpsc::channel(disk::ANSWERS);
-    let rate = settings.limits.checkpoint_bytes_per_second;
-    let checkpoints = CheckpointThread::spawn(checkpoints, folder, Some(directory.clone()), rate, answers)
-        .map_err(system("start the checkpoint thread"))?;
-    let (answers, feed_answers) = mpsc::channel(disk::ANSWERS);
-    let (feed_files, found_files) =
-        FeedThread::spawn(disk, answers).map_err(system("start the feed thread"))?;
+    let (threads, [checkpoint_answers, feed_answers]) =
+        spawn_disk_threads(checkpoints, folder, disk, &settings)?;
     let (questions, http_questions) = mpsc::channel(http::QUESTIONS);
     let (console, console_requests) = crate::admin::console::routes();
     tell_addresses(&listeners);
@@ -149,10 +144,9 @@ fn serve(
     let (workers, job_results) = Workers::new(&options);
     let io_threads = IoThreads::spawn(options.io_thread_count(), news.clone(), options.release_memory)
         .map_err(system("start the I/O threads"))?;
-    let threads = (checkpoints, feed_files);
     let world = World::new(node.id(), links, recovered.appender, threads, workers, io_threads, &options);
     let mut core = Core::new(node, identity, world, log, witness, settings, options);
-    core.inbox.extend(found_files);
+    core.inbox.extend(core.world.feed_files.take_found());
     core.tls.clone_from(&tls);
     core.set_initial_parameters();
     core.access.exposure = Exposure::new(&listeners, &core.access.users);
@@ -192,6 +186,22 @@ fn serve(
     let _ = http.join();
     result?;
     finish(Rc::into_inner(engine).expect("the tasks ended with the runtime").into_core())
+}
+
+/// Starts the checkpoint thread and the feed thread. Also returns the channels of their answers.
+fn spawn_disk_threads(
+    checkpoints: Checkpoints<FileDisk>,
+    folder: Folder<FileDisk>,
+    disk: FileDisk,
+    settings: &Settings,
+) -> Result<(DiskThreads, [mpsc::Receiver<disk::Answer>; 2]), ServeError> {
+    let (answers, checkpoint_answers) = mpsc::channel(disk::ANSWERS);
+    let (directory, rate) = (Some(settings.folder.clone()), settings.limits.checkpoint_bytes_per_second);
+    let checkpoints = CheckpointThread::spawn(checkpoints, folder, directory, rate, answers)
+        .map_err(system("start the checkpoint thread"))?;
+    let (answers, feed_answers) = mpsc::channel(disk::ANSWERS);
+    let feed_files = FeedThread::spawn(disk, answers).map_err(system("start the feed thread"))?;
+    Ok(((checkpoints, feed_files), [checkpoint_answers, feed_answers]))
 }
 
 fn finish(mut core: Core) -> Result<(Served, Vec<OwnedFd>), ServeError> {

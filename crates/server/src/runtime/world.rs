@@ -12,7 +12,7 @@ use super::Workers;
 use crate::Options;
 use crate::admin::console::Console;
 use crate::client::Clients;
-use crate::disk::{CheckpointThread, FeedThread, Job, PurgeStep};
+use crate::disk::{CheckpointThread, DiskThreads, FeedThread, Job, PurgeStep};
 use crate::io_threads::IoThreads;
 use crate::peer::Links;
 use crate::platform::clock;
@@ -29,7 +29,7 @@ pub(crate) struct World {
     pub(crate) console: Console,
     pub(super) appender: Appender,
     pub(super) checkpoints: CheckpointThread,
-    feed_files: FeedThread,
+    pub(super) feed_files: FeedThread,
     pub(crate) workers: Workers,
     /// When the node wants to be woken; `u64::MAX` for never.
     pub(super) wake_at_ns: u64,
@@ -49,7 +49,7 @@ impl World {
         node: NodeId,
         links: Links,
         appender: Appender,
-        (checkpoints, feed_files): (CheckpointThread, FeedThread),
+        (checkpoints, feed_files): DiskThreads,
         workers: Workers,
         io_threads: IoThreads,
         options: &Options,
