@@ -127,7 +127,7 @@ fn draw_relocations<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, rando
     setup.disks.iter_mut().for_each(|disk| disk.aimed_faults = faults);
 }
 
-/// Gives the nodes room for the changes that named readers need: mostly ample, and sometimes a few segments or none. It leaves the
+/// Gives the nodes disk space for the changes of named readers: mostly ample, and sometimes a few segments or none. It leaves the
 /// generator as it is, so that the seeds without small feeds do not depend on it.
 fn draw_feed_disks<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &Random) {
     let mut own = random.clone().fork().fork();

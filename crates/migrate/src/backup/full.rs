@@ -29,7 +29,7 @@ pub fn cluster_id(session: &mut Session) -> Result<String, Error> {
 }
 
 /// Names the nodes whose gossip writes the session's snapshots have not waited for. Call this once those have begun.
-pub(crate) fn warn_of_unheard_nodes(session: &mut Session, keyspaces: &[Keyspace]) -> Result<(), Error> {
+pub(crate) fn warn_of_skipped_nodes(session: &mut Session, keyspaces: &[Keyspace]) -> Result<(), Error> {
     let gossip: Vec<&str> =
         keyspaces.iter().filter(|each| uses_gossip(each)).map(|each| &*each.name).collect();
     if gossip.is_empty() {
@@ -41,7 +41,7 @@ pub(crate) fn warn_of_unheard_nodes(session: &mut Session, keyspaces: &[Keyspace
         ))
     };
     let info = optional(session, &[b"BACKUP", b"INFO"])?.unwrap_or(Value::Null);
-    if let Value::Array(nodes) = field(&info, "unheard_nodes") {
+    if let Value::Array(nodes) = field(&info, "skipped_nodes") {
         for node in nodes {
             let state = if integer(field(node, "edge")) == Some(1) {
                 "is an edge, for which no backup waits"
@@ -68,7 +68,7 @@ pub fn begin(
     writer: &mut Writer<'_>,
 ) -> Result<(Vec<Keyspace>, Option<FeedStart>), Error> {
     let keyspaces = session::keyspaces(&session.call(&[b"BACKUP", b"BEGIN", FORMAT.as_bytes()])?)?;
-    warn_of_unheard_nodes(session, &keyspaces)?;
+    warn_of_skipped_nodes(session, &keyspaces)?;
     let cut = optional(session, &[b"BACKUP", b"CURSOR"])?.unwrap_or(Value::Null);
     let [cursor @ Value::Bulk(_), Value::Integer(time_ms), Value::Integer(swaps), ..] = items(&cut) else {
         return Ok((keyspaces, None));

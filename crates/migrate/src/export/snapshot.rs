@@ -67,7 +67,7 @@ impl Snapshot {
         if keyspaces.iter().any(has_moved) || current.iter().any(has_gained_feed) {
             return Err(transient("the keyspaces have changed"));
         }
-        full::warn_of_unheard_nodes(&mut session, &current).map_err(transient)?;
+        full::warn_of_skipped_nodes(&mut session, &current).map_err(transient)?;
         let encoder = FileEncoder::new(FileFormat::Redis, |_| None, true);
         Ok(Some(Snapshot { session, encoder: Some(encoder), unread: Cursor::default() }))
     }

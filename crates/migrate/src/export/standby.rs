@@ -248,7 +248,7 @@ impl Standby {
     pub(super) fn has_large_batch(&self) -> bool {
         let further =
             self.journal.round_trip.unwrap_or_default().div_duration_f64(ROUND_TRIP_PER_BATCH) as usize;
-        // Half of the capacity leaves room to finish the last key.
+        // The other half of the capacity is for the rest of the last key.
         let limit = |usual: usize, capacity: usize| {
             (usual * (1 + further).min(BATCHES_MAX)).min(capacity / 2).max(usual)
         };

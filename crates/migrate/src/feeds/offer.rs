@@ -135,11 +135,11 @@ pub(crate) fn gossip_keyspaces(source: &mut Source) -> Result<Option<Vec<String>
 
 /// A feed cannot begin while its keyspace is being altered or split, so this waits for that to end.
 fn enable_feed_after_change(source: &mut Source, name: &str, size: &str) -> Result<(), Error> {
-    let mut has_said = false;
+    let mut has_reported = false;
     loop {
         match enable_feed(source, name, size) {
             Err(Error::Refused(reply)) if reply.message.contains(" is in progress") => {
-                if !std::mem::replace(&mut has_said, true) {
+                if !std::mem::replace(&mut has_reported, true) {
                     note(format!(
                         "waiting for a change of {name} to end before its feed is turned on; see KEYSPACE MOVES"
                     ));

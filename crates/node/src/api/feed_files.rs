@@ -5,7 +5,7 @@ use bytes::Bytes;
 /// A file's number, and the index of a block in that file.
 pub type BlockAddress = (u64, usize);
 
-/// A driver carries these out in order, and answers each with one [`FeedFileEvent`].
+/// A driver executes these in order, and answers each with one [`FeedFileEvent`].
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "the variants explain their fields")]
 pub enum FeedFileRequest {

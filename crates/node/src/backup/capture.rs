@@ -65,8 +65,8 @@ pub(super) struct Capture {
     /// The newest catalog that any node reported. An older one might lack a keyspace.
     catalog_index: u64,
     versions: Versions,
-    /// The gossip replicas that the survey has not heard from. The snapshots may lack writes that only those have.
-    unheard: BTreeSet<(GroupId, NodeId)>,
+    /// The gossip replicas that have not answered the survey. The snapshots may lack writes that only those have.
+    skipped: BTreeSet<(GroupId, NodeId)>,
     /// The partitions that are not read to their end.
     parts: BTreeMap<GroupId, Part>,
     /// How many attempts each replica has made fail. A deposed leader may go on claiming its role, but passes no read barrier.
@@ -95,7 +95,7 @@ impl Capture {
             swap_revision: 0,
             catalog_index: 0,
             versions: Versions::default(),
-            unheard: BTreeSet::new(),
+            skipped: BTreeSet::new(),
             parts: BTreeMap::new(),
             failures: BTreeMap::new(),
             unsent: BytesMut::new(),
@@ -175,7 +175,7 @@ impl Capture {
         self.swap_revision = cx.catalog().swap_revision();
         let gossip = self.groups.iter().filter(|group| layout::is_gossip(cx.catalog(), **group));
         let gossip = gossip.filter_map(|group| cx.catalog().group(*group));
-        self.unheard = gossip.flat_map(|group| group.replicas.iter().map(|it| (group.id, it.node))).collect();
+        self.skipped = gossip.flat_map(|group| group.replicas.iter().map(|it| (group.id, it.node))).collect();
         let mut questions = to_replicas(cx, &self.groups, &|_| Question::Position);
         // An edge may disconnect at any time, or have weeks of writes to send. It is asked only where no other replica runs.
         let is_dependable = |node| node == cx.id() || !cx.catalog().is_edge(node);
@@ -229,10 +229,10 @@ impl Capture {
     }
 
     /// For each member whose gossip writes may be missing: its id, its address, whether it is an edge, and the keyspaces.
-    pub(super) fn describe_unheard(&self, cx: &Services<'_>) -> Value {
+    pub(super) fn describe_skipped(&self, cx: &Services<'_>) -> Value {
         let catalog = cx.catalog();
         let describe = |member: &crate::Member| {
-            let groups = self.unheard.iter().filter(|(_, node)| *node == member.node_id());
+            let groups = self.skipped.iter().filter(|(_, node)| *node == member.node_id());
             let names: BTreeSet<&String> = groups
                 .filter_map(|(group, _)| Some(&catalog.keyspace(catalog.group(*group)?.keyspace)?.name))
                 .collect();
@@ -292,7 +292,7 @@ impl Capture {
             Answer::Position { leads, catalog_index, version } => {
                 self.catalog_index = self.catalog_index.max(catalog_index);
                 self.versions.merge(group, version);
-                self.unheard.remove(&(group, from));
+                self.skipped.remove(&(group, from));
                 if leads {
                     self.on_leader(cx, group, from);
                 }

@@ -261,6 +261,6 @@ fn info(cx: &Services<'_>, backup: Option<&Capture>) -> Value {
         ("value_limit", Value::Integer(cx.options().config.value_limit_bytes as i64)),
         ("keyspaces", layout::to_value(keyspaces)),
     ];
-    let unheard = backup.map(|capture| ("unheard_nodes", capture.describe_unheard(cx)));
-    Value::Map(fields.into_iter().chain(unheard).map(|(name, value)| (Value::bulk(name), value)).collect())
+    let skipped = backup.map(|capture| ("skipped_nodes", capture.describe_skipped(cx)));
+    Value::Map(fields.into_iter().chain(skipped).map(|(name, value)| (Value::bulk(name), value)).collect())
 }

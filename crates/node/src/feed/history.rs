@@ -1,6 +1,6 @@
 //! One log as a question sees it: the records in memory, and before them the segments that are [retained](super::retention) on disk.
 //!
-//! A method that needs a segment which is not loaded says so, and is called again once it is. Only the headers are always at hand.
+//! A method that needs a segment which is not loaded reports that, and is called again once it is. Only the headers are always at hand.
 
 use bytes::Bytes;
 use keypact_coordination::two_phase_commit::TransactionId;

@@ -131,7 +131,7 @@ impl Holder {
         let (answer, payload) = match self.decide(cx, link, &waiting.ask, &waiting.loaded) {
             Ok(reply) => reply,
             Err(Obstacle::Refusal(refusal)) => (refusal, Vec::new()),
-            Err(Obstacle::Unloaded(ends)) if self.retention.has_room() => {
+            Err(Obstacle::Unloaded(ends)) if self.retention.has_capacity() => {
                 let log = waiting.ask.subject.log;
                 return self
                     .wait(waiting)

@@ -196,7 +196,7 @@ fn a_reader_beyond_the_limit_gets_a_gap_and_then_costs_nothing() {
 }
 
 #[test]
-fn a_busy_keyspace_does_not_take_the_room_of_a_quiet_one() {
+fn a_busy_keyspace_does_not_take_the_disk_space_of_a_quiet_one() {
     let (cluster, _) = &mut with_reader(1, "", 2 << 20);
     ok(cluster, "KEYSPACE CREATE quiet FEED 4kb");
     ok(cluster, "FEED SAVE quiet slow $");
@@ -207,7 +207,7 @@ fn a_busy_keyspace_does_not_take_the_room_of_a_quiet_one() {
 }
 
 #[test]
-fn a_leader_without_room_serves_its_reader_from_the_other_nodes() {
+fn a_leader_without_disk_space_serves_its_reader_from_the_other_nodes() {
     let (cluster, cursor) = &mut with_reader(3, "", AMPLE_BYTES);
     let leader = leader(cluster);
     cluster.nodes.get_mut(&leader).expect("it runs").set_disk_headroom(0);

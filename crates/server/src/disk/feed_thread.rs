@@ -20,7 +20,7 @@ pub(crate) struct FeedThread {
     found: Vec<u64>,
 }
 
-fn carry_out(files: &mut FeedFiles<FileDisk>, request: FeedFileRequest) -> FeedFileEvent {
+fn execute(files: &mut FeedFiles<FileDisk>, request: FeedFileRequest) -> FeedFileEvent {
     let text = |error: io::Error| error.to_string();
     match request {
         FeedFileRequest::Scan { file } => {
@@ -47,7 +47,7 @@ impl FeedThread {
         let run = move || {
             for request in queue {
                 // A node that stops no longer listens, but its last segments are still written.
-                let _ = answers.blocking_send(Ok(Event::FeedFiles(carry_out(&mut files, request))));
+                let _ = answers.blocking_send(Ok(Event::FeedFiles(execute(&mut files, request))));
             }
         };
         let thread = std::thread::Builder::new().name("feed".to_owned()).spawn(run)?;

@@ -232,7 +232,7 @@ impl Engine {
     }
 
     /// Takes the answers of the checkpoint thread or of the feed thread.
-    pub(crate) async fn hear_disk_thread(self: Rc<Self>, mut answers: mpsc::Receiver<Answer>) {
+    pub(crate) async fn receive_disk_answers(self: Rc<Self>, mut answers: mpsc::Receiver<Answer>) {
         loop {
             match answers.recv().await {
                 Some(Ok(input)) => self.input(input),

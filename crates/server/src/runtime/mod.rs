@@ -160,8 +160,8 @@ fn serve(
         engine.core.borrow_mut().step_inbox();
         engine.start_event_loop(news);
         engine.spawn("space", engine.clone().watch_space(directory));
-        engine.spawn("checkpoints", engine.clone().hear_disk_thread(checkpoint_answers));
-        engine.spawn("feed files", engine.clone().hear_disk_thread(feed_answers));
+        engine.spawn("checkpoints", engine.clone().receive_disk_answers(checkpoint_answers));
+        engine.spawn("feed files", engine.clone().receive_disk_answers(feed_answers));
         engine.spawn("jobs", engine.clone().receive_job_results(job_results));
         engine.spawn("http", engine.clone().answer_http(http_questions));
         engine.spawn("console", engine.clone().serve_console(console_requests));

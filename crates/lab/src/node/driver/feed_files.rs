@@ -35,7 +35,7 @@ impl FeedDisk {
         work
     }
 
-    /// Carries out the oldest request, whichever job has ended.
+    /// Executes the oldest request, whichever job has ended.
     pub(super) fn finish_one(&mut self) -> FeedFileEvent {
         let (files, text) = (&mut self.files, |error: std::io::Error| error.to_string());
         match self.queue.pop_front().expect("each job has its request") {

@@ -117,7 +117,7 @@ impl Attempt {
             return Err(Failure::cannot("the keyspaces have changed since the full backup"));
         }
         if self.is_last {
-            full::warn_of_unheard_nodes(&mut session, &keyspaces)?;
+            full::warn_of_skipped_nodes(&mut session, &keyspaces)?;
         }
         // A restore of the moment up to which the stopped backup is reported as complete must use its last copy.
         let time_ms = if self.is_last { complete_ms.saturating_sub(1) } else { self.leaders_time_ms()? };

@@ -80,8 +80,8 @@ impl Files {
 
     /// The configured limit, or else half of the space that the files could take before the disk's reserve.
     pub(super) fn limit_bytes(&self, cx: &Services<'_>) -> u64 {
-        let room_bytes = cx.disk_headroom_bytes().map_or(u64::MAX, |free| free.midpoint(self.bytes));
-        cx.options().feed_disk_bytes.min(room_bytes)
+        let free_bytes = cx.disk_headroom_bytes().map_or(u64::MAX, |free| free.midpoint(self.bytes));
+        cx.options().feed_disk_bytes.min(free_bytes)
     }
 
     /// While all together exceed the limit, the oldest file of the keyspace that takes the most.
@@ -161,8 +161,8 @@ impl Files {
         queued_bytes: u64,
     ) -> BlockAddress {
         let full_bytes = (self.limit_bytes(cx) / FILES_MIN).min(FILE_BYTES_MAX);
-        let has_room = |number: &u64| self.files.get(number).is_some_and(|it| it.charged_bytes < full_bytes);
-        let number = self.open.get(&keyspace).copied().filter(has_room).unwrap_or(self.next_number);
+        let has_capacity = |number: &u64| self.files.get(number).is_some_and(|it| it.charged_bytes < full_bytes);
+        let number = self.open.get(&keyspace).copied().filter(has_capacity).unwrap_or(self.next_number);
         self.open.insert(keyspace, number);
         self.next_number = self.next_number.max(number + 1);
         let (address, label) = (self.add(number, keyspace, log, header), encode_label(keyspace, log, header));

@@ -68,7 +68,7 @@ impl Loads {
         self.by_id.is_empty()
     }
 
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.bytes < BYTES_MAX
     }
 

@@ -295,8 +295,8 @@ impl Retention {
     }
 
     /// Whether a further load may begin.
-    pub(super) fn has_room(&self) -> bool {
-        self.loads.has_room()
+    pub(super) fn has_capacity(&self) -> bool {
+        self.loads.has_capacity()
     }
 
     /// Begins to load the first of these located segments, and those of the others that the same node has.
@@ -416,7 +416,7 @@ impl Retention {
                 let (requester, began_ns) = (Requester::Peer(from, id), cx.now_ns());
                 let load =
                     found.collect::<Option<_>>().map(|segments| Load { requester, log, segments, began_ns });
-                match load.filter(|_| self.has_room()) {
+                match load.filter(|_| self.has_capacity()) {
                     Some(load) => self.begin_load(cx, link, load),
                     None => link.send(from, Message::Segments { id }, Vec::new()),
                 }

@@ -90,7 +90,7 @@ impl Needs {
     ///
     /// A segment that ends exactly there is needed too, because it may have the fence at which the log ends.
     pub(super) fn position(&self, cx: &Services<'_>, log: GroupId) -> u64 {
-        // A relocation's target may take writes before this node has heard of the switch.
+        // A relocation's target may take writes before this node knows of the switch.
         if self.awaits_catalog || cx.catalog().topology().may_activate(log) {
             return 0;
         }
