@@ -62,8 +62,7 @@ def follower(args: argparse.Namespace, *words: str) -> Iterator[tuple[subprocess
     command = [args.keypact, *words, "--follow", "--enable-feed", "--json", "--port", str(args.port)]
     lines: list[dict[str, Any]] = []
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True) as child:
-        output = child.stdout or ()
-        threading.Thread(target=lambda: [lines.append(json.loads(line)) for line in output], daemon=True).start()
+        threading.Thread(target=lines.extend, args=(map(json.loads, child.stdout or ()),), daemon=True).start()
         try:
             yield child, lines
         finally:

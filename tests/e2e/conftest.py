@@ -41,6 +41,12 @@ def node(make_cluster):
     return make_cluster(1).nodes[0]
 
 
+@pytest.fixture
+def forgetful_node(make_cluster):
+    """Such a node that keeps no changes on disk, so that a named reader gets a gap as soon as its feed overflows."""
+    return make_cluster(1, feed_disk_bytes=0).nodes[0]
+
+
 @pytest.fixture(scope="module")
 def shared_cluster(tmp_path_factory):
     """Three serving nodes for all tests of a file that inject no faults."""

@@ -96,6 +96,11 @@ def sizes(node):
     return {text(row["keyspace"]): row["size"] for row in map(fields, node("FEED", "INFO"))}
 
 
+def follower_readers(node):
+    """The named readers, without those that followers have during a copy."""
+    return [row for row in map(fields, node("FEED", "READERS")) if not row["name"].startswith(b"copy-")]
+
+
 def reset(node):
     """Leaves a shared cluster with an empty `default` that has no feed."""
     for reader in map(fields, node("FEED", "READERS")):

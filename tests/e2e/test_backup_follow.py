@@ -218,6 +218,7 @@ def test_the_catalog_is_followed(node, make_cluster, tmp_path):
             files = backup.covered() and set(tmp_path.glob("*/*.kpf"))
             backup.covered()
             assert set(tmp_path.glob("*/*.kpf")) == files, "an idle cluster adds no files"
+            wait_for(lambda: len(node("FEED", "READERS")) == 1, "the reader of the copy to go")
             (reader,) = map(fields, node("FEED", "READERS"))
             assert (reader["name"].decode(), reader["lag_bytes"]) == (backup.events("progress")[0]["reader"], 0)
             backup.stop()
@@ -235,7 +236,8 @@ def test_the_catalog_is_followed(node, make_cluster, tmp_path):
 
 
 @pytest.mark.long
-def test_what_the_feed_does_not_cover_starts_a_new_full_backup(node, make_cluster, tmp_path):
+def test_what_the_feed_does_not_cover_starts_a_new_full_backup(forgetful_node, make_cluster, tmp_path):
+    node = forgetful_node
     with node.connect() as c:
         run(c, "KEYSPACE ALTER default FEED 4kb", "KEYSPACE CREATE a FEED 4kb", "SET a:k v", "SET k v")
         with following(node, tmp_path, "--copy-every", "1s") as backup:

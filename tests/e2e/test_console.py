@@ -197,7 +197,8 @@ def test_the_traffic_page_leads_from_a_prefix_to_its_commands_and_hot_keys(node,
     screenshot(page, "traffic")
 
 
-def test_feeds_and_the_lag_of_their_readers_are_shown(node, visit):
+def test_feeds_and_the_lag_of_their_readers_are_shown(forgetful_node, visit):
+    node = forgetful_node
     assert node("KEYSPACE", "CREATE", "orders", "FEED", "16kb") == "OK"
     assert node("FEED", "SAVE", "orders", "search", node("FEED", "READ", "orders", "$")[0]) == "OK"
     page = visit(node)

@@ -13,8 +13,8 @@ import time
 from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
-from changing import fields, keyspace, layout, pipeline, run
-from feeds import Writes, create, repeating, sizes
+from changing import keyspace, layout, pipeline, run
+from feeds import Writes, create, follower_readers, repeating, sizes
 from harness import BINARY, Error, Node, encode, keypact, wait_for
 from ports import free_port
 from test_follow import Follower, Redis, replicated_contents
@@ -313,7 +313,8 @@ def test_a_flush_of_everything_is_one_transaction_and_keeps_the_cursor(source, s
     assert (keys(target), keys(target, 3)) == ({"marker"}, set())
 
 
-def test_what_the_feed_does_not_cover_leads_to_a_new_copy(node, start_target, export):
+def test_what_the_feed_does_not_cover_leads_to_a_new_copy(forgetful_node, start_target, export):
+    node = forgetful_node
     assert keyspace(node, "ALTER default FEED 4kb") == "OK"
     create(node, dropped="FEED 1mb")
     run(node, "SET stale 1", "SET dropped:1 1", "SELECT 3", "SET swapped 1")
@@ -338,7 +339,8 @@ def test_what_the_feed_does_not_cover_leads_to_a_new_copy(node, start_target, ex
     assert exporter.finish()["full_copies"] == 5
 
 
-def test_finishing_gives_up_if_the_feed_overflows_during_every_copy(node, start_target, export):
+def test_finishing_gives_up_if_the_feed_overflows_during_every_copy(forgetful_node, start_target, export):
+    node = forgetful_node
     assert keyspace(node, "ALTER default FEED 4kb") == "OK"
 
     def overflow(_request):
@@ -592,7 +594,7 @@ def test_the_lag_is_shown_and_in_the_list_of_readers(source, start_target, expor
     exporter = export(source, target := start_target()).following()
 
     def reader():
-        return next(map(fields, source("FEED", "READERS")), {})
+        return next(iter(follower_readers(source)), {})
 
     target.process.send_signal(signal.SIGSTOP)
     run(source, ("SET", "key", "x" * 1000))
@@ -601,7 +603,7 @@ def test_the_lag_is_shown_and_in_the_list_of_readers(source, start_target, expor
     target.process.send_signal(signal.SIGCONT)
     exporter.wait(lambda: exporter.status()["lag_bytes"] == 0 == reader()["lag_bytes"], "no lag")
     exporter.finish()
-    assert not reader()
+    assert source("FEED", "READERS") == []
 
 
 def test_unfit_targets_are_refused_unchanged(source, start_target, make_cluster, export):

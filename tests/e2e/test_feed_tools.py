@@ -72,7 +72,8 @@ def test_a_large_transaction_is_one_line(node, mib):
     assert all(change["values"] == [value] for change in lines[1]["changes"])
 
 
-def test_a_named_reader_starts_from_a_copy_then_resumes_and_reports_a_gap(nodes):
+def test_a_named_reader_starts_from_a_copy_then_resumes_and_reports_a_gap(make_cluster):
+    nodes = make_cluster(feed_disk_bytes=0).nodes
     node = nodes[0]
     create(node, a="PARTITIONS 2 FEED 4kb", other="FEED 4kb")
     assert [line["changes"] for line in caught_up(node, "other", "--copy")] == [[]]
@@ -198,7 +199,8 @@ def test_keyspace_commands_set_and_show_the_feed(nodes, tmp_path):
     assert "FEED" in keypact("init", "--nodes", "127.0.0.1:7001", "--out", tmp_path, *gossip, check=False).stderr
 
 
-def test_every_node_reports_the_lag_and_the_gap_of_a_reader(nodes):
+def test_every_node_reports_the_lag_and_the_gap_of_a_reader(make_cluster):
+    nodes = make_cluster(feed_disk_bytes=0).nodes
     node = nodes[0]
     create(node, a="FEED 16kb", b="FEED 16kb")
     caught_up(node, "a,b", "--reader", "slow")

@@ -304,7 +304,8 @@ def test_bad_calls_and_cursors_get_errors(nodes, node):
     assert code(nodes[0]("FEED", "READ", "k", cursor)) == "FEEDGAP"
 
 
-def test_a_partition_keeps_its_latest_changes_and_a_late_reader_gets_an_error(nodes):
+def test_a_partition_keeps_its_latest_changes_and_a_late_reader_gets_an_error(make_cluster):
+    nodes = make_cluster(feed_disk_bytes=0).nodes
     create(nodes[0], k="FEED 64kb")
     late, cost = Reader.from_now(nodes, "k"), len("k:0000") + 100 + 20
     run(nodes[0], "FEED SAVE k late $", *(f"SET k:{n:04} {n:0100}" for n in range(2000)))

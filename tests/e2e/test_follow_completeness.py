@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 import test_export_follow
-from changing import fields, keyspace, layout, run
-from feeds import create, repeating, sizes
+from changing import keyspace, layout, run
+from feeds import create, follower_readers, repeating, sizes
 from followed_backup import following, moment, ranges
 from harness import Error, keypact, wait_for
 from test_backup_follow import restore
@@ -18,10 +18,6 @@ from test_upgrade import release
 
 cleanup, export = test_export_follow.cleanup, test_export_follow.export
 source, start_target = test_export_follow.source, test_export_follow.start_target
-
-
-def readers(node):
-    return list(map(fields, node("FEED", "READERS")))
 
 
 @pytest.mark.parametrize("offset", ["-10", pytest.param("-0.45", marks=pytest.mark.long)])
@@ -63,7 +59,7 @@ def test_catching_up_ends_although_no_reply_is_empty(source):
 def test_new_and_adopted_keyspaces_are_followed(source, make_cluster, tmp_path):
     run(source, "SET session:1 old", "ACL SETUSER copier on >secret +backup +feed +info +cluster|nodes %R~*")
     with following(source, tmp_path, "--user", "copier", "--password", "secret") as backup:
-        backup.wait(lambda: readers(source), "the named reader")
+        backup.wait(lambda: follower_readers(source), "the named reader")
         run(source, "KEYSPACE CREATE orders", "SET orders:1 paid")
         backup.covered()
         assert len(backup.events("full")) == 1
@@ -138,21 +134,38 @@ def test_the_time_of_a_gossip_copy_does_not_come_from_the_clock_of_the_backup(no
         assert backup.events("progress")[-1]["complete_ms"] > before - 600_000
 
 
-def test_the_last_copy_of_gossip_names_a_node_that_it_cannot_reach(cluster, start_target, export, tmp_path):
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
+def test_the_last_copy_of_gossip_names_a_node_that_it_cannot_reach(cluster, start_target, export, tmp_path, fault):
     node, _, lost = cluster.nodes
     node.lead()
     create(node, g="REPLICATION gossip")
     run(node, "KEYSPACE ALTER default FEED 1mb", "SET g:first 1")
     exporter = export(node, target := start_target(), "--copy-every", "0").following()
     with following(node, tmp_path / "backup", "--copy-every", "0") as backup:
-        lost.kill()
-        wait_for(lambda: b" disconnected" in node("CLUSTER", "NODES"), "the failure to be noticed")
+        lost.process.send_signal(fault)
         run(node, "RPUSH g:last a b")
         backup.stop()
         exporter.finish()
         for log in (backup.log(), exporter.errors.read_text()):
             assert f":{lost.port} is unreachable, so the copy lacks any writes to g " in log
     assert (keys(target), target("LRANGE", "g:last", 0, -1)) == ({"g:first", "g:last"}, [b"a", b"b"])
+
+
+def test_enabling_a_feed_waits_for_a_change_of_its_keyspace(cluster, start_target, export):
+    node = cluster.nodes[0]
+    create(node, k="REPLICAS 1")
+    [partition] = layout(node, "k")
+    if partition["leader"] == node.id:
+        node = cluster.nodes[1]
+    run(node, "SET k:a v")
+    # The change lasts as long as the only replica that it could copy from is down.
+    (absent := cluster.nodes[partition["leader"] - 1]).kill()
+    wait_for(lambda: keyspace(node, "ALTER k PARTITIONS 2") == "OK" or node("KEYSPACE", "MOVES"), "the change")
+    exporter = export(node, target := start_target(), "--enable-feed")
+    exporter.said("waiting for a change of k")
+    absent.start()
+    exporter.following().finish()
+    assert keys(target) == {"k:a"}
 
 
 def test_an_export_that_may_not_take_a_snapshot_scans_gossip_and_warns(source, start_target, export):
@@ -219,7 +232,7 @@ def test_every_write_before_a_drop_can_be_restored(source, tmp_path):
 
     run(source, "SET k:n 0")
     with following(source, tmp_path) as backup:
-        backup.wait(lambda: readers(source), "the named reader")
+        backup.wait(lambda: follower_readers(source), "the named reader")
         with repeating(count) as progress:
             progress()
             before = moment()
@@ -232,7 +245,8 @@ def test_every_write_before_a_drop_can_be_restored(source, tmp_path):
 
 
 @pytest.mark.parametrize("program", ["valkey", pytest.param("keypact", marks=pytest.mark.long)])
-def test_a_standby_keeps_its_keys_during_a_new_copy(node, start_target, export, program):
+def test_a_standby_keeps_its_keys_during_a_new_copy(forgetful_node, start_target, export, program):
+    node = forgetful_node
     assert keyspace(node, "ALTER default FEED 4kb") == "OK"
     run(
         node,
@@ -284,5 +298,5 @@ def test_a_named_reader_belongs_to_its_user(source):
         for name in ("r", "s"):
             for reply in (bob("FEED", "SAVE", "default", name, "$"), bob("FEED", "FORGET", "default", name)):
                 assert isinstance(reply, Error) and reply.startswith("NOPERM")
-        assert [reader["user"] for reader in readers(source)] == [b"ada", b"default"]
+        assert [reader["user"] for reader in follower_readers(source)] == [b"ada", b"default"]
     assert source("FEED", "FORGET", "default", "r") == 1

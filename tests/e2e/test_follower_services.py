@@ -6,6 +6,7 @@ import subprocess
 
 import pytest
 from changing import fields, run
+from feeds import follower_readers
 from harness import BINARY, ROOT, keypact, wait_for
 from test_export_follow import YEAR_MS, cleanup, export, source, start_target, url  # noqa: F401
 
@@ -38,7 +39,7 @@ def test_the_units_catch_up_when_they_are_stopped(node, start_target, cleanup, t
         services.append(subprocess.Popen(command, env={"KEYPACT_ENDPOINTS": f"127.0.0.1:{node.port}"}))
         cleanup.callback(services[-1].wait)
         cleanup.callback(services[-1].kill)
-        wait_for(lambda: len(node("FEED", "READERS")) == len(services), "its reader", timeout=60)
+        wait_for(lambda: len(follower_readers(node)) == len(services), "its reader", timeout=60)
     run(node, "SET k last")
     for service in services:
         service.terminate()
@@ -79,7 +80,8 @@ def test_a_resumed_service_of_one_database_keeps_one_reader(source, start_target
     exporter.wait(lambda: selections() == [b"default,k"], "the new reader alone")
 
 
-def test_health_shows_a_standby_that_omits_a_keyspace_or_has_a_gap(node, start_target, export):  # noqa: F811
+def test_health_shows_a_standby_that_omits_a_keyspace_or_has_a_gap(forgetful_node, start_target, export):  # noqa: F811
+    node = forgetful_node
     run(node, "KEYSPACE CREATE k FEED 4kb")
     exporter = export(node, start_target(), "--service").following()
     wait_for(lambda: conditions(node) == [("follower_omits_keyspace", "default")], "the omission")

@@ -13,6 +13,7 @@ import pytest
 import redis
 from chart import CHART, EVERYTHING, SECRET, Pod, find, helm, render
 from control_plane import control_plane
+from feeds import follower_readers
 from harness import ROOT, wait_for
 
 MANIFEST = ROOT / "deploy/kubernetes.yaml"
@@ -181,7 +182,7 @@ def test_the_pods_of_a_backup_and_a_standby_catch_up_before_they_stop(start_pods
         source.wait_ready()
         for count, follower in enumerate(followers, 1):
             follower.start()
-            wait_for(lambda count=count: len(source("FEED", "READERS")) == count, follower.name, 60)
+            wait_for(lambda count=count: len(follower_readers(source)) == count, follower.name, 60)
         assert source("SET", "k", "last", "EX", 1000) == b"OK"
         for follower in followers:
             follower.process.terminate()

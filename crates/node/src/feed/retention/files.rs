@@ -161,7 +161,8 @@ impl Files {
         queued_bytes: u64,
     ) -> BlockAddress {
         let full_bytes = (self.limit_bytes(cx) / FILES_MIN).min(FILE_BYTES_MAX);
-        let has_capacity = |number: &u64| self.files.get(number).is_some_and(|it| it.charged_bytes < full_bytes);
+        let has_capacity =
+            |number: &u64| self.files.get(number).is_some_and(|it| it.charged_bytes < full_bytes);
         let number = self.open.get(&keyspace).copied().filter(has_capacity).unwrap_or(self.next_number);
         self.open.insert(keyspace, number);
         self.next_number = self.next_number.max(number + 1);
