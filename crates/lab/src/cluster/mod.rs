@@ -127,11 +127,12 @@ fn draw_relocations<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, rando
     setup.disks.iter_mut().for_each(|disk| disk.aimed_faults = faults);
 }
 
-/// Gives the nodes disk space for the changes of named readers: mostly ample, and sometimes a few segments or none. It leaves the
-/// generator as it is, so that the seeds without small feeds do not depend on it.
+/// Gives the nodes disk space for the changes of named readers. In half of the seeds, some have too little or none, and so depend on the
+/// others. It leaves the generator as it is, so that the seeds without small feeds do not depend on it.
 fn draw_feed_disks<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &Random) {
     let mut own = random.clone().fork().fork();
-    let sizes: &[u64] = if own.chance(750_000) { &[1 << 30] } else { &[0, 200 << 10, 1 << 20, 1 << 30] };
+    let sizes: &[u64] =
+        if own.chance(500_000) { &[1 << 30] } else { &[0, 1, 1, 200 << 10, 1 << 30, 1 << 30, 1 << 30] };
     setup.configs.iter_mut().for_each(|(options, _)| options.feed_disk_bytes = own.pick(sizes));
 }
 

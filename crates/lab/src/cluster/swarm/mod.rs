@@ -93,7 +93,8 @@ const FOCUSES: [&[Feature]; 3] = [
 const FOCUSED_PPM: u32 = 150_000;
 /// A follower makes a seed much slower, so each is rarer than the other features.
 const FOLLOWER_PPM: u32 = 120_000;
-/// Of the seeds with feeds, these have such small ones that readers depend on the changes on disk.
+/// Of the seeds with feeds, these have such small ones that readers depend on the changes on disk. They also alter keyspaces, so
+/// that retired logs are among those.
 const SMALL_FEEDS_PPM: u32 = 350_000;
 
 fn draw_focus(random: &mut Random) -> Vec<Feature> {
@@ -287,6 +288,9 @@ impl Scenario for SwarmScenario {
         let features = if is_focused { draw_focus(random) } else { draw_features(random) };
         let (swarm, mut stage) = draw_faults(features, is_focused, random);
         stage.has_small_feeds = stage.has(Feature::Feeds) && random.clone().fork().chance(SMALL_FEEDS_PPM);
+        if stage.has_small_feeds && !stage.has(Feature::Alter) {
+            stage.features.push(Feature::Alter);
+        }
         stage.keyspaces = draw_keyspaces(&stage, random);
         let (geography, loses_disks) = (stage.geography.clone(), stage.loses_disks);
         let (is_upgrading, clock_error_ms) = (stage.has(Feature::Upgrade), stage.clock_error_ms);

@@ -26,6 +26,8 @@ type Client<'a> = clients::Client<'a, ()>;
 const READERS: usize = 2;
 /// A scan hides an expired key before the feed has its removal, so the two may differ for this long without a change.
 const SETTLE_NS: u64 = 8 * SECOND_NS;
+/// The size of the values that make a small feed overflow.
+const FILLER_BYTES: usize = 1_500;
 const PATTERNS: [&str; 3] = ["*[0-3]", "*[a-m4-6]", "*[^0-3a-m]"];
 
 /// A scan in progress.
@@ -42,6 +44,8 @@ struct Reader {
     is_named: bool,
     /// It falls behind what the feeds hold in memory. A name of its own makes the nodes keep the rest on disk.
     slow_name: Option<String>,
+    /// After its scan, it reads nothing until the faults and operations have ended.
+    is_paused: bool,
     /// The `MATCH` option of a watcher, or nothing.
     filter: String,
     scan: Option<Scan>,
@@ -78,6 +82,7 @@ impl Reader {
             has_cache: keyspaces.iter().any(|each| each.class == Class::Cache),
             is_named: random.chance(150_000),
             slow_name: (stage.has_small_feeds && !is_watcher).then(|| format!("slow{index}")),
+            is_paused: stage.has_small_feeds && !is_watcher && random.chance(600_000),
             filter: if is_watcher { format!("MATCH {}", random.pick(&PATTERNS)) } else { String::new() },
             ..Reader::default()
         };
@@ -205,7 +210,13 @@ impl Workload for Mirrors {
     fn act(&mut self, client: &mut Client<'_>) {
         let stage = self.stage.borrow();
         let commands = match client.index.checked_sub(1).map(|at| &mut self.readers[at]) {
+            None if stage.has_small_feeds && client.random.chance(600_000) => {
+                let (keyspace, number) =
+                    (client.random.pick(&["default", "s1", "s2"]), client.random.below(40));
+                vec![format!("SET {keyspace}:filler{number} {:0FILLER_BYTES$}", client.now_ns)]
+            }
             None => self.generation.draw(client.random),
+            Some(Reader { is_paused: true, scan: None, .. }) if !client.is_healed() => return,
             Some(reader) => {
                 if reader.keyspaces.is_empty() {
                     *reader = Reader::start(&stage, client.index, self.has_watchers, client.random);
@@ -244,7 +255,7 @@ impl Workload for Mirrors {
             Some(reader) if reader.scan.is_some() && reader.differs_since_ns.is_none() => {
                 think_ns(client, 30)
             }
-            Some(Reader { slow_name: Some(_), .. }) if !client.is_healed() => think_ns(client, 3_000),
+            Some(Reader { slow_name: Some(_), .. }) if !client.is_healed() => think_ns(client, 1_500),
             Some(_) if self.has_watchers && !client.is_healed() => think_ns(client, 30),
             Some(_) => Some(client.random.between(1, SECOND_NS / 3)),
         }
