@@ -56,6 +56,19 @@ impl Outbox {
         }
     }
 
+    /// The link's batch, if it can take a short message of this kind at once.
+    #[inline]
+    pub(crate) fn open_batch(
+        &mut self,
+        to: NodeId,
+        traffic: Traffic,
+        is_reply: bool,
+    ) -> Option<&mut EncodedBatch> {
+        let queue = &mut self.queues[self.links.iter().position(|link| *link == (to, traffic))?];
+        (queue.ends_with_reply == is_reply && !queue.batch.is_empty() && !queue.batch.is_full())
+            .then_some(&mut queue.batch)
+    }
+
     #[inline]
     fn gather(&mut self, to: NodeId, traffic: Traffic, frame: PeerFrame, peers: &Peers, io: &mut dyn NodeIo) {
         let at = self.links.iter().position(|link| *link == (to, traffic)).unwrap_or_else(|| {

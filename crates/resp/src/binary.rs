@@ -13,6 +13,7 @@ use crate::{Bulks, Value};
 const DEPTH_MAX: usize = 512;
 
 /// An upper bound on the encoded length.
+#[inline]
 pub fn size(value: &Value) -> usize {
     9 + match value {
         Value::Simple(text) => text.len(),
@@ -21,10 +22,20 @@ pub fn size(value: &Value) -> usize {
         }
         Value::Error(error) => error.code.len() + error.message.len(),
         Value::Bulks(bulks) => bulks.text().len(),
-        Value::Array(items) | Value::Set(items) | Value::Push(items) => items.iter().map(size).sum(),
-        Value::Map(pairs) => pairs.iter().map(|(key, value)| size(key) + size(value)).sum(),
+        Value::Array(items) | Value::Set(items) | Value::Push(items) => size_of_items(items),
+        Value::Map(pairs) => size_of_pairs(pairs),
         Value::Integer(_) | Value::Double(_) | Value::Boolean(_) | Value::Null | Value::NullArray => 0,
     }
+}
+
+#[inline(never)]
+fn size_of_items(items: &[Value]) -> usize {
+    items.iter().map(size).sum()
+}
+
+#[inline(never)]
+fn size_of_pairs(pairs: &[(Value, Value)]) -> usize {
+    pairs.iter().map(|(key, value)| size(key) + size(value)).sum()
 }
 
 /// Appends the encoding to `out`.
@@ -71,11 +82,19 @@ pub fn encode(value: &Value, out: &mut Vec<u8>) {
     }
 }
 
+/// Appends the encoding of a [`Value::Bulk`] with this text.
+#[doc(hidden)]
+pub fn encode_bulk(text: &[u8], out: &mut Vec<u8>) {
+    put_text(b"$", text, out);
+}
+
+#[inline(always)]
 fn put_count(tag: &[u8], count: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(tag);
     out.put_u32_le(u32::try_from(count).expect("a string has less than 4 GiB"));
 }
 
+#[inline(always)]
 fn put_text(tag: &[u8], text: &[u8], out: &mut Vec<u8>) {
     put_count(tag, text.len(), out);
     out.extend_from_slice(text);
@@ -88,7 +107,15 @@ fn put_items(tag: &[u8], items: &[Value], out: &mut Vec<u8>) {
 
 /// `None` unless `bytes` are exactly one value.
 pub fn decode(mut bytes: Bytes) -> Option<Value> {
-    take(&mut bytes, DEPTH_MAX).filter(|_| bytes.is_empty())
+    // The two most common replies need no second reference to the buffer.
+    match bytes[..] {
+        [b'k'] => Some(Value::ok()),
+        [b'$', a, b, c, d, ref text @ ..] if u32::from_le_bytes([a, b, c, d]) as usize == text.len() => {
+            bytes.advance(5);
+            Some(Value::Bulk(bytes))
+        }
+        _ => take(&mut bytes, DEPTH_MAX).filter(|_| bytes.is_empty()),
+    }
 }
 
 fn take(bytes: &mut Bytes, depth: usize) -> Option<Value> {

@@ -1,7 +1,7 @@
 //! Replies that borrow from the partition, for a caller that encodes them at once.
 
 use bytes::Bytes;
-use keypact_resp::Value;
+use keypact_resp::{Value, binary};
 
 use super::context::REPLY_TOO_LARGE;
 use super::{Partition, View};
@@ -21,6 +21,15 @@ pub enum ReadReply<'a> {
 }
 
 impl ReadReply<'_> {
+    /// Appends the [`binary`] encoding.
+    #[inline]
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            ReadReply::Bulk(text) => binary::encode_bulk(text, out),
+            ReadReply::Value(value) => binary::encode(value, out),
+        }
+    }
+
     /// Copies what is borrowed.
     #[inline]
     pub fn into_value(self) -> Value {

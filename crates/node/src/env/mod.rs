@@ -31,6 +31,7 @@ use crate::progress::{Cause, Progress, round_ns};
 use crate::timers::{TimerKey, Timers};
 use crate::tracking::Streams;
 use crate::wire::Frame;
+use crate::wire::batch::EncodedBatch;
 use crate::{
     Catalog, Counters, LogEvent, LogLevel, NodeConfig, NodeIo, NodeOptions, PeerFrame, Roster, Traffic,
 };
@@ -203,6 +204,13 @@ impl Env<'_> {
             true => self.send(to, Traffic::Bulk, frame),
             false => self.with_large_frames(|frames, link| frames.enqueue(to, frame, is_small, link)),
         }
+    }
+
+    /// The batch into which a short command or reply may be encoded, instead of going through [`Env::send_large`].
+    #[inline]
+    pub(crate) fn open_batch(&mut self, to: NodeId, is_reply: bool) -> Option<&mut EncodedBatch> {
+        let Shared { outbox, large_frames, .. } = &mut *self.shared;
+        outbox.open_batch(to, Traffic::Bulk, is_reply).filter(|_| large_frames.is_idle())
     }
 
     #[inline]

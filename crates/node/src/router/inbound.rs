@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use keypact_data::internal::ReadReply;
 use keypact_data::{Command, once};
 use keypact_protocol::{GroupId, NodeId};
 
@@ -22,7 +23,9 @@ use crate::replica::{Admission, Freshness, Replica};
 use crate::table::Table;
 use crate::timers::TimerKey;
 use crate::units::MS;
-use crate::wire::{Conditions, Frame, Inquiry, Signal, StreamStatus, Token};
+use crate::wire::batch::SHORT_BYTES_MAX;
+use crate::wire::forwarding::{ForwardId, encode_before_value};
+use crate::wire::{Conditions, Frame, Inquiry, Signal, StreamStatus, Token, value};
 use crate::{CATALOG, Forward, ForwardReply, PeerMessage, Resolution, SessionId, Traffic, errors};
 
 const STREAMS_MAX: usize = 65_536;
@@ -52,7 +55,32 @@ struct Sender {
 }
 
 impl Sender {
-    fn reply(self, place: u64, resolution: Resolution, token: Option<Token>, env: &mut Env<'_>) {
+    /// Sends a command's result.
+    #[inline]
+    fn answer(&self, place: u64, result: ReadReply<'_>, token: Option<Token>, env: &mut Env<'_>) {
+        let Key { node, boot_id, session, group } = self.key;
+        let is_short = match &result {
+            ReadReply::Value(value) => {
+                value::measure(value).is_some_and(|(_, bytes)| bytes <= SHORT_BYTES_MAX)
+            }
+            _ => true,
+        };
+        let Some(batch) = env.open_batch(node, true).filter(|_| is_short && !self.is_version_1) else {
+            return self.reply(place, Resolution::Value(result.into_value()), token, env);
+        };
+        batch.push_with(true, |out| {
+            encode_before_value(
+                group,
+                token,
+                ForwardId { boot_id, session, generation: self.generation, place },
+                out,
+            );
+            result.encode(out);
+        });
+    }
+
+    #[inline(never)]
+    fn reply(&self, place: u64, resolution: Resolution, token: Option<Token>, env: &mut Env<'_>) {
         let Key { node, boot_id, session, group } = self.key;
         env.shared.counters.redirects +=
             u64::from(matches!(resolution, Resolution::Redirect { .. } | Resolution::Forgotten));
@@ -201,7 +229,7 @@ impl Stream {
             && self.in_flight.is_empty()
             && let Some(value) = replica.read_directly(&command, freshness, env)
         {
-            return self.sender.reply(place, Resolution::Value(value), None, env);
+            return self.sender.answer(place, ReadReply::Value(value), None, env);
         }
         self.in_flight.push_back(place);
         replica.execute(ticket, client, command, freshness, env);
@@ -369,24 +397,28 @@ impl Inbound {
         env: &mut Env<'_>,
     ) {
         let Some(stream) = self.streams.get_mut(&id) else { return super::discard_ending(ending, env) };
-        let at = stream.in_flight.iter().position(|other| *other == place);
-        stream.in_flight.remove(at.expect("a command ends once"));
+        if stream.in_flight.pop_front_if(|first| *first == place).is_none() {
+            let at = stream.in_flight.iter().position(|other| *other == place);
+            stream.in_flight.remove(at.expect("a command ends once"));
+        }
         stream.unapplied_from = stream.unapplied_from.max(place + 1);
-        let (resolution, token) = match ending {
+        let resolution = match ending {
             Ending::Uncertain => return stream.doubt(place, groups, env),
             Ending::Reply(_, None) if place > stream.in_doubt_from => {
                 super::discard_ending(ending, env);
-                (Resolution::Uncertain, None)
+                Resolution::Uncertain
             }
-            Ending::Reply(value, token) => (Resolution::Value(value), token),
-            Ending::WrongPartition(_) => (Resolution::Value(errors::wrong_partition()), None),
-            Ending::Overloaded => (Resolution::Overloaded, None),
+            Ending::Reply(value, token) => {
+                return stream.sender.answer(place, ReadReply::Value(value), token, env);
+            }
+            Ending::WrongPartition(_) => Resolution::Value(errors::wrong_partition()),
+            Ending::Overloaded => Resolution::Overloaded,
             Ending::Retry(_) => {
                 stream.sender.redirect(place, groups, env);
                 return stream.refuse(groups, env);
             }
         };
-        stream.sender.reply(place, resolution, token, env);
+        stream.sender.reply(place, resolution, None, env);
     }
 
     /// Tells a sender that waits how its stream is doing. Silence lets its commands time out.

@@ -14,6 +14,7 @@ mod tracking;
 
 use std::collections::VecDeque;
 
+use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
@@ -28,6 +29,8 @@ use crate::replica::requests::{Origin, Ticket};
 use crate::replica::waiters::Turn;
 use crate::replica::{Admission, Freshness, Replica};
 use crate::units::MS;
+use crate::wire::batch::SHORT_BYTES_MAX;
+use crate::wire::forwarding::{ForwardId, encode_command};
 use crate::wire::{Conditions, Frame, Token};
 use crate::{Forward, PeerMessage, Traffic, errors};
 
@@ -73,6 +76,11 @@ struct Route {
 impl Route {
     fn new(target: Target, term: Option<u64>, generation: u64) -> Route {
         Route { target, term, generation, next_place: 0, is_closed: false, give_up_at_ns: None }
+    }
+
+    #[inline]
+    fn leads_to(&self, target: Target, term: Option<u64>) -> bool {
+        (self.target, self.term) == (target, term) && !self.is_closed
     }
 }
 
@@ -381,9 +389,7 @@ impl Stream {
             .is_some_and(|descriptor| self.freshness(descriptor.policy.reads, queue) != Freshness::Policy);
         let after = self.last_write().or(nearest.map(|_| Token::default())).filter(|_| is_relaxed);
         let term = descriptor.and_then(|it| scope.common.leaders.term_for(it, target, &shared.catalog));
-        let conditions = Conditions { revision: queue.revision, after, term };
-        let is_current = |route: &Route| (route.target, route.term) == (target, term) && !route.is_closed;
-        if !self.route.as_ref().is_some_and(is_current) {
+        if !self.route.as_ref().is_some_and(|route| route.leads_to(target, term)) {
             if !self.sent.is_empty() {
                 return;
             }
@@ -395,28 +401,41 @@ impl Stream {
             None => self.envelope(request, queue, scope.env),
         };
         let is_resendable = marked.is_some() && request.header.is_write;
-        let route = self.route.as_mut().expect("it was just set");
-        let forward = Forward {
-            life: shared.boot_id,
-            session: queue.session.0,
-            term: target.boot_id.unwrap_or(target.term),
-            generation: route.generation,
-            place: route.next_place,
-            command: marked.unwrap_or_else(|| request.command.clone()),
-        };
-        route.next_place += 1;
         if scope.env.shared.tracking.is_subscribed && !request.header.is_write {
             self.check_source(request, target.node, reader.filter(|_| !is_relaxed), queue, scope);
         }
+        let place = self.send(marked.as_ref().unwrap_or(&request.command), after, queue, scope.env);
+        let sent_ns = scope.env.now_ns();
         self.sent.push_back(Sent {
             request: take(unstarted),
-            place: forward.place,
-            sent_ns: scope.env.now_ns(),
+            place,
+            sent_ns,
             is_overtaken: false,
             is_resendable,
         });
-        scope.env.shared.counters.forwarded += 1;
-        send(target, group, conditions, forward, scope.env);
+    }
+
+    /// Sends a command along the route, and returns its place. `after` is the write that a relaxed read must see.
+    #[inline]
+    fn send(&mut self, command: &Command, after: Option<Token>, queue: &Queue, env: &mut Env<'_>) -> u64 {
+        let route = self.route.as_mut().expect("a command is forwarded along a route");
+        let (group, target, place) = (self.group, route.target, route.next_place);
+        let id = ForwardId {
+            boot_id: env.shared.boot_id,
+            session: queue.session.0,
+            generation: route.generation,
+            place,
+        };
+        let conditions = Conditions { revision: queue.revision, after, term: route.term };
+        route.next_place += 1;
+        env.shared.counters.forwarded += 1;
+        match target.boot_id.zip(env.open_batch(target.node, false)) {
+            Some((receiver, batch)) if command.arguments().buffer.len() <= SHORT_BYTES_MAX => {
+                batch.push_with(false, |out| encode_command(group, &conditions, receiver, id, command, out))
+            }
+            _ => send_frame(target, group, conditions, id, command, env),
+        }
+        place
     }
 
     #[inline]
@@ -501,9 +520,13 @@ impl Stream {
     }
 }
 
-/// Without a pipeline, a stream becomes idle after each command, so the test saves a call.
-#[inline]
+/// Rewinds an empty queue, so that its next entry reuses the same cache lines, and limits its memory.
+#[inline(always)]
 fn shrink_idle<T>(queue: &mut VecDeque<T>) {
+    if queue.is_empty() {
+        queue.clear();
+    }
+    // Without a pipeline, a stream becomes idle after each command, so the test saves a call.
     if queue.capacity() > IDLE_CAPACITY {
         queue.shrink_to(IDLE_CAPACITY);
     }
@@ -514,8 +537,18 @@ fn take(unstarted: &mut Option<Request>) -> Request {
     unstarted.take().expect("a request starts once")
 }
 
-#[inline]
-fn send(target: Target, group: GroupId, conditions: Conditions, forward: Forward, env: &mut Env<'_>) {
+#[inline(never)]
+fn send_frame(
+    target: Target,
+    group: GroupId,
+    conditions: Conditions,
+    id: ForwardId,
+    command: &Command,
+    env: &mut Env<'_>,
+) {
+    let (ForwardId { boot_id, session, generation, place }, term) =
+        (id, target.boot_id.unwrap_or(target.term));
+    let forward = Forward { life: boot_id, session, term, generation, place, command: command.clone() };
     let frame = match target.boot_id {
         Some(_) => Frame::Forward { group, conditions, forward },
         None => Frame::Message(PeerMessage::Forward(forward)),

@@ -13,6 +13,8 @@ use super::{BATCH, Frame, PeerFrame, value};
 
 /// A larger message travels alone, which saves a copy.
 const MESSAGE_BYTES_MAX: usize = 8 << 10;
+/// A command or reply of this size is cheap to encode however many elements it has, so the turn need not be charged for it.
+pub(crate) const SHORT_BYTES_MAX: usize = 2 << 10;
 /// A batch takes no further message beyond either of these.
 const BATCH_BYTES: usize = 128 << 10;
 const MESSAGES_MAX: usize = 1_024;
@@ -37,12 +39,18 @@ impl EncodedBatch {
 
     #[inline]
     pub(crate) fn push(&mut self, frame: &PeerFrame) {
+        self.push_with(frame.is_reply(), |out| frame.encode(out));
+    }
+
+    /// Adds the frame that `encode` appends.
+    #[inline(always)]
+    pub(crate) fn push_with(&mut self, is_reply: bool, encode: impl FnOnce(&mut Vec<u8>)) {
         if self.is_empty() {
             self.bytes.reserve(MESSAGE_BYTES_MAX);
         }
         self.count += 1;
-        self.has_reply |= frame.is_reply();
-        append(frame, &mut self.bytes);
+        self.has_reply |= is_reply;
+        append(&mut self.bytes, encode);
     }
 
     /// For a driver that delivers frames without encoding them.
@@ -69,11 +77,11 @@ pub(crate) fn may_join(frame: &Frame) -> bool {
     bytes <= MESSAGE_BYTES_MAX
 }
 
-#[inline]
-pub(super) fn append(frame: &PeerFrame, out: &mut Vec<u8>) {
+#[inline(always)]
+pub(super) fn append(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
     let at = out.len();
     out.extend_from_slice(&[0; LENGTH_BYTES]);
-    frame.encode(out);
+    encode(out);
     let length = u32::try_from(out.len() - at - LENGTH_BYTES).expect("only small frames join a batch");
     out[at..at + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
 }

@@ -16,7 +16,8 @@ use keypact_protocol::{DecodeError, GroupId, NodeId, Wire};
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
-use super::resp_value;
+use super::varint::Writer;
+use super::{forwarding, resp_value};
 use crate::{Member, Roster};
 
 /// A message between nodes.
@@ -100,32 +101,6 @@ pub enum Resolution {
     Uncertain,
 }
 
-#[derive(Serialize, Deserialize)]
-struct ForwardHead {
-    life: u64,
-    session: u64,
-    term: u64,
-    generation: u64,
-    place: u64,
-}
-
-#[derive(Serialize, Deserialize)]
-struct ReplyHead {
-    life: u64,
-    session: u64,
-    generation: u64,
-    place: u64,
-}
-
-#[derive(Serialize, Deserialize)]
-enum ResolutionHead {
-    Value,
-    Redirect(Option<u64>),
-    Overloaded,
-    Uncertain,
-    Forgotten,
-}
-
 const GROUP: u8 = 0;
 const HEARTBEATS: u8 = 1;
 const FORWARD: u8 = 2;
@@ -147,13 +122,15 @@ impl Wire for PeerMessage {
                 message.encode(out);
             }
             PeerMessage::Heartbeats { wall_ms, lines } => encode_heartbeats(*wall_ms, lines, out),
-            PeerMessage::Forward(forward) => {
-                out.push(FORWARD);
-                encode_forward(forward, out);
-            }
+            PeerMessage::Forward(forward) => forwarding::finish_command(
+                &mut Writer::new(FORWARD),
+                forward.term,
+                forward.id(),
+                &forward.command,
+                out,
+            ),
             PeerMessage::ForwardReply(reply) => {
-                out.push(REPLY);
-                encode_reply(reply, resp_value::encode, out);
+                forwarding::finish_reply(&mut Writer::new(REPLY), reply, resp_value::encode, out)
             }
             PeerMessage::Members { roster, joins } => {
                 out.push(MEMBERS);
@@ -171,8 +148,8 @@ impl Wire for PeerMessage {
                 Ok(PeerMessage::Group { group, message: raft::Message::decode(bytes)? })
             }
             HEARTBEATS => decode_heartbeats(bytes),
-            FORWARD => decode_forward(bytes).map(PeerMessage::Forward),
-            REPLY => decode_reply(bytes, resp_value::decode).map(PeerMessage::ForwardReply),
+            FORWARD => forwarding::decode_command(bytes).map(PeerMessage::Forward),
+            REPLY => forwarding::decode_reply(bytes, resp_value::decode).map(PeerMessage::ForwardReply),
             MEMBERS => decode_members(&bytes).map(|(message, _)| message),
             _ => Err(DecodeError::new("a known kind of peer message")),
         }
@@ -216,55 +193,6 @@ fn decode_heartbeats(mut bytes: Bytes) -> Result<PeerMessage, DecodeError> {
         lines.push((group, raft::Message::decode(bytes.split_to(length))?));
     }
     Ok(PeerMessage::Heartbeats { wall_ms, lines })
-}
-
-pub(super) fn encode_forward(forward: &Forward, out: &mut Vec<u8>) {
-    let Forward { life, session, term, generation, place, .. } = *forward;
-    let head = ForwardHead { life, session, term, generation, place };
-    encode_head(&head, out);
-    forward.command.append_to(out);
-}
-
-pub(super) fn decode_forward(mut bytes: Bytes) -> Result<Forward, DecodeError> {
-    let head: ForwardHead = take_head(&mut bytes)?;
-    let command = Command::decode(bytes).map_err(|_| DecodeError::new("a forwarded command"))?;
-    if command.spec().place() != keypact_data::Place::Partition {
-        return Err(DecodeError::new("a command that a partition executes"));
-    }
-    let ForwardHead { life, session, term, generation, place } = head;
-    Ok(Forward { life, session, term, generation, place, command })
-}
-
-pub(super) fn encode_reply(reply: &ForwardReply, encode_value: fn(&Value, &mut Vec<u8>), out: &mut Vec<u8>) {
-    let ForwardReply { life, session, generation, place, .. } = *reply;
-    let head = ReplyHead { life, session, generation, place };
-    encode_head(&head, out);
-    let resolution = match &reply.resolution {
-        Resolution::Value(_) => ResolutionHead::Value,
-        Resolution::Redirect { leader } => ResolutionHead::Redirect(leader.map(|id| id.0)),
-        Resolution::Forgotten => ResolutionHead::Forgotten,
-        Resolution::Overloaded => ResolutionHead::Overloaded,
-        Resolution::Uncertain => ResolutionHead::Uncertain,
-    };
-    encode_head(&resolution, out);
-    if let Resolution::Value(value) = &reply.resolution {
-        encode_value(value, out);
-    }
-}
-
-pub(super) fn decode_reply(
-    mut bytes: Bytes,
-    decode_value: fn(Bytes) -> Result<Value, DecodeError>,
-) -> Result<ForwardReply, DecodeError> {
-    let ReplyHead { life, session, generation, place } = take_head(&mut bytes)?;
-    let resolution = match take_head(&mut bytes)? {
-        ResolutionHead::Value => Resolution::Value(decode_value(bytes)?),
-        ResolutionHead::Redirect(leader) => Resolution::Redirect { leader: leader.map(NodeId) },
-        ResolutionHead::Forgotten => Resolution::Forgotten,
-        ResolutionHead::Overloaded => Resolution::Overloaded,
-        ResolutionHead::Uncertain => Resolution::Uncertain,
-    };
-    Ok(ForwardReply { life, session, generation, place, resolution })
 }
 
 /// Also returns the bytes that follow the message.

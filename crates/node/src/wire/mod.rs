@@ -6,6 +6,7 @@
 pub(crate) mod batch;
 pub(crate) mod blob;
 pub(crate) mod capacity;
+pub(crate) mod forwarding;
 pub(crate) mod message;
 pub(crate) mod overlay;
 pub(crate) mod parts;
@@ -15,6 +16,7 @@ pub(crate) mod session;
 pub(crate) mod slowness;
 pub(crate) mod tracking;
 pub(crate) mod value;
+mod varint;
 
 use bytes::{Buf, Bytes};
 use keypact_protocol::{DecodeError, GroupId, NodeId, Wire};
@@ -296,17 +298,20 @@ impl Wire for PeerFrame {
                 encode_head(&(MODULE, module), out);
                 out.extend_from_slice(bytes);
             }
-            Frame::Forward { group, conditions, forward } => {
-                match conditions.term {
-                    Some(term) => encode_head(&(FORWARD_IN_TERM, term, group.0, conditions), out),
-                    None => encode_head(&(FORWARD, group.0, conditions), out),
-                }
-                message::encode_forward(forward, out);
-            }
-            Frame::Reply { group, token, reply } => {
-                encode_head(&(REPLY, group.0, token), out);
-                message::encode_reply(reply, value::encode, out);
-            }
+            Frame::Forward { group, conditions, forward } => forwarding::encode_command(
+                *group,
+                conditions,
+                forward.term,
+                forward.id(),
+                &forward.command,
+                out,
+            ),
+            Frame::Reply { group, token, reply } => forwarding::finish_reply(
+                &mut forwarding::begin_reply(*group, *token),
+                reply,
+                value::encode,
+                out,
+            ),
             Frame::Reader { group, frame } => {
                 encode_head(&(READER, group.0, &frame.message), out);
                 out.extend_from_slice(&frame.payload);
@@ -325,7 +330,7 @@ impl Wire for PeerFrame {
             }
             Frame::Batch(frames) => {
                 out.push(BATCH);
-                frames.iter().for_each(|frame| batch::append(frame, out));
+                frames.iter().for_each(|frame| batch::append(out, |out| frame.encode(out)));
             }
             Frame::Part(part) => {
                 encode_head(&(PART, part.id, part.offset, part.total), out);
@@ -348,20 +353,8 @@ impl Wire for PeerFrame {
             CAPACITY => Frame::Capacity(take_head(&mut bytes)?),
             REPLICA => Frame::Replica { group: GroupId(take_u64(&mut bytes)?), bytes },
             MODULE => Frame::Module { module: take_head(&mut bytes)?, bytes },
-            FORWARD | FORWARD_IN_TERM => {
-                let term = (kind == FORWARD_IN_TERM).then(|| take_head(&mut bytes)).transpose()?;
-                let (group, conditions) = take_head(&mut bytes)?;
-                let conditions = Conditions { term, ..conditions };
-                Frame::Forward { group: GroupId(group), conditions, forward: message::decode_forward(bytes)? }
-            }
-            REPLY => {
-                let (group, token) = take_head(&mut bytes)?;
-                Frame::Reply {
-                    group: GroupId(group),
-                    token,
-                    reply: message::decode_reply(bytes, value::decode)?,
-                }
-            }
+            FORWARD | FORWARD_IN_TERM => forwarding::decode_command_frame(kind, bytes)?,
+            REPLY => forwarding::decode_reply_frame(bytes)?,
             READER => {
                 let (group, message) = take_head(&mut bytes)?;
                 Frame::Reader {
