@@ -21,13 +21,14 @@ use crate::replica::adapter::Step;
 use crate::replica::clocks::Clocks;
 use crate::replica::{Replica, monitor};
 use crate::router::inbound::Inbound;
-use crate::router::{self, Input, Router};
+use crate::router::{Input, Router};
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::units::MS;
 use crate::wire::overlay::OverlayFrame;
-use crate::wire::{Frame, Signal, Token};
+use crate::wire::{Frame, Signal};
 use crate::{
-    CATALOG, DEFAULT, ForwardReply, LogLevel, Member, NodeConfig, PeerFrame, PeerMessage, SessionId, Traffic,
+    CATALOG, DEFAULT, ForwardReply, LogLevel, Member, NodeConfig, PeerFrame, PeerMessage, Resolution,
+    SessionId, Traffic,
 };
 
 /// An extension of the failure-detection timeouts lasts this long,
@@ -78,15 +79,17 @@ impl DataPlane {
     }
 
     /// Delivers queued completions, and resumes streams only when there are none: a completion may hand back an earlier command.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn settle(&mut self, env: &mut Env<'_>) {
         if !env.shared.completions.is_empty() || !env.shared.resumes.is_empty() {
             self.drain(env);
         }
     }
 
+    #[inline(never)]
     fn drain(&mut self, env: &mut Env<'_>) {
         let DataPlane { groups, router, inbound, .. } = self;
+        env.shared.run.end();
         loop {
             while let Some(origin) = env.shared.completions.front().map(|next| next.ticket.origin) {
                 match origin {
@@ -164,7 +167,9 @@ impl DataPlane {
             Frame::Forward { group, conditions, forward } => {
                 self.inbound.receive(from, group, forward, Some(conditions), &mut self.groups, env)
             }
-            Frame::Reply { group, token, reply } => self.receive_reply(from, group, token, reply, env),
+            Frame::Reply { group, token, reply } => {
+                self.router.on_reply((from, group), token, reply, &mut self.groups, env)
+            }
             Frame::Overlay(OverlayFrame::PathChanged) => self.on_frames_lost(from, env),
             Frame::Driver(_) | Frame::Overlay(_) => {}
             Frame::Capacity(message) => groups::pressure::receive(from, message, &mut self.groups, env),
@@ -174,10 +179,11 @@ impl DataPlane {
         }
     }
 
-    fn receive_batch(&mut self, from: NodeId, frames: Vec<PeerFrame>, env: &mut Env<'_>) {
-        let (mut frames, is_member) = (frames.into_iter(), env.shared.peers.is_reachable(from));
-        while frames.len() > 0 {
-            let commands = frames.as_slice().iter().take(LOOK_AHEAD).filter_map(|frame| match &frame.0 {
+    fn receive_batch(&mut self, from: NodeId, mut frames: Vec<PeerFrame>, env: &mut Env<'_>) {
+        let is_member = env.shared.peers.is_reachable(from);
+        env.shared.run.end();
+        for chunk in frames.chunks_mut(LOOK_AHEAD) {
+            let commands = chunk.iter().filter_map(|frame| match &frame.0 {
                 Frame::Forward { group, forward, .. } => Some((*group, forward)),
                 _ => None,
             });
@@ -186,21 +192,52 @@ impl DataPlane {
             let reads = commands.filter(|(_, forward)| !forward.command.spec().is_write());
             self.groups
                 .prefetch(reads.filter_map(|(group, forward)| Some((group, forward.command.argument(1)?))));
-            for PeerFrame(frame) in frames.by_ref().take(LOOK_AHEAD) {
-                match frame {
-                    _ if env.shared.fatal.is_some() => return,
-                    _ if env.shared.large_frames.is_decoding() => self.receive(from, frame, env),
-                    Frame::Forward { group, conditions, forward } if is_member => {
-                        self.inbound.receive(from, group, forward, Some(conditions), &mut self.groups, env)
-                    }
-                    Frame::Reply { group, token, reply } => {
-                        self.receive_reply(from, group, token, reply, env)
-                    }
-                    frame => self.handle(from, frame, env),
+            for PeerFrame(frame) in chunk {
+                if env.shared.fatal.is_some() {
+                    return;
                 }
+                self.receive_from_batch(from, is_member, frame, env);
                 self.settle(env);
             }
         }
+    }
+
+    /// A frame is large, so the most frequent kinds are used where they are.
+    #[inline(always)]
+    fn receive_from_batch(&mut self, from: NodeId, is_member: bool, frame: &mut Frame, env: &mut Env<'_>) {
+        let take = |frame: &mut Frame| core::mem::replace(frame, Frame::Batch(Vec::new()));
+        match frame {
+            _ if env.shared.large_frames.is_decoding() => self.receive(from, take(frame), env),
+            Frame::Forward { group, conditions, forward } if is_member => {
+                if self
+                    .inbound
+                    .receive_in_run((from, *group), forward, conditions, &mut self.groups, env)
+                    .is_some()
+                {
+                    return;
+                }
+                self.handle(from, take(frame), env)
+            }
+            Frame::Reply { group, token, reply } => {
+                let resolution = core::mem::replace(&mut reply.resolution, Resolution::Forgotten);
+                self.router.on_reply(
+                    (from, *group),
+                    *token,
+                    ForwardReply { resolution, ..*reply },
+                    &mut self.groups,
+                    env,
+                )
+            }
+            Frame::Message(PeerMessage::Group { group, message }) => {
+                let message = raft::Message {
+                    body: core::mem::replace(&mut message.body, raft::Body::TimeoutNow),
+                    ..*message
+                };
+                self.with_replica(*group, env, |replica, env| replica.receive_raft(from, message, env));
+            }
+            _ => self.handle(from, take(frame), env),
+        }
+        env.shared.run.end();
     }
 
     fn receive_message(&mut self, from: NodeId, message: PeerMessage, env: &mut Env<'_>) {
@@ -220,30 +257,12 @@ impl DataPlane {
             PeerMessage::Forward(forward) => {
                 self.inbound.receive(from, DEFAULT, forward, None, &mut self.groups, env)
             }
-            PeerMessage::ForwardReply(reply) => self.receive_reply(from, DEFAULT, None, reply, env),
+            PeerMessage::ForwardReply(reply) => {
+                self.router.on_reply((from, DEFAULT), None, reply, &mut self.groups, env)
+            }
             PeerMessage::Members { roster, joins } => {
                 env.notify(Module::Controller, Notice::Roster { from, roster, joins })
             }
-        }
-    }
-
-    fn receive_reply(
-        &mut self,
-        from: NodeId,
-        group: GroupId,
-        token: Option<Token>,
-        reply: ForwardReply,
-        env: &mut Env<'_>,
-    ) {
-        if reply.life == env.shared.boot_id {
-            self.router.step(
-                SessionId(reply.session),
-                Input::Reply { from, group, token, reply },
-                &mut self.groups,
-                env,
-            );
-        } else {
-            router::discard_forwarded(reply, env);
         }
     }
 

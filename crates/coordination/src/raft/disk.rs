@@ -65,7 +65,7 @@ impl Disk {
 
 impl Raft {
     /// Appends a record to the node's log and tracks its durability.
-    #[inline]
+    #[inline(always)]
     pub(super) fn append(&mut self, record: Record, now_ns: u64, out: &mut impl Sink<Raft>) -> Lsn {
         if let Record::Entry(entry) = &record {
             self.allow_for_bytes(entry.len_bytes(), now_ns);

@@ -4,7 +4,9 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use keypact_log::{Entry, EntryHeader, Kind};
-use keypact_protocol::{Context, Draft, NodeId, Plant, Refusal, Reply, RequestId, Sink, planted};
+use keypact_protocol::{
+    Context, Draft, Input, NodeId, Plant, Protocol, Refusal, Reply, Request, RequestId, Sink, planted,
+};
 
 use super::change::Transfer;
 use super::group_commit::GroupCommit;
@@ -125,8 +127,25 @@ impl Raft {
         self.want_round();
     }
 
+    /// [`Protocol::handle`] for a [`Request::Propose`], which saves building and matching the input.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn handle_proposal(
+        &mut self,
+        id: RequestId,
+        command: Draft,
+        context: Context,
+        out: &mut impl Sink<Raft>,
+    ) {
+        match self.divergence.is_some() || self.is_quiesced() {
+            true => self.handle(Input::Request(Request::Propose { id, command }), context, out),
+            false => self.propose(id, command, context, out),
+        }
+    }
+
     /// Appends a client's command. It is refused on a non-leader, during a leadership transfer, or if it
     /// exceeds a size limit.
+    #[inline(always)]
     pub(super) fn propose(
         &mut self,
         id: RequestId,

@@ -132,15 +132,27 @@ impl Command {
     #[must_use]
     pub fn in_sequence(&self, sequence: Sequence, reads: CarriedReads) -> Command {
         let mut copy = self.clone();
-        copy.sequence = Some(sequence);
-        copy.reads = (!reads.0.is_empty()).then(|| Box::new(reads.0.into()));
+        copy.set_trailer(sequence, reads);
         copy
+    }
+
+    /// [`Command::in_sequence`] without the copy.
+    #[inline(always)]
+    pub fn set_trailer(&mut self, sequence: Sequence, reads: CarriedReads) {
+        self.sequence = Some(sequence);
+        self.reads = (!reads.0.is_empty()).then(|| Box::new(reads.0.into()));
+    }
+
+    /// Undoes [`Command::set_trailer`].
+    #[inline(always)]
+    pub fn remove_trailer(&mut self) {
+        (self.sequence, self.reads) = (None, None);
     }
 
     /// A copy without a trailer.
     pub(crate) fn without_trailer(&self) -> Command {
         let mut copy = self.clone();
-        (copy.sequence, copy.reads) = (None, None);
+        copy.remove_trailer();
         copy
     }
 

@@ -8,6 +8,7 @@
 
 mod disks;
 mod keyspaces;
+pub(crate) mod run;
 
 use std::collections::VecDeque;
 
@@ -59,6 +60,7 @@ pub(crate) struct Shared {
     /// Every replica writes to these.
     pub(crate) tracking: Streams,
     pub(crate) arena: DraftArena,
+    pub(crate) run: run::Run,
     /// The memory used by all replicas' data, as of their last flush.
     pub(crate) used_memory: u64,
     /// The part of it that limits do not count.
@@ -94,6 +96,7 @@ impl Shared {
             large_frames: LargeFrames::default(),
             tracking: Streams::default(),
             arena: DraftArena::default(),
+            run: run::Run::default(),
             used_memory: 0,
             second_copies: SecondCopies::default(),
             limits: Limits::default(),

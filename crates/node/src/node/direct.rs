@@ -1,35 +1,29 @@
-//! The short path of a read: from the driver to the replica and back, without the session layer, the router or a queue.
+//! The short path of a client's plain command, past the session layer and the router's planning.
 //!
-//! A *run* is the reads that a driver offers between two other inputs, at one reading of the clocks. Those reads change nothing that
-//! decides whether a read may be answered. So the node, the connection and each replica are checked once per run, and a feature that
-//! is in use only sends the read down the general path.
+//! The node, the connection and each replica are checked once per [run](crate::env::run). A read is then answered at once, a write is
+//! proposed, and a command for another node joins that node's batch. A feature that is in use only sends a command down the general path.
 
+use keypact_data::Command;
 use keypact_data::internal::ReadReply;
-use keypact_data::{Command, Flags, Place};
-use keypact_protocol::Context;
+use keypact_protocol::{Context, GroupId};
 
 use super::Node;
 use crate::SessionId;
-use crate::catalog::{Feature, Restoring};
+use crate::env::run::is_plain;
 use crate::replica::DirectRead;
+use crate::session::select_behaviour;
 
-/// What has been checked for the current run of reads.
-#[derive(Default)]
-pub(super) struct Run {
-    /// The replicas that have been checked know the run by this number.
-    number: u64,
-    /// Its monotonic and wall time. `None` once it has ended.
-    clocks: Option<(u64, u64)>,
-    /// The last connection that was checked, with its database.
-    connection: Option<(SessionId, u8)>,
+/// The last connection that was found to need nothing from the session layer.
+pub(super) struct Checked {
+    run: u64,
+    session: SessionId,
+    database: u8,
+    /// The router has said that its reads have nothing to wait for.
+    is_idle: bool,
 }
 
-impl Run {
-    /// The node has had an input.
-    #[inline]
-    pub(super) fn end(&mut self) {
-        self.clocks = None;
-    }
+impl Checked {
+    pub(super) const NONE: Checked = Checked { run: 0, session: SessionId(0), database: 0, is_idle: false };
 }
 
 impl Node {
@@ -43,46 +37,50 @@ impl Node {
         command: &mut Command,
         context: Context,
     ) -> Option<ReadReply<'_>> {
-        let spec = command.spec();
-        if spec.is_write() || spec.flags.contains(Flags::BLOCKING) || spec.place() != Place::Partition {
+        if command.spec().is_write() {
             return None;
         }
-        if self.run.clocks != Some((context.now_ns, context.wall_ms)) {
-            self.begin_run(context)?;
+        let group = self.resolve_in_run(session, command, context)?;
+        if !self.checked.is_idle {
+            self.checked.is_idle = self.plane.router.is_plain(session);
         }
-        let database = match self.run.connection {
-            Some((checked, database)) if checked == session => database,
-            _ => self.join_run(session)?,
-        };
-        command.revise();
-        let catalog = &self.shared.catalog;
-        let key = command.sole_key().filter(|_| catalog.version_awaited_by(command).is_none())?;
-        let replica = self.plane.groups.get_mut(catalog.resolve(database, key)?)?;
-        let read = DirectRead { run: self.run.number, session, command, context };
-        let reply = replica.read_in_run(read, &mut self.shared)?;
+        let replica = self.plane.groups.get_mut(group).filter(|_| self.checked.is_idle)?;
+        let reply = replica.read_in_run(DirectRead { session, command, context }, &mut self.shared)?;
         self.shared.budgets.client_latency.record(context.now_ns, false, context);
         Some(reply)
     }
 
-    /// Fails if something concerns the reads of all connections.
-    fn begin_run(&mut self, context: Context) -> Option<()> {
-        let (shared, catalog) = (&self.shared, &self.shared.catalog);
-        let is_clear = shared.fatal.is_none()
-            && catalog.supports(Feature::RevisedCommands)
-            && !shared.awaits_catalog()
-            && catalog.pending_swap().is_none()
-            && catalog.restoring() == Restoring::default()
-            && !shared.tracking.is_subscribed
-            && shared.completions.is_empty();
-        let clocks = Some((context.now_ns, context.wall_ms));
-        is_clear.then(|| self.run = Run { number: self.run.number + 1, clocks, connection: None })
+    /// The database and the group of a plain command, which must then go to the router.
+    #[inline(always)]
+    pub(super) fn route_in_run(
+        &mut self,
+        session: SessionId,
+        command: &mut Command,
+        context: Context,
+    ) -> Option<(u8, GroupId)> {
+        let group = self.resolve_in_run(session, command, context)?;
+        self.checked.is_idle = false;
+        Some((self.checked.database, group))
     }
 
-    /// Returns the connection's database, unless its reads must wait for earlier commands or need a feature.
-    fn join_run(&mut self, session: SessionId) -> Option<u8> {
-        let database =
-            self.sessions.plain_database(session).filter(|_| self.plane.router.is_plain(session))?;
-        self.run.connection = Some((session, database));
-        Some(database)
+    /// The group of a command's key, unless the command, its connection or the node needs the general path.
+    #[inline(always)]
+    fn resolve_in_run(
+        &mut self,
+        session: SessionId,
+        command: &mut Command,
+        context: Context,
+    ) -> Option<GroupId> {
+        if !is_plain(command) || !self.shared.enter_run(context) {
+            return None;
+        }
+        let (run, catalog) = (self.shared.run.number(), &self.shared.catalog);
+        if (self.checked.run, self.checked.session) != (run, session) {
+            self.checked =
+                Checked { run, session, database: self.sessions.plain_database(session)?, is_idle: false };
+        }
+        select_behaviour(command, catalog);
+        let key = command.argument(1).filter(|_| catalog.version_awaited_by(command).is_none())?;
+        catalog.resolve(self.checked.database, key)
     }
 }

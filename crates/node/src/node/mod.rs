@@ -60,7 +60,7 @@ pub struct Node {
     announced_catalog: (u64, u32),
     /// The clocks at the end of the last batch.
     last_context: Option<Context>,
-    run: direct::Run,
+    checked: direct::Checked,
 }
 
 // A node owns its protocols and shares no state with its caller.
@@ -84,7 +84,7 @@ impl Node {
             acl: Acl::default(),
             announced_catalog: (0, shared.catalog.version()),
             last_context: None,
-            run: direct::Run::default(),
+            checked: direct::Checked::NONE,
             shared,
         }
     }
@@ -108,11 +108,17 @@ impl Node {
         &mut self,
         session: SessionId,
         seq: u64,
-        command: Command,
+        mut command: Command,
         context: Context,
         io: &mut dyn NodeIo,
     ) {
-        if self.shared.fatal.is_none() {
+        if let Some(place) = self.route_in_run(session, &mut command, context) {
+            let env = &mut Env { shared: &mut self.shared, io, context };
+            self.plane.router.execute_in_run((session, seq), command, place, &mut self.plane.groups, env);
+            if self.shared.run.has_ended() {
+                self.settle(context, io);
+            }
+        } else if self.shared.fatal.is_none() {
             let env = Env { shared: &mut self.shared, io, context };
             self.sessions.command(
                 &mut Services::new(Module::Session, &mut self.plane, env),
@@ -259,10 +265,10 @@ impl Node {
         }
     }
 
-    /// Runs everything that was queued, and what that queues in turn. Every input ends with this.
+    /// Runs everything that was queued, and what that queues in turn. Every input ends with this, except the commands of a run.
     #[inline]
     fn settle(&mut self, context: Context, io: &mut dyn NodeIo) {
-        self.run.end();
+        self.shared.run.end();
         loop {
             self.plane.settle(&mut Env { shared: &mut self.shared, io, context });
             let Some(call) = self.shared.calls.pop_front() else { return };

@@ -113,9 +113,10 @@ pub(crate) enum SyncNeed {
 pub(crate) trait Adapter: Send {
     fn step(&mut self, step: Step, fx: &mut Effects<'_>);
 
-    /// The step for a [`Request::Propose`], which an adapter may take by a shorter way.
-    fn propose(&mut self, id: RequestId, command: Draft, fx: &mut Effects<'_>) {
+    /// The step for a [`Request::Propose`], which an adapter may take by a shorter way. It keeps `view` up to date.
+    fn propose(&mut self, id: RequestId, command: Draft, view: &mut View, fx: &mut Effects<'_>) {
         self.step(Step::Request(Request::Propose { id, command }), fx);
+        *view = self.view();
     }
 
     /// Called at the end of each batch in which the replica had an input.

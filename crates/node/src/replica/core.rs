@@ -11,7 +11,7 @@ use keypact_data::internal::sequence::{self, Obstacle};
 use keypact_data::relocation::{CopyError, CopyStatus, Format, Selector};
 use keypact_data::transaction::{conflicts, locks_of};
 use keypact_data::{Command, Partition, Statistics};
-use keypact_protocol::{Bug, Context, GroupId, Incarnation, Lsn, NodeId, ReadLevel};
+use keypact_protocol::{Bug, Context, Draft, GroupId, Incarnation, Lsn, NodeId, ReadLevel, RequestId};
 
 use super::adapter::{Adapter, Effects, Output, View};
 use super::clocks::Clocks;
@@ -79,6 +79,25 @@ impl Core {
         env: &mut Env<'_>,
         call: impl FnOnce(&mut dyn Adapter, &mut Effects<'_>) -> R,
     ) -> R {
+        self.with_adapter(env, |adapter, view, fx| {
+            let result = call(adapter, fx);
+            *view = adapter.view();
+            result
+        })
+    }
+
+    /// [`Core::call`] for a proposal.
+    #[inline(always)]
+    pub(super) fn propose(&mut self, id: RequestId, entry: Draft, env: &mut Env<'_>) {
+        self.with_adapter(env, |adapter, view, fx| adapter.propose(id, entry, view, fx));
+    }
+
+    #[inline(always)]
+    fn with_adapter<R>(
+        &mut self,
+        env: &mut Env<'_>,
+        call: impl FnOnce(&mut dyn Adapter, &mut View, &mut Effects<'_>) -> R,
+    ) -> R {
         let mut fx = Effects {
             group: self.group,
             context: self.context(env.context),
@@ -88,9 +107,7 @@ impl Core {
             shared: env.shared,
             output: &mut self.output,
         };
-        let result = call(&mut *self.adapter, &mut fx);
-        self.view = self.adapter.view();
-        result
+        call(&mut *self.adapter, &mut self.view, &mut fx)
     }
 
     /// Runs `work` with the partition on a worker. The partition must be here.

@@ -1,7 +1,7 @@
 //! Decides whether reads can be answered from the replica's state at once.
 //!
-//! Most of that decision depends on the replica and not on the read. A [`Clearance`] is that part. It holds until the node gets its next
-//! input or its clocks advance, so all reads of one run share it.
+//! Most of that decision depends on the replica and not on the read. A [`Clearance`] is that part. It holds until the
+//! [run](crate::env::run) ends or the replica takes a write, so all reads until then share it.
 
 use keypact_data::internal::ReadReply;
 use keypact_data::{Command, Partition, entry};
@@ -17,8 +17,6 @@ use crate::jobs::Jobs;
 /// A client's read of one key on the short path.
 #[derive(Clone, Copy)]
 pub(crate) struct DirectRead<'a> {
-    /// The number of its run.
-    pub(crate) run: u64,
     pub(crate) session: SessionId,
     pub(crate) command: &'a Command,
     pub(crate) context: Context,
@@ -56,7 +54,7 @@ impl Clearance {
 
 impl Reads {
     /// Answers a read of a run, unless it needs the router.
-    #[inline]
+    #[inline(always)]
     pub(super) fn answer_in_run<'a>(
         &mut self,
         read: DirectRead<'_>,
@@ -67,10 +65,10 @@ impl Reads {
         shared: &mut Shared,
     ) -> Option<ReadReply<'a>> {
         let clearance = match self.cleared {
-            Some((run, clearance)) if run == read.run => clearance,
+            Some((run, clearance)) if run == shared.run.number() => clearance,
             _ => {
                 let clearance = self.clearance_for_run(read, core, staleness, ownership, locks, shared)?;
-                self.cleared = Some((read.run, clearance));
+                self.cleared = Some((shared.run.number(), clearance));
                 clearance
             }
         };
@@ -88,7 +86,7 @@ impl Reads {
 
     /// A clearance, if this replica serves the group's strong reads, and no relocation, lock or bound on staleness concerns any key.
     /// The result is the same for every client's read of one key.
-    #[inline]
+    #[inline(never)]
     fn clearance_for_run(
         &self,
         read: DirectRead<'_>,

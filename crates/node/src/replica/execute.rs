@@ -20,9 +20,10 @@ use super::tracking::Client;
 use super::{DirectRead, Freshness, Replica, redundant};
 use crate::catalog::ReadPolicy;
 use crate::env::{Env, Shared};
-use crate::errors;
 use crate::notices::{Module, Notice, Outcome};
+use crate::plant::NodeBug;
 use crate::wire::Token;
+use crate::{SessionId, errors};
 
 /// A larger command gets its own buffer, which the shared arena would keep alive.
 const ARENA_BYTES_MAX: usize = 64 << 10;
@@ -121,12 +122,67 @@ impl Replica {
     }
 
     /// Answers a read of a run, unless it needs the router. The protocol gets no input, so the replica need not be activated.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn read_in_run(&mut self, read: DirectRead<'_>, shared: &mut Shared) -> Option<ReadReply<'_>> {
         let Replica { reads, core, staleness, ownership, locks, monitor, .. } = self;
         let reply = reads.answer_in_run(read, core, staleness, ownership, locks, shared)?;
         monitor.count_operation();
         Some(reply)
+    }
+
+    /// Whether a client's write of a run can be proposed at once. The replica must have been activated.
+    #[inline(always)]
+    pub(crate) fn admits_in_run(
+        &mut self,
+        origin: Origin,
+        session: SessionId,
+        command: &Command,
+        env: &Env<'_>,
+    ) -> bool {
+        (self.cleared_run == env.shared.run.number() || self.clear_for_writes(session, command, env))
+            && self.core.leads()
+            && !self.core.view.paused
+            && !self.is_backpressured(env.shared)
+            && !self.evictions.is_out_of_memory(env.shared)
+            && !self.ownership.is_fenced(command)
+            && !is_evaluated(command, env)
+            && self.requests.admits_write(origin)
+    }
+
+    /// Checks that no component has to see a write or hold it back. The result is the same for every client's write of one key.
+    #[inline(never)]
+    fn clear_for_writes(&mut self, session: SessionId, command: &Command, env: &Env<'_>) -> bool {
+        let Replica { core, ownership, locks, .. } = self;
+        locks.follow_leadership(core);
+        let is_clear = core.partition().is_some()
+            && !core.is_bypassed
+            && !ownership.holds_writes(core, env.now_ns())
+            && !ownership.is_misrouted(session, env.shared.catalog.revision(), command, core, env.shared)
+            && !locks.is_recovering()
+            && (!locks.has_locks(core) || NodeBug::DirectWriteIgnoresLocks.is_planted())
+            && !self.staleness.is_measured
+            && !self.waiters.has_any()
+            && !self.scripts.is_holding()
+            && !self.change_feed.owes_setting(core);
+        if is_clear {
+            self.cleared_run = env.shared.run.number();
+        }
+        is_clear
+    }
+
+    /// [`Replica::execute`] for a write that [`Replica::admits_in_run`] has accepted.
+    #[inline(always)]
+    pub(crate) fn write_in_run(
+        &mut self,
+        ticket: Ticket,
+        client: Client,
+        command: &Command,
+        env: &mut Env<'_>,
+    ) {
+        self.monitor.count_operation();
+        // A protocol may allow direct reads only while it has no write in flight.
+        self.reads.cleared = None;
+        self.propose_write(ticket, client, command, env);
     }
 
     /// Answers a write that would change nothing. The write must be free of locks, and its stream must have nothing in flight.
@@ -162,8 +218,10 @@ impl Replica {
         if let Some(ending) = self.end_without_entry(ticket.origin, &command, env) {
             return env.shared.completions.push_back(Completion { group, ticket, ending });
         }
-        let is_held = has_log && (self.scripts.is_holding() || is_evaluated(&command, env));
-        let (id, previous) = self.requests.begin_write(
+        if has_log && !self.scripts.is_holding() && !is_evaluated(&command, env) {
+            return self.propose_write(ticket, client, &command, env);
+        }
+        let (id, _) = self.requests.begin_write(
             ticket.origin,
             Pending::Write { ticket, client, term: self.core.view.term, reads: Vec::new() },
         );
@@ -180,16 +238,11 @@ impl Replica {
                     .expect("commands are routed to data groups")
                     .execute(id, &command, fx);
             });
-        } else if is_held {
+        } else {
             if once::is_resend(&command) {
                 self.maintenance.keep_replies_for(id);
             }
             self.scripts.hold(id, command, self.core.view.term);
-        } else {
-            self.propose_write(id, &command, env);
-            if !self.requests.contains(id) {
-                self.requests.restore_last_write(ticket.origin, previous);
-            }
         }
     }
 
@@ -216,15 +269,27 @@ impl Replica {
         self.scripts.evaluate_under_lease(command, &mut self.core, &self.tracking, &self.evictions, env)
     }
 
-    fn propose_write(&mut self, id: RequestId, command: &Command, env: &mut Env<'_>) {
-        let entry = draft(command, env);
-        self.call(env, |adapter, fx| adapter.propose(id, entry, fx));
+    fn propose_write(&mut self, ticket: Ticket, client: Client, command: &Command, env: &mut Env<'_>) {
+        let (id, term, entry) = (self.requests.next_id(), self.core.view.term, draft(command, env));
+        let delivered = self.core.output.deliveries.len();
+        self.core.propose(id, entry, env);
+        self.after_call(delivered);
         self.locks.note_command(&self.core);
+        let pending = Pending::Write { ticket, client, term, reads: Vec::new() };
+        if self.core.output.is_empty() {
+            return self.requests.push_without_lane(pending);
+        }
+        // The protocol has refused the entry or delivered it at once, or earlier entries wait for a job.
+        env.shared.run.end();
+        let (_, previous) = self.requests.begin_write(ticket.origin, pending);
         let is_redirect = |reply: &mut Reply| matches!(*reply, Reply::Refused { id: refused, why: Refusal::NotLeader { .. } | Refusal::NoQuorum } if refused == id);
         if self.core.output.replies.pop_if(is_redirect).is_some() {
             self.give_back(id, command.clone(), env);
         }
         self.absorb(env);
+        if !self.requests.contains(id) {
+            self.requests.restore_last_write(ticket.origin, previous);
+        }
     }
 
     fn begin_read(&mut self, ticket: Ticket, command: Command, freshness: Freshness, env: &mut Env<'_>) {
@@ -272,7 +337,7 @@ impl Replica {
         {
             return self.fail(id, Some(Ending::Uncertain), env);
         }
-        self.on_applied(id, Applied::without_command(self.core.applied_index(), value), env);
+        self.end_request(id, Applied::without_command(self.core.applied_index(), value), env);
     }
 
     /// Returns a write that was not applied to its router.
@@ -289,7 +354,22 @@ impl Replica {
         }
     }
 
+    /// Gives the result of an entry to whoever has requested it.
+    #[inline(always)]
     pub(super) fn on_applied(&mut self, id: RequestId, applied: Applied, env: &mut Env<'_>) {
+        let is_plain = applied.has_command && applied.misrouted.is_none();
+        let Some((ticket, client, term)) = is_plain.then(|| self.requests.pop_without_lane(id)).flatten()
+        else {
+            return self.end_request(id, applied, env);
+        };
+        self.tracking.note_writer(applied.index, client);
+        env.shared.counters.writes_applied += 1;
+        let ending = Ending::Reply(applied.value, Some(Token { term, index: applied.index }));
+        env.shared.completions.push_back(Completion { group: self.core.group, ticket, ending });
+    }
+
+    /// [`Replica::on_applied`] for any request.
+    fn end_request(&mut self, id: RequestId, applied: Applied, env: &mut Env<'_>) {
         let Applied { index, value, has_command, misrouted } = applied;
         let reads = match self.requests.remove(id) {
             Some(Pending::Write { ticket, client, term, reads }) => {

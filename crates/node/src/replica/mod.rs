@@ -167,6 +167,8 @@ pub(crate) struct Replica {
     shipping: Shipping,
     pub(crate) staleness: Staleness,
     pub(crate) monitor: Monitor,
+    /// The last [run](crate::env::run) whose writes concerned no component.
+    cleared_run: u64,
 }
 
 /// The lifetime of a replica, and the questions that every layer asks.
@@ -198,6 +200,7 @@ impl Replica {
             shipping: Shipping::default(),
             staleness: Staleness::default(),
             monitor: Monitor::default(),
+            cleared_run: 0,
         }
     }
 
@@ -334,13 +337,19 @@ impl Replica {
     ) -> R {
         let delivered = self.core.output.deliveries.len();
         let result = self.core.call(env, call);
+        self.after_call(delivered);
+        result
+    }
+
+    /// Follows every call of the adapter, before which there were `delivered` deliveries.
+    #[inline(always)]
+    fn after_call(&mut self, delivered: usize) {
         if self.shipping.is_enabled {
             self.shipping.extend_backlog(delivered, &self.core);
         }
         if self.reload.is_some() {
             reload::withdraw_service(&mut self.core);
         }
-        result
     }
 
     /// Executes the protocol's effects. A checkpoint is noted first, so that no entry is applied past it.

@@ -5,8 +5,7 @@ mod distances;
 use bytes::Bytes;
 use keypact_coordination::raft::{self, Body, ChangeRefusal, Message, Raft, Role, Seat};
 use keypact_protocol::{
-    Draft, Incarnation, Input, Lsn, NodeId, Protocol, ReadLevel, Recover, RecoveryError, Request, RequestId,
-    Wire,
+    Draft, Incarnation, Input, Lsn, NodeId, Protocol, ReadLevel, Recover, RecoveryError, RequestId, Wire,
 };
 
 use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, SyncNeed, View};
@@ -123,6 +122,12 @@ impl RaftAdapter {
         self.host.protocol()
     }
 
+    #[inline]
+    fn serves_stale(&self) -> bool {
+        let raft = self.protocol();
+        raft.commit_index() >= self.recovered_index.min(raft.last().index).max(1)
+    }
+
     /// Requests a membership change or a leadership transfer.
     fn ask(&mut self, body: Body, fx: &mut Effects<'_>) -> Result<(), ChangeRefusal> {
         match self.host.ask(Message { term: 0, incarnation: Incarnation(0), body }, fx) {
@@ -199,8 +204,11 @@ impl Adapter for RaftAdapter {
         self.host.step(step, fx);
     }
 
-    fn propose(&mut self, id: RequestId, command: Draft, fx: &mut Effects<'_>) {
-        self.host.input(Input::Request(Request::Propose { id, command }), fx);
+    fn propose(&mut self, id: RequestId, command: Draft, view: &mut View, fx: &mut Effects<'_>) {
+        self.host.with(fx, |raft, context, sink| raft.handle_proposal(id, command, context, sink));
+        // A proposal only extends the log.
+        (view.last, view.log_bytes) = (self.protocol().last().index, self.protocol().log_bytes());
+        view.serves_stale = self.serves_stale();
     }
 
     fn flush(&mut self, fx: &mut Effects<'_>) {
@@ -239,7 +247,7 @@ impl Adapter for RaftAdapter {
             leader: raft.leader(),
             paused: raft.is_handing_over() || (self.is_draining && raft.role() == Role::Leader),
             reader: None,
-            serves_stale: raft.commit_index() >= self.recovered_index.clamp(1, last.max(1)),
+            serves_stale: self.serves_stale(),
             last,
             commit: raft.commit_index().max(raft.leader_commit_index()),
             applied: raft.delivered_index(),

@@ -132,6 +132,12 @@ impl Ownership {
         }
     }
 
+    /// Whether clients' writes wait for that, or for a copy to catch up.
+    #[inline]
+    pub(super) fn holds_writes(&self, core: &Core, now_ns: u64) -> bool {
+        self.is_held(core) || now_ns < self.slowed_until_ns
+    }
+
     pub(crate) fn end_handover(&mut self) {
         self.has_handed_over = true;
     }

@@ -67,6 +67,9 @@ pub(crate) struct Requests {
     lanes: Table<Origin, Lane>,
     /// A read has begun since `lanes` was last empty. Otherwise no lane holds back a write.
     has_had_read: bool,
+    /// So many requests at the end of the window are writes that their lanes do not count yet. Only a read needs a lane, so
+    /// they are added when another kind of request begins, or a lane is asked for its last write.
+    without_lane: usize,
 }
 
 impl Requests {
@@ -78,6 +81,7 @@ impl Requests {
             len: 0,
             lanes: Table::default(),
             has_had_read: false,
+            without_lane: 0,
         }
     }
 
@@ -89,8 +93,56 @@ impl Requests {
         (self.first_id..self.first_id + self.window.len() as u64).map(RequestId)
     }
 
+    /// The id that the next request will get.
+    #[inline]
+    pub(super) fn next_id(&self) -> RequestId {
+        RequestId(self.first_id + self.window.len() as u64)
+    }
+
+    /// [`Requests::begin_write`] for a [`Pending::Write`] that the protocol has accepted.
+    #[inline(always)]
+    pub(super) fn push_without_lane(&mut self, write: Pending) {
+        self.window.push_back(Some(write));
+        self.len += 1;
+        self.without_lane += 1;
+    }
+
+    /// Removes the oldest request if it has this id and no lane, and returns its ticket, client and term. Nothing waits for such a write.
+    #[inline(always)]
+    pub(super) fn pop_without_lane(&mut self, id: RequestId) -> Option<(Ticket, Client, u64)> {
+        if id.0 != self.first_id || self.without_lane != self.window.len() {
+            return None;
+        }
+        let Some(Pending::Write { ticket, client, term, .. }) = self.window.pop_front()? else {
+            unreachable!("only a write has no lane");
+        };
+        (self.first_id, self.len, self.without_lane) = (id.0 + 1, self.len - 1, self.without_lane - 1);
+        Some((ticket, client, term))
+    }
+
+    #[inline(always)]
+    fn complete_lanes(&mut self) {
+        if self.without_lane > 0 {
+            self.add_to_lanes();
+        }
+    }
+
+    #[inline(never)]
+    fn add_to_lanes(&mut self) {
+        let first = self.window.len() - core::mem::take(&mut self.without_lane);
+        for (id, pending) in (self.first_id + first as u64..).zip(self.window.range(first..)) {
+            let Some(Pending::Write { ticket, .. }) = pending else {
+                unreachable!("only a write has no lane")
+            };
+            let lane = self.lanes.entry(ticket.origin).or_default();
+            assert!(lane.unconfirmed.is_empty(), "a write waits for the reads before it");
+            (lane.in_flight, lane.last_write) = (lane.in_flight + 1, Some(RequestId(id)));
+        }
+    }
+
     #[inline]
     pub(super) fn insert(&mut self, pending: Pending) -> RequestId {
+        self.complete_lanes();
         self.window.push_back(Some(pending));
         self.len += 1;
         RequestId(self.first_id + self.window.len() as u64 - 1)
@@ -120,6 +172,10 @@ impl Requests {
 
     #[inline]
     pub(super) fn remove(&mut self, id: RequestId) -> Option<Pending> {
+        // Older requests leave the later writes as they are, or under a steady load one read would give lanes to all that follow.
+        if id.0 + self.without_lane as u64 >= self.next_id().0 {
+            self.complete_lanes();
+        }
         let pending = self.slot(id)?.take()?;
         self.len -= 1;
         while self.window.front().is_some_and(Option::is_none) {
@@ -181,11 +237,13 @@ impl Requests {
     }
 
     /// Whether the stream has nothing in flight.
-    pub(super) fn is_idle(&self, origin: Origin) -> bool {
+    pub(super) fn is_idle(&mut self, origin: Origin) -> bool {
+        self.complete_lanes();
         !self.lanes.contains_key(&origin)
     }
 
-    fn last_write(&self, origin: Origin) -> Option<RequestId> {
+    fn last_write(&mut self, origin: Origin) -> Option<RequestId> {
+        self.complete_lanes();
         self.lanes.get(&origin)?.last_write
     }
 
@@ -206,7 +264,8 @@ impl Requests {
 
     /// The reads that wait for the stream's last proposal, if that is in flight.
     pub(super) fn reads_behind_write(&mut self, origin: Origin) -> Option<&mut Vec<Read>> {
-        match self.at(self.last_write(origin)?)? {
+        let last = self.last_write(origin)?;
+        match self.at(last)? {
             Pending::Write { reads, .. } | Pending::Tick { reads } => Some(reads),
             _ => None,
         }
@@ -294,7 +353,19 @@ impl Requests {
             lane.unconfirmed.extend(unconfirmed);
         };
         running.for_each(|ticket| count(ticket, None));
-        for (id, pending) in self.ids().zip(&self.window) {
+        let with_lane = self.window.len() - self.without_lane;
+        for pending in self.window.range(with_lane..) {
+            let Some(Pending::Write { ticket, reads, .. }) = pending else {
+                panic!("only a write has no lane")
+            };
+            assert!(reads.is_empty(), "a read gives the write before it a lane");
+            let lane = self.lanes.get(&ticket.origin);
+            assert!(
+                lane.is_none_or(|lane| lane.unconfirmed.is_empty()),
+                "a write waits for the reads before it"
+            );
+        }
+        for (id, pending) in self.ids().zip(&self.window).take(with_lane) {
             match pending {
                 Some(Pending::Read { ticket, .. }) => count(*ticket, Some(id)),
                 Some(Pending::Write { ticket, reads, .. }) => {

@@ -26,7 +26,7 @@ use crate::env::{Env, Shared};
 use crate::notices::{Call, Module};
 use crate::plant::NodeBug;
 use crate::wire::Token;
-use crate::{CATALOG, Catalog, DEFAULT, SessionId, errors};
+use crate::{CATALOG, Catalog, DEFAULT, ForwardReply, SessionId, errors};
 
 /// The module that answers a command, if the router does not.
 fn module_of(command: &Command) -> Option<Module> {
@@ -82,13 +82,18 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    #[inline]
+    #[inline(always)]
     pub(super) fn of(&mut self, group: GroupId) -> &mut Stream {
         // A keyspace's groups have consecutive ids, and a busy connection uses all of them.
         let guess = self.groups.first().map_or(0, |first| group.0.wrapping_sub(first.0) as usize);
         if self.groups.get(guess) == Some(&group) {
             return &mut self.streams[guess];
         }
+        self.find_or_add(group)
+    }
+
+    #[inline(never)]
+    fn find_or_add(&mut self, group: GroupId) -> &mut Stream {
         let at = self.groups.binary_search(&group).unwrap_or_else(|at| {
             self.groups.insert(at, group);
             self.streams.insert(at, Stream::new(group));
@@ -203,17 +208,25 @@ impl Connection {
         self.next_order
     }
 
-    #[inline]
-    pub(super) fn accept(
+    /// Adds itself to the connections that sweeps visit, if it has an unanswered command.
+    #[inline(always)]
+    pub(super) fn join_if_busy(&mut self, busy: &mut Vec<SessionId>) {
+        if !self.is_listed && !self.is_idle() {
+            self.is_listed = true;
+            busy.push(self.queue.session);
+        }
+    }
+
+    #[inline(always)]
+    fn next_header(
         &mut self,
         seq: u64,
-        command: Command,
+        command: &Command,
         routing: Routing,
         recipient: Recipient,
-        scope: &mut Scope<'_, '_>,
-    ) {
-        let now_ns = scope.env.now_ns();
-        let header = Header {
+        now_ns: u64,
+    ) -> Header {
+        Header {
             order: self.take_order(),
             seq,
             arrived_ns: now_ns,
@@ -224,7 +237,50 @@ impl Connection {
             is_write: command.spec().is_write(),
             needs_leader: false,
             attempts: Attempts::default(),
-        };
+        }
+    }
+
+    /// [`Connection::accept`] for a command of a run, which needs no plan.
+    #[inline(always)]
+    pub(super) fn accept_in_run(
+        &mut self,
+        seq: u64,
+        command: Command,
+        (database, group): (u8, GroupId),
+        scope: &mut Scope<'_, '_>,
+    ) {
+        let (queue, routing) = (&self.queue, Routing { database, ..Routing::default() });
+        if !self.routes_at_once(scope.env.shared)
+            || queue.routed >= scope.env.config().session_limit
+            || queue.is_read_only
+            || queue.has_session
+        {
+            scope.env.shared.run.end();
+            return self.accept(seq, command, routing, Recipient::Client, scope);
+        }
+        let header = self.next_header(seq, &command, routing, Recipient::Client, scope.env.now_ns());
+        self.queue.milestones.on_accepted();
+        self.streams.of(group).push_in_run(header, command, &mut self.queue, scope);
+    }
+
+    /// Whether a new command for one group can go to its stream, because no earlier one waits for a route.
+    #[inline(always)]
+    fn routes_at_once(&self, shared: &Shared) -> bool {
+        self.queue.unrouted.is_empty()
+            && self.barrier.is_none()
+            && self.queue.revision == shared.catalog.revision()
+    }
+
+    #[inline]
+    pub(super) fn accept(
+        &mut self,
+        seq: u64,
+        command: Command,
+        routing: Routing,
+        recipient: Recipient,
+        scope: &mut Scope<'_, '_>,
+    ) {
+        let header = self.next_header(seq, &command, routing, recipient, scope.env.now_ns());
         let is_client = recipient.is_client();
         if is_client {
             self.queue.milestones.on_accepted();
@@ -240,9 +296,7 @@ impl Connection {
         }
         let mut unstarted = Some(Request { header, command });
         if let Some(request) = &unstarted
-            && self.queue.unrouted.is_empty()
-            && self.barrier.is_none()
-            && self.queue.revision == scope.env.shared.catalog.revision()
+            && self.routes_at_once(scope.env.shared)
             && let Plan::Group(group) = plan(request, routing.group, scope.env.shared)
         {
             return self.streams.of(group).push_from(&mut unstarted, &mut self.queue, scope);
@@ -275,13 +329,22 @@ impl Connection {
         self.streams.of(group).on_completed(order, ending, &mut self.queue, scope);
     }
 
+    #[inline(always)]
+    pub(super) fn on_reply(
+        &mut self,
+        from: NodeId,
+        group: GroupId,
+        token: Option<Token>,
+        reply: ForwardReply,
+        scope: &mut Scope<'_, '_>,
+    ) {
+        self.streams.of(group).on_reply(from, reply, token, &mut self.queue, scope);
+    }
+
     #[inline]
     pub(super) fn step(&mut self, input: Input, scope: &mut Scope<'_, '_>) {
         let queue = &mut self.queue;
         match input {
-            Input::Reply { from, group, token, reply } => {
-                self.streams.of(group).on_reply(from, reply, token, queue, scope)
-            }
             Input::Status { from, inquiry, status } => {
                 let mut busy = self.streams.busy();
                 if let Some(stream) = busy.find(|stream| stream.group().0 == inquiry.group) {

@@ -15,11 +15,13 @@ use keypact_protocol::{GroupId, NodeId};
 use super::stream::RETENTION_MARGIN_MS;
 use crate::completion::Resume;
 use crate::env::Env;
+use crate::env::run::is_plain;
 use crate::groups::Groups;
 use crate::groups::holds::restore_refuses;
+use crate::notices::Module;
 use crate::replica::requests::{Ending, Origin, Ticket};
 use crate::replica::waiters::Turn;
-use crate::replica::{Admission, Freshness, Replica};
+use crate::replica::{Admission, DirectRead, Freshness, Replica};
 use crate::table::Table;
 use crate::timers::TimerKey;
 use crate::units::MS;
@@ -131,6 +133,15 @@ struct Stream {
 }
 
 impl Stream {
+    /// Whether it is this command's turn, and no other waits.
+    #[inline]
+    fn is_next(&self, forward: &Forward) -> bool {
+        (forward.generation, forward.place) == (self.sender.generation, self.next_place)
+            && forward.place < self.end_place
+            && !self.is_refused
+            && self.parked.is_empty()
+    }
+
     fn refuse(&mut self, groups: &Groups, env: &mut Env<'_>) {
         self.is_refused = true;
         core::mem::take(&mut self.parked)
@@ -281,6 +292,51 @@ impl Inbound {
         core::hint::black_box(
             streams.fold(0, |sum, stream| sum ^ stream.used_ns ^ stream.in_flight.len() as u64),
         );
+    }
+
+    /// Starts a plain command as part of a [run](crate::env::run), if it is the next of its stream and has nothing to wait for. After
+    /// `None`, it must go to [`Inbound::receive`].
+    #[inline]
+    pub(crate) fn receive_in_run(
+        &mut self,
+        (from, group): (NodeId, GroupId),
+        forward: &Forward,
+        conditions: &Conditions,
+        groups: &mut Groups,
+        env: &mut Env<'_>,
+    ) -> Option<()> {
+        let (command, session, place) = (&forward.command, SessionId(forward.session), forward.place);
+        let is_candidate = is_plain(command)
+            && !once::is_resend(command)
+            && forward.term == env.shared.boot_id
+            && session != Module::Controller.session()
+            && conditions.revision == env.shared.catalog.revision()
+            && conditions.after.is_none()
+            && !env.shared.tracking.has_subscribers();
+        if !is_candidate || !env.shared.enter_run(env.context) {
+            return None;
+        }
+        let id = *self.ids.get(&Key { node: from, boot_id: forward.life, session: session.0, group })?;
+        let stream = self.streams.get_mut(&id).filter(|stream| stream.is_next(forward))?;
+        if command.spec().is_write() {
+            let (origin, replica) = (Origin::Remote(id), groups.activate(group, env.shared)?);
+            if conditions.term != Some(replica.view().term)
+                || !replica.admits_in_run(origin, session, command, env)
+            {
+                return None;
+            }
+            stream.in_flight.push_back(place);
+            replica.write_in_run(Ticket { origin, number: place }, (from, session), command, env);
+        } else {
+            let replica = groups.get_mut(group).filter(|_| stream.in_flight.is_empty())?;
+            let result =
+                replica.read_in_run(DirectRead { session, command, context: env.context }, env.shared)?;
+            stream.sender.answer(place, result, None, env);
+        }
+        (stream.next_place, stream.used_ns) = (place + 1, env.now_ns());
+        stream.is_sequenced |= command.sequence().is_some();
+        env.shared.counters.forwards_taken += 1;
+        Some(())
     }
 
     /// `conditions` is `None` for a command in the format of cluster version 1.

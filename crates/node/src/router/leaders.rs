@@ -6,11 +6,11 @@
 use keypact_protocol::{GroupId, NodeId};
 
 use crate::DEFAULT;
-use crate::catalog::{Catalog, Feature, GroupDescriptor, Placement, PlacementState};
+use crate::catalog::{Catalog, Feature, GroupDescriptor, Placement, PlacementState, ReadPolicy};
 use crate::env::Shared;
 use crate::groups::Groups;
 use crate::plant::NodeBug;
-use crate::replica::keeps_own_state;
+use crate::replica::{Replica, keeps_own_state};
 use crate::table::Table;
 
 /// Where commands are forwarded.
@@ -61,6 +61,9 @@ pub(super) struct Leaders {
     revision: u64,
     /// From this node to each member; empty in a cluster without regions.
     distances: Table<NodeId, Distance>,
+    /// The results of [`Leaders::target_in_run`] for the run with the number `run`.
+    targets: Table<GroupId, (Target, Option<u64>)>,
+    run: u64,
 }
 
 impl Leaders {
@@ -80,6 +83,40 @@ impl Leaders {
             self.nearest(descriptor.replicas.iter().filter(|_| keeps_own_state(descriptor)), shared);
         let mut candidates = guess.into_iter().chain(descriptor.leader).chain(nearest).chain(members);
         candidates.find(|node| shared.peers.is_alive(*node)).map(|node| (node, 0))
+    }
+
+    /// The leader and the [term to name](Leaders::term_for), if all plain commands for the group go to that other node.
+    #[inline(always)]
+    pub(super) fn target_in_run(
+        &mut self,
+        group: GroupId,
+        groups: &Groups,
+        shared: &Shared,
+    ) -> Option<(Target, Option<u64>)> {
+        if core::mem::replace(&mut self.run, shared.run.number()) != shared.run.number() {
+            self.targets.clear();
+        }
+        self.targets.get(&group).copied().or_else(|| self.add_target(group, groups, shared))
+    }
+
+    #[inline(never)]
+    fn add_target(
+        &mut self,
+        group: GroupId,
+        groups: &Groups,
+        shared: &Shared,
+    ) -> Option<(Target, Option<u64>)> {
+        let descriptor = shared.catalog.group(group)?;
+        if matches!(descriptor.policy.reads, ReadPolicy::Stale | ReadPolicy::Any)
+            || !groups.get(group).is_none_or(Replica::defers_to_leader)
+        {
+            return None;
+        }
+        let (leader, term) = self.leader(group, groups, shared)?;
+        let target = Target::of(leader, term, group, groups, shared)?;
+        let found = (target, self.term_for(descriptor, target, &shared.catalog));
+        self.targets.insert(group, found);
+        Some(found)
     }
 
     /// The term for which commands are sent to `target`. It is never one that has yet to begin, so a write that is delayed across a change

@@ -44,6 +44,11 @@ impl Milestones {
             self.rest = self.rest.checked_sub(1).expect("each command is answered once");
             return false;
         }
+        self.on_answered_before_last(order)
+    }
+
+    #[inline(never)]
+    fn on_answered_before_last(&mut self, order: u64) -> bool {
         let at = self.ahead.partition_point(|(milestone, _)| milestone.order < order);
         self.ahead[at].1 -= 1;
         let before = self.ahead.len();

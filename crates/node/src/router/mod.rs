@@ -108,12 +108,6 @@ pub(crate) enum Input {
     /// Start what can start of the stream for this group.
     ResumeStream(GroupId),
     Resume,
-    Reply {
-        from: NodeId,
-        group: GroupId,
-        token: Option<Token>,
-        reply: ForwardReply,
-    },
     Copies {
         group: GroupId,
         token: Token,
@@ -142,7 +136,7 @@ fn discard_ending(ending: Ending, env: &mut Env<'_>) {
 
 /// The same for a forwarded command.
 #[cold]
-pub(crate) fn discard_forwarded(reply: ForwardReply, env: &mut Env<'_>) {
+fn discard_forwarded(reply: ForwardReply, env: &mut Env<'_>) {
     if let Resolution::Value(value) = reply.resolution {
         env.shared.discard_reply(value);
     }
@@ -183,20 +177,52 @@ impl Router {
             recipient,
             &mut Scope { common: &mut self.common, groups, env },
         );
-        if !connection.is_listed && !connection.is_idle() {
-            connection.is_listed = true;
-            self.busy.push(session);
+        connection.join_if_busy(&mut self.busy);
+    }
+
+    /// [`Router::execute`] for a client's command in a [run](crate::env::run), whose database and group are known. The run ends unless the
+    /// command takes the short path.
+    #[inline(always)]
+    pub(crate) fn execute_in_run(
+        &mut self,
+        (session, seq): (SessionId, u64),
+        command: Command,
+        place: (u8, GroupId),
+        groups: &mut Groups,
+        env: &mut Env<'_>,
+    ) {
+        let connection = self.connections.entry(session).or_insert_with(|| Connection::new(session));
+        connection.accept_in_run(seq, command, place, &mut Scope { common: &mut self.common, groups, env });
+        connection.join_if_busy(&mut self.busy);
+    }
+
+    /// Takes the reply to a forwarded command.
+    #[inline]
+    pub(crate) fn on_reply(
+        &mut self,
+        (from, group): (NodeId, GroupId),
+        token: Option<Token>,
+        reply: ForwardReply,
+        groups: &mut Groups,
+        env: &mut Env<'_>,
+    ) {
+        match self.connections.get_mut(&SessionId(reply.session)).filter(|_| reply.life == env.shared.boot_id)
+        {
+            Some(connection) => connection.on_reply(
+                from,
+                group,
+                token,
+                reply,
+                &mut Scope { common: &mut self.common, groups, env },
+            ),
+            None => discard_forwarded(reply, env),
         }
     }
 
     #[inline]
     pub(crate) fn step(&mut self, session: SessionId, input: Input, groups: &mut Groups, env: &mut Env<'_>) {
-        match (self.connections.get_mut(&session), input) {
-            (Some(connection), input) => {
-                connection.step(input, &mut Scope { common: &mut self.common, groups, env })
-            }
-            (None, Input::Reply { reply, .. }) => discard_forwarded(reply, env),
-            (None, _) => {}
+        if let Some(connection) = self.connections.get_mut(&session) {
+            connection.step(input, &mut Scope { common: &mut self.common, groups, env })
         }
     }
 

@@ -175,14 +175,36 @@ impl Queue {
             // A fence that failed is repeated after the next sweep.
             Recipient::Fence => self.is_stalled |= !value.is_ok(),
         }
-        if header.recipient.is_client() && self.milestones.on_answered(header.order) {
-            env.notify(Module::Session, Notice::Milestone(session));
+        if header.recipient.is_client() {
+            self.pass_milestones(header, env);
         }
     }
 
     /// Answers a command that was routed to `group`.
     #[inline]
-    pub(super) fn answer(&mut self, group: GroupId, header: &Header, mut value: Value, env: &mut Env<'_>) {
+    pub(super) fn answer(&mut self, group: GroupId, header: &Header, value: Value, env: &mut Env<'_>) {
+        if header.recipient != Recipient::Client
+            || !self.unrouted.is_empty()
+            || matches!(value, Value::Error(_))
+        {
+            return self.answer_any(group, header, value, env);
+        }
+        env.shared.budgets.client_latency.record(header.arrived_ns, header.is_write, env.context);
+        env.io.reply(self.session, header.seq, value);
+        self.pass_milestones(header, env);
+        self.leave_stream(env);
+    }
+
+    #[inline(always)]
+    fn pass_milestones(&mut self, answered: &Header, env: &mut Env<'_>) {
+        if self.milestones.on_answered(answered.order) {
+            env.notify(Module::Session, Notice::Milestone(self.session));
+        }
+    }
+
+    /// Also covers an error, another recipient than the client, and a connection with unrouted commands.
+    #[inline(never)]
+    fn answer_any(&mut self, group: GroupId, header: &Header, mut value: Value, env: &mut Env<'_>) {
         if header.is_resent()
             && header.is_write
             && REFUSALS.iter().any(|code| errors::has_code(&value, code))

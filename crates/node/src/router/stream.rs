@@ -5,6 +5,7 @@
 //! Invariant: a write that may have entered a log is sent again only with a trailer ([`resend`]) or in an [`envelope`], which make it idempotent.
 
 mod deadlines;
+mod direct;
 mod envelope;
 mod invariants;
 mod replies;
@@ -172,6 +173,7 @@ impl Stream {
         self.waiting.front().map(|request| request.header.routed_ns)
     }
 
+    #[inline(never)]
     pub(super) fn push(&mut self, request: Request, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
         self.push_from(&mut Some(request), queue, scope);
     }
@@ -332,7 +334,7 @@ impl Stream {
         let mut resolution = None;
         let (Replica { ownership, core, .. }, command) = (&*replica, &request.command);
         if ownership.is_misrouted(queue.session, queue.revision, command, core, env.shared) {
-            resolution = self.id.and_then(|id| core.resolution_of(&self.with_trailer(id, request, env)));
+            resolution = self.id.and_then(|_| core.resolution_of(&self.with_trailer(request, env)));
             if resolution.is_none() {
                 return self.reroute(take(unstarted), false, queue, env);
             }
@@ -354,8 +356,8 @@ impl Stream {
             }
         }
         let command = match self.id {
-            Some(id) => {
-                let command = resolution.unwrap_or_else(|| self.with_trailer(id, request, env));
+            Some(_) => {
+                let command = resolution.unwrap_or_else(|| self.with_trailer(request, env));
                 self.kept.push_back(take(unstarted));
                 command
             }
@@ -397,7 +399,7 @@ impl Stream {
             self.route = Some(Route::new(target, term, scope.common.generation));
         }
         let marked = match self.id {
-            Some(id) => Some(self.with_trailer(id, request, scope.env)),
+            Some(_) => Some(self.with_trailer(request, scope.env)),
             None => self.envelope(request, queue, scope.env),
         };
         let is_resendable = marked.is_some() && request.header.is_write;

@@ -36,7 +36,7 @@ use self::tracking::Tracking;
 pub use self::tracking::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
 use self::transaction::{Execution, Transaction};
 use self::watch::Watches;
-use crate::catalog::Feature;
+use crate::catalog::{Catalog, Feature};
 use crate::pubsub::{Notifications, PubSub};
 use crate::services::{Notice, Routing, Services};
 use crate::wire::session::Message;
@@ -166,15 +166,8 @@ impl Sessions {
         seq: u64,
         mut command: Command,
     ) {
-        if cx.catalog().supports(Feature::RevisedCommands) {
-            command.revise();
-        } else {
-            command.normalize();
-        }
+        select_behaviour(&mut command, cx.catalog());
         let spec = command.spec();
-        if spec.family() == Family::HyperLogLog && cx.catalog().supports(Feature::ExtendedWrites) {
-            command.extend();
-        }
         if spec.place() == Place::Partition
             && !spec.flags.contains(Flags::BLOCKING)
             && !self.blocking.is_serving()
@@ -188,10 +181,19 @@ impl Sessions {
                 return cx.execute(session, seq, command, Routing { database, ..Routing::default() });
             }
         }
+        // A stored script needs no compiling here, so nothing can hold it back on a plain connection.
+        if matches!(spec.name, "evalsha" | "evalsha_ro" | "fcall" | "fcall_ro")
+            && let Some(database) = self.plain_database(session)
+        {
+            return match self.scripts.resolve(cx, &command) {
+                Ok(call) => cx.execute(session, seq, call, Routing { database, ..Routing::default() }),
+                Err(error) => cx.reply(session, seq, error.into()),
+            };
+        }
         self.enqueue(cx, Caller { session, seq }, command);
     }
 
-    /// The connection's database, if [`Sessions::command`] would only pass a read on to the router.
+    /// The connection's database, if [`Sessions::command`] would only pass a data command on to the router.
     #[inline]
     pub(crate) fn plain_database(&self, session: SessionId) -> Option<u8> {
         let client = self.clients.get(&session);
@@ -493,6 +495,19 @@ impl Sessions {
             self.complete(cx, done);
         }
         self.blocking.flush(cx);
+    }
+}
+
+/// Marks a client's command with the latest behaviour that all nodes support.
+#[inline(always)]
+pub(crate) fn select_behaviour(command: &mut Command, catalog: &Catalog) {
+    if catalog.supports(Feature::RevisedCommands) {
+        command.revise();
+    } else {
+        command.normalize();
+    }
+    if command.spec().family() == Family::HyperLogLog && catalog.supports(Feature::ExtendedWrites) {
+        command.extend();
     }
 }
 

@@ -16,7 +16,7 @@ const ENVELOPE_RESENDS_MAX: u8 = 4;
 
 impl Stream {
     /// A command ended at the local replica.
-    #[inline]
+    #[inline(always)]
     pub(in crate::router) fn on_completed(
         &mut self,
         order: u64,
@@ -24,6 +24,23 @@ impl Stream {
         queue: &mut Queue,
         scope: &mut Scope<'_, '_>,
     ) {
+        match (ending, self.local.front()) {
+            (Ending::Reply(value, token), Some(&header))
+                if header.order == order && self.waiting.is_empty() && self.last_local.is_none() =>
+            {
+                self.local.pop_front();
+                if self.kept.front().is_some_and(|kept| kept.header.order == order) {
+                    self.kept.pop_front();
+                }
+                self.answer(&header, value, token, queue, scope.env)
+            }
+            (ending, _) => self.on_any_ending(order, ending, queue, scope),
+        }
+    }
+
+    /// Also covers a failure, a reply out of order, and a stream with waiting commands.
+    #[inline(never)]
+    fn on_any_ending(&mut self, order: u64, ending: Ending, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
         // It is missing if its deadline has passed.
         let header = match self.local.iter().position(|header| header.order == order) {
             Some(0) => self.local.pop_front(),
@@ -108,6 +125,8 @@ impl Stream {
         self.put_back(request);
     }
 
+    /// A forwarded command ended.
+    #[inline(always)]
     pub(in crate::router) fn on_reply(
         &mut self,
         from: NodeId,
@@ -116,10 +135,33 @@ impl Stream {
         queue: &mut Queue,
         scope: &mut Scope<'_, '_>,
     ) {
-        let is_current =
-            self.route.is_some_and(|it| it.target.node == from && it.generation == reply.generation);
-        let Some(at) = self.sent.iter().position(|sent| sent.place == reply.place).filter(|_| is_current)
-        else {
+        if !self.route.as_ref().is_some_and(|it| it.target.node == from && it.generation == reply.generation)
+        {
+            return discard_forwarded(reply, scope.env);
+        }
+        let oldest = self.sent.front().filter(|sent| sent.place == reply.place && self.waiting.is_empty());
+        match (oldest.map(|sent| sent.request.header), reply) {
+            (Some(header), ForwardReply { resolution: Resolution::Value(value), .. })
+                if !entry::is_wrong_partition(&value) =>
+            {
+                self.sent.pop_front();
+                self.answer(&header, value, token, queue, scope.env)
+            }
+            (_, reply) => self.on_any_reply(from, reply, token, queue, scope),
+        }
+    }
+
+    /// Also covers a refusal, a reply out of order, and a stream with waiting commands.
+    #[inline(never)]
+    fn on_any_reply(
+        &mut self,
+        from: NodeId,
+        reply: ForwardReply,
+        token: Option<Token>,
+        queue: &mut Queue,
+        scope: &mut Scope<'_, '_>,
+    ) {
+        let Some(at) = self.sent.iter().position(|sent| sent.place == reply.place) else {
             return discard_forwarded(reply, scope.env);
         };
         let is_in_doubt = match reply.resolution {

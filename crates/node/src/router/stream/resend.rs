@@ -74,18 +74,22 @@ impl Stream {
         self.local.front().or(self.sent.front().map(|sent| &sent.request.header))
     }
 
-    /// The command as it goes to the leader, for a stream with this id.
+    /// The command as it goes to the leader, for a stream with an id.
     #[inline]
-    pub(super) fn with_trailer(
-        &self,
-        id: u64,
-        Request { header, command }: &Request,
-        env: &Env<'_>,
-    ) -> Command {
-        let (position, is_resend) = (header.attempts.position, header.is_resent());
-        if !header.is_write && !is_resend {
-            return command.clone();
+    pub(super) fn with_trailer(&self, Request { header, command }: &Request, env: &Env<'_>) -> Command {
+        let mut command = command.clone();
+        self.add_trailer(header, &mut command, env);
+        match header.attempts.precedes_answered_read && command.sequence().is_some() {
+            true => sequence::look_up(&command, Obstacle::Overtaken),
+            false => command,
         }
+    }
+
+    /// Gives a write or a resent read its trailer, if the stream has an id.
+    #[inline(always)]
+    pub(super) fn add_trailer(&self, header: &Header, command: &mut Command, env: &Env<'_>) {
+        let (position, is_resend) = (header.attempts.position, header.is_resent());
+        let Some(id) = self.id.filter(|_| header.is_write || is_resend) else { return };
         let is_renamed = is_resend
             && (NodeBug::ResentWriteRunsTwice.is_planted()
                 || (NodeBug::ResentPopRunsTwice.is_planted()
@@ -95,28 +99,24 @@ impl Stream {
         let retention_ms = env.shared.options.command_timeout_ms + RETENTION_MARGIN_MS;
         let id = if is_renamed { !id } else { id };
         let sequence = Sequence::new(id, position, first_unanswered, retention_ms, is_resend);
-        let command = command.in_sequence(sequence, self.reads_before(header, command, env));
-        match header.attempts.precedes_answered_read {
-            true => sequence::look_up(&command, Obstacle::Overtaken),
-            false => command,
-        }
+        let last = self.sent.back().map(|sent| &sent.request).or(self.kept.back());
+        let reads = match header.is_write && last.is_some_and(|last| !last.header.is_write) {
+            true => self.reads_before(header, command, env),
+            false => CarriedReads::default(),
+        };
+        command.set_trailer(sequence, reads);
     }
 
     /// The reads in flight since the last write. A write carries as many as its entry can hold.
-    #[inline]
+    #[inline(never)]
     fn reads_before(&self, header: &Header, write: &Command, env: &Env<'_>) -> CarriedReads {
         let in_flight = self.kept.iter().chain(self.sent.iter().map(|sent| &sent.request));
-        let mut reads = CarriedReads::default();
-        if !header.is_write {
-            return reads;
-        }
         let count = in_flight.clone().rev().take_while(|earlier| !earlier.header.is_write).count();
-        if count > 0 {
-            let capacity_bytes = env.config().command_limit_bytes().saturating_sub(write.encoded_len());
-            for read in in_flight.skip(self.kept.len() + self.sent.len() - count) {
-                if let Some(distance) = header.attempts.position.checked_sub(read.header.attempts.position) {
-                    reads.push(distance, &read.command, capacity_bytes);
-                }
+        let capacity_bytes = env.config().command_limit_bytes().saturating_sub(write.encoded_len());
+        let mut reads = CarriedReads::default();
+        for read in in_flight.skip(self.kept.len() + self.sent.len() - count) {
+            if let Some(distance) = header.attempts.position.checked_sub(read.header.attempts.position) {
+                reads.push(distance, &read.command, capacity_bytes);
             }
         }
         reads

@@ -1,0 +1,74 @@
+//! Numbers the runs of commands that take the short path.
+//!
+//! A *run* is the plain commands between two other inputs, at one reading of the clocks. They only read, extend a log or leave for another
+//! node, so they turn no feature on. Whoever has found all features off remembers the run's number, and does not test them again.
+
+use keypact_data::{Command, Flags, Place, transaction};
+use keypact_protocol::Context;
+
+use super::Shared;
+use crate::catalog::{Feature, Restoring};
+
+/// A command of this size fits any log entry.
+const PLAIN_BYTES_MAX: usize = 32 << 10;
+
+#[derive(Default)]
+pub(crate) struct Run {
+    number: u64,
+    /// Its monotonic and wall time. `None` once it has ended.
+    clocks: Option<(u64, u64)>,
+}
+
+impl Run {
+    /// The first run has the number 1.
+    #[inline]
+    pub(crate) fn number(&self) -> u64 {
+        self.number
+    }
+
+    #[inline]
+    pub(crate) fn has_ended(&self) -> bool {
+        self.clocks.is_none()
+    }
+
+    /// Something other than a plain command has happened.
+    #[inline]
+    pub(crate) fn end(&mut self) {
+        self.clocks = None;
+    }
+}
+
+impl Shared {
+    /// Continues the run or begins one. Returns `false` if something concerns the commands of all connections.
+    #[inline(always)]
+    pub(crate) fn enter_run(&mut self, context: Context) -> bool {
+        self.run.clocks == Some((context.now_ns, context.wall_ms)) || self.begin_run(context)
+    }
+
+    #[inline(never)]
+    fn begin_run(&mut self, context: Context) -> bool {
+        let is_clear = self.fatal.is_none()
+            && self.catalog.supports(Feature::RevisedCommands)
+            && !self.awaits_catalog()
+            && self.catalog.pending_swap().is_none()
+            && self.catalog.restoring() == Restoring::default()
+            && !self.tracking.is_subscribed
+            && self.completions.is_empty();
+        self.run = Run {
+            number: self.run.number + 1,
+            clocks: is_clear.then_some((context.now_ns, context.wall_ms)),
+        };
+        is_clear
+    }
+}
+
+/// Whether a command may be part of a run: it is short, never blocks, and concerns only the key in its first argument.
+#[inline(always)]
+pub(crate) fn is_plain(command: &Command) -> bool {
+    let spec = command.spec();
+    command.sole_key().is_some()
+        && spec.place() == Place::Partition
+        && !spec.flags.contains(Flags::BLOCKING)
+        && (!spec.is_write()
+            || (command.arguments().buffer.len() <= PLAIN_BYTES_MAX && !transaction::names_database(command)))
+}
