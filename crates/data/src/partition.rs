@@ -433,6 +433,7 @@ impl Partition {
     #[inline]
     fn finish_entry(&mut self) {
         self.store.end_recording();
+        self.store.expire_outcomes(self.applied_index);
         if let (true, Some(index)) = (self.store.changed, &mut self.store.changed_index) {
             *index = self.applied_index;
         }

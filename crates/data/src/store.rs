@@ -16,12 +16,14 @@ pub(crate) mod garbage;
 mod journal;
 pub(crate) mod listing;
 pub(crate) mod local;
+mod outcome;
 pub(crate) mod retired;
 pub(crate) mod scope;
 pub(crate) mod slot;
 pub(crate) mod walk;
 pub(crate) mod watches;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -136,6 +138,8 @@ pub(crate) struct Store {
     pub(crate) staged: Option<Box<Staged>>,
     pub(crate) feed: Feed,
     journal: Vec<journal::Frame>,
+    /// The results of this leader's evaluations whose entries are not applied yet, oldest first.
+    outcomes: VecDeque<outcome::Outcome>,
     pub(crate) garbage: Garbage,
     pub(crate) local: Local,
 }
@@ -185,6 +189,7 @@ impl Store {
             staged: None,
             feed: Feed::default(),
             journal: Vec::new(),
+            outcomes: VecDeque::new(),
             garbage: Garbage::default(),
             local: Local::default(),
         }
@@ -369,7 +374,7 @@ impl Store {
     #[inline]
     fn mark_changed(&mut self, key: &[u8], kind: Option<Kind>) {
         self.changed = true;
-        self.local.changes += u64::from(!self.is_evaluating());
+        *self.journal.last_mut().map_or(&mut self.local.changes, |frame| &mut frame.tally.changes) += 1;
         if self.local.changed_keys.is_enabled() && !self.is_evaluating() {
             self.local.changed_keys.record(key);
         }
@@ -423,7 +428,10 @@ impl Store {
 
     #[inline]
     fn must_save(&mut self, at: Location, key: &[u8]) -> bool {
-        self.has_savers() && !self.savers(at, key).is_empty()
+        match self.journal.last() {
+            Some(frame) => !frame.saved.contains(at.tag, key),
+            None => self.has_savers() && !self.savers(at, key).is_empty(),
+        }
     }
 
     #[inline]
@@ -490,6 +498,7 @@ impl Store {
     /// Takes over the local settings of the store that this one replaces, and its memory, to be freed later.
     pub(crate) fn inherit(&mut self, mut old: Store) {
         old.abort_copy();
+        old.expire_outcomes(u64::MAX);
         old.local.leftover_count.set(0);
         old.walks().for_each(|walk| walk.release(&mut self.garbage));
         self.garbage.add_contents(Arc::new(old.contents));

@@ -184,6 +184,7 @@ plants! {
     (FeedGapUnnoticed, "feed-gap-unnoticed", "feeds", "a cursor behind the retained changes continues at the oldest"),
     (FeedExpiryUnrecorded, "feed-expiry-unrecorded", "feeds", "the removal of an expired key is not recorded"),
     (FullFilterLayerForgotten, "full-filter-layer-forgotten", "swarm", "a Bloom filter that has grown looks only in its newest layer"),
+    (OutcomeInstalledBackwards, "outcome-installed-backwards", "swarm", "a leader installs the values of a batch of scripts in reverse order"),
 }
 
 impl Bug {

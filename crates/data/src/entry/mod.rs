@@ -44,7 +44,7 @@ pub fn can_evaluate(command: &Command) -> bool {
         || crate::transaction::steps::is_step(command)
 }
 
-fn is_client_command(command: &Command) -> bool {
+pub(crate) fn is_client_command(command: &Command) -> bool {
     command.spec().place() == Place::Partition && command.spec().family() != Family::Internal
 }
 
@@ -173,6 +173,15 @@ pub(crate) fn apply_effects(write: &mut Write<'_>, arguments: &Arguments) -> Rep
     let [base_index, stamp_ms, seed] = [0, 8, 16].map(|offset| u64_at(argument(arguments, 1), offset));
     if base_index >= write.index || write.store.changed_index > Some(base_index) {
         return Err(STALE);
+    }
+    if let Some(remaining) = write.store.install_outcome([base_index, stamp_ms, seed], write.index) {
+        let first = Movable::Counted(2).indices(arguments).end;
+        for position in remaining {
+            write.execute(
+                &Command::decode(arguments.slice(first + position)).expect("this replica encoded it"),
+            );
+        }
+        return Ok(Value::ok());
     }
     for (command, number) in inner_commands(arguments, can_evaluate)?.iter().zip(0..) {
         Write::new(write.store, write.index, stamp_ms, seed.wrapping_add(number)).execute(command);

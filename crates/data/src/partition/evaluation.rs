@@ -1,11 +1,12 @@
 //! Trial execution for scripts. The leader runs commands against its own state, undoes them, and proposes the writes
-//! as one entry, which replays them with the same time and seeds.
+//! as one entry, which replays them with the same time and seeds. The leader itself may install the evaluated values instead.
 
 use bytes::Bytes;
 use keypact_resp::Value;
 
 use super::{Partition, View, Write};
 use crate::command::Command;
+use crate::commands::internal::KEEP_REPLY;
 use crate::entry;
 
 pub(super) struct Evaluation {
@@ -20,6 +21,10 @@ pub(super) struct Evaluation {
     met_deadline: bool,
     /// Whether that is possible. A deadline that the evaluation sets itself comes with a write, and so with an entry.
     may_meet_deadline: bool,
+    /// Its values are wanted for its entry, and so far they are all that it has changed.
+    keeps_outcome: bool,
+    /// The positions in `writes` of the entries that store a reply.
+    replies: Vec<usize>,
 }
 
 /// A point in an evaluation to which it can return.
@@ -49,6 +54,8 @@ impl Partition {
             bytes: 0,
             met_deadline: false,
             may_meet_deadline: self.has_unapplied_deadline(stamp_ms),
+            keeps_outcome: false,
+            replies: Vec::new(),
         });
         self.store.push_frame(None);
     }
@@ -57,6 +64,13 @@ impl Partition {
     pub(crate) fn evaluate_after(&mut self, index: u64) {
         assert!(index >= self.applied_index, "the log does not end before the applied index");
         self.evaluation.as_mut().expect(NOT_BEGUN).base_index = index;
+    }
+
+    /// Declares that the entry of the evaluation, which has just begun, will be proposed as it is. Applying it here then installs the
+    /// evaluated values, where that is possible.
+    #[doc(hidden)]
+    pub fn keep_outcome(&mut self) {
+        self.evaluation.as_mut().expect(NOT_BEGUN).keeps_outcome = true;
     }
 
     /// Executes a client's partition command, a batch, a watch or an unwatch on top of the earlier ones.
@@ -96,6 +110,13 @@ impl Partition {
     /// Appends an entry to the effects, without executing it.
     pub(crate) fn add_effect(&mut self, entry: &Command) {
         let (evaluation, bytes) = (self.evaluation.as_mut().expect(NOT_BEGUN), entry.to_bytes());
+        match entry.id() {
+            KEEP_REPLY => evaluation.replies.push(evaluation.writes.len()),
+            _ => {
+                evaluation.keeps_outcome &=
+                    entry::is_client_command(entry) && !entry.spec().is_keyspace_wide()
+            }
+        }
         evaluation.bytes += bytes.len() + 4;
         evaluation.writes.push(bytes);
     }
@@ -139,6 +160,7 @@ impl Partition {
     pub fn roll_back_to(&mut self, savepoint: Savepoint) {
         let evaluation = self.evaluation.as_mut().expect(NOT_BEGUN);
         evaluation.writes.truncate(savepoint.writes);
+        evaluation.replies.retain(|position| *position < savepoint.writes);
         evaluation.bytes = savepoint.bytes;
         self.store.undo(savepoint.depth);
         self.store.push_frame(None);
@@ -156,9 +178,21 @@ impl Partition {
 
     /// The same, but effects larger than `part_bytes` are staged by the returned entries, which must directly precede the last one.
     pub(crate) fn end_evaluation_in_parts(&mut self, part_bytes: usize) -> (Vec<Command>, Option<Command>) {
-        let Evaluation { base_index, stamp_ms, seed, writes, bytes, met_deadline, .. } =
-            self.evaluation.take().expect(NOT_BEGUN);
-        self.store.undo(0);
+        let Evaluation {
+            base_index,
+            stamp_ms,
+            seed,
+            writes,
+            bytes,
+            met_deadline,
+            keeps_outcome,
+            replies,
+            ..
+        } = self.evaluation.take().expect(NOT_BEGUN);
+        match keeps_outcome && writes.len() > replies.len() && bytes <= part_bytes {
+            true => self.store.undo_and_keep([base_index, stamp_ms, seed], replies),
+            false => self.store.undo(0),
+        }
         assert!(self.store.tokens.trial.is_empty(), "an evaluation leaves no token behind");
         if bytes > part_bytes {
             let (parts, last) = entry::staged::split([base_index, stamp_ms, seed], writes, part_bytes);

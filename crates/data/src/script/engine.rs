@@ -33,6 +33,9 @@ fn begin(partition: &mut Partition, environment: &dyn Environment, stamp_ms: u64
     let end = environment.log_end();
     let stamp_ms = stamp_ms.max(partition.applied_stamp_ms()).max(end.map_or(0, |end| end.stamp_ms));
     partition.begin_evaluation(stamp_ms, seed);
+    if environment.keeps_outcome() {
+        partition.keep_outcome();
+    }
     if let Some(end) = end {
         assert!(
             environment.attempt() == Attempt::First,

@@ -93,6 +93,12 @@ pub trait Environment {
     fn log_end(&self) -> Option<LogEnd> {
         None
     }
+
+    /// Whether the batch's entry will be proposed as it is, so that the partition should keep the evaluated values for it.
+    #[doc(hidden)]
+    fn keeps_outcome(&self) -> bool {
+        false
+    }
 }
 
 /// A script that runs out of time leaves no trace, so it can run again where it may take longer.

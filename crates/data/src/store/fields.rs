@@ -112,14 +112,15 @@ impl Store {
     }
 
     fn report_expired_fields(&mut self, key: &[u8], count: usize) {
-        self.local.expired_fields += if self.is_evaluating() { 0 } else { count as u64 };
+        let evaluated = self.journal.last_mut().map(|frame| &mut frame.tally.expired_fields);
+        *evaluated.unwrap_or(&mut self.local.expired_fields) += count as u64;
         self.notify(Class::Hash, "hexpired", key);
     }
 
     /// Counts and announces the removal of an entry that had expired, by its own deadline or by its last field's.
     pub(super) fn report_expired(&mut self, old: &Slot) {
         if old.deadline().is_some_and(|deadline| deadline <= self.now_ms) {
-            self.local.expired += u64::from(!self.is_evaluating());
+            *self.journal.last_mut().map_or(&mut self.local.expired, |frame| &mut frame.tally.expired) += 1;
             self.notify(Class::Expired, "expired", old.key());
         } else {
             self.report_expired_fields(old.key(), old.collection().len());

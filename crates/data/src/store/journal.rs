@@ -2,16 +2,20 @@
 
 use std::sync::Arc;
 
-use super::Store;
 use super::contents::Contents;
+use super::outcome::Tally;
+use super::slot::Slot;
 use super::walk::Saved;
 use super::watches::Watches;
+use super::{Location, Store};
 use crate::containers::tree::Tree;
 use crate::once::streams::Streams;
+use crate::values::Kind;
 
 /// The changes since a savepoint or a flush.
 pub(super) struct Frame {
     pub(super) saved: Saved,
+    pub(super) tally: Tally,
     watches: Watches,
     tokens: Tree,
     streams: Streams,
@@ -29,6 +33,7 @@ impl Store {
     pub(crate) fn push_frame(&mut self, flushed: Option<Box<Contents>>) -> usize {
         self.journal.push(Frame {
             saved: Saved::default(),
+            tally: Tally::default(),
             watches: self.watches.clone(),
             tokens: self.tokens.trial.clone(),
             streams: self.streams.clone(),
@@ -49,7 +54,20 @@ impl Store {
         Some(tags)
     }
 
+    pub(super) fn evaluated_tally(&self) -> Tally {
+        self.journal.iter().fold(Tally::default(), |sum, Frame { tally, .. }| Tally {
+            changes: sum.changes + tally.changes,
+            expired: sum.expired + tally.expired,
+            expired_fields: sum.expired_fields + tally.expired_fields,
+        })
+    }
+
     pub(crate) fn undo(&mut self, depth: usize) {
+        self.undo_into(depth, None);
+    }
+
+    /// Appends to `kept` what each key had before it was restored: a slot, and whether the key existed.
+    pub(super) fn undo_into(&mut self, depth: usize, mut kept: Option<&mut Vec<(Location, Slot, bool)>>) {
         assert!(depth <= self.journal.len(), "a savepoint is not used after an earlier one");
         while self.journal.len() > depth
             && let Some(frame) = self.journal.pop()
@@ -57,15 +75,18 @@ impl Store {
             self.watches = frame.watches;
             (self.tokens.trial, self.streams) = (frame.tokens, frame.streams);
             if let Some(flushed) = frame.flushed {
+                assert!(kept.is_none(), "the outcome of a flush is not kept");
                 self.garbage.add_contents(Arc::new(core::mem::replace(&mut self.contents, *flushed)));
                 continue;
             }
             for (slot, existed) in frame.saved.into_entries() {
                 let key = crate::containers::join(&[slot.key()]);
                 let at = self.locate(&key);
-                if let Some(undone) = self.contents.swap(at, &key, existed.then_some(slot), self.scope.order)
-                {
-                    self.garbage.add_slot(undone);
+                match (self.contents.swap(at, &key, existed.then_some(slot), self.scope.order), &mut kept) {
+                    (Some(undone), Some(kept)) => kept.push((at, undone, true)),
+                    (None, Some(kept)) => kept.push((at, Slot::inline(&key, Kind::String, &[]), false)),
+                    (Some(undone), None) => self.garbage.add_slot(undone),
+                    (None, None) => {}
                 }
             }
         }

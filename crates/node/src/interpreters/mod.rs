@@ -60,6 +60,11 @@ impl Runner {
         self.engine.evaluate(partition, &self.scope, self.stamp_ms, seed, requests)
     }
 
+    /// Has the partition keep the evaluated values, because the batch's entry will be proposed as it is.
+    pub(crate) fn keep_outcome(&mut self) {
+        self.scope.keeps_outcome = true;
+    }
+
     /// Has the batch follow the unapplied entries up to `end`. [`Engine::can_overlap`] must hold for each of its requests.
     pub(crate) fn follow(&mut self, end: LogEnd) {
         self.scope.log_end = Some(end);
@@ -186,6 +191,7 @@ impl Interpreters {
             attempt: Attempt::First,
             cluster_version: catalog.version(),
             log_end: None,
+            keeps_outcome: false,
         };
         if !catalog.supports(Feature::StagedEffects) {
             scope.limit_to_one_entry();

@@ -65,6 +65,7 @@ pub(super) struct Scope {
     pub(super) attempt: Attempt,
     pub(super) cluster_version: u32,
     pub(super) log_end: Option<LogEnd>,
+    pub(super) keeps_outcome: bool,
 }
 
 impl Scope {
@@ -78,6 +79,9 @@ impl Environment for Scope {
     fn is_local(&self, command: &Command) -> bool {
         let spans_keyspace = command.spec().is_keyspace_wide() || command.reads_undeclared_keys();
         let is_here = |key: &[u8]| self.routes.resolve(self.database, key) == Some(self.group);
+        if let Some(key) = command.sole_key() {
+            return is_here(key);
+        }
         let sole_partition_of = self.sole_partition_of.as_deref().map(str::as_bytes);
         (sole_partition_of.is_some() || !spans_keyspace)
             && (command.spec().name != "keyrange" || sole_partition_of == command.argument(1))
@@ -119,6 +123,10 @@ impl Environment for Scope {
 
     fn log_end(&self) -> Option<LogEnd> {
         self.log_end
+    }
+
+    fn keeps_outcome(&self) -> bool {
+        self.keeps_outcome
     }
 
     /// A script runs at its partition's leader, so its messages could not keep their place among the connection's other publishes.

@@ -279,6 +279,7 @@ impl Scripts {
         }
         let commands: Vec<Command> = commands.into_iter().cloned().collect();
         let mut runner = borrow_runner(core, evictions, env);
+        runner.keep_outcome();
         let run = env.shared.interpreters.prepare_for_worker(&mut runner, &commands[0], env.context.now_ns);
         let work = move |partition: &mut _| (runner.evaluate(partition, seed, &mut commands.iter()), runner);
         core.lend(Terms::new(Borrower::Scripts(run), MS, checkpoints, env), env, work);
@@ -510,6 +511,7 @@ fn evaluate_briefly(
     env: &mut Env<'_>,
 ) -> Evaluation {
     let mut runner = borrow_runner(core, evictions, env);
+    runner.keep_outcome();
     if let Some(end) = end {
         runner.follow(end);
     }
