@@ -7,7 +7,7 @@ use super::Services;
 use crate::env::Env;
 use crate::groups::Groups;
 use crate::replica::{Replica, waiters};
-use crate::wire::session::Message;
+use crate::wire::session::{Message, Position, Ticket};
 
 pub(crate) struct LocalWaiters<'a, 'b> {
     groups: &'a mut Groups,
@@ -29,6 +29,13 @@ impl LocalWaiters<'_, '_> {
         let has_backlog = replica.has_backlog();
         let Replica { waiters, core, locks, .. } = replica;
         waiters.receive(message, command, core, locks, has_backlog, self.env);
+    }
+
+    /// The position of a new command, if it can make its first attempt without asking a leader by a message.
+    pub(crate) fn arrive_alone(self, group: GroupId, ticket: Ticket) -> Option<Position> {
+        // A queued call may be an older waiter's registration.
+        let replica = self.groups.get_mut(group).filter(|_| self.env.shared.calls.is_empty())?;
+        replica.waiters.arrive_alone(ticket, &replica.core, self.env.now_ns())
     }
 
     /// Wakes the group's waiters now, instead of at the end of the batch.

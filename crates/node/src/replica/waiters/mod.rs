@@ -134,6 +134,13 @@ impl Waiters {
         }
     }
 
+    /// The position of a new command, if this replica leads and no other waiter can come first.
+    pub(crate) fn arrive_alone(&mut self, ticket: Ticket, core: &Core, now_ns: u64) -> Option<Position> {
+        self.follow_term(core, now_ns);
+        (self.term.is_some() && self.table.is_none() && now_ns >= self.recovered_ns)
+            .then(|| self.next_position(ticket.since_ms))
+    }
+
     /// Queues a new command if an older one waits, or may be about to register, for one of its keys.
     fn arrive(
         &mut self,

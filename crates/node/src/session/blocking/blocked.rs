@@ -101,6 +101,11 @@ impl Blocked {
         let is_served = |group| is_supported && !cx.catalog().restores(group);
         match blocked.target(cx).filter(|(group, _)| is_served(*group)) {
             Some((group, Some(leader))) if blocked.command.spec().is_write() && is_within(group) => {
+                blocked.position = cx.waiters().arrive_alone(group, ticket);
+                if blocked.position.is_some() {
+                    blocked.attempt(cx);
+                    return blocked;
+                }
                 let message = match blocked.has_turns {
                     true => Message::Enter { group, ticket, session: caller.session.0 },
                     false => Message::Arrive { group, ticket },
