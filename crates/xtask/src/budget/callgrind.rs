@@ -16,8 +16,16 @@ const UNCOUNTED: &str = "keypact_server::runtime::counting::uncounted";
 /// So is Luau's garbage collector, which paces its cycles by the real clock.
 const COLLECTOR: &str = "luaC_step*";
 /// Where Rust code enters mimalloc, and where C and C++ code enters the C library's allocator.
-const ALLOCATORS: [&str; 6] =
-    ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned", "malloc", "calloc", "realloc"];
+const ALLOCATORS: [&str; 8] = [
+    "mi_malloc",
+    "mi_realloc",
+    "mi_malloc_aligned",
+    "mi_zalloc_aligned",
+    "mi_realloc_aligned",
+    "malloc",
+    "calloc",
+    "realloc",
+];
 /// This only detects a hang. The gate counts at the lowest priority.
 const LIMIT: Duration = Duration::from_secs(30 * 60);
 

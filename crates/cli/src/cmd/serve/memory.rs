@@ -1,7 +1,59 @@
 //! The allocator.
 
+use std::alloc::{GlobalAlloc, Layout};
+
+use libmimalloc_sys::{mi_malloc, mi_realloc};
+use mimalloc::MiMalloc;
+
+/// mimalloc, through its plain functions where they suffice. [`MiMalloc`] always calls those for a given alignment, which are slower.
+struct Allocator;
+
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
+
+/// Every block consists of whole machine words.
+const BLOCK_ALIGNMENT: usize = size_of::<usize>();
+
+#[allow(unsafe_code, reason = "the trait of allocators is unsafe")]
+// SAFETY: each call goes to mimalloc, which frees and resizes a block whichever function has allocated it. Only layouts that every block
+// satisfies go to the plain functions.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller keeps the trait's contract.
+        unsafe {
+            if layout.align() <= BLOCK_ALIGNMENT {
+                mi_malloc(layout.size()).cast()
+            } else {
+                MiMalloc.alloc(layout)
+            }
+        }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller keeps the trait's contract.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: the caller keeps the trait's contract.
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        // SAFETY: the caller keeps the trait's contract.
+        unsafe {
+            if layout.align() <= BLOCK_ALIGNMENT {
+                mi_realloc(block.cast(), bytes).cast()
+            } else {
+                MiMalloc.realloc(block, layout, bytes)
+            }
+        }
+    }
+}
 
 /// Returns free pages to the system. mimalloc does that by itself only while the program allocates, so an idle node would keep them.
 #[allow(unsafe_code, reason = "mimalloc has no safe wrapper for this call")]
