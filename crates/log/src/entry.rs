@@ -83,7 +83,7 @@ impl Entry {
             all[STAMP_AT..SEED_AT].copy_from_slice(&header.stamp_ms.to_le_bytes());
             all[SEED_AT..KIND_AT].copy_from_slice(&header.seed.to_le_bytes());
             all[KIND_AT] = header.kind as u8;
-            let checksum = xxh3_64(&all[TERM_AT..]);
+            let checksum = checksum_of(&all[TERM_AT..]);
             all[CHECKSUM_AT..TERM_AT].copy_from_slice(&checksum.to_le_bytes());
         });
         Entry { header, bytes }
@@ -101,7 +101,7 @@ impl Entry {
         if length < HEADROOM_BYTES - 4 || bytes.len() - 4 < length {
             return Err(DecodeError::new("a complete entry"));
         }
-        if xxh3_64(&bytes[TERM_AT..4 + length]) != u64_at(bytes, CHECKSUM_AT) {
+        if checksum_of(&bytes[TERM_AT..4 + length]) != u64_at(bytes, CHECKSUM_AT) {
             return Err(DecodeError::new("an entry with a valid checksum"));
         }
         let header = EntryHeader {
@@ -189,6 +189,23 @@ impl fmt::Debug for Entry {
     }
 }
 
+/// The XXH3 hash of an entry's bytes.
+#[inline(always)]
+fn checksum_of(bytes: &[u8]) -> u64 {
+    #[cfg(feature = "simd")]
+    if bytes.len() > 512 {
+        return checksum_of_long(bytes);
+    }
+    xxh3_64(bytes)
+}
+
+/// `xxhash_rust` uses only the vector instructions that every processor of the target has.
+#[cfg(feature = "simd")]
+#[inline(never)]
+fn checksum_of_long(bytes: &[u8]) -> u64 {
+    twox_hash::XxHash3_64::oneshot(bytes)
+}
+
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
@@ -196,4 +213,17 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 #[inline]
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
+}
+
+#[cfg(all(test, feature = "simd"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_implementations_give_the_same_checksum() {
+        let bytes: alloc::vec::Vec<u8> = (0..70_000u32).map(|at| ((at * 7_919) >> 5) as u8).collect();
+        for end in (1..4_200).chain([65_537, 70_000]) {
+            assert_eq!(checksum_of(&bytes[1..end]), xxh3_64(&bytes[1..end]), "{end}");
+        }
+    }
 }
