@@ -153,6 +153,11 @@ impl Command {
     pub(crate) fn internal_with(id: CommandId, arguments: Arguments) -> Command {
         let spec =
             table::by_id(id).filter(|spec| spec.takes(arguments.len())).expect("a row with this arity");
+        Command::unmarked(spec, arguments)
+    }
+
+    #[inline(always)]
+    fn unmarked(spec: &'static Spec, arguments: Arguments) -> Command {
         Command {
             spec,
             arguments,
@@ -344,18 +349,25 @@ impl Command {
     /// # Errors
     /// [`DecodeError`] on anything that [`Command::encode`] can't have written.
     pub fn decode(bytes: Bytes) -> Result<Command, DecodeError> {
-        Command::decode_with(bytes, |command| command)
+        let mut command = Command::blank();
+        command.overwrite(bytes).map(|()| command)
     }
 
     /// [`Command::decode`] into a variable of the caller, which saves moving the command. After an error, that is `None`.
     #[doc(hidden)]
+    #[inline]
     pub fn decode_into(bytes: Bytes, place: &mut Option<Command>) -> Result<(), DecodeError> {
-        *place = None;
-        Command::decode_with(bytes, |command| *place = Some(command))
+        place.get_or_insert_with(Command::blank).overwrite(bytes).inspect_err(|_| *place = None)
     }
 
-    #[inline]
-    fn decode_with<T>(bytes: Bytes, keep: impl FnOnce(Command) -> T) -> Result<T, DecodeError> {
+    /// A command for [`Command::overwrite`].
+    #[inline(always)]
+    fn blank() -> Command {
+        Command::unmarked(table::by_id(CommandId(1)).expect("GET is in the table"), Arguments::default())
+    }
+
+    /// Decodes into this command. After an error, it must not be used.
+    fn overwrite(&mut self, bytes: Bytes) -> Result<(), DecodeError> {
         let &[low, high, count @ ..] = bytes.first_chunk::<HEADER_BYTES>().ok_or(DecodeError::CutOff)?;
         let (number, count) = (u16::from_le_bytes([low, high]), u32::from_le_bytes(count) as usize);
         let (id, resp3, revised) =
@@ -373,12 +385,17 @@ impl Command {
             return Err(DecodeError::WrongArity(id.0));
         }
         let start = HEADER_BYTES + 4 * count;
-        let mut spans: SmallVec<[Span; 6]> = match count {
-            ..6 => SmallVec::from_buf_and_len([(0, 0); 6], count + 1),
-            _ => SmallVec::from_vec(vec![(0, 0); count + 1]),
-        };
+        let spans = &mut self.arguments.spans;
+        if spans.len() != count + 1 {
+            *spans = match count {
+                ..6 => SmallVec::from_buf_and_len([(0, 0); 6], count + 1),
+                _ => SmallVec::from_vec(vec![(0, 0); count + 1]),
+            };
+        }
+        let (name, spans) = spans.split_first_mut().expect("a command has a name");
+        *name = (0, 0);
         let mut from = start;
-        for (span, end) in spans[1..].iter_mut().zip(bytes[HEADER_BYTES..start].as_chunks::<4>().0) {
+        for (span, end) in spans.iter_mut().zip(bytes[HEADER_BYTES..start].as_chunks::<4>().0) {
             let to = start + u32::from_le_bytes(*end) as usize;
             if to < from || to > bytes.len() {
                 return Err(DecodeError::BadOffset);
@@ -396,17 +413,11 @@ impl Command {
                 (Some(sequence), (from < end).then(|| Box::new(bytes.slice(from..end))))
             }
         };
-        Ok(keep(Command {
-            spec,
-            arguments: Arguments { buffer: bytes, spans },
-            resp3,
-            revised,
-            last_mark: number & LAST_MARK_BIT != 0,
-            precedes_plain_write: false,
-            caller: None,
-            sequence,
-            reads,
-        }))
+        (self.spec, self.resp3, self.revised) = (spec, resp3, revised);
+        (self.last_mark, self.precedes_plain_write) = (number & LAST_MARK_BIT != 0, false);
+        (self.caller, self.sequence, self.reads) = (None, sequence, reads);
+        self.arguments.buffer = bytes;
+        Ok(())
     }
 }
 

@@ -85,10 +85,11 @@ impl Partition {
     #[doc(hidden)]
     #[inline]
     pub fn cost_ns(&self, command: &Command) -> u64 {
-        if command.sequence.is_none()
+        if command.sequence.is_none_or(|sequence| !sequence.is_resend() && command.reads.is_none())
             && let (ns, None) = Meter::new(&self.store, self.applied_stamp_ms, command).by_arguments()
         {
-            return ns.min(MAX_NS) as u64;
+            // The conversion to a signed number is much cheaper.
+            return (ns.min(MAX_NS) as i64).cast_unsigned();
         }
         self.metered_ns(command)
     }
@@ -158,7 +159,7 @@ impl<'a> Meter<'a> {
             Cost::Elements(each_ns, _) if self.is_few(count) => (each_ns, None),
             Cost::Elements(each_ns, estimator) | Cost::Data(each_ns, estimator) => (each_ns, Some(estimator)),
         };
-        (COMMAND + count as f64 * each_ns + argument_bytes(self.arguments) * BYTE, estimator)
+        (COMMAND + f64::from(count as u32) * each_ns + argument_bytes(self.arguments) * BYTE, estimator)
     }
 
     #[inline]

@@ -414,7 +414,7 @@ impl Partition {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn advance(&mut self, index: u64, stamp_ms: u64, seed: u64) {
         assert!(self.evaluation.is_none(), "nothing is applied during an evaluation");
         assert!(index > self.applied_index, "an entry is applied once: {index} after {}", self.applied_index);

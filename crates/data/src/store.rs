@@ -371,10 +371,17 @@ impl Store {
         self.changed = true;
     }
 
-    #[inline]
+    #[inline(always)]
     fn mark_changed(&mut self, key: &[u8], kind: Option<Kind>) {
         self.changed = true;
         *self.journal.last_mut().map_or(&mut self.local.changes, |frame| &mut frame.tally.changes) += 1;
+        if self.local.changed_keys.is_enabled() || !self.watches.0.is_empty() || self.local.tracks_ready {
+            self.report_change(key, kind);
+        }
+    }
+
+    #[inline(never)]
+    fn report_change(&mut self, key: &[u8], kind: Option<Kind>) {
         if self.local.changed_keys.is_enabled() && !self.is_evaluating() {
             self.local.changed_keys.record(key);
         }

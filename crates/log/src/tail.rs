@@ -172,7 +172,7 @@ impl Tail {
     ///
     /// # Panics
     /// If the entry would leave a gap, is at or before the base, or has a lower term than its predecessor.
-    #[inline]
+    #[inline(always)]
     pub fn append(&mut self, entry: Entry, lsn: Lsn, request: Option<RequestId>) {
         let index = entry.index();
         assert!(index > self.base.index, "an entry at or before the base is never replaced");

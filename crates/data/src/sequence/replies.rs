@@ -62,8 +62,11 @@ impl Replies {
     }
 
     /// Removes the replies before a position, and returns their size.
-    #[inline]
+    #[inline(always)]
     pub(super) fn trim(&mut self, position: u64) -> usize {
+        if self.start == self.bytes.len() {
+            return 0;
+        }
         let before = self.start;
         while let Some((_, reply)) = first_of(self.as_bytes()).filter(|(first, _)| *first < position) {
             self.start += HEADER_BYTES + reply.len();
@@ -79,15 +82,20 @@ impl Replies {
     }
 
     /// Returns how far `start` has advanced from `before`. Reuses the space before it once that is half of the buffer.
-    #[inline]
+    #[inline(always)]
     fn release_from(&mut self, before: usize) -> usize {
         let trimmed = self.start - before;
         if trimmed > 0 && 2 * self.start >= self.bytes.len() {
-            // The next replies will probably take as much as these did, unless one of these was large.
-            let wanted = (2 * self.bytes.len()).clamp(IDLE_BYTES, 64 * IDLE_BYTES);
-            self.bytes.drain(..core::mem::take(&mut self.start));
-            self.bytes.shrink_to(wanted.max(2 * self.bytes.len()));
+            self.compact();
         }
         trimmed
+    }
+
+    #[inline(never)]
+    fn compact(&mut self) {
+        // The next replies will probably take as much as these did, unless one of these was large.
+        let wanted = (2 * self.bytes.len()).clamp(IDLE_BYTES, 64 * IDLE_BYTES);
+        self.bytes.drain(..core::mem::take(&mut self.start));
+        self.bytes.shrink_to(wanted.max(2 * self.bytes.len()));
     }
 }

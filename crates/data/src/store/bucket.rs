@@ -43,7 +43,7 @@ impl Bucket {
     }
 
     /// The first position from the home of `tag` that does not hold a lower tag.
-    #[inline]
+    #[inline(always)]
     fn probe(&self, tag: u32) -> usize {
         let home = self.home(tag);
         let mut index = home;
@@ -67,7 +67,7 @@ impl Bucket {
     }
 
     /// The position of a key, or where it would be inserted.
-    #[inline]
+    #[inline(always)]
     fn search(&self, tag: u32, key: &[u8]) -> Result<usize, usize> {
         let mut index = self.probe(tag);
         while let Some(slot) = self.slots.get(index).filter(|slot| slot.tag() == tag && !slot.is_vacant()) {
@@ -134,7 +134,9 @@ impl Bucket {
             return self.insert(slot);
         }
         self.place(vacancy, slot);
-        self.slots[index..=vacancy].rotate_right(1);
+        if vacancy > index {
+            self.slots[index..=vacancy].rotate_right(1);
+        }
         self.len += 1;
         None
     }
@@ -171,6 +173,7 @@ impl Bucket {
         self.slots.push(slot);
     }
 
+    #[inline(never)]
     fn resize(&mut self, homes: usize) {
         let old =
             core::mem::replace(&mut self.slots, Vec::with_capacity(homes + (homes * 3 / 5).min(SPARE_SLOTS)));

@@ -98,7 +98,7 @@ impl Slot {
     }
 
     /// Copies key and value, since a slice of the command would keep its whole buffer alive.
-    #[inline]
+    #[inline(always)]
     fn new(
         key: &[u8],
         kind: Kind,
@@ -218,7 +218,7 @@ impl Slot {
     }
 
     /// The key and the inline value; the latter is empty for a paged value.
-    #[inline]
+    #[inline(always)]
     fn parts(&self) -> (&[u8], &[u8]) {
         let meta = self.meta.load(Relaxed);
         let data: &[u8] = match &self.payload {

@@ -61,7 +61,10 @@ impl Command {
 }
 
 fn counted(arguments: &Arguments, at: usize, step: usize) -> Option<Range<usize>> {
-    let count = usize::try_from(integer(arguments.get(at)?)?).ok()?.checked_mul(step)?;
+    let count = match arguments.get(at)? {
+        [digit @ b'0'..=b'9'] => usize::from(digit - b'0') * step,
+        text => usize::try_from(integer(text)?).ok()?.checked_mul(step)?,
+    };
     (count < arguments.len() - at).then(|| at + 1..at + 1 + count)
 }
 

@@ -11,7 +11,7 @@ const COPY: CommandId = CommandId(232);
 const MOVE: CommandId = CommandId(244);
 
 /// Whether it is a `MOVE`, or a `COPY` with `DB`, with or without a token. No partition can execute those.
-#[inline]
+#[inline(always)]
 pub fn names_database(command: &Command) -> bool {
     match command.id() {
         MOVE => true,

@@ -204,8 +204,14 @@ impl Checkpoints {
         self.capture_if_due(core, snapshots, env);
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn capture_if_due(&mut self, core: &mut Core, snapshots: &mut Snapshots, env: &mut Env<'_>) {
+        if self.requested.is_some() {
+            self.capture_if_applied(core, snapshots, env);
+        }
+    }
+
+    fn capture_if_applied(&mut self, core: &mut Core, snapshots: &mut Snapshots, env: &mut Env<'_>) {
         let is_due = |index: u64| match &core.partition {
             Holding::Absent => index <= env.shared.catalog.applied_index(),
             Holding::Here(partition) => index <= partition.applied_index(),

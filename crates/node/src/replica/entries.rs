@@ -48,7 +48,7 @@ pub(super) struct Progress {
 }
 
 /// Replaces `command`, with `None` for an empty entry. A command is too large to be returned cheaply.
-#[inline]
+#[inline(always)]
 pub(super) fn decode(delivery: &Delivery, command: &mut Option<Command>) -> Result<(), String> {
     if delivery.command.is_empty() {
         *command = None;
@@ -61,7 +61,7 @@ pub(super) fn decode(delivery: &Delivery, command: &mut Option<Command>) -> Resu
     }
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn cost_ns(partition: &Partition, delivery: &Delivery, command: Option<&Command>) -> u64 {
     command.map_or(TICK_NS, |command| partition.cost_ns(command))
         + partition.expiry_cost_ns(delivery.stamp_ms, command)
@@ -73,7 +73,7 @@ pub(super) fn decoding_ns(delivery: &Delivery) -> u64 {
     delivery.command.len() as u64 / 2
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn apply(partition: &mut Partition, delivery: &Delivery, command: Option<&Command>) -> Applied {
     let Delivery { index, stamp_ms, seed, .. } = *delivery;
     let Some(command) = command else {
