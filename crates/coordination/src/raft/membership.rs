@@ -549,8 +549,13 @@ impl Values {
     #[inline]
     fn reached(&mut self, quorum: usize) -> u64 {
         assert!(quorum >= 1 && quorum <= self.len, "the quorum size is valid");
-        self.values[..self.len].sort_unstable_by(|a, b| b.cmp(a));
-        self.values[quorum - 1]
+        match (&mut self.values[..self.len], quorum) {
+            (&mut [a, b, c], 2) => a.min(b).max(a.max(b).min(c)),
+            (values, _) => {
+                values.sort_unstable_by(|a, b| b.cmp(a));
+                values[quorum - 1]
+            }
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use keypact_log::{Entry, Kind, Position};
 use keypact_protocol::{DecodeError, Incarnation, NodeId, SnapshotChunk, Wire};
 use serde::{Deserialize, Serialize};
@@ -298,10 +298,26 @@ impl Body {
     }
 }
 
+/// Appends to a vector. Postcard writes a few bytes at a time, for which a call of `memcpy` costs more than a loop.
+struct Appender<'a>(&'a mut Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Appender<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}
+
 impl Wire for Message {
     fn encode(&self, out: &mut Vec<u8>) {
-        let buffer = core::mem::take(out);
-        *out = postcard::to_extend(&self.header(), buffer).expect("a Vec can grow");
+        postcard::serialize_with_flavor(&self.header(), Appender(out)).expect("a Vec can grow");
         match &self.body {
             Body::Append { entries, .. } => {
                 for entry in entries {
@@ -321,7 +337,8 @@ impl Wire for Message {
     fn decode(bytes: Bytes) -> Result<Message, DecodeError> {
         let (header, rest) = postcard::take_from_bytes::<Header>(&bytes)
             .map_err(|_| DecodeError::new("a Raft message header"))?;
-        let mut rest = bytes.slice(bytes.len() - rest.len()..);
+        let (header_bytes, mut rest) = (bytes.len() - rest.len(), bytes);
+        rest.advance(header_bytes);
         if header.term > COUNT_MAX || header.body.largest_count() > COUNT_MAX {
             return Err(DecodeError::new("a term or index below 2^62"));
         }

@@ -235,7 +235,9 @@ impl Protocol for Raft {
         if self.divergence.is_some() {
             return;
         }
-        self.deliver(out);
+        if self.delivered < self.commit {
+            self.deliver(out);
+        }
         self.record_commit(context.now_ns, out);
         self.flush_change(context, out);
         self.flush_leader(context.now_ns, out);

@@ -85,6 +85,8 @@ pub struct MemoryReport {
 #[derive(Debug)]
 pub(crate) struct Memory {
     budget: Budget,
+    /// The sizes of the data and of the feeds for which the budget was computed.
+    budgeted: Option<(u64, u64)>,
     usage: Usage,
     pacer: Pacer,
     /// The data of the gossip replicas whose repairs began since the last flush, and are not in `usage` yet.
@@ -97,6 +99,7 @@ impl Memory {
     pub(crate) fn new(options: &NodeOptions) -> Memory {
         Memory {
             budget: Budget::new(options, 0, 0),
+            budgeted: None,
             usage: Usage::default(),
             pacer: Pacer::default(),
             admitted_bytes: 0,
@@ -111,14 +114,17 @@ impl Memory {
 
     /// Follows a change of the limits.
     pub(crate) fn resize(&mut self, options: &NodeOptions, data_bytes: u64) {
-        self.pacer = Pacer::default();
+        (self.pacer, self.budgeted) = (Pacer::default(), None);
         self.account(&Usage::default(), &Usage::default(), options, data_bytes);
     }
 
     /// Replaces one replica's usage.
     pub(crate) fn account(&mut self, old: &Usage, new: &Usage, options: &NodeOptions, data_bytes: u64) {
         self.usage.replace(old, new);
-        self.budget = Budget::new(options, data_bytes + self.usage.dropped, self.usage.feeds);
+        let sizes = (data_bytes + self.usage.dropped, self.usage.feeds);
+        if self.budgeted.replace(sizes) != Some(sizes) {
+            self.budget = Budget::new(options, sizes.0, sizes.1);
+        }
         let done = old.work.saturating_sub(new.work);
         self.pacer.update(self.log_limit(), self.usage.charged, self.usage.work, done);
     }

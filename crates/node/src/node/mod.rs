@@ -276,6 +276,7 @@ impl Node {
         }
     }
 
+    #[inline(never)]
     fn call(&mut self, call: Call, context: Context, io: &mut dyn NodeIo) {
         let module = match call {
             Call::Notice(module, _) | Call::AdminCommand { module, .. } => module,

@@ -135,8 +135,8 @@ impl<P: Hosted> Host<P> {
     pub(crate) fn flush(&mut self, fx: &mut Effects<'_>) {
         self.with(fx, |protocol, context, sink| protocol.flush(context, sink));
         self.protocol.assert_invariants();
-        for message in self.retained.for_controller.drain(..) {
-            fx.report(encoded(&message));
+        if !self.retained.for_controller.is_empty() {
+            self.retained.for_controller.drain(..).for_each(|message| fx.report(encoded(&message)));
         }
     }
 

@@ -259,8 +259,22 @@ impl LockQueue {
     /// Lets waiters proceed. Returns whether it must be called again after the resumed streams have run.
     ///
     /// While scripts hold writes back, the last entry that a new reservation must wait for is not known yet.
+    #[inline]
     pub(super) fn advance(&mut self, core: &Core, has_held_writes: bool, env: &mut Env<'_>) -> bool {
         self.follow_leadership(core);
+        if !self.is_recovering()
+            && self.waiting.is_empty()
+            && self.draining.is_empty()
+            && self.wanted.0.is_empty()
+        {
+            self.examined_at = Some(core.applied_index());
+            return false;
+        }
+        self.advance_waiters(core, has_held_writes, env)
+    }
+
+    #[inline(never)]
+    fn advance_waiters(&mut self, core: &Core, has_held_writes: bool, env: &mut Env<'_>) -> bool {
         let (applied, mut has_news) = (core.applied_index(), false);
         if let Some(index) = self.recovery_index {
             // A paused leader may still be completing its log.

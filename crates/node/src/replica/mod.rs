@@ -366,6 +366,9 @@ impl Replica {
             self.checkpoints.request(meta, &mut self.core, &mut self.snapshots, env);
         }
         self.advance(env);
+        if self.core.output.is_empty() {
+            return;
+        }
         let mut replies = mem::take(&mut self.core.output.replies);
         replies.drain(..).for_each(|reply| self.on_reply(reply, env));
         self.core.output.replies = replies;

@@ -206,26 +206,8 @@ pub(super) fn decode_members(bytes: &[u8]) -> Result<(PeerMessage, &[u8]), Decod
     if roster.is_sound() { Ok((PeerMessage::Members { roster, joins }, rest)) } else { Err(error) }
 }
 
-/// Appends to a vector. Postcard writes a few bytes at a time, for which a call of `memcpy` costs more than a loop.
-struct Appender<'a>(&'a mut Vec<u8>);
-
-impl postcard::ser_flavors::Flavor for Appender<'_> {
-    type Output = ();
-
-    #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
-    }
-}
-
-#[inline]
 pub(super) fn encode_head<T: Serialize>(head: &T, out: &mut Vec<u8>) {
-    postcard::serialize_with_flavor(head, Appender(out)).expect("a vector takes any length")
+    *out = postcard::to_extend(head, core::mem::take(out)).expect("a vector takes any length");
 }
 
 pub(super) fn take_head<T: for<'de> Deserialize<'de>>(bytes: &mut Bytes) -> Result<T, DecodeError> {

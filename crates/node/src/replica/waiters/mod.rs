@@ -240,7 +240,7 @@ impl Waiters {
     }
 
     /// Wakes the waiters that the entries applied so far can serve, and does what else is due.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn serve(&mut self, core: &mut Core, env: &mut Env<'_>) {
         self.follow_term(core, env.now_ns());
         if self.has_any() {
@@ -248,6 +248,7 @@ impl Waiters {
         }
     }
 
+    #[inline(never)]
     fn serve_table(&mut self, core: &mut Core, env: &mut Env<'_>) {
         let wall_ms = core.context(env.context).wall_ms;
         let (is_lent, now_ns) = (core.is_lent(), env.now_ns());
