@@ -68,7 +68,7 @@ pub(crate) struct Statistics {
 }
 
 impl Statistics {
-    #[inline]
+    #[inline(always)]
     fn of(&mut self, id: CommandId) -> &mut CommandCounts {
         let at = usize::from(id.0);
         if !matches!(self.commands.get(at), Some(Some(_))) {

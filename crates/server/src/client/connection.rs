@@ -440,7 +440,7 @@ impl Connection {
     }
 
     /// Reserves the next position in the order of replies, and returns its number.
-    #[inline]
+    #[inline(always)]
     pub(super) fn begin(&mut self, request: Request) -> u64 {
         self.running_bytes += request.text.len();
         if request.is_read {

@@ -84,11 +84,16 @@ fn is_held(pause: Pause, connection: &Connection, command: &Command, node: &Node
 }
 
 /// The command in RESP; without a copy unless it was an inline command.
-#[inline]
+#[inline(always)]
 fn resp_text(arguments: &Arguments) -> Bytes {
     if arguments.buffer.first() == Some(&b'*') {
         return arguments.buffer.clone();
     }
+    encode_inline(arguments)
+}
+
+#[cold]
+fn encode_inline(arguments: &Arguments) -> Bytes {
     let mut text = BytesMut::new();
     keypact_resp::encode_command(&arguments.iter().collect::<Vec<_>>(), &mut text);
     text.freeze()

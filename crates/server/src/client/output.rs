@@ -176,7 +176,7 @@ impl Output {
         } else if self.buffer_takes_reply() {
             value.encode(version, &mut self.buffer);
         } else {
-            self.enqueue_small(&value, version);
+            self.enqueue_small(&value, version, bytes);
         }
     }
 
@@ -201,10 +201,19 @@ impl Output {
         self.queue.push_back(Queued::Encoded(bytes.into()));
     }
 
-    fn enqueue_small(&mut self, value: &Value, version: Version) {
+    fn enqueue_small(&mut self, value: &Value, version: Version, bytes: usize) {
         let has_room = |last: &BytesMut| last.len() < BUFFER_BYTES - SMALL_BYTES;
         if !matches!(self.queue.back(), Some(Queued::Encoded(last)) if has_room(last)) {
-            self.queue.push_back(Queued::Encoded(BytesMut::new()));
+            // Behind a full buffer, long replies will probably fill this one too. Growing it would copy them again.
+            let capacity = if self.buffer.len() >= BUFFER_BYTES
+                && bytes > ITEM_BYTES
+                && !matches!(self.queue.back(), Some(Queued::Large { .. }))
+            {
+                BUFFER_BYTES
+            } else {
+                0
+            };
+            self.queue.push_back(Queued::Encoded(BytesMut::with_capacity(capacity)));
         }
         if let Some(Queued::Encoded(last)) = self.queue.back_mut() {
             let before = last.len();

@@ -228,7 +228,7 @@ impl Clients {
     }
 
     /// Takes the node's reply to a command.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn reply(&mut self, id: SessionId, seq: u64, value: Value) {
         match self.get(id).map(|connection| connection.awaited) {
             Some(Some((awaited, _))) if awaited == seq => self.completed.push((id, value)),
@@ -237,7 +237,7 @@ impl Clients {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn deliver(&mut self, id: SessionId, seq: u64, value: Value, follow_up: Option<FollowUp>) {
         let Some(connection) = find(&mut self.table, id) else { return };
         let has_failed = self.statistics.count_reply(&value);

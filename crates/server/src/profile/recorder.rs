@@ -210,7 +210,7 @@ pub(crate) struct Trail {
 }
 
 impl Trail {
-    #[inline]
+    #[inline(always)]
     fn add_written(&mut self, scope: Scope) {
         let written = &mut self.written;
         if !written.is_truncated && !written.scopes.iter().any(|known| known.0 == scope.0) {
