@@ -43,10 +43,12 @@ const SET: Workload = Workload {
     check: |pipeline, _| pipeline.push(&["DBSIZE"], &format!(":{KEYS}")),
 };
 
+const GET: Workload = Workload { name: "get", preparation: Some((KEYS, set)), operation: get, ..SET };
+
 impl Workload {
     /// All workloads.
     pub const ALL: &[Workload] = &[
-        Workload { name: "get", preparation: Some((KEYS, set)), operation: get, ..SET },
+        GET,
         SET,
         Workload {
             name: "hset",
@@ -79,6 +81,8 @@ impl Workload {
         Workload { name: "set-3-nodes", nodes: 3, ..SET },
         Workload { name: "set-forwarded", nodes: 3, target: Target::Follower, ..SET },
         Workload { name: "set-3-nodes-64-partitions", nodes: 3, partitions: 64, ..SET },
+        Workload { name: "get-forwarded", nodes: 3, target: Target::Follower, ..GET },
+        Workload { name: "get-3-nodes-64-partitions", nodes: 3, partitions: 64, ..GET },
     ];
 
     /// Its name on the command line and in the record.
