@@ -15,6 +15,7 @@ mod golden;
 mod large;
 mod moves;
 mod once;
+mod outcomes;
 mod redis;
 mod relocation;
 mod replica;

@@ -7,7 +7,7 @@ use keypact_resp::Value;
 use crate::replica::{Replica, parse, restore};
 use crate::workload::{Workload, seeds};
 
-fn client_command(workload: &mut Workload) -> Command {
+pub(crate) fn client_command(workload: &mut Workload) -> Command {
     let mut command =
         core::iter::repeat_with(|| parse(&workload.command())).flatten().next().expect("endless");
     // A log holds commands from before and after an upgrade.
@@ -26,7 +26,7 @@ fn any_command(workload: &mut Workload) -> Command {
     }
 }
 
-fn state(partition: &Partition) -> (u64, usize, u64) {
+pub(crate) fn state(partition: &Partition) -> (u64, usize, u64) {
     (partition.state_hash(), partition.len(), partition.memory_bytes())
 }
 

@@ -12,6 +12,7 @@ mod config;
 mod deadlines;
 mod delayed_writes;
 mod direct_reads;
+mod direct_writes;
 mod disk_space;
 mod distances;
 mod eviction;
