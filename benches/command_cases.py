@@ -22,9 +22,12 @@ SIZES = [
     Size("small", keys=32, elements=16, string_bytes=64),
     Size("large", keys=1, elements=2000, string_bytes=16_384),
 ]
+# Keypact still packs a set of this size. Valkey has a hash table for it, or a sorted array if it holds only integers.
+MEDIUM = Size("medium", keys=2, elements=400, string_bytes=64)
+MEDIUM_FIXTURES = ["set", "integer set"]
 
 # Each fixture's workloads, separated by line ends or `|`. In `A; B`, the command A prepares each call and is not
-# counted. A leading `*` marks a command whose time grows with the value, so that it gets fewer calls on a large one.
+# counted. A leading `*` marks a command whose time grows with the value, so that it gets fewer calls on a larger one.
 #
 #   {k}  a key that holds the fixture       {m}   one of its members, another one in each call
 #   {o}  one that shares half its members   {n}   that member's index and score, and {n1} the next index
@@ -240,8 +243,8 @@ class Case:
 
 def cases() -> Iterator[Case]:
     for name, workloads in WORKLOADS.items():
-        for size in SIZES:
+        for size in [*SIZES, MEDIUM] if name in MEDIUM_FIXTURES else SIZES:
             for workload in filter(None, map(str.strip, workloads.replace("\n", "|").split("|"))):
                 preparation, _, template = workload.removeprefix("*").rpartition("; ")
-                is_long = workload.startswith("*") and size.keys == 1
+                is_long = workload.startswith("*") and size.name != "small"
                 yield Case(name, size, preparation, template, LINEAR_CALLS if is_long else CALLS)
