@@ -1,7 +1,12 @@
 //! RDB lengths and strings, LZF decompression and the checksum.
 
+use crc_fast::{CrcAlgorithm, Digest};
+
 use super::Element;
 use super::restore::ORIGINAL_MAX_BYTES;
+
+/// For fewer bytes, a table is quicker than carry-less multiplication. The decoder passes many single lengths and tags.
+const MIN_MULTIPLIED_BYTES: usize = 32;
 
 pub(super) fn crc64(bytes: &[u8]) -> u64 {
     crc64_update(0, bytes)
@@ -9,26 +14,25 @@ pub(super) fn crc64(bytes: &[u8]) -> u64 {
 
 /// Continues a CRC-64 with the Jones polynomial, reflected.
 pub fn crc64_update(crc: u64, bytes: &[u8]) -> u64 {
-    /// Table `n` advances the checksum by a byte and then by `n` zero bytes, so that eight bytes take one step.
-    static TABLES: [[u64; 256]; 8] = {
-        let (mut tables, mut index) = ([[0; 256]; 8], 0);
+    static TABLE: [u64; 256] = {
+        let (mut table, mut index) = ([0; 256], 0);
         while index < 256 {
             let (mut crc, mut step) = (index as u64, 0);
-            while step < 8 * 8 {
+            while step < 8 {
                 crc = crc >> 1 ^ ((crc & 1) * 0x95ac_9329_ac4b_c9b5);
-                tables[step / 8][index] = crc;
                 step += 1;
             }
+            table[index] = crc;
             index += 1;
         }
-        tables
+        table
     };
-    let (words, rest) = bytes.as_chunks();
-    let crc = words.iter().fold(crc, |crc, word| {
-        let bytes = (crc ^ u64::from_le_bytes(*word)).to_be_bytes();
-        TABLES.iter().zip(bytes).fold(0, |crc, (table, byte)| crc ^ table[usize::from(byte)])
-    });
-    rest.iter().fold(crc, |crc, byte| TABLES[0][usize::from(crc as u8 ^ byte)] ^ crc >> 8)
+    if bytes.len() < MIN_MULTIPLIED_BYTES {
+        return bytes.iter().fold(crc, |crc, byte| TABLE[usize::from(crc as u8 ^ byte)] ^ crc >> 8);
+    }
+    let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc64Redis, crc);
+    digest.update(bytes);
+    digest.finalize()
 }
 
 pub(crate) fn put_length(out: &mut Vec<u8>, length: u64) {
@@ -140,4 +144,21 @@ pub fn decompress_lzf(input: &[u8], len: usize) -> Option<Vec<u8>> {
         (start..start + count).for_each(|index| out.push(out[index]));
     }
     (out.len() == len && input.rest.is_empty()).then_some(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checksum_is_the_same_whole_in_parts_and_byte_by_byte() {
+        assert_eq!(crc64(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
+        let bytes: Vec<u8> = (0..1200u32).map(|at| (at.wrapping_mul(0x9e37_79b9) >> 13) as u8).collect();
+        let mut expected = 0;
+        for len in 0..bytes.len() {
+            let (first, second) = bytes[..len].split_at(len / 3);
+            assert_eq!([crc64(&bytes[..len]), crc64_update(crc64(first), second)], [expected; 2], "{len}");
+            expected = crc64_update(expected, &[bytes[len]]);
+        }
+    }
 }
