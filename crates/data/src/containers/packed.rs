@@ -23,6 +23,7 @@ impl<'a> Iterator for Reader<'a> {
     fn next(&mut self) -> Option<Item<'a>> {
         let (key_len, value_len, rest) = match self.0 {
             [key @ 0..0x80, value @ 0..0x80, rest @ ..] => (usize::from(*key), usize::from(*value), rest),
+            [] => return None,
             long => read_lengths(long)?,
         };
         let (item, rest) = rest.split_at_checked(key_len.checked_add(value_len)?)?;
@@ -85,20 +86,27 @@ pub(crate) fn size((key, value): Item<'_>) -> usize {
     with_length(key.len()) + with_length(value.len())
 }
 
-#[inline]
-pub(crate) fn push(out: &mut Vec<u8>, item @ (key, value): Item<'_>) {
-    out.reserve(size(item));
-    if (key.len() | value.len()) < 0x80 {
+/// It is always inlined, so that a key or value of a fixed size needs neither a test nor a call of `memcpy`.
+#[inline(always)]
+pub(crate) fn push(out: &mut Vec<u8>, (key, value): Item<'_>) {
+    if (key.len() | value.len()) < 0x80 && 2 + key.len() + value.len() <= out.capacity() - out.len() {
         out.extend_from_slice(&[key.len() as u8, value.len() as u8]);
     } else {
-        let mut lengths = [0; 2 * MAX_LENGTH_BYTES];
-        let unused = write_length(write_length(&mut lengths, key.len()), value.len()).len();
-        out.extend_from_slice(&lengths[..lengths.len() - unused]);
+        push_lengths(out, key.len(), value.len());
     }
     out.extend_from_slice(key);
     if !value.is_empty() {
         out.extend_from_slice(value);
     }
+}
+
+/// Also reserves the whole item, so that the buffer grows only once.
+#[inline(never)]
+fn push_lengths(out: &mut Vec<u8>, key_len: usize, value_len: usize) {
+    let mut lengths = [0; 2 * MAX_LENGTH_BYTES];
+    let used = lengths.len() - write_length(write_length(&mut lengths, key_len), value_len).len();
+    out.reserve(used + key_len + value_len);
+    out.extend_from_slice(&lengths[..used]);
 }
 
 /// Replaces a byte range with an item, or removes it.
