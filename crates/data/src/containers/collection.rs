@@ -17,7 +17,7 @@ use core::ops::Range;
 use std::borrow::Cow;
 
 use super::packed::{self, Reader};
-use super::tree::{self, MIN_BULK_ITEMS, Tree};
+use super::tree::{self, MIN_BULK_ITEMS, Pages, Tree};
 use super::{Item, compare, tail};
 use crate::values::Kind;
 use crate::values::spec::Index;
@@ -61,6 +61,19 @@ impl<'a> Collection<'a> {
 
     pub(crate) fn paged(kind: Kind) -> Collection<'a> {
         Collection { kind, items: Items::Paged(Tree::default()), index: Tree::default(), changed: false }
+    }
+
+    /// Stores items in the form that they would reach if they were appended one by one. The index stays empty, and the type
+    /// must not be a map.
+    pub(crate) fn of_pages(kind: Kind, pages: Pages) -> Collection<'a> {
+        let items = match pages.as_packed() {
+            Some((0, _)) => return Collection::new(kind),
+            Some((len, data)) if fits_packed(kind, len, data.len()) => {
+                Items::Packed { len, data: data.to_vec().into() }
+            }
+            _ => Items::Paged(pages.into_tree()),
+        };
+        Collection { kind, items, index: Tree::default(), changed: false }
     }
 
     /// Borrows the two parts of [`Stored::Packed`], concatenated.

@@ -123,13 +123,25 @@ pub(crate) fn splice(out: &mut Vec<u8>, range: Range<usize>, item: Option<Item<'
         out.copy_within(range.end..old_len, range.start + added);
         out.truncate(new_len);
     }
-    if let Some((key, value)) = item {
-        let rest = write_length(&mut out[range.start..][..added], key.len());
-        let (key_out, value_out) = write_length(rest, value.len()).split_at_mut(key.len());
-        key_out.copy_from_slice(key);
-        if !value.is_empty() {
-            value_out.copy_from_slice(value);
+    if let Some(item) = item {
+        write(&mut out[range.start..][..added], item);
+    }
+}
+
+/// Fills `place`, which has the item's [`size`].
+#[inline(always)]
+pub(super) fn write(place: &mut [u8], (key, value): Item<'_>) {
+    let rest = match place {
+        [key_len, value_len, rest @ ..] if (key.len() | value.len()) < 0x80 => {
+            (*key_len, *value_len) = (key.len() as u8, value.len() as u8);
+            rest
         }
+        long => write_length(write_length(long, key.len()), value.len()),
+    };
+    let (key_out, value_out) = rest.split_at_mut(key.len());
+    key_out.copy_from_slice(key);
+    if !value.is_empty() {
+        value_out.copy_from_slice(value);
     }
 }
 

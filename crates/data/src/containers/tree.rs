@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use super::packed::{self, Reader};
 use super::{Item, Joined, compare};
-pub(crate) use bulk::{Cursor, MIN_BULK_ITEMS};
+pub(crate) use bulk::{Cursor, MIN_BULK_ITEMS, Pages};
 pub(crate) use difference::{Difference, Splice};
 use leaf::Leaf;
 
@@ -59,7 +59,7 @@ impl Tree {
 
     /// Estimated memory use, from the contents alone.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.root.as_ref().map_or(0, |root| root.bytes + root.bytes / 4 + 2 * root.len)
+        self.root.as_ref().map_or(0, Subtree::memory_bytes)
     }
 
     /// An upper bound on the size of an item. It depends on history, so only estimates may use it.
@@ -214,6 +214,10 @@ impl Subtree {
         let mut leaf = Leaf::default();
         leaf.push(item);
         Subtree::new(Node::Leaf(leaf))
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.bytes + self.bytes / 4 + 2 * self.len
     }
 
     #[inline]

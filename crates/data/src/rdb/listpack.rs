@@ -26,16 +26,14 @@ enum Stored<'a> {
 
 #[derive(Clone)]
 pub struct Elements<'a> {
-    reader: Reader<'a>,
+    rest: &'a [u8],
     reads_narrow: bool,
-    has_read_narrow: bool,
 }
 
 impl<'a> Elements<'a> {
     /// Reads back-lengths of both forms.
     pub fn new(bytes: &'a [u8]) -> Option<Elements<'a>> {
-        let reader = Reader::new(bytes.get(HEADER_BYTES..)?.strip_suffix(&[END])?, 0);
-        Some(Elements { reader, reads_narrow: true, has_read_narrow: false })
+        Some(Elements { rest: bytes.get(HEADER_BYTES..)?.strip_suffix(&[END])?, reads_narrow: true })
     }
 
     /// Takes every back-length to be wide, as the [original](super::Edition::Original) `RESTORE` does.
@@ -44,7 +42,7 @@ impl<'a> Elements<'a> {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.reader.rest.is_empty()
+        self.rest.is_empty()
     }
 
     #[inline(always)]
@@ -52,6 +50,18 @@ impl<'a> Elements<'a> {
         Some(match self.next_stored()? {
             Stored::Number(number) => decimal(number),
             Stored::Text(text) => text.into(),
+        })
+    }
+
+    /// Like [`Elements::element`], but writes a number into `digits`.
+    #[inline(always)]
+    pub(super) fn text<'t>(&mut self, digits: &'t mut itoa::Buffer) -> Option<&'t [u8]>
+    where
+        'a: 't,
+    {
+        Some(match self.next_stored()? {
+            Stored::Number(number) => digits.format(number).as_bytes(),
+            Stored::Text(text) => text,
         })
     }
 
@@ -63,48 +73,35 @@ impl<'a> Elements<'a> {
     /// Most elements are small numbers or short strings, whose encoding and back-length take one byte each.
     #[inline(always)]
     fn next_stored(&mut self) -> Option<Stored<'a>> {
-        match self.reader.rest {
+        match self.rest {
             [small @ 0..0x80, _, rest @ ..] => {
-                self.reader.rest = rest;
+                self.rest = rest;
                 Some(Stored::Number((*small).into()))
             }
             [code @ 0x80..0xc0, rest @ ..] if usize::from(code & 0x3f) < rest.len() => {
                 let len = usize::from(code & 0x3f);
-                self.reader.rest = &rest[len + 1..];
+                self.rest = &rest[len + 1..];
                 Some(Stored::Text(&rest[..len]))
             }
-            _ => self.next_encoded().map(|(element, _)| element),
+            other => {
+                core::hint::cold_path();
+                let (element, _, rest) = split_element(other, self.reads_narrow)?;
+                self.rest = rest;
+                Some(element)
+            }
         }
     }
 
-    /// The next element, and its encoding without the back-length.
-    fn next_encoded(&mut self) -> Option<(Stored<'a>, &'a [u8])> {
-        let (before, reader) = (self.reader.rest, &mut self.reader);
-        let element = match reader.byte()? {
-            small @ 0..0x80 => Stored::Number(small.into()),
-            high @ 0xc0..0xe0 => {
-                Stored::Number((i16::from_be_bytes([high, reader.byte()?]) << 3 >> 3).into())
+    /// Three small numbers need only one test.
+    #[inline(always)]
+    pub(super) fn three_integers(&mut self) -> Option<[i64; 3]> {
+        match self.rest {
+            [a, _, b, _, c, _, rest @ ..] if (a | b | c) < 0x80 => {
+                self.rest = rest;
+                Some([a, b, c].map(|small| (*small).into()))
             }
-            code @ 0xf1..=0xf4 => Stored::Number(reader.signed([2, 3, 4, 8][usize::from(code - 0xf1)])?),
-            code => {
-                let len = match code {
-                    0x80..0xc0 => usize::from(code & 0x3f),
-                    0xe0..0xf0 => u16::from_be_bytes([code & 0x0f, reader.byte()?]).into(),
-                    0xf0 => u32::from_le_bytes(reader.array()?) as usize,
-                    _ => return None,
-                };
-                Stored::Text(reader.take(len)?)
-            }
-        };
-        let size = before.len() - reader.rest.len();
-        if size < 128 {
-            return reader.byte().map(|_| (element, &before[..size]));
+            _ => Some([self.integer()?, self.integer()?, self.integer()?]),
         }
-        // The wide form starts with 0, the narrow one with 0x7f.
-        let is_narrow = self.reads_narrow && BOUNDARIES.contains(&size) && reader.rest.first() == Some(&0x7f);
-        self.has_read_narrow |= is_narrow;
-        reader.take(back_length(size).len() - usize::from(is_narrow))?;
-        Some((element, &before[..size]))
     }
 
     #[inline(always)]
@@ -116,16 +113,46 @@ impl<'a> Elements<'a> {
     }
 }
 
+/// The first element, the size of its encoding without the back-length, and the bytes after the back-length.
+#[inline(never)]
+fn split_element(bytes: &[u8], reads_narrow: bool) -> Option<(Stored<'_>, usize, &[u8])> {
+    let mut reader = Reader::new(bytes, 0);
+    let element = match reader.byte()? {
+        small @ 0..0x80 => Stored::Number(small.into()),
+        high @ 0xc0..0xe0 => Stored::Number((i16::from_be_bytes([high, reader.byte()?]) << 3 >> 3).into()),
+        code @ 0xf1..=0xf4 => Stored::Number(reader.signed([2, 3, 4, 8][usize::from(code - 0xf1)])?),
+        code => {
+            let len = match code {
+                0x80..0xc0 => usize::from(code & 0x3f),
+                0xe0..0xf0 => u16::from_be_bytes([code & 0x0f, reader.byte()?]).into(),
+                0xf0 => u32::from_le_bytes(reader.array()?) as usize,
+                _ => return None,
+            };
+            Stored::Text(reader.take(len)?)
+        }
+    };
+    let size = bytes.len() - reader.rest.len();
+    if size < 128 {
+        return Some((element, size, reader.rest.get(1..)?));
+    }
+    // The wide form starts with 0, the narrow one with 0x7f.
+    let is_narrow = reads_narrow && BOUNDARIES.contains(&size) && reader.rest.first() == Some(&0x7f);
+    Some((element, size, reader.rest.get(back_length(size).len() - usize::from(is_narrow)..)?))
+}
+
 /// The same listpack with wide back-lengths. `None` if it has no narrow one, or is malformed.
 pub(super) fn widen(bytes: &[u8]) -> Option<Vec<u8>> {
     if bytes.len() < BOUNDARIES[0] {
         return None;
     }
-    let (mut elements, mut wide) = (Elements::new(bytes)?, Builder::default());
-    while !elements.is_empty() {
-        wide.push(elements.next_encoded()?.1, &[]);
+    let (mut rest, mut wide) = (Elements::new(bytes)?.rest, Builder::default());
+    while !rest.is_empty() {
+        let (_, size, after) = split_element(rest, true)?;
+        wide.push(&rest[..size], &[]);
+        rest = after;
     }
-    elements.has_read_narrow.then(|| wide.finish())
+    // Each narrow back-length has grown by a byte.
+    (wide.total_bytes() > bytes.len()).then(|| wide.finish())
 }
 
 #[derive(Default)]
@@ -157,7 +184,7 @@ impl Builder {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn string(&mut self, bytes: &[u8]) {
         match bytes.len() {
             len @ 0..0x40 => self.push(&[0x80 | len as u8], bytes),

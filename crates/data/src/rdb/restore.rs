@@ -6,7 +6,7 @@
 use super::decode::{self, Dialect, Input, Part, Rules};
 use super::tag::*;
 use super::{MAX_VERSION, VALKEY_VERSION, unseal};
-use crate::containers::collection::{self, Collection, fits_packed};
+use crate::containers::collection::Collection;
 use crate::containers::{Item, packed};
 use crate::store::Store;
 use crate::store::slot::Slot;
@@ -17,8 +17,6 @@ pub const MAX_PAYLOAD_BYTES: usize = 256 << 20;
 /// The most that a payload may expand to, by [`Edition`].
 pub(super) const ORIGINAL_MAX_BYTES: usize = 64 << 20;
 const REVISED_MAX_BYTES: usize = 512 << 20;
-/// Items that arrive in their order are appended in batches of this size.
-const BATCH_BYTES: usize = 1 << 20;
 /// A small value fits into a buffer of this size, which then need not grow.
 const INITIAL_BATCH_BYTES: usize = 1 << 10;
 
@@ -64,30 +62,10 @@ impl<'a> Payload<'a> {
         let (mut input, mut builder) =
             (Input::new(&mut self.body, rules), Builder::new(key, store, self.edition, max_bytes));
         let tag = input.byte().ok().filter(|tag| is_revised || is_original_type(*tag))?;
-        let sink = &mut |part: Part<'_>| builder.add(part).ok_or_else(decode::damaged);
+        let sink = &mut |part: Part<'_>| builder.add(&part).ok_or_else(decode::damaged);
         decode::read_value(&mut input, tag, self.dialect, sink).ok()?;
         builder.finish()?
     }
-}
-
-/// Stores `count` items in the form that they would reach if they were appended one by one. The type's items must be the same whether
-/// they are packed or paged.
-fn items_in_order<'i>(
-    kind: Kind,
-    items: impl Iterator<Item = Item<'i>> + Clone,
-    count: usize,
-) -> collection::Items<'static> {
-    let bytes = fits_packed(kind, count, count).then(|| items.clone().map(packed::size).sum::<usize>());
-    let Some(bytes) = bytes.filter(|bytes| fits_packed(kind, count, *bytes)) else {
-        return collection::Items::Paged(items.collect());
-    };
-    let mut data = Vec::with_capacity(bytes);
-    let mut len = 0;
-    for item in items {
-        packed::push(&mut data, item);
-        len += 1;
-    }
-    collection::Items::Packed { len, data: data.into() }
 }
 
 /// The key that is being restored, and the limits on its value.
@@ -98,9 +76,17 @@ pub(crate) struct Target<'a> {
     pub(crate) max_bytes: usize,
 }
 
+impl Target<'_> {
+    /// What [`Restore::finish`] returns for a complete collection.
+    pub(crate) fn slot(&self, value: Collection<'_>) -> Option<Option<Slot>> {
+        (value.memory_bytes() <= self.max_bytes)
+            .then(|| value.exists().then(|| Slot::of_collection(self.key, value)))
+    }
+}
+
 /// Builds a value of one type. Both methods return `None` for a value that is malformed, too large or unsupported.
 pub(crate) trait Restore {
-    fn add(&mut self, part: Part<'_>, target: &Target<'_>) -> Option<()>;
+    fn add(&mut self, part: &Part<'_>, target: &Target<'_>) -> Option<()>;
 
     /// The inner `None` stands for a collection without items.
     fn finish(self: Box<Self>, target: &Target<'_>) -> Option<Option<Slot>>;
@@ -117,14 +103,20 @@ impl<'a> Builder<'a> {
         Builder { target: Target { key, store, edition, max_bytes }, value: None }
     }
 
-    #[inline]
-    pub(super) fn add(&mut self, part: Part<'_>) -> Option<()> {
+    #[inline(always)]
+    pub(super) fn add(&mut self, part: &Part<'_>) -> Option<()> {
+        match &mut self.value {
+            Some(value) => value.add(part, &self.target),
+            None => self.add_first(part),
+        }
+    }
+
+    #[cold]
+    fn add_first(&mut self, part: &Part<'_>) -> Option<()> {
         if matches!(part, Part::Chunk { .. }) && self.target.edition != Edition::WithModules {
             return None;
         }
-        if self.value.is_none() {
-            self.value = Kind::ALL.iter().find_map(|kind| (kind.spec().rdb.restore)(&part));
-        }
+        self.value = Kind::ALL.iter().find_map(|kind| (kind.spec().rdb.restore)(part));
         self.value.as_mut()?.add(part, &self.target)
     }
 
@@ -140,8 +132,6 @@ type Insert = fn(&mut Collection<'static>, packed::Reader<'_>, usize);
 pub(crate) struct Batch {
     pub(crate) value: Collection<'static>,
     insert: Insert,
-    /// The waiting items are inserted once they reach this size.
-    flush_bytes: usize,
     /// The items that are not yet in `value`, and their number. They take no more memory than they will there.
     items: Vec<u8>,
     waiting: usize,
@@ -151,16 +141,7 @@ impl Batch {
     /// Inserts all items in one call at the end.
     pub(crate) fn new(kind: Kind, insert: Insert) -> Batch {
         let items = Vec::with_capacity(INITIAL_BATCH_BYTES);
-        Batch { value: Collection::new(kind), insert, flush_bytes: usize::MAX, items, waiting: 0 }
-    }
-
-    /// For a collection that keeps its items in the order of their arrival.
-    pub(crate) fn in_order(kind: Kind) -> Batch {
-        let insert: Insert = |value, items, count| match value.is_empty() {
-            true => value.items = items_in_order(value.kind(), items, count),
-            false => value.append(items, count),
-        };
-        Batch { flush_bytes: BATCH_BYTES, ..Batch::new(kind, insert) }
+        Batch { value: Collection::new(kind), insert, items, waiting: 0 }
     }
 
     /// For a [map](crate::containers::map).
@@ -172,13 +153,10 @@ impl Batch {
         })
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, item: Item<'_>, max_bytes: usize) -> Option<()> {
         packed::push(&mut self.items, item);
         self.waiting += 1;
-        if self.items.len() >= self.flush_bytes {
-            self.flush(max_bytes)?;
-        }
         (self.items.len() <= max_bytes).then_some(())
     }
 
@@ -200,7 +178,7 @@ impl Batch {
 }
 
 /// Adds the item of a part to a batch, within a limit in bytes.
-type AddPart = fn(&mut Batch, Part<'_>, usize) -> Option<()>;
+type AddPart = fn(&mut Batch, &Part<'_>, usize) -> Option<()>;
 
 /// The [`Restore`] of a type that consists only of items.
 pub(crate) struct Items {
@@ -215,7 +193,7 @@ impl Items {
 }
 
 impl Restore for Items {
-    fn add(&mut self, part: Part<'_>, target: &Target<'_>) -> Option<()> {
+    fn add(&mut self, part: &Part<'_>, target: &Target<'_>) -> Option<()> {
         (self.add)(&mut self.batch, part, target.max_bytes)
     }
 
@@ -229,7 +207,8 @@ mod tests {
     use std::io::BufReader;
 
     use super::*;
-    use crate::rdb::{VERSION, put_length, put_string, seal};
+    use crate::rdb::{Detail, VERSION, dump, put_length, put_string, seal};
+    use crate::{Command, Partition};
 
     /// A value whose items have `strings` strings of varying lengths, and then `suffix`.
     fn body(tag: u8, count: usize, strings: usize, suffix: &[u8]) -> Vec<u8> {
@@ -245,17 +224,44 @@ mod tests {
     #[test]
     fn a_list_equals_one_that_was_built_element_by_element() {
         let elements: Vec<_> = (0..200).map(|index| vec![index as u8; index % 70]).collect();
-        let mut expected = Collection::new(Kind::List);
+        let (mut expected, partition) = (Collection::new(Kind::List), Partition::new([0; 16]));
         for (index, element) in elements.iter().enumerate() {
             expected.insert(index, (element, &[]));
-            let items = elements[..=index].iter().map(|element| (&element[..], &[][..]));
-            let mut list = Collection::new(Kind::List);
-            list.items = items_in_order(Kind::List, items, index + 1);
+            let payload = seal(body(LIST, index + 1, 1, &[]), VERSION);
+            let slot =
+                Payload::verify(&payload, Edition::Revised).unwrap().restore(b"k", &partition.store).unwrap();
+            let list = slot.collection();
             assert!(list.iter().eq(expected.iter()), "{index}");
             assert_eq!(
                 (list.is_packed(), list.memory_bytes()),
                 (expected.is_packed(), expected.memory_bytes())
             );
+        }
+    }
+
+    #[test]
+    fn a_value_equals_its_source_and_is_refused_one_byte_over_the_limit() {
+        for template in ["RPUSH k %", "ZADD k #.5 %", "ZADD k 0 %", "XADD k # f % n #"] {
+            let mut partition = Partition::new([0; 16]);
+            for index in 1..100 {
+                let element = format!("{index:0width$}", width = if index == 80 { 3000 } else { 2 * index });
+                let line = template.replace('#', &index.to_string()).replace('%', &element);
+                let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+                partition.apply(index as u64, 1, 0, &Command::from_parts(&words).unwrap());
+                let slot = partition.store.find(b"k").unwrap();
+                let (source, payload) = (slot.collection(), dump(slot, &partition.store, 1, Detail::All));
+                let restore = |max_bytes| {
+                    let mut builder = Builder::new(b"k", &partition.store, Edition::Revised, max_bytes);
+                    let sink = &mut |part: Part<'_>| builder.add(&part).ok_or_else(decode::damaged);
+                    decode::read_payload(&mut &payload[..], sink).ok()?;
+                    builder.finish()?
+                };
+                assert!(restore(source.memory_bytes() - 1).is_none(), "{line}");
+                let restored = restore(source.memory_bytes()).unwrap();
+                let copy = restored.collection();
+                assert!(copy.iter().eq(source.iter()) && copy.index.iter().eq(source.index.iter()), "{line}");
+                assert_eq!(restored.payload_bytes(), slot.payload_bytes());
+            }
         }
     }
 

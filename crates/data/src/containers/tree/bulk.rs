@@ -9,35 +9,76 @@ pub(crate) const MIN_BULK_ITEMS: usize = 64;
 const COPIES_PER_CHANGE: usize = 16;
 
 /// Packs items into full leaves.
-#[derive(Default)]
-struct Pages {
+pub(crate) struct Pages {
     full: Vec<Subtree>,
-    open: Leaf,
+    full_memory_bytes: usize,
+    /// The open leaf has the first `used` of these bytes. Their fixed size saves the capacity checks of a vector.
+    data: Box<[u8; PAGE_BYTES]>,
+    used: usize,
+    starts: Vec<u16>,
     largest_bytes: usize,
 }
 
+impl Default for Pages {
+    fn default() -> Pages {
+        let (data, starts) = (Box::new([0; PAGE_BYTES]), Vec::with_capacity(MIN_BULK_ITEMS));
+        Pages { full: Vec::new(), full_memory_bytes: 0, data, used: 0, starts, largest_bytes: 0 }
+    }
+}
+
 impl Pages {
-    #[inline]
-    fn push(&mut self, item: Item<'_>) {
-        self.largest_bytes = self.largest_bytes.max(item.0.len() + item.1.len());
-        let size = packed::size(item);
-        if self.open.data.len() + size > PAGE_BYTES {
+    #[inline(always)]
+    pub(crate) fn push(&mut self, (key, value): Item<'_>) {
+        let (start, bytes) = (self.used, key.len() + value.len());
+        self.largest_bytes = self.largest_bytes.max(bytes);
+        match self.data[start..].get_mut(..2 + bytes) {
+            // Both lengths take one byte, and nothing has to grow.
+            Some(place) if (key.len() | value.len()) < 0x80 && self.starts.len() < self.starts.capacity() => {
+                self.starts.push(start as u16);
+                self.used = start + place.len();
+                packed::write(place, (key, value));
+            }
+            _ => self.push_any(key, value),
+        }
+    }
+
+    #[inline(never)]
+    fn push_any(&mut self, key: &[u8], value: &[u8]) {
+        let size = packed::size((key, value));
+        if self.used + size > PAGE_BYTES {
             self.close();
             if size > PAGE_BYTES {
-                return self.full.push(Subtree::of_item(item));
+                return self.add_full(Subtree::of_item((key, value)));
             }
         }
-        self.open.starts.push(self.open.data.len() as u16);
-        packed::push(&mut self.open.data, item);
+        self.starts.push(self.used as u16);
+        packed::write(&mut self.data[self.used..][..size], (key, value));
+        self.used += size;
+    }
+
+    /// A lower bound on the [`Tree::memory_bytes`] of the items, which leaves out the open leaf.
+    pub(crate) fn min_memory_bytes(&self) -> usize {
+        self.full_memory_bytes
+    }
+
+    /// The number of items and their packed bytes, unless they exceed one leaf.
+    pub(crate) fn as_packed(&self) -> Option<(usize, &[u8])> {
+        self.full.is_empty().then_some((self.starts.len(), &self.data[..self.used]))
     }
 
     /// The copy has no spare capacity, and the buffers are used again.
     fn close(&mut self) {
-        if !self.open.starts.is_empty() {
-            self.full.push(Subtree::new(Node::Leaf(self.open.clone())));
-            self.open.data.clear();
-            self.open.starts.clear();
+        if !self.starts.is_empty() {
+            let leaf = Leaf { data: self.data[..self.used].to_vec(), starts: self.starts.clone() };
+            self.add_full(Subtree::new(Node::Leaf(leaf)));
+            self.starts.clear();
+            self.used = 0;
         }
+    }
+
+    fn add_full(&mut self, leaf: Subtree) {
+        self.full_memory_bytes += leaf.memory_bytes();
+        self.full.push(leaf);
     }
 
     fn attach_to(mut self, tree: &mut Tree, at_front: bool) {
@@ -58,7 +99,7 @@ impl Pages {
         }
     }
 
-    fn into_tree(self) -> Tree {
+    pub(crate) fn into_tree(self) -> Tree {
         let mut tree = Tree::default();
         self.attach_to(&mut tree, false);
         tree

@@ -171,7 +171,7 @@ impl Replay {
             match part {
                 _ if failure.is_some() => {}
                 Part::Unsupported(reason) => failure = Some(reason.to_owned()),
-                part => failure = builder.add(part).is_none().then(|| malformed.to_owned()),
+                part => failure = builder.add(&part).is_none().then(|| malformed.to_owned()),
             }
             Ok(())
         })?;

@@ -12,6 +12,7 @@ use std::io;
 
 use super::value::Decoder;
 use super::{Input, Part, damaged};
+use crate::containers::packed;
 use crate::rdb::Element;
 use crate::rdb::listpack::Elements;
 use crate::rdb::tag::*;
@@ -38,9 +39,7 @@ pub enum Detail {
 /// The names and values of an entry.
 #[derive(Clone)]
 pub struct Fields<'a> {
-    shared_names: Option<Elements<'a>>,
-    elements: Elements<'a>,
-    remaining: i64,
+    pub(crate) packed: packed::Reader<'a>,
 }
 
 impl<'a> Iterator for Fields<'a> {
@@ -48,13 +47,7 @@ impl<'a> Iterator for Fields<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        if self.remaining <= 0 {
-            return None;
-        }
-        let name = self.shared_names.as_mut().unwrap_or(&mut self.elements).element()?;
-        let value = self.elements.element()?;
-        self.remaining -= 1;
-        Some([name, value])
+        self.packed.next().map(|(name, value)| [name.into(), value.into()])
     }
 }
 
@@ -117,14 +110,15 @@ fn read_raw_id(input: &mut Input<'_>) -> io::Result<Id> {
 }
 
 pub(super) fn read(decoder: &mut Decoder<'_, '_, '_>, tag: u8) -> io::Result<()> {
-    let mut first = None;
+    let (mut first, mut buffer) = (None, Vec::new());
     decoder.repeat(|decoder| {
         let (Some(base), Some(bytes)) = (decoder.string()?, decoder.string()?) else { return Ok(()) };
         let base = Id::from_be_bytes(base.try_into().map_err(|_| damaged())?);
-        read_node(base, decoder.input.listpack(&bytes)?, |id, fields| {
+        read_node(base, decoder.input.listpack(&bytes)?, &mut buffer, |id, fields| {
             first.get_or_insert(id);
             (decoder.sink)(Part::Entry { id, fields })
         })
+        .ok_or_else(damaged)?
     })?;
     let input = &mut *decoder.input;
     let (length, last) = (input.length()?, read_id(input)?);
@@ -143,33 +137,54 @@ pub(super) fn read(decoder: &mut Decoder<'_, '_, '_>, tag: u8) -> io::Result<()>
 }
 
 /// A node has counts of live and deleted entries, shared field names, and entries with IDs relative to `base`.
-fn read_node<'a>(
+/// Returns `None` if it is malformed, and otherwise the first error of `entry`.
+#[inline(never)]
+fn read_node(
     base: Id,
-    mut node: Elements<'a>,
-    mut entry: impl FnMut(Id, Fields<'a>) -> io::Result<()>,
-) -> io::Result<()> {
-    let integer = |node: &mut Elements<'_>| node.integer().ok_or_else(damaged);
-    // Each run of elements ends with a number that only backward iteration needs.
-    let skip_run = |node: &mut Elements<'_>, count: i64| {
-        (0..count).try_for_each(|_| node.skip()).ok_or_else(damaged)?;
-        integer(node)
-    };
-    let (_live, _deleted, shared) = (integer(&mut node)?, integer(&mut node)?, integer(&mut node)?);
-    let names = node.clone();
+    mut node: Elements<'_>,
+    buffer: &mut Vec<u8>,
+    mut entry: impl FnMut(Id, Fields<'_>) -> io::Result<()>,
+) -> Option<io::Result<()>> {
+    let [_live, _deleted, shared] = node.three_integers()?;
+    let (names, mut name_digits, mut value_digits) = (node.clone(), itoa::Buffer::new(), itoa::Buffer::new());
     skip_run(&mut node, shared)?;
     while !node.is_empty() {
-        let (flags, ms, sequence) = (integer(&mut node)?, integer(&mut node)?, integer(&mut node)?);
+        let [flags, ms, sequence] = node.three_integers()?;
         let (ms, sequence) =
             (((base >> 64) as u64).wrapping_add_signed(ms), (base as u64).wrapping_add_signed(sequence));
-        let shared_names = (flags & SAME_FIELDS != 0).then(|| names.clone());
-        let (remaining, width) = if shared_names.is_some() { (shared, 1) } else { (integer(&mut node)?, 2) };
-        let fields = Fields { shared_names, elements: node.clone(), remaining };
-        skip_run(&mut node, remaining.saturating_mul(width))?;
-        if flags & DELETED == 0 {
-            entry(Id::from(ms) << 64 | Id::from(sequence), fields)?;
+        if flags & DELETED != 0 {
+            let count = if flags & SAME_FIELDS != 0 { shared } else { node.integer()?.saturating_mul(2) };
+            skip_run(&mut node, count)?;
+            continue;
+        }
+        buffer.clear();
+        if flags & SAME_FIELDS != 0 {
+            let mut names = names.clone();
+            for _ in 0..shared {
+                packed::push(buffer, (names.text(&mut name_digits)?, node.text(&mut value_digits)?));
+            }
+        } else {
+            for _ in 0..node.integer()? {
+                packed::push(buffer, (node.text(&mut name_digits)?, node.text(&mut value_digits)?));
+            }
+        }
+        skip_run(&mut node, 0)?;
+        if let Err(error) =
+            entry(Id::from(ms) << 64 | Id::from(sequence), Fields { packed: packed::Reader(buffer) })
+        {
+            return Some(Err(error));
         }
     }
-    Ok(())
+    Some(Ok(()))
+}
+
+/// Skips `count` elements, and the number after them that only backward iteration needs.
+#[inline(always)]
+fn skip_run(node: &mut Elements<'_>, count: i64) -> Option<()> {
+    for _ in 0..count {
+        node.skip()?;
+    }
+    node.integer().map(drop)
 }
 
 fn read_group(input: &mut Input<'_>, tag: u8) -> io::Result<StreamGroup> {
@@ -201,4 +216,51 @@ fn read_idempotence(input: &mut Input<'_>) -> io::Result<Idempotence> {
         added: input.length()?,
         duplicates: input.length()?,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rdb::codec::Reader;
+    use crate::rdb::listpack::Builder;
+
+    /// The entries of a node with these elements and the base 5-5.
+    fn entries(words: &[&str]) -> Option<Vec<String>> {
+        let (mut node, mut bytes, mut entries) = (Builder::default(), Vec::new(), Vec::new());
+        for word in words {
+            match word.parse() {
+                Ok(number) => node.integers([number]),
+                Err(_) => node.string(word.as_bytes()),
+            }
+        }
+        node.flush(&mut bytes);
+        let node = Elements::new(Reader::new(&bytes, usize::MAX).plain_string().unwrap()).unwrap();
+        let read = read_node(5 << 64 | 5, node, &mut Vec::new(), |id, fields| {
+            let fields = fields.flatten().collect::<Vec<_>>().join(&b' ');
+            entries.push(format!("{}-{} {}", id >> 64, id as u64, fields.escape_ascii()));
+            Ok(())
+        });
+        read.map(|_| entries)
+    }
+
+    #[test]
+    fn every_form_of_entry_is_read_and_a_truncated_one_is_refused() {
+        let rows = [
+            ("3 2 2 a 7 0", None),
+            ("2 0 0 x -300 5", Some("5-5 a x 7 -300")),
+            ("3 0 1 y z 5", None),
+            ("0 128 -5 2 b 1 900 c 8", Some("133-0 b 1 900 c")),
+            ("1 129 0 1 d e 6", None),
+            ("2 127 128 8 9 5", Some("132-133 a 8 7 9")),
+        ];
+        let (mut words, mut expected) = (Vec::new(), Vec::new());
+        for (elements, entry) in rows {
+            for (index, word) in elements.split(' ').enumerate() {
+                assert!(index == 0 || entries(&words).is_none(), "{words:?}");
+                words.push(word);
+            }
+            expected.extend(entry);
+            assert_eq!(entries(&words).unwrap(), expected);
+        }
+    }
 }

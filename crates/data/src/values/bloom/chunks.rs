@@ -121,8 +121,8 @@ struct Builder {
 }
 
 impl Restore for Builder {
-    fn add(&mut self, part: Part<'_>, target: &Target<'_>) -> Option<()> {
-        let Part::Chunk { cursor, bytes, .. } = part else { return None };
+    fn add(&mut self, part: &Part<'_>, target: &Target<'_>) -> Option<()> {
+        let Part::Chunk { cursor, bytes, .. } = *part else { return None };
         match &self.layers {
             Some(layers) => load_blocks(&mut self.filter, layers, cursor, bytes).ok()?,
             None => {

@@ -77,8 +77,8 @@ struct Builder {
 }
 
 impl Restore for Builder {
-    fn add(&mut self, part: Part<'_>, target: &Target<'_>) -> Option<()> {
-        let Part::Field { name, value, deadline_ms } = part else { return None };
+    fn add(&mut self, part: &Part<'_>, target: &Target<'_>) -> Option<()> {
+        let Part::Field { name, value, deadline_ms } = *part else { return None };
         if let Some(at_ms) = deadline_ms {
             packed::push(&mut self.deadlines, (name, &at_ms.to_be_bytes()));
         }

@@ -6,13 +6,15 @@ pub(crate) mod moves;
 
 use super::Kind;
 use super::spec::{Commands, Description, GossipForm, Index, Layout, Rdb, Shape, TypeSpec, Waiters};
-use crate::containers::collection::MAX_PACKED_SEQUENCE_BYTES;
+use crate::containers::collection::{Collection, MAX_PACKED_SEQUENCE_BYTES};
+use crate::containers::tree::Pages;
 use crate::events::Class;
 use crate::feed::Operation;
 use crate::partition::Write;
 use crate::rdb::decode::Part;
-use crate::rdb::{self, Batch, Items, put_string, tag};
+use crate::rdb::{self, Restore, Target, put_string, tag};
 use crate::relocation::stream::{ListSplice, MALFORMED};
+use crate::store::slot::Slot;
 
 pub(super) static TYPE: TypeSpec = TypeSpec {
     name: "list",
@@ -42,15 +44,23 @@ const RDB: Rdb = Rdb {
         rdb::dump_items(tag::LIST, &list, |out| list.iter().for_each(|(element, _)| put_string(out, element)))
     },
     dump_ns: rdb::scan_ns,
-    restore: |part| {
-        let add = |batch: &mut Batch, part: Part<'_>, max_bytes| {
-            let Part::Element(element) = part else { return None };
-            batch.push((element, &[]), max_bytes)
-        };
-        matches!(part, Part::Element(_)).then(|| Items::boxed(Batch::in_order(Kind::List), add))
-    },
+    restore: |part| matches!(part, Part::Element(_)).then(|| Box::new(Builder(Pages::default())) as _),
     module: None,
 };
+
+struct Builder(Pages);
+
+impl Restore for Builder {
+    fn add(&mut self, part: &Part<'_>, target: &Target<'_>) -> Option<()> {
+        let Part::Element(element) = part else { return None };
+        self.0.push((element, &[]));
+        (self.0.min_memory_bytes() <= target.max_bytes).then_some(())
+    }
+
+    fn finish(self: Box<Self>, target: &Target<'_>) -> Option<Option<Slot>> {
+        target.slot(Collection::of_pages(Kind::List, self.0))
+    }
+}
 
 impl ListSplice {
     /// Applies a relocation's record to the list at `key`. Returns `None`, with no change, if it does not fit.

@@ -43,8 +43,8 @@ const RDB: Rdb = Rdb {
     },
     dump_ns: rdb::scan_ns,
     restore: |part| {
-        let add = |batch: &mut Batch, part: Part<'_>, max_bytes| {
-            let Part::Member(member) = part else { return None };
+        let add = |batch: &mut Batch, part: &Part<'_>, max_bytes| {
+            let Part::Member(member) = *part else { return None };
             batch.push((member, &[]), max_bytes)
         };
         matches!(part, Part::Member(_)).then(|| Items::boxed(Batch::of_map(Kind::Set), add))

@@ -29,8 +29,8 @@ fn dump(slot: &Slot, _: DumpOptions) -> Vec<u8> {
     })
 }
 
-fn add(batch: &mut Batch, part: Part<'_>, max_bytes: usize) -> Option<()> {
-    let Part::Scored { member, score } = part else { return None };
+fn add(batch: &mut Batch, part: &Part<'_>, max_bytes: usize) -> Option<()> {
+    let Part::Scored { member, score } = *part else { return None };
     batch.push((member, &score.to_be_bytes()), max_bytes)
 }
 

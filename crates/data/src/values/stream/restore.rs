@@ -5,53 +5,50 @@ use std::collections::BTreeMap;
 use super::value::producers::{Deduplication, Message};
 use super::value::{Group, Header, Id, Pending};
 use crate::containers::collection::Collection;
-use crate::containers::packed;
-use crate::rdb::decode::{Fields, Idempotence, Part, StreamGroup, StreamState};
-use crate::rdb::{Batch, Edition, Restore, Target};
+use crate::containers::tree::Pages;
+use crate::rdb::decode::{Idempotence, Part, StreamGroup, StreamState};
+use crate::rdb::{Edition, Restore, Target};
 use crate::store::slot::Slot;
 use crate::values::Kind;
 
+#[derive(Default)]
 struct Builder {
-    entries: Batch,
+    entries: Pages,
     last_id: Option<Id>,
-    /// A buffer for the fields of one entry.
-    fields: Vec<u8>,
+    /// The whole value, once the state has followed the entries.
+    stream: Option<Collection<'static>>,
 }
 
 pub(super) fn begin(part: &Part<'_>) -> Option<Box<dyn Restore>> {
-    let builder = || {
-        Box::new(Builder { entries: Batch::in_order(Kind::Stream), last_id: None, fields: Vec::new() }) as _
-    };
-    matches!(part, Part::Entry { .. } | Part::StreamState(_)).then(builder)
+    matches!(part, Part::Entry { .. } | Part::StreamState(_)).then(|| Box::new(Builder::default()) as _)
 }
 
 impl Restore for Builder {
-    fn add(&mut self, part: Part<'_>, target: &Target<'_>) -> Option<()> {
+    fn add(&mut self, part: &Part<'_>, target: &Target<'_>) -> Option<()> {
         match part {
-            Part::Entry { id, fields } => self.push_entry(id, fields, target),
+            Part::Entry { id, fields } => self.push_entry(*id, fields.packed.0, target),
             Part::StreamState(state) => self.set_state(state, target),
             _ => None,
         }
     }
 
-    fn finish(mut self: Box<Self>, target: &Target<'_>) -> Option<Option<Slot>> {
-        self.entries.flush(target.max_bytes).map(|()| self.entries.into_slot(target.key))
+    fn finish(self: Box<Self>, target: &Target<'_>) -> Option<Option<Slot>> {
+        target.slot(self.stream?)
     }
 }
 
 impl Builder {
-    fn push_entry(&mut self, id: Id, fields: Fields<'_>, target: &Target<'_>) -> Option<()> {
-        let bytes = &mut self.fields;
-        bytes.clear();
-        fields.for_each(|[name, value]| packed::push(bytes, (&name, &value)));
+    fn push_entry(&mut self, id: Id, bytes: &[u8], target: &Target<'_>) -> Option<()> {
         let fits = (1..=target.store.limits.max_value_bytes as usize).contains(&bytes.len());
-        (fits && self.last_id.replace(id) < Some(id)).then_some(())?;
-        self.entries.push((&id.to_be_bytes(), bytes), target.max_bytes)
+        (fits && self.last_id.replace(id).is_none_or(|last| last < id)).then_some(())?;
+        self.entries.push((&id.to_be_bytes(), bytes));
+        (self.entries.min_memory_bytes() <= target.max_bytes).then_some(())
     }
 
+    #[inline(never)]
     fn set_state(&mut self, state: &StreamState, target: &Target<'_>) -> Option<()> {
-        self.entries.flush(target.max_bytes)?;
-        let stream = &mut self.entries.value;
+        let stream =
+            self.stream.insert(Collection::of_pages(Kind::Stream, core::mem::take(&mut self.entries)));
         // Some streams of Redis 5.0 store a wrong length, and Valkey loads them.
         let has_length = state.length == stream.len() as u64 || target.edition != Edition::Original;
         (has_length && self.last_id <= Some(state.last)).then_some(())?;

@@ -19,8 +19,8 @@ pub(super) const FORMAT: Rdb = Rdb {
 struct Builder(Option<Slot>);
 
 impl Restore for Builder {
-    fn add(&mut self, part: Part<'_>, target: &Target<'_>) -> Option<()> {
-        let Part::String(text) = part else { return None };
+    fn add(&mut self, part: &Part<'_>, target: &Target<'_>) -> Option<()> {
+        let Part::String(text) = *part else { return None };
         self.0 = Some(Slot::of_string(target.key, text, None));
         Some(())
     }
