@@ -125,7 +125,7 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// Adds so many packed items to a collection.
+/// Adds so many packed items to an empty collection.
 type Insert = fn(&mut Collection<'static>, packed::Reader<'_>, usize);
 
 /// A collection under construction. Items wait in a buffer, because inserting many at once is quicker.
@@ -262,6 +262,17 @@ mod tests {
                 assert!(copy.iter().eq(source.iter()) && copy.index.iter().eq(source.index.iter()), "{line}");
                 assert_eq!(restored.payload_bytes(), slot.payload_bytes());
             }
+        }
+    }
+
+    /// Item 70 is the first that repeats an earlier one.
+    #[test]
+    fn a_repeated_member_is_refused() {
+        let partition = Partition::new([0; 16]);
+        for (count, is_accepted) in [(70, true), (71, false)] {
+            let payload = seal(body(SORTED_SET, count, 1, &1.5f64.to_le_bytes()), VERSION);
+            let slot = Payload::verify(&payload, Edition::Revised).unwrap().restore(b"k", &partition.store);
+            assert_eq!(slot.is_some(), is_accepted);
         }
     }
 

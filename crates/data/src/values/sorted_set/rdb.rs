@@ -2,7 +2,6 @@
 
 use crate::containers::collection::Collection;
 use crate::containers::map::distinct_order;
-use crate::containers::tree::MIN_BULK_ITEMS;
 use crate::containers::{packed, u64_at};
 use crate::rdb::decode::Part;
 use crate::rdb::{self, Batch, DumpOptions, Items, put_string, tag};
@@ -34,14 +33,11 @@ fn add(batch: &mut Batch, part: &Part<'_>, max_bytes: usize) -> Option<()> {
     batch.push((member, &score.to_be_bytes()), max_bytes)
 }
 
-fn insert(set: &mut Collection<'static>, items: packed::Reader<'_>, _count: usize) {
-    let members: Vec<_> = items.map(|(member, score)| (member, f64::from_bits(u64_at(score, 0)))).collect();
-    // Adding members to a packed set would scan it for each. The caller detects repeated ones by the length.
-    let is_distinct =
-        || distinct_order(0..members.len(), |position| members[position].0).len() == members.len();
-    if set.is_empty() && members.len() < MIN_BULK_ITEMS && is_distinct() {
+/// A repeated member leaves the set empty, which the caller detects by its length.
+fn insert(set: &mut Collection<'static>, items: packed::Reader<'_>, count: usize) {
+    let mut members = Vec::with_capacity(count);
+    members.extend(items.map(|(member, score)| (member, f64::from_bits(u64_at(score, 0)))));
+    if distinct_order(0..count, |position| members[position].0).len() == count {
         *set = Collection::of_members(members);
-    } else {
-        set.set_scores(&members, |old, score| old.is_none().then_some(score));
     }
 }

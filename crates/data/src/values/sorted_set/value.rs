@@ -13,7 +13,7 @@ use core::ops::Range;
 use crate::containers::collection::Collection;
 use crate::containers::map;
 use crate::containers::map::{HASH_BYTES, distinct_order, hashed, tree_order};
-use crate::containers::tree::{MIN_BULK_ITEMS, Tree};
+use crate::containers::tree::{MIN_BULK_ITEMS, Pages, Tree};
 use crate::containers::{Joined, compare, join, tail, u64_at};
 use crate::values::Kind;
 
@@ -56,28 +56,18 @@ fn edit_items(items: &mut Tree, mut changes: Vec<(u64, &[u8], bool)>) {
 impl Collection<'_> {
     /// A sorted set of distinct members. It is quickest if they are in order.
     pub(crate) fn of_members(mut members: Vec<Scored<'_>>) -> Collection<'static> {
-        if members.len() < MIN_BULK_ITEMS {
-            let mut set = Collection::new(Kind::SortedSet);
-            sort(&mut members);
-            for (member, score) in members {
-                let key = item_key(member, score);
-                if !set.is_packed() {
-                    set.index.put(&hashed(member), &key[..8]);
-                }
-                set.insert(set.len(), (&key, &[]));
-            }
-            return set;
-        }
-        let mut set = Collection::paged(Kind::SortedSet);
-        let [items, index] = set.trees_mut().expect("the set is paged");
-        let entries = tree_order(0..members.len(), |position| members[position].0).into_iter().map(|entry| {
-            let (member, score) = members[entry.position()];
-            (entry.key(member), Some(encode(score).to_be_bytes()))
-        });
-        index.edit_sorted(entries, |_, _| {});
         sort(&mut members);
-        let item = |(member, score)| (item_key(member, score), Some([]));
-        items.edit_sorted(members.into_iter().map(item), |_, _| {});
+        let mut pages = Pages::default();
+        members.iter().for_each(|(member, score)| pages.push((&item_key(member, *score), &[])));
+        let mut set = Collection::of_pages(Kind::SortedSet, pages);
+        if !set.is_packed() {
+            let mut index = Pages::default();
+            for entry in tree_order(0..members.len(), |position| members[position].0) {
+                let (member, score) = members[entry.position()];
+                index.push((&entry.key(member), &encode(score).to_be_bytes()));
+            }
+            set.index = index.into_tree();
+        }
         set
     }
 
