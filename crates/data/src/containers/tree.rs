@@ -130,11 +130,13 @@ impl Tree {
 
     /// Returns the ranks of the keys that start with `prefix`. The tree must be sorted.
     pub(crate) fn with_prefix(&self, prefix: &[u8]) -> Range<usize> {
-        let end = prefix
-            .iter()
-            .rposition(|byte| *byte != u8::MAX)
-            .map_or(self.len(), |last| self.search(&super::join(&[&prefix[..last], &[prefix[last] + 1]])).0);
-        self.search(prefix).0..end
+        self.search(prefix).0..self.prefix_end(prefix)
+    }
+
+    /// Returns the rank after all keys that start with `prefix`. The tree must be sorted.
+    pub(crate) fn prefix_end(&self, prefix: &[u8]) -> usize {
+        let Some(last) = prefix.iter().rposition(|byte| *byte != u8::MAX) else { return self.len() };
+        self.search(&super::join(&[&prefix[..last], &[prefix[last] + 1]])).0
     }
 
     /// Inserts or overwrites a key. The tree must be sorted.

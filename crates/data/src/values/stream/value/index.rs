@@ -2,7 +2,6 @@
 
 use core::ops::Range;
 
-use super::join;
 use crate::containers::tree::Tree;
 
 /// Stepping over this many keys is quicker than a search.
@@ -12,11 +11,7 @@ const MAX_STEPS: usize = 3;
 pub(super) fn few_with_prefix(index: &Tree, prefix: &[u8]) -> Range<usize> {
     let start = index.search(prefix).0;
     let steps = index.range(start..start + MAX_STEPS).take_while(|(key, _)| key.starts_with(prefix)).count();
-    if steps < MAX_STEPS {
-        return start..start + steps;
-    }
-    let after = |last: usize| index.search(&join(&[&prefix[..last], &[prefix[last] + 1]])).0;
-    start..prefix.iter().rposition(|byte| *byte != u8::MAX).map_or(index.len(), after)
+    start..if steps < MAX_STEPS { start + steps } else { index.prefix_end(prefix) }
 }
 
 /// Removes the keys that start with `prefix`, and returns whether there were any.
