@@ -39,12 +39,16 @@ fn join_long(parts: &[&[u8]]) -> Joined {
     Joined::from_vec(parts.concat())
 }
 
-/// Compares in byte order. The first eight bytes nearly always decide, which saves a call of `memcmp`.
-#[inline]
+/// Compares in byte order. The first eight bytes, or the first byte of a short key, mostly decide, which saves a call of `memcmp`.
+#[inline(always)]
 pub(crate) fn compare(a: &[u8], b: &[u8]) -> Ordering {
     match (a.first_chunk(), b.first_chunk()) {
         (Some(x), Some(y)) if x != y => u64::from_be_bytes(*x).cmp(&u64::from_be_bytes(*y)),
-        _ => a.cmp(b),
+        (Some(_), Some(_)) => a.cmp(b),
+        _ => match (a.first(), b.first()) {
+            (Some(x), Some(y)) if x != y => x.cmp(y),
+            _ => a.cmp(b),
+        },
     }
 }
 

@@ -32,6 +32,17 @@ impl<'a> Iterator for Reader<'a> {
     }
 }
 
+/// The key of the item that starts at `start`, which must be well-formed.
+#[inline(always)]
+pub(super) fn key_at(bytes: &[u8], start: usize) -> &[u8] {
+    let (value_len, key_len) = (bytes[start + 1], bytes[start]);
+    if (key_len | value_len) < 0x80 {
+        return &bytes[start + 2..start + 2 + usize::from(key_len)];
+    }
+    let (key_len, _, rest) = read_lengths(&bytes[start..]).expect("an item starts here");
+    &rest[..key_len]
+}
+
 /// The number of items, or `None` if the bytes are malformed.
 pub(crate) fn count(bytes: &[u8]) -> Option<usize> {
     let mut reader = Reader(bytes);

@@ -238,6 +238,14 @@ impl Subtree {
         };
     }
 
+    #[inline]
+    fn first_key(&self) -> &[u8] {
+        match &*self.node {
+            Node::Leaf(leaf) => packed::key_at(&leaf.data, 0),
+            Node::Branch(children) => children[0].first_key(),
+        }
+    }
+
     /// The leaf that holds `rank`, and the rank of its first item.
     fn leaf_at(&self, rank: usize) -> (&Leaf, usize) {
         let (mut subtree, mut within) = (self, rank);
@@ -383,8 +391,15 @@ fn child_of(children: &[Subtree], wanted: u128, key: &[u8]) -> (usize, usize) {
 /// How many of the first children have the same prefix as `key`, and start at or before it.
 #[inline(never)]
 fn tied_up_to(children: &[Subtree], wanted: u128, key: &[u8]) -> usize {
-    let tied = children.iter().take_while(|child| child.prefix() == wanted).count();
-    children[..tied].partition_point(|child| child.leaf_at(0).0.item(0).0 <= key)
+    let (mut low, mut high) = (0, children.len());
+    while low < high {
+        let middle = (low + high) / 2;
+        match children[middle].prefix() == wanted && children[middle].first_key() <= key {
+            true => low = middle + 1,
+            false => high = middle,
+        }
+    }
+    low
 }
 
 /// Where a key would be in a leaf if the keys up to the `next` subtree were spread evenly, as hashes are.

@@ -23,16 +23,23 @@ impl Leaf {
     #[inline]
     pub(super) fn search(&self, key: &[u8], guess: Option<usize>) -> (usize, Option<&[u8]>) {
         let (mut low, mut high) = (0, self.starts.len());
-        let (mut at, mut step) = guess.map_or((high / 2, high), |guess| (guess, 2));
-        self.prefetch_around(at);
-        while low < high {
-            let (other, value) = self.item(at);
-            match compare(other, key) {
-                Ordering::Equal => return (at, Some(value)),
-                Ordering::Less => (low, at) = (at + 1, (at + step).min((at + 1 + high) / 2)),
-                Ordering::Greater => (high, at) = (at, at - step.min((at - low).div_ceil(2))),
+        self.prefetch_around(guess.unwrap_or(high / 2));
+        let (mut at, mut step) = (guess.unwrap_or(high), 2);
+        while (low..high).contains(&at) {
+            match compare(self.key(at), key) {
+                Ordering::Equal => return (at, Some(self.item(at).1)),
+                Ordering::Less => (low, at) = (at + 1, at + step),
+                Ordering::Greater => (high, at) = (at, at.wrapping_sub(step)),
             }
             step *= 2;
+        }
+        while low < high {
+            let at = (low + high) / 2;
+            match compare(self.key(at), key) {
+                Ordering::Equal => return (at, Some(self.item(at).1)),
+                Ordering::Less => low = at + 1,
+                Ordering::Greater => high = at,
+            }
         }
         (low, None)
     }
@@ -55,6 +62,11 @@ impl Leaf {
     #[inline]
     pub(super) fn item(&self, index: usize) -> Item<'_> {
         self.read(self.starts[index])
+    }
+
+    #[inline(always)]
+    fn key(&self, index: usize) -> &[u8] {
+        packed::key_at(&self.data, self.starts[index].into())
     }
 
     /// The offset of the item at `index`, or of the end.
