@@ -5,6 +5,8 @@ mod field;
 
 use core::ops::Range;
 
+use multiversion::multiversion;
+
 use super::commands::clamped_range;
 use crate::containers::text::{PAGE_BYTES, Text};
 use crate::convergent::commands::scratch;
@@ -118,8 +120,9 @@ fn add_eight(ones: &mut u64, twos: &mut u64, fours: &mut u64, word: impl Fn(usiz
 const COLUMNS: usize = 8;
 type Block = [[u8; 8]; 16 * COLUMNS];
 
-/// The baseline of x86-64 has no instruction that counts bits. The Harley-Seal method needs only one count for 16 words (Muła, Kurz and
+/// Neither SSE2 nor AVX2 has an instruction that counts bits. The Harley-Seal method needs only one count for 16 words (Muła, Kurz and
 /// Lemire, "Faster Population Counts Using AVX2 Instructions", 2018). The compiler vectorizes the loop over the columns.
+#[inline(always)]
 fn count_in_blocks(blocks: &[Block]) -> u64 {
     let (mut counters, mut sixteens) = ([[0; COLUMNS]; 4], 0);
     let [ones, twos, fours, eights] = &mut counters;
@@ -136,6 +139,7 @@ fn count_in_blocks(blocks: &[Block]) -> u64 {
     counters.iter().rev().fold(sixteens, |total, words| 2 * total + count(words))
 }
 
+#[multiversion(targets("x86_64+avx2+popcnt"))]
 fn count_ones(bytes: &[u8]) -> usize {
     let (words, last_bytes) = bytes.as_chunks::<8>();
     let (blocks, last_words) = words.as_chunks();
@@ -147,10 +151,19 @@ fn count_ones(bytes: &[u8]) -> usize {
 
 /// The index of the first byte that is not `skipped`.
 fn first_other(bytes: &[u8], skipped: u8) -> Option<usize> {
-    const BLOCK_BYTES: usize = 32;
-    let blocks = bytes.as_chunks::<BLOCK_BYTES>().0.iter();
-    let start = BLOCK_BYTES * blocks.take_while(|block| **block == [skipped; BLOCK_BYTES]).count();
+    let start = equal_blocks::<32>(bytes, skipped);
+    let start = start + equal_blocks::<8>(&bytes[start..], skipped);
     bytes[start..].iter().position(|byte| *byte != skipped).map(|offset| start + offset)
+}
+
+/// The size of the leading blocks of `N` bytes that hold only `byte`.
+fn equal_blocks<const N: usize>(bytes: &[u8], byte: u8) -> usize {
+    N * bytes.as_chunks::<N>().0.iter().take_while(|block| **block == [byte; N]).count()
+}
+
+/// The index of the first bit that differs from those of `skipped`, which are all equal.
+fn first_other_bit(bytes: &[u8], skipped: u8) -> Option<usize> {
+    first_other(bytes, skipped).map(|index| 8 * index + (bytes[index] ^ skipped).leading_zeros() as usize)
 }
 
 /// The start and the end of a `BITCOUNT`.
@@ -201,15 +214,13 @@ fn bitpos(view: &View<'_>, arguments: &Arguments) -> Reply {
     };
     let (start, end, unit) = range?;
     let bits = bit_range(text, start, end.unwrap_or(-1), unit);
-    let ((head, pages, tail), skipped) = (divide(&bits), if wanted == 1 { 0 } else { u8::MAX });
-    let bytes = pages.filter_map(|page| Some(page.start + first_other(&text.read(page), skipped)?));
-    let mut candidates = head.chain(bytes.flat_map(|byte| byte * 8..byte * 8 + 8)).chain(tail);
+    let ((mut head, mut pages, mut tail), skipped) = (divide(&bits), if wanted == 1 { 0 } else { u8::MAX });
+    let is_wanted = |bit: &usize| is_set(text, *bit) == (wanted == 1);
+    let in_page = |page: Range<usize>| Some(8 * page.start + first_other_bit(&text.read(page), skipped)?);
+    let found = head.find(is_wanted).or_else(|| pages.find_map(in_page)).or_else(|| tail.find(is_wanted));
     // Without an explicit end, the string counts as padded with clear bits.
     let padding = (wanted == 0 && end.is_none() && !bits.is_empty()).then_some(bits.end);
-    Ok(candidates
-        .find(|bit| is_set(text, *bit) == (wanted == 1))
-        .or(padding)
-        .map_or(Value::Integer(-1), number))
+    Ok(found.or(padding).map_or(Value::Integer(-1), number))
 }
 
 /// The result of a `BITOP`. Shorter sources count as padded with zeros to `len` bytes.
@@ -342,6 +353,8 @@ mod tests {
                 assert_eq!(first_other(&bytes[..len], skipped), None);
                 bytes.insert(len, 0x10);
                 assert_eq!(first_other(&bytes, skipped), Some(len));
+                bytes[len] = skipped ^ 0xff >> (len % 8);
+                assert_eq!(first_other_bit(&bytes, skipped), Some(8 * len + len % 8));
             }
         }
     }
