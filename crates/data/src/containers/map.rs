@@ -14,7 +14,7 @@ use super::collection::{
 };
 use super::packed::{self, Reader};
 use super::tree::{Cursor, MIN_BULK_ITEMS, Tree};
-use super::{Item, Joined, is_same, join, tail};
+use super::{Item, Joined, is_same, join, members, tail};
 use crate::integer::integer;
 use crate::values::Kind;
 use crate::values::spec::{Index, Layout};
@@ -97,17 +97,10 @@ pub(crate) const fn layout(index: Index) -> Layout {
     Layout { packed_bytes_max: MAX_PACKED_BYTES, page_item, index, shift_times: None }
 }
 
-/// Where `number` belongs in a packed set, which begins with its integers in ascending order.
-fn integer_offset(data: &[u8], number: i64) -> usize {
-    let mut rest = Reader(data);
-    // Skipping a member is quicker than parsing it.
-    for stride in [16, 1] {
-        let mut ahead = rest.clone();
-        while ahead.nth(stride - 1).and_then(|item| integer(item.0)).is_some_and(|other| other < number) {
-            rest = ahead.clone();
-        }
-    }
-    data.len() - rest.0.len()
+/// The bytes that a field's item takes among `len` packed ones, and its value.
+#[inline]
+fn find_packed<'a>(kind: Kind, data: &'a [u8], len: usize, field: &[u8]) -> Option<(Range<usize>, &'a [u8])> {
+    if kind == Kind::Set { members::find(data, len, field) } else { packed::find(data, field) }
 }
 
 /// The packed items of a hash or set after `added` were set in turn, or `None` if it would be paged on the way.
@@ -216,7 +209,9 @@ impl Collection<'_> {
     pub(crate) fn field(&self, field: &[u8]) -> Option<&[u8]> {
         match &self.items {
             Items::Paged(tree) => tree.get(&hashed(field)),
-            Items::Packed { data, .. } => packed::find(data, field).map(|(_, value)| value),
+            Items::Packed { data, len } => {
+                find_packed(self.kind(), data, *len, field).map(|(_, value)| value)
+            }
         }
     }
 
@@ -238,7 +233,8 @@ impl Collection<'_> {
 
     /// Returns whether the field is new.
     pub(crate) fn set_field(&mut self, field: &[u8], value: &[u8]) -> bool {
-        let is_set = self.kind() == Kind::Set;
+        let kind = self.kind();
+        let is_set = kind == Kind::Set;
         match &mut self.items {
             Items::Paged(tree) => {
                 let key = hashed(field);
@@ -252,14 +248,15 @@ impl Collection<'_> {
                 self.changed = true;
                 is_new
             }
-            Items::Packed { data, .. } => {
-                let (span, is_new) = match packed::find(data, field) {
+            Items::Packed { data, len } => {
+                let (span, is_new) = match find_packed(kind, data, *len, field) {
                     Some(_) if is_set => return false,
                     Some((span, _)) => (span, false),
                     // Redis lists a small set of integers in ascending order.
                     None => {
                         let number = if is_set { integer(field) } else { None };
-                        let offset = number.map_or(data.len(), |number| integer_offset(data, number));
+                        let offset =
+                            number.map_or(data.len(), |number| members::integer_offset(data, *len, number));
                         (offset..offset, true)
                     }
                 };
@@ -271,10 +268,11 @@ impl Collection<'_> {
 
     /// Returns whether the field existed.
     pub(crate) fn remove_field(&mut self, field: &[u8]) -> bool {
+        let kind = self.kind();
         let existed = match &mut self.items {
             Items::Paged(tree) => tree.delete(&hashed(field)),
-            Items::Packed { data, .. } => {
-                let Some((span, _)) = packed::find(data, field) else { return false };
+            Items::Packed { data, len } => {
+                let Some((span, _)) = find_packed(kind, data, *len, field) else { return false };
                 self.splice_packed(span, 1, None);
                 true
             }

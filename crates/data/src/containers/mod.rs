@@ -5,6 +5,7 @@
 
 pub(crate) mod collection;
 pub(crate) mod map;
+mod members;
 pub(crate) mod packed;
 #[cfg(test)]
 mod tests;

@@ -143,11 +143,24 @@ fn smove(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     if write.exists(source) {
         write.view().collection(destination, Kind::Set)?;
     }
-    let found = set(&write.view(), arguments)?.field(member).is_some();
-    if found && source != destination {
-        let describe = |operation| move |edit: &mut Edit<'_>, _: &bool| edit.add(operation, [member]);
-        let remove = |set: &mut Collection<'_>| Ok(set.remove_field(member));
-        write.edit_described(source, Kind::Set, "srem", remove, describe(feed::Operation::RemoveMembers))?;
+    let from = set(&write.view(), arguments)?;
+    if source == destination {
+        return Ok(number(from.field(member).is_some()));
+    }
+    // A relocation records every edit of a paged set. That of a packed one has no effect unless it finds the member.
+    let may_exist = from.is_packed() || from.field(member).is_some();
+    drop(from);
+    let describe = |operation| move |edit: &mut Edit<'_>, _: &bool| edit.add(operation, [member]);
+    let remove = |set: &mut Collection<'_>| Ok(set.remove_field(member));
+    let found = may_exist
+        && write.edit_described(
+            source,
+            Kind::Set,
+            "srem",
+            remove,
+            describe(feed::Operation::RemoveMembers),
+        )?;
+    if found {
         let add = |set: &mut Collection<'_>| Ok(set.set_field(member, &[]));
         write.edit_described(destination, Kind::Set, "sadd", add, describe(feed::Operation::AddMembers))?;
     }
