@@ -361,6 +361,16 @@ impl Collection<'_> {
         few_with_prefix(&self.index, &prefix).len()
     }
 
+    /// An upper bound on the consumers of the group with this name. Consumers come first in the index, so a stream with few
+    /// of them needs no search.
+    pub(crate) fn max_consumers(&self, name: &[u8]) -> usize {
+        const FEW: usize = 4;
+        match self.index.iter().take(FEW).position(|(key, _)| key.first() > Some(&b'c')) {
+            Some(of_all_groups) => of_all_groups,
+            None => self.group(name).map_or(0, |group| self.consumer_count(Some(group))),
+        }
+    }
+
     /// The pending entries of all groups.
     pub(crate) fn total_pending(&self) -> usize {
         self.index.with_prefix(b"p").len()

@@ -160,10 +160,10 @@ pub(super) fn delete_consumer_cost(meter: &Meter<'_>) -> Estimate {
 /// With `IDLE`, every pending entry in the range may be inspected.
 pub(super) fn xpending_cost(meter: &Meter<'_>) -> Estimate {
     let (stream, mut words) = (meter.first(Kind::Stream)?, Words::new(meter.arguments, 3));
-    let Some(group) = stream.group(meter.argument(2)) else { return Ok(0.0) };
     if words.is_empty() {
-        return Ok(stream.consumer_count(Some(group)) as f64 * 2.0 * TREE_READ);
+        return Ok(stream.max_consumers(meter.argument(2)) as f64 * 2.0 * TREE_READ);
     }
+    let Some(group) = stream.group(meter.argument(2)) else { return Ok(0.0) };
     let filters = words.option("idle").map_or(Ok(0), integer_or_error)? > 0;
     let (first, last, count) = (start_id(words.value()?)?, end_id(words.value()?)?, words.integer()?.max(0));
     let consumer = words.next().and_then(|name| stream.consumer(group, name)).map(|consumer| consumer.number);

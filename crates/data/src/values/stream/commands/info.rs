@@ -128,8 +128,7 @@ pub(super) fn groups_cost(meter: &Meter<'_>) -> Estimate {
 
 pub(super) fn consumers_cost(meter: &Meter<'_>) -> Estimate {
     let stream = meter.collection(meter.argument(2), Kind::Stream)?;
-    let count = stream.group(meter.argument(3)).map_or(0, |group| stream.consumer_count(Some(group)));
-    Ok(count as f64 * DESCRIPTION)
+    Ok(stream.max_consumers(meter.argument(3)) as f64 * DESCRIPTION)
 }
 
 pub(super) fn stream_cost(meter: &Meter<'_>) -> Estimate {

@@ -50,3 +50,13 @@ fn idle_lists_keep_their_order_and_go_with_their_groups() {
         assert_eq!(stream.index.len(), 1, "only the last number remains");
     }
 }
+
+#[test]
+fn the_bound_on_consumers_includes_other_groups_only_while_all_are_few() {
+    let mut stream = Collection::new(Kind::Stream);
+    let [(group, _), _] = [b"a", b"b"].map(|name| add_group(&mut stream, name, 5));
+    for (name, expected) in (0..).zip([[2, 2], [3, 3], [3, 1], [4, 1], [5, 1]]) {
+        assert_eq!([b"a", b"b"].map(|name| stream.max_consumers(name)), expected);
+        stream.see_consumer(group, &[name], 1);
+    }
+}
