@@ -321,7 +321,13 @@ impl Collection<'_> {
     }
 
     pub(crate) fn pending(&self, group: Group, id: Id) -> Option<Pending> {
-        self.index.get(&group.pending_key(None, id)).map(|value| Pending::decode(id, value))
+        self.search_pending(group, id).1
+    }
+
+    /// The rank that a pending entry has or would have in the index, and the entry.
+    fn search_pending(&self, group: Group, id: Id) -> (usize, Option<Pending>) {
+        let (rank, value) = self.index.search(&group.pending_key(None, id));
+        (rank, value.map(|value| Pending::decode(id, value)))
     }
 
     pub(crate) fn pending_count(&self, group: Group, consumer: Option<u64>) -> usize {
@@ -406,10 +412,14 @@ impl Collection<'_> {
     }
 
     /// Stores a pending entry, and lists it under its consumer.
-    fn put_pending(&mut self, group: Group, pending @ Pending { id, consumer, .. }: Pending) {
+    fn put_pending(&mut self, group: Group, pending: Pending) {
+        self.put_pending_at(group, self.search_pending(group, pending.id), pending);
+    }
+
+    /// Does the same with the result of [`Collection::search_pending`].
+    fn put_pending_at(&mut self, group: Group, (rank, old): (usize, Option<Pending>), pending: Pending) {
+        let (Pending { id, consumer, .. }, owner) = (pending, old.map(|old| old.consumer));
         let (key, value) = (group.pending_key(None, id), pending.encode());
-        let (rank, old) = self.index.search(&key);
-        let owner = old.map(|old| Pending::decode(id, old).consumer);
         match owner {
             Some(_) => self.index.replace(rank, (&key, &value)),
             None => self.index.insert(rank, (&key, &value)),

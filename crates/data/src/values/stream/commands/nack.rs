@@ -52,18 +52,15 @@ pub(super) fn xnack(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     write.edit_stream(argument(arguments, 1), Some(argument(arguments, 2)), "", |stream| {
         let mut released = 0usize;
         for id in release.ids {
-            let before = match stream.pending(group, id) {
-                Some(pending) => pending.deliveries,
-                None if release.force && !stream.entry_ranks(id, id).is_empty() => 0,
-                None => continue,
+            let is_forced = release.force && !stream.entry_ranks(id, id).is_empty();
+            let deliveries = |before: Option<u64>| {
+                before.or(is_forced.then_some(0)).map(|before| match release.deliveries {
+                    Deliveries::Decrement => before.saturating_sub(1),
+                    Deliveries::Keep => before,
+                    Deliveries::Set(count) => count,
+                })
             };
-            let deliveries = match release.deliveries {
-                Deliveries::Decrement => before.saturating_sub(1),
-                Deliveries::Keep => before,
-                Deliveries::Set(count) => count,
-            };
-            stream.release(group, id, deliveries);
-            released += 1;
+            released += usize::from(stream.release_if(group, id, deliveries));
         }
         Ok(number(released))
     })

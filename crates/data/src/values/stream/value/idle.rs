@@ -42,8 +42,8 @@ impl Collection<'_> {
 
     fn pending_by_time(&self, group: Group) -> Vec<Pending> {
         let ranks = self.pending_ranks(group, None, 0, Id::MAX);
-        let mut all = Vec::with_capacity(ranks.len());
-        all.extend(self.pending_at(group, None, ranks));
+        let decode = |(key, value)| Pending::decode(u128_at(key, 9), value);
+        let mut all: Vec<_> = self.index.range(ranks).map(decode).collect();
         all.sort_by_key(|pending| pending.delivered_ms);
         all
     }
@@ -79,10 +79,29 @@ impl Collection<'_> {
 
     /// Makes an entry pending without a consumer. The list remembers the order of releases.
     pub(crate) fn release(&mut self, group: Group, id: Id, deliveries: u64) {
+        self.release_if(group, id, |_| Some(deliveries));
+    }
+
+    /// Passes an entry's delivery count to `decide`, or `None` if it is not pending, and releases it with the count that this
+    /// returns, if any. Returns whether it did.
+    pub(crate) fn release_if(
+        &mut self,
+        group: Group,
+        id: Id,
+        decide: impl FnOnce(Option<u64>) -> Option<u64>,
+    ) -> bool {
+        let (rank, old) = self.search_pending(group, id);
+        let Some(deliveries) = decide(old.map(|old| old.deliveries)) else { return false };
         let pending = Pending { id, delivered_ms: 0, deliveries, consumer: NO_CONSUMER };
-        self.ensure_idle_list(group);
+        if self.has_idle_list(group) {
+            self.put_pending_at(group, (rank, old), pending);
+        } else {
+            // Building the list changes the ranks.
+            self.ensure_idle_list(group);
+            self.put_pending(group, pending);
+        }
         self.relist(group, &pending);
-        self.put_pending(group, pending);
+        true
     }
 
     /// Moves each entry behind all others of its delivery time.
