@@ -221,6 +221,17 @@ impl<'a> Collection<'a> {
         self.splice(rank..rank, Some(item));
     }
 
+    /// Inserts an item at the [rank of its key](Collection::rank_of).
+    pub(crate) fn insert_sorted(&mut self, item: Item<'_>) {
+        let Items::Packed { data, .. } = &self.items else { return self.insert(self.rank_of(item.0), item) };
+        let (mut items, mut after) = (Reader(data), data.len());
+        while items.next().is_some_and(|other| compare(other.0, item.0).is_lt()) {
+            after = items.0.len();
+        }
+        let offset = data.len() - after;
+        self.splice_packed(offset..offset, 0, Some(item));
+    }
+
     pub(crate) fn replace(&mut self, rank: usize, item: Item<'_>) {
         self.splice(rank..rank + 1, Some(item));
     }

@@ -198,8 +198,7 @@ impl Collection<'_> {
         if let Some(old) = old {
             self.remove_item(member, old);
         }
-        let key = item_key(member, score);
-        self.insert(self.rank_of(&key), (&key, &[]));
+        self.insert_sorted((&item_key(member, score), &[]));
     }
 
     /// Returns whether the member existed.
