@@ -10,16 +10,16 @@
 //! ```
 //! All numbers are little-endian. The name itself is not sent: after decoding, argument 0 is empty.
 
+mod parts;
 pub(crate) mod revision;
 
 use core::fmt;
-use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use keypact_resp::{Arguments, ErrorReply, Span};
 use smallvec::SmallVec;
 
-use crate::acl::Caller;
+use self::parts::{Attachments, Mark, Marks};
 use crate::commands::parse::wrong_arity;
 use crate::sequence::Sequence;
 use crate::table::keys::{Movable, has_sort_pattern, sort_prefixes};
@@ -38,18 +38,15 @@ const MAX_ECHO_BYTES: usize = 128;
 pub struct Command {
     spec: &'static Spec,
     arguments: Arguments,
-    resp3: bool,
-    /// See [`revision`].
-    revised: bool,
+    marks: Marks,
     /// In a read, `CLIENT NO-TOUCH` is on. A write is [extended](revision).
     pub(crate) last_mark: bool,
-    /// A hint for the router, which is not encoded.
-    precedes_plain_write: bool,
-    pub(crate) caller: Option<Arc<Caller>>,
     pub(crate) sequence: Option<Sequence>,
-    /// The encoded reads in its trailer.
-    pub(crate) reads: Option<Box<Bytes>>,
+    attachments: Option<Box<Attachments>>,
 }
+
+// A command is moved many times on its way, and the compiler calls `memcpy` for anything larger.
+const _: () = assert!(size_of::<Command>() <= 128);
 
 /// The `MIGRATE` of a Redis Cluster node sends `RESTORE-ASKING`.
 #[cold]
@@ -84,13 +81,10 @@ impl Command {
         Ok(Command {
             spec,
             arguments,
-            resp3: false,
-            revised,
+            marks: Marks::default().with(Mark::Revised, revised),
             last_mark,
-            precedes_plain_write: false,
-            caller: None,
             sequence: None,
-            reads: None,
+            attachments: None,
         })
     }
 
@@ -106,7 +100,8 @@ impl Command {
     /// keep their encoding.
     #[inline]
     pub fn set_resp3(&mut self, resp3: bool) {
-        self.resp3 = resp3 && (self.spec.min_cluster_version() > 1 || self.spec.name == "once");
+        let has_two_shapes = self.spec.min_cluster_version() > 1 || self.spec.name == "once";
+        self.marks = self.marks.with(Mark::Resp3, resp3 && has_two_shapes);
     }
 
     /// Keeps a read other than `TOUCH` from counting as a use of its keys. Only nodes of cluster version 3 can decode such a command.
@@ -118,15 +113,16 @@ impl Command {
     /// Notes the name of the next command, which the client has sent without waiting for this one's reply.
     #[doc(hidden)]
     pub fn set_successor(&mut self, name: &[u8]) {
-        self.precedes_plain_write =
+        let is_plain_write =
             table::find(name).is_some_and(|spec| spec.is_write() && !crate::once::takes_elements(spec));
+        self.marks = self.marks.with(Mark::PrecedesPlainWrite, is_plain_write);
     }
 
     /// Whether its successor is a write that the router would not resend.
     #[doc(hidden)]
     #[inline]
     pub fn precedes_plain_write(&self) -> bool {
-        self.precedes_plain_write
+        self.marks.has(Mark::PrecedesPlainWrite)
     }
 
     /// Copies a short command out of the buffer in which it arrived, so that keeping the command does not keep all of that.
@@ -136,11 +132,6 @@ impl Command {
         if self.arguments.buffer.len() < SHORT_BYTES {
             self.arguments.buffer = Bytes::copy_from_slice(&self.arguments.buffer);
         }
-    }
-
-    /// Restricts the script that this command runs. [`Command::encode`] drops the caller; a script call carries it.
-    pub fn set_caller(&mut self, caller: Caller) {
-        self.caller = Some(Arc::new(caller));
     }
 
     /// A command of the internal family. `parts` does not include a name.
@@ -161,13 +152,10 @@ impl Command {
         Command {
             spec,
             arguments,
-            resp3: false,
-            revised: false,
+            marks: Marks::default(),
             last_mark: false,
-            precedes_plain_write: false,
-            caller: None,
             sequence: None,
-            reads: None,
+            attachments: None,
         }
     }
 
@@ -194,7 +182,7 @@ impl Command {
     /// Whether [`Command::set_resp3`] has asked for the RESP3 shape.
     #[inline]
     pub fn is_resp3(&self) -> bool {
-        self.resp3
+        self.marks.has(Mark::Resp3)
     }
 
     /// Whether the command reads keys that [`Command::keys`] cannot list: `SORT` with a `BY` or `GET` pattern.
@@ -320,8 +308,8 @@ impl Command {
     #[doc(hidden)]
     #[inline]
     pub fn append_to(&self, out: &mut impl BufMut) {
-        let marks = (u16::from(self.resp3) * RESP3_BIT)
-            | (u16::from(self.revised) * REVISED_BIT)
+        let marks = (u16::from(self.is_resp3()) * RESP3_BIT)
+            | (u16::from(self.marks.has(Mark::Revised)) * REVISED_BIT)
             | (u16::from(self.last_mark) * LAST_MARK_BIT)
             | (u16::from(self.sequence.is_some()) * TRAILER_BIT);
         let (spans, buffer) = (self.encoded_spans(), &self.arguments.buffer[..]);
@@ -337,7 +325,7 @@ impl Command {
             out.put_slice(&buffer[offset as usize..][..length as usize]);
         }
         if let Some(sequence) = &self.sequence {
-            if let Some(reads) = &self.reads {
+            if let Some(reads) = self.reads() {
                 out.put_slice(reads);
             }
             out.put_slice(&sequence.encode());
@@ -348,6 +336,7 @@ impl Command {
     ///
     /// # Errors
     /// [`DecodeError`] on anything that [`Command::encode`] can't have written.
+    #[inline]
     pub fn decode(bytes: Bytes) -> Result<Command, DecodeError> {
         let mut command = Command::blank();
         command.overwrite(bytes).map(|()| command)
@@ -403,19 +392,25 @@ impl Command {
             *span = (from as u32, (to - from) as u32);
             from = to;
         }
-        let (sequence, reads) = match number & TRAILER_BIT {
-            0 if from == bytes.len() => (None, None),
+        let (sequence, reads_end) = match number & TRAILER_BIT {
+            0 if from == bytes.len() => (None, from),
             0 => return Err(DecodeError::BadOffset),
             _ => {
                 let end = bytes.len().checked_sub(Sequence::BYTES).filter(|end| from <= *end);
                 let end = end.ok_or(DecodeError::CutOff)?;
                 let sequence = Sequence::decode(&bytes[end..]).ok_or(DecodeError::BadOffset)?;
-                (Some(sequence), (from < end).then(|| Box::new(bytes.slice(from..end))))
+                (Some(sequence), end)
             }
         };
-        (self.spec, self.resp3, self.revised) = (spec, resp3, revised);
-        (self.last_mark, self.precedes_plain_write) = (number & LAST_MARK_BIT != 0, false);
-        (self.caller, self.sequence, self.reads) = (None, sequence, reads);
+        (self.spec, self.sequence, self.last_mark) = (spec, sequence, number & LAST_MARK_BIT != 0);
+        self.marks = Marks::default().with(Mark::Resp3, resp3).with(Mark::Revised, revised);
+        // The test saves a call of the destructor.
+        if self.attachments.is_some() {
+            self.attachments = None;
+        }
+        if from < reads_end {
+            self.set_reads(Some(bytes.slice(from..reads_end)));
+        }
         self.arguments.buffer = bytes;
         Ok(())
     }
@@ -428,8 +423,7 @@ impl Clone for Command {
         let Arguments { buffer, spans } = &self.arguments;
         Command {
             arguments: Arguments { buffer: buffer.clone(), spans: SmallVec::from_slice(spans) },
-            caller: self.caller.clone(),
-            reads: self.reads.clone(),
+            attachments: self.attachments.clone(),
             ..*self
         }
     }

@@ -85,7 +85,7 @@ impl Partition {
     #[doc(hidden)]
     #[inline]
     pub fn cost_ns(&self, command: &Command) -> u64 {
-        if command.sequence.is_none_or(|sequence| !sequence.is_resend() && command.reads.is_none())
+        if command.sequence.is_none_or(|sequence| !sequence.is_resend() && command.reads().is_none())
             && let (ns, None) = Meter::new(&self.store, self.applied_stamp_ms, command).by_arguments()
         {
             // The conversion to a signed number is much cheaper.
@@ -144,8 +144,7 @@ impl<'a> Meter<'a> {
     #[inline]
     fn with_trailer(&self, own_ns: f64, sequence: &crate::sequence::Sequence) -> f64 {
         let kept_bytes = if sequence.is_resend() { self.store.sequences.reply_bytes(sequence) } else { 0 };
-        let reads_ns =
-            self.command.reads.as_ref().map_or(0.0, |reads| crate::sequence::reads_ns(reads.len()));
+        let reads_ns = self.command.reads().map_or(0.0, |reads| crate::sequence::reads_ns(reads.len()));
         (own_ns + reads_ns).max(kept_bytes as f64 * LOADED_BYTE)
     }
 

@@ -40,13 +40,13 @@ impl crate::Command {
     /// The permissions that [`crate::Command::set_caller`] has given it.
     #[doc(hidden)]
     pub fn caller_permissions(&self) -> Option<Permissions> {
-        self.caller.as_ref().map(|caller| Restrictions::decode(&caller.0).permissions)
+        self.caller().map(|caller| Restrictions::decode(&caller.0).permissions)
     }
 
     /// The name that [`Caller::named`] has given its caller.
     #[doc(hidden)]
     pub fn caller_name(&self) -> Option<&[u8]> {
-        self.caller.as_ref()?.1.as_deref()
+        self.caller()?.1.as_deref()
     }
 }
 

@@ -10,7 +10,7 @@
 //! restore refuse such values, as earlier releases did when they logged them. Those releases set the same bit only in reads.
 //! An extended `PFADD` patches a sparse value if the partition has a feed, where earlier releases stored and recorded all of it again.
 
-use super::Command;
+use super::{Command, Mark};
 use crate::table::{Family, Place};
 use crate::transaction::Request;
 use crate::{entry, once, script};
@@ -25,17 +25,20 @@ impl Command {
     /// Whether the command follows Redis 7.4 and later, rather than 7.0.
     #[inline]
     pub fn is_revised(&self) -> bool {
-        self.revised || self.spec.min_cluster_version() >= REVISED_VERSION
+        self.marks.has(Mark::Revised) || self.spec.min_cluster_version() >= REVISED_VERSION
     }
 
     /// Selects the current behaviour. Every member of the cluster must support version 3. The commands of version 1 have gained
     /// only options, so they keep their encoding.
     #[inline]
     pub fn revise(&mut self) {
-        self.revised |= match self.spec.place() {
+        let has_changed = match self.spec.place() {
             Place::Partition => self.spec.min_cluster_version() == 2 && self.spec.family != Family::Internal,
             Place::Node => self.spec.name == "once",
         };
+        if has_changed {
+            self.marks = self.marks.with(Mark::Revised, true);
+        }
     }
 
     /// Marks a write as extended: it may load values of every type, and patch a sparse HyperLogLog. Every member of the cluster must
@@ -46,12 +49,12 @@ impl Command {
 
     /// The same command as Redis 7.0 understands it.
     pub(crate) fn unrevised(&self) -> Command {
-        Command { revised: false, ..self.clone() }
+        Command { marks: self.marks.with(Mark::Revised, false), ..self.clone() }
     }
 
     /// Gives a command that was derived from `original` the same marks.
     pub fn inherit_from(&mut self, original: &Command) {
-        self.set_resp3(original.resp3);
+        self.set_resp3(original.is_resp3());
         if original.last_mark && !original.spec.is_write() {
             self.set_no_touch();
         }
@@ -62,7 +65,7 @@ impl Command {
 
     /// The cluster version that the command needs, with its options and the commands that it carries. Decodes all of those.
     pub fn required_version(&self) -> u32 {
-        let of_marks = match self.revised {
+        let of_marks = match self.marks.has(Mark::Revised) {
             _ if self.sequence.is_some() || (self.last_mark && self.spec.is_write()) => EXTENDED_VERSION,
             true => REVISED_VERSION,
             false => 1,
@@ -164,10 +167,12 @@ mod tests {
 
     #[test]
     fn the_marks_of_the_header_are_independent_and_inherited() {
-        let marks = |command: &Command| [command.resp3, command.revised, command.last_mark];
+        let marks =
+            |command: &Command| [command.is_resp3(), command.marks.has(Mark::Revised), command.last_mark];
         for bits in 0..8 {
             let [resp3, revised, no_touch] = [1, 2, 4].map(|bit| bits & bit != 0);
-            let bytes = Command { resp3, revised, last_mark: no_touch, ..parse("ZSCORE z m") }.to_bytes();
+            let own = crate::command::Marks::default().with(Mark::Resp3, resp3).with(Mark::Revised, revised);
+            let bytes = Command { marks: own, last_mark: no_touch, ..parse("ZSCORE z m") }.to_bytes();
             assert_eq!(Command::first_key(&bytes), Some(&b"z"[..]));
             let (decoded, mut derived) = (Command::decode(bytes).unwrap(), parse("ZCARD z"));
             derived.inherit_from(&decoded);

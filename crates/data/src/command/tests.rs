@@ -50,7 +50,7 @@ fn a_clone_has_the_same_arguments_marks_and_trailer() {
         original.set_resp3(true);
         original.revise();
         original.sequence = Some(Sequence::new(7, 3, 2, 1_000, true));
-        original.reads = Some(Box::new(Bytes::from_static(b"reads")));
+        original.set_reads(Some(Bytes::from_static(b"reads")));
         let copy = original.clone();
         assert_eq!(copy.arguments.spans, original.arguments.spans);
         assert_eq!(encoded(&copy), encoded(&original));

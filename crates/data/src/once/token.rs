@@ -152,7 +152,7 @@ pub fn parse(once: &Command) -> Result<(Token, Option<Command>), ErrorReply> {
     let spans = smallvec::SmallVec::from_slice(&arguments.spans[start..]);
     let mut command = Command::parse(Arguments { buffer: arguments.buffer.clone(), spans })?;
     command.inherit_from(once);
-    command.caller.clone_from(&once.caller);
+    command.inherit_caller(once);
     check_supported(&command)?;
     Ok((token, Some(command)))
 }

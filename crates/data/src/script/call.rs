@@ -134,7 +134,7 @@ impl<'a> Call<'a> {
         Ok(Call {
             digest,
             source,
-            user: request.caller.as_ref().map_or(&[], |caller| &caller.0),
+            user: request.caller().map_or(&[], |caller| &caller.0),
             function: request.argument(1).filter(|_| name.starts_with("fcall")).unwrap_or_default(),
             read_only: name.ends_with("_ro"),
             keys,

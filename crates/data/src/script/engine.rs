@@ -299,7 +299,7 @@ impl Engine {
         match once::unwrap(request) {
             Some((token, call)) => token.is_first_send() && self.expects_no_writes(&call),
             // Its reply, or the reads that it carries, must be logged.
-            None if request.reads.is_some() || once::is_resend(request) => false,
+            None if request.reads().is_some() || once::is_resend(request) => false,
             None => {
                 self.vm.as_ref().zip(target(request)).is_some_and(|(vm, (digest, function, is_read_only))| {
                     vm.expects_no_writes(digest, function, is_read_only)

@@ -160,7 +160,7 @@ pub(super) struct Host<'a> {
 /// The state of one running script.
 pub(super) struct Caller<'a> {
     declared: Declared<'a>,
-    restrictions: Option<Restrictions>,
+    restrictions: Option<Box<Restrictions>>,
     database: u8,
     may_write: bool,
     may_grow: bool,
@@ -219,7 +219,7 @@ impl<'a> Host<'a> {
             Some(flags) if has_memory || flags.allows_oom() => (true, true),
             Some(_) => return Err(OUT_OF_MEMORY),
         };
-        let restrictions = (!call.user.is_empty()).then(|| Restrictions::decode(call.user));
+        let restrictions = (!call.user.is_empty()).then(|| Box::new(Restrictions::decode(call.user)));
         let declared = Declared::new(call.keys);
         Ok(Caller { declared, restrictions, database: self.environment.database(), may_write, may_grow })
     }
@@ -343,7 +343,7 @@ impl<'a> Host<'a> {
         let command = parse(arguments)?;
         let database = DatabaseSet::of(caller.database);
         let allows = |it: &Restrictions| it.permissions.check_in(database, &command, b"").is_ok();
-        Ok(Value::Integer(caller.restrictions.as_ref().is_none_or(allows).into()))
+        Ok(Value::Integer(caller.restrictions.as_deref().is_none_or(allows).into()))
     }
 
     /// A transaction's command beside its scripts. `reply_bytes` is the total of the replies that travel together with this one.

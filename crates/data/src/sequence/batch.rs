@@ -32,7 +32,7 @@ impl Batch {
         let sequence = request.sequence.as_ref()?;
         let reply = partition.store.sequences.reply_if_passed(sequence, request);
         let reply = reply.or_else(|| self.reply_if_passed(sequence, replies));
-        if let (None, Some(reads)) = (&reply, &request.reads) {
+        if let (None, Some(reads)) = (&reply, request.reads()) {
             partition.add_effect(&reads_entry(sequence, reads));
         }
         reply
@@ -43,8 +43,8 @@ impl Batch {
         let candidates = if sequence.is_resend() { &self.executed[..] } else { &[] };
         let (found, index) = candidates
             .iter()
-            .find(|(other, _)| other.stream == sequence.stream && other.position >= sequence.position)?;
-        Some(if found.position == sequence.position { replies[*index].clone() } else { OVERTAKEN.into() })
+            .find(|(other, _)| other.stream == sequence.stream && other.position() >= sequence.position())?;
+        Some(if found.position() == sequence.position() { replies[*index].clone() } else { OVERTAKEN.into() })
     }
 
     /// Notes that the request has run, and has got the last of `replies`.

@@ -94,7 +94,7 @@ pub(crate) fn apply(write: &mut Write<'_>, seed: u64, command: &Command, sequenc
     let reply = match stream.reply_if_passed(sequence, command) {
         Some(reply) => reply,
         None => {
-            if let Some(reads) = &command.reads {
+            if let Some(reads) = command.reads() {
                 keep_reads(write, &mut stream, sequence, reads);
                 // Replicas may differ in the reads that they execute, so those must leave no trace.
                 write.store.local.random.set(seed);

@@ -70,15 +70,15 @@ fn find_or_add(streams: &mut HashTable<Stream>, id: u64) -> &mut Stream {
 impl Stream {
     #[inline]
     fn reply_if_passed(&self, sequence: &Sequence, command: &Command) -> Option<Value> {
-        (sequence.position <= self.last_position).then(|| self.kept_reply(sequence, command))
+        (sequence.position() <= self.last_position).then(|| self.kept_reply(sequence, command))
     }
 
     #[cold]
     fn kept_reply(&self, sequence: &Sequence, command: &Command) -> Value {
         if !command.spec().is_write() {
-            return self.reads.find(sequence.position).and_then(decode).unwrap_or(READ_LOST.into());
+            return self.reads.find(sequence.position()).and_then(decode).unwrap_or(READ_LOST.into());
         }
-        match self.writes.find(sequence.position) {
+        match self.writes.find(sequence.position()) {
             Some(reply) => decode(reply).unwrap_or(REPLY_LOST.into()),
             None if command.id() == LOOK_UP => super::refusal_of(command.arguments()).into(),
             None => OVERTAKEN.into(),
@@ -103,7 +103,7 @@ impl Entry<'_> {
     }
 
     pub(super) fn keep_encoded_reply(&mut self, sequence: &Sequence, reply: &[u8], serial: u64) {
-        if sequence.position > self.stream.last_position {
+        if sequence.position() > self.stream.last_position {
             self.keep(sequence, reply.len(), serial, |out| out.extend_from_slice(reply));
         }
     }
@@ -111,8 +111,8 @@ impl Entry<'_> {
     #[inline]
     fn keep(&mut self, sequence: &Sequence, bytes: usize, serial: u64, encode: impl FnOnce(&mut Vec<u8>)) {
         let fits = bytes <= SMALL_REPLY_BYTES || self.sizes.write_bytes + bytes <= REPLY_BYTES_MAX;
-        (self.stream.last_position, self.stream.serial) = (sequence.position, serial);
-        self.sizes.write_bytes += self.stream.writes.push(sequence.position, |out| {
+        (self.stream.last_position, self.stream.serial) = (sequence.position(), serial);
+        self.sizes.write_bytes += self.stream.writes.push(sequence.position(), |out| {
             if fits {
                 encode(out);
             }
@@ -145,7 +145,7 @@ impl Table {
     }
 
     pub(super) fn has_passed(&self, sequence: &Sequence) -> bool {
-        self.find(sequence).is_some_and(|stream| sequence.position <= stream.last_position)
+        self.find(sequence).is_some_and(|stream| sequence.position() <= stream.last_position)
     }
 
     /// See [`Entry::reply_if_passed`].
@@ -155,7 +155,7 @@ impl Table {
 
     /// The size of the kept reply to a write; 0 if there is none.
     pub(crate) fn reply_bytes(&self, sequence: &Sequence) -> usize {
-        self.find(sequence).and_then(|stream| stream.writes.find(sequence.position)).map_or(0, <[u8]>::len)
+        self.find(sequence).and_then(|stream| stream.writes.find(sequence.position())).map_or(0, <[u8]>::len)
     }
 
     pub(crate) fn len(&self) -> usize {

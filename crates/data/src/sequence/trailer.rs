@@ -6,6 +6,8 @@
 //! ```
 //! The window is the distance to the first unanswered position. Its highest bit marks a resend. All numbers are little-endian.
 
+use core::num::NonZeroU64;
+
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::Command;
@@ -15,12 +17,13 @@ const READ_HEADER_BYTES: usize = 8;
 
 /// A command's place among those that one connection sends to one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(Rust, packed(2))]
 pub struct Sequence {
     pub(super) stream: u64,
-    pub(super) position: u64,
+    position: NonZeroU64,
+    /// With [`RESEND_BIT`].
     window: u32,
     retention_s: u16,
-    is_resend: bool,
 }
 
 impl Sequence {
@@ -39,22 +42,27 @@ impl Sequence {
     ) -> Sequence {
         Sequence {
             stream,
-            position,
-            window: (position - first_unanswered).min(u64::from(!RESEND_BIT)) as u32,
+            position: NonZeroU64::new(position).expect("positions begin at 1"),
+            window: (position - first_unanswered).min(u64::from(!RESEND_BIT)) as u32
+                | (u32::from(is_resend) * RESEND_BIT),
             retention_s: u16::try_from(retention_ms.div_ceil(1000)).unwrap_or(u16::MAX),
-            is_resend,
         }
     }
 
     /// Whether an earlier copy of the command may have reached a leader.
     #[inline]
     pub fn is_resend(&self) -> bool {
-        self.is_resend
+        self.window & RESEND_BIT != 0
+    }
+
+    #[inline]
+    pub(super) fn position(&self) -> u64 {
+        self.position.get()
     }
 
     #[inline]
     pub(super) fn first_unanswered(&self) -> u64 {
-        self.position.saturating_sub(self.window.into())
+        self.position().saturating_sub((self.window & !RESEND_BIT).into())
     }
 
     #[inline]
@@ -66,9 +74,8 @@ impl Sequence {
     pub(crate) fn encode(&self) -> [u8; Sequence::BYTES] {
         let mut bytes = [0; Sequence::BYTES];
         bytes[..8].copy_from_slice(&self.stream.to_le_bytes());
-        bytes[8..16].copy_from_slice(&self.position.to_le_bytes());
-        bytes[16..20]
-            .copy_from_slice(&(self.window | (u32::from(self.is_resend) * RESEND_BIT)).to_le_bytes());
+        bytes[8..16].copy_from_slice(&self.position().to_le_bytes());
+        bytes[16..20].copy_from_slice(&self.window.to_le_bytes());
         bytes[20..].copy_from_slice(&self.retention_s.to_le_bytes());
         bytes
     }
@@ -77,13 +84,11 @@ impl Sequence {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Sequence> {
         let mut bytes = &<&[u8; Sequence::BYTES]>::try_from(bytes).ok()?[..];
         let (stream, position, window) = (bytes.get_u64_le(), bytes.get_u64_le(), bytes.get_u32_le());
-        let (retention_s, is_resend) = (bytes.get_u16_le(), window & RESEND_BIT != 0);
-        (position > 0).then_some(Sequence {
+        Some(Sequence {
             stream,
-            position,
-            window: window & !RESEND_BIT,
-            retention_s,
-            is_resend,
+            position: NonZeroU64::new(position)?,
+            window,
+            retention_s: bytes.get_u16_le(),
         })
     }
 }
@@ -111,7 +116,7 @@ impl CarriedReads {
 
 /// The positions and commands of carried reads, up to the first that is malformed.
 pub(super) fn reads_of(sequence: &Sequence, reads: &Bytes) -> impl Iterator<Item = (u64, Command)> + use<> {
-    let (mut rest, write_position) = (reads.clone(), sequence.position);
+    let (mut rest, write_position) = (reads.clone(), sequence.position());
     core::iter::from_fn(move || {
         let position = write_position.checked_sub(rest.try_get_u32_le().ok()?.into())?;
         let length = Some(rest.try_get_u32_le().ok()? as usize).filter(|length| *length <= rest.len())?;
@@ -140,13 +145,14 @@ impl Command {
     #[inline(always)]
     pub fn set_trailer(&mut self, sequence: Sequence, reads: CarriedReads) {
         self.sequence = Some(sequence);
-        self.reads = (!reads.0.is_empty()).then(|| Box::new(reads.0.into()));
+        self.set_reads((!reads.0.is_empty()).then(|| reads.0.into()));
     }
 
     /// Undoes [`Command::set_trailer`].
     #[inline(always)]
     pub fn remove_trailer(&mut self) {
-        (self.sequence, self.reads) = (None, None);
+        self.sequence = None;
+        self.set_reads(None);
     }
 
     /// A copy without a trailer.
@@ -159,6 +165,6 @@ impl Command {
     /// The size of its trailer.
     #[inline]
     pub(crate) fn trailer_bytes(&self) -> usize {
-        self.sequence.map_or(0, |_| Sequence::BYTES + self.reads.as_ref().map_or(0, |reads| reads.len()))
+        self.sequence.map_or(0, |_| Sequence::BYTES + self.reads().map_or(0, Bytes::len))
     }
 }

@@ -1,0 +1,71 @@
+//! The compact parts of a [`Command`]: its flags in one byte, and what few commands have behind one pointer.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Command;
+use crate::acl::Caller;
+
+#[derive(Clone, Copy)]
+pub(super) enum Mark {
+    Resp3 = 1,
+    /// See [`super::revision`].
+    Revised = 2,
+    /// A hint for the router, which is not encoded.
+    PrecedesPlainWrite = 4,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Marks(u8);
+
+impl Marks {
+    #[inline(always)]
+    pub(super) fn has(self, mark: Mark) -> bool {
+        self.0 & mark as u8 != 0
+    }
+
+    #[inline(always)]
+    #[must_use]
+    pub(super) fn with(self, mark: Mark, is_set: bool) -> Marks {
+        Marks(if is_set { self.0 | mark as u8 } else { self.0 & !(mark as u8) })
+    }
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Attachments {
+    caller: Option<Arc<Caller>>,
+    reads: Option<Bytes>,
+}
+
+impl Command {
+    /// Restricts the script that this command runs. [`Command::encode`] drops the caller; a script call carries it.
+    pub fn set_caller(&mut self, caller: Caller) {
+        self.attachments.get_or_insert_default().caller = Some(Arc::new(caller));
+    }
+
+    /// Gives a new command the caller of the one that it was taken from.
+    pub(crate) fn inherit_caller(&mut self, original: &Command) {
+        if let Some(caller) = original.caller() {
+            self.attachments.get_or_insert_default().caller = Some(Arc::clone(caller));
+        }
+    }
+
+    #[inline]
+    pub(crate) fn caller(&self) -> Option<&Arc<Caller>> {
+        self.attachments.as_ref()?.caller.as_ref()
+    }
+
+    /// The encoded reads in its trailer.
+    #[inline]
+    pub(crate) fn reads(&self) -> Option<&Bytes> {
+        self.attachments.as_ref()?.reads.as_ref()
+    }
+
+    #[inline(always)]
+    pub(crate) fn set_reads(&mut self, reads: Option<Bytes>) {
+        if reads.is_some() || self.attachments.is_some() {
+            self.attachments.get_or_insert_default().reads = reads;
+        }
+    }
+}
