@@ -326,6 +326,7 @@ impl Partition {
 
     /// The size of the script effects that are staged. A snapshot includes them, but [`Partition::memory_bytes`] does not.
     #[doc(hidden)]
+    #[inline]
     pub fn staged_bytes(&self) -> u64 {
         self.store.staged.as_ref().map_or(0, |staged| staged.bytes)
     }
@@ -430,7 +431,7 @@ impl Partition {
         self.store.begin_recording([index, stamp_ms, seed]);
     }
 
-    #[inline]
+    #[inline(always)]
     fn finish_entry(&mut self) {
         self.store.end_recording();
         self.store.expire_outcomes(self.applied_index);

@@ -433,11 +433,16 @@ impl Store {
             || self.is_evaluating()
     }
 
-    #[inline]
+    #[inline(always)]
     fn must_save(&mut self, at: Location, key: &[u8]) -> bool {
+        self.has_savers() && self.is_unsaved(at, key)
+    }
+
+    #[inline(never)]
+    fn is_unsaved(&mut self, at: Location, key: &[u8]) -> bool {
         match self.journal.last() {
             Some(frame) => !frame.saved.contains(at.tag, key),
-            None => self.has_savers() && !self.savers(at, key).is_empty(),
+            None => !self.savers(at, key).is_empty(),
         }
     }
 

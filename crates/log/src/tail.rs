@@ -136,6 +136,7 @@ impl Tail {
     }
 
     /// The timestamp for the next entry: the later of `wall_ms` and the last entry's timestamp.
+    #[inline]
     #[must_use]
     pub fn next_stamp_ms(&self, wall_ms: u64) -> u64 {
         self.last_stamp_ms.max(wall_ms)

@@ -320,6 +320,7 @@ impl Wire for Message {
         postcard::serialize_with_flavor(&self.header(), Appender(out)).expect("a Vec can grow");
         match &self.body {
             Body::Append { entries, .. } => {
+                out.reserve(entries.iter().map(Entry::len_bytes).sum());
                 for entry in entries {
                     out.extend_from_slice(entry.bytes());
                 }
@@ -398,6 +399,10 @@ fn take_entries(prev: Position, term: u64, rest: &mut Bytes) -> Result<Vec<Entry
             Membership::decode(&entry.command())?;
         }
         before = Position { index: entry.index(), term: entry.term() };
+        if entries.is_empty() {
+            // The others probably have about the same size.
+            entries.reserve_exact((1 + rest.len().div_ceil(entry.len_bytes())).min(1024));
+        }
         entries.push(entry);
     }
     Ok(entries)

@@ -58,6 +58,7 @@ impl Tree {
     }
 
     /// Estimated memory use, from the contents alone.
+    #[inline]
     pub(crate) fn memory_bytes(&self) -> usize {
         self.root.as_ref().map_or(0, Subtree::memory_bytes)
     }

@@ -218,6 +218,13 @@ impl Tokens {
     /// Stops counting the groups that are due. [`Tokens::free`] releases their memory.
     #[inline]
     pub(crate) fn expire(&mut self, stamp_ms: u64) {
+        if !self.groups.is_empty() {
+            self.expire_groups(stamp_ms);
+        }
+    }
+
+    #[inline(never)]
+    fn expire_groups(&mut self, stamp_ms: u64) {
         while self.next_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= stamp_ms)
             && let Some((_, group)) = self.groups.pop_first()
         {

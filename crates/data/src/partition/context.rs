@@ -95,7 +95,7 @@ impl<'a> View<'a> {
     }
 
     /// Looks a key up without marking it as used.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn peek(&self, key: &[u8]) -> Option<&'a Slot> {
         let (slot, local) = (self.store.visible(self.store.locate(key), key, self.at_ms), &self.store.local);
         if slot.is_some() { &local.hits } else { &local.misses }.add(self.counted.into());

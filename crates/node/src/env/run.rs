@@ -9,8 +9,8 @@ use keypact_protocol::Context;
 use super::Shared;
 use crate::catalog::{Feature, Restoring};
 
-/// A command of this size fits any log entry.
-const PLAIN_BYTES_MAX: usize = 32 << 10;
+/// A write of this size fits any log entry, however many arguments it has.
+const PLAIN_BYTES_MAX: usize = 20 << 10;
 
 #[derive(Default)]
 pub(crate) struct Run {

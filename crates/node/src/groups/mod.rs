@@ -117,6 +117,7 @@ impl Groups {
     }
 
     /// Access that does not involve the protocol, and so needs no flush.
+    #[inline]
     pub(crate) fn get_mut(&mut self, group: GroupId) -> Option<&mut Replica> {
         self.slots.get_mut(&group).map(|slot| &mut slot.replica)
     }

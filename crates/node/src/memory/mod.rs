@@ -131,7 +131,10 @@ impl Memory {
 
     /// The logs' share, less what is set aside for gossip deltas.
     fn log_limit(&self) -> u64 {
-        self.budget.logs - self.usage.gossip_replicas * self.recent_bytes()
+        match self.usage.gossip_replicas {
+            0 => self.budget.logs,
+            replicas => self.budget.logs - replicas * self.recent_bytes(),
+        }
     }
 
     /// How much of its recent deltas each gossip replica may keep.

@@ -75,7 +75,7 @@ impl Replica {
     }
 
     /// Whether writes must wait for the log or for evictions.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn is_backpressured(&self, shared: &Shared) -> bool {
         self.is_log_full(shared) || self.evictions.is_behind(shared)
     }
@@ -145,7 +145,6 @@ impl Replica {
             && !self.is_backpressured(env.shared)
             && !self.evictions.is_out_of_memory(env.shared)
             && !self.ownership.is_fenced(command)
-            && !is_evaluated(command, env)
             && self.requests.admits_write(origin)
     }
 

@@ -464,7 +464,7 @@ impl Stream {
         self.waiting.insert(at, request);
     }
 
-    #[inline]
+    #[inline(always)]
     fn answer(
         &mut self,
         header: &Header,

@@ -40,6 +40,11 @@ impl Quotas {
         if self.0.is_empty() {
             return 0;
         }
+        self.latest_opening_ns(tenant)
+    }
+
+    #[inline(never)]
+    fn latest_opening_ns(&self, tenant: Tenant) -> u64 {
         owners(tenant).iter().filter_map(|owner| self.0.get(owner)).map(|it| it.opens_ns).max().unwrap_or(0)
     }
 

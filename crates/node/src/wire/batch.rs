@@ -8,8 +8,9 @@ use bytes::{Buf, Bytes};
 use keypact_coordination::raft::Body;
 use keypact_protocol::{DecodeError, Wire};
 
+use super::forwarding::{decode_command_frame, decode_reply_frame};
 use super::message::{PeerMessage, Resolution};
-use super::{BATCH, Frame, PeerFrame, value};
+use super::{BATCH, FORWARD, FORWARD_IN_TERM, Frame, PeerFrame, REPLY, value};
 
 /// A larger message travels alone, which saves a copy.
 const MESSAGE_BYTES_MAX: usize = 8 << 10;
@@ -106,7 +107,18 @@ pub(super) fn decode(mut bytes: Bytes) -> Result<Vec<PeerFrame>, DecodeError> {
     let mut frames = Vec::with_capacity(count);
     while !bytes.is_empty() {
         let length = take_length(&mut bytes)?;
-        frames.push(PeerFrame::decode(bytes.split_to(length))?);
+        // The frequent kinds are decoded here, which saves moving them out of a result.
+        match bytes[0] {
+            kind @ (FORWARD | FORWARD_IN_TERM) => {
+                bytes.advance(1);
+                frames.push(PeerFrame(decode_command_frame(kind, bytes.split_to(length - 1))?))
+            }
+            REPLY => {
+                bytes.advance(1);
+                frames.push(PeerFrame(decode_reply_frame(bytes.split_to(length - 1))?))
+            }
+            _ => frames.push(PeerFrame::decode(bytes.split_to(length))?),
+        }
     }
     Ok(frames)
 }

@@ -28,16 +28,17 @@ impl Writer {
     }
 
     #[inline(always)]
-    pub(super) fn number(&mut self, mut number: u64) {
-        if number >> 56 != 0 {
-            self.bytes[self.len..][..8].copy_from_slice(&(spread(number) | CONTINUATION).to_le_bytes());
-            (self.len, number) = (self.len + 8, number >> 56);
+    pub(super) fn number(&mut self, number: u64) {
+        if number < 0x80 {
+            return self.byte(number as u8);
         }
-        while number >= 0x80 {
-            self.byte(number as u8 | 0x80);
-            number >>= 7;
-        }
-        self.byte(number as u8);
+        let (continued, word) = (number.ilog2() as usize / 7, spread(number));
+        let continuation = CONTINUATION >> (64 - 8 * continued.min(8));
+        // The ninth byte's highest bit is the number's, which is set exactly if a tenth follows.
+        let bytes = &mut self.bytes[self.len..][..10];
+        bytes[..8].copy_from_slice(&(word | continuation).to_le_bytes());
+        bytes[8..].copy_from_slice(&[(number >> 56) as u8, 1]);
+        self.len += continued + 1;
     }
 
     #[inline(always)]
@@ -54,10 +55,13 @@ pub(super) fn take(bytes: &mut &[u8]) -> Option<u64> {
         return Some(u64::from(*byte));
     }
     let (mut number, mut shift) = (0, 0);
-    if let Some((word, rest)) = bytes.split_first_chunk()
-        && u64::from_le_bytes(*word) & CONTINUATION == CONTINUATION
-    {
-        (number, shift, *bytes) = (gather(u64::from_le_bytes(*word)), 56, rest);
+    if let Some(word) = bytes.first_chunk().map(|word| u64::from_le_bytes(*word)) {
+        let ends = !word & CONTINUATION;
+        if ends != 0 {
+            *bytes = &bytes[ends.trailing_zeros() as usize / 8 + 1..];
+            return Some(gather(word & (ends ^ (ends - 1))));
+        }
+        (number, shift, *bytes) = (gather(word), 56, &bytes[8..]);
     }
     loop {
         let byte = *bytes.split_off_first().filter(|byte| shift < 63 || **byte <= 1)?;

@@ -452,7 +452,7 @@ impl Connection {
     }
 
     /// Answers the command that [`Connection::begin`] numbered `seq`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn answer(&mut self, seq: u64, value: Value) -> Request {
         let bytes = reply_bytes(&value);
         self.last_reply_bytes = bytes;

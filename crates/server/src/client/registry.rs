@@ -222,6 +222,8 @@ impl Clients {
         });
         let tracked = if self.hotkeys.is_active() { self.hotkeys.begin(command) } else { None };
         self.observed = match (sample, tracked) {
+            // This saves a call of the destructor.
+            (None, None) if self.observed.is_none() => return,
             (None, None) => None,
             (sample, tracked) => Some(Box::new(Observed { sample, tracked })),
         };

@@ -31,6 +31,7 @@ pub(super) struct Standing {
 }
 
 impl Connection {
+    #[inline(always)]
     fn is_in_pipeline(&self) -> bool {
         self.in_flight() > 0 || self.has_input() || self.profile.reply_mode != ReplyMode::On
     }
