@@ -47,6 +47,7 @@ class Client:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.replies = self.socket.makefile("rb")
         self.sent = 0
+        self.pipeline = PIPELINE
 
     def __enter__(self) -> "Client":
         return self
@@ -72,7 +73,7 @@ class Client:
     def run(self, commands: Iterable[Words]) -> Any:
         """Sends the commands in pipelines, and returns the last reply."""
         remaining, reply = iter(commands), None
-        while batch := list(islice(remaining, PIPELINE)):
+        while batch := list(islice(remaining, self.pipeline)):
             frames = (f"*{len(words)}\r\n" + "".join(f"${len(w)}\r\n{w}\r\n" for w in words) for words in batch)
             self.socket.sendall("".join(frames).encode("latin-1"))
             self.sent += len(batch)
@@ -211,10 +212,13 @@ def wait_until_serving(server: subprocess.Popen[bytes], port: int) -> None:
     raise Failure(f"the server does not serve under valgrind: is port {port} in use?")
 
 
-def count(command: Sequence[str], port: int, cases: Sequence[Case], is_keypact: bool) -> dict[str, dict[str, int]]:
+def count(
+    command: Sequence[str], arguments: argparse.Namespace, cases: Sequence[Case], is_keypact: bool
+) -> dict[str, dict[str, int]]:
     """For each case that the server supports, the instructions of each function in one call."""
     profiles = {}
-    with under_callgrind(command, port) as (client, callgrind):
+    with under_callgrind(command, arguments.port) as (client, callgrind):
+        client.pipeline = arguments.pipeline
         if is_keypact:
             check_coverage(client)
         # The connection that separates two counts is subtracted. The smallest sample includes the fewest timers.
@@ -230,15 +234,16 @@ def count(command: Sequence[str], port: int, cases: Sequence[Case], is_keypact: 
     return profiles
 
 
-def count_peer(binary: str, port: int, cases: Sequence[Case], cache: Path | None) -> dict[str, dict[str, int]]:
+def count_peer(binary: str, arguments: argparse.Namespace, cases: Sequence[Case]) -> dict[str, dict[str, int]]:
+    port, cache, work = arguments.port, arguments.cache, repr((cases, arguments.pipeline))
     if (path := shutil.which(binary)) is None:
         raise Failure(f"{binary} is not a program")
-    inputs = [Path(path).read_bytes(), Path(command_cases.__file__).read_bytes(), repr(cases).encode()]
+    inputs = [Path(path).read_bytes(), Path(command_cases.__file__).read_bytes(), work.encode()]
     file = cache and cache / f"{hashlib.sha256(b''.join(inputs)).hexdigest()[:16]}.json"
     if file and file.exists():
         return dict(json.loads(file.read_text()))
     options = f"--bind 127.0.0.1 --port {port} --appendonly yes --appendfsync always --auto-aof-rewrite-percentage 0"
-    profiles = count([os.path.abspath(path), *options.split(), "--hz", "1", "--save", ""], port, cases, False)
+    profiles = count([os.path.abspath(path), *options.split(), "--hz", "1", "--save", ""], arguments, cases, False)
     if file:
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(json.dumps(profiles))
@@ -261,10 +266,10 @@ def measure(arguments: argparse.Namespace) -> list[dict[str, Any]]:
     if unknown := wanted - {case.template.split()[0] for case in cases}:
         raise Failure(f"there is no workload for {', '.join(sorted(unknown))}")
     serve = f"serve --bootstrap --dir data --resp 127.0.0.1:{arguments.port} --disk-hang-ms 60000"
-    ours = count([os.path.abspath(arguments.keypact), *serve.split()], arguments.port, cases, True)
-    peers = {"valkey": count_peer(arguments.valkey, arguments.port, cases, arguments.cache)}
+    ours = count([os.path.abspath(arguments.keypact), *serve.split()], arguments, cases, True)
+    peers = {"valkey": count_peer(arguments.valkey, arguments, cases)}
     if arguments.redis and (rest := [case for case in cases if case.name not in peers["valkey"]]):
-        peers["redis"] = count_peer(arguments.redis, arguments.port, rest, arguments.cache)
+        peers["redis"] = count_peer(arguments.redis, arguments, rest)
     rows = []
     for case, profile in ours.items():
         theirs = {peer: profiles[case] for peer, profiles in peers.items() if case in profiles}
@@ -286,10 +291,13 @@ def main() -> None:
     parser.add_argument("--valkey", default="valkey-server", help="the peer (default: %(default)s)")
     parser.add_argument("--redis", default=os.environ.get("KEYPACT_REDIS_8"), help="default: $KEYPACT_REDIS_8")
     parser.add_argument("--port", type=int, default=7400, help="the servers' port (default: %(default)s)")
+    parser.add_argument("--pipeline", type=int, default=PIPELINE, help="commands sent at once (default: %(default)s)")
     parser.add_argument("--cache", type=Path, metavar="DIR", help="keep the peers' counts here, and reuse them")
     parser.add_argument("--profiles", type=Path, metavar="DIR", help="write each case's counts by function here")
     parser.add_argument("--json", action="store_true", help="print the rows as JSON")
     arguments = parser.parse_intermixed_args()
+    if arguments.pipeline < 1:
+        parser.error("--pipeline must be positive")
     try:
         rows = measure(arguments)
     except (Failure, OSError) as error:
