@@ -371,10 +371,16 @@ impl Store {
         self.changed = true;
     }
 
+    /// The counter to which a change is added now: the evaluation's, or else the replica's.
+    #[inline(always)]
+    pub(crate) fn change_count(&mut self) -> &mut u64 {
+        self.journal.last_mut().map_or(&mut self.local.changes, |frame| &mut frame.tally.changes)
+    }
+
     #[inline(always)]
     fn mark_changed(&mut self, key: &[u8], kind: Option<Kind>) {
         self.changed = true;
-        *self.journal.last_mut().map_or(&mut self.local.changes, |frame| &mut frame.tally.changes) += 1;
+        *self.change_count() += 1;
         if self.local.changed_keys.is_enabled() || !self.watches.0.is_empty() || self.local.tracks_ready {
             self.report_change(key, kind);
         }

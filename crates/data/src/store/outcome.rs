@@ -12,6 +12,10 @@ use super::{Location, Store};
 use crate::events::EventClasses;
 use crate::values::spec::Waiters;
 
+/// Values are installed or freed in one step. The entry's estimated cost does not bound their number, because an edit that changes nothing
+/// keeps a value too.
+const VALUES_MAX: usize = 4_096;
+
 /// What writes add to a replica's statistics.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Tally {
@@ -48,10 +52,11 @@ impl Store {
         while let Some(refused) = self.outcomes.pop_back_if(|earlier| earlier.header[0] >= header[0]) {
             self.discard_outcome(refused);
         }
-        if self.has_observers() {
+        let count = self.journal.iter().map(|frame| frame.saved.tags().len()).sum();
+        if count > VALUES_MAX || self.has_observers() {
             return self.undo(0);
         }
-        let (mut values, tally) = (Vec::with_capacity(self.journal.len()), self.evaluated_tally());
+        let (mut values, tally) = (Vec::with_capacity(count), self.evaluated_tally());
         self.undo_into(0, Some(&mut values));
         let has_stream_reset = self.local.has_stream_reset;
         self.outcomes.push_back(Outcome { header, replies, values, tally, has_stream_reset });

@@ -79,6 +79,8 @@ fn is_installed(first: &str, seed: u64, meanwhile: fn(&mut Replica)) -> bool {
 fn an_entry_is_executed_unless_its_values_are_all_that_matters() {
     assert!(is_installed("RPUSH list a", 1, |_| ()));
     assert!(!is_installed("RPUSH list a", 2, |_| ()), "it is another leader's entry");
+    let many = |count| (0..count).fold("MSET".to_owned(), |line, key| format!("{line} {key} v"));
+    assert!(is_installed(&many(4_095), 1, |_| ()) && !is_installed(&many(4_096), 1, |_| ()));
     assert!(!is_installed("FLUSHDB", 1, |_| ()));
     assert!(!is_installed("EXISTS in-a-batch", 1, |_| ()));
     assert!(!is_installed("DEL k", 1, |it| drop(it.run("HLEN missing"))), "another entry came first");

@@ -42,6 +42,12 @@ fn send(cluster: &mut Cluster, node: u64, commands: &[(u64, String)]) -> Vec<Ask
 
 /// The number of entries that the commands add while nothing can be committed, and their replies afterwards.
 fn run_stalled(commands: &[(u64, String)]) -> (u64, Vec<String>) {
+    let (mut cluster, logged, replies) = answer_stalled(commands);
+    assert_converges(&mut cluster);
+    (logged, replies)
+}
+
+fn answer_stalled(commands: &[(u64, String)]) -> (Cluster, u64, Vec<String>) {
     let (mut cluster, leader, _) = warmed_up();
     let before = last_index(&cluster, leader);
     hang_disks(&mut cluster, true);
@@ -51,8 +57,7 @@ fn run_stalled(commands: &[(u64, String)]) -> (u64, Vec<String>) {
     assert_eq!(cluster.told(asked[0]), "nothing");
     hang_disks(&mut cluster, false);
     let replies = cluster.until_told(&asked);
-    assert_converges(&mut cluster);
-    (logged, replies)
+    (cluster, logged, replies)
 }
 
 fn assert_converges(cluster: &mut Cluster) {
@@ -125,9 +130,10 @@ fn scripts_gather_briefly_unless_many_wait_at_a_single_replica() {
 
 #[test]
 fn a_script_that_ignores_the_keys_in_flight_misses_their_writes() {
-    let run = || run_stalled(&[incr(1, "a"), incr(2, "a")]).1;
-    assert_eq!(run(), [":1", ":2"]);
-    assert_eq!(NodeBug::OverlapIgnoresKeys.planted_in(run), [":1", ":1"]);
+    let commands = [incr(1, "a"), incr(2, "a")];
+    assert_eq!(run_stalled(&commands).1, [":1", ":2"]);
+    // With the bug, the leader also installs the wrong value, so the replicas never agree.
+    assert_eq!(NodeBug::OverlapIgnoresKeys.planted_in(|| answer_stalled(&commands).2), [":1", ":1"]);
 }
 
 #[test]

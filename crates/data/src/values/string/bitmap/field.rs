@@ -128,7 +128,7 @@ pub(super) fn bitfield(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         .map(|field| field.bytes().end)
         .max()
         .unwrap_or(0);
-    let changes = write.store.local.changes;
+    let limit = *write.store.change_count() + 1;
     // Growing first means that no later step can fail.
     let grows = end > write.view().text(key)?.len();
     if grows {
@@ -150,7 +150,8 @@ pub(super) fn bitfield(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         replies.push(Value::Integer(if matches!(field.action, Action::Set(_)) { old } else { new } as i64));
     }
     // However many steps it took, the key changed once.
-    write.store.local.changes = write.store.local.changes.min(changes + 1);
+    let changes = write.store.change_count();
+    *changes = limit.min(*changes);
     if changed {
         write.store.notify(Class::String, "setbit", key);
     }
