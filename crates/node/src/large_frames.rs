@@ -38,7 +38,6 @@ const RESEND_INCOMING_NS: u64 = 2_000 * MS;
 type Key = (NodeId, Flow);
 
 /// Each variant has the time after which the frame is dropped.
-#[expect(clippy::large_enum_variant, reason = "most queued frames are small ones")]
 enum Outgoing {
     Small(Frame, u64),
     Encoding(JobId, u64),

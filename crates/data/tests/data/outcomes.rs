@@ -66,11 +66,11 @@ fn is_installed(first: &str, seed: u64, meanwhile: fn(&mut Replica)) -> bool {
         let commands =
             if first == "EXISTS in-a-batch" { &[entry::batch(None, &commands)][..] } else { &commands };
         commands.iter().for_each(|command| drop(replica.partition.evaluate(command)));
-        replica.partition.end_evaluation().unwrap()
+        replica.partition.end_evaluation().expect("it has written")
     });
     meanwhile(&mut replica);
     assert!(replica.apply(&other).is_ok());
-    let value = replica.partition.peek_string(b"k").unwrap();
+    let value = replica.partition.peek_string(b"k").expect("the key exists");
     assert!(matches!(&value[..], b"installed" | b"executed"));
     *value == *b"installed"
 }

@@ -616,10 +616,13 @@ impl Cluster {
                 true => PeerFrame::decode(bytes),
                 false => PeerMessage::decode(bytes).map(PeerFrame::from),
             };
-            self.input(
-                to,
-                Event::Peer { from: NodeId(from), frame: frame.expect("the receiver understands it") },
-            );
+            let mut frame = frame.expect("the receiver understands it");
+            // Only a command in a batch can take the receiver's short path, as nearly all do in a server.
+            if matches!(frame.0, crate::wire::Frame::Forward { .. }) && crate::wire::batch::may_join(&frame.0)
+            {
+                frame = PeerFrame(crate::wire::Frame::Batch(vec![frame]));
+            }
+            self.input(to, Event::Peer { from: NodeId(from), frame });
             return true;
         }
         if let Some(at) = self.packets.iter().position(|packet| !self.paused.contains(&packet.to)) {
