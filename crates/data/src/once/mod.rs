@@ -217,6 +217,13 @@ fn record_entry(token: &Token, key: Option<&[u8]>, reply: &[u8]) -> Command {
     }
 }
 
+/// The record that marks a transaction's commit. It names no key, because a partition ignores the record of a key that it does not own.
+pub(crate) fn record_marker(token: &Token) -> Command {
+    let mut encoded = Vec::new();
+    binary::encode(&Value::ok(), &mut encoded);
+    record_entry(token, None, &encoded)
+}
+
 /// The record that accompanies the effects of a script.
 pub(crate) fn record_call(room_bytes: usize, token: &Token, call: &Command, reply: &Value) -> Command {
     let (key, mut encoded) = (call.keys().next().filter(|_| !token.is_stream()), Vec::new());

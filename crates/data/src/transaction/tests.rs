@@ -55,6 +55,31 @@ fn a_prepared_key_outlives_its_deadline_until_the_outcome() {
     }
 }
 
+/// If the look-up misses the marker of a commit, the client's node runs the transaction a second time.
+#[test]
+fn a_commit_leaves_its_marker_whichever_keys_the_partition_owns() {
+    // The empty key is in slot 0.
+    for (first_slot, commit) in [(0, true), (1, true), (0, false), (1, false)] {
+        let mut partition = Partition::new([0; 16]);
+        assert!(apply(&mut partition, 0, &crate::entry::set_slots(first_slot, 16_384)).is_ok());
+        assert_eq!(partition.owns(b""), first_slot == 0);
+        apply(&mut partition, 0, &entry(ParticipantBody::Lead));
+        let token = crate::once::Token::in_stream([1, 2, 3], 1, 1, 20_000, false);
+        let locks = locks_of(&command("INCR n"));
+        let mut trial = Trial::new(&partition, 0, &locks);
+        trial.add_marker(&token);
+        assert_eq!(trial.evaluate(&mut partition, 0, &[command("INCR n")]), [Value::Integer(1)]);
+        let work = Work { locks, operations: trial.operations(&partition) };
+        let prepare = entry(ParticipantBody::Prepare { attempt: ATTEMPT, writers: Vec::new(), work });
+        assert!(apply(&mut partition, 0, &prepare).is_ok());
+        let finish = partition.finish_entry_for(ATTEMPT, commit);
+        apply(&mut partition, 0, &finish);
+        let look_up = crate::once::wrap(&token, &crate::entry::batch(None, &[command("EXISTS n")]));
+        let expected = if commit { Value::ok() } else { Value::Array(vec![Value::Integer(0)]) };
+        assert_eq!(apply(&mut partition, 0, &look_up), expected, "from slot {first_slot}");
+    }
+}
+
 #[test]
 fn a_relocations_fence_waits_for_prepared_transactions() {
     let ((mut partition, prepare), all) = (expiring_counter(), crate::relocation::Selector::All);

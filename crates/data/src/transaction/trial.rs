@@ -116,7 +116,7 @@ impl Trial {
     /// Has a commit store the reply `OK` under a stream's token.
     #[doc(hidden)]
     pub fn add_marker(&mut self, token: &Token) {
-        let record = once::record(usize::MAX, token, &[], &Value::ok());
+        let record = once::record_marker(token);
         self.marker = Some(Box::new(entry::effects(0, self.stamp_ms, 0, &[record.to_bytes()])));
     }
 
