@@ -1,7 +1,7 @@
 //! Numbers the runs of commands that take the short path.
 //!
 //! A *run* is the plain commands between two other inputs, at one reading of the clocks. They only read, extend a log or leave for another
-//! node, so they turn no feature on. Whoever has found all features off remembers the run's number, and does not test them again.
+//! node, so they turn no feature on. A component that finds all features off stores the run's number, and skips that check.
 
 use keypact_data::{Command, Flags, Place, transaction};
 use keypact_protocol::Context;

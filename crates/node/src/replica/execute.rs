@@ -353,7 +353,7 @@ impl Replica {
         }
     }
 
-    /// Gives the result of an entry to whoever has requested it.
+    /// Gives the result of an entry to the request that proposed it.
     #[inline(always)]
     pub(super) fn on_applied(&mut self, id: RequestId, applied: Applied, env: &mut Env<'_>) {
         let is_plain = applied.has_command && applied.misrouted.is_none();
