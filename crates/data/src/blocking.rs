@@ -57,6 +57,14 @@ impl Partition {
             // The attempt that ends the wait marks the consumer as seen, so that effect can be left out.
             return self.has_all_consumers(command) && self.can_defer(&command.unrevised());
         }
+        if self.needs_disk(command) {
+            // A pop fails only by its arguments or by the type of a key.
+            let kind = if command.spec().family() == Family::List { Kind::List } else { Kind::SortedSet };
+            return command.spec().family() != Family::Stream
+                && self.serves(command)
+                && command.keys().filter_map(|key| self.view(0).peek(key)).all(|slot| slot.kind() == kind)
+                && Partition::restored(self.store.empty_copier()(), 0, 0).can_defer(command);
+        }
         self.begin_evaluation(0, 0);
         let reply = self.evaluate(command);
         let has_effect = self.end_evaluation().is_some();

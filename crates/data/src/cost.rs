@@ -191,9 +191,10 @@ impl<'a> Meter<'a> {
         self.written.map_or(0.0, |written| written.of(key, self.command.spec()))
     }
 
+    /// A value on disk counts as missing. Its command is estimated again once it is loaded, or runs in a job.
     pub(crate) fn slot(&self, key: &[u8]) -> Option<&'a Slot> {
         self.unseen_ns.update(|unseen_ns| unseen_ns + self.written_ns(key));
-        self.store.visible(self.store.locate(key), key, self.at_ms)
+        self.store.visible(self.store.locate(key), key, self.at_ms).filter(|slot| !slot.is_cold())
     }
 
     /// A collection; empty if the key is missing.

@@ -129,8 +129,8 @@ impl Partition {
     pub fn supply(&self, key: &[u8], wanted: &Wanted, wall_ms: u64) -> Supply {
         let view = self.view(wall_ms);
         let slot = self.store.visible(self.store.locate(key), key, view.at_ms);
-        let of_kind = |kind| slot.filter(|slot| slot.kind() == kind).map(|slot| slot.collection());
-        let stream = of_kind(Kind::Stream);
+        let of_kind = |kind| slot.filter(|slot| slot.kind() == kind);
+        let stream = of_kind(Kind::Stream).map(|slot| slot.collection());
         let last_id = stream.as_ref().map(|stream| stream.header().last);
         let after = match wanted {
             Wanted::List | Wanted::SortedSet | Wanted::Idle(..) => None,
@@ -139,8 +139,8 @@ impl Partition {
         };
         let elements = match wanted {
             _ if !self.owns(key) => None,
-            Wanted::List => Some(of_kind(Kind::List).map_or(0, |list| list.len())),
-            Wanted::SortedSet => Some(of_kind(Kind::SortedSet).map_or(0, |set| set.len())),
+            Wanted::List => Some(of_kind(Kind::List).map_or(0, |list| list.item_count())),
+            Wanted::SortedSet => Some(of_kind(Kind::SortedSet).map_or(0, |set| set.item_count())),
             Wanted::Idle(name, min_idle_ms) => stream.and_then(|stream| {
                 Some(stream.idle_count(stream.group(name)?, view.now_ms.saturating_sub(*min_idle_ms)))
             }),

@@ -39,6 +39,7 @@ pub mod relocation;
 pub mod script;
 mod sequence;
 mod snapshot;
+mod spill;
 mod store;
 pub mod table;
 pub mod topic;
@@ -70,6 +71,7 @@ pub mod internal {
     pub use crate::script::call::{Program, program, transaction_covers_keyspace};
     pub use crate::script::limits::{COMPILE_NS_PER_BYTE, Capacity, KillSwitch};
     pub use crate::script::overlap::{Footprint, LogEnd};
+    pub use crate::store::defragment::Defragmentation;
     pub use crate::store::eviction::Cohort;
     pub use crate::store::retired::RetiredTable;
     pub use crate::table::across::Across;
@@ -82,6 +84,12 @@ pub mod internal {
 
     pub mod sequence {
         pub use crate::sequence::{CarriedReads, Obstacle, Sequence, is_overtaken, is_reply_lost, look_up};
+    }
+
+    pub mod spill {
+        pub use crate::spill::{
+            Load, Loaded, Needs, Occupancy, Spill, SpillArea, SpillCounts, SpillDisk, Spilled,
+        };
     }
 
     pub mod values {

@@ -26,7 +26,7 @@ pub(crate) type Reply = Result<Value, ErrorReply>;
 /// Expired keys that one applied command removes on its way.
 const EXPIRED_PER_APPLY: usize = 16;
 /// Expired keys that one tick removes.
-const EXPIRED_PER_SKIP: usize = 256;
+pub(crate) const EXPIRED_PER_SKIP: usize = 256;
 /// Entries of a flushed keyspace that one applied command frees.
 const FREED_PER_APPLY: usize = 64;
 
@@ -264,12 +264,12 @@ impl Partition {
         let is_unapplied = |at_ms: u64| self.applied_stamp_ms < at_ms && at_ms <= wall_ms;
         command.keys().filter_map(|key| self.store.find(key)).any(|slot| {
             slot.end_ms().is_some_and(is_unapplied)
-                || slot.expiring_hash().is_some_and(|hash| match named_fields(command) {
-                    Some(mut fields) => {
+                || match named_fields(command).filter(|_| !slot.is_cold()) {
+                    Some(mut fields) => slot.expiring_hash().is_some_and(|hash| {
                         fields.any(|field| hash.field_deadline(field).is_some_and(is_unapplied))
-                    }
-                    None => hash.deadline_after(self.applied_stamp_ms).is_some_and(is_unapplied),
-                })
+                    }),
+                    None => slot.field_deadline_after(self.applied_stamp_ms).is_some_and(is_unapplied),
+                }
         })
     }
 
@@ -333,7 +333,8 @@ impl Partition {
 
     /// A hash of all keys, values and deadlines, whatever their order. O(n) in bytes. Index and stamp are not in it.
     pub fn state_hash(&self) -> u64 {
-        self.store.contents.iter().map(records::entry_hash).fold(0, u64::wrapping_add)
+        let hash = |slot| self.store.read_through(slot).map_or(0, |slot| records::entry_hash(&slot));
+        self.store.contents.iter().map(hash).fold(0, u64::wrapping_add)
     }
 
     /// Takes the place of another state: that one's memory is freed bit by bit, as after `FLUSHALL`. At once it would stop
@@ -380,6 +381,23 @@ impl Partition {
         let chunk = store.snapshot.as_mut()?.next_chunk(max_bytes, &store.contents, &mut store.garbage);
         store.snapshot.take_if(|snapshot| snapshot.is_finished());
         Some(chunk)
+    }
+
+    /// Encodes towards the next chunk. Returns false if that cannot be taken yet, because it needs values from disk.
+    #[doc(hidden)]
+    pub fn prepare_chunk(&mut self, max_bytes: usize) -> bool {
+        let store = &mut self.store;
+        store.spill.is_none()
+            || store
+                .snapshot
+                .as_mut()
+                .is_none_or(|snapshot| snapshot.fill(max_bytes, &store.contents, &mut store.garbage))
+    }
+
+    /// Whether the snapshot can encode nothing until values arrive from disk.
+    #[doc(hidden)]
+    pub fn snapshot_awaits_disk(&self) -> bool {
+        self.store.snapshot.as_ref().is_some_and(|snapshot| snapshot.records.awaits_disk())
     }
 
     /// Gives the snapshot up.

@@ -10,16 +10,20 @@
 mod bucket;
 pub(crate) mod contents;
 pub(crate) mod deadlines;
+pub(crate) mod defragment;
 pub(crate) mod eviction;
 mod fields;
 pub(crate) mod garbage;
+pub(crate) mod image;
 mod journal;
 pub(crate) mod listing;
 pub(crate) mod local;
 mod outcome;
+pub(crate) mod residency;
 pub(crate) mod retired;
 pub(crate) mod scope;
 pub(crate) mod slot;
+pub(crate) mod stub;
 pub(crate) mod walk;
 pub(crate) mod watches;
 
@@ -142,6 +146,8 @@ pub(crate) struct Store {
     outcomes: VecDeque<outcome::Outcome>,
     pub(crate) garbage: Garbage,
     pub(crate) local: Local,
+    /// It is present if values may be on disk.
+    pub(crate) spill: Option<Box<crate::spill::files::Files>>,
 }
 
 impl Store {
@@ -149,13 +155,18 @@ impl Store {
         Store::with_hasher(hash_key, KeyHasher::new(hash_key), limits)
     }
 
-    /// An empty store that owns every key, and otherwise answers reads as this one does.
-    pub(crate) fn empty_copy(&self) -> Store {
-        let mut copy = Store::with_hasher(self.hash_key, self.hasher.clone(), self.limits);
-        (copy.clock_offset_ms, copy.local.policy) = (self.clock_offset_ms, self.local.policy);
-        copy.local.access_ms.set(self.local.access_ms.get());
-        copy.local.random.set(self.local.random.get());
-        copy
+    /// Returns a function that builds an empty store which owns every key, and otherwise answers reads as this one does now.
+    pub(crate) fn empty_copier(&self) -> impl FnOnce() -> Store + Send + use<> {
+        let (&Store { hash_key, limits, clock_offset_ms, .. }, hasher) = (self, self.hasher.clone());
+        let (policy, access_ms, random) =
+            (self.local.policy, self.local.access_ms.get(), self.local.random.get());
+        move || {
+            let mut copy = Store::with_hasher(hash_key, hasher, limits);
+            (copy.clock_offset_ms, copy.local.policy) = (clock_offset_ms, policy);
+            copy.local.access_ms.set(access_ms);
+            copy.local.random.set(random);
+            copy
+        }
     }
 
     /// Adds another store's entry with its access information, sharing its value. This is not a write.
@@ -192,6 +203,7 @@ impl Store {
             outcomes: VecDeque::new(),
             garbage: Garbage::default(),
             local: Local::default(),
+            spill: None,
         }
     }
 
@@ -298,6 +310,33 @@ impl Store {
         existed
     }
 
+    /// Whether any value is on disk.
+    #[inline(always)]
+    pub(crate) fn has_cold(&self) -> bool {
+        self.contents.residency.cold_keys > 0
+    }
+
+    /// Replaces an entry by another form of its value, if `is_current` accepts the present one. This is not a write.
+    pub(crate) fn change_form(&mut self, new: Slot, is_current: impl FnOnce(&Slot) -> bool) {
+        let (key, is_load) = (crate::containers::join(&[new.key()]), !new.is_cold());
+        let at = self.locate(&key);
+        let Some(current) = self.contents.find(at, &key).filter(|slot| is_current(slot)) else {
+            return self.garbage.add_clone(new);
+        };
+        let new = new.in_place_of(current);
+        let old = self.contents.swap(at, &key, Some(new), None).expect("the entry was just found");
+        if !is_load && let Some(copy) = &mut self.copy {
+            copy.forget_sent(&key, &mut self.garbage);
+        }
+        // A value is often loaded to be changed. The walks keep its stub, so that they need not keep the value.
+        if is_load && self.journal.iter().all(|frame| !frame.saved.contains(at.tag, &key)) {
+            for saved in self.walks().filter_map(|walk| walk.wants(at, &key)) {
+                saved.insert(at.tag, &key, Some(old.clone()));
+            }
+        }
+        self.garbage.add_clone(old);
+    }
+
     /// Removes a leftover. The key lives on elsewhere, so nothing is announced or counted as expired.
     pub(crate) fn discard(&mut self, at: Location, key: &[u8]) {
         let Some(old) = self.contents.swap(at, key, None, self.scope.order) else { return };
@@ -348,6 +387,7 @@ impl Store {
             return;
         }
         let flushed = core::mem::take(&mut self.contents);
+        self.contents.residency.spill_bytes_min = flushed.residency.spill_bytes_min;
         self.watches.invalidate_where(&|key| flushed.find(self.hasher.locate(key), key).is_some());
         self.changed = true;
         if self.is_evaluating() {
@@ -411,7 +451,7 @@ impl Store {
         }
     }
 
-    fn walks(&mut self) -> impl Iterator<Item = &mut Walk> {
+    pub(crate) fn walks(&mut self) -> impl Iterator<Item = &mut Walk> {
         let snapshot = self.snapshot.iter_mut().map(|snapshot| &mut snapshot.records.walk);
         snapshot
             .chain(self.hashing.iter_mut().map(|hashing| &mut hashing.1.walk))
@@ -550,8 +590,10 @@ impl Store {
             assert!(slot.deadline().is_none_or(indexed), "a deadline is in the index");
             let indexed = |deadline| self.contents.field_deadlines.contains(deadline, at);
             assert!(slot.first_field_deadline().is_none_or(indexed), "a field deadline is in the index");
-            if self.target.is_importing {
-                // A value may be between two patches.
+            let is_kept = |at: stub::Position| self.spill.as_ref().is_some_and(|files| files.holds(at));
+            assert!(slot.position().is_none_or(is_kept), "the file of a value on disk is kept");
+            // An imported value may be between two patches.
+            if self.target.is_importing || slot.is_cold() {
                 return;
             }
             (slot.kind().spec().assert_invariants)(slot);

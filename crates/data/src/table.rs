@@ -198,6 +198,8 @@ pub struct Spec {
     pub(crate) has_patterns: bool,
     /// Whether it marks its keys as used. A read that only reports on a key of any type does not.
     pub(crate) is_access: bool,
+    /// Whether a call looks at the values of its keys, and not only at their types and deadlines. If so, values on disk are loaded for it.
+    pub(crate) uses_values: fn(&Arguments) -> bool,
 }
 
 type KeyFlags = fn(&Arguments) -> &'static [&'static str];
@@ -238,6 +240,16 @@ impl Spec {
     /// Derives the flags of the command's key from a call's options.
     pub(crate) const fn key_flags_by(self, flags: KeyFlags) -> Spec {
         Spec { call_key_flags: Some(flags), ..self }
+    }
+
+    /// Marks a command that never looks at the values of its keys.
+    pub(crate) const fn ignoring_values(self) -> Spec {
+        self.using_values_if(|_| false)
+    }
+
+    /// Marks a command whose options decide that.
+    pub(crate) const fn using_values_if(self, uses_values: fn(&Arguments) -> bool) -> Spec {
+        Spec { uses_values, ..self }
     }
 
     /// Marks a command that takes `BY` and `GET` patterns.

@@ -26,6 +26,8 @@ const TRIVIAL_DIVISOR: u64 = 40;
 pub(crate) enum Owner {
     Nobody,
     Replica(GroupId),
+    /// A replica, for a read or write of its spill files. That does not count as progress of its commands.
+    SpillFiles(GroupId),
     /// The module gets `Notice::JobDone` with this tag.
     Module(Module, u64),
     /// The router's state of a client connection.
@@ -47,6 +49,22 @@ pub(crate) enum Lane {
     /// Encoding, decoding, dividing and merging of large commands and replies.
     Payloads,
     Freeing,
+    /// Reads of spill files that commands wait for.
+    Misses,
+    /// Reads of spill files for checkpoints and other walks.
+    ReadAhead,
+    Spills,
+}
+
+impl Lane {
+    /// How many of its jobs may run, if they mostly wait for the disk. Such jobs do not count as workers.
+    fn disk_depth(self) -> Option<usize> {
+        match self {
+            Lane::Misses => Some(24),
+            Lane::ReadAhead | Lane::Spills => Some(4),
+            Lane::Loans(_) | Lane::Reads(_) | Lane::Compilation | Lane::Payloads | Lane::Freeing => None,
+        }
+    }
 }
 
 #[expect(clippy::disallowed_types, reason = "carries a result from a worker; never contended")]
@@ -190,11 +208,16 @@ impl Jobs {
         if self.entries.len() == self.running || self.running == JOBS_MAX {
             return None;
         }
-        let ready = self.lanes.values_mut().filter(|queue| !queue.waiting.is_empty());
-        let queue = ready.min_by_key(|queue| (queue.running, queue.served))?;
-        if queue.running > 0 && self.running >= self.workers {
-            return None;
-        }
+        let computing = self.lanes.iter().filter(|(lane, _)| lane.disk_depth().is_none());
+        let has_worker = computing.map(|(_, queue)| queue.running).sum::<usize>() < self.workers;
+        let may_start = |lane: &Lane, running| {
+            lane.disk_depth().map_or(has_worker || running == 0, |depth| running < depth)
+        };
+        let ready = self
+            .lanes
+            .iter_mut()
+            .filter(|(lane, queue)| !queue.waiting.is_empty() && may_start(lane, queue.running));
+        let (_, queue) = ready.min_by_key(|(_, queue)| (queue.running, queue.served))?;
         (self.running, self.started) = (self.running + 1, self.started + 1);
         (queue.running, queue.served) = (queue.running + 1, self.started);
         queue.waiting.pop_front()

@@ -1,5 +1,7 @@
 //! Builds a node from its settings, checkpoints and log.
 
+mod spilling;
+
 use core::fmt;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -165,7 +167,10 @@ impl NodeRecovery {
             return Ok(());
         } else {
             self.manifest.entry(group).ok_or_else(|| bad(UNKNOWN_GROUP))?;
-            (!self.keeps_own_state(group)).then(|| StateLoader::new(group))
+            (!self.keeps_own_state(group)).then(|| match self.spilling(group) {
+                Some(spilling) => StateLoader::Data(Box::new(spilling.loader())),
+                None => StateLoader::new(group),
+            })
         };
         let holds_partition = group > CATALOG && loader.is_some();
         let (label, meta) = if holds_partition { Label::split(meta) } else { (None, meta) };
@@ -173,6 +178,10 @@ impl NodeRecovery {
         self.groups
             .insert(group, GroupRecovery { meta: Some(meta), loader, marks, ..GroupRecovery::default() });
         Ok(())
+    }
+
+    fn spilling(&self, group: GroupId) -> Option<spilling::Spilling> {
+        spilling::Spilling::of(group, &self.manifest, &self.described, &self.options)
     }
 
     fn keeps_own_state(&self, group: GroupId) -> bool {
@@ -186,7 +195,10 @@ impl NodeRecovery {
     pub fn checkpoint_chunk(&mut self, group: GroupId, chunk: Bytes) -> Result<(), StartError> {
         let result =
             if let Some(loader) = self.groups.get_mut(&group).and_then(|recovery| recovery.loader.as_mut()) {
-                loader.chunk(chunk)
+                loader.chunk(chunk).and_then(|()| match loader {
+                    StateLoader::Data(loader) => spilling::after_chunk(loader),
+                    StateLoader::Catalog(_) => Ok(()),
+                })
             } else if self.manifest.was_dropped(group) {
                 Ok(())
             } else if self.keeps_own_state(group)
@@ -255,6 +267,9 @@ impl NodeRecovery {
             return Err(bad(String::from("a mark cannot be decoded")));
         };
         let group = GroupId(label.group);
+        let spilling = self.spilling(group);
+        let after_entry =
+            |partition: &mut _| spilling.as_ref().map_or(Ok(()), |it| it.after_entry(partition));
         let Some(recovery) = self.groups.get_mut(&group) else { return Ok(()) };
         let marks = recovery.marks.as_mut().filter(|marks| marks.is_followed_by(label));
         let (Some(marks), Some(partition)) = (marks, &mut recovery.partition) else { return Ok(()) };
@@ -262,7 +277,7 @@ impl NodeRecovery {
             recovery.protocol.take().ok_or_else(|| bad(String::from("a mark follows no entry")))?;
         let adapter = protocol.finish(lsn).map_err(bad)?;
         let tail = adapter.tail().expect("a group with a partition has a log");
-        marks.recover(label, meta.clone(), tail, partition).map_err(bad)?;
+        marks.recover(label, meta.clone(), tail, partition, &after_entry).map_err(bad)?;
         drop(adapter);
         let mut records = core::mem::take(&mut recovery.records);
         records.drain(..records.partition_point(|(lsn, _)| *lsn < marks.protocol_lsn()));

@@ -185,6 +185,9 @@ plants! {
     (FeedExpiryUnrecorded, "feed-expiry-unrecorded", "feeds", "the removal of an expired key is not recorded"),
     (FullFilterLayerForgotten, "full-filter-layer-forgotten", "swarm", "a Bloom filter that has grown looks only in its newest layer"),
     (OutcomeInstalledBackwards, "outcome-installed-backwards", "swarm", "a leader installs the values of a batch of scripts in reverse order"),
+    (ChangedValueSpilled, "changed-value-spilled", "swarm", "a value is replaced by its copy on disk although it has changed since that was written"),
+    (StaleLoadInstalled, "stale-load-installed", "swarm", "a value from disk is installed although its key has changed since it was read"),
+    (CopyEndsBeforeLoad, "copy-ends-before-load", "swarm", "a relocation does not wait for the values that it is reading from disk"),
 }
 
 impl Bug {

@@ -56,6 +56,12 @@ impl FileDisk {
         Ok(Self { inner: Arc::new(Inner { folder, directory, _lock: None }) })
     }
 
+    /// Another handle that does not keep the directory locked, for threads that may outlive the node.
+    #[doc(hidden)]
+    pub fn without_lock(&self) -> Result<Self, StorageError> {
+        Self::open_unlocked(&self.inner.folder)
+    }
+
     /// The reason why the log is written through the page cache in this directory; `None` if direct I/O is
     /// available.
     #[must_use]

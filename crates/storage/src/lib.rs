@@ -69,6 +69,7 @@
 //! | `wal-<sequence>.log`, `spare-<number>.log` | log segments; files for future segments |
 //! | `checkpoint-<group>-<id>.snap` | a checkpoint |
 //! | `feed-<number>.seg` | changes that a feed's reader has yet to read |
+//! | `spill-<boot>-<number>.tmp` | cold values, which are deleted at each start |
 //!
 //! Numbers in names have 16 hexadecimal digits. The metadata files, except `lock`, consist of a magic number,
 //! version, length, checksum and contents.
@@ -150,6 +151,7 @@ mod replace;
 mod scan;
 mod segments;
 mod small;
+mod spill_files;
 mod wal;
 mod witness;
 
@@ -168,5 +170,7 @@ pub use rate::RateLimit;
 pub use real_file::RealFile;
 pub use recover::{Record, Recovered, RecoveryReport};
 pub use replace::Replacement;
+#[doc(hidden)]
+pub use spill_files::SpillFiles;
 pub use wal::{Wal, WalOptions};
 pub use witness::{Fence, GREETING_BYTES_MAX, PeerPosition, Saver, Witness};

@@ -72,6 +72,15 @@ impl Partition {
         self.store.exports.iter().any(|export| export.id == id)
     }
 
+    /// Whether the export's next page would be empty because it waits for values from disk.
+    #[doc(hidden)]
+    pub fn export_awaits_disk(&self, id: u64) -> bool {
+        self.store
+            .exports
+            .iter()
+            .any(|export| export.id == id && export.unsent.is_empty() && export.records.awaits_disk())
+    }
+
     /// The next page of the keys that `owns` accepts; `None` if the export is not open. The last page ends it.
     pub fn export_page(&mut self, id: u64, max_bytes: usize, owns: &dyn Fn(&[u8]) -> bool) -> Option<Page> {
         let store = &mut self.store;
@@ -79,7 +88,7 @@ impl Partition {
         let Export { records, token_segments, clock_offset_ms, unsent, keys, .. } =
             store.exports.iter_mut().find(|export| export.id == id)?;
         let mut work = unsent.len();
-        while work < max_bytes && !records.is_finished() {
+        while work < max_bytes && records.can_step() {
             records.step(&store.contents, &mut store.garbage, &mut |record, _| {
                 work += record.encoded_len();
                 if owns(record.key) {
@@ -90,6 +99,7 @@ impl Partition {
             });
         }
         while work < max_bytes
+            && records.is_finished()
             && let Some(segment) = token_segments.pop_front()
         {
             work += segment.len();

@@ -19,12 +19,14 @@ pub(crate) const ROWS: &[Spec] = &[
         "name [REPLICATION raft|chain|leader-follower|gossip] [PARTITIONING hash|range|ring] [PARTITIONS n] [REPLICAS n|auto] \
          [ACKS n] [READS level] [DURABILITY always|everysec|none] [DATABASE n] [MAXMEMORY size] [EVICTION policy] \
          [ATOMICITY global|partition] [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] [FEED size|off] [RATE n|off] \
+         [STORAGE memory|disk] \
          [HOME region] [REGIONS a,b] [SURVIVE zone|region] [READERS a,b] [MAXSTALENESS ms] [SPLIT point ...] [ADOPT] [DRYRUN]", &[], Node),
     row!(642 "keyspace|alter" -4, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",
         "Changes a keyspace's policy while it serves, or cancels such a change.",
         "name [REPLICATION raft|chain|leader-follower|gossip] [PARTITIONING hash|range|ring] [PARTITIONS n] [REPLICAS n|auto] \
          [ACKS n] [READS level] [DURABILITY always|everysec|none] [MAXMEMORY size] [EVICTION policy] \
          [ATOMICITY global|partition] [ORDER bytes|integer] [SPLITSIZE size] [SPLITLOAD n] [FEED size|off] [RATE n|off] \
+         [STORAGE memory|disk] \
          [HOME region|none] [REGIONS a,b|none] [SURVIVE zone|region|none] [READERS a,b|none] [MAXSTALENESS ms|none] \
          [SPLIT point ...] [DRYRUN] [CANCEL]", &[], Node),
     row!(643 "keyspace|drop" -3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in partitions",

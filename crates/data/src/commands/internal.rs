@@ -79,7 +79,8 @@ pub(crate) const ROWS: &[Spec] = &[
         .gossip(|_| Err(gossip::unsupported("once", reasons::CONDITIONAL)), Work::Whole),
     internal(ONCE_CALL, "entry-once-call", -4, Flags::WRITE, COUNT_2, Mutate(once::apply), CONSTANT)
         .gossip(|_| Err(gossip::unsupported("once", reasons::CONDITIONAL)), Work::Whole),
-    internal(ONCE_RECORD, "entry-once-record", -4, Flags::WRITE, COUNT_2, Mutate(once::apply_record), CONSTANT),
+    internal(ONCE_RECORD, "entry-once-record", -4, Flags::WRITE, COUNT_2, Mutate(once::apply_record), CONSTANT)
+        .ignoring_values(),
     internal(EXPIRE_REPLIES, "entry-expire-replies", 2, Flags::WRITE, NONE, Mutate(once::apply_expire_replies),
         Data(WORD, entries::expire_replies)),
     internal(KEEP_REPLY, "entry-keep-reply", 3, Flags::WRITE, NONE, Mutate(sequence::apply_reply), CONSTANT),

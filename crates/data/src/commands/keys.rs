@@ -23,52 +23,56 @@ const MAX_EXPIRED_COUNTED: usize = 65_536;
 pub(crate) const ROWS: &[Spec] = &[
     row!(40 "del" -2, Flags::WRITE, REST &["RM", "delete"], Generic "1.0.0" "O(N) in keys",
         "Deletes keys.", "key ...", &[MULTI, SUM], Mutate(del), Elements(KEY, cost::drops_keys))
-        .across(Across::ByPartition).gossip(gossip_keys::del, Work::Whole).gossip_differs(reasons::WRITES_SURVIVE),
+        .across(Across::ByPartition).gossip(gossip_keys::del, Work::Whole).gossip_differs(reasons::WRITES_SURVIVE)
+        .ignoring_values(),
     row!(41 "unlink" -2, WRITE_FAST, REST &["RM", "delete"], Generic "4.0.0" "O(N) in keys",
         "Deletes keys, like DEL.", "key ...", &[MULTI, SUM], Mutate(del), Elements(KEY, cost::drops_keys))
-        .across(Across::ByPartition).gossip(gossip_keys::del, Work::Whole).gossip_differs(reasons::WRITES_SURVIVE),
+        .across(Across::ByPartition).gossip(gossip_keys::del, Work::Whole).gossip_differs(reasons::WRITES_SURVIVE)
+        .ignoring_values(),
     row!(42 "exists" -2, READ_FAST, REST META, Generic "1.0.0" "O(N) in keys",
         "Counts which of the keys exist; one named twice counts twice.", "key ...", &[MULTI, SUM], Read(exists),
-        Cost::Arguments(KEY)).across(Across::ByPartition).gossip(gossip_keys::exists, Work::Named),
+        Cost::Arguments(KEY)).across(Across::ByPartition).gossip(gossip_keys::exists, Work::Named).ignoring_values(),
     row!(43 "touch" -2, READ_FAST, REST META, Generic "3.2.1" "O(N) in keys",
         "Marks keys as used and counts those that exist.", "key ...", &[MULTI, SUM], Read(touch),
-        Cost::Arguments(KEY)).counts_as_access().across(Across::ByPartition).gossip(gossip_keys::exists, Work::Named),
+        Cost::Arguments(KEY)).counts_as_access().across(Across::ByPartition).gossip(gossip_keys::exists, Work::Named)
+        .ignoring_values(),
     row!(44 "type" 2, READ_FAST, ONE META, Generic "1.0.0" "O(1)",
-        "Returns the type of a key's value.", "key", &[], Read(kind), CONSTANT).gossip(gossip_keys::kind, Work::Named),
+        "Returns the type of a key's value.", "key", &[], Read(kind), CONSTANT).gossip(gossip_keys::kind, Work::Named)
+        .ignoring_values(),
     row!(45 "expire" -3, WRITE_FAST, ONE CHANGE, Generic "1.0.0" "O(1)",
         "Sets when a key expires, in seconds from now.", "key seconds [NX | XX | GT | LT]", &[], Mutate(expire::expire),
         CONSTANT).options_from(3).gossip(|call| gossip_keys::expire(call, expire::Clock::SECONDS), Work::TimeToLive)
-        .gossip_differs(reasons::LATEST_DEADLINE),
+        .gossip_differs(reasons::LATEST_DEADLINE).ignoring_values(),
     row!(46 "pexpire" -3, WRITE_FAST, ONE CHANGE, Generic "2.6.0" "O(1)",
         "Sets when a key expires, in milliseconds from now.", "key milliseconds [NX | XX | GT | LT]",
         &[], Mutate(expire::pexpire), CONSTANT).options_from(3)
         .gossip(|call| gossip_keys::expire(call, expire::Clock::MILLISECONDS), Work::TimeToLive)
-        .gossip_differs(reasons::LATEST_DEADLINE),
+        .gossip_differs(reasons::LATEST_DEADLINE).ignoring_values(),
     row!(47 "expireat" -3, WRITE_FAST, ONE CHANGE, Generic "1.2.0" "O(1)",
         "Sets when a key expires, as a Unix time in seconds.", "key unix-time-seconds [NX | XX | GT | LT]",
         &[], Mutate(expire::expireat), CONSTANT).options_from(3)
         .gossip(|call| gossip_keys::expire(call, expire::Clock::UNIX_SECONDS), Work::Whole)
-        .gossip_differs(reasons::LATEST_DEADLINE),
+        .gossip_differs(reasons::LATEST_DEADLINE).ignoring_values(),
     row!(48 "pexpireat" -3, WRITE_FAST, ONE CHANGE, Generic "2.6.0" "O(1)",
         "Sets when a key expires, as a Unix time in milliseconds.", "key unix-time-milliseconds [NX | XX | GT | LT]",
         &[], Mutate(expire::pexpireat), CONSTANT).options_from(3)
         .gossip(|call| gossip_keys::expire(call, expire::Clock::UNIX_MILLISECONDS), Work::Whole)
-        .gossip_differs(reasons::LATEST_DEADLINE),
+        .gossip_differs(reasons::LATEST_DEADLINE).ignoring_values(),
     row!(49 "ttl" 2, READ_FAST, ONE LOOK, Generic "1.0.0" "O(1)",
         "Returns how many seconds a key has left.", "key", &[VARIES], Read(expire::ttl), CONSTANT)
-        .gossip(|call| gossip_keys::deadline(call, call.now_ms(), 1000), Work::Named),
+        .gossip(|call| gossip_keys::deadline(call, call.now_ms(), 1000), Work::Named).ignoring_values(),
     row!(50 "pttl" 2, READ_FAST, ONE LOOK, Generic "2.6.0" "O(1)",
         "Returns how many milliseconds a key has left.", "key", &[VARIES], Read(expire::pttl), CONSTANT)
-        .gossip(|call| gossip_keys::deadline(call, call.now_ms(), 1), Work::Named),
+        .gossip(|call| gossip_keys::deadline(call, call.now_ms(), 1), Work::Named).ignoring_values(),
     row!(51 "expiretime" 2, READ_FAST, ONE LOOK, Generic "7.0.0" "O(1)",
         "Returns when a key expires, as a Unix time in seconds.", "key", &[], Read(expire::expiretime), CONSTANT)
-        .gossip(|call| gossip_keys::deadline(call, 0, 1000), Work::Named),
+        .gossip(|call| gossip_keys::deadline(call, 0, 1000), Work::Named).ignoring_values(),
     row!(52 "pexpiretime" 2, READ_FAST, ONE LOOK, Generic "7.0.0" "O(1)",
         "Returns when a key expires, as a Unix time in milliseconds.", "key", &[], Read(expire::pexpiretime),
-        CONSTANT).gossip(|call| gossip_keys::deadline(call, 0, 1), Work::Named),
+        CONSTANT).gossip(|call| gossip_keys::deadline(call, 0, 1), Work::Named).ignoring_values(),
     row!(53 "persist" 2, WRITE_FAST, ONE CHANGE, Generic "2.2.0" "O(1)",
         "Removes a key's expiry.", "key", &[], Mutate(expire::persist), CONSTANT)
-        .gossip(gossip_keys::persist, Work::Named).gossip_differs(reasons::PERSIST_WINS),
+        .gossip(gossip_keys::persist, Work::Named).gossip_differs(reasons::PERSIST_WINS).ignoring_values(),
     row!(54 "dbsize" 1, READ_FAST.and(WHOLE), NONE &[], Server "1.0.0" "O(1)",
         "Counts all keys.", "", &[SHARDS, SUM], Read(dbsize), Data(WORD, dbsize_cost)).across(Across::Everywhere)
         .gossip(gossip_keys::dbsize, Work::KeyCount),
@@ -123,10 +127,10 @@ pub(crate) const ROWS: &[Spec] = &[
         .differs("Always 1."),
     row!(238 "object|idletime" 3, Flags::READONLY, SECOND META, Generic "2.2.3" "O(1)",
         "Returns the seconds since a key was used.", "key", &[VARIES], Read(object::idletime), CONSTANT)
-        .differs(LOCAL_ACCESSES),
+        .differs(LOCAL_ACCESSES).ignoring_values(),
     row!(239 "object|freq" 3, Flags::READONLY, SECOND META, Generic "4.0.0" "O(1)",
         "Returns a key's logarithmic access counter.", "key", &[VARIES], Read(object::freq), CONSTANT)
-        .differs(LOCAL_ACCESSES),
+        .differs(LOCAL_ACCESSES).ignoring_values(),
     row!(240 "object|help" 2, ALWAYS, NONE &[], Generic "6.2.0" "O(1)",
         "Lists the subcommands of OBJECT.", "", &[], Node),
     row!(241 "memory" -2, Flags::CONTAINER, NONE &[], Server "4.0.0" "as its subcommands",

@@ -29,7 +29,8 @@ pub(crate) const ROWS: &[Spec] = &[
         Data(TREE_WRITE, entries::transaction_records)),
     internal(EXPORT_KEY, "entry-export-key", 2, Flags::READONLY, ONE, Read(steps::read_export),
         Data(WORD, entries::export_key)),
-    internal(PUT_KEY, "entry-put-key", 4, Flags::WRITE, ONE, Mutate(steps::apply_put), Data(WORD, entries::put_key)),
+    internal(PUT_KEY, "entry-put-key", 4, Flags::WRITE, ONE, Mutate(steps::apply_put), Data(WORD, entries::put_key))
+        .ignoring_values(),
     internal(PUT_FIELDS, "entry-put-fields", 3, Flags::WRITE, ONE, Mutate(fields::apply_put_fields),
         Data(WORD, entries::put_fields)),
     internal(PROBE, "entry-probe", 3, Flags::WRITE, ONE, Mutate(steps::apply_probe), Data(KEY, entries::carrier)),

@@ -69,6 +69,23 @@ impl Tree {
         self.largest_bytes
     }
 
+    /// Copies the leaf at `rank` into new allocations, unless it is shared or large. Returns the rank after it, and the bytes copied.
+    pub(crate) fn reallocate_leaf(&mut self, rank: usize) -> Option<(usize, usize)> {
+        let (mut subtree, mut within) = (self.root.as_mut().filter(|root| rank < root.len)?, rank);
+        loop {
+            let (len, end) = (subtree.len, rank - within + subtree.len);
+            if matches!(Arc::get_mut(&mut subtree.node), Some(Node::Leaf(_)))
+                && subtree.bytes <= 128 * PAGE_BYTES
+            {
+                subtree.node = Arc::new(Node::clone(&subtree.node));
+                return Some((end, subtree.bytes));
+            }
+            let Some(Node::Branch(children)) = Arc::get_mut(&mut subtree.node) else { return Some((end, 0)) };
+            let (index, rest) = child_at(children, len, within);
+            (subtree, within) = (&mut children[index], rest);
+        }
+    }
+
     /// The packed size of the items before `rank`.
     pub(crate) fn bytes_before(&self, mut rank: usize) -> usize {
         let Some(mut subtree) = self.root.as_ref() else { return 0 };

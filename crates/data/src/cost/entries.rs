@@ -16,7 +16,7 @@ const MAX_DECODED_ARGUMENTS: usize = 20_000;
 /// Likewise for transaction records.
 const MAX_DECODED_RECORD_BYTES: f64 = 1024.0 * 1024.0;
 /// Entries carry each other only this deep.
-const MAX_DEPTH: usize = 8;
+pub(crate) const MAX_DEPTH: usize = 8;
 
 /// Bounds what the commands so far add to each key, as the time to traverse it. Nothing takes much longer to traverse
 /// than it took to write, except what [`Meter::share`] reports. Keys with equal hashes share a bound.
@@ -160,7 +160,7 @@ impl<'a> Sequence<'a> {
 
 impl Command {
     /// The indices of the arguments that are encoded commands, if it carries any.
-    fn carried(&self) -> Option<Range<usize>> {
+    pub(crate) fn carried(&self) -> Option<Range<usize>> {
         use crate::commands::{internal::*, txn::PROBE};
         let count = self.arguments().len();
         match self.id() {
@@ -186,37 +186,48 @@ pub(crate) fn once(meter: &Meter<'_>) -> Estimate {
 
 /// Two-phase commit records. A commit applies the operations that were prepared.
 pub(crate) fn transaction_records(meter: &Meter<'_>) -> Estimate {
-    let bytes = argument_bytes(meter.arguments);
     if transaction::staged::is_part(meter.arguments) {
         return Ok(KEY);
     }
-    if bytes > MAX_DECODED_RECORD_BYTES {
-        return Ok(bytes * LOADED_BYTE);
+    let mut sequence = Sequence::new(meter);
+    let is_decoded = visit_work(meter.store, meter.command, &mut |work, is_applied| match is_applied {
+        true => sequence.add_work(work),
+        false => sequence.total_ns += work.locks.len() as f64 * KEY,
+    });
+    Ok(if is_decoded { sequence.total_ns } else { argument_bytes(meter.arguments) * LOADED_BYTE })
+}
+
+/// Passes on the work that an entry of such records locks, unlocks or applies, and whether it applies it. Returns false if the entry is too
+/// large to be decoded for that.
+pub(crate) fn visit_work(store: &Store, entry: &Command, visit: &mut dyn FnMut(&Work, bool)) -> bool {
+    if transaction::staged::is_part(entry.arguments()) {
+        return true;
     }
-    let (mut sequence, mut prepared) = (Sequence::new(meter), Vec::new());
-    for record in transaction::records_of(meter.command) {
+    if argument_bytes(entry.arguments()) > MAX_DECODED_RECORD_BYTES {
+        return false;
+    }
+    let mut prepared = Vec::new();
+    for record in transaction::records_of(entry) {
         let transaction::Record::Participant(record) = record else { continue };
         match record.body {
             ParticipantBody::Prepare { attempt, work, .. } => {
-                sequence.total_ns += work.locks.len() as f64 * KEY;
+                visit(&work, false);
                 prepared.push((attempt.transaction, work));
             }
             // An early commit executes what is prepared.
             ParticipantBody::Once { attempt, work } => {
-                sequence.add_work(meter.store.transactions.prepared_work(attempt).unwrap_or(&work))
+                visit(store.transactions.prepared_work(attempt).unwrap_or(&work), true)
             }
             ParticipantBody::Finish { attempt, commit, .. } => {
                 let here = prepared.iter().find(|(id, _)| *id == attempt.transaction).map(|(_, work)| work);
-                match here.or_else(|| meter.store.transactions.prepared_work(attempt)) {
-                    Some(work) if commit => sequence.add_work(work),
-                    Some(work) => sequence.total_ns += work.locks.len() as f64 * KEY,
-                    None => {}
+                if let Some(work) = here.or_else(|| store.transactions.prepared_work(attempt)) {
+                    visit(work, commit);
                 }
             }
             _ => {}
         }
     }
-    Ok(sequence.total_ns)
+    true
 }
 
 /// Ending the `WATCH` registration with this id, if there is one.

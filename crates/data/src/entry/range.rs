@@ -84,7 +84,9 @@ pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
     let mut records = BytesMut::new();
     let mut next = if view.store.tokens.records > 0 { join(&[&TOKENS]) } else { join(&[]) };
     'page: for (position, _) in ordered.range(rank.max(leaving(view.store).start)..ordered.len()) {
-        let slot = view.store.find(key_at(position)).expect("the index names an entry");
+        let slot = &*view
+            .store
+            .read_through(view.store.find(key_at(position)).expect("the index names an entry"))?;
         loop {
             let before = records.len();
             let following = emit_record(slot, offset, &mut |record| record.encode(&mut records));

@@ -32,7 +32,11 @@ pub(crate) fn apply(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         store.record(|store, out| {
             let slots = store.contents.bucket(bucket).iter_from(0);
             for slot in slots.filter(|slot| store.scope.holds(slot.key())) {
-                describe_times(slot, store.clock_offset_ms, out);
+                if slot.first_field_deadline().is_none() {
+                    describe_times(slot, store.clock_offset_ms, out);
+                } else if let Ok(hash) = store.read_through(slot) {
+                    describe_times(&hash.expanded(), store.clock_offset_ms, out);
+                }
             }
         });
         if store.feed.changes.bytes.len() >= BUFFER_BYTES {

@@ -46,6 +46,13 @@ impl Partition {
         });
     }
 
+    /// Whether the scan's next page would be empty because it waits for values from disk.
+    #[doc(hidden)]
+    pub fn feed_scan_awaits_disk(&self, id: u64) -> bool {
+        let waits = |walk: &Walk| !walk.can_step() && !walk.cold.has_ready() && !walk.cold.is_empty();
+        self.store.feed.scans.iter().any(|scan| scan.id == id && scan.queue.is_empty() && waits(&scan.walk))
+    }
+
     /// The number of scans that have not ended.
     pub fn feed_scan_count(&self) -> usize {
         self.store.feed.scans.len()
@@ -70,16 +77,19 @@ impl Partition {
                     *progress = Progress::default();
                     queue.pop().into_iter().for_each(|slot| store.garbage.add_slot(slot));
                 }
-            } else if walk.is_finished() || visited >= VISITED_MAX {
+            } else if let Some((_, value)) = walk.cold.pop() {
+                queue.push(value);
+            } else if !walk.can_step() || visited >= VISITED_MAX {
                 break;
             } else {
                 walk.step(&store.contents, &mut store.garbage, &mut |slots| {
                     visited += slots.len();
                     queue.extend(slots.into_iter().filter(|slot| is_wanted(slot.key())).cloned());
                 });
+                queue.extract_if(.., |slot| slot.is_cold()).for_each(|stub| walk.cold.push(stub));
             }
         }
-        let is_last = queue.is_empty() && walk.is_finished();
+        let is_last = queue.is_empty() && walk.is_finished() && walk.cold.is_empty();
         if is_last {
             self.end_feed_scan(id);
         }

@@ -212,6 +212,23 @@ impl<'a> Write<'a> {
     /// Executes a read or a write. Entries, batches and scripts all come through here.
     #[inline]
     pub(crate) fn execute(&mut self, command: &Command) -> Value {
+        if self.store.has_cold() { self.load_and_execute(command) } else { self.execute_in_memory(command) }
+    }
+
+    #[inline(never)]
+    fn load_and_execute(&mut self, command: &Command) -> Value {
+        match self.store.load_for(command) {
+            Ok(stubs) => {
+                let reply = self.execute_in_memory(command);
+                self.store.unload(stubs);
+                reply
+            }
+            Err(failure) => ErrorReply::from(failure).into(),
+        }
+    }
+
+    #[inline(always)]
+    fn execute_in_memory(&mut self, command: &Command) -> Value {
         match command.spec().handler {
             Handler::Mutate(_) if !self.view().owns(command) => WRONG_PARTITION.into(),
             Handler::Mutate(handler) => {
@@ -332,14 +349,18 @@ impl<'a> Write<'a> {
                 let Some(Paged::Collection(collection)) = slot.paged_mut() else { return false };
                 change(collection);
                 exists = collection.exists();
-                collection.take_changed()
+                let changed = collection.take_changed();
+                slot.compact();
+                changed
             });
         } else {
             let mut collection = slot.map_or_else(|| Collection::new(kind), Slot::collection);
             change(&mut collection);
             (changed, exists) = (collection.take_changed(), collection.exists());
             if changed && exists {
-                let new = Slot::of_collection(key, collection).with_deadline(slot.and_then(Slot::deadline));
+                let mut new =
+                    Slot::of_collection(key, collection).with_deadline(slot.and_then(Slot::deadline));
+                new.compact();
                 self.store.replace_undescribed(at, key, Some(new));
             }
         }

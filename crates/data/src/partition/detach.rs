@@ -12,6 +12,16 @@ impl Partition {
     /// access times are recorded here. `None` unless the command is a read of at most 512 named keys and no others.
     #[doc(hidden)]
     pub fn detach(&self, wall_ms: u64, command: &Command) -> Option<Partition> {
+        self.detach_lazily(wall_ms, command).map(|build| build())
+    }
+
+    /// The same, but the returned function builds the partition. Until then, the copy takes little memory.
+    #[doc(hidden)]
+    pub fn detach_lazily(
+        &self,
+        wall_ms: u64,
+        command: &Command,
+    ) -> Option<impl FnOnce() -> Partition + Send + use<>> {
         let spec = command.spec();
         let reads_named_keys = matches!(spec.handler, Handler::Read(_)) && spec.has_keys();
         if !reads_named_keys
@@ -22,19 +32,25 @@ impl Partition {
             return None;
         }
         self.store.local.observe_time(wall_ms);
-        let (view, mut store) = (View { counted: true, ..self.read_view(wall_ms) }, self.store.empty_copy());
-        if view.owns(command) {
+        let (view, empty_copy) =
+            (View { counted: true, ..self.read_view(wall_ms) }, self.store.empty_copier());
+        let (is_owned, mut slots) = (view.owns(command), Vec::new());
+        if is_owned {
             for slot in command.keys().filter_map(|key| view.peek(key)) {
-                store.share_entry(slot);
+                slots.push(slot.clone());
                 if spec.is_access && !command.last_mark {
                     self.store.local.touch(slot, Some(slot));
                 }
             }
-        } else {
-            store.scope.slots = Some(0..0);
         }
         // The copy continues the random sequence, so this partition moves to another one.
         self.store.local.random.add(1);
-        Some(Partition::restored(store, self.applied_index, view.at_ms))
+        let (index, at_ms) = (self.applied_index, view.at_ms);
+        Some(move || {
+            let mut store = empty_copy();
+            slots.iter().for_each(|slot| store.share_entry(slot));
+            store.scope.slots = (!is_owned).then_some(0..0);
+            Partition::restored(store, index, at_ms)
+        })
     }
 }

@@ -97,7 +97,7 @@ impl Partition {
     /// The reply to an `SADD` whose members all exist at `wall_ms`; `None` for any other command.
     #[inline]
     pub fn reply_if_redundant(&self, command: &Command, wall_ms: u64) -> Option<Value> {
-        if command.spec().name != "sadd" {
+        if command.spec().name != "sadd" || self.needs_disk(command) {
             return None;
         }
         let view = self.view(wall_ms);
@@ -199,7 +199,7 @@ impl Partition {
         let store = &mut self.store;
         let Some((index, records)) = store.hashing.as_deref_mut() else { return };
         let mut done = 0;
-        while done < bytes && !records.is_finished() {
+        while done < bytes && records.can_step() {
             records.step(&store.contents, &mut store.garbage, &mut |record, _| done += record.encoded_len());
         }
         if records.is_finished() {

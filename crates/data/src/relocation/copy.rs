@@ -13,8 +13,10 @@ use super::transfer::{LARGE_BYTES, Transfer};
 use super::{CopyError, CopyStatus, Format, Selection, Selector};
 use crate::Partition;
 use crate::once::table::{self as tokens, Record as Token};
+use crate::spill::read_ahead::ReadAhead;
 use crate::store::garbage::Garbage;
 use crate::store::slot::{self, Slot};
+use crate::store::stub::Position;
 use crate::store::{BUCKETS, Location, PREFETCH, Store};
 
 /// The rank after the last location.
@@ -32,6 +34,8 @@ pub(crate) struct Copy {
     cursor: u64,
     /// Keys that the walk has passed, and whose values need a [`Transfer`].
     deferred: VecDeque<Bytes>,
+    /// Keys that are due, and whose values are on disk.
+    pub(crate) cold: ReadAhead,
     /// The segments of the token table at the end of the walk.
     segments: VecDeque<Bytes>,
     /// The tokens stored since then, encoded.
@@ -84,25 +88,32 @@ impl Copy {
             if self.unsent.is_some() {
                 out.resume(&mut self.unsent);
             } else if self.transfer.is_some() {
-                self.continue_transfer(&mut store.garbage, out)?;
+                self.continue_transfer(store, out)?;
             } else if let Some(key) = self.deferred.pop_front() {
-                self.send(store, &key, 0, out)?;
+                self.send(store, &key, 0, None, out)?;
+            } else if let Some((from, value)) = self.cold.pop() {
+                self.send(store, &value.key_bytes(), 0, Some((from, value)), out)?;
+            } else if self.cold.is_full() {
+                break;
             } else if (!self.is_first_pass || out.budget > reserved)
                 && let Some((key, weight)) = self.changes.pop()
             {
-                self.send(store, &key, weight, out)?;
+                self.send(store, &key, weight, None, out)?;
             } else if self.cursor < END {
                 self.walk(store, out)?;
             } else if let Some(segment) = self.segments.pop_front() {
                 out.spend(segment.len() / 4);
                 let moving = tokens::records(&segment).filter(|(_, token)| self.is_moving(store, token.key));
                 moving.for_each(|(_, token)| out.token(token));
+            } else if !self.cold.is_empty() && !Bug::CopyEndsBeforeLoad.is_planted() {
+                break;
             } else if self.is_first_pass {
                 self.is_first_pass = false;
             } else if !self.send_new_token(out) {
                 break;
             }
         }
+        self.cold.unpin();
         // Tokens get a share even if keys change faster than they are sent.
         out.budget = out.step_bytes / 4;
         while out.budget > 0 && !self.is_first_pass && self.unsent.is_none() && self.send_new_token(out) {}
@@ -136,7 +147,10 @@ impl Copy {
                 continue;
             }
             (self.keys, self.bytes) = (self.keys + 1, self.bytes + slot.payload_bytes());
-            if Transfer::is_needed(slot) || out.budget == 0 {
+            if slot.is_cold() {
+                self.cold.push(slot.clone());
+                out.spend(KEY_WORK / 4);
+            } else if Transfer::is_needed(slot) || out.budget == 0 {
                 self.deferred.push_back(slot.key_bytes());
             } else {
                 out.small_value(slot)?;
@@ -148,44 +162,64 @@ impl Copy {
         Ok(())
     }
 
-    /// Sends the key's present state, or begins to.
+    /// Sends the key's present state, or begins to. `loaded` is what the key had at some position on disk.
     fn send(
         &mut self,
         store: &mut Store,
         key: &[u8],
         weight: u64,
+        loaded: Option<(Position, Slot)>,
         out: &mut Output<'_>,
     ) -> Result<(), CopyError> {
         assert!(self.transfer.is_none(), "one value is sent at a time");
         assert!(self.unsent.is_none(), "nothing is emitted inside another record");
         let mut old = self.sent.remove(key);
-        let result = match store.find(key).filter(|slot| out.is_wanted(slot)) {
+        let current = store.find(key).filter(|slot| out.is_wanted(slot));
+        let loaded = loaded.zip(current).filter(|((from, _), stub)| stub.position() == Some(*from));
+        let loaded = loaded.map(|((_, value), stub)| value.in_place_of(stub));
+        let result = match loaded.as_ref().or(current) {
+            Some(stub) if stub.is_cold() => {
+                self.cold.push(stub.clone());
+                out.spend(KEY_WORK / 4);
+                Ok(())
+            }
             None => {
                 out.delete(key);
                 Ok(())
             }
             Some(slot) if !Transfer::is_needed(slot) => out.small_value(slot),
-            Some(slot) => Transfer::begin(&mut old, slot.clone(), out, &mut self.unsent).map(|transfer| {
-                (self.transfer, self.transfer_weight) = (Some(transfer), weight);
-            }),
+            Some(slot) => Transfer::begin(&mut old, slot.expanded().into_owned(), out, &mut self.unsent).map(
+                |transfer| {
+                    (self.transfer, self.transfer_weight) = (Some(transfer), weight);
+                },
+            ),
         };
         old.into_iter().for_each(|old| store.garbage.add_clone(old));
         result
     }
 
-    fn continue_transfer(&mut self, garbage: &mut Garbage, out: &mut Output<'_>) -> Result<(), CopyError> {
+    fn continue_transfer(&mut self, store: &mut Store, out: &mut Output<'_>) -> Result<(), CopyError> {
         let (Some(transfer), before) = (&mut self.transfer, out.budget) else { return Ok(()) };
         let has_more = transfer.step(out, &mut self.unsent)?;
         self.transfer_weight = self.transfer_weight.saturating_sub((before - out.budget) as u64);
         if let Some(transfer) = self.transfer.take_if(|_| !has_more) {
-            let value = transfer.finish(garbage);
+            let value = transfer.finish(&mut store.garbage);
             self.transfer_weight = 0;
+            if store.has_cold() && store.find(value.key()).is_none_or(Slot::is_cold) {
+                store.garbage.add_clone(value);
+                return Ok(());
+            }
             // Gossip writes each element separately, so a patch pays for any paged collection.
             if value.payload_bytes() > LARGE_BYTES || out.format == Format::Convergent {
                 self.sent.insert(value.key_bytes(), value);
             }
         }
         Ok(())
+    }
+
+    /// Gives up the version of a value that is leaving memory. Its next change is sent whole.
+    pub(crate) fn forget_sent(&mut self, key: &[u8], garbage: &mut Garbage) {
+        self.sent.remove(key).into_iter().for_each(|value| garbage.add_clone(value));
     }
 
     fn status(&self, unix_ms: u64) -> CopyStatus {
@@ -199,10 +233,12 @@ impl Copy {
             walked_permille: if self.is_first_pass { (self.cursor * 999 / END) as u32 } else { 1000 },
             backlog_bytes: self.changes.total_weight()
                 + self.new_token_bytes
+                + if self.is_first_pass { 0 } else { self.cold.bytes() }
                 + self.transfer_weight.max(unsent as u64),
             is_drained: !self.is_first_pass
                 && !is_sending
                 && self.changes.is_empty()
+                && (self.cold.is_empty() || Bug::CopyEndsBeforeLoad.is_planted())
                 && self.new_tokens.is_empty(),
             unix_ms,
         }
@@ -280,6 +316,7 @@ impl Partition {
             format,
             cursor: 0,
             deferred: VecDeque::new(),
+            cold: ReadAhead::default(),
             segments: VecDeque::new(),
             new_tokens: VecDeque::new(),
             new_token_bytes: 0,
@@ -292,6 +329,17 @@ impl Partition {
             keys: 0,
             bytes: 0,
         }));
+    }
+
+    /// Whether the copy can do nothing until values arrive from disk.
+    #[doc(hidden)]
+    pub fn copy_awaits_disk(&self) -> bool {
+        let is_idle =
+            |copy: &Copy| copy.transfer.is_none() && copy.unsent.is_none() && copy.deferred.is_empty();
+        self.store
+            .copy
+            .as_ref()
+            .is_some_and(|copy| is_idle(copy) && copy.cold.is_full() && !copy.cold.has_ready())
     }
 
     /// Ends the copy with this id, if there is one.

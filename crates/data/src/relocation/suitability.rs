@@ -51,7 +51,10 @@ fn may_have_large_element(slot: &Slot) -> bool {
 /// False if gossip can hold the entry. O(1); replicas may differ.
 #[inline]
 pub(crate) fn may_exceed_gossip(slot: &Slot) -> bool {
-    obstacle(slot).is_some() || may_have_large_element(slot)
+    slot.stub().map_or_else(
+        || obstacle(slot).is_some() || may_have_large_element(slot),
+        |stub| stub.may_exceed_gossip,
+    )
 }
 
 fn describe(key: &[u8], obstacle: &str) -> String {
@@ -82,6 +85,8 @@ pub(crate) fn read_check(view: &View<'_>, arguments: &Arguments) -> Reply {
         if !slot.is_visible(view.at_ms) || !is_moving(store, &selection, slot) {
             continue;
         }
+        let slot = store.read_through(slot)?;
+        let slot = &*slot.expanded();
         let is_too_large =
             || slot.collection().iter().any(|(field, value)| !fits(slot.key(), field.len() + value.len()));
         if let Some(obstacle) = obstacle(slot).or_else(|| is_too_large().then_some(TOO_LARGE)) {
@@ -107,7 +112,7 @@ fn estimate(store: &Store, selection: &Selection) -> [u64; 3] {
         sampled_bytes += size;
         if is_selected {
             let has_elements = matches!(slot.kind().commands().shape, Shape::Sequence | Shape::Named(_));
-            items += if has_elements { slot.collection().len() as u64 } else { 1 };
+            items += if has_elements { slot.item_count() as u64 } else { 1 };
             (keys, bytes) = (keys + 1, bytes + size);
         }
     }

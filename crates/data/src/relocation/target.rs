@@ -181,6 +181,9 @@ fn load(write: &mut Write<'_>, record: Record<'_>) -> Result<(), ErrorReply> {
     }
     let (at, offset_ms) = (store.locate(key), store.clock_offset_ms);
     let deadline = (record.number > 0).then(|| record.number.saturating_add(offset_ms));
+    if matches!(record.tag, SPLICE_ITEMS | SPLICE_INDEX | SPLICE_LIST | WRITE_TEXT) {
+        store.load_key(key)?;
+    }
     match record.tag {
         DELETE => _ = store.replace(at, key, None),
         SPLICE_ITEMS | SPLICE_INDEX => splice(store, at, record).ok_or(MISFIT)?,
@@ -214,7 +217,8 @@ fn splice(store: &mut Store, at: Location, record: Record<'_>) -> Option<()> {
     let (removed, items) = record.value.split_first_chunk()?;
     let (start, which) = (usize::try_from(record.number).ok()?, usize::from(record.tag == SPLICE_INDEX));
     let end = start.checked_add(u64::from_be_bytes(*removed).try_into().ok()?)?;
-    let Paged::Collection(collection) = store.contents.find(at, record.key)?.paged()? else { return None };
+    let slot = store.contents.find(at, record.key)?.expanded();
+    let Paged::Collection(collection) = slot.paged()? else { return None };
     let tree = collection.trees()?[which];
     packed::count(items).filter(|_| end <= tree.len())?;
     let shift_ms = if record.tag == SPLICE_INDEX { store.clock_offset_ms.cast_signed() } else { 0 };
@@ -232,6 +236,7 @@ fn splice(store: &mut Store, at: Location, record: Record<'_>) -> Option<()> {
         } else {
             packed::Reader(&items).zip(start..).for_each(|(item, rank)| tree.insert(rank, item));
         }
+        slot.compact();
         true
     });
     removed.into_iter().for_each(|tree| store.garbage.add_tree(tree));

@@ -69,7 +69,7 @@ fn can_patch(old: &Slot, new: &Slot, out: &Output<'_>) -> bool {
 impl Transfer {
     /// Whether the entry is too large, or may be, for [`Output::small_value`].
     pub(super) fn is_needed(slot: &Slot) -> bool {
-        slot.paged().is_some() || (slot.is_string() && slot.payload_bytes() > LARGE_BYTES)
+        slot.paged().is_some() || slot.is_stub() || (slot.is_string() && slot.payload_bytes() > LARGE_BYTES)
     }
 
     /// Emits the first record. Takes `old` if `new` is sent as a patch to it.

@@ -236,7 +236,7 @@ impl Engine {
         if !is_call(request) || !host.partition.serves(request) {
             self.budget.disarm();
             let fits = host.partition.effects_bytes() + request.encoded_len() <= max_bytes;
-            let is_long = !self.allowance.admits(|| host.partition.cost_ns(request));
+            let is_long = !self.allowance.admits(|| host.partition.inline_cost_ns(request));
             self.has_timed_out |= is_long;
             return (fits && !is_long).then(|| host.partition.evaluate(request));
         }

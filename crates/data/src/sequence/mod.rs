@@ -24,6 +24,7 @@ mod trailer;
 use bytes::Bytes;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
+pub(crate) use self::trailer::reads_of;
 pub use self::trailer::{CarriedReads, Sequence};
 use crate::commands::internal::{KEEP_READS, KEEP_REPLY, LOOK_UP};
 use crate::cost::Meter;
@@ -37,6 +38,8 @@ use crate::{Command, Partition, transaction};
 const READS_NS_MAX: f64 = 200_000.0;
 /// The estimated time to execute carried reads, by their encoded size.
 const READ_BYTE_NS: u64 = 10;
+/// A carried read is left out if it needs more than this from disk.
+const LOADED_BYTES_MAX: u64 = 64 << 10;
 
 const OVERTAKEN: ErrorReply = ErrorReply::fixed(
     "TRYAGAIN",
@@ -111,10 +114,16 @@ pub(crate) fn apply(write: &mut Write<'_>, seed: u64, command: &Command, sequenc
 }
 
 /// Executes the reads that a write carries, without counting them as accesses.
-fn keep_reads(write: &Write<'_>, stream: &mut table::Entry<'_>, sequence: &Sequence, reads: &Bytes) {
-    let (store, mut left_ns) = (&*write.store, READS_NS_MAX);
-    let (hits, misses) = (store.local.hits.get(), store.local.misses.get());
-    for (position, mut read) in trailer::reads_of(sequence, reads) {
+fn keep_reads(write: &mut Write<'_>, stream: &mut table::Entry<'_>, sequence: &Sequence, reads: &Bytes) {
+    let (hits, misses, mut left_ns) =
+        (write.store.local.hits.get(), write.store.local.misses.get(), READS_NS_MAX);
+    for (position, mut read) in reads_of(sequence, reads) {
+        if write.store.has_cold()
+            && (!is_worth_loading(write.store, &read) || write.store.load_for(&read).is_err())
+        {
+            continue;
+        }
+        let store = &*write.store;
         let (cost_ns, prepared) = (Meter::of_stored_reply(store, &read), &store.transactions.locks);
         // Other partitions may already show what a prepared transaction writes here.
         let is_locked =
@@ -126,8 +135,14 @@ fn keep_reads(write: &Write<'_>, stream: &mut table::Entry<'_>, sequence: &Seque
             stream.keep_read(position, &write.view().execute(&read));
         }
     }
-    store.local.hits.set(hits);
-    store.local.misses.set(misses);
+    write.store.local.hits.set(hits);
+    write.store.local.misses.set(misses);
+}
+
+/// Whether a carried read needs so little from disk that the entries after it may wait for that.
+pub(crate) fn is_worth_loading(store: &crate::store::Store, read: &Command) -> bool {
+    !read.reads_undeclared_keys()
+        && store.cold_values_of(read).map(|slot| slot.value_bytes()).sum::<u64>() <= LOADED_BYTES_MAX
 }
 
 /// Applies the reply of a request that was evaluated among scripts.

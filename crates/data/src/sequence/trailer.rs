@@ -115,7 +115,7 @@ impl CarriedReads {
 }
 
 /// The positions and commands of carried reads, up to the first that is malformed.
-pub(super) fn reads_of(sequence: &Sequence, reads: &Bytes) -> impl Iterator<Item = (u64, Command)> + use<> {
+pub(crate) fn reads_of(sequence: &Sequence, reads: &Bytes) -> impl Iterator<Item = (u64, Command)> + use<> {
     let (mut rest, write_position) = (reads.clone(), sequence.position());
     core::iter::from_fn(move || {
         let position = write_position.checked_sub(rest.try_get_u32_le().ok()?.into())?;

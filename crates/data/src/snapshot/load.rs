@@ -11,6 +11,7 @@ use super::{
     sections,
 };
 use crate::partition::{Limits, Partition};
+use crate::spill::{Arrivals, Spill, SpillArea, Spilled};
 use crate::store::Store;
 use crate::store::watches::Watches;
 
@@ -79,6 +80,7 @@ pub struct Loader {
     watches: Watches,
     /// The number of entries that were checked and dropped; `None` if entries are loaded.
     verified: Option<u64>,
+    arrivals: Option<Arrivals>,
 }
 
 impl Default for Loader {
@@ -98,6 +100,7 @@ impl Loader {
             has_failed: false,
             watches: Watches::default(),
             verified: None,
+            arrivals: None,
         }
     }
 
@@ -105,6 +108,27 @@ impl Loader {
     #[doc(hidden)]
     pub fn verifying() -> Loader {
         Loader { verified: Some(0), ..Loader::new() }
+    }
+
+    /// A loader that keeps about `kept_bytes` of values in memory, if its owner runs [`Loader::plan_spill`] between the chunks.
+    #[doc(hidden)]
+    pub fn spilling(area: SpillArea, kept_bytes: u64) -> Loader {
+        Loader { arrivals: Some(Arrivals::new(area, kept_bytes)), ..Loader::new() }
+    }
+
+    /// The values that should be written before the next chunk.
+    #[doc(hidden)]
+    pub fn plan_spill(&mut self) -> Option<Spill> {
+        let State::Entries { store, .. } = &mut self.state else { return None };
+        self.arrivals.as_mut()?.plan_spill(store)
+    }
+
+    /// Takes the result of that write. Returns what it has replaced, which may take long to free.
+    #[doc(hidden)]
+    pub fn finish_spill(&mut self, spilled: Spilled) -> Option<impl Send + use<>> {
+        let State::Entries { store, .. } = &mut self.state else { return None };
+        store.finish_spill(spilled);
+        Some(core::mem::take(&mut store.garbage)).filter(|garbage| !garbage.is_empty())
     }
 
     /// What state the snapshot has, once its first chunk is in.
@@ -201,6 +225,12 @@ impl Loader {
                 Some(_) => {
                     check_lengths(&self.rest, meta.limits)?;
                     let Some(record) = Record::parse(&self.rest) else { return Ok(()) };
+                    if let Some(arrivals) =
+                        self.arrivals.as_mut().filter(|_| record.tag != SECTION && !record.is_continuation())
+                    {
+                        store.allow_spills(&arrivals.area);
+                        arrivals.begin_entry(record.key, store);
+                    }
                     if record.tag == SECTION {
                         sections::load(store, &mut self.watches, record).ok_or(LoadError::Version)?;
                     } else if let Some(verified) = &mut self.verified {

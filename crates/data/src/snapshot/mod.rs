@@ -108,9 +108,7 @@ impl Snapshot {
         assert!(max_bytes >= MIN_CHUNK_BYTES, "a chunk has room for its header and some data");
         assert!(!self.is_finished(), "a finished snapshot is dropped");
         let max_data_bytes = max_bytes.min(MAX_CHUNK_BYTES) - CHUNK_HEADER_BYTES;
-        while self.unsent_bytes() < max_data_bytes && !self.ended {
-            self.encode_next(live, garbage);
-        }
+        assert!(self.fill(max_bytes, live, garbage), "the values on disk were read ahead");
         let length = max_data_bytes.min(self.unsent_bytes());
         let last = self.ended && length == self.unsent_bytes();
         let mut chunk = BytesMut::with_capacity(CHUNK_HEADER_BYTES + length);
@@ -133,6 +131,17 @@ impl Snapshot {
         chunk[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
         self.sequence = self.sequence.checked_add(1).expect("2^32 chunks are more than memory holds");
         chunk.freeze()
+    }
+
+    /// Encodes enough for a chunk. Returns false if it must wait for values from disk first.
+    pub(crate) fn fill(&mut self, max_bytes: usize, live: &Contents, garbage: &mut Garbage) -> bool {
+        while self.unsent_bytes() < max_bytes.min(MAX_CHUNK_BYTES) - CHUNK_HEADER_BYTES && !self.ended {
+            if self.records.awaits_disk() {
+                return false;
+            }
+            self.encode_next(live, garbage);
+        }
+        true
     }
 
     fn unsent_bytes(&self) -> usize {

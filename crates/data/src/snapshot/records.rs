@@ -112,7 +112,9 @@ impl<'a> Record<'a> {
         let Record { key, value, number, .. } = self;
         let at = store.locate(key);
         if self.is_continuation() {
-            return packed::count(value).is_some() && store.modify(at, key, |slot| self.append_items(slot));
+            return packed::count(value).is_some()
+                && store.load_key(key).is_ok()
+                && store.modify(at, key, |slot| self.append_items(slot));
         }
         let Some(slot) = self.to_slot() else { return false };
         let is_new = store.contents.find(at, key).is_none();
@@ -148,6 +150,7 @@ impl<'a> Record<'a> {
         if follows {
             tree.extend(packed::Reader(self.value), false);
         }
+        slot.compact();
         follows
     }
 }
@@ -164,6 +167,7 @@ fn index_tag(kind: Kind) -> u8 {
 
 /// Emits the record of an entry at `offset`, which starts at 0. Returns the offset of the next, if there is one.
 pub(crate) fn emit_record(slot: &Slot, offset: usize, emit: &mut dyn FnMut(Record<'_>)) -> Option<usize> {
+    let slot = &*slot.expanded();
     let (key, number, kind) = (slot.key(), slot.deadline().unwrap_or(0), slot.kind());
     let Some(Paged::Collection(collection)) = slot.paged() else {
         emit(Record { tag: whole_tag(slot), key, value: &slot.text().whole(), number });
@@ -214,7 +218,15 @@ pub(crate) struct Records {
 
 impl Records {
     pub(crate) fn is_finished(&self) -> bool {
-        self.walk.is_finished() && self.large.is_empty()
+        self.walk.is_finished() && self.large.is_empty() && self.walk.cold.is_empty()
+    }
+
+    pub(crate) fn can_step(&self) -> bool {
+        !self.large.is_empty() || self.walk.cold.has_ready() || self.walk.can_step()
+    }
+
+    pub(crate) fn awaits_disk(&self) -> bool {
+        !self.can_step() && !self.is_finished()
     }
 
     /// Emits one record of a large entry, or the small entries of one bucket. A large inline value also comes as
@@ -229,8 +241,13 @@ impl Records {
             self.hash_sum = self.hash_sum.wrapping_add(record.hash());
             emit(record, shared);
         };
-        if let Some((slot, offset)) = self.large.pop() {
-            let shared = || slot.paged().is_none().then(|| slot.value());
+        // The walk goes on before the values that are ready, so that the next ones are read while these are encoded.
+        let loaded = || (!self.walk.can_step()).then(|| Some((self.walk.cold.pop()?.1, 0))).flatten();
+        if let Some((mut slot, offset)) = self.large.pop().or_else(loaded) {
+            if slot.is_stub() {
+                slot = slot.expanded().into_owned();
+            }
+            let shared = || (slot.paged().is_none() && !slot.is_small()).then(|| slot.value());
             match emit_record(&slot, offset, &mut |record| emit(record, shared())) {
                 Some(next) => self.large.push((slot, next)),
                 None => {
@@ -240,9 +257,13 @@ impl Records {
             }
             return;
         }
+        let mut stubs = Vec::new();
         self.walk.step(live, garbage, &mut |slots| {
             for &slot in slots.chunks(PREFETCH).inspect(|slots| slot::prefetch(slots)).flatten() {
-                if slot.paged().is_some() || slot.payload_bytes() > SMALL_ENTRY_BYTES {
+                if slot.is_cold() {
+                    stubs.push(slot.clone());
+                } else if slot.paged().is_some() || slot.is_stub() || slot.payload_bytes() > SMALL_ENTRY_BYTES
+                {
                     self.large.push((slot.clone(), 0));
                 } else {
                     emit_record(slot, 0, &mut |record| emit(record, None));
@@ -250,5 +271,6 @@ impl Records {
                 }
             }
         });
+        stubs.into_iter().for_each(|stub| self.walk.cold.push(stub));
     }
 }

@@ -108,6 +108,12 @@ impl Bucket {
         self.slots[self.probe(tag)..].iter().filter(|slot| !slot.is_vacant())
     }
 
+    /// The same for changes that keep each entry's key.
+    pub(super) fn iter_mut_from(&mut self, tag: u32) -> impl Iterator<Item = &mut Slot> {
+        let start = self.probe(tag);
+        self.slots[start..].iter_mut().filter(|slot| !slot.is_vacant())
+    }
+
     /// Gives an empty table the size that it would have with `len` entries.
     pub(super) fn reserve(&mut self, len: usize) {
         let homes = len * 6 / 5 + 1;

@@ -4,6 +4,7 @@ use keypact_partitioning::range::KeyOrder;
 
 use super::bucket::Bucket;
 use super::deadlines::Deadlines;
+use super::residency::{Residency, SPILL_BYTES_MIN, spillable_bytes};
 use super::scope::{position, prefix_of};
 use super::slot::{Paged, Slot};
 use super::{BUCKETS, Location};
@@ -33,11 +34,12 @@ pub(crate) struct Contents {
     key_bytes: u64,
     large_element_bytes: u64,
     may_exceed_gossip: usize,
+    pub(crate) residency: Residency,
 }
 
 /// What one entry adds to [`Contents::memory_bytes`], apart from the ordered index.
 pub(crate) fn entry_bytes(slot: &Slot) -> u64 {
-    let deadlines = u64::from(slot.deadline().is_some()) + u64::from(slot.expiring_hash().is_some());
+    let deadlines = u64::from(slot.deadline().is_some()) + u64::from(slot.first_field_deadline().is_some());
     slot.payload_bytes() + ENTRY_BYTES + deadlines * DEADLINE_BYTES
 }
 
@@ -46,6 +48,7 @@ pub(crate) fn entry_bytes(slot: &Slot) -> u64 {
 fn large_element_bytes(slot: &Slot) -> u64 {
     let bytes = match slot.paged() {
         Some(Paged::Collection(collection)) => collection.largest_item_bytes(),
+        _ if slot.is_stub() => 0,
         _ => slot.text().len(),
     };
     if bytes < LARGE_ELEMENT_BYTES { 0 } else { bytes as u64 }
@@ -59,21 +62,30 @@ struct Contribution {
     may_exceed_gossip: bool,
     deadline: Option<u64>,
     field_deadline: Option<u64>,
+    spillable_bytes: u64,
 }
 
 impl Contribution {
+    /// Also adds a stub to `residency`, or removes it. Stubs are rare, so that is cheaper than returning their figures for every entry.
     #[inline(always)]
-    fn of(slot: &Slot) -> Contribution {
+    fn of(slot: &Slot, is_added: bool, residency: &mut Residency) -> Contribution {
         match slot.small_bytes() {
-            Some(payload_bytes) => {
-                Contribution { payload_bytes, deadline: slot.deadline(), ..Contribution::default() }
-            }
-            None => Contribution::of_large(slot),
+            Some((payload_bytes, spillable_bytes)) => Contribution {
+                payload_bytes,
+                spillable_bytes,
+                deadline: slot.deadline(),
+                ..Contribution::default()
+            },
+            None => Contribution::of_large(slot, is_added, residency),
         }
     }
 
-    fn of_large(slot: &Slot) -> Contribution {
+    fn of_large(slot: &Slot, is_added: bool, residency: &mut Residency) -> Contribution {
+        if slot.is_stub() {
+            residency.count_stub(slot, is_added);
+        }
         Contribution {
+            spillable_bytes: spillable_bytes(slot),
             payload_bytes: slot.payload_bytes(),
             large_element_bytes: large_element_bytes(slot),
             may_exceed_gossip: may_exceed_gossip(slot),
@@ -100,6 +112,7 @@ impl Default for Contents {
             key_bytes: 0,
             large_element_bytes: 0,
             may_exceed_gossip: 0,
+            residency: Residency::of([], SPILL_BYTES_MIN),
         }
     }
 }
@@ -172,7 +185,7 @@ impl Contents {
     }
 
     /// The same for the index of field deadlines.
-    pub(super) fn with_first_field_deadline(&self, deadline: u64, at: Location) -> &Slot {
+    pub(crate) fn with_first_field_deadline(&self, deadline: u64, at: Location) -> &Slot {
         let mut slots = self.bucket(at.bucket.into()).iter_from(at.tag);
         slots.find(|slot| slot.first_field_deadline() == Some(deadline)).expect("the index names an entry")
     }
@@ -238,9 +251,14 @@ impl Contents {
         let bucket = &mut self.buckets[usize::from(at.bucket)];
         let (exists, after, old) = match new {
             None => (false, Contribution::default(), Some(bucket.remove(at.tag, key)?)),
-            Some(slot) => (true, Contribution::of(&slot), bucket.insert(slot.with_tag(at.tag))),
+            Some(slot) => (
+                true,
+                Contribution::of(&slot, true, &mut self.residency),
+                bucket.insert(slot.with_tag(at.tag)),
+            ),
         };
-        self.account(at, &old.as_ref().map(Contribution::of).unwrap_or_default(), &after);
+        let before = old.as_ref().map(|old| Contribution::of(old, false, &mut self.residency));
+        self.account(at, &before.unwrap_or_default(), &after);
         if exists != old.is_some() {
             self.len = if exists { self.len + 1 } else { self.len - 1 };
             let key_bytes = key.len() as u64;
@@ -266,9 +284,9 @@ impl Contents {
         change: impl FnOnce(&mut Slot) -> T,
     ) -> Option<T> {
         let slot = self.buckets[usize::from(at.bucket)].find_mut(at.tag, key)?;
-        let before = Contribution::of(slot);
+        let before = Contribution::of(slot, false, &mut self.residency);
         let result = change(slot);
-        let after = Contribution::of(slot);
+        let after = Contribution::of(slot, true, &mut self.residency);
         self.account(at, &before, &after);
         Some(result)
     }
@@ -281,6 +299,7 @@ impl Contents {
             self.large_element_bytes + after.large_element_bytes - before.large_element_bytes;
         self.may_exceed_gossip = self.may_exceed_gossip + usize::from(after.may_exceed_gossip)
             - usize::from(before.may_exceed_gossip);
+        self.residency.replace_spillable(before.spillable_bytes, after.spillable_bytes);
         self.deadlines.replace(before.deadline, after.deadline, at);
         self.field_deadlines.replace(before.field_deadline, after.field_deadline, at);
     }
@@ -298,7 +317,7 @@ impl Contents {
             "no deadline is left over"
         );
         assert!(
-            slots().filter_map(Slot::expiring_hash).count() == self.field_deadlines.len(),
+            slots().filter_map(Slot::first_field_deadline).count() == self.field_deadlines.len(),
             "no field deadline is left over"
         );
         let sum = |size: fn(&Slot) -> u64| slots().map(size).sum::<u64>();
@@ -307,6 +326,10 @@ impl Contents {
         assert!(
             sum(|slot| may_exceed_gossip(slot).into()) == self.may_exceed_gossip as u64,
             "unsuitable entries are counted"
+        );
+        assert!(
+            Residency::of(slots(), self.residency.spill_bytes_min) == self.residency,
+            "the stubs and the spillable values are counted"
         );
         let prefixed = slots().filter_map(|slot| prefix_of(slot.key())).count();
         assert!(self.prefix_counts.iter().sum::<u64>() == prefixed as u64, "every prefix is counted");

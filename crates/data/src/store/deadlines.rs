@@ -58,7 +58,7 @@ impl Deadlines {
     }
 
     /// Earliest first.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, Location)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, Location)> {
         self.entries.keys().map(|&(deadline, rank)| (deadline, Location::of_rank(rank)))
     }
 

@@ -36,6 +36,7 @@ impl Store {
                     self.discard(at, &key);
                     1
                 }
+                true if self.load_key(&key).is_err() => return,
                 true => {
                     self.record_expiry(&key, |edit| {
                         edit.add_many(Operation::DeleteFields, edit.after.expired_fields(now_ms).take(limit))
@@ -56,7 +57,9 @@ impl Store {
                 break;
             }
             let slot = self.contents.with_first_field_deadline(deadline, at);
-            let hash = slot.expiring_hash().filter(|_| slot.is_visible(at_ms));
+            let hash = Some(slot)
+                .filter(|slot| slot.is_visible(at_ms) && !slot.is_cold())
+                .and_then(Slot::expiring_hash);
             count += hash.map_or(0, |hash| hash.expired_count(at_ms)).max(FIELDS_PER_KEY);
         }
         count.min(limit)
@@ -101,6 +104,7 @@ impl Store {
             let Some(Paged::Collection(hash)) = slot.paged_mut() else { return 0 };
             let count = remove(hash);
             hash.take_changed();
+            slot.compact();
             count
         });
         let (count, watches) = (removed.unwrap_or(0), core::mem::take(&mut self.watches));
@@ -123,7 +127,7 @@ impl Store {
             *self.journal.last_mut().map_or(&mut self.local.expired, |frame| &mut frame.tally.expired) += 1;
             self.notify(Class::Expired, "expired", old.key());
         } else {
-            self.report_expired_fields(old.key(), old.collection().len());
+            self.report_expired_fields(old.key(), old.item_count());
             self.notify(Class::Generic, "del", old.key());
         }
     }

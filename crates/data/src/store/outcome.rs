@@ -58,6 +58,10 @@ impl Store {
         }
         let (mut values, tally) = (Vec::with_capacity(count), self.evaluated_tally());
         self.undo_into(0, Some(&mut values));
+        // The file of a value on disk may be deleted before the entry is applied.
+        if self.spill.is_some() && values.iter().any(|(_, slot, _)| slot.is_cold()) {
+            return values.into_iter().for_each(|(_, slot, _)| self.garbage.add_slot(slot));
+        }
         let has_stream_reset = self.local.has_stream_reset;
         self.outcomes.push_back(Outcome { header, replies, values, tally, has_stream_reset });
     }

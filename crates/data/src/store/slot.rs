@@ -12,10 +12,13 @@
 //! ```text
 //! 0 to 5   the type of that number
 //! 6        any later type; its value is always paged, and the collection knows the type
-//! 7        reserved for a value that is not in memory, whose payload would state its type and position
+//! 7        the payload is a stub, which states the type
 //! ```
 
+mod forms;
+
 use core::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -31,6 +34,7 @@ const KIND_SHIFT: u32 = 7;
 const KIND_MASK: u32 = 7;
 /// The number of types that a slot names by itself. It is also the code for all others.
 pub(crate) const INLINE_KINDS: usize = 6;
+const STUB: usize = 7;
 const ACCESS_SHIFT: u32 = 10;
 pub(super) const ACCESS_BITS: u32 = 32 - ACCESS_SHIFT;
 /// The fixed allocations of a paged collection.
@@ -76,6 +80,11 @@ impl Clone for Slot {
     }
 }
 
+#[inline(always)]
+fn code_of(kind: Kind) -> usize {
+    (kind as usize).min(INLINE_KINDS)
+}
+
 /// The size of the optional parts before the key.
 #[inline]
 fn prefix_bytes(has_deadline: bool, has_long_key: bool) -> usize {
@@ -101,7 +110,7 @@ impl Slot {
     #[inline(always)]
     fn new(
         key: &[u8],
-        kind: Kind,
+        code: usize,
         parts: &[&[u8]],
         paged: Option<Arc<Paged>>,
         deadline: Option<u64>,
@@ -125,17 +134,16 @@ impl Slot {
             true => Payload::Small(data.into()),
             false => Payload::Large(Some(Arc::new(Large { data: data.into(), deadline_ms, paged }))),
         };
-        let code = (kind as u32).min(INLINE_KINDS as u32);
-        let meta = key_len.min(LONG_KEY) | deadline.map_or(0, |_| HAS_DEADLINE) | code << KIND_SHIFT;
+        let meta = key_len.min(LONG_KEY) | deadline.map_or(0, |_| HAS_DEADLINE) | (code as u32) << KIND_SHIFT;
         Slot { payload, tag: 0, meta: meta.into() }
     }
 
     pub(crate) fn inline(key: &[u8], kind: Kind, parts: &[&[u8]]) -> Slot {
-        Slot::new(key, kind, parts, None, None)
+        Slot::new(key, code_of(kind), parts, None, None)
     }
 
     pub(crate) fn of_string(key: &[u8], value: &[u8], deadline: Option<u64>) -> Slot {
-        Slot::new(key, Kind::String, &[value], None, deadline)
+        Slot::new(key, code_of(Kind::String), &[value], None, deadline)
     }
 
     pub(crate) fn of_paged(key: &[u8], value: Paged) -> Slot {
@@ -143,7 +151,7 @@ impl Slot {
             Paged::Text(_) => Kind::String,
             Paged::Collection(collection) => collection.kind(),
         };
-        Slot::new(key, kind, &[], Some(Arc::new(value)), None)
+        Slot::new(key, code_of(kind), &[], Some(Arc::new(value)), None)
     }
 
     pub(crate) fn of_collection(key: &[u8], collection: Collection<'_>) -> Slot {
@@ -156,10 +164,11 @@ impl Slot {
 
     /// The same value and deadline under another key. Pages are shared.
     pub(crate) fn renamed(&self, key: &[u8]) -> Slot {
+        assert!(!self.is_cold(), "a value on disk belongs to one key");
         Slot::new(
             key,
-            self.kind(),
-            &[self.inline_value()],
+            self.kind_code(),
+            &[self.parts().1],
             self.paged().cloned().map(Arc::new),
             self.deadline(),
         )
@@ -194,7 +203,7 @@ impl Slot {
     pub(crate) fn kind(&self) -> Kind {
         match self.kind_code() {
             code @ ..INLINE_KINDS => Kind::ALL[code],
-            _ => self.paged_kind(),
+            _ => self.indirect_kind(),
         }
     }
 
@@ -204,14 +213,17 @@ impl Slot {
     }
 
     #[cold]
-    fn paged_kind(&self) -> Kind {
+    fn indirect_kind(&self) -> Kind {
+        if let Some(stub) = self.stub() {
+            return stub.kind;
+        }
         let Some(Paged::Collection(collection)) = self.paged() else {
             panic!("a later type is always paged")
         };
         collection.kind()
     }
 
-    /// Whether the value is a string. Every other value is a collection.
+    /// Whether the value is a string in memory. Every other value in memory is a collection.
     #[inline]
     pub(crate) fn is_string(&self) -> bool {
         self.kind_code() == Kind::String as usize
@@ -241,9 +253,10 @@ impl Slot {
         Bytes::copy_from_slice(self.key())
     }
 
+    /// It is empty for a paged or compact value.
     #[inline]
     pub(crate) fn inline_value(&self) -> &[u8] {
-        self.parts().1
+        if self.is_stub() { &self.inline_image()[..0] } else { self.parts().1 }
     }
 
     /// The whole string. A large one is shared, unless it is paged.
@@ -267,8 +280,14 @@ impl Slot {
     pub(crate) fn collection(&self) -> Collection<'_> {
         match self.paged() {
             Some(Paged::Collection(collection)) => collection.clone(),
-            _ => Collection::packed(self.kind(), self.inline_value()),
+            _ if self.is_stub() => self.decode_compact(),
+            _ => Collection::packed(self.kind(), self.parts().1),
         }
+    }
+
+    /// The length of a collection, wherever it is.
+    pub(crate) fn item_count(&self) -> usize {
+        self.stub().map_or_else(|| self.collection().len(), |stub| stub.items as usize)
     }
 
     #[inline]
@@ -282,7 +301,11 @@ impl Slot {
         Some(Arc::make_mut(large))
     }
 
+    /// A compact value is expanded for this, and stays so until [`Slot::compact`].
     pub(crate) fn paged_mut(&mut self) -> Option<&mut Paged> {
+        if self.is_stub() {
+            *self = self.expanded().into_owned();
+        }
         self.large_mut()?.paged.as_mut().map(Arc::make_mut)
     }
 
@@ -342,7 +365,15 @@ impl Slot {
 
     /// The value, if it is a hash in which some field has a deadline.
     #[inline]
-    pub(crate) fn expiring_hash(&self) -> Option<&Collection<'static>> {
+    pub(crate) fn expiring_hash(&self) -> Option<Cow<'_, Collection<'static>>> {
+        match self.stub() {
+            Some(stub) => stub.first_field_deadline.map(|_| Cow::Owned(self.decode_compact())),
+            None => self.paged_expiring_hash().map(Cow::Borrowed),
+        }
+    }
+
+    #[inline]
+    fn paged_expiring_hash(&self) -> Option<&Collection<'static>> {
         match self.paged()? {
             Paged::Collection(hash) if hash.deadline_count() > 0 => Some(hash),
             _ => None,
@@ -351,13 +382,25 @@ impl Slot {
 
     #[inline]
     pub(crate) fn first_field_deadline(&self) -> Option<u64> {
-        self.expiring_hash()?.nth_deadline(0)
+        match self.stub() {
+            Some(stub) => stub.first_field_deadline,
+            None => self.paged_expiring_hash()?.nth_deadline(0),
+        }
+    }
+
+    /// When the last field expires, if all do.
+    #[inline]
+    fn last_field_deadline(&self) -> Option<u64> {
+        match self.stub() {
+            Some(stub) => stub.last_field_deadline,
+            None => self.paged_expiring_hash()?.last_field_deadline(),
+        }
     }
 
     /// When the key is gone: at its deadline, or when its last field expires.
     #[inline]
     pub(crate) fn end_ms(&self) -> Option<u64> {
-        match self.expiring_hash().and_then(Collection::last_field_deadline) {
+        match self.last_field_deadline() {
             None => self.deadline(),
             Some(last_ms) => Some(self.deadline().map_or(last_ms, |own_ms| own_ms.min(last_ms))),
         }
@@ -370,8 +413,19 @@ impl Slot {
 
     /// The first time after `at_ms` at which the key or one of its fields expires.
     pub(crate) fn deadline_after(&self, at_ms: u64) -> Option<u64> {
-        let of_field = self.expiring_hash().and_then(|hash| hash.deadline_after(at_ms));
-        of_field.into_iter().chain(self.deadline()).min().filter(|_| self.is_visible(at_ms))
+        self.field_deadline_after(at_ms)
+            .into_iter()
+            .chain(self.deadline())
+            .min()
+            .filter(|_| self.is_visible(at_ms))
+    }
+
+    /// The first time after `at_ms` at which a field expires. For a hash on disk that has an expired field, it is only a lower bound.
+    pub(crate) fn field_deadline_after(&self, at_ms: u64) -> Option<u64> {
+        match self.first_field_deadline()? {
+            first_ms if first_ms > at_ms || self.is_cold() => Some(first_ms.max(at_ms + 1)),
+            _ => self.expiring_hash()?.deadline_after(at_ms),
+        }
     }
 
     #[inline]
@@ -388,23 +442,31 @@ impl Slot {
         }
     }
 
-    /// [`Slot::payload_bytes`] of a small entry, without an access to its allocation.
+    /// [`Slot::payload_bytes`] and [`Slot::value_bytes`], if they are known without an access to the entry's allocation.
     #[inline]
-    pub(super) fn small_bytes(&self) -> Option<u64> {
+    pub(super) fn small_bytes(&self) -> Option<(u64, u64)> {
         let Payload::Small(data) = &self.payload else { return None };
         let meta = self.meta.load(Relaxed);
-        Some((data.len() - prefix_bytes(meta & HAS_DEADLINE != 0, meta & LONG_KEY == LONG_KEY)) as u64)
+        let bytes = (data.len() - prefix_bytes(meta & HAS_DEADLINE != 0, false)) as u64;
+        let is_plain = meta & LONG_KEY != LONG_KEY && (meta >> KIND_SHIFT & KIND_MASK) as usize != STUB;
+        is_plain.then(|| (bytes, bytes - u64::from(meta & LONG_KEY)))
     }
 
     /// The size of key and value; the same on all replicas.
     #[inline]
     pub(crate) fn payload_bytes(&self) -> u64 {
-        let value_bytes = match self.paged() {
-            None => self.inline_value().len(),
+        self.key().len() as u64 + self.value_bytes()
+    }
+
+    /// The size of the value, in whichever form it is kept.
+    #[inline]
+    pub(crate) fn value_bytes(&self) -> u64 {
+        let bytes = match self.paged() {
+            None => self.stub().map_or(self.parts().1.len(), |stub| stub.value_bytes as usize),
             Some(Paged::Text(text)) => Text::Paged(text).len(),
             Some(Paged::Collection(collection)) => PAGED_BYTES + collection.memory_bytes(),
         };
-        (self.key().len() + value_bytes) as u64
+        bytes as u64
     }
 }
 
@@ -425,7 +487,10 @@ mod tests {
                 slot.overwrite(value_len / 2, &value[value_len / 2..]);
                 slot.set_deadline(deadline);
                 assert_eq!((slot.parts(), slot.deadline()), ((&key[..], &value[..]), deadline));
-                assert_eq!(slot.small_bytes(), slot.is_small().then(|| slot.payload_bytes()));
+                assert_eq!(
+                    slot.small_bytes(),
+                    (slot.is_small() && key_len < 63).then_some((slot.payload_bytes(), value_len as u64))
+                );
                 assert!(slot.kind() == Kind::String && slot.access() == 77 && !slot.is_vacant());
                 assert_eq!((clone.value().to_vec(), clone.deadline()), before);
                 assert_eq!(reply, before.0);

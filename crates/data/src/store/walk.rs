@@ -11,6 +11,7 @@ use super::contents::Contents;
 use super::garbage::Garbage;
 use super::slot::Slot;
 use super::{BUCKETS, Location};
+use crate::spill::read_ahead::ReadAhead;
 use crate::values::Kind;
 
 /// The earliest state of each changed key: a slot, and whether the key existed.
@@ -49,6 +50,8 @@ pub(crate) struct Walk {
     saved: Vec<Saved>,
     /// The contents at the first flush since the walk began. Later writes do not concern it.
     flushed: Option<Arc<Contents>>,
+    /// The values on disk that the walk has passed, if its owner needs them.
+    pub(crate) cold: ReadAhead,
 }
 
 impl Walk {
@@ -90,6 +93,11 @@ impl Walk {
         if self.is_finished() {
             self.release(garbage);
         }
+    }
+
+    /// Whether its owner should take another step, and not wait for values from disk.
+    pub(crate) fn can_step(&self) -> bool {
+        !self.is_finished() && !self.cold.is_full()
     }
 
     /// Ends the walk and hands what it kept alive to `garbage`.

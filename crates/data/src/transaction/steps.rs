@@ -30,12 +30,15 @@ pub(super) fn export(key: &[u8]) -> Command {
 }
 
 pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
-    let Some(slot) = view.slot(argument(arguments, 1)) else { return Ok(Value::Null) };
+    view.slot(argument(arguments, 1)).map_or(Ok(Value::Null), |slot| export_value(view, slot))
+}
+
+pub(super) fn export_value(view: &View<'_>, slot: &Slot) -> Reply {
     let (mut out, mut next) = (BytesMut::new(), Some(0));
     out.put_u64(slot.deadline().map_or(0, |at| view.unix_ms(at).max(1)));
     // The receiver's clock may be behind, and must not bring expired fields back.
     let slot = match slot.expiring_hash() {
-        Some(hash) => Slot::of_collection(slot.key(), hash.clone().without_expired(view.at_ms)),
+        Some(hash) => Slot::of_collection(slot.key(), hash.into_owned().without_expired(view.at_ms)),
         None => slot.clone().with_deadline(None),
     };
     let offset_ms = view.store.clock_offset_ms.cast_signed();

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use keypact_coordination::two_phase_commit::{Lock, Mode};
 use keypact_resp::Value;
 
-use super::steps::{export, put};
+use super::steps::{export_value, put};
 use crate::containers::{packed, tail, u64_at};
 use crate::once::{self, Token};
 use crate::partition::{View, Write};
@@ -65,13 +65,15 @@ impl Trial {
             let Some(slot) = partition.store.find(key).filter(|slot| slot.is_visible(stamp_ms)) else {
                 continue;
             };
+            let expires_soon = slot.deadline_after(stamp_ms).is_some_and(|at_ms| at_ms <= soon_ms);
+            let Some(Ok(slot)) = expires_soon.then(|| partition.store.read_through(slot)) else { continue };
             let copy = if slot.end_ms().is_some_and(|end_ms| end_ms <= soon_ms)
                 && bytes + slot.payload_bytes() <= PRESERVED_BYTES_MAX
-                && let value @ Value::Bulk(_) = partition.read(stamp_ms, &export(key))
+                && let Ok(value) = export_value(&partition.view(stamp_ms), &slot)
             {
                 put(key, &value, "").to_bytes()
             } else if bytes < PRESERVED_BYTES_MAX
-                && let Some((copy, valid_until_ms)) = super::fields::preserve(slot, stamp_ms, soon_ms)
+                && let Some((copy, valid_until_ms)) = super::fields::preserve(&slot, stamp_ms, soon_ms)
             {
                 trial.valid_until_ms = trial.valid_until_ms.min(valid_until_ms);
                 copy.to_bytes()
@@ -157,6 +159,10 @@ impl Trial {
         }
         self.bytes += effects.encoded_len() + 8;
         self.rounds.push(effects);
+    }
+
+    pub(crate) fn rounds(&self) -> &[Command] {
+        &self.rounds
     }
 
     /// The size of the writes; 0 if there is nothing to log.

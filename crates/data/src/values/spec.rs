@@ -25,6 +25,8 @@ pub(crate) struct TypeSpec {
     /// The class of its keyspace events.
     pub(crate) events: Class,
     pub(crate) waiters: Waiters,
+    /// Whether its values may be written to disk. Blocked clients and clock rebases must need no more than a stub says.
+    pub(crate) may_spill: bool,
     pub(crate) layout: Layout,
     pub(crate) commands: Commands,
     pub(crate) description: Description,

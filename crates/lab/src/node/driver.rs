@@ -5,6 +5,7 @@
 mod feed_files;
 mod jobs;
 mod quotas;
+mod spill;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -29,6 +30,7 @@ use crate::node::workers::Workers;
 use feed_files::FeedDisk;
 use jobs::Alarm;
 use quotas::Quotas;
+use spill::Thread;
 
 /// The place of a connection's first push; later ones count up from it. A pushed error ends the connection.
 pub(crate) const PUSH: u64 = 1 << 63;
@@ -196,6 +198,7 @@ impl NodeDriver {
         context: Context,
     ) -> Result<NodeDriver, String> {
         disk.boot(&mut options);
+        options.spill_area = options.resident_value_bytes.map(|_| spill::area(seed));
         options.log_segment_bytes = wal.segment_bytes;
         let (node, world) = recover(options, wal, disk, seed, context.now_ns)?;
         let (connections, logins, quotas) = Default::default();
@@ -208,13 +211,13 @@ impl NodeDriver {
     }
 
     pub(crate) fn step(&mut self, event: Event, context: Context) {
-        self.node.step(event, context, &mut self.world);
+        Thread::Main.run(|| self.node.step(event, context, &mut self.world));
     }
 
     /// Offers a command to the short path first, as the server does.
     fn start_command(&mut self, session: SessionId, seq: u64, mut command: Command, context: Context) {
-        match self.node.read_now(session, &mut command, context) {
-            Some(reply) => self.world.reply(session, seq, reply.into_value()),
+        match Thread::Main.run(|| Some(self.node.read_now(session, &mut command, context)?.into_value())) {
+            Some(reply) => self.world.reply(session, seq, reply),
             None => self.step(Event::Command { session, seq, command }, context),
         }
     }

@@ -6,7 +6,7 @@ use core::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct JobId(pub(crate) u64);
 
-/// A computation that owns its inputs and does no I/O. It may run on any thread, at any later time.
+/// A computation that owns its inputs and uses no files but spill files. It may run on any thread, at any later time.
 pub struct Job {
     pub(crate) id: JobId,
     pub(crate) cost_ns: u64,

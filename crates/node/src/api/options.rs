@@ -88,6 +88,15 @@ pub struct NodeOptions {
     /// The disk space for changes that have left a feed's memory before a named reader has read them; 0 keeps none.
     #[doc(hidden)]
     pub feed_disk_bytes: u64,
+    /// The files for the cold values of disk keyspaces. Without them, all values stay in memory.
+    #[doc(hidden)]
+    pub spill_area: Option<keypact_data::internal::spill::SpillArea>,
+    /// Replaces the memory for those keyspaces' values, which is derived from the limits. It is for tests and simulations.
+    #[doc(hidden)]
+    pub resident_value_bytes: Option<u64>,
+    /// The size of the chunks of a partition's checkpoint. The simulator lowers it to give a few keys as many chunks as many would have.
+    #[doc(hidden)]
+    pub checkpoint_chunk_bytes: usize,
 }
 
 impl NodeOptions {
@@ -138,6 +147,9 @@ impl NodeOptions {
             background_cost_factor: 1,
             scan_lease_ns: 60_000_000_000,
             feed_disk_bytes: 0,
+            spill_area: None,
+            checkpoint_chunk_bytes: keypact_data::MAX_CHUNK_BYTES,
+            resident_value_bytes: None,
         }
     }
 

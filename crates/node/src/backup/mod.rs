@@ -168,6 +168,13 @@ impl Backups {
             {
                 cx.postpone(subject.group, Notice::Message { from, bytes: bytes.clone() })
             }
+            Some((Message::Ask(subject, message::Question::Read), _))
+                if cx
+                    .partition(subject.group)
+                    .is_some_and(|partition| partition.export_awaits_disk(subject.job)) =>
+            {
+                cx.postpone_until_read(subject.group, Notice::Message { from, bytes: bytes.clone() })
+            }
             Some((Message::Ask(subject, question), _)) => self.sources.ask(cx, from, subject, question),
             Some((Message::Answer(subject, answer), page)) => {
                 for (job, _) in self.jobs.values_mut() {

@@ -241,6 +241,10 @@ impl Sources {
             let page = lease.sources.get_mut(&group).and_then(|source| source.next_page(cx, subject));
             let Some(page) = page else { return lost.send(cx, from) };
             lease.page = (round, page);
+            if cx.partition(group).is_some_and(Partition::has_spill_area) {
+                // The replica's next flush reads ahead.
+                cx.activate(group);
+            }
         }
         let Page { ref bytes, keys, is_last, .. } = lease.page.1;
         Message::Answer(subject, Answer::Page { keys, is_last }).send_with(cx, from, bytes);

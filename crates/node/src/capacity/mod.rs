@@ -4,6 +4,7 @@
 //! limits.rs    usage against `maxmemory` and each keyspace's `MAXMEMORY`; when writes wait or are refused
 //! usage.rs     sizes and key ages of the partitions that other nodes lead
 //! copies.rs    the keys that exist twice while a keyspace changes
+//! spills.rs    the memory for the values of disk keyspaces
 //! disks.rs     which nodes have a full disk, and which groups continue without them
 //! ```
 //! Nothing here is durable or needed for safety. Reports between nodes are repeated, and expire when they stop.
@@ -11,6 +12,7 @@
 pub(crate) mod copies;
 pub(crate) mod disks;
 pub(crate) mod limits;
+pub(crate) mod spills;
 pub(crate) mod usage;
 
 use crate::Catalog;

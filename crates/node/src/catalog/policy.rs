@@ -23,6 +23,8 @@ pub(super) const PARTITION_ATOMICITY: u8 = 2;
 /// Flag: `EVICTION noeviction` was given, which overrides `maxmemory_policy`. Nodes without that setting keep the flag and ignore it,
 /// so it is stored at any cluster version.
 pub(super) const NEVER_EVICTS: u8 = 4;
+/// `STORAGE disk`, which needs cluster version 4.
+pub(super) const ON_DISK: u8 = 8;
 
 /// Declares an enum with a canonical name and optional aliases per variant. Variants are stored by position: only append.
 macro_rules! named_enum {
@@ -168,6 +170,16 @@ named_enum! {
 }
 
 named_enum! {
+    /// Where a keyspace's values are kept while it is served.
+    Storage {
+        /// All are in memory.
+        Memory = "memory",
+        /// The least recently used leave memory when that runs short.
+        Disk = "disk",
+    }
+}
+
+named_enum! {
     /// The largest failure that a keyspace's placement must withstand.
     Survive {
         /// The voters are in the zones of the home region, so writes stay local.
@@ -295,6 +307,16 @@ impl Policy {
         if self.has(PARTITION_ATOMICITY) { Atomicity::Partition } else { Atomicity::Global }
     }
 
+    /// Whether the option `STORAGE` is `disk`.
+    #[doc(hidden)]
+    pub fn is_on_disk(&self) -> bool {
+        self.has(ON_DISK)
+    }
+
+    pub(crate) fn storage(&self) -> Storage {
+        if self.is_on_disk() { Storage::Disk } else { Storage::Memory }
+    }
+
     /// The option `EVICTION`, if it was given.
     #[must_use]
     pub fn chosen_eviction(&self) -> Option<Eviction> {
@@ -343,6 +365,8 @@ impl Policy {
             "gossip cannot use range partitioning, because a split needs an agreed order of writes; \
              use hash or ring"
                 .to_owned()
+        } else if is_gossip && self.is_on_disk() {
+            "gossip cannot use STORAGE disk, because any message may merge into any value; use STORAGE memory, or another replication".to_owned()
         } else if is_gossip && self.feed_bytes() > 0 {
             "gossip cannot have a FEED, because its writes have no agreed order; use FEED off, or another replication"
                 .to_owned()
@@ -389,7 +413,9 @@ impl Policy {
     pub(crate) fn needs_copy_from(&self, current: &Policy) -> bool {
         let structure =
             |it: &Policy| (it.replication, it.partitioning, it.partitions, it.order, it.durability);
-        structure(self) != structure(current) || !self.split_points.is_empty()
+        // A copy is checked for whether it fits, and is cancelled if a node runs out of memory after all.
+        let returns_to_memory = current.is_on_disk() && !self.is_on_disk();
+        structure(self) != structure(current) || !self.split_points.is_empty() || returns_to_memory
     }
 
     /// How many of a partition's replicas must run for it to accept writes.

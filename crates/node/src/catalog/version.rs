@@ -165,6 +165,8 @@ features! {
     ScanLimits = 4,
     /// The files that retain feeds for named readers, and the messages with which a leader finds and fetches those of other nodes.
     FeedRetention = 4,
+    /// The option `STORAGE`, and the reports on where a keyspace's values are.
+    DiskStorage = 4,
 }
 
 impl Feature {

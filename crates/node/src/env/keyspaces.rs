@@ -60,6 +60,7 @@ impl Shared {
     pub(crate) fn configured_eviction(&self, keyspace: &KeyspaceDescriptor) -> Eviction {
         match keyspace.policy.replication {
             _ if keyspace.is_system() => Eviction::NoEviction,
+            _ if keyspace.policy.is_on_disk() => keyspace.policy.eviction,
             Replication::Gossip => keyspace.policy.eviction,
             _ => keyspace.policy.chosen_eviction().unwrap_or(self.options.maxmemory_policy),
         }

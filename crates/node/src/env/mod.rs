@@ -65,6 +65,7 @@ pub(crate) struct Shared {
     pub(crate) used_memory: u64,
     /// The part of it that limits do not count.
     pub(crate) second_copies: SecondCopies,
+    pub(crate) spills: crate::capacity::spills::Spills,
     pub(crate) limits: Limits,
     pub(crate) disks: Disks,
     pub(crate) completions: VecDeque<Completion>,
@@ -99,6 +100,7 @@ impl Shared {
             run: run::Run::default(),
             used_memory: 0,
             second_copies: SecondCopies::default(),
+            spills: Default::default(),
             limits: Limits::default(),
             disks: Disks::default(),
             completions: VecDeque::new(),
@@ -116,7 +118,12 @@ impl Shared {
     #[inline]
     pub(crate) fn counted_memory(&self) -> u64 {
         const EMPTY_NODE_BYTES: u64 = 64;
-        (self.used_memory - self.second_copies.bytes()).max(EMPTY_NODE_BYTES)
+        (self.used_memory - self.spills.spillable_bytes - self.second_copies.bytes()).max(EMPTY_NODE_BYTES)
+    }
+
+    /// The size of all replicas' data, in memory or on disk.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.used_memory + self.spills.cold_bytes
     }
 
     /// Sends a frame by the end of the turn.

@@ -18,6 +18,8 @@ pub(super) const OPEN_MAX: usize = 64;
 const LEASES_MAX: usize = 1_024;
 /// What a page counts as if all keys that it has visited were unwanted.
 const SKIPPED_BYTES: usize = 64 << 10;
+/// The pause before a page whose values are being read from disk.
+const DISK_WAIT_NS: u64 = 2_000_000;
 
 struct Part {
     start: Point,
@@ -112,7 +114,13 @@ impl Scans {
             } else {
                 page.changes.len()
             }));
-            if cx.partition(group).is_some_and(|partition| partition.has_discarded()) {
+            if cx.partition(group).is_some_and(|partition| partition.feed_scan_awaits_disk(scan)) {
+                *resume_ns = (*resume_ns).max(cx.now_ns() + DISK_WAIT_NS);
+            }
+            if cx
+                .partition(group)
+                .is_some_and(|partition| partition.has_discarded() || partition.has_spill_area())
+            {
                 cx.activate(group);
             }
         }

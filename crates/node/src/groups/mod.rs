@@ -139,7 +139,7 @@ impl Groups {
         slot.activations += 1;
         if slot.activations == 1 {
             self.active.push_back(group);
-            slot.replica.account.follow_budget(&mut slot.replica.core, &shared.memory);
+            slot.replica.account.follow_budget(&mut slot.replica.core, shared);
         }
         slot.replica.core.clocks.refresh(&shared.peers);
         Some(&mut slot.replica)
@@ -395,7 +395,7 @@ impl Groups {
         self.next_compaction_bytes = next_bytes;
         self.journal.compact(self.durable);
         // With a log shorter than the data, checkpoints would write more than twice as much as the log does.
-        let grown_bytes = env.shared.used_memory.min(env.shared.options.log_ceiling_bytes);
+        let grown_bytes = env.shared.stored_bytes().min(env.shared.options.log_ceiling_bytes);
         let is_over_limit = bytes >= env.shared.options.log_limit_bytes.max(grown_bytes);
         let small_bytes = SMALL_GROUP_BYTES.min(env.shared.options.log_segment_bytes as usize);
         let middle = Lsn(self.dropped_before.0.midpoint(self.durable.0));

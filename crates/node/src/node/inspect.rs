@@ -211,7 +211,8 @@ impl Node {
         const REPLY_BYTES_MAX: u64 = 512 << 20;
         let group = command.keys().next().and_then(|key| self.shared.catalog.resolve(database, key));
         let partition = group.and_then(|group| self.plane.groups.get(group)?.partition());
-        let cost_ns = partition.map_or(0, |partition| partition.cost_ns(command));
+        let cost_ns =
+            partition.map_or(0, |partition| partition.cost_ns(command) + partition.needs(command).bytes());
         (cost_ns * COPIED_BYTES_PER_NS).min(REPLY_BYTES_MAX) as usize
     }
 
@@ -244,7 +245,7 @@ impl Node {
     /// What `maxmemory` limits: [`Node::used_memory`] without the second copy of a keyspace that is changing, and never 0.
     #[must_use]
     pub fn counted_memory(&self) -> u64 {
-        self.shared.counted_memory()
+        self.shared.counted_memory() + self.shared.spills.spillable_bytes
     }
 
     /// The memory budget, and what the replicas use of it. O(1).

@@ -15,6 +15,7 @@ mod regions;
 mod relay;
 pub(crate) mod relocations;
 mod reports;
+pub(crate) mod residency;
 mod sessions;
 mod tenants;
 mod tracking;
@@ -180,7 +181,18 @@ impl Node {
 
     fn finish_job(&mut self, job: JobId, context: Context, io: &mut dyn NodeIo) {
         let env = &mut Env { shared: &mut self.shared, io, context };
+        // Whatever a job has produced may lack the value.
+        if let Some(failure) = env.shared.options.spill_area.as_ref().and_then(|area| area.failure()) {
+            env.shared
+                .fatal
+                .get_or_insert(format!("{failure}; nothing is lost, and a restart rebuilds the spill files"));
+            return;
+        }
         match env.shared.jobs.finish(job) {
+            (Owner::SpillFiles(group), output) => match self.plane.groups.activate(group, env.shared) {
+                Some(replica) => replica.on_spill_job_done(job, output, env),
+                None => env.shared.jobs.discard(output),
+            },
             (Owner::Nobody, _) => {}
             (Owner::Module(module, tag), output) => env.notify(module, Notice::JobDone { tag, output }),
             (Owner::Connection(session), output) => {

@@ -35,7 +35,11 @@ impl Replica {
             return state.is_working(now_ns);
         }
         let is_staging = self.scripts.is_staging_actively(now_ns);
-        (self.core.is_lent() || self.has_backlog() || is_staging || self.reads.is_working(now_ns))
+        (self.core.is_lent()
+            || self.has_backlog()
+            || is_staging
+            || self.reads.is_working(now_ns)
+            || self.misses.is_working(now_ns))
             && !self.core.partition.is_overdue(now_ns)
     }
 
@@ -84,6 +88,11 @@ impl Replica {
                         break;
                     }
                     entries::decode(delivery, &mut command).map_err(failed)?;
+                    if partition.has_cold_values()
+                        && !entries::needs(partition, delivery, command.as_ref()).is_empty()
+                    {
+                        break;
+                    }
                     let cost_ns = entries::cost_ns(partition, delivery, command.as_ref());
                     // However busy the turn is, a group may do a trivial amount of work.
                     spent_ns = spent_ns.saturating_add(cost_ns);
@@ -142,7 +151,7 @@ impl Replica {
             return;
         }
         if !self.core.partition.is_lent_to(job) {
-            return self.reads.on_job_done(job, output, &mut self.requests, env);
+            return self.reads.on_job_done(job, output, &mut self.core, &mut self.requests, env);
         }
         let group = self.core.group;
         let (loan, Results { own, listings, chunks }) = self.core.partition.take_back(group, output, env);

@@ -60,7 +60,7 @@ struct Checkpoint {
     catalog: CatalogWriter,
     /// Chunks that jobs have encoded.
     ahead: VecDeque<Encoded>,
-    /// The writer waits for a chunk that a job must encode.
+    /// The writer waits for a chunk that a job must encode, or whose values a job reads.
     is_awaited: bool,
     /// The writer waits for a chunk that the allowance for background work admits only at `resume_ns`.
     is_paused: bool,
@@ -97,9 +97,9 @@ impl Checkpoint {
     }
 }
 
-fn encode(partition: &mut Partition) -> Encoded {
+fn encode(partition: &mut Partition, chunk_bytes: usize) -> Encoded {
     let progress = partition.snapshot_progress().unwrap_or((1, 1));
-    (partition.next_chunk(CHUNK_BYTES), progress)
+    (partition.next_chunk(chunk_bytes), progress)
 }
 
 /// The estimated time of the longest step of encoding: a bucket, or a value of average size.
@@ -118,10 +118,13 @@ fn is_background(core: &Core, env: &Env<'_>) -> bool {
 }
 
 /// Encodes up to `count` chunks, in a job.
-pub(super) fn encode_ahead(partition: &mut Partition, count: usize) -> Vec<Encoded> {
+pub(super) fn encode_ahead(partition: &mut Partition, count: usize, chunk_bytes: usize) -> Vec<Encoded> {
     let mut chunks: Vec<Encoded> = Vec::new();
-    while chunks.len() < count && chunks.last().is_none_or(|(chunk, _)| chunk.is_some()) {
-        chunks.push(encode(partition));
+    while chunks.len() < count
+        && chunks.last().is_none_or(|(chunk, _)| chunk.is_some())
+        && partition.prepare_chunk(chunk_bytes)
+    {
+        chunks.push(encode(partition, chunk_bytes));
     }
     chunks
 }
@@ -295,7 +298,8 @@ impl Checkpoints {
     /// Starts a job only to encode chunks, if the writer waits and no other job has begun.
     pub(super) fn lend_if_awaited(&self, core: &mut Core, env: &mut Env<'_>) {
         if self.writing.as_ref().is_some_and(|checkpoint| checkpoint.is_awaited)
-            && let Some(partition) = core.partition.here()
+            && let Some(partition) =
+                core.partition.here().filter(|partition| !partition.snapshot_awaits_disk())
         {
             core.lend(Terms::new(Borrower::Checkpoint, step_ns(partition), self, env), env, |_| ());
         }
@@ -324,7 +328,13 @@ impl Checkpoints {
         let inline_ns = env.shared.options.inline_budget_ns / if yields { YIELDING_DIVISOR } else { 1 };
         let (chunk, progress) = match (checkpoint.ahead.pop_front(), &mut core.partition) {
             (Some(encoded), _) => encoded,
-            (None, Holding::Here(partition)) if step_ns(partition) <= inline_ns => encode(partition),
+            (None, Holding::Here(partition)) if step_ns(partition) <= inline_ns => {
+                let chunk_bytes = env.shared.options.checkpoint_chunk_bytes.min(CHUNK_BYTES);
+                if !partition.prepare_chunk(chunk_bytes) {
+                    return;
+                }
+                encode(partition, chunk_bytes)
+            }
             (None, Holding::Here(_) | Holding::Lent(_)) => {
                 return env.shared.budgets.yield_checkpoint(core.group, env.io);
             }

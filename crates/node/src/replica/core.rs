@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use keypact_coordination::raft::Raft;
 use keypact_crdt::clock::DotContext;
 use keypact_data::internal::sequence::{self, Obstacle};
+use keypact_data::internal::spill::Occupancy;
 use keypact_data::relocation::{CopyError, CopyStatus, Format, Selector};
 use keypact_data::transaction::{conflicts, locks_of};
 use keypact_data::{Command, Partition, Statistics};
@@ -256,6 +257,14 @@ impl Core {
         self.partition.memory_bytes().or_else(|| Some(self.adapter.own_state()?.bytes())).unwrap_or(0)
     }
 
+    /// How much of the data is in memory.
+    #[inline]
+    pub(crate) fn occupancy(&self) -> Occupancy {
+        self.partition
+            .occupancy()
+            .unwrap_or_else(|| Occupancy { resident_bytes: self.memory_bytes(), ..Occupancy::default() })
+    }
+
     /// The size of the records that the change feed retains.
     pub(crate) fn feed_bytes(&self) -> u64 {
         self.partition.feed_bytes().unwrap_or(0)
@@ -309,7 +318,7 @@ impl Core {
         }
     }
 
-    /// Makes one bounded step of a copy. Returns `None` while a job has the replica's state.
+    /// Makes one bounded step of a copy. Returns `None` while a job has the replica's state, or reads the next values.
     pub(crate) fn copy_step(
         &mut self,
         id: u64,
@@ -319,7 +328,12 @@ impl Core {
     ) -> Option<Result<CopyStatus, CopyError>> {
         match self.adapter.gossip_mut() {
             Some(gossip) => gossip.copy_step(id, max_bytes, now_ms, emit),
-            None => Some(self.partition.here_mut()?.copy_step(id, max_bytes, emit)),
+            None => Some(
+                self.partition
+                    .here_mut()
+                    .filter(|partition| !partition.copy_awaits_disk())?
+                    .copy_step(id, max_bytes, emit),
+            ),
         }
     }
 

@@ -47,6 +47,7 @@ impl Clearance {
         jobs: &mut Jobs,
     ) -> bool {
         !ownership.is_fenced(command)
+            && !partition.needs_disk(command)
             && jobs.admit_inline(partition.cost_ns(command))
             && !(self.has_unapplied_deadline && partition.read_meets_deadline(command, self.wall_ms))
     }

@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 
+use keypact_data::internal::spill::Needs;
 use keypact_data::{Command, Partition, Place, entry};
 use keypact_protocol::{Bug, Delivery, RequestId};
 use keypact_resp::Value;
@@ -67,6 +68,18 @@ pub(super) fn cost_ns(partition: &Partition, delivery: &Delivery, command: Optio
         + partition.expiry_cost_ns(delivery.stamp_ms, command)
 }
 
+/// The values on disk that the entry uses.
+pub(super) fn needs<'a>(
+    partition: &'a Partition,
+    delivery: &Delivery,
+    command: Option<&Command>,
+) -> Needs<'a> {
+    let mut needs = Needs::new(partition);
+    needs.add_expiry(delivery.stamp_ms);
+    command.into_iter().for_each(|command| needs.add(command));
+    needs
+}
+
 /// Decoding costs about this much, so a long entry is known to be long without it.
 #[inline]
 pub(super) fn decoding_ns(delivery: &Delivery) -> u64 {
@@ -96,7 +109,7 @@ pub(super) fn replay(partition: &mut Partition, delivery: &Delivery) -> Result<u
     }
     // The feed's files have most of them from before the restart.
     partition.limit_trimmed_segments();
-    Ok(cost_ns)
+    Ok(cost_ns + partition.take_blocked_ns())
 }
 
 /// Stops before an entry that cannot be decoded, unless that is the first.
@@ -109,8 +122,16 @@ fn apply_in_job(partition: &mut Partition, mut rest: VecDeque<Delivery>) -> Resu
             Err(reason) if rest.len() == count => return Err((delivery.index, reason)),
             Err(_) => break,
         }
+        // Its values are better read while the partition serves.
+        if rest.len() < count
+            && partition.has_cold_values()
+            && needs(partition, delivery, command.as_ref()).bytes() > 0
+        {
+            break;
+        }
         spent_ns = spent_ns.saturating_add(cost_ns(partition, delivery, command.as_ref()));
         let applied = apply(partition, delivery, command.as_ref());
+        spent_ns = spent_ns.saturating_add(partition.take_blocked_ns());
         results.extend(delivery.request.map(|id| (id, applied)));
         rest.pop_front();
     }

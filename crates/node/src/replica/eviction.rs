@@ -6,6 +6,7 @@
 
 use core::ops::ControlFlow;
 
+use keypact_data::internal::spill::Occupancy;
 use keypact_data::{Command, EvictionPolicy, transaction};
 use keypact_protocol::{GroupId, RequestId};
 
@@ -29,8 +30,11 @@ const STALLED_NS: u64 = 1_000 * MS;
 #[derive(Debug, Default)]
 pub(crate) struct Evictions {
     group: GroupId,
-    /// This replica's part of [`Shared::used_memory`].
+    /// The size of the data, which a keyspace's limit counts.
     accounted_bytes: u64,
+    /// This replica's part of the node's totals.
+    occupancy: Occupancy,
+    is_on_disk: bool,
     second_copy: Option<SecondCopy>,
     /// The keyspace whose usage includes `accounted_bytes`.
     counted_in: Option<KeyspaceId>,
@@ -54,6 +58,11 @@ pub(super) struct Plan {
     average_bytes: u64,
 }
 
+/// The memory that no spill can free.
+fn fixed_bytes(occupancy: Occupancy) -> u64 {
+    occupancy.resident_bytes - occupancy.spillable_bytes
+}
+
 impl Evictions {
     pub(super) fn new(group: GroupId) -> Evictions {
         Evictions { group, ..Evictions::default() }
@@ -62,10 +71,11 @@ impl Evictions {
     /// Follows the keyspace's limit and eviction policy.
     pub(super) fn follow_policy(&mut self, core: &mut Core, shared: &mut Shared) {
         shared.limits.request_recount();
-        let Evictions { accounted_bytes, second_copy, .. } = self;
-        shared.second_copies.account(*second_copy, *accounted_bytes, 0);
+        self.is_on_disk = shared.spills.groups.contains(&self.group);
+        let (bytes, second_copy) = (fixed_bytes(self.occupancy), &mut self.second_copy);
+        shared.second_copies.account(*second_copy, bytes, 0);
         *second_copy = SecondCopy::of(&shared.catalog, self.group);
-        shared.second_copies.account(*second_copy, 0, *accounted_bytes);
+        shared.second_copies.account(*second_copy, 0, bytes);
         let Some(keyspace) = shared.keyspace_of_group(self.group) else { return };
         self.limited = (keyspace.policy.max_memory > 0).then_some(keyspace.id);
         self.sample = None;
@@ -77,14 +87,38 @@ impl Evictions {
         core.partition.adjust(move |partition| partition.set_eviction_policy(policy));
     }
 
-    /// Records that the replica now uses this much memory.
-    pub(super) fn account(&mut self, bytes: u64, shared: &mut Shared) {
-        let before = core::mem::replace(&mut self.accounted_bytes, bytes);
-        if before != bytes {
-            shared.used_memory = shared.used_memory - before + bytes;
-            shared.second_copies.account(self.second_copy, before, bytes);
+    /// Records how much the replica holds now.
+    pub(super) fn account(&mut self, core: &Core, shared: &mut Shared) {
+        let mut occupancy = core.occupancy();
+        if !self.is_on_disk {
+            occupancy.spillable_bytes = 0;
+        }
+        self.replace_sizes(core.memory_bytes(), occupancy, shared);
+    }
+
+    /// Records that the replica is gone.
+    pub(super) fn release(&mut self, shared: &mut Shared) {
+        self.replace_sizes(0, Occupancy::default(), shared);
+    }
+
+    fn replace_sizes(&mut self, bytes: u64, new: Occupancy, shared: &mut Shared) {
+        let (before, old) = (
+            core::mem::replace(&mut self.accounted_bytes, bytes),
+            core::mem::replace(&mut self.occupancy, new),
+        );
+        if (before, old) != (bytes, new) {
+            shared.used_memory = shared.used_memory - old.resident_bytes + new.resident_bytes;
+            let spills = &mut shared.spills;
+            spills.spillable_bytes = spills.spillable_bytes - old.spillable_bytes + new.spillable_bytes;
+            spills.cold_bytes = spills.cold_bytes - old.cold_bytes + new.cold_bytes;
+            shared.second_copies.account(self.second_copy, fixed_bytes(old), fixed_bytes(new));
             shared.limits.account(self.counted_in, (before, bytes), shared.counted_memory());
         }
+    }
+
+    /// The values that could move to disk, as of the last flush.
+    pub(crate) fn spillable_bytes(&self) -> u64 {
+        self.occupancy.spillable_bytes
     }
 
     /// Makes changes of its size count towards this keyspace. Returns the size accounted so far.
@@ -197,7 +231,7 @@ impl Evictions {
         }
         if progress != Progress::Waiting {
             (self.owed_bytes, self.sample) = (0, None);
-            self.account(core.memory_bytes(), env.shared);
+            self.account(core, env.shared);
             // The next step belongs to a later turn.
             env.shared.limits.next_plan_ns = env.shared.limits.next_plan_ns.max(env.now_ns() + 1);
             env.shared.limits.request_plan();

@@ -85,14 +85,15 @@ impl Replica {
         self.requests.admits_write(origin)
     }
 
-    /// Whether a command can start as far as locks go. If not, its stream is resumed later. A job locks the whole partition.
+    /// Whether a command can start as far as locks and values on disk go. If not, its stream is resumed later. A job locks the whole
+    /// partition.
     #[inline]
     pub(crate) fn is_unlocked(
         &mut self,
         origin: Origin,
         command: &Command,
         freshness: Freshness,
-        env: &Env<'_>,
+        env: &mut Env<'_>,
     ) -> bool {
         self.locks.follow_leadership(&self.core);
         if self.scripts.is_staging()
@@ -103,6 +104,7 @@ impl Replica {
             return false;
         }
         !self.core.partition.waits_for_return(origin)
+            && (!self.residency.is_on_disk() || self.misses.admits(origin, command, &mut self.core, env))
             && self.locks.admits(origin, command, freshness, &self.core, &self.staleness, env)
     }
 
@@ -145,6 +147,7 @@ impl Replica {
             && !self.is_backpressured(env.shared)
             && !self.evictions.is_out_of_memory(env.shared)
             && !self.ownership.is_fenced(command)
+            && !self.core.partition().is_some_and(|partition| partition.needs_disk(command))
             && self.requests.admits_write(origin)
     }
 

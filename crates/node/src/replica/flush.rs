@@ -40,6 +40,10 @@ impl Replica {
         // Readers get all that was delivered above. Shipping trims their backlog, which the usage includes, so it comes before that.
         self.serve_readers(env);
         self.account.report(&mut self.core, &self.checkpoints, &self.snapshots, &self.shipping, env);
+        if self.residency.is_on_disk() {
+            self.misses.end_batch();
+            self.residency.flush(&mut self.core, env);
+        }
         // A job takes the partition away, and all phases above need it.
         self.start_job(env);
         has_proposed || has_resumed || self.scripts.has_due_work(&self.core, &self.reads, env)
@@ -113,7 +117,7 @@ impl Replica {
 
     /// Sets the timers that the state calls for, and proposes the most urgent maintenance entry. Returns whether it proposed one.
     fn maintain(&mut self, env: &mut Env<'_>) -> bool {
-        self.evictions.account(self.core.memory_bytes(), env.shared);
+        self.evictions.account(&self.core, env.shared);
         self.evictions.settle(&self.core, &self.requests, env.shared);
         let Some(partition) = self.core.partition() else { return self.evict_without_log(env) };
         assert!(self.reads.has_listings() == partition.is_listing(), "each listing has a client");
@@ -139,6 +143,7 @@ impl Replica {
         if self.has_backlog()
             && !self.core.is_lent()
             && !self.reads.lend_if_due(&mut self.core, &mut self.requests, &self.checkpoints, env)
+            && !self.misses.load_for_entries(&mut self.core, env)
             && !entries::lend(&mut self.core, &self.requests, &self.checkpoints, env)
         {
             // The last read was short after all.

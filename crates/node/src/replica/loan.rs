@@ -5,6 +5,7 @@
 //!
 //! Invariant: lending changes no result. It only delays.
 
+use keypact_data::internal::spill::Occupancy;
 use keypact_data::{ListingId, Partition, Statistics};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
@@ -76,6 +77,7 @@ pub(super) struct Summary {
     pub(super) applied_stamp_ms: u64,
     pub(super) clock_offset_ms: u64,
     pub(super) memory_bytes: u64,
+    pub(super) occupancy: Occupancy,
     pub(super) feed_bytes: u64,
     pub(super) statistics: Statistics,
     pub(super) finished_hash: Option<(u64, u64)>,
@@ -88,6 +90,7 @@ impl Summary {
             applied_stamp_ms: partition.applied_stamp_ms(),
             clock_offset_ms: partition.clock_offset_ms(),
             memory_bytes: partition.memory_bytes(),
+            occupancy: partition.occupancy(),
             feed_bytes: partition.feed_bytes(),
             statistics: partition.statistics(),
             finished_hash: partition.finished_hash(),
@@ -168,6 +171,11 @@ impl Holding {
         self.figure(Partition::memory_bytes, |summary| summary.memory_bytes)
     }
 
+    #[inline]
+    pub(super) fn occupancy(&self) -> Option<Occupancy> {
+        self.figure(Partition::occupancy, |summary| summary.occupancy)
+    }
+
     pub(super) fn feed_bytes(&self) -> Option<u64> {
         self.figure(Partition::feed_bytes, |summary| summary.feed_bytes)
     }
@@ -209,8 +217,9 @@ impl Holding {
     ) -> JobId {
         let mut partition = self.take().expect("only a partition that is here can be lent");
         let (summary, overdue_ns) = (Summary::of(&partition), overdue_ns(cost_ns, env));
+        let chunk_bytes = env.shared.options.checkpoint_chunk_bytes.min(crate::budgets::CHUNK_BYTES);
         let job = env.shared.jobs.submit(Owner::Replica(group), Lane::Loans(keyspace), cost_ns, move || {
-            let chunks = encode_ahead(&mut partition, chunk_count);
+            let chunks = encode_ahead(&mut partition, chunk_count, chunk_bytes);
             let listings = catch_up_on_background_work(&mut partition);
             let own = Output::of(work(&mut partition));
             (partition, Results { own, listings, chunks })

@@ -131,6 +131,7 @@ impl Marks {
         meta: Bytes,
         tail: &Tail,
         partition: &mut Partition,
+        after_entry: &dyn Fn(&mut Partition) -> Result<(), String>,
     ) -> Result<(), String> {
         let end = CheckpointMeta::decode(&meta).ok_or("a mark cannot be decoded")?.position;
         let slots = tail.slots_from(partition.applied_index() + 1);
@@ -141,6 +142,7 @@ impl Marks {
             let command = if header.kind == Kind::Command { entry.command() } else { Bytes::new() };
             let (index, stamp_ms, seed) = (header.index, header.stamp_ms, header.seed);
             let cost_ns = replay(partition, &Delivery { index, stamp_ms, seed, command, request: None })?;
+            after_entry(partition)?;
             self.recovered_cost_ns = self.recovered_cost_ns.wrapping_add(cost_ns);
             self.marked_bytes += entry.len_bytes() as u64;
         }

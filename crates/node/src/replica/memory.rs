@@ -43,11 +43,12 @@ pub(crate) struct Account {
 impl Account {
     /// Opens or closes the log for the coming batch. A leader's clients wait; a follower takes no entries, and gets them again.
     #[inline]
-    pub(crate) fn follow_budget(&mut self, core: &mut Core, memory: &Memory) {
-        let leads = core.leads();
+    pub(crate) fn follow_budget(&mut self, core: &mut Core, shared: &crate::env::Shared) {
+        let (leads, memory) = (core.leads(), &shared.memory);
         // A follower that falls behind may need a snapshot, so it waits longer, unless it must slow its chain for a peer.
         let may_wait = leads || self.catch_up_work > 0 || memory.is_nearly_full();
         let is_paced = (memory.holds_back(&self.usage, leads) && may_wait)
+            || (shared.spills.is_behind && shared.spills.groups.contains(&core.group))
             || self.pacer.holds_back(self.pacer_limit, core.view.log_bytes as u64, leads);
         if (core::mem::replace(&mut self.is_paced, is_paced) || is_paced)
             && let Some(tail) = core.adapter.tail_mut()
@@ -135,7 +136,7 @@ impl Account {
             return;
         }
         self.set_usage(self.measure(core, checkpoints, snapshots, shipping, env.now_ns()), env);
-        self.follow_budget(core, &env.shared.memory);
+        self.follow_budget(core, env.shared);
         if self.is_paced || self.catch_up_work > 0 {
             let key = TimerKey::Replica(core.group, ReplicaTimer::Background);
             env.shared.timers.set_no_later(key, env.context.now_ns + REVIEW_NS);

@@ -44,6 +44,7 @@ mod locks;
 mod maintenance;
 pub(crate) mod marks;
 mod memory;
+mod misses;
 pub(crate) mod monitor;
 mod origins;
 pub(crate) mod raft;
@@ -55,6 +56,7 @@ mod relocation;
 pub(crate) mod replay;
 mod reply_expiry;
 pub(crate) mod requests;
+mod residency;
 pub(crate) mod scripts;
 pub(crate) mod snapshots;
 mod storage;
@@ -163,6 +165,8 @@ pub(crate) struct Replica {
     reload: Option<Box<Reload>>,
     pub(crate) account: Account,
     pub(crate) evictions: Evictions,
+    pub(crate) residency: residency::Residency,
+    pub(crate) misses: misses::Misses,
     pub(crate) maintenance: Maintenance,
     shipping: Shipping,
     pub(crate) staleness: Staleness,
@@ -196,6 +200,8 @@ impl Replica {
             reload: None,
             account: Account::default(),
             evictions: Evictions::new(group),
+            residency: residency::Residency::default(),
+            misses: misses::Misses::default(),
             maintenance: Maintenance::default(),
             shipping: Shipping::default(),
             staleness: Staleness::default(),
@@ -206,6 +212,7 @@ impl Replica {
 
     /// Follows the catalog's descriptor and policy.
     pub(crate) fn reconfigure(&mut self, env: &mut Env<'_>) {
+        self.residency.follow_policy(&self.core, env.shared);
         self.evictions.follow_policy(&mut self.core, env.shared);
         self.ownership.follow_relocations(&self.core, env.shared);
         let catalog = &env.shared.catalog;
@@ -241,7 +248,9 @@ impl Replica {
         self.core.partition.resume_waiters(group, env);
         self.ownership.resume_waiters(group, env);
         self.account.set_usage(Usage::default(), env);
-        self.evictions.account(0, env.shared);
+        self.evictions.release(env.shared);
+        self.residency.stop(group, env);
+        self.misses.stop(group, env);
         for timer in [Protocol, Adapter, Expiry, Background, Loan, Waiters, Hold, Readers] {
             env.shared.timers.cancel(TimerKey::Replica(group, timer));
         }

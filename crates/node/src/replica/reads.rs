@@ -7,11 +7,13 @@
 //! |---|---|---|
 //! | short | `GET` | at once |
 //! | long, of a few values | `SMEMBERS` of a large set | in a job, on clones of the values |
+//! | of values on disk | `GET` of a cold key | in a job, which reads them and works on clones |
 //! | a listing of many keys | `KEYS` | in slices between other work |
 //! | any other | | in a job that borrows the partition |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use keypact_data::internal::spill::Loaded;
 use keypact_data::{Command, ListingId, entry, is_listing};
 use keypact_protocol::{Bug, Context, RequestId};
 use keypact_resp::Value;
@@ -20,6 +22,7 @@ use super::Core;
 use super::checkpoint::Checkpoints;
 use super::direct::Clearance;
 use super::loan::{Borrower, Terms, overdue_ns};
+use super::misses::MissTally;
 use super::readers::staleness::Staleness;
 use super::relocation::Ownership;
 use super::requests::{Ending, Origin, Read, Requests, Ticket};
@@ -31,6 +34,8 @@ use crate::wire::Token;
 
 /// How often a read goes through the protocol although it need not, so that a group that is only read keeps its lease.
 const KEEP_AWAKE_NS: u64 = 100 * MS;
+/// A read that needs more from disk may also compute for long, so it counts as a worker.
+const MISS_BYTES_MAX: u64 = 1 << 20;
 
 /// What a read must see.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,6 +75,14 @@ pub(crate) struct Reads {
     running: BTreeMap<JobId, (Ticket, u64)>,
     /// When the last job ended, plus the time that the next may take.
     overdue_ns: u64,
+    pub(crate) misses: MissTally,
+}
+
+/// The result of a read on clones.
+struct Detached {
+    ending: Ending,
+    /// The values that it has read from disk, and when it began.
+    loaded: Option<(Loaded, u64)>,
 }
 
 pub(super) fn ending_of(command: Command, value: Value) -> Ending {
@@ -234,19 +247,27 @@ impl Reads {
                 None => requests.complete(ticket, Ending::Overloaded, env),
             };
         }
-        let cost_ns = partition.cost_ns(&command);
-        if env.shared.jobs.admit_inline(cost_ns) {
+        let (cost_ns, needs_disk) = (partition.cost_ns(&command), partition.needs_disk(&command));
+        if !needs_disk && env.shared.jobs.admit_inline(cost_ns) {
             env.shared.counters.reads_answered += 1;
             let value = partition.read(wall_ms, &command);
             return requests.complete(ticket, ending_of(command, value), env);
         }
-        let Some(clones) = partition.detach(wall_ms, &command) else {
+        // The load comes first, so that its values have the access times from before this read.
+        let load = needs_disk.then(|| partition.needs(&command).into_load());
+        let Some(clones) = partition.detach_lazily(wall_ms, &command) else {
             return self.due.push_back((ticket, command));
         };
-        let (owner, lane) = (Owner::Replica(core.group), Lane::Reads(core.keyspace()));
-        let job = env.shared.jobs.submit(owner, lane, cost_ns, move || {
-            let value = clones.read(wall_ms, &command);
-            ending_of(command, value)
+        let is_miss = cost_ns < MS && load.as_ref().is_some_and(|load| load.bytes() <= MISS_BYTES_MAX);
+        let lane = if is_miss { Lane::Misses } else { Lane::Reads(core.keyspace()) };
+        let (cost_ns, now_ns) = (cost_ns + load.as_ref().map_or(0, |load| load.cost_ns()), env.now_ns());
+        let job = env.shared.jobs.submit(Owner::Replica(core.group), lane, cost_ns, move || {
+            let loaded = load.map(|load| (load.run(), now_ns));
+            let value = match &loaded {
+                Some((loaded, _)) => clones().read_with(loaded, wall_ms, &command),
+                None => clones().read(wall_ms, &command),
+            };
+            Detached { ending: ending_of(command, value), loaded }
         });
         self.running.insert(job, (ticket, overdue_ns(cost_ns, env)));
     }
@@ -270,7 +291,7 @@ impl Reads {
         let cost_ns = core.partition().map_or(0, |partition| partition.cost_ns(&command));
         let terms = Terms::new(Borrower::Read(ticket), cost_ns, checkpoints, env);
         let job = core.lend(terms, env, move |partition| {
-            let value = partition.read(wall_ms, &command);
+            let value = partition.load_and_read(wall_ms, &command);
             ending_of(command, value)
         });
         self.running.insert(job, (ticket, 0));
@@ -294,13 +315,21 @@ impl Reads {
         &mut self,
         job: JobId,
         output: Output,
+        core: &mut Core,
         requests: &mut Requests,
         env: &mut Env<'_>,
     ) {
-        match self.running.remove(&job) {
-            Some((ticket, _)) => self.end(ticket, output.take(), requests, env),
-            None => env.shared.jobs.discard(output),
+        let Some((ticket, _)) = self.running.remove(&job) else { return env.shared.jobs.discard(output) };
+        let Detached { ending, loaded } = output.take();
+        if let Some((loaded, began_ns)) = loaded {
+            self.misses.record(began_ns, env);
+            let idle_ms = env.shared.spills.admitted_idle_ms();
+            match core.partition.here_mut().filter(|_| !env.shared.spills.is_behind) {
+                Some(partition) => partition.install_recent(loaded, idle_ms),
+                None => env.shared.jobs.discard(loaded),
+            }
         }
+        self.end(ticket, ending, requests, env);
     }
 
     fn end(&mut self, ticket: Ticket, ending: Ending, requests: &mut Requests, env: &mut Env<'_>) {

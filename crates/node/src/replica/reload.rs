@@ -8,10 +8,12 @@ use bytes::Bytes;
 use keypact_data::{Loader, Partition};
 use keypact_protocol::SnapshotChunk;
 
-use super::Core;
 use super::adapter::View;
 use super::monitor::Monitor;
+use super::{Core, residency};
+use crate::api::job::JobId;
 use crate::env::Env;
+use crate::jobs::Output;
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::units::MS;
 
@@ -28,6 +30,8 @@ pub(super) struct Reload {
     next_chunk: u32,
     failures: u32,
     retry_ns: Option<u64>,
+    /// The job that writes loaded values to a spill file. The next chunk is read after it.
+    spill: Option<JobId>,
 }
 
 impl Reload {
@@ -36,7 +40,14 @@ impl Reload {
         withdraw_service(core);
         env.shared.memory.reloads += 1;
         env.io.checkpoint_read(core.group, core.node, 0);
-        Reload { meta, loader: Loader::new(), next_chunk: 0, failures: 0, retry_ns: None }
+        Reload {
+            meta,
+            loader: residency::loader(core, env.shared),
+            spill: None,
+            next_chunk: 0,
+            failures: 0,
+            retry_ns: None,
+        }
     }
 
     /// Takes a chunk, or `None` for a failed read. After the last chunk, it returns the partition and the snapshot's metadata.
@@ -58,21 +69,36 @@ impl Reload {
             return Ok(None);
         };
         // This may be the answer to a read of the group's previous replica.
-        if chunk.meta != self.meta || chunk.chunk != self.next_chunk {
+        if chunk.meta != self.meta || chunk.chunk != self.next_chunk || self.spill.is_some() {
             return Ok(None);
         }
         (self.next_chunk, self.failures) = (chunk.chunk + 1, 0);
         monitor.note_progress();
-        if !chunk.last {
+        let may_spill = env.shared.spills.groups.contains(&core.group);
+        if !chunk.last && !may_spill {
             env.io.checkpoint_read(core.group, core.node, self.next_chunk);
         }
         placeholder.reclaim(FREE_ENTRIES);
         self.loader.chunk(chunk.bytes).map_err(|error| error.to_string())?;
         if !chunk.last {
+            self.spill = residency::spill_loaded(&mut self.loader, core.group, env);
+            if may_spill && self.spill.is_none() {
+                env.io.checkpoint_read(core.group, core.node, self.next_chunk);
+            }
             return Ok(None);
         }
         let partition = core::mem::take(&mut self.loader).finish().map_err(|error| error.to_string())?;
         Ok(Some((Box::new(partition), chunk.meta)))
+    }
+
+    pub(super) fn has_job(&self, job: JobId) -> bool {
+        self.spill == Some(job)
+    }
+
+    pub(super) fn on_spilled(&mut self, output: Output, core: &Core, env: &mut Env<'_>) {
+        self.spill = None;
+        residency::on_loaded_spilled(&mut self.loader, output, core.group, env);
+        env.io.checkpoint_read(core.group, core.node, self.next_chunk);
     }
 
     /// Repeats a failed read if that is due.

@@ -10,11 +10,12 @@ use bytes::Bytes;
 use keypact_data::{Loader, Partition};
 use keypact_protocol::{GroupId, SnapshotChunk};
 
-use super::Core;
 use super::checkpoint::Checkpoints;
+use super::{Core, residency};
+use crate::api::job::JobId;
 use crate::catalog::CatalogLoader;
 use crate::env::Env;
-use crate::jobs::Jobs;
+use crate::jobs::{Jobs, Output};
 use crate::memory::Usage;
 use crate::{CATALOG, Catalog};
 
@@ -67,6 +68,8 @@ struct Install {
     next_chunk: u32,
     /// The chunk that is being written to disk.
     writing: Option<u32>,
+    /// The job that writes decoded values to a spill file. The next chunk waits for it too.
+    spill: Option<JobId>,
     old: OldData,
 }
 
@@ -120,18 +123,19 @@ impl Snapshots {
     /// Decodes a chunk before it is written, so that a bad snapshot never becomes a checkpoint.
     fn decode(
         &mut self,
-        group: GroupId,
+        core: &Core,
         chunk: &SnapshotChunk,
         old: OldData,
-        jobs: &mut Jobs,
+        env: &mut Env<'_>,
     ) -> Result<(), String> {
         if chunk.chunk == 0 {
-            self.abandon_install(jobs);
+            self.abandon_install(&mut env.shared.jobs);
             if self.abandoned_writes > ABANDONED_WRITES_MAX {
                 return Err(String::from("the disk has not finished earlier writes"));
             }
             let loader = Some(match old.is_kept {
-                true => StateLoader::new(group),
+                _ if core.group == CATALOG => StateLoader::new(CATALOG),
+                true => StateLoader::Data(Box::new(residency::loader(core, env.shared))),
                 false => StateLoader::Data(Box::new(Loader::verifying())),
             });
             self.install = Some(Install {
@@ -140,6 +144,7 @@ impl Snapshots {
                 loaded: None,
                 next_chunk: 0,
                 writing: None,
+                spill: None,
                 old,
             });
         }
@@ -151,7 +156,21 @@ impl Snapshots {
         install.loaded = install.loader.take_if(|_| chunk.last).map(StateLoader::finish).transpose()?;
         install.next_chunk += 1;
         install.writing = Some(chunk.chunk);
+        if let Some(StateLoader::Data(loader)) = &mut install.loader {
+            install.spill = residency::spill_loaded(loader, core.group, env);
+        }
         Ok(())
+    }
+
+    pub(super) fn has_job(&self, job: JobId) -> bool {
+        self.install.as_ref().is_some_and(|install| install.spill == Some(job))
+    }
+
+    pub(super) fn on_spilled(&mut self, output: Output, group: GroupId, env: &mut Env<'_>) {
+        if let Some(Install { loader: Some(StateLoader::Data(loader)), spill, .. }) = &mut self.install {
+            *spill = None;
+            residency::on_loaded_spilled(loader, output, group, env);
+        }
     }
 
     pub(crate) fn is_installing(&self) -> bool {
@@ -175,9 +194,12 @@ impl Snapshots {
         if checkpoints.is_writing() {
             return Err(String::from("a checkpoint is being written"));
         }
-        let bytes = core.checkpoint_bytes();
+        let occupancy = core.occupancy();
+        let spilled_bytes =
+            if env.shared.spills.groups.contains(&core.group) { occupancy.spillable_bytes } else { 0 };
+        let bytes = occupancy.resident_bytes - spilled_bytes + core.feed_bytes();
         let old = OldData { bytes, is_kept: bytes == 0 || env.shared.memory.may_duplicate(bytes) };
-        self.decode(core.group, &chunk, old, &mut env.shared.jobs)?;
+        self.decode(core, &chunk, old, env)?;
         if chunk.last {
             checkpoints.marks.forget_checkpoint();
         }
@@ -192,7 +214,7 @@ impl Snapshots {
 
     #[inline]
     pub(super) fn has_written(&self) -> bool {
-        !self.written.is_empty()
+        !self.written.is_empty() && self.install.as_ref().is_none_or(|install| install.spill.is_none())
     }
 
     /// Takes the first of those completions. Returns the chunk and its number, unless it belongs to an abandoned snapshot.

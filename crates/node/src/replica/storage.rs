@@ -63,6 +63,28 @@ impl Replica {
         }
     }
 
+    /// Takes the result of a read or write of spill files, and continues what has waited for it.
+    pub(crate) fn on_spill_job_done(
+        &mut self,
+        job: crate::api::job::JobId,
+        output: crate::jobs::Output,
+        env: &mut Env<'_>,
+    ) {
+        if self.misses.has_job(job) {
+            self.misses.on_job_done(job, output, &mut self.core, env);
+            self.advance(env);
+        } else if self.snapshots.has_job(job) {
+            self.snapshots.on_spilled(output, self.core.group, env);
+            self.continue_install(env);
+        } else if let Some(reload) = self.reload.as_mut().filter(|reload| reload.has_job(job)) {
+            reload.on_spilled(output, &self.core, env);
+        } else if self.residency.on_job_done(job, output, &mut self.core, env) {
+            self.checkpoints.take_encoded(Vec::new(), &mut self.core, env);
+        }
+        // The node decides on the next spill before this replica's flush.
+        self.evictions.account(&self.core, env.shared);
+    }
+
     pub(super) fn on_storage_request(&mut self, request: StorageRequest, env: &mut Env<'_>) {
         match request {
             StorageRequest::DropLogBefore(lsn) => self.checkpoints.marks.release_log_before(lsn, env),

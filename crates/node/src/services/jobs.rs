@@ -51,6 +51,23 @@ impl Services<'_> {
         replica.core.partition.postpone(self.module, notice);
     }
 
+    /// Has a notice delivered again once a walk that waits for the disk may have received values.
+    pub(crate) fn postpone_until_read(&mut self, group: GroupId, notice: Notice) {
+        let replica =
+            self.plane.groups.activate(group, self.env.shared).expect("the caller has seen its partition");
+        replica.residency.postpone(self.module, notice);
+    }
+
+    /// Brings values of a local partition into memory, and returns the load's number. [`Notice::Returned`] follows its end.
+    pub(crate) fn load(&mut self, group: GroupId, load: keypact_data::internal::spill::Load) -> u64 {
+        let replica = self.plane.groups.get_mut(group).expect("the caller has seen its partition");
+        replica.misses.load_for_module(load, &mut replica.core, &mut self.env)
+    }
+
+    pub(crate) fn is_loading(&self, group: GroupId, load: u64) -> bool {
+        self.plane.groups.get(group).is_some_and(|replica| replica.misses.is_loading(load))
+    }
+
     /// Runs `work` with a partition that is here, on a worker. Its result comes as [`Notice::JobDone`], unless the replica is dropped.
     pub(crate) fn lend<T: Send + 'static>(
         &mut self,

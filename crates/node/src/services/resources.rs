@@ -9,7 +9,7 @@ use crate::{Eviction, capacity};
 
 #[derive(Clone, Copy)]
 pub(crate) struct Resources {
-    /// The memory of the local data, without the copies that a switch has made redundant.
+    /// The memory of the local data, without the copies that a switch has made redundant and the values that can move to disk.
     pub(crate) lasting_bytes: u64,
     /// The most data that this node can hold.
     pub(crate) data_limit_bytes: u64,
@@ -21,7 +21,9 @@ impl Services<'_> {
     pub(crate) fn resources(&self) -> Resources {
         let shared = &*self.env.shared;
         Resources {
-            lasting_bytes: shared.used_memory - shared.second_copies.redundant_bytes,
+            lasting_bytes: shared.used_memory
+                - shared.spills.spillable_bytes
+                - shared.second_copies.redundant_bytes,
             data_limit_bytes: shared.memory.budget().data,
             disk_headroom_bytes: shared.disks.headroom_bytes,
         }

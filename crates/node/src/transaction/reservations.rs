@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use keypact_coordination::two_phase_commit::{Lock, Mode, TransactionId, Work};
 use keypact_data::Command;
+use keypact_data::internal::spill::Needs;
 use keypact_data::internal::{STAGED_BYTES_MAX, Staging};
 use keypact_data::transaction::{Trial, partition_lock, token_lock};
 use keypact_protocol::{Bug, GroupId, NodeId};
@@ -46,6 +47,8 @@ struct Reservation {
     spent_ns: u64,
     /// Its scripts, while a job runs them.
     scripts: Option<RunId>,
+    /// The load of the values on disk that its next round needs.
+    load: Option<u64>,
     owes_response: bool,
     idle_ticks: u32,
     excused_ticks: u32,
@@ -57,6 +60,17 @@ impl Reservation {
         if let Some(run) = self.scripts {
             cx.interpreters_mut().kill(run);
         }
+    }
+
+    /// The values on disk that its next round uses.
+    fn needs<'a>(&self, partition: &'a keypact_data::Partition) -> Needs<'a> {
+        let mut needs = Needs::new(partition);
+        self.commands.iter().for_each(|command| needs.add(command));
+        self.trial.iter().for_each(|trial| needs.add_trial(trial));
+        if let Some(claim) = self.claim.as_ref().filter(|_| self.id.attempt >= TOLERANT_ATTEMPT) {
+            claim.keys.iter().for_each(|lock| needs.add_if_expiring(&lock.key));
+        }
+        needs
     }
 
     /// An error ends the reservation.
@@ -194,6 +208,7 @@ impl Reservations {
             commands,
             spent_ns: 0,
             scripts: None,
+            load: None,
             owes_response: true,
             idle_ticks: 0,
             excused_ticks: 0,
@@ -222,21 +237,34 @@ impl Reservations {
         }
     }
 
+    /// Takes the first due round that does not wait for values from disk.
+    fn pop_loaded(&mut self, cx: &Services<'_>) -> Option<TransactionId> {
+        let load = |owner| self.by_owner.get(owner)?.load.filter(|load| cx.is_loading(self.group, *load));
+        self.to_evaluate.remove(self.to_evaluate.iter().position(|owner| load(owner).is_none())?)
+    }
+
     /// Evaluates the rounds that are due, in order, until one needs a job.
     fn evaluate(&mut self, cx: &mut Services<'_>, link: &mut Link, last_tag: &mut u64) {
         let group = self.group;
         while let Some(partition) = cx.partition(group)
-            && let Some(owner) = self.to_evaluate.pop_front()
+            && let Some(owner) = self.pop_loaded(cx)
         {
             let Some(reservation) = self.by_owner.get_mut(&owner) else { continue };
+            let needs = reservation.needs(partition);
+            if needs.bytes() > 0 && reservation.load.is_none() {
+                reservation.load = Some(cx.load(group, needs.into_load()));
+                self.to_evaluate.push_back(owner);
+                continue;
+            }
+            let is_in_memory = needs.is_empty();
             let own_ns = round::cost_ns(partition, reservation.claim.as_deref(), &reservation.commands);
             let cost_ns = own_ns.saturating_add(reservation.spent_ns);
-            let is_inline = cx.jobs().admit_inline(cost_ns);
+            let is_inline = is_in_memory && cx.jobs().admit_inline(cost_ns);
             let may_lend = !is_inline || reservation.commands.iter().any(keypact_data::script::is_call);
             if may_lend && self.owes_turn && cx.has_backlog(group) {
                 return self.to_evaluate.push_front(owner);
             }
-            (reservation.spent_ns, *last_tag) = (cost_ns, *last_tag + 1);
+            (reservation.load, reservation.spent_ns, *last_tag) = (None, cost_ns, *last_tag + 1);
             let seed = cx.boot_id() ^ last_tag.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             let started = match reservation.take_round(cx, group, seed) {
                 Ok(round) => runs::start(cx, (group, owner), round, (!is_inline).then_some(cost_ns)),

@@ -6,6 +6,7 @@ mod identity;
 mod log_thread;
 mod recovery;
 pub(crate) mod space;
+mod spill;
 
 pub(crate) use checkpoint_thread::{ANSWERS, Answer, CheckpointThread, Job};
 pub(crate) use feed_thread::FeedThread;

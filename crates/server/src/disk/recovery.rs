@@ -21,13 +21,14 @@ pub(crate) struct Opened {
 pub(crate) fn recover(
     settings: &Settings,
     identity: &Identity,
-    options: NodeOptions,
+    mut options: NodeOptions,
     disk: &FileDisk,
     folder: Folder<FileDisk>,
 ) -> Result<Opened, ServeError> {
     let began_ns = clock::now_ns();
     let had_log = folder.expect_log()?;
     let bad = |source| ServeError::Recovery { folder: settings.folder.display().to_string(), source };
+    super::spill::configure(&mut options, disk)?;
     let mut recovery = NodeRecovery::begin_with(options, random::number()).map_err(bad)?;
     let witness = Witness::open(disk.clone())?;
     let checkpoints = Checkpoints::open(disk.clone())?;

@@ -134,7 +134,7 @@ impl Engine {
 impl Space {
     /// Takes a measurement, and passes its consequences on to the node and the peers.
     fn update(&mut self, usage: Usage, host: &mut Host, setup: &Setup) {
-        let (data_bytes, segment_bytes) = (host.node.used_memory(), setup.limits.segment_bytes);
+        let (data_bytes, segment_bytes) = (host.node.stored_bytes(), setup.limits.segment_bytes);
         let for_log = (usage.total_bytes / 8).min(256 * MIB);
         let automatic = (for_log + data_bytes).min(usage.total_bytes / 2).max(segment_bytes + MIB);
         let (available_bytes, reserve_bytes) =

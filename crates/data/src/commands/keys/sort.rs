@@ -63,8 +63,12 @@ fn look_up<'a>(view: &View<'a>, pattern: &[u8], element: &'a [u8]) -> Result<Fou
                     "a SORT pattern names a key of another partition",
                 ));
             }
-            view.slot(&key).and_then(|slot| match (slot.kind(), arrow) {
-                (Kind::String, None) => Some(slot.text().whole()),
+            let slot = view.slot(&key).map(|slot| view.store.read_through(slot)).transpose()?;
+            slot.and_then(|slot| match (slot.kind(), arrow) {
+                (Kind::String, None) => Some(match slot {
+                    Cow::Borrowed(slot) => slot.text().whole(),
+                    Cow::Owned(loaded) => loaded.text().whole().into_owned().into(),
+                }),
                 (Kind::Hash, Some(arrow)) => {
                     Some(slot.collection().live_field(&rest[arrow + 2..], view.at_ms)?.to_vec().into())
                 }

@@ -18,6 +18,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     name: "MBbloom--",
     encoding: |_, _| "raw",
     events: Class::Generic,
+    may_spill: false,
     waiters: Waiters::None,
     layout: Layout::unpacked(Index::State),
     commands: Commands {

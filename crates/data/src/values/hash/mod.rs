@@ -15,8 +15,9 @@ use crate::snapshot::records::FIELD_DEADLINES;
 
 pub(super) static TYPE: TypeSpec = TypeSpec {
     name: "hash",
-    encoding: |slot, _| if slot.paged().is_none() { "listpack" } else { "hashtable" },
+    encoding: |slot, _| if slot.collection().is_packed() { "listpack" } else { "hashtable" },
     events: Class::Hash,
+    may_spill: true,
     waiters: Waiters::None,
     layout: Layout { shift_times: Some(deadlines::shift_deadlines), ..map::layout(Index::Deadlines) },
     commands: Commands {

@@ -20,6 +20,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     name: "list",
     encoding: |slot, revised| if revised && slot.paged().is_none() { "listpack" } else { "quicklist" },
     events: Class::List,
+    may_spill: true,
     waiters: Waiters::Elements,
     layout: Layout {
         packed_bytes_max: MAX_PACKED_SEQUENCE_BYTES,

@@ -19,6 +19,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     name: "set",
     encoding,
     events: Class::Set,
+    may_spill: true,
     waiters: Waiters::None,
     layout: map::layout(Index::Unused),
     commands: Commands {

@@ -26,6 +26,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     name: "zset",
     encoding: |slot, _| if slot.paged().is_none() { "listpack" } else { "skiplist" },
     events: Class::SortedSet,
+    may_spill: true,
     waiters: Waiters::Elements,
     layout: Layout {
         packed_bytes_max: MAX_PACKED_SEQUENCE_BYTES,

@@ -17,6 +17,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     encoding: |_, _| "stream",
     events: Class::Stream,
     // A client that is blocked in `XREADGROUP` gets an error once its stream is gone.
+    may_spill: false,
     waiters: Waiters::ElementsOrReplacement,
     layout: Layout { shift_times: Some(value::shift_times), ..Layout::unpacked(Index::State) },
     commands: Commands { length: "XLEN", add: "XADD", shape: Shape::Entries },

@@ -29,18 +29,19 @@ pub(crate) const ROWS: &[Spec] = &[
          | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
         &[], Mutate(set), Elements(KEY, compare::set_cost))
         .newer_options(options::compares).key_flags_by(set_key_flags).options_from(3).gossip(gossip::set, Work::Whole)
-        .gossip_differs("The last of concurrent writes wins. Conditions are refused, except NX with the value 0, which starts a counter and may succeed at several replicas."),
+        .gossip_differs("The last of concurrent writes wins. Conditions are refused, except NX with the value 0, which starts a counter and may succeed at several replicas.")
+        .using_values_if(set_uses_value),
     row!(3 "mget" -2, READ_FAST, REST LOOK, String "1.0.0" "O(N) in keys",
         "Returns the values of several keys.", "key ...", &[MULTI], Read(mget), Elements(KEY, cost::reads_strings))
         .across(Across::ByPartition).gossip(gossip::mget, Work::Named),
     row!(4 "mset" -3, GROW, PAIRS &["OW", "update"], String "1.0.1" "O(N) in keys",
         "Sets several keys at once.", "key value ...", &[MULTI, ALL_OK], Mutate(mset),
         Elements(KEY, cost::drops_keys)).across(Across::SetAll).gossip(gossip::mset, Work::Whole)
-        .gossip_differs(reasons::LAST_WINS),
+        .gossip_differs(reasons::LAST_WINS).ignoring_values(),
     row!(5 "msetnx" -3, GROW, PAIRS &["OW", "insert"], String "1.0.1" "O(N) in keys",
         "Sets several keys at once if none of them exists.", "key value ...",
         &[MULTI, "response_policy:agg_min"], Mutate(msetnx), Cost::Arguments(KEY)).across(Across::SetIfAbsent)
-        .not_in_gossip(reasons::CONDITIONAL),
+        .not_in_gossip(reasons::CONDITIONAL).ignoring_values(),
     row!(6 "append" 3, GROW_FAST, ONE &["RW", "insert"], String "2.0.0" "O(N) in the bytes written",
         "Adds to the end of a value; creates the key if there is none.", "key value", &[], Mutate(append),
         Elements(KEY, cost::edits_string)),
@@ -89,15 +90,15 @@ pub(crate) const ROWS: &[Spec] = &[
         Elements(KEY, cost::swaps_string)).gossip(gossip::getset, Work::Whole).gossip_differs(reasons::MAY_REPEAT),
     row!(19 "setnx" 3, GROW_FAST, ONE &["OW", "insert"], String "1.0.0" "O(1)",
         "Sets a key's value if the key does not exist.", "key value", &[], Mutate(setnx), Cost::Arguments(KEY))
-        .not_in_gossip(reasons::CONDITIONAL),
+        .not_in_gossip(reasons::CONDITIONAL).ignoring_values(),
     row!(20 "setex" 4, GROW, ONE &["OW", "update"], String "2.0.0" "O(1)",
         "Sets a key's value, and its expiry in seconds.", "key seconds value", &[], Mutate(setex),
         Elements(KEY, cost::drops_keys)).gossip(|call| gossip::setex(call, expire::Clock::SECONDS), Work::Whole)
-        .gossip_differs(reasons::LAST_WINS),
+        .gossip_differs(reasons::LAST_WINS).ignoring_values(),
     row!(21 "psetex" 4, GROW, ONE &["OW", "update"], String "2.6.0" "O(1)",
         "Sets a key's value, and its expiry in milliseconds.", "key milliseconds value", &[], Mutate(psetex),
         Elements(KEY, cost::drops_keys)).gossip(|call| gossip::setex(call, expire::Clock::MILLISECONDS), Work::Whole)
-        .gossip_differs(reasons::LAST_WINS),
+        .gossip_differs(reasons::LAST_WINS).ignoring_values(),
     row!(229 "lcs" -3, Flags::READONLY, TWO LOOK, String "7.0.0" "O(N * M)",
         "Finds the longest common subsequence of two strings.",
         "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]", &[], Read(lcs::lcs), Data(WORD, lcs::cost))
@@ -227,6 +228,14 @@ fn set(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         write.store.notify(Class::Generic, "expire", key);
     }
     Ok(answer.unwrap_or(Value::ok()))
+}
+
+/// Whether a `SET` may return or compare the old value.
+fn set_uses_value(arguments: &Arguments) -> bool {
+    let starts_with = |word: &[u8], start: &[u8]| {
+        word.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start))
+    };
+    arguments.iter().skip(3).any(|word| starts_with(word, b"get") || starts_with(word, b"if"))
 }
 
 fn setnx(write: &mut Write<'_>, arguments: &Arguments) -> Reply {

@@ -22,6 +22,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     name: "string",
     encoding,
     events: Class::String,
+    may_spill: true,
     waiters: Waiters::None,
     layout: Layout::unpacked(Index::Unused),
     commands: Commands { length: "STRLEN", add: "SET", shape: Shape::String },

@@ -73,6 +73,7 @@ features! {
         Announcements "announcements" Counted(&["announced-item-found"]),
         Resends "resends" Counted(&["exact-pipeline-checked"]),
         Quotas "quotas" Counted(&["pipeline-throttled"]),
+        Storage "disk-storage" Counted(&["value-read-from-disk"]),
     ],
     OPERATIONS: [
         Create "create" Counted(&["keyspace-added"]),
@@ -114,8 +115,9 @@ features! {
 
 /// The pairs that no seed draws. A cluster with regions has so many nodes that the simulator would damage several disks.
 /// A gateway needs the newest cluster version, and a seed with one has neither damaged disks nor regions.
-/// A slow node would replace the delays between regions.
-const IMPOSSIBLE: [[Feature; 2]; 8] = [
+/// A slow node would replace the delays between regions. Disk keyspaces need the newest version from the start.
+const IMPOSSIBLE: [[Feature; 2]; 9] = [
+    [Feature::Storage, Feature::Upgrade],
     [Feature::LostDisk, Feature::Regions],
     [Feature::LostDisk, Feature::Edges],
     [Feature::Upgrade, Feature::Gateways],

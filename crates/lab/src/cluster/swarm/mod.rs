@@ -306,6 +306,14 @@ fn draw_yielding<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: 
     }
 }
 
+/// Gives each node its own memory for the values of disk keyspaces, so that the replicas of a partition differ in what they keep there.
+fn draw_residency<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &mut Random) {
+    for (options, _) in &mut setup.configs {
+        options.resident_value_bytes = Some(random.pick(&[0, 0, 0, 16, 200, 1 << 20]));
+        options.checkpoint_chunk_bytes = random.pick(&[512, 4_096, options.checkpoint_chunk_bytes]);
+    }
+}
+
 impl Scenario for SwarmScenario {
     type Process = ClusterProcess;
     type Clients = SwarmClients;
@@ -322,7 +330,7 @@ impl Scenario for SwarmScenario {
         if !is_focused {
             gateways::draw(&mut swarm, &mut stage, random);
         }
-        let has_gateway = stage.has(Feature::Gateways);
+        let (has_gateway, has_storage) = (stage.has(Feature::Gateways), stage.has(Feature::Storage));
         stage.has_small_feeds = stage.has(Feature::Feeds) && random.clone().fork().chance(SMALL_FEEDS_PPM);
         if stage.has_small_feeds && !stage.has(Feature::Alter) {
             stage.features.push(Feature::Alter);
@@ -364,6 +372,9 @@ impl Scenario for SwarmScenario {
         }
         super::draw_feed_disks(&mut setup, random);
         draw_yielding(&mut setup, random);
+        if has_storage && !is_upgrading {
+            draw_residency(&mut setup, random);
+        }
         let Setup { swarm, configs, disks, clients, observer } = setup;
         let clocks = ClockWatch::new(Shared::clone(clients.director().stage()), &disks);
         let peers = PeerWatch(Shared::clone(clients.director().stage()));

@@ -291,6 +291,9 @@ impl Stage {
         if self.has(Feature::Quotas) && !self.has(Feature::Upgrade) {
             options += " RATE 1000000";
         }
+        if self.has(Feature::Storage) && !self.has(Feature::Upgrade) {
+            options += if !is_gossip && random.chance(800_000) { " STORAGE disk" } else { " STORAGE memory" };
+        }
         if let Some(geography) = self.geography.as_ref().filter(|_| random.chance(600_000)) {
             let may_use_gossip = self.keyspaces[at].class != Class::Linearizable;
             options += &format!(" {}", geography.draw_options(None, may_use_gossip, random));

@@ -5,6 +5,7 @@ use keypact_protocol::{Context, GroupId};
 use keypact_simulator::Counters;
 
 use super::NodeDriver;
+use super::spill::Thread;
 use crate::node::disk::NodeDisk;
 
 /// Times on the node's monotonic clock, or `u64::MAX`.
@@ -36,9 +37,14 @@ impl NodeDriver {
         }
         while let Some(job) = self.world.workers.pop_done(now_ns) {
             let (lent, reads) = (lent_groups(&self.node).count(), self.node.counters().reads_answered);
-            self.step(Event::JobDone(job.run()), context);
+            self.step(Event::JobDone(Thread::Worker.run(|| job.run())), context);
             if self.node.counters().reads_answered > reads && lent_groups(&self.node).count() == lent {
                 self.world.workers.coverage.add("read-on-clones", 1);
+            }
+            // It changes no state, so any moment will do. This one often lies between the plan of a spill and its end.
+            if self.node.options().spill_area.is_some() && self.node.job_report().started.is_multiple_of(64) {
+                let mut pass = self.node.begin_defragmentation();
+                (0..16).for_each(|_| _ = self.node.defragment(&mut pass, 4_096));
             }
             inspect(&self.node);
         }
@@ -50,7 +56,7 @@ impl NodeDriver {
         let world = &mut self.world;
         let lent: Vec<GroupId> =
             if world.workers.is_busy() { lent_groups(&self.node).collect() } else { Vec::new() };
-        self.node.end_batch(context, world);
+        Thread::Main.run(|| self.node.end_batch(context, world));
         for _ in world.elections.drain(..).filter(|group| lent.contains(group)) {
             world.workers.coverage.add("leader-change-during-job", 1);
         }
@@ -77,6 +83,9 @@ impl NodeDriver {
 
     pub(crate) fn count_jobs(&self, counters: &mut Counters) {
         counters.merge(&self.world.workers.coverage);
+        if let Some(area) = &self.node.options().spill_area {
+            counters.add("value-read-from-disk", area.counts().misses);
+        }
         counters.add("job-overdue", self.logged("job"));
     }
 }

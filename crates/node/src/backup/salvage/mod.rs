@@ -312,6 +312,7 @@ impl Salvaged {
         };
         let page = match source {
             Source::Log(partition) => {
+                partition.read_ahead();
                 partition.export_page(0, PAGE_BYTES, &owns).expect("open until its last page")
             }
             Source::Gossip(export) => export.page(PAGE_BYTES, &owns),

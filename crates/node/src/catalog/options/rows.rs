@@ -8,8 +8,8 @@ use super::table::{Flag, Form, KeyspaceOption, Restore, Scope};
 use super::values::{feed_size, named, number, rate, reads, size, split_size};
 use crate::catalog::Feature;
 use crate::catalog::policy::{
-    Atomicity, DEFAULT_ACKS, Durability, Eviction, KeyOrdering, NEVER_EVICTS, PARTITION_ATOMICITY,
-    PARTITIONS_MAX, Partitioning, REPLICAS_MAX,
+    Atomicity, DEFAULT_ACKS, Durability, Eviction, KeyOrdering, NEVER_EVICTS, ON_DISK, PARTITION_ATOMICITY,
+    PARTITIONS_MAX, Partitioning, REPLICAS_MAX, Storage,
 };
 
 /// The defaults of a row. Without columns of its own, an option is accepted, and has no effect on the policy.
@@ -228,6 +228,24 @@ pub static OPTIONS: &[KeyspaceOption] = &[
             value_name: "N",
             form: Form::Text,
             help: "Commands a second that each node takes from its clients; or off",
+        }),
+        ..IN_PLACE
+    },
+    KeyspaceOption {
+        name: "STORAGE",
+        feature: Feature::DiskStorage,
+        parse: |policy, name, value| {
+            policy.set(ON_DISK, named(name, value, Storage::from_name, Storage::NAMES)? == Storage::Disk);
+            Ok(())
+        },
+        text: |policy| policy.is_on_disk().then(|| policy.storage().name().to_owned()),
+        info: Some(("storage", |it| Value::bulk(it.policy.storage().name()))),
+        flag: Some(Flag {
+            long: "storage",
+            alias: None,
+            value_name: "PLACE",
+            form: Form::Text,
+            help: "`disk` lets cold values leave memory, so that the data can be larger [default: memory]",
         }),
         ..IN_PLACE
     },

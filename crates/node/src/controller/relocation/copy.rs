@@ -383,8 +383,12 @@ fn copy_step(
     };
     let Some(replica) = cx.replica_mut(group) else { return Some(Err(CopyError::Lost)) };
     let status = replica.core.copy_step(id, max_bytes, now_ms, emit)?;
-    if replica.core.partition().is_some_and(|partition| partition.has_discarded()) {
-        // The replica's next flush starts freeing that.
+    if replica
+        .core
+        .partition()
+        .is_some_and(|partition| partition.has_discarded() || partition.has_spill_area())
+    {
+        // The replica's next flush starts freeing that, and reading ahead.
         cx.activate(group);
     }
     Some(status)

@@ -42,8 +42,8 @@ impl Headroom {
         }
     }
 
-    /// Why a copy of this size does not fit on the node.
-    pub(in crate::controller) fn shortage(&self, node: u64, bytes: u64) -> Option<String> {
+    /// Why a copy of `stored_bytes`, of which `bytes` stay in memory, does not fit on the node.
+    pub(in crate::controller) fn shortage(&self, node: u64, bytes: u64, stored_bytes: u64) -> Option<String> {
         let is_exceeded = |limit: &u64| bytes > 0 && self.used_bytes.saturating_add(bytes) > *limit;
         if let Some(limit) = self.limit_bytes.filter(is_exceeded) {
             let (needed, used, limit) = (size(bytes), size(self.used_bytes), self.describe_limit(limit));
@@ -51,7 +51,8 @@ impl Headroom {
                 "the change does not fit in memory: node {node} needs {needed} for the second copy, uses {used}, and {limit}"
             ));
         }
-        let needed = bytes.saturating_mul(DISK_FACTOR);
+        let needed =
+            stored_bytes.saturating_mul(DISK_FACTOR).saturating_add(stored_bytes.saturating_sub(bytes));
         let free = self.disk_bytes.filter(|free| needed > *free)?;
         let (needed, free) = (size(needed), size(free));
         Some(format!(

@@ -81,8 +81,11 @@ pub(super) fn plan_if_due(groups: &mut Groups, env: &mut Env<'_>) {
 fn members(scope: Scope, groups: &Groups, env: &Env<'_>) -> Vec<(GroupId, u64)> {
     let Scope::Keyspace(id) = scope else {
         // Evictions would not reach a replica that has fallen behind.
-        let current =
-            groups.iter().filter(|replica| replica.core.is_current() && !replica.evictions.is_second_copy());
+        let current = groups.iter().filter(|replica| {
+            replica.core.is_current()
+                && !replica.evictions.is_second_copy()
+                && !replica.residency.is_on_disk()
+        });
         return current.map(|replica| (replica.group(), replica.core.memory_bytes())).collect();
     };
     let Some(keyspace) = env.shared.catalog.keyspace(id) else { return Vec::new() };

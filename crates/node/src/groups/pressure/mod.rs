@@ -3,6 +3,7 @@
 mod disks;
 mod eviction;
 mod limits;
+mod spills;
 mod usage;
 
 use keypact_protocol::{GroupId, NodeId};
@@ -57,4 +58,7 @@ pub(crate) fn flush(groups: &mut Groups, env: &mut Env<'_>) {
     }
     limits::recount_if_due(groups, env);
     eviction::plan_if_due(groups, env);
+    if !env.shared.spills.groups.is_empty() {
+        spills::request(groups, env);
+    }
 }

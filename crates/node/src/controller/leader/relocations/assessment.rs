@@ -26,6 +26,8 @@ const GOSSIP_KEY_BYTES: u64 = 64;
 const GOSSIP_ELEMENT_BYTES: u64 = 160;
 /// What a key takes in the index of a range partition.
 const ORDERED_KEY_BYTES: u64 = 16;
+/// What a key of ordinary length takes while its value is on disk.
+const COLD_KEY_BYTES: u64 = 96;
 
 /// The latest headroom that each node has reported, with the time of the question.
 #[derive(Debug, Default)]
@@ -45,14 +47,16 @@ impl Headrooms {
 #[derive(Debug)]
 pub(super) struct Need {
     pub(super) node: NodeId,
+    /// The memory that it takes, and its whole size.
     pub(super) bytes: u64,
+    stored_bytes: u64,
     /// `None` if it did not answer.
     pub(super) headroom: Option<Headroom>,
 }
 
 impl Need {
     pub(super) fn shortage(&self) -> Option<String> {
-        self.headroom?.shortage(self.node.0, self.bytes)
+        self.headroom?.shortage(self.node.0, self.bytes, self.stored_bytes)
     }
 }
 
@@ -188,8 +192,16 @@ impl Assessment {
         for (bytes, placed) in targets.iter().zip(&layout.nodes) {
             placed.iter().for_each(|node| *nodes.entry(*node).or_default() += bytes);
         }
-        let need =
-            |(node, bytes)| Need { node, bytes, headroom: shared.headrooms.since(node, self.began_ns) };
+        let resident_share = match layout.policy.is_on_disk() {
+            true => ((estimate.keys * COLD_KEY_BYTES) as f64 / estimate.bytes.max(1) as f64).min(1.0),
+            false => 1.0,
+        };
+        let need = |(node, stored_bytes)| Need {
+            node,
+            bytes: (stored_bytes as f64 * resident_share) as u64,
+            stored_bytes,
+            headroom: shared.headrooms.since(node, self.began_ns),
+        };
         estimate.needs = nodes.into_iter().map(need).collect();
         if self.estimates.len() + self.checks.len() > 0 {
             estimate
@@ -220,7 +232,9 @@ impl Assessment {
         }
         let figures =
             format!("the keys take {}, and MAXMEMORY of '{keyspace}' is {}", size(bytes), size(limit));
-        if layout.policy.chosen_eviction().unwrap_or(cx.options().maxmemory_policy) == Eviction::NoEviction {
+        let inherited =
+            if layout.policy.is_on_disk() { Eviction::NoEviction } else { cx.options().maxmemory_policy };
+        if layout.policy.chosen_eviction().unwrap_or(inherited) == Eviction::NoEviction {
             return Some(format!("the change does not fit in memory: {figures}"));
         }
         notes.push(format!("Keys will be evicted after the switch: {figures}."));

@@ -52,6 +52,9 @@ pub(in crate::controller::leader) fn in_place(
             .notes
             .push("Each new replica receives its partition by a move; see KEYSPACE MOVES.".to_owned());
     }
+    if policy.is_on_disk() && !keyspace.policy.is_on_disk() {
+        estimate.notes.push("Values leave memory only as a node nears its limit. Their files take up to 1.5 times their size, beside the checkpoints.".to_owned());
+    }
     reply(cx, (&keyspace.name, "alter"), keyspace, (policy, replicas), (estimate, 0))
 }
 
@@ -64,6 +67,7 @@ fn reply(
 ) -> Value {
     let (before, mut after) = (effective_policy(cx, current), policy.clone());
     after.eviction = match policy.replication {
+        _ if policy.is_on_disk() => policy.eviction,
         Replication::Gossip => policy.eviction,
         _ => policy.chosen_eviction().unwrap_or(cx.options().maxmemory_policy),
     };

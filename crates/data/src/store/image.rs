@@ -1,0 +1,55 @@
+//! Turns a value into one string of bytes, its *image*, and back. The result has the same items in the same order, and the same size.
+//!
+//! ```text
+//! 0, a string or a packed collection
+//! 1, length of the items u32, packed items, packed index
+//! ```
+//! No image outlives the process, so this layout can change freely.
+
+use bytes::Buf;
+
+use super::slot::{Paged, Slot};
+use super::stub::{Body, Stub};
+use crate::containers::collection::Collection;
+use crate::containers::packed;
+use crate::values::Kind;
+
+const FLAT: u8 = 0;
+const TREES: u8 = 1;
+
+/// Appends the image of a value that is in memory.
+pub(crate) fn encode(slot: &Slot, out: &mut Vec<u8>) {
+    if let Some(Stub { body: Body::Inline(image), .. }) = slot.stub() {
+        out.extend_from_slice(image);
+    } else if let Some(Paged::Collection(collection)) = slot.paged() {
+        let [items, index] = collection.trees().expect("the collection is paged");
+        let items_bytes =
+            u32::try_from(items.bytes_before(items.len())).expect("a larger value gets no image");
+        out.push(TREES);
+        out.extend_from_slice(&items_bytes.to_le_bytes());
+        items.iter().chain(index.iter()).for_each(|item| packed::push(out, item));
+    } else {
+        out.push(FLAT);
+        out.extend_from_slice(&slot.text().whole());
+    }
+}
+
+/// Returns an entry without a deadline.
+pub(crate) fn decode(key: &[u8], kind: Kind, image: &[u8]) -> Slot {
+    match image {
+        [FLAT, value @ ..] => Slot::inline(key, kind, &[value]),
+        _ => Slot::of_paged(key, Paged::Collection(decode_trees(kind, image))),
+    }
+}
+
+pub(super) fn decode_trees(kind: Kind, mut image: &[u8]) -> Collection<'static> {
+    assert!(image.get_u8() == TREES, "the image is that of a paged collection");
+    let items_bytes = image.get_u32_le() as usize;
+    let (parts, mut collection) = (<[&[u8]; 2]>::from(image.split_at(items_bytes)), Collection::paged(kind));
+    for (tree, items) in
+        collection.trees_mut().into_iter().flatten().zip(parts).filter(|(_, items)| !items.is_empty())
+    {
+        tree.extend(packed::Reader(items), false);
+    }
+    collection
+}

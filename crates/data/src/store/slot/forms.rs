@@ -1,0 +1,155 @@
+//! Changes how an entry is kept, but not what it holds: a value is replaced by a [stub](crate::store::stub) and back, or is moved in memory.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Large, Paged, Payload, STUB, Slot};
+use crate::containers::collection::Collection;
+use crate::relocation::suitability::may_exceed_gossip;
+use crate::store::image;
+use crate::store::stub::{Body, Position, Stub};
+use crate::values::Kind;
+
+/// A paged hash up to this size is kept compact. Every command decodes it, so it must be small.
+const COMPACT_BYTES_MAX: usize = 512;
+/// A larger allocation has pages of its own, which return to the system with it.
+const MOVED_BYTES_MAX: usize = 256 << 10;
+
+impl Slot {
+    #[inline(always)]
+    pub(crate) fn is_stub(&self) -> bool {
+        self.kind_code() == STUB
+    }
+
+    #[inline(always)]
+    pub(crate) fn stub(&self) -> Option<Stub<'_>> {
+        self.is_stub().then(|| self.decode_stub())
+    }
+
+    #[cold]
+    pub(super) fn decode_stub(&self) -> Stub<'_> {
+        Stub::decode(self.parts().1)
+    }
+
+    /// Where the value is, if it is on disk.
+    #[inline(always)]
+    pub(crate) fn position(&self) -> Option<Position> {
+        self.stub()?.position()
+    }
+
+    /// Whether the value is on disk. Every accessor of its contents then panics.
+    #[inline(always)]
+    pub(crate) fn is_cold(&self) -> bool {
+        self.position().is_some()
+    }
+
+    /// The size of a stub in memory.
+    pub(crate) fn stub_bytes(&self) -> usize {
+        self.parts().1.len()
+    }
+
+    /// The image of a stub, whose value must be in memory.
+    #[cold]
+    pub(super) fn inline_image(&self) -> &[u8] {
+        let Body::Inline(image) = self.decode_stub().body else {
+            panic!("a value is loaded before it is used")
+        };
+        image
+    }
+
+    #[cold]
+    pub(super) fn decode_compact(&self) -> Collection<'static> {
+        image::decode_trees(self.kind(), self.inline_image())
+    }
+
+    /// The same entry as a stub with this body.
+    pub(crate) fn to_stub(&self, body: Body<'_>) -> Slot {
+        let stub = Stub {
+            kind: self.kind(),
+            value_bytes: u32::try_from(self.value_bytes()).expect("a larger value gets no image"),
+            items: if self.kind() == Kind::String { 0 } else { self.item_count() as u32 },
+            first_field_deadline: self.first_field_deadline(),
+            last_field_deadline: self.last_field_deadline(),
+            may_exceed_gossip: may_exceed_gossip(self),
+            body,
+        };
+        let (head, image) = stub.encode();
+        Slot::new(self.key(), STUB, &[&head, image], None, self.deadline()).in_place_of(self)
+    }
+
+    /// Takes over the deadline, the access information and the tag of another form of the same entry.
+    pub(crate) fn in_place_of(self, other: &Slot) -> Slot {
+        self.set_access(other.access());
+        self.with_deadline(other.deadline()).with_tag(other.tag)
+    }
+
+    /// Makes the value compact if it is a small paged hash, as it is once a field has had a deadline.
+    #[inline]
+    pub(crate) fn compact(&mut self) {
+        if self.kind_code() == Kind::Hash as usize
+            && let Some(Paged::Collection(hash)) = self.paged()
+            && (1..=COMPACT_BYTES_MAX).contains(&hash.memory_bytes())
+        {
+            self.encode_compact();
+        }
+    }
+
+    #[cold]
+    fn encode_compact(&mut self) {
+        let mut image = Vec::with_capacity(COMPACT_BYTES_MAX);
+        image::encode(self, &mut image);
+        *self = self.to_stub(Body::Inline(&image));
+    }
+
+    /// The entry with its trees, if it is compact.
+    #[inline]
+    pub(crate) fn expanded(&self) -> Cow<'_, Slot> {
+        match self.is_stub() {
+            true => Cow::Owned(image::decode(self.key(), self.kind(), self.inline_image()).in_place_of(self)),
+            false => Cow::Borrowed(self),
+        }
+    }
+
+    /// Whether an entry still equals a clone of it. An entry that is shared with its clone is copied when it changes.
+    pub(crate) fn is_unchanged_from(&self, clone: &Slot) -> bool {
+        match (&self.payload, &clone.payload) {
+            (Payload::Large(Some(own)), Payload::Large(Some(other))) => Arc::ptr_eq(own, other),
+            (Payload::Small(_), Payload::Small(_)) => {
+                self.kind_code() == clone.kind_code() && self.parts() == clone.parts()
+            }
+            _ => false,
+        }
+    }
+
+    /// Copies the entry into new allocations, unless it is shared. Returns the bytes that it has copied. Pages stay where they are.
+    pub(crate) fn reallocate(&mut self) -> usize {
+        match &mut self.payload {
+            Payload::Small(data) => {
+                *data = Box::from(&**data);
+                data.len()
+            }
+            Payload::Large(Some(large))
+                if Arc::strong_count(large) == 1 && large.data.len() <= MOVED_BYTES_MAX =>
+            {
+                let paged = large.paged.as_ref().map(|paged| match &**paged {
+                    Paged::Collection(collection) => Arc::new(Paged::Collection(collection.clone())),
+                    Paged::Text(_) => Arc::clone(paged),
+                });
+                *large = Arc::new(Large { data: Bytes::copy_from_slice(&large.data), paged, ..**large });
+                large.data.len()
+            }
+            Payload::Large(_) => 0,
+        }
+    }
+
+    /// A paged collection that no other entry shares.
+    pub(crate) fn unshared_collection(&mut self) -> Option<&mut Collection<'static>> {
+        let Payload::Large(Some(large)) = &mut self.payload else { return None };
+        let Paged::Collection(collection) = Arc::get_mut(Arc::get_mut(large)?.paged.as_mut()?)? else {
+            return None;
+        };
+        Some(collection)
+    }
+}

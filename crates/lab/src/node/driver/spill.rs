@@ -1,0 +1,68 @@
+//! A node's spill files, on a simulated disk of their own. It checks that the node never waits for them on its main thread.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use keypact_data::internal::spill::{SpillArea, SpillDisk};
+use keypact_storage::{MemoryDisk, SpillFiles};
+
+/// One write in so many fails once the node runs, after half of its bytes.
+const WRITES_PER_FAILURE: u64 = 61;
+
+/// Which part of a node the simulator is running.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Thread {
+    /// A node is recovering, or a checker is looking at it.
+    Neither,
+    Main,
+    Worker,
+}
+
+thread_local! {
+    static CURRENT: Cell<Thread> = const { Cell::new(Thread::Neither) };
+}
+
+impl Thread {
+    pub(super) fn run<T>(self, work: impl FnOnce() -> T) -> T {
+        let outer = CURRENT.replace(self);
+        let result = work();
+        CURRENT.set(outer);
+        result
+    }
+}
+
+#[derive(Debug)]
+struct Files {
+    files: SpillFiles<MemoryDisk>,
+    writes: AtomicU64,
+}
+
+/// The files of one boot.
+pub(super) fn area(seed: u64) -> SpillArea {
+    // An earlier seed may have panicked on this thread.
+    CURRENT.set(Thread::Neither);
+    let files = SpillFiles::open(MemoryDisk::new(), seed).expect("a new disk has no faults");
+    SpillArea::new(Box::new(Files { files, writes: AtomicU64::new(seed % WRITES_PER_FAILURE) }), true)
+}
+
+impl SpillDisk for Files {
+    fn write(&self, file: u32, offset: u64, bytes: &[u8]) -> Result<(), String> {
+        assert!(CURRENT.get() != Thread::Main, "the main thread never writes a spill file");
+        let fails = CURRENT.get() == Thread::Worker
+            && self.writes.fetch_add(1, Relaxed).is_multiple_of(WRITES_PER_FAILURE);
+        self.files
+            .write(file, offset, if fails { &bytes[..bytes.len() / 2] } else { bytes })
+            .map_err(|error| error.to_string())?;
+        if fails { Err("no space is left".to_owned()) } else { Ok(()) }
+    }
+
+    fn read(&self, file: u32, offset: u64, into: &mut [u8]) -> Result<(), String> {
+        assert!(CURRENT.get() != Thread::Main, "the main thread never reads a spill file");
+        self.files.read(file, offset, into).map_err(|error| error.to_string())
+    }
+
+    fn remove(&self, file: u32) {
+        // Its first write may not have run.
+        let _ = self.files.remove(file);
+    }
+}

@@ -1,0 +1,71 @@
+//! The memory for the values of disk keyspaces, which get what all other data leaves of the node's limit.
+//!
+//! Such values can leave at any time, so they count towards neither eviction nor `OOM`. Writes that outrun the disk wait instead.
+
+use std::collections::BTreeSet;
+
+use keypact_protocol::GroupId;
+
+use crate::NodeOptions;
+
+/// The values may exceed their memory by a sixteenth of the limit, or by this much, before writes wait.
+const SLACK_BYTES_MIN: u64 = 8 << 20;
+/// A smaller surplus is not worth a write, unless the values have little memory.
+const SURPLUS_BYTES_MIN: u64 = 2 << 20;
+
+/// The upper bounds of the buckets of [`MissLatency`], in microseconds. The last bucket has none.
+pub const MISS_BOUNDS_US: [u64; 11] =
+    [100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 100_000, 250_000, 1_000_000];
+
+/// How long commands have waited for values from disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct MissLatency {
+    /// The number of commands in each bucket.
+    pub counts: [u64; MISS_BOUNDS_US.len() + 1],
+    /// The sum of their times.
+    pub total_us: u64,
+}
+
+impl MissLatency {
+    pub(crate) fn record(&mut self, us: u64) {
+        self.counts[MISS_BOUNDS_US.partition_point(|bound| *bound < us)] += 1;
+        self.total_us += us;
+    }
+}
+
+/// The sums over the local replicas of disk keyspaces.
+#[derive(Debug, Default)]
+pub(crate) struct Spills {
+    pub(crate) groups: BTreeSet<GroupId>,
+    /// The values in memory that could leave it, and those that have left.
+    pub(crate) spillable_bytes: u64,
+    pub(crate) cold_bytes: u64,
+    /// How much should leave now.
+    pub(crate) surplus_bytes: u64,
+    /// Whether so much should leave that writes must wait.
+    pub(crate) is_behind: bool,
+    has_free_memory: bool,
+    /// How long the last values to leave had been idle.
+    pub(crate) idle_ms: u64,
+    pub(crate) latency: MissLatency,
+}
+
+impl Spills {
+    /// Follows the node's usage. It can hold `limit_bytes` of data, and holds `used_bytes`.
+    pub(crate) fn update(&mut self, options: &NodeOptions, limit_bytes: u64, used_bytes: u64) {
+        let left_bytes = (limit_bytes / 8 * 7).saturating_sub(used_bytes - self.spillable_bytes);
+        let allowed_bytes = options.resident_value_bytes.unwrap_or(left_bytes.max(limit_bytes / 16));
+        let surplus_bytes = self.spillable_bytes.saturating_sub(allowed_bytes);
+        self.surplus_bytes =
+            if surplus_bytes < (allowed_bytes / 32).min(SURPLUS_BYTES_MIN) { 0 } else { surplus_bytes };
+        self.is_behind = surplus_bytes > (limit_bytes / 16).max(SLACK_BYTES_MIN);
+        self.has_free_memory = self.spillable_bytes < allowed_bytes / 16 * 15;
+    }
+
+    /// A value that a read has fetched stays in memory only if its previous use was at most this long ago. It would displace another, and
+    /// must be written again when it leaves, so a scan of all keys should not bring them in.
+    pub(crate) fn admitted_idle_ms(&self) -> u64 {
+        if self.has_free_memory { u64::MAX } else { (self.idle_ms / 4).max(1_000) }
+    }
+}

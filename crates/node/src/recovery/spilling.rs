@@ -1,0 +1,57 @@
+//! Keeps a disk keyspace's partition within memory while the node starts. Nothing is served yet, so this waits for the disk.
+
+use keypact_data::internal::spill::SpillArea;
+use keypact_data::{Loader, Partition};
+use keypact_protocol::GroupId;
+
+use crate::groups::manifest::Manifest;
+use crate::memory::Budget;
+use crate::{Catalog, NodeOptions};
+
+/// The size of the other data is not known yet, so the values of all disk keyspaces get only this fraction of the limit.
+const LIMIT_DIVISOR: u64 = 4;
+
+pub(super) struct Spilling {
+    area: SpillArea,
+    kept_bytes: u64,
+}
+
+impl Spilling {
+    /// Returns `None` unless the group's values may be on disk.
+    pub(super) fn of(
+        group: GroupId,
+        manifest: &Manifest,
+        catalog: &Catalog,
+        options: &NodeOptions,
+    ) -> Option<Spilling> {
+        let is_on_disk =
+            |group| catalog.group(group).is_some_and(|descriptor| descriptor.policy.is_on_disk());
+        let area = options.spill_area.clone().filter(|_| is_on_disk(group))?;
+        let count = manifest.entries().filter(|(group, _)| is_on_disk(*group)).count().max(1) as u64;
+        let bytes = options.resident_value_bytes.unwrap_or(Budget::new(options, 0, 0).data / LIMIT_DIVISOR);
+        Some(Spilling { area, kept_bytes: bytes / count })
+    }
+
+    pub(super) fn loader(self) -> Loader {
+        Loader::spilling(self.area, self.kept_bytes)
+    }
+
+    pub(super) fn after_entry(&self, partition: &mut Partition) -> Result<(), String> {
+        partition.allow_spills(&self.area);
+        if partition.occupancy().spillable_bytes > self.kept_bytes {
+            partition.spill_down_to(self.kept_bytes / 2).map_err(|error| write_failure(&error))?;
+        }
+        self.area.failure().map_or(Ok(()), |failure| Err(failure.to_owned()))
+    }
+}
+
+pub(super) fn after_chunk(loader: &mut Loader) -> Result<(), String> {
+    let Some(spilled) = loader.plan_spill().map(|spill| spill.run()) else { return Ok(()) };
+    let result = spilled.error().map_or(Ok(()), |error| Err(write_failure(error)));
+    drop(loader.finish_spill(spilled));
+    result
+}
+
+fn write_failure(error: &str) -> String {
+    format!("it is intact, but its values cannot be written to a spill file: {error}")
+}

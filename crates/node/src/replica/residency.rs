@@ -1,0 +1,211 @@
+//! Writes the cold values of a disk keyspace's replica to its spill files, compacts those, and reads ahead for checkpoints and other walks.
+//!
+//! The node asks for a spill when its memory runs short (`groups/pressure/spills.rs`). The partition chooses the values in the next flush,
+//! and a job writes them. No job here borrows the partition. [`Misses`](super::misses::Misses) reads the values that commands need.
+
+use std::collections::BTreeSet;
+
+use keypact_data::Loader;
+use keypact_data::internal::spill::{Loaded, Spill, Spilled};
+use keypact_protocol::GroupId;
+
+use super::Core;
+use crate::LogLevel;
+use crate::api::job::JobId;
+use crate::env::{Env, Shared};
+use crate::jobs::{Lane, Output, Owner};
+use crate::notices::{Module, Notice};
+use crate::timers::{ReplicaTimer, TimerKey};
+use crate::units::MS;
+
+/// About the most that one spill frees.
+const SPILL_BYTES: u64 = 2 << 20;
+/// The pause after a step that has found no value. It grows with each further one, up to that after a failed write.
+const EMPTY_STEP_NS: u64 = 20_000;
+const RETRY_NS: u64 = 1_000 * MS;
+/// How often the files are checked for unused space while nothing is written.
+const REVIEW_NS: u64 = 100 * MS;
+/// Access times are in seconds.
+const ACCESS_CLOCK_NS: u64 = 1_000 * MS;
+
+#[derive(Default)]
+pub(crate) struct Residency {
+    is_on_disk: bool,
+    /// What the node has asked it to free.
+    requested_bytes: Option<u64>,
+    /// The write in progress, and what it will free.
+    write: Option<(JobId, u64)>,
+    retry_ns: u64,
+    empty_steps: u64,
+    review_ns: u64,
+    /// About when the values that left last had been used.
+    spilled_use_ns: u64,
+    read_ahead: BTreeSet<JobId>,
+    /// The notices that are repeated once a walk has received values.
+    postponed: Vec<(Module, Notice)>,
+}
+
+fn submit(spill: Spill, group: GroupId, env: &mut Env<'_>) -> JobId {
+    env.shared.jobs.submit(Owner::SpillFiles(group), Lane::Spills, spill.freed_bytes(), || spill.run())
+}
+
+fn take_spilled(output: Output, group: GroupId, env: &mut Env<'_>) -> Spilled {
+    let spilled: Spilled = output.take();
+    if let Some(error) = spilled.error() {
+        env.log(
+            LogLevel::Warn,
+            "disk",
+            Some(group),
+            format!("cannot write a spill file, so its values stay in memory: {error}"),
+        );
+    }
+    spilled
+}
+
+/// A loader for a snapshot of the replica.
+pub(super) fn loader(core: &Core, shared: &Shared) -> Loader {
+    match shared.options.spill_area.clone().filter(|_| shared.spills.groups.contains(&core.group)) {
+        Some(area) => Loader::spilling(area, shared.options.resident_value_bytes.unwrap_or(SPILL_BYTES)),
+        None => Loader::new(),
+    }
+}
+
+/// Starts the write that must end before the loader gets another chunk, if it needs one.
+pub(super) fn spill_loaded(loader: &mut Loader, group: GroupId, env: &mut Env<'_>) -> Option<JobId> {
+    loader.plan_spill().map(|spill| submit(spill, group, env))
+}
+
+/// Takes the result of that write.
+pub(super) fn on_loaded_spilled(loader: &mut Loader, output: Output, group: GroupId, env: &mut Env<'_>) {
+    if let Some(replaced) = loader.finish_spill(take_spilled(output, group, env)) {
+        env.shared.jobs.discard(replaced);
+    }
+}
+
+impl Residency {
+    #[inline(always)]
+    pub(crate) fn is_on_disk(&self) -> bool {
+        self.is_on_disk
+    }
+
+    /// Follows the option `STORAGE`. A group never returns to memory, because that change copies the keys into new groups.
+    pub(super) fn follow_policy(&mut self, core: &Core, shared: &mut Shared) {
+        if shared.options.spill_area.is_some()
+            && shared.catalog.group(core.group).is_some_and(|group| group.policy.is_on_disk())
+        {
+            self.is_on_disk = true;
+            shared.spills.groups.insert(core.group);
+        }
+    }
+
+    /// What it is about to free, unless it is ready for a request.
+    pub(crate) fn freeing_bytes(&self) -> Option<u64> {
+        self.requested_bytes.or(self.write.map(|(_, bytes)| bytes).filter(|bytes| *bytes > 0))
+    }
+
+    /// About how long its least recently used values have been idle, unless it pauses.
+    pub(crate) fn idle_ns(&self, now_ns: u64) -> Option<u64> {
+        (now_ns >= self.retry_ns).then(|| now_ns.saturating_sub(self.spilled_use_ns) + ACCESS_CLOCK_NS)
+    }
+
+    /// Returns the part of `bytes` that it takes on.
+    pub(crate) fn request_spill(&mut self, bytes: u64) -> u64 {
+        *self.requested_bytes.insert(bytes.min(SPILL_BYTES))
+    }
+
+    /// Repeats a notice once a walk, which must be waiting for the disk, has received values.
+    pub(crate) fn postpone(&mut self, module: Module, notice: Notice) {
+        self.postponed.push((module, notice));
+    }
+
+    /// Starts the jobs that are due.
+    pub(super) fn flush(&mut self, core: &mut Core, env: &mut Env<'_>) {
+        let (group, Some(partition)) = (core.group, core.partition_mut()) else { return };
+        env.shared.options.spill_area.iter().for_each(|area| partition.allow_spills(area));
+        partition.release_spill_files();
+        for load in partition.plan_read_ahead() {
+            self.read_ahead.insert(env.shared.jobs.submit(
+                Owner::SpillFiles(group),
+                Lane::ReadAhead,
+                load.bytes(),
+                || load.run(),
+            ));
+        }
+        if self.read_ahead.is_empty() {
+            self.repeat_notices(env);
+        }
+        let blocked_ns = partition.take_blocked_ns();
+        core.applied_cost_ns = core.applied_cost_ns.wrapping_add(blocked_ns);
+        if self.write.is_none() {
+            let due_ns = self.retry_ns.max(if self.requested_bytes.is_some() { 0 } else { self.review_ns });
+            match env.now_ns() >= due_ns {
+                true => self.start_write(core, env),
+                false => {
+                    env.shared.timers.set_no_later(TimerKey::Replica(group, ReplicaTimer::Background), due_ns)
+                }
+            }
+        }
+    }
+
+    /// A spill goes before a compaction, until half of the files' space is unused.
+    fn start_write(&mut self, core: &mut Core, env: &mut Env<'_>) {
+        let (group, wall_ms, now_ns) = (core.group, core.context(env.context).wall_ms, env.now_ns());
+        let Some(partition) = core.partition_mut() else { return };
+        let spill = if partition.needs_compaction(self.requested_bytes.is_some())
+            && !env.shared.disks.is_own_exhausted()
+        {
+            partition.plan_compaction()
+        } else if let Some(bytes) = self.requested_bytes.take() {
+            partition.plan_spill(bytes, wall_ms).inspect(|spill| {
+                (env.shared.spills.idle_ms, self.spilled_use_ns) =
+                    (spill.idle_ms, now_ns.saturating_sub(spill.idle_ms * MS));
+            })
+        } else {
+            return self.review_ns = now_ns + REVIEW_NS;
+        };
+        self.review_ns = 0;
+        if let Some(spill) = spill {
+            let bytes = spill.freed_bytes();
+            (self.write, self.empty_steps) = (Some((submit(spill, group, env), bytes)), 0);
+        } else {
+            // Each step through a small table sees all of it.
+            self.empty_steps += 1 + (1 << 22) / (partition.len() as u64 + 4_096);
+            self.retry_ns = now_ns + (self.empty_steps * EMPTY_STEP_NS).min(RETRY_NS);
+            env.shared.timers.set_no_later(TimerKey::Replica(group, ReplicaTimer::Background), self.retry_ns);
+        }
+    }
+
+    /// Takes the result of one of its jobs, and frees that of any other. Returns whether a walk has received values.
+    pub(super) fn on_job_done(
+        &mut self,
+        job: JobId,
+        output: Output,
+        core: &mut Core,
+        env: &mut Env<'_>,
+    ) -> bool {
+        if self.read_ahead.remove(&job) {
+            let loaded: Loaded = output.take();
+            core.partition.adjust(|partition| partition.install(loaded));
+            self.repeat_notices(env);
+            env.notify_all(Notice::Returned { group: core.group });
+            return true;
+        }
+        if self.write.take_if(|(own, _)| *own == job).is_some() {
+            let spilled = take_spilled(output, core.group, env);
+            self.retry_ns = spilled.error().map_or(0, |_| env.now_ns() + RETRY_NS);
+            core.partition.adjust(|partition| partition.finish_spill(spilled));
+        } else {
+            env.shared.jobs.discard(output);
+        }
+        false
+    }
+
+    fn repeat_notices(&mut self, env: &mut Env<'_>) {
+        self.postponed.drain(..).for_each(|(module, notice)| env.notify(module, notice));
+    }
+
+    pub(super) fn stop(&mut self, group: GroupId, env: &mut Env<'_>) {
+        env.shared.spills.groups.remove(&group);
+        self.repeat_notices(env);
+    }
+}
