@@ -290,6 +290,9 @@ impl File {
         };
         self.timeouts.apply(&mut config);
         self.limits.apply(&mut config);
+        // A lower limit also lowers what the log and the frames must have room for.
+        config.settings.node.value_limit_bytes =
+            config.settings.node.value_limit_bytes.min(config.options.value_limit_bytes);
         if !self.timeouts.has_command_timeout() {
             config.options.command_timeout_ms = config.settings.default_command_timeout_ms();
         }

@@ -10,6 +10,7 @@
 //! ```
 //! All numbers are little-endian. The name itself is not sent: after decoding, argument 0 is empty.
 
+pub(crate) mod large;
 mod parts;
 pub(crate) mod revision;
 

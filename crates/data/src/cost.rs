@@ -320,7 +320,7 @@ pub(crate) fn edits_string(meter: &Meter<'_>) -> Estimate {
 
 /// The same for a change that ends at byte `end`. The pages before it are created empty.
 pub(crate) fn extends_string(meter: &Meter<'_>, end: usize) -> Estimate {
-    let end = end.min(meter.store.limits.max_value_bytes as usize);
+    let end = end.min(meter.store.limits.string_bytes(true));
     let (key, store) = (meter.argument(1), meter.store);
     let slot = store.find(key).filter(|slot| slot.is_string());
     let (len, flat) = slot.map_or((0, 0), |slot| (slot.text().len(), slot.inline_value().len()));

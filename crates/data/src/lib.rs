@@ -63,6 +63,7 @@ pub use table::{CommandId, Family, Flags, Group, Place, Spec, Support};
 /// Plumbing for Keypact's own crates, outside the compatibility promise.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::command::large::{PLAIN_VALUE_BYTES, takes_large_values};
     pub use crate::cost::{CostClass, cost_class};
     pub use crate::demand::{Changes, Demand, Supplier, Supply, Wanted};
     pub use crate::key_log::{ChangedKeys, Extent, KeyLog};

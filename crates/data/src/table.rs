@@ -198,6 +198,8 @@ pub struct Spec {
     pub(crate) has_patterns: bool,
     /// Whether it marks its keys as used. A read that only reports on a key of any type does not.
     pub(crate) is_access: bool,
+    /// Whether it can make a string that is longer than its arguments.
+    pub(crate) grows_strings: bool,
     /// Whether a call looks at the values of its keys, and not only at their types and deadlines. If so, values on disk are loaded for it.
     pub(crate) uses_values: fn(&Arguments) -> bool,
 }
@@ -240,6 +242,11 @@ impl Spec {
     /// Derives the flags of the command's key from a call's options.
     pub(crate) const fn key_flags_by(self, flags: KeyFlags) -> Spec {
         Spec { call_key_flags: Some(flags), ..self }
+    }
+
+    /// Marks a command that can make a string which is longer than its arguments.
+    pub(crate) const fn growing_strings(self) -> Spec {
+        Spec { grows_strings: true, ..self }
     }
 
     /// Marks a command that never looks at the values of its keys.

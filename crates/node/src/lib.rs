@@ -101,6 +101,7 @@ pub mod internal {
     pub use crate::capacity::spills::{MISS_BOUNDS_US, MissLatency};
     pub use crate::catalog::check_region_name;
     pub use crate::catalog::option_table;
+    pub use crate::catalog::policy::Storage;
     pub use crate::controller::ChangeStatus;
     pub use crate::feed::{FeedReader, RetentionReport};
     pub use crate::jobs::{JOBS_MAX, JobReport};

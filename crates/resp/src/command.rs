@@ -12,6 +12,8 @@ use crate::{Arguments, Limits, ProtocolError, Span, inline};
 
 /// Bytes of the shortest argument, `$0\r\n\r\n`: what has arrived bounds the arguments in it.
 const MIN_ARGUMENT_BYTES: usize = 6;
+/// The payload of `RESTORE` follows the name, the key and the time to live.
+const PAYLOAD_ARGUMENT: usize = 3;
 
 /// Below this the connection's own growth is good enough.
 const RESERVE_FROM_BYTES: usize = 4096;
@@ -34,6 +36,9 @@ pub struct CommandParser {
     spans: SmallVec<[Span; 6]>,
     /// See [`CommandParser::allow_payloads`].
     max_payload_bytes: u32,
+    /// See [`CommandParser::allow_values`].
+    max_value_bytes: u32,
+    takes_values: fn(&[u8]) -> bool,
     #[cfg(test)]
     examined: usize,
 }
@@ -62,6 +67,8 @@ impl CommandParser {
             missing: 0,
             spans: SmallVec::new(),
             max_payload_bytes: 0,
+            max_value_bytes: 0,
+            takes_values: |_| false,
             #[cfg(test)]
             examined: 0,
         }
@@ -81,6 +88,13 @@ impl CommandParser {
     #[doc(hidden)]
     pub fn allow_payloads(&mut self, max_bytes: u32) {
         self.max_payload_bytes = max_bytes;
+    }
+
+    /// Lets an authenticated client send arguments of this length after the first, and so much more in all, with the commands whose names
+    /// `takes_values` accepts.
+    #[doc(hidden)]
+    pub fn allow_values(&mut self, max_bytes: u32, takes_values: fn(&[u8]) -> bool) {
+        (self.max_value_bytes, self.takes_values) = (max_bytes, takes_values);
     }
 
     /// The next command, taken off the front of `input`; `None` if more bytes are needed.
@@ -205,29 +219,31 @@ impl CommandParser {
             return Ok(None);
         };
         let length = usize::try_from(length).map_err(|_| ProtocolError::InvalidBulkLength)?;
-        // The payload follows the name, the key and the time to live.
         if length > self.limits.max_bulk_bytes
-            && (self.spans.len() != 3 || length > self.payload_limit(input))
+            && (self.spans.len() < 2
+                || length > self.raised_limit(input, self.spans.len() == PAYLOAD_ARGUMENT))
         {
             return Err(self.limits.too_long_bulk());
         }
         self.position += 1 + used;
         let (end, limit) = (self.position + length + 2, self.limits.max_command_bytes);
-        if end > limit && end > (limit + self.payload_limit(input)).min(u32::MAX as usize) {
+        if end > limit && end > (limit + self.raised_limit(input, true)).min(u32::MAX as usize) {
             return Err(ProtocolError::TooBig);
         }
         assert!(length <= u32::MAX as usize, "argument lengths have 32 bits");
         Ok(Some(length))
     }
 
-    /// The longest payload that the command in progress may have; 0 unless it is a `RESTORE`.
+    /// The longest value, or payload, that the command in progress may have; 0 if the ordinary limit applies.
     #[cold]
-    fn payload_limit(&self, input: &[u8]) -> usize {
+    fn raised_limit(&self, input: &[u8], is_payload: bool) -> usize {
         let name =
             self.spans.first().map_or(&[][..], |&(at, length)| &input[at as usize..][..length as usize]);
         let is_restore =
             name.eq_ignore_ascii_case(b"restore") || name.eq_ignore_ascii_case(b"restore-asking");
-        if is_restore && self.limits.authenticated { self.max_payload_bytes as usize } else { 0 }
+        let payload_bytes = if is_restore && is_payload { self.max_payload_bytes } else { 0 };
+        let value_bytes = if (self.takes_values)(name) { self.max_value_bytes } else { 0 };
+        if self.limits.authenticated { payload_bytes.max(value_bytes) as usize } else { 0 }
     }
 
     fn finish(&mut self, input: &mut BytesMut) -> Arguments {

@@ -34,6 +34,8 @@ pub struct Options {
     pub once_max_bytes: u64,
     /// Disk space for changes that have left a feed's memory before a named reader has read them; 0 keeps none.
     pub feed_disk_bytes: u64,
+    /// The largest value of a write: at most 512 MiB, which is the default. If the node's own `value_limit_bytes` is below 16 MiB, that applies.
+    pub value_limit_bytes: usize,
     /// Memory for this node's data; 0 for no limit.
     pub maxmemory_bytes: u64,
     /// The eviction policy of keyspaces that chose no `EVICTION`.
@@ -166,6 +168,7 @@ impl Default for Options {
             script_time_limit_ms: 0,
             once_max_bytes: 256 << 20,
             feed_disk_bytes: 8 << 30,
+            value_limit_bytes: 512 << 20,
             maxmemory_bytes: 0,
             maxmemory_policy: keypact_node::Eviction::NoEviction,
             local_scans: false,
@@ -230,6 +233,10 @@ impl Options {
             (self.workers <= JOBS_MAX, "workers must be at most 64"),
             (self.io_thread_count() <= io_threads::THREADS_MAX, "io_threads must be at most 64"),
             (self.once_max_bytes >= 1 << 10, "once_max_bytes must be at least 1 KiB"),
+            (
+                (1..=512 << 20).contains(&self.value_limit_bytes),
+                "value_limit_bytes must be between 1 and 512 MiB",
+            ),
             (self.input_bytes >= 1 << 20, "input_bytes must be at least 1 MiB"),
             (self.subscriber_output_bytes > 0, "subscriber_output_bytes must be at least 1"),
             (

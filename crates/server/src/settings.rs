@@ -3,6 +3,7 @@
 use std::net::TcpListener;
 use std::path::PathBuf;
 
+use keypact_data::internal::PLAIN_VALUE_BYTES;
 use keypact_node::{NodeConfig, NodeOptions};
 use keypact_protocol::NodeId;
 
@@ -205,6 +206,11 @@ impl Settings {
         node.move_bytes_per_second = options.move_bytes_per_second;
         node.once_max_bytes = options.once_max_bytes;
         node.feed_disk_bytes = options.feed_disk_bytes;
+        node.config.value_limit_bytes = node.config.value_limit_bytes.min(options.value_limit_bytes);
+        if options.value_limit_bytes > PLAIN_VALUE_BYTES && node.config.value_limit_bytes == PLAIN_VALUE_BYTES
+        {
+            node.large_value_bytes = options.value_limit_bytes;
+        }
         node.workers = options.worker_count();
         if options.script_time_limit_ms > 0 {
             node.script_limits = node.script_limits.with_time_ms(options.script_time_limit_ms);

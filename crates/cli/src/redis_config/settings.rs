@@ -39,7 +39,7 @@ const TREATMENTS: &[(&str, Treatment)] = &[
     ("loglevel", Treatment::Manual("set the variable KEYPACT_LOG")),
     ("client-query-buffer-limit", Treatment::Manual("set `input_bytes` on each node")),
     ("client-output-buffer-limit", Treatment::Manual("set `output_bytes` and `subscriber_output_bytes` on each node")),
-    ("proto-max-bulk-len", Treatment::Manual("set `value_limit_bytes` on each node; at most 16 MiB")),
+    ("proto-max-bulk-len", Treatment::Manual("set `value_limit_bytes` on each node; at most 512 MiB")),
     ("rename-command", Treatment::Manual("the command keeps its name and stays available; forbid it with an ACL rule")),
     ("cluster-enabled", Treatment::Manual("set `local_scans` for Redis Cluster clients, or `standalone` to refuse CLUSTER")),
     ("*-announce-ip *-announce-port cluster-announce-hostname", Treatment::Manual("set `advertise` on each node")),

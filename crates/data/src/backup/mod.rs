@@ -32,7 +32,7 @@ const ROW: u8 = 0x41;
 pub(crate) const COMMAND: u8 = 0x42;
 
 /// A key, a field and a value of the largest size fit.
-const RECORD_BYTES_MAX: usize = 64 << 20;
+const RECORD_BYTES_MAX: usize = 1_100 << 20;
 
 pub(crate) const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "the backup contains a malformed record");
 

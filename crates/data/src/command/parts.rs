@@ -14,6 +14,8 @@ pub(super) enum Mark {
     Revised = 2,
     /// A hint for the router, which is not encoded.
     PrecedesPlainWrite = 4,
+    /// The write inside this `ONCE` may be extended. It is not encoded either.
+    CarriesExtended = 8,
 }
 
 #[derive(Clone, Copy, Default)]

@@ -9,6 +9,7 @@
 //! An *extended* write may load values of the types that cluster version 4 adds. Without that mark, `RESTORE` and the entries of a backup's
 //! restore refuse such values, as earlier releases did when they logged them. Those releases set the same bit only in reads.
 //! An extended `PFADD` patches a sparse value if the partition has a feed, where earlier releases stored and recorded all of it again.
+//! An extended write may also produce a [large string](super::large).
 
 use super::{Command, Mark};
 use crate::table::{Family, Place};
@@ -45,6 +46,7 @@ impl Command {
     /// support `Feature::ExtendedWrites`.
     pub fn extend(&mut self) {
         self.last_mark |= self.spec.is_write();
+        self.marks = self.marks.with(Mark::CarriesExtended, self.spec.place() == Place::Node);
     }
 
     /// The same command as Redis 7.0 understands it.
@@ -60,6 +62,11 @@ impl Command {
         }
         if original.is_revised() {
             self.revise();
+        }
+        let allows_large =
+            original.marks.has(Mark::CarriesExtended) || (original.last_mark && original.spec.is_write());
+        if allows_large && self.may_need_large_values() {
+            self.extend();
         }
     }
 

@@ -150,7 +150,8 @@ pub(crate) const ROWS: &[Spec] = &[
         &[], Mutate(dump::restore), Data(WORD, dump::restore_cost))
         .extended_by(|arguments| crate::rdb::module::is_own_payload(argument(arguments, 3)))
         .differs("Reads payloads up to Redis 8.8 and Valkey 9, except arrays and module values.")
-        .gossip_since_3(scratch::restore, Work::Payload).gossip_differs(reasons::REWRITES),
+        .gossip_since_3(scratch::restore, Work::Payload).gossip_differs(reasons::REWRITES)
+        .growing_strings(),
     // The node runs it as a transaction, so only a script reaches the handler.
     row!(244 "move" 3, WRITE_FAST, ONE STEP, Generic "1.0.0" "O(N)",
         "Moves a key to another database.", "key db", &[], Mutate(|_, _| Err(OTHER_DATABASE)), CONSTANT)

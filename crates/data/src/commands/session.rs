@@ -140,7 +140,8 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(562 "once" -2, Flags::NOSCRIPT.and(Flags::MAY_REPLICATE), NONE &[], Transactions "0.2.0" "That of the command",
         "Runs a command or transaction at most once; a repeat returns the first reply.",
         "token [EX seconds | PX milliseconds] [command [arg ...]]", &[], Node)
-        .differs("Not in Redis; see [Transactions](../build/transactions.md).").not_in_gossip(reasons::CONDITIONAL),
+        .differs("Not in Redis; see [Transactions](../build/transactions.md).").not_in_gossip(reasons::CONDITIONAL)
+        .growing_strings(),
     row!(1625 "waitaof" 4, Flags::NONE, NONE &[], Generic "7.2.0" "O(1)",
         "Waits until this connection's writes are synced to disks.", "numlocal numreplicas timeout",
         &[SHARDS, "response_policy:agg_min"], Node)

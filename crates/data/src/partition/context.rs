@@ -173,7 +173,10 @@ impl<'a> View<'a> {
     /// A whole string in a read's reply.
     #[inline]
     pub(crate) fn value(&self, slot: Option<&Slot>) -> Value {
-        match slot.filter(|slot| self.charge(slot.text().len())) {
+        // The longest string fits a reply of its own.
+        match slot
+            .filter(|slot| self.charge(slot.text().len().min((MAX_REPLY_BYTES - ELEMENT_BYTES) as usize)))
+        {
             Some(slot) if slot.is_small() => {
                 Value::Bulk(self.store.local.reply_buffer.copy(slot.inline_value()))
             }
@@ -264,7 +267,13 @@ impl<'a> Write<'a> {
 
     /// Refuses a string over the limit.
     pub(crate) fn check_length(&self, bytes: usize) -> Result<(), ErrorReply> {
-        if bytes > self.store.limits.max_value_bytes as usize { Err(TOO_LONG) } else { Ok(()) }
+        if bytes > self.store.limits.max_value_bytes as usize
+            && bytes > self.store.limits.string_bytes(self.extended)
+        {
+            Err(TOO_LONG)
+        } else {
+            Ok(())
+        }
     }
 
     /// Refuses to pop more elements than a reply can hold.
@@ -275,8 +284,8 @@ impl<'a> Write<'a> {
         count: usize,
         from_tail: bool,
     ) -> Result<(), ErrorReply> {
-        if count <= 1 && self.view().reply_fits(u64::from(self.store.limits.max_value_bytes) + ELEMENT_BYTES)
-        {
+        let largest = self.store.contents.large_element_bytes().max(self.store.limits.max_value_bytes.into());
+        if count <= 1 && self.view().reply_fits(largest + ELEMENT_BYTES) {
             return Ok(());
         }
         let collection = self.view().collection(key, kind)?;

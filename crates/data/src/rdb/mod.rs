@@ -9,7 +9,7 @@ pub(crate) mod file;
 mod functions;
 pub(crate) mod listpack;
 pub(crate) mod module;
-mod normalize;
+pub(crate) mod normalize;
 mod restore;
 
 use std::borrow::Cow;

@@ -11,7 +11,7 @@ use super::{MAX_VERSION, listpack, seal, unseal};
 use crate::table::CommandId;
 use crate::{Command, once};
 
-const RESTORE: CommandId = CommandId(247);
+pub(crate) const RESTORE: CommandId = CommandId(247);
 const PAYLOAD_ARGUMENT: usize = 3;
 
 impl Command {
@@ -23,13 +23,6 @@ impl Command {
         if self.id() == RESTORE || self.spec().name == "once" {
             self.normalize_restore();
         }
-    }
-
-    /// Whether this is a `RESTORE` that needs more than `entry_bytes` in the log, so that its leader must stage it in several entries.
-    #[doc(hidden)]
-    #[inline]
-    pub fn needs_staging(&self, entry_bytes: usize) -> bool {
-        self.id() == RESTORE && self.is_revised() && self.encoded_len() > entry_bytes
     }
 
     fn normalize_restore(&mut self) {

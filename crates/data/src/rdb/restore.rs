@@ -54,7 +54,7 @@ impl<'a> Payload<'a> {
         let is_revised = self.edition != Edition::Original;
         let max_bytes = if is_revised { REVISED_MAX_BYTES } else { ORIGINAL_MAX_BYTES };
         let rules = Rules {
-            max_string_bytes: store.limits.max_value_bytes.into(),
+            max_string_bytes: store.limits.string_bytes(self.edition == Edition::WithModules) as u64,
             max_decompressed_bytes: max_bytes as u64,
             reads_narrow: is_revised,
             has_checksum: false,

@@ -202,7 +202,7 @@ fn load(write: &mut Write<'_>, record: Record<'_>) -> Result<(), ErrorReply> {
         PAGED => _ = store.replace(at, key, Some(Slot::of_string(key, &[], deadline))),
         _ => {
             let slot = record.to_slot().ok_or(MALFORMED)?;
-            if slot.is_string() && record.value.len() > store.limits.max_value_bytes as usize {
+            if slot.is_string() && record.value.len() > store.limits.string_bytes(true) {
                 return Err(TOO_LONG);
             }
             store.contents.reserve_like_previous(at);
@@ -245,7 +245,7 @@ fn splice(store: &mut Store, at: Location, record: Record<'_>) -> Option<()> {
 
 fn write_text(store: &mut Store, at: Location, record: Record<'_>) -> Result<(), ErrorReply> {
     let slot = store.contents.find(at, record.key).filter(|slot| slot.is_string()).ok_or(MISFIT)?;
-    if record.number.saturating_add(record.value.len() as u64) > store.limits.max_value_bytes.into() {
+    if record.number.saturating_add(record.value.len() as u64) > store.limits.string_bytes(true) as u64 {
         return Err(TOO_LONG);
     }
     // A snapshot does not keep the form of a string.

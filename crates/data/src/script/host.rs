@@ -59,6 +59,12 @@ pub trait Environment {
         crate::Limits::default()
     }
 
+    /// Whether a script may make strings of over 16 MiB.
+    #[doc(hidden)]
+    fn allows_large_values(&self) -> bool {
+        false
+    }
+
     /// Whether [`Called::command`] is wanted.
     fn is_monitored(&self) -> bool {
         false
@@ -247,6 +253,9 @@ impl<'a> Host<'a> {
             command.revise();
         } else {
             command.normalize();
+        }
+        if command.may_need_large_values() && self.environment.allows_large_values() {
+            command.extend();
         }
         let is_write = spec.is_write() || spec.flags.contains(Flags::MAY_REPLICATE);
         self.has_called_write |= is_write;

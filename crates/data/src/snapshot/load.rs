@@ -270,8 +270,11 @@ fn head(mut bytes: Bytes) -> Result<State, LoadError> {
 /// Refuses an oversize record by its header, before the rest is buffered.
 fn check_lengths(bytes: &[u8], limits: Limits) -> Result<(), LoadError> {
     let Some(mut header) = bytes.get(..HEADER_BYTES) else { return Ok(()) };
-    let max_value_bytes =
-        if header.get_u8() == STRING { limits.max_value_bytes } else { 2 * Limits::MAX_VALUE_BYTES };
+    let max_value_bytes = if header.get_u8() == STRING {
+        limits.string_bytes(true) as u32
+    } else {
+        2 * Limits::MAX_VALUE_BYTES
+    };
     let fits = header.get_u32_le() <= Limits::MAX_VALUE_BYTES && header.get_u32_le() <= max_value_bytes;
     if fits { Ok(()) } else { Err(LoadError::Entry) }
 }

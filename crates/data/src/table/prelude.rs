@@ -101,6 +101,7 @@ macro_rules! row {
             first_option: None,
             call_key_flags: None,
             has_patterns: false,
+            grows_strings: false,
             uses_values: |_| true,
             is_access: !matches!(Family::$group, Family::Generic | Family::Server) || $flags.contains(Flags::WRITE),
             since: $since,

@@ -19,7 +19,7 @@ use crate::commands::txn::RECORDS;
 use crate::containers::{packed, tail, u64_at};
 
 /// The most that one transaction may write in one partition, and the largest value that it may copy.
-pub const STAGED_BYTES_MAX: usize = 256 << 20;
+pub const STAGED_BYTES_MAX: usize = 768 << 20;
 
 /// Follows the tags of the two kinds of record.
 const PART: u8 = 2;

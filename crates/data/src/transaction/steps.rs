@@ -18,7 +18,7 @@ use crate::{Command, table};
 
 const TOO_LARGE: ErrorReply = ErrorReply::fixed(
     "ERR",
-    "the value is too large to copy between partitions (256 MiB); put the keys in one partition with {tags}",
+    "the value is too large to copy between partitions (768 MiB); put the keys in one partition with {tags}",
 );
 const GENERIC_EVENTS: [&str; 6] = ["del", "rename_from", "rename_to", "move_from", "move_to", "copy_to"];
 /// The other events that are not the name of a command.

@@ -97,9 +97,21 @@ pub struct NodeOptions {
     /// The size of the chunks of a partition's checkpoint. The simulator lowers it to give a few keys as many chunks as many would have.
     #[doc(hidden)]
     pub checkpoint_chunk_bytes: usize,
+    /// The largest value that is logged in several entries; 0 means that every write must fit one.
+    #[doc(hidden)]
+    pub large_value_bytes: usize,
+    /// A leader logs a larger write in several entries, even if one would do. The simulator lowers it, because its values are small.
+    #[doc(hidden)]
+    pub staging_above_bytes: usize,
 }
 
 impl NodeOptions {
+    /// Whether this node's clients may exceed the `value_limit_bytes` of its configuration.
+    #[inline]
+    pub(crate) fn allows_large_values(&self, catalog: &Catalog) -> bool {
+        self.large_value_bytes > 0 && catalog.supports(Feature::LargeValues)
+    }
+
     /// Whether this node holds leases on unused databases. An edge holds none, because others would have to wait for it.
     pub(crate) fn leases_databases(&self, catalog: &Catalog) -> bool {
         !self.location.region().is_empty()
@@ -148,6 +160,8 @@ impl NodeOptions {
             scan_lease_ns: 60_000_000_000,
             feed_disk_bytes: 0,
             spill_area: None,
+            large_value_bytes: 0,
+            staging_above_bytes: usize::MAX,
             checkpoint_chunk_bytes: keypact_data::MAX_CHUNK_BYTES,
             resident_value_bytes: None,
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use keypact_data::acl::User;
 use keypact_data::backup::{Reader, Sink, needs_upgrade};
+use keypact_data::internal::PLAIN_VALUE_BYTES;
 use keypact_data::{Command, Family};
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
@@ -119,6 +120,10 @@ impl Sink for Dividing<'_> {
             return Err(ErrorReply::err(format!("{before}{}{after}; upgrade all nodes first", quoted(key))));
         }
         self.state.needs_extension |= needs_upgrade(record, Feature::ExtendedWrites.version() - 1).is_some();
+        if record.len() > PLAIN_VALUE_BYTES && command.is_none() {
+            // Without the mark, the partition refuses a string of this size.
+            self.state.needs_extension |= self.catalog.supports(Feature::LargeValues);
+        }
         let is_ranked =
             |command: &Command| matches!(command.spec().family(), Family::List | Family::SortedSet);
         if command.is_some_and(is_ranked) && !self.catalog.supports(Feature::GossipTypes) {

@@ -15,7 +15,7 @@ mod group_set;
 mod history;
 mod location;
 mod options;
-mod policy;
+pub(crate) mod policy;
 mod reads;
 mod records;
 mod relocation;

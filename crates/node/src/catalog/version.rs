@@ -167,6 +167,8 @@ features! {
     FeedRetention = 4,
     /// The option `STORAGE`, and the reports on where a keyspace's values are.
     DiskStorage = 4,
+    /// Strings of over 16 MiB, and leaders that stage any write which does not fit one entry.
+    LargeValues = 4,
 }
 
 impl Feature {

@@ -186,6 +186,7 @@ impl Interpreters {
                 part_bytes: options.entry_part_bytes.clamp(1, options.config.value_limit_bytes),
             },
             argument_bytes: budget.connection_bytes(),
+            allows_large_values: options.allows_large_values(catalog),
             is_out_of_memory,
             is_monitored: self.is_monitored,
             attempt: Attempt::First,

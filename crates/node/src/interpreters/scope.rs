@@ -58,6 +58,7 @@ pub(super) struct Scope {
     /// The name of the group's keyspace, if that has no other partition.
     pub(super) sole_partition_of: Option<String>,
     pub(super) value_limit_bytes: usize,
+    pub(super) allows_large_values: bool,
     pub(super) capacity: Capacity,
     pub(super) argument_bytes: usize,
     pub(super) is_out_of_memory: bool,
@@ -95,6 +96,10 @@ impl Environment for Scope {
 
     fn is_out_of_memory(&self) -> bool {
         self.is_out_of_memory
+    }
+
+    fn allows_large_values(&self) -> bool {
+        self.allows_large_values
     }
 
     fn value_limits(&self) -> Limits {

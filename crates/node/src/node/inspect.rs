@@ -216,6 +216,17 @@ impl Node {
         (cost_ns * COPIED_BYTES_PER_NS).min(REPLY_BYTES_MAX) as usize
     }
 
+    /// The largest value that a client can write now.
+    #[doc(hidden)]
+    pub fn value_limit_bytes(&self) -> usize {
+        let options = &self.shared.options;
+        if options.allows_large_values(&self.shared.catalog) {
+            options.large_value_bytes
+        } else {
+            options.config.value_limit_bytes
+        }
+    }
+
     /// The node's jobs. O(1).
     #[doc(hidden)]
     #[must_use]

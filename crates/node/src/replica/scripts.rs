@@ -558,7 +558,11 @@ fn flush_no_later(group: GroupId, at_ns: u64, env: &mut Env<'_>) {
 /// Whether the leader logs the command's effects instead of the command. Only effects can span several entries.
 #[inline]
 pub(super) fn is_evaluated(command: &Command, env: &Env<'_>) -> bool {
-    script::is_call(command) || command.needs_staging(env.config().command_limit_bytes())
+    let entry_bytes = env.config().entry_limit_bytes().min(env.shared.options.staging_above_bytes);
+    script::is_call(command)
+        || (command.needs_staging(entry_bytes)
+            && (command.is_revised_restore()
+                || env.shared.catalog.supports(crate::catalog::Feature::LargeValues)))
 }
 
 fn uncertain() -> Value {

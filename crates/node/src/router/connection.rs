@@ -699,7 +699,7 @@ fn plan_by_catalog(
     let limit = shared.options.config.command_limit_bytes();
     let is_large =
         header.is_write && command.arguments().buffer.len() > limit && command.encoded_len() > limit;
-    if is_large && !command.needs_staging(limit) {
+    if is_large && !may_stage(command, header.database, shared) {
         return Plan::Refuse(errors::too_large);
     }
     // The group may have been chosen before a swap.
@@ -727,6 +727,19 @@ fn plan_by_catalog(
         None if offload::has_many_keys(command) => Plan::ManyKeys,
         None => plan_by_keys(command, header.database, pinned_to, catalog),
     }
+}
+
+/// Whether a leader can log a write that does not fit one entry.
+#[cold]
+fn may_stage(command: &Command, database: u8, shared: &Shared) -> bool {
+    let (catalog, config) = (&shared.catalog, &shared.options.config);
+    let group = command.keys().next().and_then(|key| catalog.group(catalog.resolve(database, key)?));
+    command.is_revised_restore()
+        || (shared.options.allows_large_values(catalog)
+            && !group.is_some_and(crate::replica::keeps_own_state)
+            && (command.needs_staging(config.command_limit_bytes())
+                || keypact_data::script::is_call(command))
+            && command.keys().all(|key| key.len() <= config.value_limit_bytes))
 }
 
 /// The plan for a command that no partition executes.

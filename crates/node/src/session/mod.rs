@@ -166,7 +166,7 @@ impl Sessions {
         seq: u64,
         mut command: Command,
     ) {
-        select_behaviour(&mut command, cx.catalog());
+        select_behaviour(&mut command, cx.catalog(), cx.options());
         let spec = command.spec();
         if spec.place() == Place::Partition
             && !spec.flags.contains(Flags::BLOCKING)
@@ -500,13 +500,15 @@ impl Sessions {
 
 /// Marks a client's command with the latest behaviour that all nodes support.
 #[inline(always)]
-pub(crate) fn select_behaviour(command: &mut Command, catalog: &Catalog) {
+pub(crate) fn select_behaviour(command: &mut Command, catalog: &Catalog, options: &crate::NodeOptions) {
     if catalog.supports(Feature::RevisedCommands) {
         command.revise();
     } else {
         command.normalize();
     }
-    if command.spec().family() == Family::HyperLogLog && catalog.supports(Feature::ExtendedWrites) {
+    if (command.spec().family() == Family::HyperLogLog && catalog.supports(Feature::ExtendedWrites))
+        || (command.may_need_large_values() && options.allows_large_values(catalog))
+    {
         command.extend();
     }
 }

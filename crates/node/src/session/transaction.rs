@@ -16,9 +16,10 @@ use crate::services::{Routing, Services};
 
 /// Largest transaction, the sources of its scripts included.
 const MAX_BYTES: usize = 32 << 20;
+/// The same where large values are allowed. The main thread copies the commands into one, which bounds it.
+const LARGE_MAX_BYTES: usize = 128 << 20;
 const OUT_OF_MEMORY: ErrorReply =
     ErrorReply::fixed("OOM", "command not allowed when used memory > 'maxmemory'.");
-const TOO_LARGE: ErrorReply = ErrorReply::fixed("ERR", "the transaction is larger than 32 MiB");
 const MISPLACED_ONCE: ErrorReply = ErrorReply::fixed(
     "ERR",
     "inside MULTI, ONCE must be the first command, with a token and no command of its own",
@@ -155,8 +156,8 @@ impl Transaction {
             }
         } else if self.token.is_none() && lacks_memory(cx, database, &command) {
             OUT_OF_MEMORY
-        } else if self.bytes > MAX_BYTES {
-            TOO_LARGE
+        } else if self.bytes > max_bytes(cx) {
+            too_large(max_bytes(cx))
         } else if NodeBug::QueuedScriptUnrestricted.is_planted() && command.caller_permissions().is_some() {
             let mut copy = Command::parse(command.arguments().clone())?;
             copy.inherit_from(&command);
@@ -224,8 +225,8 @@ impl Transaction {
                 Err(error) if self.token.is_some() => return Err(error.into()),
                 Err(error) => sources.push_back(Source::Known(error.into())),
             }
-            if bytes > MAX_BYTES {
-                return Err(TOO_LARGE.into());
+            if bytes > max_bytes(cx) {
+                return Err(too_large(max_bytes(cx)).into());
             }
         }
         if self.token.is_some() && commands.iter().all(|command| command.keys().next().is_none()) {
@@ -234,10 +235,11 @@ impl Transaction {
         let (token, watches) =
             (self.token.map(|token| bind(token, &sources, &commands)), watches.ok_or(Value::NullArray)?);
         is_across |= !may_be_one_entry(cx, &databases, &commands, &watches);
-        if bytes + carried.omitted_bytes > MAX_BYTES
+        if (carried.omitted_bytes > MAX_BYTES || bytes + carried.omitted_bytes > max_bytes(cx))
             && (is_across || spans_partitions(cx, databases[0], &commands))
         {
-            return Err(TOO_LARGE.into());
+            let limit = if carried.omitted_bytes > MAX_BYTES { MAX_BYTES } else { max_bytes(cx) };
+            return Err(too_large(limit).into());
         }
         let capture = is_across || sources.len() > commands.len();
         let database = databases.first().copied().or(watches.first().map(|watch| watch.database));
@@ -375,4 +377,12 @@ impl Execution {
     pub(super) fn into_reply(self) -> Value {
         self.failure.unwrap_or(Value::Array(self.replies))
     }
+}
+
+fn max_bytes(cx: &Services<'_>) -> usize {
+    if cx.options().allows_large_values(cx.catalog()) { LARGE_MAX_BYTES } else { MAX_BYTES }
+}
+
+fn too_large(limit_bytes: usize) -> ErrorReply {
+    ErrorReply::err(format!("the transaction is larger than {} MiB", limit_bytes >> 20))
 }

@@ -116,7 +116,7 @@ impl Reservation {
             return Err(Response::Failed);
         }
         if trial.bytes() > STAGED_BYTES_MAX {
-            let text = "a transaction across partitions may write at most 256 MiB in one partition; nothing was applied";
+            let text = "a transaction across partitions may write at most 768 MiB in one partition; nothing was applied";
             return Err(Response::Refused(Reply(Value::error("ERR", text))));
         }
         let bytes = if operations.is_some() { 0 } else { trial.bytes() }

@@ -180,7 +180,7 @@ impl Config<'_> {
             // Redis counts the main thread.
             ("io-threads", &(self.host.world.io_threads.count() + 1)),
             ("tcp-backlog", &platform::LISTEN_BACKLOG),
-            ("proto-max-bulk-len", &config.value_limit_bytes),
+            ("proto-max-bulk-len", &self.host.node.value_limit_bytes()),
             ("client-query-buffer-limit", &self.setup.options.input_bytes),
             ("client-output-buffer-limit", &output_limits),
             (EVICTION, &eviction(self.host, id)),

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use keypact_data::Command;
+use keypact_data::internal::{PLAIN_VALUE_BYTES, takes_large_values};
 use keypact_resp::{Arguments, CommandParser, Limits, ProtocolError};
 
 use super::large_command::Verdict;
@@ -90,10 +91,23 @@ fn is_worth_offloading(start: &[u8]) -> bool {
     start.len() >= OFFLOAD_BYTES || (start[0] == b'*' && start[1..6].iter().all(u8::is_ascii_digit))
 }
 
+/// Only the values of writes may use more than 16 MiB of `limits`, and only their commands more than the default size.
+fn configure(parser: &mut CommandParser, limits: Limits) {
+    let has_large_values = limits.max_bulk_bytes > PLAIN_VALUE_BYTES;
+    let plain = Limits {
+        max_bulk_bytes: PLAIN_VALUE_BYTES,
+        max_command_bytes: Limits::default().max_command_bytes,
+        ..limits
+    };
+    parser.set_limits(if has_large_values { plain } else { limits });
+    parser.allow_payloads(keypact_data::rdb::MAX_PAYLOAD_BYTES as u32);
+    parser.allow_values(if has_large_values { limits.max_bulk_bytes as u32 } else { 0 }, takes_large_values);
+}
+
 impl Input {
     pub(super) fn new(limits: Limits) -> Input {
         let mut parser = CommandParser::new(limits);
-        parser.allow_payloads(keypact_data::rdb::MAX_PAYLOAD_BYTES as u32);
+        configure(&mut parser, limits);
         let (buffer, backlog, ahead) = Default::default();
         Input {
             limits,
@@ -110,7 +124,7 @@ impl Input {
 
     pub(super) fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
-        self.parser.set_limits(limits);
+        configure(&mut self.parser, limits);
     }
 
     /// Bytes received and not yet returned as commands.

@@ -15,7 +15,10 @@ const SENTINEL_ARGUMENTS_MAX: usize = 1_024;
 pub(super) fn resp_limits(node: &Node, is_authenticated: bool) -> RespLimits {
     match is_authenticated {
         true => {
-            let (max_bulk_bytes, usual) = (node.config().value_limit_bytes, RespLimits::default());
+            let (max_bulk_bytes, usual) = (
+                node.config().value_limit_bytes.max(node.options().large_value_bytes),
+                RespLimits::default(),
+            );
             // One value of the largest size fits, with its key and options.
             let max_command_bytes = usual.max_command_bytes.max(max_bulk_bytes + (1 << 20));
             RespLimits { max_bulk_bytes, max_command_bytes, ..usual }

@@ -26,7 +26,7 @@ pub(in crate::rdb) struct Rules {
 
 impl Rules {
     pub(in crate::rdb) const IMPORT: Rules = Rules {
-        max_string_bytes: 32 << 20,
+        max_string_bytes: crate::Limits::MAX_VALUE_BYTES as u64,
         max_decompressed_bytes: u64::MAX,
         reads_narrow: true,
         has_checksum: true,

@@ -21,7 +21,8 @@ const NEWER_OPERATIONS: [&str; 4] = ["diff", "diff1", "andor", "one"];
 pub(crate) const ROWS: &[Spec] = &[
     row!(200 "setbit" 4, GROW, ONE STEP, Bitmap "2.2.0" "O(1)",
         "Sets or clears a bit and returns its old value.", "key offset value", &[], Mutate(setbit),
-        Data(WORD, setbit_cost)),
+        Data(WORD, setbit_cost))
+        .growing_strings(),
     row!(201 "getbit" 3, READ_FAST, ONE LOOK, Bitmap "2.2.0" "O(1)",
         "Returns a bit.", "key offset", &[], Read(getbit), CONSTANT).gossip(scratch::read, Work::Strings),
     row!(202 "bitcount" -2, Flags::READONLY, ONE LOOK, Bitmap "2.6.0" "O(N)",
@@ -40,16 +41,17 @@ pub(crate) const ROWS: &[Spec] = &[
         "Reads and writes integers at bit offsets.",
         "key [<GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset value | INCRBY \
          encoding offset increment>> ...]",
-        &[], Mutate(field::bitfield), Data(ITEM, field::cost)).key_flags_by(bitfield_key_flags),
+        &[], Mutate(field::bitfield), Data(ITEM, field::cost)).key_flags_by(bitfield_key_flags)
+        .growing_strings(),
     row!(206 "bitfield_ro" -2, READ_FAST, ONE LOOK, Bitmap "6.0.0" "O(1) per operation",
         "Reads integers at bit offsets.", "key [GET encoding offset ...]", &[], Read(field::bitfield_ro),
         Cost::Arguments(ITEM)).gossip(scratch::read, Work::Strings),
 ];
 
 /// An offset in bits, from one given in units of `width` bits.
-fn bit_offset(view: &View<'_>, text: &[u8], width: usize) -> Result<usize, ErrorReply> {
+fn bit_offset(max_bytes: usize, text: &[u8], width: usize) -> Result<usize, ErrorReply> {
     let offset = integer(text).and_then(|offset| usize::try_from(offset).ok()?.checked_mul(width));
-    offset.filter(|offset| offset / 8 < view.store.limits.max_value_bytes as usize).ok_or(BAD_OFFSET)
+    offset.filter(|offset| offset / 8 < max_bytes).ok_or(BAD_OFFSET)
 }
 
 /// The byte that holds a bit, and the bit's mask.
@@ -63,12 +65,15 @@ fn is_set(text: Text<'_>, bit: usize) -> bool {
 }
 
 fn getbit(view: &View<'_>, arguments: &Arguments) -> Reply {
-    let offset = bit_offset(view, argument(arguments, 2), 1)?;
+    let offset = bit_offset(view.store.limits.string_bytes(true), argument(arguments, 2), 1)?;
     Ok(number(is_set(view.text(argument(arguments, 1))?, offset)))
 }
 
 fn setbit(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let (key, offset) = (argument(arguments, 1), bit_offset(&write.view(), argument(arguments, 2), 1)?);
+    let (key, offset) = (
+        argument(arguments, 1),
+        bit_offset(write.store.limits.string_bytes(write.extended), argument(arguments, 2), 1)?,
+    );
     let on = either(argument(arguments, 3), ["0", "1"])
         .map_err(|_| error("bit is not an integer or out of range"))?;
     let text = write.view().text(key)?;

@@ -44,7 +44,8 @@ pub(crate) const ROWS: &[Spec] = &[
         .not_in_gossip(reasons::CONDITIONAL).ignoring_values(),
     row!(6 "append" 3, GROW_FAST, ONE &["RW", "insert"], String "2.0.0" "O(N) in the bytes written",
         "Adds to the end of a value; creates the key if there is none.", "key value", &[], Mutate(append),
-        Elements(KEY, cost::edits_string)),
+        Elements(KEY, cost::edits_string))
+        .growing_strings(),
     row!(7 "strlen" 2, READ_FAST, ONE META, String "2.2.0" "O(1)",
         "Returns the length of a value in bytes.", "key", &[], Read(strlen), CONSTANT)
         .gossip(gossip::strlen, Work::Named),
@@ -56,7 +57,8 @@ pub(crate) const ROWS: &[Spec] = &[
         .gossip(scratch::read, Work::Strings),
     row!(10 "setrange" 4, GROW, ONE CHANGE, String "2.2.0" "O(N) in the bytes written",
         "Overwrites a part of a value, padded with zero bytes up to the offset.", "key offset value",
-        &[], Mutate(setrange), Data(KEY, setrange_cost)),
+        &[], Mutate(setrange), Data(KEY, setrange_cost))
+        .growing_strings(),
     row!(11 "incr" 2, GROW_FAST, ONE STEP, String "1.0.0" "O(1)",
         "Adds 1 to a whole number; a missing key counts as 0.", "key", &[], Mutate(numbers::incr),
         Elements(KEY, cost::reads_strings)).gossip(|call| gossip::add(call, 1), Work::Whole)

@@ -109,6 +109,7 @@ const SMALL_FEEDS_PPM: u32 = 350_000;
 /// In these seeds, background work is charged so much more than it takes that a few keys yield to the clients.
 const YIELDING_PPM: u32 = 200_000;
 const YIELDING_COST_FACTOR: u64 = 500;
+const STAGING_PPM: u32 = 120_000;
 
 fn draw_focus(random: &mut Random) -> Vec<Feature> {
     let mut features = random.pick(&FOCUSES).to_vec();
@@ -306,6 +307,17 @@ fn draw_yielding<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: 
     }
 }
 
+/// In some seeds, leaders log the longer writes in several entries, as they do with large values. The generator is left as it is.
+fn draw_staging<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &Random) {
+    let mut own = random.clone().fork().fork().fork().fork();
+    if own.chance(STAGING_PPM) {
+        for (options, _) in &mut setup.configs {
+            (options.large_value_bytes, options.staging_above_bytes) = (512 << 20, own.pick(&[0, 80]));
+            options.entry_part_bytes = own.pick(&[48, 256]);
+        }
+    }
+}
+
 /// Gives each node its own memory for the values of disk keyspaces, so that the replicas of a partition differ in what they keep there.
 fn draw_residency<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &mut Random) {
     for (options, _) in &mut setup.configs {
@@ -372,6 +384,7 @@ impl Scenario for SwarmScenario {
         }
         super::draw_feed_disks(&mut setup, random);
         draw_yielding(&mut setup, random);
+        draw_staging(&mut setup, random);
         if has_storage && !is_upgrading {
             draw_residency(&mut setup, random);
         }

@@ -27,7 +27,7 @@ struct Operation {
     overflow: Overflow,
 }
 
-fn parse(view: &View<'_>, arguments: &Arguments) -> Result<Vec<Operation>, ErrorReply> {
+fn parse(max_bytes: usize, arguments: &Arguments) -> Result<Vec<Operation>, ErrorReply> {
     let (mut words, mut operations, mut overflow) = (Words::new(arguments, 2), Vec::new(), Overflow::Wrap);
     while !words.is_empty() {
         if let Some(word) = words.option("overflow") {
@@ -49,8 +49,8 @@ fn parse(view: &View<'_>, arguments: &Arguments) -> Result<Vec<Operation>, Error
             _ => return Err(BAD_TYPE),
         };
         let offset = match words.value()? {
-            [b'#', index @ ..] => bit_offset(view, index, width)?,
-            text => bit_offset(view, text, 1)?,
+            [b'#', index @ ..] => bit_offset(max_bytes, index, width)?,
+            text => bit_offset(max_bytes, text, 1)?,
         };
         let action = match name {
             "get" => Action::Get,
@@ -111,7 +111,7 @@ impl Operation {
 }
 
 pub(super) fn bitfield_ro(view: &View<'_>, arguments: &Arguments) -> Reply {
-    let operations = parse(view, arguments)?;
+    let operations = parse(view.store.limits.string_bytes(true), arguments)?;
     require(
         operations.iter().all(|field| field.action == Action::Get),
         "BITFIELD_RO only supports the GET subcommand",
@@ -121,7 +121,8 @@ pub(super) fn bitfield_ro(view: &View<'_>, arguments: &Arguments) -> Reply {
 }
 
 pub(super) fn bitfield(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let (key, operations) = (argument(arguments, 1), parse(&write.view(), arguments)?);
+    let (key, operations) =
+        (argument(arguments, 1), parse(write.store.limits.string_bytes(write.extended), arguments)?);
     let end = operations
         .iter()
         .filter(|field| field.action != Action::Get)

@@ -1,0 +1,54 @@
+//! Commands that do not fit one log entry, and strings beyond a partition's limit of 16 MiB.
+//!
+//! A leader evaluates such a command like a script, and [stages](crate::entry::staged) it in several entries. The limit on strings is
+//! replicated state, and earlier releases have logged commands that it refused. So only an [extended](super::revision) write may exceed it.
+
+use crate::rdb::normalize::RESTORE;
+use crate::table::{self, Flags, Place};
+use crate::{Command, Family, Limits, entry};
+
+/// The longest argument of earlier releases. It is still the limit for keys, and for commands that store nothing.
+pub const PLAIN_VALUE_BYTES: usize = 16 << 20;
+
+/// Whether the command with this name may store its arguments, and so take large ones.
+pub fn takes_large_values(name: &[u8]) -> bool {
+    table::find(name).is_some_and(|spec| match spec.place() {
+        Place::Partition => spec.is_write() && !spec.flags.contains(Flags::BLOCKING),
+        Place::Node => matches!(spec.name, "eval" | "evalsha" | "fcall" | "once"),
+    })
+}
+
+impl Limits {
+    /// The longest string that a write may produce. A limit that was chosen for the partition applies to every write.
+    #[inline]
+    pub(crate) fn string_bytes(self, is_extended: bool) -> usize {
+        match self.max_value_bytes as usize {
+            PLAIN_VALUE_BYTES if is_extended => Limits::MAX_VALUE_BYTES as usize,
+            bytes => bytes,
+        }
+    }
+}
+
+#[doc(hidden)]
+impl Command {
+    /// Whether it may produce a string of over [`PLAIN_VALUE_BYTES`], for which it must be [extended](Command::extend).
+    #[inline(always)]
+    pub fn may_need_large_values(&self) -> bool {
+        self.spec.grows_strings || self.arguments().buffer.len() > PLAIN_VALUE_BYTES
+    }
+
+    /// Whether this write needs more than `entry_bytes` in the log, and its leader can stage it in several entries.
+    #[inline]
+    pub fn needs_staging(&self, entry_bytes: usize) -> bool {
+        let is_of_client = || self.spec.family != Family::Internal || self.carried().is_some();
+        self.arguments().buffer.len() > entry_bytes / 2
+            && self.encoded_len() > entry_bytes
+            && entry::can_evaluate(self)
+            && is_of_client()
+    }
+
+    /// Whether the leaders of cluster version 3 stage it too.
+    pub fn is_revised_restore(&self) -> bool {
+        self.id() == RESTORE && self.is_revised()
+    }
+}
