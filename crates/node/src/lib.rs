@@ -98,7 +98,7 @@ pub mod internal {
     pub use crate::api::invalidation::{Cause as InvalidationCause, Invalidation, Redirect};
     pub use crate::api::job::{Job, JobId};
     pub use crate::budgets::background::BackgroundReport;
-    pub use crate::capacity::spills::{MISS_BOUNDS_US, MissLatency};
+    pub use crate::capacity::spills::{MISS_BOUNDS_US, MissLatency, ResidencyFigures};
     pub use crate::catalog::check_region_name;
     pub use crate::catalog::option_table;
     pub use crate::catalog::policy::Storage;
@@ -110,7 +110,7 @@ pub mod internal {
     pub use crate::node::operations::{Save, SaveProgress};
     pub use crate::node::profile::Claims;
     pub use crate::node::relocations::RelocationState;
-    pub use crate::node::residency::DefragmentationPass;
+    pub use crate::node::residency::{DefragmentationPass, ResidencyReport};
     pub use crate::plant::NodeBug;
     pub use crate::session::library_source;
     pub use crate::session::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};

@@ -4,7 +4,7 @@ import { changeCard, lossCard } from "./activity.js";
 import { conditionCard } from "./conditions.js";
 import { badge, card, html, keyspaceLink, linkWith, loaded, nodeLabel, note, parameter, table, tabs, tiles } from "./dom.js";
 import { feedCards } from "./feeds.js";
-import { bytes, count, heading, UNKNOWN } from "./format.js";
+import { bytes, count, heading, microseconds, percent, UNKNOWN } from "./format.js";
 import { keyspaceHealth, partitionHealth } from "./health.js";
 import { browseLink } from "./keys.js";
 import { owner, partitionMap, span } from "./partitions.js";
@@ -83,7 +83,7 @@ export function keyspacePage(cluster, name) {
         [keyspace.acks === null ? "Replication" : `Replication, acks ${keyspace.acks}`, keyspace.replication],
         ["Partitions", `${count(keyspace.partitions)} ${keyspace.partitioning}`], ["Reads", keyspace.reads],
         ["Durability", keyspace.durability], ["Keys", count(keyspace.keys)], ["Size", bytes(keyspace.bytes)], ...placementFigures(keyspace),
-        ...quotaFigures(keyspace),
+        ...quotaFigures(keyspace), ...storageFigures(keyspace),
       ]),
       html("p", { class: "chips" }, browseLink(keyspace, "Browse keys"), trafficLink(name, "Commands and hot keys")),
       conditionCard((condition) => condition.keyspace === name), changeCard(keyspace.change ? [keyspace.change] : []),
@@ -97,4 +97,13 @@ export function keyspacePage(cluster, name) {
 /** @param {Keyspace} keyspace @returns {[string, string][]} */
 function quotaFigures({ rate }) {
   return rate ? [["Quota per node", `${count(rate)}/s`]] : [];
+}
+
+/** @param {KeyspaceInfo} keyspace @returns {[string, string][]} */
+function storageFigures(keyspace) {
+  if (keyspace.storage !== "disk") return [];
+  return [
+    ["In memory", bytes(keyspace.resident_bytes)], ["Values on disk", count(keyspace.cold_keys)],
+    ["Served from memory", percent(keyspace.hit_rate)], ["Wait for the disk", microseconds(keyspace.miss_latency_us)],
+  ];
 }

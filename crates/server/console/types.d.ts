@@ -66,7 +66,10 @@ interface Partition {
   term: number | null; keys: number | null; bytes: number | null; replicas: Replica[];
 }
 
-interface KeyspaceInfo extends Keyspace { keys: number | null; bytes: number | null; layout: Partition[] }
+interface KeyspaceInfo extends Keyspace {
+  keys: number | null; bytes: number | null; layout: Partition[]; storage?: string;
+  resident_bytes?: number | null; cold_keys?: number | null; hit_rate?: number | null; miss_latency_us?: number | null;
+}
 
 interface Move { keyspace: string; partition: number; add: number[]; remove: number[]; leader: number | null; bytes: number; state: string }
 

@@ -233,7 +233,10 @@ impl Advise {
         let proposal = with_progress(|progress| {
             Proposal::new(subject, &profile, wanted, self.rtt_ms.is_some(), progress)
         });
-        let proposal = proposal.map_err(|refusal| self.refuse(refusal))?;
+        let mut proposal = proposal.map_err(|refusal| self.refuse(refusal))?;
+        if let Some(name) = &self.keyspace {
+            proposal.consider_storage(&ask(&["INFO", name])?, &profile);
+        }
         if self.target.json {
             return say_json(&proposal.to_json());
         }

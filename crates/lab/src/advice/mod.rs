@@ -6,6 +6,7 @@ mod notes;
 mod profile;
 pub(crate) mod regions;
 mod requirements;
+mod storage;
 pub(crate) mod subject;
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use keypact_protocol::GroupId;
+use serde::{Deserialize, Serialize};
 
 use crate::NodeOptions;
 
@@ -67,5 +68,48 @@ impl Spills {
     /// must be written again when it leaves, so a scan of all keys should not bring them in.
     pub(crate) fn admitted_idle_ms(&self) -> u64 {
         if self.has_free_memory { u64::MAX } else { (self.idle_ms / 4).max(1_000) }
+    }
+}
+
+/// Where the data of some replicas of a disk keyspace is, and how their commands have fared since the node started.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ResidencyFigures {
+    /// The memory that keys and values take.
+    pub resident_bytes: u64,
+    /// The memory that they would take if no value were on disk.
+    pub stored_bytes: u64,
+    /// The keys whose values are on disk.
+    pub cold_keys: u64,
+    /// The commands that found their values in memory, or needed none.
+    pub hits: u64,
+    /// The commands that waited for the disk.
+    pub misses: u64,
+    /// The sum of those waits.
+    pub miss_us: u64,
+}
+
+impl ResidencyFigures {
+    /// The share of the commands that were hits, if there were any commands.
+    pub fn hit_rate(&self) -> Option<f64> {
+        (self.hits + self.misses > 0).then(|| self.hits as f64 / (self.hits + self.misses) as f64)
+    }
+
+    /// The mean wait, if there was a miss.
+    pub fn miss_latency_us(&self) -> Option<u64> {
+        self.miss_us.checked_div(self.misses)
+    }
+}
+
+impl core::iter::Sum for ResidencyFigures {
+    fn sum<I: Iterator<Item = ResidencyFigures>>(parts: I) -> ResidencyFigures {
+        parts.fold(ResidencyFigures::default(), |sum, part| ResidencyFigures {
+            resident_bytes: sum.resident_bytes + part.resident_bytes,
+            stored_bytes: sum.stored_bytes + part.stored_bytes,
+            cold_keys: sum.cold_keys + part.cold_keys,
+            hits: sum.hits + part.hits,
+            misses: sum.misses + part.misses,
+            miss_us: sum.miss_us + part.miss_us,
+        })
     }
 }

@@ -192,13 +192,22 @@ fn memory(policy: &Policy) -> String {
         0 => "At the node's maxmemory".to_owned(),
         bytes => format!("At {} in all partitions together", counted(bytes, "byte")),
     };
-    match policy.eviction {
+    let rule = match policy.eviction {
         Eviction::NoEviction => {
             format!("{limit}, writes that need memory are refused with OOM. No key is evicted.")
         }
         eviction => format!("{limit}, keys of this keyspace are evicted by {}.", eviction.name()),
+    };
+    match (policy.is_on_disk(), policy.max_memory) {
+        (false, _) => rule,
+        (true, 0) => format!("{ON_DISK} No key is evicted."),
+        (true, _) => format!("{ON_DISK} {rule}"),
     }
 }
+
+const ON_DISK: &str = "Near the node's maxmemory, the least recently used values move to disk, and a command that needs one waits \
+    until all of it is read. Their files take up to 1.5 times their size, and a restart writes them again. Keys, values under 64 bytes, \
+    streams and Bloom filters stay in memory; if those alone exceed maxmemory, writes are refused with OOM.";
 
 pub(super) fn refused_commands(policy: &Policy) -> Vec<String> {
     let refused = TABLE.iter().filter(|spec| {

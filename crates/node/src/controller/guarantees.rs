@@ -13,7 +13,7 @@ use crate::wording::counted;
 type Terms<'a> = (&'a Policy, usize);
 
 /// Every guarantee that some policy gives, and whether this one does.
-fn guarantees((policy, replicas): Terms<'_>) -> [(&'static str, bool); 17] {
+fn guarantees((policy, replicas): Terms<'_>) -> [(&'static str, bool); 19] {
     let has_log = policy.replication != Replication::Gossip;
     let is_range = policy.partitioning == Partitioning::Range;
     let is_whole = has_log && !is_range && policy.partitions == 1;
@@ -49,6 +49,8 @@ fn guarantees((policy, replicas): Terms<'_>) -> [(&'static str, bool); 17] {
         ("Keys with the same {tag} share a partition.", !is_range),
         ("KEYRANGE lists keys in order.", is_range),
         ("Every replica accepts writes during a network partition.", !has_log && policy.acks == 0),
+        ("No read waits for a value on disk.", !policy.is_on_disk()),
+        ("The values may be larger than memory.", policy.is_on_disk()),
         ("No key is evicted.", policy.eviction == Eviction::NoEviction),
         ("Writes continue after the loss of any one region.", policy.survive() == Some(Survive::Region)),
         ("Copies are stored only in the regions named.", !policy.regions().is_empty()),

@@ -90,6 +90,16 @@ pub(super) fn info(
     let mut fields = summary(cx, board, keyspace);
     fields.push(("keys", optional(freshest().map(|status| Some(status?.keys)).sum())));
     fields.push(("bytes", optional(freshest().map(|status| Some(status?.bytes)).sum())));
+    if keyspace.policy.is_on_disk() {
+        let sum: Option<crate::capacity::spills::ResidencyFigures> =
+            keyspace.groups.iter().map(|group| statuses.residency(*group)).sum();
+        fields.extend([
+            ("resident_bytes", optional(sum.map(|sum| sum.resident_bytes))),
+            ("cold_keys", optional(sum.map(|sum| sum.cold_keys))),
+            ("hit_rate", sum.and_then(|sum| sum.hit_rate()).map_or(Value::Null, Value::Double)),
+            ("miss_latency_us", optional(sum.and_then(|sum| sum.miss_latency_us()))),
+        ]);
+    }
     fields.push((
         "layout",
         Value::Array(

@@ -117,6 +117,12 @@ pub(super) enum Message {
         age_ns: u64,
         duration_ns: u64,
     },
+    /// [`Message::SurveyReply`] from a node with replicas of disk keyspaces, whose figures it lists by group.
+    SurveyReplyWithResidency {
+        id: u64,
+        replicas: Vec<ReplicaStatus>,
+        residency: Vec<(u64, crate::capacity::spills::ResidencyFigures)>,
+    },
 }
 
 impl Message {

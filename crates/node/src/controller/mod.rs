@@ -389,10 +389,11 @@ impl Controller {
             (Message::Orders(orders), _) => uplink::deliver_orders(cx, orders),
             // The catalog's leader repeats the request until it sees the result.
             (Message::Transfer(group, to), _) => _ = cx.ask_raft(group, Body::Transfer { to }),
-            (Message::Survey { id, groups }, _) => {
-                Message::SurveyReply { id, replicas: survey::local_statuses(cx, &groups) }.send(cx, from)
+            (Message::Survey { id, groups }, _) => survey::answer(cx, from, id, &groups),
+            (Message::SurveyReply { id, replicas }, _) => self.surveys.take_reply(from, id, replicas, &[]),
+            (Message::SurveyReplyWithResidency { id, replicas, residency }, _) => {
+                self.surveys.take_reply(from, id, replicas, &residency)
             }
-            (Message::SurveyReply { id, replicas }, _) => self.surveys.take_reply(from, id, replicas),
         }
     }
 }

@@ -7,27 +7,44 @@ use keypact_protocol::{GroupId, NodeId};
 use super::message::{Message, ReplicaStatus};
 use super::silence_limit_ns;
 use crate::SessionId;
+use crate::capacity::spills::ResidencyFigures;
 use crate::inquiry::Inquiry;
 use crate::services::Services;
 
 /// The replicas that answered, by group and node.
 #[derive(Debug, Default)]
-pub(super) struct Statuses(BTreeMap<GroupId, BTreeMap<NodeId, ReplicaStatus>>);
+pub(super) struct Statuses {
+    replicas: BTreeMap<GroupId, BTreeMap<NodeId, ReplicaStatus>>,
+    residency: BTreeMap<(GroupId, NodeId), ResidencyFigures>,
+}
 
 impl Statuses {
-    fn insert(&mut self, node: NodeId, replicas: Vec<ReplicaStatus>) {
+    fn insert(&mut self, node: NodeId, replicas: Vec<ReplicaStatus>, residency: &[(u64, ResidencyFigures)]) {
+        self.residency.extend(residency.iter().map(|(group, figures)| ((GroupId(*group), node), *figures)));
         for status in replicas {
-            self.0.entry(status.group).or_default().insert(node, status);
+            self.replicas.entry(status.group).or_default().insert(node, status);
         }
     }
 
+    /// The sizes at the group's leader, and the commands of all its replicas.
+    pub(super) fn residency(&self, group: GroupId) -> Option<ResidencyFigures> {
+        let all = self.residency.range((group, NodeId(0))..=(group, NodeId(u64::MAX)));
+        let ResidencyFigures { hits, misses, miss_us, .. } = all.map(|(_, figures)| *figures).sum();
+        Some(ResidencyFigures {
+            hits,
+            misses,
+            miss_us,
+            ..*self.residency.get(&(group, self.leader(group)?))?
+        })
+    }
+
     pub(super) fn replica(&self, group: GroupId, node: NodeId) -> Option<&ReplicaStatus> {
-        self.0.get(&group)?.get(&node)
+        self.replicas.get(&group)?.get(&node)
     }
 
     /// The replica that leads in the latest term.
     pub(super) fn leader(&self, group: GroupId) -> Option<NodeId> {
-        let leaders = self.0.get(&group)?.iter().filter(|(_, status)| status.leads);
+        let leaders = self.replicas.get(&group)?.iter().filter(|(_, status)| status.leads);
         leaders.max_by_key(|(_, status)| status.term).map(|(node, _)| *node)
     }
 
@@ -35,7 +52,7 @@ impl Statuses {
     pub(super) fn missing_events(&self, group: GroupId, node: NodeId) -> Option<u64> {
         let own = &self.replica(group, node)?.events;
         let mut missing: BTreeMap<u64, u64> = BTreeMap::new();
-        for (writer, count) in self.0.get(&group)?.values().flat_map(|status| &status.events) {
+        for (writer, count) in self.replicas.get(&group)?.values().flat_map(|status| &status.events) {
             let most = missing.entry(*writer).or_default();
             *most = count.saturating_sub(own.get(writer).copied().unwrap_or(0)).max(*most);
         }
@@ -44,7 +61,7 @@ impl Statuses {
 
     /// The leader's status, or else that of the most advanced replica.
     pub(super) fn freshest(&self, group: GroupId) -> Option<&ReplicaStatus> {
-        self.0.get(&group)?.values().max_by_key(|status| (status.leads, status.term, status.applied))
+        self.replicas.get(&group)?.values().max_by_key(|status| (status.leads, status.term, status.applied))
     }
 }
 
@@ -87,7 +104,7 @@ impl Surveys {
         }
         self.last_id = self.last_id.wrapping_add(1);
         let mut statuses = Statuses::default();
-        statuses.insert(cx.id(), local_statuses(cx, groups));
+        statuses.insert(cx.id(), local_statuses(cx, groups), &local_residency(cx, groups));
         let inquiry = Inquiry::new(hosted.keys().copied().collect(), cx.now_ns() + silence_limit_ns(cx));
         self.running.insert(self.last_id, Survey { query, inquiry, statuses });
         for (node, groups) in hosted {
@@ -95,10 +112,16 @@ impl Surveys {
         }
     }
 
-    pub(super) fn take_reply(&mut self, from: NodeId, id: u64, replicas: Vec<ReplicaStatus>) {
+    pub(super) fn take_reply(
+        &mut self,
+        from: NodeId,
+        id: u64,
+        replicas: Vec<ReplicaStatus>,
+        residency: &[(u64, ResidencyFigures)],
+    ) {
         if let Some(survey) = self.running.get_mut(&id) {
             survey.inquiry.accept(from);
-            survey.statuses.insert(from, replicas);
+            survey.statuses.insert(from, replicas, residency);
         }
     }
 
@@ -130,4 +153,17 @@ pub(super) fn local_statuses(cx: &Services<'_>, groups: &[GroupId]) -> Vec<Repli
         bytes: report.bytes,
     });
     statuses.collect()
+}
+
+fn local_residency(cx: &Services<'_>, groups: &[GroupId]) -> Vec<(u64, ResidencyFigures)> {
+    groups.iter().filter_map(|group| Some((group.0, cx.residency(*group)?))).collect()
+}
+
+/// A disk keyspace exists only once all nodes know the longer reply.
+pub(super) fn answer(cx: &mut Services<'_>, to: NodeId, id: u64, groups: &[GroupId]) {
+    let (replicas, residency) = (local_statuses(cx, groups), local_residency(cx, groups));
+    match residency.is_empty() {
+        true => Message::SurveyReply { id, replicas }.send(cx, to),
+        false => Message::SurveyReplyWithResidency { id, replicas, residency }.send(cx, to),
+    }
 }

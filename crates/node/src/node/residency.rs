@@ -1,9 +1,25 @@
 //! Where the data of the local replicas is, and the pass that moves it together in memory.
 
+use std::collections::BTreeMap;
+
 use keypact_data::internal::Defragmentation;
+use keypact_data::internal::spill::{SpillArea, SpillCounts};
 use keypact_protocol::GroupId;
 
 use super::Node;
+use crate::capacity::spills::{MissLatency, ResidencyFigures};
+
+/// The local replicas of disk keyspaces.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ResidencyReport {
+    /// By the keyspace's name.
+    pub keyspaces: BTreeMap<String, ResidencyFigures>,
+    /// Their spill files.
+    pub files: SpillCounts,
+    /// The waits of all their misses.
+    pub latency: MissLatency,
+}
 
 /// A pass over the partitions that a node had when it began.
 #[derive(Debug)]
@@ -18,6 +34,17 @@ impl Node {
     /// The size of the data of all local replicas, in memory or on disk.
     pub fn stored_bytes(&self) -> u64 {
         self.shared.stored_bytes()
+    }
+
+    /// It takes time in proportion to the number of those replicas.
+    pub fn residency_report(&self) -> ResidencyReport {
+        let (shared, mut keyspaces) = (&self.shared, BTreeMap::<String, ResidencyFigures>::new());
+        for replica in shared.spills.groups.iter().filter_map(|group| self.plane.groups.get(*group)) {
+            let sum = keyspaces.entry(shared.keyspace_name(replica.group()).to_owned()).or_default();
+            *sum = replica.residency_figures().into_iter().chain([*sum]).sum();
+        }
+        let files = shared.options.spill_area.as_ref().map(SpillArea::counts).unwrap_or_default();
+        ResidencyReport { keyspaces, files, latency: shared.spills.latency }
     }
 
     /// Begins a pass.

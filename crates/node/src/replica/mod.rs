@@ -212,7 +212,7 @@ impl Replica {
 
     /// Follows the catalog's descriptor and policy.
     pub(crate) fn reconfigure(&mut self, env: &mut Env<'_>) {
-        self.residency.follow_policy(&self.core, env.shared);
+        self.residency.follow_policy(&self.core, self.monitor.operations, env.shared);
         self.evictions.follow_policy(&mut self.core, env.shared);
         self.ownership.follow_relocations(&self.core, env.shared);
         let catalog = &env.shared.catalog;
@@ -285,6 +285,10 @@ impl Replica {
 
     pub(crate) fn report(&self, shared: &Shared, now_ns: u64) -> ReplicaReport {
         self.monitor.report(&self.core, &self.staleness, self.is_working(now_ns), shared, now_ns)
+    }
+
+    pub(crate) fn residency_figures(&self) -> Option<crate::capacity::spills::ResidencyFigures> {
+        self.residency.figures(&self.core, self.monitor.operations, [self.reads.misses, self.misses.tally])
     }
 
     /// Why this replica makes its node unready, if it does.

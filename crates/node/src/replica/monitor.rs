@@ -29,7 +29,7 @@ pub(crate) struct Monitor {
     first_led_term: Option<u64>,
     /// Since when committed entries have been waiting with none applied.
     behind_since_ns: Option<u64>,
-    operations: u64,
+    pub(super) operations: u64,
     /// The index and hash of the catalog or of a protocol's own state, when last requested.
     own_hash: Option<(u64, u64)>,
 }

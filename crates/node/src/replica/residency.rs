@@ -10,8 +10,10 @@ use keypact_data::internal::spill::{Loaded, Spill, Spilled};
 use keypact_protocol::GroupId;
 
 use super::Core;
+use super::misses::MissTally;
 use crate::LogLevel;
 use crate::api::job::JobId;
+use crate::capacity::spills::ResidencyFigures;
 use crate::env::{Env, Shared};
 use crate::jobs::{Lane, Output, Owner};
 use crate::notices::{Module, Notice};
@@ -31,6 +33,8 @@ const ACCESS_CLOCK_NS: u64 = 1_000 * MS;
 #[derive(Default)]
 pub(crate) struct Residency {
     is_on_disk: bool,
+    /// The commands that the replica had executed when its keyspace got that option.
+    earlier_commands: u64,
     /// What the node has asked it to free.
     requested_bytes: Option<u64>,
     /// The write in progress, and what it will free.
@@ -89,13 +93,32 @@ impl Residency {
     }
 
     /// Follows the option `STORAGE`. A group never returns to memory, because that change copies the keys into new groups.
-    pub(super) fn follow_policy(&mut self, core: &Core, shared: &mut Shared) {
-        if shared.options.spill_area.is_some()
+    pub(super) fn follow_policy(&mut self, core: &Core, commands: u64, shared: &mut Shared) {
+        if !self.is_on_disk
+            && shared.options.spill_area.is_some()
             && shared.catalog.group(core.group).is_some_and(|group| group.policy.is_on_disk())
         {
-            self.is_on_disk = true;
+            (self.is_on_disk, self.earlier_commands) = (true, commands);
             shared.spills.groups.insert(core.group);
         }
+    }
+
+    /// Returns `None` unless the replica belongs to a disk keyspace.
+    pub(super) fn figures(
+        &self,
+        core: &Core,
+        commands: u64,
+        [reads, others]: [MissTally; 2],
+    ) -> Option<ResidencyFigures> {
+        let (occupancy, misses) = (core.occupancy(), reads.count + others.count);
+        self.is_on_disk.then(|| ResidencyFigures {
+            resident_bytes: occupancy.resident_bytes,
+            stored_bytes: occupancy.resident_bytes + occupancy.cold_bytes,
+            cold_keys: occupancy.cold_keys,
+            hits: (commands - self.earlier_commands).saturating_sub(misses),
+            misses,
+            miss_us: reads.total_us + others.total_us,
+        })
     }
 
     /// What it is about to free, unless it is ready for a request.

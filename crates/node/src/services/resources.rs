@@ -29,6 +29,14 @@ impl Services<'_> {
         }
     }
 
+    /// Returns `None` unless this node has a replica of the group, and that belongs to a disk keyspace.
+    pub(crate) fn residency(
+        &self,
+        group: keypact_protocol::GroupId,
+    ) -> Option<capacity::spills::ResidencyFigures> {
+        self.plane.groups.get(group)?.residency_figures()
+    }
+
     /// The keyspace's own `EVICTION`, or else this node's `maxmemory_policy`.
     pub(crate) fn eviction_of(&self, keyspace: &KeyspaceDescriptor) -> Eviction {
         self.env.shared.configured_eviction(keyspace)

@@ -160,6 +160,19 @@ fn clients(info: &mut Info<'_>) {
     info.put("pubsub_clients", &clients.iter().filter(|c| c.profile.is_subscribed).count());
 }
 
+fn disk_keyspaces(info: &mut Info<'_>) {
+    let report = info.core.host.node.residency_report();
+    let sum: keypact_node::internal::ResidencyFigures = report.keyspaces.into_values().sum();
+    info.put("storage_resident_bytes", &sum.resident_bytes);
+    info.put("storage_stored_bytes", &sum.stored_bytes);
+    info.put("storage_cold_keys", &sum.cold_keys);
+    info.put("storage_file_bytes", &report.files.file_bytes);
+    info.put("storage_hits", &sum.hits);
+    info.put("storage_misses", &sum.misses);
+    info.put("storage_hit_rate", &format_args!("{:.4}", sum.hit_rate().unwrap_or(1.0)));
+    info.put("storage_miss_latency_us", &sum.miss_latency_us().unwrap_or(0));
+}
+
 fn memory(info: &mut Info<'_>) {
     let (core, clients) = (info.core, &info.core.host.world.clients);
     let (data, sessions) = (core.host.node.used_memory(), core.host.node.session_stats());
@@ -178,6 +191,7 @@ fn memory(info: &mut Info<'_>) {
         );
     }
     info.put("used_memory_dataset", &data);
+    disk_keyspaces(info);
     info.put_bytes("maxmemory", core.host.node.options().maxmemory_bytes);
     info.put("maxmemory_policy", &config::eviction(&core.host, info.caller));
     info.put("mem_not_counted_for_evict", &(used - core.host.node.counted_memory()));

@@ -4,6 +4,7 @@ mod changes;
 mod feeds;
 mod health;
 mod regions;
+mod residency;
 mod shares;
 
 use std::collections::BTreeMap;
@@ -76,6 +77,7 @@ pub(crate) struct Report {
     once: (u64, u64),
     memory: MemoryFigures,
     feeds: FeedFigures,
+    residency: keypact_node::internal::ResidencyReport,
     certificate_expiry: Option<u64>,
     jobs: JobReport,
     background: BackgroundReport,
@@ -102,6 +104,7 @@ impl Report {
             latency_us,
             memory: MemoryFigures::of(&core.host),
             feeds: FeedFigures::of(node),
+            residency: node.residency_report(),
             once: node
                 .partition_statistics()
                 .fold((0, 0), |sum, (_, each)| (sum.0 + each.tokens, sum.1 + each.token_bytes)),
@@ -421,6 +424,7 @@ impl Collector for Report {
         self.encode_keyspaces(out)?;
         self.encode_changes(out)?;
         self.encode_feeds(out)?;
+        residency::encode(&self.residency, out)?;
         self.encode_transactions(out)?;
         self.encode_clients(out)?;
         self.encode_memory(out)?;
