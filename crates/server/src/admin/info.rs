@@ -191,6 +191,8 @@ fn memory(info: &mut Info<'_>) {
         );
     }
     info.put("used_memory_dataset", &data);
+    info.put("active_defrag_running", &u8::from(core.defragmenter.is_running));
+    info.put("active_defrag_passes", &core.defragmenter.passes);
     disk_keyspaces(info);
     info.put_bytes("maxmemory", core.host.node.options().maxmemory_bytes);
     info.put("maxmemory_policy", &config::eviction(&core.host, info.caller));

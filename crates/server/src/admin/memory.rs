@@ -20,7 +20,7 @@ pub(super) struct Share {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct MemoryFigures {
+pub(crate) struct MemoryFigures {
     pub(super) node: MemoryReport,
     /// The cgroup's limit or physical memory; 0 if unknown.
     pub(super) limit_bytes: u64,
@@ -28,7 +28,7 @@ pub(super) struct MemoryFigures {
 }
 
 impl MemoryFigures {
-    pub(super) fn of(host: &Host) -> MemoryFigures {
+    pub(crate) fn of(host: &Host) -> MemoryFigures {
         let (node, clients) = (host.node.memory_report(), &host.world.clients);
         let held = clients.usage.buffered + clients.usage.state + clients.in_flight_bytes;
         let shares = [
@@ -44,7 +44,7 @@ impl MemoryFigures {
         }
     }
 
-    pub(super) fn used_bytes(&self) -> u64 {
+    pub(crate) fn used_bytes(&self) -> u64 {
         self.shares.iter().map(|share| share.used_bytes).sum()
     }
 }

@@ -14,7 +14,7 @@ mod histogram;
 pub(crate) mod http;
 mod info;
 mod latency;
-mod memory;
+pub(crate) mod memory;
 pub(crate) mod messages;
 mod monitor;
 mod operator;

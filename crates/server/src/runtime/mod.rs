@@ -2,6 +2,7 @@
 
 mod batch;
 pub(crate) mod counting;
+mod defragment;
 mod engine;
 mod gateway;
 mod gathering;
@@ -194,6 +195,7 @@ fn serve(
         engine.core.borrow_mut().step_inbox();
         engine.start_event_loop(news);
         engine.spawn("space", engine.clone().watch_space(directory));
+        engine.spawn("defragmentation", engine.clone().defragment());
         engine.spawn("checkpoints", engine.clone().receive_disk_answers(checkpoint_answers));
         engine.spawn("feed files", engine.clone().receive_disk_answers(feed_answers));
         engine.spawn("jobs", engine.clone().receive_job_results(job_results));
