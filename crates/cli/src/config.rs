@@ -42,6 +42,7 @@ struct File {
     #[serde(deserialize_with = "addresses")]
     join: Vec<String>,
     bootstrap: bool,
+    rejoin_if_damaged: bool,
     #[serde(deserialize_with = "label")]
     name: String,
     #[serde(deserialize_with = "secret")]
@@ -128,6 +129,7 @@ pub(crate) struct FirstStart {
     pub(crate) advertise: Option<String>,
     pub(crate) join: Vec<String>,
     pub(crate) bootstrap: bool,
+    pub(crate) rejoin_if_damaged: bool,
     pub(crate) name: String,
     pub(crate) join_timeout_ms: u64,
 }
@@ -285,6 +287,7 @@ impl File {
             advertise: self.advertise,
             join: self.join,
             bootstrap: self.bootstrap,
+            rejoin_if_damaged: self.rejoin_if_damaged,
             name: self.name,
             ..*first_start
         };

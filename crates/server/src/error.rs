@@ -100,6 +100,7 @@ pub enum ServeError {
 }
 
 const KEEP_SERVING: &str = "keep serving";
+const SERVE_COLD_VALUES: &str = "serve the values on disk";
 const STAY_IN_CLUSTER: &str = "stay in the cluster";
 
 impl ServeError {
@@ -119,6 +120,27 @@ impl ServeError {
         }
     }
 
+    pub(crate) fn spill_failed(reason: &str) -> ServeError {
+        ServeError::System {
+            operation: SERVE_COLD_VALUES,
+            source: io::Error::new(io::ErrorKind::InvalidData, reason),
+        }
+    }
+
+    /// Whether the node has stopped because a spill file was unreadable. Its durable files are not affected, so it can start again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_spill_failure(&self) -> bool {
+        matches!(self, ServeError::System { operation: SERVE_COLD_VALUES, .. })
+    }
+
+    /// Whether one of the node's files is corrupt or missing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, ServeError::Storage(StorageError::Damaged { .. }))
+    }
+
     /// Whether a gateway has stopped because it must join its cluster again.
     #[must_use]
     pub fn is_detached(&self) -> bool {
@@ -132,7 +154,7 @@ impl ServeError {
         match self {
             ServeError::Storage(StorageError::Locked { .. }) => 2,
             ServeError::Storage(_) | ServeError::Recovery { .. } | ServeError::Identity { .. } => 3,
-            ServeError::System { operation: KEEP_SERVING, .. } => 3,
+            ServeError::System { operation: KEEP_SERVING | SERVE_COLD_VALUES, .. } => 3,
             ServeError::Panicked { .. } => 70,
             _ => 2,
         }

@@ -105,12 +105,14 @@ fn derive(secret: &[u8], purpose: &str) -> [u8; 32] {
 impl Token {
     /// The configured token, or else one that all members derive from the cluster's secret.
     pub(crate) fn of(setup: &Setup) -> Token {
-        setup.options.join_token.clone().unwrap_or_else(|| {
-            Token(
-                derive(&setup.identity.secret, "keypact join token")
-                    .map(|byte| format!("{byte:02x}"))
-                    .concat(),
-            )
+        Token::of_member(&setup.identity, &setup.options)
+    }
+
+    /// The same for a member that is not running.
+    #[doc(hidden)]
+    pub fn of_member(identity: &Identity, options: &Options) -> Token {
+        options.join_token.clone().unwrap_or_else(|| {
+            Token(derive(&identity.secret, "keypact join token").map(|byte| format!("{byte:02x}")).concat())
         })
     }
 

@@ -34,6 +34,10 @@ pub struct Options {
     pub once_max_bytes: u64,
     /// Disk space for changes that have left a feed's memory before a named reader has read them; 0 keeps none.
     pub feed_disk_bytes: u64,
+    /// The rate at which the checkpoints and the log are read to find damage; 0 turns that off.
+    pub scrub_bytes_per_second: u64,
+    /// The pause between two such passes, and before the first.
+    pub scrub_interval_ms: u64,
     /// The largest value of a write: at most 512 MiB, which is the default. If the node's own `value_limit_bytes` is below 16 MiB, that applies.
     pub value_limit_bytes: usize,
     /// Memory for this node's data; 0 for no limit.
@@ -168,6 +172,8 @@ impl Default for Options {
             script_time_limit_ms: 0,
             once_max_bytes: 256 << 20,
             feed_disk_bytes: 8 << 30,
+            scrub_bytes_per_second: 8 << 20,
+            scrub_interval_ms: 60_000,
             value_limit_bytes: 512 << 20,
             maxmemory_bytes: 0,
             maxmemory_policy: keypact_node::Eviction::NoEviction,
@@ -236,6 +242,10 @@ impl Options {
             (
                 (1..=512 << 20).contains(&self.value_limit_bytes),
                 "value_limit_bytes must be between 1 and 512 MiB",
+            ),
+            (
+                (100..=30 * 86_400_000).contains(&self.scrub_interval_ms),
+                "scrub_interval_ms must be between 100 ms and 30 days",
             ),
             (self.input_bytes >= 1 << 20, "input_bytes must be at least 1 MiB"),
             (self.subscriber_output_bytes > 0, "subscriber_output_bytes must be at least 1"),

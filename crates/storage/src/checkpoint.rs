@@ -253,7 +253,7 @@ impl<D: Disk> Checkpoints<D> {
     }
 
     fn remove(&self, name: &str) -> Result<(), StorageError> {
-        self.disk.remove(name).map_err(|e| StorageError::io("remove", self.disk.describe(name), e))
+        crate::small::remove_if_present(&self.disk, name)
     }
 
     fn sync_directory(&self) -> Result<(), StorageError> {

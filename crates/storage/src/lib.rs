@@ -149,6 +149,8 @@ mod real_file;
 mod recover;
 mod replace;
 mod scan;
+#[doc(hidden)]
+pub mod scrub;
 mod segments;
 mod small;
 mod spill_files;

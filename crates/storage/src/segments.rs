@@ -234,7 +234,14 @@ impl<D: Disk> Wal<D> {
         let sequence = self.segments.front().expect("there is always a current segment").sequence;
         let name = segment_name(sequence);
         assert!(sequence < self.current.sequence, "the current segment is never dropped");
-        let file = self.disk.open(&name).map_err(|e| self.named_error("open", &name, e))?;
+        let file = match self.disk.open(&name) {
+            // A purge also replaces a file that has disappeared.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && sequence < self.recycled_from => {
+                self.segments.pop_front();
+                return Ok(());
+            }
+            result => result.map_err(|e| self.named_error("open", &name, e))?,
+        };
         let len = file.len().map_err(|e| self.named_error("read the length of", &name, e))?;
         let is_recycled = sequence >= self.recycled_from
             && len <= self.options.segment_bytes

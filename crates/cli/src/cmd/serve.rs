@@ -5,6 +5,7 @@ mod gateway;
 mod join;
 mod logger;
 mod memory;
+mod rejoin;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::Read;
@@ -102,32 +103,51 @@ impl Serve {
         shutdown: &Shutdown,
         is_signalled: &AtomicBool,
     ) -> Result<String, Failure> {
+        // A restart for a spill file may be the one that finds a damaged checkpoint, so each kind has its own time.
+        let mut repaired: [Option<std::time::Instant>; 2] = [None; 2];
         loop {
             if config.options.gateway {
                 gateway::empty_directory(&mut config)?;
             }
-            if let Some(line) = self.serve_once(config, identity.take(), shutdown, is_signalled)? {
-                return Ok(line);
+            match self.serve_once(config, identity.take(), shutdown, is_signalled)? {
+                Ending::Stopped(line) => return Ok(line),
+                Ending::Detached => {
+                    config = self.load()?;
+                    // It has joined before, so its cluster is only unreachable, however long that lasts.
+                    (config.options.gateway, config.first_start.join_timeout_ms) = (true, u64::MAX);
+                }
+                Ending::Repairable(error, old) => {
+                    let last = repaired[usize::from(error.is_damage())].replace(std::time::Instant::now());
+                    if last.is_some_and(|last| last.elapsed() < REPAIR_INTERVAL) {
+                        return Err(failure(&error));
+                    }
+                    tracing::error!(%error, "repairing this node");
+                    let refused = |reason: Failure| Failure {
+                        text: format!("{error}\nThe node did not join again: {}", reason.text),
+                        ..failure(&error)
+                    };
+                    if error.is_damage() && !rejoin::run(self.load()?, &old, is_signalled).map_err(refused)? {
+                        return Ok("stopped before joining again".to_owned());
+                    }
+                    config = self.load()?;
+                    identity = stored_identity(&config)?;
+                }
             }
-            config = self.load()?;
-            // It has joined before, so its cluster is only unreachable, however long that lasts.
-            (config.options.gateway, config.first_start.join_timeout_ms) = (true, u64::MAX);
         }
     }
 
-    /// Returns the last line of the log, or `None` if this is a gateway that must join again.
     fn serve_once(
         &self,
         mut config: Config,
         identity: Option<Identity>,
         shutdown: &Shutdown,
         is_signalled: &AtomicBool,
-    ) -> Result<Option<String>, Failure> {
+    ) -> Result<Ending, Failure> {
         let identity = match identity {
             Some(identity) => identity,
             None => match first_start::run(&mut config, self.port, is_signalled)? {
                 Some(identity) => identity,
-                None => return Ok(Some("stopped before joining a cluster".to_owned())),
+                None => return Ok(Ending::Stopped("stopped before joining a cluster".to_owned())),
             },
         };
         let (own, advertise) = (identity.me(), &config.first_start.advertise);
@@ -145,11 +165,17 @@ impl Serve {
         let served = match keypact_server::run_with(config.settings, config.options, shutdown) {
             Err(error) if error.is_detached() => {
                 tracing::warn!(%error, "joining again");
-                return Ok(None);
+                return Ok(Ending::Detached);
+            }
+            Err(error)
+                if error.is_spill_failure()
+                    || (error.is_damage() && config.first_start.rejoin_if_damaged) =>
+            {
+                return Ok(Ending::Repairable(error, Box::new(identity)));
             }
             result => result.map_err(|error| failure(&error))?,
         };
-        Ok(Some(format!(
+        Ok(Ending::Stopped(format!(
             "node {} stopped as asked, after {} and {}",
             own.id,
             counted(served.connections, "connection"),
@@ -157,6 +183,18 @@ impl Serve {
         )))
     }
 }
+
+/// How one run of the node has ended.
+enum Ending {
+    /// It was asked to stop. This is its last line.
+    Stopped(String),
+    /// A gateway must join again.
+    Detached,
+    Repairable(ServeError, Box<Identity>),
+}
+
+/// A disk that fails again within this time needs an operator.
+const REPAIR_INTERVAL: std::time::Duration = std::time::Duration::from_secs(600);
 
 fn failure(error: &ServeError) -> Failure {
     Failure { code: error.exit_code(), text: error.to_string() }

@@ -40,6 +40,8 @@ pub struct NodeDisk {
     pub(crate) must_upgrade: bool,
     /// Whether an unknown node that asks to join is a gateway.
     pub(crate) admits_gateways: bool,
+    /// Whether the node is told now and then to replace one of its files.
+    pub(crate) is_repaired: bool,
 }
 
 impl NodeDisk {
@@ -62,6 +64,7 @@ impl NodeDisk {
             clock_error_lasts_ms: u64::MAX,
             must_upgrade: false,
             admits_gateways: false,
+            is_repaired: false,
         }
     }
 

@@ -5,6 +5,7 @@
 mod feed_files;
 mod jobs;
 mod quotas;
+mod repairs;
 mod spill;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -85,6 +86,7 @@ pub(crate) struct NodeDriver {
     connections: BTreeMap<SessionId, Option<u64>>,
     logins: Logins,
     quotas: Quotas,
+    repairs: repairs::Repairs,
 }
 
 /// All that is around the node: storage as the server has it, and the effects of the present step.
@@ -201,8 +203,8 @@ impl NodeDriver {
         options.spill_area = options.resident_value_bytes.map(|_| spill::area(seed));
         options.log_segment_bytes = wal.segment_bytes;
         let (node, world) = recover(options, wal, disk, seed, context.now_ns)?;
-        let (connections, logins, quotas) = Default::default();
-        let mut driver = NodeDriver { node, world, connections, logins, quotas };
+        let (connections, logins, quotas, repairs) = Default::default();
+        let mut driver = NodeDriver { node, world, connections, logins, quotas, repairs };
         driver.step(Event::Start, context);
         if let Some(found) = driver.world.feed_files.found() {
             driver.step(Event::FeedFiles(found), context);

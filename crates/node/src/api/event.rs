@@ -84,4 +84,10 @@ pub enum Event {
     /// The answer to [`NodeIo::feed_files`](crate::NodeIo::feed_files).
     #[doc(hidden)]
     FeedFiles(FeedFileEvent),
+    /// The group's checkpoint is damaged, so the node writes another. The driver repeats this until the file is replaced.
+    #[doc(hidden)]
+    CheckpointDamaged(GroupId),
+    /// A file of the log is damaged, so the node writes checkpoints and purges it. The driver repeats this until the file is gone.
+    #[doc(hidden)]
+    LogDamaged,
 }

@@ -169,6 +169,8 @@ features! {
     DiskStorage = 4,
     /// Strings of over 16 MiB, and leaders that stage any write which does not fit one entry.
     LargeValues = 4,
+    /// A replica with a damaged checkpoint asks its leader for an entry, and servers report their damaged files.
+    Repairs = 4,
 }
 
 impl Feature {

@@ -171,6 +171,14 @@ impl Lifecycle {
         self.purge.advance(may_begin, groups, env);
     }
 
+    pub(crate) fn on_log_damaged(&mut self, env: &mut Env<'_>) {
+        self.purge.on_log_damaged(env);
+    }
+
+    pub(crate) fn on_manifest_damaged(&mut self) {
+        self.is_dirty |= self.write.is_none();
+    }
+
     pub(crate) fn on_purge_begun(&mut self, last: Option<Lsn>, env: &mut Env<'_>) {
         self.purge.on_begun(last, env);
     }

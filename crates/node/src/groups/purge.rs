@@ -3,7 +3,7 @@
 //! ```text
 //! the log continues in a new file -> all groups release the older ones -> those are deleted -> the manifest lists the keyspace
 //! ```
-//! Only the last step is recorded, so a restart repeats the others.
+//! Only the last step is recorded, so a restart repeats the others. The same steps rid the log of a damaged file.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +14,7 @@ use super::manifest::Manifest;
 use crate::LogLevel;
 use crate::catalog::{KeyspaceId, KeyspaceState};
 use crate::env::Env;
+use crate::plant::NodeBug;
 use crate::timers::TimerKey;
 use crate::units::MS;
 
@@ -40,6 +41,7 @@ pub(super) struct Purge {
     /// The keyspaces that need a purge, and those of them that the running one covers.
     pending: BTreeSet<KeyspaceId>,
     covered: BTreeSet<KeyspaceId>,
+    is_log_damaged: bool,
 }
 
 impl Purge {
@@ -66,23 +68,35 @@ impl Purge {
         core::mem::replace(&mut manifest.purged, purged) != manifest.purged
     }
 
+    /// A purge that is running may not cover the damaged file, so call it until that is gone.
+    pub(super) fn on_log_damaged(&mut self, env: &mut Env<'_>) {
+        self.is_log_damaged = true;
+        self.schedule(env);
+    }
+
+    fn is_needed(&self) -> bool {
+        self.is_log_damaged || !self.pending.is_empty()
+    }
+
     fn schedule(&self, env: &mut Env<'_>) {
-        if !self.pending.is_empty() {
+        if self.is_needed() {
             env.shared.timers.set_no_later(TimerKey::Purge, env.context.now_ns + POLL_NS);
         }
     }
 
     pub(super) fn advance(&mut self, may_begin: bool, groups: &mut Groups, env: &mut Env<'_>) {
-        let now_ns = env.now_ns();
+        let (now_ns, is_needed) = (env.now_ns(), self.is_needed());
         match &mut self.step {
             Step::AwaitingDriver => return,
             // A full disk needs its recycled files, and has no room for checkpoints.
-            _ if self.pending.is_empty() || env.shared.disks.is_own_full() => {}
+            _ if !is_needed || env.shared.disks.is_own_full() => {}
             Step::Idle if may_begin => {
                 (self.step, self.covered) = (Step::AwaitingDriver, self.pending.clone());
                 env.io.begin_purge();
             }
-            Step::Releasing { last, .. } if groups.dropped_before > *last => {
+            Step::Releasing { last, .. }
+                if groups.dropped_before > *last || NodeBug::RepairDropsNeededLog.is_planted() =>
+            {
                 self.step = Step::AwaitingDriver;
                 env.io.finish_purge();
             }
@@ -108,6 +122,7 @@ impl Purge {
     pub(super) fn on_finished(&mut self, manifest: &mut Manifest, env: &mut Env<'_>) {
         assert!(matches!(self.step, Step::AwaitingDriver), "a purge finishes only on request");
         self.step = Step::Idle;
+        self.is_log_damaged = false;
         self.log("purged", env);
         self.pending.retain(|id| !self.covered.contains(id));
         manifest.purged.append(&mut self.covered);

@@ -177,6 +177,12 @@ impl Snapshot {
         texts.extend(
             observation.not_ready.iter().map(|why| (Kind::NodeNotReady, format!("is not ready: {why}"))),
         );
+        texts.extend(observation.damaged.iter().map(|name| {
+            (
+                Kind::FileDamaged,
+                format!("is replacing its damaged file {name}; do not stop it meanwhile, and check its disk"),
+            )
+        }));
         let needs_link = |peer: &u64| !self.layout.edges.iter().any(|edge| *edge == node || edge == peer);
         for peer in observation.unreachable.iter().filter(|peer| self.is_up(**peer) && needs_link(peer)) {
             texts.push((Kind::LinkDown, format!("cannot reach node {peer}; check the network between them")));

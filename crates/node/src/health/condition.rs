@@ -75,6 +75,7 @@ kinds! {
     ReplicaRebuilding "replica_rebuilding" Degraded,
     ReplicaLagging "replica_lagging" Degraded,
     ReplicaMissing "replica_missing" Degraded,
+    FileDamaged "file_damaged" Degraded,
     NoPassword "no_password" Warning,
     DiskLow "disk_low" Warning,
     NodeSlow "node_slow" Warning,

@@ -64,6 +64,9 @@ pub struct Observation {
     /// The slow nodes that it knows of. An encoding by position must leave this empty; nodes learn it from each other's pings.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
     pub slow: Vec<(u64, Symptom)>,
+    /// The names of its files that are damaged and not yet replaced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
+    pub damaged: Vec<String>,
 }
 
 /// An encoding by position ends before a last field that is empty.

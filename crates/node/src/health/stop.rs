@@ -34,6 +34,23 @@ impl Snapshot {
         obstacles.collect()
     }
 
+    /// Names a partition that the other nodes could not rebuild now, if `node` gave up its data.
+    pub fn obstacle_to_rebuilding(&self, node: u64) -> Option<String> {
+        let mut held =
+            self.layout.partitions().filter(|(.., partition)| partition.holders().any(|id| id == node));
+        held.find_map(|(keyspace, at, partition)| {
+            let current =
+                partition.holders().filter(|id| *id != node && self.defect(partition, *id).is_none()).count();
+            let needed = if partition.quorum == super::Quorum::Majority {
+                partition.holders().count() / 2 + 1
+            } else {
+                1
+            };
+            let (name, replicas) = (keyspace.partition_name(at), counted(needed, "current replica"));
+            (current < needed).then(|| format!("{name} needs {replicas} on other nodes, and has {current}"))
+        })
+    }
+
     fn obstacle(&self, partition: &PartitionLayout, node: u64) -> Option<(bool, String)> {
         let placed = || partition.active.iter().chain(&partition.joining).copied();
         if !partition.holders().chain(placed()).any(|id| id == node) {

@@ -216,6 +216,12 @@ impl Node {
         (cost_ns * COPIED_BYTES_PER_NS).min(REPLY_BYTES_MAX) as usize
     }
 
+    /// Whether all servers can decode an observation with damaged files.
+    #[doc(hidden)]
+    pub fn shares_damage(&self) -> bool {
+        self.shared.catalog.supports(crate::catalog::Feature::Repairs)
+    }
+
     /// The largest value that a client can write now.
     #[doc(hidden)]
     pub fn value_limit_bytes(&self) -> usize {

@@ -199,6 +199,15 @@ impl Replica {
         (self.core.view.last > last).then_some(id)
     }
 
+    /// If this replica leads, proposes an empty entry.
+    pub(crate) fn log_tick(&mut self, env: &mut Env<'_>) {
+        if self.core.adapter.tail().is_some()
+            && self.maintenance.may_propose(&self.core, &self.requests, self.scripts.is_staging())
+        {
+            self.propose_maintenance(None, env);
+        }
+    }
+
     /// Proposes the option `FEED` if it is owed. Returns whether it did.
     #[inline]
     pub(super) fn log_feed_setting(&mut self, env: &mut Env<'_>) -> bool {

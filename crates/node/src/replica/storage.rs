@@ -14,8 +14,11 @@ use super::reload::Reload;
 use super::snapshots::{Loaded, Written};
 use super::{Replica, empty_partition};
 use crate::LogLevel;
+use crate::Traffic;
+use crate::catalog::Feature;
 use crate::env::Env;
 use crate::notices::Notice;
+use crate::wire::{Frame, capacity};
 
 /// The log and the checkpoints.
 impl Replica {
@@ -36,6 +39,34 @@ impl Replica {
         if self.checkpoints.marks.demand_checkpoint(is_writing) {
             self.step(Step::Compact, env);
         }
+    }
+
+    /// Replaces a damaged checkpoint by the state in memory. A protocol requests one only after a new entry, so call it repeatedly.
+    pub(crate) fn rewrite_checkpoint(&mut self, env: &mut Env<'_>) {
+        if self.checkpoints.is_in_progress() {
+            return;
+        }
+        if let Some(gossip) = self.core.adapter.gossip_mut() {
+            gossip.demand_checkpoint();
+        } else if self.core.leads() {
+            self.log_tick(env);
+        } else if env.shared.catalog.supports(Feature::Repairs) {
+            // A reader does not know the leader.
+            let members = self
+                .core
+                .descriptor
+                .iter()
+                .flat_map(|descriptor| &descriptor.replicas)
+                .map(|member| member.node);
+            for node in members.filter(|_| self.core.is_reader()).chain(self.core.view.leader) {
+                env.send(
+                    node,
+                    Traffic::Control,
+                    Frame::Capacity(capacity::Message::Tick { group: self.core.group.0 }),
+                );
+            }
+        }
+        self.compact(env);
     }
 
     /// Compacts the log because a restart would take too long to apply it.

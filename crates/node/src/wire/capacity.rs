@@ -21,6 +21,10 @@ pub(crate) enum Message {
         space: DiskSpace,
         shrunk_groups: Vec<u64>,
     },
+    /// Asks the group's leader for an empty entry, after which the sender can write a new checkpoint.
+    Tick {
+        group: u64,
+    },
 }
 
 /// A leader's report on one group.

@@ -394,6 +394,13 @@ impl<L: Replicated> Gossip<L> {
         self.log.last_append > self.log.checkpointed
     }
 
+    /// Has the next flush request a checkpoint even if nothing has changed, because the stored one is damaged.
+    #[doc(hidden)]
+    pub fn demand_checkpoint(&mut self) {
+        self.log.bytes_since_checkpoint =
+            self.log.bytes_since_checkpoint.max(self.config.checkpoint_after_bytes);
+    }
+
     /// Asks the host for a checkpoint if the log has grown long or one was requested.
     fn flush_checkpoint(&mut self, out: &mut impl Sink<Self>) {
         let long = self.log.bytes_since_checkpoint >= self.config.checkpoint_after_bytes;

@@ -22,6 +22,8 @@ const EXPIRY_NS: u64 = 3 * REFRESH_NS;
 pub(crate) struct Vitals {
     pub(crate) is_stopping: bool,
     pub(crate) disk: Level,
+    /// One of the files that are being replaced.
+    pub(crate) damaged: Option<keypact_storage::scrub::NeededFile>,
     /// Whether other machines can log in as some user without a password.
     pub(crate) is_open: bool,
 }
@@ -75,6 +77,7 @@ impl HealthMonitor {
             is_disk_low: vitals.disk >= Level::Low,
             is_disk_full: vitals.disk == Level::Full,
             is_open: vitals.is_open,
+            damaged: vitals.damaged.iter().map(|file| file.name()).collect(),
             ..observed
         }
     }

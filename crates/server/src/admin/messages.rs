@@ -49,6 +49,8 @@ pub(super) enum Message {
     Reports(gather::Message),
     /// Some of the tenants that the sender's clients have used in the last second.
     Tenants(Vec<Tenant>),
+    /// An observation as JSON. Its positional form leaves out empty lists, and so cannot tell its last ones apart.
+    NamedObservation(String),
 }
 
 fn encode(message: &Message) -> Bytes {
@@ -72,7 +74,13 @@ pub(crate) fn send_to_profiles(host: &mut Host, to: NodeId, message: profile::Me
 }
 
 pub(super) fn broadcast_observation(host: &mut Host, observation: &Observation) {
-    let bytes = encode(&Message::Observation(observation.clone()));
+    let has_later_lists = !observation.slow.is_empty() || !observation.damaged.is_empty();
+    let bytes = encode(&match has_later_lists && host.node.shares_damage() {
+        true => Message::NamedObservation(serde_json::to_string(observation).expect("it has no map")),
+        false => {
+            Message::Observation(Observation { slow: Vec::new(), damaged: Vec::new(), ..observation.clone() })
+        }
+    });
     // The bulk connection may be busy with the very snapshot that the observation is about.
     let traffic = if bytes.len() <= CONTROL_BYTES_MAX { Traffic::Control } else { Traffic::Bulk };
     for peer in host.node.live_peers() {

@@ -5,6 +5,7 @@ mod feeds;
 mod health;
 mod regions;
 mod residency;
+mod scrubs;
 mod shares;
 
 use std::collections::BTreeMap;
@@ -77,6 +78,7 @@ pub(crate) struct Report {
     once: (u64, u64),
     memory: MemoryFigures,
     feeds: FeedFigures,
+    scrubs: crate::disk::scrub::Findings,
     residency: keypact_node::internal::ResidencyReport,
     certificate_expiry: Option<u64>,
     jobs: JobReport,
@@ -104,6 +106,7 @@ impl Report {
             latency_us,
             memory: MemoryFigures::of(&core.host),
             feeds: FeedFigures::of(node),
+            scrubs: core.scrubber.findings(),
             residency: node.residency_report(),
             once: node
                 .partition_statistics()
@@ -424,6 +427,7 @@ impl Collector for Report {
         self.encode_keyspaces(out)?;
         self.encode_changes(out)?;
         self.encode_feeds(out)?;
+        scrubs::encode(&self.scrubs, out)?;
         residency::encode(&self.residency, out)?;
         self.encode_transactions(out)?;
         self.encode_clients(out)?;

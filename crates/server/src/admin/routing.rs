@@ -184,6 +184,9 @@ impl Core {
             }
             Message::Reports(message) => console::gather::receive(host, from, message),
             Message::Observation(observation) => self.health.receive(from, observation),
+            Message::NamedObservation(text) => serde_json::from_str(&text)
+                .into_iter()
+                .for_each(|observation| self.health.receive(from, observation)),
             Message::Announcement(announcement) => self.sentinel.receive(from, announcement),
             Message::Tenants(tenants) => {
                 host.world.clients.scheduler.receive_report(&tenants, host.context.now_ns);

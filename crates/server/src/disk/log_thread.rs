@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use keypact_node::Event;
 use keypact_protocol::Lsn;
+use keypact_storage::scrub::LogExtent;
 use keypact_storage::{Batch, Disk, StorageError, Wal};
 use tokio::sync::Notify;
 
@@ -62,6 +63,8 @@ struct Shared {
     slot: Mutex<Slot>,
     work: Condvar,
     progress: Progress,
+    /// What the files must hold, for scrubs.
+    extent: Arc<Mutex<LogExtent>>,
     /// Tells the node's thread that something is new.
     news: Arc<Notify>,
 }
@@ -103,7 +106,13 @@ impl LogThread {
             bytes: AtomicU64::new(wal.len_bytes()),
             ended: AtomicBool::new(false),
         };
-        let shared = Arc::new(Shared { slot: Mutex::default(), work: Condvar::new(), progress, news });
+        let shared = Arc::new(Shared {
+            slot: Mutex::default(),
+            work: Condvar::new(),
+            progress,
+            extent: Arc::default(),
+            news,
+        });
         let ahead_every = AHEAD_EVERY_BYTES.min(wal.segment_bytes() / AHEAD_PER_SEGMENT);
         let writer = Writer {
             wal,
@@ -121,6 +130,10 @@ impl LogThread {
     /// Everything up to here is on disk.
     pub(crate) fn durable(&self) -> Lsn {
         Lsn(self.shared.progress.durable.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn extent(&self) -> Arc<Mutex<LogExtent>> {
+        Arc::clone(&self.shared.extent)
     }
 
     /// Length of the log, bytes.
@@ -257,6 +270,7 @@ impl<D: Disk> Writer<D> {
 
     fn run(&mut self) -> Result<(), StorageError> {
         loop {
+            self.shared.extent.lock().expect("no thread panics while it holds the extent").update(&self.wal);
             match self.next() {
                 Next::Write(batch, drop_before) => {
                     if let Some(lsn) = drop_before {

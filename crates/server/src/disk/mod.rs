@@ -5,6 +5,7 @@ mod feed_thread;
 mod identity;
 mod log_thread;
 mod recovery;
+pub(crate) mod scrub;
 pub(crate) mod space;
 mod spill;
 

@@ -27,6 +27,7 @@ use crate::ServeError;
 use crate::access::Access;
 use crate::admin::{HealthMonitor, OwnWrites, Redirects, Stopping, Tasks, Vitals};
 use crate::client::{Classes, Intake};
+use crate::disk::scrub::Scrubber;
 use crate::disk::space::Space;
 use crate::platform::clock;
 use crate::sentinel::Sentinel;
@@ -41,6 +42,7 @@ pub(crate) struct Core {
     pub(crate) intake: Intake,
     pub(crate) access: Access,
     pub(crate) space: Space,
+    pub(crate) scrubber: Scrubber,
     pub(crate) defragmenter: super::defragment::Defragmenter,
     pub(crate) health: HealthMonitor,
     pub(crate) sentinel: Sentinel,
@@ -68,6 +70,7 @@ impl Core {
             intake: Intake::new(&setup.limits, &setup.options),
             access,
             space: Space::default(),
+            scrubber: Scrubber::default(),
             defragmenter: Default::default(),
             health: HealthMonitor::default(),
             sentinel: Sentinel::new(&setup.options, setup.identity.me()),
@@ -86,6 +89,7 @@ impl Core {
         Vitals {
             is_stopping: self.stopping.has_begun,
             disk: self.space.level,
+            damaged: self.scrubber.findings().damaged.first().copied(),
             is_open: self.access.exposure.is_open(),
         }
     }
@@ -150,7 +154,12 @@ impl Core {
         }
         let Host { node, world, inbox, .. } = &mut self.host;
         if let Some(reason) = node.fatal() {
-            return Err(ServeError::replica_failed(reason));
+            let is_spill = node.options().spill_area.as_ref().is_some_and(|area| area.failure().is_some());
+            return Err(if is_spill {
+                ServeError::spill_failed(reason)
+            } else {
+                ServeError::replica_failed(reason)
+            });
         }
         let called = node.take_all_script_commands(!world.clients.monitors.is_empty());
         crate::admin::report_script_commands(world, called);

@@ -150,6 +150,8 @@ fn assemble(
     let Opened { node, recovered, checkpoints, folder, witness, disk } = opened;
     let (credentials, news) = (credentials(&identity, &node), Arc::new(Notify::new()));
     let log = LogThread::spawn(recovered.wal, news.clone()).map_err(system("start the log thread"))?;
+    let scrubber = disk::scrub::Scrubber::spawn(disk.without_lock()?, log.extent(), &options)
+        .map_err(system("start the scrub thread"))?;
     let (threads, [checkpoint_answers, feed_answers]) =
         spawn_disk_threads(checkpoints, folder, disk, &settings)?;
     let links = Links::new(node.id(), node.roster().nodes(), &settings.limits);
@@ -162,7 +164,8 @@ fn assemble(
     let (mut host, mut setup) = (Host::new(node, world), Setup::new(identity, settings, options, tls));
     host.inbox.extend(host.world.feed_files.take_found());
     Config { host: &mut host, setup: &mut setup, access: &mut access }.set_initial_parameters();
-    let core = Core::new(host, LogWriter::new(log), witness, setup, access);
+    let mut core = Core::new(host, LogWriter::new(log), witness, setup, access);
+    core.scrubber = scrubber;
     Ok(Assembled { core, credentials, news, checkpoint_answers, feed_answers, job_results })
 }
 
@@ -196,6 +199,7 @@ fn serve(
         engine.start_event_loop(news);
         engine.spawn("space", engine.clone().watch_space(directory));
         engine.spawn("defragmentation", engine.clone().defragment());
+        engine.spawn("repairs", engine.clone().repair_files());
         engine.spawn("checkpoints", engine.clone().receive_disk_answers(checkpoint_answers));
         engine.spawn("feed files", engine.clone().receive_disk_answers(feed_answers));
         engine.spawn("jobs", engine.clone().receive_job_results(job_results));
@@ -223,13 +227,14 @@ fn serve(
     conclude(engine, result)
 }
 
-/// Finishes the log unless the node has failed. A detached gateway starts again in this process, so its threads must end too.
+/// Finishes the log unless the node has failed. A detached gateway starts again in this process, and so does a node that has lost a
+/// spill file, so their threads must end too.
 fn conclude(
     engine: Rc<Engine>,
     result: Result<(), ServeError>,
 ) -> Result<(Served, Vec<OwnedFd>), ServeError> {
     let result = match result {
-        Err(error) if !error.is_detached() => return Err(error),
+        Err(error) if !error.is_detached() && !error.is_spill_failure() => return Err(error),
         result => result,
     };
     let finished = finish(Rc::into_inner(engine).expect("the tasks ended with the runtime").into_core())?;

@@ -139,7 +139,7 @@ pub(super) fn default_listeners(bind: &mut Bind, member: &Member) -> [String; 3]
 }
 
 /// Holds the node's three ports until it has an identity.
-fn listen(config: &mut Config, member: &Member) -> Result<Vec<TcpListener>, Failure> {
+pub(super) fn listen(config: &mut Config, member: &Member) -> Result<Vec<TcpListener>, Failure> {
     let listen = |address: String| {
         let is_local = address::parse(&address).is_ok_and(|(host, _)| ports::is_loopback(&host));
         if !is_local && config.settings.password.is_none() {

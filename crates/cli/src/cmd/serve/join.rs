@@ -50,16 +50,9 @@ pub(super) fn run(
     let token = config.options.join_token.as_ref().ok_or_else(|| {
         Failure::cannot("--join needs --join-token, --join-token-file or KEYPACT_JOIN_TOKEN; `keypact node token` prints the token")
     })?;
-    let tls = config
-        .options
-        .tls
-        .as_ref()
-        .map(|files| tls_config(Some(&files.ca), Some((&files.cert, &files.key))))
-        .transpose()?;
     let (own, is_done) = (member.resp.clone(), AtomicBool::new(false));
     let request = Request::new(member, &config.settings, &config.options);
-    let mut joiner =
-        Joiner { config, token, credentials: Credentials { tls, ..Credentials::default() }, request };
+    let mut joiner = Joiner { config, token, credentials: credentials(config)?, request };
     listener.set_nonblocking(true).map_err(Failure::cannot)?;
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -75,6 +68,17 @@ pub(super) fn run(
         is_done.store(true, Ordering::Relaxed);
         outcome
     })
+}
+
+/// With these, this node reaches the client ports of the others.
+pub(super) fn credentials(config: &Config) -> Result<Credentials, Failure> {
+    let tls = config
+        .options
+        .tls
+        .as_ref()
+        .map(|files| tls_config(Some(&files.ca), Some((&files.cert, &files.key))))
+        .transpose()?;
+    Ok(Credentials { tls, ..Credentials::default() })
 }
 
 impl Joiner<'_> {

@@ -74,6 +74,7 @@ features! {
         Resends "resends" Counted(&["exact-pipeline-checked"]),
         Quotas "quotas" Counted(&["pipeline-throttled"]),
         Storage "disk-storage" Counted(&["value-read-from-disk"]),
+        Repairs "repairs" Counted(&["checkpoint-replaced", "log-file-replaced"]),
     ],
     OPERATIONS: [
         Create "create" Counted(&["keyspace-added"]),

@@ -342,7 +342,8 @@ impl Scenario for SwarmScenario {
         if !is_focused {
             gateways::draw(&mut swarm, &mut stage, random);
         }
-        let (has_gateway, has_storage) = (stage.has(Feature::Gateways), stage.has(Feature::Storage));
+        let [has_gateway, has_storage, has_repairs] =
+            [Feature::Gateways, Feature::Storage, Feature::Repairs].map(|feature| stage.has(feature));
         stage.has_small_feeds = stage.has(Feature::Feeds) && random.clone().fork().chance(SMALL_FEEDS_PPM);
         if stage.has_small_feeds && !stage.has(Feature::Alter) {
             stage.features.push(Feature::Alter);
@@ -385,6 +386,7 @@ impl Scenario for SwarmScenario {
         super::draw_feed_disks(&mut setup, random);
         draw_yielding(&mut setup, random);
         draw_staging(&mut setup, random);
+        setup.disks.iter_mut().for_each(|disk| disk.is_repaired = has_repairs);
         if has_storage && !is_upgrading {
             draw_residency(&mut setup, random);
         }

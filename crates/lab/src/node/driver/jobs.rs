@@ -35,6 +35,9 @@ impl NodeDriver {
             self.world.alarm.node_ns = u64::MAX;
             self.step(Event::Wake, context);
         }
+        if disk.is_repaired {
+            self.report_damage(&disk.memory().clone(), context);
+        }
         while let Some(job) = self.world.workers.pop_done(now_ns) {
             let (lent, reads) = (lent_groups(&self.node).count(), self.node.counters().reads_answered);
             self.step(Event::JobDone(Thread::Worker.run(|| job.run())), context);
@@ -85,6 +88,13 @@ impl NodeDriver {
         counters.merge(&self.world.workers.coverage);
         if let Some(area) = &self.node.options().spill_area {
             counters.add("value-read-from-disk", area.counts().misses);
+        }
+        for (name, count) in
+            [("checkpoint-replaced", self.repairs.checkpoints), ("log-file-replaced", self.repairs.segments)]
+        {
+            if count > 0 {
+                counters.add(name, count);
+            }
         }
         counters.add("job-overdue", self.logged("job"));
     }

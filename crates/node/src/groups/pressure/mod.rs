@@ -39,6 +39,11 @@ pub(crate) fn receive(from: NodeId, message: Message, groups: &mut Groups, env: 
                 replica.evictions.evict_down_to(target_bytes, &replica.core, env);
             }
         }
+        Message::Tick { group } => {
+            if let Some(replica) = groups.activate(GroupId(group), env.shared) {
+                replica.log_tick(env);
+            }
+        }
         Message::Disk { space, shrunk_groups } => disks::on_report(from, space, shrunk_groups, groups, env),
     }
 }

@@ -88,6 +88,10 @@ pub(crate) struct GossipAdapter {
 }
 
 impl GossipAdapter {
+    pub(super) fn demand_checkpoint(&mut self) {
+        self.host.protocol_mut().demand_checkpoint();
+    }
+
     fn new(protocol: Gossip<State>, durable: Lsn) -> GossipAdapter {
         GossipAdapter {
             peers: Peers::new(protocol.config().id),

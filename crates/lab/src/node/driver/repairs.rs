@@ -1,0 +1,46 @@
+//! Tells a node now and then that one of its files is damaged, as a scrub would, so that repairs meet all other features and faults.
+//!
+//! The file is intact, because a crash may come before the repair ends, and the node must then be able to start.
+
+use keypact_node::Event;
+use keypact_protocol::Context;
+use keypact_storage::MemoryDisk;
+use keypact_storage::scrub::{LogExtent, NeededFile, needed_files};
+
+use super::NodeDriver;
+
+const REMINDER_NS: u64 = 300_000_000;
+/// A boot has only so many, so that the cluster can become idle.
+const REMINDERS_MAX: u64 = 16;
+
+#[derive(Default)]
+pub(super) struct Repairs {
+    file: Option<NeededFile>,
+    next_ns: u64,
+    reminders: u64,
+    pub(super) checkpoints: u64,
+    pub(super) segments: u64,
+}
+
+impl NodeDriver {
+    pub(super) fn report_damage(&mut self, disk: &MemoryDisk, context: Context) {
+        let (repairs, mut log) = (&mut self.repairs, LogExtent::default());
+        if context.now_ns < repairs.next_ns || repairs.reminders == REMINDERS_MAX {
+            return;
+        }
+        (repairs.next_ns, repairs.reminders) = (context.now_ns + REMINDER_NS, repairs.reminders + 1);
+        log.update(&self.world.wal);
+        let Ok(needed) = needed_files(disk, &log) else { return };
+        match repairs.file.take_if(|file| !needed.contains(file)) {
+            Some(NeededFile::Checkpoint(..)) => repairs.checkpoints += 1,
+            Some(NeededFile::Segment(_)) => repairs.segments += 1,
+            None => {}
+        }
+        let event =
+            match *repairs.file.get_or_insert(needed[self.world.wal.durable().0 as usize % needed.len()]) {
+                NeededFile::Checkpoint(group, _) => Event::CheckpointDamaged(group),
+                NeededFile::Segment(_) => Event::LogDamaged,
+            };
+        self.step(event, context);
+    }
+}

@@ -1,0 +1,188 @@
+//! Verifies the checkpoints and the log of a directory that is in use, so that damage is found while memory still has the data.
+//!
+//! Files come and go meanwhile, and one that is being deleted can look damaged. A caller must therefore ignore an error unless the file
+//! is still [needed](needed_files) afterwards.
+
+use keypact_protocol::{GroupId, Lsn};
+
+use crate::checkpoint::checkpoint_name;
+use crate::checkpoint_layout::read_layout;
+use crate::disk::{Disk, File, read_full};
+use crate::layout::{SECTOR_BYTES, SegmentHeader};
+use crate::recover::Opened;
+use crate::scan::{Tail, scan_segment};
+use crate::segments::segment_name;
+use crate::{StorageError, Wal, inventory};
+
+/// The pages that a scrub has read leave the cache after so many chunks.
+const CACHED_CHUNKS: usize = 64;
+
+/// The log's segments, oldest first, each with its last durable record.
+#[derive(Clone, Debug, Default)]
+pub struct LogExtent(Vec<(u64, Lsn)>);
+
+impl LogExtent {
+    /// Follows the log. It takes O(1) time unless a segment was added or dropped.
+    pub fn update<D: Disk>(&mut self, wal: &Wal<D>) {
+        let is_same = self.0.len() == wal.segments.len();
+        match self.0.last_mut() {
+            Some((sequence, last)) if is_same && *sequence == wal.current.sequence => *last = wal.durable,
+            _ => {
+                self.0 = wal
+                    .segments
+                    .iter()
+                    .map(|segment| (segment.sequence, segment.last.min(wal.durable)))
+                    .collect()
+            }
+        }
+    }
+}
+
+/// A file without which the node could not start.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum NeededFile {
+    /// A group's checkpoint with this id.
+    Checkpoint(GroupId, u64),
+    /// The log segment with this sequence number.
+    Segment(u64),
+}
+
+/// Lists those files.
+///
+/// # Errors
+/// [`StorageError`] if the list of checkpoints is unreadable.
+pub fn needed_files(disk: &impl Disk, log: &LogExtent) -> Result<Vec<NeededFile>, StorageError> {
+    let checkpoints =
+        inventory::read(disk)?.into_iter().flatten().map(|(group, id)| NeededFile::Checkpoint(group, id));
+    Ok(log.0.iter().map(|(sequence, _)| NeededFile::Segment(*sequence)).chain(checkpoints).collect())
+}
+
+impl NeededFile {
+    /// Its name in the directory.
+    pub fn name(self) -> String {
+        match self {
+            NeededFile::Checkpoint(group, id) => checkpoint_name(group, id),
+            NeededFile::Segment(sequence) => segment_name(sequence),
+        }
+    }
+
+    /// Reads the file from the device, and checks what recovery would. `pace` is told of the bytes as they are read, and returns false
+    /// to end the check early.
+    ///
+    /// # Errors
+    /// [`StorageError`] if the file is damaged, missing or unreadable.
+    pub fn verify(
+        self,
+        disk: &impl Disk,
+        log: &LogExtent,
+        pace: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<(), StorageError> {
+        let name = disk.describe(&self.name());
+        let file = disk.open(&self.name()).map_err(|error| StorageError::io("open", name.clone(), error))?;
+        file.evict();
+        match self {
+            NeededFile::Checkpoint(group, id) => verify_checkpoint(&file, &name, group, id, pace),
+            NeededFile::Segment(sequence) => verify_segment(file, name, sequence, log, pace),
+        }
+    }
+}
+
+fn verify_checkpoint(
+    file: &impl File,
+    name: &str,
+    group: GroupId,
+    id: u64,
+    pace: &mut dyn FnMut(u64) -> bool,
+) -> Result<(), StorageError> {
+    let mut bytes = Vec::new();
+    for (index, chunk) in read_layout(file, name, group, id)?.chunks.iter().enumerate() {
+        bytes.resize(chunk.bytes as usize, 0);
+        let length = read_full(file, chunk.offset, &mut bytes)
+            .map_err(|error| StorageError::io("read", name, error))?;
+        if !chunk.matches(&bytes[..length]) {
+            return Err(StorageError::damaged(name, chunk.offset, format!("chunk {index} is corrupt")));
+        }
+        if index % CACHED_CHUNKS == CACHED_CHUNKS - 1 {
+            file.evict();
+        }
+        if !pace(length as u64) {
+            break;
+        }
+    }
+    file.evict();
+    Ok(())
+}
+
+fn verify_segment(
+    file: impl File,
+    name: String,
+    sequence: u64,
+    log: &LogExtent,
+    pace: &mut dyn FnMut(u64) -> bool,
+) -> Result<(), StorageError> {
+    let Some(at) = log.0.iter().position(|(other, _)| *other == sequence) else { return Ok(()) };
+    let (unreadable, mut sector) = (|error| StorageError::io("read", name.clone(), error), [0; SECTOR_BYTES]);
+    let length = read_full(&file, 0, &mut sector).map_err(unreadable)?;
+    let header = SegmentHeader::decode(&sector[..length]).ok().filter(|header| header.sequence == sequence);
+    let header =
+        header.ok_or_else(|| StorageError::damaged(name.clone(), 0, "the segment's header is corrupt"))?;
+    let (segment, mut tail) = (
+        Opened { file, header, name: name.clone() },
+        Tail::new(log.0[..at].last().map(|(_, last)| last.next())),
+    );
+    let end = scan_segment(&segment, &mut tail, &mut |record| _ = pace(record.body.len() as u64));
+    segment.file.evict();
+    match end.map_err(unreadable)? {
+        end if tail.last() < log.0[at].1 => Err(StorageError::damaged(name, tail.offset, end.to_string())),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Checkpoints, MemoryDisk, Recovered, WalOptions};
+
+    /// Every byte of the checkpoint, and a byte in each record of the log, is flipped in turn.
+    #[test]
+    fn a_flipped_byte_is_found_in_its_file_and_in_no_other() {
+        let (disk, mut log) = (MemoryDisk::new(), LogExtent::default());
+        let options = WalOptions { segment_bytes: 1 << 16, ..WalOptions::default() };
+        let Recovered { mut wal, mut appender, .. } = Wal::recover(disk.clone(), options, |_| {}).unwrap();
+        let mut checkpoints = Checkpoints::open(disk.clone()).unwrap();
+        let mut writer = checkpoints.begin(GroupId(2), b"meta").unwrap();
+        writer.chunk(b"chunk").unwrap();
+        checkpoints.finish(writer).unwrap();
+        let damaged = |log: &LogExtent| -> Vec<NeededFile> {
+            needed_files(&disk, log)
+                .unwrap()
+                .into_iter()
+                .filter(|file| file.verify(&disk, log, &mut |_| true).is_err())
+                .collect()
+        };
+        for _ in 0..12 {
+            log.update(&wal);
+            assert_eq!(damaged(&log), []);
+            appender.push(GroupId(2), &[b"record", &[0; 10_000]]);
+            wal.write(&mut appender.take()).unwrap();
+            wal.sync().unwrap();
+        }
+        log.update(&wal);
+        assert!(log.0.len() > 2);
+        for needed in needed_files(&disk, &log).unwrap() {
+            let file = disk.open(&needed.name()).unwrap();
+            let mut bytes = vec![0; file.len().unwrap() as usize];
+            read_full(&file, 0, &mut bytes).unwrap();
+            let is_flipped = |at: &usize| {
+                *at == 0
+                    || matches!(needed, NeededFile::Checkpoint(..))
+                    || bytes[*at..].starts_with(b"record")
+            };
+            for at in (0..bytes.len()).filter(is_flipped) {
+                file.write_at(at as u64, &[!bytes[at]]).unwrap();
+                assert_eq!(damaged(&log), [needed], "byte {at}");
+                file.write_at(at as u64, &bytes[at..=at]).unwrap();
+            }
+        }
+    }
+}
