@@ -104,6 +104,6 @@ function storageFigures(keyspace) {
   if (keyspace.storage !== "disk") return [];
   return [
     ["In memory", bytes(keyspace.resident_bytes)], ["Values on disk", count(keyspace.cold_keys)],
-    ["Served from memory", percent(keyspace.hit_rate)], ["Wait for the disk", microseconds(keyspace.miss_latency_us)],
+    ["Served from memory", percent(keyspace.hit_rate && 100 * keyspace.hit_rate)], ["Wait for the disk", microseconds(keyspace.miss_latency_us)],
   ];
 }

@@ -184,6 +184,9 @@ impl Case {
         if candidate.is_gossip() && self.subject.home.feed > 0 {
             reasons.push("cannot have the change feed that these keys have now".to_owned());
         }
+        if candidate.is_gossip() && self.subject.home.option("STORAGE") == "disk" {
+            reasons.push("cannot keep values on disk, as these keys do now".to_owned());
+        }
         let needs_all_nodes = self.wanted.writable_when_partitioned && !self.wanted.spans_regions;
         if needs_all_nodes && candidate.replicas < self.wanted.nodes.min(REPLICAS_MAX) {
             reasons
