@@ -383,15 +383,29 @@ impl Partition {
         Some(chunk)
     }
 
-    /// Encodes towards the next chunk. Returns false if that cannot be taken yet, because it needs values from disk.
+    /// Encodes towards the next chunk. Returns false if that cannot be taken yet, because it needs values from disk, or has one that
+    /// only a job may copy.
     #[doc(hidden)]
-    pub fn prepare_chunk(&mut self, max_bytes: usize) -> bool {
-        let store = &mut self.store;
-        store.spill.is_none()
-            || store
-                .snapshot
-                .as_mut()
-                .is_none_or(|snapshot| snapshot.fill(max_bytes, &store.contents, &mut store.garbage))
+    pub fn prepare_chunk(&mut self, max_bytes: usize, is_in_job: bool) -> bool {
+        assert!(self.evaluation.is_none(), "a snapshot must not see evaluated writes");
+        let Store { snapshot, contents, garbage, .. } = &mut self.store;
+        snapshot.as_mut().is_none_or(|snapshot| snapshot.fill(max_bytes, is_in_job, contents, garbage))
+    }
+
+    /// Whether an export or a scan has stopped before a value that takes too long to copy on the main thread.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_long_step(&self) -> bool {
+        self.store.exports.iter().any(|export| export.has_long_step())
+            || self.store.feed.scans.iter().any(|scan| scan.has_long_step())
+    }
+
+    /// Copies those values for the next pages, which otherwise do that themselves.
+    #[doc(hidden)]
+    pub fn take_long_steps(&mut self) {
+        let Store { exports, feed, contents, garbage, .. } = &mut self.store;
+        exports.iter_mut().for_each(|export| export.take_long_step(contents, garbage));
+        feed.scans.iter_mut().for_each(|scan| scan.take_long_step(garbage));
     }
 
     /// Whether the snapshot can encode nothing until values arrive from disk.

@@ -6,6 +6,8 @@ use bytes::{Bytes, BytesMut};
 use keypact_partitioning::range::RangeKey;
 
 use crate::snapshot::records::{Record, Records};
+use crate::store::contents::Contents;
+use crate::store::garbage::Garbage;
 use crate::store::scope::position_of;
 use crate::{Partition, once};
 
@@ -36,6 +38,35 @@ pub(crate) struct Export {
     clock_offset_ms: u64,
     unsent: BytesMut,
     keys: u64,
+    /// It is set if the last page has stopped before a huge value, and says whether that belongs to the export.
+    long_step: Option<bool>,
+}
+
+impl Export {
+    /// Returns the size of the records that it has passed.
+    fn step(&mut self, live: &Contents, garbage: &mut Garbage, owns: &dyn Fn(&[u8]) -> bool) -> usize {
+        let (Export { records, clock_offset_ms, unsent, keys, .. }, mut work) = (self, 0);
+        records.step(live, garbage, &mut |record, _| {
+            work += record.encoded_len();
+            if owns(record.key) {
+                *keys += u64::from(!record.is_continuation());
+                in_unix_time(record, *clock_offset_ms)
+                    .with_shifted_fields(-clock_offset_ms.cast_signed(), |record| record.encode(unsent));
+            }
+        });
+        work
+    }
+
+    pub(crate) fn has_long_step(&self) -> bool {
+        self.long_step.is_some()
+    }
+
+    pub(crate) fn take_long_step(&mut self, live: &Contents, garbage: &mut Garbage) {
+        // The walk goes first if its stubs have been sent for since.
+        if let Some(is_owned) = self.long_step.take().filter(|_| self.records.next_huge_key().is_some()) {
+            self.step(live, garbage, &|_| is_owned);
+        }
+    }
 }
 
 impl Partition {
@@ -64,6 +95,7 @@ impl Partition {
             clock_offset_ms: self.store.clock_offset_ms,
             unsent: BytesMut::new(),
             keys: 0,
+            long_step: None,
         });
     }
 
@@ -85,19 +117,17 @@ impl Partition {
     pub fn export_page(&mut self, id: u64, max_bytes: usize, owns: &dyn Fn(&[u8]) -> bool) -> Option<Page> {
         let store = &mut self.store;
         assert!(!store.is_evaluating(), "an export must not see evaluated writes");
-        let Export { records, token_segments, clock_offset_ms, unsent, keys, .. } =
-            store.exports.iter_mut().find(|export| export.id == id)?;
-        let mut work = unsent.len();
-        while work < max_bytes && records.can_step() {
-            records.step(&store.contents, &mut store.garbage, &mut |record, _| {
-                work += record.encoded_len();
-                if owns(record.key) {
-                    *keys += u64::from(!record.is_continuation());
-                    in_unix_time(record, *clock_offset_ms)
-                        .with_shifted_fields(-clock_offset_ms.cast_signed(), |record| record.encode(unsent));
-                }
-            });
+        let export = store.exports.iter_mut().find(|export| export.id == id)?;
+        export.take_long_step(&store.contents, &mut store.garbage);
+        let mut work = export.unsent.len();
+        while work < max_bytes && export.records.can_step() {
+            export.long_step = export.records.next_huge_key().map(owns);
+            if export.has_long_step() {
+                break;
+            }
+            work += export.step(&store.contents, &mut store.garbage, owns);
         }
+        let Export { records, token_segments, clock_offset_ms, unsent, keys, .. } = export;
         while work < max_bytes
             && records.is_finished()
             && let Some(segment) = token_segments.pop_front()

@@ -33,6 +33,8 @@ pub(crate) const COMMAND: u8 = 0x42;
 
 /// A key, a field and a value of the largest size fit.
 const RECORD_BYTES_MAX: usize = 1_100 << 20;
+/// A node that restores a larger record does not gather it, because it would then copy all of it at once.
+const STREAMED_BYTES_MIN: usize = 32 << 20;
 
 pub(crate) const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "the backup contains a malformed record");
 
@@ -105,6 +107,19 @@ impl Reader {
         })
     }
 
+    /// The key and the received bytes of an incomplete record of data, if that is huge, and the number of bytes that it lacks. The
+    /// caller passes those on by itself, and the reader continues after the record.
+    #[doc(hidden)]
+    pub fn take_huge_start(&mut self) -> Option<(Vec<u8>, BytesMut, usize)> {
+        let bytes = Some(Record::needed_bytes(&self.rest))
+            .filter(|bytes| (STREAMED_BYTES_MIN..=RECORD_BYTES_MAX).contains(bytes))?;
+        let (mut header, rest) = self.rest.split_at(crate::snapshot::records::HEADER_BYTES);
+        let (is_data, missing) =
+            (!matches!(header.get_u8(), DATABASE | ROW | COMMAND), bytes - self.rest.len());
+        let key = rest.get(..header.get_u32_le() as usize).filter(|_| is_data)?.to_vec();
+        Some((key, core::mem::take(&mut self.rest), missing))
+    }
+
     /// Whether the bytes so far end with a whole record.
     pub fn is_at_boundary(&self) -> bool {
         self.rest.is_empty()
@@ -120,6 +135,7 @@ impl Reader {
         if self.rest.is_empty() {
             self.rest = BytesMut::new();
         }
+        crate::snapshot::records::reserve_for_huge(&mut self.rest);
         if self.rest.len() > RECORD_BYTES_MAX { Err(MALFORMED) } else { Ok(()) }
     }
 }

@@ -5,6 +5,8 @@ use bytes::Bytes;
 use super::effects::Progress;
 use super::record::{Cause, Changes};
 use crate::Partition;
+use crate::store::contents::is_huge;
+use crate::store::garbage::Garbage;
 use crate::store::slot::Slot;
 use crate::store::walk::Walk;
 
@@ -20,6 +22,31 @@ pub(crate) struct Scan {
     queue: Vec<Slot>,
     progress: Progress,
     clock_offset_ms: u64,
+    /// The next page, if a job has prepared it.
+    prepared: Option<Bytes>,
+}
+
+impl Scan {
+    pub(crate) fn has_long_step(&self) -> bool {
+        self.prepared.is_none() && self.queue.last().is_some_and(is_huge)
+    }
+
+    pub(crate) fn take_long_step(&mut self, garbage: &mut Garbage) {
+        if self.has_long_step() {
+            let mut out = Changes { cause: Cause::Scan, ..Changes::default() };
+            self.describe_next(&mut out, garbage);
+            self.prepared = Some(out.bytes.into());
+        }
+    }
+
+    fn describe_next(&mut self, out: &mut Changes, garbage: &mut Garbage) {
+        if let Some(slot) =
+            self.queue.pop_if(|slot| out.continue_value(slot, &mut self.progress, self.clock_offset_ms))
+        {
+            self.progress = Progress::default();
+            garbage.add_slot(slot);
+        }
+    }
 }
 
 /// A part of a scan.
@@ -42,6 +69,7 @@ impl Partition {
             walk,
             queue,
             progress,
+            prepared: None,
             clock_offset_ms: self.store.clock_offset_ms,
         });
     }
@@ -68,15 +96,16 @@ impl Partition {
     ) -> Option<ScanPage> {
         let store = &mut self.store;
         assert!(!store.is_evaluating(), "a scan must not see evaluated writes");
-        let Scan { walk, queue, progress, clock_offset_ms, .. } =
-            store.feed.scans.iter_mut().find(|scan| scan.id == id)?;
+        let scan = store.feed.scans.iter_mut().find(|scan| scan.id == id)?;
+        scan.take_long_step(&mut store.garbage);
+        if let Some(changes) = scan.prepared.take() {
+            return Some(ScanPage { changes, is_last: false });
+        }
         let (mut out, mut visited) = (Changes { cause: Cause::Scan, ..Changes::default() }, 0);
-        while out.count < count && out.bytes.len() < PAGE_BYTES {
-            if let Some(slot) = queue.last() {
-                if out.continue_value(slot, progress, *clock_offset_ms) {
-                    *progress = Progress::default();
-                    queue.pop().into_iter().for_each(|slot| store.garbage.add_slot(slot));
-                }
+        while out.count < count && out.bytes.len() < PAGE_BYTES && !scan.has_long_step() {
+            let Scan { walk, queue, .. } = scan;
+            if !queue.is_empty() {
+                scan.describe_next(&mut out, &mut store.garbage);
             } else if let Some((_, value)) = walk.cold.pop() {
                 queue.push(value);
             } else if !walk.can_step() || visited >= VISITED_MAX {
@@ -89,7 +118,7 @@ impl Partition {
                 queue.extract_if(.., |slot| slot.is_cold()).for_each(|stub| walk.cold.push(stub));
             }
         }
-        let is_last = queue.is_empty() && walk.is_finished() && walk.cold.is_empty();
+        let is_last = scan.queue.is_empty() && scan.walk.is_finished() && scan.walk.cold.is_empty();
         if is_last {
             self.end_feed_scan(id);
         }

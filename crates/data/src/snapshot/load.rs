@@ -5,14 +5,16 @@ use core::fmt;
 use bytes::{Buf, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::records::{HEADER_BYTES, Record, SECTION, STRING};
+use super::records::{HEADER_BYTES, Record, SECTION, STRING, reserve_for_huge};
 use super::{
     CHECKSUM_BYTES, CHUNK_HEADER_BYTES, END, MAGIC_1, MAGIC_2, MAX_CHUNK_BYTES, META_BYTES, SnapshotMeta,
     sections,
 };
+use crate::command::large::PLAIN_VALUE_BYTES;
 use crate::partition::{Limits, Partition};
 use crate::spill::{Arrivals, Spill, SpillArea, Spilled};
 use crate::store::Store;
+use crate::store::slot::Slot;
 use crate::store::watches::Watches;
 
 /// Type byte and hash.
@@ -224,7 +226,10 @@ impl Loader {
                 }
                 Some(_) => {
                     check_lengths(&self.rest, meta.limits)?;
-                    let Some(record) = Record::parse(&self.rest) else { return Ok(()) };
+                    let Some(record) = Record::parse(&self.rest) else {
+                        reserve_for_huge(&mut self.rest);
+                        return Ok(());
+                    };
                     if let Some(arrivals) =
                         self.arrivals.as_mut().filter(|_| record.tag != SECTION && !record.is_continuation())
                     {
@@ -236,6 +241,10 @@ impl Loader {
                     } else if let Some(verified) = &mut self.verified {
                         *verified += u64::from(!record.is_continuation());
                         *hash_sum = hash_sum.wrapping_add(record.hash());
+                    } else if record.tag == STRING && record.value.len() > PLAIN_VALUE_BYTES {
+                        *hash_sum = hash_sum.wrapping_add(record.hash());
+                        take_huge_string(&mut self.rest, store)?;
+                        continue;
                     } else if (record.tag == STRING || store.changed_index.is_some()) && record.load(store) {
                         *hash_sum = hash_sum.wrapping_add(record.hash());
                     } else {
@@ -250,6 +259,21 @@ impl Loader {
         }
         if self.rest.is_empty() { Ok(()) } else { Err(LoadError::AfterEnd) }
     }
+}
+
+/// Loads the whole record at the start of `rest`, whose buffer becomes the string. A copy would hold up the main thread.
+fn take_huge_string(rest: &mut BytesMut, store: &mut Store) -> Result<(), LoadError> {
+    let buffer = core::mem::take(rest).freeze();
+    let record =
+        Record::parse(&buffer).filter(|record| store.find(record.key).is_none()).ok_or(LoadError::Entry)?;
+    rest.extend_from_slice(&buffer[record.encoded_len()..]);
+    let slot = Slot::of_buffer(buffer.slice(HEADER_BYTES..record.encoded_len()), record.key.len());
+    store.replace(
+        store.locate(record.key),
+        record.key,
+        Some(slot.with_deadline((record.number != 0).then_some(record.number))),
+    );
+    Ok(())
 }
 
 fn head(mut bytes: Bytes) -> Result<State, LoadError> {

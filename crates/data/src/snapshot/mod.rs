@@ -108,7 +108,7 @@ impl Snapshot {
         assert!(max_bytes >= MIN_CHUNK_BYTES, "a chunk has room for its header and some data");
         assert!(!self.is_finished(), "a finished snapshot is dropped");
         let max_data_bytes = max_bytes.min(MAX_CHUNK_BYTES) - CHUNK_HEADER_BYTES;
-        assert!(self.fill(max_bytes, live, garbage), "the values on disk were read ahead");
+        assert!(self.fill(max_bytes, true, live, garbage), "the values on disk were read ahead");
         let length = max_data_bytes.min(self.unsent_bytes());
         let last = self.ended && length == self.unsent_bytes();
         let mut chunk = BytesMut::with_capacity(CHUNK_HEADER_BYTES + length);
@@ -133,10 +133,16 @@ impl Snapshot {
         chunk.freeze()
     }
 
-    /// Encodes enough for a chunk. Returns false if it must wait for values from disk first.
-    pub(crate) fn fill(&mut self, max_bytes: usize, live: &Contents, garbage: &mut Garbage) -> bool {
+    /// Encodes enough for a chunk. Returns false if it must wait for values from disk first, or for a job.
+    pub(crate) fn fill(
+        &mut self,
+        max_bytes: usize,
+        is_in_job: bool,
+        live: &Contents,
+        garbage: &mut Garbage,
+    ) -> bool {
         while self.unsent_bytes() < max_bytes.min(MAX_CHUNK_BYTES) - CHUNK_HEADER_BYTES && !self.ended {
-            if self.records.awaits_disk() {
+            if self.records.awaits_disk() || (!is_in_job && self.records.next_huge_key().is_some()) {
                 return false;
             }
             self.encode_next(live, garbage);

@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::containers::collection::Collection;
 use crate::containers::{packed, tail};
-use crate::store::contents::Contents;
+use crate::store::contents::{Contents, is_huge};
 use crate::store::garbage::Garbage;
 use crate::store::slot::{self, Paged, Slot};
 use crate::store::walk::Walk;
@@ -155,6 +155,18 @@ impl<'a> Record<'a> {
     }
 }
 
+/// Makes room for the whole of a huge record that `start` begins, and for what arrives with its end. Growing would copy it several times.
+pub(crate) fn reserve_for_huge(start: &mut BytesMut) {
+    const SPARE_BYTES: usize = 4 << 20;
+    let bytes = Record::needed_bytes(start);
+    // A damaged header must not cause a large allocation, so some of the record must have arrived.
+    if start.len() > SPARE_BYTES
+        && (start.capacity()..2 * crate::Limits::MAX_VALUE_BYTES as usize).contains(&bytes)
+    {
+        start.reserve(bytes - start.len() + SPARE_BYTES);
+    }
+}
+
 /// The tag of the one record that holds a string or a packed collection.
 pub(crate) fn whole_tag(slot: &Slot) -> u8 {
     if slot.is_string() { STRING } else { PACKED | slot.kind() as u8 }
@@ -223,6 +235,12 @@ impl Records {
 
     pub(crate) fn can_step(&self) -> bool {
         !self.large.is_empty() || self.walk.cold.has_ready() || self.walk.can_step()
+    }
+
+    /// The key of the next step's entry, if that step may take too long for the main thread.
+    pub(crate) fn next_huge_key(&self) -> Option<&[u8]> {
+        let loaded = || self.walk.cold.peek().filter(|_| !self.walk.can_step());
+        self.large.last().map(|(slot, _)| slot).or_else(loaded).filter(|slot| is_huge(slot)).map(Slot::key)
     }
 
     pub(crate) fn awaits_disk(&self) -> bool {

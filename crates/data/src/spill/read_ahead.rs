@@ -47,6 +47,10 @@ impl ReadAhead {
         !self.ready.is_empty()
     }
 
+    pub(crate) fn peek(&self) -> Option<&Slot> {
+        self.ready.front().map(|(_, value)| value)
+    }
+
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -54,6 +54,11 @@ fn large_element_bytes(slot: &Slot) -> u64 {
     if bytes < LARGE_ELEMENT_BYTES { 0 } else { bytes as u64 }
 }
 
+/// Whether copying the string, or one of the items, takes too long for the main thread.
+pub(crate) fn is_huge(slot: &Slot) -> bool {
+    large_element_bytes(slot) > crate::command::large::PLAIN_VALUE_BYTES as u64
+}
+
 /// What one entry contributes to the totals and indexes. The default is that of no entry.
 #[derive(Default)]
 struct Contribution {

@@ -146,6 +146,19 @@ impl Slot {
         Slot::new(key, code_of(Kind::String), &[value], None, deadline)
     }
 
+    /// A string that keeps `data`, which is its key followed by its value. It is copied only if the key is long.
+    pub(crate) fn of_buffer(data: Bytes, key_len: usize) -> Slot {
+        if key_len >= LONG_KEY as usize {
+            return Slot::of_string(&data[..key_len], &data[key_len..], None);
+        }
+        let meta = key_len as u32 | (code_of(Kind::String) as u32) << KIND_SHIFT;
+        Slot {
+            payload: Payload::Large(Some(Arc::new(Large { data, deadline_ms: 0, paged: None }))),
+            tag: 0,
+            meta: meta.into(),
+        }
+    }
+
     pub(crate) fn of_paged(key: &[u8], value: Paged) -> Slot {
         let kind = match &value {
             Paged::Text(_) => Kind::String,

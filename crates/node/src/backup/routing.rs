@@ -24,6 +24,8 @@ const ROW_BYTES: usize = 16;
 #[derive(Default)]
 pub(super) struct Router {
     reader: Reader,
+    /// The key of a huge record that is being passed on in pieces, and the number of bytes that it lacks.
+    huge: (Vec<u8>, usize),
     state: State,
 }
 
@@ -63,7 +65,19 @@ impl Router {
             return Err(ErrorReply::err(format!("{scope} does not exist")));
         }
         let mut dividing = Dividing { catalog, only, state: &mut self.state, shares: Shares::default() };
+        let (piece, bytes) = bytes.split_at(bytes.len().min(self.huge.1));
+        if !piece.is_empty() {
+            dividing.piece(&self.huge.0, piece)?;
+            self.huge.1 -= piece.len();
+        }
         self.reader.read(bytes, &mut dividing)?;
+        if catalog.supports(Feature::LargeValues)
+            && let Some((key, start, missing)) = self.reader.take_huge_start()
+        {
+            dividing.data(&key, &[], None)?;
+            dividing.piece(&key, &start)?;
+            (dividing.state.needs_extension, self.huge) = (true, (key, missing));
+        }
         Ok(dividing.shares)
     }
 
@@ -74,8 +88,23 @@ impl Router {
 
     /// The catalog rows with their sizes, after the last bytes.
     pub(super) fn finish(self) -> Result<Vec<(usize, RecordChange)>, ErrorReply> {
-        let rows = self.reader.is_at_boundary().then_some(self.state.rows);
+        let rows = (self.reader.is_at_boundary() && self.huge.1 == 0).then_some(self.state.rows);
         rows.ok_or(ErrorReply::err("the backup ends inside a record"))
+    }
+}
+
+impl Dividing<'_> {
+    fn group_of(&self, key: &[u8]) -> Result<GroupId, ErrorReply> {
+        let database = self.only.map_or(self.state.database, |only| self.catalog.database_of(only));
+        self.catalog
+            .resolve(database, key)
+            .ok_or_else(|| ErrorReply::err(format!("database {database} has no keyspace")))
+    }
+
+    /// Passes on a piece of a record whose key has been checked.
+    fn piece(&mut self, key: &[u8], bytes: &[u8]) -> Result<(), ErrorReply> {
+        self.shares.records.entry(self.group_of(key)?).or_default().extend_from_slice(bytes);
+        Ok(())
     }
 }
 
@@ -107,9 +136,7 @@ impl Sink for Dividing<'_> {
     }
 
     fn data(&mut self, key: &[u8], record: &[u8], command: Option<&Command>) -> Result<(), ErrorReply> {
-        let database = self.only.map_or(self.state.database, |only| self.catalog.database_of(only));
-        let missing = || ErrorReply::err(format!("database {database} has no keyspace"));
-        let group = self.catalog.resolve(database, key).ok_or_else(missing)?;
+        let group = self.group_of(key)?;
         if let Some(only) = self.only
             && self.catalog.group(group).is_none_or(|group| group.keyspace != only.id)
         {

@@ -241,8 +241,11 @@ impl Sources {
             let page = lease.sources.get_mut(&group).and_then(|source| source.next_page(cx, subject));
             let Some(page) = page else { return lost.send(cx, from) };
             lease.page = (round, page);
-            if cx.partition(group).is_some_and(Partition::has_spill_area) {
-                // The replica's next flush reads ahead.
+            if cx
+                .partition(group)
+                .is_some_and(|partition| partition.has_spill_area() || partition.has_long_step())
+            {
+                // The replica's next flush starts the jobs for the next page.
                 cx.activate(group);
             }
         }

@@ -117,10 +117,9 @@ impl Scans {
             if cx.partition(group).is_some_and(|partition| partition.feed_scan_awaits_disk(scan)) {
                 *resume_ns = (*resume_ns).max(cx.now_ns() + DISK_WAIT_NS);
             }
-            if cx
-                .partition(group)
-                .is_some_and(|partition| partition.has_discarded() || partition.has_spill_area())
-            {
+            if cx.partition(group).is_some_and(|partition| {
+                partition.has_discarded() || partition.has_spill_area() || partition.has_long_step()
+            }) {
                 cx.activate(group);
             }
         }

@@ -122,7 +122,7 @@ pub(super) fn encode_ahead(partition: &mut Partition, count: usize, chunk_bytes:
     let mut chunks: Vec<Encoded> = Vec::new();
     while chunks.len() < count
         && chunks.last().is_none_or(|(chunk, _)| chunk.is_some())
-        && partition.prepare_chunk(chunk_bytes)
+        && partition.prepare_chunk(chunk_bytes, true)
     {
         chunks.push(encode(partition, chunk_bytes));
     }
@@ -330,7 +330,7 @@ impl Checkpoints {
             (Some(encoded), _) => encoded,
             (None, Holding::Here(partition)) if step_ns(partition) <= inline_ns => {
                 let chunk_bytes = env.shared.options.checkpoint_chunk_bytes.min(CHUNK_BYTES);
-                if !partition.prepare_chunk(chunk_bytes) {
+                if !partition.prepare_chunk(chunk_bytes, false) {
                     return;
                 }
                 encode(partition, chunk_bytes)

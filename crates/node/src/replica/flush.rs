@@ -10,6 +10,7 @@ use keypact_protocol::{Draft, Request, RequestId, SnapshotInput};
 
 use super::adapter::{Step, View};
 use super::gossip::eviction::Progress;
+use super::loan::{Borrower, Terms};
 use super::readers::staleness::expire_by_clock_without_leader;
 use super::reads::ending_of;
 use super::requests::{Ending, Pending};
@@ -138,7 +139,7 @@ impl Replica {
         }
     }
 
-    /// Lends the partition to the first that needs it: a read, which must see the present state, the waiting entries, or the checkpoint.
+    /// Lends the partition to the first that needs it: a read, which must see the present state, the waiting entries, or a walk.
     fn start_job(&mut self, env: &mut Env<'_>) {
         if self.has_backlog()
             && !self.core.is_lent()
@@ -148,6 +149,10 @@ impl Replica {
         {
             // The last read was short after all.
             self.advance(env);
+        }
+        if self.core.partition().is_some_and(Partition::has_long_step) {
+            let terms = Terms::new(Borrower::Checkpoint, crate::units::MS, &self.checkpoints, env);
+            self.core.lend(terms, env, |_| ());
         }
         self.checkpoints.lend_if_awaited(&mut self.core, env);
     }

@@ -42,7 +42,7 @@ pub(super) enum Borrower {
     Entries,
     Read(Ticket),
     Scripts(RunId),
-    /// The job only encodes chunks, and has no other result.
+    /// The job only encodes chunks and does background work, and has no other result.
     Checkpoint,
     /// A feature gets the result as [`Notice::JobDone`] with this tag.
     Module(Module, u64),

@@ -53,6 +53,7 @@ pub(crate) struct Maintenance {
 pub(super) fn catch_up_on_background_work(partition: &mut Partition) -> Vec<(ListingId, Value)> {
     partition.reclaim(SLICES_PER_JOB * FREE_ENTRIES);
     partition.continue_hashing(SLICES_PER_JOB * HASH_BYTES);
+    partition.take_long_steps();
     let mut listings = Vec::new();
     while partition.is_listing() {
         listings.extend(partition.go_on_listing(SLICES_PER_JOB * FREE_ENTRIES));
