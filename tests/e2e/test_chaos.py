@@ -13,6 +13,8 @@ from etcd import Etcd
 from harness import Error, keypact, wait_for
 
 ROUNDS = int(os.environ.get("KEYPACT_CHAOS_ROUNDS", 1))
+# The disk keyspace keeps no value in memory.
+SETTINGS = {"checkpoint_after_bytes": 65536, "env": {"KEYPACT_RESIDENT_VALUE_BYTES": "0"}}
 SEED = int(os.environ.get("KEYPACT_CHAOS_SEED", 1))
 NODE_FAULTS = ["kill", "pause", "isolate", "kill all"]
 # These leave every node connected through others, so they last until every node has served every keyspace.
@@ -214,14 +216,14 @@ def wait_for_progress(workloads, tasks):
 
 
 def test_every_keyspace_keeps_its_contract(network, make_cluster):
-    run(make_cluster(5, network=network, checkpoint_after_bytes=65536), network, NODE_FAULTS + LINK_FAULTS)
+    run(make_cluster(5, network=network, **SETTINGS), network, NODE_FAULTS + LINK_FAULTS)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600 * ROUNDS)
 def test_contracts_hold_on_nine_nodes(network, make_cluster):
     """Each fault hits a voter, and a node that has no vote in the catalog and no replica of `default`."""
-    cluster = make_cluster(9, network=network, checkpoint_after_bytes=65536)
+    cluster = make_cluster(9, network=network, **SETTINGS)
     voters, others = cluster.nodes[:5], cluster.nodes[5:]
     run(cluster, network, NODE_FAULTS + LINK_FAULTS, target_sets=[voters, others])
     assert [member["node"] for member in voters[0].group("catalog")["members"]] == [node.id for node in voters]
@@ -239,7 +241,7 @@ def test_contracts_hold_on_nine_nodes(network, make_cluster):
 )
 def test_contracts_hold_with_the_catalog_in_etcd(network, make_cluster, tmp_path, faults):
     with Etcd(tmp_path, host=network.add(9), prefix=network.enter(9)) as etcd:
-        cluster = make_cluster(5, network=network, init=["--catalog", etcd.url], checkpoint_after_bytes=65536)
+        cluster = make_cluster(5, network=network, init=["--catalog", etcd.url], **SETTINGS)
         run(cluster, network, faults, etcd)
 
 
@@ -252,6 +254,7 @@ def run(cluster, network, faults, etcd=None, target_sets=None):
         Linearizable("ranged", "PARTITIONING range SPLITSIZE 16384", value_bytes=400),
         Linearizable("chained", "REPLICATION chain PARTITIONING ring PARTITIONS 3"),
         Linearizable("followed", "REPLICATION leader-follower ACKS 1 PARTITIONS 3"),
+        Linearizable("spilled", "PARTITIONS 2 STORAGE disk", value_bytes=400),
         LongCommands("long", rng.choice(["REPLICATION raft", "REPLICATION chain", "REPLICATION leader-follower"])),
         Asynchronous("lossy", "REPLICATION leader-follower ACKS 0"),
         Convergent("gossiped", "REPLICATION gossip"),

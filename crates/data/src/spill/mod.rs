@@ -98,6 +98,3 @@ impl Partition {
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -207,6 +207,10 @@ fn compare(
     subscriber: &mut Connection,
 ) -> Result<(), String> {
     let (mut workload, mut replica) = (Workload::for_control(control, seed), Replica::new());
+    // Every other seed runs as a disk keyspace without any memory for values.
+    if seed % 2 == 1 {
+        crate::spill::attach(&mut replica);
+    }
     replica.partition.set_notifications(EventClasses::parse(b"EA").expect("classes"));
     redis.answer(&[b"FLUSHALL"]);
     for step in 0..COMMANDS_PER_SEED {
@@ -215,6 +219,7 @@ fn compare(
             redis.answer(&[b"HELLO", if resp3 { b"3" } else { b"2" }]);
         }
         replica.now_ms += 1;
+        replica.partition.spill_down_to(0).expect("the disk has no faults");
         let words = workload.command();
         if is_disputed(control, &words) {
             continue;

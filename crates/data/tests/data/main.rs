@@ -20,6 +20,7 @@ mod redis;
 mod relocation;
 mod replica;
 mod replicas;
+mod spill;
 mod story;
 mod typed_replicas;
 mod workload;

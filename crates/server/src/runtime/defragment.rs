@@ -29,6 +29,12 @@ impl Defragmenter {
         self.floor_bytes = self.floor_bytes.min(waste_bytes);
         waste_bytes - self.floor_bytes >= WASTE_BYTES_MIN.max(data_bytes / 3)
     }
+
+    /// Takes the unexplained memory and the data from before and after a pass. Gaps that have appeared meanwhile deserve another.
+    fn end_pass(&mut self, (old_waste, old_data): (u64, u64), (waste, data): (u64, u64)) {
+        self.floor_bytes = waste.saturating_sub(old_data.saturating_sub(data)).min(old_waste);
+        (self.is_running, self.passes) = (false, self.passes + 1);
+    }
 }
 
 impl Engine {
@@ -62,11 +68,8 @@ impl Engine {
                 tokio::time::sleep(Duration::from_nanos(PAUSE_FACTOR * (clock::now_ns() - began_ns))).await;
             }
             tokio::time::sleep(SETTLING).await;
-            // What was deleted meanwhile may have left new gaps.
-            let (waste_bytes, left_bytes) = self.measure_waste();
-            let floor_bytes = waste_bytes.saturating_sub(data_bytes.saturating_sub(left_bytes));
-            let defragmenter = &mut self.core.borrow_mut().defragmenter;
-            *defragmenter = Defragmenter { floor_bytes, is_running: false, passes: defragmenter.passes + 1 };
+            let after = self.measure_waste();
+            self.core.borrow_mut().defragmenter.end_pass((waste_bytes, data_bytes), after);
         }
     }
 }
@@ -81,5 +84,12 @@ mod tests {
         let mut is_due = |waste_mib: u64, data_mib: u64| defragmenter.is_due(waste_mib << 20, data_mib << 20);
         assert_eq!([is_due(350, 10), is_due(400, 10), is_due(400, 600)], [false, true, false]);
         assert_eq!([is_due(20, 10), is_due(100, 10)], [false, true]);
+    }
+
+    #[test]
+    fn data_that_comes_and_goes_during_a_pass_causes_another() {
+        let mut defragmenter = Defragmenter::default();
+        defragmenter.end_pass((70 << 20, 20 << 20), (340 << 20, 30 << 20));
+        assert!(defragmenter.is_due(340 << 20, 30 << 20));
     }
 }
