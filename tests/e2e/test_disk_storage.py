@@ -206,3 +206,38 @@ def test_memory_returns_after_scattered_deletes(node):
         pipeline(connection, [["DEL", *(f"k{n}" for n in range(at, at + 500) if n % 10)] for at in range(0, count, 500)])
     wait_for(lambda: memory_mib(node, "VmRSS") < full - 180, "defragmentation")
     assert node("DBSIZE") == count // 10 and node("GET", "k10") == bytes(1400) + b"v"
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("limit_mib", [64, pytest.param(1024, marks=pytest.mark.long)])
+def test_a_gossip_repair_does_not_hold_a_partition_twice(make_cluster, limit_mib):
+    cluster, count = make_cluster(maxmemory=f"{limit_mib}mb", **PATIENT), limit_mib * 200
+    first, second, absent = cluster.nodes
+    assert keyspace(first, "CREATE g REPLICATION gossip") == "OK"
+
+    def rewrite(node, version):
+        with node.connect(timeout=60) as connection:
+            for at in range(0, count, 200):
+                pipeline(connection, [["SET", f"g:{n}", value(n + version)] for n in range(at, at + 200)])
+
+    # A repair goes by writer, so the new values arrive before the removal of the old ones.
+    rewrite(second, 0)
+    wait_for_equal_replicas(first)
+    absent.stop()
+    rewrite(first, 1)
+    absent.start().wait_ready()
+    assert absent("SET", "g:meanwhile", 1) == "OK"
+
+    def is_repaired():
+        found = absent("MGET", "g:0", f"g:{count - 1}")
+        assert found in ([value(0), value(count - 1)], [value(1), value(count)])
+        return found[0] == value(1)
+
+    wait_for(is_repaired, "the repair", timeout=300)
+    print(peak := memory_mib(absent))
+    assert "goes to disk first" in absent.log() and peak <= 1.5 * limit_mib + 256
+    wait_for(lambda: not list(absent.data.glob("spill-*")), "the file to be deleted")
+    absent.kill()
+    absent.start().wait_ready()
+    wait_for_equal_replicas(first)
+    assert is_repaired() and first("DBSIZE") == count + 1

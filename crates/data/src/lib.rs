@@ -89,7 +89,7 @@ pub mod internal {
 
     pub mod spill {
         pub use crate::spill::{
-            Load, Loaded, Needs, Occupancy, Spill, SpillArea, SpillCounts, SpillDisk, Spilled,
+            Load, Loaded, Needs, Occupancy, Spill, SpillArea, SpillCounts, SpillDisk, Spilled, Spool,
         };
     }
 

@@ -144,6 +144,12 @@ impl Store {
         self.add_events(delta);
     }
 
+    /// Does the part of [`Store::apply`] that frees memory. The whole delta must still be applied.
+    #[doc(hidden)]
+    pub fn apply_removals(&mut self, delta: &Delta) {
+        self.remove_dots(&delta.removed, usize::MAX);
+    }
+
     /// Does a bounded part of [`Store::apply`]. Repeat it with the same delta until it returns `true`.
     pub fn apply_step(&mut self, delta: &Delta) -> bool {
         let done = self.remove_dots(&delta.removed, STEP_ITEMS);
@@ -293,6 +299,14 @@ impl Store {
         let empty = Store { items: self.items.emptied(), ..Store::default() };
         let old = std::mem::replace(self, empty);
         self.discard(old);
+    }
+
+    /// Moves the items out, to be freed. The version stays, so this store must not be read or sent any more.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_items(&mut self) -> Store {
+        let empty = self.items.emptied();
+        Store { items: std::mem::replace(&mut self.items, empty), ..Store::default() }
     }
 
     /// Queues a store for [`Store::reclaim`].

@@ -21,12 +21,14 @@ pub(crate) mod files;
 mod load;
 mod needs;
 pub(crate) mod read_ahead;
+mod spool;
 mod sweep;
 mod write;
 
 pub use self::area::{SpillArea, SpillCounts, SpillDisk};
 pub use self::load::{Load, Loaded};
 pub use self::needs::Needs;
+pub use self::spool::Spool;
 pub use self::write::{Spill, Spilled};
 
 use self::files::Files;

@@ -200,7 +200,8 @@ impl NodeDriver {
         context: Context,
     ) -> Result<NodeDriver, String> {
         disk.boot(&mut options);
-        options.spill_area = options.resident_value_bytes.map(|_| spill::area(seed));
+        let spills = options.resident_value_bytes.is_some() || options.spooled_part_bytes.is_some();
+        options.spill_area = spills.then(|| spill::area(seed));
         options.log_segment_bytes = wal.segment_bytes;
         let (node, world) = recover(options, wal, disk, seed, context.now_ns)?;
         let (connections, logins, quotas, repairs) = Default::default();

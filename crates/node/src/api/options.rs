@@ -103,6 +103,9 @@ pub struct NodeOptions {
     /// A leader logs a larger write in several entries, even if one would do. The simulator lowers it, because its values are small.
     #[doc(hidden)]
     pub staging_above_bytes: usize,
+    /// Gives gossip repairs parts of this size, and spools them as if memory were short. It is for simulations.
+    #[doc(hidden)]
+    pub spooled_part_bytes: Option<usize>,
 }
 
 impl NodeOptions {
@@ -162,6 +165,7 @@ impl NodeOptions {
             spill_area: None,
             large_value_bytes: 0,
             staging_above_bytes: usize::MAX,
+            spooled_part_bytes: None,
             checkpoint_chunk_bytes: keypact_data::MAX_CHUNK_BYTES,
             resident_value_bytes: None,
         }

@@ -136,6 +136,9 @@ impl Sources {
             cx.replica(subject.group).and_then(|replica| replica.core.adapter.convergent_store()),
         );
         let answer = match &question {
+            Question::Read => return self.read(cx, from, subject),
+            // The question is repeated.
+            _ if cx.replica(group).is_some_and(|replica| replica.core.awaits_store()) => None,
             Question::Position => {
                 let version = encode_version(store.map(convergent::Store::version));
                 Some(Answer::Position {
@@ -159,7 +162,6 @@ impl Sources {
                 let is_idle = cx.catalog().restoring().is_cluster || !has_locks;
                 (is_current && cx.catalog().restores(group) && is_idle).then_some(Answer::Confirmed)
             }
-            Question::Read => return self.read(cx, from, subject),
             Question::Open { .. } | Question::Check if store.is_some() => self.decide(cx, subject, question),
             Question::Open { .. } | Question::Check => {
                 let mut waiting = self.barriers.range((group, 0)..=(group, u64::MAX));

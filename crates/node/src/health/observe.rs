@@ -246,7 +246,9 @@ impl Pass<'_> {
         }
         match replica.core.peek_string(STATE_KEY) {
             Some(state) => self.after.imports.record(before, group, &state, self.now_ns),
-            None if replica.core.is_lent() => self.after.imports.keep(before, group),
+            None if replica.core.is_lent() || replica.core.awaits_store() => {
+                self.after.imports.keep(before, group)
+            }
             None => {}
         }
     }

@@ -209,6 +209,12 @@ impl Memory {
         is_admitted
     }
 
+    /// How much a gossip repair may hold twice: the snapshots' share, and what the data leaves of its limit.
+    pub(crate) fn repair_bytes(&self) -> u64 {
+        self.budget.snapshots
+            + self.budget.data.saturating_sub(self.budgeted.map_or(0, |(data_bytes, _)| data_bytes))
+    }
+
     /// Every replica that had input has reported its usage.
     pub(crate) fn end_flush(&mut self) {
         self.admitted_bytes = 0;

@@ -292,6 +292,11 @@ impl Core {
         own.or_else(|| self.partition().map(|partition| partition.state_hash()))
     }
 
+    /// Whether this is a gossip replica that has no store until a job ends.
+    pub(crate) fn awaits_store(&self) -> bool {
+        self.adapter.gossip().is_some_and(|gossip| gossip.is_being_replaced())
+    }
+
     /// Reads a string key in any kind of replica, without a trace in statistics or access times.
     pub(crate) fn peek_string(&self, key: &[u8]) -> Option<Cow<'_, [u8]>> {
         match self.adapter.convergent_store() {

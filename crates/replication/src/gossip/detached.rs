@@ -25,6 +25,7 @@ pub struct Detached<L> {
     /// The events and the encoding of each delta.
     changes: Vec<(DotContext, Bytes)>,
     is_undecodable: bool,
+    is_part_merged: bool,
 }
 
 impl<L: Replicated> Detached<L> {
@@ -60,8 +61,14 @@ impl<L: Replicated> Detached<L> {
 
     /// Merges [`Gossip::merging_part`], which leaves nothing for [`Replicated::apply_step`] to do.
     pub fn merge(&mut self, part: Bytes) {
+        self.merge_with(part, |staged, delta| _ = staged.apply(delta));
+    }
+
+    /// Like [`Detached::merge`], but `merge` may put off some of the work until the last part.
+    pub fn merge_with(&mut self, part: Bytes, merge: impl FnOnce(&mut L, L::Delta)) {
         if let (Some(staged), Ok(delta)) = (&mut self.staged, L::Delta::decode(part)) {
-            staged.apply(delta);
+            merge(staged, delta);
+            self.is_part_merged = true;
         }
     }
 }
@@ -95,6 +102,7 @@ impl<L: Replicated> Gossip<L> {
             staged: self.streams.staged_mut().map(core::mem::take),
             changes: Vec::new(),
             is_undecodable: false,
+            is_part_merged: false,
         }
     }
 
@@ -141,7 +149,8 @@ impl<L: Replicated> Gossip<L> {
 
     /// Ends [`Detached::merge`].
     pub fn attach_part(&mut self, detached: Detached<L>, context: Context, out: &mut impl Sink<Self>) {
+        let is_merged = detached.is_part_merged;
         assert!(self.attach(detached).is_empty(), "a part changes only the staged state");
-        self.continue_repair(context, out);
+        if is_merged { self.log_merged_part(context, out) } else { self.continue_repair(context, out) }
     }
 }

@@ -181,7 +181,7 @@ impl<L: Replicated> Gossip<L> {
         let mut replicas: Vec<ReplicaId> = self.version.spans().map(|span| span.replica).collect();
         replicas.dedup();
         replicas.retain(retired);
-        if replicas.is_empty() {
+        if replicas.is_empty() || self.streams.is_irrevocable() {
             self.spent.replicas.clear();
             return;
         }

@@ -55,6 +55,8 @@ struct Receiving<L> {
     /// Later parts that have arrived, by index.
     ahead: BTreeMap<u32, (Bytes, bool)>,
     progress_ns: u64,
+    /// Whether the host has freed the data of the old state, so that the repair must complete.
+    is_irrevocable: bool,
 }
 
 impl<L: Replicated> Streams<L> {
@@ -75,6 +77,10 @@ impl<L: Replicated> Streams<L> {
         self.receiving.as_ref()?.merging.as_ref().map(|(part, _)| part.clone())
     }
 
+    pub(super) fn is_irrevocable(&self) -> bool {
+        self.receiving.as_ref().is_some_and(|receiving| receiving.is_irrevocable)
+    }
+
     /// Keeps the staged copy up to date with a delta applied to the state.
     pub(super) fn mirror(&mut self, delta: &L::Delta) {
         if let Some(receiving) = &mut self.receiving {
@@ -88,7 +94,9 @@ impl<L: Replicated> Streams<L> {
         for (_, sending) in self.sending.extract_if(.., |peer, sending| matches(*peer, sending.sent_ns)) {
             state.discard(sending.snapshot);
         }
-        if let Some(receiving) = self.receiving.take_if(|it| matches(it.from, it.progress_ns)) {
+        if let Some(receiving) =
+            self.receiving.take_if(|it| !it.is_irrevocable && matches(it.from, it.progress_ns))
+        {
             state.discard(receiving.staged);
         }
         before - self.len()
@@ -249,6 +257,7 @@ impl<L: Replicated> Gossip<L> {
                 merging: None,
                 ahead: BTreeMap::new(),
                 progress_ns,
+                is_irrevocable: false,
             });
         }
         let receiving = self.streams.receiving.as_mut().expect("found or created above");
@@ -305,15 +314,38 @@ impl<L: Replicated> Gossip<L> {
     /// Does one bounded step of merging a received part, if there is one.
     pub fn continue_repair(&mut self, context: Context, out: &mut impl Sink<Self>) {
         let Some(receiving) = &mut self.streams.receiving else { return };
-        let Some((part, last)) = receiving.merging.clone() else { return };
+        let Some((part, _)) = &receiving.merging else { return };
         let Ok(delta) = L::Delta::decode(part.clone()) else {
             self.counters.refused_undecodable += 1;
             return self.stop_receiving();
         };
         receiving.progress_ns = context.now_ns;
-        if !receiving.staged.apply_step(delta) {
-            return;
+        if receiving.staged.apply_step(delta) {
+            self.log_merged_part(context, out);
         }
+    }
+
+    /// The staged state of the repair that is being received.
+    #[doc(hidden)]
+    pub fn staged_mut(&mut self) -> Option<&mut L> {
+        self.streams.staged_mut()
+    }
+
+    /// If [`Gossip::merging_part`] is a valid last part, promises that nothing interrupts the repair, and returns true. Until that part is
+    /// merged, the replica uses only the version of its old state, so the host may free the rest.
+    #[doc(hidden)]
+    pub fn make_repair_irrevocable(&mut self) -> bool {
+        let Some(receiving) = &mut self.streams.receiving else { return false };
+        receiving.is_irrevocable =
+            matches!(&receiving.merging, Some((part, true)) if L::Delta::decode(part.clone()).is_ok());
+        receiving.is_irrevocable
+    }
+
+    /// Logs and acknowledges the part that the staged state has taken. The last part commits the repair.
+    pub(super) fn log_merged_part(&mut self, context: Context, out: &mut impl Sink<Self>) {
+        let Some(receiving) = &mut self.streams.receiving else { return };
+        let (part, last) = receiving.merging.take().expect("a part was being merged");
+        receiving.progress_ns = context.now_ns;
         receiving.parts += 1;
         receiving.merging = receiving.ahead.remove(&receiving.parts);
         let (from, transfer, parts) = (receiving.from, receiving.transfer, receiving.parts);

@@ -110,6 +110,8 @@ const SMALL_FEEDS_PPM: u32 = 350_000;
 const YIELDING_PPM: u32 = 200_000;
 const YIELDING_COST_FACTOR: u64 = 500;
 const STAGING_PPM: u32 = 120_000;
+/// The share of seeds in which gossip repairs are spooled.
+const SPOOLING_PPM: u32 = 200_000;
 
 fn draw_focus(random: &mut Random) -> Vec<Feature> {
     let mut features = random.pick(&FOCUSES).to_vec();
@@ -318,6 +320,17 @@ fn draw_staging<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &
     }
 }
 
+/// In some seeds, makes gossip repairs of a few keys take the path of those that do not fit in memory.
+fn draw_spooling<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &Random) {
+    let mut own = random.clone().fork().fork().fork().fork().fork();
+    if own.chance(SPOOLING_PPM) {
+        setup
+            .configs
+            .iter_mut()
+            .for_each(|(options, _)| options.spooled_part_bytes = Some(own.pick(&[200, 600])));
+    }
+}
+
 /// Gives each node its own memory for the values of disk keyspaces, so that the replicas of a partition differ in what they keep there.
 fn draw_residency<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &mut Random) {
     for (options, _) in &mut setup.configs {
@@ -386,6 +399,7 @@ impl Scenario for SwarmScenario {
         super::draw_feed_disks(&mut setup, random);
         draw_yielding(&mut setup, random);
         draw_staging(&mut setup, random);
+        draw_spooling(&mut setup, random);
         setup.disks.iter_mut().for_each(|disk| disk.is_repaired = has_repairs);
         if has_storage && !is_upgrading {
             draw_residency(&mut setup, random);

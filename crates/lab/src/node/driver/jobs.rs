@@ -89,9 +89,11 @@ impl NodeDriver {
         if let Some(area) = &self.node.options().spill_area {
             counters.add("value-read-from-disk", area.counts().misses);
         }
-        for (name, count) in
-            [("checkpoint-replaced", self.repairs.checkpoints), ("log-file-replaced", self.repairs.segments)]
-        {
+        for (name, count) in [
+            ("checkpoint-replaced", self.repairs.checkpoints),
+            ("log-file-replaced", self.repairs.segments),
+            ("repair-spooled", self.logged("spool")),
+        ] {
             if count > 0 {
                 counters.add(name, count);
             }

@@ -222,6 +222,7 @@ impl Copy {
             (None, _) => copy_step(cx, source.id, relocation.attempt(), budget, &mut |key, bytes| {
                 emit(Some(key), bytes)
             }),
+            (Some(_), None) if cx.replica(source.id).is_some_and(|it| it.core.awaits_store()) => None,
             (Some(_), None) => Some(Err(CopyError::Lost)),
             (Some(history), Some(store)) => {
                 let (status, obsolete) = history.step(store, budget, &mut emit);

@@ -27,6 +27,8 @@ impl GossipAdapter {
         if !self.settings.notifies_expiry() || !super::relocation::is_routed(fx) {
             self.announced = None;
             return;
+        } else if self.is_being_replaced() {
+            return;
         }
         let (protocol, now) = (self.host.protocol(), fx.context);
         let (members, own, node) =

@@ -63,6 +63,9 @@ impl GossipAdapter {
     }
 
     pub(in crate::replica) fn eviction_cohorts(&self, wall_ms: u64) -> Vec<Cohort> {
+        if self.is_being_replaced() {
+            return Vec::new();
+        }
         self.store().eviction_cohorts(self.settings.eviction, self.evictor.hand, wall_ms)
     }
 

@@ -12,6 +12,7 @@ mod memory;
 mod peers;
 mod recovery;
 mod relocation;
+mod repair;
 mod replies;
 mod state;
 #[cfg(test)]
@@ -75,6 +76,8 @@ pub(crate) struct GossipAdapter {
     /// Takes them because this node's disk is full, or was until this wall-clock time.
     bypass: Option<(NodeId, u64)>,
     repairs_logged: u64,
+    /// Stands in for the store while the last job of a spooled repair replaces it.
+    replaced: Option<repair::Summary>,
     retained: memory::Retained,
     silence: expiry::Silence,
     settings: Settings,
@@ -107,6 +110,7 @@ impl GossipAdapter {
             substitute: None,
             bypass: None,
             repairs_logged: 0,
+            replaced: None,
             retained: memory::Retained::default(),
             silence: expiry::Silence::default(),
             settings: Settings::default(),
@@ -119,7 +123,17 @@ impl GossipAdapter {
     }
 
     fn store(&self) -> &Store {
+        assert!(!self.is_being_replaced(), "a store without its values is not read");
         &self.host.protocol().state().0
+    }
+
+    /// Whether a repair has freed the old store, and the new one is not complete yet.
+    pub(crate) fn is_being_replaced(&self) -> bool {
+        self.replaced.is_some()
+    }
+
+    fn summary(&self) -> repair::Summary {
+        self.replaced.unwrap_or_else(|| repair::Summary::of(self.store()))
     }
 
     /// How many events of each writer the replica holds.
@@ -253,7 +267,8 @@ impl Adapter for GossipAdapter {
     fn flush(&mut self, fx: &mut Effects<'_>) {
         self.announce_expired(fx);
         // A threshold proportional to the state bounds write amplification.
-        let threshold = self.checkpoint_min_bytes.max(self.store().encoded_bytes() / 2);
+        let threshold =
+            self.checkpoint_min_bytes.max(self.convergent_store().map_or(0, Store::encoded_bytes) / 2);
         self.host.protocol_mut().set_checkpoint_after_bytes(threshold);
         let checkpoints = self.host.protocol().counters().checkpoints;
         self.follow_links(fx);
@@ -279,10 +294,11 @@ impl Adapter for GossipAdapter {
         if has_work || !self.is_converged() {
             self.resume(fx);
         }
-        if self.store().has_discarded() {
+        if self.host.protocol().state().0.has_discarded() {
             fx.shared.jobs.discard(self.host.protocol_mut().maintain(|state| state.0.take_discarded()));
         }
-        let recent_bytes = fx.shared.memory.recent_bytes();
+        let small_bytes = fx.shared.options.spooled_part_bytes.map(|bytes| bytes as u64);
+        let recent_bytes = small_bytes.unwrap_or(fx.shared.memory.recent_bytes());
         self.retained.update(self.host.protocol_mut(), self.checkpoint.is_some(), recent_bytes, now_ns);
     }
 
@@ -353,7 +369,7 @@ impl Adapter for GossipAdapter {
     }
 
     fn convergent_store(&self) -> Option<&Store> {
-        Some(self.store())
+        (!self.is_being_replaced()).then(|| self.store())
     }
 
     fn own_state(&self) -> Option<&dyn OwnState> {
@@ -394,24 +410,25 @@ impl OwnState for GossipAdapter {
     }
 
     fn keys(&self) -> u64 {
-        self.store().key_count() as u64
+        self.summary().keys
     }
 
     fn expires(&self) -> u64 {
-        self.store().deadline_count() as u64
+        self.summary().expires
     }
 
     fn bytes(&self) -> u64 {
-        self.store().memory_bytes() as u64
+        self.summary().bytes
     }
 
     fn usage(&self, now_ns: u64) -> crate::memory::Usage {
-        let copied = self.copy.as_ref().map_or(0, |(_, copier)| copier.retained_bytes(self.store()));
+        let copy = self.copy.as_ref().zip(self.convergent_store());
+        let copied = copy.map_or(0, |((_, copier), store)| copier.retained_bytes(store));
         let usage = self.retained.usage(self.host.protocol(), copied, now_ns);
         crate::memory::Usage { resident: usage.resident + self.work.queued_bytes(), ..usage }
     }
 
     fn state_hash(&self) -> u64 {
-        self.store().state_hash()
+        self.summary().state_hash
     }
 }

@@ -39,7 +39,7 @@ pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Re
         fan_out: MEMBERS_MAX,
         push_to: MEMBERS_MAX,
         report_ms: 500,
-        budget_bytes: 128 << 10,
+        budget_bytes: setup.options.spooled_part_bytes.unwrap_or(128 << 10),
         // Until the first flush, which applies the memory budget.
         recent_bytes_max: 128 << 10,
         transfer_timeout_ms: 10_000,
@@ -50,14 +50,14 @@ pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Re
     };
     let loader = meta.is_some().then(|| CheckpointLoader::new(node.hash_key));
     let mut protocol = Gossip::begin(config, meta, setup.seed).map_err(|error| error.to_string())?;
-    protocol.restore(State(Store::new(node.hash_key)));
+    protocol.restore(State(Store::new(node.hash_key), None));
     Ok(Box::new(GossipRecovery { protocol, loader }))
 }
 
 impl GossipRecovery {
     fn finish_loading(&mut self) -> Result<(), String> {
         if let Some(loader) = self.loader.take() {
-            self.protocol.restore(State(loader.finish().map_err(|error| error.to_string())?));
+            self.protocol.restore(State(loader.finish().map_err(|error| error.to_string())?, None));
         }
         Ok(())
     }

@@ -40,12 +40,12 @@ impl GossipAdapter {
         now_ms: u64,
         emit: &mut dyn FnMut(&[u8], &[u8]),
     ) -> Option<Result<CopyStatus, CopyError>> {
-        let GossipAdapter { host, work, copy: Some((known, copier)), .. } = self else {
+        let GossipAdapter { host, work, replaced, copy: Some((known, copier)), .. } = self else {
             return Some(Err(CopyError::Lost));
         };
         if *known != id {
             return Some(Err(CopyError::Lost));
-        } else if !host.protocol().serves() {
+        } else if !host.protocol().serves() || replaced.is_some() {
             return None;
         }
         let status = host.protocol_mut().maintain(|state| copier.step(&mut state.0, max_bytes, now_ms, emit));

@@ -7,14 +7,29 @@ use keypact_crdt::Lattice;
 use keypact_crdt::clock::{Dot, DotContext, ReplicaId};
 use keypact_data::Command;
 use keypact_data::convergent::{Delta, Origin, Store};
+use keypact_data::internal::spill::Spool;
 use keypact_protocol::{DecodeError, Refusal, Wire};
 use keypact_replication::gossip::{Replicated, Writer};
 
 /// A part of a repair that takes longer to merge is left for a job.
 const INLINE_PART_NS: u64 = 1_000_000;
 
-#[derive(Clone, PartialEq, Debug, Default)]
-pub(super) struct State(pub(super) Store);
+/// The staged state of a large repair also has the parts that wait on disk; see `repair`.
+#[derive(Debug, Default)]
+pub(super) struct State(pub(super) Store, pub(super) Option<Spool>);
+
+impl Clone for State {
+    fn clone(&self) -> State {
+        assert!(self.1.is_none(), "a staged state is never copied");
+        State(self.0.clone(), None)
+    }
+}
+
+impl PartialEq for State {
+    fn eq(&self, other: &State) -> bool {
+        self.0 == other.0
+    }
+}
 
 impl Wire for State {
     fn encode(&self, out: &mut Vec<u8>) {
@@ -24,7 +39,7 @@ impl Wire for State {
     fn decode(bytes: Bytes) -> Result<State, DecodeError> {
         let mut store = Store::default();
         store.apply(&Delta::decode(bytes)?);
-        Ok(State(store))
+        Ok(State(store, None))
     }
 }
 
@@ -82,7 +97,7 @@ impl Replicated for State {
     }
 
     fn apply_step(&mut self, part: Delta) -> bool {
-        self.0.merge_cost_ns(&part) <= INLINE_PART_NS && self.0.apply_step(&part)
+        self.1.is_none() && self.0.merge_cost_ns(&part) <= INLINE_PART_NS && self.0.apply_step(&part)
     }
 
     fn discard(&mut self, copy: State) {

@@ -49,7 +49,7 @@ impl Input {
 }
 
 /// What remains to be done when a change returns from its job.
-type Ending = Box<dyn FnOnce(&mut GossipAdapter, Detached<State>, &mut Effects<'_>) + Send>;
+pub(super) type Ending = Box<dyn FnOnce(&mut GossipAdapter, Detached<State>, &mut Effects<'_>) + Send>;
 
 #[derive(Default)]
 pub(super) struct Work {
@@ -333,7 +333,7 @@ impl GossipAdapter {
         }
     }
 
-    fn change_in_job(
+    pub(super) fn change_in_job(
         &mut self,
         cost_ns: u64,
         fx: &mut Effects<'_>,
@@ -367,19 +367,6 @@ impl GossipAdapter {
             })
         });
         None
-    }
-
-    /// Merges the part of a repair that was too long for the main thread, if there is one.
-    pub(super) fn merge_in_job(&mut self, fx: &mut Effects<'_>) {
-        let Some(part) = self.host.protocol().merging_part().filter(|_| !self.work.is_changing()) else {
-            return;
-        };
-        self.change_in_job(self.store().delta_cost_ns(&part), fx, move |copy| {
-            copy.merge(part);
-            Box::new(|adapter, copy, fx| {
-                adapter.host.with(fx, |protocol, now, sink| protocol.attach_part(copy, now, sink))
-            })
-        });
     }
 
     /// Takes the result of a job, or frees that of an earlier replica's.
