@@ -102,6 +102,19 @@ def restart(store: Store, keys: int) -> None:
         result(store.load("get", keys, CONNECTIONS, 1))
 
 
+def cold_keys(store: Store, keys: int) -> None:
+    """All values leave memory, and checkpoints release the log."""
+
+    def figure(name: str) -> int:
+        return int(store.call("INFO memory").split(f"{name}:")[1].split()[0])
+
+    assert store.call("CONFIG SET maxmemory 1mb") == store.call("SAVE") == "OK"
+    wait_for(lambda: figure("storage_cold_keys") > keys * 0.999, "the values to leave", 600)
+    time.sleep(5)
+    wait_for(lambda: figure("active_defrag_running") == 0, "defragmentation", 600)
+    print(f"per cold key: {figure('storage_resident_bytes') // keys} bytes counted, {store.memory('RssAnon') // keys} resident")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keypact", default="target/release/keypact")
@@ -129,12 +142,15 @@ def main() -> None:
                 store.call("DEL d:ready")
                 if name == "Keypact":
                     assert store.call(f"KEYSPACE CREATE d PARTITIONS {options.partitions} STORAGE disk") == "OK"
-                print(f"fill, {name}: {result(store.load('fill', keys, 4, 0))[0]:.0f}/s", flush=True)
+                rate, _ = result(store.load("fill" if name == "Keypact" else "mset", keys, 4, 0))
+                print(f"fill, {name}: {rate:.0f}/s", flush=True)
         for work in "get", "skewed", "set":
             compare(stores, work, keys, options)
         with stores[0].running():
             hot_keys(stores[0], keys, options)
         restart(stores[0], keys)
+        with stores[0].running():
+            cold_keys(stores[0], keys)
 
 
 if __name__ == "__main__":

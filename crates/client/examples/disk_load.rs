@@ -1,6 +1,6 @@
 //! The client of `benches/disk.py`, which needs skewed keys and incompressible values. `redis-benchmark` has neither.
 //!
-//! `disk_load PORT fill|set|get|skewed PREFIX KEYS CONNECTIONS SECONDS` prints the rate, and the 99th percentile in microseconds.
+//! `disk_load PORT fill|mset|set|get|skewed PREFIX KEYS CONNECTIONS SECONDS` prints the rate, and the 99th percentile in microseconds.
 
 use std::error::Error;
 use std::io::{self, Read, Write};
@@ -14,6 +14,8 @@ struct Client<'a> {
     stream: TcpStream,
     prefix: &'a str,
     state: u64,
+    /// Kvrocks syncs each command of a pipeline by itself, so it is filled with `MSET`.
+    uses_mset: bool,
 }
 
 impl Client<'_> {
@@ -27,12 +29,15 @@ impl Client<'_> {
     /// Sends a command for each key, and checks the replies. A value begins with the number of its key.
     fn exchange(&mut self, numbers: &[u64], is_write: bool) -> io::Result<()> {
         let mut bytes = Vec::with_capacity(numbers.len() * (VALUE_BYTES + 64));
+        if self.uses_mset {
+            write!(bytes, "*{}\r\n$4\r\nMSET\r\n", 1 + 2 * numbers.len())?;
+        }
         for number in numbers {
-            let (key, head) = (
-                format!("{}:{number:012}", self.prefix),
-                if is_write { "*3\r\n$3\r\nSET" } else { "*2\r\n$3\r\nGET" },
-            );
-            write!(bytes, "{head}\r\n${}\r\n{key}\r\n", key.len())?;
+            let key = format!("{}:{number:012}", self.prefix);
+            if !self.uses_mset {
+                bytes.extend(if is_write { b"*3\r\n$3\r\nSET\r\n" } else { b"*2\r\n$3\r\nGET\r\n" });
+            }
+            write!(bytes, "${}\r\n{key}\r\n", key.len())?;
             if is_write {
                 write!(bytes, "${VALUE_BYTES}\r\n{number:08x}")?;
                 (1..VALUE_BYTES / 8).for_each(|_| bytes.extend(self.draw().to_le_bytes()));
@@ -41,6 +46,7 @@ impl Client<'_> {
         }
         self.stream.write_all(&bytes)?;
         let (start, length) = match is_write {
+            true if self.uses_mset => ("+OK\r\n".to_owned(), 5),
             true => ("+OK\r\n".repeat(numbers.len()), 5 * numbers.len()),
             false => (format!("${VALUE_BYTES}\r\n{:08x}", numbers[0]), VALUE_BYTES + 9),
         };
@@ -70,16 +76,21 @@ impl Client<'_> {
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [port, work, prefix, keys, connections, seconds] = &arguments[..] else {
-        return Err("usage: disk_load PORT fill|set|get|skewed PREFIX KEYS CONNECTIONS SECONDS".into());
+        return Err("usage: disk_load PORT fill|mset|set|get|skewed PREFIX KEYS CONNECTIONS SECONDS".into());
     };
     let (port, keys, connections): (u16, u64, usize) = (port.parse()?, keys.parse()?, connections.parse()?);
     let (began, duration) = (Instant::now(), Duration::from_secs(seconds.parse()?));
     let connect = |index: u64| -> io::Result<Vec<Duration>> {
         let state = (u64::from(std::process::id()) << 16 | index).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let mut client = Client { stream: TcpStream::connect(("127.0.0.1", port))?, prefix, state };
+        let mut client = Client {
+            stream: TcpStream::connect(("127.0.0.1", port))?,
+            prefix,
+            state,
+            uses_mset: work == "mset",
+        };
         client.stream.set_nodelay(true)?;
         client.stream.set_read_timeout(Some(Duration::from_secs(60)))?;
-        if work != "fill" {
+        if work != "fill" && !client.uses_mset {
             return client.run(work, keys, began + duration);
         }
         let numbers: Vec<u64> = (index..keys).step_by(connections).collect();

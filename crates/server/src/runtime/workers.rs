@@ -2,7 +2,7 @@
 //! server's own tasks, such as parsing large commands and freeing large replies, use the same threads.
 //!
 //! The main thread owns the list of idle threads. It shares no lock with a worker, which has a lower priority and could be preempted while
-//! holding one. Workers are never joined: a job does no I/O, so shutdown need not wait for it.
+//! holding one. Workers are never joined: a job writes nothing that must last, so shutdown need not wait for it.
 
 use std::collections::VecDeque;
 use std::io;
