@@ -241,3 +241,18 @@ def test_a_gossip_repair_does_not_hold_a_partition_twice(make_cluster, limit_mib
     absent.start().wait_ready()
     wait_for_equal_replicas(first)
     assert is_repaired() and first("DBSIZE") == count + 1
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_a_restart_replays_the_interleaved_logs_of_many_partitions_within_the_bound(make_cluster):
+    node, numbers = make_cluster(1, maxmemory="128mb").nodes[0], range(400_000)
+    assert keyspace(node, "CREATE d PARTITIONS 16 STORAGE disk") == "OK"
+    with node.connect(timeout=60) as connection:
+        write(connection, numbers)
+    node.kill()
+    node.start()
+    wait_for(lambda: node.log().count("INFO listening") == 2, "the recovery", timeout=300)
+    check(node.wait_ready(), numbers[::97])
+    print(peak := memory_mib(node))
+    assert peak <= 1.5 * 128 + 256

@@ -111,6 +111,9 @@ pub struct NodeRecovery {
     checkpointed: Catalog,
     groups: BTreeMap<GroupId, GroupRecovery>,
     journal: Journal,
+    /// Whether records are copied out of their frames. A frame has records of many groups, and stays in memory as long as any of them. With a
+    /// disk keyspace, the log is much larger than that memory.
+    copies_records: bool,
     /// The oldest record that the log still has.
     first_lsn: Option<Lsn>,
     /// Dropped groups that still have a checkpoint.
@@ -144,6 +147,7 @@ impl NodeRecovery {
             checkpointed: Catalog::default(),
             groups: BTreeMap::new(),
             journal: Journal::default(),
+            copies_records: false,
             first_lsn: None,
             orphans: Vec::new(),
             mentioned: BTreeMap::new(),
@@ -235,7 +239,11 @@ impl NodeRecovery {
     /// [`StartError`] if it cannot be decoded or contradicts earlier ones.
     pub fn replay(&mut self, lsn: Lsn, group: GroupId, body: Bytes) -> Result<(), StartError> {
         let bad = |what: String| StartError::Record { lsn, what };
-        self.first_lsn.get_or_insert(lsn);
+        if self.first_lsn.is_none() {
+            self.first_lsn = Some(lsn);
+            self.copies_records = self.manifest.entries().any(|(group, _)| self.spilling(group).is_some());
+        }
+        let body = if self.copies_records { Bytes::copy_from_slice(&body) } else { body };
         match self.manifest.entry(group) {
             Some(entry) if entry.is_founding || lsn.0 > entry.start_lsn => {}
             None if group == JOURNAL => return self.journal.replay(lsn, body).map_err(bad),
