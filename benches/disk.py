@@ -112,7 +112,9 @@ def cold_keys(store: Store, keys: int) -> None:
     wait_for(lambda: figure("storage_cold_keys") > keys * 0.999, "the values to leave", 600)
     time.sleep(5)
     wait_for(lambda: figure("active_defrag_running") == 0, "defragmentation", 600)
-    print(f"per cold key: {figure('storage_resident_bytes') // keys} bytes counted, {store.memory('RssAnon') // keys} resident")
+    print(
+        f"per cold key: {figure('storage_resident_bytes') // keys} bytes counted, {store.memory('RssAnon') // keys} resident"
+    )
 
 
 def main() -> None:
@@ -129,13 +131,17 @@ def main() -> None:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         subprocess.run(["rustc", "-O", "--edition=2024", CLIENT, "-o", directory / "client"], check=True)
-        commands = {"Keypact": [options.keypact, *f"serve --bootstrap --dir {directory}/keypact --maxmemory {mib}mb".split()]}
+        commands = {
+            "Keypact": [options.keypact, *f"serve --bootstrap --dir {directory}/keypact --maxmemory {mib}mb".split()]
+        }
         if options.kvrocks:
             settings = f"--rocksdb.write_options.sync yes --rocksdb.block_cache_size {mib} --rocksdb.compression no"
             commands["Kvrocks"] = [options.kvrocks, *f"--bind 127.0.0.1 --dir {directory}/kvrocks {settings}".split()]
         stores = []
         for port, (name, command) in enumerate(commands.items(), options.port):
-            stores.append(store := Store(name, port, [*command, "--port", str(port)], (mib * 3 // 2 + 256) << 20, directory))
+            stores.append(
+                store := Store(name, port, [*command, "--port", str(port)], (mib * 3 // 2 + 256) << 20, directory)
+            )
             stack.callback(store.group.rmdir)
             stack.callback(store.kill)
             with store.running():

@@ -9,7 +9,7 @@ import feeds
 import pytest
 from changing import alter, assert_holds, contents, fields, fill, keyspace, pipeline, run, wait_for_equal_replicas
 from followed_backup import following
-from harness import Error, wait_for
+from harness import Error, keypact, wait_for
 from observing import flip, info, memory_mib, metric
 from reference_servers import reference_server
 from test_resends import PATIENT
@@ -65,7 +65,10 @@ def test_every_type_is_served_from_disk_and_returns_to_memory(make_cluster, repl
     assert node("SORT_RO", "d:{q}a", "BY", "d:{q}w*") == [b"y", b"x"]
     assert node("EVAL", "return redis.call('incr', KEYS[1]) + redis.call('get', 'd:{q}wx')", 1, "d:{q}n") == 8
     assert node("BLMOVE", "d:{q}a", "d:{q}b", "LEFT", "LEFT", 1) == b"x"
-    assert run(node, "MULTI", "RENAME d:from elsewhere", "INCR d:{q}n", "EXEC", "GET elsewhere")[-2:] == [["OK", 7], b"7"]
+    assert run(node, "MULTI", "RENAME d:from elsewhere", "INCR d:{q}n", "EXEC", "GET elsewhere")[-2:] == [
+        ["OK", 7],
+        b"7",
+    ]
     wait_for_equal_replicas(node)
 
     expected = contents(node, "d:")
@@ -151,6 +154,19 @@ def test_an_import_is_larger_than_memory(make_cluster, tmp_path):
     check(node, numbers)
 
 
+def test_a_lone_survivor_recovers_more_than_its_memory(make_cluster):
+    cluster, numbers = make_cluster(maxmemory="2mb", checkpoint_after_bytes=1 << 20, **PATIENT), range(4096)
+    survivor = cluster.nodes[0]
+    assert keyspace(survivor, "ALTER default STORAGE disk") == "OK"
+    with survivor.connect(timeout=60) as connection:
+        write(connection, numbers)
+    wait_for_equal_replicas(survivor)
+    for node in cluster.nodes:
+        node.kill()
+    keypact("recover", "--yes", "--config", survivor.config)
+    check(survivor.start().wait_ready(), numbers)
+
+
 def test_a_damaged_spill_file_loses_nothing(make_cluster):
     node = make_cluster(1, env=NO_MEMORY).nodes[0]
     assert keyspace(node, "CREATE d STORAGE disk") == "OK"
@@ -203,7 +219,9 @@ def test_memory_returns_after_scattered_deletes(node):
         for at in range(0, count, 2000):
             pipeline(connection, [f"SETRANGE k{n} 1400 v" for n in range(at, at + 2000)])
         full = memory_mib(node, "VmRSS")
-        pipeline(connection, [["DEL", *(f"k{n}" for n in range(at, at + 500) if n % 10)] for at in range(0, count, 500)])
+        pipeline(
+            connection, [["DEL", *(f"k{n}" for n in range(at, at + 500) if n % 10)] for at in range(0, count, 500)]
+        )
     wait_for(lambda: memory_mib(node, "VmRSS") < full - 180, "defragmentation")
     assert node("DBSIZE") == count // 10 and node("GET", "k10") == bytes(1400) + b"v"
 

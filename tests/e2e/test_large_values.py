@@ -2,12 +2,16 @@
 
 import random
 import zlib
+from contextlib import ExitStack
 
 import feeds
 import pytest
 from changing import alter, keyspace, run, wait_for_equal_replicas
+from followed_backup import following
 from observing import memory_mib
 from reference_servers import reference_server
+from test_export_follow import Exporter, url
+from test_follow import Follower, Redis
 from test_resends import PATIENT
 
 MIB = 1 << 20
@@ -48,7 +52,9 @@ def test_every_kind_of_write_takes_one(make_cluster):
     assert "larger than this keyspace takes" in node("MSET", "a", 1, value, 2)
     node.kill()
     node.start().wait_ready()
-    replies = run(node, "HGET hash f", *(f"GET {key}" for key in ["b:across", "b:renamed", "once", "scripted", "restored"]))
+    replies = run(
+        node, "HGET hash f", *(f"GET {key}" for key in ["b:across", "b:renamed", "once", "scripted", "restored"])
+    )
     assert set(map(digest, replies)) == {digest(value)}
 
 
@@ -104,3 +110,26 @@ def test_the_largest_value_causes_no_election(make_cluster, tmp_path):
     wait_for_equal_replicas(entry)
     print(peaks := [memory_mib(node) for node in cluster.nodes])
     assert cluster.leader().group()["term"] == term and max(peaks) <= 1.5 * 2048 + 256
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("mib", [17, pytest.param(300, marks=pytest.mark.long)])
+def test_it_reaches_a_followed_import_a_standby_and_a_followed_backup(make_cluster, tmp_path, mib):
+    node, standby, restored = (make_cluster(1, **PATIENT).nodes[0] for _ in range(3))
+    assert keyspace(node, "ALTER default FEED 1gb") == "OK"
+    value = blob(mib)
+    with ExitStack() as stack:
+        stack.callback((source := Redis(tmp_path, "valkey", ("--client-output-buffer-limit", "replica 0 0 0"))).kill)
+        stack.callback((importer := Follower(tmp_path, url(source), node, ())).kill)
+        assert source("SET", "first", 1) == "OK"
+        importer.wait(lambda: node("EXISTS", "first"), "the first copy")
+        stack.callback((exporter := Exporter(tmp_path, node, url(standby), ())).kill)
+        exporter.settle(node, standby)
+        backup = stack.enter_context(following(node, tmp_path / "backup"))
+        backup.covered()
+        assert source("SET", "k", value) == "OK"
+        importer.wait(lambda: node("EXISTS", "k"), "the value")
+        exporter.settle(node, standby)
+        backup.stop()
+    restored.cli("restore", tmp_path / "backup")
+    assert [digest(copy("GET", "k")) for copy in (standby, restored)] == [digest(value)] * 2

@@ -40,7 +40,9 @@ def test_a_running_node_replaces_its_damaged_files(make_cluster, size):
     missing.unlink()
     for path in paths:
         flip(path, path.stat().st_size // 2)
-    wait_for(lambda: not any(path.exists() for path in paths) and len(checkpoints(node)) > len(paths), "checkpoints", 60)
+    wait_for(
+        lambda: not any(path.exists() for path in paths) and len(checkpoints(node)) > len(paths), "checkpoints", 60
+    )
     wait_for(lambda: metric(node, "files_damaged") == 0, "the end of the repairs")
     node.kill()
     node.start().wait_ready()

@@ -63,7 +63,8 @@ impl Partition {
             return command.spec().family() != Family::Stream
                 && self.serves(command)
                 && command.keys().filter_map(|key| self.view(0).peek(key)).all(|slot| slot.kind() == kind)
-                && Partition::restored(self.store.empty_copier()(), 0, 0).can_defer(command);
+                && Partition::restored(self.store.empty_copier()(Default::default()), 0, 0)
+                    .can_defer(command);
         }
         self.begin_evaluation(0, 0);
         let reply = self.evaluate(command);

@@ -91,6 +91,7 @@ pub mod internal {
         pub use crate::spill::{
             Load, Loaded, Needs, Occupancy, Spill, SpillArea, SpillCounts, SpillDisk, Spilled, Spool,
         };
+        pub use crate::store::EmptyTable;
     }
 
     pub mod values {

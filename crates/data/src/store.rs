@@ -108,6 +108,16 @@ impl KeyHasher {
     }
 }
 
+/// The key table for a detached copy. Allocating one takes longer than most reads, so one copy passes it on to the next.
+#[derive(Default)]
+pub struct EmptyTable(Option<Contents>);
+
+impl core::fmt::Debug for EmptyTable {
+    fn fmt(&self, out: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        out.write_str("EmptyTable")
+    }
+}
+
 pub(crate) struct Store {
     pub(crate) hash_key: [u8; 16],
     pub(crate) limits: Limits,
@@ -152,16 +162,16 @@ pub(crate) struct Store {
 
 impl Store {
     pub(crate) fn new(hash_key: [u8; 16], limits: Limits) -> Store {
-        Store::with_hasher(hash_key, KeyHasher::new(hash_key), limits)
+        Store::with_hasher(hash_key, KeyHasher::new(hash_key), limits, Contents::default())
     }
 
     /// Returns a function that builds an empty store which owns every key, and otherwise answers reads as this one does now.
-    pub(crate) fn empty_copier(&self) -> impl FnOnce() -> Store + Send + use<> {
+    pub(crate) fn empty_copier(&self) -> impl FnOnce(EmptyTable) -> Store + Send + use<> {
         let (&Store { hash_key, limits, clock_offset_ms, .. }, hasher) = (self, self.hasher.clone());
         let (policy, access_ms, random) =
             (self.local.policy, self.local.access_ms.get(), self.local.random.get());
-        move || {
-            let mut copy = Store::with_hasher(hash_key, hasher, limits);
+        move |EmptyTable(contents)| {
+            let mut copy = Store::with_hasher(hash_key, hasher, limits, contents.unwrap_or_default());
             (copy.clock_offset_ms, copy.local.policy) = (clock_offset_ms, policy);
             copy.local.access_ms.set(access_ms);
             copy.local.random.set(random);
@@ -169,12 +179,19 @@ impl Store {
         }
     }
 
+    /// Empties a copy that has no other keys than these.
+    pub(crate) fn into_empty_table<'a>(mut self, keys: impl Iterator<Item = &'a [u8]>) -> EmptyTable {
+        keys.for_each(|key| _ = self.contents.swap(self.locate(key), key, None, None));
+        assert!(self.contents.len() == 0, "a copy has only the keys of its command");
+        EmptyTable(Some(self.contents))
+    }
+
     /// Adds another store's entry with its access information, sharing its value. This is not a write.
     pub(crate) fn share_entry(&mut self, slot: &Slot) {
         self.contents.swap(self.locate(slot.key()), slot.key(), Some(slot.clone()), None);
     }
 
-    fn with_hasher(hash_key: [u8; 16], hasher: KeyHasher, limits: Limits) -> Store {
+    fn with_hasher(hash_key: [u8; 16], hasher: KeyHasher, limits: Limits, contents: Contents) -> Store {
         Store {
             hash_key,
             limits,
@@ -183,7 +200,7 @@ impl Store {
             sequences: Default::default(),
             transactions: Transactions::default(),
             hasher,
-            contents: Contents::default(),
+            contents,
             scope: Scope::default(),
             watches: Watches::default(),
             clock_offset_ms: 0,

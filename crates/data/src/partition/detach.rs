@@ -2,6 +2,7 @@
 
 use super::{Partition, View};
 use crate::Command;
+use crate::store::EmptyTable;
 use crate::table::Handler;
 
 /// Cloning this many keys takes about 100 microseconds. Values are shared, so their size does not matter.
@@ -12,16 +13,23 @@ impl Partition {
     /// access times are recorded here. `None` unless the command is a read of at most 512 named keys and no others.
     #[doc(hidden)]
     pub fn detach(&self, wall_ms: u64, command: &Command) -> Option<Partition> {
-        self.detach_lazily(wall_ms, command).map(|build| build())
+        self.detach_lazily(wall_ms, command).map(|build| build(EmptyTable::default()))
     }
 
-    /// The same, but the returned function builds the partition. Until then, the copy takes little memory.
+    /// Ends a copy that was detached for `command`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_empty_table(self, command: &Command) -> EmptyTable {
+        self.store.into_empty_table(command.keys())
+    }
+
+    /// Like [`Partition::detach`], but the returned function builds the partition. Until then, the copy takes little memory.
     #[doc(hidden)]
     pub fn detach_lazily(
         &self,
         wall_ms: u64,
         command: &Command,
-    ) -> Option<impl FnOnce() -> Partition + Send + use<>> {
+    ) -> Option<impl FnOnce(EmptyTable) -> Partition + Send + use<>> {
         let spec = command.spec();
         let reads_named_keys = matches!(spec.handler, Handler::Read(_)) && spec.has_keys();
         if !reads_named_keys
@@ -46,8 +54,8 @@ impl Partition {
         // The copy continues the random sequence, so this partition moves to another one.
         self.store.local.random.add(1);
         let (index, at_ms) = (self.applied_index, view.at_ms);
-        Some(move || {
-            let mut store = empty_copy();
+        Some(move |table| {
+            let mut store = empty_copy(table);
             slots.iter().for_each(|slot| store.share_entry(slot));
             store.scope.slots = (!is_owned).then_some(0..0);
             Partition::restored(store, index, at_ms)

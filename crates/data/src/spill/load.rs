@@ -151,8 +151,8 @@ impl Store {
     /// Brings a key's value into memory. It blocks if that is on disk.
     #[inline]
     pub(crate) fn load_key(&mut self, key: &[u8]) -> Result<(), ReadFailed> {
-        match self.has_cold().then(|| self.find(key)).flatten().filter(|slot| slot.is_cold()) {
-            Some(stub) => self.load_now(&[stub.clone()]),
+        match self.has_cold().then(|| self.find(key)).flatten().filter(|slot| slot.is_cold()).cloned() {
+            Some(stub) => self.load_now(&[stub]),
             None => Ok(()),
         }
     }

@@ -74,6 +74,11 @@ impl Partition {
         self.store.spill.is_some()
     }
 
+    /// See [`SpillArea::failure`].
+    pub fn spill_failure(&self) -> Option<&str> {
+        self.store.spill.as_ref()?.area.failure()
+    }
+
     /// Whether any value is on disk.
     #[inline(always)]
     pub fn has_cold_values(&self) -> bool {

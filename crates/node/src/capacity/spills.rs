@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use keypact_data::internal::spill::EmptyTable;
 use keypact_protocol::GroupId;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +12,8 @@ use crate::NodeOptions;
 
 /// The values may exceed their memory by a sixteenth of the limit, or by this much, before writes wait.
 const SLACK_BYTES_MIN: u64 = 8 << 20;
+/// How many tables are kept for later reads.
+const TABLES_MAX: usize = 64;
 /// A smaller surplus is not worth a write, unless the values have little memory.
 const SURPLUS_BYTES_MIN: u64 = 2 << 20;
 
@@ -50,9 +53,21 @@ pub(crate) struct Spills {
     /// How long the last values to leave had been idle.
     pub(crate) idle_ms: u64,
     pub(crate) latency: MissLatency,
+    /// The tables that reads of cold keys have finished with.
+    tables: Vec<EmptyTable>,
 }
 
 impl Spills {
+    pub(crate) fn take_table(&mut self) -> EmptyTable {
+        self.tables.pop().unwrap_or_default()
+    }
+
+    pub(crate) fn keep_table(&mut self, table: EmptyTable) {
+        if self.tables.len() < TABLES_MAX {
+            self.tables.push(table);
+        }
+    }
+
     /// Follows the node's usage. It can hold `limit_bytes` of data, and holds `used_bytes`.
     pub(crate) fn update(&mut self, options: &NodeOptions, limit_bytes: u64, used_bytes: u64) {
         let left_bytes = (limit_bytes / 8 * 7).saturating_sub(used_bytes - self.spillable_bytes);

@@ -46,9 +46,10 @@ impl Clearance {
         ownership: &Ownership,
         jobs: &mut Jobs,
     ) -> bool {
-        !ownership.is_fenced(command)
-            && !partition.needs_disk(command)
-            && jobs.admit_inline(partition.cost_ns(command))
+        if ownership.is_fenced(command) || partition.needs_disk(command) {
+            return false;
+        }
+        jobs.admit_inline(partition.cost_ns(command))
             && !(self.has_unapplied_deadline && partition.read_meets_deadline(command, self.wall_ms))
     }
 }

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use keypact_data::internal::spill::Loaded;
+use keypact_data::internal::spill::{EmptyTable, Loaded};
 use keypact_data::{Command, ListingId, entry, is_listing};
 use keypact_protocol::{Bug, Context, RequestId};
 use keypact_resp::Value;
@@ -83,6 +83,7 @@ struct Detached {
     ending: Ending,
     /// The values that it has read from disk, and when it began.
     loaded: Option<(Loaded, u64)>,
+    table: EmptyTable,
 }
 
 pub(super) fn ending_of(command: Command, value: Value) -> Ending {
@@ -261,13 +262,14 @@ impl Reads {
         let is_miss = cost_ns < MS && load.as_ref().is_some_and(|load| load.bytes() <= MISS_BYTES_MAX);
         let lane = if is_miss { Lane::Misses } else { Lane::Reads(core.keyspace()) };
         let (cost_ns, now_ns) = (cost_ns + load.as_ref().map_or(0, |load| load.cost_ns()), env.now_ns());
+        let table = env.shared.spills.take_table();
         let job = env.shared.jobs.submit(Owner::Replica(core.group), lane, cost_ns, move || {
-            let loaded = load.map(|load| (load.run(), now_ns));
+            let (loaded, mut clones) = (load.map(|load| (load.run(), now_ns)), clones(table));
             let value = match &loaded {
-                Some((loaded, _)) => clones().read_with(loaded, wall_ms, &command),
-                None => clones().read(wall_ms, &command),
+                Some((loaded, _)) => clones.read_with(loaded, wall_ms, &command),
+                None => clones.read(wall_ms, &command),
             };
-            Detached { ending: ending_of(command, value), loaded }
+            Detached { table: clones.into_empty_table(&command), ending: ending_of(command, value), loaded }
         });
         self.running.insert(job, (ticket, overdue_ns(cost_ns, env)));
     }
@@ -320,9 +322,10 @@ impl Reads {
         env: &mut Env<'_>,
     ) {
         let Some((ticket, _)) = self.running.remove(&job) else { return env.shared.jobs.discard(output) };
-        let Detached { ending, loaded } = output.take();
+        let Detached { ending, loaded, table } = output.take();
         if let Some((loaded, began_ns)) = loaded {
             self.misses.record(began_ns, env);
+            env.shared.spills.keep_table(table);
             let idle_ms = env.shared.spills.admitted_idle_ms();
             match core.partition.here_mut().filter(|_| !env.shared.spills.is_behind) {
                 Some(partition) => partition.install_recent(loaded, idle_ms),

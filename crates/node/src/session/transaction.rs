@@ -235,10 +235,9 @@ impl Transaction {
         let (token, watches) =
             (self.token.map(|token| bind(token, &sources, &commands)), watches.ok_or(Value::NullArray)?);
         is_across |= !may_be_one_entry(cx, &databases, &commands, &watches);
-        if (carried.omitted_bytes > MAX_BYTES || bytes + carried.omitted_bytes > max_bytes(cx))
-            && (is_across || spans_partitions(cx, databases[0], &commands))
-        {
-            let limit = if carried.omitted_bytes > MAX_BYTES { MAX_BYTES } else { max_bytes(cx) };
+        let limit = if carried.omitted_bytes > MAX_BYTES { MAX_BYTES } else { max_bytes(cx) };
+        bytes += carried.omitted_bytes;
+        if bytes > limit && (is_across || spans_partitions(cx, databases[0], &commands)) {
             return Err(too_large(limit).into());
         }
         let capture = is_across || sources.len() > commands.len();

@@ -326,6 +326,16 @@ impl Salvaged {
         Some((keys, page.bytes))
     }
 
+    /// Describes a failed read of a disk keyspace's value in a partition that is still to be read. Check it before each [`Salvaged::read`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failure(&self) -> Option<&str> {
+        self.unread.iter().find_map(|(_, source)| match source {
+            Source::Log(partition) => partition.spill_failure(),
+            Source::Gossip(_) => None,
+        })
+    }
+
     fn announce_database(&mut self) {
         if let Some((group, _)) = self.unread.front() {
             put_database(layout::database(&self.catalog, *group), &mut self.unsent);

@@ -70,7 +70,11 @@ fn save(mut salvaged: Salvaged, survivor: &Survivor) -> Result<Reader, Failure> 
     let location = Location::open(path.as_os_str(), &S3Options::default(), true)?;
     let (mut writer, keyspaces, mut keys) = (Writer::create(&location, FORMAT)?, keyspaces(&salvaged), 0);
     let mut progress = Progress::keys("saving", keyspaces.iter().map(|keyspace| keyspace.keys).sum());
-    while let Some((count, bytes)) = salvaged.read() {
+    loop {
+        if let Some(failure) = salvaged.failure() {
+            return Err(Failure::cannot(format!("{failure}; the survivors' data is unchanged")));
+        }
+        let Some((count, bytes)) = salvaged.read() else { break };
         writer.write(&bytes)?;
         keys = count;
         progress.set(keys);
