@@ -100,10 +100,14 @@ def test_it_passes_through_feeds_changes_backups_and_imports(make_cluster, tmp_p
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_the_largest_value_causes_no_election(make_cluster, tmp_path):
+@pytest.mark.parametrize("way", ["SET", "MULTI", "EVAL"])
+def test_the_largest_value_causes_no_election(make_cluster, tmp_path, way):
     cluster, value = make_cluster(maxmemory="2gb"), blob(512)
     entry, term = cluster.followers()[0], cluster.leader().group()["term"]
-    assert entry("SET", "k", value) == "OK"
+    write = (
+        ["SET", "k", value] if way != "EVAL" else ["EVAL", "return redis.call('set', KEYS[1], ARGV[1])", 1, "k", value]
+    )
+    assert run(entry, *(["MULTI", write, "EXEC"] if way == "MULTI" else [write]))[-1] in ("OK", ["OK"])
     assert digest(entry("GET", "k")) == digest(value)
     assert cluster.leader()("SAVE") == "OK"
     entry.cli("backup", tmp_path / "backup", "--rate", 0)

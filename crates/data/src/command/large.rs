@@ -31,17 +31,23 @@ impl Limits {
 
 #[doc(hidden)]
 impl Command {
+    /// About the size of its arguments. It takes O(1) time.
+    #[inline(always)]
+    pub fn buffer_bytes(&self) -> usize {
+        self.arguments().buffer.len()
+    }
+
     /// Whether it may produce a string of over [`PLAIN_VALUE_BYTES`], for which it must be [extended](Command::extend).
     #[inline(always)]
     pub fn may_need_large_values(&self) -> bool {
-        self.spec.grows_strings || self.arguments().buffer.len() > PLAIN_VALUE_BYTES
+        self.spec.grows_strings || self.buffer_bytes() > PLAIN_VALUE_BYTES
     }
 
     /// Whether this write needs more than `entry_bytes` in the log, and its leader can stage it in several entries.
     #[inline]
     pub fn needs_staging(&self, entry_bytes: usize) -> bool {
         let is_of_client = || self.spec.family != Family::Internal || self.carried().is_some();
-        self.arguments().buffer.len() > entry_bytes / 2
+        self.buffer_bytes() > entry_bytes / 2
             && self.encoded_len() > entry_bytes
             && entry::can_evaluate(self)
             && is_of_client()

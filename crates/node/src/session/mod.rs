@@ -4,6 +4,7 @@
 //! connection's later commands wait in its backlog. Most data commands may pass [`publications`], though.
 
 mod api;
+mod assembly;
 mod blocking;
 mod compiler;
 mod functions;
@@ -20,7 +21,7 @@ mod watch;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use keypact_data::transaction::Request;
+use keypact_data::script::Call;
 use keypact_data::{Command, Family, Flags, Place};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
@@ -55,6 +56,7 @@ pub(crate) mod tag {
     pub(crate) const COMPILER: u64 = 6;
     pub(crate) const EVENTS: u64 = 7;
     pub(crate) const CENSUS: u64 = 8;
+    pub(crate) const ASSEMBLY: u64 = 9;
     pub(crate) const TRACKING: u64 = 14;
     pub(crate) const EVICTIONS: u64 = 15;
     pub(crate) const FIRST_FREE: u64 = 16;
@@ -183,6 +185,7 @@ impl Sessions {
         }
         // A stored script needs no compiling here, so nothing can hold it back on a plain connection.
         if matches!(spec.name, "evalsha" | "evalsha_ro" | "fcall" | "fcall_ro")
+            && !assembly::is_large(cx, command.buffer_bytes())
             && let Some(database) = self.plain_database(session)
         {
             return match self.scripts.resolve(cx, &command) {
@@ -305,6 +308,14 @@ impl Sessions {
                 Ok(route(cx, caller, entry, routing))
             }
             Family::PubSub => self.pubsub.command(cx, caller, &command),
+            Family::Scripting
+                if scripts::is_invocation(&command) && assembly::is_large(cx, command.buffer_bytes()) =>
+            {
+                let (digest, source) = self.scripts.source(cx, &command)?;
+                let (source, bytes) = (source.to_vec(), command.buffer_bytes());
+                let build = move || Ok(Call::new(&command, &digest, &source)?.to_command());
+                Ok(assembly::start(cx, caller, routing, bytes, build))
+            }
             Family::Scripting if scripts::is_invocation(&command) => {
                 let call = self.scripts.resolve(cx, &command)?;
                 Ok(route(cx, caller, call, routing))
@@ -324,7 +335,7 @@ impl Sessions {
         let transaction = client.transaction.take().ok_or(ErrorReply::err("EXEC without MULTI"))?;
         let tracks_script =
             self.tracking.observe_transaction(cx, caller.session, client.database, transaction.commands());
-        let watches = self.watches.of(caller.session, cx.catalog());
+        let (watches, is_large) = (self.watches.of(caller.session, cx.catalog()), transaction.is_large);
         let plan = transaction.plan(cx, &mut self.scripts, client.database, watches);
         let plan = match plan {
             Ok(plan) => plan,
@@ -337,24 +348,43 @@ impl Sessions {
         if tracks_script && plan.is_across(cx) {
             self.tracking.flush_cache(cx, caller.session);
         }
-        if !plan.entry.as_ref().is_some_and(|(entry, _)| Request::is_carried_by(entry)) {
+        if !plan.entry.as_ref().is_some_and(|(draft, _)| draft.is_across) {
             self.watches.consumed(caller.session);
         }
         client.execution = plan.execution;
         if let Some(execution) = client.execution.take_if(|_| is_publication) {
             let reply = plan.entry.is_none().then(|| Value::Array(Vec::new()));
-            if let Some((entry, routing)) = plan.entry {
-                cx.execute(caller.session, caller.seq, entry, routing);
+            if let Some((draft, routing)) = plan.entry {
+                cx.execute(caller.session, caller.seq, draft.into_entry(), routing);
             }
             client.publications.push(cx, caller, Publication::Exec(execution, reply));
             return Ok(Started::Routed);
         }
         Ok(match plan.entry {
-            Some((entry, routing)) => route(cx, caller, entry, routing),
+            Some((draft, routing)) if is_large => {
+                assembly::start(cx, caller, routing, draft.bytes, || Ok(draft.into_entry()))
+            }
+            Some((draft, routing)) => route(cx, caller, draft.into_entry(), routing),
             None => self
                 .continue_exec(cx, caller, Value::Array(Vec::new()))
                 .map_or(Started::Pending, Started::Answered),
         })
+    }
+
+    /// Routes an entry that a job has built, unless its connection has closed.
+    fn on_assembled(
+        &self,
+        cx: &mut Services<'_>,
+        (caller, routing, entry): assembly::Assembled,
+    ) -> Option<Completion> {
+        match entry {
+            Ok(entry) if self.clients.contains_key(&caller.session) => {
+                cx.execute(caller.session, caller.seq, entry, routing)
+            }
+            Ok(entry) => cx.discard(entry),
+            Err(error) => return Some((caller, error.into())),
+        }
+        None
     }
 
     /// Gives a reply to the connection's running `EXEC`, if any, and runs its remaining node commands.
@@ -413,6 +443,9 @@ impl Sessions {
             Notice::Timer(tag::KILLS) => done = self.kills.tick(cx),
             Notice::JobDone { tag: tag::COMPILER, output } => {
                 self.scripts.on_compiled(cx, output).into_iter().for_each(|session| self.drain(cx, session))
+            }
+            Notice::JobDone { tag: tag::ASSEMBLY, output } => {
+                done.extend(self.on_assembled(cx, output.take()))
             }
             Notice::JobDone { tag, output } => done.extend(self.scripts.on_library_loaded(cx, tag, output)),
             Notice::Timer(id @ tag::FIRST_FREE..) => done.extend(self.blocking.time_out(cx, id)),

@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 use keypact_data::script::{Call, Digest};
 use keypact_data::transaction::{Request, Watch, names_database};
 use keypact_data::{Command, Flags, Place, entry, once, script};
+use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 
 use super::publications::{is_publish, is_silent};
@@ -16,8 +17,8 @@ use crate::services::{Routing, Services};
 
 /// Largest transaction, the sources of its scripts included.
 const MAX_BYTES: usize = 32 << 20;
-/// The same where large values are allowed. The main thread copies the commands into one, which bounds it.
-const LARGE_MAX_BYTES: usize = 128 << 20;
+/// The same where large values are allowed: there is room for the largest value besides.
+const LARGE_MAX_BYTES: usize = MAX_BYTES + (512 << 20);
 const OUT_OF_MEMORY: ErrorReply =
     ErrorReply::fixed("OOM", "command not allowed when used memory > 'maxmemory'.");
 const MISPLACED_ONCE: ErrorReply = ErrorReply::fixed(
@@ -39,22 +40,57 @@ pub(super) struct Transaction {
     pub(super) memory_bytes: usize,
     pub(super) has_failed: bool,
     has_swap: bool,
+    /// Whether a job must build its entry.
+    pub(super) is_large: bool,
 }
 
 /// How to run a transaction.
 pub(super) struct Plan {
-    pub(super) entry: Option<(Command, Routing)>,
+    pub(super) entry: Option<(Draft, Routing)>,
     /// `None` if the entry's reply is the whole reply.
     pub(super) execution: Option<Execution>,
+}
+
+/// The contents of a transaction's entry.
+pub(super) struct Draft {
+    commands: Vec<Command>,
+    databases: Vec<u8>,
+    token: Option<once::Token>,
+    watches: Vec<Watch>,
+    /// Whether it is known to span partitions. Otherwise the router may still find that it does.
+    pub(super) is_across: bool,
+    pub(super) bytes: usize,
 }
 
 impl Plan {
     /// Whether it runs as a transaction across partitions. O(keys).
     pub(super) fn is_across(&self, cx: &Services<'_>) -> bool {
-        self.entry.as_ref().is_some_and(|(entry, routing)| {
-            Request::is_carried_by(entry)
-                || spans_partitions(cx, routing.database, core::slice::from_ref(entry))
+        self.entry.as_ref().is_some_and(|(draft, routing)| {
+            draft.is_across || spans_partitions(cx, routing.database, &draft.commands)
         })
+    }
+}
+
+impl Draft {
+    /// The group for an entry without keys. One with keys follows them if they move; the watch is missing there, so it aborts.
+    fn watched_group(&self, cx: &Services<'_>, database: u8) -> Option<GroupId> {
+        let key = self.watches.first()?.keys.first()?;
+        let is_keyless = self.commands.iter().all(|command| command.keys().next().is_none());
+        cx.catalog().resolve(database, key).filter(|_| is_keyless && !self.is_across)
+    }
+
+    /// It takes time in proportion to the commands' size.
+    pub(super) fn into_entry(self) -> Command {
+        let Draft { commands, databases, token, watches, is_across, .. } = self;
+        if is_across {
+            let mut request = Request::default();
+            request.commands.extend(databases.into_iter().zip(commands));
+            (request.token, request.watches) = (token, watches);
+            return request.to_command();
+        }
+        let build = if commands.iter().any(script::is_call) { script::transaction } else { entry::batch };
+        let entry = build(watches.first().map(|watch| watch.id), &commands);
+        token.map(|token| once::wrap(&token, &entry)).unwrap_or(entry)
     }
 }
 
@@ -124,6 +160,7 @@ impl Transaction {
     /// Whether its node commands only publish, and do so whenever it commits. With a token, that depends on whether it is a repeat.
     pub(super) fn only_publishes(&self) -> bool {
         self.token.is_none()
+            && !self.is_large
             && self.has_node_commands()
             && self.commands.iter().all(|command| is_for_partition(command) || is_publish(command))
     }
@@ -140,6 +177,7 @@ impl Transaction {
         command: Command,
     ) -> Result<Value, ErrorReply> {
         self.bytes += command.encoded_len();
+        self.is_large = super::assembly::is_large(cx, self.bytes);
         let refusal = if command.spec().flags.contains(Flags::NO_MULTI) || command.spec().name == "keyrange" {
             ErrorReply::err("Command not allowed inside a transaction")
         } else if (self.has_swap && (is_swap(&command) || is_for_partition(&command)))
@@ -243,24 +281,9 @@ impl Transaction {
         let capture = is_across || sources.len() > commands.len();
         let database = databases.first().copied().or(watches.first().map(|watch| watch.database));
         let entry = database.map(|database| {
-            if is_across {
-                let mut request = Request::default();
-                request.commands.extend(databases.into_iter().zip(commands));
-                (request.token, request.watches) = (token, watches);
-                return (request.to_command(), Routing { database, group: None, capture });
-            }
-            let build = if commands.iter().any(script::is_call) { script::transaction } else { entry::batch };
-            let entry = build(watches.first().map(|watch| watch.id), &commands);
-            // An entry with keys follows them if they move; the watch is missing there, so it aborts.
-            let watched = watches
-                .first()
-                .and_then(|watch| watch.keys.first())
-                .filter(|_| entry.keys().next().is_none());
-            let group = watched.and_then(|key| cx.catalog().resolve(database, key));
-            (
-                token.map(|token| once::wrap(&token, &entry)).unwrap_or(entry),
-                Routing { database, group, capture },
-            )
+            let draft = Draft { commands, databases, token, watches, is_across, bytes };
+            let group = draft.watched_group(cx, database);
+            (draft, Routing { database, group, capture })
         });
         Ok(Plan { entry, execution: capture.then(|| Execution { sources, ..Execution::default() }) })
     }
