@@ -49,7 +49,7 @@ fn may_have_large_element(slot: &Slot) -> bool {
 }
 
 /// False if gossip can hold the entry. O(1); replicas may differ.
-#[inline]
+#[inline(always)]
 pub(crate) fn may_exceed_gossip(slot: &Slot) -> bool {
     slot.stub().map_or_else(
         || obstacle(slot).is_some() || may_have_large_element(slot),

@@ -87,8 +87,22 @@ impl Contribution {
 
     fn of_large(slot: &Slot, is_added: bool, residency: &mut Residency) -> Contribution {
         if slot.is_stub() {
-            residency.count_stub(slot, is_added);
+            Contribution::of_stub(slot, is_added, residency)
+        } else {
+            Contribution::measure(slot)
         }
+    }
+
+    /// As a function of its own, it lets the compiler remove all tests for a stub from the other case.
+    #[cold]
+    #[inline(never)]
+    fn of_stub(slot: &Slot, is_added: bool, residency: &mut Residency) -> Contribution {
+        residency.count_stub(slot, is_added);
+        Contribution::measure(slot)
+    }
+
+    #[inline(always)]
+    fn measure(slot: &Slot) -> Contribution {
         Contribution {
             spillable_bytes: spillable_bytes(slot),
             payload_bytes: slot.payload_bytes(),

@@ -13,7 +13,7 @@ const SPILL_BYTES_MAX: u64 = 2 << 30;
 const UNUSED_ENTRY_BYTES: u64 = 56;
 
 /// The memory that an entry's value takes, if it may be written to disk; otherwise 0.
-#[inline]
+#[inline(always)]
 pub(crate) fn spillable_bytes(slot: &Slot) -> u64 {
     match slot.stub() {
         Some(stub) => stub.position().map_or(slot.stub_bytes() as u64, |_| 0),

@@ -393,7 +393,7 @@ impl Slot {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn first_field_deadline(&self) -> Option<u64> {
         match self.stub() {
             Some(stub) => stub.first_field_deadline,
@@ -402,7 +402,7 @@ impl Slot {
     }
 
     /// When the last field expires, if all do.
-    #[inline]
+    #[inline(always)]
     fn last_field_deadline(&self) -> Option<u64> {
         match self.stub() {
             Some(stub) => stub.last_field_deadline,
@@ -466,13 +466,13 @@ impl Slot {
     }
 
     /// The size of key and value; the same on all replicas.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn payload_bytes(&self) -> u64 {
         self.key().len() as u64 + self.value_bytes()
     }
 
     /// The size of the value, in whichever form it is kept.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn value_bytes(&self) -> u64 {
         let bytes = match self.paged() {
             None => self.stub().map_or(self.parts().1.len(), |stub| stub.value_bytes as usize),
