@@ -56,7 +56,8 @@ class Store:
     @contextmanager
     def running(self) -> Iterator[None]:
         self.process.send_signal(signal.SIGCONT)
-        wait_for(lambda: self.call("SET d:ready 1") == "OK", self.name, 600)
+        wait_for(lambda: self.process.poll() is not None or self.call("SET d:ready 1") == "OK", self.name, 600)
+        assert self.process.poll() is None, f"{self.name} has exited, or has exceeded its memory"
         yield
         self.process.send_signal(signal.SIGSTOP)
 
@@ -103,18 +104,16 @@ def restart(store: Store, keys: int) -> None:
 
 
 def cold_keys(store: Store, keys: int) -> None:
-    """All values leave memory, and checkpoints release the log."""
-
-    def figure(name: str) -> int:
-        return int(store.call("INFO memory").split(f"{name}:")[1].split()[0])
-
-    assert store.call("CONFIG SET maxmemory 1mb") == store.call("SAVE") == "OK"
-    wait_for(lambda: figure("storage_cold_keys") > keys * 0.999, "the values to leave", 600)
-    time.sleep(5)
-    wait_for(lambda: figure("active_defrag_running") == 0, "defragmentation", 600)
-    print(
-        f"per cold key: {figure('storage_resident_bytes') // keys} bytes counted, {store.memory('RssAnon') // keys} resident"
-    )
+    """A restart from checkpoints alone, with no memory for values, leaves only the keys."""
+    with store.running():
+        assert store.call("SAVE") == "OK"
+    store.kill()
+    store.command[store.command.index("--maxmemory") + 1] = "1mb"
+    store.process = store.start()
+    wait_for(lambda: store.call("DBSIZE").isdigit(), "all partitions", 600)
+    time.sleep(3)
+    counted = int(store.call("INFO memory").split("storage_resident_bytes:")[1].split()[0])
+    print(f"per cold key: {counted // keys} bytes counted, {store.memory('RssAnon') // keys} resident")
 
 
 def main() -> None:
@@ -155,8 +154,7 @@ def main() -> None:
         with stores[0].running():
             hot_keys(stores[0], keys, options)
         restart(stores[0], keys)
-        with stores[0].running():
-            cold_keys(stores[0], keys)
+        cold_keys(stores[0], keys)
 
 
 if __name__ == "__main__":

@@ -64,7 +64,7 @@ bugs! {
     (DirectReadPassesWrite, "direct-read-passes-write", "swarm", "a pipelined read takes the short path although an earlier write of its connection is in flight"),
     (DirectWriteIgnoresLocks, "direct-write-ignores-locks", "swarm", "a write takes the short path although a transaction has locked its key"),
     (RepairDropsNeededLog, "repair-drops-needed-log", "swarm", "a damaged log is deleted before checkpoints hold its entries"),
-    (FreedStoreIsRead, "freed-store-is-read", "swarm", "a gossip store is still read after a spooled repair has freed its values"),
+    (SpooledPartCountsAsMerged, "spooled-part-counts-as-merged", "swarm", "a gossip repair takes the events of a part when it spools it, and so ignores its values later"),
     (ReadSeesLaterScript, "read-sees-later-script", "swarm", "a read between two pipelined scripts is answered after the batch that has both"),
     (OverlapIgnoresKeys, "overlap-ignores-keys", "swarm", "a script is evaluated while an earlier batch that changes its keys is not applied yet"),
     (MergePassesRead, "merge-passes-read", "swarm", "two pipelined transactions across partitions are merged although a read lies between them"),

@@ -160,7 +160,7 @@ mod tests {
                 .filter(|file| file.verify(&disk, log, &mut |_| true).is_err())
                 .collect()
         };
-        for _ in 0..12 {
+        for _ in 0..16 {
             log.update(&wal);
             assert_eq!(damaged(&log), []);
             appender.push(GroupId(2), &[b"record", &[0; 10_000]]);

@@ -26,6 +26,15 @@ pub struct Delta {
     pub(super) items: Vec<Arc<Item>>,
 }
 
+impl Delta {
+    /// Its events and removals. Only an injected bug applies them alone.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_items(&self) -> Delta {
+        Delta { items: Vec::new(), ..self.clone() }
+    }
+}
+
 impl keypact_crdt::Delta for Delta {
     fn join(&mut self, other: Delta) {
         self.events.merge(&other.events);

@@ -60,6 +60,7 @@ const ABANDONED_BACKUP_NS: u64 = 130 * SECOND_NS;
 
 /// The counters of checks that must have had something to check.
 const CHECKED: &[&str] = &[
+    "repair-spooled",
     "command-resent",
     "background-work-paused",
     "backup-read-checked",
@@ -327,7 +328,7 @@ fn draw_spooling<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: 
         setup
             .configs
             .iter_mut()
-            .for_each(|(options, _)| options.spooled_part_bytes = Some(own.pick(&[200, 600])));
+            .for_each(|(options, _)| options.spooled_part_bytes = Some(own.pick(&[64, 200])));
     }
 }
 

@@ -45,6 +45,9 @@ fn inserted_bytes(store: &Store) -> u64 {
 /// A part that the disk refuses is merged in memory.
 fn merge_or_spool(State(store, spool): &mut State, part: &Bytes, delta: &Delta) {
     match spool.as_mut().is_some_and(|spool| spool.push(part)) {
+        true if NodeBug::SpooledPartCountsAsMerged.is_planted() => {
+            store.apply(&Delta::without_items(delta));
+        }
         true => store.apply_removals(delta),
         false => store.apply(delta),
     }
@@ -55,8 +58,7 @@ fn merge_spooled(State(store, spool): &mut State, last: &Delta) {
     store.apply(last);
     drop(store.take_discarded());
     for part in spool.take().into_iter().flat_map(Spool::into_records) {
-        let delta = Delta::decode(part).expect("the part was decoded before it was spooled");
-        store.apply(&delta);
+        store.apply(&Delta::decode(part).expect("the part was decoded before it was spooled"));
     }
 }
 
@@ -71,7 +73,7 @@ impl GossipAdapter {
         let (summary, mut cost_ns) = (self.summary(), self.store().delta_cost_ns(&part));
         let protocol = self.host.protocol_mut();
         let old = (is_spooled && protocol.make_repair_irrevocable()).then(|| {
-            self.replaced = Some(summary).filter(|_| !NodeBug::FreedStoreIsRead.is_planted());
+            self.replaced = Some(summary);
             cost_ns += summary.bytes * BYTE_NS;
             protocol.maintain(|state| state.0.take_items())
         });
