@@ -377,7 +377,8 @@ def test_following_and_comparing_take_only_a_server(flag):
         assert (done.returncode, "cannot be used with" in done.stderr) == (2, True)
 
 
-def test_a_refused_write_is_copied_or_ends_the_import(node, start_source, follow):
+def test_a_refused_write_is_copied_or_ends_the_import(make_cluster, start_source, follow):
+    node = make_cluster(1, value_limit_bytes=16 << 20).nodes[0]
     source = start_source()
     follower = follow(source, node).following()
     # The target's list is a string, so it refuses the push, and the move spreads the difference.

@@ -369,7 +369,8 @@ def test_groups_that_exceed_a_log_entry_import(node, start_redis):
     assert is_same
 
 
-def test_only_a_payload_may_exceed_the_argument_limit(node):
+def test_only_a_payload_may_exceed_the_argument_limit(make_cluster):
+    node = make_cluster(1, value_limit_bytes=16 << 20).nodes[0]
     for start in (b"$3\r\nSET\r\n$1\r\nk\r\n$1\r\n0\r\n$17000000", b"$7\r\nRESTORE\r\n$17000000"):
         with node.connect() as client:
             client.socket.sendall(b"*4\r\n" + start + b"\r\n")

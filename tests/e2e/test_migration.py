@@ -189,7 +189,8 @@ def test_a_collection_that_is_evicted_while_it_is_written_is_named(node, start_r
     assert (report["keys"], report["lost"]) == (0, 1) and target("SCARD", "big") < 600
 
 
-def test_whatever_is_not_copied_is_named_and_absent(node, start_redis):
+def test_whatever_is_not_copied_is_named_and_absent(make_cluster, start_redis):
+    node = make_cluster(1, value_limit_bytes=16 << 20).nodes[0]
     source = start_redis(VALKEY, "--databases", "20")
     huge = random.randbytes(17 << 20)
     run_all(source, ["HSET gossip:h a 1 b 2", "HEXPIRE gossip:h 9999 FIELDS 1 a", "XADD gossip:x * a b", "SET fine 1"])
