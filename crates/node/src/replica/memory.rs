@@ -168,7 +168,10 @@ impl Account {
             usage.resident = with_slots(tail.len_bytes(), tail.len() as u64);
             // Recovery also loads the entries that Raft keeps only on disk. It has the whole budget for them, not just the logs' share.
             let on_disk = core.raft().map_or(0, |raft| with_slots(raft.log_bytes(), raft.log_entries()));
-            usage.charged = (usage.resident + usage.replaced).max(on_disk / 4 * 3);
+            // In a disk keyspace, the values of those entries then take as much again until they are spilled.
+            let is_on_disk = core.descriptor.as_ref().is_some_and(|it| it.policy.is_on_disk());
+            let recovered = if is_on_disk { 2 * on_disk.max(usage.resident) } else { on_disk };
+            usage.charged = (usage.resident + usage.replaced).max(recovered / 4 * 3);
         } else if let Some(state) = core.adapter.own_state() {
             let own = state.usage(now_ns);
             usage = Usage { work: usage.work + own.work, replicas: 1, ..own };
