@@ -25,7 +25,7 @@ use crate::{Command, Partition, Spec};
 use weights::*;
 
 /// From here on a command is long by any standard, so estimating stops or extrapolates.
-const LONG_NS: f64 = 10_000_000.0;
+pub(crate) const LONG_NS: f64 = 10_000_000.0;
 /// No estimate is higher, even for a count that the command will refuse.
 const MAX_NS: f64 = 600e9;
 /// Copying this many elements is short unless one of them is large.

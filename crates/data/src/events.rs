@@ -25,7 +25,8 @@ pub(crate) enum Class {
     Expired,
     Evicted,
     Stream,
-    New = 10,
+    Module,
+    New,
     Keyspace,
     Keyevent,
 }

@@ -86,6 +86,20 @@ pub(crate) fn trim_zeros(text: &str) -> &str {
     text.trim_end_matches('0').trim_end_matches('.')
 }
 
+/// Widens an IEEE 754 number of 16 bits. Infinities become NaN.
+pub(crate) fn from_float16(bits: u16) -> f32 {
+    let size = match bits & 0x7fff {
+        0x7c00.. => f32::NAN,
+        // The factor is 2 to the power of the difference between the formats' biases.
+        size => f32::from_bits(u32::from(size) << 13) * f32::from_bits((127 + 112) << 23),
+    };
+    if bits >> 15 == 1 { -size } else { size }
+}
+
+pub(crate) fn from_bfloat16(bits: u16) -> f32 {
+    f32::from_bits(u32::from(bits) << 16)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

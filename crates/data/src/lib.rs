@@ -36,7 +36,9 @@ mod partition;
 pub mod rdb;
 #[doc(hidden)]
 pub mod relocation;
+mod scanner;
 pub mod script;
+mod search;
 mod sequence;
 mod snapshot;
 mod spill;
@@ -83,6 +85,10 @@ pub mod internal {
         pub use crate::feed::*;
     }
 
+    pub mod search {
+        pub use crate::search::*;
+    }
+
     pub mod sequence {
         pub use crate::sequence::{CarriedReads, Obstacle, Sequence, is_overtaken, is_reply_lost, look_up};
     }
@@ -96,6 +102,7 @@ pub mod internal {
 
     pub mod values {
         pub use crate::values::Kind;
+        pub use crate::values::json::rdb::normalize_json;
         pub use crate::values::spec::{Chunks, Commands, Named, Shape};
     }
 

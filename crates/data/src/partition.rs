@@ -208,7 +208,7 @@ impl Partition {
     }
 
     #[inline]
-    fn read_view(&self, wall_ms: u64) -> View<'_> {
+    pub(crate) fn read_view(&self, wall_ms: u64) -> View<'_> {
         let view = self.view(wall_ms);
         View { at_ms: view.at_ms.max(self.read_stamp_ms(wall_ms)), ..view }
     }

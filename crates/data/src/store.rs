@@ -151,6 +151,8 @@ pub(crate) struct Store {
     /// Script effects that wait for their last entry.
     pub(crate) staged: Option<Box<Staged>>,
     pub(crate) feed: Feed,
+    /// What the local search indexes have yet to learn.
+    pub(crate) trackers: crate::search::Trackers,
     journal: Vec<journal::Frame>,
     /// The results of this leader's evaluations whose entries are not applied yet, oldest first.
     outcomes: VecDeque<outcome::Outcome>,
@@ -216,6 +218,7 @@ impl Store {
             copy: None,
             staged: None,
             feed: Feed::default(),
+            trackers: Default::default(),
             journal: Vec::new(),
             outcomes: VecDeque::new(),
             garbage: Garbage::default(),
@@ -342,6 +345,7 @@ impl Store {
         };
         let new = new.in_place_of(current);
         let old = self.contents.swap(at, &key, Some(new), None).expect("the entry was just found");
+        self.trackers.note(&key, false);
         if !is_load && let Some(copy) = &mut self.copy {
             copy.forget_sent(&key, &mut self.garbage);
         }
@@ -359,6 +363,7 @@ impl Store {
         let Some(old) = self.contents.swap(at, key, None, self.scope.order) else { return };
         self.local.leftover_count.set(self.local.leftover_count.get().saturating_sub(1));
         self.local.changes += 1;
+        self.trackers.note(key, true);
         self.changed = true;
         self.save(at, key, Some(old));
     }
@@ -412,6 +417,7 @@ impl Store {
             return;
         }
         self.abort_copy();
+        self.trackers.note_flush();
         self.local.leftover_count.set(0);
         self.local.all_ready = self.local.tracks_ready;
         self.local.changes += flushed.len() as u64;
@@ -438,13 +444,18 @@ impl Store {
     fn mark_changed(&mut self, key: &[u8], kind: Option<Kind>) {
         self.changed = true;
         *self.change_count() += 1;
-        if self.local.changed_keys.is_enabled() || !self.watches.0.is_empty() || self.local.tracks_ready {
+        if self.local.changed_keys.is_enabled()
+            || !self.watches.0.is_empty()
+            || self.local.tracks_ready
+            || !self.trackers.is_empty()
+        {
             self.report_change(key, kind);
         }
     }
 
     #[inline(never)]
     fn report_change(&mut self, key: &[u8], kind: Option<Kind>) {
+        self.trackers.note(key, true);
         if self.local.changed_keys.is_enabled() && !self.is_evaluating() {
             self.local.changed_keys.record(key);
         }

@@ -248,7 +248,7 @@ fn copy_unchanged_keys(source: &mut dyn BufRead, replay: &Replay, writer: &mut W
             None => file.skip_value(&key),
         },
         Record::ModuleData(reason) => {
-            writer.omit("module data", &reason);
+            crate::indexes::report_module_data(&reason, writer);
             Ok(())
         }
         Record::Library(_) | Record::End { .. } => Ok(()),

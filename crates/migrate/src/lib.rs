@@ -34,6 +34,7 @@ pub mod output;
 pub mod server;
 
 mod files;
+mod indexes;
 mod journal;
 mod ledger;
 mod libraries;

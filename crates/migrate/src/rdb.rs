@@ -23,7 +23,7 @@ pub(super) fn read_file(source: &mut dyn BufRead, writer: &mut Writer) -> io::Re
         Record::Key(key) => copy_key(file, &key, key.database, writer),
         Record::Library(code) => writer.library(&code),
         Record::ModuleData(reason) => {
-            writer.omit("module data", &reason);
+            crate::indexes::report_module_data(&reason, writer);
             Ok(())
         }
         Record::End { .. } => Ok(()),
@@ -92,6 +92,7 @@ fn write_part(part: Part<'_>, entries: &mut Entries, writer: &mut Writer) -> io:
         }
         Part::StreamState(state) => write_stream(state, std::mem::take(entries), writer)?,
         Part::Chunk { kind, cursor, bytes } => writer.chunk(kind, cursor, bytes)?,
+        Part::Document(text) => writer.document(text)?,
         Part::Unsupported(reason) => writer.fail(reason),
     }
     Ok(())

@@ -22,6 +22,9 @@ pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
             .omit("the keys of other nodes", "this node lists only its own; repeat for each with --replace");
     }
     copy_functions(peer, writer)?;
+    if peer.call(&[b"INFO", b"search"])?.is_ok_and(|info| crate::indexes::exist(&info.concat())) {
+        crate::indexes::warn();
+    }
     let key_counts = peer.key_counts()?;
     let copied = key_counts.iter().filter(|(database, _)| writer.copies(**database));
     writer.meter().expect(copied.map(|(_, keys)| keys).sum());

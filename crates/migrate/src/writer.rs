@@ -290,6 +290,12 @@ impl Writer {
         self.command(kind.commands().add, &[cursor.to_string().as_bytes(), bytes], Expect::Success)
     }
 
+    /// Writes a whole JSON document.
+    pub(super) fn document(&mut self, text: &[u8]) -> io::Result<()> {
+        self.command("UNLINK", &[], Expect::Success)?;
+        self.command(Kind::Json.commands().add, &[b"$", text], Expect::Success)
+    }
+
     /// Adds a hash field, unless its deadline, in Unix milliseconds, has passed.
     pub(super) fn field(&mut self, name: &[u8], value: &[u8], deadline_ms: Option<u64>) -> io::Result<()> {
         if !self.keeps_expired && deadline_ms.is_some_and(|at_ms| at_ms <= now_ms() as u64) {

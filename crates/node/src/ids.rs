@@ -15,6 +15,7 @@ pub(crate) enum Module {
     Acl,
     Transactions,
     Feed,
+    Search,
 }
 
 impl Module {

@@ -44,6 +44,10 @@ pub(crate) enum Lane {
     Loans(KeyspaceId),
     /// Reads of cloned values. They have their own lane because nothing else waits for them.
     Reads(KeyspaceId),
+    /// Updates of search indexes.
+    Indexes(KeyspaceId),
+    /// Queries on clones of search indexes.
+    Queries(KeyspaceId),
     /// Compilation of scripts and libraries.
     Compilation,
     /// Encoding, decoding, dividing and merging of large commands and replies.
@@ -62,7 +66,13 @@ impl Lane {
         match self {
             Lane::Misses => Some(24),
             Lane::ReadAhead | Lane::Spills => Some(4),
-            Lane::Loans(_) | Lane::Reads(_) | Lane::Compilation | Lane::Payloads | Lane::Freeing => None,
+            Lane::Loans(_)
+            | Lane::Reads(_)
+            | Lane::Indexes(_)
+            | Lane::Queries(_)
+            | Lane::Compilation
+            | Lane::Payloads
+            | Lane::Freeing => None,
         }
     }
 }

@@ -57,6 +57,7 @@ mod replica;
 mod roster;
 mod router;
 mod scheduler;
+mod search;
 mod services;
 mod session;
 mod table;
@@ -112,6 +113,7 @@ pub mod internal {
     pub use crate::node::relocations::RelocationState;
     pub use crate::node::residency::{DefragmentationPass, ResidencyReport};
     pub use crate::plant::NodeBug;
+    pub use crate::replica::searches::SearchFigures;
     pub use crate::session::library_source;
     pub use crate::session::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
     pub use crate::wire::blob::Blob;

@@ -188,6 +188,10 @@ plants! {
     (ChangedValueSpilled, "changed-value-spilled", "swarm", "a value is replaced by its copy on disk although it has changed since that was written"),
     (StaleLoadInstalled, "stale-load-installed", "swarm", "a value from disk is installed although its key has changed since it was read"),
     (CopyEndsBeforeLoad, "copy-ends-before-load", "swarm", "a relocation does not wait for the values that it is reading from disk"),
+    (JsonDeletionsDescribedForwards, "json-deletions-described-forwards", "swarm", "a feed lists the elements that left a JSON array from the first to the last"),
+    (QuerySkipsNotedKeys, "query-skips-noted-keys", "swarm", "a query does not first index the keys that have changed"),
+    (QueryIgnoresLocks, "query-ignores-locks", "swarm", "a query does not wait for the outcome of prepared transactions"),
+    (QueryDuringBuild, "query-during-build", "swarm", "a query is answered from an index that is still being built"),
 }
 
 impl Bug {

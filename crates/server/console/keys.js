@@ -10,8 +10,10 @@ const TYPES = new Map([
   ["zset", ["member", ["Rank", "Member", "Score"]]], ["stream", ["entry", ["ID", "Fields"]]],
 ]);
 
+const DOCUMENT = "ReJSON-RL";
+
 /** Of any other type, such as a Bloom filter, the node lists the properties. @param {string | null} kind @returns {[string, string[]] | undefined} */
-const typeOf = (kind) => TYPES.get(kind) ?? (kind === null || kind === "string" ? undefined : ["item", ["Property", "Value"]]);
+const typeOf = (kind) => TYPES.get(kind) ?? (kind === null || kind === "string" || kind === DOCUMENT ? undefined : ["item", ["Property", "Value"]]);
 
 /** @param {Keyspace} keyspace @param {string} label @param {boolean} [isCurrent] */
 export function browseLink({ database, prefix }, label, isCurrent = false) {
@@ -65,7 +67,7 @@ function valueCard(database, name, keyspaces) {
   return card("Value", html("button", { "data-refresh": "key" }, "Refresh"), html("p", { class: "subject" }, keyText(name)),
     loaded(read("key", database, parameter("at") ?? "0", name), (key) => [
       html("dl", { class: "facts" }, Object.entries({
-        Type: key.kind, Length: key.length === null ? UNKNOWN : counted(key.length, typeOf(key.kind)?.[0] ?? "byte"),
+        Type: key.kind, Length: key.length === null ? UNKNOWN : counted(key.length, typeOf(key.kind)?.[0] ?? (key.kind === DOCUMENT ? "member" : "byte")),
         Memory: bytes(key.memory_bytes), Expires: expiry(key.ttl_ms), Keyspace: owner ? keyspaceLink(owner.name) : UNKNOWN,
       }).map(([label, value]) => html("div", {}, html("dt", {}, label), html("dd", {}, value)))),
       contents(key), pager("at", key.next),

@@ -3,6 +3,7 @@
 //! Each operation does what the Redis command of that name does, and one that Redis would refuse is an error. Nothing expires by itself,
 //! because the feed must report that too.
 
+mod document;
 mod filter;
 mod list;
 mod stream;
@@ -12,6 +13,7 @@ mod values;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use self::document::Document;
 pub use self::filter::Filter;
 pub use self::stream::{ConsumerGroup, PendingEntry, Stream, StreamId};
 use self::values::Values;
@@ -35,6 +37,8 @@ pub enum Content {
     Stream(Stream),
     /// A Bloom filter, without its bits.
     Filter(Filter),
+    /// A JSON document.
+    Document(Document),
 }
 
 impl Content {
@@ -48,6 +52,7 @@ impl Content {
             }
             "sadd" | "srem" => Content::Set(BTreeSet::new()),
             "zadd" | "zrem" => Content::SortedSet(BTreeMap::new()),
+            "json.set" => Content::Document(Document::default()),
             "xadd" | "xgroup create" => Content::Stream(Stream::default()),
             _ => return Err(ChangeError::NoSuchKey),
         })
@@ -55,7 +60,7 @@ impl Content {
 
     fn is_exhausted(&self) -> bool {
         match self {
-            Content::String(_) | Content::Stream(_) | Content::Filter(_) => false,
+            Content::String(_) | Content::Stream(_) | Content::Filter(_) | Content::Document(_) => false,
             Content::Hash(fields) => fields.is_empty(),
             Content::List(elements) => elements.is_empty(),
             Content::Set(members) => members.is_empty(),
@@ -97,6 +102,7 @@ impl Content {
                 values.rest()?.iter().for_each(|member| _ = scores.remove(member));
             }
             (Content::Stream(stream), _) => stream.apply(operation, values)?,
+            (Content::Document(document), _) => document.apply(operation, values)?,
             (Content::Filter(filter), _) => filter.apply(operation, values)?,
             _ => return Err(ChangeError::WrongType),
         }

@@ -12,7 +12,7 @@ use crate::{Command, CommandId, Flags, describe};
 pub const CATEGORIES: &[&str] = &[
     "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo",
     "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction", "scripting",
-    "bloom",
+    "bloom", "json", "search",
 ];
 const UNKNOWN: RuleError = "Unknown command or category name in ACL";
 /// The ids of the commands that the server answers and that cluster version 2 lacks.

@@ -198,6 +198,11 @@ impl Permissions {
         patterns.map(|pattern| (pattern != b"*").then(|| pattern.to_vec())).collect()
     }
 
+    /// Whether a command without key arguments may read every key that begins with `prefix`, and with `writes` also change it.
+    pub(crate) fn covers_prefix(&self, command: &Command, prefix: &[u8], writes: bool) -> bool {
+        self.selectors_for(DatabaseSet::ALL).any(|selector| selector.covers_prefix(command, prefix, writes))
+    }
+
     /// Whether a subscription to this channel or pattern may continue.
     pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors().any(|selector| selector.allows_channel(channel, is_pattern))

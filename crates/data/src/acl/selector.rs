@@ -158,6 +158,16 @@ impl Selector {
         readable.filter_map(|(pattern, _)| pattern.strip_suffix(b"*")).any(|start| prefix.starts_with(start))
     }
 
+    pub(super) fn covers_prefix(&self, command: &Command, prefix: &[u8], writes: bool) -> bool {
+        let needed = if writes { READ | WRITE } else { READ };
+        // A pattern that ends in a wildcard, and matches the prefix, matches whatever follows that.
+        let covers = |(pattern, access): &(Vec<u8>, u8)| {
+            let is_open = pattern.ends_with(b"*") && !pattern.contains(&b'\\') && !pattern.contains(&b'[');
+            access & needed == needed && is_open && (pattern == b"*" || glob::matches(pattern, prefix))
+        };
+        self.commands.allows(command) && self.keys.iter().any(covers)
+    }
+
     pub(super) fn allows_reading(&self, key: &[u8]) -> bool {
         self.keys.iter().any(|(pattern, access)| access & READ != 0 && glob::matches(pattern, key))
     }

@@ -143,7 +143,11 @@ pub(super) fn load(write: &mut Write<'_>, mut record: Record<'_>) -> Result<(), 
         write.check_length(record.value.len())?;
     }
     // An earlier release may have logged the record, and has then refused it.
-    if !write.extended && record.paged_kind().is_some_and(|kind| kind.spec().rdb.module.is_some()) {
+    if !write.extended
+        && record.paged_kind().is_some_and(|kind| {
+            (kind.spec().newer_record)(record).is_some_and(|newer| newer.cluster_version >= 4)
+        })
+    {
         return Err(MALFORMED);
     }
     let has_expired = if record.is_continuation() {

@@ -90,7 +90,7 @@ pub(crate) const ROWS: &[Spec] = &[
 ];
 
 /// The row of an entry that no client can name.
-pub(super) const fn internal(
+pub(crate) const fn internal(
     id: CommandId,
     name: &'static str,
     arity: i16,

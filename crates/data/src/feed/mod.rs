@@ -27,6 +27,7 @@ pub use self::log::{Frontier, Log, Missing, Point};
 pub use self::rebase::rebase_clock;
 pub(crate) use self::record::Changes;
 pub use self::record::{Cause, Change, Operation, Record, Share, changes, last_tag, records};
+pub(crate) use self::record::{put_number, take_number};
 pub use self::scan::ScanPage;
 pub use self::segment::{Segment, SegmentHeader, SegmentView};
 use crate::commands::feed::{BOUNDARY, CONFIGURE};

@@ -79,6 +79,12 @@ operations! {
     ReserveFilter = "bf.reserve",
     AddToFilter = "bf.madd",
     LoadFilterChunk = "bf.loadchunk",
+    SetJson = "json.set",
+    DeleteJson = "json.del",
+    AppendJsonString = "json.strappend",
+    AppendJsonElements = "json.arrappend",
+    InsertJsonElements = "json.arrinsert",
+    TrimJsonArray = "json.arrtrim",
 }
 
 /// Why a key changed. Variants are stored by position, in two bits.
@@ -103,7 +109,7 @@ impl Cause {
 }
 
 #[inline]
-pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
+pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -112,7 +118,7 @@ pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
 }
 
 #[inline]
-pub(super) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
+pub(crate) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
         let byte = *bytes.split_off_first()?;

@@ -10,8 +10,8 @@
 use super::codec::Reader;
 use super::tag::MODULE;
 use super::{VERSION, put_length, put_string, seal};
-use crate::values::Kind;
 use crate::values::spec::Module;
+use crate::values::{Kind, json};
 
 /// These numbers precede the fields of a module's value.
 pub(super) const END: u64 = 0;
@@ -49,10 +49,16 @@ pub(super) fn refusal(id: u64) -> String {
     }
 }
 
-/// Whether a `DUMP` payload claims to hold one of Keypact's own types.
+/// The version of a JSON document with this id, if it can be read.
+pub(super) fn json_version(id: u64) -> Option<u64> {
+    Some(id ^ id_of(json::rdb::MODULE_NAME)).filter(|version| json::rdb::VERSIONS.contains(version))
+}
+
+/// Whether a `DUMP` payload claims to hold a module's type that Keypact has.
 pub(crate) fn is_own_payload(payload: &[u8]) -> bool {
     let mut reader = Reader::new(payload, 0);
-    reader.byte() == Some(MODULE) && reader.length().and_then(own_kind).is_some()
+    reader.byte() == Some(MODULE)
+        && reader.length().is_some_and(|id| own_kind(id).is_some() || json_version(id).is_some())
 }
 
 /// The payload of a value that consists of these chunks, each after its cursor.
@@ -63,6 +69,15 @@ pub(crate) fn dump(module: &Module, chunks: impl Iterator<Item = (u64, Vec<u8>)>
         [UNSIGNED, cursor, STRING].into_iter().for_each(|number| put_length(&mut out, number));
         put_string(&mut out, &chunk);
     }
+    put_length(&mut out, END);
+    seal(out, VERSION)
+}
+
+/// The payload of a value whose only field is a string.
+pub(crate) fn dump_string(name: &str, version: u64, string: &[u8]) -> Vec<u8> {
+    let mut out = vec![MODULE];
+    [id_of(name) | version, STRING].into_iter().for_each(|number| put_length(&mut out, number));
+    put_string(&mut out, string);
     put_length(&mut out, END);
     seal(out, VERSION)
 }

@@ -27,7 +27,7 @@ pub(crate) enum Edition {
     Original,
     /// What cluster version 3 accepts: all types of Redis 8.8 and Valkey 9, and 512 MiB.
     Revised,
-    /// Cluster version 4 also accepts Keypact's own [module values](super::module).
+    /// Cluster version 4 also accepts JSON documents and Keypact's own [module values](super::module).
     WithModules,
 }
 
@@ -113,7 +113,9 @@ impl<'a> Builder<'a> {
 
     #[cold]
     fn add_first(&mut self, part: &Part<'_>) -> Option<()> {
-        if matches!(part, Part::Chunk { .. }) && self.target.edition != Edition::WithModules {
+        if matches!(part, Part::Chunk { .. } | Part::Document(_))
+            && self.target.edition != Edition::WithModules
+        {
             return None;
         }
         self.value = Kind::ALL.iter().find_map(|kind| (kind.spec().rdb.restore)(part));

@@ -105,7 +105,10 @@ impl Copy {
                 out.spend(segment.len() / 4);
                 let moving = tokens::records(&segment).filter(|(_, token)| self.is_moving(store, token.key));
                 moving.for_each(|(_, token)| out.token(token));
-            } else if !self.cold.is_empty() && !Bug::CopyEndsBeforeLoad.is_planted() {
+            } else if !self.cold.is_empty() {
+                if Bug::CopyEndsBeforeLoad.is_planted() {
+                    self.cold = Default::default();
+                }
                 break;
             } else if self.is_first_pass {
                 self.is_first_pass = false;
@@ -238,7 +241,7 @@ impl Copy {
             is_drained: !self.is_first_pass
                 && !is_sending
                 && self.changes.is_empty()
-                && (self.cold.is_empty() || Bug::CopyEndsBeforeLoad.is_planted())
+                && self.cold.is_empty()
                 && self.new_tokens.is_empty(),
             unix_ms,
         }

@@ -56,6 +56,10 @@ impl Files {
         self.entries.get(&id).map(|entry| &entry.file)
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<File>> {
+        self.entries.values().map(|entry| &entry.file)
+    }
+
     fn total_bytes(&self) -> u64 {
         self.entries.values().map(|entry| entry.bytes).sum()
     }

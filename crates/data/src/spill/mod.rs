@@ -32,6 +32,7 @@ pub use self::spool::Spool;
 pub use self::write::{Spill, Spilled};
 
 use self::files::Files;
+pub(crate) use self::load::PinnedFiles;
 pub(crate) use self::sweep::Arrivals;
 use crate::Partition;
 use crate::store::Store;

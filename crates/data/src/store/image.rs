@@ -53,3 +53,8 @@ pub(super) fn decode_trees(kind: Kind, mut image: &[u8]) -> Collection<'static> 
     }
     collection
 }
+
+/// The first item in the image of a paged collection that has items.
+pub(super) fn first_item(image: &[u8]) -> Option<crate::containers::Item<'_>> {
+    packed::Reader(image.get(1 + size_of::<u32>()..)?).next()
+}

@@ -36,4 +36,6 @@ pub enum Across {
     MoveElements,
     /// Members go from one sorted set to another, with their scores.
     MoveScored,
+    /// Like `SetAll`, but each partition first tries its share, because that can fail.
+    SetIfValid,
 }

@@ -42,6 +42,10 @@ pub enum Family {
     Internal,
     /// Bloom filters.
     Bloom,
+    /// JSON documents.
+    Json,
+    /// Indexes and queries.
+    Search,
 }
 
 impl Family {
@@ -66,6 +70,8 @@ impl Family {
             Family::Cluster => "cluster",
             Family::Internal => "internal",
             Family::Bloom => "bf",
+            Family::Json => "json",
+            Family::Search => "search",
         }
     }
 
@@ -83,6 +89,8 @@ impl Family {
             Family::HyperLogLog => "@hyperloglog",
             Family::Geo => "@geo",
             Family::Bloom => "@bloom",
+            Family::Json => "@json",
+            Family::Search => "@search",
             Family::Generic
             | Family::Server
             | Family::Connection

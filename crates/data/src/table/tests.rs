@@ -28,7 +28,9 @@ fn rows_are_sound() {
         match row.handler {
             Handler::Mutate(_) => assert!(row.is_write()),
             Handler::Read(_) => assert!(row.flags.contains(Flags::READONLY)),
-            Handler::Node => assert!(row.family() == Family::Scripting || !row.is_write()),
+            Handler::Node => {
+                assert!(matches!(row.family(), Family::Scripting | Family::Search) || !row.is_write())
+            }
         }
         let has_keys = row.has_keys();
         let on_partition = row.place() == Place::Partition;

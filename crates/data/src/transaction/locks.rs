@@ -24,7 +24,7 @@ pub(super) fn mode_of(command: &Command) -> Mode {
     if command.spec().is_write() { Mode::Exclusive } else { Mode::Shared }
 }
 
-/// Whether it may touch keys that it does not name: scripts, flushes, splits, `SORT` with patterns. Scans take no locks.
+/// Whether it may touch keys that it does not name: scripts, flushes, splits, queries, `SORT` with patterns. Scans take no locks.
 pub(super) fn needs_partition(command: &Command) -> bool {
     // The other commands of a relocation touch only keys that no client can reach yet, or any more.
     if relocation::command::is_relocation(command) {
@@ -33,6 +33,7 @@ pub(super) fn needs_partition(command: &Command) -> bool {
     let is_unbounded = || command.covers_keyspace() || !entry::can_evaluate(command);
     script::is_call(command)
         || command.reads_undeclared_keys()
+        || (crate::search::is_part(command) && !keypact_protocol::Bug::QueryIgnoresLocks.is_planted())
         || (command.spec().is_write() && is_unbounded())
 }
 

@@ -40,6 +40,8 @@ enum Method {
     /// `MGET`, `MSET`, `MSETEX`, `DEL`, `UNLINK`, `EXISTS`, `TOUCH`: each partition gets the command with its own keys.
     ByPartition,
     SetIfAbsent,
+    /// `JSON.MSET`.
+    SetIfValid,
     /// `MSETEX` with `NX` or `XX`.
     SetIf,
     /// `RENAME`, `RENAMENX`, `COPY`, `MOVE`.
@@ -141,10 +143,13 @@ impl Statement {
             return Err(CROSS_PARTITION);
         }
         statement.method = match command.spec().across {
-            Across::SetAll | Across::SetIfAbsent if arguments.len().is_multiple_of(2) => {
+            Across::SetAll | Across::SetIfAbsent | Across::SetIfValid
+                if arguments.len() % command.spec().key_step as usize != 1 =>
+            {
                 Method::Invalid(crate::commands::parse::wrong_arity(name))
             }
             Across::ByPartition | Across::SetAll => Method::ByPartition,
+            Across::SetIfValid => Method::SetIfValid,
             Across::SetIfAbsent => Method::SetIfAbsent,
             Across::SetWithOptions => match MSetEx::parse(arguments, LATEST_STAMP_MS) {
                 Ok(call) if call.options.condition == Condition::Always => Method::ByPartition,
@@ -255,6 +260,11 @@ impl Statement {
                 steps.extend(groups.iter().map(|group| (*group, self.command.clone())))
             }
             Method::ByPartition => self.by_partition(self.name(), steps),
+            Method::SetIfValid => {
+                let first = steps.len();
+                self.by_partition(self.name(), steps);
+                steps[first..].iter_mut().for_each(|(_, share)| *share = probe(share));
+            }
             Method::SetIfAbsent | Method::SetIf => self.by_partition("exists", steps),
             Method::Transfer { .. } => steps.extend([exported(0), self.step("exists", 1, &[])]),
             Method::MoveElement | Method::MoveElements(_) => {
@@ -305,6 +315,10 @@ impl Statement {
                 self.by_partition("mset", steps);
                 Value::Integer(1)
             }
+            (Method::SetIfValid, _) => {
+                self.by_partition(self.name(), steps);
+                replies.into_iter().find(Value::is_null).unwrap_or_else(Value::ok)
+            }
             (Method::SetIf, _) => {
                 let call = MSetEx::parse(self.command.arguments(), LATEST_STAMP_MS);
                 let holds = call.is_ok_and(|call| call.allows(total(&replies) as usize));
@@ -334,13 +348,12 @@ impl Statement {
 
     fn by_partition(&self, name: &str, steps: &mut Vec<Step>) {
         let mut shares: BTreeMap<GroupId, Vec<&[u8]>> = BTreeMap::new();
+        let values = if name == "json.mset" { 2 } else { usize::from(name.starts_with("mset")) };
         for &(index, group) in &self.keys {
-            shares
-                .entry(group)
-                .or_default()
-                .extend((index..=index + usize::from(name.starts_with("mset"))).map(|at| self.argument(at)));
+            shares.entry(group).or_default().extend((index..=index + values).map(|at| self.argument(at)));
         }
-        steps.extend(shares.into_iter().map(|(group, arguments)| {
+        steps.extend(shares.into_iter().map(|(group, mut arguments)| {
+            arguments.extend((name == "json.mget").then(|| self.argument(self.keys.len() + 1)));
             let mut share =
                 if name == "msetex" { self.msetex_of(&arguments) } else { build(name, &arguments) };
             share.inherit_from(&self.command);
@@ -359,7 +372,7 @@ impl Statement {
         match self.name() {
             "mset" | "flushall" | "flushdb" => Value::ok(),
             "msetex" => Value::Integer(1),
-            "mget" => {
+            "mget" | "json.mget" => {
                 let groups: BTreeSet<GroupId> = self.keys.iter().map(|(_, group)| *group).collect();
                 let values = replies
                     .into_iter()

@@ -6,6 +6,7 @@
 
 mod bloom;
 pub(crate) mod hash;
+pub(crate) mod json;
 pub(crate) mod list;
 pub(crate) mod set;
 pub(crate) mod sorted_set;
@@ -31,6 +32,7 @@ pub(crate) const ROWS: &[&[Spec]] = &[
     string::hyperloglog::ROWS,
     sorted_set::geo::ROWS,
     bloom::commands::ROWS,
+    json::commands::ROWS,
 ];
 
 /// The type of a value. The numbers appear in snapshots, which have four bits for them.
@@ -51,12 +53,22 @@ pub enum Kind {
     Stream = 5,
     /// A Bloom filter.
     Bloom = 6,
+    /// A JSON document.
+    Json = 7,
 }
 
 impl Kind {
     /// All types, by number.
-    pub(crate) const ALL: [Kind; 7] =
-        [Kind::String, Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet, Kind::Stream, Kind::Bloom];
+    pub(crate) const ALL: [Kind; 8] = [
+        Kind::String,
+        Kind::List,
+        Kind::Set,
+        Kind::Hash,
+        Kind::SortedSet,
+        Kind::Stream,
+        Kind::Bloom,
+        Kind::Json,
+    ];
 
     #[inline]
     pub(crate) const fn spec(self) -> &'static TypeSpec {
@@ -68,6 +80,7 @@ impl Kind {
             Kind::SortedSet => &sorted_set::TYPE,
             Kind::Stream => &stream::TYPE,
             Kind::Bloom => &bloom::TYPE,
+            Kind::Json => &json::TYPE,
         }
     }
 

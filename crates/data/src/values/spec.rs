@@ -171,6 +171,8 @@ pub enum Shape {
     Entries,
     /// The value is opaque, and is copied in chunks. [`Commands::add`] takes a chunk's cursor and its bytes.
     Chunks(Chunks),
+    /// The value is a JSON document. [`Commands::add`] takes the path `$` and its text.
+    Document,
 }
 
 /// The commands of a type that is copied in chunks.

@@ -307,9 +307,9 @@ fn the_workload_reaches_every_later_command() {
             }
         }
     }
-    // No control has Redis's modules, so `bloom.rs` states the replies of those commands.
+    // No control has Redis's modules, so `bloom.rs` and `json.rs` state the replies of those commands.
     let logged = table::TABLE.iter().filter(|spec| spec.place() != keypact_data::Place::Node);
-    for spec in logged.filter(|spec| spec.min_cluster_version() > 1 && spec.foreign_format().is_none()) {
+    for spec in logged.filter(|spec| spec.min_cluster_version() > 1 && !spec.name.contains('.')) {
         // The node runs `MOVE` as a transaction and `SWAPDB` in the catalog, which `tests/e2e` covers.
         let left_out = ["move", "swapdb", "object", "memory", "keyrange", "dump", "restore"]
             .iter()

@@ -12,7 +12,7 @@ use keypact_data::{Family, Flags, Spec, Support, convergent, table};
 const START: &str = "<!-- table -->\n";
 const END: &str = "<!-- end -->\n";
 
-const FAMILIES: [(Family, &str); 17] = [
+const FAMILIES: [(Family, &str); 19] = [
     (Family::String, "Strings"),
     (Family::Generic, "Keys"),
     (Family::Hash, "Hashes"),
@@ -24,6 +24,8 @@ const FAMILIES: [(Family, &str); 17] = [
     (Family::HyperLogLog, "HyperLogLog"),
     (Family::Geo, "Geo"),
     (Family::Bloom, "Bloom filters"),
+    (Family::Json, "JSON"),
+    (Family::Search, "Search"),
     (Family::Transactions, "Transactions"),
     (Family::Scripting, "Scripting"),
     (Family::PubSub, "Publish/subscribe"),

@@ -76,6 +76,7 @@ pub(crate) fn contents(partition: &Partition) -> BTreeSet<String> {
             b"list" => add(&[read(&[b"LRANGE", key, b"0", b"-1"])]),
             b"set" => items(read(&[b"SMEMBERS", key])).chunks(1).for_each(add),
             b"zset" => add(&[read(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"])]),
+            b"ReJSON-RL" => add(&[read(&[b"JSON.GET", key])]),
             b"MBbloom--" => {
                 let mut cursor = "0".to_owned();
                 while let [Value::Integer(next @ 1..), chunk] =
@@ -123,7 +124,7 @@ fn assert_copy(source: &Replica, copy: &Replica, seed: u64) {
 #[test]
 fn a_copy_from_the_feed_or_from_a_scan_equals_the_partition_and_replicas_agree() {
     let mut operations = BTreeSet::new();
-    for seed in seeds(48) {
+    for seed in seeds(72) {
         let mut workload = Workload::new(seed, seed % 3 > 0);
         let (mut source, mut restarted, mut copy) =
             (with_feed(AMPLE_BYTES), with_feed(AMPLE_BYTES), new_copy());
@@ -161,7 +162,7 @@ fn a_copy_from_the_feed_or_from_a_scan_equals_the_partition_and_replicas_agree()
         assert_copy(&source, &copy, seed);
         assert_copy(&source, &scanned, seed);
     }
-    assert_eq!(operations.len(), 38, "every operation occurs: {operations:?}");
+    assert_eq!(operations.len(), 44, "every operation occurs: {operations:?}");
 }
 
 #[test]

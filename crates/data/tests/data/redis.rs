@@ -174,7 +174,7 @@ fn command_info_is_that_of_redis() {
             // Only a Sentinel has `SENTINEL`, and the controls are built without their modules.
             let is_expected = spec.since.starts_with("0.")
                 || spec.name.starts_with("sentinel")
-                || spec.foreign_format().is_some()
+                || spec.name.contains('.')
                 || is_newer_than_controls(spec);
             assert!(is_expected, "{} is a command", spec.name);
             continue;

@@ -138,6 +138,13 @@ impl Workload {
         let Some(name) = word.strip_prefix('%') else { return word.to_owned() };
         let (members, rare) = (if self.large { 400 } else { 10 }, self.below(12) == 0);
         match name {
+            "json" if self.large && rare => format!("[{}0]", "1.5,".repeat(1 << self.below(11))),
+            "json" => self
+                .pick(&["1", "null", r#""x""#, "[1,[true]]", r#"{"a":[2,"y"],"b":{"a":null}}"#])
+                .to_owned(),
+            "path" => self
+                .pick(&["$", "$", ".", "a", "$.b", "$..a", "$..*", "$.*", "$[-1]", "$..[?(@>1)]"])
+                .to_owned(),
             "member" => format!("m{}", self.below(members)),
             "value" if self.large && rare => "v".repeat(1 << self.below(13)),
             "value" => self.pick(&["", "a", "hello", "12", "-3", "1.5", "~~~~", "m1"]).to_owned(),

@@ -33,7 +33,7 @@ impl Logins {
         {
             return Some(denial.error().into());
         }
-        if effective.spec().family() == Family::Scripting
+        if matches!(effective.spec().family(), Family::Scripting | Family::Search)
             || matches!(command.spec().name, "feed|read" | "feed|scan")
         {
             command.set_caller(Caller::new((node.id().0, session.0), permissions, false));

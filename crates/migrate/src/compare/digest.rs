@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::io;
 
-use keypact_data::internal::values::{Kind, Shape};
+use keypact_data::internal::values::{Kind, Shape, normalize_json};
 use keypact_resp::Value;
 
 use crate::import::deadlines::original;
@@ -53,6 +53,7 @@ impl Summary {
 /// The next request for a key.
 enum Next {
     String,
+    Document,
     List { start: usize },
     Scan { cursor: Vec<u8> },
     FieldDeadlines { names: Vec<Vec<u8>>, cursor: Vec<u8> },
@@ -143,6 +144,7 @@ impl Digester {
                 Some(registers) => self.add(&mut summary.value, (true, registers)),
                 None => self.add(&mut summary.value, bytes(reply)),
             },
+            Next::Document => self.add(&mut summary.value, normalize_json(bytes(reply))),
             Next::List { start } => {
                 (start..)
                     .zip(items(reply))
@@ -220,6 +222,7 @@ impl Digester {
 fn first_requests(kind: &str) -> Vec<Next> {
     match Kind::from_name(kind.as_bytes()).map(|kind| kind.commands().shape) {
         Some(Shape::String) => vec![Next::String],
+        Some(Shape::Document) => vec![Next::Document],
         Some(Shape::Sequence) => vec![Next::List { start: 0 }],
         Some(Shape::Named(_)) => vec![Next::Scan { cursor: b"0".to_vec() }],
         Some(Shape::Entries) => vec![Next::Entries { after: None }, Next::Header, Next::Groups],
@@ -233,6 +236,7 @@ impl Next {
         let from =
             |after: &Option<Vec<u8>>| after.as_ref().map_or(b"-".to_vec(), |id| [b"(", &id[..]].concat());
         match self {
+            Next::Document => out.push(&[b"JSON.GET", key]),
             Next::String => out.push(&[b"GET", key]),
             Next::List { start } => out.push(&[
                 b"LRANGE",

@@ -272,6 +272,17 @@ impl<'a> Run<'a> {
         self.uncovered_change(latest).map_or(Ok(()), |reason| Err(Stop::NeedsCopy(reason)))
     }
 
+    fn warn_of_indexes(&mut self) -> Result<(), Stop> {
+        let exist = self.ask(|source| match source.call(&[b"INFO", b"search"]) {
+            Err(Error::Refused(_)) => Ok(false),
+            reply => reply.map(|info| crate::indexes::exist(info.as_bytes().unwrap_or_default())),
+        })?;
+        if exist {
+            crate::indexes::warn();
+        }
+        Ok(())
+    }
+
     fn mirror_libraries(&mut self) -> Result<(), Stop> {
         let listed = self.ask(|source| match source.call(&[b"FUNCTION", b"LIST", b"WITHCODE"]) {
             Err(error @ Error::Refused(_)) => Ok(Err(error)),
@@ -279,6 +290,7 @@ impl<'a> Run<'a> {
         })?;
         match listed {
             Ok(wanted) if self.libraries.as_ref() != Some(&wanted) => {
+                self.warn_of_indexes()?;
                 let mut copied = self.standby.state.libraries.clone();
                 self.standby.ask(|target| libraries::mirror(&wanted, target, &mut copied))?;
                 (self.standby.state.libraries, self.libraries) = (copied, Some(wanted));

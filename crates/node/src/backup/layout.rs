@@ -9,8 +9,8 @@ use crate::catalog::{KeyspaceDescriptor, Options, SPLIT_POINT_BYTES_MAX, Span, T
 use crate::{Catalog, KeyOrdering, Partitioning, Policy, Replication};
 
 /// The tables in a backup, which names them by position: only append.
-pub(super) const TABLES: [Table; 5] =
-    [Table::Scripts, Table::Functions, Table::Settings, Table::Topics, Table::Users];
+pub(super) const TABLES: [Table; 6] =
+    [Table::Scripts, Table::Functions, Table::Settings, Table::Topics, Table::Users, Table::Indexes];
 
 /// A keyspace in a backup.
 #[derive(Clone, Debug)]

@@ -126,6 +126,9 @@ impl Sink for Dividing<'_> {
         {
             self.catalog.check_user(&user)?;
         }
+        if table == Table::Indexes && !self.catalog.supports(crate::catalog::Feature::Indexes) {
+            return Err(ErrorReply::err("the backup has search indexes; upgrade all nodes first"));
+        }
         let size = key.len() + value.len() + ROW_BYTES;
         self.state.rows_bytes += size;
         if self.state.rows_bytes > ROWS_BYTES_MAX {

@@ -13,6 +13,7 @@ mod gateways;
 mod geography;
 mod group_set;
 mod history;
+mod indexes;
 mod location;
 mod options;
 pub(crate) mod policy;
@@ -48,6 +49,7 @@ pub(crate) use descriptor::{
 pub(crate) use fences::Fences;
 pub use geography::check_region_name;
 pub(crate) use group_set::GroupSet;
+pub(crate) use indexes::{Indexes, index_key};
 pub use location::Location;
 pub use options::table as option_table;
 pub(crate) use options::{Options, number, quoted};

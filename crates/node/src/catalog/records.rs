@@ -28,12 +28,14 @@ pub(crate) enum Table {
     Distances,
     /// The cursors of the change feeds' named consumers. An error message shows the variant's name.
     FeedReaders,
+    /// The definitions of search indexes, and their aliases.
+    Indexes,
 }
 
 impl Table {
     /// The tables that a node must know after a restart, before it reaches the catalog. It stores them with its manifest.
-    pub(super) const NEEDED_AT_START: [Table; 4] =
-        [Table::Users, Table::Topics, Table::Backup, Table::Distances];
+    pub(super) const NEEDED_AT_START: [Table; 5] =
+        [Table::Users, Table::Topics, Table::Backup, Table::Distances, Table::Indexes];
 }
 
 /// One part of an atomic change.

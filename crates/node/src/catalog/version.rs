@@ -143,7 +143,7 @@ features! {
     EarlyDrops = 4,
     /// A leader tells a reader at the end of a feed which time its next record would have.
     FeedTimes = 4,
-    /// Writes that are marked to load Bloom filters from a payload or a backup, or to patch a sparse HyperLogLog.
+    /// Writes that are marked to load Bloom filters or documents from a payload or a backup, or to patch a sparse HyperLogLog.
     ExtendedWrites = 4,
     /// A dropped keyspace is closed first, and keeps its groups while named readers finish its feed.
     ClosedKeyspaces = 4,
@@ -171,6 +171,8 @@ features! {
     LargeValues = 4,
     /// A replica with a damaged checkpoint asks its leader for an entry, and servers report their damaged files.
     Repairs = 4,
+    /// The table of search indexes.
+    Indexes = 4,
 }
 
 impl Feature {

@@ -66,6 +66,7 @@ pub(crate) struct Shared {
     /// The part of it that limits do not count.
     pub(crate) second_copies: SecondCopies,
     pub(crate) spills: crate::capacity::spills::Spills,
+    pub(crate) indexes: crate::catalog::Indexes,
     pub(crate) limits: Limits,
     pub(crate) disks: Disks,
     pub(crate) completions: VecDeque<Completion>,
@@ -101,6 +102,7 @@ impl Shared {
             used_memory: 0,
             second_copies: SecondCopies::default(),
             spills: Default::default(),
+            indexes: Default::default(),
             limits: Limits::default(),
             disks: Disks::default(),
             completions: VecDeque::new(),

@@ -40,6 +40,7 @@ use crate::notices::Call;
 use crate::progress::Cause;
 use crate::replica::Replica;
 use crate::replica::adapter::Step;
+use crate::search::Search;
 use crate::services::{Module, Notice, Services};
 use crate::session::{Caller, Sessions};
 use crate::timers::TimerKey;
@@ -57,6 +58,7 @@ pub struct Node {
     backups: Backups,
     feeds: Feeds,
     acl: Acl,
+    search: Search,
     /// The catalog's applied index and cluster version when the modules were last told of a change.
     announced_catalog: (u64, u32),
     /// The clocks at the end of the last batch.
@@ -83,6 +85,7 @@ impl Node {
             backups: Backups::default(),
             feeds: Feeds::default(),
             acl: Acl::default(),
+            search: Search::default(),
             announced_catalog: (0, shared.catalog.version()),
             last_context: None,
             checked: direct::Checked::NONE,
@@ -300,6 +303,7 @@ impl Node {
             Call::Notice(Module::Controller, notice) => self.controller.notice(cx, notice),
             Call::Notice(Module::Backup, notice) => self.backups.notice(cx, notice),
             Call::Notice(Module::Feed, notice) => self.feeds.notice(cx, notice),
+            Call::Notice(Module::Search, notice) => self.search.notice(cx, notice),
             Call::Notice(Module::Acl, notice) => self.acl.notice(cx, notice),
             Call::Notice(Module::Transactions, notice) => self.transactions.notice(cx, notice),
             Call::AdminCommand { module, session, seq, database, command } => match module {
@@ -308,6 +312,7 @@ impl Node {
                 }
                 Module::Backup => self.backups.command(cx, session, seq, command),
                 Module::Feed => self.feeds.command(cx, Caller { session, seq }, &command),
+                Module::Search => self.search.command(cx, Caller { session, seq }, database, command),
                 Module::Acl => self.acl.command(cx, session, seq, command),
                 _ => self.controller.command(cx, session, seq, command),
             },

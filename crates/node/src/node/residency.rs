@@ -8,6 +8,7 @@ use keypact_protocol::GroupId;
 
 use super::Node;
 use crate::capacity::spills::{MissLatency, ResidencyFigures};
+use crate::replica::searches::SearchFigures;
 
 /// The local replicas of disk keyspaces.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +35,15 @@ impl Node {
     /// The size of the data of all local replicas, in memory or on disk.
     pub fn stored_bytes(&self) -> u64 {
         self.shared.stored_bytes()
+    }
+
+    /// The sums over the local replicas' search indexes.
+    pub fn search_figures(&self) -> SearchFigures {
+        let rows = self.shared.catalog.records(crate::catalog::Table::Indexes);
+        let defined = rows.filter(|(_, row)| keypact_data::internal::search::Row::is_index(row)).count();
+        let mut figures = SearchFigures { defined, ..SearchFigures::default() };
+        self.plane.groups.iter().for_each(|replica| replica.reads.searches.add_figures(&mut figures));
+        figures
     }
 
     /// It takes time in proportion to the number of those replicas.

@@ -43,6 +43,9 @@ pub(crate) struct Core {
     pub(crate) clocks: Clocks,
     /// The sum of the estimated costs of all entries applied in this boot. It wraps around.
     pub(super) applied_cost_ns: u64,
+    /// The memory of the search indexes, and whether the log must wait for them.
+    pub(super) index_bytes: u64,
+    pub(super) awaits_indexes: bool,
     pub(super) is_bypassed: bool,
 }
 
@@ -67,6 +70,8 @@ impl Core {
             output: Output::default(),
             clocks: Clocks::new(config.id, config.clock_skew_bound_ms),
             applied_cost_ns,
+            index_bytes: 0,
+            awaits_indexes: false,
             is_bypassed: false,
         };
         core.follow_voters();
@@ -262,6 +267,7 @@ impl Core {
     pub(crate) fn occupancy(&self) -> Occupancy {
         self.partition
             .occupancy()
+            .map(|own| Occupancy { resident_bytes: own.resident_bytes + self.index_bytes, ..own })
             .unwrap_or_else(|| Occupancy { resident_bytes: self.memory_bytes(), ..Occupancy::default() })
     }
 

@@ -36,6 +36,12 @@ impl Replica {
         // The other modules learn of a new leader and of changed keys before anything that waits for them continues.
         self.publish_changes(env);
         let has_resumed = self.resume_waiting(env);
+        // The indexes take the keys that were changed above. Their memory is accounted for with the maintenance.
+        if self.reads.searches.has_indexes() {
+            let refuses_writes = self.evictions.is_out_of_memory(env.shared);
+            self.reads.searches.flush(refuses_writes, &mut self.core, &mut self.requests, env);
+        }
+
         // Maintenance spares the locks that were just granted, and waits until a new leader has recovered those of its predecessor.
         let has_proposed = self.maintain(env);
         // Readers get all that was delivered above. Shipping trims their backlog, which the usage includes, so it comes before that.

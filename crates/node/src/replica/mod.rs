@@ -58,6 +58,7 @@ mod reply_expiry;
 pub(crate) mod requests;
 mod residency;
 pub(crate) mod scripts;
+pub(crate) mod searches;
 pub(crate) mod snapshots;
 mod storage;
 pub(crate) mod tracking;
@@ -215,6 +216,7 @@ impl Replica {
         self.residency.follow_policy(&self.core, self.monitor.operations, env.shared);
         self.evictions.follow_policy(&mut self.core, env.shared);
         self.ownership.follow_relocations(&self.core, env.shared);
+        self.reads.searches.follow_catalog(&mut self.core, &mut self.requests, env);
         let catalog = &env.shared.catalog;
         let Some(descriptor) = catalog.group(self.core.group) else { return };
         self.ownership.follow_descriptor(descriptor, &self.core, catalog);

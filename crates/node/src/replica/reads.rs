@@ -9,10 +9,12 @@
 //! | long, of a few values | `SMEMBERS` of a large set | in a job, on clones of the values |
 //! | of values on disk | `GET` of a cold key | in a job, which reads them and works on clones |
 //! | a listing of many keys | `KEYS` | in slices between other work |
+//! | a part of a query | `FT.SEARCH` | on an [index](super::searches) |
 //! | any other | | in a job that borrows the partition |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use keypact_data::internal::search::is_part;
 use keypact_data::internal::spill::{EmptyTable, Loaded};
 use keypact_data::{Command, ListingId, entry, is_listing};
 use keypact_protocol::{Bug, Context, RequestId};
@@ -26,6 +28,7 @@ use super::misses::MissTally;
 use super::readers::staleness::Staleness;
 use super::relocation::Ownership;
 use super::requests::{Ending, Origin, Read, Requests, Ticket};
+use super::searches::Searches;
 use crate::api::job::JobId;
 use crate::env::Env;
 use crate::jobs::{Lane, Output, Owner};
@@ -76,6 +79,7 @@ pub(crate) struct Reads {
     /// When the last job ended, plus the time that the next may take.
     overdue_ns: u64,
     pub(crate) misses: MissTally,
+    pub(crate) searches: Searches,
 }
 
 /// The result of a read on clones.
@@ -111,12 +115,13 @@ impl Reads {
 
     /// The confirmed reads that have left the table of requests and have not ended yet.
     pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
-        let due = self.due.iter().map(|(ticket, _)| *ticket);
+        let due = self.due.iter().map(|(ticket, _)| *ticket).chain(self.searches.tickets());
         self.listings.values().copied().chain(due).chain(self.running.values().map(|(ticket, _)| *ticket))
     }
 
     pub(super) fn is_working(&self, now_ns: u64) -> bool {
         self.running.first_key_value().is_some_and(|(_, (_, at_ns))| now_ns < self.overdue_ns.max(*at_ns))
+            || self.searches.is_working(now_ns)
     }
 
     /// Notes that a read goes through the protocol, so that the next ones need not.
@@ -155,7 +160,10 @@ impl Reads {
     ) -> Option<Value> {
         let (clearance, partition) =
             (self.clearance(freshness, core, staleness, env.context)?, core.partition()?);
-        if is_listing(command) || !clearance.admits(command, partition, ownership, &mut env.shared.jobs) {
+        if is_listing(command)
+            || is_part(command)
+            || !clearance.admits(command, partition, ownership, &mut env.shared.jobs)
+        {
             return None;
         }
         let value = partition.read(clearance.wall_ms, command);
@@ -236,6 +244,9 @@ impl Reads {
         let Some(partition) = core.partition.here_mut() else {
             return self.due.push_back((ticket, command));
         };
+        if is_part(&command) {
+            return self.searches.answer((ticket, command), core, requests, env);
+        }
         if is_listing(&command)
             && partition.len() > env.config().keys_at_once
             && !partition.is_splitting()
@@ -321,6 +332,9 @@ impl Reads {
         requests: &mut Requests,
         env: &mut Env<'_>,
     ) {
+        if self.searches.has_job(job) {
+            return self.searches.on_job_done(job, output, requests, env);
+        }
         let Some((ticket, _)) = self.running.remove(&job) else { return env.shared.jobs.discard(output) };
         let Detached { ending, loaded, table } = output.take();
         if let Some((loaded, began_ns)) = loaded {
@@ -364,6 +378,7 @@ impl Reads {
     /// Ends the listings and the reads that wait for jobs, because the replica is being dropped.
     pub(super) fn abandon(&mut self, requests: &mut Requests, env: &mut Env<'_>) {
         self.abandon_listings(requests, env);
+        self.searches.tickets().for_each(|ticket| requests.lose_read(ticket, env));
         for (ticket, _) in core::mem::take(&mut self.running).into_values() {
             requests.lose_read(ticket, env);
         }

@@ -8,8 +8,9 @@ mod swaps;
 
 use std::collections::BTreeSet;
 
+use keypact_data::internal::search::Gather;
 use keypact_data::internal::{Owner, transaction_covers_keyspace};
-use keypact_data::{Command, Partition, Place, transaction};
+use keypact_data::{Command, Family, Partition, Place, transaction};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
@@ -30,6 +31,9 @@ use crate::{CATALOG, Catalog, DEFAULT, ForwardReply, SessionId, errors};
 
 /// The module that answers a command, if the router does not.
 fn module_of(command: &Command) -> Option<Module> {
+    if command.spec().family() == Family::Search {
+        return Some(Module::Search);
+    }
     match command.spec().owner()? {
         Owner::Controller => Some(Module::Controller),
         Owner::Transactions => Some(Module::Transactions),
@@ -137,6 +141,8 @@ pub(super) struct Connection {
     /// The barrier has had to wait, so its further jobs only repeat work.
     has_stalled: bool,
     merger: merging::Merger,
+    /// The barrier's command, if it goes on to the search module once it has deleted its keys.
+    index_drop: Option<Box<Command>>,
 }
 
 impl Connection {
@@ -151,6 +157,7 @@ impl Connection {
             key_plan: None,
             has_stalled: false,
             merger: merging::Merger::default(),
+            index_drop: None,
         }
     }
 
@@ -479,7 +486,13 @@ impl Connection {
         if swaps::is_swap(&command) {
             return Ok(self.hand_to(Module::Controller, Request { header, command }, scope));
         }
-        if command.spec().place() == Place::Partition || super::slot_keys::SlotScan::answers(&command) {
+        if command.spec().place() == Place::Partition
+            || super::slot_keys::SlotScan::answers(&command)
+            || Gather::answers(&command)
+        {
+            let drops_indexes =
+                super::fan_out::drops_indexes(&command, header.database, &scope.env.shared.catalog);
+            self.index_drop = drops_indexes.then(|| Box::new(command.clone()));
             return FanOut::new(command, header.database).map(Barrier::FanOut);
         }
         if let Some(module) = module_of(&command) {
@@ -569,7 +582,12 @@ impl Connection {
                     ..header
                 };
                 for (seq, (group, command)) in (0..).zip(parts) {
-                    let header = Header { order: self.take_order(), seq, ..header };
+                    let header = Header {
+                        order: self.take_order(),
+                        seq,
+                        is_write: command.spec().is_write(),
+                        ..header
+                    };
                     self.streams.of(group).push(Request { header, command }, &mut self.queue, scope);
                 }
             }
@@ -579,6 +597,18 @@ impl Connection {
     fn end_barrier(&mut self, reply: Value, env: &mut Env<'_>) {
         let (header, barrier) = *self.barrier.take().expect("a barrier ends once");
         self.has_stalled = false;
+        if let Some(command) = self.index_drop.take().filter(|_| reply.is_ok()) {
+            let (module, session, Header { seq, database, .. }) =
+                (Module::Search, self.queue.session, header);
+            env.shared.calls.push_back(Call::AdminCommand {
+                module,
+                session,
+                seq,
+                database,
+                command: *command,
+            });
+            return self.barrier = Some(Box::new((header, Barrier::Admin)));
+        }
         // Time spent behind a blocking command, or behind transactions that make progress, does not count against a deadline.
         let restarts_deadlines = match barrier {
             Barrier::FanOut(_) | Barrier::FanOutInJob => false,
@@ -681,7 +711,7 @@ fn plan_by_catalog(
         return await_version(shared, needed);
     }
     if spec.place() != Place::Partition || swaps::is_swap(command) {
-        return plan_barrier(command, is_unconfirmed(), shared);
+        return plan_barrier(command, header.database, is_unconfirmed(), shared);
     }
     if !catalog.supports(Feature::Keyspaces) {
         return match header.database {
@@ -743,7 +773,14 @@ fn may_stage(command: &Command, database: u8, shared: &Shared) -> bool {
 }
 
 /// The plan for a command that no partition executes.
-fn plan_barrier(command: &Command, is_unconfirmed: bool, shared: &Shared) -> Plan {
+fn plan_barrier(command: &Command, database: u8, is_unconfirmed: bool, shared: &Shared) -> Plan {
+    if Gather::answers(command) {
+        return match is_unconfirmed && super::query::needs_current_catalog(command, database, shared) {
+            _ if shared.catalog.restoring().is_cluster => Plan::Refuse(errors::loading),
+            true => Plan::Unconfirmed,
+            false => Plan::Barrier,
+        };
+    }
     let needed = match command.spec().name {
         "swapdb" => Some(Feature::DatabaseSwaps),
         "waitaof" => Some(Feature::SyncReports),

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use keypact_data::internal::search::Gather;
 use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::{Bulks, Value};
 
+use super::query::Query;
 use super::queue::Request;
 use super::slot_keys::SlotScan;
 use super::{Scope, pattern, scan_cursor};
@@ -53,6 +55,7 @@ enum Kind {
         answered: usize,
     },
     Slots(Box<SlotScan>),
+    Query(Box<Query>),
     /// Keys, given by position, go from `pending` to a part in `planned`, and with that to `sent` for one round.
     KeyByKey {
         is_begun: bool,
@@ -81,6 +84,15 @@ pub(super) fn partly_applied() -> Value {
     Value::error("UNCERTAIN", text)
 }
 
+/// Whether the command drops search indexes once it has deleted keys. As in Redis, a flush does.
+pub(super) fn drops_indexes(command: &Command, database: u8, catalog: &Catalog) -> bool {
+    match command.spec().name {
+        "flushall" => catalog.has_indexes(None),
+        "flushdb" => catalog.has_indexes(Some(database)),
+        name => name == "ft.dropindex",
+    }
+}
+
 impl FanOut {
     /// Whether a command without keys must go through a fan-out.
     #[inline]
@@ -90,6 +102,7 @@ impl FanOut {
         }
         let sole = shared.catalog.sole_group(database).filter(|_| !shared.options.local_scans);
         match command.spec().name {
+            _ if drops_indexes(command, database, &shared.catalog) => true,
             "dbsize" | "keys" | "randomkey" | "flushdb" => sole.is_none(),
             "scan" => sole != Some(DEFAULT),
             "flushall" => sole.is_none() || shared.catalog.groups().len() > 1,
@@ -146,6 +159,7 @@ impl FanOut {
                 Kind::Scan { start, group, position, rounds: 0 }
             }
             "keyrange" => Kind::Range { groups: Vec::new(), answered: 0 },
+            _ if Gather::answers(&command) => Kind::Query(Box::default()),
             _ if SlotScan::answers(&command) => Kind::Slots(Box::new(SlotScan::new(&command)?)),
             _ if command.keys().next().is_some() => {
                 let (pending, planned, sent) = Default::default();
@@ -166,6 +180,9 @@ impl FanOut {
     pub(super) fn cost_ns(&self, replies: &[(u64, Value)]) -> u64 {
         const LONG_NS: u64 = 100 * MS;
         let mut cost_ns = NS_PER_KEY * self.command.arguments().len().max(self.items.len()) as u64;
+        if let Kind::Query(query) = &self.kind {
+            cost_ns += query.cost_ns(&self.command);
+        }
         for (_, reply) in replies {
             let Some((elements, bytes)) = value::measure(reply).filter(|_| cost_ns < LONG_NS / 10) else {
                 return cost_ns.max(LONG_NS);
@@ -203,13 +220,20 @@ impl FanOut {
             Kind::Broadcast => self.advance_broadcast(replies, round),
             Kind::Scan { .. } => self.advance_scan(replies, &round.groups),
             Kind::Range { .. } => self.advance_range(replies, catalog),
+            Kind::Query(query) => query
+                .advance(&self.command, replies, self.database, catalog)
+                .unwrap_or_else(|error| self.fail(error.into())),
             Kind::Slots(scan) => advance_slots(scan, replies, &round.groups),
         }
     }
 
     /// Whether a command whose number of rounds grows with the data has finished one since the last call.
     pub(super) fn take_progress(&mut self) -> bool {
-        if let Kind::Slots(scan) = &mut self.kind { scan.take_progress() } else { false }
+        match &mut self.kind {
+            Kind::Slots(scan) => scan.take_progress(),
+            Kind::Query(query) => core::mem::take(&mut query.has_progressed),
+            _ => false,
+        }
     }
 
     fn fail(&self, error: Value) -> Progress {
@@ -221,9 +245,19 @@ impl FanOut {
         self.has_written
     }
 
+    /// Call this before each attempt, since a change of the catalog may have refused the previous one.
+    pub(super) fn begin_attempt(&mut self, shared: &mut Shared) {
+        let Kind::Query(query) = &mut self.kind else { return self.consider_feeds(&shared.catalog) };
+        query.restart(
+            shared
+                .indexes
+                .follow(&shared.catalog)
+                .find(self.database, self.command.argument(1).unwrap_or_default()),
+        );
+    }
+
     /// The consumers of a feed need the flush of its partitions as one transaction. The fan-out then covers only gossip, which has none.
-    /// Call this before each attempt, since a split may have refused the previous one.
-    pub(super) fn consider_feeds(&mut self, catalog: &Catalog) {
+    fn consider_feeds(&mut self, catalog: &Catalog) {
         let name = self.command.spec().name;
         let mut fed = catalog
             .topology()

@@ -16,6 +16,7 @@ pub(crate) mod inbound;
 mod leaders;
 mod milestones;
 mod pattern;
+mod query;
 mod queue;
 pub(crate) mod reporters;
 mod scan_cursor;

@@ -11,6 +11,12 @@ impl Services<'_> {
         &self.env.shared.catalog
     }
 
+    /// The catalog, with its decoded table of search indexes.
+    pub(crate) fn indexes(&mut self) -> (&Catalog, &crate::catalog::Indexes) {
+        let shared = &mut *self.env.shared;
+        (&shared.catalog, shared.indexes.follow(&shared.catalog))
+    }
+
     pub(crate) fn catalog_mut(&mut self) -> &mut Catalog {
         &mut self.env.shared.catalog
     }

@@ -118,13 +118,14 @@ impl Access {
         if lacks_space(&host.node, refusal, command) || lacks_space(&host.node, refusal, effective) {
             return Err(DISK_FULL);
         }
-        let reads_feed = matches!(command.spec().name, "feed|read" | "feed|scan");
+        let finds_keys = matches!(command.spec().name, "feed|read" | "feed|scan")
+            || command.spec().family() == Family::Search;
         let changes_reader = changes_named_reader(command.spec());
-        if effective.spec().family() == Family::Scripting || reads_feed || changes_reader {
+        if effective.spec().family() == Family::Scripting || finds_keys || changes_reader {
             let permissions = account.user.permissions();
-            let of_feed = reads_feed.then(|| permissions.within(used_by(&host.node, command, database)));
+            let narrowed = finds_keys.then(|| permissions.within(used_by(&host.node, command, database)));
             let caller =
-                Caller::new((host.node.id().0, id.0), of_feed.as_ref().unwrap_or(permissions), is_disk_full);
+                Caller::new((host.node.id().0, id.0), narrowed.as_ref().unwrap_or(permissions), is_disk_full);
             command.set_caller(if changes_reader { caller.named(account.name.as_ref()) } else { caller });
         }
         Ok(())

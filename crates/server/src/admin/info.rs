@@ -26,7 +26,7 @@ struct Info<'a> {
 /// Title, whether it is shown by default, and its writer.
 type Section = (&'static str, bool, fn(&mut Info<'_>));
 
-const SECTIONS: [Section; 14] = [
+const SECTIONS: [Section; 16] = [
     ("Server", true, server),
     ("Clients", true, clients),
     ("Memory", true, memory),
@@ -34,6 +34,7 @@ const SECTIONS: [Section; 14] = [
     ("Stats", true, stats),
     ("Replication", true, replication),
     ("CPU", true, cpu),
+    ("Modules", true, modules),
     ("Commandstats", false, command_stats),
     ("Errorstats", true, error_stats),
     ("Latencystats", false, latency_stats),
@@ -41,6 +42,7 @@ const SECTIONS: [Section; 14] = [
     ("Keyspace", true, keyspace),
     ("Keypact", true, keypact),
     ("Feeds", true, feeds),
+    ("Search", true, search),
 ];
 
 /// The Sentinel port shows nothing about the data or the other clients. Only it has the section `Sentinel`, because some clients take
@@ -171,6 +173,40 @@ fn disk_keyspaces(info: &mut Info<'_>) {
     info.put("storage_misses", &sum.misses);
     info.put("storage_hit_rate", &format_args!("{:.4}", sum.hit_rate().unwrap_or(1.0)));
     info.put("storage_miss_latency_us", &sum.miss_latency_us().unwrap_or(0));
+}
+
+/// Libraries look for these names and versions before they use documents, search or Bloom filters.
+const MODULES: [&str; 3] = ["ReJSON", "search", "bf"];
+const MODULE_VERSION: i64 = 80_000;
+
+/// The reply to `MODULE LIST`.
+pub(super) fn module_list() -> Value {
+    let module = |name| {
+        let fields = [
+            ("name", Value::bulk(name)),
+            ("ver", Value::Integer(MODULE_VERSION)),
+            ("path", Value::bulk("")),
+            ("args", Value::Array(Vec::new())),
+        ];
+        Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
+    };
+    Value::Array(MODULES.into_iter().map(module).collect())
+}
+
+fn modules(info: &mut Info<'_>) {
+    for name in MODULES {
+        info.put(
+            "module",
+            &format_args!("name={name},ver={MODULE_VERSION},api=1,filters=0,usedby=[],using=[],options=[]"),
+        );
+    }
+}
+
+fn search(info: &mut Info<'_>) {
+    let figures = info.core.host.node.search_figures();
+    info.put("search_number_of_indexes", &figures.defined);
+    info.put("search_used_memory_indexes", &figures.bytes);
+    info.put("search_indexes_building", &figures.building);
 }
 
 fn memory(info: &mut Info<'_>) {

@@ -80,6 +80,7 @@ pub(crate) struct Report {
     feeds: FeedFigures,
     scrubs: crate::disk::scrub::Findings,
     residency: keypact_node::internal::ResidencyReport,
+    search: keypact_node::internal::SearchFigures,
     certificate_expiry: Option<u64>,
     jobs: JobReport,
     background: BackgroundReport,
@@ -108,6 +109,7 @@ impl Report {
             feeds: FeedFigures::of(node),
             scrubs: core.scrubber.findings(),
             residency: node.residency_report(),
+            search: node.search_figures(),
             once: node
                 .partition_statistics()
                 .fold((0, 0), |sum, (_, each)| (sum.0 + each.tokens, sum.1 + each.token_bytes)),
@@ -429,6 +431,8 @@ impl Collector for Report {
         self.encode_feeds(out)?;
         scrubs::encode(&self.scrubs, out)?;
         residency::encode(&self.residency, out)?;
+        out.gauge("search_index_bytes", "Memory of the local replicas' search indexes", self.search.bytes)?;
+        out.gauge("search_indexes_building", "Those of them that are being built", self.search.building)?;
         self.encode_transactions(out)?;
         self.encode_clients(out)?;
         self.encode_memory(out)?;

@@ -84,7 +84,7 @@ impl Core {
             }
             ("info", _) => Ok(verbatim(info::info(self, id, command))),
             ("role", _) => Ok(info::role(self, id)),
-            ("module", _) => Ok(Value::Array(Vec::new())),
+            ("module", _) => Ok(super::info::module_list()),
             ("time", _) => Ok(time()),
             ("slowlog" | "commandlog", subcommand) => {
                 host.world.clients.statistics.command_logs.execute(subcommand, command)

@@ -5,7 +5,7 @@ use super::unit::Unit;
 use crate::process::{Failure, Task};
 
 const FUZZER: &str = "cargo-fuzz@0.13.2";
-const TARGETS: [&str; 3] = ["rdb_file", "payload", "append_only"];
+const TARGETS: [&str; 6] = ["rdb_file", "payload", "append_only", "json_document", "json_path", "query"];
 const SECONDS: u32 = 30;
 
 pub(super) fn units(_: &Context) -> Result<Vec<Unit>, Failure> {

@@ -20,7 +20,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("groups", "groups"),
     ("router", "data_plane router"),
     ("services", "services"),
-    ("features", "acl backup controller feed pubsub session transaction"),
+    ("features", "acl backup controller feed pubsub search session transaction"),
     ("node", "compat health internal node recovery tests"),
 ];
 

@@ -33,7 +33,7 @@ Examples:
   keypact backup s3://bucket/keypact/monday --port 7601 --rate 0
   keypact backup /backups/live --follow --enable-feed --keep 7d --recipients-file keys.txt
 
-The cluster keeps serving. A backup holds all keys, policies, ONCE tokens, scripts, functions, topics and users, and no transaction in part. An existing backup is never overwritten.
+The cluster keeps serving. A backup holds all keys, policies, ONCE tokens, scripts, functions, topics, users and the definitions of indexes, and no transaction in part. An existing backup is never overwritten.
 With --follow, the command keeps adding the changes, so that `keypact restore --at` can restore any moment. Ctrl-C catches up and ends it, and the same command resumes.
 Keyspaces without a feed, such as gossip, are copied periodically and after Ctrl-C; exit code 1 means that this last copy failed. With --json, complete_ms and lag_ms cover all keyspaces, feed_complete_ms and feed_lag_ms those with a feed, and copied_keyspaces names the others.
 S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.";

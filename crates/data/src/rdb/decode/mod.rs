@@ -20,6 +20,7 @@ pub use file::{File, Key, Record, has_signature};
 pub(super) use input::{Input, Rules};
 pub use stream::{Detail, Fields, StreamState};
 pub(crate) use stream::{Idempotence, Producer, StreamConsumer, StreamGroup};
+pub use value::SEARCH_INDEXES;
 pub(super) use value::{Dialect, read_value};
 
 /// A piece of a value. All parts of one value belong to one data type.
@@ -53,6 +54,8 @@ pub enum Part<'a> {
         cursor: u64,
         bytes: &'a [u8],
     },
+    /// The text of a whole JSON document, which has not been checked.
+    Document(&'a [u8]),
     /// The value cannot be represented, for this reason. Other parts may follow, and the input remains usable.
     Unsupported(&'a str),
 }

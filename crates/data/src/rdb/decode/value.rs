@@ -89,8 +89,22 @@ impl Decoder<'_, '_, '_> {
         }
     }
 
+    fn document(&mut self, version: u64) -> io::Result<()> {
+        if self.input.length()? != module::STRING {
+            return Err(damaged());
+        }
+        self.with_string(|this, field| match crate::values::json::rdb::text_of(version, field) {
+            Some(text) => (this.sink)(Part::Document(&text)),
+            None => (this.sink)(Part::Unsupported("the JSON document is damaged, or exceeds 64 MiB")),
+        })?;
+        skip_module_fields(self.input)
+    }
+
     fn module(&mut self) -> io::Result<()> {
         let id = self.input.length()?;
+        if let Some(version) = module::json_version(id) {
+            return self.document(version);
+        }
         let Some(kind) = module::own_kind(id) else {
             skip_module_fields(self.input)?;
             return (self.sink)(Part::Unsupported(&module::refusal(id)));
@@ -286,8 +300,14 @@ fn skip_array(input: &mut Input<'_>) -> io::Result<()> {
     })
 }
 
+/// The reason for the module data in which Redis saves the definitions of its indexes.
+pub const SEARCH_INDEXES: &str = "search indexes are not copied; create them at the target with FT.CREATE";
+
 fn module_reason(id: u64) -> String {
-    format!("module type {} is not supported", module::name_of(id))
+    match &module::name_of(id)[..] {
+        "ft_index0" => SEARCH_INDEXES.to_owned(),
+        name => format!("module type {name} is not supported"),
+    }
 }
 
 /// Skips a module's ID and data, and returns the reason to report.

@@ -12,7 +12,7 @@ use crate::store::image;
 use crate::store::stub::{Body, Position, Stub};
 use crate::values::Kind;
 
-/// A paged hash up to this size is kept compact. Every command decodes it, so it must be small.
+/// A paged hash or a document up to this size is kept compact. Commands decode it, so it must be small.
 const COMPACT_BYTES_MAX: usize = 512;
 /// A larger allocation has pages of its own, which return to the system with it.
 const MOVED_BYTES_MAX: usize = 256 << 10;
@@ -85,12 +85,12 @@ impl Slot {
         self.with_deadline(other.deadline()).with_tag(other.tag)
     }
 
-    /// Makes the value compact if it is a small paged hash, as it is once a field has had a deadline.
+    /// Makes the value compact if it is a small document, or a small paged hash, as a hash is once a field has had a deadline.
     #[inline]
     pub(crate) fn compact(&mut self) {
-        if self.kind_code() == Kind::Hash as usize
-            && let Some(Paged::Collection(hash)) = self.paged()
-            && (1..=COMPACT_BYTES_MAX).contains(&hash.memory_bytes())
+        if let Some(Paged::Collection(collection)) = self.paged()
+            && matches!(collection.kind(), Kind::Hash | Kind::Json)
+            && (1..=COMPACT_BYTES_MAX).contains(&collection.memory_bytes())
         {
             self.encode_compact();
         }
@@ -101,6 +101,14 @@ impl Slot {
         let mut image = Vec::with_capacity(COMPACT_BYTES_MAX);
         image::encode(self, &mut image);
         *self = self.to_stub(Body::Inline(&image));
+    }
+
+    /// The first item of a paged collection, which is not decoded if it is compact.
+    pub(crate) fn first_paged_item(&self) -> Option<crate::containers::Item<'_>> {
+        match self.paged() {
+            Some(Paged::Collection(collection)) => collection.at(0),
+            _ => image::first_item(self.inline_image()),
+        }
     }
 
     /// The entry with its trees, if it is compact.

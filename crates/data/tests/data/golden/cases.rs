@@ -129,6 +129,18 @@ fn filters() -> Vec<Row> {
             "BF.ADD k a",
         ),
         ("renamed Bloom filter", "raw", "BF.ADD other a;RENAME other k".into(), "BF.ADD k b"),
+        (
+            "small document",
+            "raw",
+            r#"JSON.SET k $ {"a":[1,-2,0.5,"é",true,false,null]}"#.into(),
+            "JSON.ARRINSERT k $.a 1 {};JSON.DEL k $.a[-1]",
+        ),
+        (
+            "large document",
+            "raw",
+            format!(r#"JSON.SET k $ [{}"x"]"#, "1e300,".repeat(20_000)),
+            r#"JSON.STRAPPEND k $[-1] "y";JSON.ARRAPPEND k $ 1;JSON.ARRTRIM k $ 1 -1"#,
+        ),
     ]
 }
 

@@ -52,6 +52,7 @@ fn reads(key: &str, kind: &str) -> Option<Vec<String>> {
         "list" => format!("LRANGE {key} 0 -1"),
         "set" => format!("SMEMBERS {key}"),
         "zset" => format!("ZRANGE {key} 0 -1 WITHSCORES"),
+        "ReJSON-RL" => format!("JSON.GET {key}"),
         "stream" => format!("XINFO STREAM {key} FULL COUNT 0"),
         _ => return None,
     }];
@@ -79,6 +80,7 @@ fn content(kind: &str, replies: &mut impl Iterator<Item = Value>) -> Option<Cont
     let reply = replies.next()?;
     Some(match kind {
         "string" => Content::String(text(&reply)?),
+        "ReJSON-RL" => Content::Document(text(&reply)?.parse()?),
         "list" => Content::List(each(&reply, text)?),
         "set" => Content::Set(each(&reply, text)?),
         "zset" => {

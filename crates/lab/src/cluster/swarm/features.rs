@@ -75,6 +75,7 @@ features! {
         Quotas "quotas" Counted(&["pipeline-throttled"]),
         Storage "disk-storage" Counted(&["value-read-from-disk"]),
         Repairs "repairs" Counted(&["checkpoint-replaced", "log-file-replaced"]),
+        Documents "documents" Counted(&["document-found"]),
     ],
     OPERATIONS: [
         Create "create" Counted(&["keyspace-added"]),

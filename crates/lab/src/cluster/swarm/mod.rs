@@ -37,8 +37,8 @@ use self::operations::{Backups, Changes, DelayedFrames, Resets, SlowNode, Stops}
 use self::peers::PeerWatch;
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::workloads::{
-    Announcements, Bank, COMMAND_TIMEOUT_MS, Deadlines, Evictions, Filters, Histories, Mirrors, Queues,
-    Quotas, Resends, Users,
+    Announcements, Bank, COMMAND_TIMEOUT_MS, Deadlines, Documents, Evictions, Filters, Histories, Mirrors,
+    Queues, Quotas, Resends, Users,
 };
 use super::caching::{CachedKeyspace, CachingWorkload};
 use super::keyspace::Replication;
@@ -288,6 +288,7 @@ fn assemble_clients(stage: Stage, random: &mut Random) -> SwarmClients {
     add(clients, any(&[Feature::Announcements]).then(|| Announcements::new(stage())));
     add(clients, any(&[Feature::Resends]).then(|| Resends::new(stage())));
     add(clients, any(&[Feature::Quotas]).then(|| Quotas::new(stage())));
+    add(clients, any(&[Feature::Documents]).then(|| Documents::new(stage(), random)));
     mix
 }
 

@@ -91,6 +91,9 @@ impl Replay<'_> {
         } else if is_any(&["function"]) {
             self.are_libraries_stale = true;
             return Ok(None);
+        } else if crate::indexes::is_definition(name) {
+            crate::indexes::warn();
+            return Ok(None);
         } else if is_any(&["swapdb"]) {
             return Ok(Some(Action::Swap(database_at(1)?, database_at(2)?)));
         } else if is_any(&["flushall"]) {

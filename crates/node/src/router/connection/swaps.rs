@@ -20,6 +20,7 @@ pub(super) fn must_wait(Request { header, command }: &Request, plan: Plan, swap:
     match plan {
         _ if matches!(header.recipient, Recipient::Module(_)) || is_swap(command) => false,
         Plan::Transaction | Plan::ManyKeys => true,
+        Plan::Barrier if command.spec().family() == keypact_data::Family::Search => is_swapped,
         Plan::Barrier if command.spec().place() != keypact_data::Place::Partition => {
             command.spec().owner() == Some(Owner::Transactions)
         }

@@ -70,6 +70,7 @@ fn describe(partition: &Partition, key: &[u8]) -> Entry {
         b"set" => elements(&ask("SMEMBERS", &[])),
         b"zset" => elements(&ask("ZRANGE", &[b"0", b"-1", b"WITHSCORES"])),
         b"stream" => [elements(&ask("XRANGE", &[b"-", b"+"])), describe_groups(partition, key)].concat(),
+        b"ReJSON-RL" => elements(&ask("JSON.GET", &[])),
         b"MBbloom--" => elements(&ask("DUMP", &[])),
         _ => {
             for name in items(&ask("HKEYS", &[])).unwrap_or_default() {

@@ -3,6 +3,7 @@
 mod announcements;
 mod bank;
 mod deadlines;
+mod documents;
 mod evictions;
 mod filters;
 mod histories;
@@ -15,6 +16,7 @@ mod users;
 pub(super) use self::announcements::Announcements;
 pub(super) use self::bank::Bank;
 pub(super) use self::deadlines::Deadlines;
+pub(super) use self::documents::Documents;
 pub(super) use self::evictions::Evictions;
 pub(super) use self::filters::Filters;
 pub(super) use self::histories::Histories;

@@ -187,6 +187,22 @@ impl Reader {
             }
             Err(failure) => return Err(failure),
         };
+        Self::text_page(&bytes, start)
+    }
+
+    /// A part of a document's indented text.
+    async fn document_page(&self, key: &[u8], cursor: &str) -> Result<Page, Failure> {
+        let start = offset_of(cursor)?;
+        let reply =
+            self.read(&[b"JSON.GET", key, b"INDENT", b"  ", b"NEWLINE", b"\n", b"SPACE", b" "]).await?;
+        Self::text_page(
+            json::strings(reply).pop().unwrap_or_default().get(start..).unwrap_or_default(),
+            start,
+        )
+    }
+
+    /// `bytes` is the text from `start` on.
+    fn text_page(bytes: &[u8], start: usize) -> Result<Page, Failure> {
         let has_more = bytes.len() > STRING_PAGE_BYTES;
         let shown = match str::from_utf8(&bytes[..bytes.len().min(STRING_PAGE_BYTES)]) {
             Err(cut) if has_more && cut.error_len().is_none() => cut.valid_up_to(),
@@ -304,6 +320,7 @@ pub(super) async fn inspect(
     let page = match commands.shape {
         _ if matches!(kind, "list" | "zset") => reader.ranked_page(kind, key, &cursor, count).await,
         Shape::Named(_) => reader.scanned_page(kind, key, &cursor, count).await,
+        Shape::Document => reader.document_page(key, &cursor).await,
         Shape::Entries => reader.stream_page(key, &cursor, count).await,
         Shape::Chunks(chunks) => reader.summary_page(chunks.summary, key).await,
         _ => reader.string_page(key, &cursor).await,

@@ -1,0 +1,213 @@
+//! `FT.SEARCH`: each partition returns its best `offset + limit` matches, and the client's node merges them.
+//!
+//! The order is that of `SORTBY`, or else the distance of `KNN`, or else the score. Keys break ties, so pages agree between replicas.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::definition::Definition;
+use super::query::{Query, parse};
+use super::reader::{DOCUMENT_NS, Reader};
+use super::request::{Hit, Options, Property, aliased, unknown_property, without_at};
+use super::rows::{self, Best, Row};
+use super::{Fallible, count, counted, text};
+use crate::Command;
+use crate::table::prelude::*;
+
+/// A row has the key, the value that orders it, the distance of `KNN`, the score and the fields.
+const RANK: usize = 1;
+const DISTANCE: usize = 2;
+const WIDTH: usize = 5;
+
+enum Order {
+    Key,
+    Score,
+    By(Property),
+}
+
+pub(super) struct Search {
+    pub(super) query: Query,
+    order: Order,
+    is_descending: bool,
+    offset: usize,
+    limit: usize,
+    has_scores: bool,
+    has_content: bool,
+    /// The named fields of each hit, and whether the whole value follows them.
+    returned: Vec<(Property, Bytes)>,
+    returns_whole: bool,
+    as_lists: bool,
+}
+
+impl Search {
+    pub(super) fn parse(command: &Command, definition: &Definition) -> Fallible<Search> {
+        let (words, mut options) = (&mut Words::new(command.arguments(), 3), Options::new(definition));
+        let (mut offset, mut limit, mut has_scores, mut has_content, mut sort, mut names) =
+            (0, 10, false, true, None, None);
+        while let Some(word) = words.next() {
+            match &word.to_ascii_lowercase()[..] {
+                b"limit" => (offset, limit) = (count(words.value()?)?, count(words.value()?)?),
+                b"withscores" => has_scores = true,
+                b"nocontent" => has_content = false,
+                b"sortby" => sort = Some((without_at(words.value()?), words.flags(["asc", "desc"])[1])),
+                b"return" => names.get_or_insert_with(Vec::new).extend(aliased(&counted(words)?)?),
+                _ => options.parse(word, words)?,
+            }
+        }
+        let query = parse::parse(argument(command.arguments(), 2), definition, &options)?;
+        let (order, is_descending) = match sort {
+            Some((name, is_descending)) => match Property::named(name, definition, &query)? {
+                Property::Unindexed(_) => return Err(unknown_property(name)),
+                property => (Order::By(property), is_descending),
+            },
+            None if query.nearest.is_some() => (Order::By(Property::Distance(query.probes.len() - 1)), false),
+            None if query.has_words() || definition.score_field.is_some() => (Order::Score, true),
+            None => (Order::Key, false),
+        };
+        let (returns_whole, mut seen) = (names.is_none(), BTreeSet::new());
+        let implied =
+            query.probes.iter().filter_map(|probe| probe.alias.as_deref()).chain(sort.map(|(name, _)| name));
+        let names =
+            names.unwrap_or_else(|| implied.map(|name| (name, Bytes::copy_from_slice(name))).collect());
+        let distinct = names.into_iter().filter(|(_, alias)| seen.insert(alias.clone()));
+        let returned: Vec<_> = distinct
+            .map(|(name, alias)| Ok((Property::named(name, definition, &query)?, alias)))
+            .collect::<Fallible<_>>()?;
+        has_content &= returns_whole || !returned.is_empty();
+        let as_lists = options.dialect >= 3;
+        Ok(Search {
+            query,
+            order,
+            is_descending,
+            offset,
+            limit,
+            has_scores,
+            has_content,
+            returned,
+            returns_whole,
+            as_lists,
+        })
+    }
+
+    pub(super) fn needs_scores(&self) -> bool {
+        self.limit > 0 && (self.has_scores || matches!(self.order, Order::Score))
+    }
+
+    /// One partition's answer. With `is_alone` there is no other, so it knows which rows are skipped.
+    pub(super) fn answer(&self, reader: &Reader<'_>, statistics: &[u64], is_alone: bool) -> Reply {
+        let ids = self.query.matches(reader)?;
+        let scores =
+            if self.needs_scores() { self.query.scores(reader, &ids, statistics)? } else { Vec::new() };
+        // Any of its nearest matches can be on the page, once those of the other partitions have displaced some.
+        let wanted = match self.query.nearest {
+            _ if self.limit == 0 => 0,
+            Some(k) if !is_alone => k,
+            _ => self.offset + self.limit,
+        };
+        let mut rows = Vec::new();
+        for (rank, at) in self.best(reader, &ids, &scores, wanted.min(ids.len()))? {
+            let mut hit = Hit::new(reader, &self.query, ids[at]);
+            let nearest = self.query.nearest.map(|_| Property::Distance(self.query.probes.len() - 1));
+            let is_shown = self.has_content && !(is_alone && rows.len() < self.offset);
+            let row = vec![
+                hit.cell(&Property::Key)?,
+                rank,
+                nearest.map_or(Ok(Value::Null), |distance| hit.cell(&distance))?,
+                scores.get(at).map_or(Value::Null, |score| Value::Double(*score)),
+                if is_shown { self.content(&mut hit)? } else { Value::Null },
+            ];
+            reader.keep(&row)?;
+            rows.push(row);
+        }
+        Ok(rows::encode(ids.len(), rows))
+    }
+
+    /// The first matches in order, as the values that order them and their positions among `ids`.
+    fn best(
+        &self,
+        reader: &Reader<'_>,
+        ids: &[u32],
+        scores: &[f64],
+        wanted: usize,
+    ) -> Fallible<Vec<(Value, usize)>> {
+        // If many documents match, a walk in the order of the keys soon has enough. It gives up before it costs more than sorting.
+        if matches!(self.order, Order::Key) && wanted * reader.contents.len() < ids.len() * ids.len()
+            || wanted == 0
+        {
+            let walk = reader
+                .contents
+                .ids_by_key()
+                .take(ids.len())
+                .take_while(|_| reader.charge(DOCUMENT_NS).is_ok());
+            let found: Vec<_> = walk
+                .filter_map(|id| Some((Value::Null, ids.binary_search(&id).ok()?)))
+                .take(wanted)
+                .collect();
+            if found.len() == wanted {
+                return Ok(found);
+            }
+        }
+        reader.charge((ids.len() + 8 * wanted) * DOCUMENT_NS)?;
+        let mut best = Best::new(wanted, |a: &(Value, usize), b: &(Value, usize)| {
+            rows::order(&a.0, &b.0, self.is_descending)
+                .then_with(|| reader.key(ids[a.1]).cmp(reader.key(ids[b.1])))
+        });
+        let is_normalized = matches!(self.order, Order::By(Property::Field(at)) if {
+            let field = &reader.definition.fields[at];
+            field.has("SORTABLE") && !field.has("UNF") && !field.has("CASESENSITIVE")
+        });
+        for (at, id) in ids.iter().enumerate() {
+            let rank = match &self.order {
+                Order::Key => Value::Null,
+                Order::Score => Value::Double(scores[at]),
+                Order::By(property) => match Hit::new(reader, &self.query, *id).cell(property)? {
+                    Value::Bulk(text) if is_normalized => Value::bulk(text::term(text.into(), false)),
+                    cell => cell,
+                },
+            };
+            best.push((rank, at));
+        }
+        Ok(best.finish())
+    }
+
+    fn content(&self, hit: &mut Hit<'_>) -> Reply {
+        let mut fields = Vec::new();
+        for (property, name) in &self.returned {
+            fields.extend(
+                hit.stored(property, self.as_lists)?
+                    .map(|value| (Value::Bulk(name.clone()), rows::show(value, true))),
+            );
+        }
+        if self.returns_whole {
+            let is_new = |(name, _): &(Value, Value)| {
+                self.returned.iter().all(|(_, other)| name.as_bytes() != Some(other))
+            };
+            fields.extend(hit.whole(self.as_lists)?.into_iter().filter(is_new));
+        }
+        Ok(Value::Map(fields))
+    }
+
+    pub(super) fn merge(&self, answers: Vec<Value>, resp3: bool) -> Reply {
+        let (mut total, mut rows) = rows::decode(answers, WIDTH)?;
+        if let Some(k) = self.query.nearest {
+            rows.sort_by(|a, b| rows::order_by(&[(DISTANCE, false)], a, b));
+            rows.truncate(k);
+            total = total.min(k);
+        }
+        rows.sort_by(|a, b| rows::order_by(&[(RANK, self.is_descending)], a, b));
+        let results = rows.into_iter().skip(self.offset).take(self.limit).map(|row: Row| {
+            let [key, _, _, score, fields]: [Value; WIDTH] = row.try_into().expect("the width was checked");
+            let score =
+                self.has_scores.then(|| ("score", if resp3 { score } else { rows::show(score, false) }));
+            [("id", key)]
+                .into_iter()
+                .chain(score)
+                .chain(self.has_content.then_some(("extra_attributes", fields)))
+        });
+        Ok(match resp3 {
+            true => rows::resp3_reply(total, results.map(Iterator::collect)),
+            false => array([number(total)].into_iter().chain(results.flatten().map(|(_, value)| value))),
+        })
+    }
+}

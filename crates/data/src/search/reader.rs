@@ -1,0 +1,132 @@
+//! One query's access to an index. It hides the keys that the query must not see, and limits the query's time and memory.
+
+use core::cell::Cell;
+use std::borrow::Cow;
+
+use keypact_partitioning::range::KeyOrder;
+
+use super::Fallible;
+use super::definition::Definition;
+use super::index::Contents;
+use super::index::document::Document;
+use super::rows::memory_bytes;
+use super::source::{Locator, Source};
+use crate::partition::context::{MAX_REPLY_BYTES, REPLY_TOO_LARGE};
+use crate::relocation::Selection;
+use crate::spill::PinnedFiles;
+use crate::table::prelude::*;
+
+/// The estimated time to reach a document that is not in the processor's cache.
+pub(super) const DOCUMENT_NS: usize = 60;
+pub(super) const OUT_OF_TIME: ErrorReply =
+    error("the query would take more than about a minute in one partition");
+
+/// The state of the partition when the query arrived.
+pub(super) struct Moment {
+    pub(super) at_ms: u64,
+    /// Whether it has keys, or fields, that have expired but are not yet removed.
+    pub(super) has_expired_keys: bool,
+    pub(super) has_expired_fields: bool,
+    /// The keys that it has given to another partition, but not yet deleted.
+    pub(super) leftovers: Option<(Selection, Option<KeyOrder>)>,
+    pub(super) files: PinnedFiles,
+}
+
+pub(super) struct Reader<'a> {
+    pub(super) definition: &'a Definition,
+    pub(super) contents: &'a Contents,
+    pub(super) moment: &'a Moment,
+    /// The user's key patterns, unless they allow all keys of the index.
+    pub(super) patterns: Option<Vec<&'a [u8]>>,
+    pub(super) may_block: bool,
+    pub(super) left_ns: Cell<usize>,
+    pub(super) kept_bytes: Cell<usize>,
+}
+
+impl<'a> Reader<'a> {
+    /// Call this before the work, with its estimated time.
+    #[inline]
+    pub(super) fn charge(&self, ns: usize) -> Fallible<()> {
+        self.left_ns.get().checked_sub(ns).map(|left| self.left_ns.set(left)).ok_or(OUT_OF_TIME)
+    }
+
+    /// Counts values that stay in memory until the reply.
+    pub(super) fn keep(&self, values: &[Value]) -> Fallible<()> {
+        self.kept_bytes.update(|bytes| bytes + memory_bytes(values));
+        if self.kept_bytes.get() as u64 > MAX_REPLY_BYTES { Err(REPLY_TOO_LARGE) } else { Ok(()) }
+    }
+
+    #[inline]
+    pub(super) fn document(&self, id: u32) -> &'a Document {
+        self.contents.documents.get(id).expect("a posting belongs to a document")
+    }
+
+    pub(super) fn key(&self, id: u32) -> &'a [u8] {
+        self.document(id).slot.key()
+    }
+
+    pub(super) fn all(&self) -> Fallible<Vec<u32>> {
+        self.charge(2 * self.contents.documents.capacity()).map(|()| self.contents.documents.ids())
+    }
+
+    fn hides_keys(&self) -> bool {
+        self.moment.has_expired_keys
+            || self.moment.has_expired_fields
+            || self.moment.leftovers.is_some()
+            || self.patterns.is_some()
+    }
+
+    pub(super) fn may_see(&self, key: &[u8]) -> bool {
+        self.moment.leftovers.as_ref().is_none_or(|(selection, order)| !selection.contains(*order, key))
+            && self
+                .patterns
+                .as_ref()
+                .is_none_or(|patterns| patterns.iter().any(|pattern| crate::glob::matches(pattern, key)))
+    }
+
+    pub(super) fn is_visible(&self, id: u32) -> bool {
+        !self.hides_keys()
+            || (self.document(id).slot.is_visible(self.moment.at_ms) && self.may_see(self.key(id)))
+    }
+
+    pub(super) fn visible(&self, mut ids: Vec<u32>) -> Fallible<Vec<u32>> {
+        if self.hides_keys() {
+            self.charge(ids.len() * DOCUMENT_NS * (2 + self.patterns.as_ref().map_or(0, Vec::len)))?;
+            ids.retain(|id| self.is_visible(*id));
+        }
+        Ok(ids)
+    }
+
+    /// The number of visible documents, and the sum of their lengths.
+    pub(super) fn totals(&self) -> Fallible<[u64; 2]> {
+        if !self.hides_keys() {
+            return Ok([self.contents.len() as u64, self.contents.length]);
+        }
+        let ids = self.visible(self.all()?)?;
+        Ok([ids.len() as u64, ids.iter().map(|id| u64::from(self.document(*id).length)).sum()])
+    }
+
+    /// A document's entry with its value.
+    pub(super) fn load(&self, id: u32) -> Fallible<Cow<'a, Slot>> {
+        let slot = &self.document(id).slot;
+        self.charge(if slot.is_cold() && !self.may_block { usize::MAX } else { 4 * DOCUMENT_NS })?;
+        self.moment.files.read(slot)
+    }
+
+    /// See [`Source::value`].
+    pub(super) fn value(&self, slot: &Slot, locator: &Locator, as_list: bool) -> Fallible<Option<Value>> {
+        // The worst case decides whether it may run on the main thread. It would end a long query far too early.
+        self.charge(if self.may_block {
+            DOCUMENT_NS
+        } else {
+            (locator.cost_ns(slot.value_bytes()) + slot.value_bytes()) as usize
+        })?;
+        Source::of(slot, self.moment.at_ms).value(locator, as_list)
+    }
+
+    /// See [`Source::whole`].
+    pub(super) fn whole(&self, slot: &Slot, as_list: bool) -> Fallible<Vec<(Value, Value)>> {
+        self.charge(4 * slot.value_bytes() as usize)
+            .map(|()| Source::of(slot, self.moment.at_ms).whole(as_list))
+    }
+}

@@ -1,0 +1,129 @@
+//! The rows that partitions return. A cell is null, a double, a string or a list.
+
+use core::cmp::Ordering;
+
+use crate::float;
+use crate::table::prelude::*;
+
+pub(super) type Row = Vec<Value>;
+
+pub(super) fn items(value: Value) -> Vec<Value> {
+    if let Value::Array(items) = value { items } else { Vec::new() }
+}
+
+pub(super) fn as_number(cell: &Value) -> Option<f64> {
+    match cell {
+        Value::Double(number) => Some(*number),
+        Value::Integer(number) => Some(*number as f64),
+        _ => float::parse(cell.as_bytes()?),
+    }
+}
+
+/// Turns text into a double if it is a number.
+pub(super) fn numeric(cell: Value) -> Value {
+    as_number(&cell).map_or(cell, Value::Double)
+}
+
+/// A total order in which numbers come before strings. Null comes last in both directions.
+pub(super) fn order(a: &Value, b: &Value, is_descending: bool) -> Ordering {
+    let ascending = match (a, b) {
+        (Value::Null, _) | (_, Value::Null) => return a.is_null().cmp(&b.is_null()),
+        (Value::Double(a), Value::Double(b)) => (a + 0.0).total_cmp(&(b + 0.0)),
+        (Value::Double(_), _) => Ordering::Less,
+        (_, Value::Double(_)) => Ordering::Greater,
+        _ => a.as_bytes().cmp(&b.as_bytes()),
+    };
+    if is_descending { ascending.reverse() } else { ascending }
+}
+
+/// Compares rows by columns, each of which may be descending, and then by their first.
+pub(super) fn order_by(columns: &[(usize, bool)], a: &Row, b: &Row) -> Ordering {
+    let mut orders =
+        columns.iter().chain(&[(0, false)]).map(|&(at, is_descending)| order(&a[at], &b[at], is_descending));
+    orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+}
+
+/// A cell in a reply. As in Redis, a computed fraction has 12 digits.
+pub(super) fn show(cell: Value, is_computed: bool) -> Value {
+    Value::bulk(match cell {
+        Value::Double(number) if number.is_nan() => "nan".to_owned(),
+        Value::Double(number) if number == number as i64 as f64 => (number as i64).to_string(),
+        Value::Double(number) if is_computed => {
+            float::format_shortest(format!("{number:.11e}").parse().unwrap_or(number))
+        }
+        Value::Double(number) => float::format_shortest(number),
+        Value::Array(items) => return array(items.into_iter().map(|item| show(item, is_computed))),
+        other => return other,
+    })
+}
+
+pub(super) fn memory_bytes(cells: &[Value]) -> usize {
+    let one = |cell: &Value| memory_bytes(core::slice::from_ref(cell));
+    let content = |cell: &Value| match cell {
+        Value::Array(items) => memory_bytes(items),
+        Value::Map(pairs) => pairs.iter().map(|(name, value)| one(name) + one(value)).sum(),
+        _ => cell.as_bytes().map_or(0, <[u8]>::len),
+    };
+    size_of_val(cells) + cells.iter().map(content).sum::<usize>()
+}
+
+/// A partition's answer: a count, and then rows.
+pub(super) fn encode(total: usize, rows: impl IntoIterator<Item = Row>) -> Value {
+    array([number(total)].into_iter().chain(rows.into_iter().map(Value::Array)))
+}
+
+/// Joins the partitions' answers, whose rows have `width` cells.
+pub(super) fn decode(answers: Vec<Value>, width: usize) -> Result<(usize, Vec<Row>), ErrorReply> {
+    let (mut total, mut rows) = (0, Vec::new());
+    for mut answer in answers.into_iter().map(|answer| items(answer).into_iter()) {
+        total += answer.next().as_ref().and_then(as_number).ok_or(crate::entry::MALFORMED)? as usize;
+        rows.extend(answer.map(items));
+    }
+    if rows.iter().all(|row| row.len() == width) { Ok((total, rows)) } else { Err(crate::entry::MALFORMED) }
+}
+
+/// The reply to a query in RESP3.
+pub(super) fn resp3_reply(total: usize, results: impl Iterator<Item = Vec<(&'static str, Value)>>) -> Value {
+    named([
+        ("attributes", array([])),
+        ("format", Value::bulk("STRING")),
+        ("results", array(results.map(|fields| named(fields.into_iter().chain([("values", array([]))]))))),
+        ("total_results", number(total)),
+        ("warning", array([])),
+    ])
+}
+
+/// Keeps the least `limit` of many items, in linear time.
+pub(super) struct Best<T, F> {
+    items: Vec<T>,
+    limit: usize,
+    /// Whether the item at `limit` is known to be beaten by all before it.
+    has_bound: bool,
+    compare: F,
+}
+
+impl<T, F: Fn(&T, &T) -> Ordering> Best<T, F> {
+    pub(super) fn new(limit: usize, compare: F) -> Best<T, F> {
+        Best { items: Vec::new(), limit, has_bound: false, compare }
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, item: T) {
+        if self.has_bound && (self.compare)(&item, &self.items[self.limit]).is_ge() {
+            return;
+        }
+        self.items.push(item);
+        if self.items.len() / 2 > self.limit {
+            self.items.select_nth_unstable_by(self.limit, &self.compare);
+            self.items.truncate(self.limit + 1);
+            self.has_bound = true;
+        }
+    }
+
+    /// Returns them in ascending order.
+    pub(super) fn finish(mut self) -> Vec<T> {
+        self.items.sort_unstable_by(&self.compare);
+        self.items.truncate(self.limit);
+        self.items
+    }
+}

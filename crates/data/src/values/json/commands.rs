@@ -1,0 +1,123 @@
+//! The rows of the `JSON.*` commands, ids 2300 to 2339, and their costs.
+
+use super::select::work_limit;
+use super::{reads, writes};
+use crate::table::prelude::*;
+
+const TRIPLES: Keys = (1, -1, 3, Movable::None);
+const BEFORE_PATH: Keys = (1, -2, 1, Movable::None);
+
+/// The time to parse or print one byte of a document that consists of numbers.
+pub(super) const TEXT_BYTE: f64 = 8.0;
+/// A regular expression may take long however small its input is.
+const REGEX: f64 = 5_000_000.0;
+/// Longer paths are taken to be of the slowest kind.
+const INSPECTED_PATH_BYTES: usize = 1024;
+
+/// Writes a row whose path, if it has one, follows its only key.
+macro_rules! json {
+    ($id:literal $name:literal $arity:literal, $flags:expr, $key_flags:expr, $summary:literal, $syntax:literal, $handler:expr) => {
+        json!($id $name $arity, $flags, ONE $key_flags, $summary, $syntax, $handler, |meter| Ok(cost(meter, 1, 2, usize::MAX)))
+    };
+    ($id:literal $name:literal $arity:literal, $flags:expr, $keys:ident $key_flags:expr, $summary:literal, $syntax:literal,
+        $handler:expr, $cost:expr) => {
+        Spec {
+            grows_strings: $flags.contains(Flags::WRITE),
+            ..row!($id $name $arity, $flags, $keys $key_flags, Json "8.0.0" "O(N) in the document's size", $summary, $syntax,
+                &[], $handler, Data(WORD, $cost)).not_in_gossip("JSON documents are not merged.")
+        }
+    };
+}
+
+#[rustfmt::skip]
+pub(crate) const ROWS: &[Spec] = &[
+    json!(2300 "json.set" -4, GROW, CHANGE, "Sets the values at a path, or creates a document.",
+        "key path value [NX | XX] [FPHA type]", Mutate(writes::set)).differs("`FPHA` is accepted, but numbers keep 64 bits."),
+    json!(2301 "json.get" -2, Flags::READONLY, ONE LOOK, "Returns the values at paths as JSON text.",
+        "key [INDENT indent] [NEWLINE newline] [SPACE space] [path [path ...]]", Read(reads::get), get_cost),
+    json!(2302 "json.mset" -4, GROW, TRIPLES CHANGE, "Sets values in several documents atomically.",
+        "key path value [key path value ...]", Mutate(writes::mset), mset_cost).across(Across::SetIfValid),
+    json!(2303 "json.mget" -3, Flags::READONLY, BEFORE_PATH LOOK, "Returns the values at a path in several documents.",
+        "key [key ...] path", Read(reads::mget), mget_cost).across(Across::ByPartition),
+    json!(2304 "json.merge" 4, GROW, CHANGE, "Applies a merge patch to the values at a path.", "key path value", Mutate(writes::merge)),
+    json!(2305 "json.del" -2, Flags::WRITE, DELETE, "Deletes the values at a path.", "key [path]", Mutate(writes::del)),
+    json!(2306 "json.forget" -2, Flags::WRITE, DELETE, "Is another name for JSON.DEL.", "key [path]", Mutate(writes::del)),
+    json!(2307 "json.clear" -2, Flags::WRITE, CHANGE, "Empties containers, and sets numbers to 0.", "key [path]", Mutate(writes::clear)),
+    json!(2308 "json.type" -2, Flags::READONLY, LOOK, "Returns the types of the values at a path.", "key [path]", Read(reads::type_of)),
+    json!(2309 "json.toggle" 3, Flags::WRITE, STEP, "Inverts Boolean values.", "key path", Mutate(writes::toggle)),
+    json!(2310 "json.numincrby" 4, GROW, STEP, "Adds to numbers.", "key path value", Mutate(writes::numincrby)),
+    json!(2311 "json.nummultby" 4, GROW, STEP, "Multiplies numbers.", "key path value", Mutate(writes::nummultby)),
+    json!(2312 "json.numpowby" 4, GROW, STEP, "Raises numbers to a power.", "key path value", Mutate(writes::numpowby)),
+    json!(2313 "json.strappend" -3, GROW, STEP, "Appends to strings.", "key [path] value", Mutate(writes::strappend)),
+    json!(2314 "json.strlen" -2, Flags::READONLY, LOOK, "Returns the lengths of strings, in bytes.", "key [path]", Read(reads::strlen)),
+    json!(2315 "json.arrappend" -4, GROW, STEP, "Appends values to arrays.", "key path value [value ...]", Mutate(writes::arrappend)),
+    json!(2316 "json.arrinsert" -5, GROW, STEP, "Inserts values into arrays.", "key path index value [value ...]",
+        Mutate(writes::arrinsert)),
+    json!(2317 "json.arrindex" -4, Flags::READONLY, LOOK, "Finds a value in arrays.", "key path value [start [stop]]",
+        Read(reads::arrindex)),
+    json!(2318 "json.arrlen" -2, Flags::READONLY, LOOK, "Returns the lengths of arrays.", "key [path]", Read(reads::arrlen)),
+    json!(2319 "json.arrpop" -2, Flags::WRITE, TAKE, "Removes and returns an element of each array.", "key [path [index]]",
+        Mutate(writes::arrpop)),
+    json!(2320 "json.arrtrim" 5, Flags::WRITE, TAKE, "Keeps a range of each array.", "key path start stop", Mutate(writes::arrtrim)),
+    json!(2321 "json.objkeys" -2, Flags::READONLY, LOOK, "Returns the names in objects.", "key [path]", Read(reads::objkeys)),
+    json!(2322 "json.objlen" -2, Flags::READONLY, LOOK, "Counts the members of objects.", "key [path]", Read(reads::objlen)),
+    json!(2323 "json.resp" -2, Flags::READONLY, LOOK, "Returns the values at a path as nested replies.", "key [path]", Read(reads::resp))
+        .differs("A value with more than 28 levels is refused."),
+    row!(2324 "json.debug" -2, Flags::CONTAINER, NONE &[], Json "8.0.0" "as its subcommands", "Inspects documents.", "", &[], Node),
+    json!(2325 "json.debug|memory" -3, Flags::READONLY, SECOND LOOK, "Returns the stored sizes of the values at a path.", "key [path]",
+        Read(reads::memory), |meter| Ok(cost(meter, 2, 3, 0))).differs("The sizes are those of Keypact's format."),
+    row!(2326 "json.debug|help" 2, ALWAYS, NONE &[], Json "8.0.0" "O(1)", "Lists the subcommands of JSON.DEBUG.", "", &[], Node),
+];
+
+/// The size of a document, including what earlier commands of the entry may add.
+fn document_bytes(meter: &Meter<'_>, key_at: usize) -> usize {
+    let key = meter.argument(key_at);
+    meter.slot(key).map_or(0, Slot::value_bytes) as usize + (meter.written_ns(key) / TEXT_BYTE) as usize
+}
+
+/// The time for one key and one path, which up to `values` arguments follow.
+fn cost(meter: &Meter<'_>, key_at: usize, path_at: usize, values: usize) -> f64 {
+    let (bytes, path) = (document_bytes(meter, key_at), meter.argument(path_at));
+    let input: usize =
+        (path_at + 1..meter.arguments.len()).take(values).map(|at| meter.argument(at).len()).sum();
+    let has = |test: fn(&[u8]) -> bool| path.len() > INSPECTED_PATH_BYTES || path.windows(2).any(test);
+    if !has(|pair| pair == b".." || matches!(pair[1], b'*' | b'?' | b',' | b':')) && !path.starts_with(b"*") {
+        return KEY + (bytes + path.len() + input) as f64 * TEXT_BYTE;
+    }
+    // Each match can get its own copy of the input.
+    let copied = (bytes * input).min(super::node::BYTES_MAX) as f64 * BYTE;
+    (work_limit(bytes, path.len()) + input) as f64 * TEXT_BYTE
+        + copied
+        + if has(|pair| pair == b"=~") { REGEX } else { 0.0 }
+}
+
+/// Options count as paths, and can be repeated for each value.
+fn get_cost(meter: &Meter<'_>) -> Estimate {
+    let is_layout =
+        |at: &usize| ["indent", "newline", "space"].iter().any(|name| is(meter.argument(at - 1), name));
+    let layout_bytes: usize =
+        (3..meter.arguments.len()).filter(is_layout).map(|at| meter.argument(at).len()).sum();
+    Ok(sum((2..meter.arguments.len().max(3)).map(|at| cost(meter, 1, at, 0))) * (1 + layout_bytes) as f64)
+}
+
+fn mget_cost(meter: &Meter<'_>) -> Estimate {
+    Ok(sum(meter.command.key_indices().map(|at| cost(meter, at, meter.arguments.len() - 1, 0))))
+}
+
+/// A path below the root copies its document, which may consist of all earlier values.
+fn mset_cost(meter: &Meter<'_>) -> Estimate {
+    let copy_ns =
+        |at| if meter.argument(at + 1).len() > 1 { meter.command.encoded_len() as f64 * BYTE } else { 0.0 };
+    Ok(sum(meter.command.key_indices().map(|at| cost(meter, at, at + 1, 1) + copy_ns(at))))
+}
+
+/// Extrapolates once the command is known to be long.
+fn sum(mut costs: impl Iterator<Item = f64>) -> f64 {
+    let (mut total, mut count) = (0.0, 0.0);
+    while total < cost::LONG_NS
+        && let Some(ns) = costs.next()
+    {
+        (total, count) = (total + ns, count + 1.0);
+    }
+    total + total / f64::max(count, 1.0) * costs.size_hint().0 as f64
+}

@@ -1,0 +1,221 @@
+//! Parses paths. Both dialects have the same steps: a JSONPath begins with `$`, and a legacy path leaves that out.
+//!
+//! ```text
+//! .name  ["a","b"]  .*  [*]  [0,-1]  [1:5:2]  ..step  [?(@.price < 10 && @.name =~ "^a")]
+//! ```
+
+use keypact_resp::ErrorReply;
+use regex_lite::{Regex, RegexBuilder};
+
+use super::node::{Json, Node};
+use super::parse;
+use crate::commands::parse::{error, require};
+use crate::scanner::{Comparison, Scanner, unescape};
+
+pub(super) const BYTES_MAX: usize = 64 << 10;
+const REGEX_BYTES_MAX: usize = 64 << 10;
+
+pub(crate) struct Path {
+    pub(super) steps: Vec<Step>,
+    /// A command replies to a legacy path with one value instead of an array, and fails if there is none.
+    pub(super) is_legacy: bool,
+    pub(super) text_bytes: usize,
+}
+
+pub(super) enum Step {
+    Names(Vec<Vec<u8>>),
+    Indices(Vec<i64>),
+    Slice {
+        start: i64,
+        end: i64,
+        stride: usize,
+    },
+    Children,
+    /// The node itself, and all containers below it.
+    Descendants,
+    Filter(Box<Filter>),
+}
+
+pub(super) enum Filter {
+    Any(Vec<Filter>),
+    All(Vec<Filter>),
+    Not(Box<Filter>),
+    Exists(Operand),
+    Compare(Operand, Comparison, Operand),
+    Matches(Operand, Regex),
+    /// The document supplies the regular expression.
+    MatchesValue(Operand, Operand),
+}
+
+pub(super) enum Operand {
+    Literal(Vec<u8>),
+    Current(Vec<Step>),
+    Root(Vec<Step>),
+}
+
+impl Path {
+    pub(crate) fn parse(text: &[u8]) -> Result<Path, ErrorReply> {
+        let is_legacy = !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..]);
+        let mut path = Path { steps: Vec::new(), is_legacy, text_bytes: text.len() };
+        if matches!(text, b"$" | b".") {
+            return Ok(path);
+        }
+        require(text.len() <= BYTES_MAX, "a path can have 64 KiB")?;
+        let input = Scanner::new(text);
+        let mut parser =
+            Parser { input, text: str::from_utf8(text).map_err(|_| error("a path must be UTF-8"))? };
+        if !is_legacy {
+            parser.input.require("$")?;
+        } else if !text.starts_with(b".") {
+            path.steps.push(parser.step_after_dot()?);
+        }
+        path.steps.append(&mut parser.steps()?);
+        parser.input.finish().map(|()| path)
+    }
+
+    /// Whether each step selects at most one child.
+    pub(super) fn is_static(&self) -> bool {
+        self.steps.iter().all(|step| match step {
+            Step::Names(names) => names.len() == 1,
+            Step::Indices(indices) => indices.len() == 1,
+            _ => false,
+        })
+    }
+}
+
+pub(super) fn compile(pattern: Node<'_>) -> Option<Regex> {
+    let Json::String(pattern) = pattern.value() else { return None };
+    let pattern = str::from_utf8(pattern).ok().filter(|text| text.len() <= BYTES_MAX)?;
+    RegexBuilder::new(pattern).size_limit(REGEX_BYTES_MAX).build().ok()
+}
+
+struct Parser<'a> {
+    input: Scanner<'a>,
+    text: &'a str,
+}
+
+impl Parser<'_> {
+    fn steps(&mut self) -> Result<Vec<Step>, ErrorReply> {
+        let mut steps = Vec::new();
+        loop {
+            if self.input.take("..") {
+                steps.push(Step::Descendants);
+            } else if !self.input.take(".") && self.input.peek() != Some(b'[') {
+                return Ok(steps);
+            }
+            steps.push(self.step_after_dot()?);
+        }
+    }
+
+    fn step_after_dot(&mut self) -> Result<Step, ErrorReply> {
+        if self.input.take("*") {
+            return Ok(Step::Children);
+        } else if self.input.take("[") {
+            let step = self.bracketed()?;
+            return self.input.require("]").map(|()| step);
+        }
+        match self.input.take_while(|byte| {
+            byte.is_ascii_alphanumeric() || !byte.is_ascii() || b"_-+#$%^/:`".contains(&byte)
+        }) {
+            [] => Err(self.input.fail("expected a name")),
+            name => Ok(Step::Names(vec![name.to_vec()])),
+        }
+    }
+
+    fn list<T>(
+        &mut self,
+        separator: &str,
+        item: impl Fn(&mut Self) -> Result<T, ErrorReply>,
+    ) -> Result<Vec<T>, ErrorReply> {
+        let mut items = vec![item(self)?];
+        while self.input.take(separator) {
+            items.push(item(self)?);
+        }
+        Ok(items)
+    }
+
+    fn bracketed(&mut self) -> Result<Step, ErrorReply> {
+        if self.input.take("*") {
+            return Ok(Step::Children);
+        } else if self.input.take("?") {
+            return Ok(Step::Filter(Box::new(self.filter()?)));
+        } else if matches!(self.input.peek(), Some(b'"' | b'\'')) {
+            let name = |this: &mut Self| {
+                this.input
+                    .take_quoted()
+                    .map(unescape)
+                    .ok_or_else(|| this.input.fail("expected a quoted name"))
+            };
+            return self.list(",", name).map(Step::Names);
+        }
+        let (before, start) = (self.input, self.integer().unwrap_or(0));
+        if !self.input.take(":") {
+            self.input = before;
+            return self
+                .list(",", |this| this.integer().ok_or_else(|| this.input.fail("expected an index")))
+                .map(Step::Indices);
+        }
+        let end = self.integer().unwrap_or(i64::MAX);
+        match self.input.take(":").then(|| self.integer()).flatten().unwrap_or(1) {
+            ..=0 => Err(self.input.fail("the step of a slice must be positive")),
+            stride => Ok(Step::Slice { start, end, stride: stride as usize }),
+        }
+    }
+
+    fn integer(&mut self) -> Option<i64> {
+        let mut input = self.input;
+        let sign = if input.take("-") { -1 } else { 1 };
+        let digits =
+            input.take_while(|byte| byte.is_ascii_digit()).iter().map(|digit| i64::from(digit - b'0'));
+        let size = digits.reduce(|size, digit| size.saturating_mul(10).saturating_add(digit))?;
+        self.input = input;
+        Some(sign * size)
+    }
+
+    fn filter(&mut self) -> Result<Filter, ErrorReply> {
+        self.list("||", |this| this.list("&&", Parser::condition).map(Filter::All)).map(Filter::Any)
+    }
+
+    fn condition(&mut self) -> Result<Filter, ErrorReply> {
+        self.input.enter()?;
+        let filter = if self.input.take("!") {
+            Filter::Not(Box::new(self.condition()?))
+        } else if self.input.take("(") {
+            self.filter().and_then(|inner| self.input.require(")").map(|()| inner))?
+        } else {
+            self.comparison()?
+        };
+        self.input.leave();
+        Ok(filter)
+    }
+
+    fn comparison(&mut self) -> Result<Filter, ErrorReply> {
+        let left = self.operand()?;
+        if let Some(comparison) = self.input.take_any(Comparison::TOKENS) {
+            return Ok(Filter::Compare(left, comparison, self.operand()?));
+        } else if !self.input.take("=~") {
+            return Ok(Filter::Exists(left));
+        }
+        match self.operand()? {
+            Operand::Literal(pattern) => match compile(Node::root(&pattern)) {
+                Some(regex) => Ok(Filter::Matches(left, regex)),
+                None => Err(self.input.fail("the regular expression is invalid, too large or not supported")),
+            },
+            pattern => Ok(Filter::MatchesValue(left, pattern)),
+        }
+    }
+
+    fn operand(&mut self) -> Result<Operand, ErrorReply> {
+        if self.input.take("@") {
+            return self.steps().map(Operand::Current);
+        } else if self.input.take("$") {
+            return self.steps().map(Operand::Root);
+        } else if let Some(text) = self.input.take_quoted() {
+            return Ok(Operand::Literal(Json::String(&unescape(text)).encode()));
+        }
+        let literal = self.text.get(self.input.offset()..).and_then(parse::prefix);
+        let (value, length) = literal.ok_or_else(|| self.input.fail("expected a path or a value"))?;
+        self.input.rest = &self.input.rest[length..];
+        Ok(Operand::Literal(value))
+    }
+}

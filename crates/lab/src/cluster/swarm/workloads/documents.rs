@@ -1,0 +1,249 @@
+//! Writes hashes and JSON documents, and compares each query with a scan of their keys that follows it on the same connection.
+//!
+//! | property | must hold |
+//! |---|---|
+//! | `query-equals-scan` | a query returns a key, with its number, exactly if the scan finds that it matches |
+//! | `liveness` | finally a query is answered, unless the cluster may still have an earlier version |
+//!
+//! A key whose write had no certain outcome is not used again. One that may expire is also read before the query, which may agree with
+//! either reading.
+
+use std::collections::BTreeMap;
+
+use keypact_resp::Value;
+use keypact_simulator::{Random, Violation};
+
+use crate::clients::{self, Answer, Workload, require};
+use crate::cluster::history::items;
+use crate::cluster::swarm::features::Feature;
+use crate::cluster::swarm::stage::{Class, Shared, Site, Stage, think_ns};
+use crate::cluster::transactions::workload::multi;
+
+type Client<'a> = clients::Client<'a, (Site, Step)>;
+
+const KEYS: usize = 8;
+const TAGS: [&str; 3] = ["red", "green", "blue"];
+
+#[derive(Clone, Debug)]
+pub(in crate::cluster::swarm) enum Step {
+    Define,
+    Write(Vec<(String, Key)>),
+    /// Looks for the documents with this tag, and at least this number.
+    Query(&'static str, u64),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::cluster::swarm) struct Key {
+    exists: bool,
+    may_expire: bool,
+}
+
+pub(in crate::cluster::swarm) struct Documents {
+    stage: Shared,
+    is_json: bool,
+    /// The keys that have no write in flight.
+    keys: BTreeMap<Site, BTreeMap<String, Key>>,
+    last_number: u64,
+    /// The site that was just written or indexed, and so is queried next.
+    changed: Option<Site>,
+    unindexed: Option<Site>,
+    is_finished: bool,
+}
+
+/// The strings of a reply, in order.
+fn strings(reply: &Value) -> Vec<String> {
+    match reply {
+        Value::Map(pairs) => {
+            pairs.iter().flat_map(|(name, value)| [strings(name), strings(value)].concat()).collect()
+        }
+        Value::Array(items) => items.iter().flat_map(strings).collect(),
+        _ => Vec::from_iter(reply.as_bytes().map(|text| String::from_utf8_lossy(text).into_owned())),
+    }
+}
+
+/// The number in a scanned document, if that matches the query.
+fn matching(scanned: &Value, tag: &str, least: u64) -> Option<u64> {
+    let text = strings(scanned).join(" ");
+    let number =
+        text.split(|letter: char| !letter.is_ascii_digit()).find_map(|digits| digits.parse().ok())?;
+    (text.contains(tag) && number >= least).then_some(number)
+}
+
+impl Documents {
+    pub(in crate::cluster::swarm) fn new(stage: Shared, random: &mut Random) -> Documents {
+        let (keys, last_number, changed, unindexed, is_finished) = Default::default();
+        Documents {
+            stage,
+            is_json: random.chance(600_000),
+            keys,
+            last_number,
+            changed,
+            unindexed,
+            is_finished,
+        }
+    }
+
+    /// The field `a` has a number, and `b` has tags.
+    fn create(&self, stage: &Stage, site: Site) -> String {
+        let [kind, a, b] = if self.is_json { ["JSON", "$.a", "$.b"] } else { ["HASH", "e0", "e1"] };
+        let prefix = &stage.keyspace(site).prefix;
+        format!(
+            "FT.CREATE {prefix} ON {kind} PREFIX 1 {prefix}: SCHEMA {a} AS a NUMERIC {b} AS b TAG {b} AS words TEXT"
+        )
+    }
+
+    fn draw_write(&self, name: &str, key: &mut Key, random: &mut Random) -> String {
+        let (number, tags) = (random.below(100), [(); 3].map(|()| random.pick(&TAGS)));
+        let choice = if key.exists && !key.may_expire { random.below(9) } else { 0 };
+        (key.exists, key.may_expire) =
+            (choice != 1, key.may_expire || choice == 2 || (choice == 3 && !self.is_json));
+        match (choice, self.is_json) {
+            (0, true) => {
+                format!(r#"JSON.SET {name} $ {{"a":{number},"b":["{}","other"]}}"#, tags.join(r#"",""#))
+            }
+            (1, _) => format!("DEL {name}"),
+            (2, _) => format!("PEXPIRE {name} {}", number + 1),
+            (3, false) => format!("HPEXPIRE {name} {} FIELDS 1 e1", number + 1),
+            (4, false) => format!("HINCRBY {name} e0 1"),
+            (_, false) => format!("HSET {name} e0 {number} e1 {}", tags.join(",")),
+            (3, true) => format!(r#"JSON.MERGE {name} $ {{"a":{number},"c":null}}"#),
+            (4, true) => format!("JSON.NUMINCRBY {name} $.a 1"),
+            (5, true) => format!(r#"JSON.ARRINSERT {name} $.b 0 "{}" "{}""#, tags[0], tags[1]),
+            (6, true) => format!("JSON.ARRTRIM {name} $.b 1 -1"),
+            (_, true) => format!("JSON.DEL {name} $.b[0:2]"),
+        }
+    }
+
+    /// Several keys make a transaction, which mostly spans partitions.
+    fn write(&mut self, stage: &Stage, site: Site, random: &mut Random) -> (Step, Vec<String>) {
+        let (mut written, mut commands) = (Vec::new(), Vec::new());
+        for _ in 0..random.pick(&[1, 2, 4]) {
+            self.last_number += 1;
+            let keys = self.keys.entry(site).or_default();
+            let known = keys.keys().nth(random.below((KEYS - written.len()) as u64) as usize).cloned();
+            let name = known.unwrap_or_else(|| {
+                stage.stem(site, random.below(4), &format!("document{}", self.last_number))
+            });
+            let mut key = keys.remove(&name).unwrap_or_default();
+            commands.push(self.draw_write(&name, &mut key, random));
+            written.push((name, key));
+        }
+        (Step::Write(written), if commands.len() > 1 { multi(commands) } else { commands })
+    }
+
+    fn query(&mut self, stage: &Stage, site: Site, random: &mut Random) -> (Step, Vec<String>) {
+        let (tag, least, index) = (random.pick(&TAGS), random.below(40), &stage.keyspace(site).prefix);
+        let query = match random.below(3) {
+            0 => format!("FT.SEARCH {index} @b:{{{tag}}}@a>={least} SORTBY a RETURN 1 a LIMIT 0 10000"),
+            1 => format!("FT.SEARCH {index} @words:{tag}@a>={least} RETURN 1 a LIMIT 0 10000"),
+            _ => format!("FT.AGGREGATE {index} @b:{{{tag}}} LOAD 2 @__key @a FILTER @a>={least}"),
+        };
+        let keys = self.keys.entry(site).or_default();
+        let read = |(name, _): (&String, &Key)| {
+            if self.is_json { format!("JSON.GET {name}") } else { format!("HMGET {name} e0 e1") }
+        };
+        let before = keys.iter().filter(|(_, key)| key.may_expire).map(read);
+        (Step::Query(tag, least), before.chain([query]).chain(keys.iter().map(read)).collect())
+    }
+
+    /// Returns the number of keys that were rightly found.
+    fn check(&self, site: Site, replies: &[Value], tag: &str, least: u64) -> Result<u64, Violation> {
+        let (keys, mut count) = (&self.keys[&site], 0);
+        let (earlier, after) = replies.split_at(replies.len() - keys.len());
+        let mut earlier = earlier.iter().rev();
+        let result = strings(earlier.next().expect("the call has a query"));
+        for ((name, key), after) in keys.iter().zip(after).rev() {
+            let found: Vec<Option<u64>> =
+                result.windows(3).filter(|row| row[0] == *name).map(|row| row[2].parse().ok()).collect();
+            let readings = [key.may_expire.then(|| earlier.next()).flatten().unwrap_or(after), after];
+            let agrees = readings
+                .iter()
+                .any(|reading| found == Vec::from_iter(matching(reading, tag, least).map(Some)));
+            require(agrees, "query-equals-scan", || {
+                format!(
+                    "{name} was read as {readings:?}, but a query for {tag} from {least} on gave {result:?}"
+                )
+            })?;
+            count += found.len() as u64;
+        }
+        Ok(count)
+    }
+}
+
+impl Workload for Documents {
+    type Purpose = (Site, Step);
+
+    fn clients(&self) -> usize {
+        1
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        let (shared, unindexed, changed) = (self.stage.clone(), self.unindexed.take(), self.changed.take());
+        let stage = shared.borrow();
+        let site =
+            unindexed.or(changed).unwrap_or_else(|| stage.pick_site(&[Class::Linearizable], client.random));
+        let (step, commands) = match client.random.below(12) {
+            _ if unindexed.is_some() => (Step::Define, vec![self.create(&stage, site)]),
+            choice if choice > 8 || changed.is_some() || client.is_healed() => {
+                self.query(&stage, site, client.random)
+            }
+            0 => (Step::Define, vec![format!("FT.DROPINDEX {}", stage.keyspace(site).prefix)]),
+            _ => self.write(&stage, site, client.random),
+        };
+        client.connect_anywhere(400_000);
+        stage.call(client, stage.keyspace(site).database, (site, step), &commands, 0);
+    }
+
+    fn answered(
+        &mut self,
+        client: &mut Client<'_>,
+        (site, step): (Site, Step),
+        mut answer: Answer,
+    ) -> Result<(), Violation> {
+        let stage = &mut *self.stage.borrow_mut();
+        let has_error = |code: &str| {
+            answer.replies.iter().any(|reply| matches!(reply, Value::Error(error) if error.code == code))
+        };
+        if stage.has(Feature::Upgrade) && has_error("UNSUPPORTED") {
+            self.is_finished = client.is_healed();
+            return Ok(());
+        }
+        // The index is unknown or exists already, or a reset has deleted the document of an edit.
+        self.unindexed = has_error("Unknown").then_some(site);
+        if has_error("Unknown")
+            || has_error("Index")
+            || (has_error("ERR") && matches!(step, Step::Write(_)) && !stage.is_intact(site))
+        {
+            return Ok(());
+        }
+        let has_succeeded = stage.screen(&[site], &mut answer)?;
+        self.is_finished = client.is_healed() && has_succeeded && matches!(step, Step::Query(..));
+        self.changed = (has_succeeded && !matches!(step, Step::Query(..))).then_some(site);
+        match step {
+            _ if !has_succeeded || !stage.is_intact(site) => {}
+            Step::Define => {}
+            Step::Write(keys) => {
+                let has_failed = items(answer.last())
+                    .unwrap_or_default()
+                    .iter()
+                    .any(|reply| matches!(reply, Value::Error(_)));
+                require(!has_failed, "query-equals-scan", || {
+                    format!("an edit of {keys:?} gave {:?}", answer.last())
+                })?;
+                self.keys.entry(site).or_default().extend(keys);
+            }
+            Step::Query(tag, least) => {
+                stage.counters.add("document-found", self.check(site, &answer.replies, tag, least)?)
+            }
+        }
+        Ok(())
+    }
+
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        self.changed.map_or_else(|| think_ns(client, 60), |_| Some(1)).filter(|_| !self.is_finished)
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        (!self.is_finished).then(|| "a query".to_owned())
+    }
+}

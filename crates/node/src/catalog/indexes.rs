@@ -1,0 +1,103 @@
+//! The decoded rows of [`Table::Indexes`]. A row's key is the number of a database, followed by the name of an index or an alias.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use keypact_data::internal::search::{Definition, Row};
+use keypact_protocol::GroupId;
+use keypact_resp::ErrorReply;
+
+use super::{Catalog, Replication, Table};
+
+pub(crate) fn index_key(database: u8, name: &[u8]) -> Bytes {
+    [&[database], name].concat().into()
+}
+
+/// A cache, which must [follow](Indexes::follow) the catalog before each use.
+#[derive(Default)]
+pub(crate) struct Indexes {
+    revision: u64,
+    rows: BTreeMap<Bytes, (Bytes, Row)>,
+}
+
+impl Indexes {
+    pub(crate) fn follow(&mut self, catalog: &Catalog) -> &Indexes {
+        let revision = catalog.table_revision(Table::Indexes);
+        if core::mem::replace(&mut self.revision, revision) != revision {
+            let mut known = core::mem::take(&mut self.rows);
+            for (key, stored) in catalog.records(Table::Indexes) {
+                let row = known
+                    .remove(key)
+                    .filter(|(old, _)| old == stored)
+                    .or_else(|| Some((stored.clone(), Row::decode(stored)?)));
+                self.rows.extend(row.map(|row| (Bytes::copy_from_slice(key), row)));
+            }
+        }
+        self
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub(crate) fn row(&self, database: u8, name: &[u8]) -> Option<&Row> {
+        self.rows.get(&index_key(database, name)).map(|(_, row)| row)
+    }
+
+    /// The index with this name or alias.
+    pub(crate) fn find(&self, database: u8, name: &[u8]) -> Option<&Arc<Definition>> {
+        let row = match self.row(database, name)? {
+            Row::Alias(target) => self.row(database, target)?,
+            row => row,
+        };
+        if let Row::Index(definition) = row { Some(definition) } else { None }
+    }
+
+    /// The names and rows of a database.
+    pub(crate) fn rows(&self, database: u8) -> impl Iterator<Item = (&[u8], &Row)> {
+        self.rows.iter().filter_map(move |(key, (_, row))| Some((key.strip_prefix(&[database])?, row)))
+    }
+
+    pub(crate) fn definitions(&self, database: u8) -> impl Iterator<Item = &Arc<Definition>> {
+        self.rows(database)
+            .filter_map(|(_, row)| if let Row::Index(definition) = row { Some(definition) } else { None })
+    }
+}
+
+impl Catalog {
+    /// Whether this database has an index. `None` stands for any database.
+    pub(crate) fn has_indexes(&self, database: Option<u8>) -> bool {
+        self.records(Table::Indexes)
+            .any(|(key, _)| database.is_none_or(|database| key.starts_with(&[database])))
+    }
+
+    /// The groups that can hold keys of an index. It fails if one of them can hold hashes that no replica indexes.
+    pub(crate) fn groups_of_index(
+        &self,
+        database: u8,
+        definition: &Definition,
+    ) -> Result<Vec<GroupId>, ErrorReply> {
+        let mut groups: Vec<_> = definition
+            .prefixes()
+            .iter()
+            .flat_map(|prefix| self.routes().groups_under(database, prefix))
+            .collect();
+        groups.sort_unstable();
+        groups.dedup();
+        let gossip = groups
+            .iter()
+            .filter_map(|id| self.group(*id))
+            .find(|group| group.policy.replication == Replication::Gossip);
+        match gossip.filter(|_| definition.is_on_hashes()).and_then(|group| self.keyspace(group.keyspace)) {
+            Some(keyspace) => Err(ErrorReply::new(
+                "UNSUPPORTED",
+                format!(
+                    "the index covers keyspace '{}', which uses gossip and cannot be searched; choose a PREFIX outside it",
+                    keyspace.name
+                ),
+            )),
+            None => Ok(groups),
+        }
+    }
+}

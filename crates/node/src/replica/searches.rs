@@ -1,0 +1,335 @@
+//! Keeps a replica's search indexes up to date, and answers the parts of queries from them. No job here borrows the partition.
+//!
+//! Each index has a queue. A query adds an update with all keys that have changed, and then itself, so it sees exactly the state at which
+//! it was confirmed. Updates run one at a time. A query that is not short runs in a job, on a clone of the index.
+//!
+//! A query waits for an index that is being built. It is then routed again, because the partition may have given keys away meanwhile.
+//!
+//! Invariant: the log takes no entries while many keys wait for an index. So a follower, or the target of a relocation, is never far behind.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use keypact_data::Partition;
+use keypact_data::internal::search::{Definition, Index, Question, Update, index_of_part};
+use keypact_protocol::Bug;
+use keypact_resp::Value;
+
+use super::Core;
+use super::loan::overdue_ns;
+use super::requests::{Ending, Read, Requests, Ticket};
+use crate::api::job::JobId;
+use crate::env::{Env, Shared};
+use crate::jobs::{Lane, Output, Owner};
+use crate::timers::{ReplicaTimer, TimerKey};
+use crate::units::MS;
+
+/// The estimated time of one update in the background.
+const UPDATE_NS: u64 = 20 * MS;
+/// A few changed keys wait this long for others, with which they then share a job.
+const GATHER_NS: u64 = 10 * MS;
+const RETRY_NS: u64 = 100 * MS;
+/// A query's job becomes overdue as if it had this estimate.
+const QUERY_NS: u64 = 15_000 * MS;
+
+/// The keys that the main thread may collect in one step. Writes are paced at twice as many, and a query waits at four times as many.
+fn step_keys(shared: &Shared) -> usize {
+    const KEY_NS: u64 = 250;
+    (shared.options.inline_budget_ns / KEY_NS).clamp(4, 4_096) as usize
+}
+
+/// A build may exceed `maxmemory` by an eighth, so that a node which was full before a restart gets its indexes back.
+fn lacks_memory(shared: &Shared) -> bool {
+    let limit = shared.options.maxmemory_bytes;
+    limit > 0 && shared.counted_memory() > limit.saturating_add(limit / 8)
+}
+
+/// Figures on search indexes.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct SearchFigures {
+    /// The number of indexes that the cluster has.
+    pub defined: usize,
+    /// The memory that the local ones take.
+    pub bytes: u64,
+    /// How many are being built. Each replica counts by itself.
+    pub building: u64,
+}
+
+enum Task {
+    Update(Update),
+    Question(Ticket, Question),
+}
+
+struct Indexer {
+    definition: Arc<Definition>,
+    /// The index, or the job that has it.
+    index: Result<Index, JobId>,
+    queue: VecDeque<Task>,
+    /// The queries that wait for the build, or for a long backlog.
+    waiting: Vec<Read>,
+    /// When the changed keys are taken, however few they are.
+    due_ns: Option<u64>,
+    is_building: bool,
+    bytes: u64,
+}
+
+/// The jobs in progress, each with its query, and the time at which it becomes overdue.
+type Running = BTreeMap<JobId, (Option<Ticket>, u64)>;
+
+#[derive(Default)]
+pub(crate) struct Searches {
+    /// By the ids of their definitions.
+    indexers: BTreeMap<u64, Indexer>,
+    running: Running,
+}
+
+impl Searches {
+    #[inline]
+    pub(super) fn has_indexes(&self) -> bool {
+        !self.indexers.is_empty()
+    }
+
+    pub(crate) fn add_figures(&self, figures: &mut SearchFigures) {
+        for indexer in self.indexers.values() {
+            figures.bytes += indexer.bytes;
+            figures.building += u64::from(indexer.is_building);
+        }
+    }
+
+    pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        self.indexers
+            .values()
+            .flat_map(Indexer::tickets)
+            .chain(self.running.values().filter_map(|(ticket, _)| *ticket))
+    }
+
+    /// Whether queries wait for jobs that can be expected to end.
+    pub(super) fn is_working(&self, now_ns: u64) -> bool {
+        self.running.values().any(|(_, at_ns)| now_ns < *at_ns) && self.tickets().next().is_some()
+    }
+
+    pub(super) fn has_job(&self, job: JobId) -> bool {
+        self.running.contains_key(&job)
+    }
+
+    /// Creates and drops indexes until they match the catalog's for the replica's keyspace.
+    pub(super) fn follow_catalog(&mut self, core: &mut Core, requests: &mut Requests, env: &mut Env<'_>) {
+        let Shared { catalog, indexes, .. } = &mut *env.shared;
+        let keyspace = catalog.group(core.group).and_then(|group| catalog.keyspace(group.keyspace));
+        let Some(keyspace) = keyspace.filter(|keyspace| !keyspace.is_system() && core.partition.exists())
+        else {
+            return;
+        };
+        let own = keyspace.prefix().unwrap_or_default().into_bytes();
+        let overlaps = |definition: &&Arc<Definition>| {
+            definition.prefixes().iter().any(|it| it.starts_with(&own) || own.starts_with(it))
+        };
+        let mut dropped = core::mem::take(&mut self.indexers);
+        for definition in indexes.follow(catalog).definitions(catalog.database_of(keyspace)).filter(overlaps)
+        {
+            self.indexers.entry(definition.id()).or_insert_with(|| {
+                dropped.remove(&definition.id()).unwrap_or_else(|| Indexer::new(definition))
+            });
+        }
+        for (id, mut indexer) in dropped {
+            core.partition.adjust(move |partition| partition.forget_index(id));
+            (core.index_bytes, core.awaits_indexes) =
+                (self.indexers.values().map(|it| it.bytes).sum(), false);
+            let queued = indexer.queue.drain(..).filter_map(|task| match task {
+                Task::Question(ticket, question) => Some((ticket, question.into_part())),
+                Task::Update(_) => None,
+            });
+            for (ticket, part) in queued.chain(indexer.waiting.drain(..)) {
+                requests.complete(ticket, Ending::WrongPartition(Box::new(part)), env);
+            }
+            env.shared.jobs.discard(indexer);
+        }
+    }
+
+    /// Takes a confirmed part of a query. The partition must be here.
+    pub(super) fn answer(
+        &mut self,
+        (ticket, part): Read,
+        core: &mut Core,
+        requests: &mut Requests,
+        env: &mut Env<'_>,
+    ) {
+        let ((id, needs_all), wall_ms, step) =
+            (index_of_part(&part), core.context(env.context).wall_ms, step_keys(env.shared));
+        let (Some(indexer), Some(partition)) = (self.indexers.get_mut(&id), core.partition_mut()) else {
+            return requests.complete(ticket, Ending::WrongPartition(Box::new(part)), env);
+        };
+        let (backlog, is_small) =
+            (partition.index_backlog(id), partition.len() <= step && !lacks_memory(env.shared));
+        let awaits_build =
+            needs_all && backlog.scanned.is_some() && !is_small && !Bug::QueryDuringBuild.is_planted();
+        if awaits_build || backlog.noted > 4 * step {
+            return indexer.waiting.push((ticket, part));
+        }
+        if backlog.scanned.is_some() || (backlog.noted > 0 && !Bug::QuerySkipsNotedKeys.is_planted()) {
+            let update =
+                partition.take_index_update(&indexer.definition, if is_small { step } else { 0 }, u64::MAX);
+            indexer.queue.push_back(Task::Update(update));
+        }
+        match partition.question(wall_ms, &part) {
+            Some(question) => indexer.queue.push_back(Task::Question(ticket, question)),
+            None => requests.complete(ticket, Ending::WrongPartition(Box::new(part)), env),
+        }
+        indexer.run_queue(&mut self.running, core, requests, env);
+    }
+
+    /// Starts the work that is due.
+    pub(super) fn flush(
+        &mut self,
+        refuses_writes: bool,
+        core: &mut Core,
+        requests: &mut Requests,
+        env: &mut Env<'_>,
+    ) {
+        let (group, step, mut is_behind) = (core.group, step_keys(env.shared), false);
+        for (id, indexer) in &mut self.indexers {
+            indexer.run_queue(&mut self.running, core, requests, env);
+            let Some(partition) = core.partition_mut() else { continue };
+            let (wake_ns, backlog) = (indexer.take_update(partition, env), partition.index_backlog(*id));
+            wake_ns.inspect(|at_ns| {
+                env.shared.timers.set_no_later(TimerKey::Replica(group, ReplicaTimer::Background), *at_ns)
+            });
+            indexer.is_building = backlog.scanned.is_some();
+            indexer.run_queue(&mut self.running, core, requests, env);
+            is_behind |= backlog.noted + indexer.queued_keys() > 2 * step;
+            if !indexer.is_building && backlog.noted <= 3 * step {
+                indexer
+                    .waiting
+                    .drain(..)
+                    .for_each(|(ticket, part)| requests.complete(ticket, Ending::Retry(Box::new(part)), env));
+            } else if indexer.is_building && refuses_writes && lacks_memory(env.shared) {
+                let error = Value::error(
+                    "OOM",
+                    "the index cannot be built within 'maxmemory'; raise that, or drop the index",
+                );
+                indexer.waiting.drain(..).for_each(|(ticket, _)| {
+                    requests.complete(ticket, Ending::Reply(error.clone(), None), env)
+                });
+            }
+        }
+        // Paced writes would otherwise wait for the router's next sweep.
+        env.shared.routes_changed |= core::mem::replace(&mut core.awaits_indexes, is_behind) && !is_behind;
+        core.index_bytes = self.indexers.values().map(|indexer| indexer.bytes).sum();
+    }
+
+    /// Takes the result of one of its jobs. The flush that follows continues the queue.
+    pub(super) fn on_job_done(
+        &mut self,
+        job: JobId,
+        output: Output,
+        requests: &mut Requests,
+        env: &mut Env<'_>,
+    ) {
+        if let Some((Some(ticket), _)) = self.running.remove(&job) {
+            return reply(ticket, output.take(), requests, env);
+        }
+        match self.indexers.values_mut().find(|indexer| indexer.index.as_ref().err() == Some(&job)) {
+            Some(indexer) => {
+                let index: Index = output.take();
+                (indexer.bytes, indexer.index) = (index.memory_bytes(), Ok(index));
+            }
+            None => env.shared.jobs.discard(output),
+        }
+    }
+}
+
+fn reply(ticket: Ticket, value: Value, requests: &mut Requests, env: &mut Env<'_>) {
+    env.shared.counters.reads_answered += 1;
+    requests.complete(ticket, Ending::Reply(value, None), env);
+}
+
+impl Indexer {
+    fn new(definition: &Arc<Definition>) -> Indexer {
+        let (definition, index) = (Arc::clone(definition), Ok(Index::new(Arc::clone(definition))));
+        Indexer {
+            definition,
+            index,
+            queue: VecDeque::new(),
+            waiting: Vec::new(),
+            due_ns: None,
+            is_building: true,
+            bytes: 0,
+        }
+    }
+
+    fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        let queued = self
+            .queue
+            .iter()
+            .filter_map(|task| if let Task::Question(ticket, _) = task { Some(*ticket) } else { None });
+        queued.chain(self.waiting.iter().map(|(ticket, _)| *ticket))
+    }
+
+    fn queued_keys(&self) -> usize {
+        self.queue.iter().map(|task| if let Task::Update(update) = task { update.len() } else { 0 }).sum()
+    }
+
+    /// Queues an update if the index is idle and one is due. Returns when it must be called again, if no job will cause that.
+    fn take_update(&mut self, partition: &mut Partition, env: &Env<'_>) -> Option<u64> {
+        let (backlog, step, now_ns) =
+            (partition.index_backlog(self.definition.id()), step_keys(env.shared), env.now_ns());
+        let may_scan = backlog.scanned.is_some() && !lacks_memory(env.shared);
+        self.due_ns = (backlog.noted > 0).then(|| self.due_ns.unwrap_or(now_ns + GATHER_NS));
+        if self.index.is_err() {
+            return None;
+        } else if !may_scan && backlog.noted < step / 2 && self.due_ns.is_none_or(|at_ns| now_ns < at_ns) {
+            return self.due_ns.or(backlog.scanned.map(|_| now_ns + RETRY_NS));
+        }
+        self.queue.push_back(Task::Update(partition.take_index_update(
+            &self.definition,
+            if may_scan { step } else { 0 },
+            UPDATE_NS,
+        )));
+        self.due_ns.take_if(|_| partition.index_backlog(self.definition.id()).noted == 0);
+        self.due_ns
+    }
+
+    fn run_queue(&mut self, running: &mut Running, core: &Core, requests: &mut Requests, env: &mut Env<'_>) {
+        let (owner, keyspace) = (Owner::Replica(core.group), core.keyspace());
+        while let Ok(index) = &mut self.index
+            && let Some(task) = self.queue.pop_front()
+        {
+            let jobs = &mut env.shared.jobs;
+            match task {
+                // The steps of a build are always jobs, because the end of a job is what tells waiting queries of progress.
+                Task::Update(update)
+                    if !self.is_building
+                        && !update.reads_disk()
+                        && jobs.is_trivial(index.cost_ns(&update)) =>
+                {
+                    index.apply(update);
+                    self.bytes = index.memory_bytes();
+                }
+                Task::Update(update) => {
+                    let (cost_ns, mut index) = (index.cost_ns(&update).min(QUERY_NS), index.clone());
+                    // The job starts after this batch, and by then it has the only reference.
+                    let job = jobs.submit(owner, Lane::Indexes(keyspace), cost_ns, move || {
+                        index.apply(update);
+                        index
+                    });
+                    self.index = Err(job);
+                    running.insert(job, (None, overdue_ns(cost_ns, env)));
+                }
+                Task::Question(ticket, question) => {
+                    let budget_ns =
+                        if jobs.has_time_left() { env.shared.options.inline_budget_ns / 4 } else { 0 };
+                    let (answer, spent_ns) = question.try_answer(index, budget_ns);
+                    jobs.charge(spent_ns);
+                    if let Some(value) = answer {
+                        reply(ticket, value, requests, env);
+                        continue;
+                    }
+                    let index = index.clone();
+                    let job = jobs.submit(owner, Lane::Queries(keyspace), MS, move || question.answer(index));
+                    running.insert(job, (Some(ticket), overdue_ns(QUERY_NS, env)));
+                }
+            }
+        }
+    }
+}

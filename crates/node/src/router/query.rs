@@ -1,0 +1,91 @@
+//! The fan-out of a query. Every round goes to all partitions that can hold keys of the index, and fails if one of them does.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use keypact_data::Command;
+use keypact_data::internal::search::{Definition, Gather, Next, unknown_index};
+use keypact_protocol::GroupId;
+use keypact_resp::{ErrorReply, Value};
+
+use super::fan_out::Progress;
+use crate::catalog::{Catalog, Table, index_key};
+use crate::env::Shared;
+use crate::replica::keeps_own_state;
+
+/// Whether other nodes may know the index, or a keyspace with its documents, although no partition would tell this node so.
+pub(super) fn needs_current_catalog(
+    command: &Command,
+    database: u8,
+    Shared { catalog, options, .. }: &Shared,
+) -> bool {
+    catalog.record(Table::Indexes, &index_key(database, command.argument(1).unwrap_or_default())).is_none()
+        || catalog.database_groups(database).is_empty()
+        || (catalog.is_creating_keyspace() && !options.location.is_edge())
+}
+
+#[derive(Default)]
+pub(super) struct Query {
+    /// `None` if the index does not exist.
+    gather: Option<Gather>,
+    /// Whether it has begun to delete further keys since this was last reset.
+    pub(super) has_progressed: bool,
+}
+
+impl Query {
+    /// Starts over. A partition refuses a part if its own catalog has another definition, so each attempt takes the latest.
+    pub(super) fn restart(&mut self, definition: Option<&Arc<Definition>>) {
+        self.gather = definition.cloned().map(Gather::new);
+    }
+
+    pub(super) fn cost_ns(&self, command: &Command) -> u64 {
+        self.gather.as_ref().map_or(0, |gather| Gather::cost_ns(command, gather.definition()))
+    }
+
+    pub(super) fn advance(
+        &mut self,
+        command: &Command,
+        mut replies: Vec<Value>,
+        database: u8,
+        catalog: &Catalog,
+    ) -> Result<Progress, ErrorReply> {
+        let gather = self.gather.as_mut().ok_or_else(|| unknown_index(command))?;
+        let groups = catalog.groups_of_index(database, gather.definition())?;
+        // These are the replies to deletions, and those of gossip groups.
+        replies.retain(|reply| !matches!(reply, Value::Integer(_)));
+        loop {
+            let parts: Vec<_> = match gather.advance(command, core::mem::take(&mut replies), groups.len())? {
+                Next::Done(reply) => return Ok(Progress::Done(reply)),
+                Next::Ask(part) => groups
+                    .iter()
+                    .map(|group| Ok((*group, part_for(*group, &part, catalog)?)))
+                    .collect::<Result<_, ErrorReply>>()?,
+                Next::Delete(keys) => {
+                    self.has_progressed = true;
+                    deletions(&keys, database, catalog)?
+                }
+            };
+            if !parts.is_empty() {
+                return Ok(Progress::Send(parts));
+            }
+        }
+    }
+}
+
+/// A gossip group has no documents. It is asked only to show that its keys have not gone to a group that this catalog lacks.
+fn part_for(group: GroupId, part: &Command, catalog: &Catalog) -> Result<Command, ErrorReply> {
+    if catalog.group(group).is_some_and(keeps_own_state) {
+        Command::from_parts(&[b"dbsize"])
+    } else {
+        Ok(part.clone())
+    }
+}
+
+fn deletions(keys: &[Bytes], database: u8, catalog: &Catalog) -> Result<Vec<(GroupId, Command)>, ErrorReply> {
+    let mut shares: BTreeMap<GroupId, Vec<&[u8]>> = BTreeMap::new();
+    for (group, key) in keys.iter().filter_map(|key| Some((catalog.resolve(database, key)?, key))) {
+        shares.entry(group).or_insert_with(|| vec![b"unlink"]).push(key);
+    }
+    shares.into_iter().map(|(group, words)| Ok((group, Command::from_parts(&words)?))).collect()
+}

@@ -1,0 +1,162 @@
+//! Stores the definitions of indexes and their aliases in the catalog. Each replica then builds its own index (`replica/searches.rs`), and
+//! the router asks those (`router/query.rs`).
+//!
+//! Every command goes through the catalog's leader, with the revision of the table that it has seen. So even a refusal or a list is never
+//! based on an outdated copy.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use keypact_data::Command;
+use keypact_data::internal::search::{Definition, Gather, Row, unknown_index};
+use keypact_resp::{ErrorReply, Value};
+
+use crate::catalog::{Catalog, Indexes, RecordChange, Table, Update, index_key};
+use crate::errors::has_code;
+use crate::services::{Notice, Services};
+use crate::session::Caller;
+
+const NAMES_MAX: usize = 4_096;
+const NAME_BYTES_MAX: usize = 1_024;
+/// How often a change is planned again after another one came first.
+const RETRIES_MAX: u32 = 1_000;
+
+struct Request {
+    caller: Caller,
+    database: u8,
+    command: Command,
+    retries: u32,
+}
+
+#[derive(Default)]
+pub(crate) struct Search {
+    /// By tag, each with its reply if it commits.
+    saving: BTreeMap<u64, (Request, Value)>,
+    last_tag: u64,
+}
+
+impl Search {
+    /// Takes an `FT.*` command that is no query, or a flush whose keys are already deleted.
+    pub(crate) fn command(&mut self, cx: &mut Services<'_>, caller: Caller, database: u8, command: Command) {
+        self.start(cx, Request { caller, database, command, retries: 0 });
+    }
+
+    fn start(&mut self, cx: &mut Services<'_>, request: Request) {
+        let (catalog, indexes) = cx.indexes();
+        let changes = vec![RecordChange::Expect {
+            table: Table::Indexes,
+            revision: catalog.table_revision(Table::Indexes),
+        }];
+        let mut plan =
+            Plan { catalog, indexes, database: request.database, command: &request.command, changes };
+        let reply = plan.make().unwrap_or_else(Value::Error);
+        let entry = Update::Records(plan.changes).encode();
+        self.last_tag += 1;
+        self.saving.insert(self.last_tag, (request, reply));
+        cx.change_catalog(self.last_tag, entry);
+    }
+
+    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
+        let Notice::Reply { tag, value: outcome } = notice else { return };
+        let Some((request, reply)) = self.saving.remove(&tag) else { return };
+        let has_deleted_keys = request.command.spec().is_keyspace_wide() || Gather::answers(&request.command);
+        let reply = match &outcome {
+            Value::Error(error) if error.message.starts_with("CONFLICT") && request.retries < RETRIES_MAX => {
+                return self.start(cx, Request { retries: request.retries + 1, ..request });
+            }
+            Value::Error(_) if has_deleted_keys && !has_code(&outcome, "UNCERTAIN") => Value::error(
+                "UNCERTAIN",
+                "the keys were deleted, but the catalog could not drop their indexes; repeat the command to finish",
+            ),
+            Value::Error(_) => outcome,
+            _ => reply,
+        };
+        cx.reply(request.caller.session, request.caller.seq, reply);
+    }
+}
+
+/// The changes for one command. A step fails before it adds any.
+struct Plan<'a> {
+    catalog: &'a Catalog,
+    indexes: &'a Indexes,
+    database: u8,
+    command: &'a Command,
+    changes: Vec<RecordChange>,
+}
+
+impl<'a> Plan<'a> {
+    fn make(&mut self) -> Result<Value, ErrorReply> {
+        let Plan { indexes, database, command, .. } = *self;
+        let [name, second] = [1, 2].map(|at| command.argument(at).unwrap_or_default());
+        match (command.spec().name, indexes.row(database, name)) {
+            ("flushall", _) => self.changes.push(RecordChange::Clear { table: Table::Indexes }),
+            ("flushdb", _) => indexes.rows(database).for_each(|(name, _)| self.delete(name)),
+            ("ft._list", _) => {
+                return Ok(Value::Set(
+                    indexes.definitions(database).map(|it| Value::bulk(it.name().to_vec())).collect(),
+                ));
+            }
+            ("ft.create", Some(_)) => return Err(ErrorReply::fixed("Index", "already exists")),
+            ("ft.create", None) => self.define(Definition::parse(command)?)?,
+            ("ft.alter", _) => self.define(self.existing(name)?.altered(command)?)?,
+            ("ft.dropindex", _)
+                if command.arguments().len() > 2 && !Gather::answers(command) && !second.is_empty() =>
+            {
+                return Err(ErrorReply::err("the only option of FT.DROPINDEX is DD"));
+            }
+            ("ft.dropindex", _) => {
+                let dropped = self.existing(name)?.name();
+                let is_dropped = |(name, row): &(&[u8], &Row)| {
+                    *name == dropped || matches!(row, Row::Alias(target) if target == dropped)
+                };
+                indexes.rows(database).filter(is_dropped).for_each(|(name, _)| self.delete(name));
+            }
+            ("ft.aliasdel", Some(Row::Alias(_))) => self.existing(name).map(|_| self.delete(name))?,
+            ("ft.aliasdel", _) => return Err(ErrorReply::fixed("Alias", "does not exist")),
+            (_, Some(Row::Index(_))) => {
+                return Err(ErrorReply::fixed("Alias", "conflicts with an existing index name"));
+            }
+            ("ft.aliasadd", Some(_)) => return Err(ErrorReply::fixed("Alias", "already exists")),
+            (_, old) => {
+                old.map(|_| self.existing(name)).transpose()?;
+                self.put(name, &Row::Alias(Bytes::copy_from_slice(self.existing(second)?.name())))?;
+            }
+        }
+        Ok(Value::ok())
+    }
+
+    /// An index that the user may change.
+    fn existing(&self, name: &[u8]) -> Result<&'a Definition, ErrorReply> {
+        let definition = self.indexes.find(self.database, name).ok_or_else(|| unknown_index(self.command))?;
+        definition.check_access(self.command, false).map(|()| &**definition)
+    }
+
+    fn define(&mut self, definition: Definition) -> Result<(), ErrorReply> {
+        definition.check_access(self.command, false)?;
+        self.catalog.groups_of_index(self.database, &definition)?;
+        let definition = Arc::new(definition);
+        self.put(definition.name(), &Row::Index(Arc::clone(&definition)))
+    }
+
+    fn put(&mut self, name: &[u8], row: &Row) -> Result<(), ErrorReply> {
+        if name.len() > NAME_BYTES_MAX {
+            return Err(ErrorReply::err(format!(
+                "the name of an index or an alias can have {NAME_BYTES_MAX} bytes"
+            )));
+        } else if self.indexes.len() >= NAMES_MAX && self.indexes.row(self.database, name).is_none() {
+            return Err(ErrorReply::err(format!("a cluster can have {NAMES_MAX} indexes and aliases")));
+        }
+        self.changes.push(RecordChange::Put {
+            table: Table::Indexes,
+            key: index_key(self.database, name),
+            value: row.encode(),
+        });
+        Ok(())
+    }
+
+    fn delete(&mut self, name: &[u8]) {
+        self.changes
+            .push(RecordChange::Delete { table: Table::Indexes, key: index_key(self.database, name) });
+    }
+}
