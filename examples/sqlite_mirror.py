@@ -5,7 +5,7 @@ python examples/sqlite_mirror.py shop.db shop [PORT or URL ...]
 sqlite3 shop.db 'SELECT key, value FROM keys JOIN strings ON id = key_id'
 
 Each batch commits together with its cursor. A query therefore never sees half of a transaction, and after a crash the
-mirror resumes without missing or repeating a change. Bloom filters are left out.
+mirror resumes without missing or repeating a change. Bloom filters and JSON documents are left out.
 """
 
 import argparse
@@ -235,7 +235,7 @@ def apply(database: sqlite3.Connection, changes: list[Change]) -> None:
         if change.operation == "flush":
             database.execute("DELETE FROM keys WHERE keyspace = ?", (change.keyspace,))
             continue
-        if change.operation.startswith("bf."):  # A Bloom filter has no elements that a table could list.
+        if change.operation.startswith(("bf.", "json.")):
             continue
         kind, handler = OPERATIONS[change.operation.split()[0]]
         if key := find_key(database, change, kind):

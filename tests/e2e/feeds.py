@@ -56,6 +56,8 @@ OPERATIONS = {
 }
 # Of the servers at hand, only Keypact can repeat these.
 FILTER_OPERATIONS = {"bf.reserve": " w n (EXPANSION n|NONSCALING)", "bf.madd": "( w)+", "bf.loadchunk": " n w"}
+JSON_OPERATIONS = {"json.set": " w w", "json.del": " w", "json.strappend": " w w", "json.arrappend": " w( w)+"}
+JSON_OPERATIONS |= {"json.arrinsert": " w n( w)+", "json.arrtrim": " w n n"}
 SYMBOLS = str.maketrans({"w": r"\S+", "n": r"-?\d+", "t": r"\d{13,}", "i": r"\d+-\d+"})
 WORD = re.compile(rb"[\w-]{1,41}")
 
@@ -75,7 +77,7 @@ def parse(row):
     key, operation, values, at, transaction, name, database, cause = row[:8]
     change = Change(key, text(operation), values, at, transaction, text(name), database, text(cause))
     shape = b"".join(b" " + (value if WORD.fullmatch(value) else b"?") for value in values).decode()
-    assert re.fullmatch((OPERATIONS | FILTER_OPERATIONS)[change.operation].translate(SYMBOLS), shape), change
+    assert re.fullmatch((OPERATIONS | FILTER_OPERATIONS | JSON_OPERATIONS)[change.operation].translate(SYMBOLS), shape), change
     assert (key is None) == (change.operation == "flush"), change
     assert change.cause in ("write", "expired", "evicted", "scan"), change
     return change
@@ -200,6 +202,7 @@ READS = {
     "set": ("SMEMBERS", set),
     "zset": ("ZRANGE 0 -1 WITHSCORES", lambda reply: list(zip(reply[::2], map(float, reply[1::2]), strict=True))),
     "stream": ("XINFO_STREAM FULL COUNT 0", stream_state),
+    "ReJSON-RL": ("JSON.GET", bytes),
     "MBbloom--": ("DUMP", bytes),
 }
 

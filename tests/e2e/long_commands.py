@@ -86,6 +86,7 @@ VALUES = {
     "phrase": lambda key, n: [["SET", key, "ab" * math.isqrt(n)]],
     "counter": lambda key, n: chunked(["PFADD", key], n, lambda i: [f"m{i}"]),
     "filter": bloom_filter,
+    "document": lambda key, n: [["JSON.SET", key, "$", f"[{'1,' * n}2]"]],
     "keys": lambda _, n: chunked(["MSET"], n, lambda i: [f"key:{i}", i]),
 }
 
@@ -134,6 +135,24 @@ class Case:
 
     def words(self, connection):
         return flatten(self.more(connection) if word == "..." else [word] for word in self.line.split())
+
+
+def json_cases(n, _):
+    for_each = ["TYPE", "RESP", "STRLEN", "ARRLEN", "OBJLEN", "OBJKEYS", "TOGGLE", "DEBUG MEMORY"]
+    return [
+        *(Case(f"JSON.{name} document $[*]", n + 1) for name in for_each),
+        *(Case(f"JSON.{name} document $[*] 3", "OK") for name in ["SET", "MSET", "MERGE"]),
+        *(Case(f"JSON.{name} document $[1:]", n) for name in ["DEL", "FORGET", "CLEAR"]),
+        *(Case(f"JSON.{name} document $[*] 2", 2 * n + 3) for name in ["NUMINCRBY", "NUMMULTBY", "NUMPOWBY"]),
+        Case("JSON.GET document", 2 * n + 3),
+        Case("JSON.MGET document new $", 2),
+        Case('JSON.STRAPPEND document $[*] "x"', n + 1),
+        Case("JSON.ARRAPPEND document . 3", n + 2),
+        Case("JSON.ARRINSERT document . -1 3", n + 2),
+        Case("JSON.ARRINDEX document . 2", n),
+        Case("JSON.ARRPOP document $", 1),
+        Case("JSON.ARRTRIM document . 1 -1", n),
+    ]
 
 
 def set_cases(n, many):
@@ -382,4 +401,4 @@ def key_cases(n, many):
 def cases(n, arguments_max=ARGUMENTS_MAX):
     """All cases for values of n elements, where n is even. Those that share a value are adjacent."""
     groups = [set_cases, hash_cases, sorted_set_cases, list_cases, stream_cases, geo_cases, string_cases]
-    return flatten(group(n, min(n, arguments_max)) for group in [*groups, filter_cases, key_cases])
+    return flatten(group(n, min(n, arguments_max)) for group in [*groups, filter_cases, json_cases, key_cases])

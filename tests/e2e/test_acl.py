@@ -83,7 +83,7 @@ def test_replies_match_redis(node, reference):
         assert [entry for entry in logs[0] if entry[7] not in (b"BY", b"GET")] == logs[1]
         assert re.fullmatch(b"[0-9a-f]{64}", ours("ACL", "GENPASS")) and len(ours("ACL", "GENPASS", 5)) == 2
         # Redis lists the categories of its modules last, and the reference has none.
-        assert ours("ACL", "CAT") == [*reference("ACL", "CAT"), b"bloom"]
+        assert ours("ACL", "CAT") == [*reference("ACL", "CAT"), b"bloom", b"json", b"search"]
         always_refused = {b"move"}
         common = set(ours("COMMAND", "LIST")) & set(reference("COMMAND", "LIST")) - always_refused
         differences = {

@@ -32,6 +32,11 @@ def test_outbox_across_keyspaces(shared_cluster):
         assert run(*python("outbox"), node.port) == [f"order:{number} placed: kettle"]
 
 
+def test_product_search(shared_cluster):
+    lines = run(*python("product_search"), *(node.port for node in shared_cluster.nodes[:2]))
+    assert [line.split(" finds ")[1] for line in lines] == ["Road runs guide", "Hiking boots"]
+
+
 def test_leader_election(shared_cluster):
     assert run(*python("leader_election"), shared_cluster.nodes[0].port) == [
         "ann leads with token 1",

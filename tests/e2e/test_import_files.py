@@ -217,9 +217,9 @@ def test_a_truncated_tail_is_dropped_and_damage_changes_nothing(node, tmp_path):
 
 
 def test_keys_of_unknown_commands_are_named(node, tmp_path):
-    path = log(tmp_path, "JSON.SET doc $ 1", "JSON.SET deleted $ 1", "DEL deleted", "SET fine 1")
+    path = log(tmp_path, "TS.ADD doc 1 1", "TS.ADD deleted 1 1", "DEL deleted", "SET fine 1")
     (problem,) = copy(node, "import", path, code=1)["problems"]
-    assert '"doc"' in problem["what"] and "JSON.SET" in problem["reason"] and node("KEYS", "*") == [b"fine"]
+    assert '"doc"' in problem["what"] and "TS.ADD" in problem["reason"] and node("KEYS", "*") == [b"fine"]
 
 
 @pytest.mark.parametrize("program", ["redis-server", REDIS_8, VALKEY], ids=["redis", "redis8", "valkey"])
