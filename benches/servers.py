@@ -39,7 +39,9 @@ class Server:
     ) -> dict[str, str]:
         """The columns of redis-benchmark's result. It fails on the first error reply."""
         command = [program, "--csv", "-p", str(self.port), *options.split(), *words]
-        return next(csv.DictReader(subprocess.check_output(command, text=True, timeout=timeout).splitlines()))
+        names, values, *_ = csv.reader(subprocess.check_output(command, text=True, timeout=timeout).splitlines())
+        # The first column has the command, whose own quotes are not escaped.
+        return dict(zip(reversed(names), reversed(values), strict=False))
 
     def benchmark(self, words: Sequence[str], pipeline: int, requests: int, keys: int = KEYS) -> float:
         """Requests a second."""
