@@ -142,7 +142,14 @@ impl Statement {
         if blocks || needs_partition(command) || command.spec().family() == Family::Internal {
             return Err(CROSS_PARTITION);
         }
-        statement.method = match command.spec().across {
+        statement.method = statement.method_across(database, layout);
+        Ok(statement)
+    }
+
+    /// How the command runs if its keys are in several partitions.
+    fn method_across(&mut self, database: u8, layout: &mut dyn Layout) -> Method {
+        let (command, name, arguments) = (&self.command, self.command.spec().name, self.command.arguments());
+        match command.spec().across {
             Across::SetAll | Across::SetIfAbsent | Across::SetIfValid
                 if arguments.len() % command.spec().key_step as usize != 1 =>
             {
@@ -156,7 +163,7 @@ impl Statement {
                 Ok(_) => Method::SetIf,
                 Err(error) => Method::Invalid(error),
             },
-            Across::Transfer => statement.plan_transfer(database, layout).unwrap_or_else(Method::Invalid),
+            Across::Transfer => self.plan_transfer(database, layout).unwrap_or_else(Method::Invalid),
             Across::MoveElement => Method::MoveElement,
             Across::MoveElements => {
                 ListMove::parse(arguments).map_or_else(Method::Invalid, Method::MoveElements)
@@ -164,9 +171,7 @@ impl Statement {
             Across::MoveMember => Method::MoveMember,
             Across::MoveScored => ScoredMove::parse(arguments)
                 .map_or_else(Method::Invalid, |call| Method::MoveScored(call.as_range(arguments))),
-            Across::PopFirstCounted
-                if statement.keys.last().is_some_and(|(at, _)| at + 1 == arguments.len()) =>
-            {
+            Across::PopFirstCounted if self.keys.last().is_some_and(|(at, _)| at + 1 == arguments.len()) => {
                 Method::Invalid(ErrorReply::err("syntax error"))
             }
             Across::PopFirstCounted | Across::PopFirst => Method::ByKey,
@@ -176,8 +181,7 @@ impl Statement {
             Across::Gather | Across::GatherWithDestination | Across::Everywhere | Across::Unstated => {
                 Method::Gather
             }
-        };
-        Ok(statement)
+        }
     }
 
     fn plan_transfer(&mut self, database: u8, layout: &mut dyn Layout) -> Result<Method, ErrorReply> {
