@@ -190,7 +190,7 @@ plants! {
     (CopyEndsBeforeLoad, "copy-ends-before-load", "swarm", "a relocation does not wait for the values that it is reading from disk"),
     (JsonDeletionsDescribedForwards, "json-deletions-described-forwards", "swarm", "a feed lists the elements that left a JSON array from the first to the last"),
     (QuerySkipsNotedKeys, "query-skips-noted-keys", "swarm", "a query does not first index the keys that have changed"),
-    (QueryIgnoresLocks, "query-ignores-locks", "swarm", "a query does not wait for the outcome of prepared transactions"),
+    (QueryOmitsPartition, "query-omits-partition", "swarm", "a query leaves out a partition that has refused or failed"),
     (QueryDuringBuild, "query-during-build", "swarm", "a query is answered from an index that is still being built"),
 }
 

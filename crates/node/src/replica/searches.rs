@@ -26,6 +26,8 @@ use crate::units::MS;
 
 /// The estimated time of one update in the background.
 const UPDATE_NS: u64 = 20 * MS;
+/// The lowest estimate for a step of a build. The simulator takes it as the step's duration, so that its small builds overlap queries.
+const BUILD_STEP_NS: u64 = 8 * MS;
 /// A few changed keys wait this long for others, with which they then share a job.
 const GATHER_NS: u64 = 10 * MS;
 const RETRY_NS: u64 = 100 * MS;
@@ -307,7 +309,9 @@ impl Indexer {
                     self.bytes = index.memory_bytes();
                 }
                 Task::Update(update) => {
-                    let (cost_ns, mut index) = (index.cost_ns(&update).min(QUERY_NS), index.clone());
+                    let least_ns = if self.is_building { BUILD_STEP_NS } else { 0 };
+                    let (cost_ns, mut index) =
+                        (index.cost_ns(&update).clamp(least_ns, QUERY_NS), index.clone());
                     // The job starts after this batch, and by then it has the only reference.
                     let job = jobs.submit(owner, Lane::Indexes(keyspace), cost_ns, move || {
                         index.apply(update);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use keypact_data::internal::search::Gather;
 use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry};
-use keypact_protocol::GroupId;
+use keypact_protocol::{Bug, GroupId};
 use keypact_resp::{Bulks, Value};
 
 use super::query::Query;
@@ -202,6 +202,9 @@ impl FanOut {
         catalog: &Catalog,
     ) -> Progress {
         replies.sort_by_key(|(part, _)| *part);
+        if Bug::QueryOmitsPartition.is_planted() && matches!(self.kind, Kind::Query(_)) {
+            replies.retain(|(_, reply)| !matches!(reply, Value::Error(_)));
+        }
         let replies: Vec<Value> = replies.into_iter().map(|(_, reply)| reply).collect();
         let is_error = |reply: &Value| matches!(reply, Value::Error(_));
         let took_effect = |reply: &Value| !is_error(reply) || errors::has_code(reply, "UNCERTAIN");

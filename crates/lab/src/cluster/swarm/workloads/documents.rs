@@ -187,7 +187,7 @@ impl Workload for Documents {
             choice if choice > 8 || changed.is_some() || client.is_healed() => {
                 self.query(&stage, site, client.random)
             }
-            0 => (Step::Define, vec![format!("FT.DROPINDEX {}", stage.keyspace(site).prefix)]),
+            0 | 1 => (Step::Define, vec![format!("FT.DROPINDEX {}", stage.keyspace(site).prefix)]),
             _ => self.write(&stage, site, client.random),
         };
         client.connect_anywhere(400_000);
