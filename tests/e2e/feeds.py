@@ -77,7 +77,8 @@ def parse(row):
     key, operation, values, at, transaction, name, database, cause = row[:8]
     change = Change(key, text(operation), values, at, transaction, text(name), database, text(cause))
     shape = b"".join(b" " + (value if WORD.fullmatch(value) else b"?") for value in values).decode()
-    assert re.fullmatch((OPERATIONS | FILTER_OPERATIONS | JSON_OPERATIONS)[change.operation].translate(SYMBOLS), shape), change
+    pattern = (OPERATIONS | FILTER_OPERATIONS | JSON_OPERATIONS)[change.operation]
+    assert re.fullmatch(pattern.translate(SYMBOLS), shape), change
     assert (key is None) == (change.operation == "flush"), change
     assert change.cause in ("write", "expired", "evicted", "scan"), change
     return change
@@ -315,11 +316,13 @@ class Writes:
         "id": [f"1-{n}" for n in range(8)],
         "ref": ["KEEPREF", "DELREF", "ACKED"],
         "header": [b"KPbloom1" + struct.pack(">dQQQ", 0.01, 10, 2, 0)],
+        "document": ['{"a":[1,"x",true,[2,3]],"b":"s"}', '{"a":{"a":[4,5,6]},"b":null,"c":false}'],
+        "path": ["$..a", "$..*", "$.*", "$.a[0:2]", "$.b"],
     }
 
     def __init__(self, node, prefixes, seed, skip="^$", with_filters=False):
-        """`prefixes` begin the keys. Templates that match `skip` are left out, and so are those of Bloom filters."""
-        skip = skip if with_filters else rf"{skip}|\$B"
+        """`prefixes` begin the keys. Templates that match `skip` are left out, and so are those of module types."""
+        skip = skip if with_filters else rf"{skip}|\$[BJ]"
         rows = Path(__file__).with_name("feed_writes.txt").read_text().splitlines()
         templates = " | ".join(row for row in rows if not row.startswith("#")).split(" | ")
         self.templates = [template for template in templates if not re.search(skip, template)]

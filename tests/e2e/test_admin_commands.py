@@ -231,8 +231,8 @@ def test_client_commands_cover_the_cluster_by_a_setting(make_cluster):
         worker.close()
 
 
-def test_module_list_is_empty(node):
-    assert node("MODULE", "LIST") == []
+def test_module_list_names_the_built_in_modules(node):
+    assert {row[1] for row in node("MODULE", "LIST")} == {b"ReJSON", b"search", b"bf"}
     assert node("MODULE", "LOAD", "any.so").startswith("ERR unknown subcommand")
 
 

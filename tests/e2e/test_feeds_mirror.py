@@ -8,6 +8,7 @@ import pytest
 from changing import fields, fill, pipeline, run
 from feeds import (
     FILTER_OPERATIONS,
+    JSON_OPERATIONS,
     OPERATIONS,
     Bank,
     Ledger,
@@ -103,14 +104,15 @@ def test_a_mirror_equals_the_store_after_random_writes(nodes, tmp_path, program,
         mirror.catch_up(scan(nodes, reader.keyspaces, mirror.apply), "from a scan")
 
 
-def test_a_mirror_in_keypact_gets_bloom_filters(nodes, filter_mirror):
+@pytest.mark.parametrize("kind, operations", [("B", FILTER_OPERATIONS), ("J", JSON_OPERATIONS)])
+def test_a_mirror_in_keypact_gets_bloom_filters_and_documents(nodes, filter_mirror, kind, operations):
     create(nodes[0], a="PARTITIONS 3 FEED 8mb")
-    writes, reader = Writes(nodes[0], ["a:"], seed=1, skip=r"^(?!.*\$B)", with_filters=True), Reader(nodes, "a")
+    writes, reader = Writes(nodes[0], ["a:"], seed=1, skip=rf"^(?!.*\${kind})", with_filters=True), Reader(nodes, "a")
     with nodes[1].connect() as connection:
         for turn in range(30):
             writes.run(connection)
             filter_mirror.catch_up(reader, f"in round {turn}")
-    assert writes.succeeded == set(writes.templates) and filter_mirror.operations >= set(FILTER_OPERATIONS)
+    assert writes.succeeded == set(writes.templates) and filter_mirror.operations >= set(operations)
     filter_mirror.clear()
     filter_mirror.catch_up(scan(nodes, reader.keyspaces, filter_mirror.apply), "from a scan")
 

@@ -25,12 +25,12 @@ BINARY_WORDS = {"$dump": DUMP, "$header": HEADER}
 # The reference servers are built without their modules, so these replies are those that Redis documents.
 DOCUMENTED = {"BF.RESERVE": "OK", "BF.ADD": 1, "BF.MADD": [1, 1, 0], "BF.INSERT": [1]}
 DOCUMENTED |= {"BF.EXISTS": 1, "BF.MEXISTS": [1, 0], "BF.CARD": 1}
-DOCUMENTED |= {'JSON.GET': b'[1]', 'JSON.MSET': 'OK', 'JSON.MGET': [b'[1]', None], 'JSON.MERGE': 'OK'}
-DOCUMENTED |= {'JSON.DEL': 1, 'JSON.FORGET': 1, 'JSON.CLEAR': 1, 'JSON.TYPE': b'integer'}
-DOCUMENTED |= {'JSON.TOGGLE': [0], 'JSON.NUMINCRBY': b'[5]', 'JSON.NUMMULTBY': b'6', 'JSON.NUMPOWBY': b'9'}
-DOCUMENTED |= {'JSON.STRAPPEND': 2, 'JSON.STRLEN': 1, 'JSON.ARRAPPEND': [2], 'JSON.ARRINSERT': [2]}
-DOCUMENTED |= {'JSON.ARRINDEX': [0], 'JSON.ARRLEN': 1, 'JSON.ARRPOP': b'1', 'JSON.ARRTRIM': [1]}
-DOCUMENTED |= {'JSON.OBJKEYS': [b'a'], 'JSON.OBJLEN': 0}
+DOCUMENTED |= {"JSON.GET": b"[1]", "JSON.MSET": "OK", "JSON.MGET": [b"[1]", None], "JSON.MERGE": "OK"}
+DOCUMENTED |= {"JSON.DEL": 1, "JSON.FORGET": 1, "JSON.CLEAR": 1, "JSON.TYPE": b"integer"}
+DOCUMENTED |= {"JSON.TOGGLE": [0], "JSON.NUMINCRBY": b"[5]", "JSON.NUMMULTBY": b"6", "JSON.NUMPOWBY": b"9"}
+DOCUMENTED |= {"JSON.STRAPPEND": 2, "JSON.STRLEN": 1, "JSON.ARRAPPEND": [2], "JSON.ARRINSERT": [2]}
+DOCUMENTED |= {"JSON.ARRINDEX": [0], "JSON.ARRLEN": 1, "JSON.ARRPOP": b"1", "JSON.ARRTRIM": [1]}
+DOCUMENTED |= {"JSON.OBJKEYS": [b"a"], "JSON.OBJLEN": 0}
 # These commands are newer than the reference servers.
 DOCUMENTED |= {"LMOVEM": [b"2", b"1"], "SDIFFCARD": 1, "ZMOVE": [[b"m", b"1"]]}
 LIBRARY = """#!lua name=support
