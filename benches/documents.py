@@ -16,7 +16,7 @@ from itertools import islice
 from typing import Any
 
 import redis
-from results import print_header, report
+from results import report
 from servers import Server, keypact, process, wait_for
 
 ROUNDS = 5
@@ -117,7 +117,7 @@ def main() -> None:
     parser.add_argument("--port", type=int, default=11701)
     options = parser.parse_args()
     start = partial(keypact, options.keypact, options.port, "--nodes 1")
-    print_header(False)
+    print("| Work | Keypact | Beside | Ratio |\n| --- | --- | --- | --- |")
     if options.kvrocks:
         settings = f"--bind 127.0.0.1 --port {options.port + 9} --dir . --rocksdb.write_options.sync yes"
         with start() as server, process([options.kvrocks, *settings.split()]) as child:
