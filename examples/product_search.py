@@ -24,9 +24,10 @@ def main() -> None:
         NumericField("$.price", as_name="price"),
         VectorField("$.vector", "FLAT", {"TYPE": "FLOAT32", "DIM": 2, "DISTANCE_METRIC": "COSINE"}, as_name="vector"),
     ]
-    writer.ft("products").create_index(fields, definition=IndexDefinition(["product:"], index_type=IndexType.JSON))
+    definition = IndexDefinition(["product:"], index_type=IndexType.JSON)  # type: ignore[no-untyped-call]
+    writer.ft("products").create_index(fields, definition=definition)
     for number, (name, shelf, price, vector) in enumerate(PRODUCTS):
-        writer.json().set(f"product:{number}", "$", {"name": name, "shelf": shelf, "price": price, "vector": vector})
+        writer.json().set(f"product:{number}", "$", {"name": name, "shelf": shelf, "price": price, "vector": [*vector]})
 
     for text in ["run @price:[0 50]", "@shelf:{sport}=>[KNN 1 @vector $near]"]:
         found = reader.ft("products").search(Query(text).return_field("name"), {"near": struct.pack("<2f", 0.6, 0.5)})
