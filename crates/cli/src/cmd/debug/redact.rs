@@ -22,8 +22,8 @@ const TEXT_SETTINGS: &str = "acl-pubsub-default appendfsync client-output-buffer
 const SECRET_WORDS: &str = "auth pass secret token user";
 /// The lines of `INFO` whose values are more than figures.
 const TEXT_INFO: &str = "aof_last_bgrewrite_status aof_last_write_status cluster keypact_cluster_id keypact_role \
-    keypact_version master0 master_host master_link_status maxmemory_policy os platform rdb_last_bgsave_status \
-    redis_mode redis_version region role run_id";
+    keypact_version master0 master_host master_link_status maxmemory_policy module os platform \
+    rdb_last_bgsave_status redis_mode redis_version region role run_id";
 /// The labels of metrics. A `code` is one of a fixed list, unlike those in `INFO`, which scripts can make up.
 const LABELS: &str = "code command group keyspace keyspaces kind le node_id partition peer peer_region reader reason \
     role severity share";
