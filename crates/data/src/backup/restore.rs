@@ -7,6 +7,7 @@ use bytes::BytesMut;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 use super::{COMMAND, MALFORMED, Reader, parse_command};
+use crate::command::revision::EXTENDED_VERSION;
 use crate::commands::backup::{RESTORE_CHECK, RESTORE_CLEAR, RESTORE_LOAD};
 use crate::containers::{packed, u64_at};
 use crate::partition::context::WRONG_PARTITION;
@@ -145,7 +146,7 @@ pub(super) fn load(write: &mut Write<'_>, mut record: Record<'_>) -> Result<(), 
     // An earlier release may have logged the record, and has then refused it.
     if !write.extended
         && record.paged_kind().is_some_and(|kind| {
-            (kind.spec().newer_record)(record).is_some_and(|newer| newer.cluster_version >= 4)
+            (kind.spec().newer_record)(record).is_some_and(|newer| newer.cluster_version >= EXTENDED_VERSION)
         })
     {
         return Err(MALFORMED);

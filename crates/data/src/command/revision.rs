@@ -19,7 +19,7 @@ use crate::{entry, once, script};
 /// The cluster version that introduces revised commands.
 pub(crate) const REVISED_VERSION: u32 = 3;
 /// The cluster version that introduces extended writes and trailers.
-const EXTENDED_VERSION: u32 = 4;
+pub(crate) const EXTENDED_VERSION: u32 = 4;
 
 #[doc(hidden)]
 impl Command {
