@@ -101,11 +101,34 @@ def load(connection, name, n):
             assert not errors, f"loading {name}: {errors[0]}"
 
 
-def size(reply):
-    """An integer or a status itself, the bytes of a string, or the scalars in an array at any depth."""
-    if isinstance(reply, list):
-        return sum(size(item) if isinstance(item, list) else 1 for item in reply)
-    return len(reply) if isinstance(reply, bytes) else reply
+def read_size(connection):
+    """Reads a reply. Returns an integer or a status itself, the bytes of a string, or the scalars in an array at any
+    depth. For an array with errors it returns the last of them.
+
+    Arrays are only counted: collecting millions of lists as garbage would stall the threads that measure latency.
+    """
+    if connection.input.peek(1)[:1] != b"*":
+        reply = connection.read()
+        return len(reply) if isinstance(reply, bytes) else reply
+    remaining = int(connection.input.readline()[1:])
+    if remaining <= 0:
+        return None if remaining < 0 else 0
+    read, scalars, error = connection.input.read, 0, None
+    string_kind, array_kind, error_kind = b"$*-"
+    for line in connection.input:
+        kind = line[0]
+        if kind == array_kind and (length := int(line[1:])) >= 0:
+            remaining += length
+        else:
+            scalars += 1
+            if kind == string_kind and (length := int(line[1:])) >= 0:
+                read(length + 2)
+            elif kind == error_kind:
+                error = Error(line[1:-2].decode(errors="replace"))
+        remaining -= 1
+        if not remaining:
+            return error or scalars
+    raise ConnectionError("closed by the server")
 
 
 @dataclass(frozen=True)
@@ -398,7 +421,21 @@ def key_cases(n, many):
     ]
 
 
-def cases(n, arguments_max=ARGUMENTS_MAX):
-    """All cases for values of n elements, where n is even. Those that share a value are adjacent."""
-    groups = [set_cases, hash_cases, sorted_set_cases, list_cases, stream_cases, geo_cases, string_cases]
-    return flatten(group(n, min(n, arguments_max)) for group in [*groups, filter_cases, json_cases, key_cases])
+# No two families share a value.
+FAMILIES = {
+    "sets": set_cases,
+    "hashes": hash_cases,
+    "sorted-sets": sorted_set_cases,
+    "lists": list_cases,
+    "streams": stream_cases,
+    "geo": geo_cases,
+    "strings": string_cases,
+    "filters": filter_cases,
+    "json": json_cases,
+    "keys": key_cases,
+}
+
+
+def cases(n, families=FAMILIES, arguments_max=ARGUMENTS_MAX):
+    """The cases of some families for values of n elements, where n is even. Those that share a value are adjacent."""
+    return flatten(FAMILIES[family](n, min(n, arguments_max)) for family in families)

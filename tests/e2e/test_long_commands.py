@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 from harness import Error, encode, keypact, wait_for
-from long_commands import cases, load, size
+from long_commands import FAMILIES, cases, load, read_size
 
 ELEMENTS = int(os.environ.get("KEYPACT_LONG_ELEMENTS", 1_000_000))
 # By range for KEYRANGE, and never split.
@@ -31,6 +31,8 @@ GOSSIP_ARGUMENTS_MAX = 100_000
 GOSSIP_REWRITES = re.compile(r"\w*STORE |COPY |LMOVEM |ZMOVE ")
 # Values cannot be restored from a copy of this size, so each case loads them again.
 GOSSIP_ELEMENTS_MAX = 250_000
+# Gossip serves no long command of these families.
+NOT_IN_GOSSIP = {"streams", "geo", "filters", "json"}
 SHORT = ("O(1)", "O(log N)", "O(log^2 N)")
 UNION = ("ZUNIONSTORE", "week", 2, "monday", "tuesday")
 
@@ -42,6 +44,10 @@ def command_table():
 def row_of(table, case):
     words = case.line.lower().split()
     return table.get("|".join(words[:2])) or table[words[0]]
+
+
+def runs_in_gossip(table, case):
+    return row_of(table, case)["gossip"] and not case.before and not case.not_in_gossip
 
 
 def terms(cluster):
@@ -97,7 +103,7 @@ class Values:
         return reply
 
 
-def run_cases(cluster, replication, n, observe, pattern=""):
+def run_cases(cluster, replication, n, observe, families=FAMILIES, pattern=""):
     """Runs each case in keyspace `big` through its leader and a follower, inside `observe(case, role)`."""
     table, is_gossip = command_table(), replication == "gossip"
     n = min(n, GOSSIP_ELEMENTS_MAX) if is_gossip else n
@@ -110,14 +116,16 @@ def run_cases(cluster, replication, n, observe, pattern=""):
     def select(n, rewrites):
         return n, [
             case
-            for case in (cases(n, GOSSIP_ARGUMENTS_MAX) if is_gossip else cases(n))
+            for case in (cases(n, families, GOSSIP_ARGUMENTS_MAX) if is_gossip else cases(n, families))
             if re.search(pattern, case.line)
-            and (not is_gossip or (row_of(table, case)["gossip"] and not case.before and not case.not_in_gossip))
+            and (not is_gossip or runs_in_gossip(table, case))
             and rewrites == bool(is_gossip and GOSSIP_REWRITES.match(case.line))
         ]
 
     passes = [select(min(n, GOSSIP_ARGUMENTS_MAX), rewrites=True), select(n, rewrites=False)]
-    assert any(selected for _, selected in passes)
+    if not any(selected for _, selected in passes):
+        assert pattern
+        pytest.skip(f"no case matches {pattern!r}")
     for elements, selected in passes:
         run_selected(nodes, selected, elements, observe, can_copy=not is_gossip)
 
@@ -135,9 +143,9 @@ def run_selected(nodes, selected, n, observe, can_copy):
                     assert connection(*line.split()) in ("OK", "QUEUED")
                 with observe(case, role):
                     connection.socket.sendall(request)
-                    reply = connection.read()
-                if case.expected != size(reply) or (case.before and isinstance(reply[0], Error)):
-                    wrong.append(f"{case.line} through the {role}: expected {case.expected}, got {size(reply)}")
+                    size = read_size(connection)
+                if case.expected != size:
+                    wrong.append(f"{case.line} through the {role}: expected {case.expected}, got {size}")
                 for line in case.after:
                     assert not isinstance(connection(*line.split()), Error)
                 row = row_of(table, case)
@@ -158,6 +166,12 @@ def test_every_command_that_is_not_constant_time_has_a_case():
     assert {"zunionstore", "sadd", "copy"} <= long and "get" not in long
     missing = sorted(long - {row_of(table, case)["name"] for case in cases(100)})
     assert not missing, f"add cases for {missing} to long_commands.py"
+
+
+def test_the_long_test_omits_no_family_that_gossip_serves():
+    table = command_table()
+    served = {family for family in FAMILIES if any(runs_in_gossip(table, case) for case in cases(100, [family]))}
+    assert FAMILIES.keys() - served == NOT_IN_GOSSIP
 
 
 @pytest.mark.parametrize("replication", ["raft", "gossip"])
@@ -190,10 +204,13 @@ def bystanders(cluster):
                 task.result()
 
 
-@pytest.mark.long
+@pytest.mark.long(separately=True)
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("replication", POLICIES)
-def test_no_command_causes_a_failover_or_stalls_another_keyspace(cluster, replication):
+@pytest.mark.parametrize(
+    ("replication", "family"),
+    [(name, family) for name in POLICIES for family in FAMILIES if name != "gossip" or family not in NOT_IN_GOSSIP],
+)
+def test_no_command_causes_a_failover_or_stalls_another_keyspace(cluster, replication, family):
     report, first_terms = [], {}
 
     @contextmanager
@@ -227,7 +244,7 @@ def test_no_command_causes_a_failover_or_stalls_another_keyspace(cluster, replic
         assert {group: now[group] for group in first_terms} == first_terms, f"a term changed before or during {row}"
 
     with bystanders(cluster) as latencies:
-        run_cases(cluster, replication, ELEMENTS, observe, os.environ.get("KEYPACT_LONG_MATCH", ""))
+        run_cases(cluster, replication, ELEMENTS, observe, [family], os.environ.get("KEYPACT_LONG_MATCH", ""))
     # FLUSHALL is a command of the other keyspace too. The bound allows for this process, which parses large replies.
     assert not [row for row in report if row["other_keyspace_ms"] > 1000 and row["command"] != "FLUSHALL"]
 

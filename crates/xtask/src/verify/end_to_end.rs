@@ -7,17 +7,19 @@ use super::unit::Unit;
 use crate::process::{Failure, Task};
 
 /// The gate runs all short tests as one unit. A long run has a unit for each file's short tests, another for the same with
-/// I/O threads, and one for each long test.
+/// I/O threads, and one for each long test. A test that is marked `long(separately=True)` has one for each of its cases.
 pub(super) fn units(context: &Context) -> Result<Vec<Unit>, Failure> {
     if !context.long {
         // Most of a test's time is spent waiting for timeouts, so two files run at once.
         let arguments = ["tests/e2e", "--durations=10", "-n", "2", "--dist=loadfile"];
         return Ok(vec![Unit::new("e2e", move |context| run(pytest(context, false)?.arguments(arguments)))]);
     }
-    let files = collect(context, false, "::")?;
+    let files = collect(context, "not long", "::")?;
     let plain = files.iter().map(|file| unit(file, false, None));
     let threaded = files.iter().map(|file| unit(file, false, Some("2")));
-    let long = collect(context, true, "[")?.iter().map(|test| unit(test, true, None)).collect();
+    let tests = collect(context, "long and not long(separately=True)", "[")?;
+    let cases = collect(context, "long(separately=True)", "\n")?;
+    let long = interleave(vec![tests, cases]).iter().map(|test| unit(test, true, None)).collect();
     Ok(interleave(vec![plain.chain(threaded).collect(), long]))
 }
 
@@ -35,22 +37,19 @@ fn unit(tests: &str, long: bool, io_threads: Option<&'static str>) -> Unit {
     Unit::new(name, check).depending_on(Inputs::Server)
 }
 
-fn selection(long: bool) -> [&'static str; 3] {
-    ["--quiet", "-m", if long { "long" } else { "not long" }]
-}
-
 fn pytest(context: &Context, long: bool) -> Result<Task, Failure> {
-    Ok(context.programs(long)?.pytest(context.repository, context.python()?).arguments(selection(long)))
+    let selection = ["--quiet", "-m", if long { "long" } else { "not long" }];
+    Ok(context.programs(long)?.pytest(context.repository, context.python()?).arguments(selection))
 }
 
 fn run(pytest: Task) -> Result<String, Failure> {
     pytest.run().map(|()| String::new())
 }
 
-/// The distinct ids of the long or the short tests, each cut before `separator`.
-fn collect(context: &Context, long: bool, separator: &str) -> Result<Vec<String>, Failure> {
+/// The distinct ids of the tests that the expression `markers` selects, each cut before `separator`.
+fn collect(context: &Context, markers: &str, separator: &str) -> Result<Vec<String>, Failure> {
     let pytest = context.python()?.tool(context.repository, "pytest");
-    let task = pytest.arguments(["tests/e2e", "--collect-only"]).arguments(selection(long));
+    let task = pytest.arguments(["tests/e2e", "--collect-only", "--quiet", "-m", markers]);
     let command = task.shown();
     let finished = task.keep()?;
     let ids = distinct_ids(&finished.stdout, separator);
@@ -74,10 +73,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn collected_tests_are_grouped_by_file_or_function() {
+    fn collected_tests_are_grouped_by_file_function_or_case() {
         let output =
             "a.py::one[x::y]\na.py::two\na.py::one[z]\nb.py::one\n\nc.py::warned\n4 tests collected\n";
         assert_eq!(distinct_ids(output, "::"), ["a.py", "b.py"]);
         assert_eq!(distinct_ids(output, "["), ["a.py::one", "a.py::two", "b.py::one"]);
+        assert_eq!(distinct_ids(output, "\n"), ["a.py::one[x::y]", "a.py::one[z]", "a.py::two", "b.py::one"]);
     }
 }
