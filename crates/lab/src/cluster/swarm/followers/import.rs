@@ -88,13 +88,12 @@ const ANY_TYPE: &[&str] = &[
 ];
 
 /// What an operator does to the source.
-const DISTURBANCES: &[&str] = &[
-    "FLUSHDB",
-    "FLUSHALL",
-    "SWAPDB 3 4",
-    "CONFIG SET notify-keyspace-events x",
-    "CONFIG SET notify-keyspace-events x; INCR %key; CONFIG SET notify-keyspace-events EA",
-];
+const DISTURBANCES: &[&str] =
+    &["FLUSHDB", "FLUSHALL", "SWAPDB 3 4", "CONFIG SET notify-keyspace-events x", UNANNOUNCED_WRITE];
+
+/// No other pipeline writes this key, so no later event can make up for the missing one.
+const UNANNOUNCED_WRITE: &str =
+    "CONFIG SET notify-keyspace-events x; SET s7:unannounced %serial; CONFIG SET notify-keyspace-events EA";
 
 pub(in crate::cluster::swarm) struct Import {
     redis: Redis,
@@ -127,6 +126,7 @@ impl Import {
         let (kind, writes) = client.random.pick(&WRITES);
         let templates = match client.random.below(300) {
             0 | 1 => DISTURBANCES,
+            2 | 3 if self.scans => &[UNANNOUNCED_WRITE],
             2..=50 => ANY_TYPE,
             _ => writes,
         };
