@@ -192,6 +192,7 @@ plants! {
     (QuerySkipsNotedKeys, "query-skips-noted-keys", "swarm", "a query does not first index the keys that have changed"),
     (QueryOmitsPartition, "query-omits-partition", "swarm", "a query leaves out a partition that has refused or failed"),
     (QueryDuringBuild, "query-during-build", "swarm", "a query is answered from an index that is still being built"),
+    (QueryIgnoresLocks, "query-ignores-locks", "swarm", "a query does not wait for the outcome of prepared transactions"),
 }
 
 impl Bug {

@@ -33,7 +33,7 @@ pub(super) fn needs_partition(command: &Command) -> bool {
     let is_unbounded = || command.covers_keyspace() || !entry::can_evaluate(command);
     script::is_call(command)
         || command.reads_undeclared_keys()
-        || crate::search::is_part(command)
+        || (crate::search::is_part(command) && !keypact_protocol::Bug::QueryIgnoresLocks.is_planted())
         || (command.spec().is_write() && is_unbounded())
 }
 

@@ -38,7 +38,7 @@ use self::peers::PeerWatch;
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::workloads::{
     Announcements, Bank, COMMAND_TIMEOUT_MS, Deadlines, Documents, Evictions, Filters, Histories, Mirrors,
-    Queues, Quotas, Resends, Users,
+    Queues, Quotas, Resends, Revisions, Users,
 };
 use super::caching::{CachedKeyspace, CachingWorkload};
 use super::keyspace::Replication;
@@ -66,6 +66,7 @@ const CHECKED: &[&str] = &[
     "backup-read-checked",
     "backup-total-checked",
     "reset-checked",
+    "revision-queried",
     "queue-drained",
     "mirror-compared",
     "cached-value-confirmed",
@@ -289,6 +290,7 @@ fn assemble_clients(stage: Stage, random: &mut Random) -> SwarmClients {
     add(clients, any(&[Feature::Resends]).then(|| Resends::new(stage())));
     add(clients, any(&[Feature::Quotas]).then(|| Quotas::new(stage())));
     add(clients, any(&[Feature::Documents]).then(|| Documents::new(stage(), random)));
+    add(clients, (any(&[Feature::Documents]) && !any(&[Feature::Upgrade])).then(|| Revisions::new(stage())));
     mix
 }
 

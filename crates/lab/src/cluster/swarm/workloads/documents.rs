@@ -51,7 +51,7 @@ pub(in crate::cluster::swarm) struct Documents {
 }
 
 /// The strings of a reply, in order.
-fn strings(reply: &Value) -> Vec<String> {
+pub(super) fn strings(reply: &Value) -> Vec<String> {
     match reply {
         Value::Map(pairs) => {
             pairs.iter().flat_map(|(name, value)| [strings(name), strings(value)].concat()).collect()

@@ -11,6 +11,7 @@ mod mirrors;
 mod queues;
 mod quotas;
 mod resends;
+mod revisions;
 mod users;
 
 pub(super) use self::announcements::Announcements;
@@ -24,4 +25,5 @@ pub(super) use self::mirrors::Mirrors;
 pub(super) use self::queues::Queues;
 pub(super) use self::quotas::Quotas;
 pub(super) use self::resends::{COMMAND_TIMEOUT_MS, Resends};
+pub(super) use self::revisions::Revisions;
 pub(super) use self::users::Users;
