@@ -1,6 +1,7 @@
 """Values and commands that do not fit one log entry."""
 
 import random
+import re
 import zlib
 from contextlib import ExitStack
 
@@ -34,6 +35,19 @@ def test_a_large_value_is_written_through_any_node(make_cluster, replication):
         replies = run(node, ["APPEND", f"b:{node.id}", value], f"APPEND b:{node.id} x", f"GET b:{node.id}")
         assert list(map(digest, replies)) == [len(value), len(value) + 1, digest(value + b"x")]
     wait_for_equal_replicas(cluster.nodes[0])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("replication", ["raft", "chain"])
+@pytest.mark.parametrize("other_key", ["b:other", "other"], ids=["one-partition", "transaction"])
+def test_checkpoints_do_not_write_its_parts_again_and_again(make_cluster, replication, other_key):
+    node, value = make_cluster(1, **PATIENT).nodes[0], blob(320)
+    assert keyspace(node, f"CREATE b REPLICATION {replication}") == "OK"
+    assert node("MSET", "b:k", value, other_key, 1) == "OK"
+    node.kill()
+    sizes = [int(size) for size in re.findall(r" b: wrote a checkpoint at index \d+: (\d+) bytes", node.log())]
+    assert sizes and sum(sizes) < 1.5 * len(value)
+    assert digest(node.start().wait_ready()("GET", "b:k")) == digest(value)
 
 
 def test_every_kind_of_write_takes_one(make_cluster):

@@ -324,11 +324,13 @@ impl Partition {
         self.store.contents.memory_bytes()
     }
 
-    /// The size of the script effects that are staged. A snapshot includes them, but [`Partition::memory_bytes`] does not.
+    /// The size of the staged parts of large writes and transactions. A snapshot includes them, but
+    /// [`Partition::memory_bytes`] does not.
     #[doc(hidden)]
     #[inline]
     pub fn staged_bytes(&self) -> u64 {
         self.store.staged.as_ref().map_or(0, |staged| staged.bytes)
+            + self.store.transactions.staged.total_bytes()
     }
 
     /// A hash of all keys, values and deadlines, whatever their order. O(n) in bytes. Index and stamp are not in it.

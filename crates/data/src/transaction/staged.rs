@@ -91,6 +91,11 @@ impl Staged {
         Some(())
     }
 
+    #[inline]
+    pub(crate) fn total_bytes(&self) -> u64 {
+        if self.is_empty() { 0 } else { self.parts().map(|(_, part)| part.len() as u64).sum() }
+    }
+
     fn bytes(&self, id: &Id) -> u64 {
         self.0.get(id).into_iter().flatten().map(|part| part.len() as u64).sum()
     }

@@ -278,7 +278,7 @@ impl Core {
 
     /// The size of what a checkpoint has to write.
     pub(crate) fn checkpoint_bytes(&self) -> u64 {
-        self.memory_bytes() + self.feed_bytes()
+        self.memory_bytes() + self.feed_bytes() + self.partition.staged_bytes()
     }
 
     pub(crate) fn statistics(&self) -> Option<Statistics> {

@@ -79,6 +79,7 @@ pub(super) struct Summary {
     pub(super) memory_bytes: u64,
     pub(super) occupancy: Occupancy,
     pub(super) feed_bytes: u64,
+    staged_bytes: u64,
     pub(super) statistics: Statistics,
     pub(super) finished_hash: Option<(u64, u64)>,
 }
@@ -92,6 +93,7 @@ impl Summary {
             memory_bytes: partition.memory_bytes(),
             occupancy: partition.occupancy(),
             feed_bytes: partition.feed_bytes(),
+            staged_bytes: partition.staged_bytes(),
             statistics: partition.statistics(),
             finished_hash: partition.finished_hash(),
         }
@@ -178,6 +180,10 @@ impl Holding {
 
     pub(super) fn feed_bytes(&self) -> Option<u64> {
         self.figure(Partition::feed_bytes, |summary| summary.feed_bytes)
+    }
+
+    pub(super) fn staged_bytes(&self) -> u64 {
+        self.figure(Partition::staged_bytes, |summary| summary.staged_bytes).unwrap_or(0)
     }
 
     pub(super) fn assert_invariants(&self) {

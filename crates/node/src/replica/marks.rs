@@ -255,8 +255,8 @@ impl Marks {
         // The log of a relocation's target holds each key about once, so a checkpoint would hardly be smaller.
         let is_filling = env.shared.catalog.topology().relocations().is_filling(core.group);
         let keys_bytes = if is_filling { 2 * core.memory_bytes() } else { core.memory_bytes() / 2 };
-        // A feed is often much larger than the keys, and each checkpoint writes all of it.
-        let due_bytes = keys_bytes + 2 * core.feed_bytes();
+        // A feed, or the staged parts of a large write, can be much larger than the keys, and each checkpoint writes them whole.
+        let due_bytes = keys_bytes + 2 * (core.feed_bytes() + core.partition.staged_bytes());
         if is_writing {
             // A mark now would name the checkpoint that is being replaced, and would end the backpressure of the new one.
             self.deferred = Some((meta.clone(), index, log_bytes));
