@@ -193,6 +193,18 @@ def test_redis_and_valkey_receive_deadlines_and_an_older_redis_is_named(node, st
     assert old("KEYS", "*") == [b"plain"]
 
 
+def set_common_deadline(connection, set_all, seconds):
+    """Repeats `set_all` with ever later deadlines, until it ends and resets the statistics before one. Returns that."""
+    while True:
+        started = time.time()
+        at_ms = int((started + 2 * seconds + 1) * 1000)
+        set_all(f"PXAT {at_ms}")
+        run(connection, "CONFIG RESETSTAT")
+        if time.time() + 1 < at_ms / 1000:
+            return at_ms
+        seconds = time.time() - started
+
+
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("kept", [0, 1])
@@ -200,17 +212,17 @@ def test_a_million_fields_that_expire_at_once_do_not_stall_the_node(node, kept):
     def info(name):
         return node.client().info("stats")[name]
 
+    def set_all(time_option):
+        for names in chunks:
+            pairs = (word for name in names for word in (name, 1))
+            assert c("HSETEX", "h", *time_option.split(), "FIELDS", len(names), *pairs) == 1
+
     count, chunks = 1_000_000, [[f"f{n}" for n in range(start, start + 10_000)] for start in range(0, 10**6, 10_000)]
     with node.connect(timeout=240) as c:
         started = time.time()
         run(c, *[("HSET", "h", "kept", 1)] * kept)
-        for names in chunks:
-            run(c, ("HSETEX", "h", "EX", 9000, "FIELDS", len(names), *(word for name in names for word in (name, 1))))
-        # Changing the deadlines takes less than twice as long as setting them.
-        at_ms = int((3 * time.time() - 2 * started + 1) * 1000)
-        for names in chunks:
-            assert c("HPEXPIREAT", "h", at_ms, "FIELDS", len(names), *names) == [1] * len(names)
-        assert c("CONFIG", "RESETSTAT") == "OK"
+        set_all("EX 9000")
+        at_ms = set_common_deadline(c, set_all, time.time() - started)
         wait_for(lambda: c("HLEN", "h") != count + kept, "the deadline", timeout=400)
         assert c("HLEN", "h") == kept
         # Every entry removes some of the fields, and these arrive together.
@@ -237,9 +249,8 @@ def test_a_hundred_thousand_hashes_that_expire_at_once_do_not_stall_the_node(nod
         started, resident = time.time(), info("used_memory_rss")
         set_all("EX 9000")
         counted, grown = info("used_memory_dataset") // count, (info("used_memory_rss") - resident) // count
-        at_ms = int((3 * time.time() - 2 * started + 1) * 1000)
-        set_all(f"PXAT {at_ms}")
-        assert run(c, "CONFIG RESETSTAT", "DBSIZE")[-1] == count
+        at_ms = set_common_deadline(c, set_all, time.time() - started)
+        assert c("DBSIZE") == count
         wait_for(lambda: c("EXISTS", "h0") == 0, "the deadline", timeout=400)
         assert run(c, "KEYS *", "RANDOMKEY", f"HLEN h{count - 1}") == [[], None, 0]
         wait_for(lambda: info("expired_subkeys") == count, "all hashes to be removed", timeout=400)
