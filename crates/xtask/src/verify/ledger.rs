@@ -83,8 +83,8 @@ impl Ledger {
         self.of(unit).any(|record| record.inputs == inputs && !record.passed)
     }
 
-    /// When the unit last ran, on any inputs.
-    pub(super) fn last_run_ms(&self, unit: &str) -> Option<u64> {
-        self.of(unit).map(|record| record.finished_ms).max()
+    /// The unit's latest result, on any inputs.
+    pub(super) fn latest(&self, unit: &str) -> Option<&Record> {
+        self.of(unit).max_by_key(|record| record.finished_ms)
     }
 }

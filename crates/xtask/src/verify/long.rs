@@ -18,6 +18,8 @@ struct Tally {
     passed: usize,
     failed: usize,
     remaining: usize,
+    /// The remaining units that have no result on any sources.
+    never_run: usize,
     seconds: f64,
 }
 
@@ -74,7 +76,10 @@ fn run_pending(
     let is_pending = |unit: &&Unit| !ledger.has_passed(&unit.name, context.sources.fingerprint(unit.inputs));
     let mut pending: Vec<&Unit> = units.iter().filter(is_pending).collect();
     // The sort is stable, so units that never ran stay interleaved. Later rounds repeat that order.
-    pending.sort_by_key(|unit| (unit.is_sum(), ledger.last_run_ms(&unit.name)));
+    pending.sort_by_key(|unit| {
+        let last_run_ms = ledger.latest(&unit.name).map(|record| record.finished_ms);
+        (unit.is_sum(), !awaits_retry(context, unit, ledger), last_run_ms)
+    });
     let start = Instant::now();
     for (number, unit) in (units.len() - pending.len() + 1..).zip(pending) {
         if !unit.is_sum() {
@@ -95,11 +100,18 @@ fn run_pending(
     Ok(())
 }
 
+/// Whether the unit last failed, on other sources. The change since then may have been its fix.
+fn awaits_retry(context: &Context, unit: &Unit, ledger: &Ledger) -> bool {
+    let inputs = context.sources.fingerprint(unit.inputs);
+    ledger.latest(&unit.name).is_some_and(|record| !record.passed && record.inputs != inputs)
+}
+
 fn tally<'a>(context: &Context, units: impl IntoIterator<Item = &'a Unit>, ledger: &Ledger) -> Tally {
     let mut tally = Tally::default();
     for unit in units {
         let record = ledger.current(&unit.name, context.sources.fingerprint(unit.inputs));
         tally.seconds += record.map_or(0.0, |record| record.seconds);
+        tally.never_run += usize::from(ledger.latest(&unit.name).is_none());
         match record {
             Some(record) if record.passed => tally.passed += 1,
             Some(_) => tally.failed += 1,
@@ -111,15 +123,17 @@ fn tally<'a>(context: &Context, units: impl IntoIterator<Item = &'a Unit>, ledge
 
 /// A table of the steps over all runs on the present sources, and every unit that has failed on them.
 fn report(context: &Context, units: &[Unit], ledger: &Ledger) -> String {
-    let mut text = format!("{:12} {:>8}  passed  failed  remaining\n", "step", "seconds");
+    let mut text = format!("{:12} {:>8}  passed  failed  remaining  never run\n", "step", "seconds");
     for name in STEPS.iter().map(|step| step.name) {
         let tally = tally(context, units.iter().filter(|unit| unit.step() == name), ledger);
-        let Tally { passed, failed, remaining, seconds } = tally;
+        let Tally { passed, failed, remaining, never_run, seconds } = tally;
         if passed + failed + remaining > 0 {
-            text.push_str(&format!("{name:12} {seconds:>8.1}  {passed:>6}  {failed:>6}  {remaining:>9}\n"));
+            text.push_str(&format!(
+                "{name:12} {seconds:>8.1}  {passed:>6}  {failed:>6}  {remaining:>9}  {never_run:>9}\n"
+            ));
         }
     }
-    for Unit { name, inputs, .. } in units {
+    for unit @ Unit { name, inputs, .. } in units {
         let inputs = context.sources.fingerprint(*inputs);
         match ledger.current(name, inputs) {
             Some(record) if !record.passed => {
@@ -128,6 +142,9 @@ fn report(context: &Context, units: &[Unit], ledger: &Ledger) -> String {
             }
             Some(_) if ledger.has_ever_failed(name, inputs) => {
                 text.push_str(&format!("flaky {name}: it passed after failing on the same sources\n"));
+            }
+            None if awaits_retry(context, unit, ledger) => {
+                text.push_str(&format!("unresolved {name}: it failed on earlier sources\n"));
             }
             _ => {}
         }

@@ -78,6 +78,18 @@ fn a_failure_stands_until_its_unit_passes() {
 }
 
 #[test]
+fn a_failure_is_reported_after_a_change_and_its_unit_runs_first() {
+    let (scratch, (units, ran)) = (Scratch::new(), lettered("abc"));
+    slice(&scratch, &units, 1);
+    slice(&scratch, &[Unit::new("docs/c", |_| Err::<String, _>(Failure::found("wrong")))], 1);
+    scratch.write("README.md", "changed");
+    let report = slice(&scratch, &units, 0).1;
+    assert!(report.contains("3          1\nunresolved docs/c"), "{report}");
+    assert!(!slice(&scratch, &units, 3).1.contains("unresolved"));
+    assert_eq!(ran.take(), "acba");
+}
+
+#[test]
 fn a_unit_whose_sources_change_meanwhile_is_not_recorded() {
     let scratch = Scratch::new();
     let edits = Unit::new("docs", |context| {
@@ -86,7 +98,7 @@ fn a_unit_whose_sources_change_meanwhile_is_not_recorded() {
     let mut ledger = Ledger::open(&scratch.repository, "long").unwrap();
     let failure = run_pending(&scratch.context(true, None), &[edits], &mut ledger, || true).unwrap_err();
     assert!(failure.to_string().contains("the sources changed"), "{failure}");
-    assert_eq!(ledger.last_run_ms("docs"), None);
+    assert!(ledger.latest("docs").is_none());
 }
 
 #[test]
