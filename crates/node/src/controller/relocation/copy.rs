@@ -14,7 +14,7 @@ use keypact_resp::Value;
 use super::credit::Credit;
 use super::is_lossy;
 use super::report::{Finding, Progress, decode_version};
-use super::throttle::Throttle;
+use super::throttle::{BACKLOG_BYTES_MIN, Throttle};
 use super::window::{Broken, Seal, SendWindow, Sent};
 use crate::catalog::{Catalog, GroupDescriptor, Purpose, Relocation, Replication, Route};
 use crate::controller::message::Message;
@@ -28,9 +28,8 @@ const IMPORTS_MAX: usize = 8;
 const HEADER_BYTES: usize = 1 << 10;
 /// The most unsent bytes of one source, however many targets it has.
 const UNSENT_BYTES_MAX: usize = 2 << 20;
-/// The backlog of all sources at which a fence may begin, and the least share of one.
+/// The backlog of all sources at which a fence may begin.
 const FENCE_BACKLOG_BYTES: u64 = 256 << 10;
-const FENCE_SHARE_BYTES_MIN: u64 = 8 << 10;
 /// A gossip target takes longer for each byte, because it versions every field.
 const GOSSIP_FENCE_BACKLOG_BYTES: u64 = 64 << 10;
 
@@ -120,7 +119,7 @@ impl Copy {
             format,
             status: CopyStatus::default(),
             imported_bytes: 0,
-            backlog_limit: (backlog_limit / relocation.sources.len() as u64).max(FENCE_SHARE_BYTES_MIN),
+            backlog_limit: (backlog_limit / relocation.sources.len() as u64).max(BACKLOG_BYTES_MIN),
             throttle: Throttle::default(),
             credit: Credit::default(),
             sole_target: None,
@@ -319,11 +318,12 @@ impl Copy {
     }
 
     /// Slows the source's writers if the copy does not catch up with them.
-    pub(super) fn throttle(&mut self, cx: &mut Services<'_>) {
+    pub(super) fn throttle(&mut self, cx: &mut Services<'_>, is_fenced: bool) {
         if self.state != State::Running || self.is_in_first_pass() {
             return;
         }
         let (was_caught_up, backlog) = (self.throttle.is_caught_up(), self.backlog_bytes());
+        self.throttle.follow_fence(is_fenced, backlog);
         let pause = self.throttle.observe(cx.now_ns(), backlog, self.backlog_limit, self.imported_bytes);
         self.has_news |= self.throttle.is_caught_up() != was_caught_up;
         if let Some((pause_ns, group)) = pause.zip(cx.catalog().group(self.source.id)) {

@@ -129,7 +129,7 @@ impl Copier {
                     self.imports.insert(TAG | self.last_tag, (relocation.attempt(), *source, target, sent));
                     cx.submit(relocation.targets[target], TAG | self.last_tag, command);
                 });
-                copy.throttle(cx);
+                copy.throttle(cx, relocation.fence().is_some());
                 poll_ns = poll_ns.min(POLL_NS);
             }
             attempt.report(cx, relocation, leader);
