@@ -101,7 +101,10 @@ impl Change<'_> {
                 }
                 Err(RecvTimeoutError::Timeout) => {}
             }
-            row = self.running().ok().flatten().unwrap_or(row);
+            match self.running() {
+                Ok(running) => row = running.unwrap_or(row),
+                Err(_) => self.check_answering()?,
+            }
             progress.show(&row);
             self.pause(signals)?;
         }
@@ -151,11 +154,15 @@ impl Change<'_> {
                     )));
                 }
                 Err(_) => {
-                    self.keyspace.target.check_answering("a change that has begun continues")?;
+                    self.check_answering()?;
                     self.pause(signals)?;
                 }
             }
         }
+    }
+
+    fn check_answering(&self) -> Result<(), Failure> {
+        self.keyspace.target.check_answering("a change that has begun continues")
     }
 
     fn pause(&self, signals: &Receiver<()>) -> Result<(), Failure> {
