@@ -49,6 +49,21 @@ fn commands_on_a_whole_large_value_are_jobs_and_others_are_not() {
 }
 
 #[test]
+fn peers_get_time_to_apply_a_long_write_before_it_is_uncertain() {
+    for (peers_ms, expected) in [(8_000, ":1"), (16_000, "-UNCERTAIN")] {
+        let (mut cluster, _) = with_large_set("gossip ACKS 1");
+        (1..=3).for_each(|id| cluster.hold_jobs(id));
+        let asked = ["DEL a:set", "SADD a:set later"].map(|text| cluster.ask(1, 1, text));
+        cluster.advance(4_000);
+        cluster.release_jobs(1);
+        cluster.advance(peers_ms);
+        cluster.release_jobs(2);
+        let replies = cluster.until_told(&asked);
+        assert!(replies.iter().all(|reply| reply.starts_with(expected)), "after {peers_ms} ms: {replies:?}");
+    }
+}
+
+#[test]
 fn commands_and_deltas_queue_behind_a_long_write() {
     for policy in ["gossip", "gossip ACKS 1"] {
         let (mut cluster, group) = with_large_set(policy);

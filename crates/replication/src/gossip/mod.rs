@@ -149,6 +149,8 @@ pub struct Gossip<L: Replicated> {
     index: u64,
     /// Changes not yet delivered, because they or an earlier change await acknowledgements.
     held: VecDeque<Held>,
+    /// The timeouts of new writes do not begin before this time.
+    acks_expected_ns: u64,
     recent: Recent,
     /// Local deltas since the last flush, still to be pushed to peers.
     fresh: Vec<Bytes>,
@@ -249,6 +251,18 @@ impl<L: Replicated> Gossip<L> {
     /// Changes [`Config::acks`]. The new value applies to pending writes from the next digest on.
     pub fn set_acks(&mut self, acks: usize) {
         self.config.acks = acks;
+    }
+
+    /// Notes that the peers may be busy until `at_ns`. For later writes, [`Config::ack_timeout_ms`] counts from then at the earliest.
+    #[doc(hidden)]
+    pub fn expect_acks_at(&mut self, at_ns: u64) {
+        self.acks_expected_ns = self.acks_expected_ns.max(at_ns);
+    }
+
+    /// Whether writes await the acknowledgements of peers that may still be busy.
+    #[doc(hidden)]
+    pub fn awaits_busy_peers(&self, now_ns: u64) -> bool {
+        now_ns < self.acks_expected_ns && !self.held.is_empty()
     }
 
     /// Changes [`Config::checkpoint_after_bytes`], so that the host can keep it proportional to the size of

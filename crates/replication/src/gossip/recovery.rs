@@ -154,6 +154,7 @@ fn blank<L: Replicated>(config: Config, seed: u64) -> Gossip<L> {
         clock: HybridClock::new(config.drift_max_ms),
         index: 0,
         held: VecDeque::new(),
+        acks_expected_ns: 0,
         recent: Recent::new(config.recent_bytes_max),
         fresh: Vec::new(),
         incoming: None,

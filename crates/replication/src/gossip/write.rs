@@ -139,7 +139,8 @@ impl<L: Replicated> Gossip<L> {
         self.write_applied(bytes.clone(), 0, out);
         let acks = if events.is_empty() { 0 } else { self.config.acks };
         let wait = id.filter(|_| acks > 0).map(|id| {
-            let until_ns = context.now_ns.saturating_add(ns(self.config.ack_timeout_ms));
+            let until_ns =
+                context.now_ns.max(self.acks_expected_ns).saturating_add(ns(self.config.ack_timeout_ms));
             Wait { id, events, confirmed: Vec::new(), until_ns }
         });
         let request = if wait.is_some() { None } else { id };

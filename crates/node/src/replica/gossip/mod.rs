@@ -394,7 +394,7 @@ impl OwnState for GossipAdapter {
     }
 
     fn is_working(&self, now_ns: u64) -> bool {
-        self.work.is_working(now_ns)
+        self.work.is_working(now_ns) || self.host.protocol().awaits_busy_peers(now_ns)
     }
 
     fn next_chunk(&mut self, max_bytes: usize) -> Option<Bytes> {

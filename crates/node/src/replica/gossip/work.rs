@@ -31,6 +31,8 @@ const READS_MAX: usize = 4_096;
 /// What a queued input is charged, and what each of its bytes.
 const INPUT_NS: u64 = 3_000;
 const BYTE_NS: u64 = 30;
+/// Peers get this multiple of the time that a long change took here, to receive and apply it.
+const PEER_TIME_FACTOR: u64 = 3;
 
 /// An input that may change the store.
 pub(super) enum Input {
@@ -55,6 +57,7 @@ pub(super) type Ending = Box<dyn FnOnce(&mut GossipAdapter, Detached<State>, &mu
 pub(super) struct Work {
     /// The job that changes the store, and when it becomes overdue.
     change: Option<(JobId, u64)>,
+    change_began_ns: u64,
     reads: BTreeMap<JobId, (RequestId, u64)>,
     queue: VecDeque<Input>,
     queued_bytes: usize,
@@ -341,6 +344,7 @@ impl GossipAdapter {
     ) {
         assert!(!self.work.is_changing(), "one job changes the store at a time");
         let mut copy = self.host.protocol_mut().detach();
+        self.work.change_began_ns = fx.context.now_ns;
         self.work.change = Some(submit(false, cost_ns, fx, move || (change(&mut copy), copy)));
     }
 
@@ -373,7 +377,9 @@ impl GossipAdapter {
     pub(super) fn finish_job(&mut self, job: JobId, output: Output, fx: &mut Effects<'_>) {
         if let Some((id, _)) = self.work.reads.remove(&job) {
             self.replies.answer(id, output.take(), fx);
-        } else if self.work.change.take_if(|(running, _)| *running == job).is_some() {
+        } else if let Some((_, overdue_ns)) = self.work.change.take_if(|(running, _)| *running == job) {
+            let taken_ns = fx.context.now_ns.min(overdue_ns) - self.work.change_began_ns;
+            self.host.protocol_mut().expect_acks_at(fx.context.now_ns + PEER_TIME_FACTOR * taken_ns);
             let (ending, copy): (Ending, Detached<State>) = output.take();
             ending(self, copy, fx);
             self.drain(fx);
