@@ -8,13 +8,18 @@ use crate::progress::Cause;
 use crate::wire::{Frame, Signal};
 
 impl DataPlane {
-    /// O(jobs + working groups · nodes). Rounds stop when the jobs do.
+    /// O(jobs + working groups · nodes). Rounds stop when no group is working.
     pub(crate) fn progress_round(&mut self, env: &mut Env<'_>) {
         let (now_ns, shared) = (env.now_ns(), &mut *env.shared);
         let (mut causes, commits) = shared.progress.begin_round();
         let is_working =
             |group: &_| self.groups.get(*group).is_some_and(|replica| replica.is_working(now_ns));
-        causes.extend(shared.jobs.replicas().filter(is_working).map(|group| (group, Cause::Jobs)));
+        // After its own job, a gossip replica may wait for its peers to do the same work.
+        let is_gossip = |group: &_| {
+            self.groups.get(*group).is_some_and(|replica| replica.core.adapter.gossip().is_some())
+        };
+        let candidates = shared.jobs.replicas().chain(commits.keys().copied().filter(is_gossip));
+        causes.extend(candidates.filter(is_working).map(|group| (group, Cause::Jobs)));
         if !causes.is_empty() {
             shared.schedule_progress_round(now_ns);
         }

@@ -50,7 +50,8 @@ fn commands_on_a_whole_large_value_are_jobs_and_others_are_not() {
 
 #[test]
 fn peers_get_time_to_apply_a_long_write_before_it_is_uncertain() {
-    for (peers_ms, expected) in [(8_000, ":1"), (16_000, "-UNCERTAIN")] {
+    // The second wait is longer than the command timeout.
+    for (peers_ms, expected) in [(8_000, ":1"), (13_000, ":1"), (16_000, "-UNCERTAIN")] {
         let (mut cluster, _) = with_large_set("gossip ACKS 1");
         (1..=3).for_each(|id| cluster.hold_jobs(id));
         let asked = ["DEL a:set", "SADD a:set later"].map(|text| cluster.ask(1, 1, text));
