@@ -17,6 +17,8 @@ pub(super) struct Record {
     pub(super) unit: String,
     /// The fingerprint of the unit's inputs.
     pub(super) inputs: u64,
+    /// The seed that the unit was given. Older records have none.
+    pub(super) seed: Option<u64>,
     /// Unix time.
     pub(super) finished_ms: u64,
     pub(super) seconds: f64,
@@ -81,6 +83,11 @@ impl Ledger {
 
     pub(super) fn has_ever_failed(&self, unit: &str, inputs: u64) -> bool {
         self.of(unit).any(|record| record.inputs == inputs && !record.passed)
+    }
+
+    /// The seed of the unit's latest run, if that failed.
+    pub(super) fn failed_seed(&self, unit: &str) -> Option<u64> {
+        self.latest(unit).filter(|record| !record.passed)?.seed
     }
 
     /// The unit's latest result, on any inputs.

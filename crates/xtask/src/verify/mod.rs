@@ -177,7 +177,7 @@ const STEPS: &[Step] = &[
     Step {
         name: "properties",
         about: "with --long, the Rust tests pass with a fresh seed for the property tests",
-        units: LongOnly(tools::properties),
+        units: Several(|_| Ok(vec![Unit::seeded("properties", tools::properties).long_only_if(true)])),
     },
     Step { name: "python", about: "Python files pass ruff and mypy", units: One(tools::python) },
     Step {

@@ -52,8 +52,8 @@ fn sweep_gate_seeds(context: &Context, scenario: &Scenario) -> Result<String, Fa
 fn fresh_seeds(scenario: &Scenario) -> Vec<Unit> {
     let batch = |offsets: Range<u64>| {
         let name = scenario.name.clone();
-        Unit::new(format!("seeds/{name}/{offsets:?}"), move |context| {
-            let seeds = shifted(&offsets, context.sources.fresh_seed());
+        Unit::seeded(format!("seeds/{name}/{offsets:?}"), move |context, fresh| {
+            let seeds = shifted(&offsets, fresh);
             let summary = format!("seeds {seeds:?}");
             Ok(Passed { summary, coverage: Some(context.simulator()?.sweep(&name, seeds)?) })
         })
@@ -69,11 +69,11 @@ fn fresh_seeds(scenario: &Scenario) -> Vec<Unit> {
 /// Each injected bug is caught by a checker or an invariant.
 pub(super) fn plants(context: &Context) -> Result<Vec<Unit>, Failure> {
     let (scenarios, recorded) = (scenarios(context)?, PlantSeeds::read(context.repository)?);
-    let fresh = context.long.then(|| context.sources.fresh_seed());
     let units = context.simulator()?.plants()?.into_iter().map(|plant| {
         let is_library = scenarios.iter().any(|row| row.name == plant.scenario && row.is_library);
-        let first = fresh.unwrap_or_else(|| recorded.first(&plant.name));
-        Unit::new(format!("plants/{}/{}", plant.scenario, plant.name), move |context| {
+        let gate_seed = recorded.first(&plant.name);
+        Unit::seeded(format!("plants/{}/{}", plant.scenario, plant.name), move |context, fresh| {
+            let first = if context.long { fresh } else { gate_seed };
             let violation = context.simulator()?.catch(&plant.name, first)?;
             Ok(format!("attempt {}, {violation}", violation.seed - first + 1))
         })
@@ -86,21 +86,24 @@ pub(super) fn plants(context: &Context) -> Result<Vec<Unit>, Failure> {
 pub(super) fn determinism(context: &Context) -> Result<Vec<Unit>, Failure> {
     let units = |scenario: &Scenario| {
         let Scenario { name, is_library, first_seed, .. } = scenario;
-        let unit = |part: &str, seeds: Range<u64>, with_debug: bool| {
-            let scenario = name.clone();
-            let compare = move |context: &Context| compare_traces(context, &scenario, &seeds, with_debug);
-            Unit::new(format!("determinism/{name}{part}"), compare).depending_on(inputs(context, *is_library))
+        let unit = |part: &str, offsets: Range<u64>, with_debug: bool| {
+            let (scenario, gate_seed) = (name.clone(), *first_seed);
+            let compare = move |context: &Context, fresh| {
+                let seeds = shifted(&offsets, if context.long { fresh } else { gate_seed });
+                compare_traces(context, &scenario, &seeds, with_debug)
+            };
+            Unit::seeded(format!("determinism/{name}{part}"), compare)
+                .depending_on(inputs(context, *is_library))
         };
         if context.long {
             let size = if *is_library { TRACED_SEEDS_LONG } else { TRACED_NODE_BATCH };
-            let first = context.sources.fresh_seed();
-            let batch = |offsets| unit(&format!("/{offsets:?}"), shifted(&offsets, first), true);
+            let batch = |offsets| unit(&format!("/{offsets:?}"), offsets, true);
             return batches(0..TRACED_SEEDS_LONG, size).map(batch).collect();
         }
-        let seeds = *first_seed..first_seed + TRACED_SEEDS;
+        let offsets = 0..TRACED_SEEDS;
         match is_library {
-            true => vec![unit("", seeds, true)],
-            false => vec![unit("", seeds.clone(), false), unit("/debug", seeds, true).long_only_if(true)],
+            true => vec![unit("", offsets, true)],
+            false => vec![unit("", offsets.clone(), false), unit("/debug", offsets, true).long_only_if(true)],
         }
     };
     Ok(interleave(scenarios(context)?.iter().map(units).collect()))

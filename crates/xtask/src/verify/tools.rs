@@ -66,8 +66,7 @@ pub(super) fn docs(context: &Context) -> Result<String, Failure> {
 }
 
 /// The gate's seed for the property tests is in `.cargo/config.toml`.
-pub(super) fn properties(context: &Context) -> Result<String, Failure> {
-    let seed = context.sources.fresh_seed();
+pub(super) fn properties(context: &Context, seed: u64) -> Result<String, Failure> {
     let task = Task::cargo(context.repository, ["test", "--quiet", "--tests"]);
     let passed = passed_tests(task.variable("PROPTEST_RNG_SEED", seed.to_string()));
     let passed = passed.map_err(|failure| Failure::found(format!("PROPTEST_RNG_SEED={seed} {failure}")))?;

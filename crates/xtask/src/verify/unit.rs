@@ -22,7 +22,7 @@ impl From<String> for Passed {
     }
 }
 
-type Check = Box<dyn Fn(&Context) -> Result<Passed, Failure>>;
+type Check = Box<dyn Fn(&Context, u64) -> Result<Passed, Failure>>;
 
 enum Work {
     Check(Check),
@@ -44,7 +44,15 @@ impl Unit {
         name: impl Into<String>,
         check: impl Fn(&Context) -> Result<T, Failure> + 'static,
     ) -> Unit {
-        let work = Work::Check(Box::new(move |context| check(context).map(Into::into)));
+        Unit::seeded(name, move |context, _| check(context))
+    }
+
+    /// A check that takes a fresh seed. After a failure it keeps that seed until it passes, so that an unrelated edit hides no fault.
+    pub(super) fn seeded<T: Into<Passed>>(
+        name: impl Into<String>,
+        check: impl Fn(&Context, u64) -> Result<T, Failure> + 'static,
+    ) -> Unit {
+        let work = Work::Check(Box::new(move |context, seed| check(context, seed).map(Into::into)));
         Unit { name: name.into(), inputs: Inputs::Repository, is_long_only: false, work }
     }
 
@@ -73,8 +81,9 @@ impl Unit {
     pub(super) fn run(&self, context: &Context, ledger: &Ledger) -> Option<Record> {
         let start = Instant::now();
         let inputs = context.sources.fingerprint(self.inputs);
+        let seed = ledger.failed_seed(&self.name).unwrap_or_else(|| context.sources.fresh_seed());
         let result = match &self.work {
-            Work::Check(check) => check(context),
+            Work::Check(check) => check(context, seed),
             Work::Sum(batches) => {
                 let mut total = Coverage::default();
                 for batch in batches {
@@ -94,6 +103,7 @@ impl Unit {
             println!("  {} FAILED, {seconds:.1} s\n    {}", self.name, summary.replace('\n', "\n    "));
         }
         let finished_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
-        Some(Record { unit: self.name.clone(), inputs, finished_ms, seconds, passed, summary, coverage })
+        let unit = self.name.clone();
+        Some(Record { unit, inputs, seed: Some(seed), finished_ms, seconds, passed, summary, coverage })
     }
 }

@@ -73,6 +73,19 @@ fn a_long_run_has_fresh_seeds_and_requires_the_pairs() {
 }
 
 #[test]
+fn a_failed_batch_keeps_its_seeds_until_it_passes() {
+    let scratch = scratch();
+    let [failed, failed_again, passed, next] =
+        ["violate", "violate # edited", "# fixed", "# edited"].map(|body| {
+            scratch.write("crates/node/a.rs", body);
+            let context = context(&scratch, true, body);
+            run(&context, &seeds(&context).unwrap(), "swarm/200..400").1
+        });
+    assert_eq!((&failed_again, &passed), (&failed, &failed));
+    assert_ne!(next, failed);
+}
+
+#[test]
 fn only_the_gate_may_skip_library_scenarios_and_their_bugs() {
     let scratch = scratch();
     for long in [false, true] {
