@@ -75,7 +75,8 @@ pub struct Config {
     /// also [`Raft::weigh_state`](super::Raft::weigh_state).
     pub checkpoint_after_bytes: usize,
     /// A leader steps down, and other members do not campaign, if a write is still not durable after this
-    /// many milliseconds.
+    /// many milliseconds. After such a write has ended, a leader temporarily allows twice its duration, up to
+    /// eight times this limit.
     pub disk_hang_ms: u64,
     /// The maximum size of a command, in bytes.
     pub max_command_bytes: usize,

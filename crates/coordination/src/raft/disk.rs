@@ -4,6 +4,33 @@ use keypact_protocol::{Lsn, NodeId, Sink};
 
 use super::{HardState, Raft, Record};
 
+/// After a slow write, a leader waits at most this multiple of `disk_hang_ms` for its disk.
+const BACKOFF_FACTOR_MAX: u64 = 8;
+/// The raised limit lasts for this multiple of `disk_hang_ms`.
+const BACKOFF_LASTS_FACTOR: u64 = 30;
+
+/// A raised limit on a leader's writes. If every disk is slow, the next leader gets the same writes again,
+/// so with a fixed limit each leader would step down in turn.
+#[derive(Clone, Copy, Debug, Default)]
+struct Backoff {
+    limit_ns: u64,
+    until_ns: u64,
+}
+
+impl Backoff {
+    fn limit_ns(self, now_ns: u64) -> u64 {
+        if now_ns < self.until_ns { self.limit_ns } else { 0 }
+    }
+
+    /// Allows for twice the time of a write that exceeded the configured limit.
+    #[cold]
+    fn raise(&mut self, taken_ns: u64, configured_ns: u64, now_ns: u64) {
+        let limit_ns = taken_ns.saturating_mul(2).min(configured_ns.saturating_mul(BACKOFF_FACTOR_MAX));
+        self.limit_ns = limit_ns.max(self.limit_ns(now_ns));
+        self.until_ns = now_ns.saturating_add(configured_ns.saturating_mul(BACKOFF_LASTS_FACTOR));
+    }
+}
+
 /// Tracks the durability of this member's records in the node's log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
@@ -19,12 +46,13 @@ pub(super) struct Disk {
     /// A pending truncation `(hard, before)`: once the hard state record at `hard` is durable, the records
     /// before `before` may be dropped.
     drop_after: Option<(Lsn, Lsn)>,
+    backoff: Backoff,
 }
 
 impl Disk {
     /// The state after recovery, in which all records up to `last` are durable.
     pub(super) fn recovered(last: Lsn) -> Disk {
-        Disk { durable: last, last_append: last, hard: last, waiting: None, drop_after: None }
+        Disk { durable: last, last_append: last, hard: last, ..Disk::default() }
     }
 
     /// Records an append, and starts timing it unless another write is being watched.
@@ -38,10 +66,13 @@ impl Disk {
     }
 
     /// Records a sync up to `lsn`, and watches the latest append if it is still unsynced.
-    pub(super) fn durable(&mut self, lsn: Lsn, now_ns: u64) {
+    pub(super) fn durable(&mut self, lsn: Lsn, now_ns: u64, hang_ns: u64) {
         assert!(lsn >= self.durable, "the durable LSN never decreases");
         self.durable = lsn;
-        if self.waiting.is_some_and(|(waiting, _)| waiting <= lsn) {
+        if let Some((_, since_ns)) = self.waiting.filter(|(waiting, _)| *waiting <= lsn) {
+            if self.hangs(now_ns, hang_ns) {
+                self.backoff.raise(now_ns - since_ns, hang_ns, now_ns);
+            }
             self.waiting = if self.last_append > lsn { Some((self.last_append, now_ns)) } else { None };
         }
     }
@@ -112,6 +143,11 @@ impl Raft {
     /// Whether a write has been unsynced for longer than `disk_hang_ms` plus the allowance for large entries.
     pub(super) fn disk_hangs(&self, now_ns: u64) -> bool {
         self.disk.hangs(now_ns, self.config.disk_hang_ns().saturating_add(2 * self.allowance.at(now_ns)))
+    }
+
+    /// Whether the disk hangs, and for longer than its recent slow writes explain.
+    pub(super) fn disk_hangs_past_backoff(&self, now_ns: u64) -> bool {
+        self.disk_hangs(now_ns) && self.disk.hangs(now_ns, self.disk.backoff.limit_ns(now_ns))
     }
 
     /// Starts releasing the log before the checkpoint by re-appending the hard state. The old records are

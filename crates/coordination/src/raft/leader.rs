@@ -232,7 +232,7 @@ impl Raft {
         if silent_ns > self.quorum_timeout_ns() + self.allowance.at(now_ns) {
             return self.step_down(StepDown::NoQuorum, now_ns, out);
         }
-        if self.disk_hangs(now_ns) {
+        if self.disk_hangs_past_backoff(now_ns) {
             return self.step_down(StepDown::DiskHangs, now_ns, out);
         }
         if self.commit_has_stalled(now_ns) {

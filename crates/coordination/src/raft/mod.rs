@@ -377,7 +377,7 @@ impl Raft {
     /// Handles a completed sync, which may advance a leader's commit index or complete a candidate's own
     /// vote.
     fn on_durable(&mut self, lsn: Lsn, context: Context, out: &mut impl Sink<Raft>) {
-        self.disk.durable(lsn, context.now_ns);
+        self.disk.durable(lsn, context.now_ns, self.config.disk_hang_ns());
         self.tail.durable(lsn);
         self.drop_log_if_safe(out);
         match &self.state {

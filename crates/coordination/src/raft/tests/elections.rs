@@ -171,6 +171,30 @@ fn a_leader_whose_disk_hangs_steps_down_and_does_not_campaign() {
 }
 
 #[test]
+fn leaders_stop_changing_when_all_disks_are_slow() {
+    // Returns whether the leader kept its place during a write that took `ms` on every disk.
+    let survives = |world: &mut World, id: u64, ms: u64| {
+        let leader = world.leader().unwrap();
+        let term = world.raft(leader).term();
+        (1..=3).for_each(|node| world.node_mut(node).syncs = false);
+        world.propose(leader, id, "a");
+        world.settle();
+        world.advance(ms);
+        (1..=3).for_each(|node| world.node_mut(node).syncs = true);
+        world.settle();
+        world.advance(3_000);
+        world.leader() == Some(leader) && world.raft(leader).term() == term
+    };
+    let mut world = World::new(3);
+    world.elect_this(1);
+    assert!(!survives(&mut world, 1, 1_200));
+    assert!((2..12).all(|id| survives(&mut world, id, 1_200)));
+    assert!(!survives(&mut world, 12, 2_700), "a much longer write is still a hang");
+    world.advance(30_000);
+    assert!(!survives(&mut world, 13, 1_200), "the configured limit returns");
+}
+
+#[test]
 fn non_members_and_other_incarnations_are_rejected() {
     let mut world = World::new(3);
     world.elect_this(1);
