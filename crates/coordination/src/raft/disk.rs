@@ -2,34 +2,13 @@
 
 use keypact_protocol::{Lsn, NodeId, Sink};
 
+use super::stall::Allowance;
 use super::{HardState, Raft, Record};
 
 /// After a slow write, a leader waits at most this multiple of `disk_hang_ms` for its disk.
 const BACKOFF_FACTOR_MAX: u64 = 8;
 /// The raised limit lasts for this multiple of `disk_hang_ms`.
 const BACKOFF_LASTS_FACTOR: u64 = 30;
-
-/// A raised limit on a leader's writes. If every disk is slow, the next leader gets the same writes again,
-/// so with a fixed limit each leader would step down in turn.
-#[derive(Clone, Copy, Debug, Default)]
-struct Backoff {
-    limit_ns: u64,
-    until_ns: u64,
-}
-
-impl Backoff {
-    fn limit_ns(self, now_ns: u64) -> u64 {
-        if now_ns < self.until_ns { self.limit_ns } else { 0 }
-    }
-
-    /// Allows for twice the time of a write that exceeded the configured limit.
-    #[cold]
-    fn raise(&mut self, taken_ns: u64, configured_ns: u64, now_ns: u64) {
-        let limit_ns = taken_ns.saturating_mul(2).min(configured_ns.saturating_mul(BACKOFF_FACTOR_MAX));
-        self.limit_ns = limit_ns.max(self.limit_ns(now_ns));
-        self.until_ns = now_ns.saturating_add(configured_ns.saturating_mul(BACKOFF_LASTS_FACTOR));
-    }
-}
 
 /// Tracks the durability of this member's records in the node's log.
 #[derive(Clone, Debug, Default)]
@@ -46,7 +25,9 @@ pub(super) struct Disk {
     /// A pending truncation `(hard, before)`: once the hard state record at `hard` is durable, the records
     /// before `before` may be dropped.
     drop_after: Option<(Lsn, Lsn)>,
-    backoff: Backoff,
+    /// A raised limit on a leader's writes. If every disk is slow, the next leader gets the same writes again,
+    /// so with a fixed limit each leader would step down in turn.
+    backoff: Allowance,
 }
 
 impl Disk {
@@ -71,10 +52,17 @@ impl Disk {
         self.durable = lsn;
         if let Some((_, since_ns)) = self.waiting.filter(|(waiting, _)| *waiting <= lsn) {
             if self.hangs(now_ns, hang_ns) {
-                self.backoff.raise(now_ns - since_ns, hang_ns, now_ns);
+                self.back_off(now_ns - since_ns, hang_ns, now_ns);
             }
             self.waiting = if self.last_append > lsn { Some((self.last_append, now_ns)) } else { None };
         }
+    }
+
+    /// Allows for twice the time of a write that exceeded the configured limit.
+    #[cold]
+    fn back_off(&mut self, taken_ns: u64, hang_ns: u64, now_ns: u64) {
+        let limit_ns = taken_ns.saturating_mul(2).min(hang_ns.saturating_mul(BACKOFF_FACTOR_MAX));
+        self.backoff.raise(limit_ns, hang_ns.saturating_mul(BACKOFF_LASTS_FACTOR), now_ns);
     }
 
     /// Whether a write has been waiting for longer than `limit_ns`.
@@ -147,7 +135,7 @@ impl Raft {
 
     /// Whether the disk hangs, and for longer than its recent slow writes explain.
     pub(super) fn disk_hangs_past_backoff(&self, now_ns: u64) -> bool {
-        self.disk_hangs(now_ns) && self.disk.hangs(now_ns, self.disk.backoff.limit_ns(now_ns))
+        self.disk_hangs(now_ns) && self.disk.hangs(now_ns, self.disk.backoff.at(now_ns))
     }
 
     /// Starts releasing the log before the checkpoint by re-appending the hard state. The old records are
@@ -171,5 +159,21 @@ impl Raft {
     /// The current term and vote, if they are durable.
     pub(super) fn durable_hard(&self) -> Option<HardState> {
         self.disk.hard_is_durable().then_some(self.hard)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_backoff_follows_the_longest_slow_write_up_to_its_cap() {
+        let (mut disk, mut now_ns) = (Disk::default(), 0);
+        for (lsn, (taken_ns, limit_ns)) in (1..).zip([(100, 0), (300, 600), (150, 600), (1_000, 800)]) {
+            disk.appended(Lsn(lsn), now_ns);
+            now_ns += taken_ns;
+            disk.durable(Lsn(lsn), now_ns, 100);
+            assert_eq!(disk.backoff.at(now_ns), limit_ns, "after a write of {taken_ns} ns");
+        }
     }
 }

@@ -18,8 +18,8 @@ const ALLOWANCE_MS_MAX: u64 = 3_000;
 /// How long an extension of the timeouts lasts, in milliseconds.
 const ALLOWANCE_LASTS_MS: u64 = 5_000;
 
-/// Extra time for a group that handles large entries. Longer timeouts affect only how fast a failure is
-/// noticed; leases do not grow.
+/// Extra time that is granted temporarily, for large entries or a slow disk. Longer timeouts affect only how
+/// fast a failure is noticed; leases do not grow.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Allowance {
     extra_ns: u64,
@@ -30,6 +30,12 @@ impl Allowance {
     /// The extension in effect at `now_ns`, in nanoseconds.
     pub(super) fn at(self, now_ns: u64) -> u64 {
         if now_ns < self.until_ns { self.extra_ns } else { 0 }
+    }
+
+    /// Grants at least `extra_ns` for the next `lasts_ns`.
+    pub(super) fn raise(&mut self, extra_ns: u64, lasts_ns: u64, now_ns: u64) {
+        self.extra_ns = extra_ns.max(self.at(now_ns));
+        self.until_ns = now_ns.saturating_add(lasts_ns);
     }
 }
 
@@ -65,7 +71,7 @@ impl Raft {
     #[doc(hidden)]
     pub fn extend_timeouts(&mut self, extra_ns: u64, now_ns: u64) {
         if extra_ns >= self.allowance.at(now_ns) {
-            self.allowance = Allowance { extra_ns, until_ns: now_ns + ns(ALLOWANCE_LASTS_MS) };
+            self.allowance.raise(extra_ns, ns(ALLOWANCE_LASTS_MS), now_ns);
         }
     }
 
