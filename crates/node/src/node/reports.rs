@@ -77,9 +77,10 @@ impl Node {
     /// How far this node's wall clock is ahead of the latest time that a majority of the voters have reached.
     #[must_use]
     pub fn clock_ahead_ms(&self, context: Context) -> i64 {
-        // A replica's readings are as old as its last input.
+        // A replica's readings are as old as its last input. A leader that removes itself serves until that commits.
         let is_current = self.raft(DEFAULT).is_some_and(|raft| {
-            raft.seat().is_some() && (!raft.is_quiesced() || raft.lease_holds(context.now_ns))
+            (raft.seat().is_some() || raft.leader() == Some(self.id()))
+                && (!raft.is_quiesced() || raft.lease_holds(context.now_ns))
         });
         let Some(replica) = self.plane.groups.get(if is_current { DEFAULT } else { CATALOG }) else {
             return 0;

@@ -530,6 +530,31 @@ fn a_removed_voters_clock_counts_as_long_as_its_vote() {
     cluster.until(|cluster| cluster.is_made_of(&[1, 3]));
 }
 
+/// It serves until its removal commits, and its own clock no longer counts. This is seed 2550341900 of scenario `node`.
+#[test]
+fn a_leader_that_removes_itself_reports_the_clock_offset_by_which_it_serves() {
+    let mut cluster = Cluster::new(3, Reads::Lease);
+    cluster.skews_ms.insert(3, -2_000);
+    cluster.until(|cluster| cluster.nodes.values().all(|node| node.catalog().is_founded()));
+    cluster.hand_over(DEFAULT, 1);
+    cluster.hand_over(CATALOG, 2);
+    assert_eq!(cluster.nodes[&1].clock_ahead_ms(cluster.context()), 0);
+    cluster.network(|packet| match packet.message {
+        PeerMessage::Group { group: CATALOG, .. } if packet.to == 1 => Fate::Lost,
+        _ => Fate::Arrives,
+    });
+    cluster.operate(&Order::Remove(NodeId(1)));
+    let deadline_ms = cluster.wall_ms + 20_000;
+    while cluster.raft(1).seat().is_some() {
+        assert!(cluster.wall_ms < deadline_ms, "node 1 leaves the group");
+        if !cluster.settle_step() {
+            cluster.wake_next();
+        }
+    }
+    assert_eq!(cluster.leader(), Some(1));
+    assert_eq!(cluster.nodes[&1].clock_ahead_ms(cluster.context()), 2_000);
+}
+
 #[test]
 fn orders_that_make_no_sense_are_refused() {
     let mut cluster = Cluster::new(3, Reads::Lease);
