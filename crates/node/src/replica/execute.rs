@@ -352,7 +352,7 @@ impl Replica {
         self.fail(id, Some(ending(Box::new(command))), env);
         // Later reads must not be answered before the write is retried.
         if is_owned {
-            self.requests.retry_unconfirmed(ticket.origin, env);
+            self.requests.retry_reads_after(ticket.origin, id, env);
         }
     }
 
@@ -461,8 +461,10 @@ impl Replica {
         let outcome = if is_uncertain { Outcome::Uncertain } else { Outcome::NotApplied };
         let reads = match self.requests.remove(id) {
             Some(Pending::Read { ticket, command, .. }) => {
-                let ending = ending_of_read(ending).unwrap_or(Ending::Retry(command));
-                return self.requests.complete(ticket, ending, env);
+                return match ending_of_read(ending) {
+                    Some(ending) => self.requests.complete(ticket, ending, env),
+                    None => self.requests.retry_read(id, (ticket, *command), env),
+                };
             }
             Some(Pending::Write { ticket, reads, .. }) => {
                 self.requests.complete(ticket, ending.unwrap_or(Ending::Overloaded), env);

@@ -300,9 +300,7 @@ impl Replica {
                     // The later writes of their stream are given back too, so they can be retried.
                     let reads = self.requests.take_reads_behind(id);
                     self.give_back(id, command, env);
-                    for (ticket, read) in reads {
-                        self.requests.complete(ticket, Ending::Retry(Box::new(read)), env);
-                    }
+                    reads.into_iter().for_each(|read| self.requests.retry_read(id, read, env));
                 }
             }
         }

@@ -214,7 +214,7 @@ impl Reads {
         ownership: &Ownership,
         env: &mut Env<'_>,
     ) {
-        while let Some((read, admitted)) = requests.pop_admitted(origin, id) {
+        while let Some((first, read, admitted)) = requests.pop_admitted(origin, id) {
             if let Some(reads) = requests.reads_behind_write(origin) {
                 env.shared.counters.reads_after_own_write += 1;
                 reads.push(read);
@@ -222,8 +222,7 @@ impl Reads {
                 || admitted.routed_since < ownership.routed_since(core)
             {
                 // A prepare or a swap's entry was applied after the read began. Routed again, the read waits for the outcome.
-                requests.complete(read.0, Ending::Retry(Box::new(read.1)), env);
-                requests.retry_unconfirmed(origin, env);
+                requests.retry_read(first, read, env);
             } else {
                 self.answer(read, core, requests, env);
             }

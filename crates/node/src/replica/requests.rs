@@ -2,7 +2,8 @@
 //!
 //! The commands of a stream take effect in order. Writes follow each other in the log. A read waits for the stream's previous write, and
 //! still needs its own confirmation, because the acknowledgements that commit the write may predate the read. A write waits until earlier
-//! reads are confirmed. Confirming a read also confirms earlier ones, which could otherwise see a newer state than it does.
+//! reads are confirmed. Confirming a read also confirms earlier ones, which could otherwise see a newer state than it does. For the
+//! same reason, retrying a read also retries later ones: a deposed leader can still answer those that it has confirmed.
 
 use std::collections::VecDeque;
 
@@ -224,14 +225,18 @@ impl Requests {
 
     /// Removes the stream's first unconfirmed read, if its id is at most `up_to`.
     pub(super) fn pop_unconfirmed(&mut self, origin: Origin, up_to: RequestId) -> Option<Read> {
-        self.pop_admitted(origin, up_to).map(|(read, _)| read)
+        self.pop_admitted(origin, up_to).map(|(_, read, _)| read)
     }
 
-    /// Removes such a read together with the conditions under which the read began.
-    pub(super) fn pop_admitted(&mut self, origin: Origin, up_to: RequestId) -> Option<(Read, Admitted)> {
+    /// Removes such a read together with its id and the conditions under which it began.
+    pub(super) fn pop_admitted(
+        &mut self,
+        origin: Origin,
+        up_to: RequestId,
+    ) -> Option<(RequestId, Read, Admitted)> {
         let first = self.lanes.get(&origin)?.unconfirmed.front().copied().filter(|first| *first <= up_to)?;
         match self.remove(first) {
-            Some(Pending::Read { ticket, command, admitted }) => Some(((ticket, *command), admitted)),
+            Some(Pending::Read { ticket, command, admitted }) => Some((first, (ticket, *command), admitted)),
             _ => unreachable!("a read is pending until it is confirmed or refused"),
         }
     }
@@ -303,20 +308,40 @@ impl Requests {
         self.complete(ticket, Ending::Uncertain, env);
     }
 
-    /// Returns the stream's unconfirmed reads to its router.
-    pub(super) fn retry_unconfirmed(&mut self, origin: Origin, env: &mut Env<'_>) {
-        while let Some((ticket, read)) = self.pop_unconfirmed(origin, RequestId(u64::MAX)) {
-            self.complete(ticket, Ending::Retry(Box::new(read)), env);
+    /// Returns a read to its router, and with it the later reads of its stream. It was the request `id`, or has waited for that one.
+    pub(super) fn retry_read(&mut self, id: RequestId, (ticket, command): Read, env: &mut Env<'_>) {
+        self.complete(ticket, Ending::Retry(Box::new(command)), env);
+        self.retry_reads_after(ticket.origin, id, env);
+    }
+
+    /// Returns to their router the stream's reads that began after the request `id`, and wait for a confirmation or a tick.
+    pub(super) fn retry_reads_after(&mut self, origin: Origin, id: RequestId, env: &mut Env<'_>) {
+        let Some(lane) = self.lanes.get(&origin) else { return };
+        let unconfirmed = lane.unconfirmed.range(lane.unconfirmed.partition_point(|other| *other <= id)..);
+        let later: Vec<_> = unconfirmed.copied().chain(lane.last_write.filter(|last| *last > id)).collect();
+        for id in later {
+            // The caller decides on a later write, and on the reads behind that.
+            if matches!(self.get(id), Some(Pending::Write { .. })) {
+                continue;
+            }
+            let reads = match self.remove(id) {
+                Some(Pending::Read { ticket, command, .. }) => vec![(ticket, *command)],
+                Some(Pending::Tick { reads }) => reads,
+                _ => continue,
+            };
+            for (ticket, command) in reads {
+                self.complete(ticket, Ending::Retry(Box::new(command)), env);
+            }
         }
     }
 
     /// Ends the reads that have waited for the proposal `id`, which has failed.
     pub(super) fn fail_reads_behind(&mut self, id: RequestId, reads: Vec<Read>, env: &mut Env<'_>) {
-        for (ticket, command) in reads {
+        for read in reads {
             // If a later write of the stream entered the log, a retry might see it, and a redirect would send it again.
-            match self.last_write(ticket.origin) == Some(id) {
-                true => self.complete(ticket, Ending::Retry(Box::new(command)), env),
-                false => self.lose_read(ticket, env),
+            match self.last_write(read.0.origin) == Some(id) {
+                true => self.retry_read(id, read, env),
+                false => self.lose_read(read.0, env),
             }
         }
     }

@@ -499,7 +499,7 @@ impl Cluster {
         self.batch(id, inputs.into_iter().map(Event::from).collect());
     }
 
-    fn batch(&mut self, id: u64, inputs: Vec<Event>) {
+    pub(super) fn batch(&mut self, id: u64, inputs: Vec<Event>) {
         let mut context = self.context();
         context.wall_ms = context.wall_ms.saturating_add_signed(self.skews_ms.get(&id).copied().unwrap_or(0));
         let Some(node) = self.nodes.get_mut(&id) else { return };

@@ -52,6 +52,7 @@ mod replication;
 mod resend;
 mod resent_pipelines;
 mod restart;
+mod retried_reads;
 mod round_trips;
 mod routing;
 mod scripts;
