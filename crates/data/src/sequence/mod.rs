@@ -59,7 +59,7 @@ const READ_LOST: ErrorReply = ErrorReply::fixed(
 pub enum Obstacle {
     /// Its keys belong to another partition now.
     Moved,
-    /// A later read of its stream has been answered.
+    /// A later read or script of its stream has been answered.
     Overtaken,
 }
 

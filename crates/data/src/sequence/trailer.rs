@@ -101,6 +101,11 @@ impl CarriedReads {
     /// The most that one write carries.
     pub const BYTES_MAX: usize = 16 << 10;
 
+    /// Whether the read is short enough to be carried.
+    pub fn can_hold(read: &Command) -> bool {
+        READ_HEADER_BYTES + read.encoded_len() <= Self::BYTES_MAX
+    }
+
     /// Adds a read that is `distance` positions before the write, unless all would then exceed `capacity_bytes`.
     pub fn push(&mut self, distance: u64, read: &Command, capacity_bytes: usize) {
         let bytes = read.encoded_len();

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use keypact_data::Command;
-use keypact_data::internal::sequence;
+use keypact_data::internal::sequence::{self, CarriedReads};
+use keypact_data::{Command, script};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
@@ -83,7 +83,7 @@ pub(super) struct Attempts {
     pub(super) resends: u8,
     /// A later command was answered first.
     pub(super) is_overtaken: bool,
-    /// One of those was a read, so this command must not be executed any more.
+    /// One of those was a read, or a script that may only have read, so this command must not be executed any more.
     pub(super) precedes_answered_read: bool,
 }
 
@@ -92,18 +92,23 @@ impl Attempts {
     pub(super) fn at(position: u64) -> Attempts {
         Attempts { position, ..Attempts::default() }
     }
-
-    /// Notes that the partition has answered this later command.
-    pub(super) fn overtake_by(&mut self, later: &Header) {
-        self.is_overtaken = true;
-        self.precedes_answered_read |= !later.is_write;
-    }
 }
 
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) header: Header,
     pub(super) command: Command,
+}
+
+impl Request {
+    /// Notes that the partition has answered this later command.
+    pub(super) fn overtake_by(&mut self, later: &Request) {
+        // A script that writes nothing and carries no read has no entry, so like a read it leaves the stream's position unchanged.
+        let is_carried = || !self.header.is_write && CarriedReads::can_hold(&self.command);
+        let may_be_read = !later.header.is_write || (script::is_call(&later.command) && !is_carried());
+        self.header.attempts.is_overtaken = true;
+        self.header.attempts.precedes_answered_read |= may_be_read;
+    }
 }
 
 #[derive(Debug)]

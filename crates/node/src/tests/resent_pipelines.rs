@@ -159,6 +159,26 @@ fn a_write_that_a_read_has_overtaken_is_only_looked_up() {
     assert_eq!(script.finish(node, &asked[..1]), (vec![":1".to_owned()], Value::bulk("1")));
 }
 
+/// Such a script has no entry, so the partition does not know that its stream has moved on. This is seed 7100000073 of scenario `swarm`.
+#[test]
+fn a_command_is_not_executed_after_a_later_script_that_wrote_nothing() {
+    const READING_SCRIPT: &str = "EVAL return(redis.call('get',KEYS[1])) 1 k:n";
+    let too_long_to_carry = format!("MGET k:{} k:n", "x".repeat(20_000));
+    let replies = [READING_SCRIPT, &too_long_to_carry, "GET k:n", SCRIPT].map(|first| {
+        let mut script = Script::new("raft");
+        let node = script.follower;
+        script.lose_replies();
+        let mut asked = script.ask(node, &[first]);
+        script.cluster.advance(100);
+        script.heal();
+        asked.extend(script.ask(node, &[READING_SCRIPT]));
+        script.cluster.until_told(&asked[1..]);
+        assert!(script.cluster.call(script.leader, 1, "SET k:n 9").is_ok());
+        script.cluster.until_told(&asked)
+    });
+    assert_eq!(replies, [["-TRYAGAIN", "0"], ["-CLUSTERDOWN", "0"], ["0", "0"], [":1", "1"]]);
+}
+
 #[test]
 fn a_single_node_keeps_no_replies() {
     let mut cluster = Cluster::current(1, |_| ());

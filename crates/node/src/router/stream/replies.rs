@@ -233,7 +233,7 @@ impl Stream {
         for earlier in self.sent.range_mut(..at) {
             earlier.is_overtaken = true;
             if is_answered && self.id.is_some() {
-                earlier.request.header.attempts.overtake_by(&header);
+                earlier.request.overtake_by(&request);
             }
         }
         match resolution {

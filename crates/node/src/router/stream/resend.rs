@@ -7,7 +7,7 @@
 //! | command | resent as | result |
 //! |---|---|---|
 //! | a write | itself | the kept reply, or else it is applied now |
-//! | a write whose keys have moved, or that a later read has overtaken | a look-up | the kept reply, or else a refusal that is final |
+//! | a write whose keys have moved, or that a later read or script has overtaken | a look-up | the kept reply, or else a refusal that is final |
 //! | a read before a write | itself, with its position | the kept reply if that write is applied, or else it is executed now |
 //!
 //! Invariant: a resent write leaves its stream only with the partition's answer, or as `UNCERTAIN`. No other partition knows its first copy.
@@ -131,7 +131,7 @@ impl Stream {
         }
         let request = self.kept.remove(at)?;
         let earlier = self.kept.range_mut(..at).filter(|_| has_reply);
-        earlier.for_each(|earlier| earlier.header.attempts.overtake_by(&request.header));
+        earlier.for_each(|earlier| earlier.overtake_by(&request));
         Some(request)
     }
 
