@@ -125,6 +125,22 @@ def test_an_export_copies_gossip_periodically_and_at_its_end(source, start_targe
     assert_equal(source, target)
 
 
+def test_a_backup_that_is_stopped_at_once_can_restore_the_moment_that_it_reports(make_cluster, tmp_path):
+    cluster = make_cluster(start=False)
+    node, fast, slow = cluster.nodes
+    [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    for skewed, offset in ((fast, "+0.45"), (slow, "-0.45")):
+        skewed.env = {"LD_PRELOAD": str(library), "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    cluster.start()
+    # The full backup has the time of the fastest leader, and a copy that of the slowest.
+    create(node, g="REPLICATION gossip", spread="PARTITIONS 6")
+    with following(node, tmp_path, "--enable-feed") as backup:
+        backup.stop()
+        [stopped] = backup.events("stopped")
+    from_ms, to_ms = ranges(tmp_path)[-1]
+    assert from_ms <= stopped["complete_ms"] - 1 <= to_ms
+
+
 def test_the_time_of_a_gossip_copy_does_not_come_from_the_clock_of_the_backup(node, tmp_path):
     create(node, g="REPLICATION gossip")
     [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")

@@ -1,7 +1,7 @@
 //! The full backups in the source of a restore, and the times that each can restore.
 
 use keypact_backup::internal::Series;
-use keypact_backup::{Error, Location, Reader};
+use keypact_backup::{Error, Location, Manifest, Reader};
 
 use super::time;
 use crate::failure::Failure;
@@ -28,13 +28,14 @@ pub struct Candidate {
     pub files: Result<u64, Error>,
 }
 
-fn start_ms(backup: &Reader) -> u64 {
-    backup.manifest().feed().map_or(backup.manifest().created_ms, |feed| feed.time_ms)
+/// The first moment that a full backup can restore.
+pub(super) fn start_ms(full: &Manifest) -> u64 {
+    full.feed().map_or(full.created_ms, |feed| feed.time_ms)
 }
 
 impl Candidate {
     pub fn new(backup: Reader) -> Result<Candidate, Error> {
-        let from_ms = start_ms(&backup);
+        let from_ms = start_ms(backup.manifest());
         let (files, complete_ms) = match backup.position() {
             Ok(end) => (Ok(end.as_ref().map_or(0, |end| end.files)), end.map_or(0, |end| end.complete_ms)),
             Err(damage @ Error::Damaged { .. }) => (Err(damage), 0),
@@ -92,7 +93,7 @@ pub fn choose(backups: Vec<Result<Reader, Error>>, at_ms: Option<u64>) -> Result
         match (backup, at_ms) {
             (backup, None) => return Ok(Candidate::new(backup?)?),
             (Err(error), _) => damage = Some(error),
-            (Ok(backup), Some(at_ms)) if start_ms(&backup) > at_ms => later.push(backup),
+            (Ok(backup), Some(at_ms)) if start_ms(backup.manifest()) > at_ms => later.push(backup),
             (Ok(backup), Some(at_ms)) => {
                 let candidate = Candidate::new(backup)?;
                 if at_ms <= candidate.range.to_ms || candidate.files.is_err() {

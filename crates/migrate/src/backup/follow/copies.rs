@@ -10,28 +10,49 @@ use keypact_data::backup::put_database;
 use keypact_node::backup::FORMAT;
 use keypact_resp::ErrorReply;
 
+use super::tail::CLOCK_PATIENCE;
 use super::target::{Target, is_other};
 use crate::backup::layout::{Layout, names_without_feed};
 use crate::backup::records::{Record, Records};
 use crate::backup::session::{self, Error, Session};
-use crate::backup::{copies, full, time};
+use crate::backup::{copies, full, ranges, time};
 use crate::failure::Failure;
 use crate::feeds::Source;
 use crate::feeds::copier::{Cancellation, Copier};
-use crate::host::Instant;
+use crate::host::{Instant, thread};
 use crate::output::note;
 
 /// How many of the newest copies are all kept.
 const KEPT_NEWEST: u64 = 4;
+const CLOCK_POLL: Duration = Duration::from_millis(20);
 
 /// Whether a copy stays once the one with the number `newest` is finished. The older the copies, the further apart are those that stay.
 fn is_kept(number: u64, newest: u64) -> bool {
     newest - number < KEPT_NEWEST << number.trailing_zeros().min(32)
 }
 
+/// Returns the first reading of the leaders' time that is after `start_ms`, or the latest time read once `patience` has passed.
+///
+/// A reading is that of the slowest clock, and it falls back when a delayed write reaches a feed.
+fn await_time_after(
+    start_ms: u64,
+    patience: Duration,
+    mut read_ms: impl FnMut() -> Result<u64, Failure>,
+) -> Result<u64, Failure> {
+    let began = Instant::now();
+    let mut time_ms = read_ms()?;
+    while time_ms <= start_ms && began.elapsed() < patience {
+        thread::sleep(CLOCK_POLL);
+        time_ms = time_ms.max(read_ms()?);
+    }
+    Ok(time_ms)
+}
+
 pub(super) struct Copies {
     /// Of the full backup.
     number: u64,
+    /// The first moment that the full backup can restore.
+    start_ms: u64,
     /// The keyspaces without a feed.
     pub(super) names: Vec<String>,
     /// The backup has their writes that were acknowledged before this time.
@@ -50,7 +71,13 @@ impl Copies {
     ) -> Copies {
         let mut copier = Copier::new(period);
         began.into_iter().for_each(|began| copier.schedule.record(began, Duration::ZERO));
-        Copies { number, names: names_without_feed(&full.keyspaces), complete_ms, copier }
+        Copies {
+            number,
+            start_ms: ranges::start_ms(full),
+            names: names_without_feed(&full.keyspaces),
+            complete_ms,
+            copier,
+        }
     }
 
     /// `None` if every keyspace has a feed.
@@ -70,9 +97,10 @@ impl Copies {
             }
             let (target, source) = (Arc::clone(target), source.duplicate());
             let (number, names) = (self.number, self.names.clone());
+            let (start_ms, previous_ms) = (self.start_ms, self.complete_ms);
             self.copier.start(move |cancellation| {
                 let is_last = target.request.is_made();
-                Attempt { target, source, names, is_last, cancellation }
+                Attempt { target, source, names, start_ms, previous_ms, is_last, cancellation }
                     .run(number)
                     .map_err(|failure| failure.text)
             });
@@ -99,6 +127,10 @@ struct Attempt {
     target: Arc<Target>,
     source: Source,
     names: Vec<String>,
+    /// See [`Copies::start_ms`].
+    start_ms: u64,
+    /// The time up to which the copy before it is complete.
+    previous_ms: u64,
     /// It began after the request to stop.
     is_last: bool,
     cancellation: Cancellation,
@@ -107,7 +139,10 @@ struct Attempt {
 impl Attempt {
     /// Returns a time before which the copy has all acknowledged writes.
     fn run(mut self, full_number: u64) -> Result<u64, Failure> {
-        let complete_ms = self.leaders_time_ms()?;
+        // A stopped backup must be able to restore the moment that it reports as complete.
+        let patience = if self.is_last { CLOCK_PATIENCE } else { Duration::ZERO };
+        let complete_ms =
+            await_time_after(self.start_ms, patience, || self.leaders_time_ms())?.max(self.previous_ms);
         let mut session = Session::open_any(self.source.server())?;
         if is_other(&full::cluster_id(&mut session)?, &self.target.cluster) {
             return Err(Failure::cannot("another cluster now answers at this address"));
@@ -120,7 +155,11 @@ impl Attempt {
             full::warn_of_skipped_nodes(&mut session, &keyspaces)?;
         }
         // A restore of the moment up to which the stopped backup is reported as complete must use its last copy.
-        let time_ms = if self.is_last { complete_ms.saturating_sub(1) } else { self.leaders_time_ms()? };
+        let time_ms = if self.is_last {
+            complete_ms.saturating_sub(1)
+        } else {
+            self.leaders_time_ms()?.max(complete_ms)
+        };
         let series = self.target.series.copies(full_number)?;
         let number = series.numbers()?.last().map_or(1, |last| last + 1);
         let location = series.location(number, true)?;
@@ -199,6 +238,17 @@ fn thin_out(series: &Series, newest: u64) -> Result<(), keypact_backup::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The first reading and the start are those of seed 7100001264 of scenario `swarm`.
+    #[test]
+    fn the_last_copy_waits_until_its_time_can_be_restored() {
+        let time_ms = |patience| {
+            let mut readings = [2_318, 2_328, 2_700, 2_800].into_iter();
+            await_time_after(2_328, patience, || Ok(readings.next().unwrap())).ok()
+        };
+        assert_eq!(time_ms(Duration::MAX), Some(2_700));
+        assert_eq!(time_ms(Duration::ZERO), Some(2_318), "it claims no time that was not read");
+    }
 
     #[test]
     fn the_copies_that_stay_are_few_and_cover_every_age() {

@@ -40,7 +40,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long catching up waits for an unavailable cluster.
 const STOP_PATIENCE: Duration = Duration::from_secs(30);
 /// How long it then waits for the slowest clock, so that `restore --at` accepts the time of every stored change.
-const CLOCK_PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const CLOCK_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Why following was interrupted.
 pub(super) enum Halt {
