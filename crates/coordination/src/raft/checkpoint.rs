@@ -230,7 +230,10 @@ impl Raft {
         if self.tail.base().index > self.checkpoint.index {
             return Some(self.checkpoint.lsn);
         }
-        self.tail.slot(self.checkpoint.index + 1).map(|slot| slot.lsn)
+        // Without a checkpoint, recovery requires the first entry on disk to have index 1, even if that entry
+        // was replaced later.
+        let first = self.tail.slot(self.checkpoint.index + 1)?;
+        Some(if self.checkpoint.index == 0 { Lsn::ZERO } else { first.lsn })
     }
 
     /// Panics if the checkpoint, the tail's base and the delivered index are inconsistent.

@@ -1,10 +1,10 @@
 //! Checkpoints, log truncation, and snapshots for lagging members.
 
-use keypact_log::Position;
-use keypact_protocol::{Incarnation, Input, Lsn, NodeId, SnapshotInput};
+use keypact_log::{Entry, EntryHeader, Kind, Position};
+use keypact_protocol::{Draft, Incarnation, Input, Lsn, NodeId, Protocol, Recover, SnapshotInput};
 
 use super::driver::{MS, World};
-use crate::raft::{Body, Message, ProgressState, Record, SnapshotOutcome, Timer};
+use crate::raft::{Body, Message, ProgressState, Raft, Record, SnapshotOutcome, Timer};
 
 fn small() -> World {
     World::with(3, |config| config.checkpoint_after_bytes = 1_000)
@@ -126,6 +126,31 @@ fn an_idle_group_releases_its_log_on_request() {
     world.crash(1);
     world.restart(1);
     assert_eq!((world.raft(1).commit_index(), world.applied(1).len()), (2, 1));
+}
+
+/// A host drops whole segments, so it may keep any suffix of the released records. This is seed 7200009111 of scenario `node`.
+#[test]
+fn a_log_with_replaced_entries_is_recovered_before_its_first_checkpoint() {
+    let mut world = World::new(3);
+    let mut append = |term: u64, index: u64| {
+        let prev = Position { index: index - 1, term: if index > 1 { term } else { 0 } };
+        let header = EntryHeader { term, index, stamp_ms: 1, seed: 0, kind: Kind::Command };
+        let entries = [Entry::seal(Draft::copy_of(b"x"), header)].into_iter().collect();
+        let body = Body::Append { prev, entries, commit: 0, shared: 0, round: 1 };
+        let message = Message { term, incarnation: Incarnation(1), body };
+        world.step(3, Input::Message { from: NodeId(term), message });
+    };
+    [(1, 1), (1, 2), (2, 1)].into_iter().for_each(|(term, index)| append(term, index));
+    world.step(3, Input::Compact);
+    world.sync(3);
+    let effects = &world.node(3).effects;
+    for first in 0..=effects.dropped_before.0 {
+        let mut recovering = Raft::begin(world.config.clone(), None, 0).unwrap();
+        for (lsn, record) in effects.log.iter().filter(|(lsn, _)| lsn.0 >= first) {
+            recovering.replay(*lsn, record.clone()).unwrap();
+        }
+        assert_eq!(recovering.finish().last(), Position { index: 1, term: 2 });
+    }
 }
 
 /// Guards against truncating the disk log up to the in-memory base instead of the checkpoint.
