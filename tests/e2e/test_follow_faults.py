@@ -1,6 +1,7 @@
 """`keypact import --follow` beside evictions, gaps in the source's events, failovers, large keys and moves."""
 
 import json
+import re
 import subprocess
 
 import pytest
@@ -176,3 +177,38 @@ def test_a_stopped_import_is_a_condition_until_it_has_finished(make_cluster, sta
     follower.wait(lambda: kinds() == [], "the running import to clear it")
     follower.following().finish()
     assert (kinds(), node("PEXPIRETIME", "session")) == ([], FUTURE_MS)
+
+
+def test_a_new_run_waits_for_the_writes_of_a_killed_one(make_cluster, start_source, follow):
+    cluster, source = make_cluster(command_timeout_ms=120_000, hold_ms=60_000), start_source(*NO_PSYNC)
+    first, stalled, _ = cluster.nodes
+    first.lead()
+    source("SET", "key", "new")
+    killed = follow(source, first).following()
+    [name] = set(re.findall(rb" name=(keypact-import\S+)", first("CLIENT", "LIST")))
+    killed.kill()
+    # This stands for a copy that the killed run has sent, and that its node has not executed yet.
+    with stalled.connect() as connection:
+        assert connection("CLIENT", "SETNAME", name) == "OK"
+        follower = follow(source, first)
+        follower.wait(lambda: "an earlier run" in follower.errors.read_text(), "the wait")
+        assert connection("MSET", "key", "old", "deleted", "old") == "OK"
+    follower.following().finish()
+    assert_equal(source, first)
+
+
+def test_a_closed_connection_is_listed_until_its_write_has_ended(make_cluster):
+    """An import relies on this to find the writes of a killed run."""
+    cluster = make_cluster(command_timeout_ms=120_000, hold_ms=60_000)
+    node, *others = cluster.nodes
+    with node.connect() as connection:
+        assert connection("CLIENT", "SETNAME", "gone") == "OK"
+        for other in others:
+            other.pause()
+        connection.send("SET", "key", "late")
+    wait_for(lambda: re.search(rb" name=gone .* cmd=set ", node("CLIENT", "LIST")), "the waiting write")
+    assert b" name=gone " in node("CLIENT", "LIST")
+    for other in others:
+        other.resume()
+    wait_for(lambda: b" name=gone " not in node("CLIENT", "LIST"), "the end of the write")
+    assert node("GET", "key") == b"late"

@@ -180,7 +180,7 @@ impl Link {
         let topology = Topology::of_cluster(&mut Link::new(&self.server, None))?;
         let shard = topology.shards.iter().find(|shard| shard.has_slot(slot));
         let shard = shard.ok_or_else(|| io::Error::other(format!("no node serves slot {slot}")))?;
-        Server { addresses: vec![shard.primary.clone()], ..self.server.clone() }.connect()
+        self.server.at(&shard.primary).connect()
     }
 
     pub(super) fn address(&self) -> &str {

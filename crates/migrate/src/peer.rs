@@ -86,6 +86,9 @@ impl Server {
                 return Err(io::Error::other("a node of another cluster answers at its address"));
             }
         }
+        if let Some(name) = &self.client_name {
+            drop(peer.call(&[b"CLIENT", b"SETNAME", name.as_bytes()])?);
+        }
         peer.set_timeout(REPLY_TIMEOUT).map(|()| peer)
     }
 }

@@ -14,11 +14,18 @@ pub struct Server {
     pub database: Option<u64>,
     /// Once it is known, an address at which another cluster answers counts as unreachable.
     pub(crate) cluster_id: Option<String>,
+    /// The name that each connection gets, if the user may set one.
+    pub(crate) client_name: Option<String>,
 }
 
 impl Server {
     pub fn new(addresses: Vec<String>, credentials: Credentials, database: Option<u64>) -> Server {
-        Server { addresses, credentials, database, cluster_id: None }
+        Server { addresses, credentials, database, cluster_id: None, client_name: None }
+    }
+
+    /// The same, at this address only.
+    pub(crate) fn at(&self, address: &str) -> Server {
+        Server { addresses: vec![address.to_owned()], ..self.clone() }
     }
 }
 

@@ -114,7 +114,7 @@ impl Evictions {
         let mut link = Link::new(target, None);
         link.discover_nodes()?;
         let count = |address: &String| {
-            let node = Server { addresses: vec![address.clone()], ..link.server().clone() };
+            let node = link.server().at(address);
             let info = text(&Link::new(&node, None).call(&[b"INFO"]).ok()?);
             Some((info_field(&info, "run_id")?.to_owned(), info_field(&info, "evicted_keys")?.parse().ok()?))
         };

@@ -11,6 +11,7 @@ pub(super) mod batch;
 mod copier;
 pub(super) mod deadlines;
 mod dirty;
+mod earlier_runs;
 mod events;
 mod eviction;
 mod feed;
@@ -60,7 +61,7 @@ pub const UNFINISHED: &str =
 
 /// Runs until the request to finish. The process may end at any time, and then leaves the position stored.
 pub fn follow(mut options: Options, request: FinishRequest) -> Result<(), Failure> {
-    check_sides(&mut options).map_err(|error| Failure::cannot(format!("{error}; nothing was changed")))?;
+    prepare(&mut options).map_err(|error| Failure::cannot(format!("{error}; nothing was changed")))?;
     let mut run = Run { options, request, shown: None, has_advised: false };
     let unfinished = |error| Failure::cannot(format!("{error}. {UNFINISHED}"));
     let (Ended { has_caught_up, postponed, evicted_keys }, mut status) =
@@ -85,12 +86,22 @@ pub fn follow(mut options: Options, request: FinishRequest) -> Result<(), Failur
     Ok(())
 }
 
-/// Also adds the target's other nodes to its addresses. A run that resumes waits for its source instead of failing.
-fn check_sides(options: &mut Options) -> io::Result<()> {
+/// Does everything that must precede the first write.
+fn prepare(options: &mut Options) -> io::Result<()> {
+    if check_sides(options)?.is_some_and(|state| state.may_be_copying()) {
+        earlier_runs::await_end(&options.target, options.database)?;
+    }
+    options.target.client_name = Some(earlier_runs::client_name(options.database));
+    Ok(())
+}
+
+/// Returns the stored state of the first shard, and adds the target's other nodes to its addresses. A run that resumes waits for its
+/// source instead of failing.
+fn check_sides(options: &mut Options) -> io::Result<Option<State>> {
     let mut target = Link::new(&options.target, None);
     target.select(options.database.unwrap_or(0))?;
     let stored = State::parse(&target.require(&[b"GET", &state_key(0)])?)?;
-    if stored.is_none_or(|state| state.database != options.database) {
+    if stored.as_ref().is_none_or(|state| state.database != options.database) {
         if !options.replace {
             scan_all(&options.target, options.database, |_, database, keys| match keys.is_empty() {
                 true => Ok(()),
@@ -108,7 +119,7 @@ fn check_sides(options: &mut Options) -> io::Result<()> {
     if let Ok(topology) = Topology::of_cluster(&mut target) {
         options.target = topology.extend(&options.target);
     }
-    Ok(())
+    Ok(stored)
 }
 
 /// What the shards have left at the target.

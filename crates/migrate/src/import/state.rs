@@ -74,6 +74,11 @@ impl State {
         state.map_err(|error| permanent(format!("a key {KEY_PREFIX}* of the target is damaged: {error}")))
     }
 
+    /// Whether this shard or another may be writing outside the journal's transactions.
+    pub(super) fn may_be_copying(&self) -> bool {
+        self.position.is_none() || !self.dirty.is_empty() || self.others_may_postpone
+    }
+
     pub(super) fn is_heartbeat_due(&self) -> bool {
         self.stored_at.is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL)
     }

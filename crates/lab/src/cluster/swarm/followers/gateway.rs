@@ -15,10 +15,12 @@ use keypact_simulator::Random;
 
 use super::socket::Pipe;
 use crate::clients::{Answer, Client, parse_command};
+use crate::cluster::swarm::workloads::COMMAND_TIMEOUT_MS;
 use crate::scenarios::members;
 
 /// Further connections are refused.
 pub(super) const CONNECTIONS: usize = 16;
+const TIMEOUT_SETTING: &str = "keypact-command-timeout-ms";
 const INFO: &str = "# Server\r\nredis_version:8.8.0\r\nkeypact_version:simulated\r\nkeypact_cluster_id:simulated\r\n\
                     cluster_enabled:0\r\nmaxmemory_policy:noeviction\r\n";
 
@@ -29,11 +31,19 @@ pub(super) fn cluster(nodes: u64, random: &mut Random) -> Server {
     Server::new(addresses, Credentials::default(), None)
 }
 
-/// `None` for a command that the node answers.
-fn server_reply(command: &Command) -> Option<Value> {
+/// `None` for a command that the node answers. `clients` is the node's list of connections, and `own_name` the caller's name.
+fn server_reply(command: &Command, clients: &str, own_name: &mut String) -> Option<Value> {
     (command.spec().owner() == Some(Owner::Server)).then(|| match command.spec().name {
         "ping" => Value::Simple("PONG"),
         "info" => Value::bulk(INFO),
+        "client|list" => Value::bulk(clients.to_owned()),
+        "client|setname" => {
+            *own_name = String::from_utf8_lossy(command.argument(2).unwrap_or_default()).into_owned();
+            Value::ok()
+        }
+        "config|get" if command.argument(2) == Some(TIMEOUT_SETTING.as_bytes()) => {
+            Value::Array(vec![Value::bulk(TIMEOUT_SETTING), Value::bulk(COMMAND_TIMEOUT_MS.to_string())])
+        }
         "config|get" => Value::Array(Vec::new()),
         "command|info" => Value::Array(vec![Value::Array(vec![Value::bulk("known")])]),
         name => panic!("a follower has sent {name}, whose server is not simulated"),
@@ -43,6 +53,7 @@ fn server_reply(command: &Command) -> Option<Value> {
 struct Connection {
     pipe: Arc<Pipe>,
     node: NodeId,
+    name: String,
     input: BytesMut,
     parser: CommandParser,
     is_open: bool,
@@ -64,6 +75,7 @@ impl Gateway {
         *slot = Some(Connection {
             pipe,
             node,
+            name: String::new(),
             input,
             parser,
             is_open: false,
@@ -81,8 +93,17 @@ impl Gateway {
         })
     }
 
+    /// The named connections at the node of this one. As in a server, a closed connection stays until its commands have ended.
+    fn list_clients(&self, slot: usize) -> String {
+        let node = self.0[slot].as_ref().map(|connection| connection.node);
+        let named =
+            self.0.iter().flatten().filter(|other| Some(other.node) == node && !other.name.is_empty());
+        named.flat_map(|other| ["id=0 name=", &other.name, " db=0\n"]).collect()
+    }
+
     /// Sends what the follower has written, or closes the connection.
     pub(super) fn act(&mut self, slot: usize, client: &mut Client<'_, ()>, timeout_ns: u64) {
+        let clients = self.list_clients(slot);
         let connection = self.0[slot].as_mut().expect("only a connection that is ready acts");
         connection.input.unsplit(connection.pipe.take_requests());
         let mut commands = Vec::new();
@@ -90,7 +111,10 @@ impl Gateway {
             connection.parser.next(&mut connection.input).expect("followers send RESP")
         {
             let parsed = Command::parse(arguments);
-            let own_reply = parsed.as_ref().map_or_else(|error| Some(error.clone().into()), server_reply);
+            let own_reply = parsed.as_ref().map_or_else(
+                |error| Some(error.clone().into()),
+                |command| server_reply(command, &clients, &mut connection.name),
+            );
             commands.push(
                 parsed.ok().filter(|_| own_reply.is_none()).unwrap_or_else(|| parse_command("READWRITE")),
             );

@@ -1,0 +1,68 @@
+//! Waits for the writes that a killed run has left at the target.
+//!
+//! Copies of whole keys are plain pipelines, which the journal does not fence. A node executes them after their client has gone, and
+//! may first wait for a leader. They could then overwrite what the next run has copied. A node lists a connection until its commands
+//! have ended, so a run waits until no connection has the name of its import, and then gives that name to its own.
+
+use std::io;
+use std::time::Duration;
+
+use crate::host::{Instant, thread};
+use crate::link::{Link, bytes, item, number, text};
+use crate::output::note;
+use crate::server::Server;
+
+/// Assumed if the target does not report its own.
+const DEFAULT_COMMAND_TIMEOUT_MS: u64 = 10_000;
+const POLL: Duration = Duration::from_millis(100);
+
+/// The name of an import's connections. Imports into different databases can run together.
+pub(super) fn client_name(database: Option<u64>) -> String {
+    format!("keypact-import-{}", database.unwrap_or(0))
+}
+
+/// Whether this reply to `CLIENT LIST` has a connection with that name.
+fn lists_run(clients: &str, database: Option<u64>) -> bool {
+    clients.contains(&format!(" name={} ", client_name(database)))
+}
+
+/// Returns once every node has shown that it has no connection of an earlier run, or else after the nodes' command timeout.
+pub(super) fn await_end(target: &Server, database: Option<u64>) -> io::Result<()> {
+    let mut link = Link::new(target, None);
+    link.discover_nodes()?;
+    let setting = link.call(&[b"CONFIG", b"GET", b"keypact-command-timeout-ms"])?;
+    let timeout =
+        Duration::from_millis(number(bytes(item(&setting, 1))).unwrap_or(DEFAULT_COMMAND_TIMEOUT_MS));
+    let (began, mut has_reported) = (Instant::now(), false);
+    for address in &link.server().addresses {
+        let mut node = Link::new(&link.server().at(address), None).with_timeout(timeout);
+        while !node.require(&[b"CLIENT", b"LIST"]).is_ok_and(|list| !lists_run(&text(&list), database)) {
+            if began.elapsed() >= timeout {
+                return Ok(());
+            }
+            if !std::mem::replace(&mut has_reported, true) {
+                note(format!(
+                    "waiting up to {:.0} s, because {} may still execute writes of an earlier run",
+                    timeout.as_secs_f64().ceil(),
+                    address.escape_debug()
+                ));
+            }
+            thread::sleep(POLL);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_run_into_the_same_database_is_awaited() {
+        let clients = format!("id=1 name= db=0\nid=2 name={} db=12\n", client_name(Some(12)));
+        assert_eq!(
+            [None, Some(1), Some(12)].map(|database| lists_run(&clients, database)),
+            [false, false, true]
+        );
+    }
+}
