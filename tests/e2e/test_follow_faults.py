@@ -2,6 +2,7 @@
 
 import json
 import re
+import signal
 import subprocess
 
 import pytest
@@ -195,6 +196,16 @@ def test_a_new_run_waits_for_the_writes_of_a_killed_one(make_cluster, start_sour
         assert connection("MSET", "key", "old", "deleted", "old") == "OK"
     follower.following().finish()
     assert_equal(source, first)
+
+
+def test_a_new_run_takes_over_from_one_that_stays_connected(make_cluster, start_source, follow):
+    [node], source = make_cluster(1, command_timeout_ms=1_000).nodes, start_source(*NO_PSYNC)
+    follow(source, node).following().process.send_signal(signal.SIGSTOP)
+    second = follow(source, node).following()
+    assert "another import is still connected" in second.errors.read_text()
+    source("SET", "key", "value")
+    second.finish()
+    assert_equal(source, node)
 
 
 def test_a_closed_connection_is_listed_until_its_write_has_ended(make_cluster):

@@ -83,6 +83,7 @@ bugs! {
     (StandbyKeepsOldKeys, "standby-keeps-old-keys", "swarm", "a new copy into a standby does not delete the keys that the source no longer has"),
     (StandbyMissesSwap, "standby-misses-swap", "swarm", "an export goes on after SWAPDB has renumbered its keyspaces"),
     (BatchAppliedTwice, "batch-applied-twice", "swarm", "an import or export repeats a transaction whose reply was lost"),
+    (ImportOvertakesKilledRun, "import-overtakes-killed-run", "swarm", "an import starts while a node still has writes of a killed run"),
     (ImportEndsEarly, "import-ends-early", "swarm", "an import catches up to an offset that its source had named before the request to finish"),
     (ImportMissesEvents, "import-misses-events", "swarm", "an import by keyspace events does not notice that some were never published"),
 }

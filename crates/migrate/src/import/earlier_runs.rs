@@ -14,6 +14,8 @@ use crate::server::Server;
 
 /// Assumed if the target does not report its own.
 const DEFAULT_COMMAND_TIMEOUT_MS: u64 = 10_000;
+/// A connection that outlasts this many command timeouts belongs to a process that still runs, or to a machine that has failed.
+const LISTED_TIMEOUTS: u32 = 3;
 const POLL: Duration = Duration::from_millis(100);
 
 /// The name of an import's connections. Imports into different databases can run together.
@@ -26,7 +28,7 @@ fn lists_run(clients: &str, database: Option<u64>) -> bool {
     clients.contains(&format!(" name={} ", client_name(database)))
 }
 
-/// Returns once every node has shown that it has no connection of an earlier run, or else after the nodes' command timeout.
+/// Waits until no node has a connection of an earlier run. A node that cannot be asked gets the command timeout.
 pub(super) fn await_end(target: &Server, database: Option<u64>) -> io::Result<()> {
     let mut link = Link::new(target, None);
     link.discover_nodes()?;
@@ -36,14 +38,23 @@ pub(super) fn await_end(target: &Server, database: Option<u64>) -> io::Result<()
     let (began, mut has_reported) = (Instant::now(), false);
     for address in &link.server().addresses {
         let mut node = Link::new(&link.server().at(address), None).with_timeout(timeout);
-        while !node.require(&[b"CLIENT", b"LIST"]).is_ok_and(|list| !lists_run(&text(&list), database)) {
-            if began.elapsed() >= timeout {
-                return Ok(());
+        loop {
+            let is_listed = node.require(&[b"CLIENT", b"LIST"]).map(|list| lists_run(&text(&list), database));
+            match is_listed {
+                Ok(false) => break,
+                Err(_) if began.elapsed() >= timeout => break,
+                Ok(true) if began.elapsed() >= timeout * LISTED_TIMEOUTS => {
+                    note(format!(
+                        "warning: another import is still connected to {}; if it is running, stop it",
+                        address.escape_debug()
+                    ));
+                    break;
+                }
+                _ => {}
             }
             if !std::mem::replace(&mut has_reported, true) {
                 note(format!(
-                    "waiting up to {:.0} s, because {} may still execute writes of an earlier run",
-                    timeout.as_secs_f64().ceil(),
+                    "waiting, because {} may still execute writes of an earlier run",
                     address.escape_debug()
                 ));
             }

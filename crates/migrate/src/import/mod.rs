@@ -31,6 +31,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub use deadlines::original as original_deadline;
+use keypact_node::internal::NodeBug;
 pub use task::Options;
 
 use super::journal::Journal;
@@ -88,7 +89,9 @@ pub fn follow(mut options: Options, request: FinishRequest) -> Result<(), Failur
 
 /// Does everything that must precede the first write.
 fn prepare(options: &mut Options) -> io::Result<()> {
-    if check_sides(options)?.is_some_and(|state| state.may_be_copying()) {
+    if check_sides(options)?.is_some_and(|state| state.may_be_copying())
+        && !NodeBug::ImportOvertakesKilledRun.is_planted()
+    {
         earlier_runs::await_end(&options.target, options.database)?;
     }
     options.target.client_name = Some(earlier_runs::client_name(options.database));

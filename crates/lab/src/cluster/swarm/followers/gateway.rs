@@ -93,6 +93,12 @@ impl Gateway {
         })
     }
 
+    /// Whether the connection is about to replace or delete keys outside a transaction.
+    pub(super) fn is_copying(&self, slot: usize) -> bool {
+        let pipe = self.0[slot].as_ref().map(|connection| &connection.pipe);
+        pipe.is_some_and(|pipe| pipe.requests_contain(b"UNLINK") && !pipe.requests_contain(b"MULTI"))
+    }
+
     /// The named connections at the node of this one. As in a server, a closed connection stays until its commands have ended.
     fn list_clients(&self, slot: usize) -> String {
         let node = self.0[slot].as_ref().map(|connection| connection.node);

@@ -30,8 +30,9 @@ pub(super) use self::operator::Operator;
 pub(super) use self::standby::Standby;
 
 /// The counters of the situations and checks that the followers must reach.
-pub(super) const COUNTERS: [&str; 8] = [
+pub(super) const COUNTERS: [&str; 9] = [
     "follower-killed",
+    "follower-killed-during-copy",
     "follower-failed",
     "witness-checked",
     "lag-checked",

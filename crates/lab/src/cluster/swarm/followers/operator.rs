@@ -87,6 +87,8 @@ pub(in crate::cluster::swarm) struct Operator<F> {
     gateway: Gateway,
     /// The chance that a connection to a node breaks after its commands have run.
     loss_ppm: u32,
+    /// Whether a run has been killed during a copy, which happens at most once.
+    has_killed_copy: bool,
     /// What the wall clock of the follower's machine shows at time 0.
     wall_start_ms: u64,
     /// When the timer next acts.
@@ -106,6 +108,7 @@ impl<F: Follower> Operator<F> {
             gateway: Gateway::default(),
             loss_ppm: random.pick(&[0, 0, 5_000, 30_000]),
             wall_start_ms: WALL_START_MS.saturating_add_signed(error_ms),
+            has_killed_copy: false,
             wake_ns: None,
             snapshot: None,
             log: VecDeque::new(),
@@ -161,6 +164,23 @@ impl<F: Follower> Operator<F> {
             }
             _ => {}
         }
+    }
+
+    /// Sometimes kills the process just after it has sent keys, and has its node execute them late. Returns whether it did.
+    fn kill_during_copy(&mut self, client: &mut Client<'_>, stage: &mut Stage) -> bool {
+        let State::Running(run) = &mut self.state else { return false };
+        let is_due = !self.has_killed_copy
+            && !stage.have_faults_ended
+            && !client.is_healed()
+            && self.gateway.is_copying(client.index - FIRST_CONNECTION)
+            && client.random.chance(200_000);
+        if is_due {
+            (self.has_killed_copy, run.kill_at_ns) = (true, Some(client.now_ns));
+            stage.counters.add("follower-killed-during-copy", 1);
+            let delay_ns = client.random.below(SECOND_NS);
+            client.wake(client.index, client.now_ns + delay_ns);
+        }
+        is_due
     }
 
     fn exited(
@@ -281,11 +301,13 @@ impl<F: Follower> Workload for Operator<F> {
     fn act(&mut self, client: &mut Client<'_>) {
         let shared = Shared::clone(&self.stage);
         let stage = &mut *shared.borrow_mut();
+        let is_delayed = client.index >= FIRST_CONNECTION && self.kill_during_copy(client, stage);
         match client.index {
             TIMER => {}
             APPLICATION if self.is_writing() && !client.is_healed() => self.follower.write(client, stage),
             APPLICATION => {}
             AUDITOR => self.read_snapshot(client, stage),
+            _ if is_delayed => {}
             index => {
                 // A follower's own timeouts would outlast the faults, so its connection is reset sooner.
                 let timeout_ns = stage.timeout_ns() * client.random.pick(&[1, 1, 1, 4]) + SECOND_NS / 4;

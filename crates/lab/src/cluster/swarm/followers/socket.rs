@@ -38,6 +38,10 @@ impl Pipe {
         !self.buffers().requests.is_empty()
     }
 
+    pub(super) fn requests_contain(&self, word: &[u8]) -> bool {
+        self.buffers().requests.windows(word.len()).any(|found| found == word)
+    }
+
     pub(super) fn take_requests(&self) -> BytesMut {
         self.buffers().requests.split()
     }
