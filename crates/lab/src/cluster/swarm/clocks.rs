@@ -1,5 +1,7 @@
 //! Tells the workloads when the documented limits of decision 0014 apply, so that they excuse a wrong time only then.
 
+use std::collections::BTreeMap;
+
 use keypact_node::CLUSTER_VERSION;
 use keypact_protocol::NodeId;
 use keypact_simulator::{Observer, Violation};
@@ -14,27 +16,41 @@ pub(crate) struct ClockWatch {
     stage: Shared,
     /// The node whose clock is hours wrong.
     wrong: Option<NodeId>,
+    /// The other clocks that each node had heard at the end of its last step.
+    heard: BTreeMap<NodeId, Vec<NodeId>>,
 }
 
 impl ClockWatch {
     pub(super) fn new(stage: Shared, disks: &[NodeDisk]) -> ClockWatch {
         let wrong = (1..).zip(disks).find(|(_, disk)| disk.clock_error_ms != 0).map(|(id, _)| NodeId(id));
-        ClockWatch { stage, wrong }
+        ClockWatch { stage, wrong, heard: BTreeMap::new() }
     }
 }
 
-/// Whether the wrong clock can decide a gossip replica's time, given the other clocks that its node has heard since it started.
-fn is_misled(node: NodeId, heard: &[NodeId], nodes: usize, wrong: NodeId, is_ahead: bool) -> bool {
+/// Whether the wrong clock can decide a gossip replica's time during a step, given the other clocks that its node had heard before
+/// and after it. A write can come at any point among the step's inputs.
+fn is_misled(
+    node: NodeId,
+    [before, after]: [&[NodeId]; 2],
+    nodes: usize,
+    wrong: NodeId,
+    is_ahead: bool,
+) -> bool {
     match (node == wrong, is_ahead) {
         // Its own clock counts until it has heard two others, and a majority of the group's.
-        (true, true) => heard.len() < 2.max(nodes - 2),
-        (false, true) => heard == [wrong],
-        (true, false) => heard.is_empty(),
+        (true, true) => before.len() < 2.max(nodes - 2),
+        (false, true) => before.iter().all(|peer| *peer == wrong) && after.contains(&wrong),
+        (true, false) => before.is_empty(),
         (false, false) => false,
     }
 }
 
 impl Observer<ClusterProcess> for ClockWatch {
+    fn started(&mut self, _: u64, id: NodeId, _: &ClusterProcess, _: &NodeDisk) -> Result<(), Violation> {
+        self.heard.remove(&id);
+        Ok(())
+    }
+
     fn stepped(
         &mut self,
         now_ns: u64,
@@ -47,7 +63,14 @@ impl Observer<ClusterProcess> for ClockWatch {
             node.cluster_version() < CLUSTER_VERSION && process.logged(CLOCK_REBASED) > 0;
         if let Some(wrong) = self.wrong {
             let heard: Vec<NodeId> = node.peers_with_known_clocks().collect();
-            if is_misled(id, &heard, stage.nodes as usize, wrong, stage.clock_error_ms > 0) {
+            let before = self.heard.insert(id, heard).unwrap_or_default();
+            if is_misled(
+                id,
+                [&before, &self.heard[&id]],
+                stage.nodes as usize,
+                wrong,
+                stage.clock_error_ms > 0,
+            ) {
                 stage.last_misled_ns = Some(now_ns);
             }
         }
@@ -77,5 +100,20 @@ mod tests {
             let found = [true, false].map(|ahead| is_misled(NodeId(node), &heard, nodes, NodeId(1), ahead));
             assert_eq!(found, expected, "node {node} of {nodes} has heard {heard:?}");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// In seeds 521758307 and 521759935, a write came in the same step as the clocks, but before them.
+    #[test]
+    fn a_node_is_misled_up_to_the_step_in_which_it_hears_enough_clocks() {
+        let [first, second, wrong] = [1, 2, 3].map(NodeId);
+        assert!(is_misled(wrong, [&[first], &[first, second]], 3, wrong, true));
+        assert!(!is_misled(wrong, [&[first, second]; 2], 3, wrong, true));
+        assert!(is_misled(first, [&[], &[second, wrong]], 3, wrong, true));
+        assert!(!is_misled(first, [&[second], &[second, wrong]], 3, wrong, true));
     }
 }
