@@ -386,7 +386,7 @@ impl Controller {
             (Message::Snapshot { index, chunk, count, bytes }, _) => {
                 self.uplink.take_snapshot_chunk(cx, index, (chunk, count), bytes)
             }
-            (Message::Orders(orders), _) => uplink::deliver_orders(cx, orders),
+            (Message::Orders(orders), _) => uplink::deliver_orders(cx, from, orders),
             // The catalog's leader repeats the request until it sees the result.
             (Message::Transfer(group, to), _) => _ = cx.ask_raft(group, Body::Transfer { to }),
             (Message::Survey { id, groups }, _) => survey::answer(cx, from, id, &groups),

@@ -202,7 +202,11 @@ pub(super) fn apply_entries(cx: &mut Services<'_>, first_index: u64, entries: &[
     }
 }
 
-pub(super) fn deliver_orders(cx: &mut Services<'_>, orders: Vec<Envelope>) {
+pub(super) fn deliver_orders(cx: &mut Services<'_>, from: NodeId, orders: Vec<Envelope>) {
+    // An order can appoint a leader, whose timestamps need another clock to bound them. The controller repeats lost orders.
+    if from != cx.id() && cx.peers().with_known_clocks().next().is_none() {
+        return;
+    }
     for Envelope { group, generation, bytes } in orders {
         if cx.replica(group).map(|replica| replica.core.generation()) == Some(generation) {
             cx.order(group, bytes);

@@ -1,17 +1,32 @@
-//! The median of a node's own wall clock and those of its peers. Of two in the middle it is the later.
+//! The median of a node's own wall clock and those of its peers.
 //!
-//! The own clock may be set at any moment, so only the two peers' clocks between which the median lies are kept.
+//! The own clock may be set at any moment, so only the peers' clocks between which the median lies are kept.
 
 use keypact_protocol::Context;
 use smallvec::SmallVec;
 
 use crate::units::MS;
 
-/// Each bound is a peer's wall clock minus this node's monotonic clock, in milliseconds.
+/// The peers' clocks around one rank. Each is a wall clock minus this node's monotonic clock, in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct MedianClock {
+struct Bounds {
     earliest_ms: Option<i64>,
     latest_ms: Option<i64>,
+}
+
+impl Bounds {
+    fn clamp(self, own: Context) -> Option<u64> {
+        let at = |offset_ms| (own.now_ns / MS).saturating_add_signed(offset_ms);
+        self.earliest_ms.or(self.latest_ms)?;
+        Some(own.wall_ms.clamp(self.earliest_ms.map_or(0, at), self.latest_ms.map_or(u64::MAX, at)))
+    }
+}
+
+/// An even number of clocks has two in the middle.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct MedianClock {
+    earlier: Bounds,
+    later: Bounds,
 }
 
 impl MedianClock {
@@ -20,23 +35,36 @@ impl MedianClock {
         let offset_ms = |reading: Context| reading.wall_ms.wrapping_sub(reading.now_ns / MS).cast_signed();
         let mut offsets_ms: SmallVec<[i64; 16]> = readings.map(offset_ms).collect();
         offsets_ms.sort_unstable_by(|a, b| b.cmp(a));
-        let middle = offsets_ms.len() / 2;
-        MedianClock {
-            earliest_ms: offsets_ms.get(middle).copied(),
-            latest_ms: middle.checked_sub(1).map(|before| offsets_ms[before]),
-        }
+        let around = |rank: usize| Bounds {
+            earliest_ms: offsets_ms.get(rank).copied(),
+            latest_ms: rank.checked_sub(1).map(|before| offsets_ms[before]),
+        };
+        MedianClock { earlier: around(offsets_ms.len().div_ceil(2)), later: around(offsets_ms.len() / 2) }
     }
 
-    /// `None` without any peer's clock.
+    /// The later of two in the middle. `None` without any peer's clock.
     pub(crate) fn wall_ms(self, own: Context) -> Option<u64> {
-        let at = |offset_ms| (own.now_ns / MS).saturating_add_signed(offset_ms);
-        Some(own.wall_ms.clamp(at(self.earliest_ms?), self.latest_ms.map_or(u64::MAX, at)))
+        self.later.clamp(own)
+    }
+
+    /// The earlier of the two, which a majority of the clocks has reached.
+    pub(crate) fn majority_ms(self, own: Context) -> Option<u64> {
+        self.earlier.clamp(own)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_majority_has_reached_the_earlier_of_two_in_the_middle() {
+        let reading = |wall_ms| Context { now_ns: 0, wall_ms };
+        let peers_ms: [&[u64]; 5] = [&[], &[10], &[90], &[10, 11], &[90, 51, 49]];
+        let reached_ms =
+            peers_ms.map(|ms| MedianClock::of(ms.iter().copied().map(reading)).majority_ms(reading(50)));
+        assert_eq!(reached_ms, [None, Some(10), Some(50), Some(11), Some(50)]);
+    }
 
     #[test]
     fn the_median_is_the_later_of_two_in_the_middle() {

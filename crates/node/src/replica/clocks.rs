@@ -163,6 +163,8 @@ impl Clocks {
     }
 
     /// The latest time that a majority of the members' clocks have reached, as far as they were heard. O(1).
+    ///
+    /// A leader that the controller has appointed may have heard too few of them. All clocks that its node has heard then count instead.
     fn majority_ms(&self, context: Context) -> Option<u64> {
         let now_ms = signed(context.now_ns / NS_PER_MS);
         let at = |offset_ms: i64| u64::try_from(now_ms.saturating_add(offset_ms)).unwrap_or(0);
@@ -170,11 +172,11 @@ impl Clocks {
             1 => Some(context.wall_ms).filter(|_| self.own_counts),
             _ => self.with_own_ms.map(|offset_ms| at(offset_ms).min(context.wall_ms)),
         };
-        with_own.max(self.without_own_ms.map(at))
+        with_own.max(self.without_own_ms.map(at)).or_else(|| self.median.majority_ms(context))
     }
 
-    /// The same moment, with wall time kept within the bound of the majority's. Before a majority was heard nobody leads, so nothing is
-    /// stamped, and the node's own clock will do. O(1).
+    /// The same moment, with wall time kept within the bound of the majority's. The node's own clock counts until it has heard
+    /// another. O(1).
     #[inline]
     pub(crate) fn bound(&self, context: Context) -> Context {
         let wall_ms = match self.bounded.get() {
@@ -233,7 +235,7 @@ impl Clocks {
         self.heard.iter().filter(agrees).count() + usize::from(self.own_counts) >= self.majority
     }
 
-    /// How far this node's wall clock is ahead of the majority's time, milliseconds; 0 before a majority was heard.
+    /// How far this node's wall clock is ahead of the majority's time, milliseconds; 0 before another clock was heard.
     pub(crate) fn ahead_ms(&self, context: Context) -> i64 {
         self.majority_ms(context).map_or(0, |ms| signed(context.wall_ms).saturating_sub(signed(ms)))
     }

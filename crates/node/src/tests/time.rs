@@ -6,7 +6,7 @@ use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use crate::internal::NodeBug;
-use crate::{DEFAULT, Order, Reads};
+use crate::{CATALOG, DEFAULT, Order, Reads};
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -259,4 +259,39 @@ fn a_node_with_a_wrong_clock_reports_times_within_the_bound_of_the_majority() {
         let Value::Integer(time_ms) = parts[0] else { panic!("{reply:?}") };
         assert!(cluster.wall_ms.abs_diff(time_ms as u64) <= cluster.configs[&1].clock_skew_bound_ms);
     }
+}
+
+/// The controller appoints this leader, so no votes bring it the clocks of its group. This is seed 521755030 of scenario `swarm`.
+#[test]
+fn a_leader_that_restarts_without_its_followers_expires_nothing_early() {
+    let rows = [("leader-follower ACKS 1", false), ("chain", false), ("leader-follower ACKS 0", true)];
+    let survivals = rows.map(|(replication, are_clocks_lost)| {
+        // The ninth node has no vote, so it gets no clock with the catalog's heartbeats.
+        let (mut cluster, leader) = (Cluster::current(9, |_| ()), 9);
+        let create = format!("KEYSPACE CREATE k REPLICATION {replication} REPLICAS 3 PARTITIONS 9");
+        assert_eq!(cluster.call(1, 1, &create), Value::ok());
+        let replica = |node: u64, key: &str| {
+            cluster.nodes[&node].plane().groups.get(cluster.nodes[&1].catalog().resolve(0, key.as_bytes())?)
+        };
+        let mut keys = (0..1_000).map(|number| format!("k:{number}"));
+        let key = keys.find(|key| replica(leader, key).is_some_and(|it| it.leads())).unwrap();
+        let (followers, others): (Vec<u64>, Vec<u64>) =
+            (1..leader).partition(|node| replica(*node, &key).is_some());
+        assert_eq!(cluster.call(1, 1, &format!("SET {key} v EX 3600")), Value::ok());
+        cluster.hand_over(CATALOG, others[0]);
+        cluster.advance(2_000);
+
+        cluster.skews_ms.insert(leader, DAY_MS);
+        followers.iter().chain([&leader]).for_each(|node| cluster.crash(*node, true));
+        cluster.loses = Box::new(move |_, to, frame| {
+            are_clocks_lost && to == leader && format!("{frame:?}").contains("wall_ms")
+        });
+        cluster.start(leader);
+        cluster.advance(3_000);
+        cluster.loses = Box::new(|_, _, _| false);
+        followers.iter().for_each(|node| cluster.start(*node));
+        cluster.advance(2_000);
+        cluster.call(others[0], 2, &format!("EXISTS {key}")) == Value::Integer(1)
+    });
+    assert_eq!(survivals, [true; 3]);
 }

@@ -29,16 +29,10 @@ impl ClockWatch {
 
 /// Whether the wrong clock can decide a gossip replica's time during a step, given the other clocks that its node had heard before
 /// and after it. A write can come at any point among the step's inputs.
-fn is_misled(
-    node: NodeId,
-    [before, after]: [&[NodeId]; 2],
-    nodes: usize,
-    wrong: NodeId,
-    is_ahead: bool,
-) -> bool {
+fn is_misled(node: NodeId, [before, after]: [&[NodeId]; 2], wrong: NodeId, is_ahead: bool) -> bool {
     match (node == wrong, is_ahead) {
-        // Its own clock counts until it has heard two others, and a majority of the group's.
-        (true, true) => before.len() < 2.max(nodes - 2),
+        // Its own clock counts until it has heard two others.
+        (true, true) => before.len() < 2,
         (false, true) => before.iter().all(|peer| *peer == wrong) && after.contains(&wrong),
         (true, false) => before.is_empty(),
         (false, false) => false,
@@ -64,13 +58,7 @@ impl Observer<ClusterProcess> for ClockWatch {
         if let Some(wrong) = self.wrong {
             let heard: Vec<NodeId> = node.peers_with_known_clocks().collect();
             let before = self.heard.insert(id, heard).unwrap_or_default();
-            if is_misled(
-                id,
-                [&before, &self.heard[&id]],
-                stage.nodes as usize,
-                wrong,
-                stage.clock_error_ms > 0,
-            ) {
+            if is_misled(id, [&before, &self.heard[&id]], wrong, stage.clock_error_ms > 0) {
                 stage.last_misled_ns = Some(now_ns);
             }
         }
@@ -111,9 +99,9 @@ mod tests {
     #[test]
     fn a_node_is_misled_up_to_the_step_in_which_it_hears_enough_clocks() {
         let [first, second, wrong] = [1, 2, 3].map(NodeId);
-        assert!(is_misled(wrong, [&[first], &[first, second]], 3, wrong, true));
-        assert!(!is_misled(wrong, [&[first, second]; 2], 3, wrong, true));
-        assert!(is_misled(first, [&[], &[second, wrong]], 3, wrong, true));
-        assert!(!is_misled(first, [&[second], &[second, wrong]], 3, wrong, true));
+        assert!(is_misled(wrong, [&[first], &[first, second]], wrong, true));
+        assert!(!is_misled(wrong, [&[first, second]; 2], wrong, true));
+        assert!(is_misled(first, [&[], &[second, wrong]], wrong, true));
+        assert!(!is_misled(first, [&[second], &[second, wrong]], wrong, true));
     }
 }
