@@ -30,7 +30,7 @@ pub(crate) struct Clocks {
     bound_ms: u64,
     /// The revision of the peers' readings at the last refresh.
     revision: Option<u64>,
-    /// Whose clocks count: the voters of the configuration that the node knows, by the end of a change under way. Who leads got a majority of
+    /// Whose clocks count: the voters of the configuration that the node knows, by the end of a change under way. A Raft leader got a majority of
     /// their votes, and heard their clocks with them. While too few clocks of new voters were heard those of the voters before count: else
     /// a leader whose group changes would be without a bound.
     voters: Vec<NodeId>,
@@ -156,7 +156,7 @@ impl Clocks {
         voters.iter().filter(known).count() > voters.len() / 2
     }
 
-    /// Whether the bound holds: a majority of the clocks that count is known. Who leads has heard it with its votes. O(1).
+    /// Whether a majority of the voters' clocks is known. A Raft leader has heard it with its votes. O(1).
     pub(crate) fn knows_majority(&self) -> bool {
         let alone = self.majority == 1 && self.own_counts;
         alone || self.with_own_ms.is_some() || self.without_own_ms.is_some()
