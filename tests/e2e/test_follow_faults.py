@@ -208,6 +208,18 @@ def test_a_new_run_takes_over_from_one_that_stays_connected(make_cluster, start_
     assert_equal(source, node)
 
 
+@pytest.mark.parametrize("command", ["CLIENT LIST", "CLUSTER NODES"])
+def test_a_new_run_that_may_not_ask_the_nodes_waits_for_their_timeout(make_cluster, start_source, follow, command):
+    [node], source = make_cluster(1, command_timeout_ms=2_000).nodes, start_source(*NO_PSYNC)
+    assert node("ACL", "SETUSER", "default", "-" + command.replace(" ", "|")) == "OK"
+    follow(source, node).following().kill()
+    source("SET", "key", "value")
+    second = follow(source, node).following()
+    assert re.search(f"waiting 2s .* refuses {command}", second.errors.read_text())
+    second.finish()
+    assert_equal(source, node)
+
+
 def test_a_closed_connection_is_listed_until_its_write_has_ended(make_cluster):
     """An import relies on this to find the writes of a killed run."""
     cluster = make_cluster(command_timeout_ms=120_000, hold_ms=60_000)

@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use crate::host::{Instant, thread};
-use crate::link::{Link, bytes, item, number, text};
+use crate::link::{Link, bytes, is_permanent, item, number, text};
 use crate::output::note;
 use crate::server::Server;
 
@@ -31,17 +31,28 @@ fn lists_run(clients: &str, database: Option<u64>) -> bool {
 /// Waits until no node has a connection of an earlier run. A node that cannot be asked gets the command timeout.
 pub(super) fn await_end(target: &Server, database: Option<u64>) -> io::Result<()> {
     let mut link = Link::new(target, None);
-    link.discover_nodes()?;
+    let knows_nodes = link.discover_nodes()?;
     let setting = link.call(&[b"CONFIG", b"GET", b"keypact-command-timeout-ms"])?;
     let timeout =
         Duration::from_millis(number(bytes(item(&setting, 1))).unwrap_or(DEFAULT_COMMAND_TIMEOUT_MS));
     let (began, mut has_reported) = (Instant::now(), false);
+    let wait_without_asking = |command: &str| {
+        note(format!(
+            "waiting {timeout:?} for the writes of an earlier run, because the target refuses {command}"
+        ));
+        thread::sleep(timeout.saturating_sub(began.elapsed()));
+        Ok(())
+    };
+    if !knows_nodes {
+        return wait_without_asking("CLUSTER NODES");
+    }
     for address in &link.server().addresses {
         let mut node = Link::new(&link.server().at(address), None).with_timeout(timeout);
         loop {
             let is_listed = node.require(&[b"CLIENT", b"LIST"]).map(|list| lists_run(&text(&list), database));
             match is_listed {
                 Ok(false) => break,
+                Err(error) if is_permanent(&error) => return wait_without_asking("CLIENT LIST"),
                 Err(_) if began.elapsed() >= timeout => break,
                 Ok(true) if began.elapsed() >= timeout * LISTED_TIMEOUTS => {
                     note(format!(

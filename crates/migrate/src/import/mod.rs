@@ -89,7 +89,7 @@ pub fn follow(mut options: Options, request: FinishRequest) -> Result<(), Failur
 
 /// Does everything that must precede the first write.
 fn prepare(options: &mut Options) -> io::Result<()> {
-    if check_sides(options)?.is_some_and(|state| state.may_be_copying())
+    if check_sides(options)?.iter().any(State::may_be_copying)
         && !NodeBug::ImportOvertakesKilledRun.is_planted()
     {
         earlier_runs::await_end(&options.target, options.database)?;
@@ -98,9 +98,9 @@ fn prepare(options: &mut Options) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the stored state of the first shard, and adds the target's other nodes to its addresses. A run that resumes waits for its
+/// Returns the shards' stored states, and adds the target's other nodes to its addresses. A run that resumes waits for its
 /// source instead of failing.
-fn check_sides(options: &mut Options) -> io::Result<Option<State>> {
+fn check_sides(options: &mut Options) -> io::Result<Vec<State>> {
     let mut target = Link::new(&options.target, None);
     target.select(options.database.unwrap_or(0))?;
     let stored = State::parse(&target.require(&[b"GET", &state_key(0)])?)?;
@@ -122,7 +122,13 @@ fn check_sides(options: &mut Options) -> io::Result<Option<State>> {
     if let Ok(topology) = Topology::of_cluster(&mut target) {
         options.target = topology.extend(&options.target);
     }
-    Ok(stored)
+    match stored {
+        Some(first) if first.others_may_postpone => {
+            target.select(options.database.unwrap_or(0))?;
+            State::read_all(&mut target)
+        }
+        only => Ok(only.into_iter().collect()),
+    }
 }
 
 /// What the shards have left at the target.
@@ -326,11 +332,7 @@ fn clean_up(options: &Options, postponed: Postponed) -> io::Result<()> {
 fn try_clean_up(options: &Options, home: u64, postponed: Postponed) -> io::Result<()> {
     let mut target = Link::new(&options.target, None);
     target.select(home)?;
-    // The shards of one run, or of an earlier and larger cluster, have consecutive numbers.
-    let mut states = Vec::new();
-    while let Some(state) = State::parse(&target.require(&[b"GET", &state_key(states.len())])?)? {
-        states.push(state);
-    }
+    let mut states = State::read_all(&mut target)?;
     if postponed.is_any() {
         // A key may expire from now on, so a run that resumes must copy everything.
         for (shard, state) in states.iter_mut().enumerate() {

@@ -12,7 +12,7 @@ use super::eviction::{Evictable, Evictions};
 use super::task::{Key, Task};
 use crate::host::{self, Instant};
 use crate::journal::{ABORTED, Journal, Outcome, refused};
-use crate::link::{Pipeline, permanent};
+use crate::link::{Link, Pipeline, permanent};
 
 const KEY_PREFIX: &str = "keypact-import-follow-";
 /// The nodes report an import as stopped if its state, with postponed deadlines, stays unchanged for three times as long.
@@ -74,9 +74,18 @@ impl State {
         state.map_err(|error| permanent(format!("a key {KEY_PREFIX}* of the target is damaged: {error}")))
     }
 
-    /// Whether this shard or another may be writing outside the journal's transactions.
+    /// The shards of one run, or of an earlier and larger cluster, have consecutive numbers.
+    pub(super) fn read_all(target: &mut Link) -> io::Result<Vec<State>> {
+        let mut states = Vec::new();
+        while let Some(state) = State::parse(&target.require(&[b"GET", &state_key(states.len())])?)? {
+            states.push(state);
+        }
+        Ok(states)
+    }
+
+    /// Whether this shard may be writing outside the journal's transactions.
     pub(super) fn may_be_copying(&self) -> bool {
-        self.position.is_none() || !self.dirty.is_empty() || self.others_may_postpone
+        self.position.is_none() || !self.dirty.is_empty()
     }
 
     pub(super) fn is_heartbeat_due(&self) -> bool {
