@@ -54,6 +54,8 @@ pub(super) struct Lane {
     pub(super) is_truncated: bool,
     /// The share that the merge waits for.
     pub(super) wanted: Option<TransactionId>,
+    /// Whether an earlier transaction waits for its share in this log, also if that has been asked for.
+    pub(super) owes_share: bool,
     pub(super) lookups: BTreeMap<TransactionId, Lookup>,
     /// The size of the last read.
     pub(super) read_bytes: usize,
@@ -92,6 +94,7 @@ impl Lane {
             is_dropped: false,
             is_truncated: false,
             wanted: None,
+            owes_share: false,
             lookups: BTreeMap::new(),
             read_bytes: 0,
             undecoded: Vec::new(),

@@ -4,7 +4,10 @@
 //! next in its log, and in each other log everything before the prepare is delivered. The locks were held from then on, so the records
 //! that it overtakes do not conflict with it. The targets of a relocation begin once the sources are delivered up to their fences.
 //!
-//! Invariant: the merge cannot deadlock. It waits only for records that committed before the waiting one had all its locks.
+//! A transaction's time is raised to the last that its logs have delivered. So a log that owes a share of a committed transaction delivers
+//! nothing later meanwhile, or that time would pass to the transaction and to all that follows it in the other logs.
+//!
+//! Invariant: the merge cannot deadlock. It waits only for leaders, and for records that committed before the waiting one had all its locks.
 
 use core::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -201,10 +204,11 @@ impl Merge {
             fences[lane] =
                 fence.filter(|fence| self.plan.lanes[lane].position() < *fence).unwrap_or(u64::MAX);
         }
-        self.plan.lanes.iter_mut().for_each(|lane| lane.wanted = None);
+        self.plan.lanes.iter_mut().for_each(|lane| (lane.wanted, lane.owes_share) = (None, false));
         (0..count).for_each(|lane| self.enqueue(lane, &mut queue));
         while let Some(Reverse((_, index, position))) = queue.pop() {
-            if self.plan.lanes[index].position() != position {
+            let lane = &self.plan.lanes[index];
+            if lane.position() != position || lane.owes_share {
                 continue;
             }
             match self.gather(index, &mut involved)? {
@@ -276,6 +280,7 @@ impl Merge {
                 }
                 (_, _, lookup) => {
                     lane.wanted = lane.wanted.or(Some(id).filter(|_| lookup.is_none()));
+                    lane.owes_share = is_reading;
                     wait = wait.or(Some(Wait::Outside));
                 }
             }

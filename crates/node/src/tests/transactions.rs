@@ -1,8 +1,11 @@
 //! After a transaction across partitions, `READONLY` reads, session tokens and `WAIT` cover every partition that it wrote.
 
+use std::collections::BTreeMap;
+
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
+use super::change_feeds::{items, ok, text};
 use super::cluster::Cluster;
 use crate::catalog::System;
 use crate::internal::NodeBug;
@@ -273,4 +276,36 @@ fn after_loss_of_all_leaders(has_committed: bool) -> [String; 3] {
 fn a_transaction_whose_outcome_nobody_reports_runs_once() {
     assert_eq!([true, false].map(after_loss_of_all_leaders), [[":1", "1", "1"]; 2]);
     assert_eq!(NodeBug::CommitMarkerIgnored.planted_in(|| after_loss_of_all_leaders(true)), [":2", "2", "2"]);
+}
+
+/// A restore of a moment goes by these times. This is seed 2658890752 of scenario `swarm`.
+#[test]
+fn a_late_commit_does_not_postpone_the_times_of_writes_in_a_feed() {
+    let mut roles = Roles::new("raft");
+    ["KEYSPACE ALTER a FEED 1mb", "KEYSPACE ALTER b FEED 1mb"]
+        .iter()
+        .for_each(|text| ok(&mut roles.cluster, text));
+    let (mut cursor, mut times_ms) = ("$".to_owned(), BTreeMap::new());
+    let mut read = |cluster: &mut Cluster| {
+        // It gets TRYAGAIN while it can deliver nothing.
+        let Value::Array(reply) = cluster.call(1, 7, &format!("FEED READ * {cursor}")) else { return };
+        cursor = text(&reply[0]);
+        let changes = items(&reply[1]).iter().flat_map(items).map(items);
+        times_ms.extend(changes.map(|change| (text(&change[0]), change[3].clone())));
+    };
+    read(&mut roles.cluster);
+    roles.withhold_commit();
+    roles.cluster.ask(roles.client, SESSION, "MSET a:k new b:k new");
+    roles.assert_half_applied();
+    let cluster = &mut roles.cluster;
+    let written_ms = ["SET a:first 1", "SET b:second 1"].map(|text| {
+        cluster.advance(100);
+        assert_eq!(cluster.run(1, 1, text), "+OK");
+        Value::Integer(cluster.wall_ms.cast_signed())
+    });
+    read(cluster);
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(cluster.call(1, 1, "GET b:k"), Value::bulk("new"));
+    read(cluster);
+    assert_eq!(["a:first", "b:second"].map(|key| times_ms[key].clone()), written_ms);
 }
