@@ -72,28 +72,23 @@ mod tests {
 
     #[test]
     fn a_wrong_clock_is_excused_only_until_enough_others_are_heard() {
-        // Node 1 has the wrong clock. Each row has a node, whom it has heard, the cluster's size, and the result if ahead and if behind.
-        let rows: [(u64, &[u64], usize, [bool; 2]); 8] = [
-            (1, &[], 3, [true, true]),
-            (1, &[2], 3, [true, false]),
-            (1, &[2, 3], 3, [false, false]),
-            (1, &[2, 3], 5, [true, false]),
-            (1, &[2, 3, 4], 5, [false, false]),
-            (2, &[], 3, [false, false]),
-            (2, &[1], 3, [true, false]),
-            (2, &[1, 3], 5, [false, false]),
+        // Node 1 has the wrong clock. Each row has a node, whom it has heard, and the result if ahead and if behind.
+        let rows: [(u64, &[u64], [bool; 2]); 7] = [
+            (1, &[], [true, true]),
+            (1, &[2], [true, false]),
+            (1, &[2, 3], [false, false]),
+            (1, &[2, 3, 4], [false, false]),
+            (2, &[], [false, false]),
+            (2, &[1], [true, false]),
+            (2, &[1, 3], [false, false]),
         ];
-        for (node, heard, nodes, expected) in rows {
+        for (node, heard, expected) in rows {
             let heard: Vec<NodeId> = heard.iter().copied().map(NodeId).collect();
-            let found = [true, false].map(|ahead| is_misled(NodeId(node), &heard, nodes, NodeId(1), ahead));
-            assert_eq!(found, expected, "node {node} of {nodes} has heard {heard:?}");
+            let found =
+                [true, false].map(|ahead| is_misled(NodeId(node), [&heard, &heard], NodeId(1), ahead));
+            assert_eq!(found, expected, "node {node} has heard {heard:?}");
         }
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     /// In seeds 521758307 and 521759935, a write came in the same step as the clocks, but before them.
     #[test]
