@@ -4,12 +4,15 @@ use keypact_protocol::NodeId;
 use keypact_simulator::{MILLISECOND_NS, Violation};
 
 use crate::clients::{self, Answer, Workload};
+use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::Shared;
 
 type Client<'a> = clients::Client<'a, ()>;
 
 /// In each direction.
 const DELAY_NS: (u64, u64) = (45 * MILLISECOND_NS, 55 * MILLISECOND_NS);
+/// Only the new release detects a slow node, so the delay lasts this much longer in a seed with a rolling upgrade.
+const UPGRADE_MS: u64 = 6_000;
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
@@ -45,7 +48,9 @@ impl Workload for SlowNode {
         let (node, delay_ns) = match self.phase {
             Phase::Waiting if !stage.have_faults_ended => {
                 let node = NodeId(1 + client.random.below(stage.nodes));
-                let until_ns = client.now_ns + client.random.between(4_000, 6_000) * MILLISECOND_NS;
+                let extra_ms = if stage.has(Feature::Upgrade) { UPGRADE_MS } else { 0 };
+                let until_ns =
+                    client.now_ns + (client.random.between(4_000, 6_000) + extra_ms) * MILLISECOND_NS;
                 self.phase = Phase::Slow { node, until_ns };
                 stage.running_operations += 1;
                 (node, DELAY_NS)
