@@ -14,6 +14,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_simulator::{Counters, MILLISECOND_NS, Random, Violation};
 
@@ -125,6 +126,8 @@ pub(super) struct Stage {
     /// No operation begins once the faults have ended, and the final checks wait for those that are running.
     pub(super) have_faults_ended: bool,
     pub(super) running_operations: u32,
+    /// The nodes that may still run the old release. Each counts as a running operation.
+    pub(super) old_nodes: Vec<NodeId>,
     /// Whether the feeds hold only a few changes in memory.
     pub(super) has_small_feeds: bool,
     /// Whether a request was sent that starts a feed again.

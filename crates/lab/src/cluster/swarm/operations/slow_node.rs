@@ -11,18 +11,33 @@ type Client<'a> = clients::Client<'a, ()>;
 
 /// In each direction.
 const DELAY_NS: (u64, u64) = (45 * MILLISECOND_NS, 55 * MILLISECOND_NS);
-/// Only the new release detects a slow node, so the delay lasts this much longer in a seed with a rolling upgrade.
-const UPGRADE_MS: u64 = 6_000;
+/// Only upgraded nodes detect a slow one, and they take a link that was slow from the start for a long one. So in most seeds with a
+/// rolling upgrade, the delay begins after it.
+const AFTER_UPGRADE_PPM: u32 = 700_000;
+/// The time in which the restarted nodes raise the cluster's version and measure their links.
+const SETTLING_NS: u64 = 2_000 * MILLISECOND_NS;
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
     Waiting,
-    /// It counts as a running operation, and may outlast the other faults.
+    /// From here on it counts as a running operation, and may outlast the other faults.
+    AwaitingUpgrade,
+    Settling,
     Slow {
         node: NodeId,
         until_ns: u64,
     },
     Ended,
+}
+
+impl Phase {
+    /// Returns the node that becomes slow.
+    fn begin_delay(&mut self, nodes: u64, client: &mut Client<'_>) -> NodeId {
+        let node = NodeId(1 + client.random.below(nodes));
+        let until_ns = client.now_ns + client.random.between(4_000, 6_000) * MILLISECOND_NS;
+        *self = Phase::Slow { node, until_ns };
+        node
+    }
 }
 
 pub(in crate::cluster::swarm) struct SlowNode {
@@ -47,14 +62,18 @@ impl Workload for SlowNode {
         let stage = &mut *self.stage.borrow_mut();
         let (node, delay_ns) = match self.phase {
             Phase::Waiting if !stage.have_faults_ended => {
-                let node = NodeId(1 + client.random.below(stage.nodes));
-                let extra_ms = if stage.has(Feature::Upgrade) { UPGRADE_MS } else { 0 };
-                let until_ns =
-                    client.now_ns + (client.random.between(4_000, 6_000) + extra_ms) * MILLISECOND_NS;
-                self.phase = Phase::Slow { node, until_ns };
                 stage.running_operations += 1;
-                (node, DELAY_NS)
+                if stage.has(Feature::Upgrade) && client.random.chance(AFTER_UPGRADE_PPM) {
+                    self.phase = Phase::AwaitingUpgrade;
+                    return;
+                }
+                (self.phase.begin_delay(stage.nodes, client), DELAY_NS)
             }
+            Phase::AwaitingUpgrade if stage.old_nodes.is_empty() => {
+                self.phase = Phase::Settling;
+                return;
+            }
+            Phase::Settling => (self.phase.begin_delay(stage.nodes, client), DELAY_NS),
             Phase::Slow { node, until_ns } if client.now_ns >= until_ns => {
                 self.phase = Phase::Ended;
                 stage.running_operations -= 1;
@@ -75,6 +94,8 @@ impl Workload for SlowNode {
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
         match self.phase {
             Phase::Waiting if !client.is_healed() => Some(client.random.between(500, 1_500) * MILLISECOND_NS),
+            Phase::AwaitingUpgrade => Some(100 * MILLISECOND_NS),
+            Phase::Settling => Some(SETTLING_NS),
             Phase::Slow { until_ns, .. } => Some(until_ns.saturating_sub(client.now_ns)),
             _ => None,
         }

@@ -11,8 +11,6 @@ type Client<'a> = clients::Client<'a, ()>;
 
 pub(in crate::cluster::swarm) struct Stops {
     stage: Shared,
-    /// The nodes that may still run the old release. Each counts as a running operation.
-    old_nodes: Vec<NodeId>,
 }
 
 impl Stops {
@@ -22,8 +20,9 @@ impl Stops {
             (1..=stage.nodes).map(NodeId).filter(|_| stage.has(Feature::Upgrade)).collect();
         random.shuffle(&mut old_nodes);
         stage.running_operations += old_nodes.len() as u32;
+        stage.old_nodes = old_nodes;
         drop(stage);
-        Stops { stage: shared, old_nodes }
+        Stops { stage: shared }
     }
 }
 
@@ -36,7 +35,7 @@ impl Workload for Stops {
 
     fn act(&mut self, client: &mut Client<'_>) {
         let stage = self.stage.borrow();
-        match self.old_nodes.last() {
+        match stage.old_nodes.last() {
             Some(node) => client.connect(*node),
             None if stage.has(Feature::PlannedStop) && !stage.have_faults_ended => {
                 _ = client.connect_anywhere(1_000_000)
@@ -48,14 +47,15 @@ impl Workload for Stops {
 
     /// A node that refuses the connection is down already.
     fn answered(&mut self, _: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
-        if !is_uncertain(answer.last()) && self.old_nodes.pop().is_some() {
-            self.stage.borrow_mut().running_operations -= 1;
+        let stage = &mut *self.stage.borrow_mut();
+        if !is_uncertain(answer.last()) && stage.old_nodes.pop().is_some() {
+            stage.running_operations -= 1;
         }
         Ok(())
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        think_ns(client, if self.old_nodes.is_empty() { 3_000 } else { 1_500 })
+        think_ns(client, if self.stage.borrow().old_nodes.is_empty() { 3_000 } else { 1_500 })
             .filter(|_| !client.is_healed())
     }
 
