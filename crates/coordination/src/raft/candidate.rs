@@ -12,6 +12,11 @@ use super::{Body, Raft, State, Timer};
 /// The election jitter after a hint that the leader is unreachable, in milliseconds. It is much shorter than
 /// the usual jitter because pre-votes do not raise the term, so a split vote costs less than waiting.
 const HINT_JITTER_MS: u64 = 30;
+/// This many elections in a row have the configured timeout, because split votes and lost messages need no
+/// longer one.
+const ELECTIONS_BEFORE_BACKOFF: u32 = 3;
+/// Each further election doubles the timeout, at most this often.
+const BACKOFF_DOUBLINGS_MAX: u32 = 4;
 
 /// The votes or pre-votes granted in one campaign.
 #[derive(Clone, Copy, Debug)]
@@ -78,7 +83,14 @@ impl Raft {
             Some(stagger_ns) if self.has_other_leader() => stagger_ns,
             stagger_ns => stagger_ns.unwrap_or(0) + self.rng.up_to(ns(self.config.election_jitter_ms)),
         };
-        self.election_timeout_ns() + delay_ns
+        (self.election_timeout_ns() + delay_ns).saturating_mul(self.backoff_factor())
+    }
+
+    /// An election needs two syncs in sequence, so on slow disks a fixed timeout would end every one early.
+    /// Only pre-votes show that a quorum was reachable. Without them, a mere partition would raise the factor.
+    fn backoff_factor(&self) -> u64 {
+        let doublings = self.leaderless_terms.saturating_sub(ELECTIONS_BEFORE_BACKOFF);
+        if self.config.pre_vote { 1 << doublings.min(BACKOFF_DOUBLINGS_MAX) } else { 1 }
     }
 
     /// Whether the last contact with a leader (on a leader: with a quorum) was less than an election timeout

@@ -109,6 +109,7 @@ impl Raft {
         );
         if term > self.hard.term {
             self.extension.begin_term();
+            self.leaderless_terms = self.leaderless_terms.saturating_add(1);
         }
         self.hard = HardState { term, voted_for };
         self.write_hard(now_ns, out);

@@ -37,6 +37,7 @@ impl Raft {
             self.counters.leader_changes += 1;
             self.state = State::Follower;
             self.leader = Some(from);
+            self.leaderless_terms = 0;
             self.forget_incoming();
             self.last_contact_ns = now_ns;
             self.rearm_election(now_ns, out);

@@ -103,6 +103,7 @@ impl Raft {
         let peers = peers.map(|member| Progress::new(member, term_start, now_ns)).collect();
         self.counters.leaderships += 1;
         self.leader = Some(self.config.id);
+        self.leaderless_terms = 0;
         self.state = State::Leader(alloc::boxed::Box::new(Leader {
             term_start,
             peers,

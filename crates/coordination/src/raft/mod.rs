@@ -153,6 +153,8 @@ pub struct Raft {
     timeout_ns: u64,
     /// The earliest time at which this member may campaign.
     election_due_ns: u64,
+    /// How often the term has risen since this member last knew a leader.
+    leaderless_terms: u32,
     /// The snapshot that is being received.
     incoming: Option<Incoming>,
     checkpoint: Checkpoint,

@@ -202,6 +202,7 @@ impl Recover<Raft> for Recovering {
             incoming: None,
             checkpoint: Checkpoint::of(base.index),
             shared_index: 0,
+            leaderless_terms: 0,
             allowance: Allowance::default(),
             distances: Distances::default(),
             extension: Extension::default(),

@@ -1,5 +1,7 @@
 //! Elections: a single stable leader, and no vote before it is durable.
 
+use alloc::{format, vec};
+
 use keypact_log::Position;
 use keypact_protocol::{Incarnation, Input, NodeId, Reply, RequestId};
 
@@ -192,6 +194,43 @@ fn leaders_stop_changing_when_all_disks_are_slow() {
     assert!(!survives(&mut world, 12, 2_700), "a much longer write is still a hang");
     world.advance(30_000);
     assert!(!survives(&mut world, 13, 1_200), "the configured limit returns");
+}
+
+/// Runs until a leader has committed in its term, while each sync of the `slow` nodes takes `sync_ms`.
+fn elect_with_slow_disks(world: &mut World, slow: &[u64], sync_ms: u64) -> Option<u64> {
+    let mut running = vec![None; slow.len()];
+    slow.iter().for_each(|id| world.node_mut(*id).syncs = false);
+    (0..60_000).step_by(10).find_map(|now_ms| {
+        for (id, sync) in slow.iter().zip(&mut running) {
+            if let Some((lsn, _)) = sync.take_if(|(_, end_ms)| now_ms >= *end_ms) {
+                world.sync_through(*id, lsn);
+            }
+            let node = world.node(*id);
+            let unsynced = node.effects.log.last().filter(|(lsn, _)| *lsn > node.durable);
+            *sync = sync.or(unsynced.map(|(lsn, _)| (*lsn, now_ms + sync_ms)));
+        }
+        world.advance(10);
+        let leader = world.leader()?;
+        let raft = world.raft(leader);
+        (raft.commit == raft.tail.last().index).then_some(leader)
+    })
+}
+
+#[test]
+fn a_leader_is_elected_although_votes_take_longer_than_the_timeout() {
+    let groups: [(u64, &[u64]); 4] = [(3, &[1, 2, 3]), (3, &[2, 3]), (5, &[1, 2, 3, 4, 5]), (5, &[1, 2, 3])];
+    for (count, slow) in groups {
+        for (seed, sync_ms) in (0..30).zip([300, 600, 900].into_iter().cycle()) {
+            let case = format!("{slow:?} of {count}, {sync_ms} ms, seed {seed}");
+            let mut world = World::seeded(count, seed, |_| {});
+            let leader = elect_with_slow_disks(&mut world, slow, sync_ms).expect(&case);
+            slow.iter().for_each(|id| world.node_mut(*id).syncs = true);
+            world.advance(100);
+            world.crash(leader);
+            world.advance(1_100);
+            assert!(world.leader().is_some(), "the configured timeout returns: {case}");
+        }
+    }
 }
 
 #[test]
