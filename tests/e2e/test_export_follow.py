@@ -212,13 +212,18 @@ def test_the_bank_is_right_at_every_moment_through_kills(cluster, start_target, 
 
 
 @contextmanager
-def proxy_to(target, is_cut):
-    """Yields a URL. `is_cut` sees each request before its reply is passed on, and may end the connection."""
+def proxy_to(target, is_cut, before_request=None):
+    """Yields a URL. `is_cut` sees each request before its reply is passed on, and may end the connection.
+
+    `before_request` sees it before the target does.
+    """
     listener = socket.create_server(("127.0.0.1", free_port()))
 
     def relay(client):
         with suppress(OSError), client, socket.create_connection(("127.0.0.1", target.port)) as server:
             while data := (sender := select.select([client, server], [], [])[0][0]).recv(1 << 20):
+                if sender is client and before_request:
+                    before_request(data)
                 (server if sender is client else client).sendall(data)
                 if sender is client and is_cut(data):
                     return

@@ -5,6 +5,7 @@ import os
 import signal
 from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import test_export_follow
@@ -13,7 +14,7 @@ from feeds import create, follower_readers, repeating, sizes
 from followed_backup import following, moment, ranges
 from harness import Error, keypact, wait_for
 from test_backup_follow import restore
-from test_export_follow import assert_equal, keys, url
+from test_export_follow import assert_equal, keys, proxy_to, url
 from test_upgrade import release
 
 cleanup, export = test_export_follow.cleanup, test_export_follow.export
@@ -167,6 +168,22 @@ def test_the_last_copy_of_gossip_names_a_node_that_it_cannot_reach(cluster, star
     assert (keys(target), target("LRANGE", "g:last", 0, -1)) == ({"g:first", "g:last"}, [b"a", b"b"])
 
 
+def test_a_keyspace_that_is_created_as_the_first_backup_begins_gets_a_feed(source, tmp_path):
+    commands = ["KEYSPACE CREATE late FEED 0"]
+
+    def create_once(request):
+        if b"BEGIN" in request and commands:
+            run(source, commands.pop())
+
+    with proxy_to(source, lambda _: False, create_once) as proxy:
+        entry = SimpleNamespace(port=proxy.rsplit(":", 1)[1])
+        with following(entry, tmp_path, "--enable-feed") as backup:
+            assert sizes(source)["late"]
+            assert backup.events("progress")[-1]["copied_keyspaces"] == []
+            backup.stop()
+            assert len(backup.events("full")) == 1
+
+
 def test_enabling_a_feed_waits_for_a_change_of_its_keyspace(cluster, start_target, export):
     node = cluster.nodes[0]
     create(node, k="REPLICAS 1")
@@ -179,9 +196,11 @@ def test_enabling_a_feed_waits_for_a_change_of_its_keyspace(cluster, start_targe
     wait_for(lambda: keyspace(node, "ALTER k PARTITIONS 2") == "OK" or node("KEYSPACE", "MOVES"), "the change")
     exporter = export(node, target := start_target(), "--enable-feed")
     exporter.said("waiting for a change of k")
+    run(node, "KEYSPACE CREATE late REPLICAS 1")
     absent.start()
     exporter.following().finish()
     assert keys(target) == {"k:a"}
+    assert sizes(node)["late"], "a keyspace that is created during the wait gets its feed too"
 
 
 def test_an_export_that_may_not_take_a_snapshot_scans_gossip_and_warns(source, start_target, export):

@@ -119,11 +119,8 @@ fn prepare(
     }
     let is_wanted =
         |keyspace: &Keyspace| options.target.database.is_none_or(|only| only == keyspace.database);
-    let keyspaces = offer.make(&mut source, is_wanted)?;
-    if !keyspaces.iter().any(Keyspace::has_feed) {
-        return Err(unchanged(io::Error::other(NO_FEED)));
-    }
-    Ok((source, standby, offer.extend(&keyspaces)))
+    let standing = offer.make(&mut source, is_wanted)?.ok_or_else(|| unchanged(io::Error::other(NO_FEED)))?;
+    Ok((source, standby, standing))
 }
 
 /// Ends following for good, without the source.

@@ -26,20 +26,21 @@ pub struct FeedOffer {
 
 impl FeedOffer {
     /// Names the `wanted` keyspaces that have no feed, and turns it on if the flag or the user says so.
-    /// Returns the wanted keyspaces as they are afterwards.
+    /// Returns the offer for later keyspaces, or `None` if no wanted keyspace has a feed afterwards.
     ///
     /// Call this before watching for signals, so that Ctrl-C ends the prompt.
     pub(crate) fn make(
         &self,
         source: &mut Source,
         wanted: impl Fn(&Keyspace) -> bool,
-    ) -> Result<Vec<Keyspace>, Failure> {
+    ) -> Result<Option<StandingOffer>, Failure> {
         let list = |source: &mut Source| {
             source.patiently(Source::keyspaces).map(|all| all.into_iter().filter(&wanted).collect::<Vec<_>>())
         };
         let keyspaces = list(source)?;
+        let standing = StandingOffer { size: self.size.clone(), known: names(&keyspaces) };
         if keyspaces.iter().all(Keyspace::has_feed) {
-            return Ok(keyspaces);
+            return Ok((!keyspaces.is_empty()).then_some(standing));
         }
         let gossip = source.patiently(gossip_keyspaces)?.unwrap_or_default();
         let without_feed = keyspaces.iter().filter(|row| !row.has_feed()).map(|row| &row.name);
@@ -66,16 +67,12 @@ impl FeedOffer {
             enable_feed_after_change(source, name, size).map_err(failed)?;
             note(format!("turned on the feed of {name}, with {size} per partition"));
         }
-        Ok(list(source)?)
-    }
-
-    /// `known` are the keyspaces that [`FeedOffer::make`] has returned.
-    pub(crate) fn extend(&self, known: &[Keyspace]) -> StandingOffer {
-        StandingOffer { size: self.size.clone(), known: known.iter().map(|row| row.name.clone()).collect() }
+        Ok(list(source)?.iter().any(Keyspace::has_feed).then_some(standing))
     }
 }
 
 /// Applies `--enable-feed` to keyspaces that appear later. The cluster does that itself only for a named reader of all keyspaces.
+#[derive(Clone)]
 pub(crate) struct StandingOffer {
     size: Option<String>,
     /// A feed that an operator turns off in one of these stays off.
@@ -83,6 +80,11 @@ pub(crate) struct StandingOffer {
 }
 
 impl StandingOffer {
+    /// Whether the keyspace has appeared since the last offer. A copy that finds such a keyspace without a feed must begin again.
+    pub(crate) fn has_missed(&self, name: &str) -> bool {
+        !self.known.contains(name)
+    }
+
     /// Call this before a new copy of all keys. A keyspace that gets no feed is named, and then copied periodically.
     pub(crate) fn make(
         &mut self,
@@ -91,7 +93,7 @@ impl StandingOffer {
     ) -> Result<(), Error> {
         let keyspaces: Vec<Keyspace> = source.keyspaces()?.into_iter().filter(wanted).collect();
         for Keyspace { name, .. } in
-            keyspaces.iter().filter(|row| !row.has_feed() && !self.known.contains(&row.name))
+            keyspaces.iter().filter(|row| !row.has_feed() && self.has_missed(&row.name))
         {
             let warning = format!("warning: keyspace {name} has no feed, so its keys are {CONSEQUENCE}");
             match &self.size {
@@ -104,9 +106,13 @@ impl StandingOffer {
                 _ => note(warning),
             }
         }
-        self.known = keyspaces.into_iter().map(|row| row.name).collect();
+        self.known = names(&keyspaces);
         Ok(())
     }
+}
+
+fn names(keyspaces: &[Keyspace]) -> BTreeSet<String> {
+    keyspaces.iter().map(|row| row.name.clone()).collect()
 }
 
 /// Asks whether to turn on the feeds of these keyspaces. Without a terminal the answer is no.

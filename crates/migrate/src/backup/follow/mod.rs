@@ -23,7 +23,7 @@ use self::target::{Claim, Followed, NO_FEED, Target};
 use super::session::Error;
 use super::summary::Summary;
 use crate::failure::Failure;
-use crate::feeds::{self, FeedOffer, Source, StandingOffer};
+use crate::feeds::{FeedOffer, Source, StandingOffer};
 use crate::finish::FinishRequest;
 use crate::host::thread::{self, JoinHandle};
 use crate::host::{self, Instant};
@@ -90,17 +90,14 @@ pub fn run(
     let target =
         Target { series, cluster, encoding, rate: options.rate, copy_every, request: request.clone() };
     let latest = target.latest()?;
-    let keyspaces = options.offer.make(&mut source, |_| true)?;
-    if !keyspaces.iter().any(feeds::Keyspace::has_feed) {
-        return Err(Failure::cannot(NO_FEED));
-    }
+    let offer = options.offer.make(&mut source, |_| true)?.ok_or_else(|| Failure::cannot(NO_FEED))?;
     on_start(request.clone())?;
     let current =
         latest.map(|backup| target.resume(backup, &options.protection, source.duplicate())).transpose()?;
     let mut follower = Follower {
         options,
         source,
-        offer: options.offer.extend(&keyspaces),
+        offer,
         last_number: target.series.numbers()?.last().copied().unwrap_or(0),
         target: Arc::new(target),
         report: Report::new(&options.target, options.json),
@@ -182,7 +179,9 @@ impl Follower<'_> {
             let (source, claim, stored) =
                 (self.source.duplicate(), Claim::default(), StoredCursor::default());
             let (own_claim, own_stored) = (claim.clone(), stored.clone());
-            let thread = thread::spawn(move || target.take_full(number, source, &own_claim, own_stored));
+            let offer = (!must_stop).then(|| self.offer.clone());
+            let thread =
+                thread::spawn(move || target.take_full(number, source, offer, &own_claim, own_stored));
             self.next = Some(Next { thread, claim, stored });
         }
         if let Some(next) = &self.next {

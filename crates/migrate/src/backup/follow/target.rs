@@ -15,7 +15,7 @@ use crate::backup::layout::has_feed;
 use crate::backup::session::{Error, Session};
 use crate::backup::{full, time};
 use crate::failure::Failure;
-use crate::feeds::Source;
+use crate::feeds::{Source, StandingOffer};
 use crate::finish::FinishRequest;
 use crate::host::{self, Instant};
 use crate::output::note;
@@ -128,14 +128,16 @@ impl Target {
     }
 
     /// The feed is added from the start, since it may not retain the changes of a whole full backup.
+    /// It fails before copying if `offer` has missed a keyspace without a feed.
     pub(super) fn take_full(
         &self,
         number: u64,
         source: Source,
+        offer: Option<StandingOffer>,
         claim: &Claim,
         stored: StoredCursor,
     ) -> Result<Followed, Error> {
-        let taken = self.try_full(number, source, claim, stored);
+        let taken = self.try_full(number, source, offer, claim, stored);
         // After any other failure of the files, they may be complete or another writer's.
         if taken.as_ref().is_err_and(|error| !matches!(error, Error::Files(_))) {
             self.series.delete(number).ok();
@@ -147,6 +149,7 @@ impl Target {
         &self,
         number: u64,
         source: Source,
+        offer: Option<StandingOffer>,
         claim: &Claim,
         stored: StoredCursor,
     ) -> Result<Followed, Error> {
@@ -165,6 +168,13 @@ impl Target {
         };
         if is_other(&start.cluster, &self.cluster) {
             return Err(Error::Refused(ErrorReply::err("another cluster now answers at this address")));
+        }
+        let is_missed = |name| offer.as_ref().is_some_and(|offer| offer.has_missed(name));
+        if let Some(new) = keyspaces.iter().find(|each| !has_feed(each) && is_missed(&each.name))
+            && !self.request.is_made()
+        {
+            let reason = format!("keyspace {} was just created without a feed", new.name);
+            return Err(Error::Refused(ErrorReply::new("TRYAGAIN", reason)));
         }
         // A gossip partition's snapshot can be as old as the request for it.
         let complete_ms = start.time_ms.saturating_sub(began.elapsed().as_millis() as u64);

@@ -56,9 +56,16 @@ impl Run<'_> {
     /// Returns the keyspaces once both sides are ready for them. It changes nothing at the target.
     fn prepare_copy(&mut self) -> Result<Keyspaces, Stop> {
         let only = self.standby.server.database;
-        // An error is met again below, where it is retried or explained.
-        self.offer.make(&mut self.source, |row: &Keyspace| only.is_none_or(|only| only == row.database)).ok();
-        let keyspaces = Keyspaces::new(self.ask(Source::keyspaces)?, only);
+        let is_wanted = |row: &Keyspace| only.is_none_or(|only| only == row.database);
+        let mut offer = self.offer.clone();
+        let keyspaces = loop {
+            self.ask(|source| offer.make(source, is_wanted))?;
+            let listed = self.ask(Source::keyspaces)?;
+            if !listed.iter().any(|row| is_wanted(row) && !row.has_feed() && offer.has_missed(&row.name)) {
+                break Keyspaces::new(listed, only);
+            }
+        };
+        self.offer = offer;
         if keyspaces.names(true).is_empty() {
             return Err(permanent(NO_FEED).into());
         }
