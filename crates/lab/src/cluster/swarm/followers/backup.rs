@@ -43,21 +43,6 @@ fn await_store() {
     host::thread::sleep(Duration::from_nanos(random.below(longest_ms * MILLISECOND_NS)));
 }
 
-/// What a restore tells its user.
-struct Notices {
-    layout: Layout,
-    warnings: Vec<String>,
-}
-
-impl Notices {
-    /// Whether a warning says that this key is restored from a periodic copy.
-    fn is_copied(&self, database: u8, key: &str) -> bool {
-        let start =
-            self.layout.owner(database, key.as_bytes()).map(|name| format!("keyspace '{name}' has no feed"));
-        start.is_some_and(|start| self.warnings.iter().any(|warning| warning.starts_with(&start)))
-    }
-}
-
 pub(in crate::cluster::swarm) struct FollowedBackup {
     files: Arc<Series>,
     witnesses: Witnesses,
@@ -79,35 +64,34 @@ impl FollowedBackup {
     }
 
     /// The stream that a restore of this moment would load.
-    fn read(&self, at_ms: Option<u64>) -> Result<(Vec<u8>, Notices), Failure> {
+    fn read(&self, at_ms: Option<u64>) -> Result<Vec<u8>, Failure> {
         let candidate = ranges::choose(ranges::open(self.files.location(0, false)?)?, at_ms)?;
         let survey = Survey::plan(&candidate, at_ms, None, &Keys::default())?;
         let restore = Restore { backup: &candidate.backup, survey: survey.as_ref(), memory_bytes: u64::MAX };
-        let (layout, mut stream) = (Layout::new(restore.keyspaces()), Vec::new());
-        restore.send(&layout, &mut |bytes| {
+        let mut stream = Vec::new();
+        restore.send(&Layout::new(restore.keyspaces()), &mut |bytes| {
             stream.extend_from_slice(bytes);
             Ok(())
         })?;
-        Ok((stream, Notices { layout, warnings: survey.map(|survey| survey.warnings).unwrap_or_default() }))
+        Ok(stream)
     }
 
     /// `None` if the backup cannot restore this moment.
-    fn restore(&self, at_ms: Option<u64>) -> Result<Option<(Contents, Notices)>, Violation> {
-        let (stream, notices) = match run_silently(|| self.read(at_ms)) {
+    fn restore(&self, at_ms: Option<u64>) -> Result<Option<Contents>, Violation> {
+        let stream = match run_silently(|| self.read(at_ms)) {
             Err(failure) if failure.text.starts_with("the backup cannot restore") => return Ok(None),
-            read => read.map_err(|failure| Violation::new("copy-is-usable", failure.text))?,
+            stream => stream.map_err(|failure| Violation::new("copy-is-usable", failure.text))?,
         };
         let mut snapshot = Snapshot::default();
         snapshot.add(&stream)?;
         snapshot.finish()?;
-        let databases = snapshot.databases().filter(|(database, _)| *database != IMPORTED_DATABASE);
-        Ok(Some((Contents::of(databases), notices)))
+        Ok(Some(Contents::of(snapshot.databases().filter(|(database, _)| *database != IMPORTED_DATABASE))))
     }
 
     /// Restores the last moment that was called complete, and an earlier one. Only the earlier one may lie between two full backups.
     fn check_moments(&self, last_ms: u64, stage: &mut Stage, random: &mut Random) -> Result<(), Violation> {
         for at_ms in [last_ms, last_ms - random.below(2_000)] {
-            let Some((restored, notices)) = self.restore(Some(at_ms))? else {
+            let Some(restored) = self.restore(Some(at_ms))? else {
                 if at_ms == last_ms {
                     return Err(Violation::new(
                         "moment-is-exact",
@@ -118,9 +102,8 @@ impl FollowedBackup {
             };
             let from_ns = at_ms.saturating_sub(WALL_START_MS) * MILLISECOND_NS;
             // An earlier moment has the keyspaces without a feed as of their last copy before it, and the restore says so.
-            let (until_ns, covers_copied) = (from_ns + MILLISECOND_NS, at_ms == last_ms);
-            let is_copied = &|database, key: &str| notices.is_copied(database, key);
-            let claim = Claim { property: "moment-is-exact", from_ns, until_ns, covers_copied, is_copied };
+            let (until_ns, covers_gossip) = (from_ns + MILLISECOND_NS, at_ms == last_ms);
+            let claim = Claim { property: "moment-is-exact", from_ns, until_ns, covers_gossip };
             let checked = self.witnesses.check(&restored, claim, stage)?;
             stage.counters.add("moment-checked", checked);
         }
@@ -173,7 +156,7 @@ impl Follower for FollowedBackup {
         stage: &mut Stage,
         random: &mut Random,
     ) -> Result<(), Violation> {
-        (self.restored, _) = self.restore(None)?.expect("only a moment can be out of range");
+        self.restored = self.restore(None)?.expect("only a moment can be out of range");
         let checked = self.witnesses.check(
             &self.restored,
             Claim::at_least("success-is-complete", requested_ns),

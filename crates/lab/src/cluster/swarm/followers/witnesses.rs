@@ -32,21 +32,19 @@ struct Witness {
 
 /// What a follower has said of its copy.
 #[derive(Clone, Copy)]
-pub(super) struct Claim<'a> {
+pub(super) struct Claim {
     pub(super) property: &'static str,
     /// The copy has the writes that were acknowledged before this time.
     pub(super) from_ns: u64,
     /// It has none that were sent after this time.
     pub(super) until_ns: u64,
-    /// Whether it includes the keyspaces without a feed.
-    pub(super) covers_copied: bool,
-    /// Whether the follower has said that a database's key has no feed. Any keyspace that may use gossip also counts as having none.
-    pub(super) is_copied: &'a dyn Fn(u8, &str) -> bool,
+    /// Whether it includes the keyspaces that may use gossip, and so lack a feed.
+    pub(super) covers_gossip: bool,
 }
 
-impl Claim<'_> {
-    pub(super) fn at_least(property: &'static str, from_ns: u64) -> Self {
-        Claim { property, from_ns, until_ns: u64::MAX, covers_copied: true, is_copied: &|_, _| false }
+impl Claim {
+    pub(super) fn at_least(property: &'static str, from_ns: u64) -> Claim {
+        Claim { property, from_ns, until_ns: u64::MAX, covers_gossip: true }
     }
 }
 
@@ -97,21 +95,20 @@ impl Witnesses {
     }
 
     /// Returns the number of witnesses that it could check.
-    pub(super) fn check(&self, copy: &Contents, claim: Claim<'_>, stage: &Stage) -> Result<u64, Violation> {
-        let Claim { property, from_ns, until_ns, covers_copied, is_copied } = claim;
+    pub(super) fn check(&self, copy: &Contents, claim: Claim, stage: &Stage) -> Result<u64, Violation> {
+        let Claim { property, from_ns, until_ns, covers_gossip } = claim;
         // A copy lacks the gossip writes that only an unreachable node or an edge has.
-        let covers_gossip = covers_copied && stage.last_unreachable_ns < from_ns && stage.geography.is_none();
+        let covers_gossip = covers_gossip && stage.last_unreachable_ns < from_ns && stage.geography.is_none();
         let mut checked = 0;
         for witness in self.all.iter().filter(|witness| stage.is_intact(witness.site)) {
             let keyspace = stage.keyspace(witness.site);
             let is_linearizable = keyspace.class == Class::Linearizable;
-            let has_feed = is_linearizable && !is_copied(keyspace.database, &witness.key);
             let is_included = |write: Write| {
-                (has_feed || (is_linearizable && covers_copied) || covers_gossip)
+                (is_linearizable || covers_gossip)
                     && write.acknowledged_ns.is_some_and(|at_ns| at_ns < from_ns)
             };
             // A periodic copy may have the writes that were made while it began.
-            let is_excluded = |write: Write| has_feed && write.sent_ns > until_ns;
+            let is_excluded = |write: Write| is_linearizable && write.sent_ns > until_ns;
             let must_exist = match (witness.creation, witness.deletion) {
                 (creation, deletion) if is_included(creation) && deletion.is_none_or(is_excluded) => true,
                 (creation, deletion) if is_excluded(creation) || deletion.is_some_and(is_included) => false,
