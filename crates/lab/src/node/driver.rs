@@ -2,13 +2,14 @@
 //!
 //! A disk job writes when it begins and syncs when it ends, so a crash between the two meets the log in the middle of a write.
 
+mod disk_queue;
 mod feed_files;
 mod jobs;
 mod quotas;
 mod repairs;
 mod spill;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use keypact_coordination::raft;
@@ -24,6 +25,7 @@ use keypact_storage::{
     Appender, Batch, CheckpointReader, CheckpointWriter, Checkpoints, MemoryDisk, MemoryFile, Wal, WalOptions,
 };
 
+use self::disk_queue::{CheckpointJob, DiskQueue, Job};
 use crate::node::disk::NodeDisk;
 use crate::node::logins::Logins;
 use crate::node::process::{NodeReply, NodeRequest};
@@ -44,39 +46,6 @@ pub(crate) const READER_SNAPSHOT: &str = "reader-snapshot";
 
 /// The kind under which rebases of a partition's clock are also counted.
 pub(crate) const CLOCK_REBASED: &str = "clock-rebased";
-
-/// A disk job under way.
-#[derive(Debug)]
-enum Job {
-    /// The log's write; synced when it ends.
-    Log,
-    /// Anything else: the answer to give when it ends.
-    Checkpoint(CheckpointJob),
-    RaiseFormat(u32),
-    BeginPurge,
-    FinishPurge,
-    FeedFiles,
-}
-
-#[derive(Debug)]
-enum CheckpointJob {
-    ChunkWanted(GroupId),
-    Finish(GroupId),
-    Delete(GroupId),
-    Read { group: GroupId, to: NodeId, chunk: u32 },
-    Incoming { group: GroupId, chunk: SnapshotChunk },
-}
-
-impl CheckpointJob {
-    fn group(&self) -> GroupId {
-        match *self {
-            CheckpointJob::ChunkWanted(group)
-            | CheckpointJob::Finish(group)
-            | CheckpointJob::Delete(group) => group,
-            CheckpointJob::Read { group, .. } | CheckpointJob::Incoming { group, .. } => group,
-        }
-    }
-}
 
 /// A node with its storage and client connections.
 pub(crate) struct NodeDriver {
@@ -101,8 +70,7 @@ pub(crate) struct World {
     /// The checkpoint of each group that is being sent, so that it stays while a newer one comes.
     readers: BTreeMap<GroupId, CheckpointReader<MemoryFile>>,
     feed_files: FeedDisk,
-    jobs: VecDeque<(u64, Job)>,
-    next_token: u64,
+    jobs: DiskQueue,
     /// Peers whose address it knows; as the server, it reaches nobody else.
     links: BTreeSet<NodeId>,
     /// Effects for the simulator.
@@ -170,8 +138,7 @@ fn recover(
         incoming: Vec::new(),
         readers: BTreeMap::new(),
         feed_files: FeedDisk::new(disk.memory().clone()),
-        jobs: VecDeque::new(),
-        next_token: 0,
+        jobs: DiskQueue::default(),
         links: node.roster().nodes().iter().map(Member::node_id).collect(),
         sends: Vec::new(),
         replies: Vec::new(),
@@ -348,25 +315,24 @@ impl NodeDriver {
         if !ok {
             disk.memory().fail_syncs(1);
         }
-        let at = self.world.jobs.iter().position(|(job, _)| *job == token);
-        let event = match at.and_then(|at| self.world.jobs.remove(at)) {
-            Some((_, Job::Log)) => {
+        let event = match self.world.jobs.complete(token) {
+            Some(Job::Log) => {
                 let durable = self.world.finish_write()?;
                 disk.note_synced(durable, self.world.wal.provable_end());
                 self.step(Event::Durable(durable), context);
                 Some(Event::LogSize { bytes: self.world.wal.len_bytes() })
             }
-            Some((_, Job::Checkpoint(job))) => self.world.checkpoint_done(job)?,
-            Some((_, Job::RaiseFormat(version))) => {
+            Some(Job::Checkpoint(job)) => self.world.checkpoint_done(job)?,
+            Some(Job::RaiseFormat(version)) => {
                 disk.raise_format(version);
                 Some(Event::FormatRaised(version))
             }
-            Some((_, Job::BeginPurge)) => Some(Event::PurgeBegun(self.world.wal.begin_purge().ok()?)),
-            Some((_, Job::FinishPurge)) => {
+            Some(Job::BeginPurge) => Some(Event::PurgeBegun(self.world.wal.begin_purge().ok()?)),
+            Some(Job::FinishPurge) => {
                 self.world.wal.finish_purge().ok()?;
                 Some(Event::PurgeFinished)
             }
-            Some((_, Job::FeedFiles)) => Some(Event::FeedFiles(self.world.feed_files.finish_one())),
+            Some(Job::FeedFiles) => Some(Event::FeedFiles(self.world.feed_files.finish_one())),
             // Its group was deleted.
             None => None,
         };
@@ -386,14 +352,12 @@ impl World {
     }
 
     fn job(&mut self, job: Job, work: DiskWork) {
-        self.next_token += 1;
-        self.jobs.push_back((self.next_token, job));
-        self.disk_jobs.push((self.next_token, work));
+        self.disk_jobs.push((self.jobs.push(job), work));
     }
 
     /// Writes the next frame of the log if none is under way.
     fn start_write(&mut self) {
-        if self.failed || self.jobs.iter().any(|(_, job)| matches!(job, Job::Log)) {
+        if self.failed || self.jobs.is_writing_log() {
             return;
         }
         if self.writing.is_none() && self.appender.is_empty() {
@@ -442,7 +406,7 @@ impl World {
                 None => None,
             },
             CheckpointJob::Delete(group) => {
-                self.jobs.retain(|(_, job)| !matches!(job, Job::Checkpoint(job) if job.group() == group));
+                self.jobs.cancel_checkpoints(group);
                 self.take_writer(group);
                 self.incoming.retain(|writer| writer.group() != group);
                 self.readers.remove(&group);

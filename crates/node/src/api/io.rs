@@ -87,6 +87,7 @@ pub trait NodeIo {
     /// Deletes the group's checkpoint, if any, and abandons unfinished ones. Answered by `CheckpointDeleted`.
     fn checkpoint_delete(&mut self, group: GroupId);
     /// Writes a chunk of a peer's snapshot; chunk 0 starts over. Answered by `IncomingTaken`.
+    /// A group's chunks must be written in the order of these calls, because a new snapshot does not wait for an abandoned one.
     fn incoming_chunk(&mut self, group: GroupId, chunk: SnapshotChunk);
     /// No group needs the records before `lsn`.
     fn drop_log_before(&mut self, lsn: Lsn);
