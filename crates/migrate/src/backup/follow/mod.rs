@@ -56,6 +56,8 @@ struct Next {
     thread: JoinHandle<Result<Followed, Error>>,
     claim: Claim,
     stored: StoredCursor,
+    /// Whether it began after the request to finish, so that no other follows if it fails.
+    is_last: bool,
 }
 
 struct Follower<'a> {
@@ -136,7 +138,7 @@ impl Follower<'_> {
                 .thread
                 .join()
                 .map_err(|_| Failure::cannot("the thread of the full backup has panicked"))?;
-            self.on_full(taken, must_stop)?;
+            self.on_full(taken, next.is_last)?;
         }
         let mut last_copy = None;
         if let Some(Followed { copies, .. }) = &mut self.current {
@@ -171,7 +173,7 @@ impl Follower<'_> {
         if may_start && self.current.as_ref().is_none_or(is_old) {
             self.report.clear();
             // An error is left to the full backup, which meets it too.
-            if self.current.is_none() && !must_stop {
+            if !must_stop {
                 self.offer.make(&mut self.source, |_| true).ok();
             }
             self.last_number += 1;
@@ -182,7 +184,7 @@ impl Follower<'_> {
             let offer = (!must_stop).then(|| self.offer.clone());
             let thread =
                 thread::spawn(move || target.take_full(number, source, offer, &own_claim, own_stored));
-            self.next = Some(Next { thread, claim, stored });
+            self.next = Some(Next { thread, claim, stored, is_last: must_stop });
         }
         if let Some(next) = &self.next {
             self.report.retain_changes(&next.stored.get(), &mut self.source);
@@ -195,10 +197,10 @@ impl Follower<'_> {
         Ok(false)
     }
 
-    fn on_full(&mut self, taken: Result<Followed, Error>, must_stop: bool) -> Result<(), Failure> {
+    fn on_full(&mut self, taken: Result<Followed, Error>, is_last: bool) -> Result<(), Failure> {
         let followed = match taken {
             Ok(followed) => followed,
-            Err(error) if self.current.is_some() || (!must_stop && may_pass(&error)) => {
+            Err(error) if self.current.is_some() || (!is_last && may_pass(&error)) => {
                 note(format!("the full backup failed: {error}; trying again"));
                 // The node may answer, and still be cut off from the others.
                 self.source.move_to_next_node();
