@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
@@ -12,7 +13,7 @@ import test_export_follow
 from changing import keyspace, layout, run
 from feeds import create, follower_readers, repeating, sizes
 from followed_backup import following, moment, ranges
-from harness import Error, keypact, wait_for
+from harness import BINARY, Error, keypact, wait_for
 from test_backup_follow import restore
 from test_export_follow import assert_equal, keys, proxy_to, url
 from test_upgrade import release
@@ -182,6 +183,28 @@ def test_a_keyspace_that_is_created_as_the_first_backup_begins_gets_a_feed(sourc
             assert backup.events("progress")[-1]["copied_keyspaces"] == []
             backup.stop()
             assert len(backup.events("full")) == 1
+
+
+def test_a_backup_that_has_missed_a_keyspace_is_repeated_after_a_request_to_stop(source, tmp_path):
+    commands, processes = ["KEYSPACE CREATE late FEED 0"], []
+
+    def create_and_stop(request):
+        if b"BEGIN" in request and commands:
+            wait_for(lambda: processes, "the process")[0].send_signal(signal.SIGINT)
+            run(source, commands.pop(), "SET late:key v")
+
+    with proxy_to(source, lambda _: False, create_and_stop) as proxy:
+        command = [BINARY, "backup", tmp_path, "--follow", "--enable-feed", "--port", proxy.rsplit(":", 1)[1]]
+        with subprocess.Popen(command) as process:
+            processes.append(process)
+            try:
+                assert process.wait(60) == 0
+            finally:
+                process.kill()
+    assert sizes(source)["late"]
+    run(source, "DEL late:key")
+    restore(source, tmp_path)
+    assert keys(source) == {"late:key"}
 
 
 def test_enabling_a_feed_waits_for_a_change_of_its_keyspace(cluster, start_target, export):

@@ -173,14 +173,13 @@ impl Follower<'_> {
         if may_start && self.current.as_ref().is_none_or(is_old) {
             self.report.clear();
             // An error is left to the full backup, which meets it too.
-            if !must_stop {
-                self.offer.make(&mut self.source, |_| true).ok();
-            }
+            self.offer.make(&mut self.source, |_| true).ok();
             self.last_number += 1;
             let (target, number) = (Arc::clone(&self.target), self.last_number);
             let (source, claim, stored) =
                 (self.source.duplicate(), Claim::default(), StoredCursor::default());
             let (own_claim, own_stored) = (claim.clone(), stored.clone());
+            // The last backup is not repeated for a missed keyspace, because it has that keyspace's keys anyway.
             let offer = (!must_stop).then(|| self.offer.clone());
             let thread =
                 thread::spawn(move || target.take_full(number, source, offer, &own_claim, own_stored));

@@ -170,9 +170,7 @@ impl Target {
             return Err(Error::Refused(ErrorReply::err("another cluster now answers at this address")));
         }
         let is_missed = |name| offer.as_ref().is_some_and(|offer| offer.has_missed(name));
-        if let Some(new) = keyspaces.iter().find(|each| !has_feed(each) && is_missed(&each.name))
-            && !self.request.is_made()
-        {
+        if let Some(new) = keyspaces.iter().find(|each| !has_feed(each) && is_missed(&each.name)) {
             let reason = format!("keyspace {} was just created without a feed", new.name);
             return Err(Error::Refused(ErrorReply::new("TRYAGAIN", reason)));
         }
