@@ -148,6 +148,29 @@ fn a_restarted_follower_keeps_its_leader_awake_until_it_has_caught_up() {
     assert_eq!(role(&cluster, follower), Some("follower"));
 }
 
+/// The follower acknowledged the last entry, and then missed every heartbeat. This is seed 657719457 of scenario `swarm`.
+#[test]
+fn a_leader_stays_awake_for_a_follower_that_has_missed_the_commit_index() {
+    let mut cluster = cluster_with("leader-follower ACKS 1");
+    cluster.advance(500);
+    let group = cluster.group_of("a:n");
+    let view = |cluster: &Cluster, id| cluster.nodes[&id].plane.groups.get(group).expect("it exists").view();
+    let leader = view(&cluster, 1).leader.expect("it has one").0;
+    let follower = leader % 3 + 1;
+    cluster.loses = Box::new(move |_, to, frame| {
+        let Frame::Replica { bytes, .. } = &frame.0 else { return false };
+        to == follower && !bytes.windows(6).any(|window| window == b"marker")
+    });
+    assert_eq!(cluster.call(leader, 1, "SET a:k marker"), Value::ok());
+    cluster.advance(8_000);
+    let last = view(&cluster, leader).last;
+    assert_eq!(view(&cluster, follower).last, last);
+    assert!(view(&cluster, follower).commit < last);
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.advance(2_000);
+    assert_eq!(view(&cluster, follower).commit, last);
+}
+
 #[test]
 fn a_leader_that_cannot_reach_its_followers_is_replaced() {
     let mut cluster = cluster_with("leader-follower ACKS 1");

@@ -523,6 +523,11 @@ impl LeaderFollower {
             && self.peers().all(|peer| peer.matched == self.commit && !peer.probing)
     }
 
+    /// Whether every follower has responded at or after `since_ns`.
+    pub(super) fn has_heard_all_since(&self, since_ns: u64) -> bool {
+        self.peers().all(|peer| peer.last_contact_ns >= since_ns)
+    }
+
     /// Whether this member leads, and fewer followers answered within `silence_ns` than a commit needs.
     pub(super) fn lacks_followers(&self, now_ns: u64, silence_ns: u64) -> bool {
         self.leads()

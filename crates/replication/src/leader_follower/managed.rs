@@ -55,6 +55,16 @@ struct Drain {
     reported: bool,
 }
 
+/// The heartbeats with which an idle leader tells its followers that their last entry is committed.
+#[derive(Clone, Copy, Debug)]
+struct Announcement {
+    position: Position,
+    /// When the first was sent.
+    since_ns: u64,
+    /// Whether a follower had not responded since then when the latest was due.
+    is_unanswered: bool,
+}
+
 /// A [`LeaderFollower`] member that follows a [`Controller`](super::Controller) through membership changes.
 ///
 /// Its members and `acks` change with the epoch. It finishes its writes before a planned leader change, can
@@ -74,6 +84,7 @@ pub struct Managed {
     /// The members last reported as caught up. Cleared to force a report.
     reported_synced: Vec<u64>,
     idle_beats: u32,
+    announcement: Option<Announcement>,
     stalled_renewals: u32,
     isolated_renewals: u32,
 }
@@ -179,6 +190,7 @@ impl Managed {
             stopping_ns: None,
             reported_synced: Vec::new(),
             idle_beats: 0,
+            announcement: None,
             stalled_renewals: 0,
             isolated_renewals: 0,
         }
@@ -232,6 +244,7 @@ impl Managed {
             && self.stopping_ns.is_none()
             && self.isolated_renewals == 0
             && self.member.is_fully_replicated()
+            && !self.announcement.is_some_and(|announcement| announcement.is_unanswered)
     }
 
     /// Treats every follower as having responded at `now_ns`. For a driver that has suspended the timers.
@@ -326,6 +339,7 @@ impl Managed {
 
     fn on_heartbeat_timer(&mut self, context: Context, out: &mut impl Sink<Self>) {
         self.report_progress(context.now_ns, out);
+        self.track_announcement(context.now_ns);
         self.step(Input::Timer(Timer::Heartbeat), context, out);
         if self.member.is_idle(context.now_ns, self.slow_ns()) {
             self.idle_beats = (self.idle_beats + 1).min(BEATS_BEFORE_IDLE);
@@ -333,6 +347,17 @@ impl Managed {
                 out.set_timer(Timer::Heartbeat, aligned(context.now_ns, self.slow_ns()));
             }
         }
+    }
+
+    /// A follower that missed the commit index would never apply its last entries once the timers have stopped.
+    fn track_announcement(&mut self, now_ns: u64) {
+        let position = self.member.tail.last();
+        self.announcement = self.member.is_fully_replicated().then(|| match self.announcement {
+            Some(earlier) if earlier.position == position => {
+                Announcement { is_unanswered: !self.member.has_heard_all_since(earlier.since_ns), ..earlier }
+            }
+            _ => Announcement { position, since_ns: now_ns, is_unanswered: false },
+        });
     }
 
     fn on_renew_timer(&mut self, context: Context, out: &mut impl Sink<Self>) {
