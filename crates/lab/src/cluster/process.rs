@@ -182,11 +182,18 @@ impl Process for ClusterProcess {
         let is_member = |report: &ReplicaReport| {
             self.node().raft(GroupId(report.group)).is_none_or(|raft| !raft.membership().members().is_empty())
         };
-        let data = self.data_replicas().filter(is_member).map(|report| {
-            let group = GroupId(report.group);
-            let index = if report.replication == "gossip" { 0 } else { report.applied };
-            (group, Applied { index, digest: self.node().state_hash(group).unwrap_or_default() })
-        });
+        // A gossip replica that has left its view neither serves nor receives writes. It stays while its move waits for a lost node.
+        let has_left = |report: &ReplicaReport| {
+            report.replication == "gossip"
+                && report.role == "joining"
+                && self.node().is_leaving(GroupId(report.group))
+        };
+        let data =
+            self.data_replicas().filter(|report| is_member(report) && !has_left(report)).map(|report| {
+                let group = GroupId(report.group);
+                let index = if report.replication == "gossip" { 0 } else { report.applied };
+                (group, Applied { index, digest: self.node().state_hash(group).unwrap_or_default() })
+            });
         data.chain([(CATALOG, Applied { index: self.node().catalog().applied_index(), digest: 0 })]).collect()
     }
 

@@ -181,6 +181,14 @@ impl Node {
         })
     }
 
+    /// Whether a move is taking the group's replica away from this node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_leaving(&self, group: GroupId) -> bool {
+        let placement = self.catalog().group(group).and_then(|descriptor| descriptor.placement(self.id()));
+        placement.is_some_and(|placement| placement.state == crate::catalog::PlacementState::Leaving)
+    }
+
     /// Whether a job has the group's partition, which [`Node::partition`] and [`Node::partitions`] then leave out.
     #[doc(hidden)]
     #[must_use]
