@@ -1,10 +1,11 @@
 """Fixtures that start clusters and always end their processes."""
 
 import shutil
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 from harness import Cluster
+from memory_limit import MemoryLimit
 from network import Network
 
 
@@ -52,6 +53,13 @@ def shared_cluster(tmp_path_factory):
     """Three serving nodes for all tests of a file that inject no faults."""
     with cluster_factory(tmp_path_factory) as make:
         yield make()
+
+
+@pytest.fixture
+def memory_limit():
+    """`memory_limit(node, limit_bytes)`, before the node starts. The test fails if the node exceeds the limit."""
+    with ExitStack() as cleanup:
+        yield lambda node, limit_bytes: cleanup.enter_context(closing(MemoryLimit(node, limit_bytes)))
 
 
 @pytest.fixture
