@@ -31,6 +31,8 @@ const LAST_VERSION_1_ID: u16 = 59;
 pub(crate) const FIRST_VERSION_3_ID: u16 = 1_536;
 /// All commands that cluster version 4 adds are numbered from here, the node's own too.
 pub(crate) const FIRST_VERSION_4_ID: u16 = 2_048;
+/// All commands that cluster version 5 adds are numbered from here.
+pub(crate) const FIRST_VERSION_5_ID: u16 = 3_072;
 
 /// The number of a command in the table, in the log and on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -305,6 +307,7 @@ impl Spec {
     pub fn min_cluster_version(&self) -> u32 {
         match self.id.0 {
             ..=LAST_VERSION_1_ID => 1,
+            FIRST_VERSION_5_ID.. => 5,
             FIRST_VERSION_4_ID.. => 4,
             _ if self.place() == Place::Node => 1,
             FIRST_VERSION_3_ID.. => 3,

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::LazyLock;
 
 use super::{RuleError, SYNTAX, absent, has_space};
-use crate::table::{self, FIRST_VERSION_3_ID, FIRST_VERSION_4_ID, MAX_IDS, TABLE};
+use crate::table::{self, FIRST_VERSION_3_ID, FIRST_VERSION_4_ID, FIRST_VERSION_5_ID, MAX_IDS, TABLE};
 use crate::{Command, CommandId, Flags, describe};
 
 /// The command categories, in the order of `ACL CAT`.
@@ -158,7 +158,8 @@ fn first_version_of(full_name: &str) -> u32 {
     });
     // Version 3 accepts all absent names, including those that have a row by now.
     match row.filter(|row| !absent::is_command(row.name)).map(|row| row.id.0) {
-        Some(FIRST_VERSION_4_ID..) => 4,
+        Some(FIRST_VERSION_5_ID..) => 5,
+        Some(FIRST_VERSION_4_ID..FIRST_VERSION_5_ID) => 4,
         Some(id @ ..FIRST_VERSION_3_ID) if !VERSION_3_SERVER_IDS.contains(&id) => 2,
         _ => 3,
     }
@@ -179,8 +180,8 @@ mod tests {
             ("vadd", 3),
             ("client|tracking", 3),
             ("feed|read", 3),
-            ("only-in-tests", 4),
-            ("only-in-tests|k", 4),
+            ("only-in-tests", 5),
+            ("only-in-tests|k", 5),
         ];
         for (name, needed) in cases {
             let (mut set, rule) = (CommandSet::default(), format!("+{name}"));

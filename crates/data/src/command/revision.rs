@@ -189,8 +189,14 @@ mod tests {
 
     #[test]
     fn the_required_version_is_found_inside_every_envelope() {
-        let cases =
-            [("SET k 2 NX", 1), ("HLEN k", 2), ("SET k 2 IFEQ 1", 3), ("DELEX k", 3), ("ONLY-IN-TESTS k", 4)];
+        let cases = [
+            ("SET k 2 NX", 1),
+            ("HLEN k", 2),
+            ("SET k 2 IFEQ 1", 3),
+            ("DELEX k", 3),
+            ("BF.CARD k", 4),
+            ("ONLY-IN-TESTS k", 5),
+        ];
         for (line, expected) in cases {
             assert_eq!(
                 Command::decode(parse(line).to_bytes()).unwrap().required_version(),

@@ -1,8 +1,8 @@
 //! The commands that belong to no single value type, and the code that the types' commands share. Each family has a module with its
 //! table rows and handlers.
 //!
-//! Ids 1 to 255 and 1024 to 2047 are partition commands. Each module with ids in between names its range. Ids 2048 to 4095
-//! need cluster version 4.
+//! Ids 1 to 255 and 1024 to 2047 are partition commands. Each module with ids in between names its range. Ids 2048 to 3071
+//! need cluster version 4, and 3072 to 4095 need version 5.
 
 use crate::table::owner::Owner;
 use crate::table::prelude::*;
@@ -65,7 +65,7 @@ pub(crate) const ROWS: &[&[Spec]] = &[
     crate::search::commands::ROWS,
     #[cfg(test)]
     &[
-        row!(4095 "only-in-tests" 2, READ_FAST, ONE META, Generic "0.1.0" "O(1)", "Has the last number of cluster version 4.",
+        row!(4095 "only-in-tests" 2, READ_FAST, ONE META, Generic "0.1.0" "O(1)", "Has the last number of cluster version 5.",
         "key", &[], Read(|_, _| Ok(Value::Integer(4))), CONSTANT),
     ],
 ];

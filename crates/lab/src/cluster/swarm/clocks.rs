@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use keypact_node::CLUSTER_VERSION;
 use keypact_protocol::NodeId;
 use keypact_simulator::{Observer, Violation};
 
@@ -11,6 +10,9 @@ use crate::clients::WholeNode;
 use crate::cluster::ClusterProcess;
 use crate::node::disk::NodeDisk;
 use crate::node::driver::CLOCK_REBASED;
+
+/// The cluster version from which a feed repeats its times after a rebase.
+const RECORDED_REBASES_VERSION: u32 = 4;
 
 pub(crate) struct ClockWatch {
     stage: Shared,
@@ -54,7 +56,7 @@ impl Observer<ClusterProcess> for ClockWatch {
     ) -> Result<(), Violation> {
         let (stage, node) = (&mut *self.stage.borrow_mut(), process.node());
         stage.has_unrecorded_rebase |=
-            node.cluster_version() < CLUSTER_VERSION && process.logged(CLOCK_REBASED) > 0;
+            node.cluster_version() < RECORDED_REBASES_VERSION && process.logged(CLOCK_REBASED) > 0;
         if let Some(wrong) = self.wrong {
             let heard: Vec<NodeId> = node.peers_with_known_clocks().collect();
             let before = self.heard.insert(id, heard).unwrap_or_default();

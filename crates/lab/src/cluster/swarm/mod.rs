@@ -22,7 +22,6 @@ use std::rc::Rc;
 use std::sync::LazyLock;
 
 use keypact_checker::DeliveryOrder;
-use keypact_node::CLUSTER_VERSION;
 use keypact_simulator::{
     Counters, FaultKind, FaultSet, Judged, MILLISECOND_NS, Random, SECOND_NS, Scenario, Setup, Swarm,
     Violation, World,
@@ -374,7 +373,8 @@ impl Scenario for SwarmScenario {
             setup.disks.iter_mut().for_each(|disk| disk.admits_gateways = true);
         }
         if is_upgrading {
-            setup.disks.fill_with(|| NodeDisk::released(CLUSTER_VERSION - 1, Some(CLUSTER_VERSION - 1)));
+            let version: u32 = random.clone().fork().pick(&[3, 4]);
+            setup.disks.fill_with(|| NodeDisk::released(version, Some(version)));
             // A node with a corrupt disk stays down, and so prevents the upgrade.
             let is_possible = !setup.swarm.faults.has(FaultKind::BitRot);
             setup.disks.iter_mut().for_each(|disk| disk.must_upgrade = is_possible);

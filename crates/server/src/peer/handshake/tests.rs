@@ -164,13 +164,16 @@ fn versions_must_meet() {
         (2, (0, 9), Ok(())),
         (2, (3, 3), Ok(())),
         (2, (4, 9), Ok(())),
-        (2, (5, 9), Err(Cut::Version)),
+        (2, (5, 9), Ok(())),
+        (2, (6, 9), Err(Cut::Version)),
         (2, (0, 0), Err(Cut::Version)),
         (3, (1, 1), Err(Cut::Version)),
         (3, (1, 3), Ok(())),
         (3, (3, 3), Ok(())),
         (4, (3, 3), Err(Cut::Version)),
         (4, (3, 4), Ok(())),
+        (5, (4, 4), Err(Cut::Version)),
+        (5, (4, 5), Ok(())),
     ];
     for (cluster_version, versions, expected) in rows {
         let acceptor = Credentials { cluster_version: Cell::new(cluster_version), ..credentials(2) };
