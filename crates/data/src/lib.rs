@@ -18,6 +18,8 @@ pub mod blocking;
 mod command;
 mod commands;
 mod containers;
+#[doc(hidden)]
+pub mod containment;
 pub mod convergent;
 mod cost;
 mod demand;

@@ -74,7 +74,7 @@ impl Serve {
         }
         let logger =
             Logger::install().map_err(|error| Failure::cannot(format!("cannot start the log: {error}")))?;
-        end_on_panic(logger.clone());
+        handle_panics(logger.clone());
         config.secret_files.iter().for_each(|path| crate::private::restrict(path));
         let shutdown = Shutdown::new();
         let is_signalled = Arc::default();
@@ -222,15 +222,22 @@ fn stored_identity(config: &Config) -> Result<Option<Identity>, Failure> {
     }
 }
 
-/// A panic is a bug, and what a node has in memory can't be trusted after one: the whole process ends at once.
-fn end_on_panic(logger: Logger) {
+/// Logs every panic. One that nothing contains leaves the node's whole state in doubt, so the process ends at once.
+fn handle_panics(logger: Logger) {
+    keypact_data::containment::enable();
     panic::set_hook(Box::new(move |panic| {
         let trace = Some(Backtrace::capture()).filter(|trace| trace.status() == BacktraceStatus::Captured);
+        let trace = trace.map_or_else(String::new, |trace| trace.to_string());
+        if keypact_data::containment::is_containing() {
+            // The message may quote a user's value, so it is shortened and escaped.
+            let report: String = panic.to_string().chars().take(1_000).collect();
+            tracing::error!("contained a bug; please report it: {report:?} {trace}");
+            return;
+        }
         logger.finish(&format!(
-            "thread '{}' {panic}\n{}This is a bug, and the node stops. Start it again; if it stops again, keep a copy of its directory. \
+            "thread '{}' {panic}\n{trace}This is a bug, and the node stops. Start it again; if it stops again, keep a copy of its directory. \
              Please report the lines above.",
             thread::current().name().unwrap_or("unnamed"),
-            trace.map_or_else(String::new, |trace| trace.to_string())
         ));
         process::abort();
     }));

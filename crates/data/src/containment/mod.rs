@@ -1,0 +1,113 @@
+//! Turns a panic into a value, so that a bug costs a command or a partition instead of the node.
+//!
+//! Replicas run the same code on the same input, so a panic that ends one process ends them all. Code that handles users' data
+//! therefore runs inside [`contain`], whose caller discards whatever the work could have left half changed.
+//!
+//! Only a process that has called [`enable`] contains real panics. In tests, the simulator and the fuzzer they pass through and fail
+//! the run, and only the [`injected`] ones are contained.
+
+#![allow(
+    clippy::disallowed_macros,
+    clippy::disallowed_types,
+    reason = "a panic hook can learn only from its thread whether the panic will be contained"
+)]
+
+pub mod injected;
+
+use core::any::Any;
+use core::cell::Cell;
+use core::fmt;
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use keypact_resp::ErrorReply;
+
+/// A message can quote a value of any size, so only this many of its characters are kept.
+const MESSAGE_CHARS_MAX: usize = 200;
+
+static IS_ENABLED: AtomicBool = AtomicBool::new(false);
+static CONTAINED: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    static IS_CONTAINING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// A panic that was contained. Its message may quote any user's data, so it is for the log and not for replies.
+#[derive(Clone, Debug)]
+pub struct Panic(Box<str>);
+
+impl Panic {
+    /// The reply to a command that has panicked and changed nothing.
+    pub const REPLY: ErrorReply = ErrorReply::fixed(
+        "ERR",
+        "internal error: the command met a bug in Keypact, which the node has logged; nothing was applied",
+    );
+
+    /// Continues to unwind unless this panic is to be contained.
+    #[cold]
+    fn caught(payload: Box<dyn Any + Send>) -> Panic {
+        let formatted = payload.downcast_ref::<String>().map(String::as_str);
+        let message = formatted.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no message");
+        if !is_enabled() && message != injected::MESSAGE {
+            resume_unwind(payload);
+        }
+        CONTAINED.fetch_add(1, Ordering::Relaxed);
+        Panic(message.chars().take(MESSAGE_CHARS_MAX).collect())
+    }
+}
+
+impl fmt::Display for Panic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0.escape_debug())
+    }
+}
+
+impl From<Panic> for ErrorReply {
+    fn from(_: Panic) -> ErrorReply {
+        Panic::REPLY
+    }
+}
+
+/// Runs `work`.
+///
+/// # Errors
+/// If it panics. The caller must then discard everything that `work` could change.
+#[inline(always)]
+pub fn contain<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
+    let was_containing = IS_CONTAINING.replace(true);
+    let result = catch_unwind(AssertUnwindSafe(work));
+    IS_CONTAINING.set(was_containing);
+    result.map_err(Panic::caught)
+}
+
+/// Makes this process contain real panics too.
+pub fn enable() {
+    IS_ENABLED.store(true, Ordering::Relaxed);
+}
+
+fn is_enabled() -> bool {
+    IS_ENABLED.load(Ordering::Relaxed)
+}
+
+/// Tells a panic hook whether the current thread's panic will be contained.
+pub fn is_containing() -> bool {
+    is_enabled() && IS_CONTAINING.get()
+}
+
+/// The number of panics that this process has contained.
+pub fn contained_count() -> u64 {
+    CONTAINED.load(Ordering::Relaxed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_test_contains_only_injected_panics() {
+        assert_eq!(contain(|| 7).unwrap(), 7);
+        assert_eq!(contain(|| injected::panic()).unwrap_err().to_string(), injected::MESSAGE);
+        assert!(catch_unwind(|| contain(|| panic!("a real bug"))).is_err());
+        assert!(!IS_CONTAINING.get());
+    }
+}
