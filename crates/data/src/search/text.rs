@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rust_stemmers::{Algorithm, Stemmer};
+use frostem::{Algorithm, Stemmer};
 
 use super::{Fallible, lookup};
 use crate::scanner::{Scanner, unescape};
@@ -20,7 +20,7 @@ const STEMMED_BYTES: core::ops::RangeInclusive<usize> = 4..=128;
 
 #[rustfmt::skip]
 const LANGUAGES: &[(&str, Algorithm)] = &[
-    ("english", Algorithm::English), ("arabic", Algorithm::Arabic), ("danish", Algorithm::Danish), ("dutch", Algorithm::Dutch),
+    ("english", Algorithm::English), ("arabic", Algorithm::Arabic), ("danish", Algorithm::Danish), ("dutch", Algorithm::DutchPorter),
     ("finnish", Algorithm::Finnish), ("french", Algorithm::French), ("german", Algorithm::German), ("greek", Algorithm::Greek),
     ("hungarian", Algorithm::Hungarian), ("italian", Algorithm::Italian), ("norwegian", Algorithm::Norwegian),
     ("portuguese", Algorithm::Portuguese), ("romanian", Algorithm::Romanian), ("russian", Algorithm::Russian),
@@ -73,7 +73,7 @@ impl Analyzer {
         // Numbers and identifiers are common, and have no suffix to remove.
         word.last().filter(|last| !last.is_ascii_digit())?;
         let text = str::from_utf8(word).ok().filter(|text| STEMMED_BYTES.contains(&text.len()))?;
-        Some(Stemmer::create(self.language.1).stem(text))
+        Some(Stemmer::new(self.language.1).stem(text))
             .filter(|stem| stem != text)
             .map(|stem| stem.into_owned().into_bytes())
     }

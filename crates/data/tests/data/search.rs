@@ -98,6 +98,22 @@ fn catalogue(partitions: usize) -> Partitions {
 }
 
 #[test]
+fn a_word_is_found_by_another_form_in_its_language() {
+    for (language, text, query) in [
+        // Its stem is shorter than a position that an earlier step of the stemmer has marked.
+        ("greek", "μπορείτε να ανεύρετε το βιβλίο", "ανεύρετε βιβλία"),
+        ("russian", "книгами", "книга"),
+        ("german", "Häuser", "haus"),
+        ("dutch", "boeken", "boek"),
+        ("turkish", "kitaplar", "kitap"),
+    ] {
+        let mut all = Partitions::new(1, &format!("LANGUAGE {language} SCHEMA t TEXT"));
+        all.write(&["HSET", "k", "t", text]);
+        assert_eq!(all.search(query, "NOCONTENT"), "1 k", "{language}");
+    }
+}
+
+#[test]
 fn single_quotes_make_no_phrase_in_dialect_1() {
     let mut all = catalogue(1);
     assert_eq!(all.search("(@t:'home fox')", "NOCONTENT"), "1 d");
