@@ -1,6 +1,7 @@
 //! The replicas and the router, and the delivery of peer frames and results between them.
 
 mod progress;
+mod queries;
 mod relay;
 mod slowness;
 
@@ -326,6 +327,7 @@ impl DataPlane {
                 env.context.now_ns,
             ),
             Signal::Inquire(inquiry) => self.inbound.answer_inquiry(from, inquiry, &self.groups, env),
+            Signal::Abandon(inquiry) => self.inbound.abandon(from, inquiry),
             Signal::Status(inquiry, _) if inquiry.boot_id != env.shared.boot_id => {}
             Signal::Status(inquiry, status) => {
                 let input = Input::Status { from, inquiry, status };

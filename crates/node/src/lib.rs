@@ -52,6 +52,7 @@ mod peers;
 mod plant;
 mod progress;
 mod pubsub;
+mod queries;
 mod recovery;
 mod replica;
 mod roster;

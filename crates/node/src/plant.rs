@@ -48,6 +48,7 @@ macro_rules! bugs {
 
 bugs! {
     (RelocationByOwnClock, "relocation-by-own-clock", "swarm", "a gossip replica copies its keys by its node's wall clock, however wrong that is"),
+    (IndexNotRebuilt, "index-not-rebuilt", "swarm", "an index that a panic has left in doubt is emptied, and learns only of later writes"),
     (DelayedWriteAccepted, "delayed-write-accepted", "swarm", "a forwarded write that arrives late is applied after its connection's later writes"),
     (BackgroundWorkStarves, "background-work-starves", "swarm", "background work takes the end of its pause by the wall clock for a time of the monotonic clock"),
     (SwapMissed, "swap-missed", "swarm", "a leader serves a node that missed a SWAPDB until its own catalog has the end of the swap"),

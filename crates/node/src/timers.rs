@@ -17,6 +17,8 @@ pub(crate) enum TimerKey {
     Sweep,
     /// Removal of idle inbound streams.
     SweepInbound,
+    /// The search for abandoned queries.
+    SweepQueries,
     /// The next look at which groups are working.
     Progress,
     /// Node-level heartbeats.

@@ -13,6 +13,8 @@ use crate::table::prelude::*;
 
 const FIELDS_MAX: usize = 1024;
 const BYTES_MAX: usize = 128 << 10;
+/// The memory that the parsed paths of a new definition may take.
+const PATHS_BYTES_MAX: usize = 16 << 20;
 
 /// These only save memory or time in Redis, and so are accepted without effect.
 const INDEX_HINTS: [&str; 6] = ["NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS", "MAXTEXTFIELDS", "ASYNC"];
@@ -42,7 +44,11 @@ impl Row {
         let command = Command::decode(row.clone()).ok()?;
         match command.spec().name {
             "ft.aliasadd" => Some(Row::Alias(command.arguments().slice(2))),
-            _ => Some(Row::Index(Arc::new(Definition::parse(&command).ok()?))),
+            _ => {
+                // A stored definition may be older than the limit on paths.
+                let definition = Definition::of_words(command.arguments().iter().skip(1), usize::MAX);
+                Some(Row::Index(Arc::new(definition.ok()?)))
+            }
         }
     }
 
@@ -66,6 +72,7 @@ impl Row {
 pub struct Definition {
     command: Command,
     id: u64,
+    paths_bytes: usize,
     pub(super) kind: Kind,
     prefixes: Vec<Vec<u8>>,
     pub(super) hints: Vec<&'static str>,
@@ -107,7 +114,7 @@ impl FieldKind {
 impl Definition {
     /// Reads an `FT.CREATE`.
     pub fn parse(create: &Command) -> Fallible<Definition> {
-        Definition::of_words(create.arguments().iter().skip(1))
+        Definition::of_words(create.arguments().iter().skip(1), PATHS_BYTES_MAX)
     }
 
     /// The definition after an `FT.ALTER`.
@@ -116,10 +123,10 @@ impl Definition {
         if !(words.flag("schema") && words.flag("add")) {
             return Err(unsupported("option", words.value()?));
         }
-        Definition::of_words(self.command.arguments().iter().skip(1).chain(words))
+        Definition::of_words(self.command.arguments().iter().skip(1).chain(words), PATHS_BYTES_MAX)
     }
 
-    fn of_words<'a>(words: impl Iterator<Item = &'a [u8]>) -> Fallible<Definition> {
+    fn of_words<'a>(words: impl Iterator<Item = &'a [u8]>, paths_bytes_max: usize) -> Fallible<Definition> {
         let words: Vec<&[u8]> = [&b"ft.create"[..]].into_iter().chain(words).take(BYTES_MAX).collect();
         require(
             words.iter().map(|word| 1 + word.len()).sum::<usize>() < BYTES_MAX,
@@ -129,6 +136,7 @@ impl Definition {
         let mut definition = Definition {
             id: xxhash_rust::xxh3::xxh3_64(&command.to_bytes()),
             command: command.clone(),
+            paths_bytes: 0,
             kind: Kind::Hash,
             prefixes: Vec::new(),
             hints: Vec::new(),
@@ -138,11 +146,12 @@ impl Definition {
             fields: Vec::new(),
         };
         let words = &mut Words::new(command.arguments(), 2);
-        definition.parse_options(words)?;
+        definition.parse_options(words, paths_bytes_max)?;
         require(!words.is_empty(), "Fields arguments are missing")?;
         while !words.is_empty() {
             require(definition.fields.len() < FIELDS_MAX, "an index can have 1024 fields")?;
-            let field = Field::parse(words, definition.kind)?;
+            let field =
+                Field::parse(definition.locator(words.value()?, paths_bytes_max)?, words, definition.kind)?;
             if definition.field(&field.name).is_some() {
                 return Err(ErrorReply::err(format!("Duplicate field in schema - {}", quoted(&field.name))));
             }
@@ -151,7 +160,16 @@ impl Definition {
         Ok(definition)
     }
 
-    fn parse_options(&mut self, words: &mut Words<'_>) -> Fallible<()> {
+    fn locator(&mut self, text: &[u8], paths_bytes_max: usize) -> Fallible<Locator> {
+        self.paths_bytes += Locator::memory_bytes(self.kind, text);
+        require(
+            self.paths_bytes <= paths_bytes_max,
+            "the paths of an index have too many regular expressions",
+        )?;
+        Locator::new(self.kind, text)
+    }
+
+    fn parse_options(&mut self, words: &mut Words<'_>, paths_bytes_max: usize) -> Fallible<()> {
         let mut score_field = None;
         while !words.flag("schema") {
             let word = words.next().ok_or(error("No schema found"))?;
@@ -180,13 +198,20 @@ impl Definition {
         if self.prefixes.is_empty() {
             self.prefixes.push(Vec::new());
         }
-        self.score_field = score_field.map(|name| Locator::new(self.kind, name)).transpose()?;
+        self.score_field = score_field.map(|name| self.locator(name, paths_bytes_max)).transpose()?;
         require((0.0..=1.0).contains(&self.score), "SCORE must be between 0 and 1")
     }
 
     /// A hash of the whole definition. Equal definitions give equal indexes, so it identifies one.
     pub fn id(&self) -> u64 {
         self.id
+    }
+
+    /// About the memory that it takes at each node, together with its row in the catalog.
+    pub fn memory_bytes(&self) -> u64 {
+        let words_bytes = 4 * self.command.encoded_len() + 48 * self.command.arguments().len();
+        let fields_bytes = self.fields.capacity() * size_of::<Field>();
+        (size_of::<Definition>() + words_bytes + fields_bytes + self.paths_bytes) as u64
     }
 
     /// The name that it was created with.
@@ -227,8 +252,7 @@ impl Definition {
 }
 
 impl Field {
-    fn parse(words: &mut Words<'_>, key_kind: Kind) -> Fallible<Field> {
-        let locator = Locator::new(key_kind, words.value()?)?;
+    fn parse(locator: Locator, words: &mut Words<'_>, key_kind: Kind) -> Fallible<Field> {
         let name = words.option("as").map_or_else(|| locator.text.clone(), Bytes::copy_from_slice);
         let type_name = words
             .next()

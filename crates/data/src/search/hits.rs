@@ -1,4 +1,4 @@
-//! `FT.SEARCH`: each partition returns its best `offset + limit` matches, and the client's node merges them.
+//! `FT.SEARCH`: each partition returns its best `offset + limit` matches, and the client's node merges them into a [page](super::page).
 //!
 //! The order is that of `SORTBY`, or else the distance of `KNN`, or else the score. Keys break ties, so pages agree between replicas.
 
@@ -10,15 +10,26 @@ use super::definition::Definition;
 use super::query::{Query, parse};
 use super::reader::{DOCUMENT_NS, Reader};
 use super::request::{Hit, Options, Property, aliased, unknown_property, without_at};
-use super::rows::{self, Best, Row};
-use super::{Fallible, count, counted, text};
+use super::rows::{self, Best, CELL_BYTES, Row};
+use super::{Account, Fallible, count, counted, text};
 use crate::Command;
 use crate::table::prelude::*;
 
 /// A row has the key, the value that orders it, the distance of `KNN`, the score and the fields.
-const RANK: usize = 1;
-const DISTANCE: usize = 2;
-const WIDTH: usize = 5;
+pub(super) const KEY: usize = 0;
+pub(super) const RANK: usize = 1;
+pub(super) const DISTANCE: usize = 2;
+pub(super) const FIELDS: usize = 4;
+pub(super) const WIDTH: usize = 5;
+
+/// Which rows of a partition's answer have their fields.
+#[derive(Clone, Copy)]
+pub(super) enum Shown {
+    /// There is no other partition, so it knows which rows are on the page.
+    Page,
+    /// The first rows, until the answer has about so many bytes.
+    Within(usize),
+}
 
 enum Order {
     Key,
@@ -30,10 +41,10 @@ pub(super) struct Search {
     pub(super) query: Query,
     order: Order,
     is_descending: bool,
-    offset: usize,
+    pub(super) offset: usize,
     limit: usize,
     has_scores: bool,
-    has_content: bool,
+    pub(super) has_content: bool,
     /// The named fields of each hit, and whether the whole value follows them.
     returned: Vec<(Property, Bytes)>,
     returns_whole: bool,
@@ -41,8 +52,9 @@ pub(super) struct Search {
 }
 
 impl Search {
-    pub(super) fn parse(command: &Command, definition: &Definition) -> Fallible<Search> {
-        let (words, mut options) = (&mut Words::new(command.arguments(), 3), Options::new(definition));
+    pub(super) fn parse(command: &Command, definition: &Definition, account: &Account) -> Fallible<Search> {
+        let words = &mut Words::new(command.arguments(), 3);
+        let mut options = Options::new(definition, account);
         let (mut offset, mut limit, mut has_scores, mut has_content, mut sort, mut names) =
             (0, 10, false, true, None, None);
         while let Some(word) = words.next() {
@@ -57,7 +69,7 @@ impl Search {
         }
         let query = parse::parse(argument(command.arguments(), 2), definition, &options)?;
         let (order, is_descending) = match sort {
-            Some((name, is_descending)) => match Property::named(name, definition, &query)? {
+            Some((name, is_descending)) => match Property::named(name, definition, &query, account)? {
                 Property::Unindexed(_) => return Err(unknown_property(name)),
                 property => (Order::By(property), is_descending),
             },
@@ -72,7 +84,7 @@ impl Search {
             names.unwrap_or_else(|| implied.map(|name| (name, Bytes::copy_from_slice(name))).collect());
         let distinct = names.into_iter().filter(|(_, alias)| seen.insert(alias.clone()));
         let returned: Vec<_> = distinct
-            .map(|(name, alias)| Ok((Property::named(name, definition, &query)?, alias)))
+            .map(|(name, alias)| Ok((Property::named(name, definition, &query, account)?, alias)))
             .collect::<Fallible<_>>()?;
         has_content &= returns_whole || !returned.is_empty();
         let as_lists = options.dialect >= 3;
@@ -94,33 +106,92 @@ impl Search {
         self.limit > 0 && (self.has_scores || matches!(self.order, Order::Score))
     }
 
-    /// One partition's answer. With `is_alone` there is no other, so it knows which rows are skipped.
-    pub(super) fn answer(&self, reader: &Reader<'_>, statistics: &[u64], is_alone: bool) -> Reply {
+    /// One partition's answer.
+    pub(super) fn answer(&self, reader: &Reader<'_>, statistics: &[u64], shown: Shown) -> Reply {
         let ids = self.query.matches(reader)?;
         let scores =
             if self.needs_scores() { self.query.scores(reader, &ids, statistics)? } else { Vec::new() };
         // Any of its nearest matches can be on the page, once those of the other partitions have displaced some.
         let wanted = match self.query.nearest {
             _ if self.limit == 0 => 0,
-            Some(k) if !is_alone => k,
+            Some(k) if !matches!(shown, Shown::Page) => k,
             _ => self.offset + self.limit,
         };
+        let best = self.best(reader, &ids, &scores, wanted.min(ids.len()))?;
+        let before = reader.account.bytes();
         let mut rows = Vec::new();
-        for (rank, at) in self.best(reader, &ids, &scores, wanted.min(ids.len()))? {
-            let mut hit = Hit::new(reader, &self.query, ids[at]);
-            let nearest = self.query.nearest.map(|_| Property::Distance(self.query.probes.len() - 1));
-            let is_shown = self.has_content && !(is_alone && rows.len() < self.offset);
-            let row = vec![
-                hit.cell(&Property::Key)?,
-                rank,
-                nearest.map_or(Ok(Value::Null), |distance| hit.cell(&distance))?,
-                scores.get(at).map_or(Value::Null, |score| Value::Double(*score)),
-                if is_shown { self.content(&mut hit)? } else { Value::Null },
-            ];
-            reader.keep(&row)?;
-            rows.push(row);
+        for (rank, at) in best {
+            let is_shown = match shown {
+                Shown::Page => rows.len() >= self.offset,
+                Shown::Within(bytes) => {
+                    let whole_bytes = reader.document(ids[at]).slot.value_bytes() as usize;
+                    reader.account.bytes() - before + if self.returns_whole { whole_bytes } else { 0 } < bytes
+                }
+            };
+            rows.push(self.row(reader, ids[at], rank, scores.get(at).copied(), is_shown)?);
         }
         Ok(rows::encode(ids.len(), rows))
+    }
+
+    /// The rows, with fields but without scores, of those keys that this partition has and that still match.
+    pub(super) fn fetch<'a>(&self, reader: &Reader<'_>, keys: impl Iterator<Item = &'a [u8]>) -> Reply {
+        let mut ids = Vec::new();
+        for key in keys {
+            reader.charge(4 * DOCUMENT_NS)?;
+            ids.extend(reader.contents.id_of(key));
+        }
+        ids.sort_unstable();
+        ids.dedup();
+        let mut rows = Vec::new();
+        for id in self.query.matches_among(reader, &ids)? {
+            let before = reader.account.bytes();
+            let rank = self.rank(reader, id, None)?;
+            reader.account.set(before)?;
+            let row = self.row(reader, id, rank, None, true)?;
+            if self.query.nearest.is_none() || !row[DISTANCE].is_null() {
+                rows.push(row);
+            }
+        }
+        Ok(rows::encode(0, rows))
+    }
+
+    fn row(
+        &self,
+        reader: &Reader<'_>,
+        id: u32,
+        rank: Value,
+        score: Option<f64>,
+        is_shown: bool,
+    ) -> Fallible<Row> {
+        let before = reader.account.bytes();
+        let mut hit = Hit::new(reader, &self.query, id);
+        let nearest = self.query.nearest.map(|_| Property::Distance(self.query.probes.len() - 1));
+        let row = vec![
+            hit.cell(&Property::Key)?,
+            rank,
+            nearest.map_or(Ok(Value::Null), |distance| hit.cell(&distance))?,
+            score.map_or(Value::Null, Value::Double),
+            if is_shown && self.has_content { self.content(&mut hit)? } else { Value::Null },
+        ];
+        reader.account.set(before + rows::memory_bytes(&row)).map(|()| row)
+    }
+
+    /// The value that orders a match.
+    fn rank(&self, reader: &Reader<'_>, id: u32, score: Option<f64>) -> Reply {
+        let is_normalized = |at: usize| {
+            let field = &reader.definition.fields[at];
+            field.has("SORTABLE") && !field.has("UNF") && !field.has("CASESENSITIVE")
+        };
+        Ok(match &self.order {
+            Order::Key => Value::Null,
+            Order::Score => score.map_or(Value::Null, Value::Double),
+            Order::By(property) => match (Hit::new(reader, &self.query, id).cell(property)?, property) {
+                (Value::Bulk(text), Property::Field(at)) if is_normalized(*at) => {
+                    Value::bulk(text::term(text.into(), false))
+                }
+                (cell, _) => cell,
+            },
+        })
     }
 
     /// The first matches in order, as the values that order them and their positions among `ids`.
@@ -135,6 +206,7 @@ impl Search {
         if matches!(self.order, Order::Key) && wanted * reader.contents.len() < ids.len() * ids.len()
             || wanted == 0
         {
+            reader.account.add(wanted * size_of::<(Value, usize)>())?;
             let walk = reader
                 .contents
                 .ids_by_key()
@@ -153,20 +225,12 @@ impl Search {
             rows::order(&a.0, &b.0, self.is_descending)
                 .then_with(|| reader.key(ids[a.1]).cmp(reader.key(ids[b.1])))
         });
-        let is_normalized = matches!(self.order, Order::By(Property::Field(at)) if {
-            let field = &reader.definition.fields[at];
-            field.has("SORTABLE") && !field.has("UNF") && !field.has("CASESENSITIVE")
-        });
+        let before = reader.account.bytes();
         for (at, id) in ids.iter().enumerate() {
-            let rank = match &self.order {
-                Order::Key => Value::Null,
-                Order::Score => Value::Double(scores[at]),
-                Order::By(property) => match Hit::new(reader, &self.query, *id).cell(property)? {
-                    Value::Bulk(text) if is_normalized => Value::bulk(text::term(text.into(), false)),
-                    cell => cell,
-                },
-            };
-            best.push((rank, at));
+            let rank = self.rank(reader, *id, scores.get(at).copied())?;
+            let bytes = rank.as_bytes().map_or(0, <[u8]>::len);
+            best.push((rank, at), bytes);
+            reader.account.set(before + best.memory_bytes())?;
         }
         Ok(best.finish())
     }
@@ -185,18 +249,34 @@ impl Search {
             };
             fields.extend(hit.whole(self.as_lists)?.into_iter().filter(is_new));
         }
+        fields.shrink_to_fit();
         Ok(Value::Map(fields))
     }
 
-    pub(super) fn merge(&self, answers: Vec<Value>, resp3: bool) -> Reply {
+    pub(super) fn is_ordered_by_score(&self) -> bool {
+        matches!(self.order, Order::Score)
+    }
+
+    pub(super) fn sort(&self, rows: &mut [Row]) {
+        rows.sort_by(|a, b| rows::order_by(&[(RANK, self.is_descending)], a, b));
+    }
+
+    /// Returns the number of matches, and the rows of the page.
+    pub(super) fn merge(&self, answers: Vec<Value>) -> Fallible<(usize, Vec<Row>)> {
         let (mut total, mut rows) = rows::decode(answers, WIDTH)?;
         if let Some(k) = self.query.nearest {
             rows.sort_by(|a, b| rows::order_by(&[(DISTANCE, false)], a, b));
             rows.truncate(k);
             total = total.min(k);
         }
-        rows.sort_by(|a, b| rows::order_by(&[(RANK, self.is_descending)], a, b));
-        let results = rows.into_iter().skip(self.offset).take(self.limit).map(|row: Row| {
+        self.sort(&mut rows);
+        rows.truncate(self.offset + self.limit);
+        Ok((total, rows.split_off(self.offset.min(rows.len()))))
+    }
+
+    pub(super) fn reply(&self, total: usize, rows: Vec<Row>, resp3: bool, account: &Account) -> Reply {
+        account.add(rows.len() * if resp3 { 4 * CELL_BYTES } else { CELL_BYTES })?;
+        let results = rows.into_iter().map(|row: Row| {
             let [key, _, _, score, fields]: [Value; WIDTH] = row.try_into().expect("the width was checked");
             let score =
                 self.has_scores.then(|| ("score", if resp3 { score } else { rows::show(score, false) }));

@@ -1,5 +1,6 @@
 //! `FT.INFO`: the definition, and the sums of the partitions' figures.
 
+use super::Fallible;
 use super::definition::{Definition, Field, FieldKind};
 use super::reader::{DOCUMENT_NS, Reader};
 use super::rows::{self, as_number};
@@ -28,10 +29,27 @@ pub(super) fn answer(reader: &Reader<'_>, scanned: Option<f64>) -> Reply {
     let mut row =
         failures().next().map_or(vec![Value::Null; 2], |(key, reason)| vec![copied(key), copied(reason)]);
     row.push(Value::Double(scanned.unwrap_or(1.0)));
-    row.extend(
-        [failures().count(), contents.posting_count()].into_iter().chain(contents.sizes()).map(number),
-    );
+    let (postings, sizes) = match reader.patterns {
+        Some(_) => visible_figures(reader)?,
+        None => (contents.posting_count(), contents.sizes()),
+    };
+    row.extend([failures().count(), postings].into_iter().chain(sizes).map(number));
     Ok(rows::encode(reader.totals()?[0] as usize, [row]))
+}
+
+/// The number of postings and the [sizes](SIZES) for a user who may read only some keys. The totals would tell it of the others.
+fn visible_figures(reader: &Reader<'_>) -> Fallible<(usize, [usize; 4])> {
+    let mut postings = 0;
+    let mut sizes = [0; 4];
+    for id in reader.visible(reader.all()?)? {
+        let document = reader.document(id);
+        reader.charge(DOCUMENT_NS + document.packed_terms.len() + reader.definition.fields.len())?;
+        postings += document.terms().count();
+        for (sum, size) in sizes.iter_mut().zip(reader.contents.sizes_of(id, document)) {
+            *sum += size;
+        }
+    }
+    Ok((postings, sizes))
 }
 
 pub(super) fn merge(definition: &Definition, answers: Vec<Value>, resp3: bool) -> Reply {

@@ -11,6 +11,7 @@
 //!
 //! Invariant: a [`Question`] is answered by the index that has every [`Update`] taken before it, and none taken after it.
 
+mod account;
 mod aggregate;
 pub(crate) mod commands;
 mod definition;
@@ -18,6 +19,7 @@ mod gather;
 mod hits;
 mod index;
 mod info;
+mod page;
 mod part;
 mod query;
 mod reader;
@@ -27,6 +29,7 @@ mod source;
 mod text;
 mod vector;
 
+pub use self::account::{Account, CancelGuard, QueryMemory, TIMED_OUT};
 pub use self::commands::is_part;
 pub use self::definition::{Definition, Row, unknown_index};
 pub use self::gather::{Gather, Next};
@@ -34,6 +37,7 @@ pub use self::index::Index;
 pub(crate) use self::index::tracker::Trackers;
 pub use self::index::tracker::{Backlog, Update};
 pub use self::part::{Question, index_of_part};
+pub use self::rows::answer_bytes;
 
 use crate::table::prelude::*;
 

@@ -1,27 +1,30 @@
 //! One partition's part of a query: the internal command that asks for it, and its answer.
 //!
 //! ```text
-//! search-part   definition id u64, purpose u8   statistics, each u64   packed key patterns   the client's command
+//! search-part   definition id u64, purpose u8, [allowance u64]   input   packed key patterns   the client's command
 //! ```
-
-use std::sync::Arc;
+//! The input is the statistics, each a u64, or the packed keys to fetch. The allowance needs cluster version 5. It limits the bytes of
+//! fields that come with ranked rows, and asks for the size of the answer.
 
 use super::aggregate::Aggregation;
 use super::commands::PART;
 use super::definition::Definition;
-use super::hits::Search;
+use super::hits::{Search, Shown};
 use super::index::Index;
 use super::query::Query;
 use super::reader::{DOCUMENT_NS, Moment, OUT_OF_TIME, Reader};
-use super::{Fallible, info, rows};
+use super::{Account, Fallible, QueryMemory, info, rows};
 use crate::containers::{packed, u64_at};
+use crate::containment::contain;
 use crate::entry::MALFORMED;
+use crate::partition::context::{MAX_REPLY_BYTES, REPLY_TOO_LARGE};
 use crate::table::prelude::*;
 use crate::{Command, Partition};
 
 /// `FT.DROPINDEX DD` deletes so many keys of each partition in one round.
 pub(super) const KEYS_PER_ROUND: usize = 2_048;
 const JOB_NS_MAX: usize = 60_000_000_000;
+const ALLOWANCE_OFFSET: usize = 9;
 
 /// What a part asks for. It is sent by its number.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,6 +35,8 @@ pub(super) enum Purpose {
     AllRows,
     Info,
     Keys,
+    /// The rows of given keys. It needs cluster version 5.
+    Fetch,
 }
 
 /// A parsed `FT.SEARCH` or `FT.AGGREGATE`.
@@ -41,10 +46,12 @@ pub(super) enum Request {
 }
 
 impl Request {
-    pub(super) fn parse(command: &Command, definition: &Definition) -> Fallible<Request> {
+    pub(super) fn parse(command: &Command, definition: &Definition, account: &Account) -> Fallible<Request> {
+        // This covers copies and lists of the arguments. The parsers charge for what can be much larger than its text.
+        account.add(2 * command.encoded_len() + 96 * command.arguments().len())?;
         match command.spec().name {
-            "ft.search" => Search::parse(command, definition).map(Request::Search),
-            "ft.aggregate" => Aggregation::parse(command, definition).map(Request::Aggregation),
+            "ft.search" => Search::parse(command, definition, account).map(Request::Search),
+            "ft.aggregate" => Aggregation::parse(command, definition, account).map(Request::Aggregation),
             _ => Err(MALFORMED),
         }
     }
@@ -55,7 +62,7 @@ impl Request {
             + 10 * (4 + definition.fields.len()) * command.argument(2).map_or(0, <[u8]>::len)
     }
 
-    fn query(&self) -> &Query {
+    pub(super) fn query(&self) -> &Query {
         let (Request::Search(Search { query, .. }) | Request::Aggregation(Aggregation { query, .. })) = self;
         query
     }
@@ -73,10 +80,11 @@ pub(super) fn encode(
     command: &Command,
     definition: &Definition,
     purpose: Purpose,
-    statistics: &[u64],
+    input: &[u8],
+    allowance_bytes: Option<usize>,
 ) -> Command {
-    let header = [&definition.id().to_be_bytes()[..], &[purpose as u8]].concat();
-    let statistics: Vec<u8> = statistics.iter().flat_map(|number| number.to_be_bytes()).collect();
+    let mut header = [&definition.id().to_be_bytes()[..], &[purpose as u8]].concat();
+    header.extend(allowance_bytes.into_iter().flat_map(|bytes| (bytes as u64).to_be_bytes()));
     let restricted = definition
         .check_access(command, false)
         .err()
@@ -86,11 +94,12 @@ pub(super) fn encode(
         .unwrap_or_else(|| vec![b"*".to_vec()])
         .iter()
         .for_each(|pattern| packed::push(&mut patterns, (pattern, &[])));
-    Command::internal(PART, &[&header, &statistics, &patterns, &command.to_bytes()])
+    Command::internal(PART, &[&header, input, &patterns, &command.to_bytes()])
 }
 
 fn purpose_of(part: &Command) -> Option<Purpose> {
-    let all = [Purpose::Statistics, Purpose::Rows, Purpose::AllRows, Purpose::Info, Purpose::Keys];
+    let all =
+        [Purpose::Statistics, Purpose::Rows, Purpose::AllRows, Purpose::Info, Purpose::Keys, Purpose::Fetch];
     all.into_iter().find(|purpose| argument(part.arguments(), 1).get(8) == Some(&(*purpose as u8)))
 }
 
@@ -104,6 +113,7 @@ pub struct Question {
     part: Command,
     moment: Moment,
     scanned: Option<f64>,
+    account: Account,
 }
 
 #[doc(hidden)]
@@ -127,11 +137,27 @@ impl Partition {
             part: part.clone(),
             moment,
             scanned: self.index_backlog(index_of_part(part).0).scanned,
+            account: QueryMemory::default().account(),
         })
     }
 }
 
 impl Question {
+    /// Limits its memory, and lets it be cancelled.
+    pub fn charged_to(self, account: Account) -> Question {
+        Question { account, ..self }
+    }
+
+    /// The account that its work is charged to.
+    pub fn account(&self) -> &Account {
+        &self.account
+    }
+
+    /// Once it is answered, the account holds the memory of the answer.
+    pub fn into_account(self) -> Account {
+        self.account
+    }
+
     /// The command that asked it.
     pub fn into_part(self) -> Command {
         self.part
@@ -143,25 +169,37 @@ impl Question {
             return (None, 0);
         }
         let reader = self.reader(index, budget_ns as usize, false);
-        let reply = Some(self.run(&reader)).filter(|reply| reply.as_ref().err() != Some(&OUT_OF_TIME));
+        let reply = Some(self.contained(|| self.run(&reader)))
+            .filter(|reply| reply.as_ref().err() != Some(&OUT_OF_TIME));
         (reply.map(crate::table::reply), budget_ns - reader.left_ns.get() as u64)
     }
 
     /// Answers it, which may take long and block.
     pub fn answer(&self, mut index: Index) -> Value {
-        // The index follows the stored fields. This clone of it must lose those that have expired.
-        if self.moment.has_expired_fields {
-            let (contents, at_ms) = (Arc::make_mut(&mut index.contents), self.moment.at_ms);
-            for id in contents.documents.ids() {
-                let expired = contents.documents.get(id).filter(|document| {
-                    document.slot.first_field_deadline().is_some_and(|first_ms| first_ms <= at_ms)
-                });
-                expired.cloned().inspect(|document| {
-                    contents.put(&index.definition, &document.slot, at_ms, &self.moment.files)
-                });
+        crate::table::reply(self.contained(|| {
+            if self.moment.has_expired_fields {
+                index.drop_expired_fields(self.moment.at_ms, &self.moment.files, &self.account)?;
             }
+            self.run(&self.reader(&index, JOB_NS_MAX, true))
+        }))
+    }
+
+    /// Turns a panic into an error, since a query changes nothing that others see. Afterwards only the answer stays charged.
+    fn contained(&self, work: impl FnOnce() -> Reply) -> Reply {
+        self.account.check()?;
+        let before = self.account.bytes();
+        let answer = contain(work).unwrap_or_else(|panic| Err(panic.into()));
+        let bytes = answer.as_ref().map_or(0, rows::cell_bytes);
+        if bytes as u64 > MAX_REPLY_BYTES {
+            return Err(REPLY_TOO_LARGE);
         }
-        crate::table::reply(self.run(&self.reader(&index, JOB_NS_MAX, true)))
+        self.account.set(before + bytes)?;
+        if self.allowance_bytes().is_some() { Ok(rows::with_size(answer?, bytes)) } else { answer }
+    }
+
+    fn allowance_bytes(&self) -> Option<usize> {
+        let header = argument(self.part.arguments(), 1);
+        (header.len() > ALLOWANCE_OFFSET).then(|| u64_at(header, ALLOWANCE_OFFSET) as usize)
     }
 
     fn reader<'a>(&'a self, index: &'a Index, budget_ns: usize, may_block: bool) -> Reader<'a> {
@@ -176,7 +214,7 @@ impl Question {
             patterns,
             may_block,
             left_ns: budget_ns.into(),
-            kept_bytes: 0.into(),
+            account: &self.account,
         }
     }
 
@@ -192,13 +230,22 @@ impl Question {
         reader.charge(argument(arguments, 4).len())?;
         let command = Command::decode(arguments.slice(4)).map_err(|_| MALFORMED)?;
         reader.charge(Request::parse_ns(&command, reader.definition))?;
-        let statistics: Vec<u64> = argument(arguments, 2).chunks(8).map(|number| u64_at(number, 0)).collect();
-        match Request::parse(&command, reader.definition)? {
-            request if purpose == Purpose::Statistics => {
+        let input = argument(arguments, 2);
+        let statistics = || input.chunks(8).map(|number| u64_at(number, 0)).collect::<Vec<_>>();
+        match (Request::parse(&command, reader.definition, reader.account)?, purpose) {
+            (request, Purpose::Statistics) => {
                 Ok(array(request.query().statistics(reader)?.into_iter().map(unsigned)))
             }
-            Request::Search(search) => search.answer(reader, &statistics, purpose == Purpose::AllRows),
-            Request::Aggregation(aggregation) => aggregation.answer(reader, &statistics),
+            (Request::Search(search), Purpose::Fetch) => {
+                search.fetch(reader, packed::Reader(input).map(|(key, _)| key))
+            }
+            (Request::Search(search), Purpose::AllRows) => search.answer(reader, &statistics(), Shown::Page),
+            (Request::Search(search), _) => search.answer(
+                reader,
+                &statistics(),
+                Shown::Within(self.allowance_bytes().unwrap_or(usize::MAX)),
+            ),
+            (Request::Aggregation(aggregation), _) => aggregation.answer(reader, &statistics()),
         }
     }
 }

@@ -6,12 +6,11 @@ use std::borrow::Cow;
 use keypact_partitioning::range::KeyOrder;
 
 use super::Fallible;
+use super::account::Account;
 use super::definition::Definition;
 use super::index::Contents;
 use super::index::document::Document;
-use super::rows::memory_bytes;
 use super::source::{Locator, Source};
-use crate::partition::context::{MAX_REPLY_BYTES, REPLY_TOO_LARGE};
 use crate::relocation::Selection;
 use crate::spill::PinnedFiles;
 use crate::table::prelude::*;
@@ -40,20 +39,18 @@ pub(super) struct Reader<'a> {
     pub(super) patterns: Option<Vec<&'a [u8]>>,
     pub(super) may_block: bool,
     pub(super) left_ns: Cell<usize>,
-    pub(super) kept_bytes: Cell<usize>,
+    pub(super) account: &'a Account,
 }
 
 impl<'a> Reader<'a> {
-    /// Call this before the work, with its estimated time.
+    /// Call this before the work, with its estimated time. It also ends a query that was cancelled.
     #[inline]
     pub(super) fn charge(&self, ns: usize) -> Fallible<()> {
-        self.left_ns.get().checked_sub(ns).map(|left| self.left_ns.set(left)).ok_or(OUT_OF_TIME)
-    }
-
-    /// Counts values that stay in memory until the reply.
-    pub(super) fn keep(&self, values: &[Value]) -> Fallible<()> {
-        self.kept_bytes.update(|bytes| bytes + memory_bytes(values));
-        if self.kept_bytes.get() as u64 > MAX_REPLY_BYTES { Err(REPLY_TOO_LARGE) } else { Ok(()) }
+        const CHECK_INTERVAL_NS: usize = 1 << 14;
+        let before = self.left_ns.get();
+        let left = before.checked_sub(ns).ok_or(OUT_OF_TIME)?;
+        self.left_ns.set(left);
+        if before ^ left < CHECK_INTERVAL_NS { Ok(()) } else { self.account.check() }
     }
 
     #[inline]
@@ -66,7 +63,10 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn all(&self) -> Fallible<Vec<u32>> {
-        self.charge(2 * self.contents.documents.capacity()).map(|()| self.contents.documents.ids())
+        let capacity = self.contents.documents.capacity();
+        self.charge(2 * capacity)?;
+        self.account.add(capacity * size_of::<u32>())?;
+        Ok(self.contents.documents.ids())
     }
 
     fn hides_keys(&self) -> bool {
@@ -110,6 +110,9 @@ impl<'a> Reader<'a> {
     pub(super) fn load(&self, id: u32) -> Fallible<Cow<'a, Slot>> {
         let slot = &self.document(id).slot;
         self.charge(if slot.is_cold() && !self.may_block { usize::MAX } else { 4 * DOCUMENT_NS })?;
+        if slot.is_cold() {
+            self.account.add(slot.value_bytes() as usize)?;
+        }
         self.moment.files.read(slot)
     }
 
@@ -121,12 +124,12 @@ impl<'a> Reader<'a> {
         } else {
             (locator.cost_ns(slot.value_bytes()) + slot.value_bytes()) as usize
         })?;
-        Source::of(slot, self.moment.at_ms).value(locator, as_list)
+        Source::of(slot, self.moment.at_ms).value(locator, as_list, self.account)
     }
 
     /// See [`Source::whole`].
     pub(super) fn whole(&self, slot: &Slot, as_list: bool) -> Fallible<Vec<(Value, Value)>> {
-        self.charge(4 * slot.value_bytes() as usize)
-            .map(|()| Source::of(slot, self.moment.at_ms).whole(as_list))
+        self.charge(4 * slot.value_bytes() as usize)?;
+        Source::of(slot, self.moment.at_ms).whole(as_list, self.account)
     }
 }

@@ -2,10 +2,11 @@
 
 use core::cell::Cell;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::account::Account;
 use super::definition::{Definition, FieldKind};
 use super::index::document::{List, number_in};
 use super::query::Query;
@@ -18,13 +19,16 @@ use crate::table::prelude::*;
 
 /// How a query's text is read, and the conditions that are given beside it.
 pub(super) struct Options<'a> {
+    pub(super) account: &'a Account,
+    /// It is 0 without a limit.
+    pub(super) timeout_ms: u64,
     pub(super) dialect: usize,
     pub(super) analyzer: Analyzer,
     pub(super) is_verbatim: bool,
     pub(super) scorer: Scorer,
     pub(super) slop: i64,
     pub(super) is_ordered: bool,
-    pub(super) fields: Option<Vec<&'a [u8]>>,
+    pub(super) fields: Option<BTreeSet<&'a [u8]>>,
     pub(super) keys: Option<Vec<&'a [u8]>>,
     /// The field and the values of each `FILTER` and `GEOFILTER`.
     pub(super) ranges: Vec<(&'a [u8], Vec<&'a [u8]>)>,
@@ -33,22 +37,21 @@ pub(super) struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    pub(super) fn new(definition: &Definition) -> Options<'a> {
-        let (is_verbatim, is_ordered, fields, keys, ranges, parameters, substituted_bytes) =
-            Default::default();
-        let analyzer = definition.analyzer.clone();
+    pub(super) fn new(definition: &Definition, account: &'a Account) -> Options<'a> {
         Options {
+            account,
+            timeout_ms: 0,
             dialect: 1,
             scorer: Scorer::Bm25,
-            analyzer,
-            is_verbatim,
+            analyzer: definition.analyzer.clone(),
+            is_verbatim: false,
             slop: -1,
-            is_ordered,
-            fields,
-            keys,
-            ranges,
-            parameters,
-            substituted_bytes,
+            is_ordered: false,
+            fields: None,
+            keys: None,
+            ranges: Vec::new(),
+            parameters: BTreeMap::new(),
+            substituted_bytes: Cell::new(0),
         }
     }
 
@@ -63,13 +66,16 @@ impl<'a> Options<'a> {
             b"verbatim" => self.is_verbatim = true,
             b"slop" => self.slop = words.integer()?,
             b"inorder" => self.is_ordered = true,
-            b"infields" => self.fields = Some(counted(words)?).filter(|names| !names.is_empty()),
+            b"infields" => {
+                let names = BTreeSet::from_iter(counted(words)?);
+                self.fields = Some(names).filter(|names| !names.is_empty());
+            }
             b"inkeys" => self.keys = Some(counted(words)?),
             b"filter" => self.ranges.push((words.value()?, words.take(2).collect())),
             b"geofilter" => self.ranges.push((words.value()?, words.take(4).collect())),
             b"scorer" => self.scorer = lookup("scorer", words.value()?, SCORERS)?.1,
-            // A result is always complete, and its count exact.
-            b"timeout" => _ = count(words.value()?)?,
+            b"timeout" => self.timeout_ms = count(words.value()?)? as u64,
+            // A count is always exact.
             b"withcount" | b"withoutcount" => {}
             b"params" => {
                 for pair in counted(words)?.chunks(2) {
@@ -87,6 +93,7 @@ impl<'a> Options<'a> {
             .parameters
             .get(name)
             .ok_or_else(|| ErrorReply::err(format!("No such parameter `{}`", quoted(name))))?;
+        self.account.add(2 * value.len())?;
         self.substituted_bytes.update(|bytes| bytes + value.len());
         require(self.substituted_bytes.get() <= 16 << 20, "a query can use 16 MiB of parameters")
             .map(|()| *value)
@@ -128,18 +135,27 @@ pub(super) enum Property {
 }
 
 impl Property {
-    pub(super) fn named(name: &[u8], definition: &Definition, query: &Query) -> Fallible<Property> {
+    pub(super) fn named(
+        name: &[u8],
+        definition: &Definition,
+        query: &Query,
+        account: &Account,
+    ) -> Fallible<Property> {
+        account.add(size_of::<Property>())?;
         let probe = query.probes.iter().rposition(|probe| probe.alias.as_deref() == Some(name));
         match probe.map(Property::Distance).or_else(|| definition.field(name).map(Property::Field)) {
             Some(property) => Ok(property),
             None if name == b"__key" => Ok(Property::Key),
-            None if name.starts_with(b"$") => Locator::new(definition.kind, name).map(Property::Unindexed),
+            None if name.starts_with(b"$") => {
+                account.add(Locator::memory_bytes(definition.kind, name))?;
+                Locator::new(definition.kind, name).map(Property::Unindexed)
+            }
             None => Ok(Property::Unindexed(Locator::of_hash(name))),
         }
     }
 }
 
-/// A match, whose value is loaded when it is first needed.
+/// A match, whose value is loaded when it is first needed. All that it loads and returns is added to the reader's account.
 pub(super) struct Hit<'a> {
     reader: &'a Reader<'a>,
     query: &'a Query,
@@ -165,7 +181,11 @@ impl<'a> Hit<'a> {
     pub(super) fn stored(&mut self, property: &Property, as_list: bool) -> Fallible<Option<Value>> {
         let reader = self.reader;
         match property {
-            Property::Key => reader.charge(2 * DOCUMENT_NS).map(|()| Some(copied(reader.key(self.id)))),
+            Property::Key => {
+                let key = reader.key(self.id);
+                reader.charge(2 * DOCUMENT_NS)?;
+                reader.account.add(key.len()).map(|()| Some(copied(key)))
+            }
             Property::Distance(probe) => {
                 Ok(self.query.probes[*probe].distance(reader, self.id)?.map(Value::Double))
             }

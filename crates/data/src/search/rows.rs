@@ -7,6 +7,8 @@ use crate::table::prelude::*;
 
 pub(super) type Row = Vec<Value>;
 
+pub(super) const CELL_BYTES: usize = size_of::<Value>();
+
 pub(super) fn items(value: Value) -> Vec<Value> {
     if let Value::Array(items) = value { items } else { Vec::new() }
 }
@@ -57,14 +59,39 @@ pub(super) fn show(cell: Value, is_computed: bool) -> Value {
     })
 }
 
-pub(super) fn memory_bytes(cells: &[Value]) -> usize {
-    let one = |cell: &Value| memory_bytes(core::slice::from_ref(cell));
-    let content = |cell: &Value| match cell {
+/// About the memory of a cell, with all that it refers to. A shared string counts each time, as it will in the reply.
+pub(super) fn cell_bytes(cell: &Value) -> usize {
+    const ALLOCATION_BYTES: usize = 16;
+    let content = match cell {
         Value::Array(items) => memory_bytes(items),
-        Value::Map(pairs) => pairs.iter().map(|(name, value)| one(name) + one(value)).sum(),
-        _ => cell.as_bytes().map_or(0, <[u8]>::len),
+        Value::Map(pairs) => pairs.iter().map(|(name, value)| cell_bytes(name) + cell_bytes(value)).sum(),
+        _ => cell.as_bytes().map_or(0, |text| ALLOCATION_BYTES + text.len()),
     };
-    size_of_val(cells) + cells.iter().map(content).sum::<usize>()
+    CELL_BYTES + content
+}
+
+pub(super) fn memory_bytes(cells: &[Value]) -> usize {
+    cells.iter().map(cell_bytes).sum()
+}
+
+/// Pairs an answer with its size, so that the main thread of the client's node need not measure it.
+pub(super) fn with_size(answer: Value, bytes: usize) -> Value {
+    Value::Map(vec![(number(bytes), answer)])
+}
+
+pub(super) fn without_size(answer: Value) -> Value {
+    let Value::Map(mut pairs) = answer else { return answer };
+    pairs.pop().map_or(Value::Null, |(_, answer)| answer)
+}
+
+/// About the memory of a partition's answer. It takes constant time from cluster version 5 on.
+pub fn answer_bytes(answer: &Value) -> usize {
+    if let Value::Map(pairs) = answer
+        && let [(Value::Integer(bytes), _)] = pairs[..]
+    {
+        return bytes as usize;
+    }
+    cell_bytes(answer)
 }
 
 /// A partition's answer: a count, and then rows.
@@ -95,7 +122,9 @@ pub(super) fn resp3_reply(total: usize, results: impl Iterator<Item = Vec<(&'sta
 
 /// Keeps the least `limit` of many items, in linear time.
 pub(super) struct Best<T, F> {
-    items: Vec<T>,
+    /// Each with the memory that it refers to.
+    items: Vec<(T, usize)>,
+    referenced_bytes: usize,
     limit: usize,
     /// Whether the item at `limit` is known to be beaten by all before it.
     has_bound: bool,
@@ -104,26 +133,31 @@ pub(super) struct Best<T, F> {
 
 impl<T, F: Fn(&T, &T) -> Ordering> Best<T, F> {
     pub(super) fn new(limit: usize, compare: F) -> Best<T, F> {
-        Best { items: Vec::new(), limit, has_bound: false, compare }
+        Best { items: Vec::new(), referenced_bytes: 0, limit, has_bound: false, compare }
     }
 
     #[inline]
-    pub(super) fn push(&mut self, item: T) {
-        if self.has_bound && (self.compare)(&item, &self.items[self.limit]).is_ge() {
+    pub(super) fn push(&mut self, item: T, referenced_bytes: usize) {
+        if self.has_bound && (self.compare)(&item, &self.items[self.limit].0).is_ge() {
             return;
         }
-        self.items.push(item);
+        self.items.push((item, referenced_bytes));
+        self.referenced_bytes += referenced_bytes;
         if self.items.len() / 2 > self.limit {
-            self.items.select_nth_unstable_by(self.limit, &self.compare);
-            self.items.truncate(self.limit + 1);
+            self.items.select_nth_unstable_by(self.limit, |a, b| (self.compare)(&a.0, &b.0));
+            self.referenced_bytes -=
+                self.items.drain(self.limit + 1..).map(|(_, bytes)| bytes).sum::<usize>();
             self.has_bound = true;
         }
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.items.capacity() * size_of::<(T, usize)>() + self.referenced_bytes
+    }
+
     /// Returns them in ascending order.
     pub(super) fn finish(mut self) -> Vec<T> {
-        self.items.sort_unstable_by(&self.compare);
-        self.items.truncate(self.limit);
-        self.items
+        self.items.sort_unstable_by(|a, b| (self.compare)(&a.0, &b.0));
+        self.items.into_iter().take(self.limit).map(|(item, _)| item).collect()
     }
 }

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 
 use super::Fallible;
+use super::account::Account;
+use super::rows::CELL_BYTES;
 use crate::table::prelude::*;
 use crate::values::json::node::{Json, Node};
 use crate::values::json::path::Path;
@@ -25,6 +27,16 @@ impl Locator {
     /// One that finds nothing in a document.
     pub(super) fn of_hash(text: &[u8]) -> Locator {
         Locator { text: Bytes::copy_from_slice(text), path: None }
+    }
+
+    /// An estimate of the memory that [`Locator::new`] would take. Each regular expression counts as one of the largest size.
+    pub(super) fn memory_bytes(kind: Kind, text: &[u8]) -> usize {
+        const PARSED_BYTES: usize = 64;
+        const REGEX_BYTES: usize = 192 << 10;
+        if kind != Kind::Json {
+            return text.len();
+        }
+        PARSED_BYTES * text.len() + REGEX_BYTES * text.windows(2).filter(|pair| pair == b"=~").count()
     }
 
     /// The estimated time to find its values in so many bytes.
@@ -54,32 +66,63 @@ impl<'a> Source<'a> {
         }
     }
 
+    /// The first match, if that is a number or the text of one.
+    pub(super) fn number(&self, locator: &Locator) -> Option<f64> {
+        match self {
+            Source::Hash(hash) => crate::float::parse(hash.field(&locator.text)?),
+            Source::Json(root) => match locator.select(*root).ok()?.first()?.value() {
+                Json::Boolean(value) => Some(value.into()),
+                Json::String(text) => crate::float::parse(text),
+                other => other.number(),
+            },
+        }
+    }
+
     /// The text of the first match, or with `as_list` a JSON array of all matches.
-    pub(super) fn value(&self, locator: &Locator, as_list: bool) -> Fallible<Option<Value>> {
+    pub(super) fn value(
+        &self,
+        locator: &Locator,
+        as_list: bool,
+        account: &Account,
+    ) -> Fallible<Option<Value>> {
+        account.check()?;
         let nodes = match self {
-            Source::Hash(hash) => return Ok(hash.field(&locator.text).map(copied)),
+            Source::Hash(hash) => {
+                return hash.field(&locator.text).map(|text| copy(text, account)).transpose();
+            }
             Source::Json(root) => locator.select(*root)?,
         };
-        Ok(nodes.first().map(|first| match first.value() {
-            _ if as_list => Value::bulk(print::compact_list(&nodes)),
+        let Some(first) = nodes.first() else { return Ok(None) };
+        Ok(Some(match first.value() {
+            _ if as_list => printed(&nodes, true, account)?,
             Json::Null => Value::Null,
             Json::Boolean(value) => Value::bulk(if value { "1" } else { "0" }),
             Json::Float(number) => Value::bulk(crate::float::format_shortest(number)),
-            Json::String(text) => copied(text),
-            Json::Integer(_) | Json::Array | Json::Object => Value::bulk(print::compact(*first)),
+            Json::String(text) => copy(text, account)?,
+            Json::Integer(_) | Json::Array | Json::Object => printed(&[*first], false, account)?,
         }))
     }
 
     /// All fields of a hash, or a document as the field `$`.
-    pub(super) fn whole(&self, as_list: bool) -> Vec<(Value, Value)> {
-        match *self {
-            Source::Hash(ref hash) => {
-                hash.fields().map(|(name, value)| (copied(name), copied(value))).collect()
+    pub(super) fn whole(&self, as_list: bool, account: &Account) -> Fallible<Vec<(Value, Value)>> {
+        match self {
+            Source::Hash(hash) => {
+                hash.fields().map(|(name, value)| Ok((copy(name, account)?, copy(value, account)?))).collect()
             }
-            Source::Json(root) => vec![(
-                Value::bulk("$"),
-                Value::bulk(if as_list { print::compact_list(&[root]) } else { print::compact(root) }),
-            )],
+            Source::Json(root) => Ok(vec![(Value::bulk("$"), printed(&[*root], as_list, account)?)]),
         }
     }
+}
+
+fn copy(text: &[u8], account: &Account) -> Reply {
+    account.add(CELL_BYTES + text.len()).map(|()| copied(text))
+}
+
+/// The text of one node, or with `as_list` an array of several. They may overlap, and so be far larger than their document.
+fn printed(nodes: &[Node<'_>], as_list: bool, account: &Account) -> Reply {
+    let before = account.bytes();
+    account.add(size_of_val(nodes) + nodes.iter().map(|node| node.bytes.len()).sum::<usize>())?;
+    let mut text = if as_list { print::compact_list(nodes) } else { print::compact(nodes[0]) };
+    text.shrink_to_fit();
+    account.set(before + CELL_BYTES + text.len()).map(|()| Value::bulk(text))
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use frostem::{Algorithm, Stemmer};
 
 use super::{Fallible, lookup};
+use crate::containment::injected;
 use crate::scanner::{Scanner, unescape};
 
 /// Redis's default, in ascending order.
@@ -70,6 +71,7 @@ impl Analyzer {
 
     /// The stem, if it differs from the word.
     pub(super) fn stem(&self, word: &[u8]) -> Option<Vec<u8>> {
+        injected::panic_on(word);
         // Numbers and identifiers are common, and have no suffix to remove.
         word.last().filter(|last| !last.is_ascii_digit())?;
         let text = str::from_utf8(word).ok().filter(|text| STEMMED_BYTES.contains(&text.len()))?;

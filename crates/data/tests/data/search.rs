@@ -1,10 +1,10 @@
 //! Queries on the indexes of one or several partitions, compared with tables of examples and with a scan.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use keypact_data::Command;
-use keypact_data::internal::search::{Definition, Gather, Index, Next};
+use keypact_data::internal::search::{Definition, Gather, Index, Next, QueryMemory, TIMED_OUT};
 use keypact_resp::Value;
 
 use crate::replica::{Replica, command};
@@ -13,6 +13,9 @@ use crate::workload::{Workload, seeds};
 struct Partitions {
     definition: Arc<Definition>,
     all: Vec<(Replica, Index)>,
+    memory: QueryMemory,
+    /// One of these writes follows each round of a query.
+    interleaved: VecDeque<&'static str>,
 }
 
 /// The scalars of a reply, with spaces between them.
@@ -38,6 +41,8 @@ impl Partitions {
         Partitions {
             all: (0..count).map(|_| (Replica::new(), Index::new(Arc::clone(&definition)))).collect(),
             definition,
+            memory: QueryMemory::default(),
+            interleaved: VecDeque::new(),
         }
     }
 
@@ -58,7 +63,10 @@ impl Partitions {
             &head.into_iter().chain(options.split_whitespace().map(str::as_bytes)).collect::<Vec<_>>(),
         )
         .expect("the command is valid");
-        let (mut gather, mut answers) = (Gather::new(Arc::clone(&self.definition)), Vec::new());
+        let mut gather = Gather::new(Arc::clone(&self.definition))
+            .charged_to(self.memory.account())
+            .fetching_beyond(Some(600));
+        let mut answers = Vec::new();
         loop {
             let part = match gather.advance(&command, std::mem::take(&mut answers), self.all.len()) {
                 Ok(Next::Ask(part)) => part,
@@ -69,9 +77,16 @@ impl Partitions {
             for (replica, index) in &mut self.all {
                 index.apply(replica.partition.take_index_update(&self.definition, usize::MAX, u64::MAX));
                 let question = replica.partition.question(replica.now_ms, &part).expect("the index answers");
-                answers.push(question.answer(index.clone()));
+                let question = question.charged_to(self.memory.account());
+                match question.answer(index.clone()) {
+                    Value::Error(error) => return error.to_string(),
+                    answer => answers.push(answer),
+                }
                 let inline = question.try_answer(index, 20_000).0;
                 assert!(inline.is_none() || inline.as_ref() == answers.last(), "a budget changes no result");
+            }
+            if let Some(write) = self.interleaved.pop_front() {
+                self.write(&write.split(' ').collect::<Vec<_>>());
             }
         }
     }
@@ -212,6 +227,84 @@ fn expired_keys_and_fields_are_hidden_before_they_are_removed() {
         [all.search("@g:{x}", ""), all.search("ismissing(@g)", "LIMIT 999 1")],
         ["0", "1000 1999 other=y"]
     );
+}
+
+#[test]
+fn a_document_that_changes_before_it_is_fetched_still_matches() {
+    let churn = ["DEL 1", "DEL x", "DEL 2", "DEL x", "DEL 3", "DEL x", "DEL 4"];
+    for (writes, expected) in [
+        (&["HSET 1 other new"][..], "8 1 n=1 other=new 2 n=2"),
+        (&["HSET 1 g y"], "7 2 n=2 3 n=3"),
+        (&["DEL 2"], "7 1 n=1 3 n=3"),
+        (&["HSET 1 n 9"], "8 2 n=2 3 n=3"),
+        // The page loses a document in every attempt.
+        (&churn, "4 5 n=5"),
+    ] {
+        let mut all = Partitions::new(3, "SCHEMA g TAG n NUMERIC");
+        for key in (0..8).map(|number| number.to_string()) {
+            all.write(&["HSET", &key, "g", "x", "n", &key]);
+        }
+        all.interleaved.extend(writes);
+        assert_eq!(all.search("@g:{x}", "SORTBY n LIMIT 1 2 RETURN 2 n other"), expected, "{writes:?}");
+    }
+}
+
+#[test]
+fn a_query_ends_when_the_share_of_memory_is_spent() {
+    let mut all = Partitions::new(2, "SCHEMA t TEXT n NUMERIC");
+    for key in (0..100).map(|number| number.to_string()) {
+        all.write(&["HSET", &key, "t", &"x ".repeat(500), "n", &key, "big", &format!("{key:>30000}")]);
+    }
+    all.memory.set_limit(1 << 20);
+    let numbered = |step: &str| (0..100).map(|number| format!("{step}{number} ")).collect::<String>();
+    for (name, query, options) in [
+        ("FT.SEARCH", "*", "LIMIT 0 100".to_owned()),
+        ("FT.SEARCH", "*", format!("LIMIT 0 1 RETURN 300 {}", numbered("big AS a"))),
+        ("FT.SEARCH", "*", format!("LIMIT 0 100 RETURN 3 n AS {}", "a".repeat(30_000))),
+        ("FT.SEARCH", &format!("\"{}\"", "x ".repeat(500)), "NOCONTENT".to_owned()),
+        ("FT.SEARCH", &"x* ".repeat(20_000), "NOCONTENT".to_owned()),
+        ("FT.AGGREGATE", "*", "LOAD *".to_owned()),
+        ("FT.AGGREGATE", "*", format!("LOAD 1 big {} LIMIT 0 1", numbered("APPLY upper(@big) AS a"))),
+        ("FT.AGGREGATE", "*", format!("LOAD 1 big LIMIT 0 1 {}", numbered("APPLY @big AS a"))),
+        ("FT.AGGREGATE", "*", "LOAD 1 big GROUPBY 1 @big LIMIT 0 1".to_owned()),
+        ("FT.AGGREGATE", "*", "LOAD 1 big GROUPBY 0 REDUCE TOLIST 1 big".to_owned()),
+        ("FT.AGGREGATE", "*", format!("GROUPBY 1 @n REDUCE COUNT 0 AS {}", "a".repeat(30_000))),
+    ] {
+        let reply = all.ask(name, query, &options, &[]);
+        assert!(reply.starts_with("OOM"), "{query:.20} {options:.60}: {reply:.60}");
+        assert_eq!(all.memory.used_bytes(), 0);
+    }
+    // What a query only passes over does not count.
+    assert!(all.search("*", "SORTBY n LIMIT 98 2").starts_with("100 98 n=98"));
+    let lengths = "LOAD 1 big APPLY strlen(upper(@big)) AS l GROUPBY 0 REDUCE SUM 1 l AS s";
+    assert_eq!(all.ask("FT.AGGREGATE", "*", lengths, &[]), "1 s=3000000");
+}
+
+#[test]
+fn documents_that_only_a_query_keeps_count_against_the_share() {
+    let mut all = Partitions::new(1, "SCHEMA n NUMERIC");
+    all.all[0].1.set_limits(&all.memory, usize::MAX);
+    all.write(&["HSET", "k", "n", "1", "big", &"x".repeat(100_000)]);
+    assert_eq!(all.search("*", "NOCONTENT"), "1 k");
+    let clone = all.all[0].1.clone();
+    all.write(&["DEL", "k"]);
+    assert_eq!(all.search("*", "NOCONTENT"), "0");
+    assert!(all.memory.used_bytes() > 100_000);
+    drop(clone);
+    assert_eq!(all.memory.used_bytes(), 0);
+}
+
+#[test]
+fn accounts_share_one_limit_and_are_cancelled_with_their_siblings() {
+    let memory = QueryMemory::default();
+    memory.set_limit(8 << 20);
+    let [large, other] = [(); 2].map(|()| memory.account());
+    large.add(6 << 20).unwrap();
+    assert_eq!(other.add(3 << 19).unwrap_err().code, "OOM");
+    drop(large.sibling().cancel_guard());
+    assert_eq!(large.add(0), Err(TIMED_OUT));
+    drop(large);
+    assert_eq!(other.add(6 << 20), Ok(()));
 }
 
 type Test = Box<dyn Fn(&[usize; 3]) -> bool>;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use keypact_data::containment::contain;
 use keypact_data::internal::search::{Definition, Row};
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
@@ -19,9 +20,15 @@ pub(crate) fn index_key(database: u8, name: &[u8]) -> Bytes {
 pub(crate) struct Indexes {
     revision: u64,
     rows: BTreeMap<Bytes, (Bytes, Row)>,
+    definitions_bytes: u64,
+    /// What the node's used memory has of that.
+    accounted_bytes: u64,
 }
 
 impl Indexes {
+    /// About what a replica needs for an index without documents.
+    pub(crate) const EMPTY_BYTES: u64 = 1_024;
+
     pub(crate) fn follow(&mut self, catalog: &Catalog) -> &Indexes {
         let revision = catalog.table_revision(Table::Indexes);
         if core::mem::replace(&mut self.revision, revision) != revision {
@@ -30,11 +37,50 @@ impl Indexes {
                 let row = known
                     .remove(key)
                     .filter(|(old, _)| old == stored)
-                    .or_else(|| Some((stored.clone(), Row::decode(stored)?)));
+                    .or_else(|| Some((stored.clone(), contain(|| Row::decode(stored)).ok()??)));
                 self.rows.extend(row.map(|row| (Bytes::copy_from_slice(key), row)));
             }
+            self.definitions_bytes = self.all().map(|(_, definition)| definition.memory_bytes()).sum();
         }
         self
+    }
+
+    /// Follows the catalog, and updates the definitions' part of the node's used memory.
+    pub(crate) fn account(&mut self, catalog: &Catalog, used_memory: &mut u64) {
+        self.follow(catalog);
+        *used_memory = *used_memory - self.accounted_bytes + self.definitions_bytes;
+        self.accounted_bytes = self.definitions_bytes;
+    }
+
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.accounted_bytes
+    }
+
+    /// Whether the indexes, with `new` in place of any of its name, take at most `limit_bytes` without documents. It assumes a node
+    /// with a replica of every partition.
+    pub(crate) fn fit_with(&self, new: (u8, &Definition), catalog: &Catalog, limit_bytes: u64) -> bool {
+        let fits = |partitions: &dyn Fn(u8, &Definition) -> usize| {
+            let others =
+                self.all().filter(|(database, other)| (*database, other.name()) != (new.0, new.1.name()));
+            let sizes = others.chain([new]).map(|(database, definition)| {
+                definition.memory_bytes() + partitions(database, definition) as u64 * Indexes::EMPTY_BYTES
+            });
+            sizes.sum::<u64>() <= limit_bytes
+        };
+        // The upper bound is much quicker, and nearly always enough.
+        let all = catalog.groups().len();
+        fits(&|_, _| all)
+            || fits(&|database, definition| {
+                catalog.groups_of_index(database, definition).map_or(all, |groups| groups.len())
+            })
+    }
+
+    /// Each definition with its database.
+    fn all(&self) -> impl Iterator<Item = (u8, &Definition)> {
+        self.rows.iter().filter_map(|(key, (_, row))| match row {
+            Row::Index(definition) => Some((*key.first()?, &**definition)),
+            Row::Alias(_) => None,
+        })
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -173,6 +173,8 @@ features! {
     Repairs = 4,
     /// The table of search indexes.
     Indexes = 4,
+    /// A search fetches only its page's fields, partitions state the sizes of their answers, and a node says when it abandons a query.
+    BoundedQueries = 5,
 }
 
 impl Feature {

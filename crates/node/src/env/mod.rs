@@ -61,12 +61,13 @@ pub(crate) struct Shared {
     pub(crate) tracking: Streams,
     pub(crate) arena: DraftArena,
     pub(crate) run: run::Run,
-    /// The memory used by all replicas' data, as of their last flush.
+    /// The memory used by all replicas' data, as of their last flush, and by the definitions of indexes.
     pub(crate) used_memory: u64,
     /// The part of it that limits do not count.
     pub(crate) second_copies: SecondCopies,
     pub(crate) spills: crate::capacity::spills::Spills,
     pub(crate) indexes: crate::catalog::Indexes,
+    pub(crate) queries: crate::queries::Queries,
     pub(crate) limits: Limits,
     pub(crate) disks: Disks,
     pub(crate) completions: VecDeque<Completion>,
@@ -103,6 +104,7 @@ impl Shared {
             second_copies: SecondCopies::default(),
             spills: Default::default(),
             indexes: Default::default(),
+            queries: Default::default(),
             limits: Limits::default(),
             disks: Disks::default(),
             completions: VecDeque::new(),

@@ -58,6 +58,26 @@ impl Budget {
         usize::try_from((self.total / 4).max(CONNECTION_BYTES_MIN)).unwrap_or(usize::MAX)
     }
 
+    /// What all queries together may hold.
+    pub(crate) fn query_bytes(&self) -> usize {
+        usize::try_from((self.total / 3).max(16 * MIB)).unwrap_or(usize::MAX)
+    }
+
+    /// What the partitions may send of their candidates' fields, before a search knows which are on its page.
+    pub(crate) fn candidate_bytes(&self) -> usize {
+        (self.total / 256).min(4 * MIB) as usize
+    }
+
+    /// What indexing one document may take. It does not follow the size of the data, so replicas with the same limits agree on it.
+    pub(crate) fn indexed_document_bytes(&self) -> usize {
+        usize::try_from((self.data / 4).max(64 * MIB)).unwrap_or(usize::MAX)
+    }
+
+    /// What all indexes may take while they have no documents.
+    pub(crate) fn empty_indexes_bytes(&self) -> u64 {
+        (self.data / 8).max(24 * MIB)
+    }
+
     /// What the table of tracked keys may take.
     pub(crate) fn tracking_bytes(&self) -> usize {
         usize::try_from(self.total / 8).unwrap_or(usize::MAX)

@@ -242,6 +242,7 @@ impl Node {
             env.shared.peers.ping_round(version, context, env.io);
         }
         if index != announced_index {
+            env.shared.indexes.account(&env.shared.catalog, &mut env.shared.used_memory);
             env.notify_all(Notice::CatalogChanged);
             env.shared.routes_changed = true;
         }
@@ -490,6 +491,7 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
             env.notify_all(Notice::Start);
         }
         Event::SessionClosed(session) => {
+            plane.router.abandon_query(session, env);
             plane.router.close(session, &mut env.shared.jobs);
             env.notify(Module::Session, Notice::Closed(session));
             env.notify(Module::Backup, Notice::Closed(session));
@@ -547,6 +549,7 @@ fn fire_timers(plane: &mut DataPlane, env: &mut Env<'_>) {
             TimerKey::Module(module, tag) => env.notify(module, Notice::Timer(tag)),
             TimerKey::Sweep => plane.router.sweep(&mut plane.groups, env),
             TimerKey::SweepInbound => plane.inbound.sweep(env),
+            TimerKey::SweepQueries => plane.sweep_queries(env),
             TimerKey::Progress => plane.progress_round(env),
             TimerKey::Ping => plane.ping_round(env),
             TimerKey::Purge => plane.lifecycle.continue_purge(&mut plane.groups, env),

@@ -41,7 +41,13 @@ impl Node {
     pub fn search_figures(&self) -> SearchFigures {
         let rows = self.shared.catalog.records(crate::catalog::Table::Indexes);
         let defined = rows.filter(|(_, row)| keypact_data::internal::search::Row::is_index(row)).count();
-        let mut figures = SearchFigures { defined, ..SearchFigures::default() };
+        let mut figures = SearchFigures {
+            defined,
+            bytes: self.shared.indexes.memory_bytes(),
+            query_bytes: self.shared.queries.used_bytes(),
+            query_limit_bytes: self.shared.memory.budget().query_bytes() as u64,
+            ..SearchFigures::default()
+        };
         self.plane.groups.iter().for_each(|replica| replica.reads.searches.add_figures(&mut figures));
         figures
     }

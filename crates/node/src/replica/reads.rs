@@ -332,7 +332,7 @@ impl Reads {
         env: &mut Env<'_>,
     ) {
         if self.searches.has_job(job) {
-            return self.searches.on_job_done(job, output, requests, env);
+            return self.searches.on_job_done(job, output, core, requests, env);
         }
         let Some((ticket, _)) = self.running.remove(&job) else { return env.shared.jobs.discard(output) };
         let Detached { ending, loaded, table } = output.take();

@@ -5,22 +5,28 @@
 //!
 //! A query waits for an index that is being built. It is then routed again, because the partition may have given keys away meanwhile.
 //!
-//! Invariant: the log takes no entries while many keys wait for an index. So a follower, or the target of a relocation, is never far behind.
+//! Invariant: the log takes no entries while many keys or bytes wait for an index. So a follower, or the target of a relocation, is never far behind.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use keypact_data::Partition;
-use keypact_data::internal::search::{Definition, Index, Question, Update, index_of_part};
+use keypact_data::internal::search::{
+    Account, CancelGuard, Definition, Index, Question, Update, index_of_part,
+};
 use keypact_protocol::Bug;
 use keypact_resp::Value;
 
 use super::Core;
 use super::loan::overdue_ns;
-use super::requests::{Ending, Read, Requests, Ticket};
+use super::requests::{Ending, Origin, Read, Requests, Ticket};
+use crate::LogLevel;
 use crate::api::job::JobId;
+use crate::catalog::Indexes;
 use crate::env::{Env, Shared};
 use crate::jobs::{Lane, Output, Owner};
+use crate::plant::NodeBug;
+use crate::table::Table;
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::units::MS;
 
@@ -46,21 +52,35 @@ fn lacks_memory(shared: &Shared) -> bool {
     limit > 0 && shared.counted_memory() > limit.saturating_add(limit / 8)
 }
 
+/// How much a partition may grow before its indexes follow. They can take many times as much as the text, so this shrinks as the node
+/// fills, and writes are refused before the indexes are too large.
+fn unindexed_bytes_max(shared: &Shared) -> u64 {
+    const EXPANSION: u64 = 8;
+    const LEAST_BYTES: u64 = 64 << 10;
+    let limit = shared.memory.budget().data;
+    let free = limit / 8 + limit.saturating_sub(shared.counted_memory());
+    (free / EXPANSION / shared.catalog.groups().len().max(1) as u64).max(LEAST_BYTES)
+}
+
 /// Figures on search indexes.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct SearchFigures {
     /// The number of indexes that the cluster has.
     pub defined: usize,
-    /// The memory that the local ones take.
+    /// The memory that their definitions and the local indexes take.
     pub bytes: u64,
     /// How many are being built. Each replica counts by itself.
     pub building: u64,
+    /// The memory that queries hold.
+    pub query_bytes: u64,
+    /// Their share of the budget.
+    pub query_limit_bytes: u64,
 }
 
 enum Task {
     Update(Update),
-    Question(Ticket, Question),
+    Question(Ticket, Box<Question>),
 }
 
 struct Indexer {
@@ -73,11 +93,19 @@ struct Indexer {
     /// When the changed keys are taken, however few they are.
     due_ns: Option<u64>,
     is_building: bool,
+    /// The size of the partition when no key last waited for an update.
+    indexed_data_bytes: u64,
     bytes: u64,
 }
 
-/// The jobs in progress, each with its query, and the time at which it becomes overdue.
-type Running = BTreeMap<JobId, (Option<Ticket>, u64)>;
+/// A job in progress.
+struct Job {
+    /// Its query, unless it is an update or the query was cancelled.
+    query: Option<(Ticket, CancelGuard)>,
+    overdue_ns: u64,
+}
+
+type Running = BTreeMap<JobId, Job>;
 
 #[derive(Default)]
 pub(crate) struct Searches {
@@ -99,16 +127,16 @@ impl Searches {
         }
     }
 
-    pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
+    pub(crate) fn tickets(&self) -> impl Iterator<Item = Ticket> {
         self.indexers
             .values()
             .flat_map(Indexer::tickets)
-            .chain(self.running.values().filter_map(|(ticket, _)| *ticket))
+            .chain(self.running.values().filter_map(|job| Some(job.query.as_ref()?.0)))
     }
 
     /// Whether queries wait for jobs that can be expected to end.
     pub(super) fn is_working(&self, now_ns: u64) -> bool {
-        self.running.values().any(|(_, at_ns)| now_ns < *at_ns) && self.tickets().next().is_some()
+        self.running.values().any(|job| now_ns < job.overdue_ns) && self.tickets().next().is_some()
     }
 
     pub(super) fn has_job(&self, job: JobId) -> bool {
@@ -138,11 +166,8 @@ impl Searches {
             core.partition.adjust(move |partition| partition.forget_index(id));
             (core.index_bytes, core.awaits_indexes) =
                 (self.indexers.values().map(|it| it.bytes).sum(), false);
-            let queued = indexer.queue.drain(..).filter_map(|task| match task {
-                Task::Question(ticket, question) => Some((ticket, question.into_part())),
-                Task::Update(_) => None,
-            });
-            for (ticket, part) in queued.chain(indexer.waiting.drain(..)) {
+            indexer.clear_queue();
+            for (ticket, part) in indexer.waiting.drain(..) {
                 requests.complete(ticket, Ending::WrongPartition(Box::new(part)), env);
             }
             env.shared.jobs.discard(indexer);
@@ -167,18 +192,47 @@ impl Searches {
         let awaits_build =
             needs_all && backlog.scanned.is_some() && !is_small && !Bug::QueryDuringBuild.is_planted();
         if awaits_build || backlog.noted > 4 * step {
+            watch(core, env);
             return indexer.waiting.push((ticket, part));
         }
         if backlog.scanned.is_some() || (backlog.noted > 0 && !Bug::QuerySkipsNotedKeys.is_planted()) {
-            let update =
-                partition.take_index_update(&indexer.definition, if is_small { step } else { 0 }, u64::MAX);
-            indexer.queue.push_back(Task::Update(update));
+            indexer.take_backlog(partition, if is_small { step } else { 0 });
         }
-        match partition.question(wall_ms, &part) {
-            Some(question) => indexer.queue.push_back(Task::Question(ticket, question)),
-            None => requests.complete(ticket, Ending::WrongPartition(Box::new(part)), env),
+        // Each forwarded part is a copy of the command.
+        let account = env.shared.queries.memory(env.shared.memory.budget()).account();
+        let charged =
+            account.add(if matches!(ticket.origin, Origin::Remote(_)) { part.encoded_len() } else { 0 });
+        match (partition.question(wall_ms, &part), charged) {
+            (Some(question), Ok(())) => {
+                indexer.queue.push_back(Task::Question(ticket, Box::new(question.charged_to(account))))
+            }
+            (Some(_), Err(error)) => reply(ticket, error.into(), requests, env),
+            (None, _) => requests.complete(ticket, Ending::WrongPartition(Box::new(part)), env),
         }
         indexer.run_queue(&mut self.running, core, requests, env);
+        if !(self.running.is_empty() && indexer.waiting.is_empty()) {
+            watch(core, env);
+        }
+    }
+
+    /// Ends these of its [tickets](Searches::tickets). A job that works on one stops at its next charge.
+    pub(crate) fn cancel(&mut self, tickets: &[Ticket], requests: &mut Requests, env: &mut Env<'_>) {
+        let cancelled: Table<_, ()> =
+            tickets.iter().map(|ticket| ((ticket.origin, ticket.number), ())).collect();
+        let is_cancelled = |ticket: &Ticket| cancelled.contains_key(&(ticket.origin, ticket.number));
+        for indexer in self.indexers.values_mut() {
+            indexer.queue.retain(|task| !matches!(task, Task::Question(ticket, _) if is_cancelled(ticket)));
+            indexer.waiting.retain(|(ticket, _)| !is_cancelled(ticket));
+        }
+        for job in self.running.values_mut() {
+            job.query.take_if(|(ticket, _)| is_cancelled(ticket));
+        }
+        // Only a node that was silent for long can still be waiting for this.
+        let error =
+            Value::error("TRYAGAIN", "the query was ended, because a partition lost contact with this node");
+        for ticket in tickets {
+            requests.complete(*ticket, Ending::Reply(error.clone(), None), env);
+        }
     }
 
     /// Starts the work that is due.
@@ -190,6 +244,7 @@ impl Searches {
         env: &mut Env<'_>,
     ) {
         let (group, step, mut is_behind) = (core.group, step_keys(env.shared), false);
+        let unindexed_bytes_max = unindexed_bytes_max(env.shared) / self.indexers.len().max(1) as u64;
         for (id, indexer) in &mut self.indexers {
             indexer.run_queue(&mut self.running, core, requests, env);
             let Some(partition) = core.partition_mut() else { continue };
@@ -199,7 +254,12 @@ impl Searches {
             });
             indexer.is_building = backlog.scanned.is_some();
             indexer.run_queue(&mut self.running, core, requests, env);
-            is_behind |= backlog.noted + indexer.queued_keys() > 2 * step;
+            let unindexed_keys = backlog.noted + indexer.queued_keys();
+            if unindexed_keys == 0 {
+                indexer.indexed_data_bytes = core.memory_bytes();
+            }
+            is_behind |= unindexed_keys > 2 * step
+                || core.memory_bytes() > indexer.indexed_data_bytes + unindexed_bytes_max;
             if !indexer.is_building && backlog.noted <= 3 * step {
                 indexer
                     .waiting
@@ -225,20 +285,35 @@ impl Searches {
         &mut self,
         job: JobId,
         output: Output,
+        core: &mut Core,
         requests: &mut Requests,
         env: &mut Env<'_>,
     ) {
-        if let Some((Some(ticket), _)) = self.running.remove(&job) {
-            return reply(ticket, output.take(), requests, env);
+        if let Some((ticket, _)) = self.running.remove(&job).and_then(|job| job.query) {
+            let (answer, account): (Value, Account) = output.take();
+            if let Origin::Remote(stream) = ticket.origin {
+                env.shared.queries.hold_until_sent(
+                    stream,
+                    account,
+                    &mut env.shared.timers,
+                    env.context.now_ns,
+                );
+            }
+            return reply(ticket, answer, requests, env);
         }
         match self.indexers.values_mut().find(|indexer| indexer.index.as_ref().err() == Some(&job)) {
             Some(indexer) => {
-                let index: Index = output.take();
-                (indexer.bytes, indexer.index) = (index.memory_bytes(), Ok(index));
+                indexer.index = Ok(output.take());
+                indexer.on_updated(core, env);
             }
             None => env.shared.jobs.discard(output),
         }
     }
+}
+
+/// Has the node check from time to time whether the replica's queries are still awaited.
+fn watch(core: &Core, env: &mut Env<'_>) {
+    env.shared.queries.watch(core.group, &mut env.shared.timers, env.context.now_ns);
 }
 
 fn reply(ticket: Ticket, value: Value, requests: &mut Requests, env: &mut Env<'_>) {
@@ -256,7 +331,8 @@ impl Indexer {
             waiting: Vec::new(),
             due_ns: None,
             is_building: true,
-            bytes: 0,
+            indexed_data_bytes: 0,
+            bytes: Indexes::EMPTY_BYTES,
         }
     }
 
@@ -268,8 +344,74 @@ impl Indexer {
         queued.chain(self.waiting.iter().map(|(ticket, _)| *ticket))
     }
 
+    /// Drops the queued updates, and lets the queries among them wait.
+    fn clear_queue(&mut self) {
+        for task in core::mem::take(&mut self.queue) {
+            if let Task::Question(ticket, question) = task {
+                self.waiting.push((ticket, question.into_part()));
+            }
+        }
+    }
+
+    /// Accounts for an update, and starts over if it has panicked or taken too much memory.
+    fn on_updated(&mut self, core: &mut Core, env: &mut Env<'_>) {
+        let Ok(index) = &self.index else { return };
+        if index.is_in_doubt() {
+            return self.rebuild(
+                "after an internal error; FT.INFO names a document that is left out",
+                core,
+                env,
+            );
+        }
+        let bytes = Indexes::EMPTY_BYTES + index.memory_bytes();
+        let has_grown = bytes > self.bytes;
+        // Writes that were applied cannot be refused any more, but a build can wait for memory.
+        if self.resize(bytes, env.shared) > env.shared.memory.budget().indexed_document_bytes() as u64
+            && has_grown
+        {
+            self.rebuild("because it has outgrown 'maxmemory'", core, env);
+        }
+    }
+
+    /// Returns how much the node's indexes have grown while it lacked memory.
+    fn resize(&mut self, bytes: u64, shared: &mut Shared) -> u64 {
+        let lacks_memory = lacks_memory(shared);
+        shared.queries.note_index_size(core::mem::replace(&mut self.bytes, bytes), bytes, lacks_memory)
+    }
+
+    fn rebuild(&mut self, reason: &str, core: &mut Core, env: &mut Env<'_>) {
+        env.shared.jobs.discard(self.index.as_mut().ok().map(Index::take));
+        self.resize(Indexes::EMPTY_BYTES, env.shared);
+        let message = format!("rebuilding index '{}' {reason}", self.definition.name().escape_ascii());
+        env.log(LogLevel::Warn, "index", Some(core.group), message);
+        if !NodeBug::IndexNotRebuilt.is_planted() {
+            let id = self.definition.id();
+            core.partition.adjust(move |partition| partition.forget_index(id));
+        }
+        self.clear_queue();
+        self.is_building = true;
+        env.shared
+            .timers
+            .set_no_later(TimerKey::Replica(core.group, ReplicaTimer::Background), env.context.now_ns + MS);
+    }
+
     fn queued_keys(&self) -> usize {
         self.queue.iter().map(|task| if let Task::Update(update) = task { update.len() } else { 0 }).sum()
+    }
+
+    /// Queues all noted keys, and with `scanned_keys` the rest of the scan. It makes several updates, so that memory is checked between them.
+    fn take_backlog(&mut self, partition: &mut Partition, scanned_keys: usize) {
+        loop {
+            self.queue.push_back(Task::Update(partition.take_index_update(
+                &self.definition,
+                scanned_keys,
+                UPDATE_NS,
+            )));
+            let backlog = partition.index_backlog(self.definition.id());
+            if backlog.noted == 0 && (scanned_keys == 0 || backlog.scanned.is_none()) {
+                return;
+            }
+        }
     }
 
     /// Queues an update if the index is idle and one is due. Returns when it must be called again, if no job will cause that.
@@ -292,11 +434,19 @@ impl Indexer {
         self.due_ns
     }
 
-    fn run_queue(&mut self, running: &mut Running, core: &Core, requests: &mut Requests, env: &mut Env<'_>) {
+    fn run_queue(
+        &mut self,
+        running: &mut Running,
+        core: &mut Core,
+        requests: &mut Requests,
+        env: &mut Env<'_>,
+    ) {
         let (owner, keyspace) = (Owner::Replica(core.group), core.keyspace());
         while let Ok(index) = &mut self.index
             && let Some(task) = self.queue.pop_front()
         {
+            let budget = env.shared.memory.budget();
+            index.set_limits(env.shared.queries.memory(budget), budget.indexed_document_bytes());
             let jobs = &mut env.shared.jobs;
             match task {
                 // The steps of a build are always jobs, because the end of a job is what tells waiting queries of progress.
@@ -306,7 +456,7 @@ impl Indexer {
                         && jobs.is_trivial(index.cost_ns(&update)) =>
                 {
                     index.apply(update);
-                    self.bytes = index.memory_bytes();
+                    self.on_updated(core, env);
                 }
                 Task::Update(update) => {
                     let least_ns = if self.is_building { BUILD_STEP_NS } else { 0 };
@@ -318,7 +468,7 @@ impl Indexer {
                         index
                     });
                     self.index = Err(job);
-                    running.insert(job, (None, overdue_ns(cost_ns, env)));
+                    running.insert(job, Job { query: None, overdue_ns: overdue_ns(cost_ns, env) });
                 }
                 Task::Question(ticket, question) => {
                     let budget_ns =
@@ -330,8 +480,11 @@ impl Indexer {
                         continue;
                     }
                     let index = index.clone();
-                    let job = jobs.submit(owner, Lane::Queries(keyspace), MS, move || question.answer(index));
-                    running.insert(job, (Some(ticket), overdue_ns(QUERY_NS, env)));
+                    let query = Some((ticket, question.account().cancel_guard()));
+                    let job = jobs.submit(owner, Lane::Queries(keyspace), MS, move || {
+                        (question.answer(index), question.into_account())
+                    });
+                    running.insert(job, Job { query, overdue_ns: overdue_ns(QUERY_NS, env) });
                 }
             }
         }

@@ -3,6 +3,7 @@
 mod invariants;
 mod merging;
 mod offload;
+mod queries;
 mod stray_writes;
 mod swaps;
 
@@ -18,6 +19,7 @@ use super::consistency::{self, Wait};
 use super::fan_out::{FanOut, Progress};
 use super::queue::{Attempts, Header, Queue, Queued, Recipient, Request};
 use super::stream::Stream;
+use super::supervision::Supervision;
 use super::sync_wait::SyncWait;
 use super::{Input, Milestone, Routing, SWEEP_NS, Scope};
 use crate::api::job::JobId;
@@ -493,6 +495,8 @@ impl Connection {
             let drops_indexes =
                 super::fan_out::drops_indexes(&command, header.database, &scope.env.shared.catalog);
             self.index_drop = drops_indexes.then(|| Box::new(command.clone()));
+            let is_query = Gather::answers(&command) && !header.is_write;
+            self.queue.query = is_query.then(|| Box::new(Supervision::new(scope.env)));
             return FanOut::new(command, header.database).map(Barrier::FanOut);
         }
         if let Some(module) = module_of(&command) {
@@ -570,10 +574,13 @@ impl Connection {
             }
             Progress::Stalled => (self.queue.is_stalled, self.has_stalled) = (true, true),
             Progress::Send(parts) => {
-                if let Some((_, Barrier::FanOut(fan_out))) = self.barrier.as_deref_mut()
-                    && fan_out.take_progress()
-                {
-                    self.queue.progress_ns = scope.env.now_ns();
+                if let Some((_, Barrier::FanOut(fan_out))) = self.barrier.as_deref_mut() {
+                    if fan_out.take_progress() {
+                        self.queue.progress_ns = scope.env.now_ns();
+                    }
+                    if let Some(query) = &mut self.queue.query {
+                        query.begin_round(fan_out.timeout_ms());
+                    }
                 }
                 let header = Header {
                     routed_ns: scope.env.now_ns(),
@@ -590,6 +597,7 @@ impl Connection {
                     };
                     self.streams.of(group).push(Request { header, command }, &mut self.queue, scope);
                 }
+                self.supervise_query(scope);
             }
         }
     }
@@ -597,6 +605,7 @@ impl Connection {
     fn end_barrier(&mut self, reply: Value, env: &mut Env<'_>) {
         let (header, barrier) = *self.barrier.take().expect("a barrier ends once");
         self.has_stalled = false;
+        self.queue.query = None;
         if let Some(command) = self.index_drop.take().filter(|_| reply.is_ok()) {
             let (module, session, Header { seq, database, .. }) =
                 (Module::Search, self.queue.session, header);
@@ -644,6 +653,7 @@ impl Connection {
             self.streams.iter().map(Stream::len).sum::<usize>() == self.queue.routed,
             "routed commands are counted"
         );
+        self.supervise_query(scope);
         self.streams.busy().for_each(|stream| stream.sweep(&mut self.queue, scope));
         let progress_ns = self.queue.progress_ns;
         let is_late = |queued: &mut Queued, scope: &Scope<'_, '_>| {

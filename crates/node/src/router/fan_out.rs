@@ -10,6 +10,7 @@ use keypact_resp::{Bulks, Value};
 use super::query::Query;
 use super::queue::Request;
 use super::slot_keys::SlotScan;
+use super::supervision::Supervision;
 use super::{Scope, pattern, scan_cursor};
 use crate::catalog::{DATABASES, KeyspaceState, Partitioning, Span};
 use crate::env::Shared;
@@ -249,14 +250,14 @@ impl FanOut {
     }
 
     /// Call this before each attempt, since a change of the catalog may have refused the previous one.
-    pub(super) fn begin_attempt(&mut self, shared: &mut Shared) {
+    pub(super) fn begin_attempt(&mut self, supervision: Option<&Supervision>, shared: &mut Shared) {
         let Kind::Query(query) = &mut self.kind else { return self.consider_feeds(&shared.catalog) };
-        query.restart(
-            shared
-                .indexes
-                .follow(&shared.catalog)
-                .find(self.database, self.command.argument(1).unwrap_or_default()),
-        );
+        query.restart(&self.command, self.database, supervision, shared);
+    }
+
+    /// The `TIMEOUT` of a query that has begun.
+    pub(super) fn timeout_ms(&self) -> Option<u64> {
+        if let Kind::Query(query) = &self.kind { query.timeout_ms() } else { None }
     }
 
     /// The consumers of a feed need the flush of its partitions as one transaction. The fan-out then covers only gossip, which has none.

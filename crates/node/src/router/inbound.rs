@@ -130,6 +130,8 @@ struct Stream {
     in_doubt_from: u64,
     parked: BTreeMap<u64, Received>,
     used_ns: u64,
+    /// The sender has said that it no longer waits for its query.
+    is_abandoned: bool,
 }
 
 impl Stream {
@@ -431,6 +433,7 @@ impl Inbound {
             in_doubt_from: u64::MAX,
             parked: BTreeMap::new(),
             used_ns: env.now_ns(),
+            is_abandoned: false,
         };
         self.streams.insert(self.last_id, stream);
         assert!(self.ids.len() == self.streams.len(), "each stream has one key");
@@ -503,6 +506,30 @@ impl Inbound {
             unapplied_from: (replica.leads() && !replica.view().paused).then_some(stream.unapplied_from),
         };
         env.send(from, Traffic::Control, Frame::Signal(Signal::Status(inquiry, status)));
+    }
+
+    pub(crate) fn abandon(
+        &mut self,
+        from: NodeId,
+        Inquiry { boot_id, session, group, generation, .. }: Inquiry,
+    ) {
+        let key = Key { node: from, boot_id, session, group: GroupId(group) };
+        if let Some(stream) = self.ids.get(&key).and_then(|id| self.streams.get_mut(id)) {
+            stream.is_abandoned |= stream.sender.generation == generation;
+        }
+    }
+
+    /// Whether the sender may still wait for a stream's query. One that waits keeps inquiring, and gives up without answers. So silence
+    /// also reveals a sender that has failed, that runs an earlier release, or whose signal was lost.
+    pub(crate) fn is_awaited(&self, id: u64, env: &Env<'_>) -> bool {
+        let silence_ns = (env.config().forward_timeout_ms + env.shared.peers.cluster_patience_ms()) * MS;
+        self.streams
+            .get(&id)
+            .is_some_and(|stream| !stream.is_abandoned && env.now_ns() <= stream.used_ns + silence_ns)
+    }
+
+    pub(crate) fn client_of(&self, id: u64) -> Option<(NodeId, SessionId)> {
+        self.streams.get(&id).map(|stream| (stream.sender.key.node, SessionId(stream.sender.key.session)))
     }
 
     pub(crate) fn sweep(&mut self, env: &mut Env<'_>) {

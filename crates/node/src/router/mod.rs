@@ -22,6 +22,7 @@ pub(crate) mod reporters;
 mod scan_cursor;
 mod slot_keys;
 mod stream;
+mod supervision;
 mod sync_wait;
 
 use keypact_data::Command;
@@ -263,6 +264,18 @@ impl Router {
         if let Some(connection) = closed.filter(|connection| connection.holds_large_fan_out(jobs)) {
             jobs.discard(connection);
         }
+    }
+
+    /// Tells the other nodes that work on the query of a closed connection.
+    pub(crate) fn abandon_query(&mut self, session: SessionId, env: &mut Env<'_>) {
+        if let Some(connection) = self.connections.get_mut(&session) {
+            connection.abandon_query(env);
+        }
+    }
+
+    /// Whether a connection still waits for the local replica of `group` to answer the command with this order.
+    pub(crate) fn awaits(&self, session: SessionId, group: GroupId, order: u64) -> bool {
+        self.connections.get(&session).is_some_and(|connection| connection.awaits_part(group, order))
     }
 
     pub(crate) fn reset(&mut self, session: SessionId) {

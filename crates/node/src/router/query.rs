@@ -1,16 +1,16 @@
 //! The fan-out of a query. Every round goes to all partitions that can hold keys of the index, and fails if one of them does.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use keypact_data::Command;
-use keypact_data::internal::search::{Definition, Gather, Next, unknown_index};
+use keypact_data::internal::search::{Gather, Next, unknown_index};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 
 use super::fan_out::Progress;
-use crate::catalog::{Catalog, Table, index_key};
+use super::supervision::Supervision;
+use crate::catalog::{Catalog, Feature, Table, index_key};
 use crate::env::Shared;
 use crate::replica::keeps_own_state;
 
@@ -35,8 +35,26 @@ pub(super) struct Query {
 
 impl Query {
     /// Starts over. A partition refuses a part if its own catalog has another definition, so each attempt takes the latest.
-    pub(super) fn restart(&mut self, definition: Option<&Arc<Definition>>) {
-        self.gather = definition.cloned().map(Gather::new);
+    pub(super) fn restart(
+        &mut self,
+        command: &Command,
+        database: u8,
+        supervision: Option<&Supervision>,
+        shared: &mut Shared,
+    ) {
+        let Shared { indexes, catalog, memory, queries, .. } = shared;
+        let definition = indexes.follow(catalog).find(database, command.argument(1).unwrap_or_default());
+        let account =
+            supervision.map_or_else(|| queries.memory(memory.budget()).account(), Supervision::open_account);
+        let allowance_bytes =
+            catalog.supports(Feature::BoundedQueries).then(|| memory.budget().candidate_bytes());
+        self.gather = definition
+            .cloned()
+            .map(|it| Gather::new(it).charged_to(account).fetching_beyond(allowance_bytes));
+    }
+
+    pub(super) fn timeout_ms(&self) -> Option<u64> {
+        self.gather.as_ref()?.timeout_ms()
     }
 
     pub(super) fn cost_ns(&self, command: &Command) -> u64 {

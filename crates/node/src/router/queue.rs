@@ -8,6 +8,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::milestones::Milestones;
+use super::supervision::Supervision;
 use crate::completion::Resume;
 use crate::env::Env;
 use crate::notices::{Module, Notice};
@@ -131,6 +132,8 @@ pub(super) struct Queue {
     pub(super) revision: u64,
     /// Replies to the parts of a fan-out.
     pub(super) parts: Vec<(u64, Value)>,
+    /// It exists while the fan-out is a query.
+    pub(super) query: Option<Box<Supervision>>,
     /// The partition map was found to be out of date. Nothing is routed until it changes, or until the next sweep.
     pub(super) is_stalled: bool,
     pub(super) milestones: Milestones,
@@ -151,6 +154,7 @@ impl Queue {
             routed: 0,
             revision: 0,
             parts: Vec::new(),
+            query: None,
             is_stalled: false,
             milestones: Milestones::default(),
             is_read_only: false,
@@ -176,13 +180,22 @@ impl Queue {
             Recipient::Client => env.io.reply(session, seq, value),
             Recipient::Session => env.notify(Module::Session, Notice::ClientReply { session, seq, value }),
             Recipient::Module(module) => env.notify(module, Notice::Reply { tag: seq, value }),
-            Recipient::FanOut => self.parts.push((seq, value)),
+            Recipient::FanOut => self.add_part(seq, value, env),
             // A fence that failed is repeated after the next sweep.
             Recipient::Fence => self.is_stalled |= !value.is_ok(),
         }
         if header.recipient.is_client() {
             self.pass_milestones(header, env);
         }
+    }
+
+    #[inline(never)]
+    fn add_part(&mut self, seq: u64, value: Value, env: &mut Env<'_>) {
+        let value = match &mut self.query {
+            Some(query) => query.admit(value, env.shared),
+            None => value,
+        };
+        self.parts.push((seq, value));
     }
 
     /// Answers a command that was routed to `group`.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keypact_data::Command;
+use keypact_data::containment::contain;
 use keypact_data::internal::search::{Definition, Gather, Row, unknown_index};
 use keypact_resp::{ErrorReply, Value};
 
@@ -43,13 +44,20 @@ impl Search {
     }
 
     fn start(&mut self, cx: &mut Services<'_>, request: Request) {
+        let limit_bytes = cx.memory_budget().empty_indexes_bytes();
         let (catalog, indexes) = cx.indexes();
         let changes = vec![RecordChange::Expect {
             table: Table::Indexes,
             revision: catalog.table_revision(Table::Indexes),
         }];
-        let mut plan =
-            Plan { catalog, indexes, database: request.database, command: &request.command, changes };
+        let mut plan = Plan {
+            catalog,
+            indexes,
+            database: request.database,
+            command: &request.command,
+            limit_bytes,
+            changes,
+        };
         let reply = plan.make().unwrap_or_else(Value::Error);
         let entry = Update::Records(plan.changes).encode();
         self.last_tag += 1;
@@ -82,6 +90,8 @@ struct Plan<'a> {
     indexes: &'a Indexes,
     database: u8,
     command: &'a Command,
+    /// What all indexes may take without documents.
+    limit_bytes: u64,
     changes: Vec<RecordChange>,
 }
 
@@ -98,8 +108,8 @@ impl<'a> Plan<'a> {
                 ));
             }
             ("ft.create", Some(_)) => return Err(ErrorReply::fixed("Index", "already exists")),
-            ("ft.create", None) => self.define(Definition::parse(command)?)?,
-            ("ft.alter", _) => self.define(self.existing(name)?.altered(command)?)?,
+            ("ft.create", None) => self.define(contain(|| Definition::parse(command))??)?,
+            ("ft.alter", _) => self.define(contain(|| self.existing(name)?.altered(command))??)?,
             ("ft.dropindex", _)
                 if command.arguments().len() > 2 && !Gather::answers(command) && !second.is_empty() =>
             {
@@ -135,6 +145,12 @@ impl<'a> Plan<'a> {
     fn define(&mut self, definition: Definition) -> Result<(), ErrorReply> {
         definition.check_access(self.command, false)?;
         self.catalog.groups_of_index(self.database, &definition)?;
+        if !self.indexes.fit_with((self.database, &definition), self.catalog, self.limit_bytes) {
+            return Err(ErrorReply::fixed(
+                "OOM",
+                "the indexes would take too much memory even without documents; drop some, or raise 'maxmemory'",
+            ));
+        }
         let definition = Arc::new(definition);
         self.put(definition.name(), &Row::Index(Arc::clone(&definition)))
     }

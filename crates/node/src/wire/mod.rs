@@ -133,6 +133,8 @@ pub(crate) enum Signal {
         wants_frequent: bool,
         timings: slowness::Timings,
     },
+    /// The sender no longer waits for the part of a query in this generation of a stream, and sends no more in it.
+    Abandon(Inquiry),
 }
 
 /// Asks about the oldest unanswered command of a forwarded stream.

@@ -207,6 +207,8 @@ fn search(info: &mut Info<'_>) {
     info.put("search_number_of_indexes", &figures.defined);
     info.put("search_used_memory_indexes", &figures.bytes);
     info.put("search_indexes_building", &figures.building);
+    info.put("search_used_memory_queries", &figures.query_bytes);
+    info.put("search_query_memory_limit", &figures.query_limit_bytes);
 }
 
 fn memory(info: &mut Info<'_>) {

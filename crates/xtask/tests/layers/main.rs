@@ -14,7 +14,7 @@ use syn::{Item, Visibility};
 const LAYERS: &[(&str, &str)] = &[
     (
         "base",
-        "api budgets capacity catalog completion env errors ids input inquiry interpreters jobs large_frames memory notices outbox overlay peers plant progress roster scheduler table timers tracking units wire wording",
+        "api budgets capacity catalog completion env errors ids input inquiry interpreters jobs large_frames memory notices outbox overlay peers plant progress queries roster scheduler table timers tracking units wire wording",
     ),
     ("replica", "replica"),
     ("groups", "groups"),

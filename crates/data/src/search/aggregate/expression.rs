@@ -3,7 +3,7 @@
 use crate::scanner::{Comparison, Scanner, unescape};
 use crate::search::rows::{self, Row, as_number};
 use crate::search::text::is_word_byte;
-use crate::search::{Fallible, lookup, real};
+use crate::search::{Account, Fallible, lookup, real};
 use crate::table::prelude::*;
 
 pub(super) enum Expression {
@@ -92,29 +92,35 @@ impl Expression {
         chain(&mut input, LEVELS, resolve).and_then(|expression| input.finish().map(|()| expression))
     }
 
-    pub(super) fn evaluate(&self, row: &Row) -> Reply {
-        Ok(match self {
+    /// The result is added to the account.
+    pub(super) fn evaluate(&self, row: &Row, account: &Account) -> Reply {
+        let before = account.bytes();
+        let value = match self {
             Expression::Constant(value) => value.clone(),
             Expression::Column(column) => row[*column].clone(),
-            Expression::Call(function, operand) => match (function, operand.evaluate(row)?) {
+            Expression::Call(function, operand) => match (function, operand.evaluate(row, account)?) {
                 (Function::Test(test), value) => truth(test(&value)),
                 (_, Value::Null) => Value::Null,
                 (Function::Number(function), value) => Value::Double(function(number_of(&value)?)),
                 (Function::String(function), value) => function(&text_of(value)),
             },
-            Expression::Chain(first, rest) => rest
-                .iter()
-                .try_fold(first.evaluate(row)?, |left, (operator, right)| operator.apply(left, right, row))?,
-        })
+            Expression::Chain(first, rest) => {
+                rest.iter().try_fold(first.evaluate(row, account)?, |left, (operator, right)| {
+                    account.set(before + rows::cell_bytes(&left))?;
+                    operator.apply(left, right, row, account)
+                })?
+            }
+        };
+        account.set(before + rows::cell_bytes(&value)).map(|()| value)
     }
 }
 
 impl Operator {
-    fn apply(self, left: Value, right: &Expression, row: &Row) -> Reply {
+    fn apply(self, left: Value, right: &Expression, row: &Row, account: &Account) -> Reply {
         if matches!((self, is_true(&left)), (Operator::Or, true) | (Operator::And, false)) {
             return Ok(truth(is_true(&left)));
         }
-        Ok(match (self, left, right.evaluate(row)?) {
+        Ok(match (self, left, right.evaluate(row, account)?) {
             (Operator::Or | Operator::And, _, right) => truth(is_true(&right)),
             (Operator::Compare(comparison), Value::Bulk(a), Value::Bulk(b)) => {
                 truth(comparison.holds(Some(a.cmp(&b))))

@@ -8,8 +8,8 @@ use std::collections::btree_map::Entry;
 
 use keypact_resp::binary;
 
-use crate::search::rows::{self, Row, as_number};
-use crate::search::{Fallible, count, lookup, real};
+use crate::search::rows::{self, CELL_BYTES, Row, as_number, cell_bytes, memory_bytes};
+use crate::search::{Account, Fallible, count, lookup, real};
 use crate::table::prelude::*;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl Reducer {
             Function::First => vec![row[0].clone(), row[self.order.0].clone(), cell.clone()],
             Function::Average => number().map_or_else(Vec::new, |number| vec![number, Value::Double(1.0)]),
             Function::Sum | Function::Min | Function::Max | Function::Deviation | Function::Quantile => {
-                Vec::from_iter(number())
+                number().map_or_else(Vec::new, |number| vec![number])
             }
             Function::CountDistinct | Function::List | Function::Sample => match cell {
                 Value::Null => Vec::new(),
@@ -93,7 +93,8 @@ impl Reducer {
         }
     }
 
-    fn combine(&self, state: &mut Row, other: Row, keep: impl Fn(&[Value]) -> Fallible<()>) -> Fallible<()> {
+    /// `bytes` includes the memory of `state`, and follows its change.
+    fn combine(&self, state: &mut Row, other: Row, bytes: &mut usize) {
         match self.function {
             Function::Count | Function::Sum | Function::Average if !state.is_empty() => {
                 state.iter_mut().zip(&other).for_each(|(sum, more)| {
@@ -107,15 +108,24 @@ impl Reducer {
                     (0, self.function == Function::Max)
                 };
                 if other.len() == state.len() && rows::order_by(&[order], &other, state).is_lt() {
+                    *bytes = *bytes + memory_bytes(&other) - memory_bytes(state);
                     *state = other;
                 }
             }
             _ => {
-                keep(&other)?;
+                // Repeated values are dropped whenever the list would be reallocated.
+                if matches!(self.function, Function::CountDistinct | Function::List)
+                    && state.len() + other.len() > state.capacity().max(64)
+                {
+                    *bytes -= memory_bytes(state);
+                    self.compact(state);
+                    *bytes += memory_bytes(state);
+                    state.reserve(state.len());
+                }
+                *bytes += memory_bytes(&other);
                 state.extend(other);
             }
         }
-        Ok(())
     }
 
     fn compact(&self, state: &mut Row) {
@@ -172,17 +182,31 @@ impl Grouping {
         self.keys.len() + self.reducers.len()
     }
 
-    pub(super) fn state_of(&self, row: &Row) -> Row {
+    /// The state is added to the account.
+    pub(super) fn state_of(&self, row: &Row, account: &Account) -> Fallible<Row> {
         let states = self.reducers.iter().map(|reducer| Value::Array(reducer.state_of(row)));
-        self.keys.iter().map(|key| row[*key].clone()).chain(states).collect()
+        let mut state = Vec::with_capacity(self.state_width());
+        for cell in self.keys.iter().map(|key| row[*key].clone()).chain(states) {
+            account.add(cell_bytes(&cell))?;
+            state.push(cell);
+        }
+        Ok(state)
     }
 
     /// Combines states, and returns a row for each group: its rank by its keys, the keys, and the reducers' results.
-    pub(super) fn finish(&self, mut states: impl Iterator<Item = Row>) -> Fallible<Vec<Row>> {
-        let (mut groups, order): (_, Vec<_>) =
-            (Groups::new(self), (0..self.keys.len()).map(|key| (key, false)).collect());
-        states.try_for_each(|state| groups.add(state, |_| Ok(())))?;
+    pub(super) fn finish(
+        &self,
+        states: impl Iterator<Item = Fallible<Row>>,
+        account: &Account,
+    ) -> Fallible<Vec<Row>> {
+        let before = account.bytes();
+        let mut groups = Groups::new(self);
+        for state in states {
+            account.set(before + groups.add(state?)?)?;
+        }
         let mut states: Vec<Row> = groups.into_states().collect();
+        account.add(states.len() * self.spare_columns * CELL_BYTES)?;
+        let order: Vec<_> = (0..self.keys.len()).map(|key| (key, false)).collect();
         states.sort_by(|a, b| rows::order_by(&order, a, b));
         let row = |(rank, mut keys): (usize, Row)| {
             let results = self
@@ -205,26 +229,31 @@ impl Grouping {
 pub(super) struct Groups<'a> {
     grouping: &'a Grouping,
     states: BTreeMap<Vec<u8>, Row>,
+    bytes: usize,
 }
 
 impl<'a> Groups<'a> {
     pub(super) fn new(grouping: &'a Grouping) -> Groups<'a> {
-        Groups { grouping, states: BTreeMap::new() }
+        Groups { grouping, states: BTreeMap::new(), bytes: 0 }
     }
 
-    /// `keep` is told of the values by which the states grow.
-    pub(super) fn add(&mut self, state: Row, keep: impl Fn(&[Value]) -> Fallible<()>) -> Fallible<()> {
+    /// Returns the memory that all groups now take.
+    pub(super) fn add(&mut self, state: Row) -> Fallible<usize> {
         let (Grouping { keys, reducers, .. }, mut encoded) = (self.grouping, Vec::new());
         state[..keys.len()].iter().for_each(|key| binary::encode(key, &mut encoded));
         let own = match self.states.entry(encoded) {
-            Entry::Vacant(entry) => return keep(entry.insert(state)),
+            Entry::Vacant(entry) => {
+                self.bytes += 2 * size_of::<(Vec<u8>, Row)>() + entry.key().capacity() + memory_bytes(&state);
+                entry.insert(state);
+                return Ok(self.bytes);
+            }
             Entry::Occupied(entry) => entry.into_mut(),
         };
         for (reducer, (own, other)) in reducers.iter().zip(own.iter_mut().zip(state).skip(keys.len())) {
             let Value::Array(own) = own else { return Err(crate::entry::MALFORMED) };
-            reducer.combine(own, rows::items(other), &keep)?;
+            reducer.combine(own, rows::items(other), &mut self.bytes);
         }
-        Ok(())
+        Ok(self.bytes)
     }
 
     pub(super) fn into_states(self) -> impl Iterator<Item = Row> {

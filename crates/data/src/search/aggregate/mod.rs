@@ -11,11 +11,12 @@ use bytes::Bytes;
 
 use self::expression::Expression;
 use self::group::{Grouping, Groups};
-use super::Fallible;
 use super::query::Query;
 use super::reader::{DOCUMENT_NS, Reader};
 use super::request::{Hit, Property};
-use super::rows::{self, Best, Row};
+use super::rows::{self, Best, CELL_BYTES, Row};
+use super::{Account, Fallible};
+use crate::containment::injected;
 use crate::table::prelude::*;
 
 pub(super) struct Aggregation {
@@ -61,10 +62,19 @@ enum Stage {
 
 impl Stage {
     /// Runs a stage that looks at one row. Returns whether the row stays.
-    fn process(&self, row: &mut Row) -> Fallible<bool> {
+    fn process(&self, row: &mut Row, account: &Account) -> Fallible<bool> {
+        let before = account.bytes();
         match self {
-            Stage::Apply(column, expression) => row[*column] = expression.evaluate(row)?,
-            Stage::Filter(expression) => return Ok(expression::is_true(&expression.evaluate(row)?)),
+            Stage::Apply(column, expression) => {
+                let value = expression.evaluate(row, account)?;
+                account
+                    .set(before + rows::cell_bytes(&value).saturating_sub(rows::cell_bytes(&row[*column])))?;
+                row[*column] = value;
+            }
+            Stage::Filter(expression) => {
+                let stays = expression::is_true(&expression.evaluate(row, account)?);
+                return account.set(before).map(|()| stays);
+            }
             Stage::Group(_) | Stage::Sort(_) | Stage::Limit { .. } => {
                 unreachable!("the stage needs all rows")
             }
@@ -94,7 +104,7 @@ impl Aggregation {
             [Stage::Group(grouping), ..] => {
                 let mut groups = Groups::new(grouping);
                 self.each_row(reader, statistics, |row| {
-                    groups.add(grouping.state_of(&row), |kept| reader.keep(kept))
+                    groups.add(grouping.state_of(&row, reader.account)?)
                 })?;
                 return Ok(rows::encode(0, groups.into_states()));
             }
@@ -105,41 +115,53 @@ impl Aggregation {
         let (mut best, mut total) = (Best::new(wanted, |a: &Row, b: &Row| rows::order_by(order, a, b)), 0);
         self.each_row(reader, statistics, |row| {
             total += 1;
-            reader.keep(if total <= wanted { &row } else { &[] }).map(|()| best.push(row))
+            let bytes = rows::memory_bytes(&row);
+            best.push(row, bytes);
+            Ok(best.memory_bytes())
         })?;
         Ok(rows::encode(total, best.finish()))
     }
 
+    /// `visit` returns the memory of all that it has kept so far.
     fn each_row(
         &self,
         reader: &Reader<'_>,
         statistics: &[u64],
-        mut visit: impl FnMut(Row) -> Fallible<()>,
+        mut visit: impl FnMut(Row) -> Fallible<usize>,
     ) -> Fallible<()> {
         let (ids, stages) = (self.query.matches(reader)?, self.split().0);
         let scores =
             if self.needs_scores() { self.query.scores(reader, &ids, statistics)? } else { Vec::new() };
         reader.charge(ids.len() * (DOCUMENT_NS + self.row_ns))?;
+        let before = reader.account.bytes();
+        let mut kept_bytes = 0;
         for (at, id) in ids.into_iter().enumerate() {
             let mut hit = Hit::new(reader, &self.query, id);
-            let cell = |input: &Input| match input {
-                Input::Property(property) => hit.cell(property),
-                Input::Score => Ok(Value::Double(scores[at])),
-                Input::Whole => hit.whole(self.as_lists).map(Value::Map),
-                Input::Nothing => Ok(Value::Null),
-            };
-            let mut row = self.inputs.iter().map(cell).collect::<Fallible<Row>>()?;
-            if stages.iter().try_fold(true, |stays, stage| Fallible::Ok(stays && stage.process(&mut row)?))? {
-                visit(row)?;
+            let mut row = Vec::with_capacity(self.inputs.len());
+            for input in &self.inputs {
+                row.push(match input {
+                    Input::Property(property) => hit.cell(property)?,
+                    Input::Score => Value::Double(scores[at]),
+                    Input::Whole => Value::Map(hit.whole(self.as_lists)?),
+                    Input::Nothing => Value::Null,
+                });
             }
+            let process =
+                |stays, stage: &Stage| Fallible::Ok(stays && stage.process(&mut row, reader.account)?);
+            if stages.iter().try_fold(true, process)? {
+                kept_bytes = visit(row)?;
+            }
+            reader.account.set(before + kept_bytes)?;
         }
         Ok(())
     }
 
-    pub(super) fn merge(&self, answers: Vec<Value>, resp3: bool) -> Reply {
+    /// The caller accounts for the answers, so only what is added to them is charged.
+    pub(super) fn merge(&self, answers: Vec<Value>, resp3: bool, account: &Account) -> Reply {
         let (mut total, mut rows, stages) = match self.split().1 {
             [Stage::Group(grouping), rest @ ..] => {
-                let rows = grouping.finish(rows::decode(answers, grouping.state_width())?.1.into_iter())?;
+                let (_, states) = rows::decode(answers, grouping.state_width())?;
+                let rows = grouping.finish(states.into_iter().map(Ok), account)?;
                 (rows.len(), rows, rest)
             }
             stages => {
@@ -149,6 +171,7 @@ impl Aggregation {
             }
         };
         for stage in stages {
+            account.check()?;
             match stage {
                 Stage::Sort(order) => rows.sort_by(|a, b| rows::order_by(order, a, b)),
                 Stage::Limit { offset, count } => {
@@ -157,11 +180,12 @@ impl Aggregation {
                 Stage::Group(grouping) => {
                     // From here on, the first cell keeps the order that the earlier stages have made.
                     rows.iter_mut().enumerate().for_each(|(rank, row)| row[0] = Value::Double(rank as f64));
-                    rows = grouping.finish(rows.iter().map(|row| grouping.state_of(row)))?;
+                    rows = grouping
+                        .finish(rows.into_iter().map(|row| grouping.state_of(&row, account)), account)?;
                 }
                 Stage::Apply(..) | Stage::Filter(_) => {
                     let processed =
-                        rows.into_iter().map(|mut row| Ok(stage.process(&mut row)?.then_some(row)));
+                        rows.into_iter().map(|mut row| Ok(stage.process(&mut row, account)?.then_some(row)));
                     rows = processed.filter_map(Result::transpose).collect::<Fallible<_>>()?;
                 }
             }
@@ -169,6 +193,10 @@ impl Aggregation {
                 total = rows.len();
             }
         }
+        // The reply repeats the names in each row.
+        let names = self.columns.iter().filter_map(|column| column.name.as_ref());
+        let names_bytes: usize = names.map(|name| CELL_BYTES + name.len()).sum();
+        account.add(rows.len() * (names_bytes + if resp3 { 4 * CELL_BYTES } else { 0 }))?;
         let results = rows.into_iter().map(|row| self.fields(row));
         let reply = match resp3 {
             true => rows::resp3_reply(total, results.map(|fields| vec![("extra_attributes", fields)])),
@@ -188,11 +216,13 @@ impl Aggregation {
             match (&column.name, cell) {
                 (_, Value::Map(whole)) => fields.extend(whole.into_iter().filter(is_new)),
                 (Some(name), cell) if is_grouped || column.is_computed || !cell.is_null() => {
+                    injected::panic_on(name);
                     fields.push((Value::Bulk(name.clone()), rows::show(cell, column.is_computed)));
                 }
                 _ => {}
             }
         }
+        fields.shrink_to_fit();
         Value::Map(fields)
     }
 }

@@ -9,7 +9,7 @@ use crate::Command;
 use crate::search::definition::Definition;
 use crate::search::query::{Query, parse};
 use crate::search::request::{Options, Property, aliased, unknown_property, without_at};
-use crate::search::{Fallible, count, counted};
+use crate::search::{Account, Fallible, count, counted};
 use crate::table::prelude::*;
 
 const ARGUMENTS_MAX: usize = 8_192;
@@ -32,9 +32,14 @@ struct Reduce<'a> {
 }
 
 impl Aggregation {
-    pub(in crate::search) fn parse(command: &Command, definition: &Definition) -> Fallible<Aggregation> {
+    pub(in crate::search) fn parse(
+        command: &Command,
+        definition: &Definition,
+        account: &Account,
+    ) -> Fallible<Aggregation> {
         require(command.arguments().len() <= ARGUMENTS_MAX, "FT.AGGREGATE can have 8192 arguments")?;
-        let (words, mut options) = (&mut Words::new(command.arguments(), 3), Options::new(definition));
+        let words = &mut Words::new(command.arguments(), 3);
+        let mut options = Options::new(definition, account);
         let (mut steps, mut has_cursor, mut has_scores) = (Vec::new(), false, false);
         while let Some(word) = words.next() {
             match (&word.to_ascii_lowercase()[..], steps.last_mut()) {
@@ -70,7 +75,7 @@ impl Aggregation {
             }
         }
         let query = parse::parse(argument(command.arguments(), 2), definition, &options)?;
-        let mut planner = Planner::new(definition, &query, has_scores);
+        let mut planner = Planner::new(definition, &query, has_scores, account);
         steps.into_iter().try_for_each(|step| planner.add(step))?;
         let Planner { inputs, stages, columns, expression_bytes, .. } = planner;
         let row_ns = 30 * command.arguments().len() + 10 * expression_bytes;
@@ -81,6 +86,7 @@ impl Aggregation {
 struct Planner<'a> {
     definition: &'a Definition,
     query: &'a Query,
+    account: &'a Account,
     inputs: Vec<Input>,
     stages: Vec<Stage>,
     columns: Vec<Column>,
@@ -88,10 +94,16 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    fn new(definition: &'a Definition, query: &'a Query, has_scores: bool) -> Planner<'a> {
+    fn new(
+        definition: &'a Definition,
+        query: &'a Query,
+        has_scores: bool,
+        account: &'a Account,
+    ) -> Planner<'a> {
         let mut planner = Planner {
             definition,
             query,
+            account,
             inputs: Vec::new(),
             stages: Vec::new(),
             columns: Vec::new(),
@@ -143,7 +155,7 @@ impl<'a> Planner<'a> {
         }
         require(self.columns.len() < ARGUMENTS_MAX, "FT.AGGREGATE can use 8192 properties")?;
         let loads_all = self.inputs.iter().any(|input| matches!(input, Input::Whole));
-        match Property::named(name, self.definition, self.query)? {
+        match Property::named(name, self.definition, self.query, self.account)? {
             Property::Unindexed(_) if !loads_all => Err(unknown_property(name)),
             _ if self.last_grouping().is_some() => Err(unknown_property(name)),
             property => Ok(self.push(Some(name), Input::Property(property))),
@@ -153,6 +165,7 @@ impl<'a> Planner<'a> {
     fn expression(&mut self, text: &[u8]) -> Fallible<Expression> {
         self.expression_bytes += text.len();
         require(self.expression_bytes <= 1 << 20, "the expressions of a query can have 1 MiB")?;
+        self.account.add(2 * size_of::<Expression>() * text.len())?;
         Expression::parse(text, &mut |name| self.column(name))
     }
 
@@ -193,7 +206,10 @@ impl<'a> Planner<'a> {
     fn load(&mut self, words: &[&[u8]]) -> Fallible<()> {
         for (name, alias) in aliased(words)? {
             if self.find(&alias).is_none() {
-                self.push(Some(&alias), Input::Property(Property::named(name, self.definition, self.query)?));
+                self.push(
+                    Some(&alias),
+                    Input::Property(Property::named(name, self.definition, self.query, self.account)?),
+                );
             }
         }
         Ok(())

@@ -1,9 +1,10 @@
 //! Extracts the terms and vectors of one key.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::containers::{join, packed};
 use crate::feed::{put_number, take_number};
+use crate::search::account::Reservation;
 use crate::search::definition::{Definition, Field, FieldKind};
 use crate::search::source::Source;
 use crate::search::vector::Space;
@@ -74,23 +75,27 @@ pub(in crate::search) struct Document {
     /// The number of its words, each counted with its field's weight.
     pub(in crate::search) length: u32,
     pub(in crate::search) score: f32,
+    /// It is set once the index has replaced the document, and only the clones of running queries keep it.
+    pub(super) retained: OnceLock<Arc<Reservation>>,
 }
 
 /// The fields that have vectors, each with all of its vectors in a row.
 pub(super) type Vectors = Vec<(usize, Arc<[f32]>)>;
 
 impl Document {
-    /// Fails if a value does not suit its field. As in Redis, the key is then left out of the index.
+    /// Fails if a value does not suit its field, or the terms take more than `bytes_max`. As in Redis, the key is then left out of the index.
     pub(super) fn extract(
         definition: &Definition,
         slot: Slot,
         source: &Source<'_>,
+        bytes_max: usize,
     ) -> Fallible<(Document, Vectors)> {
         let mut found = Found {
             definition,
             texts: Vec::with_capacity(128),
             terms: Vec::with_capacity(16),
             vectors: Vec::new(),
+            left_bytes: bytes_max,
             position: 0,
             length: 0.0,
         };
@@ -99,16 +104,19 @@ impl Document {
                 ErrorReply::err(format!("field `{}`: {}", quoted(&field.name), error.message))
             };
             if !found.field(at, field, source).map_err(named)? && field.has("INDEXMISSING") {
-                found.add(List::missing(at), &[]);
+                found.add(List::missing(at), &[])?;
             }
         }
-        let own_score = definition
-            .score_field
-            .as_ref()
-            .and_then(|locator| real(source.value(locator, false).ok()??.as_bytes()?).ok());
+        let own_score = definition.score_field.as_ref().and_then(|locator| source.number(locator));
         let score = own_score.filter(|score| score.is_finite()).unwrap_or(definition.score) as f32;
         Ok((
-            Document { slot, packed_terms: found.pack(), length: found.length.ceil() as u32, score },
+            Document {
+                slot,
+                packed_terms: found.pack(),
+                length: found.length.ceil() as u32,
+                score,
+                retained: OnceLock::new(),
+            },
             found.vectors,
         ))
     }
@@ -134,15 +142,27 @@ struct Found<'a> {
     /// Each occurrence, with its bytes in `texts`, and its position if it is a word.
     terms: Vec<(List, core::ops::Range<u32>, u32)>,
     vectors: Vectors,
+    left_bytes: usize,
     position: u32,
     length: f64,
 }
 
 impl Found<'_> {
-    fn add(&mut self, list: List, term: &[u8]) {
+    /// Many fields can name the same value, so the terms can be far larger than the document.
+    fn charge(&mut self, bytes: usize) -> Fallible<()> {
+        let left_bytes = self.left_bytes.checked_sub(bytes);
+        self.left_bytes =
+            left_bytes.ok_or(error("the document has too many terms for the node's 'maxmemory'"))?;
+        Ok(())
+    }
+
+    fn add(&mut self, list: List, term: &[u8]) -> Fallible<()> {
+        // An occurrence is listed, sorted and packed.
+        self.charge(32 + 3 * term.len())?;
         let start = self.texts.len() as u32;
         self.texts.extend_from_slice(term);
         self.terms.push((list, start..self.texts.len() as u32, self.position));
+        Ok(())
     }
 
     /// Returns whether the field exists.
@@ -175,6 +195,7 @@ impl Found<'_> {
         let mut all = Vec::new();
         for node in nodes.iter().filter(|node| node.value() != Json::Null) {
             require(node.is_array(), "a vector must be an array")?;
+            self.charge(2 * size_of::<f32>() * space.dimensions)?;
             all.extend(space.prepare(
                 node.children().map(|element| element.value().number().unwrap_or(f64::NAN) as f32).collect(),
             )?);
@@ -189,9 +210,9 @@ impl Found<'_> {
             (_, FieldKind::Numeric) => self.add(
                 List::values(at),
                 &number_term(value.number().ok_or(error("the value is not a number"))?),
-            ),
+            )?,
             (Json::Boolean(value), FieldKind::Tag { .. }) => {
-                self.add(List::values(at), if value { b"true" } else { b"false" })
+                self.add(List::values(at), if value { b"true" } else { b"false" })?
             }
             (Json::String(text), _) => self.string(at, field, text)?,
             _ => return Err(error("the value is not a string")),
@@ -210,23 +231,23 @@ impl Found<'_> {
             FieldKind::Tag { separator } => {
                 let tags = value.split(|byte| Some(*byte) == *separator).map(<[u8]>::trim_ascii);
                 for tag in tags.filter(|tag| !tag.is_empty() || field.has("INDEXEMPTY")) {
-                    self.add(list, &text::term(tag.to_vec(), field.has("CASESENSITIVE")));
+                    self.add(list, &text::term(tag.to_vec(), field.has("CASESENSITIVE")))?;
                 }
             }
-            FieldKind::Text { .. } if value.is_empty() && field.has("INDEXEMPTY") => self.add(list, &[]),
+            FieldKind::Text { .. } if value.is_empty() && field.has("INDEXEMPTY") => self.add(list, &[])?,
             FieldKind::Text { weight } => {
                 for word in analyzer.words(value) {
                     (self.position, self.length) = (self.position.saturating_add(1), self.length + weight);
-                    self.add(list, &word);
+                    self.add(list, &word)?;
                     if !field.has("NOSTEM")
                         && let Some(stem) = analyzer.stem(&word)
                     {
-                        self.add(List::stems(at), &stem);
+                        self.add(List::stems(at), &stem)?;
                     }
                 }
                 self.position = self.position.saturating_add(VALUE_GAP);
             }
-            FieldKind::Numeric => self.add(list, &number_term(real(value)?)),
+            FieldKind::Numeric => self.add(list, &number_term(real(value)?))?,
             FieldKind::Geo => {
                 let parts = value.split(|byte| b", ".contains(byte)).filter(|part| !part.is_empty());
                 let [longitude @ -180.0..=180.0, latitude @ -90.0..=90.0] =
@@ -234,9 +255,12 @@ impl Found<'_> {
                 else {
                     return Err(error("a place must be a longitude and a latitude"));
                 };
-                self.add(list, [latitude, longitude].map(number_term).as_flattened());
+                self.add(list, [latitude, longitude].map(number_term).as_flattened())?;
             }
-            FieldKind::Vector(space) => self.vectors.push((at, space.decode(value)?.into())),
+            FieldKind::Vector(space) => {
+                self.charge(size_of::<f32>() * space.dimensions)?;
+                self.vectors.push((at, space.decode(value)?.into()));
+            }
         }
         Ok(())
     }

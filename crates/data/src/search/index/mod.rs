@@ -1,9 +1,13 @@
 //! One replica's index: its documents under small local ids, and for each term the ids that have it.
+//!
+//! A panic while a document's terms are extracted has changed nothing, so that document just counts as a failure. A panic while they are
+//! inserted leaves the index in doubt. Its owner then rebuilds it, and the document is a failure for as long as it has the same terms.
 
 mod column;
 pub(super) mod document;
 pub(super) mod tracker;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use self::column::Column;
@@ -11,22 +15,64 @@ use self::document::{Document, List, Term, Vectors};
 use self::tracker::{Change, Update};
 use super::definition::Definition;
 use super::source::Source;
+use super::{Account, Fallible, QueryMemory};
+use crate::commands::parse::{error, require};
 use crate::containers::tree::Tree;
 use crate::containers::{Item, Joined, join};
+use crate::containment::{contain, injected};
 use crate::spill::PinnedFiles;
 use crate::store::slot::Slot;
+
+const PANICKED: &str = "an internal error occurred while the document was indexed; see the node's log";
+
+/// A document, or the reason why its key is left out.
+type Extracted = Fallible<(Arc<Document>, Vectors)>;
+
+fn hash_of(document: &Document) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&document.packed_terms)
+}
 
 /// An index at one moment. Cloning it takes constant time.
 #[derive(Clone)]
 pub struct Index {
     pub(super) definition: Arc<Definition>,
     pub(super) contents: Arc<Contents>,
+    /// It is charged with the replaced documents that clones of the index keep.
+    memory: QueryMemory,
+    document_bytes_max: usize,
+    /// The keys whose insertion has panicked, each with the hash of its terms.
+    excluded: Arc<BTreeMap<Box<[u8]>, u64>>,
+    is_in_doubt: bool,
 }
 
 impl Index {
     /// An index without documents.
     pub fn new(definition: Arc<Definition>) -> Index {
-        Index { contents: Arc::new(Contents::new(&definition)), definition }
+        Index {
+            definition,
+            contents: Arc::new(Contents::new()),
+            memory: QueryMemory::default(),
+            document_bytes_max: usize::MAX,
+            excluded: Arc::default(),
+            is_in_doubt: false,
+        }
+    }
+
+    /// Sets the share that its queries use, and the memory that indexing one document may take.
+    pub fn set_limits(&mut self, memory: &QueryMemory, document_bytes_max: usize) {
+        self.memory = memory.clone();
+        self.document_bytes_max = document_bytes_max;
+    }
+
+    /// Whether a panic has interrupted an update. The index must then be [emptied](Index::take), and given all keys again.
+    pub fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt
+    }
+
+    /// Empties it, and returns the old one to be freed.
+    pub fn take(&mut self) -> Index {
+        let empty = Index { contents: Arc::new(Contents::new()), is_in_doubt: false, ..self.clone() };
+        core::mem::replace(self, empty)
     }
 
     /// The estimated time of [`Index::apply`].
@@ -45,16 +91,76 @@ impl Index {
     /// It blocks if the update has values on disk.
     pub fn apply(&mut self, update: Update) {
         if update.is_reset {
-            self.contents = Arc::new(Contents::new(&self.definition));
+            self.contents = Arc::new(Contents::new());
         }
-        let contents = Arc::make_mut(&mut self.contents);
         for change in update.changes {
-            match change {
-                Change::Written(slot) => contents.put(&self.definition, &slot, 0, &update.files),
-                Change::Moved(slot) => contents.replace_slot(slot),
-                Change::Removed(key) => contents.remove(&key),
+            let mut inserted = None;
+            if contain(|| self.change(change, &update.files, &mut inserted)).is_err() {
+                let exclusion = inserted.map(|document| (document.slot.key().into(), hash_of(&document)));
+                Arc::make_mut(&mut self.excluded).extend(exclusion);
+                self.is_in_doubt = true;
+                return;
             }
         }
+    }
+
+    /// A document is put into `inserted` before the index is touched for it.
+    fn change(&mut self, change: Change, files: &PinnedFiles, inserted: &mut Option<Arc<Document>>) {
+        let old = match change {
+            Change::Written(slot) => {
+                let extracted = self.extract(&slot, 0, files);
+                *inserted = extracted.as_ref().ok().map(|(document, _)| Arc::clone(document));
+                Arc::make_mut(&mut self.contents).put(slot.key(), extracted)
+            }
+            Change::Moved(slot) => Arc::make_mut(&mut self.contents).replace_slot(slot),
+            Change::Removed(key) => {
+                if self.excluded.contains_key(&key) {
+                    Arc::make_mut(&mut self.excluded).remove(&key);
+                }
+                Arc::make_mut(&mut self.contents).remove(&key)
+            }
+        };
+        if let Some(old) = old.filter(|old| Arc::strong_count(old) > 1) {
+            let value_bytes =
+                if old.slot.is_cold() || old.slot.is_small() { 0 } else { old.slot.value_bytes() };
+            let bytes = old.memory_bytes() + old.packed_terms.len() + value_bytes as usize;
+            old.retained.get_or_init(|| Arc::new(self.memory.occupy(bytes)));
+        }
+    }
+
+    /// Reads an entry, without the fields that have expired at `at_ms`.
+    fn extract(&self, slot: &Slot, at_ms: u64, files: &PinnedFiles) -> Extracted {
+        let (document, vectors) = contain(|| {
+            let loaded = files.read(slot)?;
+            Document::extract(
+                &self.definition,
+                slot.clone(),
+                &Source::of(&loaded, at_ms),
+                self.document_bytes_max,
+            )
+        })
+        .unwrap_or(Err(error(PANICKED)))?;
+        require(self.excluded.get(slot.key()).is_none_or(|hash| *hash != hash_of(&document)), PANICKED)?;
+        Ok((Arc::new(document), vectors))
+    }
+
+    /// An index follows the stored fields. A query's clone of it must lose those that have expired.
+    pub(super) fn drop_expired_fields(
+        &mut self,
+        at_ms: u64,
+        files: &PinnedFiles,
+        account: &Account,
+    ) -> Fallible<()> {
+        for id in self.contents.documents.ids() {
+            let expired = self.contents.documents.get(id).filter(|document| {
+                document.slot.first_field_deadline().is_some_and(|first_ms| first_ms <= at_ms)
+            });
+            let Some(document) = expired.cloned() else { continue };
+            account.add(document.memory_bytes() + document.packed_terms.len())?;
+            let extracted = self.extract(&document.slot, at_ms, files);
+            Arc::make_mut(&mut self.contents).put(document.slot.key(), extracted);
+        }
+        Ok(())
     }
 
     /// About the memory that it takes besides the partition's.
@@ -69,9 +175,10 @@ pub(super) struct Contents {
     ids: Tree,
     unused_ids: Tree,
     pub(super) documents: Column<Arc<Document>>,
-    /// For each [`List`], its [postings](Posting).
+    /// For each [`List`], its [postings](Posting). The lists after the last one in use are left out, and `no_postings` stands for them.
     postings: Vec<Tree>,
-    /// By field.
+    no_postings: Tree,
+    /// By field, up to the last one that has had a vector.
     pub(super) vectors: Vec<Column<Arc<[f32]>>>,
     /// The keys that could not be indexed, with the reasons.
     pub(super) failures: Tree,
@@ -105,13 +212,14 @@ fn last_u32(bytes: &[u8]) -> u32 {
 }
 
 impl Contents {
-    fn new(definition: &Definition) -> Contents {
+    fn new() -> Contents {
         Contents {
             ids: Tree::default(),
             unused_ids: Tree::default(),
             documents: Column::new(),
-            postings: vec![Tree::default(); definition.fields.len() * List::PER_FIELD],
-            vectors: vec![Column::new(); definition.fields.len()],
+            postings: Vec::new(),
+            no_postings: Tree::default(),
+            vectors: Vec::new(),
             failures: Tree::default(),
             length: 0,
             document_bytes: 0,
@@ -124,12 +232,16 @@ impl Contents {
         self.ids.len()
     }
 
+    pub(super) fn id_of(&self, key: &[u8]) -> Option<u32> {
+        self.ids.get(key).map(last_u32)
+    }
+
     pub(super) fn ids_by_key(&self) -> impl Iterator<Item = u32> {
         self.ids.iter().map(|(_, id)| last_u32(id))
     }
 
     pub(super) fn postings(&self, list: List) -> &Tree {
-        &self.postings[usize::from(list.0)]
+        self.postings.get(usize::from(list.0)).unwrap_or(&self.no_postings)
     }
 
     pub(super) fn posting_count(&self) -> usize {
@@ -138,29 +250,47 @@ impl Contents {
 
     /// The bytes of the postings, the vectors, the documents and the keys.
     pub(super) fn sizes(&self) -> [usize; 4] {
+        /// The allocations of a list's first leaf.
+        const LIST_BYTES: usize = 128;
+        let lists = self.postings.iter().filter(|list| !list.is_empty());
         [
-            self.postings.iter().map(Tree::memory_bytes).sum(),
-            self.vector_bytes + self.vectors.iter().map(Column::memory_bytes).sum::<usize>(),
+            self.postings.capacity() * size_of::<Tree>()
+                + lists.map(|list| LIST_BYTES + list.memory_bytes()).sum::<usize>(),
+            self.vector_bytes
+                + size_of_val(&self.vectors[..])
+                + self.vectors.iter().map(Column::memory_bytes).sum::<usize>(),
             self.document_bytes + self.documents.memory_bytes(),
             self.ids.memory_bytes() + self.unused_ids.memory_bytes() + self.failures.memory_bytes(),
         ]
     }
 
-    /// Indexes an entry, without the fields that have expired at `at_ms`.
-    pub(super) fn put(&mut self, definition: &Definition, slot: &Slot, at_ms: u64, files: &PinnedFiles) {
-        let key = slot.key();
-        match files
-            .read(slot)
-            .and_then(|loaded| Document::extract(definition, slot.clone(), &Source::of(&loaded, at_ms)))
-        {
+    /// About the part of the [sizes](Contents::sizes) that is due to one document. It depends on no other.
+    pub(super) fn sizes_of(&self, id: u32, document: &Document) -> [usize; 4] {
+        const ITEM_BYTES: usize = 12;
+        [
+            document.terms().map(|term| ITEM_BYTES + term.text.len()).sum(),
+            self.vectors
+                .iter()
+                .filter_map(|column| column.get(id))
+                .map(|vector| size_of_val(&**vector))
+                .sum(),
+            size_of::<Document>() + document.packed_terms.len(),
+            ITEM_BYTES + document.slot.key().len(),
+        ]
+    }
+
+    /// Like the other changes, it returns the document that the key had.
+    fn put(&mut self, key: &[u8], extracted: Extracted) -> Option<Arc<Document>> {
+        match extracted {
             Ok((document, vectors)) => {
                 self.failures.delete(key);
                 let id = self.find_or_add(key);
-                self.replace(id, Some(document), vectors);
+                self.replace(id, Some(document), vectors)
             }
             Err(error) => {
-                self.remove(key);
+                let old = self.remove(key);
                 self.failures.put(key, error.message.as_bytes());
+                old
             }
         }
     }
@@ -176,28 +306,36 @@ impl Contents {
         id
     }
 
-    fn remove(&mut self, key: &[u8]) {
+    fn remove(&mut self, key: &[u8]) -> Option<Arc<Document>> {
         self.failures.delete(key);
-        let (rank, Some(id)) = self.ids.search(key) else { return };
+        let (rank, Some(id)) = self.ids.search(key) else { return None };
         let id = last_u32(id);
         self.ids.remove(rank..rank + 1);
         self.unused_ids.push((&id.to_be_bytes(), &[]));
-        self.replace(id, None, Vec::new());
+        self.replace(id, None, Vec::new())
     }
 
-    fn replace_slot(&mut self, slot: Slot) {
-        let Some(id) = self.ids.get(slot.key()).map(last_u32) else { return };
+    /// It returns the old document only if a clone of the index shares that.
+    fn replace_slot(&mut self, slot: Slot) -> Option<Arc<Document>> {
+        let id = self.id_of(slot.key())?;
         let mut document = self.documents.replace(id, None).expect("each id has a document");
         self.document_bytes -= document.memory_bytes();
+        let shared = (Arc::strong_count(&document) > 1).then(|| Arc::clone(&document));
         Arc::make_mut(&mut document).slot = slot;
         self.document_bytes += document.memory_bytes();
         self.documents.replace(id, Some(document));
+        shared
     }
 
-    fn replace(&mut self, id: u32, new: Option<Document>, mut vectors: Vectors) {
+    fn replace(
+        &mut self,
+        id: u32,
+        new: Option<Arc<Document>>,
+        mut vectors: Vectors,
+    ) -> Option<Arc<Document>> {
         let old = self.documents.replace(id, None);
-        self.replace_postings(id, old.as_deref(), new.as_ref());
-        if let Some(old) = old {
+        self.replace_postings(id, old.as_deref(), new.as_deref());
+        if let Some(old) = &old {
             self.length -= u64::from(old.length);
             self.document_bytes -= old.memory_bytes();
         }
@@ -205,14 +343,17 @@ impl Contents {
             self.length += u64::from(new.length);
             self.document_bytes += new.memory_bytes();
             self.terms_bytes_max = self.terms_bytes_max.max(new.packed_terms.len());
-            self.documents.replace(id, Some(Arc::new(new)));
+            self.documents.replace(id, Some(new));
         }
+        let fields = vectors.last().map_or(0, |(field, _)| field + 1);
+        self.vectors.resize_with(self.vectors.len().max(fields), Column::new);
         let bytes = |vector: &Option<Arc<[f32]>>| vector.as_ref().map_or(0, |vector| 16 + 4 * vector.len());
         for (field, column) in self.vectors.iter_mut().enumerate().rev() {
             let vector = vectors.pop_if(|(own, _)| *own == field).map(|(_, vector)| vector);
             self.vector_bytes += bytes(&vector);
             self.vector_bytes -= bytes(&column.replace(id, vector));
         }
+        old
     }
 
     /// Touches only the postings that differ.
@@ -232,7 +373,10 @@ impl Contents {
                 (old.next_if(|old| (old.list, old.text) == (term.list, term.text)), term.positions().count());
             if same.is_none_or(|same| same.positions().count() != frequency) {
                 let value = if frequency > 1 { &(frequency as u32).to_be_bytes()[..] } else { &[] };
-                self.postings[usize::from(term.list.0)].put(&Posting::key(term, id), value);
+                injected::panic_on(term.text);
+                let list = usize::from(term.list.0);
+                self.postings.resize_with(self.postings.len().max(list + 1), Tree::default);
+                self.postings[list].put(&Posting::key(term, id), value);
             }
         }
     }

@@ -25,15 +25,21 @@ const SKIPPED_POSTINGS: usize = 32;
 type Candidates<'a> = Option<&'a [u32]>;
 
 impl Query {
+    /// Those of these ascending ids that are visible and meet the conditions. `KNN` is not applied.
+    pub(in crate::search) fn matches_among(&self, reader: &Reader<'_>, ids: &[u32]) -> Fallible<Vec<u32>> {
+        reader.visible(Evaluator { reader, query: self }.find(&self.root, Some(ids))?)
+    }
+
     /// The visible matches.
     pub(in crate::search) fn matches(&self, reader: &Reader<'_>) -> Fallible<Vec<u32>> {
         let ids = reader.visible(Evaluator { reader, query: self }.find(&self.root, None)?)?;
         let Some((k, probe)) = self.nearest.zip(self.probes.last()) else { return Ok(ids) };
         reader.charge(k.min(ids.len()) * DOCUMENT_NS)?;
+        reader.account.add(2 * k.min(ids.len()) * size_of::<(f32, u32, usize)>())?;
         let mut nearest = Best::new(k, |a: &(f32, u32), b: &(f32, u32)| {
             a.0.total_cmp(&b.0).then_with(|| reader.key(a.1).cmp(reader.key(b.1)))
         });
-        probe.measure(reader, &ids, |id, distance| nearest.push((distance, id)))?;
+        probe.measure(reader, &ids, |id, distance| nearest.push((distance, id), 0))?;
         Ok(into_set(nearest.finish().into_iter().map(|(_, id)| id).collect()))
     }
 }
@@ -44,7 +50,7 @@ impl Probe {
         let FieldKind::Vector(space) = &reader.definition.fields[self.field].kind else {
             unreachable!("the parser has checked that")
         };
-        let column = &reader.contents.vectors[self.field];
+        let Some(column) = reader.contents.vectors.get(self.field) else { return Ok(()) };
         reader.charge(ids.len() * (20 + space.dimensions / 4))?;
         // Neighbouring ids tend to be neighbours in memory. The processor prefetches a few long runs of them
         // twice as fast as it reads adjacent vectors side by side.
@@ -52,6 +58,7 @@ impl Probe {
         for step in 0..run {
             let vectors: [Option<&[f32]>; GROUP] =
                 core::array::from_fn(|at| Some(&**column.get(*ids.get(at * run + step)?)?));
+            reader.account.check()?;
             let padded = vectors.map(|vector| vector.unwrap_or(&self.vector));
             reader.charge(padded.iter().map(|vectors| vectors.len() - space.dimensions).sum())?;
             for (at, distance) in space.distances(&self.vector, padded).into_iter().enumerate() {
@@ -131,18 +138,34 @@ impl Evaluator<'_> {
     }
 
     fn all(&self, among: Candidates<'_>) -> Fallible<Vec<u32>> {
-        among.map_or_else(|| self.reader.all(), |ids| self.reader.charge(ids.len()).map(|()| ids.to_vec()))
+        let Some(ids) = among else { return self.reader.all() };
+        self.reader.charge(ids.len())?;
+        self.reader.account.add(size_of_val(ids)).map(|()| ids.to_vec())
     }
 
+    /// Of all that was charged since the account had `before`, only `capacity` ids remain.
+    fn hold(&self, before: usize, capacity: usize) -> Fallible<()> {
+        self.reader.account.set(before + capacity * size_of::<u32>())
+    }
+
+    /// Each level of a nested query holds lists of ids while the next one runs.
     fn find(&self, node: &Node, among: Candidates<'_>) -> Fallible<Vec<u32>> {
+        let before = self.reader.account.bytes();
+        let ids = self.evaluate(node, among)?;
+        self.hold(before, ids.capacity()).map(|()| ids)
+    }
+
+    fn evaluate(&self, node: &Node, among: Candidates<'_>) -> Fallible<Vec<u32>> {
         match node {
             _ if among.is_some_and(<[u32]>::is_empty) => Ok(Vec::new()),
             Node::And(nodes) => self.intersect(nodes, among, Self::size, Self::find),
             Node::Or(nodes) => {
                 let mut ids = Vec::new();
+                let before = self.reader.account.bytes();
                 for node in nodes {
                     ids.append(&mut self.find(node, among)?);
                     self.bound(&mut ids);
+                    self.hold(before, ids.capacity())?;
                 }
                 Ok(into_set(ids))
             }
@@ -152,7 +175,7 @@ impl Evaluator<'_> {
             Node::Near { words, slop, is_ordered } => {
                 let ids = self.intersect(words, among, Self::posting_count, Self::find_terms)?;
                 self.inspect(&ids, 8 * words.iter().map(Terms::test_ns).sum::<usize>(), |document| {
-                    are_near(document, words, *slop, *is_ordered)
+                    are_near(self.reader, document, words, *slop, *is_ordered)
                 })
             }
             Node::Within { probe, radius } => {
@@ -163,7 +186,7 @@ impl Evaluator<'_> {
                 Ok(into_set(ids))
             }
             Node::Keys(keys) => self.inspect(&self.all(among)?, 0, |document| {
-                keys.binary_search_by(|key| key[..].cmp(document.slot.key())).is_ok()
+                Ok(keys.binary_search_by(|key| key[..].cmp(document.slot.key())).is_ok())
             }),
         }
     }
@@ -191,8 +214,11 @@ impl Evaluator<'_> {
             .collect::<Fallible<_>>()?;
         ordered.sort_by_key(|(size, _)| *size);
         let mut ids: Option<Vec<u32>> = None;
+        let before = self.reader.account.bytes();
         for (_, condition) in ordered {
-            ids = Some(find(self, condition, ids.as_deref().or(among))?);
+            let found = find(self, condition, ids.as_deref().or(among))?;
+            self.hold(before, found.capacity())?;
+            ids = Some(found);
         }
         ids.map_or_else(|| self.all(among), Ok)
     }
@@ -203,28 +229,42 @@ impl Evaluator<'_> {
             let each_ns = DOCUMENT_NS + terms.test_ns() * contents.posting_count() / contents.len().max(1);
             if ids.len() * each_ns < self.posting_count(terms)? * POSTING_NS {
                 return self.inspect(ids, terms.test_ns(), |document| {
-                    document.terms().any(|term| terms.accepts(&term))
+                    Ok(document.terms().any(|term| terms.accepts(&term)))
                 });
             }
         }
         let mut found = Vec::new();
         for (list, pattern) in &terms.alternatives {
-            pattern.scan(self.reader, contents.postings(*list), |posting| found.push(posting.id))?;
-            self.bound(&mut found);
+            pattern.scan(self.reader, contents.postings(*list), |posting| {
+                if found.len() == found.capacity() {
+                    self.bound(&mut found);
+                }
+                found.push(posting.id);
+            })?;
         }
         let Some(ids) = among else { return Ok(into_set(found)) };
         self.reader.charge(ids.len()).map(|()| retain_by_presence(into_set(found), ids, true))
     }
 
     /// Keeps the documents that pass a test, which takes `test_ns` for each eight bytes of their terms.
-    fn inspect(&self, ids: &[u32], test_ns: usize, test: impl Fn(&Document) -> bool) -> Fallible<Vec<u32>> {
+    fn inspect(
+        &self,
+        ids: &[u32],
+        test_ns: usize,
+        test: impl Fn(&Document) -> Fallible<bool>,
+    ) -> Fallible<Vec<u32>> {
         let mut kept = Vec::new();
         for group in ids.chunks(32) {
             // These loads do not depend on each other, so their cache misses overlap.
             let terms = || group.iter().map(|id| &self.reader.document(*id).packed_terms);
             self.reader.charge(terms().map(|terms| DOCUMENT_NS + test_ns * terms.len() / 8).sum())?;
             core::hint::black_box(terms().fold(0, |sum, terms| sum ^ terms.first().unwrap_or(&0)));
-            kept.extend(group.iter().filter(|id| test(self.reader.document(**id))));
+            for id in group {
+                self.reader.account.check()?;
+                if test(self.reader.document(*id))? {
+                    kept.push(*id);
+                }
+            }
         }
         Ok(kept)
     }
@@ -258,26 +298,39 @@ fn retain_by_presence(mut ids: Vec<u32>, mut others: &[u32], is_present: bool) -
     ids
 }
 
-fn are_near(document: &Document, words: &[Terms], slop: u64, is_ordered: bool) -> bool {
+fn are_near(
+    reader: &Reader<'_>,
+    document: &Document,
+    words: &[Terms],
+    slop: u64,
+    is_ordered: bool,
+) -> Fallible<bool> {
+    let before = reader.account.bytes();
     let places_of = |word: &Terms| {
         let terms = document.terms().filter(|term| word.accepts(term));
         let mut places: Vec<_> = terms
             .flat_map(|term| term.positions().map(move |position| (term.list.field(), position)))
             .collect();
         places.sort_unstable();
-        places
+        reader.account.add(places.capacity() * size_of::<(usize, u64)>()).map(|()| places)
     };
-    let places: Vec<Vec<(usize, u64)>> = words.iter().map(places_of).collect();
+    let places: Vec<Vec<(usize, u64)>> = words.iter().map(places_of).collect::<Fallible<_>>()?;
     // A window that begins at a given place is shortest if each word takes its earliest place in it.
-    places.iter().take(if is_ordered { 1 } else { places.len() }).flatten().any(|&(field, start)| {
+    let mut is_found = false;
+    for &(field, start) in places.iter().take(if is_ordered { 1 } else { places.len() }).flatten() {
+        reader.charge(words.len())?;
         let mut earliest = start;
-        places.iter().all(|own| {
+        is_found = places.iter().all(|own| {
             own.get(own.partition_point(|place| *place < (field, earliest))).is_some_and(
                 |&(other, position)| {
                     earliest = if is_ordered { position + 1 } else { start };
                     other == field && position - start < slop.saturating_add(words.len() as u64)
                 },
             )
-        })
-    })
+        });
+        if is_found {
+            break;
+        }
+    }
+    reader.account.set(before).map(|()| is_found)
 }

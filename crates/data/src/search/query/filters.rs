@@ -102,6 +102,7 @@ pub(super) fn tags<'a>(
         if matches!(&pattern, Pattern::Exact(tag) if tag.is_empty()) {
             require_empty_values(definition, &[at])?;
         }
+        options.account.add(3 * size_of::<(List, Pattern)>())?;
         patterns.push(pattern);
     }
     input.require("}").map(|()| Node::filter(List::values(at), patterns))

@@ -10,9 +10,11 @@ use core::ops::Range;
 use bytes::Bytes;
 
 use super::index::document::{List, Term, number_in, number_term};
-use super::text;
+use super::{Account, Fallible, text};
+use crate::commands::parse::error;
 use crate::containers::join;
 use crate::containers::tree::Tree;
+use crate::containment::injected;
 use crate::values::sorted_set::geohash::Point;
 
 pub(super) struct Query {
@@ -22,6 +24,8 @@ pub(super) struct Query {
     pub(super) probes: Vec<Probe>,
     /// With `KNN`, the number of matches to keep: those nearest to the last probe.
     pub(super) nearest: Option<usize>,
+    /// It is 0 without a limit.
+    pub(super) timeout_ms: u64,
 }
 
 pub(super) struct Probe {
@@ -62,6 +66,10 @@ struct Terms {
 }
 
 impl Terms {
+    fn memory_bytes(&self) -> usize {
+        2 * size_of::<Node>() + self.alternatives.capacity() * size_of::<(List, Pattern)>()
+    }
+
     fn accepts(&self, term: &Term<'_>) -> bool {
         self.alternatives.iter().any(|(list, pattern)| *list == term.list && pattern.accepts(term.text))
     }
@@ -119,7 +127,10 @@ impl Pattern {
         let between =
             |low, high| postings.search(&number_term(low)).0..postings.prefix_end(&number_term(high));
         match self {
-            Pattern::Exact(term) => postings.with_prefix(&join(&[term, &[0]])),
+            Pattern::Exact(term) => {
+                injected::panic_on(term);
+                postings.with_prefix(&join(&[term, &[0]]))
+            }
             Pattern::Prefix(prefix) => postings.with_prefix(prefix),
             Pattern::Glob(pattern) => {
                 postings.with_prefix(pattern.split(|byte| b"*?\\".contains(byte)).next().unwrap_or_default())
@@ -166,8 +177,8 @@ impl Node {
         }
     }
 
-    /// Requires the words of each intersection to be near each other. Returns false if one has words in a form that this cannot place.
-    fn require_nearness(&mut self, slop: u64, is_ordered: bool) -> bool {
+    /// Requires the words of each intersection to be near each other. It fails if one has words in a form that this cannot place.
+    fn require_nearness(&mut self, slop: u64, is_ordered: bool, account: &Account) -> Fallible<()> {
         match self {
             Node::And(nodes) => {
                 let has_words = |node: &&Node| {
@@ -178,15 +189,24 @@ impl Node {
                 let words: Vec<Option<Terms>> =
                     nodes.iter().filter(has_words).map(Node::as_one_word).collect();
                 if words.len() < 2 {
-                    return nodes.iter_mut().all(|node| node.require_nearness(slop, is_ordered));
+                    return nodes
+                        .iter_mut()
+                        .try_for_each(|node| node.require_nearness(slop, is_ordered, account));
                 }
-                let Some(words) = words.into_iter().collect() else { return false };
+                let Some(words) = words.into_iter().collect::<Option<Vec<Terms>>>() else {
+                    return Err(error(
+                        "SLOP and INORDER are not supported around phrases and nested intersections",
+                    ));
+                };
+                account.add(words.iter().map(Terms::memory_bytes).sum())?;
                 nodes.push(Node::Near { words, slop, is_ordered });
-                true
+                Ok(())
             }
-            Node::Or(nodes) => nodes.iter_mut().all(|node| node.require_nearness(slop, is_ordered)),
-            Node::Not(node) | Node::Optional(node) => node.require_nearness(slop, is_ordered),
-            Node::Terms(_) | Node::Near { .. } | Node::Within { .. } | Node::Keys(_) => true,
+            Node::Or(nodes) => {
+                nodes.iter_mut().try_for_each(|node| node.require_nearness(slop, is_ordered, account))
+            }
+            Node::Not(node) | Node::Optional(node) => node.require_nearness(slop, is_ordered, account),
+            Node::Terms(_) | Node::Near { .. } | Node::Within { .. } | Node::Keys(_) => Ok(()),
         }
     }
 

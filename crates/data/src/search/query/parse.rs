@@ -46,18 +46,18 @@ pub(in crate::search) fn parse(
     };
     let mut root =
         if parser.input.peek().is_some() { parser.expression(&fields)? } else { None }.unwrap_or(Node::NONE);
-    require_nearness(&mut root, options.slop, options.is_ordered)?;
+    parser.require_nearness(&mut root, options.slop, options.is_ordered)?;
     let nearest = parser.input.take("=>").then(|| parser.nearest()).transpose()?;
     parser.input.finish()?;
     let mut conditions = filters::of_options(definition, options)?;
     conditions.push(root);
-    Ok(Query { root: Node::And(conditions), scorer: options.scorer, probes: parser.probes, nearest })
-}
-
-/// A negative slop means no limit.
-fn require_nearness(node: &mut Node, slop: i64, is_ordered: bool) -> Fallible<()> {
-    let is_served = (slop < 0 && !is_ordered) || node.require_nearness(slop.cast_unsigned(), is_ordered);
-    require(is_served, "SLOP and INORDER are not supported around phrases and nested intersections")
+    Ok(Query {
+        root: Node::And(conditions),
+        scorer: options.scorer,
+        probes: parser.probes,
+        nearest,
+        timeout_ms: options.timeout_ms,
+    })
 }
 
 fn combine(mut nodes: Vec<Node>, operator: fn(Vec<Node>) -> Node) -> Option<Node> {
@@ -73,6 +73,14 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
+    /// A negative slop means no limit.
+    fn require_nearness(&self, node: &mut Node, slop: i64, is_ordered: bool) -> Fallible<()> {
+        if slop < 0 && !is_ordered {
+            return Ok(());
+        }
+        node.require_nearness(slop.cast_unsigned(), is_ordered, self.options.account)
+    }
+
     /// Skips the punctuation that only separates words, and returns whether an atom can follow.
     fn has_atom(&mut self) -> bool {
         // Single quotes enclose a phrase only from dialect 2 on.
@@ -106,6 +114,7 @@ impl<'a> Parser<'a> {
 
     fn atom(&mut self, fields: &[usize]) -> Parsed {
         self.input.enter()?;
+        self.options.account.add(4 * size_of::<Node>())?;
         let mut node = if !self.has_atom() {
             return Err(self.input.fail("expected a condition"));
         } else if self.input.take("-") {
@@ -141,6 +150,7 @@ impl<'a> Parser<'a> {
         }
         let mut names = vec![name];
         while self.input.take("|") {
+            options.account.add(4 * size_of::<Vec<u8>>())?;
             names.push(self.name());
         }
         self.input.require(":")?;
@@ -157,11 +167,13 @@ impl<'a> Parser<'a> {
                     .iter()
                     .map(|name| filters::field(definition, name, "TEXT"))
                     .collect::<Fallible<_>>()?;
+                fields.sort_unstable();
+                fields.dedup();
                 fields.retain(|at| {
                     options
                         .fields
                         .as_ref()
-                        .is_none_or(|names| names.contains(&&definition.fields[*at].name[..]))
+                        .is_none_or(|names| names.contains(&definition.fields[*at].name[..]))
                 });
                 if options.dialect == 1 { self.union(|this| this.atom(&fields)) } else { self.atom(&fields) }
             }
@@ -171,10 +183,11 @@ impl<'a> Parser<'a> {
     fn terms(&mut self, fields: &[usize], pattern: &Pattern) -> Fallible<Terms> {
         self.words += fields.len() + 1;
         require(self.words <= WORDS_MAX, "the query has too many words")?;
-        Ok(Terms {
+        let terms = Terms {
             alternatives: fields.iter().map(|field| (List::values(*field), pattern.clone())).collect(),
             weight: 1.0,
-        })
+        };
+        self.options.account.add(terms.memory_bytes()).map(|()| terms)
     }
 
     fn text(&mut self, fields: &[usize]) -> Parsed {
@@ -232,6 +245,7 @@ impl<'a> Parser<'a> {
             _ => return Err(self.input.fail("a fuzzy word has one to three `%` on each side")),
         };
         let (mut terms, analyzer) = (self.terms(fields, &pattern)?, &self.options.analyzer);
+        let unstemmed_bytes = terms.memory_bytes();
         match pattern {
             Pattern::Exact(word) if analyzer.is_stop_word(&word) => return Ok(None),
             Pattern::Exact(word) if !self.options.is_verbatim => {
@@ -254,6 +268,7 @@ impl<'a> Parser<'a> {
             }
             _ => {}
         }
+        self.options.account.add(terms.memory_bytes() - unstemmed_bytes)?;
         Ok(Some(Node::Terms(terms)))
     }
 
@@ -283,7 +298,7 @@ impl<'a> Parser<'a> {
             input.take(";");
         }
         self.input = input;
-        require_nearness(node, slop, is_ordered)
+        self.require_nearness(node, slop, is_ordered)
     }
 
     /// Takes the parameter with a vector, and returns the position of its probe.
@@ -294,6 +309,7 @@ impl<'a> Parser<'a> {
             unreachable!("its type was checked")
         };
         let parameter = self.input.require("$").map(|()| self.name())?;
+        self.options.account.add(space.dimensions * size_of::<f32>())?;
         self.probes.push(Probe {
             field,
             vector: space.decode(self.options.parameter(&parameter)?)?,

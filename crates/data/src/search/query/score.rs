@@ -40,7 +40,11 @@ impl Query {
 
     /// The number of documents, their total length, and for each word the number of documents that have it.
     pub(in crate::search) fn statistics(&self, reader: &Reader<'_>) -> Fallible<Vec<u64>> {
-        let words = self.scored().into_iter().map(|word| Ok(frequencies(reader, word)?.len() as u64));
+        let before = reader.account.bytes();
+        let words = self.scored().into_iter().map(|word| {
+            let count = frequencies(reader, word)?.len() as u64;
+            reader.account.set(before).map(|()| count)
+        });
         reader.totals()?.into_iter().map(Ok).chain(words).collect()
     }
 
@@ -57,6 +61,8 @@ impl Query {
             .map_or_else(|| reader.totals(), |totals| Ok(*totals))?
             .map(|total| total.max(1) as f64);
         let words = self.scored();
+        reader.account.add(ids.len() * size_of::<f64>())?;
+        let before = reader.account.bytes();
         let mut scores = vec![if words.is_empty() { 1.0 } else { 0.0 }; ids.len()];
         for (number, word) in words.into_iter().enumerate() {
             let found = frequencies(reader, word)?;
@@ -85,6 +91,7 @@ impl Query {
                 };
                 scores[at] += word.weight * rarity * frequency / divisor;
             }
+            reader.account.set(before)?;
         }
         Ok(scores
             .into_iter()
@@ -96,15 +103,33 @@ impl Query {
 
 /// How often each visible document has the word.
 fn frequencies(reader: &Reader<'_>, word: &Terms) -> Fallible<Vec<(u32, f64)>> {
+    let bound = 2 * reader.contents.len();
+    let mut postings = 0;
     let mut found = Vec::new();
     for (list, pattern) in &word.alternatives {
         let FieldKind::Text { weight } = reader.definition.fields[list.field()].kind else { continue };
         pattern.scan(reader, reader.contents.postings(*list), |posting| {
-            found.push((posting.id, weight * f64::from(posting.frequency)))
+            // A short prefix has many postings for each document.
+            if found.len() > bound {
+                sum_by_id(&mut found);
+            }
+            found.push((posting.id, weight * f64::from(posting.frequency)));
+            postings += 1;
         })?;
     }
-    reader.charge(found.len() * DOCUMENT_NS)?;
+    reader.charge(postings * DOCUMENT_NS)?;
+    reader.account.add(postings.min(bound) * size_of::<(u32, f64)>())?;
+    sum_by_id(&mut found);
+    found.retain(|(id, _)| reader.is_visible(*id));
+    Ok(found)
+}
+
+fn sum_by_id(found: &mut Vec<(u32, f64)>) {
     found.sort_by_key(|(id, _)| *id);
-    let documents = found.chunk_by(|a, b| a.0 == b.0).filter(|run| reader.is_visible(run[0].0));
-    Ok(documents.map(|run| (run[0].0, run.iter().map(|(_, frequency)| frequency).sum())).collect())
+    found.dedup_by(|(id, frequency), (kept_id, sum)| {
+        if id == kept_id {
+            *sum += *frequency;
+        }
+        id == kept_id
+    });
 }

@@ -51,7 +51,7 @@ impl Connection {
         let (Header { arrived_ns, .. }, barrier) = self.barrier.as_deref_mut()?;
         let Barrier::FanOut(fan_out) = barrier else { unreachable!("matched by the caller") };
         if self.queue.parts.is_empty() {
-            fan_out.begin_attempt(scope.env.shared);
+            fan_out.begin_attempt(self.queue.query.as_deref(), scope.env.shared);
         }
         let (replies, round) = (core::mem::take(&mut self.queue.parts), fan_out.round(*arrived_ns, scope));
         let (cost_ns, shared) = (fan_out.cost_ns(&replies), &mut *scope.env.shared);

@@ -4,11 +4,11 @@
 //! about whether a command or its reply was lost.
 
 use keypact_protocol::NodeId;
-use keypact_resp::Value;
+use keypact_resp::{ErrorReply, Value};
 
-use super::{Sent, Stream};
+use super::{Route, Sent, Stream};
 use crate::catalog::{Feature, ReadPolicy};
-use crate::env::Shared;
+use crate::env::{Env, Shared};
 use crate::progress::round_ns;
 use crate::replica::{Admission, Replica};
 use crate::router::Scope;
@@ -144,15 +144,46 @@ impl Stream {
             return;
         }
         self.inquired_ns = now_ns;
-        let inquiry = Inquiry {
-            boot_id: shared.boot_id,
+        let inquiry = self.inquiry(&route, first, queue, scope.env);
+        scope.env.send(route.target.node, Traffic::Control, Frame::Signal(Signal::Inquire(inquiry)));
+    }
+
+    fn inquiry(&self, route: &Route, first: &Sent, queue: &Queue, env: &Env<'_>) -> Inquiry {
+        Inquiry {
+            boot_id: env.shared.boot_id,
             session: queue.session.0,
             group: self.group.0,
             generation: route.generation,
             place: first.place,
-            asked_ns: now_ns,
-        };
-        scope.env.send(route.target.node, Traffic::Control, Frame::Signal(Signal::Inquire(inquiry)));
+            asked_ns: env.now_ns(),
+        }
+    }
+
+    pub(in crate::router) fn awaits_locally(&self, order: u64) -> bool {
+        self.local.iter().any(|header| header.order == order)
+    }
+
+    /// Answers all its commands, which are parts of a query, as if they had timed out.
+    pub(in crate::router) fn abandon_parts(
+        &mut self,
+        error: &ErrorReply,
+        queue: &mut Queue,
+        env: &mut Env<'_>,
+    ) {
+        if let (Some(route), Some(first)) = (self.route, self.sent.front()) {
+            if env.shared.catalog.supports(Feature::BoundedQueries) {
+                // It takes the same connection as the part, so that it does not arrive first.
+                let signal = Signal::Abandon(self.inquiry(&route, first, queue, env));
+                env.send(route.target.node, Traffic::Bulk, Frame::Signal(signal));
+            }
+            self.route = Some(Route { is_closed: true, ..route });
+        }
+        self.kept.clear();
+        let requests = self.sent.drain(..).map(|sent| sent.request).chain(self.waiting.drain(..));
+        for header in self.local.drain(..).chain(requests.map(|request| request.header)) {
+            assert!(!header.is_write, "a query only reads");
+            queue.answer(self.group, &header, error.clone().into(), env);
+        }
     }
 
     pub(in crate::router) fn on_status(

@@ -1,0 +1,36 @@
+//! The sweep that ends the parts of [queries](crate::queries) for which nobody waits.
+
+use super::DataPlane;
+use crate::completion::{Origin, Ticket};
+use crate::env::{Env, Shared};
+
+impl DataPlane {
+    /// O(unanswered parts).
+    pub(crate) fn sweep_queries(&mut self, env: &mut Env<'_>) {
+        let now_ns = env.now_ns();
+        for group in env.shared.queries.take_watched() {
+            let Some(replica) = self.groups.get(group) else { continue };
+            let is_awaited = |ticket: &Ticket| match ticket.origin {
+                Origin::Local(session) => self.router.awaits(session, group, ticket.number),
+                Origin::Remote(stream) => self.inbound.is_awaited(stream, env),
+            };
+            let (awaited, abandoned): (Vec<_>, Vec<_>) =
+                replica.reads.searches.tickets().partition(is_awaited);
+            if !awaited.is_empty() {
+                env.shared.queries.watch(group, &mut env.shared.timers, now_ns);
+            }
+            if !abandoned.is_empty() {
+                self.with_replica(group, env, |replica, env| {
+                    replica.reads.searches.cancel(&abandoned, &mut replica.requests, env)
+                });
+            }
+        }
+        let Shared { queries, large_frames, timers, .. } = &mut *env.shared;
+        let is_sending = |stream| {
+            self.inbound
+                .client_of(stream)
+                .is_some_and(|(node, session)| large_frames.holds_reply(node, session))
+        };
+        queries.release_sent(is_sending, timers, now_ns);
+    }
+}
