@@ -66,6 +66,8 @@ const CHECKED: &[&str] = &[
     "backup-total-checked",
     "reset-checked",
     "revision-queried",
+    "poisoned-query-answered",
+    "query-timed-out",
     "queue-drained",
     "mirror-compared",
     "cached-value-confirmed",

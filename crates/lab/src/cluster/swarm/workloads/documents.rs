@@ -3,13 +3,18 @@
 //! | property | must hold |
 //! |---|---|
 //! | `query-equals-scan` | a query returns a key, with its number, exactly if the scan finds that it matches |
+//! | `panic-fails-query` | a query that panics gets an error |
 //! | `liveness` | finally a query is answered, unless the cluster may still have an earlier version |
 //!
 //! A key whose write had no certain outcome is not used again. One that may expire is also read before the query, which may agree with
 //! either reading.
+//!
+//! Some other documents panic while they are indexed, and some queries run out of time. Neither may affect any other result.
 
 use std::collections::BTreeMap;
 
+use keypact_data::containment::Panic;
+use keypact_data::containment::injected::{ARE_BUILT, WORD};
 use keypact_resp::Value;
 use keypact_simulator::{Random, Violation};
 
@@ -28,8 +33,18 @@ const TAGS: [&str; 3] = ["red", "green", "blue"];
 pub(in crate::cluster::swarm) enum Step {
     Define,
     Write(Vec<(String, Key)>),
-    /// Looks for the documents with this tag, and at least this number.
-    Query(&'static str, u64),
+    Query(Query),
+    /// It panics in the parser or at the partitions, if the build has injected panics.
+    PoisonedQuery,
+}
+
+/// Looks for the documents with this tag, and at least this number.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::cluster::swarm) struct Query {
+    tag: &'static str,
+    least: u64,
+    /// Its page begins after the match with the lowest number, so the fields are fetched in a second round.
+    skips_first: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -83,12 +98,13 @@ impl Documents {
         }
     }
 
-    /// The field `a` has a number, and `b` has tags.
+    /// The field `a` has a number, and `b` has tags. Only a poisoned document has `c`.
     fn create(&self, stage: &Stage, site: Site) -> String {
-        let [kind, a, b] = if self.is_json { ["JSON", "$.a", "$.b"] } else { ["HASH", "e0", "e1"] };
+        let [kind, a, b, c] =
+            if self.is_json { ["JSON", "$.a", "$.b", "$.c"] } else { ["HASH", "e0", "e1", "e2"] };
         let prefix = &stage.keyspace(site).prefix;
         format!(
-            "FT.CREATE {prefix} ON {kind} PREFIX 1 {prefix}: SCHEMA {a} AS a NUMERIC {b} AS b TAG {b} AS words TEXT"
+            "FT.CREATE {prefix} ON {kind} PREFIX 1 {prefix}: SCHEMA {a} AS a NUMERIC {b} AS b TAG {b} AS words TEXT {c} AS c TAG"
         )
     }
 
@@ -131,27 +147,56 @@ impl Documents {
         (Step::Write(written), if commands.len() > 1 { multi(commands) } else { commands })
     }
 
+    /// Text panics while it is stemmed, and a tag while it is inserted into the index or looked up there.
+    fn poison(&self, stage: &Stage, site: Site, random: &mut Random) -> (Step, Vec<String>) {
+        if random.chance(300_000) {
+            let query = if random.chance(500_000) { WORD.to_owned() } else { format!("@c:{{{WORD}}}") };
+            return (Step::PoisonedQuery, vec![format!("FT.SEARCH {} {query}", stage.keyspace(site).prefix)]);
+        }
+        let name = stage.stem(site, random.below(4), "poisoned");
+        let number = self.last_number;
+        let command = match self.is_json {
+            true => {
+                format!(r#"JSON.SET {name} $ {{"a":{number},"{}":"{WORD}"}}"#, random.pick(&["b", "c", "c"]))
+            }
+            false => format!("HSET {name} e0 {number} {} {WORD}", random.pick(&["e1", "e2", "e2"])),
+        };
+        (Step::Write(Vec::new()), vec![command])
+    }
+
     fn query(&mut self, stage: &Stage, site: Site, random: &mut Random) -> (Step, Vec<String>) {
         let (tag, least, index) = (random.pick(&TAGS), random.below(40), &stage.keyspace(site).prefix);
-        let query = match random.below(3) {
+        let skips_first = random.chance(200_000);
+        let mut query = match random.below(3) {
+            _ if skips_first => {
+                format!("FT.SEARCH {index} @b:{{{tag}}}@a>={least} SORTBY a RETURN 1 a LIMIT 1 10000")
+            }
             0 => format!("FT.SEARCH {index} @b:{{{tag}}}@a>={least} SORTBY a RETURN 1 a LIMIT 0 10000"),
             1 => format!("FT.SEARCH {index} @words:{tag}@a>={least} RETURN 1 a LIMIT 0 10000"),
             _ => format!("FT.AGGREGATE {index} @b:{{{tag}}} LOAD 2 @__key @a FILTER @a>={least}"),
         };
+        if random.chance(150_000) {
+            query += &format!(" TIMEOUT {}", 1 + random.below(10));
+        }
         let keys = self.keys.entry(site).or_default();
         let read = |(name, _): (&String, &Key)| {
             if self.is_json { format!("JSON.GET {name}") } else { format!("HMGET {name} e0 e1") }
         };
         let before = keys.iter().filter(|(_, key)| key.may_expire).map(read);
-        (Step::Query(tag, least), before.chain([query]).chain(keys.iter().map(read)).collect())
+        (
+            Step::Query(Query { tag, least, skips_first }),
+            before.chain([query]).chain(keys.iter().map(read)).collect(),
+        )
     }
 
     /// Returns the number of keys that were rightly found.
-    fn check(&self, site: Site, replies: &[Value], tag: &str, least: u64) -> Result<u64, Violation> {
+    fn check(&self, site: Site, replies: &[Value], query: Query) -> Result<u64, Violation> {
+        let Query { tag, least, mut skips_first } = query;
         let (keys, mut count) = (&self.keys[&site], 0);
         let (earlier, after) = replies.split_at(replies.len() - keys.len());
         let mut earlier = earlier.iter().rev();
         let result = strings(earlier.next().expect("the call has a query"));
+        let first_number = result.get(2).and_then(|number| number.parse().ok()).unwrap_or(u64::MAX);
         for ((name, key), after) in keys.iter().zip(after).rev() {
             let found: Vec<Option<u64>> =
                 result.windows(3).filter(|row| row[0] == *name).map(|row| row[2].parse().ok()).collect();
@@ -159,7 +204,9 @@ impl Documents {
             let agrees = readings
                 .iter()
                 .any(|reading| found == Vec::from_iter(matching(reading, tag, least).map(Some)));
-            require(agrees, "query-equals-scan", || {
+            let is_lowest = matching(after, tag, least).is_some_and(|number| number <= first_number);
+            let is_skipped = !agrees && found.is_empty() && is_lowest && core::mem::take(&mut skips_first);
+            require(agrees || is_skipped, "query-equals-scan", || {
                 format!(
                     "{name} was read as {readings:?}, but a query for {tag} from {least} on gave {result:?}"
                 )
@@ -188,6 +235,7 @@ impl Workload for Documents {
                 self.query(&stage, site, client.random)
             }
             0 | 1 => (Step::Define, vec![format!("FT.DROPINDEX {}", stage.keyspace(site).prefix)]),
+            2 => self.poison(&stage, site, client.random),
             _ => self.write(&stage, site, client.random),
         };
         client.connect_anywhere(400_000);
@@ -216,6 +264,13 @@ impl Workload for Documents {
         {
             return Ok(());
         }
+        if has_error("Timeout") && matches!(step, Step::Query(_)) {
+            stage.counters.add("query-timed-out", 1);
+            return Ok(());
+        } else if matches!(step, Step::PoisonedQuery) && answer.replies.contains(&Panic::REPLY.into()) {
+            stage.counters.add("poisoned-query-answered", 1);
+            return Ok(());
+        }
         let has_succeeded = stage.screen(&[site], &mut answer)?;
         self.is_finished = client.is_healed() && has_succeeded && matches!(step, Step::Query(..));
         self.changed = (has_succeeded && !matches!(step, Step::Query(..))).then_some(site);
@@ -232,8 +287,12 @@ impl Workload for Documents {
                 })?;
                 self.keys.entry(site).or_default().extend(keys);
             }
-            Step::Query(tag, least) => {
-                stage.counters.add("document-found", self.check(site, &answer.replies, tag, least)?)
+            Step::PoisonedQuery => {
+                require(!ARE_BUILT, "panic-fails-query", || format!("the reply is {:?}", answer.last()))?;
+                stage.counters.add("poisoned-query-answered", 1);
+            }
+            Step::Query(query) => {
+                stage.counters.add("document-found", self.check(site, &answer.replies, query)?)
             }
         }
         Ok(())
