@@ -93,6 +93,20 @@ def test_results_obey_the_key_patterns_of_the_user(cluster):
     assert count(node) == 5000 and node("FT.DROPINDEX", "i", "DD") == "OK" and node("DBSIZE") == 0
 
 
+def test_no_figure_or_score_depends_on_keys_that_the_user_cannot_read(node):
+    run(node, "KEYSPACE CREATE d PARTITIONS 3", CREATE, "ACL SETUSER u on nopass ~d:? +@search +@transaction")
+    fill(node, 0, 10)
+    commands = ["FT.SEARCH i item|w1* WITHSCORES LIMIT 1 5", "FT.AGGREGATE i item ADDSCORES", "FT.INFO i"]
+
+    def seen():
+        return run(node, "AUTH u any", *commands, "MULTI", *commands, "EXEC")
+
+    before = seen()
+    fill(node, 10, 500)
+    run(node, 'JSON.SET d:unsuitable $ {"n":"x"}')
+    assert seen() == before and before[1][0] == 10
+
+
 def test_an_unavailable_partition_is_an_error(cluster):
     node = cluster.nodes[0]
     run(node, "KEYSPACE CREATE d PARTITIONS 6 REPLICAS 1", CREATE)

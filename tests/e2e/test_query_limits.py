@@ -1,0 +1,151 @@
+"""A query or an indexed document costs no more than itself: panics, memory, timeouts and closed connections."""
+
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from changing import run
+from harness import Error, wait_for
+from memory_limit import MIB, documented_bytes
+from test_documents import count, info
+
+POISON = "keypactinjectedpanic"
+
+
+@pytest.fixture
+def small_node(make_cluster, memory_limit):
+    node = make_cluster(1, start=False, maxmemory="64mb").nodes[0]
+    memory_limit(node, documented_bytes(64 * MIB))
+    node.start().wait_ready()
+    return node
+
+
+def query_bytes(node):
+    return node.client().info("search")["search_used_memory_queries"]
+
+
+def words(number, seed=0):
+    generator = random.Random(seed)
+    return [f"{generator.getrandbits(28):07x}0" for _ in range(number)]
+
+
+def test_a_panic_costs_one_document_or_query(cluster):
+    node = cluster.followers()[0]
+    run(node, "FT.CREATE i LANGUAGE greek SCHEMA text TEXT tag TAG", *(f"HSET {n} text ανεύρετε" for n in range(50)))
+    # Text panics before the index is changed, and a tag in the middle of that.
+    for field in ("text", "tag"):
+        run(node, "DEL bad", "HSET bad text ανεύρετε", "FT.SEARCH i *", f"HSET bad {field} {POISON}")
+        assert count(node, "ανεύρετε") == 50
+        failures, reason, key = info(node)[b"Index Errors"][1::2]
+        assert (failures, key) == (1, b"bad") and b"internal error" in reason
+    wait_for(lambda: all("rebuilding index 'i'" in each.log() for each in cluster.nodes), "each replica's rebuild")
+    node.kill()
+    node.start().wait_ready()
+    node.lead()
+    assert count(node) == 50
+
+    in_parser, at_partition, in_merge = POISON, f"@tag:{{{POISON}}}", f"* APPLY 1 AS {POISON}"
+    for each in cluster.nodes:
+        with each.connect() as call:
+            for query in (in_parser, at_partition, in_merge):
+                assert call("FT.AGGREGATE", "i", *query.split()).startswith("ERR internal error")
+                assert count(call) == 50
+    run(node, "HSET bad tag harmless")
+    assert count(node) == 51 and info(node)[b"hash_indexing_failures"] == 0
+
+
+def test_a_page_loads_only_its_own_documents(small_node):
+    body = b"x" * 500_000
+    run(small_node, "KEYSPACE CREATE d PARTITIONS 16 STORAGE disk", "FT.CREATE i PREFIX 1 d: SCHEMA n NUMERIC")
+    for n in range(300):
+        assert small_node("HSET", f"d:{n}", "n", n, "body", body) == 2
+    for offset in (0, 280):
+        page = small_node("FT.SEARCH", "i", "*", "SORTBY", "n", "LIMIT", offset, 20)
+        assert page[1::2] == [b"d:%d" % n for n in range(offset, offset + 20)] and page[-1][-1] == body
+    # Each partition's answer fits, but their sum does not.
+    assert small_node("FT.SEARCH", "i", "*", "LIMIT", 0, 300).startswith("OOM")
+
+
+def test_all_queries_share_one_limit(small_node):
+    run(small_node, "KEYSPACE CREATE d PARTITIONS 4", "FT.CREATE i ON JSON SCHEMA $.t AS t TEXT")
+    document = '{"t":"' + "x " * 20_000 + '","big":"' + "y" * MIB + '"}'
+    run(small_node, *(["JSON.SET", f"d:{n}", "$", document] for n in range(8)))
+
+    def repeated(step):
+        return [word for n in range(1000) for word in f"{step} AS a{n}".split()]
+
+    expressions = "$[?(" + "||".join(['@=~"a{1900}"'] * 8) + ")]"
+    queries = [
+        ["FT.SEARCH", "i", "*", "RETURN", 3000, *repeated("$")],
+        ["FT.SEARCH", "i", "*", "RETURN", 3000, *repeated(expressions)],
+        ["FT.SEARCH", "i", "*", "DIALECT", 3, "RETURN", 1, "$[" + ",".join(['"big"'] * 1000) + "]"],
+        ["FT.SEARCH", "i", '"' + "x " * 1000 + '"', "NOCONTENT"],
+        ["FT.AGGREGATE", "i", "*", "LOAD", 3000, *repeated("$.big")],
+        ["FT.AGGREGATE", "i", "*", "LOAD", 3, "$.big", "AS", "b", "LIMIT", 0, 8, *repeated("APPLY to_str(@b)")],
+        ["FT.AGGREGATE", "i", "*", "LOAD", 3, "$.big", "AS", "b", "GROUPBY", 0, *repeated("REDUCE TOLIST 1 b")],
+    ]
+    with ThreadPoolExecutor(len(queries)) as pool:
+        replies = list(pool.map(lambda query: str(small_node(*query))[:33], queries))
+    assert replies == ["OOM the node's memory for queries"] * len(queries)
+    wait_for(lambda: query_bytes(small_node) == 0, "the memory to be returned")
+    assert count(small_node, "x") == 8
+
+
+def test_indexes_without_documents_are_counted_and_limited(small_node):
+    run(small_node, "KEYSPACE CREATE d PARTITIONS 64")
+    path = "$[?(" + "||".join(['@=~"a{1900}"'] * 8) + ")]"
+    fields = [word for n in range(900) for word in (path, "AS", f"f{n}", "TAG")]
+    assert "the paths of an index" in small_node("FT.CREATE", "i", "ON", "JSON", "SCHEMA", *fields)
+    fields = [word for n in range(1024) for word in (f"f{n}", "TAG")]
+    replies = [small_node("FT.CREATE", n, "SCHEMA", *fields) for n in range(70)]
+    assert replies[:20] == ["OK"] * 20 and replies[-1].startswith("OOM")
+    wait_for(lambda: small_node.client().info()["used_memory"] > 20 * MIB, "the indexes to be counted")
+    run(small_node, "FT.DROPINDEX 0", ["FT.CREATE", 0, "SCHEMA", *fields])
+
+
+def test_a_document_with_too_many_terms_is_an_indexing_failure(small_node):
+    fields = [word for n in range(1000) for word in ("t", "AS", f"f{n}", "TAG")]
+    run(small_node, ["FT.CREATE", "i", "SCHEMA", *fields], "HSET fits t x", ["HSET", "k", "t", "x," * 60_000])
+    assert count(small_node) == 1 and b"too many terms" in info(small_node)[b"Index Errors"][3]
+
+
+def test_indexes_that_outgrow_the_memory_wait_for_it(small_node):
+    fields = [word for n in range(20) for word in ("t", "AS", f"f{n}", "TAG", "CASESENSITIVE")]
+    run(small_node, ["FT.CREATE", "i", "SCHEMA", *fields], "FT.SEARCH i *")
+    run(small_node, "MULTI", *(["HSET", n, "t", "x" * 100_000] for n in range(150)), "EXEC")
+    assert count(small_node).startswith("OOM the index cannot be built")
+    run(small_node, ["DEL", *range(5, 150)])
+    wait_for(lambda: count(small_node) == 5, "the build to finish")
+
+
+def test_a_query_ends_when_nobody_waits_for_it(cluster):
+    leader, follower = cluster.leader(), cluster.followers()[0]
+    run(leader, "FT.CREATE i SCHEMA text TEXT", *(["HSET", n, "text", " ".join(words(100, n))] for n in range(300)))
+    # It would run for minutes.
+    slow = ["FT.SEARCH", "i", "|".join(f"%%%{word}%%%" for word in words(2000))]
+
+    def wait_until_idle():
+        wait_for(lambda: not any(query_bytes(node) for node in cluster.nodes if node.running), "the query to end")
+
+    def start(node):
+        connections = [node.connect() for _ in range(4)]
+        for connection in connections:
+            connection.send(*slow)
+        wait_for(lambda: query_bytes(cluster.leader()) > MIB, "the query to run")
+        return connections
+
+    for node in (leader, follower):
+        with node.connect() as call:
+            reply = call(*slow, "TIMEOUT", 200)
+            assert isinstance(reply, Error) and reply == "Timeout limit was reached"
+            wait_until_idle()
+            assert call("SET", "k", 1) == "OK"
+            assert [call("FT.SEARCH", "i", "*", "TIMEOUT", ms)[0] for ms in (0, 2**62)] == [300, 300]
+        for connection in start(node):
+            connection.close()
+        wait_until_idle()
+    connections = start(follower)
+    follower.kill()
+    wait_until_idle()
+    for connection in connections:
+        connection.close()
