@@ -9,6 +9,7 @@ mod bridge;
 pub(crate) mod call;
 mod concat;
 mod convert;
+mod depth;
 mod engine;
 mod host;
 mod info;

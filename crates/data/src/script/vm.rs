@@ -242,6 +242,9 @@ fn compile(lua: &Lua, source: &[u8], name: &str, globals: &Table, level: u8) -> 
     }
     let mut source = concat::rewrite(&super::zero_bytes::escape(source))
         .ok_or_else(|| Error::runtime("1: `..=` and backticks are not Lua 5.1"))?;
+    if super::depth::is_too_deep(&source) {
+        return Err(Error::runtime("1: an expression is nested too deeply"));
+    }
     // Luau takes compiler options from comments such as `--!optimize 2`, but only before the first token.
     if source.windows(3).any(|bytes| bytes == b"--!") {
         source = [b"do end ", &source[..]].concat();
