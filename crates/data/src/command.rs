@@ -3,7 +3,7 @@
 //! ```text
 //! offset 0  id     u16            of the table, in 12 bits; bit 15 asks for RESP3, 14 marks a revised command,
 //!                                 13 marks `CLIENT NO-TOUCH` in a read or an extended write, and 12 announces a trailer
-//!        2  count  u32            arguments, the name not included
+//!        2  count  u32            arguments, the name not included, in 28 bits; the other 4 are the version 5 mark
 //!        6  ends   u32 x count    where each argument ends, counted from the first argument's first byte
 //!           the arguments, one after the other
 //!           the trailer, which gives a command its place in a stream
@@ -32,6 +32,8 @@ const REVISED_BIT: u16 = 1 << 14;
 const LAST_MARK_BIT: u16 = 1 << 13;
 const TRAILER_BIT: u16 = 1 << 12;
 const ID_MASK: u16 = !(RESP3_BIT | REVISED_BIT | LAST_MARK_BIT | TRAILER_BIT);
+const COUNT_BITS: u32 = 28;
+const COUNT_MASK: u32 = (1 << COUNT_BITS) - 1;
 /// As much of the arguments as an error about an unknown command repeats.
 const MAX_ECHO_BYTES: usize = 128;
 
@@ -263,7 +265,7 @@ impl Command {
     pub fn first_key(encoded: &[u8]) -> Option<&[u8]> {
         let mut header = encoded.get(..HEADER_BYTES)?;
         let spec = table::by_id(CommandId(header.get_u16_le() & ID_MASK))?;
-        let count = header.get_u32_le() as usize;
+        let count = (header.get_u32_le() & COUNT_MASK) as usize;
         let index = usize::try_from(spec.first_key).ok().filter(|index| (1..=count).contains(index))?;
         let start = HEADER_BYTES.checked_add(count.checked_mul(4)?)?;
         let ends = encoded.get(HEADER_BYTES..start)?;
@@ -276,8 +278,13 @@ impl Command {
 
     /// The number of arguments of an encoded command, without the name. O(1).
     pub(crate) fn argument_count(encoded: &[u8]) -> usize {
-        let count = encoded.get(2..HEADER_BYTES).map_or(0, |mut field| field.get_u32_le());
+        let count = encoded.get(2..HEADER_BYTES).map_or(0, |mut field| field.get_u32_le() & COUNT_MASK);
         (count as usize).min(encoded.len() / 4)
+    }
+
+    /// [`Command::is_version_5`] for an encoded command. O(1).
+    pub(crate) fn is_encoded_version_5(encoded: &[u8]) -> bool {
+        encoded.get(2..HEADER_BYTES).is_some_and(|mut field| field.get_u32_le() > COUNT_MASK)
     }
 
     /// How many bytes [`Command::encode`] adds. O(arguments).
@@ -314,7 +321,8 @@ impl Command {
             | (u16::from(self.last_mark) * LAST_MARK_BIT)
             | (u16::from(self.sequence.is_some()) * TRAILER_BIT);
         let (spans, buffer) = (self.encoded_spans(), &self.arguments.buffer[..]);
-        let count = u32::try_from(spans.len()).expect("bounded by the parser");
+        assert!(spans.len() <= COUNT_MASK as usize, "the parser bounds the number of arguments");
+        let count = spans.len() as u32 | (u32::from(self.marks.headroom_class()) << COUNT_BITS);
         let header = u64::from(self.spec.id.0 | marks) | u64::from(count) << 16;
         out.put_slice(&header.to_le_bytes()[..HEADER_BYTES]);
         let mut end = 0u32;
@@ -359,7 +367,9 @@ impl Command {
     /// Decodes into this command. After an error, it must not be used.
     fn overwrite(&mut self, bytes: Bytes) -> Result<(), DecodeError> {
         let &[low, high, count @ ..] = bytes.first_chunk::<HEADER_BYTES>().ok_or(DecodeError::CutOff)?;
-        let (number, count) = (u16::from_le_bytes([low, high]), u32::from_le_bytes(count) as usize);
+        let number = u16::from_le_bytes([low, high]);
+        let marks = Marks::default().with_headroom_class((u32::from_le_bytes(count) >> COUNT_BITS) as u8);
+        let count = (u32::from_le_bytes(count) & COUNT_MASK) as usize;
         let (id, resp3, revised) =
             (CommandId(number & ID_MASK), number & RESP3_BIT != 0, number & REVISED_BIT != 0);
         let spec = table::by_id(id).ok_or(DecodeError::UnknownCommand(id.0))?;
@@ -404,7 +414,7 @@ impl Command {
             }
         };
         (self.spec, self.sequence, self.last_mark) = (spec, sequence, number & LAST_MARK_BIT != 0);
-        self.marks = Marks::default().with(Mark::Resp3, resp3).with(Mark::Revised, revised);
+        self.marks = marks.with(Mark::Resp3, resp3).with(Mark::Revised, revised);
         // The test saves a call of the destructor.
         if self.attachments.is_some() {
             self.attachments = None;

@@ -5,6 +5,7 @@
 //! Estimating reads no clock and changes nothing. Estimates are local: replicas need not agree on them.
 
 pub(crate) mod entries;
+mod growth;
 pub(crate) mod weights;
 
 use core::cell::Cell;

@@ -1,5 +1,6 @@
 //! One partition: the state that replicas agree on, and the two ways in.
 
+pub(crate) mod allowance;
 pub(crate) mod borrowed;
 pub(crate) mod context;
 mod detach;
@@ -223,6 +224,7 @@ impl Partition {
             resp3: false,
             revised: false,
             counted: false,
+            allowance: allowance::Allowance::UNLIMITED,
         }
     }
 

@@ -202,6 +202,8 @@ pub struct Spec {
     pub(crate) is_access: bool,
     /// Whether it can make a string that is longer than its arguments.
     pub(crate) grows_strings: bool,
+    /// Whether its calls get the [version 5 mark](crate::command::revision).
+    pub(crate) is_changed_in_version_5: bool,
     /// Whether a call looks at the values of its keys, and not only at their types and deadlines. If so, values on disk are loaded for it.
     pub(crate) uses_values: fn(&Arguments) -> bool,
 }
@@ -249,6 +251,12 @@ impl Spec {
     /// Marks a command that can make a string which is longer than its arguments.
     pub(crate) const fn growing_strings(self) -> Spec {
         Spec { grows_strings: true, ..self }
+    }
+
+    /// Marks a released command that behaves differently from cluster version 5 on. That includes each one that can take far more memory
+    /// or time than the size of its arguments and its data, and so needs an [allowance](crate::partition::allowance).
+    pub(crate) const fn changed_in_version_5(self) -> Spec {
+        Spec { is_changed_in_version_5: true, ..self }
     }
 
     /// Marks a command that never looks at the values of its keys.

@@ -79,6 +79,7 @@ bugs! {
     (RetainedFenceForgotten, "retained-fence-forgotten", "swarm", "a reader of changes on disk takes the fence of a relocation among them for one that it has passed"),
     (BackupEndsEarly, "backup-ends-early", "swarm", "a followed backup stops without reading the feed up to a barrier"),
     (BackupOmitsKeyspace, "backup-omits-keyspace", "swarm", "a followed backup goes on although a keyspace was created without a feed, or has lost its feed"),
+    (FollowerIgnoresMark, "follower-ignores-mark", "swarm", "a follower applies a write that its leader has refused as too costly"),
     (SlowNodeStaysOut, "slow-node-stays-out", "swarm", "a node that was slow does not return to its chains"),
     (StandbyEndsEarly, "standby-ends-early", "swarm", "an export counts as caught up without reading the feed up to a barrier"),
     (StandbyKeepsOldKeys, "standby-keeps-old-keys", "swarm", "a new copy into a standby does not delete the keys that the source no longer has"),

@@ -18,10 +18,22 @@ pub(super) enum Mark {
     CarriesExtended = 8,
 }
 
+/// The lower four bits are [`Mark`]s. The upper four are the [version 5 mark](super::revision), or 0.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Marks(u8);
 
 impl Marks {
+    #[inline(always)]
+    pub(super) fn headroom_class(self) -> u8 {
+        self.0 >> 4
+    }
+
+    #[inline(always)]
+    #[must_use]
+    pub(super) fn with_headroom_class(self, class: u8) -> Marks {
+        Marks((self.0 & 0x0f) | (class << 4))
+    }
+
     #[inline(always)]
     pub(super) fn has(self, mark: Mark) -> bool {
         self.0 & mark as u8 != 0

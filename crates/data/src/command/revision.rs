@@ -10,6 +10,10 @@
 //! restore refuse such values, as earlier releases did when they logged them. Those releases set the same bit only in reads.
 //! An extended `PFADD` patches a sparse value if the partition has a feed, where earlier releases stored and recorded all of it again.
 //! An extended write may also produce a [large string](super::large).
+//!
+//! The *version 5 mark* selects all that a released command does differently from cluster version 5 on. A row asks for it with
+//! `changed_in_version_5`, and a handler tests it with `View::is_version_5`. The mark is a number `n` from 1 to 15, which also gives the
+//! command a [headroom](crate::partition::allowance) of 2^`n` MiB.
 
 use super::{Command, Mark};
 use crate::table::{Family, Place};
@@ -20,6 +24,9 @@ use crate::{entry, once, script};
 pub(crate) const REVISED_VERSION: u32 = 3;
 /// The cluster version that introduces extended writes and trailers.
 pub(crate) const EXTENDED_VERSION: u32 = 4;
+/// The cluster version that introduces the mark with a headroom.
+pub(crate) const HEADROOM_VERSION: u32 = 5;
+const MIB: usize = 1 << 20;
 
 #[doc(hidden)]
 impl Command {
@@ -49,6 +56,30 @@ impl Command {
         self.marks = self.marks.with(Mark::CarriesExtended, self.spec.place() == Place::Node);
     }
 
+    /// Whether its row asks for the version 5 mark.
+    #[inline(always)]
+    pub fn is_changed_in_version_5(&self) -> bool {
+        self.spec.is_changed_in_version_5
+    }
+
+    /// Whether it has the version 5 mark.
+    #[inline(always)]
+    pub fn is_version_5(&self) -> bool {
+        self.marks.headroom_class() != 0
+    }
+
+    /// Sets the version 5 mark, or with `None` removes it. The headroom is rounded down to a power of two from 2 MiB to 32 GiB. Every member
+    /// of the cluster must support that version.
+    pub fn mark_version_5(&mut self, headroom_bytes: Option<usize>) {
+        let class = headroom_bytes.map_or(0, |bytes| (bytes / MIB).max(2).ilog2().min(15));
+        self.marks = self.marks.with_headroom_class(class as u8);
+    }
+
+    /// The memory that it may take beyond the size of its arguments and its data. Without the mark, there is no such limit.
+    pub(crate) fn headroom_bytes(&self) -> usize {
+        if self.is_version_5() { MIB << self.marks.headroom_class() } else { usize::MAX }
+    }
+
     /// The same command as Redis 7.0 understands it.
     pub(crate) fn unrevised(&self) -> Command {
         Command { marks: self.marks.with(Mark::Revised, false), ..self.clone() }
@@ -63,6 +94,9 @@ impl Command {
         if original.is_revised() {
             self.revise();
         }
+        if self.is_changed_in_version_5() {
+            self.marks = self.marks.with_headroom_class(original.marks.headroom_class());
+        }
         let allows_large =
             original.marks.has(Mark::CarriesExtended) || (original.last_mark && original.spec.is_write());
         if allows_large && self.may_need_large_values() {
@@ -73,6 +107,7 @@ impl Command {
     /// The cluster version that the command needs, with its options and the commands that it carries. Decodes all of those.
     pub fn required_version(&self) -> u32 {
         let of_marks = match self.marks.has(Mark::Revised) {
+            _ if self.is_version_5() => HEADROOM_VERSION,
             _ if self.sequence.is_some() || (self.last_mark && self.spec.is_write()) => EXTENDED_VERSION,
             true => REVISED_VERSION,
             false => 1,

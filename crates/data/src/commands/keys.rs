@@ -107,16 +107,17 @@ pub(crate) const ROWS: &[Spec] = &[
         "Copies a key.", "source destination [DB destination-db] [REPLACE]",
         &[], Mutate(copy), Data(KEY, duplicate_cost)).other_keys(REPLACE)
         .differs("The `DB` option is refused in scripts.").across(Across::Transfer)
-        .gossip_since_3(scratch::copy, Work::Rewrite).gossip_differs(reasons::REWRITES),
+        .gossip_since_3(scratch::copy, Work::Rewrite).gossip_differs(reasons::REWRITES)
+        .changed_in_version_5(),
     row!(233 "sort" -2, GROW.and(Flags::DANGEROUS), SORT_KEYS LOOK, Generic "1.0.0" "O(N log N)",
         "Sorts a list, set or sorted set.",
         "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]",
         &[], Mutate(sort::sort), Data(WORD, sort::cost)).other_keys(REPLACE)
-        .differs(SORT_PATTERNS).with_patterns().options_from(2).across(Across::Gather),
+        .differs(SORT_PATTERNS).with_patterns().options_from(2).across(Across::Gather).changed_in_version_5(),
     row!(234 "sort_ro" -2, Flags::READONLY.and(Flags::DANGEROUS), ONE LOOK, Generic "7.0.0" "O(N log N)",
         "SORT without STORE.", "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA]",
         &[], Read(sort::sort_ro), Data(WORD, sort::cost))
-        .differs(SORT_PATTERNS).counts_as_access().with_patterns().options_from(2),
+        .differs(SORT_PATTERNS).counts_as_access().with_patterns().options_from(2).changed_in_version_5(),
     row!(235 "object" -2, Flags::CONTAINER, NONE &[], Generic "2.2.3" "as its subcommands",
         "Inspects keys.", "", &[], Node),
     row!(236 "object|encoding" 3, Flags::READONLY, SECOND META, Generic "2.2.3" "O(1)",
@@ -151,7 +152,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .extended_by(|arguments| crate::rdb::module::is_own_payload(argument(arguments, 3)))
         .differs("Reads payloads up to Redis 8.8 and Valkey 9, except arrays and module values.")
         .gossip_since_3(scratch::restore, Work::Payload).gossip_differs(reasons::REWRITES)
-        .growing_strings(),
+        .growing_strings().changed_in_version_5(),
     // The node runs it as a transaction, so only a script reaches the handler.
     row!(244 "move" 3, WRITE_FAST, ONE STEP, Generic "1.0.0" "O(N)",
         "Moves a key to another database.", "key db", &[], Mutate(|_, _| Err(OTHER_DATABASE)), CONSTANT)

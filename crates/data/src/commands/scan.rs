@@ -15,8 +15,20 @@ const MAX_DRAWS: usize = 100;
 
 const INVALID_CURSOR: ErrorReply = ErrorReply::fixed("ERR", "invalid cursor");
 
+/// Charges the allowance for a long pattern, whose part after a `*` may be tried at each byte of the text.
+fn can_match(view: &View<'_>, pattern: &[u8], text: &[u8]) -> bool {
+    const SHORT_BYTES: usize = 256;
+    let retried = || pattern.iter().skip_while(|byte| **byte != b'*').count();
+    let spend = |ns| view.allowance.spend_ns(ns).is_ok();
+    pattern.len() <= SHORT_BYTES
+        || !view.is_version_5()
+        || (spend(pattern.len()) && spend(retried() * text.len()))
+}
+
 fn is_listed(view: &View<'_>, slot: &Slot, pattern: &[u8]) -> bool {
-    listing::is_listed(slot, view.at_ms, pattern) && !view.store.scope.is_leftover(slot.key())
+    can_match(view, pattern, slot.key())
+        && listing::is_listed(slot, view.at_ms, pattern)
+        && !view.store.scope.is_leftover(slot.key())
 }
 
 pub(super) fn keys(view: &View<'_>, arguments: &Arguments) -> Reply {
@@ -109,9 +121,10 @@ pub(crate) fn scan_collection(view: &View<'_>, arguments: &Arguments, kind: Kind
         return Ok(page(0, array([])));
     }
     let options = ScanOptions::parse(arguments, Some(kind), view.revised)?;
+    let matches = |text: &[u8]| can_match(view, options.pattern, text) && options.matches(text);
     if kind == Kind::SortedSet {
         let (members, next) = collection.scan_members(cursor, options.count);
-        let found = members.into_iter().filter(|(member, _)| options.matches(member));
+        let found = members.into_iter().filter(|(member, _)| matches(member));
         let scored = |(member, score)| [view.bulk(member), ScoreFormat::text(view).reply(score)];
         let found = match options.omits_values {
             true => array(found.map(|(member, _)| view.bulk(member))),
@@ -121,9 +134,8 @@ pub(crate) fn scan_collection(view: &View<'_>, arguments: &Arguments, kind: Kind
     }
     let (fields, next) = collection.scan_fields(cursor, options.count);
     let width = if kind == Kind::Hash && !options.omits_values { 2 } else { 1 };
-    let found = fields
-        .into_iter()
-        .filter(|(field, _)| options.matches(field) && !collection.has_expired(field, view.at_ms));
+    let found =
+        fields.into_iter().filter(|(field, _)| matches(field) && !collection.has_expired(field, view.at_ms));
     Ok(page(
         next,
         array(

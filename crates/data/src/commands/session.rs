@@ -141,7 +141,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Runs a command or transaction at most once; a repeat returns the first reply.",
         "token [EX seconds | PX milliseconds] [command [arg ...]]", &[], Node)
         .differs("Not in Redis; see [Transactions](../build/transactions.md).").not_in_gossip(reasons::CONDITIONAL)
-        .growing_strings(),
+        .growing_strings().changed_in_version_5(),
     row!(1625 "waitaof" 4, Flags::NONE, NONE &[], Generic "7.2.0" "O(1)",
         "Waits until this connection's writes are synced to disks.", "numlocal numreplicas timeout",
         &[SHARDS, "response_policy:agg_min"], Node)

@@ -14,6 +14,7 @@ use crate::commands::internal::*;
 use crate::containers::{join, u64_at, u128_at};
 use crate::events::Class;
 use crate::feed::Cause;
+use crate::partition::allowance::Tally;
 use crate::partition::context::WRONG_PARTITION;
 use crate::partition::{Reply, Write, argument};
 use crate::store::Store;
@@ -116,8 +117,8 @@ pub(crate) fn apply_batch(write: &mut Write<'_>, arguments: &Arguments) -> Reply
             return Ok(Value::NullArray);
         }
     }
-    let mut reply_bytes = 0;
-    Ok(Value::Array(commands.iter().map(|command| write.execute_part(command, &mut reply_bytes)).collect()))
+    let mut tally = Tally::default();
+    Ok(Value::Array(commands.iter().map(|command| write.execute_part(command, &mut tally)).collect()))
 }
 
 /// `WATCH`: registers `keys` under `id` for `ttl_ms`. Unless it is the `first` for this id, it only extends and renews

@@ -5,6 +5,7 @@ use core::ops::Range;
 use bytes::Bytes;
 use keypact_resp::{ErrorReply, Value};
 
+use super::allowance::{self, Allowance, Tally};
 use crate::command::Command;
 use crate::commands::WRONG_TYPE;
 use crate::containers::collection::Collection;
@@ -39,6 +40,7 @@ pub(crate) struct View<'a> {
     pub(crate) revised: bool,
     /// Whether lookups count as keyspace hits and misses.
     pub(crate) counted: bool,
+    pub(crate) allowance: Allowance<'a>,
 }
 
 #[inline]
@@ -58,6 +60,11 @@ fn counted_bytes(reply: &Value) -> u64 {
 }
 
 impl<'a> View<'a> {
+    /// Whether the command has the [version 5 mark](crate::command::revision).
+    pub(crate) fn is_version_5(&self) -> bool {
+        self.allowance.is_limited()
+    }
+
     /// Whether the partition owns everything that `command` touches.
     #[inline]
     pub(crate) fn owns(&self, command: &Command) -> bool {
@@ -83,6 +90,9 @@ impl<'a> View<'a> {
         };
         if !self.owns(command) {
             return WRONG_PARTITION.into();
+        }
+        if command.is_version_5() && !self.allowance.is_limited() {
+            return allowance::execute_alone(&mut { *self }, command);
         }
         if !self.reply_fits(0) {
             return REPLY_TOO_LARGE.into();
@@ -199,6 +209,7 @@ pub(crate) struct Write<'a> {
     pub(crate) revised: bool,
     /// Whether the command is [extended](crate::command::revision).
     pub(crate) extended: bool,
+    pub(crate) allowance: Allowance<'a>,
 }
 
 impl<'a> Write<'a> {
@@ -209,12 +220,35 @@ impl<'a> Write<'a> {
         store.local.observe_time(stamp_ms);
         store.local.random.set(seed);
         store.local.reply_bytes.set(0);
-        Write { store, stamp_ms, index, resp3: false, revised: false, extended: false }
+        Write::at(store, index, stamp_ms)
     }
 
-    /// Executes a read or a write. Entries, batches and scripts all come through here.
+    /// Unlike [`Write::new`], it leaves the store's time and random source alone.
+    #[inline]
+    pub(crate) fn at(store: &'a mut Store, index: u64, stamp_ms: u64) -> Write<'a> {
+        let allowance = Allowance::UNLIMITED;
+        Write { store, stamp_ms, index, resp3: false, revised: false, extended: false, allowance }
+    }
+
+    /// Executes a read or a write that shares its limits with no other.
     #[inline]
     pub(crate) fn execute(&mut self, command: &Command) -> Value {
+        if self.needs_allowance(command) {
+            allowance::execute_alone(self, command)
+        } else {
+            self.dispatch(command)
+        }
+    }
+
+    /// A command whose keys have moved must be routed again, and not refused for their former size.
+    #[inline(always)]
+    fn needs_allowance(&self, command: &Command) -> bool {
+        command.is_version_5() && self.view().owns(command)
+    }
+
+    /// Entries, batches and scripts all come through here.
+    #[inline]
+    pub(super) fn dispatch(&mut self, command: &Command) -> Value {
         if self.store.has_cold() { self.load_and_execute(command) } else { self.execute_in_memory(command) }
     }
 
@@ -244,12 +278,13 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// Executes one of several commands whose replies share the limit. `used_bytes` is their total so far.
-    pub(crate) fn execute_part(&mut self, command: &Command, used_bytes: &mut u64) -> Value {
-        self.store.local.reply_bytes.set(*used_bytes);
-        let reply = self.execute(command);
+    /// Executes one of several commands that share the limits.
+    pub(crate) fn execute_part(&mut self, command: &Command, tally: &mut Tally) -> Value {
+        self.store.local.reply_bytes.set(tally.reply_bytes);
+        let reply =
+            if self.needs_allowance(command) { tally.execute(self, command) } else { self.dispatch(command) };
         // A read that was refused halfway stays counted, or each later one could copy as much again.
-        *used_bytes = self.store.local.reply_bytes.get().max(*used_bytes + counted_bytes(&reply));
+        tally.reply_bytes = self.store.local.reply_bytes.get().max(tally.reply_bytes + counted_bytes(&reply));
         reply
     }
 
@@ -262,6 +297,7 @@ impl<'a> Write<'a> {
             resp3: self.resp3,
             revised: self.revised,
             counted: false,
+            allowance: self.allowance,
         }
     }
 
@@ -400,6 +436,7 @@ impl<'a> Write<'a> {
         let slot = typed(self.store.visible(at, key, self.stamp_ms), Kind::String)?;
         let (old_len, end) = (slot.map_or(0, |slot| slot.text().len()), offset.saturating_add(bytes.len()));
         self.check_length(end)?;
+        self.allowance.require_bytes(offset.saturating_sub(old_len))?;
         let (len, existing_len) = (old_len.max(end), slot.map(|_| old_len));
         if slot.is_some_and(|slot| slot.paged().is_some() || (len == old_len && len <= PAGE_BYTES)) {
             self.store.modify(at, key, |slot| {

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use keypact_resp::Value;
 
+use super::allowance::Tally;
 use super::{Partition, View, Write};
 use crate::command::Command;
 use crate::commands::internal::KEEP_REPLY;
@@ -75,11 +76,11 @@ impl Partition {
 
     /// Executes a client's partition command, a batch, a watch or an unwatch on top of the earlier ones.
     pub fn evaluate(&mut self, command: &Command) -> Value {
-        self.evaluate_part(command, &mut 0)
+        self.evaluate_part(command, &mut Tally::default())
     }
 
-    /// The same for one command of a transaction, whose earlier replies have used `reply_bytes` of the limit.
-    pub(crate) fn evaluate_part(&mut self, command: &Command, reply_bytes: &mut u64) -> Value {
+    /// The same for one command of a transaction or script.
+    pub(crate) fn evaluate_part(&mut self, command: &Command, tally: &mut Tally) -> Value {
         if !entry::can_evaluate(command) {
             // A script whose declared keys have moved away is routed again.
             if !self.serves(command) {
@@ -97,8 +98,8 @@ impl Partition {
             false => self.store.local.random.get(),
         };
         self.store.changed = false;
-        let reply = Write::new(&mut self.store, self.applied_index, stamp_ms, seed)
-            .execute_part(command, reply_bytes);
+        let reply =
+            Write::new(&mut self.store, self.applied_index, stamp_ms, seed).execute_part(command, tally);
         match (self.store.changed, command.sequence) {
             (false, _) => {}
             (true, None) => self.add_effect(command),

@@ -40,19 +40,27 @@ pub(crate) struct Payload<'a> {
     body: &'a [u8],
     dialect: Dialect,
     edition: Edition,
+    /// The most that it may expand to.
+    pub(crate) max_bytes: usize,
 }
 
 impl<'a> Payload<'a> {
     pub(crate) fn verify(payload: &'a [u8], edition: Edition) -> Option<Payload<'a>> {
         let (body, version) = unseal(payload)?;
         let dialect = if version == VALKEY_VERSION { Dialect::Valkey } else { Dialect::Redis };
-        (edition != Edition::Original || version <= MAX_VERSION).then_some(Payload { body, dialect, edition })
+        let max_bytes = if edition == Edition::Original { ORIGINAL_MAX_BYTES } else { REVISED_MAX_BYTES };
+        (edition != Edition::Original || version <= MAX_VERSION).then_some(Payload {
+            body,
+            dialect,
+            edition,
+            max_bytes,
+        })
     }
 
     /// `None` if the value is malformed, empty, too large or unsupported.
     pub(crate) fn restore(mut self, key: &[u8], store: &Store) -> Option<Slot> {
         let is_revised = self.edition != Edition::Original;
-        let max_bytes = if is_revised { REVISED_MAX_BYTES } else { ORIGINAL_MAX_BYTES };
+        let max_bytes = self.max_bytes;
         let rules = Rules {
             max_string_bytes: store.limits.string_bytes(self.edition == Edition::WithModules) as u64,
             max_decompressed_bytes: max_bytes as u64,

@@ -113,7 +113,7 @@ pub(crate) fn apply_import(write: &mut Write<'_>, arguments: &Arguments) -> Repl
         let now_ms = core::mem::take(&mut store.now_ms);
         let classes = core::mem::take(&mut store.local.classes);
         let fences = core::mem::take(&mut store.scope.fences);
-        let mut write = Write { store, stamp_ms: 0, index, resp3: false, revised: false, extended: false };
+        let mut write = Write::at(store, index, 0);
         let result = input.reader.read(bytes, &mut |records| {
             crate::store::Store::prefetch(
                 records.iter().map(|record| record.key).map(|key| (&*write.store, key)),

@@ -355,6 +355,7 @@ impl Engine {
         let messages = host.messages.len();
         let (earlier_bytes, write_bytes) = (host.partition.effects_bytes(), self.allowance.write_bytes);
         host.max_effects_bytes = earlier_bytes.saturating_add(write_bytes);
+        host.tally = Default::default();
         let result = self.limited(|vm| match Request::parse(request).ok_or(MALFORMED)? {
             Request::Call(call) => vm.call(&call, host),
             Request::Transaction { watch, commands } => run_transaction(vm, host, watch, &commands),
@@ -417,7 +418,7 @@ fn run_transaction(
     if host.environment.is_out_of_memory() && commands.iter().any(grows) {
         return Err(OUT_OF_MEMORY);
     }
-    let (mut replies, mut reply_bytes) = (Vec::with_capacity(commands.len()), 0);
+    let mut replies = Vec::with_capacity(commands.len());
     let mut sources = BTreeMap::new();
     for command in commands {
         replies.push(if is_call(command) {
@@ -425,7 +426,7 @@ fn run_transaction(
             let source = *sources.entry(call.digest).or_insert(call.source);
             vm.call(&Call { source, ..call }, host).unwrap_or_else(Value::Error)
         } else {
-            host.evaluate_queued(command, &mut reply_bytes)
+            host.evaluate_queued(command)
         });
         if host.check().is_err() {
             break;

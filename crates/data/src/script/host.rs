@@ -8,8 +8,9 @@ use super::overlap::{LogEnd, keeps_to_its_keys};
 use super::source::ScriptFlags;
 use super::wait::{WAIT_VERSION, wait};
 use crate::acl::{DISK_FULL, DatabaseSet, Denial, Origin, Restrictions};
-use crate::command::revision::REVISED_VERSION;
+use crate::command::revision::{HEADROOM_VERSION, REVISED_VERSION};
 use crate::key_log::KeyLog;
+use crate::partition::allowance::Tally;
 use crate::usage::{Declared, ScriptUsage};
 use crate::{Command, CommandId, Flags, Partition, Place, entry};
 
@@ -93,6 +94,12 @@ pub trait Environment {
         usize::MAX
     }
 
+    /// The memory that a script's commands may take beyond the size of their arguments and their data.
+    #[doc(hidden)]
+    fn headroom_bytes(&self) -> usize {
+        usize::MAX
+    }
+
     /// Set if the batch follows entries that are not applied yet. [`Engine::can_overlap`](super::Engine::can_overlap) must hold for each
     /// of its requests, and the attempt must be the first.
     #[doc(hidden)]
@@ -155,6 +162,8 @@ pub(super) struct Host<'a> {
     pub(super) output_bytes: usize,
     /// What the writes may grow to during the current request.
     pub(super) max_effects_bytes: usize,
+    /// What the commands of the current request have used.
+    pub(super) tally: Tally,
     /// The current script has called a command that writes or publishes, with or without effect.
     pub(super) has_called_write: bool,
     /// The current script has used data beyond its declared keys.
@@ -193,6 +202,7 @@ impl<'a> Host<'a> {
             traced_bytes: 0,
             output_bytes: 0,
             max_effects_bytes: 0,
+            tally: Tally::default(),
             has_called_write: false,
             has_left_keys: false,
             violation: None,
@@ -245,18 +255,7 @@ impl<'a> Host<'a> {
         if let Some(restrictions) = &caller.restrictions {
             self.authorize(restrictions, caller.database, &command)?;
         }
-        // A new replica can lead before its node has a catalog, and so a cluster version.
-        let version = self.environment.cluster_version().max(SCRIPTS_VERSION);
-        if command.required_version() > version {
-            return Err(NEEDS_UPGRADE);
-        } else if version >= REVISED_VERSION {
-            command.revise();
-        } else {
-            command.normalize();
-        }
-        if command.may_need_large_values() && self.environment.allows_large_values() {
-            command.extend();
-        }
+        self.select_behaviour(&mut command)?;
         let is_write = spec.is_write() || spec.flags.contains(Flags::MAY_REPLICATE);
         self.has_called_write |= is_write;
         if is_write && !caller.may_write {
@@ -281,7 +280,7 @@ impl<'a> Host<'a> {
                 if self.partition.changed_keys().is_enabled() && spec.flags.contains(Flags::READONLY) {
                     command.keys().for_each(|key| self.reads.record(key));
                 }
-                self.evaluate(&command, false, &mut 0)
+                self.evaluate(&command, false)
             }
             Place::Partition => self.violation.insert(OTHER_PARTITION).clone().into(),
             Place::Node => self.answer(command, caller)?,
@@ -296,6 +295,27 @@ impl<'a> Host<'a> {
             usage,
         });
         Ok(reply)
+    }
+
+    /// Marks a command with the latest behaviour that all nodes support.
+    #[inline]
+    fn select_behaviour(&self, command: &mut Command) -> Result<(), ErrorReply> {
+        // A new replica can lead before its node has a catalog, and so a cluster version.
+        let version = self.environment.cluster_version().max(SCRIPTS_VERSION);
+        if command.required_version() > version {
+            return Err(NEEDS_UPGRADE);
+        } else if version >= REVISED_VERSION {
+            command.revise();
+        } else {
+            command.normalize();
+        }
+        if command.may_need_large_values() && self.environment.allows_large_values() {
+            command.extend();
+        }
+        if command.is_changed_in_version_5() && version >= HEADROOM_VERSION {
+            command.mark_version_5(Some(self.environment.headroom_bytes()));
+        }
+        Ok(())
     }
 
     /// Notes a command that uses more than the declared keys. Only those were compared with the unapplied entries, so if there are any,
@@ -355,20 +375,22 @@ impl<'a> Host<'a> {
         Ok(Value::Integer(caller.restrictions.as_deref().is_none_or(allows).into()))
     }
 
-    /// A transaction's command beside its scripts. `reply_bytes` is the total of the replies that travel together with this one.
-    pub(super) fn evaluate_queued(&mut self, command: &Command, reply_bytes: &mut u64) -> Value {
-        // A transaction gives each partition its own part of `DBSIZE` or a flush, whereas a script would see only one.
-        let is_part = matches!(command.spec().name, "dbsize" | "flushdb" | "flushall");
-        self.evaluate(command, is_part, reply_bytes)
+    /// A transaction's command beside its scripts.
+    pub(super) fn evaluate_queued(&mut self, command: &Command) -> Value {
+        self.evaluate(command, true)
     }
 
-    fn evaluate(&mut self, command: &Command, is_part: bool, reply_bytes: &mut u64) -> Value {
+    fn evaluate(&mut self, command: &Command, is_queued: bool) -> Value {
         if self.budget.expect(|| self.partition.inline_cost_ns(command)).is_err() {
             // The caller's next check of the budget ends the request.
             return Value::Null;
         }
+        // A transaction gives each partition its own part of `DBSIZE` or a flush, whereas a script would see only one.
+        let is_part = is_queued && matches!(command.spec().name, "dbsize" | "flushdb" | "flushall");
         let is_local = is_part || self.environment.is_local(command);
-        let reply = is_local.then(|| self.partition.evaluate_part(command, reply_bytes));
+        let mut run = |tally: &mut Tally| self.partition.evaluate_part(command, tally);
+        let reply = is_local
+            .then(|| if is_queued { run(&mut self.tally) } else { self.tally.for_call(command, run) });
         reply.filter(|reply| !entry::is_wrong_partition(reply)).unwrap_or_else(|| {
             self.violation = Some(OTHER_PARTITION);
             OTHER_PARTITION.into()

@@ -102,6 +102,7 @@ macro_rules! row {
             call_key_flags: None,
             has_patterns: false,
             grows_strings: false,
+            is_changed_in_version_5: false,
             uses_values: |_| true,
             is_access: !matches!(Family::$group, Family::Generic | Family::Server) || $flags.contains(Flags::WRITE),
             since: $since,

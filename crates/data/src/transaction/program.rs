@@ -3,7 +3,7 @@
 //! Most requests take one round. A command whose writes depend on another partition's data ends the round with its
 //! reads, and its writes start the next.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use keypact_coordination::two_phase_commit::Lock;
 use keypact_protocol::GroupId;
@@ -48,11 +48,11 @@ impl Program {
             .commands
             .iter()
             .map(|(database, command)| Statement::new(command, *database, request.is_single, layout));
-        Ok(Program {
-            remaining: statements.collect::<Result<_, _>>()?,
-            is_single: request.is_single,
-            ..Program::default()
-        })
+        let mut remaining: VecDeque<Statement> = statements.collect::<Result<_, _>>()?;
+        // Each partition keeps its own tally, and one node may hold them all.
+        let groups: BTreeSet<GroupId> = remaining.iter().flat_map(Statement::limited_groups).collect();
+        remaining.iter_mut().for_each(|statement| statement.divide_headroom(groups.len()));
+        Ok(Program { remaining, is_single: request.is_single, ..Program::default() })
     }
 
     /// Before the first round: reports each key's lock, and `None` where the whole partition must be locked,

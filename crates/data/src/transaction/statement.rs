@@ -238,6 +238,18 @@ impl Statement {
         }
     }
 
+    /// The partitions that run the command within its headroom.
+    pub(super) fn limited_groups(&self) -> impl Iterator<Item = GroupId> {
+        let is_limited = self.command.is_version_5() && !self.computes();
+        self.keys.iter().take_while(move |_| is_limited).map(|(_, group)| *group)
+    }
+
+    pub(super) fn divide_headroom(&mut self, parts: usize) {
+        if self.limited_groups().next().is_some() {
+            self.command.mark_version_5(Some(self.command.headroom_bytes() / parts));
+        }
+    }
+
     pub(super) fn is_independent(&self) -> bool {
         matches!(
             self.method,

@@ -17,6 +17,7 @@ use keypact_resp::Value;
 use super::steps::{export_value, put};
 use crate::containers::{packed, tail, u64_at};
 use crate::once::{self, Token};
+use crate::partition::allowance::Tally;
 use crate::partition::{View, Write};
 use crate::store::Store;
 use crate::{Command, Partition, entry};
@@ -126,9 +127,8 @@ impl Trial {
     pub fn evaluate(&mut self, partition: &mut Partition, seed: u64, commands: &[Command]) -> Vec<Value> {
         self.open(partition);
         partition.begin_evaluation(self.stamp_ms, seed);
-        let mut reply_bytes = 0;
-        let replies =
-            commands.iter().map(|command| partition.evaluate_part(command, &mut reply_bytes)).collect();
+        let mut tally = Tally::default();
+        let replies = commands.iter().map(|command| partition.evaluate_part(command, &mut tally)).collect();
         let effects = partition.end_evaluation();
         self.close(partition, effects);
         replies

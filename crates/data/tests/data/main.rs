@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_macros, reason = "allocations are counted per thread")]
 
 mod allocations;
+mod allowance;
 mod bloom;
 mod bulk;
 mod commands;

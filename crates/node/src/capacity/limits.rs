@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::growth::Growth;
 use crate::catalog::KeyspaceId;
 
 /// Usage may exceed a limit by this much, or by an eighth of the limit, before writes are paced.
@@ -93,6 +94,7 @@ pub(crate) struct Limits {
     node: Limit,
     /// The keyspaces that have a limit and a local replica.
     pub(crate) keyspaces: BTreeMap<KeyspaceId, Limit>,
+    pub(crate) growth: Growth,
     pub(crate) is_recount_due: bool,
     /// Usage or the partitions' readiness to evict changed since eviction was last planned.
     pub(crate) is_plan_due: bool,

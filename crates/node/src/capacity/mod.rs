@@ -11,6 +11,7 @@
 
 pub(crate) mod copies;
 pub(crate) mod disks;
+mod growth;
 pub(crate) mod limits;
 pub(crate) mod spills;
 pub(crate) mod usage;

@@ -167,6 +167,7 @@ impl Interpreters {
         }
         let share = Some(options.memory_limit_bytes / MEMORY_DIVISOR).filter(|share| *share > 0);
         let share = share.and_then(|share| usize::try_from(share).ok()).unwrap_or(usize::MAX);
+        let share = if options.maxmemory_bytes > 0 { share.min(budget.connection_bytes()) } else { share };
         let keyspace = catalog.group(group).and_then(|descriptor| catalog.keyspace(descriptor.keyspace));
         let mut scope = Scope {
             routes: catalog.routes(),
@@ -186,6 +187,7 @@ impl Interpreters {
                 part_bytes: options.entry_part_bytes.clamp(1, options.config.value_limit_bytes),
             },
             argument_bytes: budget.connection_bytes(),
+            headroom_bytes: budget.headroom_bytes(),
             allows_large_values: options.allows_large_values(catalog),
             is_out_of_memory,
             is_monitored: self.is_monitored,

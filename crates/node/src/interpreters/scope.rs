@@ -61,6 +61,7 @@ pub(super) struct Scope {
     pub(super) allows_large_values: bool,
     pub(super) capacity: Capacity,
     pub(super) argument_bytes: usize,
+    pub(super) headroom_bytes: usize,
     pub(super) is_out_of_memory: bool,
     pub(super) is_monitored: bool,
     pub(super) attempt: Attempt,
@@ -120,6 +121,10 @@ impl Environment for Scope {
 
     fn capacity(&self) -> Option<Capacity> {
         Some(self.capacity)
+    }
+
+    fn headroom_bytes(&self) -> usize {
+        self.headroom_bytes
     }
 
     fn argument_bytes(&self) -> usize {

@@ -78,6 +78,11 @@ impl Budget {
         (self.data / 8).max(24 * MIB)
     }
 
+    /// What one command, transaction or script may take beyond the size of its arguments and its data.
+    pub(crate) fn headroom_bytes(&self) -> usize {
+        usize::try_from((self.total / 2).max(CONNECTION_BYTES_MIN)).unwrap_or(usize::MAX)
+    }
+
     /// What the table of tracked keys may take.
     pub(crate) fn tracking_bytes(&self) -> usize {
         usize::try_from(self.total / 8).unwrap_or(usize::MAX)

@@ -79,7 +79,7 @@ impl Node {
             self.checked =
                 Checked { run, session, database: self.sessions.plain_database(session)?, is_idle: false };
         }
-        select_behaviour(command, catalog, &self.shared.options);
+        select_behaviour(command, catalog, &self.shared.options, self.shared.memory.budget());
         let key = command.argument(1).filter(|_| catalog.version_awaited_by(command).is_none())?;
         catalog.resolve(self.checked.database, key)
     }

@@ -56,6 +56,9 @@ pub(super) fn decode(delivery: &Delivery, command: &mut Option<Command>) -> Resu
         return Ok(());
     }
     Command::decode_into(delivery.command.clone(), command).map_err(|error| error.to_string())?;
+    if crate::plant::NodeBug::FollowerIgnoresMark.is_planted() && delivery.request.is_none() {
+        command.iter_mut().for_each(|command| command.mark_version_5(None));
+    }
     match command.as_ref().map(Command::spec) {
         Some(spec) if spec.place() != Place::Partition => Err(format!("{} is not a data command", spec.name)),
         _ => Ok(()),

@@ -58,6 +58,17 @@ pub(super) struct Plan {
     average_bytes: u64,
 }
 
+fn growth_bytes(command: &Command, core: &Core) -> usize {
+    core.partition().map_or(0, |partition| partition.growth_bytes(command))
+}
+
+/// Whether a write must wait until earlier ones, which may add much, count against the limits.
+#[inline(always)]
+pub(super) fn awaits_growth(command: &Command, core: &Core, shared: &Shared) -> bool {
+    let growth = &shared.limits.growth;
+    !growth.is_empty() && growth.delays(shared.memory.budget(), || growth_bytes(command, core))
+}
+
 /// The memory that no spill can free.
 fn fixed_bytes(occupancy: Occupancy) -> u64 {
     occupancy.resident_bytes - occupancy.spillable_bytes
@@ -94,11 +105,26 @@ impl Evictions {
             occupancy.spillable_bytes = 0;
         }
         self.replace_sizes(core.memory_bytes(), occupancy, shared);
+        if !shared.limits.growth.is_empty() {
+            shared
+                .limits
+                .growth
+                .settle(self.group, if core.leads() { core.applied_index() } else { u64::MAX });
+        }
+    }
+
+    /// Records what a write that was just proposed may add.
+    #[inline(always)]
+    pub(super) fn note_growth(&self, command: &Command, core: &Core, shared: &mut Shared) {
+        if command.may_outgrow_arguments() {
+            shared.limits.growth.on_proposed(self.group, core.view.last, growth_bytes(command, core));
+        }
     }
 
     /// Records that the replica is gone.
     pub(super) fn release(&mut self, shared: &mut Shared) {
         self.replace_sizes(0, Occupancy::default(), shared);
+        shared.limits.growth.settle(self.group, u64::MAX);
     }
 
     fn replace_sizes(&mut self, bytes: u64, new: Occupancy, shared: &mut Shared) {

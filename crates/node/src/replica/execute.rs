@@ -13,6 +13,7 @@ use keypact_resp::Value;
 
 use super::adapter::Step;
 use super::entries::Applied;
+use super::eviction::awaits_growth;
 use super::readers::staleness::answer_probe;
 use super::requests::{Admitted, Completion, Ending, Origin, Pending, Ticket};
 use super::scripts::is_evaluated;
@@ -34,7 +35,7 @@ pub(crate) enum Admission {
     Now,
     /// This replica leads, but takes no entries at the moment.
     Paused,
-    /// This replica leads, but its log must wait for a checkpoint.
+    /// This replica leads, but the write must wait for a checkpoint or for memory.
     Backpressured,
     Elsewhere,
 }
@@ -51,7 +52,8 @@ impl Replica {
         // Clients' writes are admitted because the other members have space, so they must wait for one of those to lead.
         let is_paused =
             self.core.view.paused || (self.core.is_bypassed && env.shared.disks.is_own_exhausted());
-        match (is_paused, self.is_backpressured(env.shared)) {
+        match (is_paused, self.is_backpressured(env.shared) || awaits_growth(command, &self.core, env.shared))
+        {
             (true, _) if needs_entry() => Admission::Paused,
             (_, true) if needs_entry() => Admission::Backpressured,
             _ => Admission::Now,
@@ -145,6 +147,7 @@ impl Replica {
             && self.core.leads()
             && !self.core.view.paused
             && !self.is_backpressured(env.shared)
+            && !awaits_growth(command, &self.core, env.shared)
             && !self.evictions.is_out_of_memory(env.shared)
             && !self.ownership.is_fenced(command)
             && !self.core.partition().is_some_and(|partition| partition.needs_disk(command))
@@ -276,6 +279,7 @@ impl Replica {
         let delivered = self.core.output.deliveries.len();
         self.core.propose(id, entry, env);
         self.after_call(delivered);
+        self.evictions.note_growth(command, &self.core, env.shared);
         self.locks.note_command(&self.core);
         let pending = Pending::Write { ticket, client, term, reads: Vec::new() };
         if self.core.output.is_empty() {

@@ -38,6 +38,7 @@ pub use self::tracking::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
 use self::transaction::{Execution, Transaction};
 use self::watch::Watches;
 use crate::catalog::{Catalog, Feature};
+use crate::memory::Budget;
 use crate::pubsub::{Notifications, PubSub};
 use crate::services::{Notice, Routing, Services};
 use crate::wire::session::Message;
@@ -168,7 +169,7 @@ impl Sessions {
         seq: u64,
         mut command: Command,
     ) {
-        select_behaviour(&mut command, cx.catalog(), cx.options());
+        select_behaviour(&mut command, cx.catalog(), cx.options(), cx.memory_budget());
         let spec = command.spec();
         if spec.place() == Place::Partition
             && !spec.flags.contains(Flags::BLOCKING)
@@ -533,7 +534,12 @@ impl Sessions {
 
 /// Marks a client's command with the latest behaviour that all nodes support.
 #[inline(always)]
-pub(crate) fn select_behaviour(command: &mut Command, catalog: &Catalog, options: &crate::NodeOptions) {
+pub(crate) fn select_behaviour(
+    command: &mut Command,
+    catalog: &Catalog,
+    options: &crate::NodeOptions,
+    budget: &Budget,
+) {
     if catalog.supports(Feature::RevisedCommands) {
         command.revise();
     } else {
@@ -544,6 +550,13 @@ pub(crate) fn select_behaviour(command: &mut Command, catalog: &Catalog, options
     {
         command.extend();
     }
+    if command.is_changed_in_version_5() {
+        mark_version_5(command, catalog, budget);
+    }
+}
+
+fn mark_version_5(command: &mut Command, catalog: &Catalog, budget: &Budget) {
+    command.mark_version_5(catalog.supports(Feature::Version5Commands).then(|| budget.headroom_bytes()));
 }
 
 fn route(cx: &mut Services<'_>, caller: Caller, command: Command, routing: Routing) -> Started {

@@ -174,8 +174,12 @@ impl Transaction {
         &mut self,
         cx: &Services<'_>,
         database: u8,
-        command: Command,
+        mut command: Command,
     ) -> Result<Value, ErrorReply> {
+        // A transaction can repeat any read, so that its reply is far larger than the data.
+        if command.spec().flags.contains(Flags::READONLY) && command.spec().place() == Place::Partition {
+            super::mark_version_5(&mut command, cx.catalog(), cx.memory_budget());
+        }
         self.bytes += command.encoded_len();
         self.is_large = super::assembly::is_large(cx, self.bytes);
         let refusal = if command.spec().flags.contains(Flags::NO_MULTI) || command.spec().name == "keyrange" {

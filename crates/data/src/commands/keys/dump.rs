@@ -1,7 +1,13 @@
 //! `DUMP` and `RESTORE`.
 
 use super::*;
+use crate::partition::allowance::COPIES;
 use crate::rdb;
+
+/// A value of this many times its payload's size needs no headroom.
+const USUAL_EXPANSION: usize = 8;
+/// If a payload fails although it may expand this much, it is taken to be damaged.
+const HIGH_EXPANSION: usize = 1024;
 
 pub(super) fn dump(view: &View<'_>, arguments: &Arguments) -> Reply {
     let slot = view.slot(argument(arguments, 1)).filter(|slot| view.charge(slot.payload_bytes() as usize));
@@ -47,9 +53,16 @@ pub(super) fn restore(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         (false, true) => rdb::Edition::Revised,
         (false, false) => rdb::Edition::Original,
     };
-    let payload = rdb::Payload::verify(argument(arguments, 3), edition)
+    let mut payload = rdb::Payload::verify(argument(arguments, 3), edition)
         .ok_or(error("DUMP payload version or checksum are wrong"))?;
-    let slot = payload.restore(key, write.store).ok_or(error("Bad data format"))?;
+    let payload_bytes = argument(arguments, 3).len();
+    let spare_bytes = USUAL_EXPANSION * payload_bytes + write.allowance.bytes_left() / COPIES;
+    let failure = match spare_bytes < payload.max_bytes.min(HIGH_EXPANSION * payload_bytes) {
+        true => error("Bad data format, or the value needs more memory than the node can spare"),
+        false => error("Bad data format"),
+    };
+    payload.max_bytes = payload.max_bytes.min(spare_bytes);
+    let slot = payload.restore(key, write.store).ok_or(failure)?;
     let base_ms = if options.absolute { write.store.clock_offset_ms } else { write.stamp_ms };
     let slot = slot.with_deadline((ttl_ms > 0).then(|| ttl_ms.saturating_add(base_ms).min(i64::MAX as u64)));
     if slot.is_visible(write.stamp_ms) {

@@ -7,6 +7,11 @@ use crate::containers::{join, packed};
 use crate::float;
 use crate::partition::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
 
+/// What the allowance is charged for one pattern and one element, beside their bytes.
+const LOOKUP_NS: usize = 100;
+/// This many short patterns take about as long as sorting, and are not charged.
+const FREE_LOOKUPS: usize = 16;
+
 #[derive(Default)]
 struct Options<'a> {
     descending: bool,
@@ -117,7 +122,15 @@ fn run(
         Kind::Set => source.fields().map(|(member, _)| member).collect(),
         _ => return Err(WRONG_TYPE),
     };
+    let stored_bytes = source.memory_bytes() / source.len().max(1);
+    let charge = |patterns: &[&[u8]], count: usize| {
+        let each_ns: usize =
+            patterns.iter().map(|pattern| LOOKUP_NS + 2 * pattern.len() + stored_bytes).sum();
+        view.allowance
+            .spend_ns(count.saturating_mul(each_ns.saturating_sub(FREE_LOOKUPS * (LOOKUP_NS + stored_bytes))))
+    };
     if !options.unsorted {
+        charge(options.by.as_slice(), elements.len())?;
         elements = sorted(view, elements, options)?;
     } else if source.kind() == Kind::Set {
         // Redis does this in scripts and with `STORE`; elsewhere it promises no order.
@@ -127,6 +140,7 @@ fn run(
     if !view.reply_fits((selected.len() as u64).saturating_mul(options.get.len() as u64 * ELEMENT_BYTES)) {
         return Err(REPLY_TOO_LARGE);
     }
+    charge(&options.get, selected.len())?;
     for element in selected {
         for pattern in &options.get {
             emit(look_up(view, pattern, element)?.as_deref());
@@ -162,8 +176,11 @@ pub(super) fn cost(meter: &Meter<'_>) -> Estimate {
     let selected = len.saturating_sub(options.offset).min(options.count.unwrap_or(usize::MAX));
     let average = source.bytes_in(0..source.len()) / source.len().max(1);
     let look_up = |pattern: &[u8], count: usize| match pattern.contains(&b'*') {
-        true => count as f64 * (KEY + ITEM) + meter.store.contents.large_element_bytes() as f64 * BYTE,
-        false => count as f64 * (ITEM + average as f64 * BYTE),
+        true => {
+            count as f64 * (KEY + ITEM + (pattern.len() + average) as f64)
+                + meter.store.contents.large_element_bytes() as f64 * BYTE
+        }
+        false => count as f64 * (ITEM + (pattern.len() + average) as f64 * BYTE),
     };
     let order = match options.unsorted && source.kind() != Kind::Set {
         true => len as f64 * SCANNED_ITEM,

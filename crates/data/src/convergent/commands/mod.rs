@@ -89,6 +89,9 @@ impl<'a> Call<'a, '_> {
         if self.read_bytes.get() > READ_BYTES_MAX {
             return Err(ErrorReply::fixed("ERR", "the command would read more than 512 MiB"));
         }
+        if self.command.is_changed_in_version_5() && self.read_bytes.get() > self.command.headroom_bytes() {
+            return Err(crate::partition::allowance::NO_HEADROOM);
+        }
         Ok(())
     }
 

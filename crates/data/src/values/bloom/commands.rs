@@ -19,11 +19,11 @@ pub(crate) const ROWS: &[Spec] = &[
         &[], Mutate(add), Data(WORD, add_cost)).not_in_gossip(NOT_MERGED),
     row!(2102 "bf.madd" -3, GROW, ONE INSERT, Bloom "8.0.0" "O(log N) per item and layer",
         "Adds items to a Bloom filter, and creates the filter if needed.", "key item [item ...]",
-        &[], Mutate(madd), Data(WORD, add_cost)).not_in_gossip(NOT_MERGED),
+        &[], Mutate(madd), Data(WORD, add_cost)).not_in_gossip(NOT_MERGED).changed_in_version_5(),
     row!(2103 "bf.insert" -4, GROW, ONE INSERT, Bloom "8.0.0" "O(log N) per item and layer",
         "Adds items to a Bloom filter, and creates the filter with these parameters if needed.",
         "key [CAPACITY capacity] [ERROR error] [EXPANSION expansion] [NOCREATE] [NONSCALING] ITEMS item [item ...]",
-        &[], Mutate(insert), Data(WORD, insert_cost)).not_in_gossip(NOT_MERGED),
+        &[], Mutate(insert), Data(WORD, insert_cost)).not_in_gossip(NOT_MERGED).changed_in_version_5(),
     row!(2104 "bf.exists" 3, READ_FAST, ONE LOOK, Bloom "8.0.0" "O(log N) per layer",
         "Tests whether an item may have been added to a Bloom filter.", "key item",
         &[], Read(|view, arguments| Ok(test(view, arguments).swap_remove(0))), Data(WORD, test_cost))
@@ -57,6 +57,8 @@ const DEFAULT: Header = Header { error_rate: 0.01, capacity: 100, expansion: 2, 
 const GROWTH_BYTES_MAX: u64 = 512 << 20;
 /// Even with the most hashes, this many items stay far below that.
 const FEW_ITEMS: u64 = 1_000;
+/// Likewise for a command's headroom.
+const FEW_ITEMS_IN_HEADROOM: u64 = 100;
 const TOO_MANY_ITEMS: ErrorReply =
     error("the filter could grow by more than 512 MiB; add fewer items at a time");
 const TOO_LARGE: ErrorReply = error("Insufficient memory to create filter");
@@ -175,14 +177,19 @@ impl Insertion {
     /// Returns one reply for each item, up to the error for the first that does not fit.
     fn run(&self, write: &mut Write<'_>, arguments: &Arguments) -> Result<Vec<Value>, ErrorReply> {
         let (items, resp3) = (|| arguments.iter().skip(self.first_item), write.resp3);
+        let allowance = write.allowance;
+        let few_items = if write.view().is_version_5() { FEW_ITEMS_IN_HEADROOM } else { FEW_ITEMS };
         let add = |filter: &mut Collection<'_>| {
             let existing = filter::header(filter);
             let header = existing.or(self.new_filter).ok_or(NOT_FOUND)?;
             (existing.is_some() || header.is_feasible()).then_some(()).ok_or(TOO_LARGE)?;
             let count = (arguments.len() - self.first_item) as u64;
-            if count > FEW_ITEMS && filter::growth_bytes_max(filter, &header, count) > GROWTH_BYTES_MAX {
+            let growth_bytes =
+                if count > few_items { filter::growth_bytes_max(filter, &header, count) } else { 0 };
+            if growth_bytes > GROWTH_BYTES_MAX {
                 return Err(TOO_MANY_ITEMS);
             }
+            allowance.require_bytes(growth_bytes as usize)?;
             let (mut layers, mut replies) = (Layers::new(header), Vec::new());
             for item in items() {
                 match layers.add(filter, item) {

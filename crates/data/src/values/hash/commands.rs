@@ -32,7 +32,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .gossip(gossip::hget, Work::Named),
     row!(64 "hmget" -3, READ_FAST, ONE LOOK, Hash "2.0.0" "O(log N) per field",
         "Returns the values of several fields.", "key field [field ...]", &[], Read(hmget),
-        Elements(TREE_READ, values_cost)).gossip(gossip::hmget, Work::Named),
+        Elements(TREE_READ, values_cost)).gossip(gossip::hmget, Work::Named).changed_in_version_5(),
     row!(65 "hdel" -3, WRITE_FAST, ONE DELETE, Hash "2.0.0" "O(log N) per field",
         "Deletes fields.", "key field [field ...]", &[], Mutate(hdel), Cost::Arguments(TREE_WRITE))
         .gossip(|call| collections::remove(call, Section::Hash), Work::Named).gossip_differs(reasons::WRITES_SURVIVE),
@@ -64,13 +64,13 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(74 "hrandfield" -2, Flags::READONLY, ONE LOOK, Hash "6.2.0" "O(M log N)",
         "Picks fields at random.", "key [count [WITHVALUES]]", &[VARIES], Read(hrandfield),
         Data(WORD, |meter| Ok(random::cost(meter, Kind::Hash)? + expired_cost(meter))))
-        .gossip(|call| collections::random(call, Section::Hash), Work::Sample),
+        .gossip(|call| collections::random(call, Section::Hash), Work::Sample).changed_in_version_5(),
     row!(75 "hscan" -3, Flags::READONLY, ONE LOOK, Hash "2.8.0" "O(log N + M)",
         "Lists fields incrementally.", "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
         &[VARIES], Read(|view, arguments| scan::scan_collection(view, arguments, Kind::Hash)),
         Data(WORD, |meter| scan::collection_cost(meter, Kind::Hash)))
         .newer_options(|arguments| scan::has_flag(arguments, "novalues"))
-        .gossip(|call| collections::scan(call, Section::Hash), Work::Scan),
+        .gossip(|call| collections::scan(call, Section::Hash), Work::Scan).changed_in_version_5(),
 ];
 
 /// The hash, which may still hold expired fields.

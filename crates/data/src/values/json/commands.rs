@@ -2,6 +2,7 @@
 
 use super::select::work_limit;
 use super::{reads, writes};
+use crate::partition::allowance::SHARED_NS;
 use crate::table::prelude::*;
 
 const TRIPLES: Keys = (1, -1, 3, Movable::None);
@@ -11,6 +12,8 @@ const BEFORE_PATH: Keys = (1, -2, 1, Movable::None);
 pub(super) const TEXT_BYTE: f64 = 8.0;
 /// A regular expression may take long however small its input is.
 const REGEX: f64 = 5_000_000.0;
+/// Its time for a byte of text, if it has a few hundred states.
+const REGEX_BYTE: f64 = 2_000.0;
 /// Longer paths are taken to be of the slowest kind.
 const INSPECTED_PATH_BYTES: usize = 1024;
 
@@ -23,6 +26,7 @@ macro_rules! json {
         $handler:expr, $cost:expr) => {
         Spec {
             grows_strings: $flags.contains(Flags::WRITE),
+            is_changed_in_version_5: true,
             ..row!($id $name $arity, $flags, $keys $key_flags, Json "8.0.0" "O(N) in the document's size", $summary, $syntax,
                 &[], $handler, Data(WORD, $cost)).not_in_gossip("JSON documents are not merged.")
         }
@@ -75,20 +79,33 @@ fn document_bytes(meter: &Meter<'_>, key_at: usize) -> usize {
     meter.slot(key).map_or(0, Slot::value_bytes) as usize + (meter.written_ns(key) / TEXT_BYTE) as usize
 }
 
+/// Whether the path surely selects at most one value.
+pub(crate) fn has_one_match(path: &[u8]) -> bool {
+    let branches = |pair: &[u8]| pair == b".." || matches!(pair[1], b'*' | b'?' | b',' | b':');
+    path.len() <= INSPECTED_PATH_BYTES && !path.starts_with(b"*") && !path.windows(2).any(branches)
+}
+
 /// The time for one key and one path, which up to `values` arguments follow.
 fn cost(meter: &Meter<'_>, key_at: usize, path_at: usize, values: usize) -> f64 {
-    let (bytes, path) = (document_bytes(meter, key_at), meter.argument(path_at));
-    let input: usize =
-        (path_at + 1..meter.arguments.len()).take(values).map(|at| meter.argument(at).len()).sum();
-    let has = |test: fn(&[u8]) -> bool| path.len() > INSPECTED_PATH_BYTES || path.windows(2).any(test);
-    if !has(|pair| pair == b".." || matches!(pair[1], b'*' | b'?' | b',' | b':')) && !path.starts_with(b"*") {
+    let inputs = (path_at + 1..meter.arguments.len()).take(values);
+    let input = inputs.map(|at| meter.argument(at).len()).sum();
+    path_ns(meter.argument(path_at), document_bytes(meter, key_at), input)
+}
+
+/// The time for a path in a document of so many `bytes`, and for `input` bytes of values.
+fn path_ns(path: &[u8], bytes: usize, input: usize) -> f64 {
+    if has_one_match(path) {
         return KEY + (bytes + path.len() + input) as f64 * TEXT_BYTE;
+    } else if path.len() > INSPECTED_PATH_BYTES {
+        return SHARED_NS as f64 + (bytes + input) as f64 * TEXT_BYTE;
     }
-    // Each match can get its own copy of the input.
-    let copied = (bytes * input).min(super::node::BYTES_MAX) as f64 * BYTE;
-    (work_limit(bytes, path.len()) + input) as f64 * TEXT_BYTE
-        + copied
-        + if has(|pair| pair == b"=~") { REGEX } else { 0.0 }
+    // A list such as `[0,0]` repeats its matches, and each match can get its own copy of the input.
+    let items = |step: &[u8]| step.split(|byte| *byte == b',').count();
+    let repeats = path.split(|byte| *byte == b']').map(items).fold(1, usize::saturating_mul);
+    let copied = bytes.saturating_mul(repeats.saturating_add(input / 2)) as f64 * TEXT_BYTE;
+    let regexes = path.windows(2).filter(|pair| pair == b"=~").count() as f64;
+    let searched = regexes * (REGEX + bytes as f64 * REGEX_BYTE);
+    (work_limit(bytes, path.len()) + input) as f64 * TEXT_BYTE + (copied + searched).min(SHARED_NS as f64)
 }
 
 /// Options count as paths, and can be repeated for each value.
@@ -104,11 +121,21 @@ fn mget_cost(meter: &Meter<'_>) -> Estimate {
     Ok(sum(meter.command.key_indices().map(|at| cost(meter, at, meter.arguments.len() - 1, 0))))
 }
 
-/// A path below the root copies its document, which may consist of all earlier values.
+/// A path below the root copies its document, which may consist of all earlier values and their copies.
 fn mset_cost(meter: &Meter<'_>) -> Estimate {
-    let copy_ns =
-        |at| if meter.argument(at + 1).len() > 1 { meter.command.encoded_len() as f64 * BYTE } else { 0.0 };
-    Ok(sum(meter.command.key_indices().map(|at| cost(meter, at, at + 1, 1) + copy_ns(at))))
+    let mut earlier_bytes = 0;
+    Ok(sum(meter.command.key_indices().map(|at| {
+        let path = meter.argument(at + 1);
+        let input = meter.argument(at + 2).len();
+        if has_one_match(path) {
+            earlier_bytes += path.len() + input;
+            return cost(meter, at, at + 1, 1)
+                + if path.len() > 1 { earlier_bytes as f64 * BYTE } else { 0.0 };
+        }
+        let bytes = document_bytes(meter, at) + earlier_bytes;
+        earlier_bytes = bytes.saturating_mul(input).min(super::node::BYTES_MAX);
+        path_ns(path, bytes, input)
+    })))
 }
 
 /// Extrapolates once the command is known to be long.

@@ -6,7 +6,7 @@
 //! Invariant: replicas of all releases must agree on every result, so neither parsing nor printing depends on a JSON library.
 
 mod cbor;
-pub(super) mod commands;
+pub(crate) mod commands;
 mod edit;
 pub(crate) mod node;
 mod parse;
@@ -14,6 +14,7 @@ pub(crate) mod path;
 pub(crate) mod print;
 pub(crate) mod rdb;
 mod reads;
+mod regex;
 mod select;
 mod writes;
 

@@ -5,15 +5,17 @@
 //! ```
 
 use keypact_resp::ErrorReply;
-use regex_lite::{Regex, RegexBuilder};
 
 use super::node::{Json, Node};
 use super::parse;
+use super::regex::Regex;
 use crate::commands::parse::{error, require};
+use crate::partition::allowance::Allowance;
 use crate::scanner::{Comparison, Scanner, unescape};
 
 pub(super) const BYTES_MAX: usize = 64 << 10;
-const REGEX_BYTES_MAX: usize = 64 << 10;
+/// About the most memory that a byte of a path takes once it is parsed, apart from regular expressions.
+pub(super) const PARSED_BYTES: usize = 128;
 
 pub(crate) struct Path {
     pub(super) steps: Vec<Step>,
@@ -55,6 +57,11 @@ pub(super) enum Operand {
 
 impl Path {
     pub(crate) fn parse(text: &[u8]) -> Result<Path, ErrorReply> {
+        Path::parse_within(text, Allowance::UNLIMITED)
+    }
+
+    /// Charges for its regular expressions.
+    pub(crate) fn parse_within(text: &[u8], allowance: Allowance<'_>) -> Result<Path, ErrorReply> {
         let is_legacy = !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..]);
         let mut path = Path { steps: Vec::new(), is_legacy, text_bytes: text.len() };
         if matches!(text, b"$" | b".") {
@@ -62,8 +69,11 @@ impl Path {
         }
         require(text.len() <= BYTES_MAX, "a path can have 64 KiB")?;
         let input = Scanner::new(text);
-        let mut parser =
-            Parser { input, text: str::from_utf8(text).map_err(|_| error("a path must be UTF-8"))? };
+        let mut parser = Parser {
+            input,
+            allowance,
+            text: str::from_utf8(text).map_err(|_| error("a path must be UTF-8"))?,
+        };
         if !is_legacy {
             parser.input.require("$")?;
         } else if !text.starts_with(b".") {
@@ -83,15 +93,10 @@ impl Path {
     }
 }
 
-pub(super) fn compile(pattern: Node<'_>) -> Option<Regex> {
-    let Json::String(pattern) = pattern.value() else { return None };
-    let pattern = str::from_utf8(pattern).ok().filter(|text| text.len() <= BYTES_MAX)?;
-    RegexBuilder::new(pattern).size_limit(REGEX_BYTES_MAX).build().ok()
-}
-
 struct Parser<'a> {
     input: Scanner<'a>,
     text: &'a str,
+    allowance: Allowance<'a>,
 }
 
 impl Parser<'_> {
@@ -197,8 +202,11 @@ impl Parser<'_> {
             return Ok(Filter::Exists(left));
         }
         match self.operand()? {
-            Operand::Literal(pattern) => match compile(Node::root(&pattern)) {
-                Some(regex) => Ok(Filter::Matches(left, regex)),
+            Operand::Literal(pattern) => match Regex::compile(Node::root(&pattern), self.allowance)? {
+                Some(regex) => {
+                    self.allowance.spend_bytes(regex.memory_bytes())?;
+                    Ok(Filter::Matches(left, regex))
+                }
                 None => Err(self.input.fail("the regular expression is invalid, too large or not supported")),
             },
             pattern => Ok(Filter::MatchesValue(left, pattern)),

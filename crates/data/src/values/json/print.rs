@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use super::node::{Json, Node};
-use crate::partition::context::MAX_REPLY_BYTES;
+use crate::partition::context::{MAX_REPLY_BYTES, View};
 
 /// The number of bytes before the first that a string must escape.
 #[inline]
@@ -44,9 +44,15 @@ pub(super) struct Printer<'a> {
     pub(super) newline: &'a [u8],
     pub(super) space: &'a [u8],
     level: usize,
+    /// What counts towards the limit of the reply already.
+    earlier_bytes: u64,
 }
 
 impl Printer<'_> {
+    pub(super) fn for_reply(view: &View<'_>) -> Self {
+        Printer { earlier_bytes: view.store.local.reply_bytes.get(), ..Printer::default() }
+    }
+
     pub(super) fn reserve_for(&mut self, node: Node<'_>) {
         self.out.reserve(node.bytes.len() + node.bytes.len() / 4 + 16);
     }
@@ -107,7 +113,7 @@ impl Printer<'_> {
     }
 
     fn is_full(&self) -> bool {
-        self.out.len() as u64 > MAX_REPLY_BYTES
+        self.earlier_bytes + self.out.len() as u64 > MAX_REPLY_BYTES
     }
 
     #[inline]

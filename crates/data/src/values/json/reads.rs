@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::node::{Json, Node};
-use super::path::Path;
+use super::path::{PARSED_BYTES, Path};
 use super::print::Printer;
 use super::select::clamp;
 use super::{parse, root};
@@ -37,12 +37,13 @@ pub(super) fn wrong_value(expected: &str, found: Node<'_>) -> ErrorReply {
 }
 
 fn print_matches(
+    view: &View<'_>,
     printer: &mut Printer<'_>,
     root: Node<'_>,
     (text, path): &(&[u8], Path),
     is_legacy: bool,
 ) -> Result<(), ErrorReply> {
-    let nodes = path.select(root)?;
+    let nodes = path.select_within(root, view.allowance)?;
     nodes.first().inspect(|first| printer.reserve_for(**first));
     match is_legacy {
         true => printer.node(*nodes.first().ok_or_else(|| no_path(text))?),
@@ -56,7 +57,7 @@ fn finish(view: &View<'_>, printer: Printer<'_>) -> Reply {
 }
 
 pub(super) fn get(view: &View<'_>, arguments: &Arguments) -> Reply {
-    let (mut words, mut printer) = (Words::new(arguments, 2), Printer::default());
+    let (mut words, mut printer) = (Words::new(arguments, 2), Printer::for_reply(view));
     let mut paths = smallvec::SmallVec::<[_; 1]>::new();
     while let Some(word) = words.next() {
         match word {
@@ -67,7 +68,10 @@ pub(super) fn get(view: &View<'_>, arguments: &Arguments) -> Reply {
             _ if is(word, "format") && !words.is_empty() => {
                 require(words.flag("string"), "only FORMAT STRING is supported")?
             }
-            _ => paths.push((word, Path::parse(word)?)),
+            _ => {
+                paths.push((word, Path::parse_within(word, view.allowance)?));
+                view.allowance.spend_bytes(word.len() * PARSED_BYTES)?;
+            }
         }
     }
     if paths.is_empty() {
@@ -76,24 +80,24 @@ pub(super) fn get(view: &View<'_>, arguments: &Arguments) -> Reply {
     let Some(root) = document(view, argument(arguments, 1))? else { return Ok(Value::Null) };
     let is_legacy = paths.iter().all(|(_, path)| path.is_legacy);
     if let [path] = &paths[..] {
-        return print_matches(&mut printer, root, path, is_legacy).and_then(|()| finish(view, printer));
+        return print_matches(view, &mut printer, root, path, is_legacy).and_then(|()| finish(view, printer));
     }
     let (mut seen, mut result) = (BTreeSet::new(), Ok(()));
     printer.container(*b"{}", paths.iter().filter(|(text, _)| seen.insert(*text)), |printer, path| {
         if result.is_ok() {
             printer.name(path.0);
-            result = print_matches(printer, root, path, is_legacy);
+            result = print_matches(view, printer, root, path, is_legacy);
         }
     });
     result.and_then(|()| finish(view, printer))
 }
 
 pub(super) fn mget(view: &View<'_>, arguments: &Arguments) -> Reply {
-    let path = Path::parse(argument(arguments, arguments.len() - 1))?;
+    let path = Path::parse_within(argument(arguments, arguments.len() - 1), view.allowance)?;
     let read = |index| {
         let Ok(Some(root)) = document(view, argument(arguments, index)) else { return Ok(Value::Null) };
-        let mut printer = Printer::default();
-        match &path.select(root)?[..] {
+        let mut printer = Printer::for_reply(view);
+        match &path.select_within(root, view.allowance)?[..] {
             nodes if !path.is_legacy => printer.list(nodes),
             [first, ..] => printer.node(*first),
             [] => return Ok(Value::Null),
@@ -122,7 +126,7 @@ impl Inspection {
     /// With a JSONPath, a match for which `report` gives `WRONGTYPE` becomes null.
     fn run(self, view: &View<'_>, arguments: &Arguments, report: impl Fn(Node<'_>) -> Reply) -> Reply {
         let text = path_at(arguments, self.key_at + 1);
-        let path = Path::parse(text)?;
+        let path = Path::parse_within(text, view.allowance)?;
         let Some(root) = document(view, argument(arguments, self.key_at))? else {
             return self.without_key[usize::from(!path.is_legacy)].clone();
         };
@@ -131,7 +135,7 @@ impl Inspection {
             Err(error) if error.code == "WRONGTYPE" => Ok(Value::Null),
             reply => reply,
         };
-        match &path.select(root)?[..] {
+        match &path.select_within(root, view.allowance)?[..] {
             nodes if !path.is_legacy => nodes.iter().map(each).collect::<Result<_, _>>().map(Value::Array),
             [first, ..] => report(*first),
             [] if self.needs_match => Err(no_path(text)),

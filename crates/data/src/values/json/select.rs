@@ -2,20 +2,34 @@
 //!
 //! A path such as `$..*..*..*` takes time that grows as a power of the document's size. So the work is counted, and limited to the product
 //! of the sizes of the document and the path. The count decides whether a write fails, so it must not change after a release.
+//! The same holds for the time and memory that are charged to the [`Allowance`], which all paths of a request share.
 
 use core::cmp::Ordering;
 
 use keypact_resp::ErrorReply;
-use regex_lite::Regex;
 use smallvec::{SmallVec, smallvec};
 
 use super::node::{Json, Node};
-use super::path::{Filter, Operand, Path, Step, compile};
+use super::path::{Filter, Operand, Path, Step};
+use super::regex::Regex;
 use crate::commands::parse::error;
+use crate::partition::allowance::{Allowance, Balance};
 
 const WORK_MAX: usize = 1 << 28;
 const MATCHES_MAX: usize = 1 << 23;
 const TOO_COMPLEX: ErrorReply = error("the path selects or visits too many values");
+
+/// The times to begin a step or a comparison, to pass over a node, to select one, and to print or compare a byte.
+const STEP_NS: usize = 20;
+const VISIT_NS: usize = 4;
+const MATCH_NS: usize = 16;
+const BYTE_NS: usize = 8;
+/// A selected node, in a list that is growing.
+const MATCH_BYTES: usize = 64;
+/// The allowance for a path of an index or a query on one document.
+const INDEX_BYTES: usize = 64 << 20;
+const INDEX_NS: usize = 20_000_000;
+const INDEX_NS_PER_BYTE: usize = 128;
 
 pub(crate) type Nodes<'a> = SmallVec<[Node<'a>; 2]>;
 
@@ -25,14 +39,32 @@ pub(super) fn work_limit(document_bytes: usize, path_bytes: usize) -> usize {
 }
 
 impl Path {
+    /// For indexes and queries, which have no command's allowance.
     pub(crate) fn select<'a>(&self, root: Node<'a>) -> Result<Nodes<'a>, ErrorReply> {
-        self.select_by_first(self.steps.len(), root)
+        let balance = Balance::new(INDEX_BYTES, INDEX_NS + root.bytes.len() * INDEX_NS_PER_BYTE);
+        self.select_within(root, balance.allowance())
+    }
+
+    /// Matches can repeat or contain each other, so this also charges for traversing what they have beyond the document.
+    pub(super) fn select_within<'a>(
+        &self,
+        root: Node<'a>,
+        allowance: Allowance<'_>,
+    ) -> Result<Nodes<'a>, ErrorReply> {
+        let nodes = self.select_by_first(self.steps.len(), root, allowance)?;
+        let bytes: usize = nodes.iter().map(|node| node.bytes.len()).sum();
+        allowance.spend_ns(bytes.saturating_sub(root.bytes.len()) * BYTE_NS).map(|()| nodes)
     }
 
     /// Follows only the first `count` steps.
-    pub(super) fn select_by_first<'a>(&self, count: usize, root: Node<'a>) -> Result<Nodes<'a>, ErrorReply> {
-        Selector { root, work_left: work_limit(root.bytes.len(), self.text_bytes) }
-            .follow(&self.steps[..count], root)
+    pub(super) fn select_by_first<'a>(
+        &self,
+        count: usize,
+        root: Node<'a>,
+        allowance: Allowance<'_>,
+    ) -> Result<Nodes<'a>, ErrorReply> {
+        let work_left = work_limit(root.bytes.len(), self.text_bytes);
+        Selector { root, work_left, allowance, held: 0 }.follow(&self.steps[..count], root)
     }
 
     /// An upper estimate of the time that [`Path::select`] takes.
@@ -50,24 +82,42 @@ pub(super) fn clamp(index: i64, count: usize) -> usize {
     if index < 0 { count.saturating_sub(index.unsigned_abs() as usize) } else { count.min(index as usize) }
 }
 
-struct Selector<'a> {
+struct Selector<'a, 'b> {
     root: Node<'a>,
     work_left: usize,
+    allowance: Allowance<'b>,
+    /// The number of nodes in the lists of the enclosing steps and tests.
+    held: usize,
 }
 
-impl<'a> Selector<'a> {
-    fn charge(&mut self, work: usize) -> Result<(), ErrorReply> {
+impl<'a> Selector<'a, '_> {
+    fn count(&mut self, work: usize) -> Result<(), ErrorReply> {
         self.work_left = self.work_left.checked_sub(work + 1).ok_or(TOO_COMPLEX)?;
         Ok(())
+    }
+
+    fn charge(&mut self, work: usize) -> Result<(), ErrorReply> {
+        self.count(work)?;
+        self.allowance.spend_ns(STEP_NS + work * VISIT_NS)
+    }
+
+    /// Runs `work` while the caller keeps a list of `count` nodes.
+    fn holding<T>(&mut self, count: usize, work: impl FnOnce(&mut Self) -> T) -> T {
+        self.held += count;
+        let result = work(self);
+        self.held -= count;
+        result
     }
 
     fn follow(&mut self, steps: &[Step], start: Node<'a>) -> Result<Nodes<'a>, ErrorReply> {
         let mut nodes: Nodes<'a> = smallvec![start];
         for step in steps {
             self.charge(0)?;
-            for node in core::mem::take(&mut nodes) {
-                self.step(step, node, &mut nodes)?;
-            }
+            let parents = core::mem::take(&mut nodes);
+            self.holding(parents.len(), |this| {
+                parents.iter().try_for_each(|node| this.step(step, *node, &mut nodes))
+            })?;
+            self.allowance.spend_ns(nodes.len() * MATCH_NS)?;
         }
         Ok(nodes)
     }
@@ -79,6 +129,8 @@ impl<'a> Selector<'a> {
             Step::Indices(indices) => (count + 1) * indices.len(),
             _ => count,
         })?;
+        // One more than this fails below.
+        let most = MATCHES_MAX.min((self.allowance.bytes_left() / MATCH_BYTES).saturating_sub(self.held));
         match step {
             Step::Names(names) if node.is_object() => {
                 out.extend(
@@ -91,10 +143,10 @@ impl<'a> Selector<'a> {
             }
             &Step::Slice { start, end, stride } if node.is_array() => {
                 let slice = node.children().take(clamp(end, count)).skip(clamp(start, count));
-                out.extend(slice.step_by(stride).take(MATCHES_MAX + 1));
+                out.extend(slice.step_by(stride).take(most + 1));
             }
             Step::Names(_) | Step::Indices(_) | Step::Slice { .. } => {}
-            Step::Children => out.extend(node.children().take(MATCHES_MAX + 1)),
+            Step::Children => out.extend(node.children().take(most + 1)),
             Step::Descendants => {
                 out.push(node);
                 node.children()
@@ -103,12 +155,13 @@ impl<'a> Selector<'a> {
             }
             Step::Filter(filter) => {
                 for child in node.children() {
-                    if out.len() <= MATCHES_MAX && self.test(filter, child)? {
+                    if out.len() <= most && self.holding(out.len(), |this| this.test(filter, child))? {
                         out.push(child);
                     }
                 }
             }
         }
+        self.allowance.require_bytes((self.held + out.len()) * MATCH_BYTES)?;
         if out.len() > MATCHES_MAX { Err(TOO_COMPLEX) } else { Ok(()) }
     }
 
@@ -126,6 +179,7 @@ impl<'a> Selector<'a> {
 
     /// An operand with several values passes a test if any of them does.
     fn test(&mut self, filter: &Filter, current: Node<'a>) -> Result<bool, ErrorReply> {
+        self.allowance.spend_ns(VISIT_NS)?;
         match filter {
             Filter::Any(filters) => any(filters, |filter| self.test(filter, current)),
             Filter::All(filters) => Ok(!any(filters, |filter| Ok(!self.test(filter, current)?))?),
@@ -133,13 +187,16 @@ impl<'a> Selector<'a> {
             Filter::Exists(Operand::Literal(value)) => Ok(Node::root(value).value() != Json::Boolean(false)),
             Filter::Exists(operand) => Ok(!self.values(operand, current)?.is_empty()),
             Filter::Compare(left, comparison, right) => {
-                let (left, right) = (self.values(left, current)?, self.values(right, current)?);
+                let left = self.values(left, current)?;
+                let right = self.holding(left.len(), |this| this.values(right, current))?;
                 if left.is_empty() || right.is_empty() {
                     return Ok(comparison.holds(None));
                 }
                 any(&left, |a| {
                     any(&right, |b| {
-                        self.charge(a.bytes.len().min(b.bytes.len()) / 4)?;
+                        let bytes = a.bytes.len().min(b.bytes.len());
+                        self.charge(bytes / 4)?;
+                        self.allowance.spend_ns(if a.is_container() { bytes * BYTE_NS } else { 0 })?;
                         let order =
                             a.value().compare(b.value()).or_else(|| a.equals(*b).then_some(Ordering::Equal));
                         Ok(comparison.holds(order))
@@ -147,18 +204,22 @@ impl<'a> Selector<'a> {
                 })
             }
             Filter::Matches(operand, regex) => self.matches(operand, regex, current),
-            Filter::MatchesValue(operand, patterns) => any(&self.values(patterns, current)?, |pattern| {
-                self.charge(pattern.bytes.len())?;
-                compile(*pattern).map_or(Ok(false), |regex| self.matches(operand, &regex, current))
-            }),
+            Filter::MatchesValue(operand, patterns) => {
+                let patterns = self.values(patterns, current)?;
+                any(&patterns, |pattern| {
+                    self.charge(pattern.bytes.len())?;
+                    let Some(regex) = Regex::compile(*pattern, self.allowance)? else { return Ok(false) };
+                    self.holding(patterns.len(), |this| this.matches(operand, &regex, current))
+                })
+            }
         }
     }
 
     fn matches(&mut self, operand: &Operand, regex: &Regex, current: Node<'a>) -> Result<bool, ErrorReply> {
         any(&self.values(operand, current)?, |node| {
             let Json::String(text) = node.value() else { return Ok(false) };
-            self.charge(text.len() * (1 + regex.as_str().len() / 8))?;
-            Ok(str::from_utf8(text).is_ok_and(|text| regex.is_match(text)))
+            self.count(text.len() * (1 + regex.pattern_bytes() / 8))?;
+            regex.is_match(text, self.allowance)
         })
     }
 }

@@ -8,10 +8,32 @@ use super::path::{Path, Step};
 use super::reads::{NO_KEY, at_most, document, number_reply, path_at, wrong_value};
 use super::select::{Nodes, clamp};
 use super::{collection_of, parse, print};
+use crate::partition::allowance::{Allowance, COPIES};
 use crate::partition::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
 use crate::table::prelude::*;
 
 const NOT_AT_ROOT: ErrorReply = error("new objects must be created at the root");
+/// The memory and the time for one change, with its reply.
+const CHANGE_BYTES: usize = 256;
+const CHANGE_NS: usize = 100;
+/// A feed describes each inserted element separately, which counts as this many more bytes.
+const DESCRIBED_VALUE_BYTES: usize = 16;
+/// The time to check and copy a byte of a new value.
+const COPIED_BYTE_NS: usize = 4;
+
+/// The matches of a path that a write is about to change.
+fn targets<'a>(path: &Path, root: Node<'a>, allowance: Allowance<'_>) -> Result<Nodes<'a>, ErrorReply> {
+    let nodes = path.select_within(root, allowance)?;
+    allowance.require_bytes(nodes.len() * CHANGE_BYTES)?;
+    allowance.spend_ns(nodes.len() * CHANGE_NS).map(|()| nodes)
+}
+
+/// Charges for putting an argument of this size in `count` places. The first copy is free.
+fn charge_copies(bytes: usize, count: usize, allowance: Allowance<'_>) -> Result<(), ErrorReply> {
+    let copied = bytes * count.saturating_sub(1);
+    allowance.spend_bytes(copied * COPIES)?;
+    allowance.spend_ns(copied * COPIED_BYTE_NS)
+}
 
 /// Stores the next version, if there is one. Returns the reply of `JSON.SET`.
 fn store(write: &mut Write<'_>, key: &[u8], event: &'static str, version: Option<Version>) -> Reply {
@@ -44,13 +66,13 @@ enum Mode {
 
 /// The version after a `JSON.SET` or `JSON.MERGE`, unless that has no place to write to.
 fn assign(
+    write: &Write<'_>,
     root: Option<Node<'_>>,
     path: &[u8],
     text: &[u8],
     mode: Mode,
-    is_described: bool,
 ) -> Result<Option<Version>, ErrorReply> {
-    let (path, value) = (Path::parse(path)?, parse::document(text)?);
+    let (path, value) = (Path::parse_within(path, write.allowance)?, parse::document(text)?);
     let root = match (root, mode) {
         (None, Mode::IfPresent) => return Ok(None),
         (None, _) | (_, Mode::Always | Mode::IfPresent) if path.steps.is_empty() => {
@@ -58,11 +80,12 @@ fn assign(
         }
         _ => root.ok_or(NOT_AT_ROOT)?,
     };
-    let (targets, mut changes) = (path.select(root)?, Vec::new());
+    let (targets, mut changes) = (targets(&path, root, write.allowance)?, Vec::new());
     let targets = if mode == Mode::Merge { targets } else { outermost(targets) };
     if targets.len().saturating_mul(value.len()) > BYTES_MAX {
         return Err(TOO_LARGE);
     }
+    charge_copies(value.len(), targets.len(), write.allowance)?;
     if mode == Mode::IfAbsent || (targets.is_empty() && mode != Mode::IfPresent) {
         require(path.is_static(), "wrong static path")?;
     }
@@ -71,13 +94,22 @@ fn assign(
             let Some(Step::Names(names)) = path.steps.last() else {
                 return Err(error("array index out of range"));
             };
-            let parent =
-                path.select_by_first(path.steps.len() - 1, root)?.pop().filter(|node| node.is_object());
+            let parent = path
+                .select_by_first(path.steps.len() - 1, root, write.allowance)?
+                .pop()
+                .filter(|node| node.is_object());
             changes.extend(parent.map(|parent| (parent.offset, Change::Add(&names[0], value[..].into()))));
         }
         Mode::IfAbsent => {}
         Mode::Merge => {
-            targets.iter().for_each(|target| edit::merge(*target, Node::root(&value), &mut changes));
+            for target in &targets {
+                let before = changes.len();
+                edit::merge(*target, Node::root(&value), &mut changes);
+                write.allowance.require_bytes(changes.len() * CHANGE_BYTES)?;
+                write
+                    .allowance
+                    .spend_ns((changes.len() - before + Node::root(&value).count()) * CHANGE_NS)?;
+            }
             // The patches of nested or repeated matches can add the same member.
             let mut added = BTreeSet::new();
             changes.retain(
@@ -91,12 +123,12 @@ fn assign(
             changes.extend(targets.iter().map(|node| (node.offset, Change::Replace(value[..].into()))))
         }
     }
-    Version::of(root, changes, is_described)
+    Version::of(root, changes, write.store.is_recording())
 }
 
 fn assign_and_store(write: &mut Write<'_>, arguments: &Arguments, mode: Mode, event: &'static str) -> Reply {
     let [key, path, text] = [1, 2, 3].map(|index| argument(arguments, index));
-    let version = assign(document(&write.view(), key)?, path, text, mode, write.store.is_recording())?;
+    let version = assign(write, document(&write.view(), key)?, path, text, mode)?;
     store(write, key, event, version)
 }
 
@@ -135,7 +167,9 @@ pub(super) fn mset(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         let [key, path, text] = [0, 1, 2].map(|index| argument(arguments, first + index));
         let root =
             versions.get(key).map(|earlier| Node::root(&earlier.document)).or(document(&write.view(), key)?);
-        let Some(mut version) = assign(root, path, text, Mode::Always, write.store.is_recording())? else {
+        // Each path copies its document.
+        write.allowance.spend_ns(root.map_or(0, |root| root.bytes.len() / 2))?;
+        let Some(mut version) = assign(write, root, path, text, Mode::Always)? else {
             reply = Value::Null;
             continue;
         };
@@ -157,10 +191,12 @@ pub(super) fn mset(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 /// As in Redis, the key is deleted together with the last child of its root.
 pub(super) fn del(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     at_most(arguments, 3, "json.del")?;
-    let (key, path) = (argument(arguments, 1), Path::parse(path_at(arguments, 2))?);
+    let (key, path) = (argument(arguments, 1), Path::parse_within(path_at(arguments, 2), write.allowance)?);
     let Some(root) = document(&write.view(), key)? else { return Ok(Value::Integer(0)) };
-    let changes: Vec<_> =
-        outermost(path.select(root)?).iter().map(|node| (node.offset, Change::Delete)).collect();
+    let changes: Vec<_> = outermost(targets(&path, root, write.allowance)?)
+        .iter()
+        .map(|node| (node.offset, Change::Delete))
+        .collect();
     let count = number(changes.len());
     if !path.steps.is_empty() {
         let version = Version::of(root, changes, write.store.is_recording())?;
@@ -175,9 +211,10 @@ pub(super) fn del(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 
 pub(super) fn clear(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     at_most(arguments, 3, "json.clear")?;
-    let (key, path) = (argument(arguments, 1), Path::parse(path_at(arguments, 2))?);
+    let (key, path) = (argument(arguments, 1), Path::parse_within(path_at(arguments, 2), write.allowance)?);
     let root = document(&write.view(), key)?.ok_or(NO_KEY)?;
-    let changes: Vec<_> = outermost(path.select(root)?).into_iter().filter_map(cleared).collect();
+    let changes: Vec<_> =
+        outermost(targets(&path, root, write.allowance)?).into_iter().filter_map(cleared).collect();
     let (count, version) = (number(changes.len()), Version::of(root, changes, write.store.is_recording())?);
     store(write, key, "json.clear", version).map(|_| count)
 }
@@ -205,12 +242,21 @@ struct Update<'a> {
 type Outcome<'c> = Result<Option<(Value, Option<Placed<'c>>)>, ErrorReply>;
 
 impl<'a> Update<'a> {
-    fn new(arguments: &'a Arguments, event: &'static str) -> Result<Update<'a>, ErrorReply> {
-        Update::at(argument(arguments, 1), path_at(arguments, 2), event)
+    fn new(
+        write: &Write<'_>,
+        arguments: &'a Arguments,
+        event: &'static str,
+    ) -> Result<Update<'a>, ErrorReply> {
+        Update::at(write, argument(arguments, 1), path_at(arguments, 2), event)
     }
 
-    fn at(key: &'a [u8], text: &'a [u8], event: &'static str) -> Result<Update<'a>, ErrorReply> {
-        Ok(Update { key, path: Path::parse(text)?, text, event })
+    fn at(
+        write: &Write<'_>,
+        key: &'a [u8],
+        text: &'a [u8],
+        event: &'static str,
+    ) -> Result<Update<'a>, ErrorReply> {
+        Ok(Update { key, path: Path::parse_within(text, write.allowance)?, text, event })
     }
 
     /// A legacy path gets the reply for its last match of the `expected` type.
@@ -222,13 +268,14 @@ impl<'a> Update<'a> {
     ) -> Reply {
         let root = document(&write.view(), self.key)?.ok_or(NO_KEY)?;
         let (mut replies, mut changes, mut reply_bytes) = (Vec::new(), Vec::new(), 0);
-        for node in self.path.select(root)? {
+        for node in targets(&self.path, root, write.allowance)? {
             let (reply, change) = plan(node)?.unzip();
             reply_bytes +=
                 ELEMENT_BYTES + reply.as_ref().and_then(Value::as_bytes).map_or(0, <[u8]>::len) as u64;
             if !write.view().reply_fits(reply_bytes) {
                 return Err(REPLY_TOO_LARGE);
             }
+            write.allowance.require_bytes((reply_bytes as usize).saturating_sub(2 * root.bytes.len()))?;
             replies.extend(reply.or((!self.path.is_legacy).then_some(Value::Null)));
             changes.extend(change.flatten());
         }
@@ -236,6 +283,14 @@ impl<'a> Update<'a> {
             || ErrorReply::err(format!("Path '{}' does not exist or not {expected}", quoted(self.text)));
         let reply =
             if self.path.is_legacy { replies.pop().ok_or_else(missing)? } else { Value::Array(replies) };
+        let added_bytes = match changes.first() {
+            Some((_, Change::Append(suffix))) => suffix.len(),
+            Some((_, Change::Insert(_, values))) => {
+                values.iter().map(|value| value.len() + DESCRIBED_VALUE_BYTES).sum()
+            }
+            _ => 0,
+        };
+        charge_copies(added_bytes, changes.len(), write.allowance)?;
         let version = Version::of(root, changes, write.store.is_recording())?;
         store(write, self.key, self.event, version).map(|_| reply)
     }
@@ -250,7 +305,7 @@ impl<'a> Update<'a> {
 }
 
 pub(super) fn toggle(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let update = Update::new(arguments, "json.toggle")?;
+    let update = Update::new(write, arguments, "json.toggle")?;
     update.run(write, "a bool", |node| {
         let Json::Boolean(old) = node.value() else { return Ok(None) };
         let reply = if update.path.is_legacy { Value::bulk((!old).to_string()) } else { number(!old) };
@@ -265,7 +320,7 @@ pub(super) fn strappend(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         return Err(wrong_value("string", Node::root(&value)));
     };
     let path = if arguments.len() == 4 { argument(arguments, 2) } else { b"." };
-    Update::at(argument(arguments, 1), path, "json.strappend")?.run(write, "a string", |node| {
+    Update::at(write, argument(arguments, 1), path, "json.strappend")?.run(write, "a string", |node| {
         let Json::String(text) = node.value() else { return Ok(None) };
         Ok(Some((number(text.len() + suffix.len()), Some((node.offset, Change::Append(suffix))))))
     })
@@ -281,7 +336,7 @@ fn calculate(
     (exact, rounded): Arithmetic,
 ) -> Reply {
     let (mut update, resp3, value) =
-        (Update::new(arguments, event)?, write.resp3, parse::document(argument(arguments, 3))?);
+        (Update::new(write, arguments, event)?, write.resp3, parse::document(argument(arguments, 3))?);
     let operand = Node::root(&value).value();
     let float = operand.number().ok_or(error("bad input number"))?;
     update.path.is_legacy &= !resp3;
@@ -329,7 +384,7 @@ fn insert(write: &mut Write<'_>, arguments: &Arguments, event: &'static str, ind
         .skip(3 + usize::from(index.is_some()))
         .map(parse::document)
         .collect::<Result<_, _>>()?;
-    Update::new(arguments, event)?.run_on_arrays(write, |node| {
+    Update::new(write, arguments, event)?.run_on_arrays(write, |node| {
         let count = node.count();
         require(index.is_none_or(|index| index.unsigned_abs() <= count as u64), "index out of bounds")?;
         let change = Change::Insert(index.map_or(count, |index| clamp(index, count)), &values);
@@ -348,7 +403,7 @@ pub(super) fn arrinsert(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 pub(super) fn arrpop(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     at_most(arguments, 4, "json.arrpop")?;
     let index = arguments.get(3).map_or(Ok(-1), integer_or_error)?;
-    Update::new(arguments, "json.arrpop")?.run_on_arrays(write, |node| {
+    Update::new(write, arguments, "json.arrpop")?.run_on_arrays(write, |node| {
         Ok(match node.children().take(clamp(index, node.count()) + 1).last() {
             Some(element) => (Value::bulk(print::compact(element)), Some((element.offset, Change::Delete))),
             None => (Value::Null, None),
@@ -358,7 +413,7 @@ pub(super) fn arrpop(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 
 pub(super) fn arrtrim(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let (start, stop) = (integer_at(arguments, 3)?, integer_at(arguments, 4)?);
-    Update::new(arguments, "json.arrtrim")?.run_on_arrays(write, |node| {
+    Update::new(write, arguments, "json.arrtrim")?.run_on_arrays(write, |node| {
         let kept = clamp(start, node.count())..node.count().min(clamp(stop, node.count()) + 1);
         let length = number(kept.len());
         Ok((

@@ -45,52 +45,57 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(118 "srandmember" -2, Flags::READONLY, ONE LOOK, Set "1.0.0" "O(M log N)",
         "Picks members at random.", "key [count]", &[VARIES], Read(srandmember),
         Data(WORD, |meter| random::cost(meter, Kind::Set)))
-        .gossip(|call| collections::random(call, Section::Set), Work::Sample),
+        .gossip(|call| collections::random(call, Section::Set), Work::Sample).changed_in_version_5(),
     row!(119 "sscan" -3, Flags::READONLY, ONE LOOK, Set "2.8.0" "O(log N + M)",
         "Lists members incrementally.", "key cursor [MATCH pattern] [COUNT count]",
         &[VARIES], Read(|view, arguments| scan::scan_collection(view, arguments, Kind::Set)),
         Data(WORD, |meter| scan::collection_cost(meter, Kind::Set)))
-        .gossip(|call| collections::scan(call, Section::Set), Work::Scan),
+        .gossip(|call| collections::scan(call, Section::Set), Work::Scan).changed_in_version_5(),
     row!(120 "sinter" -2, Flags::READONLY, REST LOOK, Set "1.0.0" "O(N log N)",
         "Lists the members that all sets have.", "key [key ...]",
         &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Intersection)),
         Data(KEY, |meter| combine_cost(meter, Intersection, false))).across(Across::Gather)
-        .gossip(scratch::read, Work::Whole),
+        .gossip(scratch::read, Work::Whole).changed_in_version_5(),
     row!(121 "sunion" -2, Flags::READONLY, REST LOOK, Set "1.0.0" "O(N log N)",
         "Lists the members that any set has.", "key [key ...]",
         &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Union)),
         Data(KEY, |meter| combine_cost(meter, Union, false))).across(Across::Gather)
-        .gossip(scratch::read, Work::Whole),
+        .gossip(scratch::read, Work::Whole).changed_in_version_5(),
     row!(122 "sdiff" -2, Flags::READONLY, REST LOOK, Set "1.0.0" "O(N log N)",
         "Lists the members that only the first set has.", "key [key ...]",
         &[ORDER_VARIES], Read(|view, arguments| combine(view, arguments, Difference)),
         Data(KEY, |meter| combine_cost(meter, Difference, false))).across(Across::Gather)
-        .gossip(scratch::read, Work::Whole),
+        .gossip(scratch::read, Work::Whole).changed_in_version_5(),
     row!(123 "sinterstore" -3, GROW, REST CHANGE, Set "1.0.0" "O(N log N)",
         "Stores the result of SINTER.", "destination key [key ...]",
         &[], Mutate(|write, arguments| store(write, arguments, Intersection, "sinterstore")),
         Data(KEY, |meter| combine_cost(meter, Intersection, true))).other_keys(LOOK).across(Across::Gather)
-        .gossip_since_3(|call| scratch::write(call, 1), Work::Rewrite).gossip_differs(reasons::REWRITES),
+        .gossip_since_3(|call| scratch::write(call, 1), Work::Rewrite).gossip_differs(reasons::REWRITES)
+        .changed_in_version_5(),
     row!(124 "sunionstore" -3, GROW, REST REPLACE, Set "1.0.0" "O(N log N)",
         "Stores the result of SUNION.", "destination key [key ...]",
         &[], Mutate(|write, arguments| store(write, arguments, Union, "sunionstore")),
         Data(KEY, |meter| combine_cost(meter, Union, true))).other_keys(LOOK).across(Across::Gather)
-        .gossip_since_3(|call| scratch::write(call, 1), Work::Rewrite).gossip_differs(reasons::REWRITES),
+        .gossip_since_3(|call| scratch::write(call, 1), Work::Rewrite).gossip_differs(reasons::REWRITES)
+        .changed_in_version_5(),
     row!(125 "sdiffstore" -3, GROW, REST REPLACE, Set "1.0.0" "O(N log N)",
         "Stores the result of SDIFF.", "destination key [key ...]",
         &[], Mutate(|write, arguments| store(write, arguments, Difference, "sdiffstore")),
         Data(KEY, |meter| combine_cost(meter, Difference, true))).other_keys(LOOK).across(Across::Gather)
-        .gossip_since_3(|call| scratch::write(call, 1), Work::Rewrite).gossip_differs(reasons::REWRITES),
+        .gossip_since_3(|call| scratch::write(call, 1), Work::Rewrite).gossip_differs(reasons::REWRITES)
+        .changed_in_version_5(),
     row!(126 "sintercard" -3, Flags::READONLY, COUNT_1 LOOK, Set "7.0.0" "O(N log N)",
         "Counts the members that all sets have.", "numkeys key [key ...] [LIMIT limit]",
-        &[], Read(sintercard), Data(KEY, intersection_cost)).across(Across::Gather).gossip(scratch::read, Work::Whole),
+        &[], Read(sintercard), Data(KEY, intersection_cost)).across(Across::Gather).gossip(scratch::read, Work::Whole)
+        .changed_in_version_5(),
     row!(2112 "sunioncard" -3, Flags::READONLY, COUNT_1 LOOK, Set "8.10.0" "O(N log N)",
         "Counts the members that any set has.", "numkeys key [key ...] [APPROX] [LIMIT limit]",
         &[], Read(sunioncard), Data(KEY, count_cost)).differs("The count is exact, even with `APPROX`.")
-        .across(Across::Gather).gossip(scratch::read, Work::Whole),
+        .across(Across::Gather).gossip(scratch::read, Work::Whole).changed_in_version_5(),
     row!(2113 "sdiffcard" -3, Flags::READONLY, COUNT_1 LOOK, Set "8.10.0" "O(N log N)",
         "Counts the members that only the first set has.", "numkeys key [key ...] [LIMIT limit]",
-        &[], Read(sdiffcard), Data(KEY, count_cost)).across(Across::Gather).gossip(scratch::read, Work::Whole),
+        &[], Read(sdiffcard), Data(KEY, count_cost)).across(Across::Gather).gossip(scratch::read, Work::Whole)
+        .changed_in_version_5(),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]

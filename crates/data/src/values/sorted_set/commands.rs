@@ -96,7 +96,8 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(146 "zrangestore" -5, GROW, TWO REPLACE, SortedSet "6.2.0" "O(M log N)",
         "Stores the result of ZRANGE.", "dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
         &[], Mutate(range::store), Data(WORD, range::store_cost)).other_keys(LOOK).across(Across::Gather)
-        .gossip_since_3(|call| scratch::write(call, 1), Work::Rewrite).gossip_differs(reasons::REWRITES),
+        .gossip_since_3(|call| scratch::write(call, 1), Work::Rewrite).gossip_differs(reasons::REWRITES)
+        .changed_in_version_5(),
     row!(147 "zremrangebyrank" 4, Flags::WRITE, ONE DELETE, SortedSet "2.0.0" "O(M log N)",
         "Deletes the members between two ranks.", "key start stop",
         &[], Mutate(|write, arguments| range::remove(write, arguments, By::Rank, "zremrangebyrank")),
@@ -154,55 +155,60 @@ pub(crate) const ROWS: &[Spec] = &[
         .gossip_differs(reasons::MAY_REPEAT),
     row!(156 "zrandmember" -2, Flags::READONLY, ONE LOOK, SortedSet "6.2.0" "O(M log N)",
         "Picks members at random.", "key [count [WITHSCORES]]", &[VARIES], Read(zrandmember),
-        Data(WORD, |meter| random::cost(meter, Kind::SortedSet))).gossip_since_3(gossip::random, Work::RankedSample),
+        Data(WORD, |meter| random::cost(meter, Kind::SortedSet))).gossip_since_3(gossip::random, Work::RankedSample)
+        .changed_in_version_5(),
     row!(157 "zscan" -3, Flags::READONLY, ONE LOOK, SortedSet "2.8.0" "O(log N + M)",
         "Lists members incrementally.", "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
         &[VARIES], Read(|view, arguments| scan::scan_collection(view, arguments, Kind::SortedSet)),
         Data(WORD, |meter| scan::collection_cost(meter, Kind::SortedSet)))
         .newer_options(|arguments| scan::has_flag(arguments, "noscores"))
-        .gossip_since_3(|call| collections::scan(call, Section::SortedSet), Work::Scan),
+        .gossip_since_3(|call| collections::scan(call, Section::SortedSet), Work::Scan)
+        .changed_in_version_5(),
     row!(158 "zunion" -3, Flags::READONLY, COUNT_1 LOOK, SortedSet "6.2.0" "O(N log N)",
         "Lists the members that any input has.",
         "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
         &[], Read(|view, arguments| combine::list(view, arguments, Union, "zunion")),
         Data(KEY, |meter| combine::cost(meter, Union)))
         .newer_options(|arguments| combine::aggregates_count(arguments, 1)).across(Across::Gather)
-        .gossip_since_3(scratch::read, Work::Whole),
+        .gossip_since_3(scratch::read, Work::Whole).changed_in_version_5(),
     row!(159 "zinter" -3, Flags::READONLY, COUNT_1 LOOK, SortedSet "6.2.0" "O(N log N)",
         "Lists the members that all inputs have.",
         "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
         &[], Read(|view, arguments| combine::list(view, arguments, Intersection, "zinter")),
         Data(KEY, |meter| combine::cost(meter, Intersection)))
         .newer_options(|arguments| combine::aggregates_count(arguments, 1)).across(Across::Gather)
-        .gossip_since_3(scratch::read, Work::Whole),
+        .gossip_since_3(scratch::read, Work::Whole).changed_in_version_5(),
     row!(160 "zdiff" -3, Flags::READONLY, COUNT_1 LOOK, SortedSet "6.2.0" "O(N log N)",
         "Lists the members that only the first input has.", "numkeys key [key ...] [WITHSCORES]",
         &[], Read(|view, arguments| combine::list(view, arguments, Difference, "zdiff")),
         Data(KEY, |meter| combine::cost(meter, Difference))).across(Across::Gather)
-        .gossip_since_3(scratch::read, Work::Whole),
+        .gossip_since_3(scratch::read, Work::Whole).changed_in_version_5(),
     row!(161 "zunionstore" -4, GROW, ONE_AND_COUNTED REPLACE, SortedSet "2.0.0" "O(N log N)",
         "Stores the result of ZUNION.",
         "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
         &[], Mutate(|write, arguments| combine::store(write, arguments, Union, "zunionstore")),
         Data(KEY, |meter| combine::cost(meter, Union))).other_keys(LOOK)
         .newer_options(|arguments| combine::aggregates_count(arguments, 2)).across(Across::Gather)
-        .gossip_since_3(|call| scratch::write(call, 1), Work::Rewrite).gossip_differs(reasons::REWRITES),
+        .gossip_since_3(|call| scratch::write(call, 1), Work::Rewrite).gossip_differs(reasons::REWRITES)
+        .changed_in_version_5(),
     row!(162 "zinterstore" -4, GROW, ONE_AND_COUNTED REPLACE, SortedSet "2.0.0" "O(N log N)",
         "Stores the result of ZINTER.",
         "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
         &[], Mutate(|write, arguments| combine::store(write, arguments, Intersection, "zinterstore")),
         Data(KEY, |meter| combine::cost(meter, Intersection))).other_keys(LOOK)
         .newer_options(|arguments| combine::aggregates_count(arguments, 2)).across(Across::Gather)
-        .gossip_since_3(|call| scratch::write(call, 1), Work::Rewrite).gossip_differs(reasons::REWRITES),
+        .gossip_since_3(|call| scratch::write(call, 1), Work::Rewrite).gossip_differs(reasons::REWRITES)
+        .changed_in_version_5(),
     row!(163 "zdiffstore" -4, GROW, ONE_AND_COUNTED REPLACE, SortedSet "6.2.0" "O(N log N)",
         "Stores the result of ZDIFF.", "destination numkeys key [key ...]",
         &[], Mutate(|write, arguments| combine::store(write, arguments, Difference, "zdiffstore")),
         Data(KEY, |meter| combine::cost(meter, Difference))).other_keys(LOOK).across(Across::Gather)
-        .gossip_since_3(|call| scratch::write(call, 1), Work::Rewrite).gossip_differs(reasons::REWRITES),
+        .gossip_since_3(|call| scratch::write(call, 1), Work::Rewrite).gossip_differs(reasons::REWRITES)
+        .changed_in_version_5(),
     row!(164 "zintercard" -3, Flags::READONLY, COUNT_1 LOOK, SortedSet "7.0.0" "O(N log N)",
         "Counts the members that all inputs have.", "numkeys key [key ...] [LIMIT limit]",
         &[], Read(combine::count), Data(KEY, set::intersection_cost)).across(Across::Gather)
-        .gossip_since_3(scratch::read, Work::Whole),
+        .gossip_since_3(scratch::read, Work::Whole).changed_in_version_5(),
     row!(2114 "zmove" -4, GROW, TWO TAKE, SortedSet "8.12.0" "O(M log N)",
         "Moves the lowest or highest members, or those between two scores, to another sorted set.",
         "source destination <MIN | MAX | BYSCORE score-min score-max> [COUNT count]",

@@ -43,13 +43,15 @@ pub(crate) const ROWS: &[Spec] = &[
          [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
         &[], Mutate(|write, arguments| search::write(write, arguments, Form::SearchStore)),
         Data(TREE_READ, |meter| search::cost(meter, Form::SearchStore)))
-        .newer_options(|arguments| search::has_polygon(arguments, 3)).other_keys(LOOK).across(Across::Gather),
+        .newer_options(|arguments| search::has_polygon(arguments, 3)).other_keys(LOOK).across(Across::Gather)
+        .changed_in_version_5(),
     row!(221 "georadius" -6, GROW, RADIUS_KEYS LOOK, Geo "3.2.0" "O(M log N)",
         "Lists or stores the members near a position.",
         "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count \
          [ANY]] [ASC | DESC] [STORE key] [STOREDIST key]",
         &[], Mutate(|write, arguments| search::write(write, arguments, Form::Radius)),
-        Data(TREE_READ, |meter| search::cost(meter, Form::Radius))).other_keys(REPLACE).across(Across::Gather),
+        Data(TREE_READ, |meter| search::cost(meter, Form::Radius))).other_keys(REPLACE).across(Across::Gather)
+        .changed_in_version_5(),
     row!(222 "georadius_ro" -6, Flags::READONLY, ONE LOOK, Geo "3.2.10" "O(log N + M)",
         "Lists the members near a position.",
         "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count \
@@ -61,7 +63,8 @@ pub(crate) const ROWS: &[Spec] = &[
         "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | \
          DESC] [STORE key] [STOREDIST key]",
         &[], Mutate(|write, arguments| search::write(write, arguments, Form::ByMember)),
-        Data(TREE_READ, |meter| search::cost(meter, Form::ByMember))).other_keys(REPLACE).across(Across::Gather),
+        Data(TREE_READ, |meter| search::cost(meter, Form::ByMember))).other_keys(REPLACE).across(Across::Gather)
+        .changed_in_version_5(),
     row!(224 "georadiusbymember_ro" -5, Flags::READONLY, ONE LOOK, Geo "3.2.10" "O(log N + M)",
         "Lists the members near another.",
         "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | \

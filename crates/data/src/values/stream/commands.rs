@@ -56,7 +56,8 @@ pub(crate) const ROWS: &[Spec] = &[
         "Lists the entries after an id, or waits for one.",
         "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]", &[], Read(read::xread),
         Data(KEY, read::xread_cost))
-        .newer_options(read::asks_for_last).options_from(1).across(Across::ReadStreams),
+        .newer_options(read::asks_for_last).options_from(1).across(Across::ReadStreams)
+        .changed_in_version_5(),
     row!(178 "xreadgroup" -7, Flags::WRITE.and(Flags::BLOCKING), STREAMS LOOK, Stream "5.0.0" "O(M log N)",
         "Delivers entries to a consumer, or waits for one.",
         "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key \

@@ -7,6 +7,7 @@ use core::ops::Range;
 
 use multiversion::multiversion;
 
+pub(crate) use self::field::written_end;
 use super::commands::clamped_range;
 use crate::containers::text::{PAGE_BYTES, Text};
 use crate::convergent::commands::scratch;
@@ -22,7 +23,7 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(200 "setbit" 4, GROW, ONE STEP, Bitmap "2.2.0" "O(1)",
         "Sets or clears a bit and returns its old value.", "key offset value", &[], Mutate(setbit),
         Data(WORD, setbit_cost))
-        .growing_strings(),
+        .growing_strings().changed_in_version_5(),
     row!(201 "getbit" 3, READ_FAST, ONE LOOK, Bitmap "2.2.0" "O(1)",
         "Returns a bit.", "key offset", &[], Read(getbit), CONSTANT).gossip(scratch::read, Work::Strings),
     row!(202 "bitcount" -2, Flags::READONLY, ONE LOOK, Bitmap "2.6.0" "O(N)",
@@ -36,13 +37,14 @@ pub(crate) const ROWS: &[Spec] = &[
         "<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...]",
         &[], Mutate(bitop), Data(WORD, bitop_cost)).other_keys(LOOK)
         .newer_options(|arguments| is_any(argument(arguments, 1), &NEWER_OPERATIONS)).across(Across::Gather)
-        .gossip_since_3(|call| scratch::write(call, 2), Work::Rewrite).gossip_differs(reasons::REWRITES),
+        .gossip_since_3(|call| scratch::write(call, 2), Work::Rewrite).gossip_differs(reasons::REWRITES)
+        .changed_in_version_5(),
     row!(205 "bitfield" -2, GROW, ONE &["RW", "access", "update", "variable_flags"], Bitmap "3.2.0" "O(1) per operation",
         "Reads and writes integers at bit offsets.",
         "key [<GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset value | INCRBY \
          encoding offset increment>> ...]",
         &[], Mutate(field::bitfield), Data(ITEM, field::cost)).key_flags_by(bitfield_key_flags)
-        .growing_strings(),
+        .growing_strings().changed_in_version_5(),
     row!(206 "bitfield_ro" -2, READ_FAST, ONE LOOK, Bitmap "6.0.0" "O(1) per operation",
         "Reads integers at bit offsets.", "key [GET encoding offset ...]", &[], Read(field::bitfield_ro),
         Cost::Arguments(ITEM)).gossip(scratch::read, Work::Strings),
@@ -283,6 +285,7 @@ fn bitop(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         .check_reply_size(sources.iter().map(|source| source.len() / 8))
         .map_err(|_| error("the sources of BITOP exceed 4 GiB"))?;
     let len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
+    write.allowance.require_bytes(len)?;
     let result = combine(operation, &sources, len);
     let key = argument(arguments, 2);
     if len == 0 {

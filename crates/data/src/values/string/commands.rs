@@ -33,7 +33,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .using_values_if(set_uses_value),
     row!(3 "mget" -2, READ_FAST, REST LOOK, String "1.0.0" "O(N) in keys",
         "Returns the values of several keys.", "key ...", &[MULTI], Read(mget), Elements(KEY, cost::reads_strings))
-        .across(Across::ByPartition).gossip(gossip::mget, Work::Named),
+        .across(Across::ByPartition).gossip(gossip::mget, Work::Named).changed_in_version_5(),
     row!(4 "mset" -3, GROW, PAIRS &["OW", "update"], String "1.0.1" "O(N) in keys",
         "Sets several keys at once.", "key value ...", &[MULTI, ALL_OK], Mutate(mset),
         Elements(KEY, cost::drops_keys)).across(Across::SetAll).gossip(gossip::mset, Work::Whole)
@@ -58,7 +58,7 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(10 "setrange" 4, GROW, ONE CHANGE, String "2.2.0" "O(N) in the bytes written",
         "Overwrites a part of a value, padded with zero bytes up to the offset.", "key offset value",
         &[], Mutate(setrange), Data(KEY, setrange_cost))
-        .growing_strings(),
+        .growing_strings().changed_in_version_5(),
     row!(11 "incr" 2, GROW_FAST, ONE STEP, String "1.0.0" "O(1)",
         "Adds 1 to a whole number; a missing key counts as 0.", "key", &[], Mutate(numbers::incr),
         Elements(KEY, cost::reads_strings)).gossip(|call| gossip::add(call, 1), Work::Whole)

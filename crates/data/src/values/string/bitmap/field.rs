@@ -159,13 +159,19 @@ pub(super) fn bitfield(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     Ok(array(replies))
 }
 
-/// An offset in fields counts as if they had the greatest width.
+/// About the last byte that a `BITFIELD` writes. An offset in fields counts as if they had the greatest width.
+pub(crate) fn written_end(arguments: &Arguments) -> Option<usize> {
+    let is_write = |index: &usize| is_any(argument(arguments, *index), &["set", "incrby"]);
+    let ends = (2..arguments.len()).filter(is_write).filter_map(|index| match arguments.get(index + 2)? {
+        [b'#', field @ ..] => Some(non_negative(field).ok()?.saturating_mul(8)),
+        bits => Some(non_negative(bits).ok()? / 8),
+    });
+    ends.max()
+}
+
+/// Each operation may fill or copy a page.
 pub(super) fn cost(meter: &Meter<'_>) -> Estimate {
-    let is_write = |index: &usize| is(meter.argument(*index), "set") || is(meter.argument(*index), "incrby");
-    let ends =
-        (2..meter.arguments.len()).filter(is_write).filter_map(|index| match meter.argument(index + 2) {
-            [b'#', field @ ..] => Some(non_negative(field).ok()?.saturating_mul(8)),
-            bits => Some(non_negative(bits).ok()? / 8),
-        });
-    ends.max().map_or(Ok(0.0), |end| cost::extends_string(meter, end))
+    let Some(end) = written_end(meter.arguments) else { return Ok(0.0) };
+    let touched_bytes = end.min(meter.arguments.len() / 4 * PAGE_BYTES);
+    Ok(cost::extends_string(meter, end)? + touched_bytes.saturating_sub(PAGE_BYTES) as f64 * BYTE)
 }

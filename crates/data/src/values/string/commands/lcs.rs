@@ -55,6 +55,7 @@ pub(super) fn lcs(view: &View<'_>, arguments: &Arguments) -> Reply {
         a.len().saturating_mul(b.len()) <= MAX_CELLS,
         "Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
     )?;
+    view.allowance.spend_ns(2 * a.len() * b.len())?;
     let a = a.whole();
     let found = align(&a, &b.whole());
     if only_len {

@@ -33,6 +33,8 @@ const TAGS: [&str; 3] = ["red", "green", "blue"];
 pub(in crate::cluster::swarm) enum Step {
     Define,
     Write(Vec<(String, Key)>),
+    /// A write that every replica must refuse from cluster version 5 on.
+    Exceed(String, Key),
     Query(Query),
     /// It panics in the parser or at the partitions, if the build has injected panics.
     PoisonedQuery,
@@ -164,6 +166,15 @@ impl Documents {
         (Step::Write(Vec::new()), vec![command])
     }
 
+    /// The path deletes the tags. It is charged for the size of its regular expression, although that fails at the first character.
+    fn exceed(&mut self, site: Site) -> Option<(Step, Vec<String>)> {
+        let keys = self.keys.get_mut(&site).filter(|_| self.is_json)?;
+        let (name, key) = keys.extract_if(.., |_, key| key.exists).next()?;
+        let path = format!(r#"$[{}][?(!("{}"=~"^b{{1100}}"))]"#, [r#""b""#; 8].join(","), "a".repeat(1000));
+        let command = format!("JSON.DEL {name} {path}");
+        Some((Step::Exceed(name, key), vec![command]))
+    }
+
     fn query(&mut self, stage: &Stage, site: Site, random: &mut Random) -> (Step, Vec<String>) {
         let (tag, least, index) = (random.pick(&TAGS), random.below(40), &stage.keyspace(site).prefix);
         let skips_first = random.chance(200_000);
@@ -236,6 +247,7 @@ impl Workload for Documents {
             }
             0 | 1 => (Step::Define, vec![format!("FT.DROPINDEX {}", stage.keyspace(site).prefix)]),
             2 => self.poison(&stage, site, client.random),
+            3 | 4 if let Some(call) = self.exceed(site) => call,
             _ => self.write(&stage, site, client.random),
         };
         client.connect_anywhere(400_000);
@@ -254,6 +266,11 @@ impl Workload for Documents {
         };
         if stage.has(Feature::Upgrade) && has_error("UNSUPPORTED") {
             self.is_finished = client.is_healed();
+            return Ok(());
+        }
+        if let (Step::Exceed(name, key), true) = (&step, has_error("ERR")) {
+            self.keys.entry(site).or_default().insert(name.clone(), *key);
+            self.changed = Some(site);
             return Ok(());
         }
         // The index is unknown or exists already, or a reset has deleted the document of an edit.
@@ -276,7 +293,7 @@ impl Workload for Documents {
         self.changed = (has_succeeded && !matches!(step, Step::Query(..))).then_some(site);
         match step {
             _ if !has_succeeded || !stage.is_intact(site) => {}
-            Step::Define => {}
+            Step::Define | Step::Exceed(..) => {}
             Step::Write(keys) => {
                 let has_failed = items(answer.last())
                     .unwrap_or_default()
