@@ -1,11 +1,14 @@
-//! The targets in `fuzz/`, by `cargo fuzz`.
+//! The targets in `fuzz/`, optimized and with libFuzzer.
 
 use super::Context;
 use super::unit::Unit;
 use crate::process::{Failure, Task};
 
-const FUZZER: &str = "cargo-fuzz@0.13.2";
-const TARGETS: [&str; 6] = ["rdb_file", "payload", "append_only", "json_document", "json_path", "query"];
+/// Coverage counters need only the stable toolchain. Tracing comparisons too would distort the times that `commands` checks.
+const COVERAGE: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=3 \
+    -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table";
+const TARGETS: [&str; 7] =
+    ["commands", "rdb_file", "payload", "append_only", "json_document", "json_path", "query"];
 const SECONDS: u32 = 30;
 
 pub(super) fn units(_: &Context) -> Result<Vec<Unit>, Failure> {
@@ -13,22 +16,22 @@ pub(super) fn units(_: &Context) -> Result<Vec<Unit>, Failure> {
     Ok(TARGETS.map(|target| unit(target).long_only_if(true)).into())
 }
 
-/// Runs a target briefly, from its seeds and from what earlier runs have found. A failing input is left in `fuzz/artifacts`.
+/// Runs a target, from its seeds and from what earlier runs have found. A failing input is left in `target/fuzz`.
 fn fuzz(context: &Context, target: &str) -> Result<String, Failure> {
-    let (repository, tools) = (context.repository, context.repository.target.join("tools"));
-    Task::cargo(repository, ["install", "--quiet", "--debug", "--locked", FUZZER, "--root"])
-        .argument(&tools)
-        .run()?;
-    let corpus = repository.target.join("fuzz/corpus").join(target);
+    let repository = context.repository;
+    let directory = repository.target.join("fuzz");
+    let corpus = directory.join("corpus").join(target);
     std::fs::create_dir_all(&corpus).map_err(|source| Failure::File { path: corpus.clone(), source })?;
-    // The decoders are safe Rust, and without a sanitizer the stable toolchain suffices.
-    Task::new(repository, tools.join("bin/cargo-fuzz"))
-        .arguments(["run", "--sanitizer", "none", "--target-dir"])
-        .argument(repository.target.join("fuzz"))
-        .argument(target)
-        .argument(corpus)
-        .argument(repository.root.join("fuzz/seeds").join(target))
+    let seeds = Some(repository.root.join("fuzz/seeds").join(target)).filter(|seeds| seeds.exists());
+    // With an explicit target, build scripts are not instrumented.
+    Task::cargo(repository, ["run", "--quiet", "--release", "--target", "host-tuple", "--bin", target])
+        .variable("RUSTFLAGS", COVERAGE)
+        .arguments(["--manifest-path", "fuzz/Cargo.toml", "--target-dir"])
+        .argument(&directory)
         .arguments(["--", &format!("-max_total_time={SECONDS}"), "-timeout=60", "-verbosity=0"])
+        .argument(format!("-artifact_prefix={}/{target}-", directory.display()))
+        .argument(corpus)
+        .arguments(seeds)
         .run()?;
     Ok(format!("{SECONDS} s"))
 }

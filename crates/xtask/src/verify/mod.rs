@@ -202,7 +202,7 @@ const STEPS: &[Step] = &[
     },
     Step {
         name: "fuzz",
-        about: "with --long, fuzzing finds no crash in the decoders",
+        about: "with --long, fuzzing finds no crash and no wrong estimate",
         units: Several(fuzz::units),
     },
     Step {
