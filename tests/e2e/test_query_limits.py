@@ -78,7 +78,6 @@ def test_all_queries_share_one_limit(small_node):
     queries = [
         ["FT.SEARCH", "i", "*", "RETURN", 3000, *repeated("$")],
         ["FT.SEARCH", "i", "*", "RETURN", 3000, *repeated(expressions)],
-        ["FT.SEARCH", "i", "*", "DIALECT", 3, "RETURN", 1, "$[" + ",".join(['"big"'] * 1000) + "]"],
         ["FT.SEARCH", "i", '"' + "x " * 1000 + '"', "NOCONTENT"],
         ["FT.AGGREGATE", "i", "*", "LOAD", 3000, *repeated("$.big")],
         ["FT.AGGREGATE", "i", "*", "LOAD", 3, "$.big", "AS", "b", "LIMIT", 0, 8, *repeated("APPLY to_str(@b)")],
@@ -89,6 +88,8 @@ def test_all_queries_share_one_limit(small_node):
     assert replies == ["OOM the node's memory for queries"] * len(queries)
     wait_for(lambda: query_bytes(small_node) == 0, "the memory to be returned")
     assert count(small_node, "x") == 8
+    overlapping = "$[" + ",".join(['"big"'] * 1000) + "]"
+    assert "would take too long" in small_node("FT.SEARCH", "i", "*", "DIALECT", 3, "RETURN", 1, overlapping)
 
 
 def test_indexes_without_documents_are_counted_and_limited(small_node):

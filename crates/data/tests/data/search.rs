@@ -116,7 +116,7 @@ fn catalogue(partitions: usize) -> Partitions {
 fn a_word_is_found_by_another_form_in_its_language() {
     for (language, text, query) in [
         // Its stem is shorter than a position that an earlier step of the stemmer has marked.
-        ("greek", "μπορείτε να ανεύρετε το βιβλίο", "ανεύρετε βιβλία"),
+        ("greek", "μπορείτε να ανεύρετε το βιβλίο", "ανεύρετε μπορούμε"),
         ("russian", "книгами", "книга"),
         ("german", "Häuser", "haus"),
         ("dutch", "boeken", "boek"),
