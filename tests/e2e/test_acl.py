@@ -91,7 +91,7 @@ def test_replies_match_redis(node, reference):
             for category in reference("ACL", "CAT")
             for name in (set(ours("ACL", "CAT", category)) ^ set(reference("ACL", "CAT", category))) & common
         }
-        assert differences == set()
+        assert differences == {(b"blocking", b"wait")}, "WAIT has the categories of Redis 8.8"
 
 
 RULES = """+@all +@all -@all +@read +@write -@write -@dangerous +@pubsub -@slow +@fast +get -get +set -set +config
@@ -192,7 +192,7 @@ def test_metrics_and_administration_are_separate(make_cluster):
     for user in ("metrics", "app"):
         with login(node, user) as connection:
             assert {run(connection, line).split()[0] for line in changes.split(";")} == {"NOPERM"}
-    assert set(node("ACL", "CAT", "admin")) <= set(node("ACL", "CAT", "dangerous"))
+    assert set(node("ACL", "CAT", "admin")) - set(node("ACL", "CAT", "dangerous")) == {b"ft._list"}, "as in Redis"
     with login(node, "admin") as admin:
         assert run(admin, "KEYSPACE CREATE k") == run(admin, "ACL SETUSER default >second") == "OK"
         assert node("AUTH", "second") == run(admin, "ACL SETUSER default <configured") == "OK"

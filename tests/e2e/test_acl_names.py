@@ -75,13 +75,17 @@ def test_users_during_and_after_an_upgrade(make_cluster, tmp_path):
 
     upgrade(new)
     wait_for(lambda: new("ACL", "SETUSER", "known", "+@all", "-get", "-config|set", "+select|1") == "OK")
-    # The release refused SWAPDB, and counted it as a read.
+    # The release refused SWAPDB, and counted it as a read. Its WAIT was not in @blocking.
     moved = {one for name, members in categories.items() for one in members ^ (set(new("ACL", "CAT", name)) & released)}
-    assert moved == {b"swapdb"}
+    assert moved == {b"swapdb", b"wait"}
     added = sorted(set(new("COMMAND", "LIST")) - released)
+    [latest] = make_cluster(1, binary=os.environ["KEYPACT_RELEASE_cb0a1e9"]).nodes
+    unreleased = [name for name in added if latest("ACL", "SETUSER", "u", b"+" + name) != "OK"]
+    assert new("ACL", "SETUSER", "mixed", "+@all", "-@dangerous") == "OK"
+    wait_for(lambda: b"user mixed off resetchannels +@all -@dangerous" in old("ACL", "LIST"), "a readable record")
     for name in [b"debug", b"@array", b"json.set", b"config|rewrite", *added]:
         for rule in (b"+" + name, b"(+@all -" + name + b")"):
-            version = 4 if name in UNKNOWN_TO_VERSION_3 else 3
+            version = 4 if name in UNKNOWN_TO_VERSION_3 else 5 if name in unreleased else 3
             assert f"needs cluster version {version}" in new("ACL", "SETUSER", "later", rule), rule
     assert "needs cluster version 4" in new("ACL", "SETUSER", "later", "db=1")
     source = make_cluster(1).nodes[0]

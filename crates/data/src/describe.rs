@@ -5,6 +5,7 @@ mod syntax;
 use bytes::Bytes;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
+use crate::acl::was_added;
 use crate::command::Command;
 use crate::commands::reply::{array, copied, named as fields, number};
 use crate::commands::{error, require};
@@ -220,11 +221,14 @@ pub fn categories(spec: &Spec) -> impl Iterator<Item = &'static str> {
         (sorts, "@list"),
         spec.family.type_category().map_or((false, ""), |category| (runs, category)),
         (has(Flags::PUBSUB), "@pubsub"),
-        (has(Flags::ADMIN) || matches!(spec.name, "role" | "lastsave"), "@admin"),
+        (
+            has(Flags::ADMIN) || matches!(spec.name, "role" | "lastsave") || was_added(spec, "@admin"),
+            "@admin",
+        ),
         (has(Flags::FAST), "@fast"),
         (!has(Flags::FAST), "@slow"),
-        (has(Flags::BLOCKING), "@blocking"),
-        (has(Flags::DANGEROUS), "@dangerous"),
+        (has(Flags::BLOCKING) || was_added(spec, "@blocking"), "@blocking"),
+        (has(Flags::DANGEROUS) || was_added(spec, "@dangerous"), "@dangerous"),
         (of(Family::Connection) || of_connection, "@connection"),
         (of(Family::Transactions), "@transaction"),
         (of(Family::Scripting), "@scripting"),

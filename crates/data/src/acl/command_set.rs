@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::LazyLock;
 
+use super::additions::{ADDITIONS, Dialect};
 use super::{RuleError, SYNTAX, absent, has_space};
 use crate::table::{self, FIRST_VERSION_3_ID, FIRST_VERSION_4_ID, FIRST_VERSION_5_ID, MAX_IDS, TABLE};
 use crate::{Command, CommandId, Flags, describe};
@@ -125,7 +126,8 @@ impl CommandSet {
 
     /// A rule that nodes of this cluster version cannot parse because they do not know its name, and the version that it needs.
     pub(super) fn rule_unknown_to(&self, version: u32) -> Option<(&str, u32)> {
-        let mut rules = self.rules.iter().map(|rule| (rule.as_str(), first_version_of(&rule[1..])));
+        let mut rules =
+            self.rules_in(Dialect::Stored).into_iter().map(|rule| (rule, first_version_of(&rule[1..])));
         rules.find(|(_, needed)| *needed > version)
     }
 
@@ -135,9 +137,35 @@ impl CommandSet {
         self.first_arguments.retain(|(other, _)| *other != id);
     }
 
-    pub(super) fn describe(&self) -> String {
+    /// Takes the rules to be of the other dialect, and rewrites them in this one.
+    pub(super) fn translate(&mut self, target: Dialect) {
+        let original = core::mem::take(&mut self.rules);
+        let mut rules: Vec<&str> = original.iter().map(String::as_str).collect();
+        for addition in ADDITIONS {
+            if let Some(access) = addition.translate(self.starts_full, &mut rules, target) {
+                let id = addition.spec().id;
+                self.set(id, access.is_allowed);
+                let arguments = access.argument_rules.iter().filter_map(|rule| split_name(rule).1);
+                self.first_arguments.extend(arguments.map(|word| (id, word.to_owned())));
+            }
+        }
+        self.rules =
+            if rules == original { original } else { rules.into_iter().map(str::to_owned).collect() };
+    }
+
+    fn rules_in(&self, dialect: Dialect) -> Vec<&str> {
+        let mut rules = self.rules.iter().map(String::as_str).collect();
+        if dialect == Dialect::Stored {
+            for addition in ADDITIONS {
+                addition.translate(self.starts_full, &mut rules, dialect);
+            }
+        }
+        rules
+    }
+
+    pub(super) fn describe(&self, dialect: Dialect) -> String {
         let start = if self.starts_full { "+@all" } else { "-@all" };
-        self.rules.iter().fold(start.to_owned(), |text, rule| text + " " + rule)
+        self.rules_in(dialect).into_iter().fold(start.to_owned(), |text, rule| text + " " + rule)
     }
 }
 

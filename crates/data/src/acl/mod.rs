@@ -4,6 +4,7 @@
 //! the [`Caller`] that travels with it.
 
 mod absent;
+mod additions;
 mod caller;
 mod command_set;
 mod databases;
@@ -14,6 +15,7 @@ mod user;
 
 use keypact_resp::ErrorReply;
 
+pub(crate) use additions::was_added;
 pub(crate) use caller::Restrictions;
 pub use caller::{Caller, DISK_FULL, Origin};
 pub use command_set::CATEGORIES;
@@ -22,6 +24,7 @@ pub use databases::DatabaseSet;
 pub use selector::Selector;
 pub use user::{DEFAULT_USER, PasswordHash, RATE_MAX, User, parse_rate};
 
+use self::additions::Dialect;
 use self::databases::Databases;
 use crate::Command;
 use crate::command::printed;
@@ -211,12 +214,22 @@ impl Permissions {
     /// One line of rules for each selector. Rules are stored instead of command ids, so that a category also covers
     /// the commands of later versions.
     fn encode(&self) -> Vec<u8> {
-        self.selectors().map(Selector::describe).collect::<Vec<_>>().join(&b'\n')
+        self.selectors().map(|selector| selector.describe(Dialect::Stored)).collect::<Vec<_>>().join(&b'\n')
     }
 
     fn decode(text: &[u8]) -> Option<Permissions> {
         let mut selectors = text.split(|byte| *byte == b'\n').map(|line| Selector::parse(line).ok());
-        Some(Permissions { root: selectors.next()??, others: selectors.collect::<Option<_>>()? })
+        let mut permissions =
+            Permissions { root: selectors.next()??, others: selectors.collect::<Option<_>>()? };
+        permissions.translate(Dialect::Client);
+        Some(permissions)
+    }
+
+    /// Takes the rules to be of the other dialect, and rewrites them in this one.
+    fn translate(&mut self, target: Dialect) {
+        for selector in core::iter::once(&mut self.root).chain(&mut self.others) {
+            selector.commands.translate(target);
+        }
     }
 }
 

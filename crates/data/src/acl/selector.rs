@@ -1,5 +1,6 @@
 //! One set of commands, key patterns, channel patterns and databases.
 
+use super::additions::Dialect;
 use super::command_set::CommandSet;
 use super::databases::{DatabaseSet, Databases};
 use super::{Denial, Reason, RuleError, SYNTAX, has_space};
@@ -16,7 +17,7 @@ const AFTER_ALL_CHANNELS: RuleError = "Adding a pattern after the * pattern (or 
 /// Commands, and the keys, channels and databases on which they may be used. The default allows nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Selector {
-    commands: CommandSet,
+    pub(super) commands: CommandSet,
     /// Patterns with their [`READ`] and [`WRITE`] bits. One that allows everything stands alone, as does channel `*`.
     keys: Vec<(Vec<u8>, u8)>,
     channels: Vec<Vec<u8>>,
@@ -187,6 +188,10 @@ impl Selector {
 
     /// The rules for commands, keys and channels, as in `ACL GETUSER`.
     pub fn rules(&self) -> [Vec<u8>; 3] {
+        self.rules_in(Dialect::Client)
+    }
+
+    fn rules_in(&self, dialect: Dialect) -> [Vec<u8>; 3] {
         let key = |(pattern, access): &(Vec<u8>, u8)| match *access {
             READ => [b"%R~", &pattern[..]].concat(),
             WRITE => [b"%W~", &pattern[..]].concat(),
@@ -194,7 +199,7 @@ impl Selector {
         };
         let keys: Vec<_> = self.keys.iter().map(key).collect();
         let channels: Vec<_> = self.channels.iter().map(|pattern| [b"&", &pattern[..]].concat()).collect();
-        [self.commands.describe().into_bytes(), keys.join(&b' '), channels.join(&b' ')]
+        [self.commands.describe(dialect).into_bytes(), keys.join(&b' '), channels.join(&b' ')]
     }
 
     /// The rule that restricts it to some databases, if there is one.
@@ -204,8 +209,8 @@ impl Selector {
     }
 
     /// As in `ACL LIST`.
-    pub(super) fn describe(&self) -> Vec<u8> {
-        let [commands, keys, channels] = self.rules();
+    pub(super) fn describe(&self, dialect: Dialect) -> Vec<u8> {
+        let [commands, keys, channels] = self.rules_in(dialect);
         let reset = if self.has_all_channels() { Vec::new() } else { b"resetchannels".to_vec() };
         let databases = self.database_rule().unwrap_or_default().as_bytes().to_vec();
         let parts = [keys, reset, channels, databases, commands].into_iter().filter(|part| !part.is_empty());

@@ -2,6 +2,7 @@
 
 use keypact_resp::ErrorReply;
 
+use super::additions::Dialect;
 use super::{Permissions, RuleError, Selector, has_space};
 use crate::command::printed;
 
@@ -97,6 +98,18 @@ impl User {
             })?;
         }
         if self.encode().len() > RULES_BYTES_MAX { Err(too_long()) } else { Ok(self) }
+    }
+
+    /// The same, except that categories mean what they do in stored rules. The record then names no commands but the given ones.
+    ///
+    /// # Errors
+    /// Those of [`User::with_rules`].
+    #[doc(hidden)]
+    pub fn with_stored_rules(mut self, rules: &mut dyn Iterator<Item = &[u8]>) -> Result<User, ErrorReply> {
+        self.permissions.translate(Dialect::Stored);
+        let mut user = self.with_rules(rules)?;
+        user.permissions.translate(Dialect::Client);
+        Ok(user)
     }
 
     fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
@@ -204,9 +217,14 @@ impl User {
 
     /// The rules in `ACL LIST`.
     pub fn describe(&self) -> Vec<u8> {
-        let mut parts = vec![self.login_rules().into_bytes(), self.permissions.root.describe()];
-        parts
-            .extend(self.permissions.others.iter().map(|other| [b"(", &other.describe()[..], b")"].concat()));
+        let mut parts =
+            vec![self.login_rules().into_bytes(), self.permissions.root.describe(Dialect::Client)];
+        parts.extend(
+            self.permissions
+                .others
+                .iter()
+                .map(|other| [b"(", &other.describe(Dialect::Client)[..], b")"].concat()),
+        );
         parts.join(&b' ')
     }
 

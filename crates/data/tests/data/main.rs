@@ -24,6 +24,7 @@ mod replica;
 mod replicas;
 mod search;
 mod spill;
+mod stored_users;
 mod story;
 mod typed_replicas;
 mod workload;

@@ -184,9 +184,9 @@ fn command_info_is_that_of_redis() {
         let ours = describe::info(&Arguments::from_parts(&parts));
         let [mut ours, theirs] = [ours, theirs].map(|rows| told(&rows, if is_own { 2 } else { 9 }));
         let mut theirs = theirs.replace(", +no_async_loading", "");
-        // Scripts may call it since Redis 7.2.
+        // Scripts may call it since Redis 7.2, and it is in `@blocking` in Redis 8.8.
         if spec.name == "wait" {
-            theirs = theirs.replace("+noscript", "");
+            theirs = theirs.replace("+noscript", "").replace("+@slow", "+@slow, +@blocking");
         }
         // A documented difference: these are refused in scripts and transactions.
         if spec.container() == Some("cluster") {

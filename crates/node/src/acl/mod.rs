@@ -8,7 +8,7 @@ use keypact_data::acl::{DEFAULT_USER, Denial, User};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 
-use crate::catalog::{Catalog, RecordChange, Table, Update};
+use crate::catalog::{Catalog, Feature, RecordChange, Table, Update};
 use crate::services::{Notice, Services};
 use crate::session::{put, require_upgrade};
 use crate::{SessionId, Traffic};
@@ -114,7 +114,11 @@ fn set_user(catalog: &Catalog, command: &Command) -> Plan {
         }
         None => User::new(name, catalog.table_revision(Table::Users))?,
     };
-    let user = user.with_rules(&mut command.arguments().iter().skip(3))?;
+    let rules = &mut command.arguments().iter().skip(3);
+    let user = match catalog.supports(Feature::CategoryAdditions) {
+        true => user.with_rules(rules)?,
+        false => user.with_stored_rules(rules)?,
+    };
     catalog.check_user(&user)?;
     Ok((vec![unchanged(catalog, name), put(Table::Users, name, &user.encode())], Value::ok()))
 }

@@ -85,6 +85,8 @@ features! {
     CommandsInParts = 3,
     /// Entries that stage a transaction's writes in parts, and the snapshot section that holds those.
     StagedOperations = 3,
+    /// Stored ACL rules that name the commands which were added to a category. Version 2 cannot parse those names.
+    CategoryAdditions = 3,
     /// Marks in the write-ahead log, and the labels of the checkpoints that they follow.
     LogMarks = 3,
     /// Commands that are marked to follow Redis 7.4 and later.
