@@ -216,7 +216,8 @@ impl Checkpoints {
 
     fn capture_if_applied(&mut self, core: &mut Core, snapshots: &mut Snapshots, env: &mut Env<'_>) {
         let is_due = |index: u64| match &core.partition {
-            Holding::Absent => index <= env.shared.catalog.applied_index(),
+            // The catalog may be ahead of its checkpoint's index, so a request can wait for a rewrite.
+            Holding::Absent => self.writing.is_none() && index <= env.shared.catalog.applied_index(),
             Holding::Here(partition) => index <= partition.applied_index(),
             Holding::Lent(_) => false,
         };
@@ -239,6 +240,22 @@ impl Checkpoints {
         {
             self.capture(meta.clone(), *index, false, core, env);
         }
+    }
+
+    /// Writes the catalog's checkpoint again at the same index, unless Raft has delivered entries since and so can request a later one.
+    /// A node without a vote gets no further entries through Raft.
+    pub(super) fn rewrite_catalog(&mut self, core: &mut Core, env: &mut Env<'_>) {
+        let Some((raft, tail)) = core.raft().zip(core.adapter.tail()) else { return };
+        let meta = raft.delivered_meta();
+        let base = tail.base();
+        if CheckpointMeta::decode(&meta).is_some_and(|delivered| delivered.position == base) {
+            self.capture(meta, base.index, false, core, env);
+        }
+    }
+
+    /// Whether a checkpoint is being written that the protocol has not requested.
+    pub(super) fn is_writing_unrequested(&self) -> bool {
+        self.writing.as_ref().is_some_and(|checkpoint| !checkpoint.is_requested)
     }
 
     fn capture(&mut self, meta: Bytes, index: u64, is_requested: bool, core: &mut Core, env: &mut Env<'_>) {

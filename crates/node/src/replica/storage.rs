@@ -13,12 +13,11 @@ use super::marks::Label;
 use super::reload::Reload;
 use super::snapshots::{Loaded, Written};
 use super::{Replica, empty_partition};
-use crate::LogLevel;
-use crate::Traffic;
 use crate::catalog::Feature;
 use crate::env::Env;
 use crate::notices::Notice;
 use crate::wire::{Frame, capacity};
+use crate::{CATALOG, LogLevel, Traffic};
 
 /// The log and the checkpoints.
 impl Replica {
@@ -50,6 +49,10 @@ impl Replica {
             gossip.demand_checkpoint();
         } else if self.core.leads() {
             self.log_tick(env);
+        } else if self.core.group == CATALOG {
+            if !self.snapshots.is_installing() {
+                self.checkpoints.rewrite_catalog(&mut self.core, env);
+            }
         } else if env.shared.catalog.supports(Feature::Repairs) {
             // A reader does not know the leader.
             let members = self
@@ -87,6 +90,8 @@ impl Replica {
         }
         if let Some(meta) = self.checkpoints.finish(&mut self.core, env) {
             self.step(Step::Snapshot(SnapshotInput::Checkpointed { meta }), env);
+        } else if self.core.group == CATALOG {
+            self.checkpoints.capture_if_due(&mut self.core, &mut self.snapshots, env);
         }
         for to in self.account.take_awaited_transfers() {
             self.account.forget_transfer(to);
@@ -140,6 +145,10 @@ impl Replica {
                 env.shared.budgets.end_snapshot(group, to);
                 self.account.forget_transfer(to);
                 self.step(Step::Snapshot(SnapshotInput::ReadFailed { to }), env);
+            }
+            // A rewritten checkpoint has the same metadata, so the peer could not tell its chunks from those of the old one.
+            0 if group == CATALOG && self.checkpoints.is_writing_unrequested() => {
+                self.account.send_after_checkpoint(to)
             }
             // While memory is tight, one checkpoint follows another.
             0 if self.checkpoints.is_writing() && env.shared.memory.is_tight() => {
