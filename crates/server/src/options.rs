@@ -34,7 +34,7 @@ pub struct Options {
     pub once_max_bytes: u64,
     /// Disk space for changes that have left a feed's memory before a named reader has read them; 0 keeps none.
     pub feed_disk_bytes: u64,
-    /// The rate at which the checkpoints and the log are read to find damage; 0 turns that off.
+    /// The rate at which the data files are read to find damage; 0 turns that off.
     pub scrub_bytes_per_second: u64,
     /// The pause between two such passes, and before the first.
     pub scrub_interval_ms: u64,

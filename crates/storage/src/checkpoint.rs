@@ -248,7 +248,8 @@ impl<D: Disk> Checkpoints<D> {
     }
 
     /// Writes the list of checkpoints that must exist. This also syncs the directory.
-    fn write_inventory(&self) -> Result<(), StorageError> {
+    #[doc(hidden)]
+    pub fn write_inventory(&self) -> Result<(), StorageError> {
         inventory::write(&self.disk, &self.list())
     }
 

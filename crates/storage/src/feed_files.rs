@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
@@ -19,7 +20,7 @@ const HEADER_BYTES: usize = 32;
 /// The part of the header that its checksum covers.
 const CHECKED_BYTES: usize = 24;
 
-fn name_of(number: u64) -> String {
+pub(crate) fn name_of(number: u64) -> String {
     format!("feed-{number:016x}.seg")
 }
 
@@ -65,18 +66,59 @@ fn read_header(file: &impl File, offset: u64, file_bytes: u64) -> io::Result<Opt
     Ok(is_whole.then(|| (label.into(), body)))
 }
 
+/// Checks the blocks in the first `written_bytes` of a file. Returns the offset of the first damaged one. `pace` is told of the bytes as
+/// they are read, and returns false to end the check early.
+pub(crate) fn find_damage(
+    file: &impl File,
+    written_bytes: u64,
+    pace: &mut dyn FnMut(u64) -> bool,
+) -> io::Result<Option<u64>> {
+    let file_bytes = file.len()?;
+    let mut bytes = Vec::new();
+    let mut offset = 0;
+    while offset < written_bytes {
+        let Some((_, body)) = read_header(file, offset, file_bytes)? else { return Ok(Some(offset)) };
+        bytes.resize(body.bytes as usize, 0);
+        read_full(file, body.offset, &mut bytes)?;
+        if checksum(&bytes) != body.checksum {
+            return Ok(Some(offset));
+        }
+        if !pace(body.end() - offset) {
+            break;
+        }
+        offset = body.end();
+    }
+    Ok(None)
+}
+
+/// How many bytes of whole blocks each file must have. A clone follows the same files, from any thread.
+#[derive(Clone, Debug, Default)]
+pub struct FeedExtents(Arc<Mutex<BTreeMap<u64, u64>>>);
+
+impl FeedExtents {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// The feed files of a data directory, by number. Blocks are addressed by their index in a file. No file is kept open.
 #[derive(Debug)]
 pub struct FeedFiles<D: Disk> {
     disk: D,
     /// For each file that was scanned or created.
     bodies: BTreeMap<u64, Vec<Body>>,
+    extents: FeedExtents,
 }
 
 impl<D: Disk> FeedFiles<D> {
     /// Reads nothing yet.
     pub fn new(disk: D) -> FeedFiles<D> {
-        FeedFiles { disk, bodies: BTreeMap::new() }
+        FeedFiles { disk, bodies: BTreeMap::new(), extents: FeedExtents::default() }
+    }
+
+    /// What the files must hold, for scrubs.
+    pub fn extents(&self) -> FeedExtents {
+        self.extents.clone()
     }
 
     /// The numbers of the files that exist, in ascending order.
@@ -100,6 +142,7 @@ impl<D: Disk> FeedFiles<D> {
             labels.push(label);
             bodies.push(body);
         }
+        self.extents.lock().insert(number, bodies.last().map_or(0, |body| body.end()));
         self.bodies.insert(number, bodies);
         Ok(labels)
     }
@@ -125,6 +168,7 @@ impl<D: Disk> FeedFiles<D> {
         file.write_at(offset, &head)?;
         file.write_at(offset + head.len() as u64, body)?;
         bodies.push(Body { offset: offset + head.len() as u64, bytes: body_bytes, checksum: body_sum });
+        self.extents.lock().insert(number, offset + head.len() as u64 + body_bytes);
         Ok(())
     }
 
@@ -149,6 +193,7 @@ impl<D: Disk> FeedFiles<D> {
     /// The file cannot be deleted.
     pub fn delete(&mut self, number: u64) -> io::Result<()> {
         self.bodies.remove(&number);
+        self.extents.lock().remove(&number);
         match self.disk.remove(&name_of(number)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,
@@ -190,6 +235,7 @@ mod tests {
             let file = disk.open(&name_of(7)).unwrap();
             file.read_at(bit / 8, &mut byte).unwrap();
             file.write_at(bit / 8, &[byte[0] ^ 1 << (bit % 8)]).unwrap();
+            assert!(find_damage(&file, file.len().unwrap(), &mut |_| true).unwrap().is_some(), "bit {bit}");
             let blocks = found(&disk);
             assert!(blocks.len() < all.len() && blocks.iter().all(|block| all.contains(block)), "bit {bit}");
         }

@@ -28,8 +28,8 @@ pub fn peek_identity(folder: &Path) -> Result<Option<Bytes>, StorageError> {
 pub const DIRECTORY_VERSION: u32 = 5;
 const FIRST_VERSION: u32 = 1;
 
-const FORMAT: &str = "format";
-const IDENTITY: &str = "identity";
+pub(crate) const FORMAT: &str = "format";
+pub(crate) const IDENTITY: &str = "identity";
 /// A marker that the log has not been created yet. A directory that lost its log lacks it, so it is not
 /// mistaken for a new one.
 const NEW: &str = "log.new";
@@ -130,6 +130,13 @@ impl<D: Disk> Folder<D> {
         write_small(&self.disk, IDENTITY, identity)?;
         self.identity = Some(Bytes::copy_from_slice(identity));
         Ok(())
+    }
+
+    /// Writes the version and the identity again, in place of damaged files.
+    #[doc(hidden)]
+    pub fn rewrite(&self) -> Result<(), StorageError> {
+        write_small(&self.disk, FORMAT, &self.version.to_le_bytes())?;
+        self.identity.iter().try_for_each(|identity| write_small(&self.disk, IDENTITY, identity))
     }
 
     /// Whether the directory must already contain a log. Call it after the identity is written and before

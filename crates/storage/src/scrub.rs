@@ -1,4 +1,4 @@
-//! Verifies the checkpoints and the log of a directory that is in use, so that damage is found while memory still has the data.
+//! Verifies the files of a directory that is in use, so that damage is found while memory still has the data.
 //!
 //! Files come and go meanwhile, and one that is being deleted can look damaged. A caller must therefore ignore an error unless the file
 //! is still [needed](needed_files) afterwards.
@@ -8,11 +8,13 @@ use keypact_protocol::{GroupId, Lsn};
 use crate::checkpoint::checkpoint_name;
 use crate::checkpoint_layout::read_layout;
 use crate::disk::{Disk, File, read_full};
+pub use crate::feed_files::FeedExtents;
 use crate::layout::{SECTOR_BYTES, SegmentHeader};
 use crate::recover::Opened;
 use crate::scan::{Tail, scan_segment};
 use crate::segments::segment_name;
-use crate::{StorageError, Wal, inventory};
+use crate::small::read_atomic;
+use crate::{StorageError, Wal, extent, feed_files, folder, inventory, witness};
 
 /// The pages that a scrub has read leave the cache after so many chunks.
 const CACHED_CHUNKS: usize = 64;
@@ -38,23 +40,72 @@ impl LogExtent {
     }
 }
 
-/// A file without which the node could not start.
+/// What the files that grow must hold.
+#[derive(Clone, Debug, Default)]
+pub struct Extents {
+    /// The log's segments.
+    pub log: LogExtent,
+    /// The files of change feeds.
+    pub feeds: FeedExtents,
+}
+
+/// A file that is replaced as a whole, and keeps its name.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum SmallFile {
+    /// The directory's version.
+    Format,
+    /// The node's identity.
+    Identity,
+    /// The list of checkpoints.
+    Inventory,
+    /// The lower bound on the log's length.
+    LogMarker,
+    /// The log positions of the node and its peers.
+    Witness,
+}
+
+impl SmallFile {
+    /// A running node has all of them.
+    pub const ALL: [SmallFile; 5] = [
+        SmallFile::Format,
+        SmallFile::Identity,
+        SmallFile::Inventory,
+        SmallFile::LogMarker,
+        SmallFile::Witness,
+    ];
+
+    fn name(self) -> &'static str {
+        match self {
+            SmallFile::Format => folder::FORMAT,
+            SmallFile::Identity => folder::IDENTITY,
+            SmallFile::Inventory => inventory::INVENTORY,
+            SmallFile::LogMarker => extent::MARKER,
+            SmallFile::Witness => witness::FILE,
+        }
+    }
+}
+
+/// A file that the node reads when it starts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum NeededFile {
     /// A group's checkpoint with this id.
     Checkpoint(GroupId, u64),
     /// The log segment with this sequence number.
     Segment(u64),
+    /// One of the small files.
+    Small(SmallFile),
+    /// The feed file with this number.
+    Feed(u64),
 }
 
-/// Lists those files.
-///
-/// # Errors
-/// [`StorageError`] if the list of checkpoints is unreadable.
-pub fn needed_files(disk: &impl Disk, log: &LogExtent) -> Result<Vec<NeededFile>, StorageError> {
-    let checkpoints =
-        inventory::read(disk)?.into_iter().flatten().map(|(group, id)| NeededFile::Checkpoint(group, id));
-    Ok(log.0.iter().map(|(sequence, _)| NeededFile::Segment(*sequence)).chain(checkpoints).collect())
+/// Lists those files, except the [small ones](SmallFile::ALL). Returns `None` while the list of checkpoints is damaged.
+pub fn needed_files(disk: &impl Disk, extents: &Extents) -> Option<Vec<NeededFile>> {
+    let checkpoints = inventory::read(disk).ok()??;
+    let mut files: Vec<_> =
+        extents.log.0.iter().map(|(sequence, _)| NeededFile::Segment(*sequence)).collect();
+    files.extend(checkpoints.into_iter().map(|(group, id)| NeededFile::Checkpoint(group, id)));
+    files.extend(extents.feeds.lock().keys().copied().map(NeededFile::Feed));
+    Some(files)
 }
 
 impl NeededFile {
@@ -63,6 +114,8 @@ impl NeededFile {
         match self {
             NeededFile::Checkpoint(group, id) => checkpoint_name(group, id),
             NeededFile::Segment(sequence) => segment_name(sequence),
+            NeededFile::Small(file) => file.name().to_owned(),
+            NeededFile::Feed(number) => feed_files::name_of(number),
         }
     }
 
@@ -74,7 +127,7 @@ impl NeededFile {
     pub fn verify(
         self,
         disk: &impl Disk,
-        log: &LogExtent,
+        extents: &Extents,
         pace: &mut dyn FnMut(u64) -> bool,
     ) -> Result<(), StorageError> {
         let name = disk.describe(&self.name());
@@ -82,7 +135,17 @@ impl NeededFile {
         file.evict();
         match self {
             NeededFile::Checkpoint(group, id) => verify_checkpoint(&file, &name, group, id, pace),
-            NeededFile::Segment(sequence) => verify_segment(file, name, sequence, log, pace),
+            NeededFile::Segment(sequence) => verify_segment(file, name, sequence, &extents.log, pace),
+            NeededFile::Small(small) => read_atomic(disk, small.name(), u32::MAX as usize).map(drop),
+            NeededFile::Feed(number) => {
+                let written_bytes = extents.feeds.lock().get(&number).copied().unwrap_or(0);
+                let found = feed_files::find_damage(&file, written_bytes, pace);
+                file.evict();
+                match found.map_err(|error| StorageError::io("read", name.clone(), error))? {
+                    Some(offset) => Err(StorageError::damaged(name, offset, "a block is corrupt")),
+                    None => Ok(()),
+                }
+            }
         }
     }
 }
@@ -146,30 +209,31 @@ mod tests {
     /// Every byte of the checkpoint, and a byte in each record of the log, is flipped in turn.
     #[test]
     fn a_flipped_byte_is_found_in_its_file_and_in_no_other() {
-        let (disk, mut log) = (MemoryDisk::new(), LogExtent::default());
+        let disk = MemoryDisk::new();
+        let mut extents = Extents::default();
         let options = WalOptions { segment_bytes: 1 << 16, ..WalOptions::default() };
         let Recovered { mut wal, mut appender, .. } = Wal::recover(disk.clone(), options, |_| {}).unwrap();
         let mut checkpoints = Checkpoints::open(disk.clone()).unwrap();
         let mut writer = checkpoints.begin(GroupId(2), b"meta").unwrap();
         writer.chunk(b"chunk").unwrap();
         checkpoints.finish(writer).unwrap();
-        let damaged = |log: &LogExtent| -> Vec<NeededFile> {
-            needed_files(&disk, log)
+        let damaged = |extents: &Extents| -> Vec<NeededFile> {
+            needed_files(&disk, extents)
                 .unwrap()
                 .into_iter()
-                .filter(|file| file.verify(&disk, log, &mut |_| true).is_err())
+                .filter(|file| file.verify(&disk, extents, &mut |_| true).is_err())
                 .collect()
         };
         for _ in 0..16 {
-            log.update(&wal);
-            assert_eq!(damaged(&log), []);
+            extents.log.update(&wal);
+            assert_eq!(damaged(&extents), []);
             appender.push(GroupId(2), &[b"record", &[0; 10_000]]);
             wal.write(&mut appender.take()).unwrap();
             wal.sync().unwrap();
         }
-        log.update(&wal);
-        assert!(log.0.len() > 2);
-        for needed in needed_files(&disk, &log).unwrap() {
+        extents.log.update(&wal);
+        assert!(extents.log.0.len() > 2);
+        for needed in needed_files(&disk, &extents).unwrap() {
             let file = disk.open(&needed.name()).unwrap();
             let mut bytes = vec![0; file.len().unwrap() as usize];
             read_full(&file, 0, &mut bytes).unwrap();
@@ -180,7 +244,7 @@ mod tests {
             };
             for at in (0..bytes.len()).filter(is_flipped) {
                 file.write_at(at as u64, &[!bytes[at]]).unwrap();
-                assert_eq!(damaged(&log), [needed], "byte {at}");
+                assert_eq!(damaged(&extents), [needed], "byte {at}");
                 file.write_at(at as u64, &bytes[at..=at]).unwrap();
             }
         }

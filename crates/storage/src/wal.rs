@@ -325,6 +325,13 @@ impl<D: Disk> Wal<D> {
         }
     }
 
+    /// Syncs the log and records its length again, in place of a damaged file.
+    #[doc(hidden)]
+    pub fn rewrite_extent(&mut self) -> Result<(), StorageError> {
+        self.sync()?;
+        self.raise_extent()
+    }
+
     /// Durably pads the page in which the recovered log ends.
     pub(crate) fn pad_last_page(&mut self) -> Result<(), StorageError> {
         let offset = self.current.offset;

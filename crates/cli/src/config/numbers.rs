@@ -89,7 +89,7 @@ table! {
         slow_node_ms: Milliseconds => options, "A node that alone keeps responding or syncing this late gives up its roles; 0 for never.";
         client_stall_ms: Milliseconds => options, "A client at output_bytes that neither reads nor sends for this long is disconnected.";
         script_time_limit_ms: Milliseconds => options, "How long a script may run; 0 for one minute.";
-        scrub_interval_ms: Milliseconds => options, "Pause between two checks of the checkpoints and the log for damage.";
+        scrub_interval_ms: Milliseconds => options, "Pause between two checks of the data files for damage.";
         join_timeout_ms: Milliseconds => first_start, "A new node exits if it could not join in this time.";
         handover_ms: Milliseconds => options, "How long a stopping node waits at most for clients to move to another node; 0 asks none to move.";
         drain_ms: Milliseconds => options, "How long a stopping node waits for commands in flight and for clients to read the replies.";
@@ -120,7 +120,7 @@ table! {
         tail_limit_bytes: Size => settings.node, "Log that a group keeps in memory. It is shortened at a quarter; near the limit writes wait.";
         checkpoint_bytes_per_second: Size => settings.limits, "Write rate of checkpoints and received snapshots, unless the log is filling up.";
         move_bytes_per_second: Size => options, "Rate at which a node sends snapshots to replicas that are being added.";
-        scrub_bytes_per_second: Size => options, "Rate at which the checkpoints and the log are read to find damage; 0 turns that off.";
+        scrub_bytes_per_second: Size => options, "Rate at which the data files are read to find damage; 0 turns that off.";
         once_max_bytes: Size => options, "Size of each partition's table of ONCE tokens.";
         feed_disk_bytes: Size => options, "Disk space for changes that named readers of feeds have yet to read; 0 keeps none.";
         segment_bytes: Size => settings.limits, "Size of one log file.";

@@ -31,6 +31,8 @@ pub enum FeedFileEvent {
     Appended { file: u64, result: Result<(), String> },
     /// The bodies of all blocks that were asked for.
     Read { id: u64, result: Result<Vec<Bytes>, String> },
+    /// A scrub has found damage in the file. It answers no request, and is repeated until the file is gone.
+    Damaged { file: u64 },
     /// The file is gone.
     Deleted { file: u64, result: Result<(), String> },
 }

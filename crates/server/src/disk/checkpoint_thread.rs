@@ -29,7 +29,7 @@ const READS: usize = 128;
 /// Answers that may wait for the node; then the thread waits.
 pub(crate) const ANSWERS: usize = 64;
 
-/// What the node asks. Each is answered.
+/// What the node asks. Each is answered, except the rewrite of the small files that this thread owns.
 #[derive(Debug)]
 pub(crate) enum Job {
     Begin { group: GroupId, meta: Bytes },
@@ -39,6 +39,7 @@ pub(crate) enum Job {
     Incoming { group: GroupId, chunk: SnapshotChunk },
     Delete { group: GroupId },
     RaiseFormat { version: u32 },
+    RewriteSmallFiles,
 }
 
 /// An answer for the node, or what ends it.
@@ -52,6 +53,7 @@ pub(crate) struct CheckpointThread {
     reads: Arc<AtomicUsize>,
     /// See [`CheckpointThread::hurry`].
     hurries: Arc<AtomicBool>,
+    is_rewriting: Arc<AtomicBool>,
     files: Arc<AtomicUsize>,
     /// Jobs that are queued or running.
     unfinished: Arc<AtomicUsize>,
@@ -74,6 +76,7 @@ impl CheckpointThread {
         let (jobs, queue) = channel();
         let reads = Arc::new(AtomicUsize::new(0));
         let hurries = Arc::new(AtomicBool::new(false));
+        let is_rewriting = Arc::new(AtomicBool::new(false));
         let files = Arc::new(AtomicUsize::new(0));
         let unfinished = Arc::new(AtomicUsize::new(0));
         let writer = Writer {
@@ -89,11 +92,20 @@ impl CheckpointThread {
             later: Vec::new(),
             reads: reads.clone(),
             hurries: hurries.clone(),
+            is_rewriting: is_rewriting.clone(),
             answers,
         };
         let thread =
             std::thread::Builder::new().name("checkpoint".to_owned()).spawn(move || writer.run(&queue))?;
-        Ok(CheckpointThread { jobs: Some(jobs), reads, hurries, files, unfinished, thread: Some(thread) })
+        Ok(CheckpointThread {
+            jobs: Some(jobs),
+            reads,
+            hurries,
+            is_rewriting,
+            files,
+            unfinished,
+            thread: Some(thread),
+        })
     }
 
     /// Queues a job. The node bounds their number.
@@ -101,6 +113,13 @@ impl CheckpointThread {
         self.unfinished.fetch_add(1, Ordering::Relaxed);
         // If the thread has ended, the node learns it from the closed channel of answers.
         let _ = self.jobs.as_ref().expect("open until it is dropped").send(job);
+    }
+
+    /// Has the directory's version, its identity and the list of checkpoints written again, unless that is already queued.
+    pub(crate) fn rewrite_small_files(&self) {
+        if !self.is_rewriting.swap(true, Ordering::Relaxed) {
+            self.ask(Job::RewriteSmallFiles);
+        }
     }
 
     /// Whether all jobs are done. The rate may still delay their answers.
@@ -151,6 +170,7 @@ struct Writer<D: Disk> {
     later: Vec<(Instant, Event)>,
     reads: Arc<AtomicUsize>,
     hurries: Arc<AtomicBool>,
+    is_rewriting: Arc<AtomicBool>,
     files: Arc<AtomicUsize>,
     unfinished: Arc<AtomicUsize>,
     answers: mpsc::Sender<Answer>,
@@ -262,6 +282,11 @@ impl<D: Disk> Writer<D> {
                 self.incoming.remove(&group);
                 self.checkpoints.forget(group)?;
                 self.answer_in_order(Event::CheckpointDeleted(group));
+            }
+            Job::RewriteSmallFiles => {
+                self.checkpoints.write_inventory()?;
+                self.folder.rewrite()?;
+                self.is_rewriting.store(false, Ordering::Relaxed);
             }
             Job::RaiseFormat { version } => {
                 self.folder.raise_version(version)?;

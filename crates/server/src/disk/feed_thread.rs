@@ -6,6 +6,7 @@ use std::thread::JoinHandle;
 
 use keypact_node::Event;
 use keypact_node::internal::{FeedFileEvent, FeedFileRequest};
+use keypact_storage::scrub::FeedExtents;
 use keypact_storage::{FeedFiles, FileDisk};
 use tokio::sync::mpsc;
 
@@ -18,6 +19,7 @@ pub(crate) struct FeedThread {
     thread: Option<JoinHandle<()>>,
     /// The files that existed at the start, until the node is told.
     found: Vec<u64>,
+    pub(crate) extents: FeedExtents,
 }
 
 fn execute(files: &mut FeedFiles<FileDisk>, request: FeedFileRequest) -> FeedFileEvent {
@@ -44,6 +46,7 @@ impl FeedThread {
     pub(crate) fn spawn(disk: FileDisk, answers: mpsc::Sender<Answer>) -> io::Result<FeedThread> {
         let (mut files, (requests, queue)) = (FeedFiles::new(disk), channel());
         let found = files.list()?;
+        let extents = files.extents();
         let run = move || {
             for request in queue {
                 // A node that stops no longer listens, but its last segments are still written.
@@ -51,7 +54,7 @@ impl FeedThread {
             }
         };
         let thread = std::thread::Builder::new().name("feed".to_owned()).spawn(run)?;
-        Ok(FeedThread { requests: Some(requests), thread: Some(thread), found })
+        Ok(FeedThread { requests: Some(requests), thread: Some(thread), found, extents })
     }
 
     /// The event that tells the node of the existing files, if there are any.

@@ -52,6 +52,7 @@ struct Slot {
     drop_before: Option<Lsn>,
     purge: Option<PurgeStep>,
     purge_result: Option<Event>,
+    is_marker_damaged: bool,
     stop: bool,
     ended: Option<Result<(), StorageError>>,
     syncs: Log2,
@@ -175,6 +176,12 @@ impl LogThread {
         self.shared.work.notify_one();
     }
 
+    /// Has the file that records the log's length written again.
+    pub(crate) fn rewrite_marker(&self) {
+        self.shared.slot().is_marker_damaged = true;
+        self.shared.work.notify_one();
+    }
+
     pub(crate) fn take_purge_result(&mut self) -> Option<Event> {
         let event = self.is_purging.then(|| self.shared.slot().purge_result.take())??;
         self.is_purging = false;
@@ -242,6 +249,7 @@ struct Writer<D: Disk> {
 enum Next {
     Write(Batch, Option<Lsn>),
     Purge(PurgeStep),
+    RewriteMarker,
     Idle,
     Stop,
 }
@@ -279,6 +287,7 @@ impl<D: Disk> Writer<D> {
                     self.write(batch)?;
                 }
                 Next::Purge(step) => self.purge(step)?,
+                Next::RewriteMarker => self.wal.rewrite_extent()?,
                 Next::Idle => {
                     self.wal.note_durable()?;
                     self.is_noted = true;
@@ -294,6 +303,9 @@ impl<D: Disk> Writer<D> {
         loop {
             if let Some(step) = slot.purge.take() {
                 return Next::Purge(step);
+            }
+            if std::mem::take(&mut slot.is_marker_damaged) {
+                return Next::RewriteMarker;
             }
             if let Some(batch) = slot.todo.take() {
                 return Next::Write(batch, slot.drop_before.take());

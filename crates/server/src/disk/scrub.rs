@@ -1,7 +1,7 @@
-//! Reads the checkpoints and the log in the background, and has the node replace those that are damaged.
+//! Reads the files of the data directory in the background, and has the node replace those that are damaged.
 //!
 //! A thread verifies one file after another at a limited rate. Once a second, a task reminds the node of each damaged file, until that
-//! is no longer needed.
+//! is replaced.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,7 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use keypact_node::Event;
-use keypact_storage::scrub::{LogExtent, NeededFile, needed_files};
+use keypact_node::internal::FeedFileEvent;
+use keypact_storage::scrub::{Extents, FeedExtents, LogExtent, NeededFile, SmallFile, needed_files};
 use keypact_storage::{FileDisk, RateLimit};
 
 use crate::Options;
@@ -47,6 +48,7 @@ impl Scrubber {
     pub(crate) fn spawn(
         disk: FileDisk,
         log: Arc<Mutex<LogExtent>>,
+        feeds: FeedExtents,
         options: &Options,
     ) -> io::Result<Scrubber> {
         let (findings, (sender, stop)) = (Arc::default(), channel());
@@ -59,6 +61,7 @@ impl Scrubber {
             let worker = Worker {
                 disk,
                 log,
+                feeds,
                 findings,
                 stop,
                 rate,
@@ -80,6 +83,7 @@ impl Scrubber {
 struct Worker {
     disk: FileDisk,
     log: Arc<Mutex<LogExtent>>,
+    feeds: FeedExtents,
     findings: Arc<Mutex<Findings>>,
     stop: Receiver<()>,
     rate: RateLimit,
@@ -93,40 +97,56 @@ impl Worker {
     /// Recovery has just read every file, so the first pass waits too.
     fn run(mut self, interval: Duration) {
         while self.pause(interval) {
-            for file in self.needed().unwrap_or_default() {
-                if self.pace(STEP_BYTES) && !lock(&self.findings).damaged.contains(&file) {
-                    self.scrub(file);
-                }
-            }
+            // These come first, because one of them lists the checkpoints.
+            SmallFile::ALL.into_iter().for_each(|file| self.scrub(NeededFile::Small(file)));
+            self.needed().into_iter().flatten().for_each(|file| self.scrub(file));
             lock(&self.findings).passes += 1;
         }
     }
 
+    fn extents(&self) -> Extents {
+        Extents { log: lock(&self.log).clone(), feeds: self.feeds.clone() }
+    }
+
     fn needed(&self) -> Option<Vec<NeededFile>> {
-        let log = lock(&self.log).clone();
-        needed_files(&self.disk, &log)
-            .inspect_err(|error| tracing::error!(%error, "cannot list the files to scrub"))
-            .ok()
+        needed_files(&self.disk, &self.extents())
     }
 
     fn scrub(&mut self, file: NeededFile) {
+        if !self.pace(STEP_BYTES) || lock(&self.findings).damaged.contains(&file) {
+            return;
+        }
         let verify = |worker: &mut Worker| {
-            let (disk, log) = (worker.disk.clone(), lock(&worker.log).clone());
-            file.verify(&disk, &log, &mut |bytes| worker.pace(bytes))
+            file.verify(&worker.disk.clone(), &worker.extents(), &mut |bytes| worker.pace(bytes))
         };
-        let is_needed = |worker: &Worker| worker.needed().is_some_and(|files| files.contains(&file));
+        let is_needed = |worker: &Worker| {
+            matches!(file, NeededFile::Small(_)) || worker.needed().is_some_and(|files| files.contains(&file))
+        };
         if verify(self).is_err()
             && is_needed(self)
             && self.pause(CONFIRMATION_DELAY)
             && let Err(error) = verify(self)
             && is_needed(self)
         {
-            tracing::error!(
-                file = file.name(),
-                ?error,
-                "a file is damaged; replacing it with the data in memory"
-            );
+            tracing::error!(file = file.name(), ?error, "a file is damaged; replacing it");
             lock(&self.findings).damaged.insert(file);
+        }
+    }
+
+    /// Notices which damaged files were replaced. The main thread reads the findings, so they are not locked while the disk is read.
+    fn review(&mut self) {
+        self.reviewed = Instant::now();
+        let needed = self.needed();
+        let is_replaced = |file: &NeededFile| match file {
+            NeededFile::Small(_) => file.verify(&self.disk, &self.extents(), &mut |_| true).is_ok(),
+            _ => needed.as_ref().is_some_and(|needed| !needed.contains(file)),
+        };
+        let damaged = lock(&self.findings).damaged.clone();
+        for file in damaged.into_iter().filter(is_replaced) {
+            tracing::info!(file = file.name(), "replaced a damaged file");
+            let mut findings = lock(&self.findings);
+            findings.damaged.remove(&file);
+            findings.repaired += 1;
         }
     }
 
@@ -149,16 +169,8 @@ impl Worker {
             let step = if has_damage { left.min(CONFIRMATION_DELAY) } else { left };
             self.is_stopped = self.stop.recv_timeout(step) != Err(RecvTimeoutError::Timeout);
             left -= step;
-            if has_damage
-                && self.reviewed.elapsed() >= CONFIRMATION_DELAY
-                && let Some(needed) = self.needed()
-            {
-                self.reviewed = Instant::now();
-                let Findings { damaged, repaired, .. } = &mut *lock(&self.findings);
-                for file in damaged.extract_if(.., |file| !needed.contains(file)) {
-                    tracing::info!(file = file.name(), "replaced a damaged file");
-                    *repaired += 1;
-                }
+            if has_damage && self.reviewed.elapsed() >= CONFIRMATION_DELAY {
+                self.review();
             }
             if self.is_stopped || left.is_zero() {
                 return !self.is_stopped;
@@ -172,11 +184,20 @@ impl Engine {
         loop {
             tokio::time::sleep(REMINDER_INTERVAL).await;
             let damaged = self.core.borrow().scrubber.findings().damaged;
-            for file in damaged {
-                self.input(match file {
-                    NeededFile::Checkpoint(group, _) => Event::CheckpointDamaged(group),
-                    NeededFile::Segment(_) => Event::LogDamaged,
-                });
+            damaged.into_iter().for_each(|file| self.repair(file));
+        }
+    }
+
+    /// A small file is written by the thread that always writes it, so that no older contents can replace newer ones.
+    fn repair(self: &Rc<Self>, file: NeededFile) {
+        match file {
+            NeededFile::Checkpoint(group, _) => self.input(Event::CheckpointDamaged(group)),
+            NeededFile::Segment(_) => self.input(Event::LogDamaged),
+            NeededFile::Feed(file) => self.input(Event::FeedFiles(FeedFileEvent::Damaged { file })),
+            NeededFile::Small(SmallFile::LogMarker) => self.core.borrow().log.thread.rewrite_marker(),
+            NeededFile::Small(SmallFile::Witness) => self.core.borrow().witness.request_rewrite(),
+            NeededFile::Small(SmallFile::Format | SmallFile::Identity | SmallFile::Inventory) => {
+                self.core.borrow().host.world.checkpoints.rewrite_small_files()
             }
         }
     }

@@ -150,10 +150,13 @@ fn assemble(
     let Opened { node, recovered, checkpoints, folder, witness, disk } = opened;
     let (credentials, news) = (credentials(&identity, &node), Arc::new(Notify::new()));
     let log = LogThread::spawn(recovered.wal, news.clone()).map_err(system("start the log thread"))?;
-    let scrubber = disk::scrub::Scrubber::spawn(disk.without_lock()?, log.extent(), &options)
-        .map_err(system("start the scrub thread"))?;
+    let unlocked_disk = disk.without_lock()?;
     let (threads, [checkpoint_answers, feed_answers]) =
         spawn_disk_threads(checkpoints, folder, disk, &settings)?;
+    let (_, feed_thread) = &threads;
+    let scrubber =
+        disk::scrub::Scrubber::spawn(unlocked_disk, log.extent(), feed_thread.extents.clone(), &options)
+            .map_err(system("start the scrub thread"))?;
     let links = Links::new(node.id(), node.roster().nodes(), &settings.limits);
     let (workers, job_results) = Workers::new(&options);
     let io_threads = IoThreads::spawn(options.io_thread_count(), news.clone(), options.release_memory)

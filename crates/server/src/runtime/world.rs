@@ -28,7 +28,7 @@ pub(crate) struct World {
     pub(crate) io_threads: IoThreads,
     pub(crate) console: Console,
     pub(super) appender: Appender,
-    pub(super) checkpoints: CheckpointThread,
+    pub(crate) checkpoints: CheckpointThread,
     pub(super) feed_files: FeedThread,
     pub(crate) workers: Workers,
     /// When the node wants to be woken; `u64::MAX` for never.

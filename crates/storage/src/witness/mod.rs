@@ -27,7 +27,7 @@ use history::{Greeting, History, Mark};
 
 /// The maximum size of a [`Witness::greeting`], in bytes.
 pub const GREETING_BYTES_MAX: usize = 2048;
-const FILE: &str = "witness";
+pub(crate) const FILE: &str = "witness";
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The reason why [`Witness::admit`] rejected a connection.
@@ -220,6 +220,15 @@ impl<D: Disk> Witness<D> {
         }
         entry.position.announce(Lsn(synced));
         Ok(entry.position.clone())
+    }
+
+    /// Makes the next [`Witness::save`] write the file even if the state has not changed. It does nothing during a save, so as not to
+    /// wait for the disk.
+    #[doc(hidden)]
+    pub fn request_rewrite(&self) {
+        if let Ok(mut saved) = self.shared.saved.try_lock() {
+            saved.clear();
+        }
     }
 
     /// Saves the state durably if it has changed. After an error the previous file remains, and is still a

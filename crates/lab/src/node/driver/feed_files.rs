@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use keypact_node::internal::{FeedFileEvent, FeedFileRequest};
 use keypact_simulator::DiskWork;
+use keypact_storage::scrub::FeedExtents;
 use keypact_storage::{FeedFiles, MemoryDisk};
 
 /// A read's size matters only for its duration.
@@ -23,6 +24,10 @@ impl FeedDisk {
     /// The event that names the existing files, if there are any.
     pub(super) fn found(&self) -> Option<FeedFileEvent> {
         self.files.list().ok().filter(|files| !files.is_empty()).map(|files| FeedFileEvent::Found { files })
+    }
+
+    pub(super) fn extents(&self) -> FeedExtents {
+        self.files.extents()
     }
 
     /// Queues a request, and returns the work that must be done first.

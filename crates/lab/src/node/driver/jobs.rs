@@ -92,6 +92,7 @@ impl NodeDriver {
         for (name, count) in [
             ("checkpoint-replaced", self.repairs.checkpoints),
             ("log-file-replaced", self.repairs.segments),
+            ("feed-file-replaced", self.repairs.feed_files),
             ("repair-spooled", self.logged("spool")),
         ] {
             if count > 0 {

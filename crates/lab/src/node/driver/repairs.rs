@@ -3,9 +3,10 @@
 //! The file is intact, because a crash may come before the repair ends, and the node must then be able to start.
 
 use keypact_node::Event;
+use keypact_node::internal::FeedFileEvent;
 use keypact_protocol::Context;
 use keypact_storage::MemoryDisk;
-use keypact_storage::scrub::{LogExtent, NeededFile, needed_files};
+use keypact_storage::scrub::{Extents, NeededFile, needed_files};
 
 use super::NodeDriver;
 
@@ -20,26 +21,31 @@ pub(super) struct Repairs {
     reminders: u64,
     pub(super) checkpoints: u64,
     pub(super) segments: u64,
+    pub(super) feed_files: u64,
 }
 
 impl NodeDriver {
     pub(super) fn report_damage(&mut self, disk: &MemoryDisk, context: Context) {
-        let (repairs, mut log) = (&mut self.repairs, LogExtent::default());
+        let repairs = &mut self.repairs;
         if context.now_ns < repairs.next_ns || repairs.reminders == REMINDERS_MAX {
             return;
         }
         (repairs.next_ns, repairs.reminders) = (context.now_ns + REMINDER_NS, repairs.reminders + 1);
-        log.update(&self.world.wal);
-        let Ok(needed) = needed_files(disk, &log) else { return };
+        let mut extents = Extents { feeds: self.world.feed_files.extents(), ..Extents::default() };
+        extents.log.update(&self.world.wal);
+        let Some(needed) = needed_files(disk, &extents) else { return };
         match repairs.file.take_if(|file| !needed.contains(file)) {
             Some(NeededFile::Checkpoint(..)) => repairs.checkpoints += 1,
             Some(NeededFile::Segment(_)) => repairs.segments += 1,
-            None => {}
+            Some(NeededFile::Feed(_)) => repairs.feed_files += 1,
+            Some(NeededFile::Small(_)) | None => {}
         }
         let event =
             match *repairs.file.get_or_insert(needed[self.world.wal.durable().0 as usize % needed.len()]) {
                 NeededFile::Checkpoint(group, _) => Event::CheckpointDamaged(group),
                 NeededFile::Segment(_) => Event::LogDamaged,
+                NeededFile::Feed(file) => Event::FeedFiles(FeedFileEvent::Damaged { file }),
+                NeededFile::Small(_) => unreachable!("small files are not listed"),
             };
         self.step(event, context);
     }

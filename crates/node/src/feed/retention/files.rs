@@ -178,6 +178,18 @@ impl Files {
         self.queued_bytes -= self.queue.pop_front().expect("each answer has its request");
     }
 
+    pub(super) fn get(&self, number: u64) -> Option<&File> {
+        self.files.get(&number)
+    }
+
+    /// Closes a file that is about to be copied. It no longer counts towards the limit, so that its copy displaces no other file.
+    pub(super) fn retire(&mut self, number: u64) {
+        self.open.retain(|_, open| *open != number);
+        if let Some(file) = self.files.get_mut(&number) {
+            self.charged_bytes -= core::mem::take(&mut file.charged_bytes);
+        }
+    }
+
     /// Returns what the file has held, unless it was deleted before.
     pub(super) fn delete(&mut self, cx: &mut Services<'_>, number: u64) -> Option<File> {
         let file = self.files.remove(&number)?;

@@ -32,6 +32,12 @@ pub(super) enum Location {
     Peer(NodeId),
 }
 
+impl Location {
+    pub(super) fn is_in_file(self, number: u64) -> bool {
+        matches!(self, Location::Local((file, _)) if file == number)
+    }
+}
+
 pub(super) struct Entry {
     pub(super) header: SegmentHeader,
     pub(super) location: Location,
@@ -85,6 +91,10 @@ impl Index {
         end: u64,
     ) -> impl DoubleEndedIterator<Item = &SegmentHeader> {
         self.entries.range(position.min(end) + 1..end + 1).map(|(_, entry)| &entry.header)
+    }
+
+    pub(super) fn ending_within(&self, ends: core::ops::RangeInclusive<u64>) -> impl Iterator<Item = &Entry> {
+        self.entries.range(ends).map(|(_, entry)| entry)
     }
 
     /// The position after the fence of this epoch, if it is in one of those segments.

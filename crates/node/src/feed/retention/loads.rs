@@ -22,6 +22,8 @@ pub(super) enum Requester {
     Question(u64),
     /// A leader, and the id of its own load.
     Peer(NodeId, u64),
+    /// The repair of a damaged file.
+    Repair,
 }
 
 pub(super) struct Load {
@@ -70,6 +72,10 @@ impl Loads {
 
     pub(super) fn has_capacity(&self) -> bool {
         self.bytes < BYTES_MAX
+    }
+
+    pub(super) fn is_for_repair(&self, id: u64) -> bool {
+        self.by_id.get(&id).is_some_and(|load| matches!(load.requester, Requester::Repair))
     }
 
     pub(super) fn begin(&mut self, id: u64, load: Load) {

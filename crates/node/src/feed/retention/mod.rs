@@ -17,6 +17,7 @@ mod files;
 mod index;
 mod loads;
 mod needs;
+mod repair;
 mod searches;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,7 @@ use self::index::Location;
 pub(super) use self::index::{Anchor, Index};
 use self::loads::{Load, Loads, Requester};
 use self::needs::Needs;
+use self::repair::Repair;
 use self::searches::Searches;
 use super::consumers::FeedReader;
 use super::link::Link;
@@ -75,6 +77,7 @@ pub(super) struct Retention {
     files: Files,
     searches: Searches,
     loads: Loads,
+    repair: Option<Repair>,
     /// The tags of the questions whose loads have ended, each with the segments. A failed load has none.
     finished: Vec<(u64, Loaded)>,
     /// The files with values of an excluded keyspace whose deletion is not confirmed yet.
@@ -172,7 +175,7 @@ impl Retention {
     }
 
     fn delete(&mut self, cx: &mut Services<'_>, number: u64) {
-        let is_in_file = |location| matches!(location, Location::Local((file, _)) if file == number);
+        let is_in_file = |location: Location| location.is_in_file(number);
         for (log, (lowest, highest)) in self.files.delete(cx, number).into_iter().flat_map(|file| file.ends) {
             self.indexes.entry(log).and_modify(|index| index.remove_if(lowest..=highest, is_in_file));
         }
@@ -243,9 +246,14 @@ impl Retention {
                 }
             }
             FeedFileEvent::Read { id, result } => {
-                let records = result.map_err(|it| self.warn(cx, format!("a file cannot be read: {it}"))).ok();
-                self.end_load(cx, link, id, |_| records);
+                if let Err(reason) = &result
+                    && !self.loads.is_for_repair(id)
+                {
+                    self.warn(cx, format!("a file cannot be read: {reason}"));
+                }
+                self.end_load(cx, link, id, |_| result.ok());
             }
+            FeedFileEvent::Damaged { file } => self.begin_repair(cx, link, file),
             FeedFileEvent::Deleted { file, result: Ok(()) } => {
                 if self.purging.remove(&file) {
                     self.delete_excluded(cx);
@@ -344,6 +352,7 @@ impl Retention {
         id: u64,
         records: impl FnOnce(&Load) -> Option<Vec<Bytes>>,
     ) {
+        let is_for_repair = self.loads.is_for_repair(id);
         let Some(load) = self.loads.end(id) else { return };
         let records = records(&load).filter(|records| load.matches(records)).unwrap_or_default();
         let bytes = records.iter().map(|records| records.len() as u64).sum::<u64>();
@@ -352,7 +361,8 @@ impl Retention {
         } else {
             &mut self.report.read_bytes
         }) += bytes;
-        if let Some(index) = self.indexes.get_mut(&load.log).filter(|_| records.is_empty()) {
+        if let Some(index) = self.indexes.get_mut(&load.log).filter(|_| records.is_empty() && !is_for_repair)
+        {
             self.searches.forget(load.log);
             match load.peer() {
                 Some(peer) => index.remove_if(.., |location| location == Location::Peer(peer)),
@@ -363,6 +373,7 @@ impl Retention {
         }
         match load.requester {
             Requester::Peer(leader, id) => link.send(leader, Message::Segments { id }, records),
+            Requester::Repair => self.continue_repair(cx, link, load, records.into_iter().next()),
             Requester::Question(tag) => {
                 let ends = load.segments.iter().map(|(header, _)| header.end.position);
                 self.finished.push((tag, ends.zip(records).collect()));
