@@ -24,7 +24,8 @@ def run(connection, *commands):
     for command in commands:
         connection.send(*(command.split() if isinstance(command, str) else command))
     replies = [connection.read() for _ in commands]
-    assert not [reply for reply in replies if isinstance(reply, Error)]
+    errors = [reply for reply in replies if isinstance(reply, Error)]
+    assert not errors, errors
     return replies
 
 

@@ -5,6 +5,7 @@ import json
 from http.client import HTTPConnection
 from urllib.parse import quote
 
+import pytest
 from harness import BINARY, wait_for
 from ports import HTTP_OFFSET
 from test_tls import https, start
@@ -146,6 +147,7 @@ def test_no_data_is_shown_if_only_the_client_port_needs_a_certificate(make_clust
         assert "the client port requires a certificate" in https(node, f"/console/api/{route}")
 
 
+@pytest.mark.long
 def test_a_released_node_is_named_as_missing_and_still_sends_its_samples(make_cluster):
     cluster = make_cluster(2, start=False, binary=release("93ef05c"))
     new, old = cluster.nodes

@@ -110,7 +110,7 @@ def test_keys_of_every_type_and_name_are_browsed(node, visit):  # noqa: F811
 def test_the_pages_of_load_cover_every_node_agree_and_name_a_missing_one(cluster, visit):  # noqa: F811
     server, other, third = cluster.nodes
     assert server("KEYSPACE", "CREATE", "constructor", "MAXMEMORY", "1mb", "EVICTION", "allkeys-lru") == "OK"
-    wait_for(lambda: server.status()["cluster_version"] >= 4, "the newest cluster version")
+    wait_for(lambda: server.status()["cluster_version"] >= 5, "the newest cluster version")
     page = visit(server, "view=commands&period=lifetime")
     with other.connect() as client, third.connect() as blocked:
         client("CLIENT", "SETNAME", '<b>"worker"/..%')

@@ -147,6 +147,6 @@ def test_a_bundle_is_private_and_overwrites_nothing(node, tmp_path):
 
 @pytest.mark.parametrize("size", [1, pytest.param(9, marks=pytest.mark.long)])
 def test_a_bundle_of_released_nodes(make_cluster, tmp_path, size):
-    cluster = make_cluster(size, binary=os.environ["KEYPACT_RELEASE_93ef05c"])
+    cluster = make_cluster(size, binary=os.environ["KEYPACT_RELEASE_cb0a1e9"])
     files, missing = bundle(cluster.nodes[0], tmp_path / "bundle.tar.gz")
     assert (set(files), missing) == (paths(cluster.nodes) | OF_CLUSTER, {})

@@ -123,6 +123,7 @@ def test_dots_are_no_names(node):
     assert keyspace(node, "CREATE ..a") == "OK"
 
 
+@pytest.mark.long
 def test_a_released_keyspace_named_by_dots_opens_restores_and_drops(make_cluster, node, tmp_path):
     [old] = make_cluster(1, binary=os.environ["KEYPACT_RELEASE_93ef05c"]).nodes
     run(old, "KEYSPACE CREATE ..", "SET ..:k v")

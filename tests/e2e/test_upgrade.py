@@ -17,6 +17,7 @@ import pytest
 import release_fixtures
 import release_fixtures_2
 import release_fixtures_3
+import release_fixtures_4
 from etcd import Etcd
 from followed_backup import ranges
 from harness import BINARY, Connection, Error, Node, keypact, up, wait_for
@@ -25,10 +26,15 @@ from ports import free_port
 from release_fixtures_2 import running
 from sample_data import run
 
-NEWEST = 4
+NEWEST = 5
 # The releases that can join with a token, and their cluster versions.
 JOINING_RELEASES = pytest.mark.parametrize(
-    ("commit", "version"), [pytest.param("9c97376", 2, marks=pytest.mark.long), ("93ef05c", 3)]
+    ("commit", "version"),
+    [
+        pytest.param("9c97376", 2, marks=pytest.mark.long),
+        pytest.param("93ef05c", 3, marks=pytest.mark.long),
+        ("cb0a1e9", 4),
+    ],
 )
 
 
@@ -129,6 +135,26 @@ def test_a_backup_of_93ef05c_is_restored(name, node, tmp_path):
         release_fixtures_3.check_data(node, release_fixtures_3.EARLY)
 
 
+def test_a_cluster_of_cb0a1e9_opens_whole_and_finishes_its_drop(network, tmp_path):
+    release_fixtures_4.extract("cluster", tmp_path)
+    for start in (1, 2):
+        with running([Node(path) for path in sorted(tmp_path.glob("cluster/node-?"))]) as nodes:
+            wait_for_newest(nodes)
+            wait_for(lambda: changing.policy(nodes[0], "closed") is None, "the end of the drop")
+            changing.wait_for_equal_replicas(nodes[0])
+            release_fixtures_4.check_cluster(nodes[start])
+            assert all(release_fixtures_4.has_large_value(nodes[0], age) for age in ("early", "zlate"))
+            assert nodes[0]("RPUSH", "starts", "x") == start
+
+
+@pytest.mark.parametrize("name", release_fixtures_4.BACKUPS)
+def test_a_backup_of_cb0a1e9_is_restored(name, node, tmp_path):
+    release_fixtures_4.extract("backups", tmp_path)
+    node.cli("restore", tmp_path / "backups" / name)
+    release_fixtures_4.check_data(node)
+    assert release_fixtures_4.has_large_value(node, "early")
+
+
 def write_until(stop, node, prefixes, acknowledged):
     """Increments each of its keys once, so that a value other than 1 shows a lost or repeated write.
 
@@ -222,6 +248,7 @@ def test_a_rolling_upgrade_from_9c97376_loses_nothing(make_cluster, tmp_path):
     release_fixtures_2.check(target, written_s)
 
 
+@pytest.mark.long
 def test_a_rolling_upgrade_from_93ef05c_loses_nothing(make_cluster, tmp_path):
     released = release("93ef05c")
     cluster = make_cluster(4, start=False, binary=released, checkpoint_after_bytes=16384)
@@ -251,6 +278,49 @@ def test_a_rolling_upgrade_from_93ef05c_loses_nothing(make_cluster, tmp_path):
             restart(node, BINARY)
         wait_for_newest(nodes)
     release_fixtures_3.check_cluster(nodes)
+    assert_refuses_directory(three, released)
+
+
+def test_a_rolling_upgrade_from_cb0a1e9_loses_nothing(make_cluster, tmp_path):
+    released = release("cb0a1e9")
+    # The release is built without optimization, and the fixture's writes are not repeated after a timeout.
+    timeouts = {
+        "election_timeout_ms": 1500,
+        "hold_ms": 20_000,
+        "forward_timeout_ms": 20_000,
+        "command_timeout_ms": 30_000,
+    }
+    cluster = make_cluster(4, start=False, binary=released, checkpoint_after_bytes=16384, **timeouts)
+    one, two, three, edge = nodes = release_fixtures_3.place(cluster.nodes)
+    cluster.start()
+    release_fixtures_4.create(one)
+    feeds.create(one, **{name: release_fixtures_3.KEYSPACES[name] for name in ("home", "altered", "gossip")})
+    changing.wait_for_end(one)
+    release_fixtures_4.fill(one, "early")
+    prefixes = [("plain",), ("docs",), ("cold",), ("altered",), ("gossip",), ("plain", "docs", "home")]
+    with load(nodes, prefixes, 3) as progress:
+        restart(one, BINARY)
+        # The upgraded node leads and logs the features of version 4, and the release must read all of that back.
+        one.lead()
+        wait_for(lambda: cluster.leader("catalog") is one, "the catalog's leader")
+        release_fixtures_4.fill(one, "zlate")
+        changing.change(one, release_fixtures_3.CHANGE)
+        for node in (one, two):
+            release_fixtures_4.check_cluster(node)
+            wait_for(lambda n=node: changing.fields(n("KEYSPACE", "PROFILE", "docs"))["missing_nodes"] == [])
+        assert one("SAVE") == "OK"
+        one.cli("backup", tmp_path)
+        keypact("restore", tmp_path, "--check", binary=released)
+        restart(one, released)
+        one.lead()
+        for node in (edge, one, two, three):
+            progress()
+            # A query may now meet either release at its own node and at each partition.
+            release_fixtures_4.check_data(node)
+            assert versions(nodes) == {4}
+            restart(node, BINARY)
+        wait_for_newest(nodes)
+    release_fixtures_4.check_cluster(three)
     assert_refuses_directory(three, released)
 
 

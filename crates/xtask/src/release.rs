@@ -14,10 +14,11 @@ pub(crate) struct Release {
 }
 
 /// Oldest first.
-pub(crate) static RELEASES: [Release; 3] = [
+pub(crate) static RELEASES: [Release; 4] = [
     Release { commit: "84f8814", extra_targets: &[] },
     Release { commit: "9c97376", extra_targets: &["--example", "transfer"] },
     Release { commit: "93ef05c", extra_targets: &["--example", "transfer"] },
+    Release { commit: "cb0a1e9", extra_targets: &["--example", "transfer"] },
 ];
 
 /// The only release that the gate builds.

@@ -116,7 +116,7 @@ fn streams() -> Vec<Row> {
     ]
 }
 
-/// These need cluster version 4, so no release has written them yet.
+/// These need cluster version 4, so `cb0a1e9` is the first release that writes them.
 fn filters() -> Vec<Row> {
     let items = repeated(LARGE, " ", |n| format!("e{n}"));
     vec![
