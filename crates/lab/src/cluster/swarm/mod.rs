@@ -72,6 +72,7 @@ const CHECKED: &[&str] = &[
     "mirror-compared",
     "cached-value-confirmed",
     "cache-size-checked",
+    "feed-file-replaced",
     "feed-filtered",
     "feed-bytes-read-from-disk",
     "feed-bytes-fetched",
