@@ -316,6 +316,15 @@ impl Command {
     #[doc(hidden)]
     #[inline]
     pub fn append_to(&self, out: &mut impl BufMut) {
+        self.emit(
+            #[inline(always)]
+            |piece| out.put_slice(piece),
+        );
+    }
+
+    /// Passes the pieces of its encoding to `put`, in order.
+    #[inline(always)]
+    pub(crate) fn emit(&self, mut put: impl FnMut(&[u8])) {
         let marks = (u16::from(self.is_resp3()) * RESP3_BIT)
             | (u16::from(self.marks.has(Mark::Revised)) * REVISED_BIT)
             | (u16::from(self.last_mark) * LAST_MARK_BIT)
@@ -324,20 +333,20 @@ impl Command {
         assert!(spans.len() <= COUNT_MASK as usize, "the parser bounds the number of arguments");
         let count = spans.len() as u32 | (u32::from(self.marks.headroom_class()) << COUNT_BITS);
         let header = u64::from(self.spec.id.0 | marks) | u64::from(count) << 16;
-        out.put_slice(&header.to_le_bytes()[..HEADER_BYTES]);
+        put(&header.to_le_bytes()[..HEADER_BYTES]);
         let mut end = 0u32;
         for &(_, length) in spans {
             end = end.checked_add(length).expect("a command has less than 4 GiB");
-            out.put_slice(&end.to_le_bytes());
+            put(&end.to_le_bytes());
         }
         for &(offset, length) in spans {
-            out.put_slice(&buffer[offset as usize..][..length as usize]);
+            put(&buffer[offset as usize..][..length as usize]);
         }
         if let Some(sequence) = &self.sequence {
             if let Some(reads) = self.reads() {
-                out.put_slice(reads);
+                put(reads);
             }
-            out.put_slice(&sequence.encode());
+            put(&sequence.encode());
         }
     }
 

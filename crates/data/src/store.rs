@@ -38,6 +38,7 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_secret;
 
 use crate::backup;
+use crate::command::large::PLAIN_VALUE_BYTES;
 use crate::entry::staged::Staged;
 use crate::events::{Class, KeyEvent};
 use crate::feed::{Cause, Feed, Operation};
@@ -272,10 +273,29 @@ impl Store {
             }
             fits
         };
-        if self.must_save(at, key) || !self.modify(at, key, overwrite) {
+        if value.len() > PLAIN_VALUE_BYTES {
+            self.set_huge(at, key, value, deadline);
+        } else if self.must_save(at, key) || !self.modify(at, key, overwrite) {
             self.replace_undescribed(at, key, Some(Slot::of_string(key, value, deadline)));
         }
         self.record(|store, out| out.string(key, value, deadline, store.clock_offset_ms));
+    }
+
+    /// The string keeps the buffer of its staged write if that has little else, and has the key just before the value.
+    #[cold]
+    fn set_huge(&mut self, at: Location, key: &[u8], value: &[u8], deadline: Option<u64>) {
+        const WASTED_BYTES_MAX: usize = 64 << 10;
+        let buffer = self.local.staged_write.as_ref().filter(|it| it.len() <= value.len() + WASTED_BYTES_MAX);
+        let shared = buffer.and_then(|buffer| {
+            let offset = value.as_ptr().addr().checked_sub(buffer.as_ptr().addr())?;
+            let range = offset.checked_sub(key.len())?..offset + value.len();
+            buffer.get(range.clone())?.starts_with(key).then(|| buffer.slice(range))
+        });
+        let slot = match shared {
+            Some(data) => Slot::of_buffer(data, key.len()).with_deadline(deadline),
+            None => Slot::of_string(key, value, deadline),
+        };
+        self.replace_undescribed(at, key, Some(slot));
     }
 
     pub(crate) fn set_deadline(&mut self, at: Location, key: &[u8], deadline: Option<u64>) {

@@ -71,8 +71,14 @@ impl Staged {
     }
 }
 
-/// The entries that stage `writes` in parts of `part_bytes`, and the entry that applies them.
-pub(crate) fn split(id: [u64; 3], writes: Vec<Bytes>, part_bytes: usize) -> (Vec<Command>, Command) {
+/// The entries that stage `writes` in parts of `part_bytes`, and the entry that applies them. Each command of `unencoded` takes
+/// the place of the write at its position.
+pub(crate) fn split(
+    id: [u64; 3],
+    writes: Vec<Bytes>,
+    unencoded: Vec<(usize, Command)>,
+    part_bytes: usize,
+) -> (Vec<Command>, Command) {
     assert!(part_bytes > 0, "a part holds something");
     let header =
         |offset: usize| join(&[id.map(u64::to_be_bytes).as_flattened(), &(offset as u64).to_be_bytes()]);
@@ -82,16 +88,24 @@ pub(crate) fn split(id: [u64; 3], writes: Vec<Bytes>, part_bytes: usize) -> (Vec
         offset += piece.len();
         piece.clear();
     };
-    for write in writes {
-        for mut rest in [&(write.len() as u32).to_le_bytes()[..], &write] {
-            while !rest.is_empty() {
-                let (fitting, others) = rest.split_at(rest.len().min(part_bytes - piece.len()));
-                piece.extend_from_slice(fitting);
-                rest = others;
-                if piece.len() == part_bytes {
-                    close(&mut piece);
-                }
+    let mut put = |mut rest: &[u8]| {
+        while !rest.is_empty() {
+            let (fitting, others) = rest.split_at(rest.len().min(part_bytes - piece.len()));
+            piece.extend_from_slice(fitting);
+            rest = others;
+            if piece.len() == part_bytes {
+                close(&mut piece);
             }
+        }
+    };
+    let mut unencoded = unencoded.into_iter().peekable();
+    for (position, write) in writes.into_iter().enumerate() {
+        if let Some((_, command)) = unencoded.next_if(|(at, _)| *at == position) {
+            put(&(command.encoded_len() as u32).to_le_bytes());
+            command.emit(&mut put);
+        } else {
+            put(&(write.len() as u32).to_le_bytes());
+            put(&write);
         }
     }
     if !piece.is_empty() {
@@ -122,7 +136,9 @@ pub(crate) fn apply_all(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let mut number = 0;
     while staged.bytes > 0 {
         let command = staged.next_write().ok_or(MALFORMED)?;
+        write.store.local.staged_write = Some(command.arguments().buffer.clone());
         Write::new(write.store, write.index, stamp_ms, seed.wrapping_add(number)).execute(&command);
+        write.store.local.staged_write = None;
         number += 1;
     }
     Ok(Value::ok())
@@ -186,7 +202,7 @@ mod tests {
     #[test]
     fn nothing_is_applied_if_a_part_is_missing_repeated_or_interrupted() {
         let (_, parts, last) = evaluated(40);
-        let foreign = split([1, 10, 8], vec![command("set k 0123456789").to_bytes(); 9], 40).0;
+        let foreign = split([1, 10, 8], vec![command("set k 0123456789").to_bytes(); 9], Vec::new(), 40).0;
         let (read, rest) = (command("del absent"), &parts[2..]);
         let cases: [&[&Command]; 4] = [
             &[&parts[0]],

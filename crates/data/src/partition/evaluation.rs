@@ -17,6 +17,8 @@ pub(super) struct Evaluation {
     seed: u64,
     /// The encoded commands that changed something.
     writes: Vec<Bytes>,
+    /// Long commands, each with its position in `writes`, which is empty there. Encoding one now would make another copy of its values.
+    unencoded: Vec<(usize, Command)>,
     bytes: usize,
     /// A key was seen as expired ahead of the log, so even a read-only evaluation needs an entry.
     met_deadline: bool,
@@ -28,6 +30,15 @@ pub(super) struct Evaluation {
     replies: Vec<usize>,
 }
 
+impl Evaluation {
+    #[cold]
+    fn add_unencoded(&mut self, entry: &Command) {
+        self.bytes += entry.encoded_len() + 4;
+        self.unencoded.push((self.writes.len(), entry.clone()));
+        self.writes.push(Bytes::new());
+    }
+}
+
 /// A point in an evaluation to which it can return.
 #[derive(Clone, Copy, Debug)]
 pub struct Savepoint {
@@ -36,6 +47,8 @@ pub struct Savepoint {
     bytes: usize,
 }
 
+/// A longer write is encoded only when the evaluation ends.
+const ENCODED_BYTES_MAX: usize = 256 << 10;
 const NOT_BEGUN: &str = "an evaluation has begun";
 
 impl Partition {
@@ -52,6 +65,7 @@ impl Partition {
             stamp_ms,
             seed,
             writes: Vec::new(),
+            unencoded: Vec::new(),
             bytes: 0,
             met_deadline: false,
             may_meet_deadline: self.has_unapplied_deadline(stamp_ms),
@@ -110,7 +124,7 @@ impl Partition {
 
     /// Appends an entry to the effects, without executing it.
     pub(crate) fn add_effect(&mut self, entry: &Command) {
-        let (evaluation, bytes) = (self.evaluation.as_mut().expect(NOT_BEGUN), entry.to_bytes());
+        let evaluation = self.evaluation.as_mut().expect(NOT_BEGUN);
         match entry.id() {
             KEEP_REPLY => evaluation.replies.push(evaluation.writes.len()),
             _ => {
@@ -118,6 +132,10 @@ impl Partition {
                     entry::is_client_command(entry) && !entry.spec().is_keyspace_wide()
             }
         }
+        if entry.buffer_bytes() > ENCODED_BYTES_MAX {
+            return evaluation.add_unencoded(entry);
+        }
+        let bytes = entry.to_bytes();
         evaluation.bytes += bytes.len() + 4;
         evaluation.writes.push(bytes);
     }
@@ -162,6 +180,7 @@ impl Partition {
         let evaluation = self.evaluation.as_mut().expect(NOT_BEGUN);
         evaluation.writes.truncate(savepoint.writes);
         evaluation.replies.retain(|position| *position < savepoint.writes);
+        evaluation.unencoded.retain(|(position, _)| *position < savepoint.writes);
         evaluation.bytes = savepoint.bytes;
         self.store.undo(savepoint.depth);
         self.store.push_frame(None);
@@ -183,7 +202,8 @@ impl Partition {
             base_index,
             stamp_ms,
             seed,
-            writes,
+            mut writes,
+            unencoded,
             bytes,
             met_deadline,
             keeps_outcome,
@@ -196,8 +216,12 @@ impl Partition {
         }
         assert!(self.store.tokens.trial.is_empty(), "an evaluation leaves no token behind");
         if bytes > part_bytes {
-            let (parts, last) = entry::staged::split([base_index, stamp_ms, seed], writes, part_bytes);
+            let (parts, last) =
+                entry::staged::split([base_index, stamp_ms, seed], writes, unencoded, part_bytes);
             return (parts, Some(last));
+        }
+        for (position, command) in &unencoded {
+            writes[*position] = command.to_bytes();
         }
         let is_needed = met_deadline || !writes.is_empty();
         (Vec::new(), is_needed.then(|| entry::effects(base_index, stamp_ms, seed, &writes)))

@@ -85,6 +85,8 @@ pub(crate) struct Local {
     /// Bytes in the reply being built.
     pub(crate) reply_bytes: Counter,
     pub(crate) reply_buffer: ReplyBuffer,
+    /// The buffer of the staged write that is being applied. Unlike that of a command, it is known to hold nothing else if it is long.
+    pub(crate) staged_write: Option<Bytes>,
     pub(crate) estimates: Estimates,
     pub(crate) policy: EvictionPolicy,
     pub(crate) classes: EventClasses,
