@@ -326,6 +326,9 @@ impl DataPlane {
                 &env.shared.catalog,
                 env.context.now_ns,
             ),
+            Signal::PauseReplies { for_ms } => {
+                env.shared.large_frames.pause(from, for_ms, env.context.now_ns)
+            }
             Signal::Inquire(inquiry) => self.inbound.answer_inquiry(from, inquiry, &self.groups, env),
             Signal::Abandon(inquiry) => self.inbound.abandon(from, inquiry),
             Signal::Status(inquiry, _) if inquiry.boot_id != env.shared.boot_id => {}

@@ -4,6 +4,8 @@
 //! and the lane with the fewest running jobs goes next. A lane's first job does not wait for the other lanes, so slow work in one keyspace
 //! cannot delay another.
 
+mod reply_memory;
+
 use core::any::Any;
 use core::fmt;
 use std::collections::{BTreeMap, VecDeque};
@@ -11,6 +13,7 @@ use std::sync::{Arc, PoisonError};
 
 use keypact_protocol::GroupId;
 
+pub(crate) use self::reply_memory::ReplyMemory;
 use crate::api::job::{Job, JobId};
 use crate::catalog::KeyspaceId;
 use crate::ids::Module;
@@ -120,6 +123,18 @@ struct Queue {
     running: usize,
     /// The value of [`Jobs::started`] when a job of this lane last started.
     served: u64,
+    /// The long jobs that are running, each with the size that its reply would have if it is a read.
+    replies: Vec<(JobId, usize)>,
+}
+
+impl Queue {
+    /// The position of the job to start next. Reads with short replies pass those that wait for memory.
+    fn next_position(&self, lane: Lane, memory: &ReplyMemory) -> Option<usize> {
+        let running_bytes = self.replies.iter().map(|(_, bytes)| bytes).sum();
+        self.waiting
+            .iter()
+            .position(|job| !matches!(lane, Lane::Reads(_)) || memory.admits(job.cost_ns, running_bytes))
+    }
 }
 
 /// Figures for `INFO` and metrics.
@@ -145,6 +160,7 @@ pub(crate) struct Jobs {
     running: usize,
     started: u64,
     last_id: u64,
+    pub(crate) replies: ReplyMemory,
 }
 
 impl Jobs {
@@ -158,6 +174,7 @@ impl Jobs {
             running: 0,
             started: 0,
             last_id: 0,
+            replies: ReplyMemory::default(),
         }
     }
 
@@ -170,6 +187,17 @@ impl Jobs {
     #[inline]
     pub(crate) fn admit_inline(&mut self, cost_ns: u64) -> bool {
         self.is_trivial(cost_ns) || self.try_charge(cost_ns)
+    }
+
+    /// [`Jobs::admit_inline`] for a read, which also needs memory for its reply.
+    #[inline]
+    pub(crate) fn admit_read(&mut self, cost_ns: u64) -> bool {
+        self.is_trivial(cost_ns) || self.admit_long_read(cost_ns)
+    }
+
+    #[inline(never)]
+    fn admit_long_read(&mut self, cost_ns: u64) -> bool {
+        self.replies.admits(cost_ns, 0) && self.try_charge(cost_ns)
     }
 
     /// Charges the turn, unless it has less left.
@@ -226,17 +254,23 @@ impl Jobs {
         let ready = self
             .lanes
             .iter_mut()
-            .filter(|(lane, queue)| !queue.waiting.is_empty() && may_start(lane, queue.running));
-        let (_, queue) = ready.min_by_key(|(_, queue)| (queue.running, queue.served))?;
+            .filter(|(lane, queue)| may_start(lane, queue.running))
+            .filter_map(|(lane, queue)| Some((queue.next_position(*lane, &self.replies)?, queue)));
+        let (position, queue) = ready.min_by_key(|(_, queue)| (queue.running, queue.served))?;
         (self.running, self.started) = (self.running + 1, self.started + 1);
         (queue.running, queue.served) = (queue.running + 1, self.started);
-        queue.waiting.pop_front()
+        let job = queue.waiting.remove(position)?;
+        if let bytes @ 1.. = ReplyMemory::expected_bytes(job.cost_ns) {
+            queue.replies.push((job.id, bytes));
+        }
+        Some(job)
     }
 
     /// Ends a job that has run.
     pub(crate) fn finish(&mut self, id: JobId) -> (Owner, Output) {
         let Entry { owner, lane, output } = self.entries.remove(&id).expect("a job finishes once");
         let queue = self.lanes.get_mut(&lane).expect("a running job has a lane");
+        queue.replies.retain(|(job, _)| *job != id);
         (queue.running, self.running) = (queue.running - 1, self.running - 1);
         if queue.running == 0 && queue.waiting.is_empty() {
             self.lanes.remove(&lane);

@@ -6,21 +6,24 @@
 //! ```
 //! On both sides the later frames of the same [`Flow`] wait, so they keep their order. All other frames overtake.
 
+mod flow_control;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use keypact_data::once;
 use keypact_protocol::NodeId;
 
+use self::flow_control::{Arrivals, Window};
 use crate::api::job::JobId;
 use crate::jobs::{Jobs, Lane, Output, Owner};
 use crate::outbox::Outbox;
 use crate::peers::Peers;
 use crate::timers::{TimerKey, Timers};
 use crate::units::MS;
-use crate::wire::Frame;
-use crate::wire::parts::{self, Flow, PART_BYTES, Part};
-use crate::{Catalog, NodeIo, PeerFrame, SessionId, Traffic};
+use crate::wire::parts::{self, Encoded, Flow, PART_BYTES, Part};
+use crate::wire::{Frame, value};
+use crate::{Catalog, ForwardReply, NodeIo, PeerFrame, Resolution, SessionId, Traffic};
 
 /// Cheaper frames are sent at once, whatever the turn has left.
 const DIRECT_NS: u64 = 20_000;
@@ -37,11 +40,13 @@ const RESEND_INCOMING_NS: u64 = 2_000 * MS;
 
 type Key = (NodeId, Flow);
 
-/// Each variant has the time after which the frame is dropped.
+/// The number is the time after which the frame is dropped.
 enum Outgoing {
     Small(Frame, u64),
+    /// A reply that waits for its [`Window`].
+    Unencoded(Frame),
     Encoding(JobId, u64),
-    Encoded(Bytes, u64),
+    Encoded(Encoded, u64),
 }
 
 /// Each variant has the time at which the frame arrived.
@@ -80,6 +85,8 @@ pub(crate) struct LargeFrames {
     incoming: BTreeMap<Key, VecDeque<Incoming>>,
     /// The flow of the last frame that each peer began to send, and when a part last came.
     arriving: BTreeMap<NodeId, (Flow, u64)>,
+    windows: BTreeMap<NodeId, Window>,
+    arrivals: Arrivals,
     /// How many frames were begun.
     count: u64,
 }
@@ -97,6 +104,13 @@ pub(crate) struct Link<'a> {
 }
 
 impl Link<'_> {
+    fn encode(&mut self, key: Key, frame: Frame) -> JobId {
+        let cost_ns = parts::single_frame_cost_ns(&frame).unwrap_or(10 * MS);
+        // This batch may have started its jobs already.
+        self.timers.set(TimerKey::LargeFrames, self.now_ns);
+        self.jobs.submit(Owner::FrameEncoder, Lane::Payloads, cost_ns, move || (key, parts::encode(frame)))
+    }
+
     #[inline]
     fn send(&mut self, to: NodeId, frame: Frame) {
         self.outbox.send(to, Traffic::Bulk, PeerFrame(frame), self.catalog, self.peers, self.io);
@@ -120,17 +134,42 @@ impl LargeFrames {
                 None => link.send(to, frame),
             };
         }
-        let cost_ns = parts::single_frame_cost_ns(&frame).unwrap_or(10 * MS);
-        let job = link
-            .jobs
-            .submit(Owner::FrameEncoder, Lane::Payloads, cost_ns, move || (key, parts::encode(frame)));
-        self.outgoing.entry(key).or_default().push_back(Outgoing::Encoding(job, expires_ns));
-        // This batch may have started its jobs already.
-        link.timers.set(TimerKey::LargeFrames, link.now_ns);
+        let queue = self.outgoing.entry(key).or_default();
+        if let Frame::Reply { reply: ForwardReply { resolution: Resolution::Value(reply), .. }, .. } = &frame
+        {
+            let bytes = value::memory_bytes(reply);
+            queue.push_back(Outgoing::Unencoded(frame));
+            link.jobs.replies.on_queued(bytes);
+            self.windows.entry(to).or_default().push(key.1, bytes);
+            self.release_replies(link);
+        } else {
+            queue.push_back(Outgoing::Encoding(link.encode(key, frame), expires_ns));
+        }
+    }
+
+    /// A peer asks for no new large reply for so long.
+    pub(crate) fn pause(&mut self, peer: NodeId, for_ms: u32, now_ns: u64) {
+        self.windows.entry(peer).or_default().pause(for_ms, now_ns);
+    }
+
+    /// Starts encoding the replies that fit their peers' windows.
+    fn release_replies(&mut self, link: &mut Link<'_>) {
+        for (to, window) in &mut self.windows {
+            while let Some(flow) = window.release(link) {
+                let queue =
+                    self.outgoing.get_mut(&(*to, flow)).expect("a frame stays queued until it is sent");
+                let at = queue.iter().take_while(|frame| !matches!(frame, Outgoing::Unencoded(_))).count();
+                let Some(Outgoing::Unencoded(frame)) = queue.remove(at) else {
+                    unreachable!("a reply is released once")
+                };
+                queue.insert(at, Outgoing::Encoding(link.encode((*to, flow), frame), u64::MAX));
+            }
+        }
+        self.windows.retain(|_, window| !window.is_idle(link.now_ns));
     }
 
     pub(crate) fn on_encoded(&mut self, job: JobId, output: Output) {
-        let ((to, flow), bytes): (Key, Bytes) = output.take();
+        let ((to, flow), bytes): (Key, Encoded) = output.take();
         let LargeFrames { outgoing, transfers, .. } = self;
         let queue = outgoing.get_mut(&(to, flow)).expect("a frame stays queued until it is sent");
         let found = queue.iter().enumerate().find_map(|(at, frame)| match frame {
@@ -149,6 +188,12 @@ impl LargeFrames {
     pub(crate) fn flush(&mut self, link: &mut Link<'_>) {
         if !self.transfers.is_empty() {
             self.send_parts(link);
+        }
+        if !self.windows.is_empty() {
+            self.release_replies(link);
+        }
+        if !self.arrivals.is_idle() {
+            self.arrivals.review(link);
         }
     }
 
@@ -191,6 +236,11 @@ impl LargeFrames {
             transfer.offset = 0;
             transfer.flows.pop_front();
             queue.pop_front();
+            if let Some(bytes) = self.windows.get_mut(&to).and_then(|window| window.finish(key.1)) {
+                link.jobs.replies.on_sent(bytes);
+                // Reads may have waited for that memory.
+                link.timers.set(TimerKey::LargeFrames, link.now_ns);
+            }
             while let Some(Outgoing::Small(frame, expires_ns)) =
                 queue.pop_front_if(|next| matches!(next, Outgoing::Small(..)))
             {
@@ -216,10 +266,17 @@ impl LargeFrames {
         } else if let Some((_, at_ns)) = arriving.get_mut(&from).filter(|_| part.len() > 0) {
             *at_ns = link.now_ns;
         }
+        if part.len() > 0 && matches!(arriving.get(&from), Some((Flow::Replies(_), _))) {
+            self.arrivals.on_part(from, part.total().min(u32::MAX as usize), link.now_ns);
+        }
         let Some(pieces) = link.peers.assemble(from, part, link.now_ns) else { return };
         let Some(flow) = Flow::of_encoded(pieces[0].clone()) else { return };
-        let cost_ns = DECODE_NS_PER_BYTE * pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
-        let work = move || ((from, flow), parts::decode(pieces));
+        let bytes: usize = pieces.iter().map(Bytes::len).sum();
+        if matches!(flow, Flow::Replies(_)) {
+            self.arrivals.on_complete(from, bytes);
+        }
+        let cost_ns = DECODE_NS_PER_BYTE * bytes as u64;
+        let work = move || ((from, flow), bytes, parts::decode(pieces));
         let job = link.jobs.submit(Owner::FrameDecoder, Lane::Payloads, cost_ns, work);
         let decoding = Incoming::Decoding(job, link.now_ns);
         self.incoming.entry((from, flow)).or_default().push_back(decoding);
@@ -244,7 +301,7 @@ impl LargeFrames {
         self.arriving.get(&peer).filter(|(flow, _)| *flow == replies).map_or(0, |(_, at_ns)| *at_ns)
     }
 
-    /// Whether a reply to the session of `peer` is queued here. Such a queue drains, at one part per [`PART_WAIT_NS`] or faster.
+    /// Whether a reply to the session of `peer` is queued here. Unless the peer pauses it, it drains at one part per [`PART_WAIT_NS`] or faster.
     pub(crate) fn holds_reply(&self, peer: NodeId, SessionId(session): SessionId) -> bool {
         self.outgoing.contains_key(&(peer, Flow::Replies(session)))
     }
@@ -269,7 +326,10 @@ impl LargeFrames {
 
     /// Returns the sender, and its frames that no longer wait.
     pub(crate) fn on_decoded(&mut self, job: JobId, output: Output, now_ns: u64) -> (NodeId, Vec<Frame>) {
-        let (key, frame): (Key, Option<Frame>) = output.take();
+        let (key, bytes, frame): (Key, usize, Option<Frame>) = output.take();
+        if matches!(key.1, Flow::Replies(_)) {
+            self.arrivals.on_decoded(bytes);
+        }
         let queue = self.incoming.get_mut(&key).expect("a frame stays queued until it is decoded");
         let found = queue.iter().enumerate().find_map(|(at, frame)| match frame {
             Incoming::Decoding(id, arrived_ns) if *id == job => Some((at, *arrived_ns)),

@@ -179,6 +179,8 @@ features! {
     BoundedQueries = 5,
     /// Commands with the version 5 mark, which also carries their headroom.
     Version5Commands = 5,
+    /// A node that is short of memory pauses its peers' large replies, and servers take turns with large writes.
+    FlowControl = 5,
 }
 
 impl Feature {

@@ -210,18 +210,21 @@ impl Node {
         })
     }
 
-    /// About the most memory that the reply to a read takes, as far as the local replica of its first key shows; otherwise 0.
+    /// About the most memory that the reply to a read takes, as far as the local replica of its first key shows. It is 0 below 1 MiB.
     #[doc(hidden)]
     #[must_use]
     pub fn expected_reply_bytes(&self, database: u8, command: &keypact_data::Command) -> usize {
-        // A read's estimated time includes building its reply, and nothing fills memory faster than a copy.
-        const COPIED_BYTES_PER_NS: u64 = 2;
-        const REPLY_BYTES_MAX: u64 = 512 << 20;
         let group = command.keys().next().and_then(|key| self.shared.catalog.resolve(database, key));
         let partition = group.and_then(|group| self.plane.groups.get(group)?.partition());
         let cost_ns =
             partition.map_or(0, |partition| partition.cost_ns(command) + partition.needs(command).bytes());
-        (cost_ns * COPIED_BYTES_PER_NS).min(REPLY_BYTES_MAX) as usize
+        crate::jobs::ReplyMemory::expected_bytes(cost_ns)
+    }
+
+    /// Whether all servers can decode each other's claims for large writes.
+    #[doc(hidden)]
+    pub fn shares_claims(&self) -> bool {
+        self.shared.catalog.supports(crate::catalog::Feature::FlowControl)
     }
 
     /// Whether all servers can decode an observation with damaged files.

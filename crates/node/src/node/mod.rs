@@ -268,6 +268,7 @@ impl Node {
             "a batch leaves no work queued"
         );
         env.shared.jobs.end_turn();
+        env.shared.jobs.replies.follow_budget(env.shared.memory.budget().total);
         self.plane.groups.time_sync(context.now_ns);
         if !env.shared.jobs.is_idle() {
             env.shared.schedule_progress_round(context.now_ns);

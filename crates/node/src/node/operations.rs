@@ -90,4 +90,10 @@ impl Node {
         let members = self.roster().nodes().iter().map(Member::node_id);
         members.filter(|node| *node != self.id() && self.shared.peers.is_alive(*node))
     }
+
+    /// While the clients have too many unread replies, this node builds no large one, and asks its peers to send none.
+    #[doc(hidden)]
+    pub fn set_congested(&mut self, is_congested: bool) {
+        self.shared.jobs.replies.set_congested(is_congested);
+    }
 }

@@ -49,7 +49,7 @@ impl Clearance {
         if ownership.is_fenced(command) || partition.needs_disk(command) {
             return false;
         }
-        jobs.admit_inline(partition.cost_ns(command))
+        jobs.admit_read(partition.cost_ns(command))
             && !(self.has_unapplied_deadline && partition.read_meets_deadline(command, self.wall_ms))
     }
 }

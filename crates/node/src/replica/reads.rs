@@ -259,7 +259,7 @@ impl Reads {
             };
         }
         let (cost_ns, needs_disk) = (partition.cost_ns(&command), partition.needs_disk(&command));
-        if !needs_disk && env.shared.jobs.admit_inline(cost_ns) {
+        if !needs_disk && env.shared.jobs.admit_read(cost_ns) {
             env.shared.counters.reads_answered += 1;
             let value = partition.read(wall_ms, &command);
             return requests.complete(ticket, ending_of(command, value), env);

@@ -247,6 +247,13 @@ impl Scheduler {
         self.charge(now_ns);
     }
 
+    /// Whether one of the tenant's quotas is used up, or was so a moment ago.
+    #[must_use]
+    pub fn lacks_quota(&self, tenant: Tenant, now_ns: u64) -> bool {
+        const MOMENT_NS: u64 = 100 * MS;
+        self.quotas.opens_ns(tenant) > now_ns.saturating_sub(MOMENT_NS)
+    }
+
     /// Whether any connection waits.
     #[must_use]
     #[inline]

@@ -158,3 +158,38 @@ fn the_announcement_of_an_earlier_release_extends_the_timeouts() {
         assert_eq!(cluster.raft(follower).term() > term, is_replaced);
     }
 }
+
+#[test]
+fn a_congested_node_gets_no_large_replies_and_their_reads_do_not_time_out() {
+    for (version, is_paused) in [(5, true), (4, false)] {
+        let mut cluster = Cluster::current(3, |options| options.highest_version = version);
+        let (leader, follower) = cluster.pair();
+        cluster.call(leader, 1, "SETRANGE big 3000000 x");
+        let expected = cluster.call(follower, 1, "GET big");
+        cluster.nodes.get_mut(&follower).unwrap().set_congested(true);
+        cluster.advance(100);
+        let asked = cluster.ask(follower, 1, "GET big");
+        cluster.advance(20_000);
+        assert_eq!(cluster.answer(asked).is_none(), is_paused);
+        assert_eq!(cluster.call(follower, 2, "STRLEN big"), Value::Integer(3_000_001));
+        cluster.nodes.get_mut(&follower).unwrap().set_congested(false);
+        cluster.advance(500);
+        assert!(cluster.answer(asked) == Some(&expected));
+    }
+}
+
+#[test]
+fn a_congested_leader_builds_no_large_reply_and_its_read_does_not_time_out() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let (leader, follower) = cluster.pair();
+    cluster.call(leader, 1, "SETRANGE big 3000000 x");
+    let expected = cluster.call(leader, 1, "GET big");
+    cluster.nodes.get_mut(&leader).unwrap().set_congested(true);
+    let asked = [leader, follower].map(|node| cluster.ask(node, 1, "GET big"));
+    cluster.advance(20_000);
+    assert!(asked.iter().all(|asked| cluster.answer(*asked).is_none()));
+    assert_eq!(cluster.call(leader, 2, "APPEND big y"), Value::Integer(3_000_002));
+    cluster.nodes.get_mut(&leader).unwrap().set_congested(false);
+    cluster.advance(500);
+    assert!(asked.iter().all(|asked| cluster.answer(*asked) == Some(&expected)));
+}

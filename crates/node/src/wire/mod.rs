@@ -135,6 +135,10 @@ pub(crate) enum Signal {
     },
     /// The sender no longer waits for the part of a query in this generation of a stream, and sends no more in it.
     Abandon(Inquiry),
+    /// The receiver should begin no large reply to the sender for this long. With 0, it may continue.
+    PauseReplies {
+        for_ms: u32,
+    },
 }
 
 /// Asks about the oldest unanswered command of a forwarded stream.

@@ -63,9 +63,22 @@ pub(crate) struct Part {
 
 impl Part {
     /// The part of an encoded frame that starts at `offset`. `id` distinguishes the frame from the sender's others.
-    pub(crate) fn at(id: u64, frame: &Bytes, offset: usize) -> Part {
-        let total = frame.len();
-        Part { id, offset, total, bytes: frame.slice(offset..total.min(offset + PART_BYTES)) }
+    pub(crate) fn at(id: u64, frame: &Encoded, offset: usize) -> Part {
+        let (piece, start) = match offset.checked_sub(frame.head.len()) {
+            Some(start) => (&frame.shared, start),
+            None => (&frame.head, offset),
+        };
+        Part {
+            id,
+            offset,
+            total: frame.len(),
+            bytes: piece.slice(start..piece.len().min(start + PART_BYTES)),
+        }
+    }
+
+    /// The length of its frame.
+    pub(crate) fn total(&self) -> usize {
+        self.total
     }
 
     /// A part of no frame. Every release counts it as progress, and otherwise ignores it.
@@ -100,9 +113,29 @@ pub(crate) fn single_frame_cost_ns(frame: &Frame) -> Option<u64> {
     (elements <= value::ELEMENTS_MAX && bytes <= PART_BYTES).then(|| value::cost_ns(elements, bytes))
 }
 
+/// The bytes of a large frame.
+pub(crate) struct Encoded {
+    head: Bytes,
+    /// The text of a reply that is one long string, which the store usually holds anyway.
+    shared: Bytes,
+}
+
+impl Encoded {
+    pub(crate) fn len(&self) -> usize {
+        self.head.len() + self.shared.len()
+    }
+}
+
 /// Encodes a large frame, and frees it. O(size).
-pub(crate) fn encode(mut frame: Frame) -> Bytes {
+pub(crate) fn encode(mut frame: Frame) -> Encoded {
+    let mut shared = Bytes::new();
     let bytes = match &mut frame {
+        Frame::Reply {
+            reply: ForwardReply { resolution: Resolution::Value(Value::Bulk(text)), .. }, ..
+        } if (PART_BYTES..REPLY_BYTES_MAX).contains(&text.len()) => {
+            shared = core::mem::take(text);
+            0
+        }
         Frame::Reply { reply: ForwardReply { resolution: Resolution::Value(value), .. }, .. } => {
             let mut bytes = value::size(value);
             if bytes > REPLY_BYTES_MAX {
@@ -117,7 +150,11 @@ pub(crate) fn encode(mut frame: Frame) -> Bytes {
     };
     let mut encoded = Vec::with_capacity(bytes + 128);
     PeerFrame(frame).encode(&mut encoded);
-    encoded.into()
+    if !shared.is_empty() {
+        let length = encoded.last_chunk_mut().filter(|length| **length == [0; 4]);
+        *length.expect("an empty string ends with its length") = (shared.len() as u32).to_le_bytes();
+    }
+    Encoded { head: encoded.into(), shared }
 }
 
 /// Joins and decodes the parts of a frame. O(size).

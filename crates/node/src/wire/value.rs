@@ -40,6 +40,30 @@ fn walk(value: &Value, elements: &mut usize) -> Option<usize> {
     }
 }
 
+/// About the memory that a reply takes. It looks at a bounded number of elements.
+pub(crate) fn memory_bytes(value: &Value) -> usize {
+    estimate_memory(value, 1_024)
+}
+
+fn estimate_memory(value: &Value, samples: usize) -> usize {
+    fn extrapolate<T>(items: &[T], samples: usize, bytes: impl Fn(&T, usize) -> usize) -> usize {
+        // An odd step meets both the fields and the values of a flat list of pairs.
+        let taken = items.iter().step_by(items.len().div_ceil((samples / 4).max(samples.clamp(1, 16))) | 1);
+        let count = taken.len().max(1);
+        taken.map(|item| bytes(item, samples / count)).sum::<usize>().saturating_mul(items.len()) / count
+    }
+    size_of::<Value>()
+        + match value {
+            Value::Array(items) | Value::Set(items) | Value::Push(items) => {
+                extrapolate(items, samples, estimate_memory)
+            }
+            Value::Map(pairs) => extrapolate(pairs, samples, |(key, value), samples| {
+                estimate_memory(key, 1) + estimate_memory(value, samples)
+            }),
+            scalar => size(scalar),
+        }
+}
+
 /// The estimated time to encode, decode or copy so many elements and bytes.
 #[inline]
 pub(crate) fn cost_ns(elements: usize, bytes: usize) -> u64 {
