@@ -10,6 +10,8 @@ from harness import BINARY, Node, wait_for
 class FlagNode(Node):
     """A context manager around `keypact serve --dir DIRECTORY --advertise 127.0.0.1:PORT FLAGS`."""
 
+    prefix = ()
+
     def __init__(self, directory, port, *flags, **env):
         self.data, self.log_path, self.env = directory, directory.with_suffix(".log"), env
         self.host, self.port, self.password, self.process = "127.0.0.1", port, env.get("KEYPACT_PASSWORD"), None
@@ -29,7 +31,9 @@ class FlagNode(Node):
 
     def start(self):
         with self.log_path.open("wb") as log:
-            self.process = subprocess.Popen(self.command, stdout=log, stderr=log, env=os.environ | self.env)
+            self.process = subprocess.Popen(
+                [*self.prefix, *self.command], stdout=log, stderr=log, env=os.environ | self.env
+            )
         return self
 
     def refusal(self):

@@ -73,6 +73,9 @@ pub struct Options {
     pub io_threads: Option<usize>,
     /// Called once a second on the node's thread, its workers and its I/O threads, for the allocator to return free memory to the system.
     pub release_memory: Option<fn()>,
+    /// Called on a thread of its own while memory is short, for the allocator to return all free memory at once.
+    #[doc(hidden)]
+    pub purge_memory: Option<fn()>,
     /// With certificates, all ports accept only TLS.
     pub tls: Option<TlsFiles>,
     /// Writes are refused while the data directory's file system has less space than this. `None` chooses by its size.
@@ -191,6 +194,7 @@ impl Default for Options {
             workers: 0,
             io_threads: None,
             release_memory: None,
+            purge_memory: None,
             tls: None,
             disk_reserve_bytes: None,
             parameters: crate::Parameters::default(),

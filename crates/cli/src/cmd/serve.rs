@@ -92,6 +92,7 @@ impl Serve {
     fn load(&self) -> Result<Config, Failure> {
         let mut config = config::load_with(self.config.as_deref(), &self.settings.with_environment()?)?;
         config.options.release_memory = Some(memory::release);
+        config.options.purge_memory = Some(memory::purge);
         Ok(config)
     }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::console::{Cache, History, Resources, gather};
 use super::{cluster_clients, redirects};
+use crate::client::claims;
 use crate::profile;
 use crate::runtime::Host;
 use crate::sentinel::Announcement;
@@ -51,6 +52,7 @@ pub(super) enum Message {
     Tenants(Vec<Tenant>),
     /// An observation as JSON. Its positional form leaves out empty lists, and so cannot tell its last ones apart.
     NamedObservation(String),
+    Claims(claims::Announcement),
 }
 
 fn encode(message: &Message) -> Bytes {
@@ -71,6 +73,12 @@ pub(super) fn send_to_redirects(host: &mut Host, to: NodeId, message: redirects:
 
 pub(crate) fn send_to_profiles(host: &mut Host, to: NodeId, message: profile::Message) {
     send(host, to, &Message::Profiles(message));
+}
+
+/// The bulk connection may be busy with the write that a claim is for.
+pub(crate) fn send_claims(host: &mut Host, to: NodeId, announcement: claims::Announcement) {
+    let frame = PeerFrame::for_driver(encode(&Message::Claims(announcement)));
+    host.node.send_to_peer(to, Traffic::Control, frame, &mut host.world);
 }
 
 pub(super) fn broadcast_observation(host: &mut Host, observation: &Observation) {

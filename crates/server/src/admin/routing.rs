@@ -191,6 +191,7 @@ impl Core {
             Message::Tenants(tenants) => {
                 host.world.clients.scheduler.receive_report(&tenants, host.context.now_ns);
             }
+            Message::Claims(announcement) => crate::client::claims::receive(host, from, announcement),
             Message::Redirects(message) => self.redirects.receive(host, from, message),
             Message::Profiles(message) => profile::receive(host, tasks, from, message),
             Message::Clients(cluster_clients::Message::Run { id, words }) => {

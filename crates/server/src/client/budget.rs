@@ -5,7 +5,8 @@
 //!
 //! 1. Spare buffers are freed.
 //! 2. Clients that do not read, or that hold much and are idle, are disconnected, largest first.
-//! 3. Of the clients that hold much, only one is read at a time. It completes its command or transaction, which frees memory.
+//! 3. Of the clients that hold much, only one is read at a time. It completes its command or transaction, which frees memory. Those
+//!    with a [claim](super::claims) are read too. If replies take much, the node builds and receives no further large one.
 //! 4. If that does not help, the largest client is disconnected.
 //!
 //! Anonymous connections have a much lower limit of their own, so they cannot cause any of this for the others.
@@ -70,9 +71,9 @@ impl Connection {
     }
 
     /// Whether it is idle although it does not wait for this node.
-    fn is_dormant(&self, now_ns: u64) -> bool {
+    pub(super) fn is_dormant(&self, now_ns: u64) -> bool {
         let awaits_node = self.is_readable
-            || self.input.is_lent()
+            || self.input.is_pending()
             || self.held.is_some()
             || self.standing.is_queued
             || (self.in_flight() > 0 && !self.is_in_blocking_command());
@@ -95,8 +96,9 @@ impl Intake {
 
     /// When a batch is needed for the clients that wait for memory.
     pub(crate) fn memory_wake_at_ns(&self, host: &Host) -> u64 {
-        match self.pressure.is_pausing || host.world.clients.large_replies.has_waiters() {
-            true if host.world.clients.can_admit_read() => host.context.now_ns,
+        let clients = &host.world.clients;
+        match self.pressure.is_pausing || clients.large_replies.has_waiters() || !clients.claims.is_empty() {
+            true if clients.can_admit_read() => host.context.now_ns,
             true => host.context.now_ns + SEARCH_INTERVAL_NS,
             false => u64::MAX,
         }
@@ -132,6 +134,7 @@ impl Pressure {
         if self.is_pausing && clients.used_bytes() <= limit_bytes {
             (self.is_pausing, self.short_since_ns) = (false, None);
             pause_senders(clients, now_ns, |_| None);
+            host.node.set_congested(false);
         }
         if clients.admit_waiting_reads() {
             self.short_since_ns = None;
@@ -161,10 +164,20 @@ impl Pressure {
         if clients.used_bytes() > bounds.limit_bytes {
             self.is_pausing = true;
             let favoured = favoured_sender(clients, bounds, now_ns);
-            let is_exempt = |c: &Connection| is_protected(c) || Some(c.id) == favoured;
+            let holders = clients.claims.holders();
+            let is_exempt = |c: &Connection| {
+                is_protected(c) || Some(c.id) == favoured || holders.binary_search(&c.id).is_ok()
+            };
+            host.node.set_congested(is_congested(clients, bounds));
             pause_senders(clients, now_ns, |c| (!is_exempt(c)).then_some(bounds.small_bytes));
         }
     }
+}
+
+/// Whether large replies should wait. Only those count that will be read or dropped without any further reply.
+fn is_congested(clients: &Clients, bounds: Bounds) -> bool {
+    let outputs = clients.iter().filter(|c| !is_protected(c) && c.output.len() > bounds.small_bytes);
+    outputs.map(|c| c.output.len() + c.output.overhead_bytes()).sum::<usize>() > bounds.limit_bytes / 4
 }
 
 /// `CLIENT NO-EVICT`.
@@ -234,8 +247,12 @@ fn close_hoarders(host: &mut Host, bounds: Bounds, needed_bytes: usize) {
 /// Lets the clients that have waited for too long proceed, at the cost of the largest.
 fn end_stall(host: &mut Host, bounds: Bounds) {
     let clients = &host.world.clients;
+    let awaits_reply =
+        |c: &Connection| c.in_flight() > 0 && !c.is_in_blocking_command() && c.is_idle(host.context.now_ns);
     let has_waiters = clients.large_replies.has_waiters()
-        || clients.iter().any(|connection| connection.is_readable && connection.is_paused_for_memory());
+        || clients.iter().any(|c| c.is_readable && c.is_paused_for_memory() && !c.input.awaits_claim())
+        || (is_congested(clients, bounds)
+            && (host.node.job_report().waiting > 0 || clients.iter().any(awaits_reply)));
     // Spare capacity does not count: a paused sender may have more of it than the one that it waits for.
     let size = |c: &Connection| c.retained_bytes() + c.output_bytes();
     if has_waiters && !Victims::among(clients, bounds, size).close(host, 1, "keep others waiting") {
@@ -249,8 +266,7 @@ fn favoured_sender(clients: &Clients, bounds: Bounds, now_ns: u64) -> Option<Ses
     if clients.in_flight_bytes > bounds.limit_bytes {
         return None;
     }
-    let can_proceed =
-        |c: &&Connection| !c.is_dormant(now_ns) && !c.reservations.is_waiting && !c.standing.is_queued;
+    let can_proceed = |c: &&Connection| !c.is_dormant(now_ns) && !c.awaits_turn();
     let large = clients.iter().filter(|c| !is_protected(c) && c.retained_bytes() > bounds.small_bytes);
     let progress = |c: &&Connection| (c.transaction.is_some() || c.input.len() > 0, c.retained_bytes());
     large.filter(can_proceed).max_by_key(progress).map(|connection| connection.id)
@@ -262,6 +278,8 @@ fn pause_senders(clients: &mut Clients, now_ns: u64, limit: impl Fn(&Connection)
         let connection = clients.current(id);
         let was_waiting = connection.is_readable && connection.is_paused_for_memory();
         connection.pause_above_bytes = limit(connection);
+        let is_waiting = connection.is_readable && connection.is_paused_for_memory();
+        connection.paused_since_ns = is_waiting.then(|| connection.paused_since_ns.unwrap_or(now_ns));
         if was_waiting && !connection.is_full {
             connection.active_ns = now_ns;
         }

@@ -15,6 +15,7 @@ const OVER_MAXIMUM_MS: u64 = 10_000;
 /// Frees idle connections' buffers, and closes those that are stalled behind unread replies.
 pub(crate) fn sweep(host: &mut Host, setup: &Setup, ids: &[SessionId], now_ns: u64) {
     for &id in ids {
+        host.world.clients.expire_wait(id, setup.options.client_stall_ms, now_ns);
         let Some(connection) = host.world.clients.get(id) else { continue };
         let (idle_ns, unread_bytes) = (now_ns.saturating_sub(connection.active_ns), connection.output.len());
         if idle_ns >= IDLE_NS {
@@ -36,14 +37,11 @@ pub(crate) fn sweep(host: &mut Host, setup: &Setup, ids: &[SessionId], now_ns: u
         {
             // `WAIT` cannot be cancelled, and may have no timeout.
             host.close(id);
-        } else if connection.has_hung_up
-            && connection.standing.is_queued
-            && idle_ns / 1_000_000 >= patience_ms
-        {
-            // Clients that give up waiting for a quota and connect again would otherwise use up the node's connections.
-            host.close(id);
         } else if (1..=idle_ns / 1_000_000_000).contains(&setup.tunables.idle_timeout_seconds)
-            && !(connection.is_waiting || connection.profile.is_subscribed || connection.profile.is_monitor)
+            && !(connection.is_waiting
+                || connection.awaits_turn()
+                || connection.profile.is_subscribed
+                || connection.profile.is_monitor)
         {
             connection.close_after_replies();
             host.world.clients.touch(id);

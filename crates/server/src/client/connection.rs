@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use keypact_data::acl::{DEFAULT_USER, Denial};
-use keypact_data::{Command, CommandId};
+use keypact_data::{Command, CommandId, table};
 use keypact_node::SessionId;
 use keypact_node::internal::scheduler::Ticket;
 use keypact_resp::{Value, Version};
 use tokio::net::TcpStream;
 use tokio::task::AbortHandle;
 
+use super::abandonment::Presence;
 use super::account::Usage;
 use super::dispatch::FollowUp;
 use super::input::{Input, ReadBuffer, reparse};
@@ -177,6 +178,7 @@ pub(crate) struct Connection {
     /// The client has closed its side; reading goes on until the end of input.
     pub(super) has_hung_up: bool,
     pub(super) is_at_eof: bool,
+    pub(super) presence: Presence,
     /// In the queue of connections to be served.
     pub(super) is_scheduled: bool,
     /// In the list of connections to be written.
@@ -193,6 +195,8 @@ pub(crate) struct Connection {
     pub(super) session_bytes: usize,
     /// While memory is short, it is not read if it retains more than this.
     pub(super) pause_above_bytes: Option<usize>,
+    /// Since when it has had input that is not read for that reason.
+    pub(super) paused_since_ns: Option<u64>,
     pub(super) reservations: Reservations,
     /// Number of the first slot.
     first: u64,
@@ -241,6 +245,7 @@ impl Connection {
             is_readable: false,
             has_hung_up: false,
             is_at_eof: false,
+            presence: Presence::Connected,
             is_scheduled: false,
             is_touched: false,
             is_full: false,
@@ -250,6 +255,7 @@ impl Connection {
             usage: Usage::default(),
             session_bytes: 0,
             pause_above_bytes: None,
+            paused_since_ns: None,
             reservations: Reservations::default(),
             first: 0,
             slots: VecDeque::new(),
@@ -380,7 +386,16 @@ impl Connection {
 
     /// Whether its next command waits for its share of the node, or for memory.
     pub(crate) fn awaits_turn(&self) -> bool {
-        self.standing.is_queued || self.reservations.is_waiting
+        self.standing.is_queued || self.reservations.is_waiting || self.input.awaits_claim()
+    }
+
+    /// Whether closing it would lose only the results of queries, which the node then cancels.
+    pub(super) fn awaits_only_queries(&self) -> bool {
+        let is_query =
+            |id| table::by_id(id).is_some_and(|spec| matches!(spec.name, "ft.search" | "ft.aggregate"));
+        let is_awaited =
+            |slot: &Slot| matches!(&slot.state, SlotState::Running(request) if !is_query(request.id));
+        !self.slots.is_empty() && !self.has_output() && !self.slots.iter().any(is_awaited)
     }
 
     pub(super) fn is_in_blocking_command(&self) -> bool {
@@ -421,7 +436,7 @@ impl Connection {
         // More input would take the memory that it waits for. With unread replies, it may wait for the client instead.
         let awaits_memory = self.reservations.is_waiting && self.output.is_empty();
         !self.is_at_eof
-            && !self.input.is_congested()
+            && !self.input.is_congested(self.is_waiting && self.is_full)
             && !self.is_paused_for_memory()
             && !self.standing.is_queued
             && !awaits_memory

@@ -130,7 +130,7 @@ fn refresh_subscribed(host: &mut Host, id: SessionId) {
 impl Clients {
     /// Answers a command that will not run. That fails its transaction, and after a `SELECT` the data commands that follow.
     #[cold]
-    fn reject(&mut self, id: SessionId, error: ErrorReply, is_select: bool) {
+    pub(super) fn reject(&mut self, id: SessionId, error: ErrorReply, is_select: bool) {
         let connection = self.current(id);
         connection.profile.is_select_refused |= is_select;
         if let Some(transaction) = &mut connection.transaction {
@@ -253,7 +253,9 @@ impl Core {
                 }
                 Ok(None) => {
                     connection.is_waiting = false;
-                    large_command::parse(clients, &mut self.host.world.workers, id);
+                    if connection.input.announced().is_some() {
+                        large_command::parse(&mut self.host, id);
+                    }
                     return true;
                 }
                 Err(error) => {
@@ -328,8 +330,12 @@ impl Core {
             connection.held = Some(command);
             return;
         }
+        let reads_much =
+            class == Class::Exec && connection.transaction.as_ref().is_some_and(|it| it.reply_bytes > 0);
         let Host { node, world: World { clients, .. }, .. } = &mut self.host;
-        if clients.large_replies.concerns(class) && !clients.reserve_reply(id, &command, class, node) {
+        if (reads_much || clients.large_replies.concerns(class))
+            && !clients.reserve_reply(id, &command, class, node)
+        {
             clients.current(id).held = Some(command);
             return;
         }

@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use keypact_data::Command;
 use keypact_data::internal::{PLAIN_VALUE_BYTES, takes_large_values};
 use keypact_resp::{Arguments, CommandParser, Limits, ProtocolError};
 
+use super::extent::Extent;
 use super::large_command::Verdict;
 use super::parse_ahead::Pieces;
 
@@ -20,9 +21,9 @@ const CHUNK_BYTES: usize = 256 << 10;
 const LARGE_COMMAND_BYTES: usize = 64 << 10;
 /// An incomplete command up to this size is moved to a smaller buffer when memory is freed.
 const MOVED_BYTES: usize = 256 << 10;
-/// Workers parse the rest of a command once this much of it has arrived,
-const OFFLOAD_BYTES: usize = 2 << 20;
-/// or this much if it has at least 10,000 arguments.
+/// Workers parse the rest of a command that has at least this length, or 10,000 arguments,
+pub(super) const OFFLOAD_BYTES: usize = 2 << 20;
+/// once this much of it has arrived.
 const OFFLOAD_ARGUMENTS_BYTES: usize = 128 << 10;
 /// No more is read while this much waits for a worker.
 const OFFLOAD_BACKLOG_BYTES: usize = 4 << 20;
@@ -30,6 +31,10 @@ const OFFLOAD_BACKLOG_BYTES: usize = 4 << 20;
 /// The state of a command that workers parse.
 enum Large {
     Incomplete,
+    /// No more of it is read before its [claim](super::claims) is granted.
+    Waiting,
+    /// It has been refused, and the rest of it is dropped as it arrives.
+    Skipped,
     /// A worker has the parser and this many bytes.
     Lent(usize),
     Parsed(Result<Arguments, ProtocolError>),
@@ -47,6 +52,8 @@ pub(super) struct Input {
     /// What an I/O thread has read. It follows `buffer`, and is empty while there is a backlog or a large command.
     ahead: Pieces,
     large: Option<Box<Large>>,
+    /// That of the large command, as far as it is in `buffer`.
+    extent: Extent,
     /// For the large command that [`Input::next`] has just returned. Removed by the next call.
     pub(super) verdict: Option<Box<Verdict>>,
 }
@@ -88,7 +95,9 @@ fn split_get(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// `start` is an incomplete command.
 fn is_worth_offloading(start: &[u8]) -> bool {
-    start.len() >= OFFLOAD_BYTES || (start[0] == b'*' && start[1..6].iter().all(u8::is_ascii_digit))
+    start.len() >= OFFLOAD_BYTES
+        || (start[0] == b'*' && start[1..6].iter().all(u8::is_ascii_digit))
+        || Extent::of(start).announced_bytes() >= OFFLOAD_BYTES
 }
 
 /// Only the values of writes may use more than 16 MiB of `limits`, and only their commands more than the default size.
@@ -118,6 +127,7 @@ impl Input {
             backlog_bytes: 0,
             ahead,
             large: None,
+            extent: Extent::default(),
             verdict: None,
         }
     }
@@ -130,7 +140,7 @@ impl Input {
     /// Bytes received and not yet returned as commands.
     pub(super) fn len(&self) -> usize {
         let large_bytes = match self.large.as_deref() {
-            None | Some(Large::Incomplete | Large::Parsed(Err(_))) => 0,
+            None | Some(Large::Incomplete | Large::Waiting | Large::Skipped | Large::Parsed(Err(_))) => 0,
             Some(Large::Lent(bytes)) => *bytes,
             Some(Large::Parsed(Ok(arguments))) => arguments.buffer.len(),
         };
@@ -166,8 +176,9 @@ impl Input {
             };
         }
         let last = self.backlog.pop_back_if(|last| last.capacity() - last.len() >= READ_BYTES_MIN);
+        let expected_bytes = if self.large.is_some() { CHUNK_BYTES } else { self.len() };
         let bytes =
-            last.unwrap_or_else(|| BytesMut::with_capacity(self.len().clamp(READ_BYTES, CHUNK_BYTES)));
+            last.unwrap_or_else(|| BytesMut::with_capacity(expected_bytes.clamp(READ_BYTES, CHUNK_BYTES)));
         self.backlog_bytes -= bytes.len();
         ReadBuffer { start: bytes.len(), bytes, is_backlog: true }
     }
@@ -210,7 +221,7 @@ impl Input {
     /// The next complete command. After `None`, [`Input::lend`] may have work for a worker.
     #[inline(always)]
     pub(super) fn next(&mut self) -> Result<Option<Arguments>, ProtocolError> {
-        if self.large.is_some() {
+        if self.large.is_some() && !self.skip_backlog() {
             return match self.large.take_if(|large| matches!(**large, Large::Parsed(_))).map(|large| *large) {
                 Some(Large::Parsed(result)) => result.map(Some),
                 _ => Ok(None),
@@ -233,14 +244,70 @@ impl Input {
                 return Ok(Some(arguments));
             }
             if self.buffer.len() >= OFFLOAD_ARGUMENTS_BYTES && is_worth_offloading(&self.buffer) {
-                self.large = Some(Box::new(Large::Incomplete));
-                self.move_to_backlog();
+                self.begin_large();
                 return Ok(None);
             }
             if !self.append_chunk() {
                 return Ok(None);
             }
         }
+    }
+
+    #[cold]
+    fn begin_large(&mut self) {
+        self.large = Some(Box::new(Large::Incomplete));
+        self.extent = Extent::of(&self.buffer);
+        self.move_to_backlog();
+    }
+
+    /// The name and least length of a large command of which there is more to parse.
+    #[inline]
+    pub(super) fn announced(&self) -> Option<(&[u8], usize)> {
+        self.large.as_deref().filter(|large| matches!(large, Large::Incomplete | Large::Waiting))?;
+        self.backlog.front()?;
+        Some((self.upcoming_name().unwrap_or_default(), self.extent.announced_bytes()))
+    }
+
+    pub(super) fn awaits_claim(&self) -> bool {
+        matches!(self.large.as_deref(), Some(Large::Waiting))
+    }
+
+    /// Stops or resumes reading the [announced](Input::announced) command.
+    pub(super) fn set_awaits_claim(&mut self, awaits: bool) {
+        self.large = Some(Box::new(if awaits { Large::Waiting } else { Large::Incomplete }));
+    }
+
+    /// Drops the [announced](Input::announced) command, including what has yet to arrive.
+    pub(super) fn skip(&mut self) {
+        self.large = Some(Box::new(Large::Skipped));
+        self.buffer.clear();
+        self.replace_buffer();
+        self.parser = CommandParser::new(self.limits);
+        configure(&mut self.parser, self.limits);
+    }
+
+    /// Drops what has arrived of a skipped command. Returns whether that has just ended.
+    #[cold]
+    fn skip_backlog(&mut self) -> bool {
+        while matches!(self.large.as_deref(), Some(Large::Skipped))
+            && let Some(chunk) = self.backlog.front_mut()
+        {
+            let taken = self.extent.advance(chunk);
+            chunk.advance(taken);
+            self.backlog_bytes -= taken;
+            self.backlog.pop_front_if(|chunk| chunk.is_empty());
+            if self.extent.is_malformed() {
+                self.large = Some(Box::new(Large::Parsed(Err(ProtocolError::InvalidBulkLength))));
+            } else if self.extent.is_complete() {
+                self.large = None;
+            }
+        }
+        self.large.is_none()
+    }
+
+    /// Whether a command may yet be completed without further input.
+    pub(super) fn is_pending(&self) -> bool {
+        self.is_lent() || (self.large.is_some() && !self.backlog.is_empty())
     }
 
     fn append_chunk(&mut self) -> bool {
@@ -261,10 +328,13 @@ impl Input {
         matches!(self.large.as_deref(), Some(Large::Lent(_)))
     }
 
-    /// Whether reading must wait for the worker.
+    /// Whether reading must wait for the worker or for a claim. A connection that `awaits_client` to read its replies asks for no claim.
     #[inline]
-    pub(super) fn is_congested(&self) -> bool {
-        self.is_lent() && self.backlog_bytes >= OFFLOAD_BACKLOG_BYTES
+    pub(super) fn is_congested(&self, awaits_client: bool) -> bool {
+        self.large.as_deref().is_some_and(|large| match large {
+            Large::Lent(_) => self.backlog_bytes >= OFFLOAD_BACKLOG_BYTES,
+            other => matches!(other, Large::Waiting) && !awaits_client,
+        })
     }
 
     /// Takes out all that has arrived, if that includes new chunks of a large command.
@@ -276,9 +346,16 @@ impl Input {
         Some(lent)
     }
 
+    /// Allocates a command of this length at once. Growing the buffer would copy it several times.
+    pub(super) fn reserve(&mut self, bytes: usize) {
+        self.buffer.reserve((bytes + 2 * CHUNK_BYTES).saturating_sub(self.buffer.len()));
+    }
+
     /// Parses lent input up to the end of its first command. O(its length).
     pub(super) fn finish_command(&mut self) -> Result<Option<Arguments>, ProtocolError> {
-        while self.append_chunk() {
+        while let Some(chunk) = self.backlog.front() {
+            self.extent.advance(chunk);
+            self.append_chunk();
             if let Some(arguments) = self.parser.next(&mut self.buffer)? {
                 self.replace_buffer();
                 return Ok(Some(arguments));

@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use keypact_node::SessionId;
 
+use super::abandonment::{self, Presence};
 use super::budget::Pressure;
 use super::connection::{Phase, Written};
 use super::input::{Input, ReadBuffer};
@@ -197,10 +198,13 @@ impl Intake {
 /// Decides what a connection needs after its commands were dispatched: more input, or its end.
 pub(super) fn after_dispatch(host: &mut Host, id: SessionId) {
     host.world.clients.account(id);
+    if host.world.clients.get(id).is_some_and(|connection| connection.presence != Presence::Connected) {
+        abandonment::review(host, id);
+    }
     let Some(connection) = host.world.clients.get_mut(id) else { return };
     let is_drained =
         connection.phase == Phase::Draining && !connection.has_input() && connection.transaction.is_none();
-    if !connection.is_waiting && !connection.input.is_lent() && (connection.is_at_eof || is_drained) {
+    if (connection.is_at_eof || is_drained) && !connection.is_waiting && !connection.input.is_pending() {
         connection.close_after_replies();
     }
     let reads_on = connection.is_readable && connection.wants_input();

@@ -9,9 +9,10 @@ use keypact_node::SessionId;
 use keypact_resp::{Arguments, ProtocolError};
 
 use super::Clients;
+use super::claims::{self, Admission};
 use super::input::Input;
 use crate::access::{Account, check_permissions};
-use crate::runtime::{Done, Workers};
+use crate::runtime::{Done, Host, World};
 
 /// With fewer arguments, the main thread checks the permissions.
 const CHECKED_ARGUMENTS_MIN: usize = 1_024;
@@ -43,13 +44,28 @@ fn check(account: Arc<Account>, database: u8, arguments: &Arguments) -> Option<V
     })
 }
 
-/// Gives a worker the new chunks of the connection's large command, if there are any.
-pub(super) fn parse(clients: &mut Clients, workers: &mut Workers, id: SessionId) {
+/// Gives a worker the new chunks of the connection's [announced](Input::announced) command, once there is memory for it.
+#[cold]
+pub(super) fn parse(host: &mut Host, id: SessionId) {
+    let admission = claims::admit(host, id);
+    let World { clients, workers, .. } = &mut host.world;
     let connection = clients.current(id);
+    let reserved_bytes = match admission {
+        Admission::Unclaimed => 0,
+        Admission::Granted(bytes) => bytes,
+        Admission::Wait => return connection.input.set_awaits_claim(true),
+        Admission::Refused(error) => {
+            connection.input.skip();
+            clients.reject(id, error, false);
+            return clients.schedule(id);
+        }
+    };
+    connection.input.set_awaits_claim(false);
     let Some(mut input) = connection.input.lend() else { return };
     let account = connection.profile.account.clone().filter(|_| connection.profile.is_restricted);
     let database = connection.next_database();
     workers.run(move || {
+        input.reserve(reserved_bytes);
         let result = input.finish_command().transpose();
         let arguments = result.as_ref().and_then(|result| result.as_ref().ok());
         let verdict =

@@ -42,7 +42,7 @@ impl Reservations {
 }
 
 impl Connection {
-    fn next_seq(&self) -> u64 {
+    pub(super) fn next_seq(&self) -> u64 {
         self.answered() + self.in_flight() as u64
     }
 
@@ -117,12 +117,19 @@ impl Clients {
     ) -> bool {
         let known = self.large_replies.known.get(&command.arguments().buffer[..]).map(|(bytes, _)| *bytes);
         let connection = self.current(id);
-        if connection.has_reservation() || connection.transaction.is_some() {
+        if connection.has_reservation() {
             return true;
         }
         let is_estimated = class == Class::Data && command.spec().flags.contains(Flags::READONLY);
-        let estimate = || node.expected_reply_bytes(connection.profile.database, command);
-        let bytes = known.or_else(|| is_estimated.then(estimate)).unwrap_or(0);
+        let estimate = || node.expected_reply_bytes(connection.next_database(), command);
+        let mut bytes = known.or_else(|| is_estimated.then(estimate)).unwrap_or(0);
+        if let Some(transaction) = &mut connection.transaction {
+            if class != Class::Exec {
+                transaction.reply_bytes = transaction.reply_bytes.saturating_add(bytes);
+                return true;
+            }
+            bytes = transaction.reply_bytes;
+        }
         bytes < LARGE_BYTES || self.request_reservation(id, bytes)
     }
 

@@ -1,11 +1,14 @@
 //! Client connections: reading, parsing, dispatch to the node, and replies in request order.
 
+mod abandonment;
 mod account;
 mod budget;
+pub(crate) mod claims;
 mod classes;
 pub(crate) mod closing;
 mod connection;
 mod dispatch;
+mod extent;
 mod input;
 mod intake;
 mod invalidations;

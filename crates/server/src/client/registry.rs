@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 
 use super::Pause;
 use super::account::Usage;
+use super::claims::Claims;
 use super::connection::{Connection, Phase, Request};
 use super::dispatch::{FollowUp, loggable_text};
 use super::large_replies::{LARGE_BYTES, LargeReplies};
@@ -65,6 +66,7 @@ pub(crate) struct Clients {
     /// The memory of all connections, as of each one's last turn.
     pub(crate) usage: Usage,
     pub(super) large_replies: LargeReplies,
+    pub(super) claims: Claims,
     /// A recent reading of the monotonic clock.
     pub(crate) now_ns: u64,
     replies: u32,

@@ -27,7 +27,7 @@ pub(super) struct Standing {
     /// It has had to wait in the middle of a pipeline. Then none of its commands is shed, because a bulk load does not retry.
     has_pipelined: bool,
     /// The tenant of the last data command that it has sent inside `MULTI`. `EXEC` is charged to it.
-    transaction: Option<Tenant>,
+    pub(super) transaction: Option<Tenant>,
 }
 
 impl Connection {

@@ -218,6 +218,9 @@ impl Engine {
             clear_readiness(&socket);
             let clients = &mut self.core.borrow_mut().host.world.clients;
             let Some(connection) = clients.get_mut(id) else { return };
+            if has_hung_up {
+                connection.note_hang_up(clock::now_ns());
+            }
             (connection.is_readable, connection.has_hung_up) = (true, has_hung_up);
             clients.schedule(id);
             self.touch();

@@ -62,8 +62,12 @@ impl Clients {
     #[inline]
     fn on_status(&mut self, id: SessionId, status: Status, now_ns: u64) {
         let Some(connection) = self.get_mut(id) else { return };
+        if matches!(status, Status::HungUp | Status::Ended(_)) {
+            connection.note_hang_up(now_ns);
+        }
         connection.active_ns = now_ns;
         match status {
+            Status::HungUp => self.schedule(id),
             Status::Received { bytes, weight, has_more } => {
                 (connection.is_readable, connection.received.has_more) = (true, has_more);
                 connection.received.weight += weight;

@@ -47,6 +47,8 @@ pub(super) struct Transaction {
     pub(super) has_stale_permissions: bool,
     commands: usize,
     bytes: usize,
+    /// The memory to reserve for the large replies of its commands.
+    pub(super) reply_bytes: usize,
     pub(super) has_writes: bool,
     /// The strictest that the disks of the queued commands' partitions called for.
     pub(super) refusal: Refusal,

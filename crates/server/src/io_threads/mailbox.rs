@@ -52,6 +52,8 @@ pub(crate) enum Status {
     Received { bytes: usize, weight: usize, has_more: bool },
     /// `bytes` have left the write window. `is_blocked`: the socket takes no more.
     Written { bytes: usize, is_blocked: bool },
+    /// A client has closed its side. Input that it sent before may still follow.
+    HungUp,
     /// No more input comes, for this reason.
     Ended(String),
     /// Output is discarded from now on, for this reason.

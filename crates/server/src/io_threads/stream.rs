@@ -49,6 +49,7 @@ struct Reading {
     /// The socket may hold bytes of which the system will not notify again.
     is_readable: bool,
     has_hung_up: bool,
+    is_hang_up_unreported: bool,
     has_ended: bool,
     /// As last reported.
     has_more: bool,
@@ -104,13 +105,18 @@ impl Stream {
     }
 
     pub(super) fn on_event(&mut self, event: &mio::event::Event) {
-        self.reading.has_hung_up |= event.is_read_closed() || event.is_error();
+        if (event.is_read_closed() || event.is_error()) && !self.reading.has_hung_up {
+            self.reading.has_hung_up = true;
+            self.reading.is_hang_up_unreported = !self.is_peer();
+        }
         self.reading.is_readable |= event.is_readable() || self.reading.has_hung_up;
         self.writing.is_full &= !(event.is_writable() || event.is_write_closed() || event.is_error());
     }
 
     pub(super) fn has_work(&self) -> bool {
-        self.can_write() || (self.has_credit() && (self.reading.is_readable || self.has_block()))
+        self.can_write()
+            || self.reading.is_hang_up_unreported
+            || (self.has_credit() && (self.reading.is_readable || self.has_block()))
     }
 
     /// Reports both directions as failed.
@@ -176,6 +182,10 @@ impl Stream {
     /// `result` is that of [`Stream::begin_read`]'s call, if there was one.
     pub(super) fn end_read(&mut self, result: Option<io::Result<usize>>, reports: &mut Reports) {
         self.is_active = true;
+        // The end of a waiting client's input may lie beyond its window.
+        if std::mem::take(&mut self.reading.is_hang_up_unreported) && !self.reading.has_ended {
+            self.decoder.report(Status::HungUp, reports);
+        }
         let Some(result) = result else {
             if self.has_block() && self.has_credit() {
                 self.decode(0, reports);

@@ -123,6 +123,7 @@ impl Links {
                     channel.on_written(bytes, is_blocked);
                     self.mark_writable(id);
                 }
+                Status::HungUp => {}
                 Status::Ended(reason) | Status::Broken(reason) => self.fail(id, &reason, inbox),
             }
         }

@@ -25,12 +25,10 @@ pub(super) fn lower_thread_priority() -> io::Result<()> {
 pub(super) fn usage() -> Option<Usage> {
     /// The unit of times in `/proc` (`USER_HZ`).
     const TICKS_PER_SECOND: f64 = 100.0;
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let resident_kib: u64 = resident.split_whitespace().next()?.parse().ok()?;
+    let resident_bytes = super::memory::resident_bytes()?;
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     // Fields 14 and 15; field 2, the name in parentheses, may contain spaces.
     let mut times = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     let mut seconds = || Some(times.next()?.parse::<f64>().ok()? / TICKS_PER_SECOND);
-    Some(Usage { resident_bytes: resident_kib << 10, user_seconds: seconds()?, system_seconds: seconds()? })
+    Some(Usage { resident_bytes, user_seconds: seconds()?, system_seconds: seconds()? })
 }

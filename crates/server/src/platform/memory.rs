@@ -9,6 +9,13 @@ pub(crate) fn limit_bytes() -> Option<u64> {
     limit(&|path| std::fs::read_to_string(path).ok())
 }
 
+/// The memory that the process takes. `None` where the system does not report it.
+pub(crate) fn resident_bytes() -> Option<u64> {
+    let sizes = std::fs::read_to_string("/proc/self/status").ok()?;
+    let resident = sizes.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(resident.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+}
+
 fn limit(read: Read<'_>) -> Option<u64> {
     let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     groups.lines().filter_map(|line| cgroup_limit(read, line)).chain(physical_bytes(read)).min()

@@ -26,7 +26,7 @@ use super::{Host, LogWriter, Setup};
 use crate::ServeError;
 use crate::access::Access;
 use crate::admin::{HealthMonitor, OwnWrites, Redirects, Stopping, Tasks, Vitals};
-use crate::client::{Classes, Intake};
+use crate::client::{Classes, Intake, claims};
 use crate::disk::scrub::Scrubber;
 use crate::disk::space::Space;
 use crate::platform::clock;
@@ -44,6 +44,7 @@ pub(crate) struct Core {
     pub(crate) space: Space,
     pub(crate) scrubber: Scrubber,
     pub(crate) defragmenter: super::defragment::Defragmenter,
+    pub(super) purger: super::purging::Purger,
     pub(crate) health: HealthMonitor,
     pub(crate) sentinel: Sentinel,
     pub(crate) tasks: Tasks,
@@ -72,6 +73,7 @@ impl Core {
             space: Space::default(),
             scrubber: Scrubber::default(),
             defragmenter: Default::default(),
+            purger: Default::default(),
             health: HealthMonitor::default(),
             sentinel: Sentinel::new(&setup.options, setup.identity.me()),
             setup,
@@ -172,6 +174,7 @@ impl Core {
     fn write_output(&mut self) {
         let host = &mut self.host;
         self.redirects.relay(host);
+        claims::review(host, self.setup.options.client_stall_ms);
         host.world.send_output(true);
         host.world.links.write_queued(&mut host.inbox);
         self.intake.write(host);

@@ -196,6 +196,7 @@ impl Engine {
                 core.host.node.set_memory_limit(bytes);
             }
             core.host.world.clients.statistics.sample(now_ns, core.host.node.used_memory());
+            core.purger.follow(core.host.node.options());
             core.host.inbox.shrink_to(1_024);
             if let Some(release_memory) = core.setup.options.release_memory {
                 release_memory();

@@ -9,6 +9,7 @@ mod gathering;
 mod host;
 mod listeners;
 mod log_writer;
+pub(crate) mod purging;
 mod setup;
 mod shutdown;
 pub(crate) mod turns;
@@ -190,6 +191,9 @@ fn serve(
     log_addresses(&listeners);
     let Assembled { mut core, credentials, news, checkpoint_answers, feed_answers, job_results } =
         assemble(settings, options, opened, identity, tls.clone())?;
+    if let Some(purge) = core.setup.options.purge_memory {
+        core.purger.start(purge, core.host.node.options()).map_err(system("start the memory thread"))?;
+    }
     core.access.exposure = Exposure::new(&listeners, &core.access.users);
     let (users, obstacle) = (core.access.subscribe(), http::obstacle(&listeners, &core.setup.options));
     let http = http::spawn(listeners.http, questions, console, users, obstacle, tls, http_shutdown.clone());

@@ -61,3 +61,10 @@ pub(super) fn release() {
     // SAFETY: it has no preconditions, and touches only memory that is free.
     unsafe { libmimalloc_sys::mi_collect(false) }
 }
+
+/// Also returns the pages that were freed a moment ago, by any thread.
+#[allow(unsafe_code, reason = "mimalloc has no safe wrapper for this call")]
+pub(super) fn purge() {
+    // SAFETY: as for `release`.
+    unsafe { libmimalloc_sys::mi_collect(true) }
+}
