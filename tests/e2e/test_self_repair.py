@@ -88,12 +88,13 @@ def test_an_edge_replaces_the_checkpoints_of_its_catalog_and_its_readers(make_cl
 
 @pytest.mark.long
 def test_a_node_beyond_the_voters_replaces_its_checkpoints(make_cluster):
-    cluster = make_cluster(7, scrub_interval_ms=100, election_timeout_ms=1500)
+    cluster = make_cluster(9, scrub_interval_ms=100, election_timeout_ms=1500)
     first = cluster.nodes[0]
     row, *_ = wait_for(lambda: [row for row in keyspace(first, "NODES") if b"subscriber" in row], "a subscriber")
-    node = cluster.node(fields(row)["id"])
+    node = cluster.node(fields(row)["node"])
     wait_for_end(first)
-    wait_for_catalog_checkpoint(node)
+    assert keyspace(first, "CREATE k PARTITIONS 3") == "OK"
+    wait_for(lambda: checkpoints(node), "the manifest")
     damage_checkpoints_and_restart(node)
 
 
