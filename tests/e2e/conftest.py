@@ -1,10 +1,11 @@
 """Fixtures that start clusters and always end their processes."""
 
+import os
 import shutil
 from contextlib import ExitStack, closing, contextmanager
 
 import pytest
-from harness import Cluster
+from harness import BINARY, Cluster
 from memory_limit import MemoryLimit
 from network import Network
 
@@ -75,3 +76,14 @@ def io_threads(request, monkeypatch):
     """Runs a test twice: the nodes that it starts have no I/O threads, and then two."""
     monkeypatch.setenv("KEYPACT_IO_THREADS", str(request.param))
     return request.param
+
+
+@pytest.fixture(scope="session")
+def panicking_binary(tmp_path_factory):
+    """A binary with injected panics. `cargo xtask verify` always names one, so it never skips a test for this."""
+    if "KEYPACT_TEST_BIN" in os.environ:
+        return os.environ["KEYPACT_TEST_BIN"]
+    with cluster_factory(tmp_path_factory) as make:
+        if "unknown command" in make(1).nodes[0]("PANIC.READ"):
+            pytest.skip("needs the test binary: pass --test-binary")
+    return BINARY

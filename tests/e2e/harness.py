@@ -261,8 +261,9 @@ class Cluster:
         return [node for node in self.nodes if node is not leader]
 
     def close(self):
-        """Kills the nodes and prints the ends of their logs. Fails if a node panicked."""
+        """Kills the nodes and prints the ends of their logs. Fails if a node panicked, unless a test injected that."""
         for node in self.nodes:
             node.kill()
             print(f"--- {node}\n{node.log()[-2500:]}")
-        assert not [node for node in self.nodes if "panicked" in node.log()]
+        lines = [line for node in self.nodes for line in node.log().splitlines()]
+        assert not [line for line in lines if "panicked" in line and "an injected panic" not in line]

@@ -195,6 +195,14 @@ def ranges(s):
         assert len(s.layout(name)) == partitions and s.has_keys(name)
 
 
+@case("keyspace refuse")
+def refuse(s):
+    """`test_containment.py` refuses an entry that has stopped a partition of nine nodes."""
+    name = s.create()
+    done = s.asked.cli("keyspace", "refuse", name, f"{s.layout(name)[0]['group']}-1", "--force", check=False)
+    assert done.returncode == 1 and "no replica has stopped" in done.stderr and s.has_keys(name)
+
+
 @case("keyspace failover", "keyspace losses")
 def failover(s):
     for name in "default", s.create("--replication", "leader-follower"):

@@ -29,7 +29,8 @@ def words(number, seed=0):
     return [f"{generator.getrandbits(28):07x}0" for _ in range(number)]
 
 
-def test_a_panic_costs_one_document_or_query(cluster):
+def test_a_panic_costs_one_document_or_query(make_cluster, panicking_binary):
+    cluster = make_cluster(binary=panicking_binary)
     node = cluster.followers()[0]
     run(node, "FT.CREATE i LANGUAGE greek SCHEMA text TEXT tag TAG", *(f"HSET {n} text ανεύρετε" for n in range(50)))
     # Text panics before the index is changed, and a tag in the middle of that.

@@ -67,7 +67,7 @@ impl Partition {
                     .can_defer(command);
         }
         self.begin_evaluation(0, 0);
-        let reply = self.evaluate(command);
+        let reply = self.evaluate_alone(command);
         let has_effect = self.end_evaluation().is_some();
         if reply.is_null() { !has_effect } else { !matches!(reply, Value::Error(_)) }
     }

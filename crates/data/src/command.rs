@@ -54,7 +54,9 @@ const _: () = assert!(size_of::<Command>() <= 128);
 /// The `MIGRATE` of a Redis Cluster node sends `RESTORE-ASKING`.
 #[cold]
 fn find_alias(name: &[u8]) -> Option<&'static Spec> {
-    table::find(b"restore").filter(|_| name.eq_ignore_ascii_case(b"restore-asking"))
+    table::find(b"restore")
+        .filter(|_| name.eq_ignore_ascii_case(b"restore-asking"))
+        .or_else(|| crate::containment::injected::find(name))
 }
 
 impl Command {
@@ -79,7 +81,10 @@ impl Command {
                 return Err(wrong_arity(spec.name));
             }
         }
-        let revised = spec.has_newer_option.is_some_and(|test| test(&arguments));
+        let revised = match spec.has_newer_option {
+            Some(test) => crate::containment::contain(|| test(&arguments))?,
+            None => false,
+        };
         let last_mark = revised && spec.is_extensible;
         Ok(Command {
             spec,

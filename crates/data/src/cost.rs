@@ -167,7 +167,9 @@ impl<'a> Meter<'a> {
         let (own_ns, estimator) = self.by_arguments();
         match estimator {
             Some(estimator) if own_ns < LONG_NS => {
-                let ns = own_ns + estimator(self).unwrap_or(0.0) + self.unseen_ns.get();
+                // A command whose estimate panics is left to a job.
+                let estimate = crate::containment::contain(|| estimator(self).unwrap_or(0.0));
+                let ns = own_ns + estimate.unwrap_or(LONG_NS) + self.unseen_ns.get();
                 // A feed describes the values that a command only shares.
                 ns + if self.store.has_feed() { self.shared_ns.get() } else { 0.0 }
             }

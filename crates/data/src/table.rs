@@ -446,7 +446,7 @@ const fn all_rows() -> ([Spec; row_count()], usize) {
                 has_one_key || !runs_in_partition || !matches!(row.across, Across::Unstated),
                 "a row with several keys states how it runs across partitions"
             );
-            if matches!(row.family, Family::Internal) {
+            if matches!(row.family, Family::Internal) || crate::containment::injected::has_row(row.id) {
                 back -= 1;
                 rows[back] = Spec { ..*row };
             } else {

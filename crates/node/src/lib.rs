@@ -99,6 +99,7 @@ pub mod internal {
     pub use crate::api::feed_files::{BlockAddress, FeedFileEvent, FeedFileRequest};
     pub use crate::api::invalidation::{Cause as InvalidationCause, Invalidation, Redirect};
     pub use crate::api::job::{Job, JobId};
+    pub use crate::api::stored::StoredState;
     pub use crate::budgets::background::BackgroundReport;
     pub use crate::capacity::spills::{MISS_BOUNDS_US, MissLatency, ResidencyFigures};
     pub use crate::catalog::check_region_name;

@@ -51,6 +51,7 @@ bugs! {
     (IndexNotRebuilt, "index-not-rebuilt", "swarm", "an index that a panic has left in doubt is emptied, and learns only of later writes"),
     (DelayedWriteAccepted, "delayed-write-accepted", "swarm", "a forwarded write that arrives late is applied after its connection's later writes"),
     (BackgroundWorkStarves, "background-work-starves", "swarm", "background work takes the end of its pause by the wall clock for a time of the monotonic clock"),
+    (ReloadMissesLastEntry, "reload-misses-last-entry", "swarm", "a replica that reloads after a panic leaves out the entry before the one that failed"),
     (SwapMissed, "swap-missed", "swarm", "a leader serves a node that missed a SWAPDB until its own catalog has the end of the swap"),
     (BackupCutUnchecked, "backup-cut-unchecked", "swarm", "a backup keeps a partition's snapshot although a transaction was prepared there afterwards"),
     (GatewayGetsReplicas, "gateway-gets-replicas", "swarm", "placement takes a gateway for a node that can hold data"),

@@ -1,5 +1,6 @@
 //! Builds a node from its settings, checkpoints and log.
 
+pub(crate) mod reload;
 mod spilling;
 
 use core::fmt;
@@ -285,7 +286,9 @@ impl NodeRecovery {
             recovery.protocol.take().ok_or_else(|| bad(String::from("a mark follows no entry")))?;
         let adapter = protocol.finish(lsn).map_err(bad)?;
         let tail = adapter.tail().expect("a group with a partition has a log");
-        marks.recover(label, meta.clone(), tail, partition, &after_entry).map_err(bad)?;
+        marks
+            .recover(label, meta.clone(), tail, &self.described.refused_in(group), partition, &after_entry)
+            .map_err(bad)?;
         drop(adapter);
         let mut records = core::mem::take(&mut recovery.records);
         records.drain(..records.partition_point(|(lsn, _)| *lsn < marks.protocol_lsn()));
@@ -330,6 +333,9 @@ impl NodeRecovery {
                 partition,
                 config,
             ));
+        }
+        for (group, entry) in self.described.refusals() {
+            groups.get_mut(group).into_iter().for_each(|replica| replica.core.refused.push(entry));
         }
         groups.journal = self.journal;
         let lifecycle = Lifecycle::new(self.manifest, self.described.revision(), &self.orphans);

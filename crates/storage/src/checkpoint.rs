@@ -83,7 +83,7 @@ impl<D: Disk> Checkpoints<D> {
         let next_id = newest.values().max().map_or(1, |id| id.saturating_add(1));
         let mut checkpoints = Self { disk, groups: BTreeMap::new(), next_id };
         for (&group, &id) in &newest {
-            let newest = checkpoints.open_one(group, id)?;
+            let newest = CheckpointReader::open(&checkpoints.disk, group, id)?;
             checkpoints.groups.insert(group, Group { newest, old: Vec::new() });
         }
         // A killed process may have left a name that is not durable yet.
@@ -99,15 +99,6 @@ impl<D: Disk> Checkpoints<D> {
         }
         checkpoints.sync_directory()?;
         Ok(checkpoints)
-    }
-
-    /// Opens a checkpoint file and verifies everything except its chunks.
-    fn open_one(&self, group: GroupId, id: u64) -> Result<CheckpointReader<D::File>, StorageError> {
-        let name = checkpoint_name(group, id);
-        let described = self.disk.describe(&name);
-        let file = self.disk.open(&name).map_err(|e| StorageError::io("open", described.clone(), e))?;
-        let layout = read_layout(&file, &described, group, id)?;
-        Ok(CheckpointReader { inner: Arc::new(Inner { file, name: described, group, id, layout }) })
     }
 
     /// The groups that have a checkpoint, in ascending order.
@@ -400,6 +391,19 @@ struct Inner<F> {
 }
 
 impl<F: File> CheckpointReader<F> {
+    /// Opens a checkpoint file and verifies everything except its chunks.
+    pub(crate) fn open(
+        disk: &impl Disk<File = F>,
+        group: GroupId,
+        id: u64,
+    ) -> Result<CheckpointReader<F>, StorageError> {
+        let name = checkpoint_name(group, id);
+        let described = disk.describe(&name);
+        let file = disk.open(&name).map_err(|e| StorageError::io("open", described.clone(), e))?;
+        let layout = read_layout(&file, &described, group, id)?;
+        Ok(CheckpointReader { inner: Arc::new(Inner { file, name: described, group, id, layout }) })
+    }
+
     /// The checkpoint's group.
     #[must_use]
     pub fn group(&self) -> GroupId {

@@ -140,6 +140,8 @@ mod file_disk;
 mod folder;
 mod inventory;
 mod layout;
+#[doc(hidden)]
+pub mod live;
 mod memory_disk;
 mod platform;
 mod private;

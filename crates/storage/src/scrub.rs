@@ -21,7 +21,7 @@ const CACHED_CHUNKS: usize = 64;
 
 /// The log's segments, oldest first, each with its last durable record.
 #[derive(Clone, Debug, Default)]
-pub struct LogExtent(Vec<(u64, Lsn)>);
+pub struct LogExtent(pub(crate) Vec<(u64, Lsn)>);
 
 impl LogExtent {
     /// Follows the log. It takes O(1) time unless a segment was added or dropped.
@@ -135,7 +135,11 @@ impl NeededFile {
         file.evict();
         match self {
             NeededFile::Checkpoint(group, id) => verify_checkpoint(&file, &name, group, id, pace),
-            NeededFile::Segment(sequence) => verify_segment(file, name, sequence, &extents.log, pace),
+            NeededFile::Segment(sequence) => {
+                read_segment(file, name, sequence, &extents.log, &mut |record| {
+                    _ = pace(record.body.len() as u64)
+                })
+            }
             NeededFile::Small(small) => read_atomic(disk, small.name(), u32::MAX as usize).map(drop),
             NeededFile::Feed(number) => {
                 let written_bytes = extents.feeds.lock().get(&number).copied().unwrap_or(0);
@@ -176,12 +180,13 @@ fn verify_checkpoint(
     Ok(())
 }
 
-fn verify_segment(
+/// Visits the records of a segment, and fails unless they include all that are durable.
+pub(crate) fn read_segment(
     file: impl File,
     name: String,
     sequence: u64,
     log: &LogExtent,
-    pace: &mut dyn FnMut(u64) -> bool,
+    mut visit: &mut dyn FnMut(crate::recover::Record),
 ) -> Result<(), StorageError> {
     let Some(at) = log.0.iter().position(|(other, _)| *other == sequence) else { return Ok(()) };
     let (unreadable, mut sector) = (|error| StorageError::io("read", name.clone(), error), [0; SECTOR_BYTES]);
@@ -193,7 +198,7 @@ fn verify_segment(
         Opened { file, header, name: name.clone() },
         Tail::new(log.0[..at].last().map(|(_, last)| last.next())),
     );
-    let end = scan_segment(&segment, &mut tail, &mut |record| _ = pace(record.body.len() as u64));
+    let end = scan_segment(&segment, &mut tail, &mut visit);
     segment.file.evict();
     match end.map_err(unreadable)? {
         end if tail.last() < log.0[at].1 => Err(StorageError::damaged(name, tail.offset, end.to_string())),

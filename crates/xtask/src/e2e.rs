@@ -62,6 +62,12 @@ impl Programs {
         Ok(Programs(variables))
     }
 
+    /// Adds the binary for the tests that inject panics.
+    pub(crate) fn with_test_binary(mut self, binary: &Path) -> Programs {
+        self.0.push(("KEYPACT_TEST_BIN".to_string(), binary.to_path_buf()));
+        self
+    }
+
     /// pytest with these programs. It fails if it finds no test.
     pub(crate) fn pytest(&self, repository: &Repository, python: &Python) -> Task {
         let pytest = python.tool(repository, "pytest");

@@ -129,6 +129,17 @@ enum Action {
         #[command(flatten)]
         wait: Wait,
     },
+    /// Skip a write that has stopped a partition, so that the partition serves again
+    #[command(after_help = "Example:\n  keypact keyspace refuse orders 7-1042")]
+    Refuse {
+        #[command(flatten)]
+        keyspace: Named,
+        /// The entry, as `keypact status` names it
+        entry: String,
+        /// Do not wait for replicas that are down or behind. One that has applied the entry must then be replaced
+        #[arg(long)]
+        force: bool,
+    },
     /// List the nodes with their regions, zones, hosts, replicas and leaders
     #[command(after_help = "Example:\n  keypact keyspace nodes")]
     Nodes(Target),
@@ -217,6 +228,11 @@ impl Keyspace {
             }
             Action::Merge { keyspace, point, wait } => {
                 keyspace.copying("MERGE", point.into_iter().collect(), "merge", "merged").run(&wait)
+            }
+            Action::Refuse { keyspace, entry, force } => {
+                let words: Vec<String> =
+                    [entry].into_iter().chain(force.then(|| "FORCE".to_owned())).collect();
+                keyspace.change("REFUSE", &words, "resumed")
             }
             Action::Profile(profile) => profile.run(),
             Action::List(target) => show(&target, &["LIST"], render::keyspaces),

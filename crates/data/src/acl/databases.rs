@@ -141,7 +141,7 @@ impl Command {
             "keyrange" => self.argument(1),
             "feed|read" | "feed|scan" | "feed|lag" | "feed|save" | "feed|forget" | "keyspace|losses"
             | "keyspace|alter" | "keyspace|drop" | "keyspace|split" | "keyspace|merge"
-            | "keyspace|failover" | "keyspace|move" => self.argument(2),
+            | "keyspace|failover" | "keyspace|move" | "keyspace|refuse" => self.argument(2),
             _ => None,
         }
     }

@@ -63,6 +63,7 @@ pub(crate) const ROWS: &[&[Spec]] = &[
     profile::ROWS,
     feed::ROWS,
     crate::search::commands::ROWS,
+    crate::containment::injected::ROWS,
     #[cfg(test)]
     &[
         row!(4095 "only-in-tests" 2, READ_FAST, ONE META, Generic "0.1.0" "O(1)", "Has the last number of cluster version 5.",

@@ -12,6 +12,7 @@
     reason = "a panic hook can learn only from its thread whether the panic will be contained"
 )]
 
+pub mod entries;
 pub mod injected;
 
 use core::any::Any;
@@ -109,5 +110,23 @@ mod tests {
         assert_eq!(contain(|| injected::panic()).unwrap_err().to_string(), injected::MESSAGE);
         assert!(catch_unwind(|| contain(|| panic!("a real bug"))).is_err());
         assert!(!IS_CONTAINING.get());
+    }
+
+    #[test]
+    fn an_evaluation_restores_a_value_whose_edit_has_panicked() {
+        let command = |words: &[&[u8]]| crate::Command::from_parts(words).unwrap();
+        let mut partition = crate::Partition::new([0; 16]);
+        for index in 1..=300 {
+            partition.apply(index, 0, 0, &command(&[b"SADD", b"set", format!("{index:040}").as_bytes()]));
+            let before = (partition.state_hash(), partition.memory_bytes());
+            partition.begin_evaluation(0, 0);
+            assert_eq!(
+                partition.evaluate_alone(&command(&[b"PANIC.WRITE", b"set", b"m"])),
+                keypact_resp::Value::Error(Panic::REPLY)
+            );
+            assert!(partition.end_evaluation().is_none());
+            assert_eq!((partition.state_hash(), partition.memory_bytes()), before);
+        }
+        partition.assert_invariants();
     }
 }

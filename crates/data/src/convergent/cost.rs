@@ -89,6 +89,11 @@ fn magnitude(argument: &[u8]) -> u64 {
 impl Store {
     /// The time that [`Store::execute`] takes.
     pub fn cost_ns(&self, command: &Command, now_ms: u64) -> u64 {
+        // A command whose estimate panics is left to a job.
+        crate::containment::contain(|| self.estimate_ns(command, now_ms)).unwrap_or(STEP_ITEMS * ITEM_NS)
+    }
+
+    fn estimate_ns(&self, command: &Command, now_ms: u64) -> u64 {
         let (arguments, work) = (command.arguments(), command.spec().in_gossip.work);
         let own_ns = arguments.len() as u64 * ITEM_NS + command.encoded_len() as u64 / 2;
         let (items, due) = (self.items.by_dot().len() as u64, || self.items.due(now_ms) as u64);

@@ -10,6 +10,7 @@ use crate::command::Command;
 use crate::commands::WRONG_TYPE;
 use crate::containers::collection::Collection;
 use crate::containers::text::{PAGE_BYTES, PagedText, Text};
+use crate::containment::contain;
 use crate::events::Class;
 use crate::feed::effects::Edit;
 use crate::store::Store;
@@ -99,7 +100,8 @@ impl<'a> View<'a> {
         }
         self.store.local.no_touch.set(command.last_mark.into());
         let view = View { resp3: command.is_resp3(), revised: command.is_revised(), counted: true, ..*self };
-        let reply = handler(&view, command.arguments());
+        // A read changes nothing, so its panic leaves nothing in doubt.
+        let reply = contain(|| handler(&view, command.arguments())).unwrap_or_else(|panic| Err(panic.into()));
         self.store.local.no_touch.set(0);
         if self.reply_fits(0) { table::reply(reply) } else { REPLY_TOO_LARGE.into() }
     }

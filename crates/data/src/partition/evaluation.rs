@@ -2,12 +2,13 @@
 //! as one entry, which replays them with the same time and seeds. The leader itself may install the evaluated values instead.
 
 use bytes::Bytes;
-use keypact_resp::Value;
+use keypact_resp::{ErrorReply, Value};
 
 use super::allowance::Tally;
 use super::{Partition, View, Write};
 use crate::command::Command;
 use crate::commands::internal::KEEP_REPLY;
+use crate::containment::contain;
 use crate::entry;
 
 pub(super) struct Evaluation {
@@ -45,6 +46,7 @@ pub struct Savepoint {
     depth: usize,
     writes: usize,
     bytes: usize,
+    keys: usize,
 }
 
 /// A longer write is encoded only when the evaluation ends.
@@ -172,6 +174,7 @@ impl Partition {
             depth: self.store.push_frame(None),
             writes: evaluation.writes.len(),
             bytes: evaluation.bytes,
+            keys: self.store.contents.len(),
         }
     }
 
@@ -183,7 +186,25 @@ impl Partition {
         evaluation.unencoded.retain(|(position, _)| *position < savepoint.writes);
         evaluation.bytes = savepoint.bytes;
         self.store.undo(savepoint.depth);
+        assert!(self.len() == savepoint.keys, "the undo log restores every key, also after a panic");
         self.store.push_frame(None);
+    }
+
+    /// Runs a part of the evaluation, and undoes it if it panics.
+    pub(crate) fn undo_on_panic<T>(
+        &mut self,
+        work: impl FnOnce(&mut Partition) -> T,
+    ) -> Result<T, ErrorReply> {
+        let savepoint = self.savepoint();
+        contain(|| work(self)).map_err(|panic| {
+            self.roll_back_to(savepoint);
+            panic.into()
+        })
+    }
+
+    /// [`Partition::evaluate`] for a command that is a request of its own, and so fails alone if it panics.
+    pub(crate) fn evaluate_alone(&mut self, command: &Command) -> Value {
+        self.undo_on_panic(|partition| partition.evaluate(command)).unwrap_or_else(Value::Error)
     }
 
     /// The encoded size of the writes evaluated so far. The caller must keep it below 4 GiB.

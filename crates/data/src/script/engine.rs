@@ -238,7 +238,7 @@ impl Engine {
             let fits = host.partition.effects_bytes() + request.encoded_len() <= max_bytes;
             let is_long = !self.allowance.admits(|| host.partition.inline_cost_ns(request));
             self.has_timed_out |= is_long;
-            return (fits && !is_long).then(|| host.partition.evaluate(request));
+            return (fits && !is_long).then(|| host.partition.evaluate_alone(request));
         }
         let (savepoint, records) = (host.partition.savepoint(), optional_records.len());
         let (messages, called, denials) = (host.messages.len(), host.called.len(), host.denials.len());
@@ -393,7 +393,8 @@ impl Engine {
         };
         let started_ns = self.budget.now_ns();
         vm.restart(&self.allowance, started_ns);
-        let result = work(&mut vm);
+        // After a panic, the interpreter is dropped, and the error makes the caller undo the script's writes.
+        let result = crate::containment::contain(|| work(&mut vm))?;
         self.busy_ns += self.budget.now_ns().saturating_sub(started_ns);
         let Some(failure) = self.budget.failure() else {
             *self.vm = Some(vm);

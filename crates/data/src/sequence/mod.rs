@@ -61,11 +61,18 @@ pub enum Obstacle {
     Moved,
     /// A later read or script of its stream has been answered.
     Overtaken,
+    /// It has stopped the partition, and an operator has refused it.
+    Refused,
 }
 
 /// An entry that takes a resent write's place. It returns the reply to the first copy, or else refuses the write for good.
 pub fn look_up(resend: &Command, obstacle: Obstacle) -> Command {
-    let mut entry = Command::internal(LOOK_UP, &[&[u8::from(obstacle == Obstacle::Moved)]]);
+    let reason = match obstacle {
+        Obstacle::Overtaken => 0,
+        Obstacle::Moved => 1,
+        Obstacle::Refused => 2,
+    };
+    let mut entry = Command::internal(LOOK_UP, &[&[reason]]);
     entry.sequence = resend.sequence;
     entry
 }
@@ -75,7 +82,11 @@ pub(crate) fn apply_look_up(_: &mut Write<'_>, arguments: &Arguments) -> Reply {
 }
 
 fn refusal_of(look_up: &Arguments) -> ErrorReply {
-    if argument(look_up, 1) == [1] { WRONG_PARTITION } else { OVERTAKEN }
+    match argument(look_up, 1) {
+        [1] => WRONG_PARTITION,
+        [2] => crate::containment::Panic::REPLY,
+        _ => OVERTAKEN,
+    }
 }
 
 /// Whether the reply means that no copy of a write was applied, and that none will be.

@@ -1,5 +1,7 @@
 //! The key table with the indexes and totals derived from it.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
 use keypact_partitioning::range::KeyOrder;
 
 use super::bucket::Bucket;
@@ -304,10 +306,14 @@ impl Contents {
     ) -> Option<T> {
         let slot = self.buckets[usize::from(at.bucket)].find_mut(at.tag, key)?;
         let before = Contribution::of(slot, false, &mut self.residency);
-        let result = change(slot);
+        let result = catch_unwind(AssertUnwindSafe(|| change(slot)));
+        if result.is_err() {
+            // The value may be broken. An empty one keeps the totals right, so that an evaluation can restore the old value.
+            *slot = Slot::inline(key, crate::values::Kind::String, &[]).with_tag(at.tag);
+        }
         let after = Contribution::of(slot, true, &mut self.residency);
         self.account(at, &before, &after);
-        Some(result)
+        Some(result.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 
     /// Updates the totals and the deadlines after a change of the entry at `at`.

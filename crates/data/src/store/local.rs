@@ -72,6 +72,8 @@ pub(crate) struct Local {
     pub(crate) changes: u64,
     /// One more than the number of leftovers of a prefix; 0 until they are counted.
     pub(crate) leftover_count: Counter,
+    /// The last entry that an [injected](crate::containment::injected) panic has struck, or that was replayed.
+    pub(crate) repeated_index: u64,
     /// An empty buffer for encoding replies.
     pub(crate) scratch: Vec<u8>,
     /// The random source of commands, reseeded by every entry.

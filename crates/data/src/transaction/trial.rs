@@ -125,10 +125,24 @@ impl Trial {
 
     /// Evaluates a round without scripts.
     pub fn evaluate(&mut self, partition: &mut Partition, seed: u64, commands: &[Command]) -> Vec<Value> {
+        self.try_evaluate(partition, seed, commands)
+            .unwrap_or_else(|error| vec![error.into(); commands.len()])
+    }
+
+    /// [`Trial::evaluate`] with one error for the whole round if a command panics. The round then has no effects.
+    #[doc(hidden)]
+    pub fn try_evaluate(
+        &mut self,
+        partition: &mut Partition,
+        seed: u64,
+        commands: &[Command],
+    ) -> Result<Vec<Value>, keypact_resp::ErrorReply> {
         self.open(partition);
         partition.begin_evaluation(self.stamp_ms, seed);
         let mut tally = Tally::default();
-        let replies = commands.iter().map(|command| partition.evaluate_part(command, &mut tally)).collect();
+        let replies = partition.undo_on_panic(|partition| {
+            commands.iter().map(|command| partition.evaluate_part(command, &mut tally)).collect()
+        });
         let effects = partition.end_evaluation();
         self.close(partition, effects);
         replies

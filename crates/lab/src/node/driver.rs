@@ -8,6 +8,7 @@ mod jobs;
 mod quotas;
 mod repairs;
 mod spill;
+mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -495,6 +496,10 @@ impl NodeIo for World {
         None
     }
 
+    fn stored_state(&mut self) -> Option<Box<dyn keypact_node::internal::StoredState>> {
+        Some(Box::new(stored::Stored(keypact_storage::live::LiveReader::beside(&self.wal))))
+    }
+
     fn log(&mut self, event: LogEvent) {
         self.elections.extend(event.group.filter(|_| event.kind == "election"));
         *self.logged.entry(event.kind).or_default() += 1;
@@ -537,6 +542,7 @@ impl NodeIo for World {
     }
 
     fn checkpoint_begin(&mut self, group: GroupId, meta: Bytes) {
+        self.writers.retain(|writer| writer.group() != group);
         match self.checkpoints.begin(group, &meta) {
             Ok(writer) => {
                 self.writers.push(writer);

@@ -76,7 +76,7 @@ pub trait NodeIo {
     }
     /// Asks for `Wake` at this time, replacing the previous request.
     fn wake_at(&mut self, at_ns: u64);
-    /// Starts a checkpoint. Answered by `CheckpointChunkWanted`.
+    /// Starts a checkpoint, in place of any unfinished one of the group. Answered by `CheckpointChunkWanted`.
     fn checkpoint_begin(&mut self, group: GroupId, meta: Bytes);
     /// Writes a chunk of at most 256 KiB. Answered by `CheckpointChunkWanted`.
     fn checkpoint_chunk(&mut self, group: GroupId, chunk: Bytes);
@@ -110,6 +110,11 @@ pub trait NodeIo {
     #[doc(hidden)]
     fn spawn(&mut self, job: Job) -> Option<Job> {
         Some(job)
+    }
+    /// Lets a job read the data directory. Without it, a replica whose entry has panicked stays stopped.
+    #[doc(hidden)]
+    fn stored_state(&mut self) -> Option<Box<dyn super::stored::StoredState>> {
+        None
     }
     /// The bytes of [`Traffic::Bulk`] that wait to be sent to a peer. The node paces large frames by it.
     #[doc(hidden)]

@@ -9,3 +9,4 @@ pub(crate) mod job;
 pub(crate) mod options;
 pub(crate) mod raft_config;
 pub(crate) mod status;
+pub(crate) mod stored;

@@ -19,6 +19,7 @@ mod options;
 pub(crate) mod policy;
 mod reads;
 mod records;
+mod refusals;
 mod relocation;
 pub(crate) mod repr;
 mod restoring;
@@ -60,6 +61,7 @@ pub use policy::{
 pub(crate) use policy::{REPLICAS_MAX, SPLIT_POINT_BYTES_MAX};
 pub use reads::Reads;
 pub(crate) use records::{RecordChange, Table, topic_of};
+pub(crate) use refusals::EntryId;
 pub(crate) use relocation::{
     Blueprint, Cancellation, Phase, Purpose, Relocation, RelocationStep, Sender, Transition,
 };

@@ -30,12 +30,14 @@ pub(crate) enum Table {
     FeedReaders,
     /// The definitions of search indexes, and their aliases.
     Indexes,
+    /// The log entries that an operator has refused.
+    Refusals,
 }
 
 impl Table {
     /// The tables that a node must know after a restart, before it reaches the catalog. It stores them with its manifest.
-    pub(super) const NEEDED_AT_START: [Table; 5] =
-        [Table::Users, Table::Topics, Table::Backup, Table::Distances, Table::Indexes];
+    pub(super) const NEEDED_AT_START: [Table; 6] =
+        [Table::Users, Table::Topics, Table::Backup, Table::Distances, Table::Indexes, Table::Refusals];
 }
 
 /// One part of an atomic change.

@@ -181,6 +181,8 @@ features! {
     Version5Commands = 5,
     /// A node that is short of memory pauses its peers' large replies, and servers take turns with large writes.
     FlowControl = 5,
+    /// The messages about replicas that have stopped at an entry, and the table of refused entries.
+    Refusals = 5,
 }
 
 impl Feature {

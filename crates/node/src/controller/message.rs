@@ -123,6 +123,23 @@ pub(super) enum Message {
         replicas: Vec<ReplicaStatus>,
         residency: Vec<(u64, crate::capacity::spills::ResidencyFigures)>,
     },
+    /// [`Message::SurveyReplyWithResidency`] from a node with replicas that have stopped.
+    SurveyReplyWithStops {
+        id: u64,
+        replicas: Vec<ReplicaStatus>,
+        residency: Vec<(u64, crate::capacity::spills::ResidencyFigures)>,
+        stops: Vec<crate::replica::quarantine::StoppedEntry>,
+    },
+    /// From a [stopped](super::stops) replica to the members of its group.
+    StoppedAt {
+        group: u64,
+        entry: crate::catalog::EntryId,
+    },
+    /// The answer of a member that has applied that entry.
+    Applied {
+        group: u64,
+        index: u64,
+    },
 }
 
 impl Message {

@@ -23,6 +23,7 @@ mod region_loss;
 mod relocation;
 mod reply;
 mod requests;
+mod stops;
 mod survey;
 mod swap;
 pub(crate) mod traffic;
@@ -32,7 +33,7 @@ use bytes::Bytes;
 use keypact_coordination::raft::{Body, ChangeRefusal};
 use keypact_data::{Command, describe};
 use keypact_partitioning::hash::Slot;
-use keypact_protocol::NodeId;
+use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use crate::catalog::{Feature, RecordChange, System, Table, Update};
@@ -101,6 +102,7 @@ pub(crate) struct Controller {
     horizon: Horizon,
     requests: Requests,
     surveys: Surveys,
+    stops: stops::Stops,
     drain: swap::Drain,
     copier: Copier,
     leader: Option<Box<Leader>>,
@@ -123,6 +125,7 @@ impl Controller {
             horizon: Horizon::default(),
             requests: Requests::new(seed),
             surveys: Surveys::new(seed),
+            stops: stops::Stops::default(),
             drain: swap::Drain::default(),
             copier: Copier::default(),
             leader: None,
@@ -211,6 +214,9 @@ impl Controller {
                 let keyspace = cx.catalog().keyspace_named(command.argument(2).unwrap_or_default());
                 keyspace.map(|keyspace| keyspace.groups.clone()).unwrap_or_default()
             }
+            "keyspace|refuse" => {
+                stops::Refusal::parse(cx.catalog(), &command).iter().map(|refusal| refusal.group).collect()
+            }
             "keyspace|list" | "keyspace|contract" | "keyspace|help" => Vec::new(),
             name if name.starts_with("cluster|") => Vec::new(),
             _ if command.encoded_len() > COMMAND_BYTES_MAX => {
@@ -281,6 +287,7 @@ impl Controller {
             self.members.tick(cx, self.uplink.leader().is_some());
             self.reconfiguration.tick(cx).into_iter().for_each(|group| self.uplink.group_changed(group));
             self.horizon.tick(cx);
+            self.stops.tick(cx);
             self.tick_leader(cx);
         }
         self.leader.iter_mut().for_each(|leader| leader.advance(cx));
@@ -289,9 +296,28 @@ impl Controller {
         self.drain.flush(cx, self.uplink.leader());
         self.requests.advance(cx, self.uplink.leader());
         for (query, statuses) in self.surveys.take_finished(cx) {
-            let value =
-                answer(cx, &self.copier.board, &query.command, &statuses).unwrap_or_else(reply::refusal);
-            cx.reply(query.session, query.seq, value);
+            self.finish_survey(cx, query, &statuses);
+        }
+    }
+
+    fn finish_survey(
+        &mut self,
+        cx: &mut Services<'_>,
+        Query { session, seq, command }: Query,
+        statuses: &Statuses,
+    ) {
+        if command.spec().name != "keyspace|refuse" {
+            let value = answer(cx, &self.copier.board, &command, statuses).unwrap_or_else(reply::refusal);
+            return cx.reply(session, seq, value);
+        }
+        match stops::Refusal::parse(cx.catalog(), &command)
+            .and_then(|refusal| refusal.decide(cx.catalog(), statuses))
+        {
+            Ok(request) => {
+                self.has_input = true;
+                self.requests.push(cx, Origin::Client(session, seq), request, true);
+            }
+            Err(reason) => cx.reply(session, seq, reply::refusal(reason)),
         }
     }
 
@@ -389,11 +415,24 @@ impl Controller {
             (Message::Orders(orders), _) => uplink::deliver_orders(cx, from, orders),
             // The catalog's leader repeats the request until it sees the result.
             (Message::Transfer(group, to), _) => _ = cx.ask_raft(group, Body::Transfer { to }),
-            (Message::Survey { id, groups }, _) => survey::answer(cx, from, id, &groups),
-            (Message::SurveyReply { id, replicas }, _) => self.surveys.take_reply(from, id, replicas, &[]),
-            (Message::SurveyReplyWithResidency { id, replicas, residency }, _) => {
+            (message, _) => self.message_about_replicas(cx, from, message),
+        }
+    }
+
+    fn message_about_replicas(&mut self, cx: &mut Services<'_>, from: NodeId, message: Message) {
+        match message {
+            Message::Survey { id, groups } => survey::answer(cx, from, id, &groups),
+            Message::SurveyReply { id, replicas } => self.surveys.take_reply(from, id, replicas, &[]),
+            Message::SurveyReplyWithResidency { id, replicas, residency } => {
                 self.surveys.take_reply(from, id, replicas, &residency)
             }
+            Message::SurveyReplyWithStops { id, replicas, residency, stops } => {
+                self.surveys.take_reply(from, id, replicas, &residency);
+                self.surveys.take_stops(from, id, stops);
+            }
+            Message::StoppedAt { group, entry } => stops::answer(cx, from, GroupId(group), entry),
+            Message::Applied { group, index } => cx.yield_stopped_role(GroupId(group), index, from),
+            other => unreachable!("{other:?} is handled by the caller"),
         }
     }
 }

@@ -8,7 +8,9 @@ use super::message::{Message, ReplicaStatus};
 use super::silence_limit_ns;
 use crate::SessionId;
 use crate::capacity::spills::ResidencyFigures;
+use crate::catalog::Feature;
 use crate::inquiry::Inquiry;
+use crate::replica::quarantine::StoppedEntry;
 use crate::services::Services;
 
 /// The replicas that answered, by group and node.
@@ -16,6 +18,7 @@ use crate::services::Services;
 pub(super) struct Statuses {
     replicas: BTreeMap<GroupId, BTreeMap<NodeId, ReplicaStatus>>,
     residency: BTreeMap<(GroupId, NodeId), ResidencyFigures>,
+    stops: BTreeMap<(GroupId, NodeId), StoppedEntry>,
 }
 
 impl Statuses {
@@ -24,6 +27,11 @@ impl Statuses {
         for status in replicas {
             self.replicas.entry(status.group).or_default().insert(node, status);
         }
+    }
+
+    /// The entry at which a replica waits for an operator.
+    pub(super) fn stop(&self, group: GroupId, node: NodeId) -> Option<&StoppedEntry> {
+        self.stops.get(&(group, node))
     }
 
     /// The sizes at the group's leader, and the commands of all its replicas.
@@ -107,6 +115,7 @@ impl Surveys {
         statuses.insert(cx.id(), local_statuses(cx, groups), &local_residency(cx, groups));
         let inquiry = Inquiry::new(hosted.keys().copied().collect(), cx.now_ns() + silence_limit_ns(cx));
         self.running.insert(self.last_id, Survey { query, inquiry, statuses });
+        self.take_stops(cx.id(), self.last_id, local_stops(cx, groups));
         for (node, groups) in hosted {
             Message::Survey { id: self.last_id, groups }.send(cx, node);
         }
@@ -122,6 +131,15 @@ impl Surveys {
         if let Some(survey) = self.running.get_mut(&id) {
             survey.inquiry.accept(from);
             survey.statuses.insert(from, replicas, residency);
+        }
+    }
+
+    pub(super) fn take_stops(&mut self, from: NodeId, id: u64, stops: Vec<StoppedEntry>) {
+        if let Some(survey) = self.running.get_mut(&id) {
+            survey
+                .statuses
+                .stops
+                .extend(stops.into_iter().map(|entry| ((GroupId(entry.group), from), entry)));
         }
     }
 
@@ -159,9 +177,17 @@ fn local_residency(cx: &Services<'_>, groups: &[GroupId]) -> Vec<(u64, Residency
     groups.iter().filter_map(|group| Some((group.0, cx.residency(*group)?))).collect()
 }
 
+fn local_stops(cx: &Services<'_>, groups: &[GroupId]) -> Vec<StoppedEntry> {
+    groups.iter().filter_map(|group| cx.lasting_stop(*group).cloned()).collect()
+}
+
 /// A disk keyspace exists only once all nodes know the longer reply.
 pub(super) fn answer(cx: &mut Services<'_>, to: NodeId, id: u64, groups: &[GroupId]) {
     let (replicas, residency) = (local_statuses(cx, groups), local_residency(cx, groups));
+    let stops = local_stops(cx, groups);
+    if !stops.is_empty() && cx.catalog().supports(Feature::Refusals) {
+        return Message::SurveyReplyWithStops { id, replicas, residency, stops }.send(cx, to);
+    }
     match residency.is_empty() {
         true => Message::SurveyReply { id, replicas }.send(cx, to),
         false => Message::SurveyReplyWithResidency { id, replicas, residency }.send(cx, to),

@@ -76,6 +76,8 @@ pub(crate) struct Shared {
     pub(crate) trimmed_segments: Vec<TrimmedSegments>,
     /// Something that routing depends on changed in this batch.
     pub(crate) routes_changed: bool,
+    /// The groups whose local replica has stopped at an entry.
+    pub(crate) stopped: std::collections::BTreeSet<keypact_protocol::GroupId>,
     pub(crate) is_leaving: bool,
     pub(crate) fatal: Option<String>,
 }
@@ -112,6 +114,7 @@ impl Shared {
             calls: VecDeque::new(),
             trimmed_segments: Vec::new(),
             routes_changed: false,
+            stopped: std::collections::BTreeSet::new(),
             is_leaving: false,
             resent_count: 0,
             fatal: None,

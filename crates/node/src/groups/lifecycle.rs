@@ -14,7 +14,7 @@ use keypact_protocol::{GroupId, Incarnation, Lsn};
 use super::Groups;
 use super::manifest::{Entry, Manifest};
 use super::purge::Purge;
-use crate::catalog::CatalogWriter;
+use crate::catalog::{CatalogWriter, EntryId};
 use crate::env::Env;
 use crate::notices::Notice;
 use crate::replica::adapter::{Setup, Step};
@@ -45,6 +45,7 @@ struct Write {
     manifest: Manifest,
     revision: u64,
     chunks: CatalogWriter,
+    refusals: Vec<(GroupId, EntryId)>,
 }
 
 pub(crate) struct Lifecycle {
@@ -119,7 +120,8 @@ impl Lifecycle {
             && (core::mem::take(&mut self.is_dirty) || revision != self.persisted_revision)
         {
             let chunks = env.shared.catalog.to_chunks();
-            self.write = Some(Write { manifest: self.manifest.clone(), revision, chunks });
+            let refusals = env.shared.catalog.refusals().collect();
+            self.write = Some(Write { manifest: self.manifest.clone(), revision, chunks, refusals });
             env.io.checkpoint_begin(MANIFEST, self.manifest.encode());
         }
     }
@@ -248,7 +250,7 @@ impl Lifecycle {
     pub(crate) fn on_manifest_durable(&mut self, groups: &mut Groups, env: &mut Env<'_>) {
         // The catalog may have retired a listed replica earlier in this batch.
         self.advance(groups, env);
-        let Some(Write { manifest, revision, .. }) = self.write.take() else { return };
+        let Some(Write { manifest, revision, refusals, .. }) = self.write.take() else { return };
         self.persisted_revision = revision;
         for (group, dropped) in &mut self.dropped {
             if matches!(dropped.step, DropStep::Stopped(_)) && manifest.entry(*group).is_none() {
@@ -263,6 +265,12 @@ impl Lifecycle {
             {
                 let name = env.shared.partition_name(group);
                 env.shared.fatal = Some(format!("cannot create a replica of {name}: {reason}"));
+            }
+        }
+        // A replica may skip an entry only now that recovery would skip it too.
+        for (group, entry) in refusals {
+            if let Some(replica) = groups.get_mut(group) {
+                replica.quarantine.on_refused(entry, &mut replica.core);
             }
         }
     }

@@ -25,17 +25,24 @@ pub struct Snapshot {
     /// By group and node.
     faults: BTreeSet<(u64, u64, Fault)>,
     slow: BTreeMap<u64, Symptom>,
+    /// Each with its node.
+    pub(super) stops: Vec<(u64, super::StoppedEntry)>,
 }
 
 /// A condition of a partition: its kind, the node at fault, and the message after the partition's name.
-type Verdict = (Kind, Option<u64>, String);
+pub(super) type Verdict = (Kind, Option<u64>, String);
 
 impl Snapshot {
     /// A member that `nodes` lacks counts as down.
     pub fn new(layout: Layout, mut nodes: BTreeMap<u64, NodeState>) -> Snapshot {
         let state = |id: &u64| (*id, nodes.remove(id).unwrap_or(NodeState::Down(None)));
         let nodes = layout.nodes.iter().map(state).collect();
-        let mut snapshot = Snapshot { layout, nodes, faults: BTreeSet::new(), slow: BTreeMap::new() };
+        let mut snapshot =
+            Snapshot { layout, nodes, faults: BTreeSet::new(), slow: BTreeMap::new(), stops: Vec::new() };
+        let stops = snapshot
+            .observations()
+            .flat_map(|(node, seen)| seen.stopped.iter().map(move |entry| (node, entry.clone())));
+        snapshot.stops = stops.collect();
         let findings = snapshot.observations().flat_map(|(_, observation)| &observation.findings);
         snapshot.faults = findings.map(|finding| (finding.group, finding.node, finding.fault)).collect();
         let slow = snapshot.observations().flat_map(|(_, observation)| observation.slow.iter().copied());
@@ -91,7 +98,8 @@ impl Snapshot {
                 health.unavailable_partitions += usize::from(!self.edges_take_writes(partition));
                 continue;
             }
-            let verdicts = match self.outage(partition, grants_leases) {
+            let stopped = super::quarantine::outage(self, &keyspace.name, partition);
+            let verdicts = match stopped.or_else(|| self.outage(partition, grants_leases)) {
                 Some(outage) => {
                     grants_leases &= partition.group != CATALOG.0 || outage.0 == Kind::NoSpace;
                     health.unavailable_partitions += 1;
@@ -99,6 +107,11 @@ impl Snapshot {
                 }
                 None => {
                     let mut verdicts = self.shortfall(partition);
+                    for verdict in super::quarantine::left_behind(self, partition) {
+                        // It also lags, but that is only an effect.
+                        verdicts.retain(|(_, node, _)| *node != verdict.1);
+                        verdicts.push(verdict);
+                    }
                     health.under_replicated_partitions += usize::from(!verdicts.is_empty());
                     verdicts.extend(self.memory_limits(partition));
                     verdicts

@@ -11,6 +11,7 @@ mod imports;
 mod layout;
 mod observe;
 mod offline;
+mod quarantine;
 mod stop;
 #[cfg(test)]
 mod tests;
@@ -21,8 +22,10 @@ pub use causes::Cause;
 pub use condition::{Condition, Health, Kind, Severity, Summary};
 pub use layout::{KeyspaceLayout, Layout, PartitionLayout, Quorum, Site};
 pub use observe::{Fault, Finding, Observation, Observer, is_rebuilding_role};
+pub use quarantine::stopped_entries;
 pub use stop::Obstacle;
 pub use tools::ToolFault;
 
 pub use crate::catalog::partition_name;
+pub use crate::replica::quarantine::StoppedEntry;
 pub use crate::wire::slowness::Symptom;

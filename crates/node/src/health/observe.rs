@@ -67,6 +67,9 @@ pub struct Observation {
     /// The names of its files that are damaged and not yet replaced.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
     pub damaged: Vec<String>,
+    /// The entries at which its replicas have stopped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
+    pub stopped: Vec<super::StoppedEntry>,
 }
 
 /// An encoding by position ends before a last field that is empty.
@@ -145,6 +148,7 @@ impl Observer {
             relayed: relayed.map(|(peer, via)| (peer.0, via.0)).collect(),
             tools,
             findings: pass.findings,
+            stopped: super::stopped_entries(node),
             ..Observation::default()
         }
     }

@@ -175,6 +175,12 @@ impl Node {
     }
 
     fn start_jobs(&mut self, context: Context, io: &mut dyn NodeIo) {
+        if !self.shared.stopped.is_empty() {
+            crate::recovery::reload::start_due(
+                &mut self.plane.groups,
+                &mut Env { shared: &mut self.shared, io, context },
+            );
+        }
         while let Some(job) = self.shared.jobs.start_next() {
             if let Some(job) = io.spawn(job) {
                 self.finish_job(job.run(), context, io);

@@ -11,7 +11,8 @@ use keypact_protocol::Bug;
 use super::Replica;
 use super::adapter::Output;
 use super::entries::{self, Applied, Progress, Undecodable};
-use super::loan::{Borrower, Holding, Results, STEP_DOWN_NS, Terms};
+use super::loan::{Borrower, Holding, Loan, Results, STEP_DOWN_NS, Terms};
+use super::quarantine::Failure;
 use crate::CATALOG;
 use crate::api::job::JobId;
 use crate::env::Env;
@@ -51,11 +52,14 @@ impl Replica {
                     self.core.output.deliveries.iter_mut().filter(|delivery| delivery.request.is_none());
                 unawaited.for_each(|delivery| delivery.command.clear());
             }
-            return;
+            return self.continue_install(env);
         }
         self.checkpoints.capture_if_due(&mut self.core, &mut self.snapshots, env);
         if let Err(entry) = self.apply_inline(env) {
             return self.stop_at_undecodable(entry, env);
+        }
+        if self.core.is_lent() {
+            return self.continue_install(env);
         }
         self.tracking.report_changes(&mut self.core, &self.requests, env);
         while let Some(id) = self.reads.pop_readable(&self.core) {
@@ -87,7 +91,7 @@ impl Replica {
                     if !jobs.admit_inline(entries::decoding_ns(delivery)) {
                         break;
                     }
-                    entries::decode(delivery, &mut command).map_err(failed)?;
+                    entries::decode(delivery, &self.core.refused, &mut command).map_err(failed)?;
                     if partition.has_cold_values()
                         && !entries::needs(partition, delivery, command.as_ref()).is_empty()
                     {
@@ -103,7 +107,13 @@ impl Replica {
                         break;
                     }
                     self.core.applied_cost_ns = self.core.applied_cost_ns.wrapping_add(cost_ns);
-                    Some(entries::apply(partition, delivery, command.as_ref()))
+                    match entries::apply(partition, delivery, command.as_ref()) {
+                        Ok(applied) => Some(applied),
+                        Err(failure) => {
+                            self.stop_at_panic(*failure, env);
+                            break;
+                        }
+                    }
                 }
                 Holding::Absent if self.core.group == CATALOG => {
                     let result = env.shared.catalog.apply_entry(delivery.index, &delivery.command);
@@ -121,6 +131,12 @@ impl Replica {
             count += 1;
         }
         Ok(())
+    }
+
+    #[cold]
+    fn stop_at_panic(&mut self, failure: Failure, env: &mut Env<'_>) {
+        self.quarantine.begin(failure, &mut self.core, &mut self.checkpoints, env);
+        self.reads.abandon_listings(&mut self.requests, env);
     }
 
     fn stop_at_undecodable(&mut self, (index, reason): Undecodable, env: &mut Env<'_>) {
@@ -150,16 +166,38 @@ impl Replica {
             });
             return;
         }
+        if self.quarantine.has_job(job) {
+            return self.on_reloaded(output, env);
+        }
         if !self.core.partition.is_lent_to(job) {
             return self.reads.on_job_done(job, output, &mut self.core, &mut self.requests, env);
         }
         let group = self.core.group;
-        let (loan, Results { own, listings, chunks }) = self.core.partition.take_back(group, output, env);
-        self.checkpoints.take_encoded(chunks, &mut self.core, env);
+        let (loan, Results { mut own, listings, chunks }) = self.core.partition.take_back(group, output, env);
         for (id, value) in listings {
             self.reads.end_listing(id, value, &mut self.requests, env);
         }
+        // After a failure, no component may take the placeholder for the state.
+        match matches!(loan.borrower, Borrower::Entries).then(|| entries::take_failure(&mut own)).flatten() {
+            Some(failure) => self.stop_at_panic(*failure, env),
+            None => self.checkpoints.take_encoded(chunks, &mut self.core, env),
+        }
         self.deliver_result(loan.borrower, own, env);
+        self.end_loan(*loan, env);
+    }
+
+    fn on_reloaded(&mut self, output: jobs::Output, env: &mut Env<'_>) {
+        let Some(loan) = self.quarantine.on_reloaded(output, &mut self.core, &self.snapshots, env) else {
+            return self.continue_install(env);
+        };
+        self.checkpoints.take_encoded(Vec::new(), &mut self.core, env);
+        // As after a snapshot, the modules have lost their scans, exports and copies.
+        env.notify_all(Notice::Leadership { group: self.core.group });
+        self.end_loan(*loan, env);
+    }
+
+    /// Continues whatever has waited for the partition.
+    pub(super) fn end_loan(&mut self, loan: Loan, env: &mut Env<'_>) {
         if loan.is_reported {
             self.resume_role(env);
         }
@@ -168,13 +206,13 @@ impl Replica {
         self.advance(env);
         // A module may borrow the partition again before the next flush.
         self.locks.advance(&self.core, self.scripts.is_holding(), env);
-        loan.announce_return(group, env);
+        loan.announce_return(self.core.group, env);
     }
 
     fn deliver_result(&mut self, borrower: Borrower, output: jobs::Output, env: &mut Env<'_>) {
         match borrower {
             Borrower::Entries => match output.take::<Result<Progress, Undecodable>>() {
-                Ok(Progress { results, rest, cost_ns }) => {
+                Ok(Progress { results, rest, cost_ns, .. }) => {
                     self.core.applied_cost_ns = self.core.applied_cost_ns.wrapping_add(cost_ns);
                     rest.into_iter().rev().for_each(|entry| self.core.output.deliveries.push_front(entry));
                     results.into_iter().for_each(|(id, applied)| self.on_applied(id, applied, env));
@@ -187,7 +225,7 @@ impl Replica {
                     self.stage_effects(env);
                 }
             }
-            Borrower::Checkpoint => {}
+            Borrower::Checkpoint | Borrower::Quarantine => {}
             Borrower::Module(module, tag) => env.notify(module, Notice::JobDone { tag, output }),
         }
     }

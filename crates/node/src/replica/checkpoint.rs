@@ -52,6 +52,10 @@ pub(crate) struct Checkpoints {
 
 struct Checkpoint {
     meta: Bytes,
+    /// The metadata as the file has it.
+    stored_meta: Bytes,
+    /// The file has chunks of a capture that was lost, and must begin again.
+    must_restart: bool,
     index: u64,
     /// Counts the node's checkpoints in the order of their capture.
     number: u64,
@@ -263,10 +267,14 @@ impl Checkpoints {
         if let Some(partition) = core.partition.here_mut() {
             partition.begin_snapshot();
         }
+        env.shared.counters.checkpoints += 1;
+        let stored_meta = self.marks.label_checkpoint(meta.clone(), core, env.shared);
         self.writing = Some(Checkpoint {
-            meta: meta.clone(),
+            meta,
+            stored_meta: stored_meta.clone(),
+            must_restart: false,
             index,
-            number: env.shared.counters.checkpoints + 1,
+            number: env.shared.counters.checkpoints,
             is_requested,
             catalog: if core.group == CATALOG {
                 env.shared.catalog.to_chunks()
@@ -285,10 +293,16 @@ impl Checkpoints {
             progress: (0, core.partition.exists().into()),
             data_bytes: core.checkpoint_bytes(),
         });
-        env.shared.counters.checkpoints += 1;
         self.replay.on_captured(core.applied_cost_ns);
-        let stored_meta = self.marks.label_checkpoint(meta, core, env.shared);
         env.shared.budgets.queue_checkpoint(core.group, stored_meta, env.io);
+    }
+
+    /// Forgets the chunks of a partition whose state is lost. Returns the index at which a reload must capture the state again.
+    pub(super) fn lose_capture(&mut self) -> Option<u64> {
+        let checkpoint = self.writing.as_mut().filter(|checkpoint| !checkpoint.is_finished)?;
+        checkpoint.ahead.clear();
+        checkpoint.must_restart |= core::mem::take(&mut checkpoint.written_bytes) > 0;
+        Some(checkpoint.index)
     }
 
     /// How many chunks a job of this cost encodes before its own work.
@@ -333,6 +347,11 @@ impl Checkpoints {
         let Some(checkpoint) = self.writing.as_mut().filter(|it| !it.is_finished) else {
             return;
         };
+        if core::mem::take(&mut checkpoint.must_restart) {
+            checkpoint.is_awaited = false;
+            checkpoint.is_paused = false;
+            return env.io.checkpoint_begin(core.group, checkpoint.stored_meta.clone());
+        }
         let is_background = is_background(core, env);
         checkpoint.is_paused = is_background && env.now_ns() < checkpoint.resume_ns;
         (checkpoint.has_begun, checkpoint.is_awaited) = (true, !checkpoint.is_paused);

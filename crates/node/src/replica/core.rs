@@ -47,6 +47,10 @@ pub(crate) struct Core {
     pub(super) index_bytes: u64,
     pub(super) awaits_indexes: bool,
     pub(super) is_bypassed: bool,
+    /// The replica has [stopped](super::quarantine) at an entry that another has applied. It takes no entries and serves no reads.
+    pub(super) is_left_behind: bool,
+    /// The entries that are refused by the catalog in the durable manifest, so that recovery refuses them too.
+    pub(crate) refused: Vec<crate::catalog::EntryId>,
 }
 
 impl Core {
@@ -73,6 +77,8 @@ impl Core {
             index_bytes: 0,
             awaits_indexes: false,
             is_bypassed: false,
+            is_left_behind: false,
+            refused: Vec::new(),
         };
         core.follow_voters();
         core

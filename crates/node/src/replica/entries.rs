@@ -4,16 +4,21 @@
 
 use std::collections::VecDeque;
 
+use keypact_data::containment::{self, contain};
 use keypact_data::internal::spill::Needs;
 use keypact_data::{Command, Partition, Place, entry};
+use keypact_log::{Entry, Kind};
 use keypact_protocol::{Bug, Delivery, RequestId};
 use keypact_resp::Value;
 
 use super::Core;
 use super::checkpoint::Checkpoints;
 use super::loan::{Borrower, Terms};
+use super::quarantine::Failure;
 use super::requests::Requests;
+use crate::catalog::EntryId;
 use crate::env::Env;
+use crate::jobs::Output;
 use crate::units::MS;
 
 /// The estimate for an entry without a command.
@@ -46,11 +51,32 @@ pub(super) struct Progress {
     pub(super) results: Vec<(RequestId, Applied)>,
     pub(super) rest: VecDeque<Delivery>,
     pub(super) cost_ns: u64,
+    /// Set if the first entry of `rest` has panicked.
+    failure: Option<Box<Failure>>,
+}
+
+/// Separates the failure from the output of a job that has applied entries.
+pub(super) fn take_failure(output: &mut Output) -> Option<Box<Failure>> {
+    let mut result: Result<Progress, Undecodable> = output.clone().take();
+    let failure = result.as_mut().ok().and_then(|progress| progress.failure.take());
+    *output = Output::of(result);
+    failure
+}
+
+/// A stored entry as its protocol would deliver it.
+fn delivery_of(entry: &Entry) -> Delivery {
+    let header = entry.header();
+    let command = if header.kind == Kind::Command { entry.command() } else { bytes::Bytes::new() };
+    Delivery { index: header.index, stamp_ms: header.stamp_ms, seed: header.seed, command, request: None }
 }
 
 /// Replaces `command`, with `None` for an empty entry. A command is too large to be returned cheaply.
 #[inline(always)]
-pub(super) fn decode(delivery: &Delivery, command: &mut Option<Command>) -> Result<(), String> {
+pub(super) fn decode(
+    delivery: &Delivery,
+    refused: &[EntryId],
+    command: &mut Option<Command>,
+) -> Result<(), String> {
     if delivery.command.is_empty() {
         *command = None;
         return Ok(());
@@ -59,9 +85,19 @@ pub(super) fn decode(delivery: &Delivery, command: &mut Option<Command>) -> Resu
     if crate::plant::NodeBug::FollowerIgnoresMark.is_planted() && delivery.request.is_none() {
         command.iter_mut().for_each(|command| command.mark_version_5(None));
     }
+    if !refused.is_empty() {
+        replace_if_refused(delivery, refused, command);
+    }
     match command.as_ref().map(Command::spec) {
         Some(spec) if spec.place() != Place::Partition => Err(format!("{} is not a data command", spec.name)),
         _ => Ok(()),
+    }
+}
+
+#[cold]
+fn replace_if_refused(delivery: &Delivery, refused: &[EntryId], command: &mut Option<Command>) {
+    if refused.contains(&EntryId::of(delivery)) {
+        *command = command.as_ref().map(containment::entries::refusal_of);
     }
 }
 
@@ -89,8 +125,19 @@ pub(super) fn decoding_ns(delivery: &Delivery) -> u64 {
     delivery.command.len() as u64 / 2
 }
 
+/// After a failure, the partition is an empty placeholder, and the replica must stop.
 #[inline(always)]
-pub(super) fn apply(partition: &mut Partition, delivery: &Delivery, command: Option<&Command>) -> Applied {
+pub(super) fn apply(
+    partition: &mut Partition,
+    delivery: &Delivery,
+    command: Option<&Command>,
+) -> Result<Applied, Box<Failure>> {
+    contain(|| execute(partition, delivery, command))
+        .map_err(|_| Failure::discard_state(partition, delivery, command))
+}
+
+#[inline(always)]
+fn execute(partition: &mut Partition, delivery: &Delivery, command: Option<&Command>) -> Applied {
     let Delivery { index, stamp_ms, seed, .. } = *delivery;
     let Some(command) = command else {
         partition.skip(index, stamp_ms);
@@ -102,11 +149,14 @@ pub(super) fn apply(partition: &mut Partition, delivery: &Delivery, command: Opt
 }
 
 /// Applies an entry during recovery, and returns its estimated cost.
-pub(super) fn replay(partition: &mut Partition, delivery: &Delivery) -> Result<u64, String> {
+pub(crate) fn replay(partition: &mut Partition, entry: &Entry, refused: &[EntryId]) -> Result<u64, String> {
+    let delivery = &delivery_of(entry);
     let mut command = None;
-    decode(delivery, &mut command)?;
+    decode(delivery, refused, &mut command)?;
     let cost_ns = cost_ns(partition, delivery, command.as_ref());
-    apply(partition, delivery, command.as_ref());
+    containment::injected::note_repeated(partition, delivery.index);
+    contain(|| execute(partition, delivery, command.as_ref()))
+        .map_err(|_| format!("entry {} met a bug", delivery.index))?;
     if partition.has_discarded() {
         _ = partition.reclaim(usize::MAX);
     }
@@ -116,11 +166,15 @@ pub(super) fn replay(partition: &mut Partition, delivery: &Delivery) -> Result<u
 }
 
 /// Stops before an entry that cannot be decoded, unless that is the first.
-fn apply_in_job(partition: &mut Partition, mut rest: VecDeque<Delivery>) -> Result<Progress, Undecodable> {
+fn apply_in_job(
+    partition: &mut Partition,
+    mut rest: VecDeque<Delivery>,
+    refused: &[EntryId],
+) -> Result<Progress, Undecodable> {
     let (mut results, mut spent_ns, count) = (Vec::new(), 0u64, rest.len());
     while let Some(delivery) = rest.front().filter(|_| spent_ns < JOB_NS) {
         let mut command = None;
-        match decode(delivery, &mut command) {
+        match decode(delivery, refused, &mut command) {
             Ok(()) => {}
             Err(reason) if rest.len() == count => return Err((delivery.index, reason)),
             Err(_) => break,
@@ -133,13 +187,16 @@ fn apply_in_job(partition: &mut Partition, mut rest: VecDeque<Delivery>) -> Resu
             break;
         }
         spent_ns = spent_ns.saturating_add(cost_ns(partition, delivery, command.as_ref()));
-        let applied = apply(partition, delivery, command.as_ref());
+        let applied = match apply(partition, delivery, command.as_ref()) {
+            Ok(applied) => applied,
+            Err(failure) => return Ok(Progress { results, rest, cost_ns: spent_ns, failure: Some(failure) }),
+        };
         spent_ns = spent_ns.saturating_add(partition.take_blocked_ns());
         results.extend(delivery.request.map(|id| (id, applied)));
         rest.pop_front();
     }
     assert!(rest.len() < count, "a job applies at least one entry");
-    Ok(Progress { results, rest, cost_ns: spent_ns })
+    Ok(Progress { results, rest, cost_ns: spent_ns, failure: None })
 }
 
 /// Lends the partition to a job that applies the first waiting entries. Returns `false` if there are none, or no partition.
@@ -155,12 +212,14 @@ pub(super) fn lend(
     let mut command = None;
     let estimate_ns = match decoding_ns(first) {
         long_ns @ MS.. => 100 * long_ns,
-        _ => decode(first, &mut command).map_or(0, |()| cost_ns(partition, first, command.as_ref())),
+        _ => decode(first, &core.refused, &mut command)
+            .map_or(0, |()| cost_ns(partition, first, command.as_ref())),
     };
     let count = count_for_job(&core.output.deliveries, requests, checkpoints.requested_index());
     let entries: VecDeque<Delivery> = core.output.deliveries.drain(..count).collect();
     let terms = Terms::new(Borrower::Entries, estimate_ns, checkpoints, env);
-    core.lend(terms, env, |partition| apply_in_job(partition, entries));
+    let refused = core.refused.clone();
+    core.lend(terms, env, move |partition| apply_in_job(partition, entries, &refused));
     true
 }
 

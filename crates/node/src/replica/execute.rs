@@ -97,6 +97,9 @@ impl Replica {
         freshness: Freshness,
         env: &mut Env<'_>,
     ) -> bool {
+        if self.quarantine.turns_away(command) {
+            return true;
+        }
         self.locks.follow_leadership(&self.core);
         if self.scripts.is_staging()
             && !command.spec().is_write()
@@ -209,6 +212,10 @@ impl Replica {
     ) {
         self.monitor.count_operation();
         let group = self.core.group;
+        if self.quarantine.turns_away(&command) {
+            let ending = Ending::Reply(super::quarantine::stopped(), None);
+            return env.shared.completions.push_back(Completion { group, ticket, ending });
+        }
         if self.ownership.is_fenced(&command) {
             let Some(resolution) = self.core.resolution_of(&command) else {
                 let ending = Ending::WrongPartition(Box::new(command));

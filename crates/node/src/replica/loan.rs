@@ -46,6 +46,8 @@ pub(super) enum Borrower {
     Checkpoint,
     /// A feature gets the result as [`Notice::JobDone`] with this tag.
     Module(Module, u64),
+    /// The state is lost until the [quarantine](super::quarantine) has reloaded it.
+    Quarantine,
 }
 
 /// What a loan is for, and what it is expected to cost.
@@ -85,7 +87,7 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    fn of(partition: &Partition) -> Summary {
+    pub(super) fn of(partition: &Partition) -> Summary {
         Summary {
             applied_index: partition.applied_index(),
             applied_stamp_ms: partition.applied_stamp_ms(),
@@ -110,7 +112,8 @@ pub(super) struct Results {
 type Adjustment = Box<dyn FnOnce(&mut Partition) + Send>;
 
 pub(crate) struct Loan {
-    job: JobId,
+    /// `None` while the partition is in quarantine.
+    job: Option<JobId>,
     pub(super) borrower: Borrower,
     summary: Summary,
     overdue_ns: u64,
@@ -123,6 +126,19 @@ pub(crate) struct Loan {
 }
 
 impl Loan {
+    fn new(job: Option<JobId>, borrower: Borrower, summary: Summary, overdue_ns: u64) -> Box<Loan> {
+        Box::new(Loan {
+            job,
+            borrower,
+            summary,
+            overdue_ns,
+            is_reported: false,
+            streams: Origins::default(),
+            adjustments: Vec::new(),
+            notices: Vec::new(),
+        })
+    }
+
     /// Tells the modules and the streams that the partition is back.
     pub(super) fn announce_return(mut self, group: GroupId, env: &mut Env<'_>) {
         env.shared.calls.extend(self.notices.into_iter().map(|(to, notice)| Call::Notice(to, notice)));
@@ -209,7 +225,7 @@ impl Holding {
     }
 
     pub(super) fn is_lent_to(&self, job: JobId) -> bool {
-        matches!(self, Holding::Lent(loan) if loan.job == job)
+        matches!(self, Holding::Lent(loan) if loan.job == Some(job))
     }
 
     /// Runs `work` on a worker. The partition must be here.
@@ -230,16 +246,7 @@ impl Holding {
             let own = Output::of(work(&mut partition));
             (partition, Results { own, listings, chunks })
         });
-        *self = Holding::Lent(Box::new(Loan {
-            job,
-            borrower,
-            summary,
-            overdue_ns,
-            is_reported: false,
-            streams: Origins::default(),
-            adjustments: Vec::new(),
-            notices: Vec::new(),
-        }));
+        *self = Holding::Lent(Loan::new(Some(job), borrower, summary, overdue_ns));
         env.shared.timers.set(TimerKey::Replica(group, ReplicaTimer::Loan), overdue_ns);
         job
     }
@@ -252,22 +259,41 @@ impl Holding {
         env.shared.timers.set(TimerKey::Replica(group, ReplicaTimer::Loan), loan.overdue_ns);
     }
 
-    /// Takes the partition back from the output of the job that has it, and makes the adjustments that have waited.
+    /// Takes the partition back from the output of the job that has it.
     pub(super) fn take_back(
         &mut self,
         group: GroupId,
         output: Output,
         env: &mut Env<'_>,
     ) -> (Box<Loan>, Results) {
-        let (mut partition, results): (Box<Partition>, Results) = output.take();
+        let (partition, results): (Box<Partition>, Results) = output.take();
+        env.shared.timers.cancel(TimerKey::Replica(group, ReplicaTimer::Loan));
+        (self.put_back(partition), results)
+    }
+
+    /// Takes away a partition whose state is lost. To the other components, this is a loan that is overdue.
+    pub(super) fn withdraw(&mut self, summary: Summary) -> Box<Partition> {
+        let partition = self.take().expect("an entry fails while the partition is here");
+        *self = Holding::Lent(Loan::new(None, Borrower::Quarantine, summary, 0));
+        partition
+    }
+
+    /// Sets the time from which commands no longer expect the partition back.
+    pub(super) fn set_overdue_at(&mut self, overdue_ns: u64) {
+        if let Holding::Lent(loan) = self {
+            loan.overdue_ns = overdue_ns;
+        }
+    }
+
+    /// Ends a loan, and makes the adjustments that have waited.
+    pub(super) fn put_back(&mut self, mut partition: Box<Partition>) -> Box<Loan> {
         let Holding::Lent(mut loan) = core::mem::replace(self, Holding::Absent) else {
             unreachable!("the loan was just matched");
         };
         assert!(partition.applied_index() >= loan.summary.applied_index, "a job never undoes an entry");
         loan.adjustments.drain(..).for_each(|adjust| adjust(&mut partition));
         *self = Holding::Here(partition);
-        env.shared.timers.cancel(TimerKey::Replica(group, ReplicaTimer::Loan));
-        (loan, results)
+        loan
     }
 
     /// Whether the partition is away. If so, the stream is resumed when it returns.

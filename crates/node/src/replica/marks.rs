@@ -16,14 +16,14 @@
 
 use bytes::Bytes;
 use keypact_data::Partition;
-use keypact_log::{CheckpointMeta, Kind, Tail};
-use keypact_protocol::{Delivery, GroupId, Lsn};
+use keypact_log::{CheckpointMeta, Tail};
+use keypact_protocol::{GroupId, Lsn};
 use serde::{Deserialize, Serialize};
 
 use super::Core;
 use super::adapter::{PeerProgress, SyncNeed};
 use super::entries::replay;
-use crate::catalog::{Durability, Feature};
+use crate::catalog::{Durability, EntryId, Feature};
 use crate::env::{Env, Shared};
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::units::MS;
@@ -130,6 +130,7 @@ impl Marks {
         label: Label,
         meta: Bytes,
         tail: &Tail,
+        refused: &[EntryId],
         partition: &mut Partition,
         after_entry: &dyn Fn(&mut Partition) -> Result<(), String>,
     ) -> Result<(), String> {
@@ -138,10 +139,7 @@ impl Marks {
         let slots = slots.filter(|_| tail.term_at(end.index) == Some(end.term));
         let entries = slots.ok_or("the log lacks entries that a mark covers")?.map(|slot| &slot.entry);
         for entry in entries.take_while(|entry| entry.index() <= end.index) {
-            let header = entry.header();
-            let command = if header.kind == Kind::Command { entry.command() } else { Bytes::new() };
-            let (index, stamp_ms, seed) = (header.index, header.stamp_ms, header.seed);
-            let cost_ns = replay(partition, &Delivery { index, stamp_ms, seed, command, request: None })?;
+            let cost_ns = replay(partition, entry, refused)?;
             after_entry(partition)?;
             self.recovered_cost_ns = self.recovered_cost_ns.wrapping_add(cost_ns);
             self.marked_bytes += entry.len_bytes() as u64;

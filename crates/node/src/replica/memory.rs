@@ -49,6 +49,7 @@ impl Account {
         let may_wait = leads || self.catch_up_work > 0 || memory.is_nearly_full();
         let is_paced = (memory.holds_back(&self.usage, leads) && may_wait)
             || core.awaits_indexes
+            || core.is_left_behind
             || (shared.spills.is_behind && shared.spills.groups.contains(&core.group))
             || self.pacer.holds_back(self.pacer_limit, core.view.log_bytes as u64, leads);
         if (core::mem::replace(&mut self.is_paced, is_paced) || is_paced)

@@ -141,7 +141,7 @@ impl Misses {
         needs.add_expiry(first.stamp_ms);
         for delivery in core.output.deliveries.iter().take(LOOK_AHEAD) {
             if !env.shared.jobs.is_trivial(entries::decoding_ns(delivery))
-                || entries::decode(delivery, &mut command).is_err()
+                || entries::decode(delivery, &core.refused, &mut command).is_err()
             {
                 break;
             }

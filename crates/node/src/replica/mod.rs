@@ -31,7 +31,7 @@ pub(crate) mod clocks;
 mod core;
 mod coverage;
 mod direct;
-mod entries;
+pub(crate) mod entries;
 mod eviction;
 mod execute;
 pub(crate) mod external;
@@ -47,6 +47,7 @@ mod memory;
 mod misses;
 pub(crate) mod monitor;
 mod origins;
+pub(crate) mod quarantine;
 pub(crate) mod raft;
 mod readers;
 mod reads;
@@ -164,6 +165,7 @@ pub(crate) struct Replica {
     pub(crate) snapshots: Snapshots,
     /// While this is set, the partition is an empty placeholder.
     reload: Option<Box<Reload>>,
+    pub(crate) quarantine: quarantine::Quarantine,
     pub(crate) account: Account,
     pub(crate) evictions: Evictions,
     pub(crate) residency: residency::Residency,
@@ -199,6 +201,7 @@ impl Replica {
             checkpoints: Checkpoints::new(marks),
             snapshots: Snapshots::default(),
             reload: None,
+            quarantine: quarantine::Quarantine::default(),
             account: Account::default(),
             evictions: Evictions::new(group),
             residency: residency::Residency::default(),
@@ -239,6 +242,7 @@ impl Replica {
     pub(crate) fn stop(mut self, env: &mut Env<'_>) {
         use ReplicaTimer::{Adapter, Background, Expiry, Hold, Loan, Protocol, Readers, Waiters};
         let group = self.core.group;
+        env.shared.stopped.remove(&group);
         self.scripts.cancel_batch(group, env);
         self.tracking.stop(&self.core, env);
         self.change_feed.pass_on_all(&mut self.core, env);
@@ -295,6 +299,10 @@ impl Replica {
 
     /// Why this replica makes its node unready, if it does.
     pub(crate) fn unready_reason(&self, shared: &Shared, now_ns: u64) -> Option<String> {
+        // All nodes may have stopped at the same entry, and clients need them for the other partitions.
+        if self.quarantine.entry().is_some() {
+            return None;
+        }
         let stalled_ms = self.monitor.stalled_ms(&self.core, self.is_working(now_ns), shared, now_ns);
         monitor::unready_reason(stalled_ms, &self.core, &self.ownership, &self.snapshots, shared)
     }
@@ -364,6 +372,9 @@ impl Replica {
         }
         if self.reload.is_some() {
             reload::withdraw_service(&mut self.core);
+        }
+        if self.core.is_left_behind {
+            self.core.view.serves_stale = false;
         }
     }
 

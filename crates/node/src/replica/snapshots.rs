@@ -173,6 +173,11 @@ impl Snapshots {
         }
     }
 
+    /// Whether the last chunk has arrived, so that the snapshot may already be the checkpoint on disk.
+    pub(super) fn is_complete(&self) -> bool {
+        self.install.as_ref().is_some_and(|install| install.loader.is_none())
+    }
+
     pub(crate) fn is_installing(&self) -> bool {
         self.install.is_some()
     }

@@ -218,12 +218,13 @@ impl Replica {
 
     #[inline]
     pub(super) fn continue_install(&mut self, env: &mut Env<'_>) {
-        while self.snapshots.has_written()
-            && !self.core.is_lent()
-            && (!self.has_backlog() || Bug::SnapshotUnderBacklog.is_planted())
-        {
+        while self.snapshots.has_written() && (self.quarantine.is_idle() || self.is_free_for_snapshot()) {
             self.take_written_chunk(env);
         }
+    }
+
+    fn is_free_for_snapshot(&self) -> bool {
+        !self.core.is_lent() && (!self.has_backlog() || Bug::SnapshotUnderBacklog.is_planted())
     }
 
     /// After the last chunk, the snapshot becomes the state.
@@ -232,11 +233,27 @@ impl Replica {
             return;
         };
         self.monitor.note_progress();
+        let Some(loaded) = loaded else {
+            return self.step(Step::Snapshot(SnapshotInput::Taken { chunk }), env);
+        };
+        let Some(loan) = self.quarantine.end_for_snapshot(&mut self.core, env) else {
+            return self.install(loaded, meta, needs_reload, env);
+        };
+        // The snapshot covers the entries that a stopped replica could not apply, or discards them.
+        for id in
+            core::mem::take(&mut self.core.output.deliveries).into_iter().filter_map(|entry| entry.request)
+        {
+            self.fail(id, Some(super::requests::Ending::Uncertain), env);
+        }
+        self.install(loaded, meta, needs_reload, env);
+        self.end_loan(*loan, env);
+    }
+
+    fn install(&mut self, loaded: Loaded, meta: Bytes, needs_reload: bool, env: &mut Env<'_>) {
         match loaded {
-            None => return self.step(Step::Snapshot(SnapshotInput::Taken { chunk }), env),
-            Some(Loaded::Catalog(catalog)) => env.shared.catalog.adopt(*catalog),
-            Some(Loaded::Data(partition)) if !needs_reload => self.replace_partition(partition, env),
-            Some(Loaded::Data(_)) => {
+            Loaded::Catalog(catalog) => env.shared.catalog.adopt(*catalog),
+            Loaded::Data(partition) if !needs_reload => self.replace_partition(partition, env),
+            Loaded::Data(_) => {
                 let empty = empty_partition(self.core.group, self.core.descriptor.as_ref(), env.config());
                 self.replace_partition(empty.expect("only partitions are reloaded"), env);
                 self.reads.forbid_direct();

@@ -10,6 +10,7 @@ use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
 use super::{Notice, Outcome, Services};
 use crate::ReplicaReport;
 use crate::replica::adapter::{Step, View};
+use crate::replica::quarantine::StoppedEntry;
 use crate::replica::{self, ChangeFeed, Core, LockQueue, Ownership, Replica};
 
 /// The parts of a local replica that features may read.
@@ -53,6 +54,30 @@ impl Services<'_> {
     /// Has the replica flushed at the end of the batch, and gives access to it.
     pub(crate) fn activate(&mut self, group: GroupId) -> Option<ComponentsMut<'_>> {
         self.plane.groups.activate(group, self.env.shared).map(ComponentsMut::of)
+    }
+
+    /// The entries at which local replicas have stopped, if only for a reload.
+    pub(crate) fn stopped_entries(&self) -> Vec<StoppedEntry> {
+        self.env
+            .shared
+            .stopped
+            .iter()
+            .filter_map(|group| self.local(*group)?.quarantine.entry().cloned())
+            .collect()
+    }
+
+    /// The entry at which the local replica waits for an operator.
+    pub(crate) fn lasting_stop(&self, group: GroupId) -> Option<&StoppedEntry> {
+        self.local(group)?.quarantine.lasting()
+    }
+
+    /// Has a replica that has stopped at `index` leave its role to a node that has applied it.
+    pub(crate) fn yield_stopped_role(&mut self, group: GroupId, index: u64, to: NodeId) {
+        if let Some(replica) = self.plane.groups.activate(group, self.env.shared)
+            && replica.quarantine.on_applied_elsewhere(index, &mut replica.core)
+        {
+            replica.yield_role(&[to], &mut self.env);
+        }
     }
 
     /// The groups of the local replicas by id, including the catalog's.

@@ -126,7 +126,8 @@ impl Round {
     /// Evaluates commands without scripts. An error ends the reservation.
     pub(super) fn run(self, partition: &mut Partition) -> Result<Evaluated, Response> {
         let mut trial = Round::into_trial(self.start, self.stamp_ms, self.is_fenced, partition)?;
-        let replies = Value::Array(trial.evaluate(partition, self.seed, &self.commands));
+        let replies =
+            trial.try_evaluate(partition, self.seed, &self.commands).map_or_else(Value::Error, Value::Array);
         Evaluated::new(trial, replies, Vec::new(), self.encoding)
     }
 

@@ -82,12 +82,16 @@ pub(crate) fn send_claims(host: &mut Host, to: NodeId, announcement: claims::Ann
 }
 
 pub(super) fn broadcast_observation(host: &mut Host, observation: &Observation) {
-    let has_later_lists = !observation.slow.is_empty() || !observation.damaged.is_empty();
+    let has_later_lists =
+        !observation.slow.is_empty() || !observation.damaged.is_empty() || !observation.stopped.is_empty();
     let bytes = encode(&match has_later_lists && host.node.shares_damage() {
         true => Message::NamedObservation(serde_json::to_string(observation).expect("it has no map")),
-        false => {
-            Message::Observation(Observation { slow: Vec::new(), damaged: Vec::new(), ..observation.clone() })
-        }
+        false => Message::Observation(Observation {
+            slow: Vec::new(),
+            damaged: Vec::new(),
+            stopped: Vec::new(),
+            ..observation.clone()
+        }),
     });
     // The bulk connection may be busy with the very snapshot that the observation is about.
     let traffic = if bytes.len() <= CONTROL_BYTES_MAX { Traffic::Control } else { Traffic::Bulk };

@@ -425,6 +425,12 @@ impl Collector for Report {
         let out = &mut Out { encoder: &mut encoder };
         self.encode_node(out)?;
         self.encode_health(out)?;
+        let panics = keypact_data::containment::contained_count();
+        out.counter(
+            "contained_panics",
+            "Bugs that failed a command or stopped a replica, but not the node",
+            panics,
+        )?;
         self.encode_groups(out)?;
         self.encode_keyspaces(out)?;
         self.encode_changes(out)?;

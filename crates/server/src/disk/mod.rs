@@ -8,6 +8,7 @@ mod recovery;
 pub(crate) mod scrub;
 pub(crate) mod space;
 mod spill;
+pub(crate) mod stored;
 
 pub(crate) use checkpoint_thread::{ANSWERS, Answer, CheckpointThread, Job};
 pub(crate) use feed_thread::FeedThread;

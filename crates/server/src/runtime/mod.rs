@@ -152,6 +152,7 @@ fn assemble(
     let (credentials, news) = (credentials(&identity, &node), Arc::new(Notify::new()));
     let log = LogThread::spawn(recovered.wal, news.clone()).map_err(system("start the log thread"))?;
     let unlocked_disk = disk.without_lock()?;
+    let stored = disk::stored::Stored { disk: unlocked_disk.clone(), log: log.extent() };
     let (threads, [checkpoint_answers, feed_answers]) =
         spawn_disk_threads(checkpoints, folder, disk, &settings)?;
     let (_, feed_thread) = &threads;
@@ -166,6 +167,7 @@ fn assemble(
     let users = Users::new(settings.password.as_deref(), identity.operator_password());
     let mut access = Access::new(&users, &options.sentinel, &node);
     let (mut host, mut setup) = (Host::new(node, world), Setup::new(identity, settings, options, tls));
+    host.world.stored = Some(stored);
     host.inbox.extend(host.world.feed_files.take_found());
     Config { host: &mut host, setup: &mut setup, access: &mut access }.set_initial_parameters();
     let mut core = Core::new(host, LogWriter::new(log), witness, setup, access);

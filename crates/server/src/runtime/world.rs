@@ -40,6 +40,7 @@ pub(crate) struct World {
     /// Events that the node's own requests have caused.
     pub(super) deferred: Vec<Event>,
     pub(crate) etcd: Option<crate::etcd::Requests>,
+    pub(super) stored: Option<crate::disk::stored::Stored>,
     pub(crate) has_new_roster: bool,
     pub(crate) subscriber_output_bytes: usize,
 }
@@ -69,6 +70,7 @@ impl World {
             purge: None,
             deferred: Vec::new(),
             etcd: None,
+            stored: None,
             has_new_roster: false,
             subscriber_output_bytes: options.subscriber_output_bytes,
         }
@@ -180,6 +182,10 @@ impl NodeIo for World {
     fn spawn(&mut self, job: internal::Job) -> Option<internal::Job> {
         self.workers.spawn(job);
         None
+    }
+
+    fn stored_state(&mut self) -> Option<Box<dyn internal::StoredState>> {
+        Some(Box::new(self.stored.clone()?))
     }
 
     fn queued_bytes(&self, to: NodeId) -> usize {

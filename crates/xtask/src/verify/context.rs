@@ -82,7 +82,8 @@ impl<'a> Context<'a> {
         let programs = if long_tests { &self.long_programs } else { &self.short_programs };
         programs.or_build(|| {
             let default = if self.long { Build::Server } else { Build::Test };
-            Programs::build(self.repository, &self.choice.or_build(self.repository, default)?, long_tests)
+            let server = self.choice.or_build(self.repository, default)?;
+            Ok(Programs::build(self.repository, &server, long_tests)?.with_test_binary(self.test_binary()?))
         })
     }
 }

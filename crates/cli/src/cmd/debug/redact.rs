@@ -46,6 +46,13 @@ fn policy(text: &str) -> String {
     text.split_once(" SPLIT ").map_or_else(|| text.to_owned(), |(rest, _)| format!("{rest} SPLIT {OMITTED}"))
 }
 
+/// The condition of a stopped replica goes on with the entry's keys.
+fn condition(text: &str) -> String {
+    const STOPPED: &str = " stopped at entry ";
+    text.split_once(STOPPED)
+        .map_or_else(|| text.to_owned(), |(start, _)| format!("{start}{STOPPED}{OMITTED}"))
+}
+
 /// The items of a list count as values of its field.
 fn field(name: &str, value: &Json) -> Json {
     match value {
@@ -56,6 +63,7 @@ fn field(name: &str, value: &Json) -> Json {
         }
         Json::Array(values) => values.iter().map(|value| field(name, value)).collect(),
         Json::String(text) if name == "policy" => policy(text).into(),
+        Json::String(text) if name == "message" => condition(text).into(),
         Json::String(_) if !lists(TEXT_FIELDS, name) => OMITTED.into(),
         Json::String(_) | Json::Number(_) | Json::Bool(_) => value.clone(),
     }

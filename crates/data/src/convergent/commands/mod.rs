@@ -134,7 +134,21 @@ impl Store {
     }
 }
 
+/// Each step of an edit changes the store and the delta alike, so the replicas still converge if a command panics between two steps.
 fn run(call: &mut Call<'_, '_>) -> Reply {
+    let bytes_before = call.edit.delta_bytes();
+    crate::containment::contain(|| run_and_record_access(call)).unwrap_or_else(|panic| {
+        if call.edit.delta_bytes() == bytes_before {
+            return Err(panic.into());
+        }
+        Err(keypact_resp::ErrorReply::fixed(
+            "UNCERTAIN",
+            "the command met a bug in Keypact, which the node has logged; a part of it may have been applied",
+        ))
+    })
+}
+
+fn run_and_record_access(call: &mut Call<'_, '_>) -> Reply {
     let (command, policy, now_ms) = (call.command, call.edit.origin.settings.eviction, call.now_ms());
     if policy == EvictionPolicy::NoEviction
         || (command.last_mark && !command.spec().is_write())

@@ -109,7 +109,7 @@ fn set<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, Err
     view.collection(argument(arguments, 1), Kind::Set)
 }
 
-fn sadd(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+pub(crate) fn sadd(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let add = |set: &mut Collection<'_>| {
         Ok(number(set.set_fields(arguments.len() - 2, |index| (argument(arguments, 2 + index), &[]))))
     };

@@ -76,6 +76,7 @@ features! {
         Storage "disk-storage" Counted(&["value-read-from-disk"]),
         Repairs "repairs" Counted(&["checkpoint-replaced", "log-file-replaced"]),
         Documents "documents" Counted(&["document-found"]),
+        Panics "panics" Counted(&["entry-retried", "entry-refused", "panic-answered"]),
     ],
     OPERATIONS: [
         Create "create" Counted(&["keyspace-added"]),
@@ -117,8 +118,9 @@ features! {
 
 /// The pairs that no seed draws. A cluster with regions has so many nodes that the simulator would damage several disks.
 /// A gateway needs the newest cluster version, and a seed with one has neither damaged disks nor regions.
-/// A slow node would replace the delays between regions. Disk keyspaces need the newest version from the start.
-const IMPOSSIBLE: [[Feature; 2]; 9] = [
+/// A slow node would replace the delays between regions. Disk keyspaces and injected panics need the newest version from the start.
+const IMPOSSIBLE: [[Feature; 2]; 10] = [
+    [Feature::Panics, Feature::Upgrade],
     [Feature::Storage, Feature::Upgrade],
     [Feature::LostDisk, Feature::Regions],
     [Feature::LostDisk, Feature::Edges],

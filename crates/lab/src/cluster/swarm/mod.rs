@@ -37,7 +37,7 @@ use self::peers::PeerWatch;
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::workloads::{
     Announcements, Bank, COMMAND_TIMEOUT_MS, Deadlines, Documents, Evictions, Filters, Histories, Mirrors,
-    Queues, Quotas, Resends, Revisions, Users,
+    Panics, Queues, Quotas, Resends, Revisions, StopWatch, Users,
 };
 use super::caching::{CachedKeyspace, CachingWorkload};
 use super::keyspace::Replication;
@@ -49,7 +49,7 @@ use crate::node::disk::NodeDisk;
 use crate::node::workers::WorkerModel;
 
 type SwarmClients = Mix<SwarmDirector, ClusterProcess>;
-type SwarmObserver = (ClusterWatch, (ClockWatch, PeerWatch));
+type SwarmObserver = (ClusterWatch, (ClockWatch, (PeerWatch, StopWatch)));
 type SwarmSetup = Setup<ClusterProcess, SwarmClients, SwarmObserver>;
 type SwarmWorld = World<ClusterProcess, SwarmClients, SwarmObserver>;
 
@@ -249,6 +249,7 @@ fn assemble_clients(stage: Stage, random: &mut Random) -> SwarmClients {
         workload.into_iter().for_each(|workload| clients.add(Driver::new(workload).closing_connections()));
     }
 
+    keypact_data::containment::injected::allow();
     let (features, loses_disks) = (stage.features.clone(), stage.loses_disks);
     let any = |wanted: &[Feature]| wanted.iter().any(|feature| features.contains(feature));
     let caching = any(&[Feature::Tracking]).then(|| draw_caching(&stage, random));
@@ -293,6 +294,7 @@ fn assemble_clients(stage: Stage, random: &mut Random) -> SwarmClients {
     add(clients, any(&[Feature::Quotas]).then(|| Quotas::new(stage())));
     add(clients, any(&[Feature::Documents]).then(|| Documents::new(stage(), random)));
     add(clients, (any(&[Feature::Documents]) && !any(&[Feature::Upgrade])).then(|| Revisions::new(stage())));
+    add(clients, (any(&[Feature::Panics]) && !any(&[Feature::Upgrade])).then(|| Panics::new(stage())));
     mix
 }
 
@@ -414,7 +416,8 @@ impl Scenario for SwarmScenario {
         let Setup { swarm, configs, disks, clients, observer } = setup;
         let clocks = ClockWatch::new(Shared::clone(clients.director().stage()), &disks);
         let peers = PeerWatch(Shared::clone(clients.director().stage()));
-        Setup { swarm, configs, disks, clients, observer: (observer, (clocks, peers)) }
+        let stops = StopWatch(Shared::clone(clients.director().stage()));
+        Setup { swarm, configs, disks, clients, observer: (observer, (clocks, (peers, stops))) }
     }
 
     /// The workloads have judged their histories by now.

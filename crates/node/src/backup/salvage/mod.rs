@@ -19,7 +19,7 @@ use serde::Serialize;
 
 pub use self::transactions::TransactionReport;
 use super::{KeyspaceSummary, PAGE_BYTES, layout};
-use crate::catalog::{Change, Feature, GroupDescriptor, PlacementState, Update};
+use crate::catalog::{Change, EntryId, Feature, GroupDescriptor, PlacementState, Update};
 use crate::{CATALOG, Catalog, Durability, Member, Replication};
 
 /// What a partition may have lost.
@@ -161,7 +161,9 @@ impl Salvage {
         let relocations = self.catalog.topology().relocations();
         let is_replaced = |group| self.catalog.group(group).is_none() || relocations.has_retired(group);
         let evidence = transactions::cut(&mut self.logs, &lossy, &is_replaced);
-        self.logs.iter_mut().try_for_each(|(group, log)| log.apply(*group))?;
+        self.logs
+            .iter_mut()
+            .try_for_each(|(group, log)| log.apply(*group, &self.catalog.refused_in(*group)))?;
         let transactions = evidence.settle(&mut self.logs, &self.catalog);
         if let Some(split) = self.catalog.topology().split().filter(|split| self.has_copy(split.target)) {
             self.update(&Update::Topology(Change::SwitchSplit(split.target)));
@@ -282,7 +284,7 @@ impl Salvage {
 }
 
 impl Log {
-    fn apply(&mut self, group: GroupId) -> Result<(), String> {
+    fn apply(&mut self, group: GroupId, refused: &[EntryId]) -> Result<(), String> {
         let applied = self.partition.applied_index();
         for entry in core::mem::take(&mut self.entries).into_iter().filter(|entry| entry.index() > applied) {
             let (header, bytes) = (entry.header(), payload(&entry));
@@ -292,7 +294,10 @@ impl Log {
             }
             let command =
                 Command::decode(bytes).ok().filter(|command| command.spec().place() == Place::Partition);
-            let command = command.ok_or_else(|| undecodable(group, &entry))?;
+            let mut command = command.ok_or_else(|| undecodable(group, &entry))?;
+            if refused.contains(&EntryId::of_logged(&entry)) {
+                command = keypact_data::containment::entries::refusal_of(&command);
+            }
             self.partition.apply(header.index, header.stamp_ms, header.seed, &command);
         }
         Ok(())

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use keypact_data::containment::Panic;
-use keypact_data::containment::injected::{ARE_BUILT, WORD};
+use keypact_data::containment::injected::WORD;
 use keypact_resp::Value;
 use keypact_simulator::{Random, Violation};
 
@@ -305,8 +305,7 @@ impl Workload for Documents {
                 self.keys.entry(site).or_default().extend(keys);
             }
             Step::PoisonedQuery => {
-                require(!ARE_BUILT, "panic-fails-query", || format!("the reply is {:?}", answer.last()))?;
-                stage.counters.add("poisoned-query-answered", 1);
+                return Err(Violation::new("panic-fails-query", format!("the reply is {:?}", answer.last())));
             }
             Step::Query(query) => {
                 stage.counters.add("document-found", self.check(site, &answer.replies, query)?)

@@ -1,0 +1,202 @@
+//! Sends commands that panic to the partitions that the other workloads use, and plays the operator who refuses their entries.
+//!
+//! Each write adds a new member to a set before it panics. The other workloads check that the reloads keep their keys too.
+//!
+//! | property | must hold |
+//! |---|---|
+//! | `expected-reply` | a command that always panics gets an error, and one that is retried after a reload is applied once |
+//! | `panic-is-atomic` | a set has every acknowledged member, and none that a failed command has added |
+//! | `liveness` | finally no replica is stopped |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_data::containment::Panic;
+use keypact_node::internal::health::stopped_entries;
+use keypact_protocol::NodeId;
+use keypact_resp::Value;
+use keypact_simulator::{Observer, Violation};
+
+use crate::clients::{self, Answer, WholeNode, Workload, require, unexpected};
+use crate::cluster::ClusterProcess;
+use crate::cluster::history::items;
+use crate::cluster::swarm::stage::{Class, Shared, Site, think_ns};
+use crate::node::disk::NodeDisk;
+
+type Client<'a> = clients::Client<'a, Purpose>;
+
+const OPERATOR: usize = 1;
+/// Each of these writes stops a partition for a while, so more would leave the other workloads little to check.
+const LASTING_PANICS_MAX: u32 = 2;
+const SCRIPT: &str = "redis.call('sadd',KEYS[1],'undone');redis.call('panic.write',KEYS[1],'failed')";
+
+pub(in crate::cluster::swarm) enum Purpose {
+    /// Adds these members, of which the second panics once at each replica.
+    Retried(Site, [u64; 2]),
+    Failing(Site),
+    Check(Site),
+    Refusal,
+}
+
+pub(in crate::cluster::swarm) struct Panics {
+    stage: Shared,
+    last_member: u64,
+    lasting_panics: u32,
+    acknowledged: BTreeMap<Site, BTreeSet<u64>>,
+    /// The sites that were written since their last check.
+    unchecked: BTreeSet<Site>,
+}
+
+impl Panics {
+    pub(in crate::cluster::swarm) fn new(stage: Shared) -> Panics {
+        Panics {
+            stage,
+            last_member: 0,
+            lasting_panics: 0,
+            acknowledged: BTreeMap::new(),
+            unchecked: BTreeSet::new(),
+        }
+    }
+
+    fn refuse(&self, client: &mut Client<'_>) {
+        let stage = self.stage.borrow();
+        let stops: Vec<&String> = stage.stops.values().flatten().collect();
+        if !stops.is_empty() {
+            // The bug is the same at every replica, so it is safe not to wait for all of them.
+            let command = format!(
+                "KEYSPACE REFUSE {} {}",
+                client.random.pick(&stops),
+                client.random.pick(&["", "FORCE"])
+            );
+            client.connect_anywhere(500_000);
+            stage.call(client, 0, Purpose::Refusal, &[command], 0);
+        }
+    }
+
+    fn check(&self, site: Site, reply: &Value) -> Result<(), Violation> {
+        let Some(members) = items(reply) else { return Ok(()) };
+        let number = |member: &Value| str::from_utf8(member.as_bytes()?).ok()?.parse::<u64>().ok();
+        let found: Option<BTreeSet<u64>> = members.iter().map(number).collect();
+        let acknowledged = self.acknowledged.get(&site).cloned().unwrap_or_default();
+        require(found.is_some_and(|found| found.is_superset(&acknowledged)), "panic-is-atomic", || {
+            format!("a set with the acknowledged members {acknowledged:?} has {reply:?}")
+        })
+    }
+}
+
+impl Workload for Panics {
+    type Purpose = Purpose;
+
+    fn clients(&self) -> usize {
+        2
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        if client.index == OPERATOR {
+            return self.refuse(client);
+        }
+        let stage = self.stage.borrow();
+        let site = match self.unchecked.first() {
+            _ if !client.is_healed() => stage.pick_site(&[Class::Linearizable], client.random),
+            Some(site) => *site,
+            None => return,
+        };
+        let key = stage.stem(site, 1, "panics");
+        self.unchecked.insert(site);
+        let (purpose, commands) = match client.random.below(8) {
+            choice if choice == 0 || client.is_healed() => {
+                (Purpose::Check(site), vec![format!("SMEMBERS {key}")])
+            }
+            1 => (Purpose::Failing(site), vec![format!("PANIC.READ {key}")]),
+            2 => (Purpose::Failing(site), vec![format!("EVAL {SCRIPT} 1 {key}")]),
+            3 if self.lasting_panics < LASTING_PANICS_MAX => {
+                self.lasting_panics += 1;
+                (Purpose::Failing(site), vec![format!("PANIC.WRITE {key} failed")])
+            }
+            _ => {
+                self.last_member += 2;
+                let members = [self.last_member - 1, self.last_member];
+                let commands =
+                    vec![format!("SADD {key} {}", members[0]), format!("PANIC.ONCE {key} {}", members[1])];
+                (Purpose::Retried(site, members), commands)
+            }
+        };
+        client.connect_anywhere(200_000);
+        stage.call(client, stage.keyspace(site).database, purpose, &commands, 0);
+    }
+
+    fn answered(
+        &mut self,
+        _: &mut Client<'_>,
+        purpose: Purpose,
+        mut answer: Answer,
+    ) -> Result<(), Violation> {
+        let stage = &mut *self.stage.borrow_mut();
+        match purpose {
+            Purpose::Refusal => stage.counters.add("entry-refused", answer.last().is_ok().into()),
+            Purpose::Failing(_) if *answer.last() == Value::Error(Panic::REPLY) => {
+                stage.counters.add("panic-answered", 1)
+            }
+            Purpose::Failing(site) => {
+                if stage.screen(&[site], &mut answer)? {
+                    return Err(unexpected(answer.last()));
+                }
+            }
+            Purpose::Retried(site, members) => {
+                stage.screen(&[site], &mut answer)?;
+                for (member, reply) in members.into_iter().zip(&answer.replies) {
+                    match reply {
+                        Value::Integer(1) => _ = self.acknowledged.entry(site).or_default().insert(member),
+                        Value::Error(_) => {}
+                        _ => return Err(unexpected(reply)),
+                    }
+                }
+                stage.counters.add("entry-retried", answer.error().is_none().into());
+            }
+            Purpose::Check(site) => {
+                if stage.screen(&[site], &mut answer)? || !stage.is_intact(site) {
+                    self.unchecked.remove(&site);
+                }
+                self.check(site, answer.last())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        // The operator stays, because a delayed write can still stop a partition.
+        let is_done = client.index != OPERATOR && client.is_healed() && self.unchecked.is_empty();
+        think_ns(client, 300).filter(|_| !is_done)
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        match self.stage.borrow().stops.values().flatten().next() {
+            Some(entry) => Some(format!("the refusal of {entry}")),
+            None => self.unchecked.first().map(|site| format!("a read of the set in {site:?}")),
+        }
+    }
+}
+
+/// Shows the operator the conditions of stopped replicas.
+pub(crate) struct StopWatch(pub(in crate::cluster::swarm) Shared);
+
+impl Observer<ClusterProcess> for StopWatch {
+    fn stepped(
+        &mut self,
+        _: u64,
+        id: NodeId,
+        process: &ClusterProcess,
+        _: &NodeDisk,
+    ) -> Result<(), Violation> {
+        let names = stopped_entries(process.node()).into_iter().filter_map(|entry| {
+            let replica = process.data_replicas().find(|replica| replica.group == entry.group)?;
+            Some(format!("{} {}", replica.keyspace, entry.name()))
+        });
+        self.0.borrow_mut().stops.insert(id, names.collect());
+        Ok(())
+    }
+
+    fn crashed(&mut self, _: u64, id: NodeId, _: &NodeDisk) -> Result<(), Violation> {
+        self.0.borrow_mut().stops.remove(&id);
+        Ok(())
+    }
+}

@@ -1,0 +1,57 @@
+//! The conditions of replicas that have stopped at an entry.
+
+use super::assess::Verdict;
+use super::{Kind, PartitionLayout, Snapshot, StoppedEntry};
+use crate::Node;
+
+/// The entries at which the node's replicas wait for an operator.
+pub fn stopped_entries(node: &Node) -> Vec<StoppedEntry> {
+    let replicas = node.shared.stopped.iter().filter_map(|group| node.plane.groups.get(*group));
+    replicas.filter_map(|replica| replica.quarantine.lasting().cloned()).collect()
+}
+
+/// The stopped copies of a partition, by node.
+pub(super) fn stops<'a>(
+    snapshot: &'a Snapshot,
+    partition: &PartitionLayout,
+) -> impl Iterator<Item = (u64, &'a StoppedEntry)> {
+    snapshot
+        .stops
+        .iter()
+        .filter(|(_, entry)| entry.group == partition.group)
+        .map(|(node, entry)| (*node, entry))
+}
+
+/// The partition is unavailable if no replica is known to have got past an entry.
+pub(super) fn outage(snapshot: &Snapshot, keyspace: &str, partition: &PartitionLayout) -> Option<Verdict> {
+    let (_, entry) = stops(snapshot, partition).find(|(_, entry)| !entry.is_applied_elsewhere)?;
+    let advice = if entry.can_be_refused && entry.reload_error.is_none() {
+        format!(
+            "stop the client that sends it, and run `keypact keyspace refuse {keyspace} {}`",
+            entry.name()
+        )
+    } else {
+        String::from("restart its nodes, if necessary with a release that has a fix")
+    };
+    Some((Kind::PartitionStopped, None, format!("has stopped at {}; {advice}", describe(entry))))
+}
+
+/// The replicas that the partition continues without.
+pub(super) fn left_behind(snapshot: &Snapshot, partition: &PartitionLayout) -> Vec<Verdict> {
+    let verdict = |(node, entry)| {
+        let text = format!(
+            "has a replica on node {node} that has stopped at {}; others have applied it, so restart, upgrade or replace that node",
+            describe(entry)
+        );
+        (Kind::ReplicaStopped, Some(node), text)
+    };
+    stops(snapshot, partition).map(verdict).collect()
+}
+
+fn describe(entry: &StoppedEntry) -> String {
+    let reload = entry
+        .reload_error
+        .as_ref()
+        .map_or_else(String::new, |reason| format!(", and cannot reload ({reason})"));
+    format!("entry {} ({}) because of a bug{reload}", entry.name(), entry.commands)
+}

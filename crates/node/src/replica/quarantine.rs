@@ -1,0 +1,336 @@
+//! Stops a replica whose entry has panicked, and brings its state back.
+//!
+//! The entry may be half applied, so the partition's state is discarded. The protocol is not in doubt and keeps running. To the other
+//! components the partition is merely [lent](super::loan), and the entry stays first among the deliveries.
+//!
+//! ```text
+//! panic -> reload up to the entry -> apply it again -> panic -> wait -> refused by an operator -> reload -> skip it
+//! ```
+//! A peer's snapshot also ends the wait.
+//!
+//! Invariant: no reply, checkpoint or snapshot shows a half-applied entry.
+
+use keypact_data::containment;
+use keypact_data::{Command, Partition};
+use keypact_log::{Entry, Position};
+use keypact_protocol::{Delivery, GroupId, Lsn};
+use keypact_resp::Value;
+use serde::{Deserialize, Serialize};
+
+use super::checkpoint::Checkpoints;
+use super::loan::{Loan, Summary, overdue_ns};
+use super::snapshots::Snapshots;
+use super::{Core, is_resent_write};
+use crate::LogLevel;
+use crate::api::job::JobId;
+use crate::catalog::EntryId;
+use crate::env::Env;
+use crate::jobs::{Lane, Output, Owner};
+use crate::units::MS;
+
+/// A failed reload is repeated after this long, and the pause doubles so many times.
+const RETRY_NS: u64 = 100 * MS;
+const DOUBLINGS_MAX: u32 = 8;
+/// A reload can lose a race with a checkpoint, so only this many failures in a row are reported.
+const REPORTED_FAILURES: u32 = 3;
+/// The estimated time to load one byte of a checkpoint.
+const BYTE_NS: u64 = 5;
+
+/// The entry at which a replica has stopped. Nodes send it to each other.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StoppedEntry {
+    /// The id of the replica's group.
+    pub group: u64,
+    pub(crate) id: EntryId,
+    /// The commands and their keys, escaped.
+    pub(crate) commands: String,
+    pub(crate) can_be_refused: bool,
+    pub(crate) is_applied_elsewhere: bool,
+    /// Why the state before the entry cannot be loaded.
+    pub(crate) reload_error: Option<String>,
+}
+
+impl StoppedEntry {
+    /// How conditions and `KEYSPACE REFUSE` name the entry.
+    pub fn name(&self) -> String {
+        format!("{}-{}", self.group, self.id.index)
+    }
+}
+
+/// An entry that has just panicked.
+pub(super) struct Failure {
+    id: EntryId,
+    commands: String,
+    can_be_refused: bool,
+    summary: Summary,
+}
+
+impl Failure {
+    #[cold]
+    pub(super) fn discard_state(
+        partition: &mut Partition,
+        delivery: &Delivery,
+        command: Option<&Command>,
+    ) -> Box<Failure> {
+        let mut summary = Summary::of(partition);
+        summary.applied_index = delivery.index - 1;
+        containment::entries::discard_state(partition, delivery.index);
+        Box::new(Failure {
+            id: EntryId::of(delivery),
+            commands: command
+                .map_or_else(|| String::from("the expiry of keys"), containment::entries::describe),
+            can_be_refused: command.is_some_and(containment::entries::is_from_client),
+            summary,
+        })
+    }
+}
+
+/// What a job needs, besides the data directory, to rebuild the state before the failed entry.
+pub(crate) struct ReloadPlan {
+    pub(crate) group: GroupId,
+    /// The index of the last entry to apply.
+    pub(crate) through: u64,
+    /// The entries up to here are on disk, in the checkpoint or from `oldest_lsn` on.
+    pub(crate) base: Position,
+    pub(crate) oldest_lsn: Lsn,
+    /// The entries after `base`, which may not be on disk.
+    pub(crate) recent: Vec<Entry>,
+    pub(crate) refused: Vec<EntryId>,
+    /// The index of an unfinished checkpoint, which must be captured again.
+    pub(crate) capture_at: Option<u64>,
+}
+
+type Reloaded = Result<Box<Partition>, String>;
+
+enum Phase {
+    /// A reload is due at this time.
+    Due(u64),
+    Reloading(JobId),
+    /// The entry has failed twice.
+    Waiting,
+}
+
+struct Stop {
+    entry: StoppedEntry,
+    phase: Phase,
+    /// It has the replica's local settings, and is with the job during a reload.
+    placeholder: Option<Box<Partition>>,
+    capture_at: Option<u64>,
+    failed_reloads: u32,
+}
+
+impl Stop {
+    fn fail_reload(&mut self, reason: String, core: &mut Core, env: &mut Env<'_>) {
+        env.log(
+            LogLevel::Warn,
+            "quarantine",
+            Some(core.group),
+            format!("cannot reload the replica yet: {reason}"),
+        );
+        self.phase = Phase::Due(env.now_ns() + (RETRY_NS << self.failed_reloads.min(DOUBLINGS_MAX)));
+        self.failed_reloads += 1;
+        self.entry.reload_error = (self.failed_reloads >= REPORTED_FAILURES).then_some(reason);
+        core.partition.set_overdue_at(0);
+    }
+
+    /// Returns `None` if a new leader has discarded the entry. It sends a snapshot then.
+    fn plan(&self, core: &Core, checkpoints: &Checkpoints) -> Option<ReloadPlan> {
+        let tail = core.adapter.tail()?;
+        let base = tail.base();
+        let id = self.entry.id;
+        if id.index > base.index && EntryId::of_logged(&tail.slot(id.index)?.entry) != id {
+            return None;
+        }
+        let recent = tail.slots_from(base.index + 1)?.map(|slot| &slot.entry);
+        Some(ReloadPlan {
+            group: core.group,
+            through: id.index - 1,
+            base,
+            oldest_lsn: checkpoints.marks.oldest_needed_lsn(core),
+            recent: recent.take_while(|entry| entry.index() < id.index).cloned().collect(),
+            refused: core.refused.clone(),
+            capture_at: self.capture_at,
+        })
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Quarantine {
+    stop: Option<Box<Stop>>,
+    last_failed: Option<EntryId>,
+}
+
+impl Quarantine {
+    /// Stops the replica. Its partition must be here, as the placeholder that the failure has left.
+    #[cold]
+    pub(super) fn begin(
+        &mut self,
+        failure: Failure,
+        core: &mut Core,
+        checkpoints: &mut Checkpoints,
+        env: &mut Env<'_>,
+    ) {
+        let entry = StoppedEntry {
+            group: core.group.0,
+            id: failure.id,
+            commands: failure.commands,
+            can_be_refused: failure.can_be_refused,
+            is_applied_elsewhere: false,
+            reload_error: None,
+        };
+        // The refusal may have arrived while a job had the entry.
+        let is_refused = entry.can_be_refused && core.refused.contains(&entry.id);
+        let is_lasting = self.last_failed.replace(entry.id) == Some(entry.id) && !is_refused;
+        let consequence =
+            if is_lasting { "again; the replica stops" } else { "once; the replica reloads and tries again" };
+        let message = format!("entry {} ({}) met a bug {consequence}", entry.name(), entry.commands);
+        env.log(LogLevel::Error, "quarantine", Some(core.group), message);
+        self.stop = Some(Box::new(Stop {
+            entry,
+            phase: if is_lasting { Phase::Waiting } else { Phase::Due(0) },
+            placeholder: Some(core.partition.withdraw(failure.summary)),
+            capture_at: checkpoints.lose_capture(),
+            failed_reloads: 0,
+        }));
+        env.shared.stopped.insert(core.group);
+        // The commands of a run assume that the partition stays.
+        env.shared.run.end();
+    }
+
+    /// The entry at which the replica has stopped, if only for a reload.
+    pub(crate) fn entry(&self) -> Option<&StoppedEntry> {
+        self.stop.as_ref().map(|stop| &stop.entry)
+    }
+
+    /// That entry, if the replica is not expected to get past it by itself.
+    #[inline]
+    pub(crate) fn lasting(&self) -> Option<&StoppedEntry> {
+        let stop = self.stop.as_ref()?;
+        (matches!(stop.phase, Phase::Waiting) || stop.entry.reload_error.is_some()).then_some(&stop.entry)
+    }
+
+    /// Whether a command fails at once. If it waited, so would its connection's commands for other partitions.
+    #[inline]
+    pub(super) fn turns_away(&self, command: &Command) -> bool {
+        // The first copy of a resent write may be in the log.
+        self.lasting().is_some() && containment::entries::is_from_client(command) && !is_resent_write(command)
+    }
+
+    /// Whether the replica is stopped and no job is reloading it, so that a peer's snapshot can take the state's place.
+    pub(super) fn is_idle(&self) -> bool {
+        self.stop.as_ref().is_some_and(|stop| stop.placeholder.is_some())
+    }
+
+    pub(super) fn has_job(&self, job: JobId) -> bool {
+        self.stop.as_ref().is_some_and(|stop| matches!(stop.phase, Phase::Reloading(own) if own == job))
+    }
+
+    /// Takes a refusal that the durable manifest has.
+    pub(crate) fn on_refused(&mut self, id: EntryId, core: &mut Core) {
+        if core.refused.contains(&id) {
+            return;
+        }
+        core.refused.push(id);
+        if let Some(stop) =
+            self.stop.as_mut().filter(|stop| stop.entry.id == id && matches!(stop.phase, Phase::Waiting))
+        {
+            stop.phase = Phase::Due(0);
+        }
+    }
+
+    /// Notes that another replica has applied this index. Returns whether this one has stopped there, and must leave its role.
+    pub(crate) fn on_applied_elsewhere(&mut self, index: u64, core: &mut Core) -> bool {
+        let Some(stop) = self.stop.as_mut().filter(|stop| stop.entry.id.index == index) else { return false };
+        stop.entry.is_applied_elsewhere = true;
+        core.is_left_behind = true;
+        true
+    }
+
+    pub(crate) fn is_reload_due(&self, snapshots: &Snapshots, now_ns: u64) -> bool {
+        let is_due = |stop: &Stop| matches!(stop.phase, Phase::Due(at_ns) if at_ns <= now_ns);
+        self.stop.as_deref().is_some_and(is_due) && !snapshots.is_complete()
+    }
+
+    /// Starts the job of a reload that is due.
+    pub(crate) fn reload(
+        &mut self,
+        load: impl FnOnce(ReloadPlan) -> Reloaded + Send + 'static,
+        core: &mut Core,
+        checkpoints: &Checkpoints,
+        env: &mut Env<'_>,
+    ) {
+        let stop = self.stop.as_mut().expect("only a stopped replica is reloaded");
+        let Some(plan) = stop.plan(core, checkpoints) else {
+            return stop.fail_reload(String::from("the log no longer has the entry"), core, env);
+        };
+        let mut placeholder = stop.placeholder.take().expect("one reload runs at a time");
+        let cost_ns = MS + core.checkpoint_bytes() * BYTE_NS;
+        let job = env.shared.jobs.submit(
+            Owner::Replica(core.group),
+            Lane::Loans(core.keyspace()),
+            cost_ns,
+            move || {
+                // Both states may not fit in memory.
+                _ = placeholder.reclaim(usize::MAX);
+                let reloaded: Reloaded =
+                    containment::contain(|| load(plan)).unwrap_or_else(|_| Err(String::from("it met a bug")));
+                (placeholder, reloaded)
+            },
+        );
+        stop.phase = Phase::Reloading(job);
+        core.partition.set_overdue_at(overdue_ns(cost_ns, env));
+    }
+
+    /// Takes the result of that job. If the partition is back, it returns the loan that has ended.
+    pub(super) fn on_reloaded(
+        &mut self,
+        output: Output,
+        core: &mut Core,
+        snapshots: &Snapshots,
+        env: &mut Env<'_>,
+    ) -> Option<Box<Loan>> {
+        let stop = self.stop.as_mut().expect("the job was just matched");
+        let (placeholder, reloaded): (Box<Partition>, Reloaded) = output.take();
+        let reason = match reloaded {
+            Ok(mut partition) if !snapshots.is_complete() => {
+                partition.replace(*placeholder);
+                env.log_group(
+                    "reload",
+                    core.group,
+                    format_args!("reloaded the state before entry {}", stop.entry.name()),
+                );
+                return Some(self.end(partition, core, env));
+            }
+            Ok(partition) => {
+                env.shared.jobs.discard(partition);
+                String::from("a peer's snapshot is replacing the checkpoint")
+            }
+            Err(reason) => reason,
+        };
+        stop.placeholder = Some(placeholder);
+        stop.fail_reload(reason, core, env);
+        None
+    }
+
+    /// Ends the stop, if there is one, and puts the placeholder back. A peer's snapshot must replace it at once.
+    pub(super) fn end_for_snapshot(&mut self, core: &mut Core, env: &mut Env<'_>) -> Option<Box<Loan>> {
+        let placeholder = self.stop.as_mut()?.placeholder.take().expect("a snapshot waits for a reload");
+        Some(self.end(placeholder, core, env))
+    }
+
+    fn end(&mut self, partition: Box<Partition>, core: &mut Core, env: &mut Env<'_>) -> Box<Loan> {
+        self.stop = None;
+        env.shared.stopped.remove(&core.group);
+        let mut loan = core.partition.put_back(partition);
+        loan.is_reported = core::mem::take(&mut core.is_left_behind);
+        loan
+    }
+}
+
+/// The reply to a command that is [turned away](Quarantine::turns_away).
+pub(super) fn stopped() -> Value {
+    Value::error(
+        "CLUSTERDOWN",
+        "STOPPED a bug has stopped this partition, as `keypact status` explains; nothing was applied",
+    )
+}

@@ -1,0 +1,138 @@
+"""A bug costs a command or its partition, never a node. Only the test binary has the `PANIC.*` commands."""
+
+import json
+import re
+import tarfile
+
+import pytest
+from changing import keyspace, layout, run, wait_for_equal_replicas
+from harness import Error, wait_for
+from observing import conditions, metric
+
+POLICIES = ["STORAGE disk", "REPLICATION chain", "REPLICATION leader-follower ACKS 0 DURABILITY none"]
+
+
+def is_internal(reply):
+    return isinstance(reply, Error) and "ERR internal error" in reply
+
+
+def condition(node, kind):
+    def message():
+        found = json.loads(node.cli("status", "--json", check=False).stdout)["health"]["conditions"]
+        return next((it["message"] for it in found if it["kind"] == kind), None)
+
+    return wait_for(message, kind)
+
+
+def entry_in(message):
+    return re.search(r"entry (\d+-\d+)", message)[1]
+
+
+def test_a_panic_that_leaves_nothing_in_doubt_fails_only_its_command(make_cluster, panicking_binary):
+    cluster = make_cluster(binary=panicking_binary)
+    node = cluster.nodes[0]
+    assert keyspace(node, "CREATE other") == keyspace(node, "CREATE gossip REPLICATION gossip") == "OK"
+    assert node("SADD", "large", *range(5000)) == 5000
+    for each in cluster.nodes:
+        assert is_internal(each("PANIC.READ", "k")) and is_internal(each("PANIC.READ", "gossip:k"))
+        script = "redis.call('set', 'k', 1); return redis.pcall('panic.write', KEYS[1], 'm')"
+        assert is_internal(each("EVAL", script, 1, "large"))
+    with node.connect() as client:
+        for command in ["MULTI"], ["SET", "other:k", 1], ["PANIC.WRITE", "large", "m"]:
+            client(*command)
+        assert is_internal(client("EXEC"))
+        for command in ["MULTI"], ["PANIC.READ", "n"], ["INCR", "n"]:
+            client(*command)
+        failed, count = client("EXEC")
+        assert is_internal(failed) and count == 1
+    assert node("PANIC.WRITE", "gossip:k", "m").startswith("UNCERTAIN")
+    assert run(node, "EXISTS k other:k", "SCARD large", ("EVAL", "return 7", 0)) == [0, 5000, 7]
+    assert metric(node, "contained_panics_total") > 0
+    assert not any("the replica reloads" in each.log() for each in cluster.nodes)
+    wait_for_equal_replicas(node)
+
+
+def test_a_replica_reloads_from_its_checkpoint_and_log_and_tries_again(make_cluster, panicking_binary):
+    cluster = make_cluster(binary=panicking_binary, segment_bytes=1 << 20, checkpoint_after_bytes=1 << 20)
+    node = cluster.leader()
+    for turn in range(8):
+        run(node, *(("SET", f"{turn}-{n}", "x" * 10_000) for n in range(120)))
+        assert run(node, "INCR n", f"PANIC.ONCE set {turn}", "SCARD set") == [turn + 1, 1, turn + 1]
+    wait_for_equal_replicas(node)
+    assert "reloaded the state" in node.log() and node("DBSIZE") == 8 * 120 + 2
+
+
+@pytest.mark.parametrize("policy", POLICIES, ids=["raft", "chain", "leader-follower"])
+def test_an_entry_stops_its_partition_until_it_is_refused(make_cluster, panicking_binary, policy):
+    cluster = make_cluster(binary=panicking_binary, env={"KEYPACT_RESIDENT_VALUE_BYTES": "0"})
+    node = cluster.nodes[0]
+    assert keyspace(node, f"CREATE app {policy}") == "OK" and node("SADD", "app:s\n", "kept") == 1
+    with node.connect() as bystander, node.connect() as culprit:
+        culprit.send("PANIC.WRITE", "app:s\n", "lost")
+        message = condition(node, "partition_stopped")
+        assert r"(PANIC.WRITE 'app:s\n')" in message
+        wait_for(lambda: "STOPPED" in str(node("GET", "app:other")), "an error")
+        assert bystander("INCR", "n") == 1 and all(each.http("/ready")[0] == 200 for each in cluster.nodes)
+
+        entry = entry_in(message)
+        assert node("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", "-@dangerous") == "OK"
+        assert bystander("AUTH", "app", "secret") == "OK"
+        assert bystander("KEYSPACE", "REFUSE", "app", entry).startswith("NOPERM")
+        assert "has no entry" in keyspace(node, f"REFUSE default {entry}")
+        wait_for(lambda: node.cli("keyspace", "refuse", "app", entry, check=False).returncode == 0, "the refusal")
+        reply = culprit.read()
+        assert is_internal(reply) or reply.startswith("UNCERTAIN")
+        wait_for(lambda: bystander("SMEMBERS", "app:s\n") == [b"kept"], "the partition")
+    wait_for_equal_replicas(node)
+    node.kill()
+    node.start().wait_ready()
+    wait_for_equal_replicas(node)
+    assert "partition_stopped" not in conditions(node) and metric(node, "contained_panics_total") == 0
+
+
+def test_a_node_starts_with_a_stopped_partition(make_cluster, panicking_binary, tmp_path):
+    [node] = make_cluster(1, binary=panicking_binary).nodes
+    assert keyspace(node, "CREATE other") == "OK"
+    with node.connect() as culprit:
+        culprit.send("PANIC.WRITE", "private-key", "m")
+        message = condition(node, "partition_stopped")
+    node.kill()
+    node.start()
+    wait_for(lambda: node.http("/ready")[0] == 200, "readiness")
+    assert condition(node, "partition_stopped") == message and node("INCR", "other:n") == 1
+    node.cli("debug", "bundle", tmp_path / "bundle.tar.gz")
+    with tarfile.open(tmp_path / "bundle.tar.gz") as bundle:
+        text = b"".join(bundle.extractfile(member).read() for member in bundle if member.isfile())
+    assert b"partition_stopped" in text and b"private-key" not in text
+    assert keyspace(node, f"REFUSE default {entry_in(message)}") == "OK"
+    wait_for(lambda: node("EXISTS", "private-key") == 0, "the partition")
+
+
+def test_a_leader_that_alone_fails_gives_way_and_its_entry_cannot_be_refused(make_cluster, panicking_binary):
+    cluster = make_cluster(binary=panicking_binary)
+    leader, other = cluster.leader(), cluster.followers()[0]
+    with other.connect() as client:
+        client.send("PANIC.AT", "k", leader.process.pid)
+        entry = entry_in(condition(other, "replica_stopped"))
+    wait_for(lambda: leader("SCARD", "k") == 1, "another leader")
+    assert "has applied this entry" in keyspace(other, f"REFUSE default {entry} FORCE")
+    leader.kill()
+    leader.start().wait_ready()
+    wait_for_equal_replicas(other)
+
+
+def test_with_one_of_nine_nodes_down_a_refusal_needs_force(make_cluster, panicking_binary):
+    cluster = make_cluster(9, binary=panicking_binary)
+    assert keyspace(cluster.nodes[0], "CREATE app") == "OK"
+    down = cluster.node(wait_for(lambda: layout(cluster.nodes[0], "app")[0]["leader"], "a leader"))
+    node = next(each for each in reversed(cluster.nodes) if each is not down)
+    down.kill()
+    wait_for(lambda: node("SET", "app:kept", 1) == "OK", "another leader")
+    with node.connect() as culprit:
+        culprit.send("PANIC.WRITE", "app:k", "m")
+        entry = entry_in(condition(node, "partition_stopped"))
+    wait_for(lambda: f"node {down.id} has not reported" in keyspace(node, f"REFUSE app {entry}"), "the objection")
+    wait_for(lambda: keyspace(node, f"REFUSE app {entry} FORCE") == "OK", "the refusal")
+    down.start().wait_ready()
+    wait_for_equal_replicas(node)
+    assert node("EXISTS", "app:k", "app:kept") == 1
