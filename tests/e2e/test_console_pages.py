@@ -149,6 +149,7 @@ def test_the_pages_of_load_cover_every_node_agree_and_name_a_missing_one(cluster
         hits = sum(client("GET", key) is not None for key in keys)
         expect(cache).to_contain_text(["allkeys-lru", "1 MiB", "%", f"{25 * hits}%"])
         expect(row(page, "Memory by node", "n3").nth(4)).to_have_text(re.compile(r"[\d.]+ MiB"))
+        expect(row(page, "Memory by use", "n3").nth(7)).to_have_text(re.compile(r"[\d.]+ MiB"))
         screenshot(page, "memory")
 
         def rates_agree():

@@ -10,6 +10,7 @@ import pytest
 from changing import alter, assert_holds, contents, fields, fill, keyspace, pipeline, run, wait_for_equal_replicas
 from followed_backup import following
 from harness import Error, keypact, wait_for
+from memory_limit import documented_bytes
 from observing import flip, info, memory_mib, metric
 from reference_servers import reference_server
 from test_resends import PATIENT
@@ -228,7 +229,7 @@ def test_memory_returns_after_scattered_deletes(node):
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("limit_mib", [64, pytest.param(1024, marks=pytest.mark.long)])
-def test_a_gossip_repair_does_not_hold_a_partition_twice(make_cluster, limit_mib):
+def test_a_gossip_repair_does_not_hold_a_partition_twice(make_cluster, memory_limit, limit_mib):
     cluster, count = make_cluster(maxmemory=f"{limit_mib}mb", **PATIENT), limit_mib * 200
     first, second, absent = cluster.nodes
     assert keyspace(first, "CREATE g REPLICATION gossip") == "OK"
@@ -256,6 +257,7 @@ def test_a_gossip_repair_does_not_hold_a_partition_twice(make_cluster, limit_mib
     assert "goes to disk first" in absent.log() and peak <= 1.5 * limit_mib + 256
     wait_for(lambda: not list(absent.data.glob("spill-*")), "the file to be deleted")
     absent.kill()
+    memory_limit(absent, documented_bytes(limit_mib << 20))
     absent.start().wait_ready()
     wait_for_equal_replicas(first)
     assert is_repaired() and first("DBSIZE") == count + 1

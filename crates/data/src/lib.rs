@@ -97,7 +97,8 @@ pub mod internal {
 
     pub mod spill {
         pub use crate::spill::{
-            Load, Loaded, Needs, Occupancy, Spill, SpillArea, SpillCounts, SpillDisk, Spilled, Spool,
+            Block, BlockStream, BlockUse, Load, Loaded, Needs, Occupancy, PinnedBlock, Spill, SpillArea,
+            SpillCounts, SpillDisk, Spilled, Spool,
         };
         pub use crate::store::EmptyTable;
     }

@@ -396,7 +396,7 @@ impl Partition {
         snapshot.as_mut().is_none_or(|snapshot| snapshot.fill(max_bytes, is_in_job, contents, garbage))
     }
 
-    /// Whether an export or a scan has stopped before a value that takes too long to copy on the main thread.
+    /// Whether an export or a scan has work for a job: a huge value, [copying ahead](Partition::copy_ahead), or reading that copy.
     #[doc(hidden)]
     #[inline]
     pub fn has_long_step(&self) -> bool {
@@ -404,12 +404,12 @@ impl Partition {
             || self.store.feed.scans.iter().any(|scan| scan.has_long_step())
     }
 
-    /// Copies those values for the next pages, which otherwise do that themselves.
+    /// Does that work, which may block. Without it, the next pages copy huge values themselves.
     #[doc(hidden)]
     pub fn take_long_steps(&mut self) {
         let Store { exports, feed, contents, garbage, .. } = &mut self.store;
         exports.iter_mut().for_each(|export| export.take_long_step(contents, garbage));
-        feed.scans.iter_mut().for_each(|scan| scan.take_long_step(garbage));
+        feed.scans.iter_mut().for_each(|scan| scan.take_long_step(contents, garbage));
     }
 
     /// Whether the snapshot can encode nothing until values arrive from disk.

@@ -35,6 +35,8 @@ pub(crate) enum Owner {
     Module(Module, u64),
     /// The router's state of a client connection.
     Connection(SessionId),
+    /// The job writes blocks to spill files.
+    Blocks,
     FrameEncoder,
     FrameDecoder,
     RetiredTables,

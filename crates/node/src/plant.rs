@@ -67,6 +67,8 @@ bugs! {
     (DirectWriteIgnoresLocks, "direct-write-ignores-locks", "swarm", "a write takes the short path although a transaction has locked its key"),
     (RepairDropsNeededLog, "repair-drops-needed-log", "swarm", "a damaged log is deleted before checkpoints hold its entries"),
     (SpooledPartCountsAsMerged, "spooled-part-counts-as-merged", "swarm", "a gossip repair takes the events of a part when it spools it, and so ignores its values later"),
+    (HintSkipsEntry, "hint-skips-entry", "swarm", "a start with little memory releases an entry before a hint without applying it"),
+    (SpilledChangesLost, "spilled-changes-lost", "swarm", "a feed takes the changes that have moved to a spill file for lost"),
     (ReadSeesLaterScript, "read-sees-later-script", "swarm", "a read between two pipelined scripts is answered after the batch that has both"),
     (OverlapIgnoresKeys, "overlap-ignores-keys", "swarm", "a script is evaluated while an earlier batch that changes its keys is not applied yet"),
     (MergePassesRead, "merge-passes-read", "swarm", "two pipelined transactions across partitions are merged although a read lies between them"),

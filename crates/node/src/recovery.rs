@@ -1,14 +1,15 @@
 //! Builds a node from its settings, checkpoints and log.
 
+mod logs;
 pub(crate) mod reload;
 mod spilling;
 
 use core::fmt;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use keypact_coordination::raft;
-use keypact_data::Partition;
+use keypact_data::{Loader, Partition};
 use keypact_log::Kind;
 use keypact_protocol::{GroupId, Incarnation, Lsn, Recover, RecoveryError, Wire};
 
@@ -19,6 +20,7 @@ use crate::groups::journal::{JOURNAL, Journal};
 use crate::groups::lifecycle::{Lifecycle, group_seed};
 use crate::groups::manifest::Manifest;
 use crate::replica::adapter::{Adapter, Recovering, Setup};
+use crate::replica::hints::HINTS;
 use crate::replica::marks::{Label, MARKS, Marks};
 use crate::replica::snapshots::{Loaded, StateLoader};
 use crate::replica::{self, Replica};
@@ -77,11 +79,28 @@ struct GroupRecovery {
     protocol: Option<Protocol>,
     /// Present if marks can follow the checkpoint.
     marks: Option<Marks>,
-    /// The records that the protocol is given again when it restarts from a mark.
-    records: VecDeque<(Lsn, Bytes)>,
+    /// The memory of the protocol's entries.
+    tail_bytes: u64,
+    /// Whether entries were applied for a hint that no mark has confirmed, and whether such a hint has turned out wrong.
+    relies_on_hint: bool,
+    is_spoiled: bool,
 }
 
 impl Protocol {
+    fn recovering(&self) -> &dyn Recovering {
+        match self {
+            Protocol::Founding(raft) => &**raft,
+            Protocol::Described(protocol) => &**protocol,
+        }
+    }
+
+    fn recovering_mut(&mut self) -> &mut dyn Recovering {
+        match self {
+            Protocol::Founding(raft) => &mut **raft,
+            Protocol::Described(protocol) => &mut **protocol,
+        }
+    }
+
     fn replay(&mut self, lsn: Lsn, body: Bytes) -> Result<(), StartError> {
         let bad = |what: String| StartError::Record { lsn, what };
         match self {
@@ -112,9 +131,14 @@ pub struct NodeRecovery {
     checkpointed: Catalog,
     groups: BTreeMap<GroupId, GroupRecovery>,
     journal: Journal,
-    /// Whether records are copied out of their frames. A frame has records of many groups, and stays in memory as long as any of them. With a
-    /// disk keyspace, the log is much larger than that memory.
-    copies_records: bool,
+    limits: spilling::Limits,
+    follows_hints: bool,
+    /// The size of all records so far.
+    replayed_bytes: u64,
+    /// The memory of all protocols' entries.
+    tail_bytes: u64,
+    /// For each group with a wrong hint, the last record that has contradicted one.
+    refuted: BTreeMap<GroupId, Lsn>,
     /// The oldest record that the log still has.
     first_lsn: Option<Lsn>,
     /// Dropped groups that still have a checkpoint.
@@ -140,7 +164,12 @@ impl NodeRecovery {
     pub fn begin_with(mut options: NodeOptions, seed: u64) -> Result<NodeRecovery, StartError> {
         options.validate().map_err(StartError::Config)?;
         options.format = options.directory_version();
-        Ok(NodeRecovery {
+        Ok(NodeRecovery::new(options, seed))
+    }
+
+    fn new(options: NodeOptions, seed: u64) -> NodeRecovery {
+        NodeRecovery {
+            limits: spilling::Limits::new(&options),
             manifest: Manifest::founding(options.config.incarnation),
             options,
             seed,
@@ -148,11 +177,14 @@ impl NodeRecovery {
             checkpointed: Catalog::default(),
             groups: BTreeMap::new(),
             journal: Journal::default(),
-            copies_records: false,
+            follows_hints: false,
+            replayed_bytes: 0,
+            tail_bytes: 0,
+            refuted: BTreeMap::new(),
             first_lsn: None,
             orphans: Vec::new(),
             mentioned: BTreeMap::new(),
-        })
+        }
     }
 
     /// Begins a group's newest checkpoint, whose chunks follow.
@@ -172,9 +204,12 @@ impl NodeRecovery {
             return Ok(());
         } else {
             self.manifest.entry(group).ok_or_else(|| bad(UNKNOWN_GROUP))?;
-            (!self.keeps_own_state(group)).then(|| match self.spilling(group) {
-                Some(spilling) => StateLoader::Data(Box::new(spilling.loader())),
-                None => StateLoader::new(group),
+            (!self.keeps_own_state(group)).then(|| match group {
+                CATALOG => StateLoader::new(CATALOG),
+                _ => {
+                    let loader = self.spilling(group).map_or_else(Loader::new, spilling::Spilling::loader);
+                    StateLoader::Data(Box::new(loader.with_feed_spills(self.options.spill_area.clone())))
+                }
             })
         };
         let holds_partition = group > CATALOG && loader.is_some();
@@ -213,6 +248,7 @@ impl NodeRecovery {
             } else {
                 Err(String::from("a chunk comes outside a checkpoint"))
             };
+        spilling::limit_blocks(&self.options, self.limits);
         result.map_err(|what| StartError::Checkpoint { group, what })
     }
 
@@ -240,14 +276,19 @@ impl NodeRecovery {
     /// [`StartError`] if it cannot be decoded or contradicts earlier ones.
     pub fn replay(&mut self, lsn: Lsn, group: GroupId, body: Bytes) -> Result<(), StartError> {
         let bad = |what: String| StartError::Record { lsn, what };
-        if self.first_lsn.is_none() {
-            self.first_lsn = Some(lsn);
-            self.copies_records = self.manifest.entries().any(|(group, _)| self.spilling(group).is_some());
-        }
-        let body = if self.copies_records { Bytes::copy_from_slice(&body) } else { body };
+        self.first_lsn.get_or_insert(lsn);
+        self.replayed_bytes += body.len() as u64;
+        // A frame has records of many groups, and stays in memory as long as any of them.
+        let body = if self.replayed_bytes > self.limits.tail_bytes / 2 {
+            Bytes::copy_from_slice(&body)
+        } else {
+            body
+        };
+        spilling::limit_blocks(&self.options, self.limits);
         match self.manifest.entry(group) {
             Some(entry) if entry.is_founding || lsn.0 > entry.start_lsn => {}
             None if group == JOURNAL => return self.journal.replay(lsn, body).map_err(bad),
+            None if group == HINTS => return self.follow_hint(lsn, &body),
             None if group == MARKS => return self.follow_mark(lsn, body),
             None if !self.manifest.was_dropped(group) => {
                 return Err(bad(format!("{group}: {UNKNOWN_GROUP}")));
@@ -261,42 +302,7 @@ impl NodeRecovery {
         {
             catalog::members_in_entry(&entry.command(), &mut self.mentioned);
         }
-        if let Some(GroupRecovery { marks: Some(marks), records, .. }) = self.groups.get_mut(&group)
-            && lsn >= marks.protocol_lsn()
-        {
-            records.push_back((lsn, body.clone()));
-        }
-        self.protocol(group)?.replay(lsn, body)
-    }
-
-    /// Applies the entries before a mark, and starts the protocol again as if from a checkpoint there.
-    fn follow_mark(&mut self, lsn: Lsn, body: Bytes) -> Result<(), StartError> {
-        let bad = |what: String| StartError::Record { lsn, what };
-        let (Some(label), meta) = Label::split(body) else {
-            return Err(bad(String::from("a mark cannot be decoded")));
-        };
-        let group = GroupId(label.group);
-        let spilling = self.spilling(group);
-        let after_entry =
-            |partition: &mut _| spilling.as_ref().map_or(Ok(()), |it| it.after_entry(partition));
-        let Some(recovery) = self.groups.get_mut(&group) else { return Ok(()) };
-        let marks = recovery.marks.as_mut().filter(|marks| marks.is_followed_by(label));
-        let (Some(marks), Some(partition)) = (marks, &mut recovery.partition) else { return Ok(()) };
-        let protocol =
-            recovery.protocol.take().ok_or_else(|| bad(String::from("a mark follows no entry")))?;
-        let adapter = protocol.finish(lsn).map_err(bad)?;
-        let tail = adapter.tail().expect("a group with a partition has a log");
-        marks
-            .recover(label, meta.clone(), tail, &self.described.refused_in(group), partition, &after_entry)
-            .map_err(bad)?;
-        drop(adapter);
-        let mut records = core::mem::take(&mut recovery.records);
-        records.drain(..records.partition_point(|(lsn, _)| *lsn < marks.protocol_lsn()));
-        recovery.meta = Some(meta);
-        let protocol = self.protocol(group)?;
-        records.iter().try_for_each(|(lsn, body)| protocol.replay(*lsn, body.clone()))?;
-        self.groups.entry(group).or_default().records = records;
-        Ok(())
+        self.replay_in_group(lsn, group, body)
     }
 
     /// Ends recovery. The log is durable up to `durable`.
@@ -307,6 +313,10 @@ impl NodeRecovery {
         if let Some((&group, _)) = self.groups.iter().find(|(_, recovery)| recovery.loader.is_some()) {
             return Err(StartError::Checkpoint { group, what: String::from("it is not complete") });
         }
+        assert!(
+            self.groups.values().all(|it| !it.is_spoiled),
+            "the driver has repeated a recovery that a hint spoiled"
+        );
         let mut groups =
             Groups::new(self.first_lsn.unwrap_or_default(), durable, self.options.log_segment_bytes);
         for (group, entry) in self.manifest.clone().entries() {

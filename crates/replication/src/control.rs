@@ -250,6 +250,19 @@ pub struct Recovering<P: Protocol, S, W> {
     pub(crate) wrap: fn(P, S) -> W,
 }
 
+#[doc(hidden)]
+impl<P: Protocol, S, W> Recovering<P, S, W> {
+    /// The recovery of the wrapped protocol.
+    pub fn inner(&self) -> &P::Recovery {
+        &self.inner
+    }
+
+    /// The same, for compacting its log.
+    pub fn inner_mut(&mut self) -> &mut P::Recovery {
+        &mut self.inner
+    }
+}
+
 impl<P: Protocol, S, W: Protocol<Record = P::Record>> Recover<W> for Recovering<P, S, W> {
     fn replay(&mut self, lsn: Lsn, record: P::Record) -> Result<(), RecoveryError> {
         self.inner.replay(lsn, record)

@@ -39,6 +39,20 @@ function nodeCard(cluster) {
   }, "No nodes."));
 }
 
+/** @type {[keyof MemoryUses, string][]} */
+const USES = [
+  ["data", "#Data"], ["indexes", "#Indexes"], ["feeds", "#Feeds"], ["logs", "#Logs"], ["clients", "#Clients"], ["jobs", "#Jobs"], ["other", "#Other"],
+];
+
+/** @param {Cluster} cluster */
+function useCard(cluster) {
+  const headings = ["Node", ...USES.map(([, heading]) => heading)];
+  return card("Memory by use", "other is the rest of the process", table("uses", headings, cluster.nodes, (node) => {
+    const uses = current(cluster, node)?.memory;
+    return [nodeLink(node.id, ""), ...USES.map(([name]) => (uses ? bytes(uses[name]) : UNKNOWN))];
+  }, "No nodes."));
+}
+
 function keyspaceCard() {
   const headings = ["Keyspace", "Eviction", "#Size", "#MAXMEMORY", "Used", "#Hit rate", "#Since start", "#Evictions a second", "#Evicted"];
   return card("Memory by keyspace", "size counts one copy", loaded(read("keyspaces"), (keyspaces) => loaded(read("counts"), (counts) => [
@@ -65,6 +79,6 @@ export function memoryPage(cluster) {
       hitTile(cluster), ["Hits a second", figure("hits_per_second")], ["Misses a second", figure("misses_per_second")],
       ["Evictions a second", figure("evicted_per_second")], ["Expiries a second", figure("expired_per_second")],
     ]),
-    html("div", { class: "grid" }, cachePlots(cluster)), keyspaceCard(), nodeCard(cluster),
+    html("div", { class: "grid" }, cachePlots(cluster)), keyspaceCard(), nodeCard(cluster), useCard(cluster),
   ];
 }

@@ -10,7 +10,11 @@ interface Sample {
   resources?: Resources;
   /** Likewise. */
   cache?: CacheFigures;
+  /** Likewise. */
+  memory?: MemoryUses;
 }
+
+interface MemoryUses { data: number; indexes: number; feeds: number; logs: number; clients: number; jobs: number; other: number }
 
 interface CacheFigures {
   hits_per_second: number; misses_per_second: number; evicted_per_second: number; expired_per_second: number; memory_limit_bytes: number;

@@ -11,7 +11,7 @@ const MIN_SIZE_BYTES: u64 = 4 << 10;
 // The flags of a command that has `--follow`.
 #[derive(clap::Args, Clone)]
 pub(super) struct FeedFlags {
-    /// With --follow, turn on missing feeds without asking; each partition keeps SIZE of changes in memory [default: 64mb]
+    /// With --follow, turn on missing feeds without asking; each partition keeps SIZE of changes [default: 64mb]
     #[arg(long, value_name = "SIZE", requires = "follow", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = DEFAULT_SIZE, value_parser = size)]
     enable_feed: Option<String>,

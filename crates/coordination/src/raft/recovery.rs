@@ -139,6 +139,38 @@ impl Recovering {
     }
 }
 
+#[doc(hidden)]
+impl Recovering {
+    /// The entries so far.
+    #[must_use]
+    pub fn tail(&self) -> &Tail {
+        &self.tail
+    }
+
+    /// The highest index that the records so far show to be committed.
+    #[must_use]
+    pub fn commit_index(&self) -> u64 {
+        self.commit
+    }
+
+    /// Continues as if from a checkpoint at `index`, which must be in the tail, and returns that checkpoint's metadata.
+    pub fn compact(&mut self, index: u64) -> Bytes {
+        let slots = self.tail.slots_from(self.tail.base().index + 1).into_iter().flatten();
+        for entry in slots.map(|slot| &slot.entry).take_while(|entry| entry.index() <= index) {
+            if entry.header().kind == Kind::Membership {
+                self.membership = Membership::validated(&entry.command());
+            }
+        }
+        self.tail.compact(index);
+        let meta = CheckpointMeta { position: self.tail.base(), stamp_ms: self.tail.base_stamp_ms() };
+        if self.membership.voters() == 0 {
+            meta.encode()
+        } else {
+            meta.encode_with(&self.membership.encode())
+        }
+    }
+}
+
 impl Recover<Raft> for Recovering {
     fn replay(&mut self, lsn: Lsn, record: Record) -> Result<(), RecoveryError> {
         if lsn <= self.last {

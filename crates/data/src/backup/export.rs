@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use keypact_partitioning::range::RangeKey;
 
 use crate::snapshot::records::{Record, Records};
+use crate::spill::copy_ahead::{CopyAhead, Labels};
 use crate::store::contents::Contents;
 use crate::store::garbage::Garbage;
 use crate::store::scope::position_of;
@@ -40,6 +41,9 @@ pub(crate) struct Export {
     keys: u64,
     /// It is set if the last page has stopped before a huge value, and says whether that belongs to the export.
     long_step: Option<bool>,
+    pub(crate) ahead: CopyAhead,
+    /// The rest of a record from `ahead` that did not fit the last page.
+    continued: Bytes,
 }
 
 impl Export {
@@ -50,18 +54,59 @@ impl Export {
             work += record.encoded_len();
             if owns(record.key) {
                 *keys += u64::from(!record.is_continuation());
-                in_unix_time(record, *clock_offset_ms)
-                    .with_shifted_fields(-clock_offset_ms.cast_signed(), |record| record.encode(unsent));
+                encode(record, *clock_offset_ms, unsent);
             }
         });
         work
     }
 
-    pub(crate) fn has_long_step(&self) -> bool {
-        self.long_step.is_some()
+    fn is_ahead(&self) -> bool {
+        !self.ahead.is_empty() || !self.continued.is_empty()
     }
 
+    /// Takes the records that were copied ahead. Returns the size of those that it has passed, which is about `max_bytes` at most.
+    fn take_copied(&mut self, max_bytes: usize, owns: &dyn Fn(&[u8]) -> bool) -> usize {
+        let mut work = 0;
+        while work < max_bytes {
+            if self.continued.is_empty() {
+                let Some(piece) = self.ahead.pop() else { break };
+                if !owns(&piece.key) {
+                    work += piece.bytes.len();
+                    continue;
+                }
+                self.keys += piece.count;
+                self.continued = piece.bytes;
+            }
+            let part = self.continued.split_to(self.continued.len().min(max_bytes - work));
+            self.unsent.extend_from_slice(&part);
+            work += part.len();
+        }
+        work
+    }
+
+    pub(crate) fn has_long_step(&self) -> bool {
+        self.long_step.is_some()
+            || self.ahead.is_awaited()
+            || (self.ahead.step_bytes > 0 && self.records.can_step())
+    }
+
+    /// It may block.
     pub(crate) fn take_long_step(&mut self, live: &Contents, garbage: &mut Garbage) {
+        self.copy_huge_value(live, garbage);
+        self.ahead.load();
+        let mut labels = Labels::default();
+        let mut out = BytesMut::new();
+        while out.len() < self.ahead.step_bytes && self.records.can_step() {
+            self.records.step(live, garbage, &mut |record, _| {
+                let start = out.len();
+                encode(record, self.clock_offset_ms, &mut out);
+                labels.push(record.key, usize::from(!record.is_continuation()), out.len() - start);
+            });
+        }
+        self.ahead.push(labels, out.into());
+    }
+
+    fn copy_huge_value(&mut self, live: &Contents, garbage: &mut Garbage) {
         // The walk goes first if its stubs have been sent for since.
         if let Some(is_owned) = self.long_step.take().filter(|_| self.records.next_huge_key().is_some()) {
             self.step(live, garbage, &|_| is_owned);
@@ -96,6 +141,8 @@ impl Partition {
             unsent: BytesMut::new(),
             keys: 0,
             long_step: None,
+            ahead: CopyAhead::default(),
+            continued: Bytes::new(),
         });
     }
 
@@ -107,10 +154,9 @@ impl Partition {
     /// Whether the export's next page would be empty because it waits for values from disk.
     #[doc(hidden)]
     pub fn export_awaits_disk(&self, id: u64) -> bool {
-        self.store
-            .exports
-            .iter()
-            .any(|export| export.id == id && export.unsent.is_empty() && export.records.awaits_disk())
+        self.store.exports.iter().any(|export| {
+            export.id == id && export.unsent.is_empty() && !export.is_ahead() && export.records.awaits_disk()
+        })
     }
 
     /// The next page of the keys that `owns` accepts; `None` if the export is not open. The last page ends it.
@@ -118,11 +164,15 @@ impl Partition {
         let store = &mut self.store;
         assert!(!store.is_evaluating(), "an export must not see evaluated writes");
         let export = store.exports.iter_mut().find(|export| export.id == id)?;
-        export.take_long_step(&store.contents, &mut store.garbage);
+        export.copy_huge_value(&store.contents, &mut store.garbage);
         let mut work = export.unsent.len();
+        work += export.take_copied(max_bytes.saturating_sub(work), owns);
+        if export.is_ahead() {
+            return Some(Page::cut(&mut export.unsent, max_bytes, export.keys, false));
+        }
         while work < max_bytes && export.records.can_step() {
             export.long_step = export.records.next_huge_key().map(owns);
-            if export.has_long_step() {
+            if export.long_step.is_some() {
                 break;
             }
             work += export.step(&store.contents, &mut store.garbage, owns);
@@ -152,6 +202,11 @@ impl Partition {
             export.records.walk.release(&mut self.store.garbage);
         }
     }
+}
+
+fn encode(record: Record<'_>, clock_offset_ms: u64, out: &mut BytesMut) {
+    in_unix_time(record, clock_offset_ms)
+        .with_shifted_fields(-clock_offset_ms.cast_signed(), |record| record.encode(out));
 }
 
 fn in_unix_time(record: Record<'_>, clock_offset_ms: u64) -> Record<'_> {

@@ -21,6 +21,7 @@ use crate::cost::weights::BYTE;
 use crate::cost::{Estimate, Meter};
 use crate::entry::MALFORMED;
 use crate::partition::{Reply, View, Write, argument};
+use crate::spill::ReadFailed;
 use crate::store::garbage::Garbage;
 
 /// Empty logs never reach the limit in bytes.
@@ -74,7 +75,7 @@ impl Archives {
         self.by_group.retain(|_, Archive { log, newer_bytes, .. }| {
             let is_kept = surplus.next().is_none() && *newer_bytes + own_bytes <= limit_bytes;
             if !is_kept {
-                garbage.add_buffers(log.segments().map(|(bytes, _)| bytes).collect());
+                garbage.add_buffers(log.blocks());
             }
             is_kept
         });
@@ -106,7 +107,7 @@ pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
         log.encode_header(&mut page);
     }
     let header_bytes = page.len();
-    log.copy_into(position, max_bytes as usize, &mut page);
+    log.copy_into(position, max_bytes, &mut page).ok_or(ReadFailed)?;
     let next = match position + (page.len() - header_bytes) as u64 {
         next if next < log.end_position() => Some([group, next]),
         _ => (group != own).then_some([group + 1, 0]),
@@ -131,6 +132,7 @@ pub(crate) fn apply_import(write: &mut Write<'_>, arguments: &Arguments) -> Repl
     let (group, position, newer_bytes) = (GroupId(number()?), number()?, number()?);
     let header = (is_first == 1).then(|| Log::decode_header(&mut page).ok_or(MALFORMED)).transpose()?;
     let limit_bytes = store.feed.setting.limit_bytes;
+    let stream = store.feed.stream.clone();
     let Some(State { log: own, archives, .. }) = store.feed.active() else {
         // The feed was turned off while the page was on its way.
         return Ok(Value::ok());
@@ -143,7 +145,7 @@ pub(crate) fn apply_import(write: &mut Write<'_>, arguments: &Arguments) -> Repl
             let received = log.end_position() + incomplete.len() as u64;
             let repeated = received.checked_sub(position).ok_or(GAP)?;
             incomplete.extend_from_slice(page.get(repeated as usize..).unwrap_or_default());
-            let length = log.append_encoded(incomplete, true);
+            let length = log.append_encoded(incomplete, true, &stream);
             if length > 0 {
                 *incomplete = incomplete.split_off(length);
             }

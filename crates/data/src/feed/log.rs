@@ -10,6 +10,7 @@ use keypact_protocol::{Bug, GroupId};
 
 use super::record::{self, Share, put_id, put_number, take_id, take_number};
 use super::segment::{IdRanges, Segment, SegmentHeader, SegmentView};
+use crate::spill::{Block, BlockStream};
 
 const SEGMENT_BYTES_MAX: u64 = 64 << 10;
 /// A small log has about this many segments.
@@ -26,13 +27,15 @@ pub struct Point {
     pub tag: u32,
 }
 
-/// Why a log does not have a point.
+/// Why a log cannot give a point or a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Missing {
     /// The records after it were dropped.
     Trimmed,
     /// It belongs to another history.
     Lost,
+    /// The [blocks](Log::blocks_between) between these two positions must be pinned first.
+    OnDisk(u64, u64),
 }
 
 /// For each coordinator, its transactions up to one id.
@@ -75,10 +78,22 @@ impl Extend<TransactionId> for Frontier {
 }
 
 /// A segment to which no record is added any more.
+#[derive(Clone)]
 struct Sealed {
     start: u64,
-    bytes: Bytes,
+    end: Point,
+    /// The time of its first record.
+    time_ms: u64,
+    records: Block,
     ids: IdRanges,
+}
+
+impl Sealed {
+    fn new(start: u64, records: Bytes, ids: IdRanges, stream: &BlockStream) -> Sealed {
+        let tag = record::last_tag(&records).expect("the segment has a record");
+        let end = Point { position: start + records.len() as u64, tag };
+        Sealed { start, end, time_ms: record::time_of(&records), records: stream.add(records), ids }
+    }
 }
 
 /// The retained records of one group.
@@ -115,7 +130,7 @@ impl Log {
 
     /// The point after the newest record.
     pub fn end(&self) -> Point {
-        let sealed = || record::last_tag(&self.sealed.back()?.bytes);
+        let sealed = || Some(self.sealed.back()?.end.tag);
         let tag = record::last_tag(&self.open).or_else(sealed).unwrap_or(self.first.tag);
         Point { position: self.end_position(), tag }
     }
@@ -135,16 +150,52 @@ impl Log {
         &self.committed
     }
 
-    /// The segments from the one with this position on.
-    fn views_from(&self, position: u64) -> impl DoubleEndedIterator<Item = (SegmentView<'_>, &IdRanges)> {
-        let skipped = self.sealed.partition_point(|it| it.start + it.bytes.len() as u64 <= position);
-        let sealed = self.sealed.range(skipped..).map(|it| (SegmentView::new(it.start, &it.bytes), &it.ids));
-        let open = SegmentView { start: self.open_start, bytes: &self.open, shared: None };
-        sealed.chain([(open, &self.open_ids)])
+    /// The index of the segment with this position. The open segment follows the sealed ones.
+    fn index_of(&self, position: u64) -> usize {
+        self.sealed.partition_point(|it| it.end.position <= position)
     }
 
-    fn view_at(&self, position: u64) -> SegmentView<'_> {
-        self.views_from(position).next().expect("there is an open segment").0
+    fn ids(&self, index: usize) -> &IdRanges {
+        self.sealed.get(index).map_or(&self.open_ids, |it| &it.ids)
+    }
+
+    /// Looks at a segment's records, if they are in memory.
+    fn view<T>(&self, index: usize, look: impl FnOnce(SegmentView<'_>) -> T) -> Result<T, Missing> {
+        let Some(Sealed { start, end, records, .. }) = self.sealed.get(index) else {
+            return Ok(look(SegmentView { start: self.open_start, bytes: &self.open, shared: None }));
+        };
+        let records = records.resident().ok_or(Missing::OnDisk(*start, end.position))?;
+        Ok(look(SegmentView::new(*start, &records)))
+    }
+
+    /// The sealed segments that have records between two positions.
+    pub fn blocks_between(&self, start: u64, end: u64) -> Vec<Block> {
+        let segments = self.sealed.range(self.index_of(start)..).take_while(|it| it.start < end);
+        segments.map(|it| it.records.clone()).collect()
+    }
+
+    /// Shares all sealed segments, which may take long to free.
+    pub(super) fn blocks(&self) -> Vec<Block> {
+        self.blocks_between(0, u64::MAX)
+    }
+
+    /// Lets the segments move to disk that were sealed without a stream for that.
+    pub(super) fn move_to(&mut self, stream: &BlockStream) {
+        for Sealed { records, .. } in &mut self.sealed {
+            *records = stream.add(records.resident().expect("it could not leave memory"));
+        }
+    }
+
+    /// The tag of the record that ends at a retained position.
+    fn tag_at(&self, position: u64) -> Result<Option<u32>, Missing> {
+        if position == self.first.position {
+            return Ok(Some(self.first.tag));
+        }
+        let index = self.index_of(position - 1);
+        match self.sealed.get(index) {
+            Some(Sealed { end, .. }) if end.position == position => Ok(Some(end.tag)),
+            _ => self.view(index, |view| view.tag_at(position)),
+        }
     }
 
     /// Checks that the log has all records from `position` on, and the history up to `seen`, which is not before that.
@@ -158,19 +209,17 @@ impl Log {
         if position > seen.position || seen.position > self.end_position() {
             return Err(Missing::Lost);
         }
-        let tag = match seen.position.checked_sub(1).filter(|last| *last >= self.first.position) {
-            Some(last) => self.view_at(last).tag_at(seen.position),
-            None => Some(self.first.tag),
-        };
-        let is_known = seen.tag == 0 || tag == Some(seen.tag) || Bug::FeedLossUnnoticed.is_planted();
+        let is_known = seen.tag == 0
+            || self.tag_at(seen.position)? == Some(seen.tag)
+            || Bug::FeedLossUnnoticed.is_planted();
         if is_known { Ok(()) } else { Err(Missing::Lost) }
     }
 
-    /// Whole records from a [checked](Log::check) position on, until they reach `max_bytes`.
+    /// Whole records from a [checked](Log::check) position on, until they reach `max_bytes` or a segment on disk.
     pub fn read(&self, position: u64, max_bytes: usize) -> Vec<Bytes> {
         let (mut pieces, mut left) = (Vec::new(), max_bytes);
-        for (view, _) in self.views_from(position) {
-            let piece = view.read(position, left);
+        for index in self.index_of(position)..=self.sealed.len() {
+            let piece = self.view(index, |view| view.read(position, left)).unwrap_or_default();
             if piece.is_empty() {
                 break;
             }
@@ -180,33 +229,45 @@ impl Log {
         pieces
     }
 
-    /// Up to `max_bytes` from a retained position on, cut anywhere.
-    pub(super) fn copy_into(&self, position: u64, mut max_bytes: usize, out: &mut Vec<u8>) {
-        for (view, _) in self.views_from(position) {
-            let rest = view.bytes_from(position);
-            out.extend_from_slice(&rest[..rest.len().min(max_bytes)]);
-            max_bytes = max_bytes.saturating_sub(rest.len());
-            if max_bytes == 0 {
-                return;
-            }
+    /// Up to `max_bytes` from a retained position on, cut anywhere. It may block, and returns `None` after a failed read.
+    pub(super) fn copy_into(&self, position: u64, max_bytes: u64, out: &mut Vec<u8>) -> Option<()> {
+        let end = position.saturating_add(max_bytes);
+        let mut copy = |start: u64, records: &[u8]| {
+            let [from, to] = [position, end].map(|at| records.len().min(at.saturating_sub(start) as usize));
+            out.extend_from_slice(&records[from..to]);
+        };
+        for segment in self.sealed.range(self.index_of(position)..).take_while(|it| it.start < end) {
+            copy(segment.start, &segment.records.read()?);
         }
+        copy(self.open_start, &self.open);
+        Some(())
     }
 
-    /// The time of the record at a checked position.
+    /// The time of the record at a checked position. On disk, it is that of the first record of its segment.
     pub fn time_at(&self, position: u64) -> Option<u64> {
-        self.view_at(position).records_from(position).next().map(|(_, it)| record::time_of(it))
+        let index = self.index_of(position);
+        self.view(index, |view| view.records_from(position).next().map(|(_, it)| record::time_of(it)))
+            .unwrap_or_else(|_| Some(self.sealed[index].time_ms))
     }
 
     /// The share of a transaction, and its position, if that is not before the checked `position`.
-    pub fn find(&self, id: TransactionId, position: u64) -> Option<(u64, Bytes)> {
-        let mut candidates = self.views_from(position).filter(|(_, ids)| ids.may_have(id));
-        candidates.find_map(|(view, _)| view.find(id, position))
+    ///
+    /// # Errors
+    /// [`Missing::OnDisk`].
+    pub fn find(&self, id: TransactionId, position: u64) -> Result<Option<(u64, Bytes)>, Missing> {
+        (self.index_of(position)..=self.sealed.len())
+            .filter(|index| self.ids(*index).may_have(id))
+            .find_map(|index| self.view(index, |view| view.find(id, position)).transpose())
+            .transpose()
     }
 
     /// The position after the last share of any of these transactions; 0 if there is none.
-    pub fn end_of_shares(&self, frontier: &Frontier) -> u64 {
-        let last = self.views_from(0).rfind(|(_, ids)| ids.has_any(frontier));
-        last.map_or(0, |(view, _)| view.end_of_shares(frontier))
+    ///
+    /// # Errors
+    /// [`Missing::OnDisk`].
+    pub fn end_of_shares(&self, frontier: &Frontier) -> Result<u64, Missing> {
+        let last = (0..=self.sealed.len()).rfind(|index| self.ids(*index).has_any(frontier));
+        last.map_or(Ok(0), |index| self.view(index, |view| view.end_of_shares(frontier)))
     }
 
     /// The position after the last share that has such a participant; 0 if there is none.
@@ -243,6 +304,7 @@ impl Log {
         changes: &[u8],
         tag: u32,
         limit_bytes: u64,
+        stream: &BlockStream,
     ) -> bool {
         record::encode(&mut self.open, time_ms, share, changes, tag);
         if let Some(share) = share {
@@ -251,13 +313,13 @@ impl Log {
         }
         let is_full = self.open.len() as u64 >= (limit_bytes / SEGMENTS_MIN).min(SEGMENT_BYTES_MAX);
         if is_full {
-            self.seal();
+            self.seal(stream);
         }
         is_full
     }
 
     /// Adds the whole records that `bytes` begins with, and returns their size.
-    pub(super) fn append_encoded(&mut self, bytes: &[u8], is_sealed: bool) -> usize {
+    pub(super) fn append_encoded(&mut self, bytes: &[u8], is_sealed: bool, stream: &BlockStream) -> usize {
         let mut length = 0;
         for record in record::split(bytes) {
             length += record.len();
@@ -267,7 +329,7 @@ impl Log {
         }
         self.open.extend_from_slice(&bytes[..length]);
         if is_sealed && length > 0 {
-            self.seal();
+            self.seal(stream);
         }
         length
     }
@@ -278,7 +340,7 @@ impl Log {
         self.participants.extend(share.participants.iter().map(|group| (*group, end)));
     }
 
-    fn seal(&mut self) {
+    fn seal(&mut self, stream: &BlockStream) {
         // A small segment is copied, so that it has no spare capacity and the buffer is used again.
         let bytes = match self.open.len() as u64 <= 2 * SEGMENT_BYTES_MAX {
             true => Bytes::copy_from_slice(&self.open),
@@ -287,26 +349,29 @@ impl Log {
         self.open.clear();
         let start = self.open_start;
         self.open_start += bytes.len() as u64;
-        self.sealed.push_back(Sealed { start, bytes, ids: core::mem::take(&mut self.open_ids) });
+        self.sealed.push_back(Sealed::new(start, bytes, core::mem::take(&mut self.open_ids), stream));
     }
 
-    /// Gives a header to the segment that begins at `start`, and has at least one record.
-    fn describe(&self, start: Point, records: Bytes, ids: IdRanges) -> Segment {
-        let tag = record::last_tag(&records).expect("the segment has a record");
-        let end = Point { position: start.position + records.len() as u64, tag };
+    /// Gives a header to the segment that begins at `start`.
+    fn describe(&self, start: Point, Sealed { end, time_ms, records, ids, .. }: Sealed) -> Segment {
         let is_inside = |(_, position): &(u64, u64)| (start.position + 1..=end.position).contains(position);
         let fences = self.fences.iter().copied().filter(is_inside).collect();
-        Segment {
-            header: SegmentHeader { start, end, time_ms: record::time_of(&records), fences, ids },
-            records,
-        }
+        Segment { header: SegmentHeader { start, end, time_ms, fences, ids }, records }
     }
 
     /// Adds all of its segments to `out`. They share the records of the sealed ones.
     pub(super) fn copy_segments(&self, out: &mut VecDeque<Segment>) {
         let mut start = self.first;
-        for (view, ids) in self.views_from(0).filter(|(view, _)| !view.bytes.is_empty()) {
-            let segment = self.describe(start, view.share(view.bytes), ids.clone());
+        let open = (!self.open.is_empty()).then(|| {
+            Sealed::new(
+                self.open_start,
+                self.open.clone().into(),
+                self.open_ids.clone(),
+                &BlockStream::default(),
+            )
+        });
+        for sealed in self.sealed.iter().cloned().chain(open) {
+            let segment = self.describe(start, sealed);
             start = segment.header.end;
             out.push_back(segment);
         }
@@ -317,10 +382,10 @@ impl Log {
     /// A segment stays until `limit_bytes` follow it, so a reader that keeps up also gets a record larger than the limit.
     pub(super) fn trim(&mut self, limit_bytes: u64, trimmed: &mut VecDeque<Segment>) {
         let end = self.end_position();
-        let is_spare = |oldest: &mut Sealed| end - (oldest.start + oldest.bytes.len() as u64) >= limit_bytes;
-        while let Some(Sealed { bytes, ids, .. }) = self.sealed.pop_front_if(is_spare) {
-            self.dropped.extend(ids.highest());
-            let segment = self.describe(self.first, bytes, ids);
+        let is_spare = |oldest: &mut Sealed| end - oldest.end.position >= limit_bytes;
+        while let Some(oldest) = self.sealed.pop_front_if(is_spare) {
+            self.dropped.extend(oldest.ids.highest());
+            let segment = self.describe(self.first, oldest);
             self.first = segment.header.end;
             trimmed.push_back(segment);
         }
@@ -343,8 +408,9 @@ impl Log {
     }
 
     /// Each segment, and whether it is sealed.
-    pub(super) fn segments(&self) -> impl Iterator<Item = (Bytes, bool)> {
-        self.views_from(0).map(|(view, _)| (view.share(view.bytes), view.shared.is_some()))
+    pub(super) fn segments(&self) -> impl Iterator<Item = (Block, bool)> {
+        let open = Bytes::copy_from_slice(&self.open).into();
+        self.sealed.iter().map(|it| (it.records.clone(), true)).chain([(open, false)])
     }
 
     /// Encodes everything but the records.
@@ -386,14 +452,16 @@ mod tests {
         let ends = [(1, 7), (2, 8), (3, 7)].map(|(number, other)| {
             let id = TransactionId { coordinator: GroupId(5), epoch: 1, number };
             let share = Share { id, prepared_at: 0, participants: vec![GroupId(5), GroupId(other)] };
-            log.append(0, Some(&share), &[], 1, 512);
+            log.append(0, Some(&share), &[], 1, 512, &BlockStream::default());
             log.end_position()
         });
         let mut copy = Log::default();
-        log.segments().for_each(|(bytes, is_sealed)| _ = copy.append_encoded(&bytes, is_sealed));
+        for (block, is_sealed) in log.segments() {
+            copy.append_encoded(&block.read().unwrap(), is_sealed, &BlockStream::default());
+        }
         let found = |log: &Log| [7, 8, 9].map(|id| log.end_of_shares_with(|group| group.0 == id));
         assert_eq!([found(&log), found(&copy)], [[ends[2], ends[1], 0]; 2]);
-        (0..2).for_each(|_| _ = log.append(0, None, &[0; 512], 1, 512));
+        (0..2).for_each(|_| _ = log.append(0, None, &[0; 512], 1, 512, &BlockStream::default()));
         log.trim(512, &mut VecDeque::new());
         assert_eq!(found(&log), [0; 3]);
     }
@@ -405,7 +473,7 @@ mod tests {
         let mut fences = Vec::new();
         for number in 1..=50 {
             let share = Share { id: id(number), prepared_at: 0, participants: vec![GroupId(5), GroupId(6)] };
-            log.append(number, Some(&share), &[], number as u32, 1_024);
+            log.append(number, Some(&share), &[], number as u32, 1_024, &BlockStream::default());
             log.trim(100, &mut segments);
             log.note_fence(number);
             fences.push((number, log.end_position()));
@@ -423,7 +491,8 @@ mod tests {
         assert_eq!(segments.iter().flat_map(|it| it.header.fences.clone()).collect::<Vec<_>>(), fences);
         for (number, end) in fences {
             let segment = segments.iter().find(|it| it.header.may_have_share(id(number))).unwrap();
-            let view = SegmentView::new(segment.header.start.position, &segment.records);
+            let records = segment.records.read().unwrap();
+            let view = SegmentView::new(segment.header.start.position, &records);
             let (start, record) = view.find(id(number), 0).unwrap();
             assert_eq!((start + record.len() as u64, view.tag_at(end)), (end, Some(number as u32)));
         }

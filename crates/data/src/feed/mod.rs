@@ -34,6 +34,7 @@ use crate::commands::feed::{BOUNDARY, CONFIGURE};
 use crate::commands::{backup, internal, relocation};
 use crate::containers::u64_at;
 use crate::partition::{Reply, Write, argument};
+use crate::spill::{Block, BlockStream, BlockUse, SpillArea};
 use crate::store::Store;
 use crate::{Command, Partition};
 
@@ -65,6 +66,8 @@ pub(crate) struct Feed {
     pub(crate) scans: Vec<scan::Scan>,
     /// The segments that have left the log, until the replica takes them. They are local too.
     trimmed: VecDeque<Segment>,
+    /// Decides whether sealed segments can move to disk.
+    stream: BlockStream,
 }
 
 #[derive(Default)]
@@ -98,8 +101,21 @@ impl Feed {
     }
 
     /// Shares all records, which may take long to free.
-    pub(crate) fn buffers(&self) -> Vec<bytes::Bytes> {
-        self.logs().flat_map(Log::segments).map(|(bytes, _)| bytes).collect()
+    pub(crate) fn buffers(&self) -> Vec<Block> {
+        self.logs().flat_map(Log::blocks).collect()
+    }
+
+    #[inline]
+    pub(crate) fn may_be_on_disk(&self) -> bool {
+        self.stream.area().is_some()
+    }
+
+    pub(crate) fn allow_spills(&mut self, area: &SpillArea) {
+        self.stream = BlockStream::new(Some(area), BlockUse::Feed);
+        if let Some(State { log, archives, .. }) = self.state.as_deref_mut() {
+            let archived = archives.by_group.values_mut().map(|archive| &mut archive.log);
+            archived.chain([log]).for_each(|log| log.move_to(&self.stream));
+        }
     }
 }
 
@@ -188,7 +204,7 @@ impl Store {
         if feed.changes.is_too_large || feed.changes.bytes.len() > record::RECORD_BYTES_MAX {
             self.restart_feed();
         } else if let Some(State { log, archives, .. }) = feed.state.as_deref_mut() {
-            if log.append(time_ms, share, &feed.changes.bytes, tag, feed.setting.limit_bytes) {
+            if log.append(time_ms, share, &feed.changes.bytes, tag, feed.setting.limit_bytes, &feed.stream) {
                 log.trim(feed.setting.limit_bytes, &mut feed.trimmed);
             }
             archives.trim(log, feed.setting.limit_bytes, &mut self.garbage);
@@ -267,7 +283,7 @@ pub(crate) fn apply_configure(write: &mut Write<'_>, arguments: &Arguments) -> R
         if !was_on || !store.feed.is_on() {
             store.restart_feed();
         } else if let Some(State { log, archives, .. }) = store.feed.state.as_deref_mut() {
-            store.garbage.add_buffers(log.segments().map(|(bytes, _)| bytes).collect());
+            store.garbage.add_buffers(log.blocks());
             log.trim(limit_bytes, &mut store.feed.trimmed);
             archives.trim(log, limit_bytes, &mut store.garbage);
         }
@@ -289,6 +305,14 @@ pub(crate) fn apply_boundary(write: &mut Write<'_>, _: &Arguments) -> Reply {
 
 #[doc(hidden)]
 impl Partition {
+    /// Lets the feed's sealed segments move to `area`, unless they have one already.
+    #[inline]
+    pub fn allow_feed_spills(&mut self, area: &SpillArea) {
+        if !self.store.feed.may_be_on_disk() {
+            self.store.feed.allow_spills(area);
+        }
+    }
+
     /// The last setting that was applied.
     #[inline]
     pub fn feed_setting(&self) -> Setting {

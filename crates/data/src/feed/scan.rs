@@ -5,7 +5,9 @@ use bytes::Bytes;
 use super::effects::Progress;
 use super::record::{Cause, Changes};
 use crate::Partition;
-use crate::store::contents::is_huge;
+use crate::spill::copy_ahead::{CopyAhead, Labels};
+use crate::store::Store;
+use crate::store::contents::{Contents, is_huge};
 use crate::store::garbage::Garbage;
 use crate::store::slot::Slot;
 use crate::store::walk::Walk;
@@ -24,15 +26,99 @@ pub(crate) struct Scan {
     clock_offset_ms: u64,
     /// The next page, if a job has prepared it.
     prepared: Option<Bytes>,
+    pub(crate) ahead: CopyAhead,
+    /// Whether the walk has run ahead of the reader, so that `queue` may have unwanted keys.
+    is_ahead: bool,
 }
 
 impl Scan {
-    pub(crate) fn has_long_step(&self) -> bool {
-        self.prepared.is_none() && self.queue.last().is_some_and(is_huge)
+    pub(crate) fn old_value_bytes(&self, store: &Store) -> u64 {
+        self.walk.old_value_bytes() + store.outdated_bytes(self.queue.iter())
     }
 
-    pub(crate) fn take_long_step(&mut self, garbage: &mut Garbage) {
-        if self.has_long_step() {
+    fn can_step(&self) -> bool {
+        !self.queue.is_empty() || self.walk.cold.has_ready() || self.walk.can_step()
+    }
+
+    pub(crate) fn has_long_step(&self) -> bool {
+        self.is_at_huge_value() || self.ahead.is_awaited() || (self.ahead.step_bytes > 0 && self.can_step())
+    }
+
+    /// It may block.
+    pub(crate) fn take_long_step(&mut self, live: &Contents, garbage: &mut Garbage) {
+        self.copy_huge_value(garbage);
+        self.ahead.load();
+        let mut labels = Labels::default();
+        let mut out = Changes { cause: Cause::Scan, ..Changes::default() };
+        while out.bytes.len() < self.ahead.step_bytes && self.can_step() {
+            self.is_ahead = true;
+            if let Some(key) = self.queue.last().map(|slot| slot.key().to_vec()) {
+                let start = out.bytes.len();
+                self.describe_next(&mut out, garbage);
+                labels.push(&key, core::mem::take(&mut out.count), out.bytes.len() - start);
+            } else {
+                self.refill_queue(live, garbage, &|_| true);
+            }
+        }
+        self.ahead.push(labels, out.bytes);
+    }
+
+    /// Takes a value from disk, or else the next bucket. Returns the number of keys that it has looked at.
+    fn refill_queue(
+        &mut self,
+        live: &Contents,
+        garbage: &mut Garbage,
+        is_wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> usize {
+        let Scan { walk, queue, .. } = self;
+        if let Some((_, value)) = walk.cold.pop() {
+            queue.extend(Some(value).filter(|value| is_wanted(value.key())));
+            return 1;
+        }
+        let mut visited = 0;
+        walk.step(live, garbage, &mut |slots| {
+            visited += slots.len();
+            queue.extend(slots.into_iter().filter(|slot| is_wanted(slot.key())).cloned());
+        });
+        queue.extract_if(.., |slot| slot.is_cold()).for_each(|stub| walk.cold.push(stub));
+        visited
+    }
+
+    /// About `count` of the changes that were copied ahead.
+    fn take_copied(&mut self, count: usize, is_wanted: &dyn Fn(&[u8]) -> bool) -> Bytes {
+        let mut out = Changes::default();
+        let pieces = core::iter::from_fn(|| self.ahead.pop()).take(VISITED_MAX);
+        for piece in pieces.filter(|piece| is_wanted(&piece.key)) {
+            // A large change becomes the next page, so that it need not be copied.
+            if piece.bytes.len() >= PAGE_BYTES {
+                self.prepared = Some(piece.bytes);
+                break;
+            }
+            out.bytes.extend_from_slice(&piece.bytes);
+            out.count += piece.count as usize;
+            if out.count >= count || out.bytes.len() >= PAGE_BYTES {
+                break;
+            }
+        }
+        out.bytes.into()
+    }
+
+    /// Drops the unwanted keys that the walk has taken while it was ahead.
+    fn follow_reader(&mut self, garbage: &mut Garbage, is_wanted: &dyn Fn(&[u8]) -> bool) {
+        if core::mem::take(&mut self.is_ahead) {
+            if self.queue.last().is_some_and(|slot| !is_wanted(slot.key())) {
+                self.progress = Progress::default();
+            }
+            self.queue.extract_if(.., |slot| !is_wanted(slot.key())).for_each(|slot| garbage.add_slot(slot));
+        }
+    }
+
+    fn is_at_huge_value(&self) -> bool {
+        !self.is_ahead && self.prepared.is_none() && self.queue.last().is_some_and(is_huge)
+    }
+
+    fn copy_huge_value(&mut self, garbage: &mut Garbage) {
+        if self.is_at_huge_value() {
             let mut out = Changes { cause: Cause::Scan, ..Changes::default() };
             self.describe_next(&mut out, garbage);
             self.prepared = Some(out.bytes.into());
@@ -70,6 +156,8 @@ impl Partition {
             queue,
             progress,
             prepared: None,
+            ahead: CopyAhead::default(),
+            is_ahead: false,
             clock_offset_ms: self.store.clock_offset_ms,
         });
     }
@@ -77,8 +165,8 @@ impl Partition {
     /// Whether the scan's next page would be empty because it waits for values from disk.
     #[doc(hidden)]
     pub fn feed_scan_awaits_disk(&self, id: u64) -> bool {
-        let waits = |walk: &Walk| !walk.can_step() && !walk.cold.has_ready() && !walk.cold.is_empty();
-        self.store.feed.scans.iter().any(|scan| scan.id == id && scan.queue.is_empty() && waits(&scan.walk))
+        let waits = |scan: &Scan| scan.ahead.is_empty() && !scan.can_step() && !scan.walk.cold.is_empty();
+        self.store.feed.scans.iter().any(|scan| scan.id == id && waits(scan))
     }
 
     /// The number of scans that have not ended.
@@ -97,25 +185,22 @@ impl Partition {
         let store = &mut self.store;
         assert!(!store.is_evaluating(), "a scan must not see evaluated writes");
         let scan = store.feed.scans.iter_mut().find(|scan| scan.id == id)?;
-        scan.take_long_step(&mut store.garbage);
+        scan.copy_huge_value(&mut store.garbage);
         if let Some(changes) = scan.prepared.take() {
             return Some(ScanPage { changes, is_last: false });
         }
+        if !scan.ahead.is_empty() {
+            return Some(ScanPage { changes: scan.take_copied(count, is_wanted), is_last: false });
+        }
+        scan.follow_reader(&mut store.garbage, is_wanted);
         let (mut out, mut visited) = (Changes { cause: Cause::Scan, ..Changes::default() }, 0);
-        while out.count < count && out.bytes.len() < PAGE_BYTES && !scan.has_long_step() {
-            let Scan { walk, queue, .. } = scan;
-            if !queue.is_empty() {
+        while out.count < count && out.bytes.len() < PAGE_BYTES && !scan.is_at_huge_value() {
+            if !scan.queue.is_empty() {
                 scan.describe_next(&mut out, &mut store.garbage);
-            } else if let Some((_, value)) = walk.cold.pop() {
-                queue.push(value);
-            } else if !walk.can_step() || visited >= VISITED_MAX {
-                break;
+            } else if scan.can_step() && visited < VISITED_MAX {
+                visited += scan.refill_queue(&store.contents, &mut store.garbage, is_wanted);
             } else {
-                walk.step(&store.contents, &mut store.garbage, &mut |slots| {
-                    visited += slots.len();
-                    queue.extend(slots.into_iter().filter(|slot| is_wanted(slot.key())).cloned());
-                });
-                queue.extract_if(.., |slot| slot.is_cold()).for_each(|stub| walk.cold.push(stub));
+                break;
             }
         }
         let is_last = scan.queue.is_empty() && scan.walk.is_finished() && scan.walk.cold.is_empty();

@@ -13,6 +13,7 @@ use super::log::Log;
 use super::record::{put_id, put_number, take_id, take_number};
 use super::{Feed, Setting, State};
 use crate::containers::u64_at;
+use crate::spill::Block;
 
 /// The number of the snapshot's section.
 pub(crate) const NUMBER: u64 = 12;
@@ -21,7 +22,7 @@ const OWN: GroupId = GroupId(0);
 
 impl Feed {
     /// The key and the value of each section. Sealed segments are shared.
-    pub(crate) fn sections(&self) -> Vec<(Vec<u8>, Bytes)> {
+    pub(crate) fn sections(&self) -> Vec<(Vec<u8>, Block)> {
         let Some(State { log, prepared, archives }) = self.state.as_deref() else { return Vec::new() };
         let mut out = Vec::new();
         let numbers = [self.setting.version, self.setting.limit_bytes, prepared.len() as u64];
@@ -39,7 +40,7 @@ impl Feed {
             out.extend_from_slice(incomplete);
             log.encode_header(&mut out);
         }
-        let mut sections = vec![(Vec::new(), out.into())];
+        let mut sections = vec![(Vec::new(), Bytes::from(out).into())];
         for (group, log) in archives.by_group.iter().map(|(group, it)| (*group, &it.log)).chain([(OWN, log)])
         {
             let key = |is_sealed: bool| [&group.0.to_be_bytes()[..], &[is_sealed.into()]].concat();
@@ -54,7 +55,7 @@ impl Feed {
         let State { log, archives, .. } = self.state.as_deref_mut()?;
         let group = GroupId(u64_at(key, 0));
         let log = if group == OWN { log } else { &mut archives.by_group.get_mut(&group)?.log };
-        let is_whole = log.append_encoded(value, is_sealed) == value.len();
+        let is_whole = log.append_encoded(value, is_sealed, &self.stream) == value.len();
         // The open segment of the own log comes last.
         if group == OWN && !is_sealed {
             archives.recount();

@@ -11,6 +11,7 @@ use keypact_coordination::two_phase_commit::TransactionId;
 
 use super::log::{Frontier, Point};
 use super::record::{self, put_id, put_number, take_id, take_number};
+use crate::spill::Block;
 
 /// The lowest and the highest id of each coordinator among a segment's shares.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -96,7 +97,7 @@ pub struct Segment {
     /// Where it belongs.
     pub header: SegmentHeader,
     /// The encoded records.
-    pub records: Bytes,
+    pub records: Block,
 }
 
 /// The records of one segment, whether it is in a log or not. Its methods take positions at which a record begins or ends.

@@ -83,6 +83,7 @@ pub struct Loader {
     /// The number of entries that were checked and dropped; `None` if entries are loaded.
     verified: Option<u64>,
     arrivals: Option<Arrivals>,
+    feed_area: Option<SpillArea>,
 }
 
 impl Default for Loader {
@@ -103,6 +104,7 @@ impl Loader {
             watches: Watches::default(),
             verified: None,
             arrivals: None,
+            feed_area: None,
         }
     }
 
@@ -116,6 +118,13 @@ impl Loader {
     #[doc(hidden)]
     pub fn spilling(area: SpillArea, kept_bytes: u64) -> Loader {
         Loader { arrivals: Some(Arrivals::new(area, kept_bytes)), ..Loader::new() }
+    }
+
+    /// Lets the segments of a change feed move to `area` while they are loaded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_feed_spills(self, area: Option<SpillArea>) -> Loader {
+        Loader { feed_area: area, ..self }
     }
 
     /// The values that should be written before the next chunk.
@@ -204,7 +213,7 @@ impl Loader {
             if self.rest.len() < META_BYTES {
                 return Ok(());
             }
-            self.state = head(self.rest.split_to(META_BYTES).freeze())?;
+            self.state = head(self.rest.split_to(META_BYTES).freeze(), self.feed_area.as_ref())?;
         }
         while let State::Entries { meta, store, expected, hash_sum } = &mut self.state {
             match self.rest.first() {
@@ -276,7 +285,7 @@ fn take_huge_string(rest: &mut BytesMut, store: &mut Store) -> Result<(), LoadEr
     Ok(())
 }
 
-fn head(mut bytes: Bytes) -> Result<State, LoadError> {
+fn head(mut bytes: Bytes, feed_area: Option<&SpillArea>) -> Result<State, LoadError> {
     let (applied_index, applied_stamp_ms) = (bytes.get_u64_le(), bytes.get_u64_le());
     let mut hash_key = [0; 16];
     bytes.copy_to_slice(&mut hash_key);
@@ -286,7 +295,8 @@ fn head(mut bytes: Bytes) -> Result<State, LoadError> {
     }
     let meta = SnapshotMeta { applied_index, applied_stamp_ms, hash_key, limits };
     let expected = bytes.get_u64_le();
-    let store = Store::new(hash_key, limits);
+    let mut store = Store::new(hash_key, limits);
+    feed_area.into_iter().for_each(|area| store.feed.allow_spills(area));
     store.local.observe_time(applied_stamp_ms);
     Ok(State::Entries { meta, store, expected, hash_sum: 0 })
 }

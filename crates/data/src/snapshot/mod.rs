@@ -27,7 +27,8 @@ use crate::partition::Limits;
 use crate::store::Store;
 use crate::store::contents::Contents;
 use crate::store::garbage::Garbage;
-use records::Records;
+use records::{Record, Records, SECTION};
+use sections::SharedSection;
 
 /// No chunk is longer, in bytes.
 pub const MAX_CHUNK_BYTES: usize = 256 * 1024;
@@ -59,6 +60,8 @@ pub(crate) struct Snapshot {
     magic: u32,
     /// The number of entries when the snapshot began.
     entries: usize,
+    /// The sections that have yet to be encoded. They precede the entries.
+    sections: VecDeque<SharedSection>,
     /// Encoded, not yet in a chunk.
     pieces: VecDeque<Bytes>,
     pieces_bytes: usize,
@@ -80,14 +83,14 @@ impl Snapshot {
         if let Some(changed_index) = store.changed_index {
             sections::encode(store, changed_index, &mut piece);
         }
-        let pieces = sections::append_shared(store, piece);
         Snapshot {
             records: Records::default(),
             magic: if store.changed_index.is_some() { MAGIC_2 } else { MAGIC_1 },
             entries,
-            pieces_bytes: pieces.iter().map(Bytes::len).sum(),
-            pieces,
-            piece: BytesMut::new(),
+            sections: sections::shared(store),
+            pieces_bytes: 0,
+            pieces: VecDeque::new(),
+            piece,
             sequence: 0,
             ended: false,
         }
@@ -142,6 +145,18 @@ impl Snapshot {
         garbage: &mut Garbage,
     ) -> bool {
         while self.unsent_bytes() < max_bytes.min(MAX_CHUNK_BYTES) - CHUNK_HEADER_BYTES && !self.ended {
+            if let Some(SharedSection { number, key, value }) = self.sections.front() {
+                let Some(value) = (if is_in_job { value.read() } else { value.resident() }) else {
+                    return false;
+                };
+                Record { tag: SECTION, key, value: &value, number: *number }
+                    .encode_without_value(&mut self.piece);
+                self.close_piece();
+                self.pieces_bytes += value.len();
+                self.pieces.push_back(value);
+                self.sections.pop_front();
+                continue;
+            }
             if self.records.awaits_disk() || (!is_in_job && self.records.next_huge_key().is_some()) {
                 return false;
             }

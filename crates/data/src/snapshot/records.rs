@@ -243,6 +243,10 @@ impl Records {
         self.large.last().map(|(slot, _)| slot).or_else(loaded).filter(|slot| is_huge(slot)).map(Slot::key)
     }
 
+    pub(crate) fn old_value_bytes(&self, store: &Store) -> u64 {
+        self.walk.old_value_bytes() + store.outdated_bytes(self.large.iter().map(|(slot, _)| slot))
+    }
+
     pub(crate) fn awaits_disk(&self) -> bool {
         !self.can_step() && !self.is_finished()
     }

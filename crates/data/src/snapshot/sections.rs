@@ -8,6 +8,7 @@ use super::records::{Record, SECTION};
 use crate::backup::restore;
 use crate::containers::{Item, packed, u64_at};
 use crate::once::streams::Streams;
+use crate::spill::Block;
 use crate::store::Store;
 use crate::store::scope::{encode_slots, order_name, parse_order, parse_slots};
 use crate::store::watches::Watches;
@@ -66,30 +67,33 @@ pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
     }
 }
 
-/// Returns `head` followed by the token table, the feed and the staged effects, whose pieces are shared instead of copied.
-pub(super) fn append_shared(store: &Store, mut head: BytesMut) -> VecDeque<Bytes> {
-    let mut pieces = VecDeque::from([head.split().freeze()]);
+/// A section whose value is shared instead of copied.
+pub(super) struct SharedSection {
+    pub(super) number: u64,
+    pub(super) key: Vec<u8>,
+    pub(super) value: Block,
+}
+
+/// The token table, the feed and the staged effects.
+pub(super) fn shared(store: &Store) -> VecDeque<SharedSection> {
+    let mut sections = VecDeque::new();
+    let mut push =
+        |number, key: &[u8], value| sections.push_back(SharedSection { number, key: key.to_vec(), value });
     for (id, part) in store.transactions.staged.parts() {
-        Record { tag: SECTION, key: id, value: part, number: OPERATIONS }.encode_without_value(&mut head);
-        pieces.extend([head.split().freeze(), part.clone()]);
+        push(OPERATIONS, id, part.clone().into());
     }
     for segment in store.tokens.shared_segments() {
-        Record { tag: SECTION, key: &[], value: &segment, number: TOKENS }.encode_without_value(&mut head);
-        pieces.extend([head.split().freeze(), segment]);
+        push(TOKENS, &[], segment.into());
     }
     for (key, value) in store.feed.sections() {
-        Record { tag: SECTION, key: &key, value: &value, number: feed::section::NUMBER }
-            .encode_without_value(&mut head);
-        pieces.extend([head.split().freeze(), value]);
+        push(feed::section::NUMBER, &key, value);
     }
     if let Some(staged) = &store.staged {
         for part in &staged.parts {
-            Record { tag: SECTION, key: &staged.id, value: part, number: STAGED }
-                .encode_without_value(&mut head);
-            pieces.extend([head.split().freeze(), part.clone()]);
+            push(STAGED, &staged.id, part.clone().into());
         }
     }
-    pieces
+    sections
 }
 
 /// `None` if the section is malformed or unknown. Watches stay outside the store until its keys are loaded, which

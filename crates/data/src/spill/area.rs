@@ -5,6 +5,10 @@ use core::panic::RefUnwindSafe;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::blocks::Pool;
 use crate::store::residency::SPILL_BYTES_MIN;
 
 /// Numbered files that need not survive the process. Errors are texts for the operator's log.
@@ -39,6 +43,7 @@ struct Shared {
     value_bytes_min: u64,
     failure: OnceLock<String>,
     counters: Counters,
+    pool: Pool,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +69,7 @@ impl SpillArea {
             value_bytes_min,
             failure: OnceLock::new(),
             counters: Counters::default(),
+            pool: Pool::default(),
         }))
     }
 
@@ -78,6 +84,11 @@ impl SpillArea {
         let [file_bytes, written_bytes, read_bytes, misses] =
             [file_bytes, written_bytes, read_bytes, misses].map(|counter| counter.load(Relaxed));
         SpillCounts { file_bytes, written_bytes, read_bytes, misses }
+    }
+
+    #[inline]
+    pub(super) fn pool(&self) -> &Pool {
+        &self.0.pool
     }
 
     pub(super) fn value_bytes_min(&self) -> u64 {
@@ -123,6 +134,17 @@ impl File {
     pub(super) fn read(&self, offset: u64, into: &mut [u8]) -> Result<(), ReadFailed> {
         self.area.0.counters.read_bytes.fetch_add(into.len() as u64, Relaxed);
         self.area.0.disk.read(self.id, offset, into).map_err(|reason| self.fail(offset, &reason))
+    }
+
+    /// Reads bytes whose XXH3 hash is `checksum`. Returns `None` after a failure.
+    pub(super) fn read_checked(&self, offset: u64, length: usize, checksum: u64) -> Option<Bytes> {
+        let mut bytes = vec![0; length];
+        self.read(offset, &mut bytes).ok()?;
+        if xxh3_64(&bytes) != checksum {
+            self.fail(offset, "the checksum is wrong");
+            return None;
+        }
+        Some(bytes.into())
     }
 
     pub(super) fn fail(&self, offset: u64, reason: &str) -> ReadFailed {

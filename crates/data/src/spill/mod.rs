@@ -17,6 +17,8 @@
 //! Invariant: after a failed read, [`SpillArea::failure`] is set, and the caller must discard whatever the partitions have produced since.
 
 mod area;
+mod blocks;
+pub(crate) mod copy_ahead;
 pub(crate) mod files;
 mod load;
 mod needs;
@@ -26,11 +28,13 @@ mod sweep;
 mod write;
 
 pub use self::area::{SpillArea, SpillCounts, SpillDisk};
+pub use self::blocks::{Block, BlockStream, BlockUse, PinnedBlock};
 pub use self::load::{Load, Loaded};
 pub use self::needs::Needs;
 pub use self::spool::Spool;
 pub use self::write::{Spill, Spilled};
 
+pub(crate) use self::area::ReadFailed;
 use self::files::Files;
 pub(crate) use self::load::PinnedFiles;
 pub(crate) use self::sweep::Arrivals;

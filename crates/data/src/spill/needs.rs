@@ -178,7 +178,8 @@ impl Partition {
     /// Whether executing the command may read the disk.
     #[inline(always)]
     pub fn needs_disk(&self, command: &Command) -> bool {
-        self.store.has_cold() && !self.needs(command).is_empty()
+        (self.store.has_cold() && !self.needs(command).is_empty())
+            || (command.id() == feed::EXPORT && self.store.feed.may_be_on_disk())
     }
 
     /// The values on disk that the command will use.

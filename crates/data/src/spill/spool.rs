@@ -37,14 +37,9 @@ impl Spool {
     /// Reads the records in order. It ends early after a failed read, which sets [`SpillArea::failure`].
     pub fn into_records(self) -> impl Iterator<Item = Bytes> {
         self.records.into_iter().scan(0, move |offset, (length, checksum)| {
-            let mut record = vec![0; length];
-            self.file.read(*offset, &mut record).ok()?;
-            if xxh3_64(&record) != checksum {
-                self.file.fail(*offset, "the checksum is wrong");
-                return None;
-            }
+            let record = self.file.read_checked(*offset, length, checksum)?;
             *offset += length as u64;
-            Some(record.into())
+            Some(record)
         })
     }
 }

@@ -14,9 +14,16 @@ use super::{BUCKETS, Location};
 use crate::spill::read_ahead::ReadAhead;
 use crate::values::Kind;
 
+/// What a saved entry takes besides its key and value.
+const ENTRY_BYTES: u64 = 64;
+
 /// The earliest state of each changed key: a slot, and whether the key existed.
 #[derive(Default)]
-pub(super) struct Saved(HashTable<(Slot, bool)>);
+pub(super) struct Saved {
+    table: HashTable<(Slot, bool)>,
+    /// About the memory that it takes.
+    bytes: u64,
+}
 
 /// The table takes the position from the low bits and a control byte from the high ones.
 fn spread(tag: u32) -> u64 {
@@ -25,21 +32,27 @@ fn spread(tag: u32) -> u64 {
 
 impl Saved {
     pub(super) fn contains(&self, tag: u32, key: &[u8]) -> bool {
-        self.0.find(spread(tag), |(slot, _)| slot.tag() == tag && slot.key() == key).is_some()
+        self.table.find(spread(tag), |(slot, _)| slot.tag() == tag && slot.key() == key).is_some()
     }
 
     pub(super) fn insert(&mut self, tag: u32, key: &[u8], old: Option<Slot>) {
         let existed = old.is_some();
         let slot = old.unwrap_or_else(|| Slot::inline(key, Kind::String, &[]).with_tag(tag));
-        self.0.insert_unique(spread(tag), (slot, existed), |(slot, _)| spread(slot.tag()));
+        self.bytes += ENTRY_BYTES
+            + match slot.small_bytes() {
+                Some((payload_bytes, _)) => payload_bytes,
+                None if slot.is_cold() => key.len() as u64,
+                None => slot.payload_bytes(),
+            };
+        self.table.insert_unique(spread(tag), (slot, existed), |(slot, _)| spread(slot.tag()));
     }
 
     pub(super) fn tags(&self) -> impl ExactSizeIterator<Item = u32> {
-        self.0.iter().map(|(slot, _)| slot.tag())
+        self.table.iter().map(|(slot, _)| slot.tag())
     }
 
     pub(super) fn into_entries(self) -> impl Iterator<Item = (Slot, bool)> {
-        self.0.into_iter()
+        self.table.into_iter()
     }
 }
 
@@ -57,6 +70,12 @@ pub(crate) struct Walk {
 impl Walk {
     pub(crate) fn is_finished(&self) -> bool {
         self.next_bucket == BUCKETS
+    }
+
+    /// The size of the entries that it keeps for its point in time.
+    pub(crate) fn old_value_bytes(&self) -> u64 {
+        let resident = |it: &Contents| it.memory_bytes().saturating_sub_signed(it.residency.saved_bytes);
+        self.saved.iter().map(|saved| saved.bytes).sum::<u64>() + self.flushed.as_deref().map_or(0, resident)
     }
 
     /// Where to save the old entry of `key`, if this walk needs it.
@@ -78,13 +97,13 @@ impl Walk {
     pub(crate) fn step(&mut self, live: &Contents, garbage: &mut Garbage, visit: &mut dyn FnMut(Vec<&Slot>)) {
         assert!(!self.is_finished(), "a bucket is left");
         let bucket = self.flushed.as_deref().unwrap_or(live).bucket(self.next_bucket);
-        let saved = self.saved.get_mut(self.next_bucket).filter(|saved| !saved.0.is_empty());
+        let saved = self.saved.get_mut(self.next_bucket).filter(|saved| !saved.table.is_empty());
         if bucket.len() > 0 || saved.is_some() {
             let saved = saved.map(core::mem::take).unwrap_or_default();
             let unchanged = bucket.iter_from(0).filter(|slot| !saved.contains(slot.tag(), slot.key()));
             visit(
                 unchanged
-                    .chain(saved.0.iter().filter_map(|(slot, existed)| existed.then_some(slot)))
+                    .chain(saved.table.iter().filter_map(|(slot, existed)| existed.then_some(slot)))
                     .collect(),
             );
             saved.into_entries().for_each(|(slot, _)| garbage.add_slot(slot));

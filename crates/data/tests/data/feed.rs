@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use keypact_data::internal::feed::{self, Missing, Operation, Point, Setting};
+use keypact_data::internal::spill::Block;
 use keypact_data::{Command, Partition};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
@@ -343,5 +344,69 @@ fn a_clock_rebase_repeats_the_delivery_times_of_pending_entries() {
         let pending = "XPENDING s g - + 10";
         assert_eq!(copy.run(pending), source.run(pending), "deleted: {is_deleted}");
         assert_copy(&source, &copy, 0);
+    }
+}
+
+#[test]
+fn a_feed_on_disk_has_the_same_records_and_snapshot_and_frees_its_files() {
+    let [mut plain, mut spilled] = [(); 2].map(|()| with_feed(4_096));
+    let (area, _) = crate::spill::attach(&mut spilled);
+    spilled.partition.allow_feed_spills(&area);
+    for replica in [&mut plain, &mut spilled] {
+        (0..200).for_each(|n| _ = replica.run(&format!("SET k{n} {n:040}")));
+    }
+    area.spill_blocks(0, u64::MAX).unwrap();
+    let first = log(&plain).first().position;
+    assert_eq!((area.block_bytes(), records_from(&spilled, first).len()), (0, 0));
+    let pins: Vec<_> = log(&spilled).blocks_between(0, u64::MAX).iter().map(Block::pin).collect();
+    assert_eq!(records_from(&spilled, first), records_from(&plain, first));
+    drop(pins);
+
+    let export = feed::export(GroupId(7), b"", 1_000);
+    assert!(spilled.partition.needs_disk(&export));
+    assert_eq!(spilled.partition.read(0, &export), plain.partition.read(0, &export));
+    plain.partition.begin_snapshot();
+    spilled.partition.begin_snapshot();
+    assert!(!spilled.partition.prepare_chunk(1 << 18, false), "only a job reads the disk");
+    assert_eq!(spilled.partition.next_chunk(1 << 18), plain.partition.next_chunk(1 << 18));
+    drop(spilled);
+    assert_eq!(area.counts().file_bytes, 0);
+}
+
+#[test]
+fn a_scan_and_an_export_give_the_same_however_far_they_run_ahead() {
+    let is_wanted = |key: &[u8]| !key.ends_with(b"3");
+    let copy = |steps: usize| {
+        let mut replica = with_feed(AMPLE_BYTES);
+        let (area, _) = crate::spill::attach(&mut replica);
+        (0..2_000).for_each(|n| _ = replica.run(&format!("SET k{n} {n:040}")));
+        (0..3_000).for_each(|n| _ = replica.run(&format!("HSET h{} {n} {n:0200}", n % 4)));
+        replica.partition.begin_feed_scan(1);
+        replica.partition.begin_export(1);
+        replica.run("FLUSHALL");
+        let partition = &mut replica.partition;
+        assert!(partition.old_value_bytes() > 1 << 20);
+        partition.copy_ahead(&area, 512);
+        (0..steps).for_each(|_| partition.take_long_steps());
+        assert_eq!(partition.old_value_bytes() == 0, steps == 10_000);
+        partition.copy_ahead(&area, 0);
+        area.spill_blocks(0, u64::MAX).unwrap();
+        let mut changes = Vec::new();
+        while let Some(page) = partition.feed_scan_page(1, 7, &is_wanted) {
+            changes.extend_from_slice(&page.changes);
+            partition.take_long_steps();
+        }
+        let mut records = Vec::new();
+        while let Some(page) = partition.export_page(1, 300, &is_wanted) {
+            records.extend_from_slice(&page.bytes);
+            assert!(!page.is_last || page.keys == 1_803);
+            partition.take_long_steps();
+        }
+        assert_eq!(area.counts().read_bytes > 0, steps > 0);
+        (changes, records)
+    };
+    let expected = copy(0);
+    for steps in [1, 30, 77, 150, 10_000] {
+        assert!(copy(steps) == expected, "{steps} steps");
     }
 }

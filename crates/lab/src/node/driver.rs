@@ -98,16 +98,14 @@ fn session_of(client: ClientId, connection: u64) -> SessionId {
     SessionId((u64::from(client.0) << 32) | connection)
 }
 
-fn recover(
-    options: NodeOptions,
+/// Gives `recovery` all checkpoints and records.
+fn read_files(
+    recovery: &mut NodeRecovery,
+    checkpoints: &Checkpoints<MemoryDisk>,
     wal: WalOptions,
     disk: &mut NodeDisk,
-    seed: u64,
-    now_ns: u64,
-) -> Result<(Node, World), String> {
+) -> Result<keypact_storage::Recovered<MemoryDisk>, String> {
     let said = |error: &dyn std::fmt::Display| error.to_string();
-    let mut recovery = NodeRecovery::begin_with(options, seed).map_err(|e| said(&e))?;
-    let checkpoints = Checkpoints::open(disk.memory().clone()).map_err(|e| said(&e))?;
     let groups: Vec<GroupId> = checkpoints.groups().collect();
     for group in groups {
         let reader = checkpoints.newest(group).expect("the group has a checkpoint");
@@ -128,6 +126,26 @@ fn recover(
     if let Some(error) = refused {
         return Err(error.to_string());
     }
+    Ok(recovered)
+}
+
+fn recover(
+    options: NodeOptions,
+    wal: WalOptions,
+    disk: &mut NodeDisk,
+    seed: u64,
+    now_ns: u64,
+) -> Result<(Node, World), String> {
+    let said = |error: &dyn std::fmt::Display| error.to_string();
+    let mut recovery = NodeRecovery::begin_with(options, seed).map_err(|e| said(&e))?;
+    let checkpoints = Checkpoints::open(disk.memory().clone()).map_err(|e| said(&e))?;
+    recovery.allow_hints();
+    let recovered = loop {
+        let recovered = read_files(&mut recovery, &checkpoints, wal, disk)?;
+        if !recovery.begin_again() {
+            break recovered;
+        }
+    };
     let durable = recovered.report.last;
     let node = recovery.finish(durable).map_err(|e| said(&e))?;
     let world = World {

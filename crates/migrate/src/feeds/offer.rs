@@ -123,7 +123,9 @@ fn ask(names: &[&String]) -> Result<bool, Failure> {
     let names: Vec<&str> = names.iter().map(|name| name.as_str()).collect();
     let question = [
         format!("These keyspaces have no feed, so their keys would be {CONSEQUENCE}: {}", names.join(", ")),
-        format!("Turn their feeds on? Each partition then keeps {DEFAULT_SIZE} of changes in memory. [y/N]"),
+        format!(
+            "Turn their feeds on? Each partition then keeps {DEFAULT_SIZE} of changes, in memory or on disk. [y/N]"
+        ),
     ];
     let answer = host::prompt(&question).map_err(Failure::cannot)?.unwrap_or_default();
     Ok(["yes", "y"].iter().any(|word| answer.trim().eq_ignore_ascii_case(word)))

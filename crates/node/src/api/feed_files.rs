@@ -1,6 +1,7 @@
 //! What a node asks of the files that retain its change feeds for named readers.
 
 use bytes::Bytes;
+use keypact_data::internal::spill::Block;
 
 /// A file's number, and the index of a block in that file.
 pub type BlockAddress = (u64, usize);
@@ -11,8 +12,8 @@ pub type BlockAddress = (u64, usize);
 pub enum FeedFileRequest {
     /// Reads the labels of a file that an earlier process has written.
     Scan { file: u64 },
-    /// Writes a block. The first one creates its file.
-    Append { address: BlockAddress, label: Bytes, body: Bytes },
+    /// Writes a block. The first one creates its file. Reading `body` may wait for the disk too.
+    Append { address: BlockAddress, label: Bytes, body: Block },
     /// Reads the bodies of blocks.
     Read { id: u64, addresses: Vec<BlockAddress> },
     /// Deletes a file.

@@ -3,6 +3,7 @@
 //! A backup or restore belongs to one client connection, whose node coordinates it, and ends when that closes.
 
 mod capture;
+mod gossip_export;
 mod layout;
 mod marker;
 mod message;
@@ -143,6 +144,7 @@ impl Backups {
         match notice {
             Notice::Start | Notice::CatalogChanged => marker::log_change(cx, &mut self.logged),
             Notice::Timer(_) => self.sources.tick(cx),
+            Notice::JobDone { output, .. } => self.sources.on_loaded(cx, output),
             Notice::Closed(session) => self.end(cx, session),
             Notice::Done { group, .. } if cx.is_lent(group) => return cx.postpone(group, notice),
             Notice::Done { group, tag, outcome } => self.sources.on_barrier(cx, group, tag, &outcome),

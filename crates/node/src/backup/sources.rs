@@ -1,6 +1,6 @@
 //! The exports of this node's replicas. All state belongs to a lease, so a coordinator that dies leaves nothing behind.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use keypact_crdt::clock::DotContext;
@@ -8,11 +8,13 @@ use keypact_data::backup::Page;
 use keypact_data::{Partition, convergent};
 use keypact_protocol::{GroupId, NodeId, Wire};
 
+use super::gossip_export::GossipExport;
 use super::message::{Answer, Cut, Hold, Message, Question, Subject};
 use super::round::encode_version;
 use super::{PAGE_BYTES, SECOND_NS, layout, wake_at};
 use crate::Catalog;
 use crate::catalog::{Span, Table};
+use crate::jobs::{Lane, Output};
 use crate::plant::NodeBug;
 use crate::services::{Outcome, Services};
 use crate::session::leads;
@@ -20,13 +22,15 @@ use crate::session::leads;
 const LEASE_NS: u64 = 10 * SECOND_NS;
 /// The longest that transactions wait for one attempt to start the snapshots. Renewals do not extend it.
 const TRANSACTION_HOLD_NS: u64 = SECOND_NS;
+/// How often the old values of gossip partitions are measured.
+const REVIEW_NS: u64 = SECOND_NS / 20;
 
 enum Data {
     /// The partition holds the export.
     Log {
         prepares: u64,
     },
-    Gossip(Box<convergent::Export>),
+    Gossip(Box<GossipExport>),
 }
 
 struct Source {
@@ -65,6 +69,12 @@ fn has_reached(store: &convergent::Store, version: &[u8]) -> bool {
 
 fn has_span(partition: &Partition, span: &Span) -> bool {
     if let Span::Range { end, .. } = span { partition.ends_at(end.as_ref()) } else { true }
+}
+
+/// Tells whether a key belongs to the group.
+fn ownership(catalog: &Catalog, group: GroupId) -> impl Fn(&[u8]) -> bool {
+    let database = layout::database(catalog, group);
+    move |key| catalog.resolve(database, key) == Some(group)
 }
 
 /// `None` for a partition without a feed.
@@ -116,6 +126,34 @@ impl Sources {
         holds.splits_until_ns = latest(Hold::Splits, |lease| lease.until_ns);
         holds.moves_until_ns = latest(Hold::Moves, |lease| lease.until_ns);
         self.leases.values().for_each(|lease| wake_at(cx, lease.until_ns));
+        self.copy_ahead(cx);
+    }
+
+    /// Limits the old values of gossip partitions. The replicas of other partitions do that themselves.
+    fn copy_ahead(&mut self, cx: &mut Services<'_>) {
+        let mut total_bytes = 0;
+        for (&group, source) in self.leases.values_mut().flat_map(|lease| &mut lease.sources) {
+            let Data::Gossip(export) = &mut source.data else { continue };
+            let has_copied = export.copy_ahead(cx, group, &ownership(&source.catalog, group));
+            if let Some(bytes) = export.old_value_bytes() {
+                total_bytes += bytes;
+                wake_at(cx, cx.now_ns() + if has_copied { 1 } else { REVIEW_NS });
+            }
+        }
+        cx.account_gossip_exports(total_bytes);
+    }
+
+    /// Takes the pages of a gossip partition that a job has read, and answers the question that has waited for them.
+    pub(super) fn on_loaded(&mut self, cx: &mut Services<'_>, output: Output) {
+        let (from, subject, pages): (NodeId, Subject, VecDeque<Page>) = output.take();
+        let source =
+            self.leases.get_mut(&subject.job).and_then(|lease| lease.sources.get_mut(&subject.group));
+        if let Some(Source { data: Data::Gossip(export), opened_round, .. }) = source
+            && *opened_round < subject.round
+        {
+            export.on_loaded(pages);
+            self.read(cx, from, subject);
+        }
     }
 
     fn close(cx: &mut Services<'_>, job: u64, group: GroupId, source: Source) {
@@ -207,9 +245,10 @@ impl Sources {
         let (data, keys) = if let Some(store) =
             cx.replica(group).and_then(|replica| replica.core.adapter.convergent_store())
         {
-            let export = has_reached(store, &version)
-                .then(|| convergent::Export::new(store, cx.group_wall_ms(group)))?;
-            (Data::Gossip(Box::new(export)), store.key_count() as u64)
+            let export = has_reached(store, &version).then(|| GossipExport::new(store, group, cx))?;
+            let keys = store.key_count() as u64;
+            wake_at(cx, cx.now_ns() + REVIEW_NS);
+            (Data::Gossip(Box::new(export)), keys)
         } else {
             let Some(partition) = cx
                 .replica_mut(group)
@@ -240,6 +279,14 @@ impl Sources {
             return;
         }
         if round > lease.page.0 {
+            if let Some(Source { data: Data::Gossip(export), .. }) = lease.sources.get_mut(&group)
+                && export.awaits_load()
+            {
+                if let Some(load) = export.begin_load() {
+                    cx.submit_job(0, Lane::ReadAhead, PAGE_BYTES as u64, move || (from, subject, load()));
+                }
+                return;
+            }
             let page = lease.sources.get_mut(&group).and_then(|source| source.next_page(cx, subject));
             let Some(page) = page else { return lost.send(cx, from) };
             lease.page = (round, page);
@@ -283,13 +330,12 @@ impl Source {
     }
 
     fn next_page(&mut self, cx: &mut Services<'_>, Subject { job, group, .. }: Subject) -> Option<Page> {
-        let database = layout::database(&self.catalog, group);
-        let owns = |key: &[u8]| self.catalog.resolve(database, key) == Some(group);
+        let owns = ownership(&self.catalog, group);
         match &mut self.data {
             Data::Log { .. } => {
                 cx.replica_mut(group)?.core.partition_mut()?.export_page(job, PAGE_BYTES, &owns)
             }
-            Data::Gossip(export) => Some(export.page(PAGE_BYTES, &owns)),
+            Data::Gossip(export) => export.next_page(&owns),
         }
     }
 }

@@ -183,6 +183,10 @@ features! {
     FlowControl = 5,
     /// The messages about replicas that have stopped at an entry, and the table of refused entries.
     Refusals = 5,
+    /// The records in the write-ahead log that say how far a replica has applied its entries.
+    LogHints = 5,
+    /// The console's samples say what a node's memory holds.
+    MemoryUses = 5,
 }
 
 impl Feature {

@@ -11,6 +11,14 @@ use crate::catalog::GroupDescriptor;
 use crate::wire::capacity::DiskSpace;
 
 impl Shared {
+    /// Whether a backup or scan that keeps this much of old values should copy its partition to disk, ahead of its reader.
+    pub(crate) fn should_copy_ahead(&self, old_value_bytes: u64, now_ns: u64) -> bool {
+        self.options.spill_area.is_some()
+            && self.memory.has_excess_old_values(old_value_bytes, &self.options)
+            && self.memory.blocks.can_spill(now_ns)
+            && !self.disks.is_own_full()
+    }
+
     /// A peer that is down counts as having space: its groups fare as they do without a full disk.
     pub(crate) fn disk_space(&self, node: NodeId) -> DiskSpace {
         if node == self.options.config.id {

@@ -1,4 +1,4 @@
-//! One log as a question sees it: the records in memory, and before them the segments that are [retained](super::retention) on disk.
+//! One log as a question sees it: its own records, and before them the segments that are [retained](super::retention) on disk.
 //!
 //! A method that needs a segment which is not loaded reports that, and is called again once it is. Only the headers are always at hand.
 
@@ -15,6 +15,8 @@ pub(super) enum Obstacle {
     Refusal(Answer),
     /// It needs the segments that end at these points.
     Unloaded(Vec<Point>),
+    /// It needs the records between these positions, which the log has in spill files.
+    Spilled(u64, u64),
 }
 
 impl From<Answer> for Obstacle {
@@ -25,10 +27,11 @@ impl From<Answer> for Obstacle {
 
 impl From<Missing> for Obstacle {
     fn from(missing: Missing) -> Obstacle {
-        Obstacle::Refusal(match missing {
-            Missing::Trimmed => Answer::Trimmed,
-            Missing::Lost => Answer::Lost,
-        })
+        match missing {
+            Missing::Trimmed => Answer::Trimmed.into(),
+            Missing::Lost => Answer::Lost.into(),
+            Missing::OnDisk(start, end) => Obstacle::Spilled(start, end),
+        }
     }
 }
 
@@ -113,8 +116,19 @@ impl History<'_> {
 
     /// Whole records from a checked position on, until they reach `max_bytes` or the end of the chain.
     pub(super) fn read(&self, position: u64, max_bytes: usize) -> Result<Vec<Bytes>, Obstacle> {
-        let in_memory = || Ok(self.log.map(|log| log.read(position, max_bytes)).unwrap_or_default());
-        self.chain.map_or_else(in_memory, |chain| chain.read(max_bytes))
+        if let Some(chain) = self.chain {
+            return chain.read(max_bytes);
+        }
+        let Some(log) = self.log else { return Ok(Vec::new()) };
+        let pieces = log.read(position, max_bytes);
+        let end = position.saturating_add(max_bytes as u64).min(log.end_position());
+        // Half is enough, because the log may have grown since its segments were loaded.
+        let is_enough = 2 * pieces.iter().map(Bytes::len).sum::<usize>() as u64 >= end - position;
+        match is_enough {
+            true => Ok(pieces),
+            false if NodeBug::SpilledChangesLost.is_planted() => Err(Missing::Lost.into()),
+            false => Err(Obstacle::Spilled(position, end)),
+        }
     }
 
     /// The time of the record at a checked position. On disk, it is that of the first record of its segment.
@@ -134,7 +148,7 @@ impl History<'_> {
 
     /// The share of a transaction, and its position, if that is not before the checked `position`.
     pub(super) fn find(&self, id: TransactionId, position: u64) -> Result<Option<(u64, Bytes)>, Obstacle> {
-        let in_memory = self.log.and_then(|log| log.find(id, position));
+        let in_memory = self.log.map_or(Ok(None), |log| log.find(id, position))?;
         let may_be_trimmed =
             in_memory.is_none() && self.log.is_none_or(|log| log.dropped_transactions().contains(id));
         let Some(chain) = self.chain.filter(|_| may_be_trimmed) else { return Ok(in_memory) };
@@ -148,7 +162,7 @@ impl History<'_> {
 
     /// The position after the last share of any of these transactions; 0 if none follows the consumer.
     pub(super) fn end_of_shares(&self, frontier: &Frontier) -> Result<u64, Obstacle> {
-        let in_memory = self.log.map_or(0, |log| log.end_of_shares(frontier));
+        let in_memory = self.log.map_or(Ok(0), |log| log.end_of_shares(frontier))?;
         let Some(chain) = self.chain.filter(|_| in_memory == 0) else { return Ok(in_memory) };
         let last = chain.headers_after(chain.position).rfind(|header| header.has_any_share(frontier));
         last.map_or(Ok(0), |header| Ok(chain.view(header)?.end_of_shares(frontier)))

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use keypact_coordination::two_phase_commit::TransactionId;
 use keypact_data::Partition;
 use keypact_data::internal::feed::{Log, Point};
+use keypact_data::internal::spill::{Block, PinnedBlock};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
 
@@ -16,11 +17,14 @@ use super::retention::{Anchor, Loaded, Retention};
 use super::scans::Scans;
 use super::tag;
 use crate::catalog::Feature;
+use crate::jobs::{Lane, Output};
 use crate::services::{Outcome, Services};
 use crate::session::leads;
 
 /// Further questions are dropped, and their consumers ask again.
 const WAITING_MAX: usize = 65_536;
+/// A read of the oldest records loads this much more, because writes trim the log while the job runs.
+const TRIMMED_MEANWHILE_BYTES: u64 = 512 << 10;
 
 type Reply = Result<(Answer, Vec<Bytes>), Obstacle>;
 
@@ -29,6 +33,8 @@ struct Waiting {
     from: NodeId,
     ask: Box<Ask>,
     loaded: Loaded,
+    /// The segments of the log itself that were read from spill files.
+    pinned: Vec<PinnedBlock>,
 }
 
 #[derive(Default)]
@@ -72,7 +78,7 @@ impl Holder {
             return link.send(from, Message::Answer(subject, Answer::Elsewhere(leader)), Vec::new());
         }
         let (needs_barrier, waiting) =
-            (ask.is_strict && !is_page, Waiting { from, ask, loaded: Loaded::new() });
+            (ask.is_strict && !is_page, Waiting { from, ask, loaded: Loaded::new(), pinned: Vec::new() });
         if cx.now_ns() < resume_ns {
             let paused = self.wait(waiting).map(|tag| (resume_ns, tag));
             self.paused.extend(paused);
@@ -130,6 +136,31 @@ impl Holder {
         }
     }
 
+    /// Has a job read the log's segments between two positions.
+    fn pin(&mut self, cx: &mut Services<'_>, mut waiting: Waiting, start: u64, mut end: u64) {
+        if matches!(waiting.ask.question, Question::Read { start: Start::Oldest, .. }) {
+            waiting.pinned.clear();
+            end += TRIMMED_MEANWHILE_BYTES;
+        }
+        let log =
+            cx.partition(waiting.ask.keeper).and_then(|partition| log_of(partition, &waiting.ask).ok()?);
+        let blocks = log.expect("the log has just asked for them").blocks_between(start, end);
+        let Some(question) = self.wait(waiting) else { return };
+        cx.submit_job(tag::PINS, Lane::ReadAhead, end - start, move || {
+            (question, blocks.iter().filter_map(Block::pin).collect::<Vec<_>>())
+        });
+    }
+
+    /// Continues with the question of such a job.
+    pub(super) fn resume_pinned(&mut self, cx: &mut Services<'_>, link: &mut Link, output: Output) {
+        let (question, pinned): (u64, Vec<PinnedBlock>) = output.take();
+        let Some(waiting) = self.waiting.get_mut(&question) else { return };
+        waiting.pinned.extend(pinned);
+        let group = waiting.ask.keeper;
+        let outcome = if leads(cx, group) { Outcome::Applied(Value::ok()) } else { Outcome::NotApplied };
+        self.resume(cx, link, group, question, outcome);
+    }
+
     /// Continues with a question whose read barrier has ended, once the partition is here.
     pub(super) fn resume(
         &mut self,
@@ -161,6 +192,7 @@ impl Holder {
                     .into_iter()
                     .for_each(|tag| self.retention.load(cx, link, tag, log, &ends));
             }
+            Err(Obstacle::Spilled(start, end)) => return self.pin(cx, waiting, start, end),
             Err(Obstacle::Unloaded(_)) => (Answer::NotYet, Vec::new()),
         };
         let Waiting { from, ask, .. } = waiting;

@@ -64,6 +64,7 @@ mod tag {
     /// Jobs.
     pub(super) const MERGE: u64 = 0;
     pub(super) const ENCODING: u64 = 1;
+    pub(super) const PINS: u64 = 2;
 }
 
 /// Who gets a task's result.
@@ -378,6 +379,9 @@ impl Feeds {
                 self.set_timer(cx);
             }
             Notice::JobDone { tag: tag::ENCODING, output } => link::on_encoded(cx, output),
+            Notice::JobDone { tag: tag::PINS, output } => {
+                self.holder.resume_pinned(cx, &mut self.link, output)
+            }
             Notice::JobDone { output, .. } => {
                 let (id, ran): (u64, Ran) = output.take();
                 let Some(running) = self.tasks.get_mut(&id) else { return cx.discard(ran) };

@@ -168,6 +168,13 @@ impl Node {
     pub fn shares_console_reports(&self) -> bool {
         self.catalog().supports(Feature::ConsoleReports)
     }
+
+    /// Whether all peers read samples that say what a node's memory holds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shares_memory_uses(&self) -> bool {
+        self.catalog().supports(Feature::MemoryUses)
+    }
 }
 
 struct Pass<'a> {

@@ -19,6 +19,8 @@ pub struct Budget {
     pub total: u64,
     /// For the logs of all groups, and the old values that checkpoints keep.
     pub logs: u64,
+    /// For change feeds. What they use of it is taken from `logs`.
+    pub feeds: u64,
     /// For snapshots that are loaded beside the data that they replace.
     pub snapshots: u64,
     /// For client buffers and commands in flight.
@@ -31,12 +33,11 @@ pub struct Budget {
 
 impl Budget {
     /// The budget of a node that holds `data_bytes`. It includes the memory that the data may use and does not.
-    /// Change feeds take their `feed_bytes` from the process's limit.
-    pub(crate) fn new(options: &NodeOptions, data_bytes: u64, feed_bytes: u64) -> Budget {
+    /// Change feeds, backups and scans take their `borrowed_bytes` from the logs' share.
+    pub(crate) fn new(options: &NodeOptions, data_bytes: u64, borrowed_bytes: u64) -> Budget {
         let or_unlimited = |bytes: u64| if bytes == 0 { UNLIMITED } else { bytes.min(UNLIMITED) };
         let (maxmemory, limit) =
             (or_unlimited(options.maxmemory_bytes), or_unlimited(options.memory_limit_bytes));
-        let limit = if limit == UNLIMITED { limit } else { limit.saturating_sub(feed_bytes) };
         let by_maxmemory = BASE_BYTES + maxmemory / 4 + maxmemory.saturating_sub(data_bytes);
         let by_limit = (limit / 4 * 3).saturating_sub(data_bytes).max(limit / 8);
         let total = options.memory_budget_bytes.unwrap_or(by_maxmemory.min(by_limit));
@@ -45,7 +46,8 @@ impl Budget {
             (options.config.checkpoint_after_bytes as u64).clamp(64 * MIB, UNLIMITED) + data_bytes;
         Budget {
             total,
-            logs: (total / 4 * 3).min(3 * useful_log),
+            logs: (total / 4 * 3 - borrowed_bytes.min(total / 2)).min(3 * useful_log),
+            feeds: total / 5,
             snapshots: total / 8,
             clients: total / 16,
             peers: total / 16,

@@ -3,12 +3,16 @@
 //! Only a checkpoint shortens a log, so the logs' share is enforced in two steps. From a third of it on, groups are checkpointed
 //! (`groups/log_budget.rs`). While checkpoints or snapshot transfers are in progress, the [`Pacer`] limits further growth.
 
+pub(crate) mod blocks;
 mod budget;
 mod pacer;
 
 pub use budget::Budget;
 pub(crate) use pacer::Pacer;
 
+use keypact_data::internal::spill::BlockUse;
+
+use self::blocks::Blocks;
 use crate::NodeOptions;
 
 /// The most that one gossip replica keeps of its recent deltas.
@@ -40,8 +44,10 @@ pub(crate) struct Usage {
     /// Data that a snapshot too large for that will replace, and the part of it that was already dropped.
     pub(crate) outdated: u64,
     pub(crate) dropped: u64,
-    /// The records of change feeds, which only their option limits.
+    /// What change feeds take besides their blocks.
     pub(crate) feeds: u64,
+    /// Old values that are kept for backups and scans.
+    pub(crate) old_values: u64,
     pub(crate) replicas: u64,
     pub(crate) gossip_replicas: u64,
 }
@@ -59,6 +65,7 @@ impl Usage {
         self.outdated = self.outdated - old.outdated + new.outdated;
         self.dropped = self.dropped - old.dropped + new.dropped;
         self.feeds = self.feeds - old.feeds + new.feeds;
+        self.old_values = self.old_values - old.old_values + new.old_values;
         self.replicas = self.replicas - old.replicas + new.replicas;
         self.gossip_replicas = self.gossip_replicas - old.gossip_replicas + new.gossip_replicas;
     }
@@ -74,7 +81,11 @@ pub struct MemoryReport {
     pub log_bytes: u64,
     /// Old values kept for checkpoints and repairs, and data that exists twice while a snapshot is loaded.
     pub snapshot_bytes: u64,
-    /// Whether writes are waiting for checkpoints or snapshot transfers.
+    /// The changes of feeds in memory, and the indexes of those on disk.
+    pub feed_bytes: u64,
+    /// Old values kept for backups and scans, and what those have copied ahead of their readers.
+    pub backup_bytes: u64,
+    /// Whether writes are waiting for checkpoints, snapshot transfers or the disk of feeds.
     pub is_pacing: bool,
     /// Checkpoints requested to keep the budget.
     pub forced_checkpoints: u64,
@@ -85,10 +96,17 @@ pub struct MemoryReport {
 #[derive(Debug)]
 pub(crate) struct Memory {
     budget: Budget,
-    /// The sizes of the data and of the feeds for which the budget was computed.
+    /// The size of the data, and what was borrowed from the logs, when the budget was computed.
     budgeted: Option<(u64, u64)>,
     usage: Usage,
     pacer: Pacer,
+    pub(crate) blocks: Blocks,
+    /// The index of the feed files, and the reads of them in flight.
+    pub(crate) retention_bytes: u64,
+    /// Whether so much waits for those files that writes must wait.
+    pub(crate) is_retention_behind: bool,
+    /// The old values that backups of gossip partitions keep.
+    pub(crate) gossip_export_bytes: u64,
     /// The data of the gossip replicas whose repairs began since the last flush, and are not in `usage` yet.
     admitted_bytes: u64,
     pub(crate) forced_checkpoints: u64,
@@ -102,6 +120,10 @@ impl Memory {
             budgeted: None,
             usage: Usage::default(),
             pacer: Pacer::default(),
+            blocks: Blocks::default(),
+            retention_bytes: 0,
+            is_retention_behind: false,
+            gossip_export_bytes: 0,
             admitted_bytes: 0,
             forced_checkpoints: 0,
             reloads: 0,
@@ -121,12 +143,54 @@ impl Memory {
     /// Replaces one replica's usage.
     pub(crate) fn account(&mut self, old: &Usage, new: &Usage, options: &NodeOptions, data_bytes: u64) {
         self.usage.replace(old, new);
-        let sizes = (data_bytes + self.usage.dropped, self.usage.feeds);
+        let borrowed_bytes = self.blocks.resident_bytes() + self.fixed_feed_bytes() + self.old_value_bytes();
+        // In whole MiB, so that not every write changes the budget.
+        let sizes = (data_bytes + self.usage.dropped, borrowed_bytes >> 20 << 20);
         if self.budgeted.replace(sizes) != Some(sizes) {
             self.budget = Budget::new(options, sizes.0, sizes.1);
         }
         let done = old.work.saturating_sub(new.work);
         self.pacer.update(self.log_limit(), self.usage.charged, self.usage.work, done);
+    }
+
+    #[inline]
+    pub(crate) fn replica_count(&self) -> u64 {
+        self.usage.replicas
+    }
+
+    /// The part of the feeds' memory that cannot move to disk.
+    fn fixed_feed_bytes(&self) -> u64 {
+        self.usage.feeds + self.retention_bytes
+    }
+
+    /// The size of the blocks that may stay in memory.
+    pub(crate) fn allowed_block_bytes(&self, options: &NodeOptions) -> u64 {
+        let left_bytes = self.budget.feeds.saturating_sub(self.fixed_feed_bytes());
+        options.resident_value_bytes.unwrap_or(left_bytes.max(self.budget.feeds / 4))
+    }
+
+    /// Whether a replica with this usage must take no new entries, because what it makes of them waits for the disk.
+    #[inline]
+    pub(crate) fn awaits_blocks(&self, replica: &Usage) -> bool {
+        (self.blocks.is_behind() || self.is_retention_behind) && replica.feeds + replica.old_values > 0
+    }
+
+    fn old_value_bytes(&self) -> u64 {
+        self.usage.old_values + self.gossip_export_bytes
+    }
+
+    /// Whether backups and scans keep too many old values, of which `own_bytes` are a notable part.
+    pub(crate) fn has_excess_old_values(&self, own_bytes: u64, options: &NodeOptions) -> bool {
+        let allowed_bytes = options.resident_value_bytes.unwrap_or(self.budget.total / 8);
+        self.old_value_bytes().max(own_bytes) > allowed_bytes
+            && own_bytes > allowed_bytes / 4 / self.usage.replicas.max(1)
+    }
+
+    /// If old values have outrun the copying: how much must be copied for each further byte, so that they grow by at most an eighth of
+    /// the budget until all `stored_bytes` are copied.
+    pub(crate) fn copying_per_written_byte(&self, stored_bytes: u64) -> Option<u64> {
+        (self.old_value_bytes() > self.budget.total / 16 * 3)
+            .then(|| 1 + stored_bytes / (self.budget.total / 8).max(1))
     }
 
     /// The logs' share, less what is set aside for gossip deltas.
@@ -220,12 +284,18 @@ impl Memory {
         self.admitted_bytes = 0;
     }
 
-    pub(crate) fn report(&self) -> MemoryReport {
+    pub(crate) fn report(&self, options: &NodeOptions) -> MemoryReport {
+        let block_bytes =
+            |purpose| options.spill_area.as_ref().map_or(0, |area| area.block_bytes_for(purpose));
         MemoryReport {
             budget: self.budget,
             log_bytes: self.usage.resident,
             snapshot_bytes: self.usage.replaced + self.usage.duplicated,
-            is_pacing: self.pacer.holds_back(self.log_limit(), self.usage.charged, true),
+            feed_bytes: block_bytes(BlockUse::Feed) + self.fixed_feed_bytes(),
+            backup_bytes: block_bytes(BlockUse::Copy) + self.old_value_bytes(),
+            is_pacing: self.blocks.is_behind()
+                || self.is_retention_behind
+                || self.pacer.holds_back(self.log_limit(), self.usage.charged, true),
             forced_checkpoints: self.forced_checkpoints,
             reloads: self.reloads,
         }

@@ -280,7 +280,7 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn memory_report(&self) -> crate::memory::MemoryReport {
-        self.shared.memory.report()
+        self.shared.memory.report(&self.shared.options)
     }
 
     /// Requests in flight at the local replicas.

@@ -202,6 +202,7 @@ impl Node {
                 Some(replica) => replica.on_spill_job_done(job, output, env),
                 None => env.shared.jobs.discard(output),
             },
+            (Owner::Blocks, output) => crate::groups::pressure::on_blocks_spilled(output, env),
             (Owner::Nobody, _) => {}
             (Owner::Module(module, tag), output) => env.notify(module, Notice::JobDone { tag, output }),
             (Owner::Connection(session), output) => {

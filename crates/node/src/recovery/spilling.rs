@@ -1,4 +1,4 @@
-//! Keeps a disk keyspace's partition within memory while the node starts. Nothing is served yet, so this waits for the disk.
+//! Keeps disk keyspaces and feeds within memory while the node starts. Nothing is served yet, so this waits for the disk.
 
 use keypact_data::internal::spill::SpillArea;
 use keypact_data::{Loader, Partition};
@@ -10,6 +10,30 @@ use crate::{Catalog, NodeOptions};
 
 /// The size of the other data is not known yet, so the values of all disk keyspaces get only this fraction of the limit.
 const LIMIT_DIVISOR: u64 = 4;
+
+/// What recovery may hold besides the data. The data's size is not known yet, so they are parts of the budget of a full node.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    /// For the entries that are not applied yet.
+    pub(super) tail_bytes: u64,
+    block_bytes: u64,
+}
+
+impl Limits {
+    pub(super) fn new(options: &NodeOptions) -> Limits {
+        let budget = Budget::new(options, Budget::new(options, 0, 0).data, 0);
+        let limit = |bytes| match options.spill_area {
+            Some(_) => options.resident_value_bytes.unwrap_or(bytes),
+            None => u64::MAX,
+        };
+        Limits { tail_bytes: limit(budget.total / 5), block_bytes: limit(budget.feeds) }
+    }
+}
+
+/// A node can start although the disk refuses blocks. It then reports that, and tries again.
+pub(super) fn limit_blocks(options: &NodeOptions, limits: Limits) {
+    options.spill_area.iter().for_each(|area| _ = area.spill_blocks(limits.block_bytes, u64::MAX));
+}
 
 pub(super) struct Spilling {
     area: SpillArea,

@@ -44,6 +44,22 @@ pub(crate) trait Recovering: Send {
 
     fn replay(&mut self, lsn: Lsn, record: Bytes) -> Result<(), String>;
 
+    /// The entries so far, if the protocol has a log.
+    fn tail(&self) -> Option<&keypact_log::Tail> {
+        None
+    }
+
+    /// The last of them that is committed, if the protocol's own records show that.
+    fn committed(&self) -> Option<keypact_log::Position> {
+        None
+    }
+
+    /// Continues as if from a checkpoint at `index`, which must be in the tail, and returns that checkpoint's metadata.
+    /// `is_provisional` means that another recovery of the same log might not do so.
+    fn compact(&mut self, _index: u64, _is_provisional: bool) -> Bytes {
+        unreachable!("only a protocol with a log is compacted")
+    }
+
     fn finish(self: Box<Self>, durable: Lsn) -> Result<Box<dyn Adapter>, String>;
 }
 

@@ -160,8 +160,6 @@ pub(crate) fn replay(partition: &mut Partition, entry: &Entry, refused: &[EntryI
     if partition.has_discarded() {
         _ = partition.reclaim(usize::MAX);
     }
-    // The feed's files have most of them from before the restart.
-    partition.limit_trimmed_segments();
     Ok(cost_ns + partition.take_blocked_ns())
 }
 

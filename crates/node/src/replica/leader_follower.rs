@@ -57,6 +57,14 @@ impl Recovering for Recovery {
         self.0.replay(lsn, record).map_err(|error| error.to_string())
     }
 
+    fn tail(&self) -> Option<&keypact_log::Tail> {
+        Some(self.0.inner().tail())
+    }
+
+    fn compact(&mut self, index: u64, is_provisional: bool) -> Bytes {
+        self.0.inner_mut().compact(index, is_provisional)
+    }
+
     fn finish(self: Box<Self>, durable: Lsn) -> Result<Box<dyn Adapter>, String> {
         Ok(Box::new(LeaderFollowerAdapter {
             host: Host::new(self.0.finish(), durable),

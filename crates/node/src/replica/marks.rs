@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 use keypact_data::Partition;
-use keypact_log::{CheckpointMeta, Tail};
+use keypact_log::Tail;
 use keypact_protocol::{GroupId, Lsn};
 use serde::{Deserialize, Serialize};
 
@@ -112,41 +112,48 @@ impl Marks {
         Marks { checkpoint: Some(label.checkpoint), ..Marks::new(Lsn(label.needed_lsn)) }
     }
 
-    pub(crate) fn is_followed_by(&self, mark: Label) -> bool {
-        self.checkpoint == Some(mark.checkpoint)
+    /// Starts from a checkpoint without a label, or from none, after which recovery follows hints. No mark can name such a checkpoint.
+    pub(crate) fn without_label(start_lsn: Lsn) -> Marks {
+        // Checkpoints are numbered from 1.
+        Marks { checkpoint: Some((0, 0)), needs_checkpoint: true, ..Marks::new(start_lsn) }
     }
 
-    pub(crate) fn protocol_lsn(&self) -> Lsn {
-        self.protocol_lsn
+    /// Returns whether a mark that recovery has found follows the checkpoint.
+    pub(crate) fn accept(&mut self, mark: Label) -> bool {
+        let follows = self.checkpoint == Some(mark.checkpoint);
+        if follows {
+            self.protocol_lsn = self.protocol_lsn.max(Lsn(mark.needed_lsn));
+        }
+        follows
     }
 
     pub(super) fn recovered_cost_ns(&self) -> u64 {
         self.recovered_cost_ns
     }
 
-    /// Applies the recovered entries that precede a mark.
+    /// Applies the recovered entries up to `end_index`.
     pub(crate) fn recover(
         &mut self,
-        label: Label,
-        meta: Bytes,
+        end_index: u64,
         tail: &Tail,
         refused: &[EntryId],
         partition: &mut Partition,
         after_entry: &dyn Fn(&mut Partition) -> Result<(), String>,
     ) -> Result<(), String> {
-        let end = CheckpointMeta::decode(&meta).ok_or("a mark cannot be decoded")?.position;
         let slots = tail.slots_from(partition.applied_index() + 1);
-        let slots = slots.filter(|_| tail.term_at(end.index) == Some(end.term));
         let entries = slots.ok_or("the log lacks entries that a mark covers")?.map(|slot| &slot.entry);
-        for entry in entries.take_while(|entry| entry.index() <= end.index) {
+        for entry in entries.take_while(|entry| entry.index() <= end_index) {
             let cost_ns = replay(partition, entry, refused)?;
             after_entry(partition)?;
             self.recovered_cost_ns = self.recovered_cost_ns.wrapping_add(cost_ns);
             self.marked_bytes += entry.len_bytes() as u64;
         }
-        self.last = Some((meta, end.index));
-        self.protocol_lsn = self.protocol_lsn.max(Lsn(label.needed_lsn));
         Ok(())
+    }
+
+    /// The recovering protocol has dropped those entries, as if for a checkpoint with this metadata.
+    pub(crate) fn on_recovered(&mut self, meta: Bytes, index: u64) {
+        self.last = Some((meta, index));
     }
 
     pub(super) fn is_ahead_of_checkpoint(&self) -> bool {

@@ -11,6 +11,8 @@ use keypact_protocol::{NodeId, SnapshotChunk};
 use super::Core;
 use super::catch_up::CatchUps;
 use super::checkpoint::Checkpoints;
+use super::hints::Hints;
+use super::old_values::OldValues;
 use super::readers::shipping::Shipping;
 use super::snapshots::Snapshots;
 use crate::CATALOG;
@@ -21,6 +23,12 @@ use crate::units::MS;
 
 /// How often the log is repacked, and how often a replica that is paced or retains its log looks again.
 const REVIEW_NS: u64 = 50 * MS;
+
+/// About what a feed of this size takes besides its blocks: the buffer of its open segment, and 256 bytes for each sealed one.
+#[inline]
+pub(super) fn fixed_feed_bytes(feed_bytes: u64) -> u64 {
+    feed_bytes.min(96 << 10) + feed_bytes / 256
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Account {
@@ -38,6 +46,8 @@ pub(crate) struct Account {
     /// The applied index at the last forced checkpoint. Another one would release nothing.
     forced_index: u64,
     next_repack_ns: u64,
+    old_values: OldValues,
+    hints: Hints,
 }
 
 impl Account {
@@ -48,6 +58,8 @@ impl Account {
         // A follower that falls behind may need a snapshot, so it waits longer, unless it must slow its chain for a peer.
         let may_wait = leads || self.catch_up_work > 0 || memory.is_nearly_full();
         let is_paced = (memory.holds_back(&self.usage, leads) && may_wait)
+            || memory.awaits_blocks(&self.usage)
+            || self.old_values.holds_back_writes()
             || core.awaits_indexes
             || core.is_left_behind
             || (shared.spills.is_behind && shared.spills.groups.contains(&core.group))
@@ -137,7 +149,14 @@ impl Account {
         if core.group == CATALOG {
             return;
         }
+        self.old_values.update(core, env);
         self.set_usage(self.measure(core, checkpoints, snapshots, shipping, env.now_ns()), env);
+        self.hints.follow_log(self.usage.charged, core, env);
+        if self.usage.feeds > 0
+            && let Some((partition, area)) = core.partition_mut().zip(env.shared.options.spill_area.as_ref())
+        {
+            partition.allow_feed_spills(area);
+        }
         self.follow_budget(core, env.shared);
         if self.is_paced || self.catch_up_work > 0 {
             let key = TimerKey::Replica(core.group, ReplicaTimer::Background);
@@ -178,7 +197,9 @@ impl Account {
             let own = state.usage(now_ns);
             usage = Usage { work: usage.work + own.work, replicas: 1, ..own };
         }
-        (usage.backlog, usage.feeds) = (shipping.bytes(), core.feed_bytes());
+        usage.backlog = shipping.bytes();
+        usage.feeds = fixed_feed_bytes(core.feed_bytes());
+        usage.old_values = self.old_values.bytes();
         usage.duplicated += usage.backlog;
         usage.work += u64::from(checkpoints.marks.is_pending());
         if self.catch_up_work > 0 {

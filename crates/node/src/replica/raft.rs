@@ -41,6 +41,19 @@ impl Recovering for raft::Recovering {
         Recover::replay(self, lsn, record).map_err(|error| error.to_string())
     }
 
+    fn committed(&self) -> Option<keypact_log::Position> {
+        let index = self.commit_index();
+        Some(keypact_log::Position { index, term: self.tail().term_at(index)? })
+    }
+
+    fn tail(&self) -> Option<&keypact_log::Tail> {
+        Some(raft::Recovering::tail(self))
+    }
+
+    fn compact(&mut self, index: u64, _: bool) -> Bytes {
+        raft::Recovering::compact(self, index)
+    }
+
     fn finish(self: Box<Self>, durable: Lsn) -> Result<Box<dyn Adapter>, String> {
         let raft = Recover::finish(*self);
         Ok(Box::new(RaftAdapter {

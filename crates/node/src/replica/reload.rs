@@ -74,7 +74,8 @@ impl Reload {
         }
         (self.next_chunk, self.failures) = (chunk.chunk + 1, 0);
         monitor.note_progress();
-        let may_spill = env.shared.spills.groups.contains(&core.group);
+        let may_spill =
+            env.shared.spills.groups.contains(&core.group) || env.shared.memory.blocks.is_behind();
         if !chunk.last && !may_spill {
             env.io.checkpoint_read(core.group, core.node, self.next_chunk);
         }

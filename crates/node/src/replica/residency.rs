@@ -16,6 +16,7 @@ use crate::api::job::JobId;
 use crate::capacity::spills::ResidencyFigures;
 use crate::env::{Env, Shared};
 use crate::jobs::{Lane, Output, Owner};
+use crate::memory::blocks::BLOCK_WRITE_BYTES;
 use crate::notices::{Module, Notice};
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::units::MS;
@@ -68,20 +69,36 @@ fn take_spilled(output: Output, group: GroupId, env: &mut Env<'_>) -> Spilled {
 
 /// A loader for a snapshot of the replica.
 pub(super) fn loader(core: &Core, shared: &Shared) -> Loader {
-    match shared.options.spill_area.clone().filter(|_| shared.spills.groups.contains(&core.group)) {
-        Some(area) => Loader::spilling(area, shared.options.resident_value_bytes.unwrap_or(SPILL_BYTES)),
-        None => Loader::new(),
-    }
+    let loader =
+        match shared.options.spill_area.clone().filter(|_| shared.spills.groups.contains(&core.group)) {
+            Some(area) => Loader::spilling(area, shared.options.resident_value_bytes.unwrap_or(SPILL_BYTES)),
+            None => Loader::new(),
+        };
+    loader.with_feed_spills(shared.options.spill_area.clone())
 }
 
 /// Starts the write that must end before the loader gets another chunk, if it needs one.
 pub(super) fn spill_loaded(loader: &mut Loader, group: GroupId, env: &mut Env<'_>) -> Option<JobId> {
-    loader.plan_spill().map(|spill| submit(spill, group, env))
+    let spill = loader.plan_spill();
+    // The segments of a feed can arrive faster than they are written.
+    let area = env.shared.options.spill_area.clone().filter(|_| env.shared.memory.blocks.is_behind());
+    if spill.is_none() && area.is_none() {
+        return None;
+    }
+    let kept_bytes = env.shared.memory.allowed_block_bytes(&env.shared.options);
+    let cost_ns = spill.as_ref().map_or(BLOCK_WRITE_BYTES, Spill::freed_bytes);
+    Some(env.shared.jobs.submit(Owner::SpillFiles(group), Lane::Spills, cost_ns, move || {
+        // The node's other writes of blocks report a failure.
+        area.iter().for_each(|area| _ = area.spill_blocks(kept_bytes, BLOCK_WRITE_BYTES));
+        spill.map(|spill| Output::of(spill.run()))
+    }))
 }
 
 /// Takes the result of that write.
 pub(super) fn on_loaded_spilled(loader: &mut Loader, output: Output, group: GroupId, env: &mut Env<'_>) {
-    if let Some(replaced) = loader.finish_spill(take_spilled(output, group, env)) {
+    if let Some(output) = output.take::<Option<Output>>()
+        && let Some(replaced) = loader.finish_spill(take_spilled(output, group, env))
+    {
         env.shared.jobs.discard(replaced);
     }
 }

@@ -136,7 +136,9 @@ impl Snapshots {
             let loader = Some(match old.is_kept {
                 _ if core.group == CATALOG => StateLoader::new(CATALOG),
                 true => StateLoader::Data(Box::new(residency::loader(core, env.shared))),
-                false => StateLoader::Data(Box::new(Loader::verifying())),
+                false => StateLoader::Data(Box::new(
+                    Loader::verifying().with_feed_spills(env.shared.options.spill_area.clone()),
+                )),
             });
             self.install = Some(Install {
                 meta: chunk.meta.clone(),
@@ -202,7 +204,11 @@ impl Snapshots {
         let occupancy = core.occupancy();
         let spilled_bytes =
             if env.shared.spills.groups.contains(&core.group) { occupancy.spillable_bytes } else { 0 };
-        let bytes = occupancy.resident_bytes - spilled_bytes + core.feed_bytes();
+        let feed_bytes = match env.shared.options.spill_area {
+            Some(_) => super::memory::fixed_feed_bytes(core.feed_bytes()),
+            None => core.feed_bytes(),
+        };
+        let bytes = occupancy.resident_bytes - spilled_bytes + feed_bytes;
         let old = OldData { bytes, is_kept: bytes == 0 || env.shared.memory.may_duplicate(bytes) };
         self.decode(core, &chunk, old, env)?;
         if chunk.last {

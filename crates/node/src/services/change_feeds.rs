@@ -15,6 +15,12 @@ impl Services<'_> {
         core::mem::take(&mut self.env.shared.trimmed_segments)
     }
 
+    /// Charges the budget for the feed files. While they are behind, writes to keyspaces with a feed wait.
+    pub(crate) fn account_retention(&mut self, memory_bytes: u64, is_behind: bool) {
+        self.env.shared.memory.retention_bytes = memory_bytes;
+        self.env.shared.memory.is_retention_behind = is_behind;
+    }
+
     /// Answered by [`Notice::FeedFiles`](super::Notice::FeedFiles).
     pub(crate) fn ask_feed_files(&mut self, request: FeedFileRequest) {
         self.env.io.feed_files(request);

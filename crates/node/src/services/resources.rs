@@ -29,6 +29,17 @@ impl Services<'_> {
         }
     }
 
+    /// Whether an export that keeps this much of old values should copy ahead of its reader now.
+    pub(crate) fn may_copy_ahead(&self, old_value_bytes: u64) -> bool {
+        self.env.shared.should_copy_ahead(old_value_bytes, self.now_ns())
+            && !self.env.shared.memory.blocks.is_behind()
+    }
+
+    /// Charges the budget for the old values that all exports of gossip partitions keep.
+    pub(crate) fn account_gossip_exports(&mut self, bytes: u64) {
+        self.env.shared.memory.gossip_export_bytes = bytes;
+    }
+
     /// Returns `None` unless this node has a replica of the group, and that belongs to a disk keyspace.
     pub(crate) fn residency(
         &self,

@@ -195,7 +195,7 @@ impl NodeIo for World {
             }
             FeedFileRequest::Append { address: (file, index), label, body } => {
                 assert_eq!(files.entry(file).or_default().len(), index, "blocks come in order");
-                files.entry(file).or_default().push((label, body));
+                files.entry(file).or_default().push((label, body.read().unwrap()));
                 FeedFileEvent::Appended { file, result: Ok(()) }
             }
             FeedFileRequest::Read { id, addresses } => {

@@ -80,6 +80,22 @@ impl Recovering {
     }
 }
 
+#[doc(hidden)]
+impl Recovering {
+    /// The entries so far.
+    #[must_use]
+    pub fn tail(&self) -> &Tail {
+        &self.tail
+    }
+
+    /// Continues as if from a checkpoint at `index`, which must be in the tail, and returns that checkpoint's metadata.
+    pub fn compact(&mut self, index: u64) -> Bytes {
+        self.tail.compact(index);
+        let meta = CheckpointMeta { position: self.tail.base(), stamp_ms: self.tail.base_stamp_ms() };
+        meta.encode()
+    }
+}
+
 impl Recover<Chain> for Recovering {
     fn replay(&mut self, lsn: Lsn, record: Record) -> Result<(), RecoveryError> {
         if lsn <= self.last {

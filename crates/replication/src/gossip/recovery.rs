@@ -71,6 +71,22 @@ impl<L: Replicated> Recovering<L> {
         self.replica.state = state;
     }
 
+    /// For a host that keeps the parts of a transfer itself, and replays empty ones. Returns the state into which it must merge their
+    /// `bytes` before the record that commits them at `index`, or `None` if the checkpoint has them.
+    #[doc(hidden)]
+    pub fn state_for_parts(&mut self, index: u64, bytes: usize) -> Option<&mut L> {
+        (index > self.replica.index).then(|| {
+            self.replica.log.bytes_since_checkpoint += bytes;
+            &mut self.replica.state
+        })
+    }
+
+    /// For freeing what the state has discarded.
+    #[doc(hidden)]
+    pub fn state_mut(&mut self) -> &mut L {
+        &mut self.replica.state
+    }
+
     /// Queues a recovered change for delivery at the start.
     fn redeliver(&mut self, index: u64, change: &Change) {
         if L::STREAMED {

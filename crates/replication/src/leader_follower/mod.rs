@@ -152,6 +152,8 @@ pub struct LeaderFollower {
     compact_wanted: bool,
     /// Whether a checkpoint exists, either written here or installed from a snapshot.
     has_checkpoint: bool,
+    /// The entries that recovery has compacted, and that the next recovery may find in the log again.
+    provisional: core::ops::Range<u64>,
     /// The size of the host's state, as last reported.
     state_bytes: usize,
     /// The state of the generator that gives each new entry its random seed.

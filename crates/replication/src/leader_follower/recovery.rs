@@ -22,6 +22,8 @@ pub struct Recovering {
     tail: Tail,
     epochs: Epochs,
     has_checkpoint: bool,
+    /// The end of the checkpoint, which is the tail's base unless the host has compacted the tail provisionally.
+    checkpoint: Position,
     /// Whether the log replayed so far is consistent with the checkpoint. While it is not, entries after the
     /// checkpoint are skipped.
     agrees: bool,
@@ -54,6 +56,7 @@ impl Recovering {
             tail,
             epochs,
             has_checkpoint,
+            checkpoint: meta.position,
             agrees: true,
             last: Lsn::ZERO,
         })
@@ -94,6 +97,28 @@ impl Recovering {
     }
 }
 
+#[doc(hidden)]
+impl Recovering {
+    /// The entries so far.
+    #[must_use]
+    pub fn tail(&self) -> &Tail {
+        &self.tail
+    }
+
+    /// Continues as if from a checkpoint at `index`, which must be in the tail, and returns that checkpoint's metadata.
+    /// `is_provisional` means that another recovery of the same log might not do so.
+    pub fn compact(&mut self, index: u64, is_provisional: bool) -> Bytes {
+        self.epochs = self.epochs.extended(&self.tail, index);
+        self.has_checkpoint = true;
+        self.tail.compact(index);
+        if !is_provisional {
+            self.checkpoint = self.tail.base();
+        }
+        let meta = CheckpointMeta { position: self.tail.base(), stamp_ms: self.tail.base_stamp_ms() };
+        meta.encode_with(&self.epochs.encode())
+    }
+}
+
 impl Recover<LeaderFollower> for Recovering {
     fn replay(&mut self, lsn: Lsn, record: Record) -> Result<(), RecoveryError> {
         // Records that initialize a data directory, before its log starts, have LSN 0.
@@ -113,7 +138,7 @@ impl Recover<LeaderFollower> for Recovering {
             }
             Record::Reset { position } => {
                 // Otherwise the snapshot was never installed, or a later checkpoint replaced it.
-                if position == self.tail.base() {
+                if position == self.checkpoint {
                     self.clear_tail();
                     self.agrees = true;
                 }
@@ -157,6 +182,7 @@ impl Recover<LeaderFollower> for Recovering {
             state_bytes: 0,
             durability: Durability::Synced,
             has_checkpoint: self.has_checkpoint,
+            provisional: self.checkpoint.index..base.index,
             seed: self.seed,
             token: self.seed,
             counters: Counters::default(),

@@ -275,6 +275,7 @@ impl LeaderFollower {
                 // If the log holds the snapshot's last entry, the later entries really follow it, as after a
                 // local checkpoint. Discarding them is unnecessary, and would be wrong if the transfer is
                 // abandoned and this member continues with its log (see `Record::Reset`).
+                let held = held || self.is_provisionally_compacted(position);
                 let lsn =
                     if held { self.disk.last_append } else { self.append(Record::Reset { position }, out) };
                 self.incoming.as_mut().expect("a transfer is in progress").last = Some((lsn, chunk));
@@ -284,6 +285,13 @@ impl LeaderFollower {
             Arrival::Request(next) => self.answer_chunk(from, position.index, next, out),
             Arrival::Ignored => {}
         }
+    }
+
+    /// Whether the log on disk still continues from `position`, although recovery has compacted that entry.
+    fn is_provisionally_compacted(&self, position: Position) -> bool {
+        self.provisional.end == self.tail.base().index
+            && self.provisional.contains(&position.index)
+            && self.epochs.at(position.index).unwrap_or(0) == position.term
     }
 
     /// Passes the last chunk to the host once the records that precede it are durable.

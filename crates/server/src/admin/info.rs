@@ -220,7 +220,8 @@ fn memory(info: &mut Info<'_>) {
     let used = core.host.node.counted_memory().max(data);
     info.put_bytes("used_memory", used);
     info.put_bytes("used_memory_peak", clients.statistics.counters.peak_memory_bytes.max(used));
-    if let Some(usage) = platform::usage() {
+    let usage = platform::usage();
+    if let Some(usage) = usage {
         info.put_bytes("used_memory_rss", usage.resident_bytes);
         let accounted = (data + tails + buffers as u64).max(1);
         info.put(
@@ -252,6 +253,9 @@ fn memory(info: &mut Info<'_>) {
         info.put(&format!("memory_budget_{}_used", share.name), &share.used_bytes);
     }
     info.put("memory_budget_pacing", &u8::from(figures.node.is_pacing));
+    for (name, bytes) in super::memory::MemoryUses::of(&core.host, usage).by_name() {
+        info.put_bytes(&format!("memory_used_{name}"), bytes);
+    }
 }
 
 fn persistence(info: &mut Info<'_>) {

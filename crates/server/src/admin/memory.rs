@@ -3,6 +3,7 @@
 use keypact_data::Command;
 use keypact_node::internal::MemoryReport;
 use keypact_resp::Value;
+use serde::{Deserialize, Serialize};
 
 use super::{Reply, integer, unsupported, verbatim};
 use crate::runtime::Host;
@@ -24,18 +25,21 @@ pub(crate) struct MemoryFigures {
     pub(super) node: MemoryReport,
     /// The cgroup's limit or physical memory; 0 if unknown.
     pub(super) limit_bytes: u64,
-    pub(super) shares: [Share; 4],
+    pub(super) shares: [Share; 6],
 }
 
 impl MemoryFigures {
     pub(crate) fn of(host: &Host) -> MemoryFigures {
         let (node, clients) = (host.node.memory_report(), &host.world.clients);
         let held = clients.usage.buffered + clients.usage.state + clients.in_flight_bytes;
+        let search = host.node.search_figures();
         let shares = [
             ("logs", node.budget.logs, node.log_bytes),
             ("snapshots", node.budget.snapshots, node.snapshot_bytes),
             ("clients", node.budget.clients, (held + host.node.tracking_bytes()) as u64),
             ("peers", node.budget.peers, host.world.links.queued_bytes() as u64),
+            ("feeds", node.budget.feeds, node.feed_bytes),
+            ("queries", search.query_limit_bytes, search.query_bytes),
         ];
         MemoryFigures {
             node,
@@ -45,7 +49,57 @@ impl MemoryFigures {
     }
 
     pub(crate) fn used_bytes(&self) -> u64 {
-        self.shares.iter().map(|share| share.used_bytes).sum()
+        self.shares.iter().map(|share| share.used_bytes).sum::<u64>() + self.node.backup_bytes
+    }
+}
+
+/// What the process's memory holds, in bytes. Peers read it by position.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct MemoryUses {
+    data: u64,
+    indexes: u64,
+    feeds: u64,
+    /// With the queues to peers.
+    logs: u64,
+    clients: u64,
+    /// Queries, checkpoints, snapshots, backups and scans.
+    jobs: u64,
+    /// What those leave of the resident size: the program, thread stacks, and the allocator's free memory.
+    other: u64,
+}
+
+impl MemoryUses {
+    /// O(groups).
+    pub(crate) fn of(host: &Host, usage: Option<platform::Usage>) -> MemoryUses {
+        let figures = MemoryFigures::of(host);
+        let [logs, _, clients, peers, ..] = figures.shares.map(|share| share.used_bytes);
+        let stored = host.node.used_memory();
+        let indexes = host.node.search_figures().bytes.min(stored);
+        let feeds = figures.node.feed_bytes;
+        MemoryUses {
+            data: stored - indexes,
+            indexes,
+            feeds,
+            logs: logs + peers,
+            clients,
+            jobs: figures.used_bytes() - (feeds + logs + peers + clients),
+            other: usage
+                .map_or(0, |usage| usage.resident_bytes)
+                .saturating_sub(stored + figures.used_bytes()),
+        }
+    }
+
+    pub(super) fn by_name(self) -> [(&'static str, u64); 7] {
+        let MemoryUses { data, indexes, feeds, logs, clients, jobs, other } = self;
+        [
+            ("data", data),
+            ("indexes", indexes),
+            ("feeds", feeds),
+            ("logs", logs),
+            ("clients", clients),
+            ("jobs", jobs),
+            ("other", other),
+        ]
     }
 }
 
@@ -65,7 +119,7 @@ pub(super) fn execute(host: &Host, options: &Options, subcommand: &str, command:
 /// Redis's names for what has a counterpart, then the budget.
 fn stats(host: &Host) -> Value {
     let (figures, data) = (MemoryFigures::of(host), host.node.used_memory());
-    let ([logs, _, clients, peers], overhead) = (figures.shares, figures.used_bytes());
+    let ([logs, _, clients, peers, ..], overhead) = (figures.shares, figures.used_bytes());
     let total = data + overhead;
     let peak = host.world.clients.statistics.counters.peak_memory_bytes.max(data) + overhead;
     let replicas = host.node.replica_reports(host.context);
@@ -116,7 +170,8 @@ fn diagnosis(host: &Host) -> String {
         ));
     }
     for Share { name, budget_bytes, used_bytes } in figures.shares {
-        if is_near(used_bytes, budget_bytes) {
+        // Feeds are meant to fill their share.
+        if is_near(used_bytes, budget_bytes) && name != "feeds" {
             findings.push(format!("The {name} use {used_bytes} bytes of their budget of {budget_bytes}."));
         }
     }

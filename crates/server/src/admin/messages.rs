@@ -10,6 +10,7 @@ use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::console::{Cache, History, Resources, gather};
+use super::memory::MemoryUses;
 use super::{cluster_clients, redirects};
 use crate::client::claims;
 use crate::profile;
@@ -53,6 +54,14 @@ pub(super) enum Message {
     /// An observation as JSON. Its positional form leaves out empty lists, and so cannot tell its last ones apart.
     NamedObservation(String),
     Claims(claims::Announcement),
+    /// Replaces `HistoryWithCaches` once [`Node::shares_memory_uses`](keypact_node::Node::shares_memory_uses).
+    HistoryWithMemory {
+        now_ms: u64,
+        history: History,
+        resources: Vec<Option<Resources>>,
+        caches: Vec<Option<Cache>>,
+        memory: Vec<Option<MemoryUses>>,
+    },
 }
 
 fn encode(message: &Message) -> Bytes {

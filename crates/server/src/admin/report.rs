@@ -23,7 +23,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
 use super::feeds::FeedFigures;
-use super::memory::MemoryFigures;
+use super::memory::{MemoryFigures, MemoryUses};
 use super::operator::FullStatus;
 use super::statistics::{self, KeyCounters};
 use super::{Log2, info};
@@ -77,6 +77,7 @@ pub(crate) struct Report {
     tracking: TrackingStats,
     once: (u64, u64),
     memory: MemoryFigures,
+    memory_uses: MemoryUses,
     feeds: FeedFigures,
     scrubs: crate::disk::scrub::Findings,
     residency: keypact_node::internal::ResidencyReport,
@@ -106,6 +107,7 @@ impl Report {
             commands: statistics.commands().map(|(spec, counts)| (spec.name, counts.calls)).collect(),
             latency_us,
             memory: MemoryFigures::of(&core.host),
+            memory_uses: MemoryUses::of(&core.host, crate::platform::usage()),
             feeds: FeedFigures::of(node),
             scrubs: core.scrubber.findings(),
             residency: node.residency_report(),
@@ -250,13 +252,15 @@ impl Report {
             limit_bytes,
         )?;
         out.gauge("memory_budget_bytes", "Memory that the node may use besides its data", node.budget.total)?;
+        let uses = self.memory_uses.by_name().into_iter().map(|(name, bytes)| (name.to_owned(), bytes));
+        out.gauges("memory_used_bytes", "The memory of the process, by what it holds", "use", uses)?;
         let budgets = shares.iter().map(|share| (share.name.to_owned(), share.budget_bytes));
         out.gauges("memory_share_bytes", "Shares of the memory budget", "share", budgets)?;
         let used = shares.iter().map(|share| (share.name.to_owned(), share.used_bytes));
         out.gauges("memory_share_used_bytes", "Memory in use for each share", "share", used)?;
         out.gauge(
             "memory_pacing",
-            "1 while writes wait to keep the logs within their share",
+            "1 while writes wait to keep the logs or feeds within their share",
             node.is_pacing.into(),
         )?;
         out.counter(

@@ -182,6 +182,10 @@ impl Core {
             Message::HistoryWithCaches { now_ms, history, resources, caches } => {
                 host.world.console.merge_history(from, now_ms, history.with_additions(resources, caches));
             }
+            Message::HistoryWithMemory { now_ms, history, resources, caches, memory } => {
+                let history = history.with_additions(resources, caches).with_memory(memory);
+                host.world.console.merge_history(from, now_ms, history);
+            }
             Message::Reports(message) => console::gather::receive(host, from, message),
             Message::Observation(observation) => self.health.receive(from, observation),
             Message::NamedObservation(text) => serde_json::from_str(&text)

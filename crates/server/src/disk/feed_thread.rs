@@ -30,7 +30,10 @@ fn execute(files: &mut FeedFiles<FileDisk>, request: FeedFileRequest) -> FeedFil
         }
         FeedFileRequest::Append { address, label, body } => FeedFileEvent::Appended {
             file: address.0,
-            result: files.append(address, &label, &body).map_err(text),
+            result: match body.read() {
+                Some(body) => files.append(address, &label, &body).map_err(text),
+                None => Err(String::from("the changes cannot be read from their spill file")),
+            },
         },
         FeedFileRequest::Read { id, addresses } => FeedFileEvent::Read {
             id,

@@ -17,6 +17,33 @@ pub(crate) struct Opened {
     pub(crate) disk: FileDisk,
 }
 
+/// Gives `recovery` all checkpoints and records.
+fn read_files(
+    recovery: &mut NodeRecovery,
+    checkpoints: &Checkpoints<FileDisk>,
+    disk: &FileDisk,
+    options: WalOptions,
+    bad: &dyn Fn(StartError) -> ServeError,
+) -> Result<Recovered<FileDisk>, ServeError> {
+    let groups: Vec<_> = checkpoints.groups().collect();
+    for group in groups {
+        let Some(reader) = checkpoints.newest(group) else { continue };
+        recovery.checkpoint(group, reader.meta()).map_err(bad)?;
+        for chunk in reader.chunks() {
+            recovery.checkpoint_chunk(group, chunk?).map_err(bad)?;
+        }
+        recovery.checkpoint_end(group).map_err(bad)?;
+    }
+    let mut replayed: Result<(), StartError> = Ok(());
+    let recovered = Wal::recover(disk.clone(), options, |record| {
+        if replayed.is_ok() {
+            replayed = recovery.replay(record.lsn, record.group, record.body);
+        }
+    })?;
+    replayed.map_err(bad)?;
+    Ok(recovered)
+}
+
 /// Loads the checkpoints and replays the log. Missing or truncated files are found here, before the node can vote.
 pub(crate) fn recover(
     settings: &Settings,
@@ -32,15 +59,6 @@ pub(crate) fn recover(
     let mut recovery = NodeRecovery::begin_with(options, random::number()).map_err(bad)?;
     let witness = Witness::open(disk.clone())?;
     let checkpoints = Checkpoints::open(disk.clone())?;
-    let groups: Vec<_> = checkpoints.groups().collect();
-    for group in groups {
-        let Some(reader) = checkpoints.newest(group) else { continue };
-        recovery.checkpoint(group, reader.meta()).map_err(bad)?;
-        for chunk in reader.chunks() {
-            recovery.checkpoint_chunk(group, chunk?).map_err(bad)?;
-        }
-        recovery.checkpoint_end(group).map_err(bad)?;
-    }
     let options = WalOptions {
         segment_bytes: settings.limits.segment_bytes,
         // What is kept takes no more room than the log may.
@@ -53,13 +71,14 @@ pub(crate) fn recover(
         durable_at_least: witness.synced(),
         ..WalOptions::default()
     };
-    let mut replayed: Result<(), StartError> = Ok(());
-    let recovered = Wal::recover(disk.clone(), options, |record| {
-        if replayed.is_ok() {
-            replayed = recovery.replay(record.lsn, record.group, record.body);
+    recovery.allow_hints();
+    let recovered = loop {
+        let recovered = read_files(&mut recovery, &checkpoints, disk, options, &bad)?;
+        if !recovery.begin_again() {
+            break recovered;
         }
-    })?;
-    replayed.map_err(bad)?;
+        tracing::info!("reading the log again, because some entries could not be applied early");
+    };
     let durable = recovered.wal.durable();
     let node = recovery.finish(durable).map_err(bad)?;
     assert!(durable == recovered.wal.written(), "what was recovered is durable");

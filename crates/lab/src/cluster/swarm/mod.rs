@@ -328,14 +328,14 @@ fn draw_staging<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &
     }
 }
 
-/// In some seeds, makes gossip repairs of a few keys take the path of those that do not fit in memory.
+/// In some seeds, makes small gossip repairs, feeds, backups and recoveries take the path of those that do not fit in memory.
 fn draw_spooling<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &Random) {
     let mut own = random.clone().fork().fork().fork().fork().fork();
     if own.chance(SPOOLING_PPM) {
-        setup
-            .configs
-            .iter_mut()
-            .for_each(|(options, _)| options.spooled_part_bytes = Some(own.pick(&[64, 200])));
+        for (options, _) in &mut setup.configs {
+            options.spooled_part_bytes = Some(own.pick(&[64, 200]));
+            options.resident_value_bytes = Some(0);
+        }
     }
 }
 

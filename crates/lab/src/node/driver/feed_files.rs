@@ -33,7 +33,7 @@ impl FeedDisk {
     /// Queues a request, and returns the work that must be done first.
     pub(super) fn ask(&mut self, request: FeedFileRequest) -> DiskWork {
         let work = match &request {
-            FeedFileRequest::Append { body, .. } => DiskWork::Checkpoint { bytes: body.len() as u64 },
+            FeedFileRequest::Append { body, .. } => DiskWork::Checkpoint { bytes: body.len_bytes() },
             _ => DiskWork::Read { bytes: READ_BYTES },
         };
         self.queue.push_back(request);
@@ -49,7 +49,10 @@ impl FeedDisk {
             }
             FeedFileRequest::Append { address, label, body } => FeedFileEvent::Appended {
                 file: address.0,
-                result: files.append(address, &label, &body).map_err(text),
+                result: match body.read() {
+                    Some(body) => files.append(address, &label, &body).map_err(text),
+                    None => Err(String::from("the changes cannot be read from their spill file")),
+                },
             },
             FeedFileRequest::Read { id, addresses } => FeedFileEvent::Read {
                 id,

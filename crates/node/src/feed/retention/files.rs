@@ -42,6 +42,7 @@ pub(super) struct Files {
     /// The file to which each keyspace's segments are appended.
     open: BTreeMap<KeyspaceId, u64>,
     next_number: u64,
+    block_count: u64,
     bytes: u64,
     charged_bytes: u64,
     /// What each segment that waits to be written counts, and the sum of that.
@@ -72,6 +73,10 @@ impl Files {
     /// The size of their segments.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub(super) fn block_count(&self) -> u64 {
+        self.block_count
     }
 
     pub(super) fn queued_bytes(&self) -> u64 {
@@ -146,6 +151,7 @@ impl Files {
         file.blocks += 1;
         file.bytes += bytes;
         file.charged_bytes += bytes.max(CHARGE_BYTES_MIN);
+        self.block_count += 1;
         self.bytes += bytes;
         self.charged_bytes += bytes.max(CHARGE_BYTES_MIN);
         (number, file.blocks - 1)
@@ -194,6 +200,7 @@ impl Files {
     pub(super) fn delete(&mut self, cx: &mut Services<'_>, number: u64) -> Option<File> {
         let file = self.files.remove(&number)?;
         self.open.retain(|_, open| *open != number);
+        self.block_count -= file.blocks as u64;
         self.bytes -= file.bytes;
         self.charged_bytes -= file.charged_bytes;
         cx.ask_feed_files(FeedFileRequest::Delete { file: number });

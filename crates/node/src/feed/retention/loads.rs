@@ -70,6 +70,10 @@ impl Loads {
         self.by_id.is_empty()
     }
 
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     pub(super) fn has_capacity(&self) -> bool {
         self.bytes < BYTES_MAX
     }

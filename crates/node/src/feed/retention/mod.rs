@@ -45,13 +45,15 @@ use crate::services::Services;
 
 /// The period at which files that no consumer needs are deleted.
 const TICK_NS: u64 = SECOND_NS / 2;
-/// While this much waits for the disk, further segments are dropped.
+/// While half of this waits for the disk, writes wait too. At all of it, further segments are dropped.
 const QUEUED_BYTES_MAX: u64 = 256 << 20;
 /// What is trimmed at once counts at most this much there. One large record, or the feed of a retired group, does not show a slow disk.
 const BURST_BYTES_MAX: u64 = 16 << 20;
 /// After a failed write, segments are dropped for this long.
 const FAILURE_PAUSE_NS: u64 = SECOND_NS;
 const WARNING_PAUSE_NS: u64 = 60 * SECOND_NS;
+/// About the memory that a segment in a file takes in the index and in the driver.
+const INDEXED_BYTES: u64 = 256;
 /// A node lists at most this many segments in one answer.
 const LISTED_MAX: usize = 2_048;
 
@@ -205,8 +207,10 @@ impl Retention {
         cx.holds_mut().may_have_excluded_feed = self.files.is_scanning() || !self.purging.is_empty();
     }
 
-    /// A node that retains nothing has no timer.
+    /// Reports its memory, and sets its timer. A node that retains nothing has none.
     fn schedule(&self, cx: &mut Services<'_>) {
+        let is_behind = self.files.queued_bytes() >= QUEUED_BYTES_MAX / 2;
+        cx.account_retention(self.files.block_count() * INDEXED_BYTES + self.loads.bytes(), is_behind);
         if !(self.files.is_empty()
             && self.indexes.is_empty()
             && self.searches.is_empty()

@@ -80,7 +80,7 @@ impl Retention {
             && index.find(header.end.into()).is_some_and(|entry| entry.location.is_in_file(repair.file))
         {
             if let Some(records) = records {
-                let segment = Segment { header, records };
+                let segment = Segment { header, records: records.into() };
                 let address = self.files.append(cx, keyspace, load.log, &segment, 0);
                 index.insert(segment.header, Location::Local(address));
             } else {

@@ -1,5 +1,6 @@
 //! Applies the node's [memory and disk limits](crate::capacity) to its replicas, and exchanges the reports with peers.
 
+mod blocks;
 mod disks;
 mod eviction;
 mod limits;
@@ -8,6 +9,7 @@ mod usage;
 
 use keypact_protocol::{GroupId, NodeId};
 
+pub(crate) use self::blocks::on_blocks_spilled;
 pub(crate) use self::disks::greet;
 use super::Groups;
 use crate::Traffic;
@@ -63,6 +65,7 @@ pub(crate) fn flush(groups: &mut Groups, env: &mut Env<'_>) {
     }
     limits::recount_if_due(groups, env);
     eviction::plan_if_due(groups, env);
+    blocks::spill(env);
     if !env.shared.spills.groups.is_empty() {
         spills::request(groups, env);
     }

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use keypact_crdt::clock::ReplicaId;
-use keypact_data::convergent::{CheckpointLoader, Store};
+use keypact_data::convergent::{CheckpointLoader, Delta, Store};
+use keypact_data::internal::spill::{Block, BlockStream, BlockUse};
 use keypact_protocol::{Incarnation, Lsn, NodeId, Protocol, Recover, Wire};
 use keypact_replication::gossip::{self, Config, Gossip, MEMBERS_MAX, Member, Record, View};
 
@@ -28,6 +29,9 @@ struct GossipRecovery {
     protocol: gossip::Recovering<State>,
     /// Present until the checkpoint is fully read.
     loader: Option<CheckpointLoader>,
+    /// The parts of repairs that no record has committed yet. The protocol gets empty ones instead.
+    parts: Vec<Block>,
+    stream: BlockStream,
 }
 
 pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Recovering>, String> {
@@ -51,10 +55,32 @@ pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Re
     let loader = meta.is_some().then(|| CheckpointLoader::new(node.hash_key));
     let mut protocol = Gossip::begin(config, meta, setup.seed).map_err(|error| error.to_string())?;
     protocol.restore(State(Store::new(node.hash_key), None));
-    Ok(Box::new(GossipRecovery { protocol, loader }))
+    let stream = BlockStream::new(setup.options.spill_area.as_ref(), BlockUse::Copy);
+    Ok(Box::new(GossipRecovery { protocol, loader, parts: Vec::new(), stream }))
 }
 
 impl GossipRecovery {
+    /// Merges the parts that precede the `last` of a repair with `count` parts. All removals come first, because the value that a
+    /// part replaces may be named only by a later one.
+    fn merge_parts(&mut self, index: u64, count: u32, last: &Bytes) -> Result<(), String> {
+        let parts = core::mem::take(&mut self.parts);
+        // Earlier parts belong to a repair that was abandoned.
+        let parts = &parts[parts.len().saturating_sub(count as usize - 1)..];
+        let bytes = parts.iter().map(Block::len_bytes).sum::<u64>();
+        let Some(State(store, _)) = self.protocol.state_for_parts(index, bytes as usize) else {
+            return Ok(());
+        };
+        let decode = |part: &Block| {
+            let bytes = part.read().ok_or("a part of a repair cannot be read from its spill file")?;
+            Delta::decode(bytes).map_err(|error| error.to_string())
+        };
+        for part in parts.iter().chain([&last.clone().into()]) {
+            store.apply_removals(&decode(part)?);
+            drop(store.take_discarded());
+        }
+        parts.iter().try_for_each(|part| decode(part).map(|delta| store.apply(&delta)))
+    }
+
     fn finish_loading(&mut self) -> Result<(), String> {
         if let Some(loader) = self.loader.take() {
             self.protocol.restore(State(loader.finish().map_err(|error| error.to_string())?, None));
@@ -74,8 +100,21 @@ impl Recovering for GossipRecovery {
 
     fn replay(&mut self, lsn: Lsn, record: Bytes) -> Result<(), String> {
         self.finish_loading()?;
-        let record = Record::decode(record).map_err(|error| error.to_string())?;
-        self.protocol.replay(lsn, record).map_err(|error| error.to_string())
+        let mut record = Record::decode(record).map_err(|error| error.to_string())?;
+        match &mut record {
+            Record::Part { delta } => {
+                let mut empty = Vec::new();
+                Delta::default().encode(&mut empty);
+                self.parts.push(self.stream.add(core::mem::replace(delta, empty.into())));
+            }
+            Record::Applied { index, parts: count @ 1.., delta, .. } => {
+                self.merge_parts(*index, *count, delta)?
+            }
+            _ => {}
+        }
+        self.protocol.replay(lsn, record).map_err(|error| error.to_string())?;
+        self.protocol.state_mut().0.reclaim();
+        Ok(())
     }
 
     fn finish(mut self: Box<Self>, durable: Lsn) -> Result<Box<dyn Adapter>, String> {

@@ -88,6 +88,14 @@ impl Recovering for Reader {
         self.log.replay(lsn, record)
     }
 
+    fn tail(&self) -> Option<&keypact_log::Tail> {
+        Some(&self.log.tail)
+    }
+
+    fn compact(&mut self, index: u64, _: bool) -> Bytes {
+        self.log.compact_replayed(index)
+    }
+
     fn finish(mut self: Box<Self>, durable: Lsn) -> Result<Box<dyn Adapter>, String> {
         self.log.tail.durable(durable);
         self.serves_from = (self.log.last().index > 0).then_some(0);

@@ -66,6 +66,13 @@ impl Log {
         Ok(())
     }
 
+    /// Drops the entries that recovery has applied, and returns the metadata of a checkpoint after them.
+    pub(super) fn compact_replayed(&mut self, index: u64) -> Bytes {
+        self.tail.compact(index);
+        self.delivered = index;
+        encode_meta(self.tail.base(), self.tail.base_stamp_ms(), self.lineage)
+    }
+
     pub(super) fn last(&self) -> Token {
         self.tail.last().into()
     }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sampler::{Cache, Resources, Sample};
 use crate::access::without_key;
+use crate::admin::memory::MemoryUses;
 
 /// Ten minutes.
 const SAMPLES_MAX: usize = 600;
@@ -90,6 +91,17 @@ impl History {
         for entry in &mut self.samples {
             (entry.data.resources, entry.data.cache) = (resources.next().flatten(), caches.next().flatten());
         }
+        self
+    }
+
+    /// Takes the latest addition to the samples, which travels apart from them too.
+    pub(super) fn take_memory(&mut self) -> Vec<Option<MemoryUses>> {
+        self.samples.iter_mut().map(|entry| entry.data.memory.take()).collect()
+    }
+
+    /// Undoes [`History::take_memory`].
+    pub(crate) fn with_memory(mut self, memory: Vec<Option<MemoryUses>>) -> History {
+        self.samples.iter_mut().zip(memory).for_each(|(entry, uses)| entry.data.memory = uses);
         self
     }
 

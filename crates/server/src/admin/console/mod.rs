@@ -140,7 +140,11 @@ impl Console {
     pub(super) fn answer_poll(&self, node: &Node, after: u64) -> Message {
         let (now_ms, mut history) = (clock::wall_ms(), self.own.after(after));
         let (resources, caches) = history.take_additions();
+        let memory = history.take_memory();
         match node.shares_health() {
+            true if node.shares_memory_uses() => {
+                Message::HistoryWithMemory { now_ms, history, resources, caches, memory }
+            }
             true if node.shares_console_reports() => {
                 Message::HistoryWithCaches { now_ms, history, resources, caches }
             }

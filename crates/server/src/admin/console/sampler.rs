@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::counts::{Calls, Count, Details, KeyCounts, Totals, per_second};
 use super::json;
+use crate::admin::memory::MemoryUses;
 use crate::admin::{self, Log2};
 use crate::platform::{self, clock};
 use crate::profile::Profiler;
@@ -40,6 +41,9 @@ pub(super) struct Sample {
     /// Likewise.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub(super) cache: Option<Cache>,
+    /// Likewise.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    pub(super) memory: Option<MemoryUses>,
 }
 
 /// `None` where the system does not report a figure.
@@ -95,6 +99,7 @@ impl Sample {
                 memory_limit_bytes: core.host.node.options().memory_limit_bytes,
                 ..Cache::default()
             }),
+            memory: Some(MemoryUses::of(&core.host, usage)),
             ..Sample::default()
         }
     }
