@@ -12,6 +12,10 @@
 //! Invariant: nothing here reads a clock, draws a random number of its own, or depends on the order in which a hash
 //! table happens to keep things.
 
+// Clippy accepts this exception only for a whole crate. Other lints still forbid printing, and the type of any other thread-local.
+#![allow(clippy::disallowed_macros, reason = "`containment` keeps a flag for each thread")]
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 pub mod acl;
 pub mod backup;
 pub mod blocking;

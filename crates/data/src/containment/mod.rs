@@ -7,7 +7,6 @@
 //! the run, and only the [`injected`] ones are contained.
 
 #![allow(
-    clippy::disallowed_macros,
     clippy::disallowed_types,
     reason = "a panic hook can learn only from its thread whether the panic will be contained"
 )]
