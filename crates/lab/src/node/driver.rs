@@ -186,7 +186,9 @@ impl NodeDriver {
         context: Context,
     ) -> Result<NodeDriver, String> {
         disk.boot(&mut options);
-        let spills = options.resident_value_bytes.is_some() || options.spooled_part_bytes.is_some();
+        let spills = options.resident_value_bytes.is_some()
+            || options.resident_buffer_bytes.is_some()
+            || options.spooled_part_bytes.is_some();
         options.spill_area = spills.then(|| spill::area(seed));
         options.log_segment_bytes = wal.segment_bytes;
         let (node, world) = recover(options, wal, disk, seed, context.now_ns)?;

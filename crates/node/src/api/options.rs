@@ -94,6 +94,9 @@ pub struct NodeOptions {
     /// Replaces the memory for those keyspaces' values, which is derived from the limits. It is for tests and simulations.
     #[doc(hidden)]
     pub resident_value_bytes: Option<u64>,
+    /// For tests: replaces each of the limits on the memory for feeds, for the old values of copies, and for entries during recovery.
+    #[doc(hidden)]
+    pub resident_buffer_bytes: Option<u64>,
     /// The size of the chunks of a partition's checkpoint. The simulator lowers it to give a few keys as many chunks as many would have.
     #[doc(hidden)]
     pub checkpoint_chunk_bytes: usize,
@@ -168,6 +171,7 @@ impl NodeOptions {
             spooled_part_bytes: None,
             checkpoint_chunk_bytes: keypact_data::MAX_CHUNK_BYTES,
             resident_value_bytes: None,
+            resident_buffer_bytes: None,
         }
     }
 

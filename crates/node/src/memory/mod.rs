@@ -166,7 +166,7 @@ impl Memory {
     /// The size of the blocks that may stay in memory.
     pub(crate) fn allowed_block_bytes(&self, options: &NodeOptions) -> u64 {
         let left_bytes = self.budget.feeds.saturating_sub(self.fixed_feed_bytes());
-        options.resident_value_bytes.unwrap_or(left_bytes.max(self.budget.feeds / 4))
+        options.resident_buffer_bytes.unwrap_or(left_bytes.max(self.budget.feeds / 4))
     }
 
     /// Whether a replica with this usage must take no new entries, because what it makes of them waits for the disk.
@@ -181,7 +181,7 @@ impl Memory {
 
     /// Whether backups and scans keep too many old values, of which `own_bytes` are a notable part.
     pub(crate) fn has_excess_old_values(&self, own_bytes: u64, options: &NodeOptions) -> bool {
-        let allowed_bytes = options.resident_value_bytes.unwrap_or(self.budget.total / 8);
+        let allowed_bytes = options.resident_buffer_bytes.unwrap_or(self.budget.total / 8);
         self.old_value_bytes().max(own_bytes) > allowed_bytes
             && own_bytes > allowed_bytes / 4 / self.usage.replicas.max(1)
     }

@@ -23,7 +23,7 @@ impl Limits {
     pub(super) fn new(options: &NodeOptions) -> Limits {
         let budget = Budget::new(options, Budget::new(options, 0, 0).data, 0);
         let limit = |bytes| match options.spill_area {
-            Some(_) => options.resident_value_bytes.unwrap_or(bytes),
+            Some(_) => options.resident_buffer_bytes.unwrap_or(bytes),
             None => u64::MAX,
         };
         Limits { tail_bytes: limit(budget.total / 5), block_bytes: limit(budget.feeds) }

@@ -36,7 +36,11 @@ impl Hints {
     #[inline]
     pub(super) fn follow_log(&mut self, log_bytes: u64, core: &Core, env: &mut Env<'_>) {
         self.log_bytes = self.log_bytes.min(log_bytes);
-        let unhinted_bytes = UNHINTED_BYTES.min(env.config().checkpoint_after_bytes) as u64;
+        let unhinted_bytes = match env.shared.options.resident_buffer_bytes {
+            // A test's logs are short.
+            Some(_) => UNHINTED_BYTES.min(env.config().checkpoint_after_bytes) as u64,
+            None => UNHINTED_BYTES as u64,
+        };
         if (log_bytes - self.log_bytes) * env.shared.memory.replica_count() > unhinted_bytes {
             self.log_bytes = log_bytes;
             log_hint(core, env);

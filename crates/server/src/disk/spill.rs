@@ -24,6 +24,7 @@ pub(super) fn configure(options: &mut NodeOptions, disk: &FileDisk) -> Result<()
     let files =
         Files { files: SpillFiles::open(disk.without_lock()?, random::number())?, removals: OnceLock::new() };
     options.resident_value_bytes = std::env::var(RESIDENT_BYTES).ok().and_then(|text| text.parse().ok());
+    options.resident_buffer_bytes = options.resident_value_bytes;
     options.spill_area = Some(SpillArea::new(Box::new(files), options.resident_value_bytes.is_some()));
     Ok(())
 }

@@ -76,6 +76,8 @@ features! {
         Storage "disk-storage" Counted(&["value-read-from-disk"]),
         Repairs "repairs" Counted(&["checkpoint-replaced", "log-file-replaced"]),
         Documents "documents" Counted(&["document-found"]),
+    ],
+    VARIATIONS: [
         Panics "panics" Counted(&["entry-retried", "entry-refused", "panic-answered"]),
     ],
     OPERATIONS: [
@@ -144,6 +146,7 @@ impl Feature {
         [
             Feature::WORKLOADS,
             Feature::LATER_WORKLOADS,
+            Feature::VARIATIONS,
             Feature::OPERATIONS,
             Feature::FOLLOWERS,
             Feature::FAULTS,

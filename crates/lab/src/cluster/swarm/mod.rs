@@ -15,6 +15,7 @@ mod operations;
 mod peers;
 mod snapshot;
 mod stage;
+mod variations;
 mod workloads;
 
 use std::cell::RefCell;
@@ -328,13 +329,12 @@ fn draw_staging<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &
     }
 }
 
-/// In some seeds, makes small gossip repairs, feeds, backups and recoveries take the path of those that do not fit in memory.
+/// In some seeds, makes gossip repairs of a few keys take the path of those that do not fit in memory.
 fn draw_spooling<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &Random) {
     let mut own = random.clone().fork().fork().fork().fork().fork();
     if own.chance(SPOOLING_PPM) {
         for (options, _) in &mut setup.configs {
             options.spooled_part_bytes = Some(own.pick(&[64, 200]));
-            options.resident_value_bytes = Some(0);
         }
     }
 }
@@ -344,6 +344,32 @@ fn draw_residency<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random:
     for (options, _) in &mut setup.configs {
         options.resident_value_bytes = Some(random.pick(&[0, 0, 0, 16, 200, 1 << 20]));
         options.checkpoint_chunk_bytes = random.pick(&[512, 4_096, options.checkpoint_chunk_bytes]);
+    }
+}
+
+/// Gives all nodes the same short timeouts and small limits.
+fn draw_settings<C>(
+    setup: &mut Setup<ClusterProcess, C, ClusterWatch>,
+    geography: Option<&Geography>,
+    random: &mut Random,
+) {
+    let checkpoint_after_bytes = random.pick(&[4_000, 40_000]);
+    let memory_budget_bytes = random.pick(&[None, None, None, Some(16_000)]);
+    // Heartbeats are much of a seed's cost, so few seeds have as many as the defaults send.
+    let has_default_timers = random.chance(100_000);
+    for (options, _) in &mut setup.configs {
+        (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
+        options.config.checkpoint_after_bytes = checkpoint_after_bytes;
+        options.memory_budget_bytes = memory_budget_bytes;
+        // An abandoned scan delays the end of a relocation for this long.
+        options.scan_lease_ns = 2 * SECOND_NS;
+        (options.quiesce_after_ms, options.command_timeout_ms) = (100, COMMAND_TIMEOUT_MS);
+        if !has_default_timers {
+            (options.config.heartbeat_ms, options.quiesce_all_above_groups) = (100, 0);
+        }
+        if let Some(geography) = geography {
+            options.location = geography.location(options.config.id).clone();
+        }
     }
 }
 
@@ -357,10 +383,13 @@ impl Scenario for SwarmScenario {
     }
 
     fn setup(&self, random: &mut Random) -> SwarmSetup {
+        let variations = variations::Variations::draw(random);
         let is_focused = random.chance(FOCUSED_PPM);
         let features = if is_focused { draw_focus(random) } else { draw_features(random) };
         let (mut swarm, mut stage) = draw_faults(features, is_focused, random);
+        stage.variations = variations;
         if !is_focused {
+            stage.features.extend(variations.has_panics.then_some(Feature::Panics));
             gateways::draw(&mut swarm, &mut stage, random);
         }
         let [has_gateway, has_storage, has_repairs] =
@@ -378,7 +407,7 @@ impl Scenario for SwarmScenario {
             setup.disks.iter_mut().for_each(|disk| disk.admits_gateways = true);
         }
         if is_upgrading {
-            let version: u32 = random.clone().fork().pick(&[3, 4]);
+            let version = variations.released_version;
             setup.disks.fill_with(|| NodeDisk::released(version, Some(version)));
             // A node with a corrupt disk stays down, and so prevents the upgrade.
             let is_possible = !setup.swarm.faults.has(FaultKind::BitRot);
@@ -387,23 +416,9 @@ impl Scenario for SwarmScenario {
         WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
         super::draw_relocations(&mut setup, random);
         draw_machines(&mut setup.disks, clock_error_ms, loses_disks, random);
-        let checkpoint_after_bytes = random.pick(&[4_000, 40_000]);
-        let memory_budget_bytes = random.pick(&[None, None, None, Some(16_000)]);
-        // Heartbeats are much of a seed's cost, so few seeds have as many as the defaults send.
-        let has_default_timers = random.chance(100_000);
+        draw_settings(&mut setup, geography.as_ref(), random);
         for (options, _) in &mut setup.configs {
-            (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
-            options.config.checkpoint_after_bytes = checkpoint_after_bytes;
-            options.memory_budget_bytes = memory_budget_bytes;
-            // An abandoned scan delays the end of a relocation for this long.
-            options.scan_lease_ns = 2 * SECOND_NS;
-            (options.quiesce_after_ms, options.command_timeout_ms) = (100, COMMAND_TIMEOUT_MS);
-            if !has_default_timers {
-                (options.config.heartbeat_ms, options.quiesce_all_above_groups) = (100, 0);
-            }
-            if let Some(geography) = &geography {
-                options.location = geography.location(options.config.id).clone();
-            }
+            options.resident_buffer_bytes = variations.spills_buffers.then_some(0);
         }
         super::draw_feed_disks(&mut setup, random);
         draw_yielding(&mut setup, random);

@@ -108,6 +108,7 @@ pub(super) struct Site {
 #[derive(Default)]
 pub(super) struct Stage {
     pub(super) features: Vec<Feature>,
+    pub(super) variations: super::variations::Variations,
     pub(super) nodes: u64,
     pub(super) geography: Option<Geography>,
     /// The linearizable replications that survive the seed's faults.

@@ -36,7 +36,7 @@ pub(in crate::cluster::swarm) enum Step {
     /// A write that every replica must refuse from cluster version 5 on.
     Exceed(String, Key),
     Query(Query),
-    /// It panics in the parser or at the partitions, if the build has injected panics.
+    /// It panics in the parser or at the partitions.
     PoisonedQuery,
 }
 
@@ -177,7 +177,7 @@ impl Documents {
 
     fn query(&mut self, stage: &Stage, site: Site, random: &mut Random) -> (Step, Vec<String>) {
         let (tag, least, index) = (random.pick(&TAGS), random.below(40), &stage.keyspace(site).prefix);
-        let skips_first = random.chance(200_000);
+        let skips_first = stage.variations.strains_search && random.chance(200_000);
         let mut query = match random.below(3) {
             _ if skips_first => {
                 format!("FT.SEARCH {index} @b:{{{tag}}}@a>={least} SORTBY a RETURN 1 a LIMIT 1 10000")
@@ -186,7 +186,7 @@ impl Documents {
             1 => format!("FT.SEARCH {index} @words:{tag}@a>={least} RETURN 1 a LIMIT 0 10000"),
             _ => format!("FT.AGGREGATE {index} @b:{{{tag}}} LOAD 2 @__key @a FILTER @a>={least}"),
         };
-        if random.chance(150_000) {
+        if stage.variations.strains_search && random.chance(150_000) {
             query += &format!(" TIMEOUT {}", 1 + random.below(10));
         }
         let keys = self.keys.entry(site).or_default();
@@ -246,8 +246,13 @@ impl Workload for Documents {
                 self.query(&stage, site, client.random)
             }
             0 | 1 => (Step::Define, vec![format!("FT.DROPINDEX {}", stage.keyspace(site).prefix)]),
-            2 => self.poison(&stage, site, client.random),
-            3 | 4 if let Some(call) = self.exceed(site) => call,
+            2 | 3 if stage.variations.strains_search => self.poison(&stage, site, client.random),
+            4 | 5
+                if stage.variations.strains_search
+                    && let Some(call) = self.exceed(site) =>
+            {
+                call
+            }
             _ => self.write(&stage, site, client.random),
         };
         client.connect_anywhere(400_000);

@@ -1,0 +1,28 @@
+//! Choices that each have a generator of their own, so that a new one leaves the seeds without it as they are.
+
+use keypact_simulator::Random;
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Variations {
+    /// Whether the seed has the workload of panics.
+    pub(super) has_panics: bool,
+    /// Small feeds, copies and recoveries take the path of those that do not fit in memory.
+    pub(super) spills_buffers: bool,
+    /// The cluster version at which an upgrade begins.
+    pub(super) released_version: u32,
+    /// Documents and queries also panic, time out, exceed limits and need a second round.
+    pub(super) strains_search: bool,
+}
+
+impl Variations {
+    pub(super) fn draw(random: &Random) -> Variations {
+        // Any distinct salts would do. These spare the recorded seeds of the injected bugs that are rarely caught.
+        let chance = |salt: u64, ppm| Random::new(random.clone().bits() ^ salt).chance(ppm);
+        Variations {
+            has_panics: chance(166, 200_000),
+            spills_buffers: chance(901, 200_000),
+            released_version: if chance(930, 500_000) { 4 } else { 3 },
+            strains_search: chance(1021, 500_000),
+        }
+    }
+}
