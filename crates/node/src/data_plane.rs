@@ -287,16 +287,7 @@ impl DataPlane {
                 self.extend_timeouts((bytes as u64 >> 20).saturating_mul(ALLOWANCE_STEP_NS), env.now_ns())
             }
             Signal::CountCopies { session, group, token } => {
-                let replica = self.groups.get(GroupId(group));
-                let answer = match replica
-                    .and_then(|replica| monitor::copies(token, &replica.core, &replica.ownership, env.shared))
-                {
-                    Some(count) => Signal::Copies { session, group, token, count },
-                    None => Signal::NotLeader {
-                        group,
-                        leader: replica.and_then(|replica| replica.view().leader).map(|leader| leader.0),
-                    },
-                };
+                let answer = self.count_copies(session, group, token, env.shared);
                 env.send(from, Traffic::Control, Frame::Signal(answer));
             }
             Signal::Copies { session, group, token, count } => {
@@ -339,6 +330,24 @@ impl DataPlane {
             Signal::NotLeader { group, leader } => {
                 self.router.redirected(GroupId(group), from, leader.map(NodeId), env.shared)
             }
+        }
+    }
+
+    /// The answer to [`Signal::CountCopies`].
+    fn count_copies(
+        &self,
+        session: u64,
+        group: u64,
+        token: crate::wire::Token,
+        shared: &crate::env::Shared,
+    ) -> Signal {
+        let replica = self.groups.get(GroupId(group));
+        match replica.and_then(|replica| monitor::copies(token, &replica.core, &replica.ownership, shared)) {
+            Some(count) => Signal::Copies { session, group, token, count },
+            None => Signal::NotLeader {
+                group,
+                leader: replica.and_then(|replica| replica.view().leader).map(|leader| leader.0),
+            },
         }
     }
 
