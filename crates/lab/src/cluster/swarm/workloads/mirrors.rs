@@ -6,7 +6,7 @@
 //! | property | must hold |
 //! |---|---|
 //! | `mirror-accepts` | Redis would accept each change |
-//! | `gap-has-cause` | `FEEDGAP` and `FEEDLOST` need a scan, the cache, small feeds, or a request that starts a feed again |
+//! | `gap-has-cause` | `FEEDGAP` and `FEEDLOST` need a scan, the cache, or a request that starts a feed again; small feeds explain only `FEEDGAP` |
 //! | `mirror-equals-store` | finally the mirror equals a fresh scan; so do its times, unless a clock was rebased before the upgrade |
 
 use keypact_checker::internal::Mirror;
@@ -133,8 +133,9 @@ impl Reader {
             // The keyspace may be in `default`, or the node may not know it yet.
             "NOFEED" => {}
             "FEEDGAP" | "FEEDLOST" => {
+                let may_overflow = stage.has_small_feeds && error.code == "FEEDGAP";
                 let has_cause =
-                    self.scan.is_some() || self.has_cache || stage.has_small_feeds || stage.may_restart_feeds;
+                    self.scan.is_some() || self.has_cache || may_overflow || stage.may_restart_feeds;
                 require(has_cause, "gap-has-cause", || format!("{error:?} for {}", self.keyspaces))?;
             }
             _ => return Err(unexpected(&Value::Error(error.clone()))),
