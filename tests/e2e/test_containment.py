@@ -67,6 +67,9 @@ def test_an_entry_stops_its_partition_until_it_is_refused(make_cluster, panickin
     cluster = make_cluster(binary=panicking_binary, env={"KEYPACT_RESIDENT_VALUE_BYTES": "0"})
     node = cluster.nodes[0]
     assert keyspace(node, f"CREATE app {policy}") == "OK" and node("SADD", "app:s\n", "kept") == 1
+    # A replica that is still joining would never reach the entry, and the refusal would need FORCE.
+    wait_for(lambda: not conditions(node), "all replicas")
+    wait_for_equal_replicas(node)
     with node.connect() as bystander, node.connect() as culprit:
         culprit.send("PANIC.WRITE", "app:s\n", "lost")
         message = condition(node, "partition_stopped")

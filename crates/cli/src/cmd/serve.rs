@@ -227,14 +227,15 @@ fn stored_identity(config: &Config) -> Result<Option<Identity>, Failure> {
 fn handle_panics(logger: Logger) {
     keypact_data::containment::enable();
     panic::set_hook(Box::new(move |panic| {
-        let trace = Some(Backtrace::capture()).filter(|trace| trace.status() == BacktraceStatus::Captured);
-        let trace = trace.map_or_else(String::new, |trace| trace.to_string());
+        // Resolving a backtrace can take seconds, in which the node would lose its leaderships. So only a fatal panic gets one.
         if keypact_data::containment::is_containing() {
             // The message may quote a user's value, so it is shortened and escaped.
             let report: String = panic.to_string().chars().take(1_000).collect();
-            tracing::error!("contained a bug; please report it: {report:?} {trace}");
+            tracing::error!("contained a bug; please report it: {report:?}");
             return;
         }
+        let trace = Some(Backtrace::capture()).filter(|trace| trace.status() == BacktraceStatus::Captured);
+        let trace = trace.map_or_else(String::new, |trace| trace.to_string());
         logger.finish(&format!(
             "thread '{}' {panic}\n{trace}This is a bug, and the node stops. Start it again; if it stops again, keep a copy of its directory. \
              Please report the lines above.",
