@@ -41,10 +41,7 @@ fn check(repository: &Repository, release: &Release) -> Result<String, Failure> 
 pub(super) fn document(repository: &Repository, release: &Release) -> Result<PathBuf, Failure> {
     let (task, target) = release.cargo(repository, DOCUMENT)?;
     // `prepare` may be doing the same, and must not rewrite the files while the checker reads them.
-    let path = release.sources(repository)?;
-    let _lock = File::open(&path)
-        .and_then(|directory| directory.lock().map(|()| directory))
-        .map_err(|source| Failure::File { path, source })?;
+    let _lock = lock_directory(&release.sources(repository)?)?;
     let stamp_path = target.join("doc/stamp");
     let stamp = format!("{}{DOCUMENT:?} {JSON_FLAGS}", repository.compiler()?);
     if !read_file(&stamp_path).is_ok_and(|written| written == stamp) {
@@ -89,6 +86,8 @@ fn as_json(repository: &Repository, task: Task) -> Task {
 /// Unoptimized, because compiling the checker takes longer than running it.
 pub(super) fn install(repository: &Repository) -> Result<PathBuf, Failure> {
     let root = repository.target.join("tools");
+    // `prepare` may be doing the same, and the later of two installations would fail on the other's binary.
+    let _lock = lock_directory(&root)?;
     Task::cargo(repository, ["install", "--quiet", "--debug", "--locked", CHECKER, "--root"])
         .argument(&root)
         .argument("--target-dir")
@@ -98,4 +97,12 @@ pub(super) fn install(repository: &Repository) -> Result<PathBuf, Failure> {
         .variable("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false")
         .run()?;
     Ok(root.join("bin/cargo-semver-checks"))
+}
+
+/// Creates the directory if necessary, and waits for its lock. Dropping the file releases it.
+fn lock_directory(path: &Path) -> Result<File, Failure> {
+    std::fs::create_dir_all(path)
+        .and_then(|()| File::open(path))
+        .and_then(|directory| directory.lock().map(|()| directory))
+        .map_err(|source| Failure::File { path: path.to_owned(), source })
 }
