@@ -3,13 +3,17 @@
 import json
 import re
 import tarfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
-from changing import keyspace, layout, run, wait_for_equal_replicas
+from changing import add_ballast, change, keyspace, layout, run, wait_for_equal_replicas
+from followed_backup import following
 from harness import Error, wait_for
 from observing import conditions, metric
 
 POLICIES = ["STORAGE disk", "REPLICATION chain", "REPLICATION leader-follower ACKS 0 DURABILITY none"]
+POLICY_NAMES = ["raft", "chain", "leader-follower"]
 
 
 def is_internal(reply):
@@ -62,7 +66,7 @@ def test_a_replica_reloads_from_its_checkpoint_and_log_and_tries_again(make_clus
     assert "reloaded the state" in node.log() and node("DBSIZE") == 8 * 120 + 2
 
 
-@pytest.mark.parametrize("policy", POLICIES, ids=["raft", "chain", "leader-follower"])
+@pytest.mark.parametrize("policy", POLICIES, ids=POLICY_NAMES)
 def test_an_entry_stops_its_partition_until_it_is_refused(make_cluster, panicking_binary, policy):
     cluster = make_cluster(binary=panicking_binary, env={"KEYPACT_RESIDENT_VALUE_BYTES": "0"})
     node = cluster.nodes[0]
@@ -111,14 +115,24 @@ def test_a_node_starts_with_a_stopped_partition(make_cluster, panicking_binary, 
     wait_for(lambda: node("EXISTS", "private-key") == 0, "the partition")
 
 
-def test_a_leader_that_alone_fails_gives_way_and_its_entry_cannot_be_refused(make_cluster, panicking_binary):
-    cluster = make_cluster(binary=panicking_binary)
-    leader, other = cluster.leader(), cluster.followers()[0]
+@pytest.mark.parametrize(
+    ("size", "policy"), [*((3, policy) for policy in POLICIES), (5, "REPLICAS 5")], ids=[*POLICY_NAMES, "five replicas"]
+)
+def test_a_leader_that_alone_fails_gives_way_and_its_entry_cannot_be_refused(
+    make_cluster, panicking_binary, size, policy
+):
+    cluster = make_cluster(size, binary=panicking_binary)
+    assert keyspace(cluster.nodes[0], f"CREATE app {policy}") == "OK"
+    wait_for(lambda: not conditions(cluster.nodes[0]), "all replicas")
+    wait_for_equal_replicas(cluster.nodes[0])
+    leader = cluster.node(wait_for(lambda: layout(cluster.nodes[0], "app")[0]["leader"], "a leader"))
+    other = next(node for node in cluster.nodes if node is not leader)
     with other.connect() as client:
-        client.send("PANIC.AT", "k", leader.process.pid)
+        client.send("PANIC.AT", "app:k", leader.process.pid)
         entry = entry_in(condition(other, "replica_stopped"))
-    wait_for(lambda: leader("SCARD", "k") == 1, "another leader")
-    assert "has applied this entry" in keyspace(other, f"REFUSE default {entry} FORCE")
+    wait_for(lambda: leader("SCARD", "app:k") == 1, "another leader")
+    wait_for(lambda: leader("SET", "app:later", 1) == "OK", "a write")
+    assert "has applied this entry" in keyspace(other, f"REFUSE app {entry} FORCE")
     leader.kill()
     leader.start().wait_ready()
     wait_for_equal_replicas(other)
@@ -139,3 +153,31 @@ def test_with_one_of_nine_nodes_down_a_refusal_needs_force(make_cluster, panicki
     down.start().wait_ready()
     wait_for_equal_replicas(node)
     assert node("EXISTS", "app:k", "app:kept") == 1
+
+
+def test_a_change_and_a_followed_backup_survive_panics_with_one_clock_wrong(make_cluster, panicking_binary, tmp_path):
+    cluster = make_cluster(binary=panicking_binary, start=False)
+    node = cluster.nodes[0]
+    [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    cluster.nodes[1].env = {"LD_PRELOAD": str(library), "FAKETIME": "-10", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    cluster.start()
+    assert keyspace(node, "CREATE app") == "OK"
+    add_ballast(node, "app", 16)
+    wait_for_equal_replicas(node)
+    with following(node, tmp_path / "backup", "--enable-feed") as backup, ThreadPoolExecutor() as pool:
+        with node.connect() as culprit:
+            culprit.send("PANIC.WRITE", "app:set", "refused")
+            entry = entry_in(condition(node, "partition_stopped"))
+        changed = pool.submit(change, node, "ALTER app PARTITIONS 3")
+        wait_for(lambda: keyspace(node, "MOVES"), "the change to begin")
+        wait_for(lambda: keyspace(node, f"REFUSE app {entry}") == "OK", "the refusal")
+        for member in range(5):
+            wait_for(lambda member=member: node("PANIC.ONCE", "app:set", member) in (0, 1), "a reload")
+        changed.result()
+        backup.covered()
+        backup.stop()
+    wait_for_equal_replicas(node)
+    [restored] = make_cluster(1).nodes
+    restored.cli("restore", tmp_path / "backup")
+    assert sorted(restored("SMEMBERS", "app:set")) == [b"0", b"1", b"2", b"3", b"4"]
+    assert restored("DBSIZE") == node("DBSIZE")

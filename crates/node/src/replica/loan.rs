@@ -28,6 +28,8 @@ use crate::units::MS;
 const ESTIMATE_FACTOR: u64 = 4;
 /// How often a leader with an overdue job tries to transfer its leadership.
 pub(super) const STEP_DOWN_NS: u64 = 1_000 * MS;
+/// Once this many notices wait for a stopped replica, further messages are dropped.
+const QUARANTINE_NOTICES_MAX: usize = 256;
 
 /// When a job of this cost that is submitted now becomes overdue.
 pub(crate) fn overdue_ns(cost_ns: u64, env: &Env<'_>) -> u64 {
@@ -324,7 +326,12 @@ impl Holding {
     /// Delivers a notice again when the partition, which must be away, may have returned.
     pub(crate) fn postpone(&mut self, module: Module, notice: Notice) {
         let Holding::Lent(loan) = self else { unreachable!("the caller found it lent") };
-        loan.notices.push((module, notice));
+        // A quarantine can last for days. A message may be lost in any case, so its sender repeats it.
+        let is_full =
+            matches!(loan.borrower, Borrower::Quarantine) && loan.notices.len() >= QUARANTINE_NOTICES_MAX;
+        if !(is_full && matches!(notice, Notice::Message { .. })) {
+            loan.notices.push((module, notice));
+        }
     }
 
     /// Logs, once for each loan, that its job is overdue. Returns whether the partition is still away.

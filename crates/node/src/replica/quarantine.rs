@@ -10,10 +10,12 @@
 //!
 //! Invariant: no reply, checkpoint or snapshot shows a half-applied entry.
 
+use std::collections::BTreeSet;
+
 use keypact_data::containment;
 use keypact_data::{Command, Partition};
 use keypact_log::{Entry, Position};
-use keypact_protocol::{Delivery, GroupId, Lsn};
+use keypact_protocol::{Delivery, GroupId, Lsn, NodeId};
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
@@ -117,6 +119,8 @@ struct Stop {
     placeholder: Option<Box<Partition>>,
     capture_at: Option<u64>,
     failed_reloads: u32,
+    /// The nodes that have reported applying the entry.
+    applied_by: BTreeSet<NodeId>,
 }
 
 impl Stop {
@@ -191,6 +195,7 @@ impl Quarantine {
             placeholder: Some(core.partition.withdraw(failure.summary)),
             capture_at: checkpoints.lose_capture(),
             failed_reloads: 0,
+            applied_by: BTreeSet::new(),
         }));
         env.shared.stopped.insert(core.group);
         // The commands of a run assume that the partition stays.
@@ -238,12 +243,19 @@ impl Quarantine {
         }
     }
 
-    /// Notes that another replica has applied this index. Returns whether this one has stopped there, and must leave its role.
-    pub(crate) fn on_applied_elsewhere(&mut self, index: u64, core: &mut Core) -> bool {
-        let Some(stop) = self.stop.as_mut().filter(|stop| stop.entry.id.index == index) else { return false };
+    /// Notes that `node` has applied this index. If this replica has stopped there, it returns the nodes that can elect its successor.
+    pub(crate) fn on_applied_elsewhere(
+        &mut self,
+        node: NodeId,
+        index: u64,
+        core: &mut Core,
+    ) -> Option<Vec<NodeId>> {
+        let stop = self.stop.as_mut().filter(|stop| stop.entry.id.index == index)?;
         stop.entry.is_applied_elsewhere = true;
+        stop.applied_by.insert(node);
         core.is_left_behind = true;
-        true
+        // A Raft leader gives way only to a majority, and a stopped replica still votes.
+        Some(stop.applied_by.iter().copied().chain([core.node]).collect())
     }
 
     pub(crate) fn is_reload_due(&self, snapshots: &Snapshots, now_ns: u64) -> bool {

@@ -73,10 +73,12 @@ impl Services<'_> {
 
     /// Has a replica that has stopped at `index` leave its role to a node that has applied it.
     pub(crate) fn yield_stopped_role(&mut self, group: GroupId, index: u64, to: NodeId) {
+        let own = self.id();
         if let Some(replica) = self.plane.groups.activate(group, self.env.shared)
-            && replica.quarantine.on_applied_elsewhere(index, &mut replica.core)
+            && let Some(mut nodes) = replica.quarantine.on_applied_elsewhere(to, index, &mut replica.core)
         {
-            replica.yield_role(&[to], &mut self.env);
+            nodes.retain(|node| *node == own || self.env.shared.peers.is_alive(*node));
+            replica.yield_role(&nodes, &mut self.env);
         }
     }
 
