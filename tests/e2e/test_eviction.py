@@ -28,6 +28,8 @@ def test_a_keyspace_limit_is_shared_by_partitions_on_different_nodes(shared_clus
     options = ["PARTITIONING", "range", "SPLIT", "b", "c", "REPLICAS", 1, "MAXMEMORY", "1m"]
     assert node("KEYSPACE", "CREATE", "log", *options) == "OK"
     assert [node("SET", f"log:a{n}", VALUE) for n in range(45)] == ["OK"] * 45
+    # Idle times have a resolution of one second, and among keys of one age, `log:b` alone could be evicted.
+    wait_for(lambda: node("OBJECT", "IDLETIME", "log:a44") >= 2, "the first keys to age")
     assert node("SET", "log:b", VALUE * 8) == "OK"
     wait_for(lambda: node("SET", "log:c", 1).startswith("OOM"), "the third partition to refuse writes")
     assert node("KEYSPACE", "ALTER", "log", "EVICTION", "allkeys-lru") == "OK"
