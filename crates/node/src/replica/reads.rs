@@ -39,6 +39,8 @@ use crate::wire::Token;
 const KEEP_AWAKE_NS: u64 = 100 * MS;
 /// A read that needs more from disk may also compute for long, so it counts as a worker.
 const MISS_BYTES_MAX: u64 = 1 << 20;
+/// A listing advances on the main thread, so `KEYS` with a longer pattern runs in a job instead.
+const LISTING_BYTES_MAX: usize = 512;
 
 /// What a read must see.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -247,6 +249,7 @@ impl Reads {
             return self.searches.answer((ticket, command), core, requests, env);
         }
         if is_listing(&command)
+            && command.encoded_len() <= LISTING_BYTES_MAX
             && partition.len() > env.config().keys_at_once
             && !partition.is_splitting()
             && !partition.has_passed(&command)
