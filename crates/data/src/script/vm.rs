@@ -89,6 +89,10 @@ impl Vm {
 
     /// Sets the limits for the next request.
     pub(super) fn restart(&self, allowance: &Allowance, now_ns: u64) {
+        // Luau collects nothing when an allocation fails, so the garbage of earlier scripts would count against this one.
+        if !allowance.is_brief() && self.lua.used_memory() > allowance.heap_bytes(0) / 4 {
+            self.lua.gc_collect().ok();
+        }
         let used_bytes = self.lua.used_memory();
         self.budget.restart(allowance, now_ns, used_bytes);
         self.lua
