@@ -75,6 +75,11 @@ impl<'a> Services<'a> {
         self.env.shared.memory.budget()
     }
 
+    /// The size from which a partition's table takes no new `ONCE` token.
+    pub(crate) fn token_table_bytes(&self) -> u64 {
+        self.env.shared.memory.token_table_bytes().min(self.options().once_max_bytes)
+    }
+
     pub(crate) fn options(&self) -> &NodeOptions {
         &self.env.shared.options
     }

@@ -29,7 +29,7 @@ const MISMATCH: ErrorReply =
     ErrorReply::fixed("ONCEMISMATCH", "the token was used with a different command; nothing was applied");
 const FULL: ErrorReply = ErrorReply::fixed(
     "ONCEFULL",
-    "the partition's token table is full; nothing was applied; use shorter expiries or raise once_max_bytes",
+    "the partition's token table is full; nothing was applied; use shorter expiries, or raise once_max_bytes and maxmemory",
 );
 const REPLY_NOT_STORED: ErrorReply =
     ErrorReply::fixed("ONCEAPPLIED", "the command was already applied, but its reply was too large to store");
@@ -252,6 +252,13 @@ pub(crate) fn apply_expire_replies(write: &mut Write<'_>, arguments: &Arguments)
 }
 
 impl Partition {
+    /// The memory of the clients' tokens and their replies.
+    #[doc(hidden)]
+    #[inline]
+    pub fn token_bytes(&self) -> u64 {
+        self.store.tokens.bytes
+    }
+
     /// If replies are kept for resends: the latest one's serial number, and for how many milliseconds from now a resend
     /// may still need any of them. O(1).
     #[inline]

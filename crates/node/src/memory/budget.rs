@@ -33,7 +33,7 @@ pub struct Budget {
 
 impl Budget {
     /// The budget of a node that holds `data_bytes`. It includes the memory that the data may use and does not.
-    /// Change feeds, backups and scans take their `borrowed_bytes` from the logs' share.
+    /// Change feeds, backups, scans and tokens take their `borrowed_bytes` from the logs' share.
     pub(crate) fn new(options: &NodeOptions, data_bytes: u64, borrowed_bytes: u64) -> Budget {
         let or_unlimited = |bytes: u64| if bytes == 0 { UNLIMITED } else { bytes.min(UNLIMITED) };
         let (maxmemory, limit) =
@@ -58,6 +58,11 @@ impl Budget {
     /// What one connection may hold in the node, and what a script may pass to one command.
     pub(crate) fn connection_bytes(&self) -> usize {
         usize::try_from((self.total / 4).max(CONNECTION_BYTES_MIN)).unwrap_or(usize::MAX)
+    }
+
+    /// What the `ONCE` tokens of all partitions may take.
+    pub(crate) fn token_bytes(&self) -> u64 {
+        (self.total / 4).max(32 * MIB)
     }
 
     /// What all queries together may hold.

@@ -48,6 +48,8 @@ pub(crate) struct Usage {
     pub(crate) feeds: u64,
     /// Old values that are kept for backups and scans.
     pub(crate) old_values: u64,
+    /// `ONCE` tokens and their replies.
+    pub(crate) tokens: u64,
     pub(crate) replicas: u64,
     pub(crate) gossip_replicas: u64,
 }
@@ -66,6 +68,7 @@ impl Usage {
         self.dropped = self.dropped - old.dropped + new.dropped;
         self.feeds = self.feeds - old.feeds + new.feeds;
         self.old_values = self.old_values - old.old_values + new.old_values;
+        self.tokens = self.tokens - old.tokens + new.tokens;
         self.replicas = self.replicas - old.replicas + new.replicas;
         self.gossip_replicas = self.gossip_replicas - old.gossip_replicas + new.gossip_replicas;
     }
@@ -85,6 +88,8 @@ pub struct MemoryReport {
     pub feed_bytes: u64,
     /// Old values kept for backups and scans, and what those have copied ahead of their readers.
     pub backup_bytes: u64,
+    /// `ONCE` tokens and their replies.
+    pub token_bytes: u64,
     /// Whether writes are waiting for checkpoints, snapshot transfers or the disk of feeds.
     pub is_pacing: bool,
     /// Checkpoints requested to keep the budget.
@@ -96,7 +101,7 @@ pub struct MemoryReport {
 #[derive(Debug)]
 pub(crate) struct Memory {
     budget: Budget,
-    /// The size of the data, and what was borrowed from the logs, when the budget was computed.
+    /// The size of the data, and what was borrowed from the logs, when the budget was last reviewed.
     budgeted: Option<(u64, u64)>,
     usage: Usage,
     pacer: Pacer,
@@ -143,10 +148,14 @@ impl Memory {
     /// Replaces one replica's usage.
     pub(crate) fn account(&mut self, old: &Usage, new: &Usage, options: &NodeOptions, data_bytes: u64) {
         self.usage.replace(old, new);
-        let borrowed_bytes = self.blocks.resident_bytes() + self.fixed_feed_bytes() + self.old_value_bytes();
-        // In whole MiB, so that not every write changes the budget.
+        let borrowed_bytes = self.blocks.resident_bytes()
+            + self.fixed_feed_bytes()
+            + self.old_value_bytes()
+            + self.usage.tokens;
         let sizes = (data_bytes + self.usage.dropped, borrowed_bytes >> 20 << 20);
-        if self.budgeted.replace(sizes) != Some(sizes) {
+        // The sizes are compared coarsely, so that not every write changes the budget.
+        let coarse = |(data_bytes, borrowed_bytes): (u64, u64)| (data_bytes.div_ceil(4096), borrowed_bytes);
+        if self.budgeted.replace(sizes).map(coarse) != Some(coarse(sizes)) {
             self.budget = Budget::new(options, sizes.0, sizes.1);
         }
         let done = old.work.saturating_sub(new.work);
@@ -156,6 +165,12 @@ impl Memory {
     #[inline]
     pub(crate) fn replica_count(&self) -> u64 {
         self.usage.replicas
+    }
+
+    /// The size from which a partition's table takes no new `ONCE` token. Once all tables have used their share, only small ones grow.
+    pub(crate) fn token_table_bytes(&self) -> u64 {
+        let share = self.budget.token_bytes();
+        if self.usage.tokens < share { share } else { share / 4 / self.usage.replicas.max(1) }
     }
 
     /// The part of the feeds' memory that cannot move to disk.
@@ -293,6 +308,7 @@ impl Memory {
             snapshot_bytes: self.usage.replaced + self.usage.duplicated,
             feed_bytes: block_bytes(BlockUse::Feed) + self.fixed_feed_bytes(),
             backup_bytes: block_bytes(BlockUse::Copy) + self.old_value_bytes(),
+            token_bytes: self.usage.tokens,
             is_pacing: self.blocks.is_behind()
                 || self.is_retention_behind
                 || self.pacer.holds_back(self.log_limit(), self.usage.charged, true),

@@ -199,6 +199,7 @@ impl Account {
         }
         usage.backlog = shipping.bytes();
         usage.feeds = fixed_feed_bytes(core.feed_bytes());
+        usage.tokens = core.partition().map_or(self.usage.tokens, |partition| partition.token_bytes());
         usage.old_values = self.old_values.bytes();
         usage.duplicated += usage.backlog;
         usage.work += u64::from(checkpoints.marks.is_pending());

@@ -14,7 +14,7 @@ const NO_COMMAND: ErrorReply =
 pub(super) fn parse(cx: &Services<'_>, command: &Command) -> Result<(Token, Option<Command>), ErrorReply> {
     super::require_upgrade(cx)?;
     let (token, inner) = once::parse(command)?;
-    Ok((token.with_table_limit(cx.options().once_max_bytes), inner))
+    Ok((token.with_table_limit(cx.token_table_bytes()), inner))
 }
 
 /// The entry for a `ONCE` outside a transaction.

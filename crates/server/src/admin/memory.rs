@@ -73,7 +73,7 @@ impl MemoryUses {
     pub(crate) fn of(host: &Host, usage: Option<platform::Usage>) -> MemoryUses {
         let figures = MemoryFigures::of(host);
         let [logs, _, clients, peers, ..] = figures.shares.map(|share| share.used_bytes);
-        let stored = host.node.used_memory();
+        let stored = host.node.used_memory() + figures.node.token_bytes;
         let indexes = host.node.search_figures().bytes.min(stored);
         let feeds = figures.node.feed_bytes;
         MemoryUses {
