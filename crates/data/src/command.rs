@@ -82,6 +82,7 @@ impl Command {
             }
         }
         let revised = match spec.has_newer_option {
+            Some(_) if spec.first_option.is_some_and(|first| arguments.len() <= first.into()) => false,
             Some(test) => crate::containment::contain(|| test(&arguments))?,
             None => false,
         };
