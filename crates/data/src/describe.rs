@@ -13,6 +13,9 @@ use crate::glob;
 use crate::table::keys::Movable;
 use crate::table::{self, Family, Flags, Spec, TABLE};
 
+/// More names than there are commands would only repeat descriptions, each of which is far longer than its name.
+const NAMES_MAX: usize = 1024;
+
 /// Answers `COMMAND` and its subcommands, and the `HELP` of every container. The arguments are those of a [`Command`] whose row is one of these.
 ///
 /// # Panics
@@ -22,6 +25,9 @@ pub fn answer(command: &Command) -> Value {
     match command.spec().name {
         "command" => all(),
         "command|count" => count(),
+        "command|info" | "command|docs" if arguments.len() - 2 > NAMES_MAX => {
+            Value::error("ERR", format!("COMMAND describes at most {NAMES_MAX} names at a time"))
+        }
         "command|info" => info(arguments),
         "command|docs" => docs(arguments),
         "command|list" => list(arguments),

@@ -3,8 +3,10 @@
 pub(crate) mod allowance;
 pub(crate) mod borrowed;
 pub(crate) mod context;
+pub(crate) mod copies;
 mod detach;
 pub(crate) mod evaluation;
+pub(crate) mod replies;
 pub(crate) mod services;
 
 use bytes::Bytes;

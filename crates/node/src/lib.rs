@@ -117,6 +117,7 @@ pub mod internal {
     pub use crate::plant::NodeBug;
     pub use crate::replica::searches::SearchFigures;
     pub use crate::session::library_source;
+    pub use crate::session::reply_limit::ReplyLimit;
     pub use crate::session::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
     pub use crate::wire::blob::Blob;
     pub use crate::wire::capacity::DiskSpace;

@@ -154,8 +154,8 @@ impl<'a> Generator<'a> {
             commands.extend(next);
             bytes < BYTES_MAX / 16
         });
-        let reads = commands.iter_mut().filter(|command| !command.spec().is_write());
-        reads.for_each(|read| read.mark_version_5(Some(HEADROOM_BYTES)));
+        let limited = commands.iter_mut().filter(|command| command.returns_values());
+        limited.for_each(|command| command.mark_version_5(Some(HEADROOM_BYTES)));
         commands
     }
 }

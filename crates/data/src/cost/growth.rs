@@ -61,6 +61,7 @@ fn growth_bytes(view: &View<'_>, command: &Command) -> usize {
         (_, "setrange") => padding(non_negative(word(2)).unwrap_or(0)),
         (_, "setbit") => padding(non_negative(word(2)).unwrap_or(0) / 8),
         (_, "bitfield") => padding(crate::values::string::bitmap::written_end(arguments).unwrap_or(0)),
+        _ if crate::once::takes_elements(command.spec()) => 0,
         // Without a destination, `SORT` and `GEORADIUS` store nothing.
         _ if command.key_indices().nth(1).is_none() => 0,
         _ if command.reads_undeclared_keys() => usize::MAX,

@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 use keypact_resp::{ErrorReply, Value};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::context::{MAX_REPLY_BYTES, REPLY_TOO_LARGE};
+use super::copies::{Copies, destination, repeats_long_key};
+use super::replies::Replies;
 use super::{View, Write};
 use crate::store::slot::Slot;
 use crate::values::Kind;
@@ -47,11 +48,15 @@ pub(crate) struct Balance {
     bytes: Cell<usize>,
     /// `None` once a charge has failed.
     ns: Cell<Option<usize>>,
+    /// What the handler has charged for copies of its arguments.
+    copied_bytes: Cell<usize>,
+    /// Whether the feed has recorded too many copies for the request.
+    refuses_copies: bool,
 }
 
 impl Balance {
     pub(crate) fn new(bytes: usize, ns: usize) -> Balance {
-        Balance { bytes: bytes.into(), ns: Some(ns).into() }
+        Balance { bytes: bytes.into(), ns: Some(ns).into(), copied_bytes: 0.into(), refuses_copies: false }
     }
 
     pub(crate) fn allowance(&self) -> Allowance<'_> {
@@ -86,6 +91,17 @@ impl Allowance<'_> {
         if let Some(balance) = self.0 {
             balance.bytes.update(|left| left - bytes);
         }
+        Ok(())
+    }
+
+    /// Charges for further copies of an argument, which the command stores.
+    pub(crate) fn spend_on_copies(self, bytes: usize) -> Result<(), ErrorReply> {
+        let Some(balance) = self.0 else { return Ok(()) };
+        if balance.refuses_copies && bytes > OWN_RESULT_BYTES {
+            return Err(NO_HEADROOM);
+        }
+        self.spend_bytes(bytes * COPIES)?;
+        balance.copied_bytes.update(|copied| copied + bytes);
         Ok(())
     }
 
@@ -170,6 +186,11 @@ pub(crate) fn argument_bytes(command: &Command) -> usize {
     command.arguments().spans.iter().skip(1).map(|(_, length)| 4 + *length as usize).sum()
 }
 
+/// What a command may return, add or copy without using the headroom.
+pub(super) fn own_result_bytes(command: &Command) -> usize {
+    OWN_RESULT_BYTES + 16 * argument_bytes(command)
+}
+
 #[derive(Default)]
 struct Usage {
     /// No command follows, so nothing has to be recorded.
@@ -181,6 +202,8 @@ struct Usage {
     added_bytes: usize,
     first_memory_bytes: Option<usize>,
     replies: Replies,
+    /// The copies that the feed records.
+    recorded: Copies,
 }
 
 impl Usage {
@@ -194,24 +217,38 @@ impl Usage {
         if left_bytes == 0 && spec.flags.contains(Flags::DENYOOM) {
             return NO_HEADROOM.into();
         }
+        let has_feed = context.state().store.has_feed();
+        let copies_again = has_feed && destination(command).is_some() && self.recorded.note_keys(command);
+        let refuses_copies = has_feed && self.recorded.exceed(command.headroom_bytes());
+        if (copies_again && refuses_copies) || (has_feed && repeats_long_key(&context.state(), command)) {
+            return NO_HEADROOM.into();
+        }
         let own_ns = OWN_NS + argument_bytes * NS_PER_BYTE + self.documents_ns(&context.state(), command);
         let all_ns = own_ns + (SHARED_NS - self.shared_ns);
         let Some(ns) = all_ns.checked_sub(repeated_sources_ns(&context.state(), command)) else {
             return TOO_SLOW.into();
         };
         let mut left_ns = None;
+        let mut copied_bytes = 0;
         let mut attempt = |context: &mut dyn Context| {
-            let balance = Balance::new(left_bytes.max(OWN_WORKING_BYTES), ns);
+            let balance = Balance { refuses_copies, ..Balance::new(left_bytes.max(OWN_WORKING_BYTES), ns) };
             let reply = context.execute_within(balance.allowance(), command);
             left_ns = balance.ns.get();
+            copied_bytes = balance.copied_bytes.get();
             reply
         };
-        let own_bytes = OWN_RESULT_BYTES + 16 * argument_bytes;
-        // `SORT` counts what it stores as a reply.
-        let reply = match spec.is_write() && !spec.has_patterns {
-            true => attempt(context),
-            false => self.replies.limit(context, command, own_bytes, self.is_alone, &mut attempt),
+        let own_bytes = own_result_bytes(command);
+        let reply = if !spec.is_write() {
+            self.replies.limit_read(context, command, own_bytes, self.is_alone, &mut attempt)
+        } else if command.returns_values() {
+            self.replies.limit_write(context, command, own_bytes, &mut attempt)
+        } else {
+            attempt(context)
         };
+        if copies_again && let Some(slot) = destination(command).and_then(|key| find(&context.state(), key)) {
+            copied_bytes += slot.value_bytes() as usize;
+        }
+        self.recorded.add_repetition(command, copied_bytes);
         let after_bytes = context.state().store.contents.memory_bytes() as usize;
         self.added_bytes += after_bytes.saturating_sub(before_bytes + own_bytes);
         self.shared_ns += (all_ns - left_ns.unwrap_or(0)).saturating_sub(own_ns);
@@ -245,67 +282,4 @@ fn repeated_sources_ns(view: &View<'_>, command: &Command) -> usize {
     let items = |slot: &Slot| if slot.kind() == Kind::String { 0 } else { slot.item_count() };
     let ns = |slot: &Slot| items(slot) * NS_PER_REPEATED_ITEM + slot.value_bytes() as usize / 2;
     repeated.filter_map(|key| find(view, key)).map(ns).sum()
-}
-
-/// Replies may hold each named value once, and a part of the headroom more. Few come near that, so values are looked up only on demand.
-#[derive(Default)]
-struct Replies {
-    used_bytes: u64,
-    /// The size of replies with the values of `keys`, which are hashes.
-    named_bytes: u64,
-    keys: BTreeSet<u128>,
-}
-
-impl Replies {
-    /// Handlers enforce [`MAX_REPLY_BYTES`], so they enforce a lower limit if their count begins higher.
-    fn limit(
-        &mut self,
-        context: &mut dyn Context,
-        command: &Command,
-        own_bytes: usize,
-        is_alone: bool,
-        attempt: &mut dyn FnMut(&mut dyn Context) -> Value,
-    ) -> Value {
-        let earlier_bytes = context.state().store.local.reply_bytes.get();
-        // The second round adds no keys, so it is the last.
-        loop {
-            let shared_bytes = (command.headroom_bytes() / COPIES) as u64 + self.named_bytes;
-            let limit_bytes = shared_bytes.saturating_sub(self.used_bytes) + own_bytes as u64;
-            let start_bytes = MAX_REPLY_BYTES.saturating_sub(limit_bytes).max(earlier_bytes);
-            context.state().store.local.reply_bytes.set(start_bytes);
-            let reply = attempt(context);
-            let view = context.state();
-            let bytes = view.store.local.reply_bytes.get() - start_bytes;
-            let is_too_large = matches!(&reply, Value::Error(error) if *error == REPLY_TOO_LARGE);
-            let is_refused = is_too_large && start_bytes > earlier_bytes;
-            if is_refused && self.add_keys(&view, command) {
-                continue;
-            } else if !is_alone && bytes > own_bytes as u64 {
-                self.add_keys(&view, command);
-                self.used_bytes += bytes.min(limit_bytes) - own_bytes as u64;
-            }
-            view.store.local.reply_bytes.set(earlier_bytes + if is_refused { 0 } else { bytes });
-            return if is_refused { NO_HEADROOM.into() } else { reply };
-        }
-    }
-
-    /// Returns whether that has raised the limit.
-    fn add_keys(&mut self, view: &View<'_>, command: &Command) -> bool {
-        /// Stands for the list of all keys.
-        const KEYSPACE: u128 = 0;
-        let before = self.named_bytes;
-        if command.spec().is_keyspace_wide() && self.keys.insert(KEYSPACE) {
-            self.named_bytes += view.store.contents.key_bytes() + 64 * view.store.contents.len() as u64;
-        }
-        let slots = command.keys().filter_map(|key| find(view, key));
-        for slot in slots.filter(|slot| self.keys.insert(xxh3_128(slot.key()))) {
-            self.named_bytes += match slot.kind() {
-                Kind::String => slot.value_bytes(),
-                // Each field of an entry is an element of the reply.
-                Kind::Stream => 16 * slot.value_bytes(),
-                _ => 2 * slot.value_bytes() + 112 * slot.item_count() as u64,
-            };
-        }
-        self.named_bytes > before
-    }
 }

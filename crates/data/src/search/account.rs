@@ -145,7 +145,7 @@ impl Account {
     }
 }
 
-/// Whoever waits for a query holds this. Once it is dropped, the query's work ends at its next charge.
+/// The command that waits for a query holds this. Once it is dropped, the query's work ends at its next charge.
 #[derive(Debug)]
 pub struct CancelGuard(Arc<AtomicBool>);
 

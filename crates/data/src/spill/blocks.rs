@@ -1,6 +1,6 @@
 //! Blocks: immutable buffers that move to spill files when a node has too many of them in memory.
 //!
-//! The clones of a block share its state. So a block leaves memory whoever refers to it: a feed, a checkpoint in progress, a queue, or a
+//! The clones of a block share its state. So a block leaves memory for all its holders: a feed, a checkpoint in progress, a queue, or a
 //! partition that is lent. The area lists the blocks in memory by age, and [`SpillArea::spill_blocks`] writes the oldest.
 //!
 //! Invariant: where a block is affects only the time that it takes to read.

@@ -12,6 +12,8 @@ use keypact_resp::{ErrorReply, Value};
 use super::Request;
 use super::statement::Statement;
 use crate::Command;
+use crate::partition::allowance::NO_HEADROOM;
+use crate::partition::copies::Copies;
 
 /// A command for one partition.
 pub type Step = (GroupId, Command);
@@ -36,6 +38,9 @@ pub struct Program {
     follow_ups: usize,
     replies: Vec<Value>,
     is_single: bool,
+    /// The values that the statements have sent from one partition to another.
+    copies: Copies,
+    headroom_bytes: usize,
 }
 
 impl Program {
@@ -52,7 +57,9 @@ impl Program {
         // Each partition keeps its own tally, and one node may hold them all.
         let groups: BTreeSet<GroupId> = remaining.iter().flat_map(Statement::limited_groups).collect();
         remaining.iter_mut().for_each(|statement| statement.divide_headroom(groups.len()));
-        Ok(Program { remaining, is_single: request.is_single, ..Program::default() })
+        let headroom_bytes =
+            request.commands.iter().map(|(_, command)| command.headroom_bytes()).fold(usize::MAX, usize::min);
+        Ok(Program { remaining, headroom_bytes, is_single: request.is_single, ..Program::default() })
     }
 
     /// Before the first round: reports each key's lock, and `None` where the whole partition must be locked,
@@ -87,9 +94,19 @@ impl Program {
         let (mut replies, mut steps) = (replies.into_iter().skip(self.follow_ups), Vec::new());
         for (statement, count) in self.running.drain(..) {
             self.replies.push(statement.finish(replies.by_ref().take(count).collect(), &mut steps));
+            // Only the last statement of a round adds steps.
+            if statement.is_repetition {
+                let bytes = steps.iter().map(|(_, step)| step.encoded_len()).sum();
+                self.copies.add_repetition(statement.command(), bytes);
+            }
         }
         self.follow_ups = steps.len();
-        while let Some(statement) = self.remaining.pop_front() {
+        while let Some(mut statement) = self.remaining.pop_front() {
+            statement.is_repetition =
+                !self.is_single && statement.has_follow_ups() && self.copies.note_keys(statement.command());
+            if statement.is_repetition && self.copies.exceed(self.headroom_bytes) {
+                statement.refuse(NO_HEADROOM);
+            }
             let (before, ends_round) = (steps.len(), statement.has_follow_ups());
             statement.begin(&mut steps);
             self.running.push((statement, steps.len() - before));

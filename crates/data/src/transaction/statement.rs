@@ -66,6 +66,8 @@ pub(super) struct Statement {
     /// The argument index and group of each key. `MOVE` has its key twice.
     keys: Vec<(usize, GroupId)>,
     method: Method,
+    /// Whether it [copies](crate::partition::copies) data that an earlier statement has copied.
+    pub(super) is_repetition: bool,
 }
 
 fn build(name: &str, arguments: &[&[u8]]) -> Command {
@@ -119,7 +121,8 @@ impl Statement {
             .map(|index| (index, layout.group_of(database, argument(arguments, index))))
             .collect();
         let first = keys.first().map_or_else(|| layout.group_of(database, b""), |(_, group)| *group);
-        let mut statement = Statement { command: command.clone(), keys, method: Method::Whole(first) };
+        let mut statement =
+            Statement { command: command.clone(), keys, method: Method::Whole(first), is_repetition: false };
         if command.spec().is_keyspace_wide() {
             match layout.groups(Some(database).filter(|_| name != "flushall")) {
                 groups if groups.len() <= 1 => {}
@@ -194,8 +197,25 @@ impl Statement {
         if self.group(0) != self.group(1) {
             return Ok(Method::Transfer { replace });
         }
-        self.command = build("copy", &[self.key(0), self.key(1), b"replace"][..2 + usize::from(replace)]);
+        let mut copy = build("copy", &[self.key(0), self.key(1), b"replace"][..2 + usize::from(replace)]);
+        copy.inherit_from(&self.command);
+        self.command = copy;
         Ok(Method::Whole(self.group(0)))
+    }
+
+    pub(super) fn command(&self) -> &Command {
+        &self.command
+    }
+
+    /// Makes the statement fail without a step.
+    pub(super) fn refuse(&mut self, error: ErrorReply) {
+        self.method = Method::Invalid(error);
+    }
+
+    /// Gives a step the command's headroom, so that its reply counts towards the limit of its round.
+    fn limited(&self, (group, mut step): Step) -> Step {
+        step.mark_version_5(self.command.is_version_5().then(|| self.command.headroom_bytes()));
+        (group, step)
     }
 
     fn name(&self) -> &'static str {
@@ -302,15 +322,16 @@ impl Statement {
                 self.step("zrange", 0, &range.iter().map(Vec::as_slice).collect::<Vec<_>>()),
                 self.step("zcard", 1, &[]),
             ]),
-            Method::ByKey => {
-                steps.extend((0..self.keys.len()).map(|nth| (self.group(nth), probe(&self.for_key(nth)))))
-            }
-            Method::Gather => steps.extend(self.sources().map(exported)),
+            Method::ByKey => steps.extend(
+                (0..self.keys.len()).map(|nth| self.limited((self.group(nth), probe(&self.for_key(nth))))),
+            ),
+            Method::Gather if self.has_follow_ups() => steps.extend(self.sources().map(exported)),
+            Method::Gather => steps.extend(self.sources().map(|nth| self.limited(exported(nth)))),
         }
     }
 
     /// Returns the command's reply, and adds the writes that complete it.
-    pub(super) fn finish(self, mut replies: Vec<Value>, steps: &mut Vec<Step>) -> Value {
+    pub(super) fn finish(&self, mut replies: Vec<Value>, steps: &mut Vec<Step>) -> Value {
         match (&self.method, first_error(&replies)) {
             (Method::Invalid(error), _) => error.clone().into(),
             (Method::Whole(_), _) => replies.swap_remove(0),
@@ -471,12 +492,16 @@ impl Statement {
         }
         let mut command = build(self.name(), &arguments);
         command.inherit_from(&self.command);
+        // Only its probe is limited, because the write that follows a probe must not fail.
+        command.mark_version_5(None);
         command
     }
 
     fn pop_first(&self, mut replies: Vec<Value>, steps: &mut Vec<Step>) -> Value {
         let found = replies.iter().position(|reply| !reply.is_null());
-        steps.extend(found.map(|nth| (self.group(nth), self.for_key(nth))));
+        // A probe that was refused must not be followed by its pop.
+        let popped = found.filter(|nth| !matches!(replies[*nth], Value::Error(_)));
+        steps.extend(popped.map(|nth| (self.group(nth), self.for_key(nth))));
         replies.swap_remove(found.unwrap_or(0))
     }
 

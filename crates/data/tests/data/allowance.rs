@@ -1,6 +1,7 @@
 //! A small request takes neither much memory nor much time, and one without the version 5 mark runs as it did when it was logged.
 
 use bytes::BytesMut;
+use keypact_data::internal::feed::{self, Setting};
 use keypact_data::{Command, Partition, entry, once};
 use keypact_resp::Value;
 
@@ -33,6 +34,10 @@ fn replica() -> Replica {
         "SETRANGE large 4000000 x".to_owned(),
         format!("HSET hash f {text} {text} v"),
         format!("XADD stream 1 f {text}"),
+        "XGROUP CREATE stream g 0".to_owned(),
+        "XREADGROUP GROUP g c STREAMS stream >".to_owned(),
+        "XGROUP CREATE stream unread 0".to_owned(),
+        format!("RPUSH list {text}"),
         format!("SADD set {}", numbers(2_000)),
         format!(r#"JSON.SET prose $ ["{text}"]"#),
         format!("JSON.SET records $ [{}]", list(r#"{"a":[],"s":""}"#, 1_000, ",")),
@@ -81,6 +86,9 @@ fn a_command_that_outgrows_its_headroom_is_refused_only_with_the_mark() {
         format!("MGET {}", list("text", 20, " ")),
         format!("HMGET hash {}", list("f", 20, " ")),
         format!("XREAD STREAMS {} {}", list("stream", 40, " "), list("0", 40, " ")),
+        format!("HGETEX hash EX 9 FIELDS 20 {}", list("f", 20, " ")),
+        format!("XCLAIM stream g other 0 {}", list("1", 40, " ")),
+        format!("XREADGROUP GROUP unread c STREAMS {} > {}", list("stream", 40, " "), list("0", 39, " ")),
         format!("SORT set {} STORE new", list("GET #", 20, " ")),
         format!("BF.INSERT new CAPACITY 100000000 ITEMS {}", numbers(10_000)),
         "SRANDMEMBER set -20000".to_owned(),
@@ -132,14 +140,47 @@ fn work_in_proportion_to_the_arguments_and_the_data_needs_no_headroom() {
 
 #[test]
 fn the_commands_of_a_transaction_share_the_limits() {
-    for line in
-        ["COPY text new#", "SETRANGE new# 100000 x", "GET text", r#"JSON.DEL prose $[?(@=~"^y{50}")]"#]
-    {
+    for line in [
+        "COPY text new#",
+        "SETRANGE new# 100000 x",
+        "GET text",
+        "GETEX text EX 9",
+        "SET text 1 NX GET",
+        "RPOPLPUSH list list",
+        "XAUTOCLAIM stream g c 0 0",
+        r#"JSON.DEL prose $[?(@=~"^y{50}")]"#,
+    ] {
         let failed = errors(&mut replica(), (0..40).map(|number| line.replace('#', &number.to_string())));
         assert!(!failed[3] && failed[39] && failed.is_sorted(), "{line}: {failed:?}");
     }
     let temporary = ["COPY text new", "DEL new"].repeat(40).into_iter().map(str::to_owned);
     assert_eq!(errors(&mut replica(), temporary), [false; 80]);
+}
+
+#[test]
+fn a_write_that_is_refused_alone_is_refused_after_a_read_of_other_values() {
+    let sort = format!("SORT set {} STORE new", list("GET #", 20, " "));
+    assert_eq!(errors(&mut replica(), ["GETRANGE large 0 9999".to_owned(), sort]), [false, true]);
+}
+
+#[test]
+fn a_feed_limits_repeated_copies() {
+    let with_feed = || {
+        let mut replica = replica();
+        replica.apply(&feed::configure(Setting { version: 1, limit_bytes: 1 << 20 }));
+        replica
+    };
+    let wildcard = format!(r#"JSON.SET records $[*] "{}""#, "x".repeat(100));
+    for line in ["COPY text new REPLACE", "SUNIONSTORE new set", "SORT list ALPHA STORE new", &wildcard] {
+        let failed = errors(&mut with_feed(), vec![line.to_owned(); 100]);
+        assert!(!failed[3] && failed[99], "{line:.30}: {failed:?}");
+    }
+    let swap = ["RENAME large spare", "RENAME text large", "RENAME spare text"].map(str::to_owned);
+    assert_eq!(errors(&mut with_feed(), swap), [false; 3]);
+
+    let key = "k".repeat(400_000);
+    assert_refused(&mut with_feed(), &format!("RENAME hash {key}"), MEMORY);
+    assert_refused(&mut with_feed(), &format!("BITFIELD {key} SET u8 0 1 SET u8 800 1"), MEMORY);
 }
 
 #[test]

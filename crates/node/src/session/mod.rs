@@ -13,6 +13,7 @@ mod memory;
 mod message;
 mod once;
 mod publications;
+pub(crate) mod reply_limit;
 mod scripts;
 mod tracking;
 mod transaction;

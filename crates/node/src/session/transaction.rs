@@ -10,6 +10,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 
 use super::publications::{is_publish, is_silent};
+use super::reply_limit::ReplyLimit;
 use super::scripts::{self, Scripts};
 use super::selected_database;
 use crate::plant::NodeBug;
@@ -176,8 +177,8 @@ impl Transaction {
         database: u8,
         mut command: Command,
     ) -> Result<Value, ErrorReply> {
-        // A transaction can repeat any read, so that its reply is far larger than the data.
-        if command.spec().flags.contains(Flags::READONLY) && command.spec().place() == Place::Partition {
+        // A transaction can repeat such a command, so that its reply is far larger than the data.
+        if command.returns_values() && command.spec().place() == Place::Partition {
             super::mark_version_5(&mut command, cx.catalog(), cx.memory_budget());
         }
         self.bytes += command.encoded_len();
@@ -289,7 +290,7 @@ impl Transaction {
             let group = draft.watched_group(cx, database);
             (draft, Routing { database, group, capture })
         });
-        Ok(Plan { entry, execution: capture.then(|| Execution { sources, ..Execution::default() }) })
+        Ok(Plan { entry, execution: capture.then(|| Execution::new(sources, cx)) })
     }
 }
 
@@ -365,23 +366,35 @@ pub(super) struct Execution {
     replies: Vec<Value>,
     /// The entry's reply, if it aborted or failed.
     failure: Option<Value>,
+    limit: ReplyLimit,
 }
 
 impl Execution {
+    fn new(sources: VecDeque<Source>, cx: &Services<'_>) -> Execution {
+        let limit = ReplyLimit::new(cx.memory_budget().headroom_bytes() / 4);
+        Execution { sources, limit, ..Execution::default() }
+    }
+
     /// Takes the entry's reply first, then that of each command it returns.
     pub(super) fn advance(&mut self, reply: Value) -> Option<Command> {
         match (&self.from_entry, reply) {
             (None, Value::Array(replies)) => self.from_entry = Some(replies.into_iter()),
             (None, failure) => self.failure = Some(failure),
             (Some(_), Value::Push(confirmation)) => self.replies.push(Value::Array(confirmation)),
-            (Some(_), reply) => self.replies.push(reply),
+            (Some(_), reply) => {
+                self.limit.count(&reply);
+                self.replies.push(reply);
+            }
         }
         let from_entry = self.from_entry.as_mut()?;
         loop {
             match self.sources.pop_front()? {
                 Source::Entry => self.replies.extend(from_entry.next()),
                 Source::Known(reply) => self.replies.push(reply),
-                Source::Node(command) => return Some(command),
+                Source::Node(command) => match self.limit.admit(&command) {
+                    Ok(()) => return Some(command),
+                    Err(error) => self.replies.push(error.into()),
+                },
             }
         }
     }

@@ -9,6 +9,7 @@ use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
 use keypact_data::{Command, CommandId, Flags, table};
+use keypact_node::internal::ReplyLimit;
 use keypact_node::{Node, SessionId};
 use keypact_resp::{Arguments, ErrorReply, Value};
 
@@ -20,7 +21,7 @@ use super::output::reply_bytes;
 use super::plain::{self, Started};
 use super::postponed::may_publish;
 use super::rdb_transfer::RdbTransfer;
-use super::transaction::{Step, Transaction};
+use super::transaction::{DEFERRED_BYTES_MAX, Step, Transaction};
 use super::{Clients, Pause, large_command, shares};
 use crate::access::{hide_keys, knows_of_full_disk};
 use crate::admin::{self, Outcome};
@@ -541,6 +542,7 @@ impl Core {
             return reply;
         };
         let (mut from_node, mut replies) = (from_node.into_iter(), Vec::new());
+        let mut limit = ReplyLimit::new(DEFERRED_BYTES_MAX);
         for (position, command) in deferred {
             replies.extend(from_node.by_ref().take(position - replies.len()));
             match self.classes.of(&command) {
@@ -564,11 +566,18 @@ impl Core {
                         self.host.node.invalidate_cache(id, self.host.context, &mut self.host.world);
                     }
                 }
-                _ => match self.execute_timed(id, &command) {
-                    Outcome::Reply(value) => replies.push(value),
-                    Outcome::Later(task) => replies.push(self.run_task_in_transaction(task, id)),
-                    Outcome::Delegate(_) => unreachable!("such commands are not allowed in a transaction"),
-                },
+                _ if let Err(error) = limit.admit(&command) => replies.push(error.into()),
+                _ => {
+                    let reply = match self.execute_timed(id, &command) {
+                        Outcome::Reply(value) => value,
+                        Outcome::Later(task) => self.run_task_in_transaction(task, id),
+                        Outcome::Delegate(_) => {
+                            unreachable!("such commands are not allowed in a transaction")
+                        }
+                    };
+                    limit.count(&reply);
+                    replies.push(reply);
+                }
             }
         }
         replies.extend(from_node);

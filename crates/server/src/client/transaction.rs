@@ -9,8 +9,8 @@ use super::classes::{Class, may_write};
 use crate::admin;
 use crate::disk::space::Refusal;
 
-/// The most bytes of server commands in one transaction.
-const DEFERRED_BYTES_MAX: usize = 16 << 20;
+/// The most bytes of server commands in one transaction, and of their replies.
+pub(super) const DEFERRED_BYTES_MAX: usize = 16 << 20;
 const MULTI_REFUSED: &str = "MULTI failed, so no command runs until EXEC or DISCARD";
 const EXEC_ABORTED: ErrorReply =
     ErrorReply::fixed("EXECABORT", "Transaction discarded because of previous errors.");

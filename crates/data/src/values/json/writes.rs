@@ -8,7 +8,7 @@ use super::path::{Path, Step};
 use super::reads::{NO_KEY, at_most, document, number_reply, path_at, wrong_value};
 use super::select::{Nodes, clamp};
 use super::{collection_of, parse, print};
-use crate::partition::allowance::{Allowance, COPIES};
+use crate::partition::allowance::Allowance;
 use crate::partition::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
 use crate::table::prelude::*;
 
@@ -31,7 +31,7 @@ fn targets<'a>(path: &Path, root: Node<'a>, allowance: Allowance<'_>) -> Result<
 /// Charges for putting an argument of this size in `count` places. The first copy is free.
 fn charge_copies(bytes: usize, count: usize, allowance: Allowance<'_>) -> Result<(), ErrorReply> {
     let copied = bytes * count.saturating_sub(1);
-    allowance.spend_bytes(copied * COPIES)?;
+    allowance.spend_on_copies(copied)?;
     allowance.spend_ns(copied * COPIED_BYTE_NS)
 }
 

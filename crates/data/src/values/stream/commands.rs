@@ -63,19 +63,19 @@ pub(crate) const ROWS: &[Spec] = &[
         "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key \
          [key ...] id [id ...]",
         &[], Mutate(read::xreadgroup), Data(KEY, read::xreadgroup_cost))
-        .newer_options(read::has_claim).options_from(1).across(Across::ReadStreams),
+        .newer_options(read::has_claim).options_from(1).across(Across::ReadStreams).changed_in_version_5(),
     row!(179 "xack" -4, WRITE_FAST, ONE CHANGE, Stream "5.0.0" "O(log N) per id",
         "Acknowledges delivered entries.", "key group id [id ...]", &[], Mutate(group::xack),
         Cost::Arguments(2.0 * TREE_WRITE)),
     row!(180 "xpending" -3, Flags::READONLY, ONE LOOK, Stream "5.0.0" "O(M log N)",
         "Lists or counts unacknowledged entries.",
         "key group [[IDLE min-idle-time] start end count [consumer]]", &[VARIES], Read(group::xpending),
-        Data(WORD, group::xpending_cost)),
+        Data(WORD, group::xpending_cost)).changed_in_version_5(),
     row!(181 "xclaim" -6, WRITE_FAST, ONE CHANGE, Stream "5.0.0" "O(log N) per id",
         "Hands unacknowledged entries to another consumer.",
         "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT \
          count] [FORCE] [JUSTID] [LASTID id]",
-        &[VARIES], Mutate(claim::xclaim), Data(DELIVERY, claim::xclaim_cost)),
+        &[VARIES], Mutate(claim::xclaim), Data(DELIVERY, claim::xclaim_cost)).changed_in_version_5(),
     row!(182 "xautoclaim" -6, WRITE_FAST, ONE DELETE, Stream "6.2.0" "O(M log N)",
         "Finds idle unacknowledged entries and claims them.",
         "key group consumer min-idle-time start [COUNT count] [JUSTID]", &[VARIES], Mutate(claim::xautoclaim),
@@ -104,7 +104,8 @@ pub(crate) const ROWS: &[Spec] = &[
         "Describes a stream.", "key [FULL [COUNT count]]", &[], Read(info::stream_info),
         Data(WORD, info::stream_cost))
         .differs("`radix-tree-keys` and `radix-tree-nodes` are estimates, from blocks of 100 entries. As Redis 7.4 and \
-                  Valkey lack them, the fields about idempotent producers and `nacked-count` appear only once they apply."),
+                  Valkey lack them, the fields about idempotent producers and `nacked-count` appear only once they apply.")
+        .changed_in_version_5(),
     row!(192 "xinfo|groups" 3, Flags::READONLY, SECOND LOOK, Stream "5.0.0" "O(M log N)",
         "Describes the groups of a stream.", "key", &[], Read(info::groups), Data(WORD, info::groups_cost)),
     row!(193 "xinfo|consumers" 4, Flags::READONLY, SECOND LOOK, Stream "5.0.0" "O(M log N)",

@@ -57,7 +57,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Returns the values of fields, and may change their expiry.",
         "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] \
          FIELDS numfields field [field ...]",
-        &[], Mutate(hgetex), Elements(FIELD_DEADLINE, values_cost)).options_from(2),
+        &[], Mutate(hgetex), Elements(FIELD_DEADLINE, values_cost)).options_from(2).changed_in_version_5(),
     row!(1550 "hsetex" -6, GROW_FAST, ONE CHANGE, Hash "8.0.0" "O(log N) per field",
         "Sets fields and their expiry.",
         "key [NX | XX] [FNX | FXX] \

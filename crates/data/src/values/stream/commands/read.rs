@@ -1,9 +1,14 @@
 //! This module implements `XREAD` and `XREADGROUP`. Neither waits here: a read that finds nothing replies with null, and the
 //! caller handles `BLOCK`. `XREADGROUP` checks every stream and the size of the reply before it changes anything.
 
+use std::collections::BTreeMap;
+
 use super::parse::ReadOptions;
 use super::*;
+use crate::partition::replies::whole_reply_bytes;
 
+/// A consumer may name a stream once for its history, and once for new entries.
+const PLAIN_MENTIONS_MAX: usize = 2;
 const NEW_WITHOUT_GROUP: ErrorReply = error(
     "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
 );
@@ -146,8 +151,16 @@ pub(super) fn xreadgroup(write: &mut Write<'_>, arguments: &Arguments) -> Reply 
     let options = ReadOptions::parse(arguments, true, write.revised)?;
     // Check every stream, and the size of the reply, before the first change.
     let (view, mut reply_bytes, mut first_plan) = (write.view(), 0, None);
+    let mut mentions = BTreeMap::new();
     for &source in &options.streams {
         let stream = view.collection(source.0, Kind::Stream)?;
+        // A repeated stream also returns what the command itself has delivered, which no plan shows yet.
+        if view.is_version_5() && options.streams.len() > PLAIN_MENTIONS_MAX {
+            let count = mentions.entry(source.0).and_modify(|count| *count += 1).or_insert(1);
+            if *count > PLAIN_MENTIONS_MAX {
+                reply_bytes += view.peek(source.0).map_or(0, whole_reply_bytes) as usize;
+            }
+        }
         let delivery = plan(&stream, source, &options, view.now_ms)?;
         let entries = delivery.entries(&stream).map(|(_, fields)| fields.unwrap_or(&[0, 0]));
         reply_bytes = view.check_reply_size(reply_lengths(entries).chain([reply_bytes]))?;

@@ -1,0 +1,91 @@
+"""A small request that repeats a value is refused before the node exceeds a real limit of its documented memory."""
+
+import json
+
+import pytest
+from changing import run
+from harness import Error
+from memory_limit import MIB, documented_bytes
+from observing import info
+from test_resends import PATIENT
+
+VALUE = "x" * (4 * MIB)
+PARTITIONED = "KEYSPACE CREATE other PARTITIONS 4"
+FEED = "KEYSPACE CREATE fed FEED 16mb"
+PENDING = [("XADD", "s", 1, "f", VALUE), "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >"]
+LIBRARY = "#!lua name=library\nredis.register_function('f', function() end) --" + "x" * 900_000
+
+
+def transaction(commands):
+    return ["MULTI", *commands, "EXEC"]
+
+
+# Each case has its set-up, and the commands of which the last must be refused.
+CASES = {
+    "rotations": ([("RPUSH", "l", VALUE)], transaction(["RPOPLPUSH l l"] * 120)),
+    "claims": (PENDING, [("XCLAIM", "s", "g", "c", 0, *[1] * 120)]),
+    "consumer names": (
+        [*["XADD s * f v"] * 500, "XGROUP CREATE s g 0", ("XREADGROUP", "GROUP", "g", "c" * MIB, "STREAMS", "s", ">")],
+        ["XPENDING s g - + 500"],
+    ),
+    "streams across partitions": ([PARTITIONED, *PENDING], [("XREAD", "STREAMS", "other:s", *["s"] * 120, *[0] * 121)]),
+    "sets across partitions": ([PARTITIONED, ("SADD", "s", VALUE)], transaction(["SINTERCARD 2 s other:s"] * 120)),
+    "copies across partitions": (
+        [PARTITIONED, ("SET", "k", VALUE)],
+        transaction(f"COPY k other:{n}" for n in range(120)),
+    ),
+    "renames in a feed": (
+        [FEED, ("SET", "fed:0", VALUE)],
+        [("EVAL", "for n = 1, 120 do redis.call('rename', 'fed:' .. n - 1, 'fed:' .. n) end", 1, "fed:0")],
+    ),
+    "wildcards in a feed": (
+        [FEED, ("JSON.SET", "fed:j", "$", json.dumps([0] * 2000))],
+        transaction(("JSON.SET", "fed:j", "$[*]", json.dumps(f"{n:4000}")) for n in range(80)),
+    ),
+    "functions": ([("FUNCTION", "LOAD", LIBRARY)], transaction(["FUNCTION LIST WITHCODE"] * 500)),
+    "reports": ([], transaction(["INFO everything"] * 5000)),
+}
+
+
+@pytest.fixture
+def limited(make_cluster, memory_limit):
+    cluster = make_cluster(1, start=False, maxmemory="64mb", **PATIENT)
+    memory_limit(cluster.nodes[0], documented_bytes(64 * MIB))
+    return cluster.start().nodes[0]
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_repetitions_are_refused(limited, case):
+    setup, commands = CASES[case]
+    assert not any(isinstance(reply, Error) for reply in run(limited, *setup))
+    reply = run(limited, *commands)[-1]
+    if commands[-1] == "EXEC":
+        assert isinstance(reply, list) and not isinstance(reply[1], Error)
+        reply = reply[-1]
+    assert isinstance(reply, Error) and reply.startswith("OOM")
+
+
+def test_descriptions_of_commands_cannot_be_repeated(node):
+    names = node("COMMAND", "LIST")
+    assert len(node("COMMAND", "INFO", *names)) == len(names)
+    assert "at most 1024 names" in node("COMMAND", "DOCS", *["client"] * 100_000)
+
+
+def test_the_tokens_of_all_partitions_share_a_limit(limited):
+    assert run(limited, PARTITIONED, *(("SET", f"other:{n}", "x" * MIB) for n in range(16))) == ["OK"] * 17
+
+    def is_stored(n):
+        reply = limited("ONCE", n, "GETEX", f"other:{n % 16}", "EX", 1000)
+        assert isinstance(reply, bytes) or reply.startswith("ONCEFULL")
+        return isinstance(reply, bytes)
+
+    stored = sum(map(is_stored, range(400)))
+    assert 50 < stored < 85
+    assert is_stored(0), "a repeat gets its reply even from a full table"
+    assert limited("ONCE", "token", "INCR", "n") == 1, "a partition with few tokens takes more"
+    assert int(info(limited)["memory_used_data"]) > stored * MIB
+
+
+def test_the_garbage_of_earlier_scripts_does_not_count_against_the_next(limited):
+    replies = run(limited, *(("EVAL", "return #string.rep(ARGV[1], 4e6)", 0, n) for n in range(10, 60)))
+    assert replies == [8_000_000] * 50
