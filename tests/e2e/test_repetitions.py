@@ -65,6 +65,12 @@ def test_repetitions_are_refused(limited, case):
     assert isinstance(reply, Error) and reply.startswith("OOM")
 
 
+def test_moves_of_different_elements_are_no_repetitions(limited):
+    assert run(limited, PARTITIONED, ("RPUSH", "jobs", *["x" * MIB] * 36)) == ["OK", 36]
+    moved = run(limited, *transaction(["RPOPLPUSH jobs other:taken"] * 36))[-1]
+    assert [len(job) for job in moved] == [MIB] * 36
+
+
 def test_descriptions_of_commands_cannot_be_repeated(node):
     names = node("COMMAND", "LIST")
     assert len(node("COMMAND", "INFO", *names)) == len(names)

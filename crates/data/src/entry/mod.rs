@@ -178,14 +178,14 @@ pub(crate) fn apply_effects(write: &mut Write<'_>, arguments: &Arguments) -> Rep
     if let Some(remaining) = write.store.install_outcome([base_index, stamp_ms, seed], write.index) {
         let first = Movable::Counted(2).indices(arguments).end;
         for position in remaining {
-            write.execute(
+            write.repeat(
                 &Command::decode(arguments.slice(first + position)).expect("this replica encoded it"),
             );
         }
         return Ok(Value::ok());
     }
     for (command, number) in inner_commands(arguments, can_evaluate)?.iter().zip(0..) {
-        Write::new(write.store, write.index, stamp_ms, seed.wrapping_add(number)).execute(command);
+        Write::new(write.store, write.index, stamp_ms, seed.wrapping_add(number)).repeat(command);
     }
     Ok(Value::ok())
 }

@@ -137,7 +137,7 @@ pub(crate) fn apply_all(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     while staged.bytes > 0 {
         let command = staged.next_write().ok_or(MALFORMED)?;
         write.store.local.staged_write = Some(command.arguments().buffer.clone());
-        Write::new(write.store, write.index, stamp_ms, seed.wrapping_add(number)).execute(&command);
+        Write::new(write.store, write.index, stamp_ms, seed.wrapping_add(number)).repeat(&command);
         write.store.local.staged_write = None;
         number += 1;
     }

@@ -149,6 +149,12 @@ pub(super) fn execute_alone(context: &mut dyn Context, command: &Command) -> Val
     Usage { is_alone: true, ..Usage::default() }.execute(context, command)
 }
 
+/// The same for a write that an evaluation has accepted. A feed that was turned on since then must not refuse it.
+#[inline(never)]
+pub(super) fn repeat(write: &mut Write<'_>, command: &Command) {
+    Usage { is_alone: true, ignores_feed: true, ..Usage::default() }.execute(write, command);
+}
+
 /// A [`View`] or a [`Write`].
 pub(super) trait Context {
     fn state(&self) -> View<'_>;
@@ -195,6 +201,7 @@ pub(super) fn own_result_bytes(command: &Command) -> usize {
 struct Usage {
     /// No command follows, so nothing has to be recorded.
     is_alone: bool,
+    ignores_feed: bool,
     shared_ns: usize,
     /// The hashes of the keys of the documents that were named.
     documents: BTreeSet<u128>,
@@ -217,7 +224,7 @@ impl Usage {
         if left_bytes == 0 && spec.flags.contains(Flags::DENYOOM) {
             return NO_HEADROOM.into();
         }
-        let has_feed = context.state().store.has_feed();
+        let has_feed = context.state().store.has_feed() && !self.ignores_feed;
         let copies_again = has_feed && destination(command).is_some() && self.recorded.note_keys(command);
         let refuses_copies = has_feed && self.recorded.exceed(command.headroom_bytes());
         if (copies_again && refuses_copies) || (has_feed && repeats_long_key(&context.state(), command)) {

@@ -50,7 +50,7 @@ pub(crate) fn typed(slot: Option<&Slot>, kind: Kind) -> Result<Option<&Slot>, Er
 }
 
 /// What a finished reply counts towards [`MAX_REPLY_BYTES`]. Error texts are left out: replicas may differ in them.
-pub(super) fn counted_bytes(reply: &Value) -> u64 {
+pub(crate) fn counted_bytes(reply: &Value) -> u64 {
     let content: u64 = match reply {
         Value::Bulk(text) => text.len() as u64,
         Value::Array(items) | Value::Set(items) => items.iter().map(counted_bytes).sum(),
@@ -239,6 +239,16 @@ impl<'a> Write<'a> {
             allowance::execute_alone(self, command)
         } else {
             self.dispatch(command)
+        }
+    }
+
+    /// Executes a write that an evaluation has accepted.
+    #[inline]
+    pub(crate) fn repeat(&mut self, command: &Command) {
+        if self.needs_allowance(command) {
+            allowance::repeat(self, command);
+        } else {
+            self.dispatch(command);
         }
     }
 

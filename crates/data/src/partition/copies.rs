@@ -1,36 +1,46 @@
 //! Limits how often one request copies the same data into a feed, or between partitions.
 //!
-//! Such copies are kept until the request ends, even if the data does not grow. The first copy of each value is free, so that a
-//! transaction can replace several large keys. Repetitions may take a quarter of the [headroom](super::allowance).
+//! Such copies are kept until the request ends, even if the data does not grow. The first [`FREE_COPIES`] of each value do not
+//! count, and the *repetitions* after them may take a quarter of the [headroom](super::allowance).
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::View;
 use super::allowance::{COPIES, find, own_result_bytes};
-use crate::Command;
 use crate::feed::effects::CHUNK_ITEMS;
 use crate::store::slot::Slot;
 use crate::table::across::Across;
 use crate::table::keys::Movable;
 use crate::values::Kind;
+use crate::{Command, Family, once};
+
+/// A transaction may build several large values under temporary names, and then rename them.
+const FREE_COPIES: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
-    /// The hashes of the sources and destinations so far.
-    keys: BTreeSet<u128>,
+    /// By the hash of each key, how often its data has been copied.
+    counts: BTreeMap<u128, u32>,
     repeated_bytes: usize,
 }
 
 impl Copies {
-    /// Returns whether the command is a repetition: one of its sources has taken part in an earlier copy.
+    /// Returns whether the command is a repetition.
     pub(crate) fn note_keys(&mut self, command: &Command) -> bool {
-        let destination = destination_position(command);
-        let mut sources = command.keys().enumerate().filter(|(position, _)| Some(*position) != destination);
-        let is_repetition = sources.any(|(_, key)| self.keys.contains(&xxh3_128(key)));
-        self.keys.extend(command.keys().map(xxh3_128));
-        is_repetition
+        // The elements that a move or a pop leaves in its source have not been copied.
+        let is_move = once::takes_elements(command.spec()) && command.spec().family() != Family::Stream;
+        let destination = if is_move { Some(1) } else { destination_position(command) };
+        let sources = command.keys().enumerate().filter(|(position, _)| Some(*position) != destination);
+        let count = 1 + sources.filter_map(|(_, key)| self.counts.get(&xxh3_128(key))).max().unwrap_or(&0);
+        let copied =
+            command.keys().enumerate().filter(|(position, _)| !is_move || Some(*position) == destination);
+        for (_, key) in copied {
+            let known = self.counts.entry(xxh3_128(key)).or_default();
+            *known = count.max(*known);
+        }
+        count > FREE_COPIES
     }
 
     pub(crate) fn add_repetition(&mut self, command: &Command, bytes: usize) {

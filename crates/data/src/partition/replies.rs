@@ -2,7 +2,7 @@
 //!
 //! Handlers enforce [`MAX_REPLY_BYTES`], so they enforce a lower limit if their count begins higher.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use keypact_resp::Value;
 use smallvec::SmallVec;
@@ -46,9 +46,10 @@ pub(crate) fn whole_reply_bytes(slot: &Slot) -> u64 {
 #[derive(Default)]
 pub(super) struct Replies {
     used_bytes: u64,
-    /// The size of replies with the values of `keys`, which are hashes.
+    /// The sum of `values`.
     named_bytes: u64,
-    keys: BTreeSet<u128>,
+    /// By the hash of each named key, the size of a reply with its largest value so far.
+    values: BTreeMap<u128, u64>,
 }
 
 impl Replies {
@@ -102,12 +103,16 @@ impl Replies {
         /// Stands for the list of all keys.
         const KEYSPACE: u128 = 0;
         let before = self.named_bytes;
-        if command.spec().is_keyspace_wide() && self.keys.insert(KEYSPACE) {
-            self.named_bytes += view.store.contents.key_bytes() + 64 * view.store.contents.len() as u64;
+        let mut add = |key, bytes: u64| {
+            let known_bytes = self.values.entry(key).or_default();
+            self.named_bytes += bytes.saturating_sub(*known_bytes);
+            *known_bytes = bytes.max(*known_bytes);
+        };
+        if command.spec().is_keyspace_wide() {
+            add(KEYSPACE, view.store.contents.key_bytes() + 64 * view.store.contents.len() as u64);
         }
-        let slots = command.keys().filter_map(|key| find(view, key));
-        for slot in slots.filter(|slot| self.keys.insert(xxh3_128(slot.key()))) {
-            self.named_bytes += whole_reply_bytes(slot);
+        for slot in command.keys().filter_map(|key| find(view, key)) {
+            add(xxh3_128(slot.key()), whole_reply_bytes(slot));
         }
         self.named_bytes > before
     }

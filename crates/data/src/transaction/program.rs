@@ -13,6 +13,7 @@ use super::Request;
 use super::statement::Statement;
 use crate::Command;
 use crate::partition::allowance::NO_HEADROOM;
+use crate::partition::context::counted_bytes;
 use crate::partition::copies::Copies;
 
 /// A command for one partition.
@@ -93,12 +94,13 @@ impl Program {
         assert!(replies.len() == expected, "each step has one reply");
         let (mut replies, mut steps) = (replies.into_iter().skip(self.follow_ups), Vec::new());
         for (statement, count) in self.running.drain(..) {
-            self.replies.push(statement.finish(replies.by_ref().take(count).collect(), &mut steps));
+            let reply = statement.finish(replies.by_ref().take(count).collect(), &mut steps);
             // Only the last statement of a round adds steps.
             if statement.is_repetition {
-                let bytes = steps.iter().map(|(_, step)| step.encoded_len()).sum();
-                self.copies.add_repetition(statement.command(), bytes);
+                let bytes: usize = steps.iter().map(|(_, step)| step.encoded_len()).sum();
+                self.copies.add_repetition(statement.command(), bytes.max(counted_bytes(&reply) as usize));
             }
+            self.replies.push(reply);
         }
         self.follow_ups = steps.len();
         while let Some(mut statement) = self.remaining.pop_front() {

@@ -29,6 +29,8 @@ const CROSS_PARTITION: ErrorReply = ErrorReply::fixed(
 /// Later than any stamp, so that an expiry which is valid at this time is valid at every partition.
 const LATEST_STAMP_MS: u64 = 1 << 48;
 const SAME_OBJECT: ErrorReply = ErrorReply::fixed("ERR", "source and destination objects are the same");
+const REPEATED_STREAM: ErrorReply =
+    ErrorReply::fixed("ERR", "XREADGROUP across partitions can name a stream at most twice");
 
 #[derive(Debug)]
 enum Method {
@@ -84,6 +86,13 @@ fn items(reply: &Value) -> &[Value] {
 
 fn total(replies: &[Value]) -> i64 {
     replies.iter().map(|reply| if let Value::Integer(count) = reply { *count } else { 0 }).sum()
+}
+
+/// Whether `XREADGROUP` names a stream more often than for its history and its new entries. No probe would show the size of that reply.
+fn repeats_delivery(command: &Command) -> bool {
+    let mut keys: Vec<&[u8]> = command.keys().collect();
+    keys.sort_unstable();
+    command.is_version_5() && command.spec().is_write() && keys.windows(3).any(|three| three[0] == three[2])
 }
 
 /// The destination's database, and whether an existing destination is replaced.
@@ -178,6 +187,7 @@ impl Statement {
                 Method::Invalid(ErrorReply::err("syntax error"))
             }
             Across::PopFirstCounted | Across::PopFirst => Method::ByKey,
+            Across::ReadStreams if repeats_delivery(command) => Method::Invalid(REPEATED_STREAM),
             Across::ReadStreams => {
                 blocking::timeout_ms(command).map_or_else(Method::Invalid, |_| Method::ByKey)
             }

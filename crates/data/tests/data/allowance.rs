@@ -164,6 +164,23 @@ fn a_write_that_is_refused_alone_is_refused_after_a_read_of_other_values() {
 }
 
 #[test]
+fn a_transaction_can_read_a_value_that_it_has_enlarged() {
+    let lines = [format!("GETSET text {}", "x".repeat(3_000_000)), "GET text".to_owned()];
+    assert_eq!(errors(&mut replica(), lines), [false; 2]);
+}
+
+#[test]
+fn a_feed_that_is_turned_on_after_an_evaluation_refuses_none_of_its_writes() {
+    let mut replica = replica();
+    replica.partition.begin_evaluation(START_MS, 0);
+    assert!(replica.partition.evaluate(&marked(&format!("RENAME hash {}", "k".repeat(400_000)))).is_ok());
+    let effects = replica.partition.end_evaluation().unwrap();
+    replica.apply(&feed::configure(Setting { version: 1, limit_bytes: 1 << 20 }));
+    assert!(replica.apply(&effects).is_ok());
+    assert_eq!(replica.apply(&command("EXISTS hash")), Value::Integer(0));
+}
+
+#[test]
 fn a_feed_limits_repeated_copies() {
     let with_feed = || {
         let mut replica = replica();

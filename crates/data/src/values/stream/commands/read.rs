@@ -7,8 +7,6 @@ use super::parse::ReadOptions;
 use super::*;
 use crate::partition::replies::whole_reply_bytes;
 
-/// A consumer may name a stream once for its history, and once for new entries.
-const PLAIN_MENTIONS_MAX: usize = 2;
 const NEW_WITHOUT_GROUP: ErrorReply = error(
     "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
 );
@@ -151,19 +149,22 @@ pub(super) fn xreadgroup(write: &mut Write<'_>, arguments: &Arguments) -> Reply 
     let options = ReadOptions::parse(arguments, true, write.revised)?;
     // Check every stream, and the size of the reply, before the first change.
     let (view, mut reply_bytes, mut first_plan) = (write.view(), 0, None);
-    let mut mentions = BTreeMap::new();
+    let mut planned_bytes: BTreeMap<&[u8], Vec<usize>> = BTreeMap::new();
     for &source in &options.streams {
         let stream = view.collection(source.0, Kind::Stream)?;
-        // A repeated stream also returns what the command itself has delivered, which no plan shows yet.
-        if view.is_version_5() && options.streams.len() > PLAIN_MENTIONS_MAX {
-            let count = mentions.entry(source.0).and_modify(|count| *count += 1).or_insert(1);
-            if *count > PLAIN_MENTIONS_MAX {
-                reply_bytes += view.peek(source.0).map_or(0, whole_reply_bytes) as usize;
-            }
-        }
+        // A repeated stream also returns what the command itself has delivered, which its plan does not show yet.
+        let before_bytes = reply_bytes
+            + match planned_bytes.get(source.0).map(Vec::as_slice) {
+                None => 0,
+                Some([first]) => *first,
+                Some(_) => view.peek(source.0).map_or(0, whole_reply_bytes) as usize,
+            };
         let delivery = plan(&stream, source, &options, view.now_ms)?;
         let entries = delivery.entries(&stream).map(|(_, fields)| fields.unwrap_or(&[0, 0]));
-        reply_bytes = view.check_reply_size(reply_lengths(entries).chain([reply_bytes]))?;
+        reply_bytes = view.check_reply_size(reply_lengths(entries).chain([before_bytes]))?;
+        if view.is_version_5() && options.streams.len() > 1 {
+            planned_bytes.entry(source.0).or_default().push(reply_bytes - before_bytes);
+        }
         first_plan.get_or_insert(delivery);
     }
     let mut found = Vec::new();
