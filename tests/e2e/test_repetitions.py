@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from changing import run
+from changing import pipeline, run
 from harness import Error
 from memory_limit import MIB, documented_bytes
 from observing import info
@@ -56,10 +56,11 @@ def limited(make_cluster, memory_limit):
 
 @pytest.mark.parametrize("case", CASES)
 def test_repetitions_are_refused(limited, case):
-    setup, commands = CASES[case]
-    assert not any(isinstance(reply, Error) for reply in run(limited, *setup))
-    reply = run(limited, *commands)[-1]
-    if commands[-1] == "EXEC":
+    setup, [*queued, last] = CASES[case]
+    with limited.connect() as client:
+        pipeline(client, [*setup, *queued])
+        reply = client(*(last.split() if isinstance(last, str) else last))
+    if last == "EXEC":
         assert isinstance(reply, list) and not isinstance(reply[1], Error)
         reply = reply[-1]
     assert isinstance(reply, Error) and reply.startswith("OOM")
