@@ -19,6 +19,8 @@ WRITES = {
     "MULTI": lambda key, value: [["MULTI"], ["SET", key, value], ["EXEC"]],
     "EVAL": lambda key, value: [["EVAL", "return redis.call('set', KEYS[1], ARGV[1])", 1, key, value]],
     "MSET": lambda key, value: [["MSET", key, value, "other:key", 1]],
+    "ZADD": lambda key, value: [["ZADD", key, 1, value]],
+    "feed": lambda key, value: [["SET", key, value]],
 }
 
 
@@ -50,15 +52,19 @@ def at_once(work, nodes):
         ("SET", 64, 60, 3),
         pytest.param("SET", 64, 10, 45, marks=LONG),
         pytest.param("SET", 1024, 420, 3, marks=LONG),
-        pytest.param("HSET", 256, 105, 3, marks=LONG),
-        pytest.param("MULTI", 256, 80, 3, marks=LONG),
-        pytest.param("EVAL", 256, 88, 3, marks=LONG),
-        pytest.param("MSET", 256, 105, 3, marks=LONG),
+        pytest.param("HSET", 256, 85, 3, marks=LONG),
+        pytest.param("MULTI", 256, 100, 3, marks=LONG),
+        pytest.param("EVAL", 256, 76, 3, marks=LONG),
+        pytest.param("MSET", 256, 76, 3, marks=LONG),
+        pytest.param("ZADD", 256, 51, 3, marks=LONG),
+        pytest.param("feed", 256, 76, 3, marks=LONG),
     ],
 )
 def test_large_writers_at_all_nodes_take_turns(make_limited, way, maxmemory_mib, mib, writers):
     nodes, value = make_limited(3, maxmemory_mib).nodes, blob(mib)
     assert nodes[0]("KEYSPACE", "CREATE", "other") == "OK"
+    if way == "feed":
+        run(nodes[0], "KEYSPACE ALTER default FEED 16mb")
     commands = WRITES[way]("blob", value)
     request = b"".join(encode(*command) for command in commands)
 
@@ -69,7 +75,8 @@ def test_large_writers_at_all_nodes_take_turns(make_limited, way, maxmemory_mib,
     replies = at_once(write, nodes * (writers // 3))
     assert all(reply in ("OK", ["OK"], 0, 1) for reply in replies), replies
     wait_for_equal_replicas(nodes[0])
-    assert digest(nodes[0](*(["HGET", "blob", "field"] if way == "HSET" else ["GET", "blob"]))) == digest(value)
+    [stored] = run(nodes[0], {"HSET": "HGET blob field", "ZADD": "ZRANDMEMBER blob"}.get(way, "GET blob"))
+    assert digest(stored) == digest(value)
     print("peaks in MiB:", [memory_mib(node) for node in nodes])
 
 

@@ -38,17 +38,23 @@ const RESERVE_BYTES: u64 = 96 << 20;
 /// One log entry takes a command of this length.
 const ENTRY_BYTES: usize = PLAIN_VALUE_BYTES + (64 << 10);
 
-/// How many times a node may hold a write at once.
-fn copies(name: &[u8], is_in_transaction: bool) -> u64 {
+/// How many times a node may hold a write at once. `tests/e2e/test_large_traffic.py` sends the largest that each number admits.
+fn copies(name: &[u8], is_in_transaction: bool, node: &Node) -> u64 {
+    const FEED_COPIES: u64 = 3;
     let is_any = |names: &[&str]| names.iter().any(|other| name.eq_ignore_ascii_case(other.as_bytes()));
     let own = if is_any(&["set"]) {
         3
-    } else if is_any(&["eval", "evalsha", "fcall", "once", "restore"]) {
-        5
+    } else if is_any(&["eval", "evalsha", "fcall", "once", "restore", "mset", "msetnx", "msetex"]) {
+        6
+    } else if is_any(&["zadd", "zincrby", "geoadd"]) {
+        // A sorted set stores each member twice.
+        8
     } else {
-        4
+        5
     };
-    own + u64::from(is_in_transaction)
+    // The write's keys may not have arrived yet, so any feed counts.
+    let has_feed = !node.feed_bytes().is_empty();
+    own + u64::from(is_in_transaction) + if has_feed { FEED_COPIES } else { 0 }
 }
 
 /// The largest claim that fits beside a node's data.
@@ -316,7 +322,7 @@ pub(super) fn admit(host: &mut Host, id: SessionId) -> Admission {
     let announced = clients.get(id).and_then(|connection| {
         let (name, length) = connection.input.announced()?;
         let is_claimed = length >= OFFLOAD_BYTES && takes_large_values(name);
-        is_claimed.then(|| (length, copies(name, connection.transaction.is_some())))
+        is_claimed.then(|| (length, copies(name, connection.transaction.is_some(), &host.node)))
     });
     let Some((length, copies)) = announced else { return Admission::Unclaimed };
     let mut claims = std::mem::take(&mut clients.claims);
