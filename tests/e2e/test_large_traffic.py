@@ -53,7 +53,7 @@ def at_once(work, nodes):
         pytest.param("SET", 64, 10, 45, marks=LONG),
         pytest.param("SET", 1024, 420, 3, marks=LONG),
         pytest.param("HSET", 256, 85, 3, marks=LONG),
-        pytest.param("MULTI", 256, 100, 3, marks=LONG),
+        pytest.param("MULTI", 256, 80, 3, marks=LONG),
         pytest.param("EVAL", 256, 76, 3, marks=LONG),
         pytest.param("MSET", 256, 76, 3, marks=LONG),
         pytest.param("ZADD", 256, 51, 3, marks=LONG),
