@@ -1,4 +1,4 @@
-//! Interaction scripts of Raft: `interaction/raft/*.txt`.
+//! Interaction scripts of Raft: `tests/interaction/raft/*.txt`.
 
 use std::cell::Cell;
 
@@ -221,6 +221,6 @@ impl Story for RaftScript {
 
 #[test]
 fn scripts() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../interaction/raft");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interaction/raft");
     run_scripts(folder, RaftScript::default);
 }

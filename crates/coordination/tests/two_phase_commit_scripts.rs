@@ -1,4 +1,4 @@
-//! Interaction scripts of two-phase commit: `interaction/two-phase-commit/*.txt`.
+//! Interaction scripts of two-phase commit: `tests/interaction/two-phase-commit/*.txt`.
 //!
 //! There is one coordinator, `c1`, and the participants `p2`, `p3` and so on. Each has one replica at a time,
 //! and a log that commits on `durable`.
@@ -455,7 +455,7 @@ fn group(text: &str) -> Result<GroupId, String> {
 
 #[test]
 fn scripts() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../interaction/two-phase-commit");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interaction/two-phase-commit");
     run_files(folder, |text| {
         let mut harness = Harness::default();
         replay_lines(text, |line, output| {

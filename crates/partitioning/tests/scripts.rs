@@ -1,4 +1,4 @@
-//! Runs the golden interaction scripts in `interaction/{range,hash,ring}/*.txt`.
+//! Runs the golden interaction scripts in `tests/interaction/{range,hash,ring}/*.txt`.
 
 mod interpreter;
 
@@ -6,7 +6,7 @@ use interpreter::Interpreter;
 use keypact_simulator::script::{replay_lines, run_files};
 
 fn run(directory: &str) {
-    let path = format!("{}/../../interaction/{directory}", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../../tests/interaction/{directory}", env!("CARGO_MANIFEST_DIR"));
     run_files(path, |text| {
         let mut interpreter = Interpreter::default();
         replay_lines(text, |line, output| {

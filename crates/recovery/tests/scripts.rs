@@ -18,7 +18,7 @@ trait Interpreter: Default {
 }
 
 fn run<S: Interpreter>(name: &str) {
-    let directory = format!("{}/../../interaction/{name}", env!("CARGO_MANIFEST_DIR"));
+    let directory = format!("{}/../../tests/interaction/{name}", env!("CARGO_MANIFEST_DIR"));
     run_files(directory, |text| {
         let mut interpreter = S::default();
         replay_lines(text, |line, out| {

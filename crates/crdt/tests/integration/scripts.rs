@@ -1,4 +1,4 @@
-//! Interaction scripts of the conflict-free types: `interaction/crdt/*.txt`.
+//! Interaction scripts of the conflict-free types: `tests/interaction/crdt/*.txt`.
 //!
 //! | command | meaning |
 //! |---|---|
@@ -283,7 +283,7 @@ fn begin(line: &str) -> Result<Box<dyn Script>, String> {
 
 #[test]
 fn scripts() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../interaction/crdt");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interaction/crdt");
     run_files(folder, |text| {
         let mut harness: Option<Box<dyn Script>> = None;
         replay_lines(text, |line, out| match &mut harness {

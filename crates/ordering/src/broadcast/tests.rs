@@ -1,4 +1,4 @@
-//! Unit tests of decoding, limits and recovery. Scripted tests are in `interaction/`.
+//! Unit tests of decoding, limits and recovery. Scripted tests are in `tests/interaction/`.
 
 extern crate std;
 

@@ -1,4 +1,4 @@
-//! Interaction scripts of the message orders: `interaction/fifo/*.txt`, `interaction/causal/*.txt`.
+//! Interaction scripts of the message orders: `tests/interaction/fifo/*.txt`, `tests/interaction/causal/*.txt`.
 
 use std::marker::PhantomData;
 
@@ -181,12 +181,12 @@ impl<O: Order> Story for BroadcastStory<O> {
 
 #[test]
 fn fifo_scripts() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../interaction/fifo");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interaction/fifo");
     run_scripts(folder, || BroadcastStory::<FifoOrder>(PhantomData));
 }
 
 #[test]
 fn causal_scripts() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../interaction/causal");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interaction/causal");
     run_scripts(folder, || BroadcastStory::<CausalOrder>(PhantomData));
 }

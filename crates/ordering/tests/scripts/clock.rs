@@ -1,4 +1,4 @@
-//! Interaction scripts of the clocks: `interaction/clock/*.txt`.
+//! Interaction scripts of the clocks: `tests/interaction/clock/*.txt`.
 //!
 //! `n1 event e1 [wall=10]` creates an event and stamps it with every clock. `n1 hears e1 e2 [wall=10]`
 //! creates the event e2 in which n1 receives e1. `compare e1 e2` shows how each clock orders two events.
@@ -119,7 +119,7 @@ impl Stage {
 
 #[test]
 fn clock_scripts() {
-    run_files(concat!(env!("CARGO_MANIFEST_DIR"), "/../../interaction/clock"), |text| {
+    run_files(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interaction/clock"), |text| {
         let mut stage = Stage::default();
         replay_lines(text, |line, out| stage.tell(line, out))
     });

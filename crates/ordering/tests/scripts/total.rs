@@ -1,4 +1,4 @@
-//! Interaction scripts of total order by a sequencer: `interaction/total/*.txt`.
+//! Interaction scripts of total order by a sequencer: `tests/interaction/total/*.txt`.
 
 use bytes::Bytes;
 use keypact_ordering::Envelope;
@@ -154,6 +154,6 @@ impl Story for TotalStory {
 
 #[test]
 fn total_scripts() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../interaction/total");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interaction/total");
     run_scripts(folder, || TotalStory);
 }

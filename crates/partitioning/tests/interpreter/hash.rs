@@ -1,4 +1,4 @@
-//! Commands of `interaction/hash`.
+//! Commands of `tests/interaction/hash`.
 
 use std::num::NonZeroU32;
 

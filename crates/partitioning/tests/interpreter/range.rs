@@ -1,4 +1,4 @@
-//! Commands of `interaction/range`.
+//! Commands of `tests/interaction/range`.
 
 use keypact_partitioning::placement::{Unit, even_out};
 use keypact_partitioning::range::{

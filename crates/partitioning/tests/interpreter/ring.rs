@@ -1,4 +1,4 @@
-//! Commands of `interaction/ring`.
+//! Commands of `tests/interaction/ring`.
 
 use keypact_partitioning::Member;
 use keypact_partitioning::ring::{Point, Ring, RingConfig, RingTable, Tokens};

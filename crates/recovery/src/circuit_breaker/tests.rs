@@ -1,4 +1,4 @@
-//! Breaker behaviour that the scripts in `interaction/circuit-breaker` do not cover.
+//! Breaker behaviour that the scripts in `tests/interaction/circuit-breaker` do not cover.
 
 use alloc::vec;
 use alloc::vec::Vec;

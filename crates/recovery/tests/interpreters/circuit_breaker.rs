@@ -1,4 +1,4 @@
-//! The interpreter of `interaction/circuit-breaker`. Its commands are:
+//! The interpreter of `tests/interaction/circuit-breaker`. Its commands are:
 //!
 //! - `breaker window=count:N|time:BUCKETSxMS`, with the settings `minimum`, `errors`, `slow`, `slow-call`,
 //!   `duration`, `cool-down`, `probes`, `probe-timeout` and `events`

@@ -1,4 +1,4 @@
-//! The interpreter of `interaction/idempotency`. A ticket is `t7` (a token created at 7 ms) or `s1.3`
+//! The interpreter of `tests/interaction/idempotency`. A ticket is `t7` (a token created at 7 ms) or `s1.3`
 //! (session 1, sequence number 3). The commands are:
 //!
 //! - `ledger retention= answers= in-flight= waiters= wait= skew= sessions= window=`

@@ -1,4 +1,4 @@
-//! The interpreter of `interaction/retry`. Its commands are:
+//! The interpreter of `tests/interaction/retry`. Its commands are:
 //!
 //! - `policy base= max= jitter=added:MS|full|equal|decorrelated retries= deadline=`
 //! - `budget ratio=PPM minimum= capacity=`, `first-tries N`, `withdraw N`

@@ -1,4 +1,4 @@
-//! Interaction scripts of chain replication: `interaction/chain/*.txt`.
+//! Interaction scripts of chain replication: `tests/interaction/chain/*.txt`.
 
 use keypact_log::Position;
 use keypact_protocol::{GroupId, NodeId};
@@ -194,6 +194,6 @@ impl Story for ChainStory {
 
 #[test]
 fn scripts() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../interaction/chain");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interaction/chain");
     run_scripts(folder, || ChainStory);
 }

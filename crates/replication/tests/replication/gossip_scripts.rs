@@ -1,4 +1,4 @@
-//! Interaction scripts of gossip: `interaction/gossip/*.txt`. The state is a set: `+milk` adds and `-milk`
+//! Interaction scripts of gossip: `tests/interaction/gossip/*.txt`. The state is a set: `+milk` adds and `-milk`
 //! removes.
 
 use bytes::Bytes;
@@ -188,6 +188,6 @@ impl Story for GossipStory {
 
 #[test]
 fn scripts() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../interaction/gossip");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interaction/gossip");
     run_scripts(folder, || GossipStory);
 }

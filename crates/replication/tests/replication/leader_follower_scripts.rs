@@ -1,4 +1,4 @@
-//! Interaction scripts of leader-follower: `interaction/leader-follower/*.txt`.
+//! Interaction scripts of leader-follower: `tests/interaction/leader-follower/*.txt`.
 
 use keypact_log::Position;
 use keypact_protocol::NodeId;
@@ -168,6 +168,6 @@ impl Story for LeaderFollowerStory {
 
 #[test]
 fn scripts() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../interaction/leader-follower");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interaction/leader-follower");
     run_scripts(folder, || LeaderFollowerStory);
 }

@@ -1,4 +1,4 @@
-//! Deterministic scenarios. Longer ones with several faults are in `interaction/two-phase-commit`.
+//! Deterministic scenarios. Longer ones with several faults are in `tests/interaction/two-phase-commit`.
 
 use bytes::Bytes;
 use keypact_protocol::{GroupId, RequestId};
