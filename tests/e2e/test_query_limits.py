@@ -79,7 +79,6 @@ def test_all_queries_share_one_limit(small_node):
     queries = [
         ["FT.SEARCH", "i", "*", "RETURN", 3000, *repeated("$")],
         ["FT.SEARCH", "i", "*", "RETURN", 3000, *repeated(expressions)],
-        ["FT.SEARCH", "i", '"' + "x " * 1000 + '"', "NOCONTENT"],
         ["FT.AGGREGATE", "i", "*", "LOAD", 3000, *repeated("$.big")],
         ["FT.AGGREGATE", "i", "*", "LOAD", 3, "$.big", "AS", "b", "LIMIT", 0, 8, *repeated("APPLY to_str(@b)")],
         ["FT.AGGREGATE", "i", "*", "LOAD", 3, "$.big", "AS", "b", "GROUPBY", 0, *repeated("REDUCE TOLIST 1 b")],
@@ -89,6 +88,7 @@ def test_all_queries_share_one_limit(small_node):
     assert replies == ["OOM the node's memory for queries"] * len(queries)
     wait_for(lambda: query_bytes(small_node) == 0, "the memory to be returned")
     assert count(small_node, "x") == 8
+    assert count(small_node, '"' + "x " * 1000 + '"') == 8, "a repeated word takes no more memory"
     overlapping = "$[" + ",".join(['"big"'] * 1000) + "]"
     assert "would take too long" in small_node("FT.SEARCH", "i", "*", "DIALECT", 3, "RETURN", 1, overlapping)
 

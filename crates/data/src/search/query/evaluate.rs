@@ -3,6 +3,9 @@
 //! The trees count their items, so the size of each condition is known beforehand. An intersection starts with its smallest condition. Each
 //! further one either reads its own postings or looks at the remaining documents, whichever is less work.
 
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::rc::Rc;
+
 use core::ops::Range;
 
 use super::{Node, Pattern, Probe, Query, Terms};
@@ -298,6 +301,9 @@ fn retain_by_presence(mut ids: Vec<u32>, mut others: &[u32], is_present: bool) -
     ids
 }
 
+/// The fields and positions at which a word stands in a document, in order.
+type Places = Rc<Vec<(usize, u64)>>;
+
 fn are_near(
     reader: &Reader<'_>,
     document: &Document,
@@ -306,18 +312,31 @@ fn are_near(
     is_ordered: bool,
 ) -> Fallible<bool> {
     let before = reader.account.bytes();
-    let places_of = |word: &Terms| {
-        let terms = document.terms().filter(|term| word.accepts(term));
-        let mut places: Vec<_> = terms
-            .flat_map(|term| term.positions().map(move |position| (term.list.field(), position)))
-            .collect();
-        places.sort_unstable();
-        reader.account.add(places.capacity() * size_of::<(usize, u64)>()).map(|()| places)
-    };
-    let places: Vec<Vec<(usize, u64)>> = words.iter().map(places_of).collect::<Fallible<_>>()?;
+    // Words that accept the same terms share their places, so that a repeated word costs no more than another.
+    let mut by_terms: BTreeMap<Vec<usize>, Places> = BTreeMap::new();
+    let mut places: Vec<Places> = Vec::new();
+    for word in words {
+        let terms = || document.terms().enumerate().filter(|(_, term)| word.accepts(term));
+        let shared = match by_terms.entry(terms().map(|(number, _)| number).collect()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let mut own: Vec<_> = terms()
+                    .flat_map(|(_, term)| term.positions().map(move |position| (term.list.field(), position)))
+                    .collect();
+                own.sort_unstable();
+                reader.account.add(own.capacity() * size_of::<(usize, u64)>())?;
+                entry.insert(Rc::new(own))
+            }
+        };
+        places.push(Rc::clone(shared));
+    }
+    if !is_ordered {
+        places = by_terms.into_values().collect();
+    }
     // A window that begins at a given place is shortest if each word takes its earliest place in it.
     let mut is_found = false;
-    for &(field, start) in places.iter().take(if is_ordered { 1 } else { places.len() }).flatten() {
+    let first_words = places.iter().take(if is_ordered { 1 } else { places.len() });
+    for &(field, start) in first_words.flat_map(|own| own.iter()) {
         reader.charge(words.len())?;
         let mut earliest = start;
         is_found = places.iter().all(|own| {
