@@ -18,6 +18,9 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     while position < text.len() {
         if pattern.get(at) == Some(&b'*') {
             at += 1;
+            if at == pattern.len() {
+                return true;
+            }
             star = Some((at, position));
         } else if let Some(next) = element(pattern, at, text[position]) {
             at = next;

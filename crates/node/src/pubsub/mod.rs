@@ -195,6 +195,9 @@ impl PubSub {
                 "unknown subcommand or wrong number of arguments for '{name}'. Try PUBSUB HELP."
             )));
         }
+        if name.ends_with("channels") {
+            subscriptions::check_pattern(command.argument(2).unwrap_or_default())?;
+        }
         self.last_id += 1;
         let mut awaited = peers(cx);
         let unasked: Vec<NodeId> = awaited.extract_if(.., |node| !distance::is_awaited(cx, *node)).collect();

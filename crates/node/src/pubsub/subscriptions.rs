@@ -14,6 +14,8 @@ use crate::services::Services;
 /// What one connection's subscriptions may take, each counted as its name plus [`OVERHEAD_BYTES`].
 const MAX_BYTES: usize = 64 << 20;
 const OVERHEAD_BYTES: usize = 128;
+/// What a pattern may have after its first `*`. Matching passes over a channel's name once for every 63 of these bytes, on the main thread.
+const PATTERN_TAIL_BYTES_MAX: usize = 1024;
 pub(super) const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Shard];
 
 type Index = BTreeMap<Bytes, BTreeSet<SessionId>>;
@@ -172,6 +174,9 @@ impl Subscriptions {
         if adds && subscriber.bytes + given().map(weight).sum::<usize>() > MAX_BYTES {
             return Err(ErrorReply::err("the subscriptions of one connection are limited to 64 MiB"));
         }
+        if verb == "psubscribe" {
+            given().try_for_each(check_pattern)?;
+        }
         let mut names: Vec<Bytes> = given().map(Bytes::copy_from_slice).collect();
         if names.is_empty() {
             names.extend(subscriber.names[kind as usize].iter().cloned());
@@ -200,6 +205,17 @@ impl Subscriptions {
             self.changed.extend(names.into_iter().map(|name| (kind, name)));
         }
     }
+}
+
+/// Refuses a pattern that could take far longer to match than a channel's name takes to read.
+pub(super) fn check_pattern(pattern: &[u8]) -> Result<(), ErrorReply> {
+    let tail = pattern.splitn(2, |byte| *byte == b'*').nth(1).unwrap_or_default();
+    if tail.len() > PATTERN_TAIL_BYTES_MAX {
+        return Err(ErrorReply::err(format!(
+            "a pattern for channels has at most {PATTERN_TAIL_BYTES_MAX} bytes after its first '*'"
+        )));
+    }
+    Ok(())
 }
 
 /// About the memory that a name takes in an index.
