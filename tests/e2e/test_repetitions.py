@@ -93,6 +93,22 @@ def test_the_tokens_of_all_partitions_share_a_limit(limited):
     assert int(info(limited)["memory_used_data"]) > stored * MIB
 
 
+def test_tables_that_the_operator_has_sized_keep_their_size(make_cluster):
+    node = make_cluster(1, maxmemory="64mb", once_max_bytes=100 * MIB, **PATIENT).nodes[0]
+    assert node("SET", "k", "x" * MIB) == "OK"
+    stored = sum(isinstance(node("ONCE", n, "GETEX", "k", "EX", 1000), bytes) for n in range(110))
+    assert stored == 100
+
+
+def test_a_pattern_for_channels_cannot_repeat_long_searches(node):
+    longest = "p" * 20_000 + "*" + "a" * 1023 + "b"
+    for command in (["PSUBSCRIBE", "other"], ["PUBSUB", "CHANNELS"], ["PUBSUB", "SHARDCHANNELS"]):
+        assert "at most 1024 bytes after" in node(*command, longest + "*")
+    with node.connect() as subscriber:
+        assert subscriber("PSUBSCRIBE", longest)[2] == 1
+        assert [node("PUBLISH", "p" * 20_000 + "a" * MIB + end, "m") for end in "ab"] == [0, 1]
+
+
 def test_the_garbage_of_earlier_scripts_does_not_count_against_the_next(limited):
     replies = run(limited, *(("EVAL", "return #string.rep(ARGV[1], 4e6)", 0, n) for n in range(10, 60)))
     assert replies == [8_000_000] * 50

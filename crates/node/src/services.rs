@@ -77,7 +77,7 @@ impl<'a> Services<'a> {
 
     /// The size from which a partition's table takes no new `ONCE` token.
     pub(crate) fn token_table_bytes(&self) -> u64 {
-        self.env.shared.memory.token_table_bytes().min(self.options().once_max_bytes)
+        self.env.shared.memory.token_table_bytes(self.options())
     }
 
     pub(crate) fn options(&self) -> &NodeOptions {

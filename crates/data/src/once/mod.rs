@@ -29,7 +29,7 @@ const MISMATCH: ErrorReply =
     ErrorReply::fixed("ONCEMISMATCH", "the token was used with a different command; nothing was applied");
 const FULL: ErrorReply = ErrorReply::fixed(
     "ONCEFULL",
-    "the partition's token table is full; nothing was applied; use shorter expiries, or raise once_max_bytes and maxmemory",
+    "the partition's token table is full; nothing was applied; use shorter expiries, or raise once_max_bytes",
 );
 const REPLY_NOT_STORED: ErrorReply =
     ErrorReply::fixed("ONCEAPPLIED", "the command was already applied, but its reply was too large to store");

@@ -26,6 +26,7 @@ pub struct NodeOptions {
     #[doc(hidden)]
     pub memory_budget_bytes: Option<u64>,
     /// The size from which a partition's `ONCE` table refuses new tokens from this node's clients.
+    /// With the default, all tables also share a part of the memory budget.
     pub once_max_bytes: u64,
     /// Whether `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY` cover only the partitions that this node leads, as cluster clients expect.
     pub local_scans: bool,
@@ -112,6 +113,8 @@ pub struct NodeOptions {
 }
 
 impl NodeOptions {
+    pub(crate) const DEFAULT_ONCE_MAX_BYTES: u64 = 256 << 20;
+
     /// Whether this node's clients may exceed the `value_limit_bytes` of its configuration.
     #[inline]
     pub(crate) fn allows_large_values(&self, catalog: &Catalog) -> bool {
@@ -141,7 +144,7 @@ impl NodeOptions {
             maxmemory_policy: Eviction::NoEviction,
             memory_limit_bytes: 0,
             memory_budget_bytes: None,
-            once_max_bytes: 256 << 20,
+            once_max_bytes: NodeOptions::DEFAULT_ONCE_MAX_BYTES,
             local_scans: false,
             log_limit_bytes: 1 << 30,
             log_ceiling_bytes: 0,

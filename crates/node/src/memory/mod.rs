@@ -168,9 +168,14 @@ impl Memory {
     }
 
     /// The size from which a partition's table takes no new `ONCE` token. Once all tables have used their share, only small ones grow.
-    pub(crate) fn token_table_bytes(&self) -> u64 {
+    pub(crate) fn token_table_bytes(&self, options: &NodeOptions) -> u64 {
+        // An operator who has sized the tables has provided their memory.
+        if options.once_max_bytes != NodeOptions::DEFAULT_ONCE_MAX_BYTES {
+            return options.once_max_bytes;
+        }
         let share = self.budget.token_bytes();
-        if self.usage.tokens < share { share } else { share / 4 / self.usage.replicas.max(1) }
+        let bytes = if self.usage.tokens < share { share } else { share / 4 / self.usage.replicas.max(1) };
+        bytes.min(options.once_max_bytes)
     }
 
     /// The part of the feeds' memory that cannot move to disk.
