@@ -86,7 +86,9 @@ def main() -> None:
     _, book = json.load(sys.stdin.buffer)
     linked: list[Path] = []
     for chapter in chapters(book["items"]):
-        chapter["content"] = relink(chapter["content"], DOCS / chapter["source_path"], linked)
+        # A heading that only groups other chapters has no file.
+        if chapter["source_path"]:
+            chapter["content"] = relink(chapter["content"], DOCS / chapter["source_path"], linked)
     # The list grows during the loop, because these pages have links too.
     pages = {source: page(source, linked) for source in linked}
     files = [new_chapter(str(path.relative_to(ROOT)), address(path), pages[path], []) for path in sorted(pages)]
