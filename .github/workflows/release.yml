@@ -1,4 +1,4 @@
-# A tag vX.Y.Z builds and tests the packages, and attaches them to a draft release. See "Release" in CONTRIBUTING.md.
+# A tag vX.Y.Z builds and tests the packages, and attaches them to a draft release. See docs/internals/releasing.md.
 name: release
 
 on:

@@ -16,7 +16,7 @@ UPGRADE_DETAIL = re.compile(
     r"\b(?:[Cc]luster|[Aa]t|[Bb]efore|[Bb]elow|[Ff]rom|[Nn]eeds?|[Ss]ince|[Uu]ntil)\s+\[?versions?\s+\d\b(?!\.\d)"
     r"|\b(?=[a-f]*\d)(?=\d*[a-f])[0-9a-f]{7}\b"
 )
-MAY_NAME_VERSIONS = ("docs/operate/upgrades.md", "docs/decisions/", "CONTRIBUTING.md")
+MAY_NAME_VERSIONS = ("docs/operate/upgrades.md", "docs/decisions/", "docs/internals/extending.md")
 
 
 def check_readme_example(first_port):
