@@ -1,8 +1,9 @@
-//! The layers of `crates/node`: a module imports only from its own layer and lower ones, and a feature reaches the state below it only
-//! through `Services`. To fix a failure, move the shared type down or add a method to `Services` (`docs/decisions/0054-node-layers.md`).
+//! Checks the layers in `crates.rs`. A module imports only from its own layer and lower ones, and no cycle of imports is larger than its
+//! layer allows. To fix a failure, move the shared type down, or pass what a function uses as an argument.
 //!
-//! The modules of the base must not import each other in a cycle. To fix one, pass the part of `Shared` that a function uses as an argument.
+//! In `node`, a feature also reaches the state below it only through `Services` (`docs/decisions/0054-node-layers.md`).
 
+mod crates;
 mod paths;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,19 +11,7 @@ use std::path::Path;
 
 use syn::{Item, Visibility};
 
-/// Each layer with its top-level modules, lowest first.
-const LAYERS: &[(&str, &str)] = &[
-    (
-        "base",
-        "api budgets capacity catalog completion env errors ids input inquiry interpreters jobs large_frames memory notices outbox overlay peers plant progress queries roster scheduler table timers tracking units wire wording",
-    ),
-    ("replica", "replica"),
-    ("groups", "groups"),
-    ("router", "data_plane router"),
-    ("services", "services"),
-    ("features", "acl backup controller feed pubsub search session transaction"),
-    ("node", "compat health internal node recovery tests"),
-];
+use crates::{CRATES, Crate, NODE};
 
 /// The types that own the state below `Services`. A feature may not name them.
 const STATE_OWNERS: &[&str] =
@@ -30,12 +19,6 @@ const STATE_OWNERS: &[&str] =
 
 /// Source text by its path below `src`.
 type Sources = BTreeMap<String, String>;
-
-/// The height and name of a top-level module's layer.
-fn layer_of(module: &str) -> Option<(usize, &'static str)> {
-    let height = LAYERS.iter().position(|(_, modules)| modules.split(' ').any(|each| each == module))?;
-    Some((height, LAYERS[height].0))
-}
 
 /// What `lib.rs` declares.
 #[derive(Default)]
@@ -74,20 +57,21 @@ impl Root {
     }
 
     /// Why a module in layer `from` may not name `path`.
-    fn objection(&self, from: (usize, &str), path: &[String]) -> Option<String> {
+    fn objection(&self, rules: &Crate, from: (usize, &str), path: &[String]) -> Option<String> {
         let Some(first) = path.first() else { return Some("imports the crate's root".into()) };
         if self.constants.contains(first) {
             return None;
         }
         let path = self.resolve(path);
-        let Some(to) = layer_of(&path[0]) else {
+        let Some(to) = rules.layer_of(&path[0]) else {
             return Some(format!("imports `{}`, which is in no layer", path[0]));
         };
         if to.0 > from.0 {
             return Some(format!("{} imports `{}` from the higher layer {}", from.1, path[0], to.1));
         }
         let item = path.iter().find(|segment| !segment.starts_with(char::is_lowercase))?;
-        (from.1 == "features" && to.0 < from.0 && (item == "*" || STATE_OWNERS.contains(&item.as_str())))
+        let is_feature = rules.name == NODE.name && from.1 == "features";
+        (is_feature && to.0 < from.0 && (item == "*" || STATE_OWNERS.contains(&item.as_str())))
             .then(|| format!("a feature imports `{item}` from `{}`; add a method to `Services`", path[0]))
     }
 }
@@ -96,46 +80,51 @@ fn module_of(file: &str) -> Vec<String> {
     file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').map(String::from).collect()
 }
 
-/// A cycle of imports among the top-level modules of the base, such as `env -> jobs -> env`.
-fn cycle_in_base(sources: &Sources) -> Option<String> {
+/// The cycles that are larger than their layer allows. A cycle is a strongly connected component of a layer's imports.
+fn large_cycles(rules: &Crate, sources: &Sources) -> Vec<String> {
     let root = Root::parse(&sources["lib.rs"]);
-    let is_base = |module: &String| layer_of(module).is_some_and(|(height, _)| height == 0);
-    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let mut reached: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (file, source) in sources {
         let module = module_of(file);
-        if is_base(&module[0]) {
-            let paths = paths::crate_paths(source, &module).into_iter();
-            let targets = paths.filter_map(|(_, path)| root.resolve(&path).into_iter().next());
-            imports.entry(module[0].clone()).or_default().extend(targets.filter(|to| *to != module[0]));
+        let paths = paths::crate_paths(source, &module, rules.includes_tests).into_iter();
+        let targets = paths.filter_map(|(_, path)| root.resolve(&path).into_iter().next());
+        reached.entry(module[0].clone()).or_default().extend(targets);
+    }
+    let mut found = BTreeSet::new();
+    for layer in rules.layers {
+        let modules: BTreeSet<&str> = layer.modules.split(' ').collect();
+        // This is Warshall's transitive closure.
+        for &via in &modules {
+            let beyond = reached.get(via).cloned().unwrap_or_default();
+            for targets in reached.values_mut().filter(|targets| targets.contains(via)) {
+                targets.extend(beyond.iter().cloned());
+            }
+        }
+        let reaches = |from: &str, to: &str| reached.get(from).is_some_and(|targets| targets.contains(to));
+        for module in &modules {
+            let is_mutual = |other: &&str| reaches(module, other) && reaches(other, module);
+            let cycle: Vec<&str> = modules.iter().copied().filter(is_mutual).collect();
+            if cycle.len() > layer.cycle_max {
+                found.insert(format!("a cycle in {}: {}", layer.name, cycle.join(", ")));
+            }
         }
     }
-    // A module that imports none of the remaining ones is on no cycle.
-    while let Some(leaf) = imports.iter().find(|(_, all)| !all.iter().any(|to| imports.contains_key(to))) {
-        imports.remove(&leaf.0.clone());
-    }
-    // Each of the others imports another one, so a walk must return to a module that it has passed.
-    let mut walk = vec![imports.keys().next()?.as_str()];
-    loop {
-        let next = imports[*walk.last()?].iter().find(|to| imports.contains_key(*to))?;
-        if let Some(start) = walk.iter().position(|module| module == next) {
-            return Some(format!("{} -> {next}", walk[start..].join(" -> ")));
-        }
-        walk.push(next);
-    }
+    found.into_iter().collect()
 }
 
 /// Every violation, once per file and reason.
-fn violations(sources: &Sources) -> Vec<String> {
+fn violations(rules: &Crate, sources: &Sources) -> Vec<String> {
     let root = Root::parse(&sources["lib.rs"]);
-    let unplaced = root.modules.iter().filter(|module| layer_of(module).is_none());
+    let unplaced = root.modules.iter().filter(|module| rules.layer_of(module).is_none());
     let mut found: Vec<String> =
         unplaced.map(|module| format!("lib.rs: `{module}` is in no layer")).collect();
     for (file, source) in sources {
         let module = module_of(file);
-        let Some(layer) = layer_of(&module[0]) else { continue };
+        let Some(layer) = rules.layer_of(&module[0]) else { continue };
         let mut reported = BTreeSet::new();
-        for (line, path) in paths::crate_paths(source, &module) {
-            let objection = root.objection(layer, &path).filter(|reason| reported.insert(reason.clone()));
+        for (line, path) in paths::crate_paths(source, &module, rules.includes_tests) {
+            let objection =
+                root.objection(rules, layer, &path).filter(|reason| reported.insert(reason.clone()));
             found.extend(objection.map(|reason| format!("{file}:{line}: {reason}")));
         }
     }
@@ -154,23 +143,44 @@ fn read_sources(directory: &Path, prefix: &str, sources: &mut Sources) {
     }
 }
 
-fn node_sources() -> Sources {
+fn sources_of(rules: &Crate) -> Sources {
     let mut sources = Sources::new();
-    read_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/src"), "", &mut sources);
+    read_sources(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../{}/src", rules.name)),
+        "",
+        &mut sources,
+    );
     sources
 }
 
 #[test]
-fn the_modules_of_node_keep_to_their_layers() {
-    let sources = node_sources();
-    assert!(sources.len() > 100, "only {} files were read", sources.len());
-    let found = violations(&sources);
-    assert!(found.is_empty(), "in crates/node/src:\n{}", found.join("\n"));
+fn the_modules_of_each_crate_keep_to_their_layers() {
+    let mut found = Vec::new();
+    for rules in CRATES {
+        let sources = sources_of(rules);
+        let reasons = [violations(rules, &sources), large_cycles(rules, &sources)].concat();
+        found.extend(reasons.iter().map(|reason| format!("crates/{}/src: {reason}", rules.name)));
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 #[test]
-fn the_base_has_no_cycle() {
-    assert_eq!(cycle_in_base(&node_sources()), None, "in crates/node/src");
+fn the_files_in_subdirectories_are_read() {
+    let count = sources_of(&NODE).len();
+    assert!(count > 100, "only {count} files were read");
+}
+
+#[test]
+fn a_crate_can_exempt_its_tests_and_nothing_else() {
+    let sources = [
+        ("lib.rs", ""),
+        ("peers.rs", "mod tests { use crate::node; }"),
+        ("wire/tests.rs", "use crate::node;"),
+        ("wire/parts.rs", "use crate::node;"),
+    ];
+    let sources = Sources::from(sources.map(|(file, source)| (file.into(), source.into())));
+    assert_eq!(violations(&NODE, &sources).len(), 3);
+    assert_eq!(violations(&Crate { includes_tests: false, ..NODE }, &sources).len(), 1);
 }
 
 #[test]
@@ -178,8 +188,8 @@ fn a_cycle_is_found_however_long_it_is() {
     let cases = [
         ("", None),
         ("use crate::timers::Timers; use crate::jobs::Lane;", None),
-        ("use crate::env::Env;", Some("env -> jobs -> env")),
-        ("use crate::Event;", Some("api -> env -> jobs -> api")),
+        ("use crate::env::Env;", Some("a cycle in base: env, jobs")),
+        ("use crate::Event;", Some("a cycle in base: api, env, jobs")),
     ];
     for (jobs, cycle) in cases {
         let sources = [
@@ -189,13 +199,13 @@ fn a_cycle_is_found_however_long_it_is() {
             ("jobs.rs", jobs),
         ];
         let sources = Sources::from(sources.map(|(file, source)| (file.into(), source.into())));
-        assert_eq!(cycle_in_base(&sources).as_deref(), cycle, "{jobs}");
+        assert_eq!(large_cycles(&NODE, &sources), cycle.as_slice(), "{jobs}");
     }
 }
 
 #[test]
 fn the_fields_of_services_are_private() {
-    let file = syn::parse_file(&node_sources()["services.rs"]).expect("services.rs is Rust");
+    let file = syn::parse_file(&sources_of(&NODE)["services.rs"]).expect("services.rs is Rust");
     let fields = file.items.iter().find_map(|item| match item {
         Item::Struct(item) if item.ident == "Services" => Some(&item.fields),
         _ => None,
@@ -209,7 +219,7 @@ fn the_fields_of_services_are_private() {
 fn check(file: &str, source: &str) -> String {
     let root = "mod wire; mod node; pub use node::Node; pub use api::{io::NodeIo, Event as Input}; pub const CATALOG: u8 = 1;";
     let sources = [("lib.rs", root), (file, source)].map(|(file, source)| (file.into(), source.into()));
-    violations(&Sources::from(sources)).join("\n")
+    violations(&NODE, &Sources::from(sources)).join("\n")
 }
 
 #[test]

@@ -44,8 +44,13 @@ pub(crate) fn mentions(source: &str, module: &[String]) -> Vec<Mention> {
 }
 
 /// The file's paths into its own crate, each with its line and starting at the root. After `use crate::a;`, `a::B` is one of them.
-pub(crate) fn crate_paths(source: &str, module: &[String]) -> Vec<(usize, Vec<String>)> {
-    let mentions = mentions(source, module);
+pub(crate) fn crate_paths(
+    source: &str,
+    module: &[String],
+    includes_tests: bool,
+) -> Vec<(usize, Vec<String>)> {
+    let mut mentions = mentions(source, module);
+    mentions.retain(|mention| includes_tests || !mention.module.iter().any(|name| name == "tests"));
     let imported: BTreeMap<&String, Vec<String>> =
         mentions.iter().filter_map(|each| Some((each.binding.as_ref()?, each.absolute()?))).collect();
     let resolve = |mention: &Mention| {

@@ -1,0 +1,58 @@
+//! The layers of each crate.
+
+pub(crate) const CRATES: &[Crate] = &[NODE];
+
+pub(crate) const NODE: Crate = Crate {
+    name: "node",
+    layers: &[
+        Layer::new(
+            "base",
+            "api budgets capacity catalog completion env errors ids input inquiry interpreters jobs large_frames memory notices outbox overlay peers plant progress queries roster scheduler table timers tracking units wire wording",
+        ),
+        Layer::new("replica", "replica"),
+        Layer::new("groups", "groups"),
+        Layer::new("router", "data_plane router").with_cycles_of(2),
+        Layer::new("services", "services"),
+        Layer::new("features", "acl backup controller feed pubsub search session transaction")
+            .with_cycles_of(8),
+        Layer::new("node", "compat health internal node recovery tests").with_cycles_of(6),
+    ],
+    includes_tests: true,
+};
+
+pub(crate) struct Crate {
+    /// Its directory in `crates`.
+    pub(crate) name: &'static str,
+    /// Its layers, lowest first.
+    pub(crate) layers: &'static [Layer],
+    /// Whether the rules also apply within modules that are named `tests`.
+    pub(crate) includes_tests: bool,
+}
+
+pub(crate) struct Layer {
+    pub(crate) name: &'static str,
+    /// Its top-level modules, with spaces between them.
+    pub(crate) modules: &'static str,
+    /// The most modules that may depend on each other, directly or indirectly.
+    pub(crate) cycle_max: usize,
+}
+
+impl Layer {
+    /// A layer without cycles.
+    const fn new(name: &'static str, modules: &'static str) -> Layer {
+        Layer { name, modules, cycle_max: 1 }
+    }
+
+    const fn with_cycles_of(self, cycle_max: usize) -> Layer {
+        Layer { cycle_max, ..self }
+    }
+}
+
+impl Crate {
+    /// The height and name of a top-level module's layer.
+    pub(crate) fn layer_of(&self, module: &str) -> Option<(usize, &'static str)> {
+        let has_module = |layer: &Layer| layer.modules.split(' ').any(|each| each == module);
+        let height = self.layers.iter().position(has_module)?;
+        Some((height, self.layers[height].name))
+    }
+}
