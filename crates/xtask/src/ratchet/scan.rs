@@ -2,23 +2,27 @@
 //!
 //! The syntax tree gives the functions and the test-only items. Calls are counted on the tokens, because `syn` does not
 //! parse the bodies of macros.
+//!
+//! Packing must not help to meet a limit. So `let (a, b) = (x, y);` counts as the two lines that it replaces, and a function's comments
+//! and blank lines are free.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use proc_macro2::{Delimiter, Ident, LineColumn, Span, TokenStream, TokenTree};
 use syn::ext::IdentExt;
 use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
-use syn::{Attribute, Block, ImplItem, Item, Meta, Signature, TraitItem};
+use syn::{Attribute, Block, Expr, ImplItem, Item, Meta, Pat, Signature, TraitItem};
 
 /// The figures of one file, excluding its tests.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
-    /// All lines, including comments and blank lines.
+    /// All lines, including comments, blank lines and those that packing has saved.
     pub(crate) lines: usize,
     /// Calls of `unwrap`.
     pub(crate) unwraps: usize,
-    /// Each function's name, and its length in lines from `fn` to the closing brace.
+    /// Each function's name, and its lines of code from `fn` to the closing brace, including those that packing has saved.
     pub(crate) functions: Vec<(String, usize)>,
     /// The test-only modules that this file declares and that have their own files.
     pub(crate) test_modules: Vec<String>,
@@ -33,20 +37,42 @@ pub(crate) fn count(source: &str) -> syn::Result<Counts> {
     let tokens: TokenStream = source.parse()?;
     let mut scanner = Scanner {
         counts: Counts { lines: source.lines().count(), ..Counts::default() },
-        test_items: BTreeMap::new(),
+        ..Scanner::default()
     };
     scanner.visit_file(&syn::parse2(tokens.clone())?);
     scanner.count_tokens(tokens);
-    Ok(scanner.counts)
+    Ok(scanner.finish())
 }
 
+#[derive(Default)]
 struct Scanner {
     counts: Counts,
     /// The start and end of each test-only item.
     test_items: BTreeMap<LineColumn, LineColumn>,
+    /// Each function's name and line numbers.
+    functions: Vec<(String, RangeInclusive<usize>)>,
+    /// The numbers of the lines that have a token.
+    code_lines: BTreeSet<usize>,
+    /// How many lines each packed statement has saved, by the number of its first line.
+    saved_lines: BTreeMap<usize, usize>,
 }
 
 impl Scanner {
+    fn finish(mut self) -> Counts {
+        self.counts.lines += self.saved_lines.values().sum::<usize>();
+        for (name, lines) in self.functions {
+            let saved: usize = self.saved_lines.range(lines.clone()).map(|(_, saved)| saved).sum();
+            self.counts.functions.push((name, self.code_lines.range(lines).count() + saved));
+        }
+        self.counts
+    }
+
+    /// Records what a statement saves if it builds a tuple or an array of `values` only to take it apart.
+    fn add_destructuring(&mut self, statement: Span, values: &Expr) {
+        let saved = unpacked_lines(values).saturating_sub(lines_of(statement).count());
+        *self.saved_lines.entry(statement.start().line).or_default() += saved;
+    }
+
     /// Excludes `item` from the figures if it is test-only, and returns whether it is.
     fn exclude_if_test(&mut self, attributes: &[Attribute], item: &impl Spanned) -> bool {
         let Some(attribute) = attributes.iter().find(|attribute| is_test_only(attribute)) else {
@@ -59,7 +85,7 @@ impl Scanner {
     }
 
     fn add_function(&mut self, keyword: Span, name: &Ident, body: Span) {
-        self.counts.functions.push((name.unraw().to_string(), body.end().line - keyword.start().line + 1));
+        self.functions.push((name.unraw().to_string(), keyword.start().line..=body.end().line));
     }
 
     fn add_parsed_function(&mut self, signature: &Signature, body: &Block) {
@@ -83,7 +109,7 @@ impl Scanner {
         }
     }
 
-    /// Counts `unwrap` calls outside test-only items.
+    /// Finds the lines of code and the `unwrap` calls outside test-only items.
     fn count_tokens(&mut self, tokens: TokenStream) {
         let tokens: Vec<TokenTree> = tokens.into_iter().collect();
         let mut skip_until = LineColumn { line: 0, column: 0 };
@@ -96,8 +122,10 @@ impl Scanner {
                 continue;
             }
             if let TokenTree::Group(group) = token {
+                self.code_lines.extend([start.line, group.span().end().line]);
                 self.count_tokens(group.stream());
             } else {
+                self.code_lines.extend(lines_of(token.span()));
                 self.counts.unwraps += usize::from(starts_with_unwrap(&tokens[at..]));
             }
         }
@@ -156,9 +184,43 @@ impl Visit<'_> for Scanner {
         visit::visit_trait_item(self, item);
     }
 
+    fn visit_local(&mut self, local: &syn::Local) {
+        let pattern = match &local.pat {
+            Pat::Type(typed) => &typed.pat,
+            pattern => pattern,
+        };
+        if let Some(init) = &local.init
+            && matches!(pattern, Pat::Tuple(_) | Pat::Slice(_))
+        {
+            self.add_destructuring(local.span(), &init.expr);
+        }
+        visit::visit_local(self, local);
+    }
+
+    fn visit_expr_assign(&mut self, assignment: &syn::ExprAssign) {
+        if matches!(*assignment.left, Expr::Tuple(_) | Expr::Array(_)) {
+            self.add_destructuring(assignment.span(), &assignment.right);
+        }
+        visit::visit_expr_assign(self, assignment);
+    }
+
     fn visit_macro(&mut self, invocation: &syn::Macro) {
         self.add_macro_functions(invocation.tokens.clone());
     }
+}
+
+fn lines_of(span: Span) -> RangeInclusive<usize> {
+    span.start().line..=span.end().line
+}
+
+/// The lines that the elements of a tuple or an array would take with a statement each. Any other expression has none.
+fn unpacked_lines(values: &Expr) -> usize {
+    let elements = match values {
+        Expr::Tuple(tuple) => &tuple.elems,
+        Expr::Array(array) => &array.elems,
+        _ => return 0,
+    };
+    elements.iter().map(|element| lines_of(element.span()).count()).sum()
 }
 
 fn item_attributes(item: &Item) -> &[Attribute] {

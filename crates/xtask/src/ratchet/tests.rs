@@ -25,9 +25,9 @@ fn functions_are_measured_from_fn_to_brace() {
         ("fn a() {\n    fn b() {\n    }\n}", &[("a", 4), ("b", 2)]),
         ("fn a(x: [u8; { 3 }]) -> [u8; 3] {\n}\nfn b() {}", &[("a", 2), ("b", 1)]),
         ("struct Fnord;\nconst fnord: u8 = 1;", &[]),
-        ("fn a() {\n    let s = \"}\";\n    // }\n}", &[("a", 4)]),
+        ("fn a() {\n    let s = \"}\";\n    // }\n}", &[("a", 3)]),
         ("fn a() {\n    let c = '}';\n    let d = '\\'';\n    let e = b'{';\n}", &[("a", 5)]),
-        ("fn a<'x>(s: &'x str) {\n    let r = r#\"}\" {\"#;\n    /* } /* } */ } */\n}", &[("a", 4)]),
+        ("fn a<'x>(s: &'x str) {\n    let r = r#\"}\" {\"#;\n    /* } /* } */ } */\n}", &[("a", 3)]),
         ("impl A {\n    fn a() {\n    }\n    #[cfg(test)]\n    fn b() {}\n}", &[("a", 2)]),
         (
             "macro_rules! m {\n    ($t:ty) => {\n        fn a(x: $t);\n        fn b(x: $t) {\n        }\n    };\n}",
@@ -37,6 +37,38 @@ fn functions_are_measured_from_fn_to_brace() {
     ];
     for (source, expected) in rows {
         assert_eq!(count(source).functions, functions(expected), "{source}");
+    }
+}
+
+#[test]
+fn packing_shortens_neither_a_function_nor_its_file() {
+    let rows = [
+        ("let a = x;\nlet b = y;", 2),
+        ("let (a, b) = (x, y);", 2),
+        ("let (a, b): (u8, u8) = (x, y);", 2),
+        ("let [a, b] = [x, y];", 2),
+        ("(self.a, self.b) = (x, y);", 2),
+        ("let (a, b, c) =\n(x, y, z);", 3),
+        ("let (a, b) = (x, f(\ny,\n));", 4),
+        ("let f = || {\nlet (a, b) = (x, y);\n};", 4),
+        // These save nothing.
+        ("let (a, b) = (\nx,\ny,\n);", 4),
+        ("let (a, b) = pair();", 1),
+        ("let pair = (x, y);", 1),
+    ];
+    for (body, lines) in rows {
+        let counts = count(&format!("fn f() {{\n{body}\n}}\nfn g() {{}}"));
+        assert_eq!(counts.functions, functions(&[("f", lines + 2), ("g", 1)]), "{body}");
+        assert_eq!(counts.lines, lines + 3, "{body}");
+    }
+}
+
+#[test]
+fn comments_and_blank_lines_do_not_lengthen_a_function() {
+    let rows = [("a();\n\n// Why.\nb(); // Why.", 2), ("a(\"\n\n// Text.\n\");", 4)];
+    for (body, lines) in rows {
+        let counts = count(&format!("fn f() {{\n{body}\n}}"));
+        assert_eq!(counts.functions, functions(&[("f", lines + 2)]), "{body}");
     }
 }
 
