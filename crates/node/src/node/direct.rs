@@ -10,7 +10,7 @@ use keypact_protocol::{Context, GroupId};
 use super::Node;
 use crate::SessionId;
 use crate::env::run::is_plain;
-use crate::replica::DirectRead;
+use crate::replica::Candidate;
 use crate::session::select_behaviour;
 
 /// The last connection that was found to need nothing from the session layer.
@@ -45,7 +45,7 @@ impl Node {
             self.checked.is_idle = self.plane.router.is_plain(session);
         }
         let replica = self.plane.groups.get_mut(group).filter(|_| self.checked.is_idle)?;
-        let reply = replica.read_in_run(DirectRead { session, command, context }, &mut self.shared)?;
+        let reply = replica.read_in_run(Candidate { session, command, context }, &mut self.shared)?;
         self.shared.budgets.client_latency.record(context.now_ns, false, context);
         Some(reply)
     }

@@ -1,26 +1,18 @@
-//! Decides whether reads can be answered from the replica's state at once.
+//! The short path at a replica, which caches the answers of [admission](super::admission) for the length of a [run](crate::env::run).
 //!
-//! Most of that decision depends on the replica and not on the read. A [`Clearance`] is that part. It holds until the
-//! [run](crate::env::run) ends or the replica takes a write, so all reads until then share it.
+//! It never holds back or refuses a command. While any [`Reason`] applies, it leaves the command to the general path. Reads also need a
+//! [`Clearance`] from the protocol, which they share until the run ends or the replica takes a write.
 
 use keypact_data::internal::ReadReply;
 use keypact_data::{Command, Partition, entry};
-use keypact_protocol::Context;
 
-use super::readers::staleness::Staleness;
-use super::reads::Reads;
-use super::{Core, Freshness, LockQueue, Ownership};
+use super::admission::{Candidate, Reason, Test};
+use super::requests::Origin;
+use super::{Freshness, Replica};
 use crate::SessionId;
-use crate::env::Shared;
+use crate::env::{Env, Shared};
 use crate::jobs::Jobs;
-
-/// A client's read of one key on the short path.
-#[derive(Clone, Copy)]
-pub(crate) struct DirectRead<'a> {
-    pub(crate) session: SessionId,
-    pub(crate) command: &'a Command,
-    pub(crate) context: Context,
-}
+use crate::plant::NodeBug;
 
 /// Shows that the protocol lets reads be answered from the current state.
 #[derive(Clone, Copy, Debug)]
@@ -37,45 +29,28 @@ impl Clearance {
         Clearance { wall_ms, has_unapplied_deadline: partition.has_unapplied_deadline(wall_ms) }
     }
 
-    /// Whether this read needs no other route, no job and no tick. It is charged to the turn.
+    /// Whether this read needs no job and no tick. It is charged to the turn.
     #[inline(always)]
-    pub(super) fn admits(
-        self,
-        command: &Command,
-        partition: &Partition,
-        ownership: &Ownership,
-        jobs: &mut Jobs,
-    ) -> bool {
-        if ownership.is_fenced(command) || partition.needs_disk(command) {
-            return false;
-        }
+    pub(super) fn admits(self, command: &Command, partition: &Partition, jobs: &mut Jobs) -> bool {
         jobs.admit_read(partition.cost_ns(command))
             && !(self.has_unapplied_deadline && partition.read_meets_deadline(command, self.wall_ms))
     }
 }
 
-impl Reads {
-    /// Answers a read of a run, unless it needs the router.
+impl Replica {
+    /// Answers a read of a run, unless it needs the router. The protocol gets no input, so the replica need not be activated.
     #[inline(always)]
-    pub(super) fn answer_in_run<'a>(
-        &mut self,
-        read: DirectRead<'_>,
-        core: &'a mut Core,
-        staleness: &Staleness,
-        ownership: &Ownership,
-        locks: &mut LockQueue,
-        shared: &mut Shared,
-    ) -> Option<ReadReply<'a>> {
-        let clearance = match self.cleared {
+    pub(crate) fn read_in_run(&mut self, read: Candidate<'_>, shared: &mut Shared) -> Option<ReadReply<'_>> {
+        let clearance = match self.reads.cleared {
             Some((run, clearance)) if run == shared.run.number() => clearance,
             _ => {
-                let clearance = self.clearance_for_run(read, core, staleness, ownership, locks, shared)?;
-                self.cleared = Some((shared.run.number(), clearance));
+                let clearance = self.clear_for_reads(read, shared)?;
+                self.reads.cleared = Some((shared.run.number(), clearance));
                 clearance
             }
         };
-        let partition = core.partition()?;
-        if !clearance.admits(read.command, partition, ownership, &mut shared.jobs) {
+        let partition = self.core.partition()?;
+        if self.declines_read(read, shared) || !clearance.admits(read.command, partition, &mut shared.jobs) {
             return None;
         }
         let reply = partition.read_borrowed(clearance.wall_ms, read.command);
@@ -83,34 +58,75 @@ impl Reads {
             return None;
         }
         shared.counters.reads_answered += 1;
+        self.monitor.count_operation();
         Some(reply)
     }
 
-    /// A clearance, if this replica serves the group's strong reads, and no relocation, lock or bound on staleness concerns any key.
-    /// The result is the same for every client's read of one key.
+    /// Whether this read cannot be answered at once, although others can.
+    #[inline(always)]
+    pub(super) fn declines_read(&self, read: Candidate<'_>, shared: &Shared) -> bool {
+        Reason::any(
+            #[inline(always)]
+            |reason| reason.row().reads == Test::PerCommand && reason.applies(self, read, shared),
+        )
+    }
+
     #[inline(never)]
-    fn clearance_for_run(
-        &self,
-        read: DirectRead<'_>,
-        core: &mut Core,
-        staleness: &Staleness,
-        ownership: &Ownership,
-        locks: &mut LockQueue,
-        shared: &Shared,
-    ) -> Option<Clearance> {
-        let serves_reads = core.view.reader.map_or(core.leads(), |reader| reader == core.node);
-        if !serves_reads
-            || staleness.is_measured
-            || ownership.is_held(core)
-            || ownership.is_misrouted(read.session, shared.catalog.revision(), read.command, core, shared)
-        {
+    fn clear_for_reads(&mut self, read: Candidate<'_>, shared: &Shared) -> Option<Clearance> {
+        let is_declined = Reason::any(
+            #[inline(always)]
+            |reason| {
+                if reason == Reason::Locks {
+                    // A new leader must first notice that it has locks to recover.
+                    self.locks.follow_leadership(&self.core);
+                }
+                reason.row().reads == Test::PerRun && reason.applies(self, read, shared)
+            },
+        );
+        if is_declined {
             return None;
         }
-        locks.follow_leadership(core);
-        if locks.is_recovering() || locks.has_locks(core) {
-            return None;
+        self.core.clocks.refresh(&shared.peers);
+        self.reads.clearance(Freshness::Policy, &self.core, &self.staleness, read.context)
+    }
+
+    /// Whether a client's write of a run can be proposed at once. The replica must have been activated.
+    #[inline(always)]
+    pub(crate) fn admits_in_run(
+        &mut self,
+        origin: Origin,
+        session: SessionId,
+        command: &Command,
+        env: &Env<'_>,
+    ) -> bool {
+        if self.cleared_run != env.shared.run.number() && !self.clear_for_writes(session, command, env) {
+            return false;
         }
-        core.clocks.refresh(&shared.peers);
-        self.clearance(Freshness::Policy, core, staleness, read.context)
+        let write = Candidate::new(session, command, env);
+        let is_declined = Reason::any(
+            #[inline(always)]
+            |reason| reason.row().writes == Test::PerCommand && reason.applies(self, write, env.shared),
+        );
+        // The order within the stream comes last, because its test marks the stream as waiting.
+        !is_declined && self.requests.admits_write(origin)
+    }
+
+    #[inline(never)]
+    fn clear_for_writes(&mut self, session: SessionId, command: &Command, env: &Env<'_>) -> bool {
+        self.locks.follow_leadership(&self.core);
+        let write = Candidate::new(session, command, env);
+        let ignores_locks = || NodeBug::DirectWriteIgnoresLocks.is_planted() && !self.locks.is_recovering();
+        let is_declined = Reason::any(
+            #[inline(always)]
+            |reason| {
+                reason.row().writes == Test::PerRun
+                    && reason.applies(self, write, env.shared)
+                    && !(reason == Reason::Locks && ignores_locks())
+            },
+        );
+        if !is_declined {
+            self.cleared_run = env.shared.run.number();
+        }
+        !is_declined
     }
 }

@@ -1,181 +1,50 @@
-//! Admits commands to a replica, starts them, and decides how each ends.
+//! Starts [admitted](super::admission) commands, and decides how each ends.
 //!
-//! The router first asks whether a command can start here. A write then becomes a proposal, and a read a request for confirmation. Both
+//! A write becomes a proposal, and a read a request for confirmation. Both
 //! wait in [`Requests`](super::requests::Requests), with the requests of the other components. When the protocol delivers, confirms or
 //! refuses one, the replica gives the result to the component or client that requested it.
 //!
 //! Invariant: a write is reported as applied only after its entry was delivered, and as not applied only if it had no effect.
 
-use keypact_data::internal::{ReadReply, sequence};
+use keypact_data::internal::sequence;
 use keypact_data::{Command, Flags, Partition, once, script};
 use keypact_protocol::{Draft, DraftArena, Refusal, Reply, Request, RequestId};
 use keypact_resp::Value;
 
 use super::adapter::Step;
+use super::admission::{Candidate, Reason};
 use super::entries::Applied;
-use super::eviction::awaits_growth;
 use super::readers::staleness::answer_probe;
+use super::reads::is_incremental;
 use super::requests::{Admitted, Completion, Ending, Origin, Pending, Ticket};
 use super::scripts::is_evaluated;
 use super::tracking::Client;
-use super::{DirectRead, Freshness, Replica, redundant};
-use crate::catalog::ReadPolicy;
-use crate::env::{Env, Shared};
+use super::{Freshness, Replica, redundant};
+use crate::env::Env;
+use crate::errors;
 use crate::notices::{Module, Notice, Outcome};
-use crate::plant::NodeBug;
 use crate::wire::Token;
-use crate::{SessionId, errors};
 
 /// A larger command gets its own buffer, which the shared arena would keep alive.
 const ARENA_BYTES_MAX: usize = 64 << 10;
 
-/// Whether a command can start at a replica.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Admission {
-    Now,
-    /// This replica leads, but takes no entries at the moment.
-    Paused,
-    /// This replica leads, but the write must wait for a checkpoint or for memory.
-    Backpressured,
-    Elsewhere,
-}
-
 impl Replica {
-    pub(crate) fn admission(&self, command: &Command, freshness: Freshness, env: &Env<'_>) -> Admission {
-        let needs_entry = || command.spec().is_write() || self.core.needs_tick(command, freshness, env);
-        if !self.core.leads() {
-            let serves = (self.core.view.reader == Some(self.core.node)
-                || self.staleness.is_relaxed(freshness, &self.core))
-                && !self.staleness.may_miss_outcome(command, &self.core);
-            return if serves && !needs_entry() { Admission::Now } else { Admission::Elsewhere };
-        }
-        // Clients' writes are admitted because the other members have space, so they must wait for one of those to lead.
-        let is_paused =
-            self.core.view.paused || (self.core.is_bypassed && env.shared.disks.is_own_exhausted());
-        match (is_paused, self.is_backpressured(env.shared) || awaits_growth(command, &self.core, env.shared))
-        {
-            (true, _) if needs_entry() => Admission::Paused,
-            (_, true) if needs_entry() => Admission::Backpressured,
-            _ => Admission::Now,
-        }
-    }
-
-    /// Whether every command with [`Freshness::Policy`] goes to the leader, so that the router need not activate this replica.
-    #[inline]
-    pub(crate) fn defers_to_leader(&self) -> bool {
-        !self.core.leads()
-            && self.core.view.reader.is_none()
-            && self.core.read_policy != ReadPolicy::Stale
-            && !self.staleness.is_measured
-    }
-
-    /// Whether the log must not grow before a checkpoint has advanced, or memory is released.
-    #[inline]
-    pub(crate) fn is_log_full(&self, shared: &Shared) -> bool {
-        self.checkpoints.holds_back_log(&self.core.view, shared.options.config.tail_limit_bytes)
-            || self.account.is_paced
-    }
-
-    /// Whether writes must wait for the log or for evictions.
-    #[inline(always)]
-    pub(crate) fn is_backpressured(&self, shared: &Shared) -> bool {
-        self.is_log_full(shared) || self.evictions.is_behind(shared)
-    }
-
-    /// Whether a write of this stream may start. If not, the stream is resumed later.
-    pub(crate) fn admits_write(&mut self, origin: Origin) -> bool {
-        self.requests.admits_write(origin)
-    }
-
-    /// Whether a command can start as far as locks and values on disk go. If not, its stream is resumed later. A job locks the whole
-    /// partition.
-    #[inline]
-    pub(crate) fn is_unlocked(
-        &mut self,
-        origin: Origin,
-        command: &Command,
-        freshness: Freshness,
-        env: &mut Env<'_>,
-    ) -> bool {
-        if self.quarantine.turns_away(command) {
-            return true;
-        }
-        self.locks.follow_leadership(&self.core);
-        if self.scripts.is_staging()
-            && !command.spec().is_write()
-            && self.core.needs_tick(command, freshness, env)
-        {
-            self.scripts.await_tick(origin);
-            return false;
-        }
-        !self.core.partition.waits_for_return(origin)
-            && (!self.residency.is_on_disk() || self.misses.admits(origin, command, &mut self.core, env))
-            && self.locks.admits(origin, command, freshness, &self.core, &self.staleness, env)
-    }
-
     /// Answers a read at once if nothing has to be waited for. Its stream must have nothing in flight, and the replica must have been
     /// activated for this read alone.
     #[inline]
     pub(crate) fn read_directly(
         &mut self,
-        command: &Command,
+        read: Candidate<'_>,
         freshness: Freshness,
         env: &mut Env<'_>,
     ) -> Option<Value> {
-        let Replica { reads, core, staleness, ownership, monitor, .. } = self;
-        let value = reads.answer_directly(command, freshness, core, staleness, ownership, env)?;
-        monitor.count_operation();
-        Some(value)
-    }
-
-    /// Answers a read of a run, unless it needs the router. The protocol gets no input, so the replica need not be activated.
-    #[inline(always)]
-    pub(crate) fn read_in_run(&mut self, read: DirectRead<'_>, shared: &mut Shared) -> Option<ReadReply<'_>> {
-        let Replica { reads, core, staleness, ownership, locks, monitor, .. } = self;
-        let reply = reads.answer_in_run(read, core, staleness, ownership, locks, shared)?;
-        monitor.count_operation();
-        Some(reply)
-    }
-
-    /// Whether a client's write of a run can be proposed at once. The replica must have been activated.
-    #[inline(always)]
-    pub(crate) fn admits_in_run(
-        &mut self,
-        origin: Origin,
-        session: SessionId,
-        command: &Command,
-        env: &Env<'_>,
-    ) -> bool {
-        (self.cleared_run == env.shared.run.number() || self.clear_for_writes(session, command, env))
-            && self.core.leads()
-            && !self.core.view.paused
-            && !self.is_backpressured(env.shared)
-            && !awaits_growth(command, &self.core, env.shared)
-            && !self.evictions.is_out_of_memory(env.shared)
-            && !self.ownership.is_fenced(command)
-            && !self.core.partition().is_some_and(|partition| partition.needs_disk(command))
-            && self.requests.admits_write(origin)
-    }
-
-    /// Checks that no component has to see a write or hold it back. The result is the same for every client's write of one key.
-    #[inline(never)]
-    fn clear_for_writes(&mut self, session: SessionId, command: &Command, env: &Env<'_>) -> bool {
-        let Replica { core, ownership, locks, .. } = self;
-        locks.follow_leadership(core);
-        let is_clear = core.partition().is_some()
-            && !core.is_bypassed
-            && !ownership.holds_writes(core, env.now_ns())
-            && !ownership.is_misrouted(session, env.shared.catalog.revision(), command, core, env.shared)
-            && !locks.is_recovering()
-            && (!locks.has_locks(core) || NodeBug::DirectWriteIgnoresLocks.is_planted())
-            && !self.staleness.is_measured
-            && !self.waiters.has_any()
-            && !self.scripts.is_holding()
-            && !self.change_feed.owes_setting(core);
-        if is_clear {
-            self.cleared_run = env.shared.run.number();
+        let clearance = self.reads.clearance(freshness, &self.core, &self.staleness, env.context)?;
+        if is_incremental(read.command) || self.declines_read(read, env.shared) {
+            return None;
         }
-        is_clear
+        let value = self.reads.answer_directly(read.command, clearance, &self.core, env)?;
+        self.monitor.count_operation();
+        Some(value)
     }
 
     /// [`Replica::execute`] for a write that [`Replica::admits_in_run`] has accepted.
@@ -216,7 +85,7 @@ impl Replica {
             let ending = Ending::Reply(super::quarantine::stopped(), None);
             return env.shared.completions.push_back(Completion { group, ticket, ending });
         }
-        if self.ownership.is_fenced(&command) {
+        if Reason::ClaimedPrefix.applies(self, Candidate::new(client.1, &command, env), env.shared) {
             let Some(resolution) = self.core.resolution_of(&command) else {
                 let ending = Ending::WrongPartition(Box::new(command));
                 return env.shared.completions.push_back(Completion { group, ticket, ending });
@@ -227,10 +96,12 @@ impl Replica {
         if has_log && !command.spec().is_write() {
             return self.begin_read(ticket, command, freshness, env);
         }
-        if let Some(ending) = self.end_without_entry(ticket.origin, &command, env) {
+        let write = Candidate::new(client.1, &command, env);
+        if let Some(ending) = self.end_without_entry(ticket.origin, write, env) {
             return env.shared.completions.push_back(Completion { group, ticket, ending });
         }
-        if has_log && !self.scripts.is_holding() && !is_evaluated(&command, env) {
+        if has_log && !Reason::QueuedScripts.applies(self, write, env.shared) && !is_evaluated(&command, env)
+        {
             return self.propose_write(ticket, client, &command, env);
         }
         let (id, _) = self.requests.begin_write(
@@ -260,10 +131,16 @@ impl Replica {
 
     /// How a write ends if it is refused, or is a script that turns out to write nothing.
     #[inline]
-    fn end_without_entry(&mut self, origin: Origin, command: &Command, env: &mut Env<'_>) -> Option<Ending> {
+    fn end_without_entry(
+        &mut self,
+        origin: Origin,
+        write: Candidate<'_>,
+        env: &mut Env<'_>,
+    ) -> Option<Ending> {
+        let command = write.command;
         let is_repeat =
             |partition: &Partition| partition.is_repeat(command, self.core.context(env.context).wall_ms);
-        if self.evictions.is_out_of_memory(env.shared)
+        if Reason::OutOfMemory.applies(self, write, env.shared)
             && command.spec().flags.contains(Flags::DENYOOM)
             && !self.core.partition().is_some_and(is_repeat)
             // Its first copy may be in the log.
@@ -271,8 +148,10 @@ impl Replica {
         {
             return Some(Ending::Reply(errors::out_of_memory(), None));
         }
-        let owes_setting = |replica: &Replica| replica.change_feed.owes_setting(&replica.core);
-        if owes_setting(self) && !self.log_feed_setting(env) && owes_setting(self) {
+        if Reason::FeedSetting.applies(self, write, env.shared)
+            && !self.log_feed_setting(env)
+            && Reason::FeedSetting.applies(self, write, env.shared)
+        {
             return Some(Ending::Overloaded);
         }
         if !script::is_call(command) || !self.requests.is_idle(origin) {

@@ -108,21 +108,6 @@ impl LockQueue {
         );
     }
 
-    /// Whether a command can start as far as locks go. If not, its stream is resumed later.
-    #[inline]
-    pub(super) fn admits(
-        &mut self,
-        origin: Origin,
-        command: &Command,
-        freshness: Freshness,
-        core: &Core,
-        staleness: &Staleness,
-        env: &Env<'_>,
-    ) -> bool {
-        (self.recovery_index.is_none() && !self.has_locks(core))
-            || self.check_locks(origin, command, freshness, core, staleness, env)
-    }
-
     #[inline]
     pub(super) fn has_locks(&self, core: &Core) -> bool {
         !self.reserved.is_empty()
@@ -135,7 +120,9 @@ impl LockQueue {
         !self.reserved.is_empty() || core.partition().is_some_and(locks_keys)
     }
 
-    fn check_locks(
+    /// Whether a command can start as far as locks go. If not, its stream is resumed later.
+    #[inline(never)]
+    pub(super) fn admits(
         &mut self,
         origin: Origin,
         command: &Command,

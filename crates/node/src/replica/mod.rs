@@ -14,7 +14,8 @@
 //! | file | job |
 //! |---|---|
 //! | this one | creation, the catalog's changes, timers, and the steps of the protocol |
-//! | `execute.rs` | the admission, start and end of commands |
+//! | `admission.rs`, `direct.rs` | whether a command may start; the short path, which caches that |
+//! | `execute.rs` | the start and end of commands |
 //! | `apply.rs` | delivered entries, and the return of jobs |
 //! | `storage.rs` | the log on disk, checkpoints and snapshots |
 //! | `flush.rs` | the phases at the end of a batch |
@@ -22,6 +23,7 @@
 //! This is the only module that distinguishes between protocols.
 
 pub(crate) mod adapter;
+mod admission;
 mod apply;
 mod catch_up;
 mod chain;
@@ -84,11 +86,11 @@ use crate::timers::{ReplicaTimer, TimerKey};
 use crate::wire::readers::{ReaderFrame, ReaderMessage};
 use crate::{CATALOG, DEFAULT, NodeConfig, ReplicaReport};
 use adapter::{Adapter, Effects, Recovering, Setup, Step, View};
+pub(crate) use admission::{Admission, Candidate, StreamHead};
 pub(crate) use change_feed::ChangeFeed;
 use checkpoint::Checkpoints;
-pub(crate) use direct::DirectRead;
 use eviction::Evictions;
-pub(crate) use execute::{Admission, draft, is_resent_write};
+pub(crate) use execute::{draft, is_resent_write};
 pub(crate) use locks::LockQueue;
 use maintenance::Maintenance;
 use marks::Marks;

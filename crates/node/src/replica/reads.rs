@@ -99,6 +99,12 @@ pub(super) fn ending_of(command: Command, value: Value) -> Ending {
     }
 }
 
+/// Whether a read may run in several steps, as a listing or a part of a query does.
+#[inline]
+pub(super) fn is_incremental(command: &Command) -> bool {
+    is_listing(command) || is_part(command)
+}
+
 impl Reads {
     #[inline]
     pub(super) fn awaits_loan(&self) -> bool {
@@ -149,23 +155,17 @@ impl Reads {
         is_current.then(|| Clearance::new(partition, core.context(context).wall_ms))
     }
 
-    /// Answers a read at once if nothing has to be waited for.
+    /// Answers a read at once if it needs no job and no tick.
     #[inline]
     pub(super) fn answer_directly(
         &mut self,
         command: &Command,
-        freshness: Freshness,
+        clearance: Clearance,
         core: &Core,
-        staleness: &Staleness,
-        ownership: &Ownership,
         env: &mut Env<'_>,
     ) -> Option<Value> {
-        let (clearance, partition) =
-            (self.clearance(freshness, core, staleness, env.context)?, core.partition()?);
-        if is_listing(command)
-            || is_part(command)
-            || !clearance.admits(command, partition, ownership, &mut env.shared.jobs)
-        {
+        let partition = core.partition()?;
+        if !clearance.admits(command, partition, &mut env.shared.jobs) {
             return None;
         }
         let value = partition.read(clearance.wall_ms, command);

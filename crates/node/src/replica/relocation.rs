@@ -132,10 +132,10 @@ impl Ownership {
         }
     }
 
-    /// Whether clients' writes wait for that, or for a copy to catch up.
+    /// Whether clients' writes wait for a copy to catch up.
     #[inline]
-    pub(super) fn holds_writes(&self, core: &Core, now_ns: u64) -> bool {
-        self.is_held(core) || now_ns < self.slowed_until_ns
+    pub(super) fn slows_writes(&self, now_ns: u64) -> bool {
+        now_ns < self.slowed_until_ns
     }
 
     pub(crate) fn end_handover(&mut self) {
@@ -147,8 +147,7 @@ impl Ownership {
     }
 
     /// Whether a command of this connection may go on. If not, its stream is resumed later.
-    #[inline]
-    pub(crate) fn admits(
+    pub(super) fn admits(
         &mut self,
         origin: Origin,
         session: SessionId,
@@ -163,7 +162,7 @@ impl Ownership {
             relocation::fence_epoch(command).is_some_and(|epoch| epoch > self.revision)
         } else {
             (self.is_held(core) && !Bug::RelocationFenceIgnored.is_planted())
-                || (env.now_ns() < self.slowed_until_ns && command.spec().is_write())
+                || (self.slows_writes(env.now_ns()) && command.spec().is_write())
         };
         if must_wait {
             self.hold(origin, core, env.now_ns());

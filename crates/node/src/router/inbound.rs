@@ -21,7 +21,7 @@ use crate::groups::holds::restore_refuses;
 use crate::notices::Module;
 use crate::replica::requests::{Ending, Origin, Ticket};
 use crate::replica::waiters::Turn;
-use crate::replica::{Admission, DirectRead, Freshness, Replica};
+use crate::replica::{Admission, Candidate, Freshness, Replica, StreamHead};
 use crate::table::Table;
 use crate::timers::TimerKey;
 use crate::units::MS;
@@ -169,25 +169,18 @@ impl Stream {
         let replica = groups.activate(group, env.shared).filter(|_| group != CATALOG && !self.is_refused);
         let mut replica =
             replica.filter(|replica| !is_write || term.is_none_or(|term| term == replica.view().term));
-        let admission = replica.as_mut().map(|replica| {
-            replica.staleness.check(&replica.core, env);
-            replica.admission(&command, freshness, env)
-        });
+        let session = SessionId(self.sender.key.session);
+        let candidate = Candidate::new(session, &command, env);
+        let admission = replica.as_mut().map(|replica| replica.admit(candidate, freshness, env));
         let Some(replica) = replica.filter(|_| admission == Some(Admission::Now)) else {
             env.shared.counters.waits_for_room += u64::from(admission == Some(Admission::Backpressured));
             self.parked.insert(place, Received { command, conditions, at_ns, term });
             self.refuse(groups, env);
             return false;
         };
-        let client = (self.sender.key.node, SessionId(self.sender.key.session));
-        let may_start = replica.ownership.admits(origin, client.1, &command, &replica.core, env)
-            && (!is_write || replica.admits_write(origin))
-            && replica.is_unlocked(origin, &command, freshness, env);
-        let turn = if may_start {
-            replica.waiters.turn_of(client, origin, &command, false, env)
-        } else {
-            Turn::Later
-        };
+        let client = (self.sender.key.node, session);
+        let head = StreamHead { origin, client, command: &command, freshness, is_write, is_resent: false };
+        let turn = replica.turn_of(head, env);
         if turn == Turn::Later {
             self.parked.insert(place, Received { command, conditions, at_ns, term });
             return false;
@@ -240,7 +233,8 @@ impl Stream {
         }
         if !is_write
             && self.in_flight.is_empty()
-            && let Some(value) = replica.read_directly(&command, freshness, env)
+            && let Some(value) =
+                replica.read_directly(Candidate::new(client.1, &command, env), freshness, env)
         {
             return self.sender.answer(place, ReadReply::Value(value), None, env);
         }
@@ -331,8 +325,7 @@ impl Inbound {
             replica.write_in_run(Ticket { origin, number: place }, (from, session), command, env);
         } else {
             let replica = groups.get_mut(group).filter(|_| stream.in_flight.is_empty())?;
-            let result =
-                replica.read_in_run(DirectRead { session, command, context: env.context }, env.shared)?;
+            let result = replica.read_in_run(Candidate::new(session, command, env), env.shared)?;
             stream.sender.answer(place, result, None, env);
         }
         (stream.next_place, stream.used_ns) = (place + 1, env.now_ns());

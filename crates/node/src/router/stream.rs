@@ -28,7 +28,7 @@ use crate::completion::Resume;
 use crate::env::Env;
 use crate::replica::requests::{Origin, Ticket};
 use crate::replica::waiters::Turn;
-use crate::replica::{Admission, Freshness, Replica};
+use crate::replica::{Admission, Candidate, Freshness, Replica, StreamHead};
 use crate::units::MS;
 use crate::wire::batch::SHORT_BYTES_MAX;
 use crate::wire::forwarding::{ForwardId, encode_command};
@@ -260,8 +260,8 @@ impl Stream {
         };
         let (header, freshness) = (request.header, self.freshness(replica.core.read_policy(), queue));
         let leads = replica.leads();
-        replica.staleness.check(&replica.core, scope.env);
-        let admission = match replica.admission(&request.command, freshness, scope.env) {
+        let candidate = Candidate::new(queue.session, &request.command, scope.env);
+        let admission = match replica.admit(candidate, freshness, scope.env) {
             _ if header.needs_leader && !leads => Admission::Elsewhere,
             _ if matches!(header.recipient, Recipient::Module(_)) && replica.core.is_reader() => {
                 Admission::Elsewhere
@@ -311,19 +311,19 @@ impl Stream {
         env: &mut Env<'_>,
     ) {
         let Some(request) = &*unstarted else { return };
-        let (header, origin) = (request.header, Origin::Local(queue.session));
+        let Request { header, ref command } = *request;
+        let origin = Origin::Local(queue.session);
         if !self.sent.is_empty()
             // The first copies of later commands have yet to end.
             || (header.is_resent() && self.local.back().is_some_and(|last| last.order > header.order))
             || self.backs_off(env.id(), replica.view().term, env)
-            || !replica.ownership.admits(origin, queue.session, &request.command, &replica.core, env)
-            || (header.is_write && !replica.admits_write(origin))
-            || !replica.is_unlocked(origin, &request.command, freshness, env)
         {
             return;
         }
         let client = (env.id(), queue.session);
-        match replica.waiters.turn_of(client, origin, &request.command, header.is_resent(), env) {
+        let is_resent = header.is_resent();
+        let head = StreamHead { origin, client, command, freshness, is_write: header.is_write, is_resent };
+        match replica.turn_of(head, env) {
             Turn::Now => {}
             Turn::Later => return,
             Turn::Withdrawn => {
@@ -332,7 +332,7 @@ impl Stream {
             }
         }
         let mut resolution = None;
-        let (Replica { ownership, core, .. }, command) = (&*replica, &request.command);
+        let Replica { ownership, core, .. } = &*replica;
         if ownership.is_misrouted(queue.session, queue.revision, command, core, env.shared) {
             resolution = self.id.and_then(|_| core.resolution_of(&self.with_trailer(request, env)));
             if resolution.is_none() {
@@ -343,14 +343,15 @@ impl Stream {
             replica.tracking.prepare_cached_read(freshness, &mut replica.core, &replica.staleness, env);
         }
         // A resent write may look redundant because of its own first attempt, and a resent read needs its trailer.
-        if self.local.is_empty() && !header.is_resent() {
+        if self.local.is_empty() && !is_resent {
+            let candidate = Candidate::new(queue.session, command, env);
             if !header.is_write
-                && let Some(value) = replica.read_directly(&request.command, freshness, env)
+                && let Some(value) = replica.read_directly(candidate, freshness, env)
             {
                 queue.answer(self.group, &header, value, env);
                 return *unstarted = None;
             }
-            if let Some((value, token)) = replica.answer_redundant(&request.command, env) {
+            if let Some((value, token)) = replica.answer_redundant(command, env) {
                 self.answer(&header, value, Some(token), queue, env);
                 return *unstarted = None;
             }

@@ -61,7 +61,7 @@ impl Staleness {
 
     /// Decides whether a stale read would keep to `MAXSTALENESS` now. It must run before a command is admitted.
     #[inline]
-    pub(crate) fn check(&mut self, core: &Core, env: &Env<'_>) {
+    pub(in crate::replica) fn check(&mut self, core: &Core, env: &Env<'_>) {
         let Some(bound_ns) = self.bound_ns else { return };
         let drift_ns = (bound_ns / 1_000_000).saturating_mul(env.config().drift_bound_ppm);
         let is_fresh = self.age_ns(env.now_ns()).is_some_and(|age_ns| age_ns + drift_ns < bound_ns);

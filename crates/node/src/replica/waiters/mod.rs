@@ -35,11 +35,11 @@ const TRIAL_ELEMENTS_MAX: u64 = 128;
 /// A connection at some node.
 pub(crate) type Client = (NodeId, SessionId);
 
-/// Whether a write may start.
+/// Whether a command may start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Turn {
     Now,
-    /// It is a woken waiter's attempt, and an older waiter's comes first. Its stream is resumed later.
+    /// Its stream is resumed later. For example, it is a woken waiter's attempt, and an older waiter's comes first.
     Later,
     /// It is the attempt of a waiter that has left. Answer it with [`attempt_withdrawn`](crate::errors::attempt_withdrawn).
     Withdrawn,
@@ -77,7 +77,7 @@ impl Waiters {
 
     /// This must be the last check before a write starts. `is_resend` means that an earlier copy may have been applied.
     #[inline]
-    pub(crate) fn turn_of(
+    pub(super) fn turn_of(
         &mut self,
         client: Client,
         origin: Origin,

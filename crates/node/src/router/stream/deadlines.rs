@@ -10,7 +10,7 @@ use super::{Route, Sent, Stream};
 use crate::catalog::{Feature, ReadPolicy};
 use crate::env::{Env, Shared};
 use crate::progress::round_ns;
-use crate::replica::{Admission, Replica};
+use crate::replica::{Admission, Candidate, Replica};
 use crate::router::Scope;
 use crate::router::queue::{Header, Queue};
 use crate::wire::{Frame, Inquiry, Signal, StreamStatus};
@@ -128,8 +128,9 @@ impl Stream {
         let serves_next = |replica: &Replica| {
             let freshness = self.freshness(replica.core.read_policy(), queue);
             self.waiting.front().is_some_and(|next| {
+                let candidate = Candidate::new(queue.session, &next.command, scope.env);
                 !next.header.needs_leader
-                    && replica.admission(&next.command, freshness, scope.env) == Admission::Now
+                    && replica.admission(candidate, freshness, scope.env) == Admission::Now
             })
         };
         !self.local.is_empty() || scope.groups.get(self.group).is_some_and(serves_next)

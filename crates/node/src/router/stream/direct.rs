@@ -8,7 +8,7 @@ use keypact_data::Command;
 use super::{BACKOFF_NS, Sent, Stream};
 use crate::env::Env;
 use crate::replica::requests::{Origin, Ticket};
-use crate::replica::{DirectRead, Replica};
+use crate::replica::{Candidate, Replica};
 use crate::router::queue::{Attempts, Header, Queue, Request};
 use crate::router::{SWEEP_NS, Scope};
 
@@ -85,7 +85,7 @@ impl Stream {
             Some(_) if !self.sent.is_empty() || !common.backpressured.is_empty() => None,
             Some(replica) if header.is_write => self.write_in_run(header, command, replica, queue, env),
             Some(replica) if self.local.is_empty() => {
-                let read = DirectRead { session: queue.session, command, context: env.context };
+                let read = Candidate::new(queue.session, command, env);
                 let value = replica.read_in_run(read, env.shared)?.into_value();
                 queue.answer(self.group, header, value, env);
                 Some(Start::Answered)
