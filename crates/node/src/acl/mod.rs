@@ -1,6 +1,6 @@
 //! Stores ACL users in the catalog. The driver enforces them, before it passes a command to the node.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::{Buf, Bytes};
 use keypact_data::Command;
@@ -9,6 +9,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 
 use crate::catalog::{Catalog, Feature, RecordChange, Table, Update};
+use crate::inquiry::Outstanding;
 use crate::services::{Notice, Services};
 use crate::session::{put, require_upgrade};
 use crate::{SessionId, Traffic};
@@ -28,9 +29,8 @@ struct Request {
 
 #[derive(Default)]
 pub(crate) struct Acl {
-    /// By tag, each with its reply if it commits.
-    saving: BTreeMap<u64, (Request, Value)>,
-    last_tag: u64,
+    /// Each with its reply if it commits.
+    saving: Outstanding<(Request, Value)>,
     denials: VecDeque<(SessionId, Denial)>,
 }
 
@@ -47,9 +47,8 @@ impl Acl {
         });
         match planned {
             Ok((changes, reply)) => {
-                self.last_tag += 1;
-                self.saving.insert(self.last_tag, (request, reply));
-                cx.change_catalog(self.last_tag, Update::Records(changes).encode());
+                let tag = self.saving.begin((request, reply));
+                cx.change_catalog(tag, Update::Records(changes).encode());
             }
             Err(error) => cx.reply(request.session, request.seq, error.into()),
         }
@@ -68,7 +67,7 @@ impl Acl {
     }
 
     fn saved(&mut self, cx: &mut Services<'_>, tag: u64, outcome: Value) {
-        let Some((request, reply)) = self.saving.remove(&tag) else { return };
+        let Some((request, reply)) = self.saving.end(tag) else { return };
         match &outcome {
             Value::Error(error) if error.message.starts_with("CONFLICT") && request.retries < RETRIES_MAX => {
                 self.start(cx, Request { retries: request.retries + 1, ..request });

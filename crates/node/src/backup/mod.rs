@@ -29,6 +29,7 @@ use self::restore::Restore;
 pub use self::salvage::{Loss, PartitionReport, Salvage, Salvaged, TransactionReport};
 use self::sources::Sources;
 use crate::catalog::{Feature, KeyspaceState, Restoring};
+use crate::inquiry::Ids;
 use crate::services::{Notice, Services};
 use crate::{LogLevel, SessionId, errors};
 
@@ -58,7 +59,7 @@ pub(crate) struct Backups {
     /// Each with the number of the connection's unanswered command.
     jobs: BTreeMap<SessionId, (Job, Option<u64>)>,
     sources: Sources,
-    last_tag: u64,
+    tags: Ids,
     logged: Restoring,
 }
 
@@ -97,9 +98,8 @@ impl Backups {
         session: SessionId,
         command: &Command,
     ) -> Result<(), ErrorReply> {
-        self.last_tag += 1;
-        let (id, argument) =
-            (cx.boot_id().wrapping_add(self.last_tag), command.argument(2).unwrap_or_default());
+        let id = cx.boot_id().wrapping_add(self.tags.allocate());
+        let argument = command.argument(2).unwrap_or_default();
         let job = match (command.spec().name, self.jobs.get_mut(&session).map(|(job, _)| job)) {
             ("backup|begin" | "backup|restore", _) if argument != FORMAT.as_bytes() => {
                 return Err(ErrorReply::err(format!("unknown backup format; this node supports {FORMAT}")));
@@ -209,7 +209,7 @@ impl Backups {
                     (capture.take_reply(cx), false)
                 }
                 Job::Restore(restore) => {
-                    restore.advance(cx, &mut self.last_tag);
+                    restore.advance(cx, &mut self.tags);
                     (restore.reply.take(), restore.is_last_command)
                 }
             };

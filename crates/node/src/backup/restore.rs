@@ -28,6 +28,7 @@ use super::routing::{Router, batches};
 use super::{SECOND_NS, layout, wake_at};
 use crate::CATALOG;
 use crate::catalog::{Feature, RecordChange, System, Table, Update};
+use crate::inquiry::Ids;
 use crate::services::Services;
 
 const CLOSED: &[u8] = b"closed";
@@ -328,7 +329,7 @@ impl Restore {
         calling.or(self.round.awaited().map(|(group, _)| group))
     }
 
-    pub(super) fn advance(&mut self, cx: &mut Services<'_>, last_tag: &mut u64) {
+    pub(super) fn advance(&mut self, cx: &mut Services<'_>, tags: &mut Ids) {
         let Some(deadline_ns) = self.deadline_ns.filter(|_| self.reply.is_none()) else { return };
         let now_ns = cx.now_ns();
         self.round.skip_dead_nodes(cx);
@@ -354,11 +355,11 @@ impl Restore {
             self.start(cx, step);
         }
         for (group, _) in self.ready.extract_if(.., |_, at_ns| *at_ns <= now_ns) {
-            *last_tag += 1;
-            assert!(self.in_flight.insert(*last_tag, group).is_none(), "tags are never reused");
+            let tag = tags.allocate();
+            assert!(self.in_flight.insert(tag, group).is_none(), "tags are never reused");
             match self.lanes[&group].calls.front().expect("a ready group has a call") {
-                Call::Data(command) => cx.submit(group, *last_tag, command.clone()),
-                Call::Catalog(bytes) | Call::Mark(bytes) => cx.change_catalog(*last_tag, bytes.clone()),
+                Call::Data(command) => cx.submit(group, tag, command.clone()),
+                Call::Catalog(bytes) | Call::Mark(bytes) => cx.change_catalog(tag, bytes.clone()),
             }
         }
         self.round.send_due(cx, self.job);

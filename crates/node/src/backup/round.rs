@@ -8,6 +8,7 @@ use keypact_protocol::{GroupId, NodeId, Wire};
 use super::message::{Message, Question, Subject};
 use super::{SECOND_NS, wake_at};
 use crate::catalog::PlacementState;
+use crate::inquiry::{Backoff, Retry};
 use crate::services::Services;
 use crate::units::MS;
 
@@ -17,8 +18,8 @@ pub(super) type Questions = BTreeMap<(GroupId, NodeId), Question>;
 pub(super) struct Round {
     number: u64,
     unanswered: Questions,
-    interval_ns: u64,
-    repeat_ns: u64,
+    backoff: Backoff,
+    retry: Retry,
 }
 
 pub(super) fn is_alive(cx: &Services<'_>, node: NodeId) -> bool {
@@ -47,8 +48,9 @@ impl Round {
     /// Starts the next round. Answers to earlier ones no longer count.
     pub(super) fn begin(&mut self, questions: Questions) {
         let is_read = matches!(questions.values().next(), Some(Question::Read));
-        let interval_ns = if is_read { SECOND_NS } else { 2 * MS + questions.len() as u64 * MS / 20 };
-        *self = Round { number: self.number + 1, unanswered: questions, interval_ns, repeat_ns: 0 };
+        let first_ns = if is_read { SECOND_NS } else { 2 * MS + questions.len() as u64 * MS / 20 };
+        let backoff = Backoff { first_ns, growth_percent: 50, max_ns: SECOND_NS };
+        *self = Round { number: self.number + 1, unanswered: questions, backoff, retry: Retry::default() };
     }
 
     /// Whether this is the first answer to a question of this round.
@@ -61,7 +63,7 @@ impl Round {
     }
 
     pub(super) fn skip_dead_nodes(&mut self, cx: &Services<'_>) {
-        if cx.now_ns() >= self.repeat_ns {
+        if self.retry.is_due(cx.now_ns()) {
             self.unanswered.retain(|(_, node), _| is_alive(cx, *node));
         }
     }
@@ -70,14 +72,13 @@ impl Round {
         if self.unanswered.is_empty() {
             return;
         }
-        if cx.now_ns() >= self.repeat_ns {
-            self.repeat_ns = cx.now_ns() + self.interval_ns;
-            self.interval_ns = (self.interval_ns * 3 / 2).min(SECOND_NS);
+        if self.retry.is_due(cx.now_ns()) {
+            self.retry.back_off(cx.now_ns(), self.backoff);
             for (&(group, node), question) in &self.unanswered {
                 Message::Ask(Subject { job, round: self.number, group }, question.clone()).send(cx, node);
             }
         }
-        wake_at(cx, self.repeat_ns);
+        wake_at(cx, self.retry.due_ns());
     }
 }
 

@@ -14,6 +14,7 @@ use super::round::encode_version;
 use super::{PAGE_BYTES, SECOND_NS, layout, wake_at};
 use crate::Catalog;
 use crate::catalog::{Span, Table};
+use crate::inquiry::Ids;
 use crate::jobs::{Lane, Output};
 use crate::plant::NodeBug;
 use crate::services::{Outcome, Services};
@@ -60,7 +61,7 @@ pub(super) struct Sources {
     leases: BTreeMap<u64, Lease>,
     /// Questions that wait for a read barrier, by group and tag.
     barriers: BTreeMap<(GroupId, u64), (NodeId, Subject, Question)>,
-    last_tag: u64,
+    tags: Ids,
 }
 
 fn has_reached(store: &convergent::Store, version: &[u8]) -> bool {
@@ -204,9 +205,9 @@ impl Sources {
             Question::Open { .. } | Question::Check => {
                 let mut waiting = self.barriers.range((group, 0)..=(group, u64::MAX));
                 if !waiting.any(|(_, (_, other, _))| *other == subject) {
-                    self.last_tag += 1;
-                    self.barriers.insert((group, self.last_tag), (from, subject, question));
-                    cx.read_barrier(group, self.last_tag);
+                    let tag = self.tags.allocate();
+                    self.barriers.insert((group, tag), (from, subject, question));
+                    cx.read_barrier(group, tag);
                 }
                 None
             }

@@ -18,6 +18,7 @@ use super::SECOND_NS;
 use super::message::Message;
 use crate::CATALOG;
 use crate::catalog::Feature;
+use crate::inquiry::Retry;
 use crate::services::Services;
 
 /// A snapshot of the catalog's leader, without its chunks.
@@ -40,7 +41,7 @@ pub(super) fn answer(cx: &mut Services<'_>, to: NodeId) {
 
 #[derive(Debug, Default)]
 pub(super) struct FormerVoter {
-    next_request_ns: u64,
+    retry: Retry,
     /// One is delivered in each tick, because Raft buffers only a few chunks.
     messages: VecDeque<(NodeId, raft::Message)>,
 }
@@ -49,14 +50,14 @@ impl FormerVoter {
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, leader: Option<NodeId>) {
         if let Some((from, message)) = self.messages.pop_front() {
             cx.receive_raft(CATALOG, from, message);
-        } else if let Some(leader) = leader.filter(|_| cx.now_ns() >= self.next_request_ns)
+        } else if let Some(leader) = leader
             && cx.catalog().supports(Feature::FormerVoters)
             && !cx.catalog().is_voter(cx.id())
             && cx
                 .raft(CATALOG)
                 .is_some_and(|raft| raft.last().index > raft.commit_index() || raft.seat().is_some())
+            && self.retry.poll(cx.now_ns(), SECOND_NS)
         {
-            self.next_request_ns = cx.now_ns() + SECOND_NS;
             Message::AskSnapshotHead.send(cx, leader);
         }
     }

@@ -7,6 +7,7 @@ use super::message::{Message, Request};
 use super::uplink::CatalogLeader;
 use crate::SessionId;
 use crate::catalog::{Catalog, DEFAULT_KEYSPACE, Feature, KeyspaceState};
+use crate::inquiry::{Ids, Retry};
 use crate::services::{Module, Notice, Services};
 
 /// The most requests that wait at one node.
@@ -40,9 +41,7 @@ impl Origin {
 
 #[derive(Debug)]
 enum Stage {
-    Unsent {
-        not_before_ns: u64,
-    },
+    Unsent(Retry),
     Sent {
         id: u64,
         leader: CatalogLeader,
@@ -70,14 +69,14 @@ struct Pending {
 #[derive(Debug)]
 pub(super) struct Requests {
     pending: Vec<Pending>,
-    /// Starts at a random number, so that a response to an earlier process matches nothing.
-    last_id: u64,
-    renew_lease_ns: u64,
+    /// They start at a random number, so that a response to an earlier process matches nothing.
+    ids: Ids,
+    lease_renewal: Retry,
 }
 
 impl Requests {
     pub(super) fn new(seed: u64) -> Requests {
-        Requests { pending: Vec::new(), last_id: seed, renew_lease_ns: 0 }
+        Requests { pending: Vec::new(), ids: Ids::after(seed), lease_renewal: Retry::default() }
     }
 
     pub(super) fn contains(&self, origin: Origin) -> bool {
@@ -98,7 +97,7 @@ impl Requests {
             );
             return origin.answer(cx, error);
         }
-        let stage = Stage::Unsent { not_before_ns: 0 };
+        let stage = Stage::Unsent(Retry::default());
         self.pending.push(Pending {
             origin,
             extra_ms: request.extra_ms(),
@@ -111,7 +110,7 @@ impl Requests {
     }
 
     pub(super) fn rejected(&mut self, cx: &Services<'_>, id: u64) {
-        self.resolve(id, Stage::Unsent { not_before_ns: cx.now_ns() + RETRY_NS });
+        self.resolve(id, Stage::Unsent(Retry::at(cx.now_ns() + RETRY_NS)));
     }
 
     pub(super) fn answered(&mut self, id: u64, index: u64, value: Value) {
@@ -130,15 +129,15 @@ impl Requests {
     /// Sends what can be sent, and answers what is complete or overdue.
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, leader: Option<CatalogLeader>) {
         // Renewals overlap, so that a lost one does not end the lease.
-        if cx.now_ns() >= self.renew_lease_ns
+        if self.lease_renewal.is_due(cx.now_ns())
             && leader.is_some()
             && cx.options().leases_databases(cx.catalog())
         {
-            self.renew_lease_ns = cx.now_ns() + Catalog::DATABASE_LEASE_NS / 4;
+            self.lease_renewal = Retry::at(cx.now_ns() + Catalog::DATABASE_LEASE_NS / 4);
             self.push(cx, Origin::Lease, Request::Confirm, true);
         }
         self.pending.retain_mut(|pending| {
-            let Some(value) = pending.advance(cx, leader, &mut self.last_id) else { return true };
+            let Some(value) = pending.advance(cx, leader, &mut self.ids) else { return true };
             let is_reached =
                 matches!(pending.stage, Stage::Answered { index, .. } if cx.catalog().applied_index() >= index);
             if matches!(pending.request, Request::Confirm) && is_reached && cx.catalog_confirmed_ns() <= Some(pending.began_ns) {
@@ -155,7 +154,7 @@ impl Pending {
         &mut self,
         cx: &mut Services<'_>,
         current: Option<CatalogLeader>,
-        last_id: &mut u64,
+        ids: &mut Ids,
     ) -> Option<Value> {
         let waited_ms = (cx.now_ns() - self.began_ns) / MILLISECOND_NS;
         if matches!(
@@ -181,18 +180,16 @@ impl Pending {
             Stage::Sent { leader, .. } if !is_overdue && current == Some(*leader) => None,
             Stage::Sent { .. } if is_overdue => Some(uncertain("the request did not finish in time")),
             Stage::Sent { .. } if !self.is_idempotent => Some(uncertain("the catalog lost its leader")),
-            Stage::Unsent { .. } if has_begun && is_overdue => Some(uncertain("the catalog lost its leader")),
-            Stage::Unsent { .. }
-                if !has_begun && (is_overdue || waited_ms >= cx.options().config.hold_ms) =>
-            {
+            Stage::Unsent(_) if has_begun && is_overdue => Some(uncertain("the catalog lost its leader")),
+            Stage::Unsent(_) if !has_begun && (is_overdue || waited_ms >= cx.options().config.hold_ms) => {
                 Some(unavailable(cx))
             }
-            Stage::Unsent { not_before_ns } if cx.now_ns() < *not_before_ns => None,
-            Stage::Unsent { .. } | Stage::Sent { .. } => {
+            Stage::Unsent(retry) if !retry.is_due(cx.now_ns()) => None,
+            Stage::Unsent(_) | Stage::Sent { .. } => {
                 let leader = current.filter(|_| cx.catalog().supports(Feature::Keyspaces))?;
-                *last_id = last_id.wrapping_add(1);
-                self.stage = Stage::Sent { id: *last_id, leader };
-                Message::Request { id: *last_id, term: leader.term, request: self.request.clone() }
+                let id = ids.allocate();
+                self.stage = Stage::Sent { id, leader };
+                Message::Request { id, term: leader.term, request: self.request.clone() }
                     .send(cx, leader.node);
                 None
             }

@@ -12,6 +12,7 @@ use super::info::find_keyspace;
 use super::message::{Message, Request};
 use super::survey::Statuses;
 use crate::catalog::{Catalog, EntryId, Feature, Update, quoted};
+use crate::inquiry::Retry;
 use crate::services::Services;
 
 /// How often a stopped replica asks the others about its entry.
@@ -19,15 +20,14 @@ const INTERVAL_NS: u64 = 250 * super::MILLISECOND_NS;
 
 #[derive(Default)]
 pub(super) struct Stops {
-    next_question_ns: u64,
+    retry: Retry,
 }
 
 impl Stops {
     pub(super) fn tick(&mut self, cx: &mut Services<'_>) {
-        if cx.now_ns() < self.next_question_ns || !cx.catalog().supports(Feature::Refusals) {
+        if !cx.catalog().supports(Feature::Refusals) || !self.retry.poll(cx.now_ns(), INTERVAL_NS) {
             return;
         }
-        self.next_question_ns = cx.now_ns() + INTERVAL_NS;
         for entry in cx.stopped_entries() {
             let members =
                 cx.catalog().group(GroupId(entry.group)).into_iter().flat_map(|group| &group.replicas);

@@ -9,7 +9,7 @@ use super::silence_limit_ns;
 use crate::SessionId;
 use crate::capacity::spills::ResidencyFigures;
 use crate::catalog::Feature;
-use crate::inquiry::Inquiry;
+use crate::inquiry::{Inquiry, Outstanding};
 use crate::replica::quarantine::StoppedEntry;
 use crate::services::Services;
 
@@ -91,13 +91,12 @@ struct Survey {
 /// At most one survey runs per client connection.
 #[derive(Debug)]
 pub(super) struct Surveys {
-    running: BTreeMap<u64, Survey>,
-    last_id: u64,
+    running: Outstanding<Survey>,
 }
 
 impl Surveys {
     pub(super) fn new(seed: u64) -> Surveys {
-        Surveys { running: BTreeMap::new(), last_id: seed }
+        Surveys { running: Outstanding::after(seed) }
     }
 
     pub(super) fn begin(&mut self, cx: &mut Services<'_>, query: Query, groups: &[GroupId]) {
@@ -110,14 +109,13 @@ impl Surveys {
                 hosted.entry(placement.node).or_default().push(group.id);
             }
         }
-        self.last_id = self.last_id.wrapping_add(1);
         let mut statuses = Statuses::default();
         statuses.insert(cx.id(), local_statuses(cx, groups), &local_residency(cx, groups));
         let inquiry = Inquiry::new(hosted.keys().copied().collect(), cx.now_ns() + silence_limit_ns(cx));
-        self.running.insert(self.last_id, Survey { query, inquiry, statuses });
-        self.take_stops(cx.id(), self.last_id, local_stops(cx, groups));
+        let id = self.running.begin(Survey { query, inquiry, statuses });
+        self.take_stops(cx.id(), id, local_stops(cx, groups));
         for (node, groups) in hosted {
-            Message::Survey { id: self.last_id, groups }.send(cx, node);
+            Message::Survey { id, groups }.send(cx, node);
         }
     }
 
@@ -128,14 +126,14 @@ impl Surveys {
         replicas: Vec<ReplicaStatus>,
         residency: &[(u64, ResidencyFigures)],
     ) {
-        if let Some(survey) = self.running.get_mut(&id) {
+        if let Some(survey) = self.running.get_mut(id) {
             survey.inquiry.accept(from);
             survey.statuses.insert(from, replicas, residency);
         }
     }
 
     pub(super) fn take_stops(&mut self, from: NodeId, id: u64, stops: Vec<StoppedEntry>) {
-        if let Some(survey) = self.running.get_mut(&id) {
+        if let Some(survey) = self.running.get_mut(id) {
             survey
                 .statuses
                 .stops
@@ -145,10 +143,10 @@ impl Surveys {
 
     /// Removes the surveys that no reachable node has yet to answer, and those that are overdue.
     pub(super) fn take_finished(&mut self, cx: &Services<'_>) -> Vec<(Query, Statuses)> {
-        let finished = self.running.extract_if(.., |_, Survey { inquiry, .. }| {
+        let finished = self.running.end_if(|Survey { inquiry, .. }| {
             inquiry.is_overdue(cx.now_ns()) || !inquiry.awaited().iter().any(|node| cx.is_reachable(*node))
         });
-        finished.map(|(_, survey)| (survey.query, survey.statuses)).collect()
+        finished.map(|survey| (survey.query, survey.statuses)).collect()
     }
 }
 

@@ -17,6 +17,7 @@ use super::retention::{Anchor, Loaded, Retention};
 use super::scans::Scans;
 use super::tag;
 use crate::catalog::Feature;
+use crate::inquiry::Outstanding;
 use crate::jobs::{Lane, Output};
 use crate::services::{Outcome, Services};
 use crate::session::leads;
@@ -40,9 +41,8 @@ struct Waiting {
 #[derive(Default)]
 pub(super) struct Holder {
     /// By tag, and the same as a set.
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: Outstanding<Waiting>,
     subjects: BTreeSet<(NodeId, Subject)>,
-    last_tag: u64,
     /// Those that wait for the allowance, by the time at which they continue.
     paused: BTreeSet<(u64, u64)>,
     /// The nodes to tell when a group's log grows.
@@ -101,16 +101,14 @@ impl Holder {
         if self.waiting.len() >= WAITING_MAX || !self.subjects.insert((waiting.from, waiting.ask.subject)) {
             return None;
         }
-        self.last_tag += 1;
-        self.waiting.insert(self.last_tag, waiting);
-        Some(self.last_tag)
+        Some(self.waiting.begin(waiting))
     }
 
     /// Continues with the scans whose pause has ended.
     pub(super) fn resume_paused(&mut self, cx: &mut Services<'_>, link: &mut Link) {
         let later = self.paused.split_off(&(cx.now_ns() + 1, 0));
         for (_, tag) in core::mem::replace(&mut self.paused, later) {
-            if let Some(group) = self.waiting.get(&tag).map(|waiting| waiting.ask.keeper) {
+            if let Some(group) = self.waiting.get_mut(tag).map(|waiting| waiting.ask.keeper) {
                 self.resume(cx, link, group, tag, Outcome::Applied(Value::ok()));
             }
         }
@@ -122,7 +120,7 @@ impl Holder {
     /// Continues with the questions whose segments have been loaded.
     pub(super) fn resume_loaded(&mut self, cx: &mut Services<'_>, link: &mut Link) {
         for (tag, mut loaded) in self.retention.take_finished() {
-            let Some(waiting) = self.waiting.get_mut(&tag) else { continue };
+            let Some(waiting) = self.waiting.get_mut(tag) else { continue };
             let group = waiting.ask.keeper;
             let may_answer = !loaded.is_empty() && leads(cx, group);
             waiting.loaded.append(&mut loaded);
@@ -154,7 +152,7 @@ impl Holder {
     /// Continues with the question of such a job.
     pub(super) fn resume_pinned(&mut self, cx: &mut Services<'_>, link: &mut Link, output: Output) {
         let (question, pinned): (u64, Vec<PinnedBlock>) = output.take();
-        let Some(waiting) = self.waiting.get_mut(&question) else { return };
+        let Some(waiting) = self.waiting.get_mut(question) else { return };
         waiting.pinned.extend(pinned);
         let group = waiting.ask.keeper;
         let outcome = if leads(cx, group) { Outcome::Applied(Value::ok()) } else { Outcome::NotApplied };
@@ -173,7 +171,7 @@ impl Holder {
         if cx.is_lent(group) {
             return cx.postpone(group, crate::services::Notice::Done { group, tag, outcome });
         }
-        let Some(waiting) = self.waiting.remove(&tag) else { return };
+        let Some(waiting) = self.waiting.end(tag) else { return };
         self.subjects.remove(&(waiting.from, waiting.ask.subject));
         match outcome {
             Outcome::Applied(_) => self.answer(cx, link, waiting),

@@ -7,6 +7,7 @@ use keypact_protocol::{GroupId, NodeId};
 
 use super::message::{self, Envelope, Message};
 use super::tag;
+use crate::inquiry::Ids;
 use crate::jobs::{Lane, Output};
 use crate::services::Services;
 use crate::{Catalog, Traffic};
@@ -24,7 +25,7 @@ pub(super) struct Link {
     pub(super) incoming: VecDeque<(NodeId, Envelope)>,
     /// A catalog revision, and its [keepers](crate::catalog::Topology::log_keepers).
     keepers: (u64, BTreeMap<GroupId, GroupId>),
-    last_number: u64,
+    ids: Ids,
 }
 
 fn payload_bytes((_, pieces): &Envelope) -> usize {
@@ -34,8 +35,7 @@ fn payload_bytes((_, pieces): &Envelope) -> usize {
 impl Link {
     /// A number that this process has not used, nor with high probability any other.
     pub(super) fn next_number(&mut self, cx: &Services<'_>) -> u64 {
-        self.last_number += 1;
-        cx.boot_id().wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(self.last_number) ^ (cx.id().0 << 56)
+        cx.boot_id().wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(self.ids.allocate()) ^ (cx.id().0 << 56)
     }
 
     /// The group that has a group's log.

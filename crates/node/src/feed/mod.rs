@@ -47,6 +47,7 @@ pub use self::retention::RetentionReport;
 use self::shared_reads::{Overlap, SharedReads};
 use self::task::{Finished, Purpose, Ran, Task};
 use crate::catalog::{Feature, Table};
+use crate::inquiry::Ids;
 use crate::services::{Notice, Services};
 use crate::session::Caller;
 use crate::{LogLevel, SessionId, errors};
@@ -101,7 +102,7 @@ pub(crate) struct Feeds {
     holder: Holder,
     shared_reads: SharedReads,
     tasks: BTreeMap<u64, Running>,
-    last_id: u64,
+    ids: Ids,
     by_session: BTreeMap<SessionId, u64>,
     /// The tasks that have had input since they last advanced.
     active: BTreeSet<u64>,
@@ -237,11 +238,17 @@ impl Feeds {
     }
 
     fn start(&mut self, recipient: Recipient, task: impl FnOnce(u64) -> Task) -> u64 {
-        self.last_id += 1;
-        let (task, (watched, postponed)) = (task(self.last_id), Default::default());
-        self.tasks.insert(self.last_id, Running { task, recipient, wake_ns: u64::MAX, watched, postponed });
-        self.active.insert(self.last_id);
-        self.last_id
+        let id = self.ids.allocate();
+        let running = Running {
+            task: task(id),
+            recipient,
+            wake_ns: u64::MAX,
+            watched: BTreeSet::new(),
+            postponed: Vec::new(),
+        };
+        self.tasks.insert(id, running);
+        self.active.insert(id);
+        id
     }
 
     fn remove(&mut self, id: u64) -> Option<Running> {
@@ -264,9 +271,9 @@ impl Feeds {
     }
 
     fn change_catalog(&mut self, cx: &mut Services<'_>, caller: Caller, entry: Bytes, change: Change) {
-        self.last_id += 1;
-        self.changes.insert(self.last_id, (caller, change));
-        cx.change_catalog(self.last_id, entry);
+        let id = self.ids.allocate();
+        self.changes.insert(id, (caller, change));
+        cx.change_catalog(id, entry);
     }
 
     fn save(&mut self, cx: &mut Services<'_>, caller: Caller, mut save: Save, cursor: Cursor) {
@@ -289,8 +296,8 @@ impl Feeds {
     }
 
     fn survey(&mut self, cx: &mut Services<'_>, caller: Option<Caller>) {
-        self.last_id += 1;
-        let (id, mut survey) = (self.last_id, Survey::new(cx, caller));
+        let id = self.ids.allocate();
+        let mut survey = Survey::new(cx, caller);
         let purpose = Purpose::Lag { is_strict: caller.is_some() };
         for index in 0..survey.consumers.len() {
             let FeedReader { keyspaces, cursor, .. } = &survey.consumers[index];

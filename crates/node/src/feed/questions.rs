@@ -7,12 +7,12 @@ use keypact_protocol::{GroupId, NodeId};
 use super::SECOND_NS;
 use super::link::Link;
 use super::message::{Answer, Ask, Message, Subject};
+use crate::inquiry::{Backoff, Retry};
 use crate::services::Services;
 use crate::units::MS;
 
-/// The pause after a refusal doubles from the first value to the second.
-const RETRY_NS_MIN: u64 = MS;
-const RETRY_NS_MAX: u64 = 50 * MS;
+/// The pauses after refusals.
+const BACKOFF: Backoff = Backoff { first_ns: MS, growth_percent: 100, max_ns: 50 * MS };
 /// An unanswered question is late after this long, plus three round trips.
 const PATIENCE_NS: u64 = 250 * MS;
 /// So is one that was refused and is sent for this time.
@@ -24,7 +24,7 @@ struct Pending {
     node: Option<NodeId>,
     /// Where it was sent last, unless that was refused.
     sent_to: Option<NodeId>,
-    due_ns: u64,
+    retry: Retry,
     attempts: u32,
 }
 
@@ -51,15 +51,15 @@ impl Pending {
     }
 
     fn pause(&mut self, now_ns: u64) {
-        (self.sent_to, self.due_ns) =
-            (None, now_ns + (RETRY_NS_MIN << self.attempts.min(8)).min(RETRY_NS_MAX));
+        self.sent_to = None;
+        self.retry = Retry::at(now_ns + BACKOFF.pause_ns(self.attempts));
     }
 
     fn send(&mut self, cx: &Services<'_>, link: &mut Link) {
         let (now_ns, peers) = (cx.now_ns(), cx.peers());
         // A large answer may be on its way.
         if self.sent_to.is_some_and(|node| cx.is_recent(peers.part_received_ns(node))) {
-            self.due_ns = now_ns + PATIENCE_NS;
+            self.retry = Retry::at(now_ns + PATIENCE_NS);
             return;
         }
         self.ask.keeper = if self.node.is_some() {
@@ -75,8 +75,9 @@ impl Pending {
         let Some(node) = node else { return self.pause(now_ns) };
         link.send(node, Message::Ask(Box::new(self.ask.clone())), Vec::new());
         let patience_ns = PATIENCE_NS + 3 * peers.round_trip_ns(node).unwrap_or(0);
-        (self.sent_to, self.due_ns) =
-            (Some(node), now_ns + if self.is_late() { patience_ns.max(SECOND_NS) } else { patience_ns });
+        self.sent_to = Some(node);
+        self.retry =
+            Retry::at(now_ns + if self.is_late() { patience_ns.max(SECOND_NS) } else { patience_ns });
     }
 }
 
@@ -118,22 +119,30 @@ impl Questions {
 
     /// Adds a question for the log's leader, or for `node`.
     pub(super) fn push(&mut self, ask: Ask, node: Option<NodeId>) {
-        self.pending.insert(ask.subject.log, Pending { ask, node, sent_to: None, due_ns: 0, attempts: 0 });
+        self.pending.insert(
+            ask.subject.log,
+            Pending { ask, node, sent_to: None, retry: Retry::default(), attempts: 0 },
+        );
         self.due_ns = 0;
     }
 
     /// Repeats a question whose answer was of no use, after a pause.
     pub(super) fn repeat(&mut self, ask: Ask, now_ns: u64) {
-        let mut pending = Pending { ask, node: None, sent_to: None, due_ns: 0, attempts: LATE_ATTEMPTS };
+        let mut pending =
+            Pending { ask, node: None, sent_to: None, retry: Retry::default(), attempts: LATE_ATTEMPTS };
         pending.pause(now_ns);
-        self.due_ns = self.due_ns.min(pending.due_ns);
+        self.due_ns = self.due_ns.min(pending.retry.due_ns());
         self.pending.insert(pending.ask.subject.log, pending);
     }
 
     pub(super) fn send_due(&mut self, cx: &Services<'_>, link: &mut Link) {
         if cx.now_ns() >= self.due_ns {
-            self.pending.values_mut().filter(|it| cx.now_ns() >= it.due_ns).for_each(|it| it.send(cx, link));
-            self.due_ns = self.pending.values().map(|pending| pending.due_ns).min().unwrap_or(u64::MAX);
+            self.pending
+                .values_mut()
+                .filter(|it| it.retry.is_due(cx.now_ns()))
+                .for_each(|it| it.send(cx, link));
+            self.due_ns =
+                self.pending.values().map(|pending| pending.retry.due_ns()).min().unwrap_or(u64::MAX);
         }
     }
 
@@ -159,7 +168,7 @@ impl Questions {
             }
         }
         pending.pause(cx.now_ns());
-        self.due_ns = self.due_ns.min(pending.due_ns);
+        self.due_ns = self.due_ns.min(pending.retry.due_ns());
         Outcome::Nothing
     }
 }

@@ -22,7 +22,7 @@ pub(crate) use self::notifications::Notifications;
 use self::subscriptions::{Kind, Subscriptions};
 pub(crate) use self::topics::is_totally_ordered;
 use self::topics::{Delay, Topics};
-use crate::inquiry::Inquiry;
+use crate::inquiry::{Inquiry, Outstanding};
 use crate::services::{Notice, Services};
 use crate::session::{Caller, Completion, Started, require_upgrade, tag};
 use crate::wire::session::{Message, Tally};
@@ -66,8 +66,7 @@ pub(crate) struct PubSub {
     delayed: BTreeMap<SessionId, VecDeque<Delayed>>,
     subscriptions: Subscriptions,
     census: Census,
-    queries: BTreeMap<u64, Query>,
-    last_id: u64,
+    queries: Outstanding<Query>,
     /// Nodes that missed a deadline. They still get messages, but are not awaited until they answer one.
     silent: BTreeSet<NodeId>,
     has_timer: bool,
@@ -81,8 +80,7 @@ impl PubSub {
             delayed: BTreeMap::new(),
             subscriptions: Subscriptions::default(),
             census: Census::default(),
-            queries: BTreeMap::new(),
-            last_id: seed >> 1,
+            queries: Outstanding::after(seed >> 1),
             silent: BTreeSet::new(),
             has_timer: false,
         }
@@ -198,13 +196,13 @@ impl PubSub {
         if name.ends_with("channels") {
             subscriptions::check_pattern(command.argument(2).unwrap_or_default())?;
         }
-        self.last_id += 1;
+        let id = self.queries.reserve();
         let mut awaited = peers(cx);
         let unasked: Vec<NodeId> = awaited.extract_if(.., |node| !distance::is_awaited(cx, *node)).collect();
         if name.ends_with("publish") {
             Message::Ask { id: None }.send(cx, &unasked, Some(command));
         }
-        Message::Ask { id: Some(self.last_id) }.send(cx, &awaited, Some(command));
+        Message::Ask { id: Some(id) }.send(cx, &awaited, Some(command));
         awaited.retain(|node| !self.silent.contains(node));
         let deadline_ns = cx.now_ns() + ANSWER_NS;
         let query = Query {
@@ -219,7 +217,7 @@ impl PubSub {
         if !std::mem::replace(&mut self.has_timer, true) {
             cx.set_timer(tag::PUBSUB, deadline_ns);
         }
-        self.queries.insert(self.last_id, query);
+        self.queries.insert(id, query);
         Ok(Started::Pending)
     }
 
@@ -249,7 +247,7 @@ impl PubSub {
 
     pub(crate) fn answered(&mut self, from: NodeId, id: u64, mut tally: Tally) -> Option<Completion> {
         self.silent.remove(&from);
-        let query = self.queries.get_mut(&id)?;
+        let query = self.queries.get_mut(id)?;
         if !query.inquiry.accept(from) {
             return None;
         }
@@ -257,20 +255,20 @@ impl PubSub {
         for (sum, count) in query.tally.counts.iter_mut().zip(tally.counts) {
             *sum = sum.saturating_add(count);
         }
-        if query.inquiry.is_complete() { self.queries.remove(&id).map(Query::finish) } else { None }
+        if query.inquiry.is_complete() { self.queries.end(id).map(Query::finish) } else { None }
     }
 
     pub(crate) fn stop_waiting_for(&mut self, node: NodeId) -> Vec<Completion> {
-        let finished = self.queries.extract_if(.., |_, query| {
+        let finished = self.queries.end_if(|query| {
             query.inquiry.give_up_on(node);
             query.inquiry.is_complete()
         });
-        finished.map(|(_, query)| query.finish()).collect()
+        finished.map(Query::finish).collect()
     }
 
     pub(crate) fn tick(&mut self, cx: &mut Services<'_>) -> Vec<Completion> {
         let mut done = Vec::new();
-        while let Some((_, oldest)) = self.queries.first_key_value() {
+        while let Some(oldest) = self.queries.first() {
             if !oldest.inquiry.is_overdue(cx.now_ns()) {
                 cx.set_timer(tag::PUBSUB, oldest.inquiry.deadline_ns);
                 break;

@@ -4,7 +4,6 @@
 //! Every command goes through the catalog's leader, with the revision of the table that it has seen. So even a refusal or a list is never
 //! based on an outdated copy.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,6 +14,7 @@ use keypact_resp::{ErrorReply, Value};
 
 use crate::catalog::{Catalog, Indexes, RecordChange, Table, Update, index_key};
 use crate::errors::has_code;
+use crate::inquiry::Outstanding;
 use crate::services::{Notice, Services};
 use crate::session::Caller;
 
@@ -32,9 +32,8 @@ struct Request {
 
 #[derive(Default)]
 pub(crate) struct Search {
-    /// By tag, each with its reply if it commits.
-    saving: BTreeMap<u64, (Request, Value)>,
-    last_tag: u64,
+    /// Each with its reply if it commits.
+    saving: Outstanding<(Request, Value)>,
 }
 
 impl Search {
@@ -60,14 +59,13 @@ impl Search {
         };
         let reply = plan.make().unwrap_or_else(Value::Error);
         let entry = Update::Records(plan.changes).encode();
-        self.last_tag += 1;
-        self.saving.insert(self.last_tag, (request, reply));
-        cx.change_catalog(self.last_tag, entry);
+        let tag = self.saving.begin((request, reply));
+        cx.change_catalog(tag, entry);
     }
 
     pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
         let Notice::Reply { tag, value: outcome } = notice else { return };
-        let Some((request, reply)) = self.saving.remove(&tag) else { return };
+        let Some((request, reply)) = self.saving.end(tag) else { return };
         let has_deleted_keys = request.command.spec().is_keyspace_wide() || Gather::answers(&request.command);
         let reply = match &outcome {
             Value::Error(error) if error.message.starts_with("CONFLICT") && request.retries < RETRIES_MAX => {

@@ -3,8 +3,6 @@
 //! A kill concerns the scripts that are on workers when it arrives. It stops those that have run for [`GRACE_NS`], and waits that long if
 //! none has yet, so that it does not hit an ordinary script that happens to be running.
 
-use std::collections::BTreeMap;
-
 use keypact_data::internal::Program;
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
@@ -12,7 +10,7 @@ use keypact_resp::{ErrorReply, Value};
 use super::{Caller, Completion, tag};
 use crate::Member;
 use crate::catalog::Feature;
-use crate::inquiry::Inquiry;
+use crate::inquiry::{Inquiry, Outstanding};
 use crate::interpreters::RunId;
 use crate::services::Services;
 use crate::units::MS;
@@ -38,17 +36,18 @@ struct Order {
     targets: Vec<RunId>,
 }
 
-#[derive(Default)]
 pub(super) struct Kills {
-    queries: BTreeMap<u64, Query>,
+    queries: Outstanding<Query>,
     orders: Vec<Order>,
-    last_id: u64,
 }
 
 impl Kills {
+    pub(super) fn new(boot_id: u64) -> Kills {
+        Kills { queries: Outstanding::after(boot_id), orders: Vec::new() }
+    }
+
     pub(super) fn begin(&mut self, cx: &mut Services<'_>, caller: Caller, is_function: bool) {
-        self.last_id += 1;
-        let id = cx.boot_id().wrapping_add(self.last_id);
+        let id = self.queries.reserve();
         let asks_others = cx.catalog().supports(Feature::ScriptKill);
         let nodes = cx.roster().nodes().iter().map(Member::node_id);
         let awaited: Vec<NodeId> =
@@ -68,16 +67,16 @@ impl Kills {
     }
 
     pub(super) fn answered(&mut self, from: NodeId, id: u64, has_killed: bool) -> Option<Completion> {
-        let query = self.queries.get_mut(&id)?;
+        let query = self.queries.get_mut(id)?;
         query.inquiry.accept(from);
         let reply =
             if has_killed { Value::ok() } else { query.inquiry.is_complete().then_some(NOT_BUSY)?.into() };
-        Some((self.queries.remove(&id)?.caller, reply))
+        Some((self.queries.end(id)?.caller, reply))
     }
 
     pub(super) fn tick(&mut self, cx: &mut Services<'_>) -> Vec<Completion> {
-        let late = self.queries.extract_if(.., |_, query| query.inquiry.is_overdue(cx.now_ns()));
-        let done = late.map(|(_, query)| (query.caller, NOT_BUSY.into())).collect();
+        let late = self.queries.end_if(|query| query.inquiry.is_overdue(cx.now_ns()));
+        let done = late.map(|query| (query.caller, NOT_BUSY.into())).collect();
         self.execute_orders(cx);
         done
     }

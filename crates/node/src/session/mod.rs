@@ -154,7 +154,7 @@ impl Sessions {
             watches: Watches::default(),
             blocking: Blocking::default(),
             scripts: Scripts::default(),
-            kills: Kills::default(),
+            kills: Kills::new(seed),
             pubsub: PubSub::new(seed),
             notifications: Notifications::default(),
             tracking: Tracking::default(),

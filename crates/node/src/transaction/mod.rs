@@ -44,6 +44,7 @@ use self::link::Link;
 use self::message::{AttemptId, Call, Message, Response};
 use self::site::Site;
 use crate::catalog::{Feature, System};
+use crate::inquiry::Ids;
 use crate::services::{Notice, Outcome, Services};
 use crate::session::Caller;
 use crate::units::MS;
@@ -97,7 +98,7 @@ pub(crate) struct Transactions {
     /// Groups whose log refused an entry. They are not flushed before the next tick.
     suspended: BTreeSet<GroupId>,
     surveys: BTreeMap<u64, Survey>,
-    last_tag: u64,
+    tags: Ids,
     is_ticking: bool,
 }
 
@@ -184,9 +185,9 @@ impl Transactions {
     fn survey(&mut self, cx: &mut Services<'_>, caller: Caller, wanted: Option<&[u8]>) {
         let members = cx.roster().nodes().iter().map(Member::node_id);
         let nodes: Vec<NodeId> = members.filter(|node| *node == cx.id() || cx.is_alive(*node)).collect();
-        self.last_tag += 1;
-        nodes.iter().for_each(|node| self.common.link.send(cx, *node, Message::Survey(self.last_tag)));
-        self.surveys.insert(self.last_tag, Survey::new(caller, wanted, nodes));
+        let tag = self.tags.allocate();
+        nodes.iter().for_each(|node| self.common.link.send(cx, *node, Message::Survey(tag)));
+        self.surveys.insert(tag, Survey::new(caller, wanted, nodes));
         self.keep_ticking(cx);
     }
 
@@ -385,7 +386,7 @@ impl Transactions {
         while let Some(group) = self.active.pop_first() {
             self.check_site(cx, group);
             if let Some(site) = self.sites.get_mut(&group).filter(|_| !self.suspended.contains(&group)) {
-                site.flush(cx, &mut self.common.link, &mut self.last_tag);
+                site.flush(cx, &mut self.common.link, &mut self.tags);
             }
         }
     }

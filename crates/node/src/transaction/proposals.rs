@@ -7,6 +7,7 @@ use keypact_data::internal::Staging;
 use keypact_data::transaction::{Record, records_entry};
 use keypact_protocol::GroupId;
 
+use crate::inquiry::Ids;
 use crate::services::{Cause, Services};
 use crate::units::MS;
 
@@ -53,7 +54,7 @@ impl Proposals {
         cx: &mut Services<'_>,
         group: GroupId,
         queue: &mut Queue,
-        last_tag: &mut u64,
+        tags: &mut Ids,
     ) {
         while let Some(&(_, owner)) = queue.front()
             && cx.view(group).is_some_and(|view| !view.paused)
@@ -65,8 +66,8 @@ impl Proposals {
                 None => None,
             };
             self.paused_ns = None;
-            *last_tag += 1;
-            let mut proposal = Proposal { tag: *last_tag, ..Proposal::default() };
+            let tag = tags.allocate();
+            let mut proposal = Proposal { tag, ..Proposal::default() };
             let entry = part.unwrap_or_else(|| {
                 owner.and_then(|owner| self.stagings.remove(&owner));
                 self.fill(&mut proposal, queue);

@@ -19,6 +19,7 @@ use super::round::{self, Encoding, Evaluated, Round, Start};
 use super::runs::{self, Finished, Started};
 use crate::catalog::Feature;
 use crate::errors;
+use crate::inquiry::Ids;
 use crate::interpreters::RunId;
 use crate::services::{Cause, Services};
 
@@ -244,7 +245,7 @@ impl Reservations {
     }
 
     /// Evaluates the rounds that are due, in order, until one needs a job.
-    fn evaluate(&mut self, cx: &mut Services<'_>, link: &mut Link, last_tag: &mut u64) {
+    fn evaluate(&mut self, cx: &mut Services<'_>, link: &mut Link, tags: &mut Ids) {
         let group = self.group;
         while let Some(partition) = cx.partition(group)
             && let Some(owner) = self.pop_loaded(cx)
@@ -264,8 +265,9 @@ impl Reservations {
             if may_lend && self.owes_turn && cx.has_backlog(group) {
                 return self.to_evaluate.push_front(owner);
             }
-            (reservation.load, reservation.spent_ns, *last_tag) = (None, cost_ns, *last_tag + 1);
-            let seed = cx.boot_id() ^ last_tag.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            reservation.load = None;
+            reservation.spent_ns = cost_ns;
+            let seed = cx.boot_id() ^ tags.allocate().wrapping_mul(0x9e37_79b9_7f4a_7c15);
             let started = match reservation.take_round(cx, group, seed) {
                 Ok(round) => runs::start(cx, (group, owner), round, (!is_inline).then_some(cost_ns)),
                 Err(failure) => Started::Ended(Err(failure)),
@@ -298,15 +300,15 @@ impl Reservations {
         link.respond(cx, self.group, id, response);
     }
 
-    pub(super) fn flush(&mut self, cx: &mut Services<'_>, link: &mut Link, last_tag: &mut u64) {
+    pub(super) fn flush(&mut self, cx: &mut Services<'_>, link: &mut Link, tags: &mut Ids) {
         if let Some(replica) = cx.replica_mut(self.group) {
             self.to_evaluate.extend(replica.locks.take_granted());
         }
-        self.evaluate(cx, link, last_tag);
+        self.evaluate(cx, link, tags);
         if !self.to_confirm.is_empty() {
-            *last_tag += 1;
-            self.confirming.insert(*last_tag, core::mem::take(&mut self.to_confirm));
-            cx.read_barrier(self.group, *last_tag);
+            let tag = tags.allocate();
+            self.confirming.insert(tag, core::mem::take(&mut self.to_confirm));
+            cx.read_barrier(self.group, tag);
         }
     }
 

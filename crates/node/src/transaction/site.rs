@@ -24,6 +24,7 @@ use super::proposals::{Proposals, Queue, ended};
 use super::reservations::Reservations;
 use super::{LOCKS_MAX, PARTITIONS_MAX};
 use crate::catalog::Feature;
+use crate::inquiry::Ids;
 use crate::services::{Cause, Outcome, Services};
 use crate::wire::Token;
 
@@ -304,12 +305,12 @@ impl Site {
         self.reservations.stop(cx, link);
     }
 
-    pub(super) fn flush(&mut self, cx: &mut Services<'_>, link: &mut Link, last_tag: &mut u64) {
+    pub(super) fn flush(&mut self, cx: &mut Services<'_>, link: &mut Link, tags: &mut Ids) {
         // First, because a round may lend the partition.
         if self.machine.is_none() && (!self.backlog.is_empty() || has_unfinished(cx, self.group)) {
             self.start(cx);
         }
-        self.reservations.flush(cx, link, last_tag);
+        self.reservations.flush(cx, link, tags);
         let leads = match &self.machine {
             Some(Machine::Participant(participant)) => participant.leads(),
             Some(Machine::Coordinator(coordinator)) => coordinator.leads(),
@@ -319,7 +320,7 @@ impl Site {
             self.run(cx, link, task);
         }
         self.send(cx, link);
-        self.propose(cx, last_tag);
+        self.propose(cx, tags);
         match &self.machine {
             Some(Machine::Participant(participant)) => participant.assert_invariants(),
             Some(Machine::Coordinator(coordinator)) => coordinator.assert_invariants(),
@@ -475,12 +476,12 @@ impl Site {
         }
     }
 
-    fn propose(&mut self, cx: &mut Services<'_>, last_tag: &mut u64) {
+    fn propose(&mut self, cx: &mut Services<'_>, tags: &mut Ids) {
         let queue = &mut self.output.records;
         let is_due =
             core::mem::take(&mut self.has_ticked) || queue.iter().any(|(record, _)| ended(record).is_none());
         if is_due {
-            self.proposals.propose(cx, self.group, queue, last_tag);
+            self.proposals.propose(cx, self.group, queue, tags);
         }
     }
 }

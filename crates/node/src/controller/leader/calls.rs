@@ -1,6 +1,4 @@
-//! Proposals and commands that the catalog's leader has under way. Its tasks poll for their results.
-
-use std::collections::BTreeMap;
+//! Proposals and commands that the catalog's leader has in flight. Its tasks poll for their results.
 
 use keypact_data::Command;
 use keypact_protocol::{Draft, GroupId};
@@ -9,6 +7,7 @@ use keypact_resp::Value;
 use crate::CATALOG;
 use crate::catalog::{Change, Update};
 use crate::controller::SECOND_NS;
+use crate::inquiry::Outstanding;
 use crate::services::Services;
 
 /// A result that nobody collects in this time belongs to an abandoned task.
@@ -19,21 +18,18 @@ pub(super) struct Call(u64);
 
 #[derive(Debug)]
 pub(super) struct Calls {
-    last_tag: u64,
-    /// The result of each call and when it came; `None` while it is under way.
-    results: BTreeMap<u64, Option<(Value, u64)>>,
+    /// The result of each call and when it came; `None` while it is in flight.
+    results: Outstanding<Option<(Value, u64)>>,
 }
 
 impl Calls {
     /// Tags begin with the term, so a late result from an earlier term matches nothing.
     pub(super) fn new(term: u64) -> Calls {
-        Calls { last_tag: term << 36, results: BTreeMap::new() }
+        Calls { results: Outstanding::after(term << 36) }
     }
 
     fn begin(&mut self) -> Call {
-        self.last_tag += 1;
-        self.results.insert(self.last_tag, None);
-        Call(self.last_tag)
+        Call(self.results.begin(None))
     }
 
     pub(super) fn propose(&mut self, cx: &mut Services<'_>, entry: &[u8]) -> Call {
@@ -61,21 +57,21 @@ impl Calls {
     }
 
     pub(super) fn complete(&mut self, tag: u64, value: Value, now_ns: u64) {
-        if let Some(result) = self.results.get_mut(&tag) {
+        if let Some(result) = self.results.get_mut(tag) {
             *result = Some((value, now_ns));
         }
     }
 
-    /// Takes a call's result; `None` while it is under way.
+    /// Takes a call's result; `None` while it is in flight.
     pub(super) fn poll(&mut self, call: Call) -> Option<Value> {
-        if let Some(None) = self.results.get(&call.0) {
+        if let Some(None) = self.results.get_mut(call.0) {
             return None;
         }
-        let result = self.results.remove(&call.0).flatten().map(|(value, _)| value);
+        let result = self.results.end(call.0).flatten().map(|(value, _)| value);
         Some(result.unwrap_or_else(|| Value::error("UNCERTAIN", "the result is no longer known")))
     }
 
-    /// Discards the results of finished calls, and tells whether any is still under way.
+    /// Discards the results of finished calls, and tells whether any is still in flight.
     pub(super) fn any_running(&mut self, calls: &mut Vec<Call>) -> bool {
         calls.retain(|call| self.poll(*call).is_none());
         !calls.is_empty()
@@ -83,6 +79,7 @@ impl Calls {
 
     pub(super) fn expire(&mut self, now_ns: u64) {
         self.results
-            .retain(|_, result| result.as_ref().is_none_or(|(_, at_ns)| now_ns < at_ns + RESULT_KEPT_NS));
+            .end_if(|result| result.as_ref().is_some_and(|(_, at_ns)| now_ns >= at_ns + RESULT_KEPT_NS))
+            .for_each(drop);
     }
 }

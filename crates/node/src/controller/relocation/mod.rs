@@ -28,6 +28,7 @@ use super::{MILLISECOND_NS, RESUME_TIMER};
 use crate::Member;
 use crate::budgets::Work;
 use crate::catalog::{Durability, GroupDescriptor, Phase, Relocation};
+use crate::inquiry::Outstanding;
 use crate::replica::keeps_own_state;
 use crate::services::Services;
 
@@ -64,8 +65,7 @@ struct Attempt {
 pub(super) struct Copier {
     attempts: BTreeMap<u64, Attempt>,
     /// The attempt, source and target of each import in flight.
-    imports: BTreeMap<u64, (u64, GroupId, usize, Sent)>,
-    last_tag: u64,
+    imports: Outstanding<(u64, GroupId, usize, Sent)>,
     /// The source that had the last turn.
     last_source: u64,
     next_turn_ns: u64,
@@ -84,7 +84,7 @@ impl Copier {
     }
 
     pub(super) fn on_reply(&mut self, cx: &Services<'_>, tag: u64, reply: &Value) {
-        if let Some((attempt, source, target, sent)) = self.imports.remove(&tag)
+        if let Some((attempt, source, target, sent)) = self.imports.end(tag & !TAG)
             && let Some(copy) = self.attempts.get_mut(&attempt).and_then(|each| each.copies.get_mut(&source))
         {
             copy.on_reply(cx, target, sent, reply);
@@ -125,9 +125,8 @@ impl Copier {
             let attempt = self.attempts.get_mut(&relocation.attempt()).expect("each relocation has one");
             for (source, copy) in &mut attempt.copies {
                 copy.send(cx, &mut |cx, target, sent, command| {
-                    self.last_tag += 1;
-                    self.imports.insert(TAG | self.last_tag, (relocation.attempt(), *source, target, sent));
-                    cx.submit(relocation.targets[target], TAG | self.last_tag, command);
+                    let id = self.imports.begin((relocation.attempt(), *source, target, sent));
+                    cx.submit(relocation.targets[target], TAG | id, command);
                 });
                 copy.throttle(cx, relocation.fence().is_some());
                 poll_ns = poll_ns.min(POLL_NS);

@@ -13,6 +13,7 @@ use super::wire::Frame;
 use super::{TICK_NS, deadline_ns, live_peers, tag};
 use crate::Catalog;
 use crate::catalog::{RecordChange, System, Table, Update};
+use crate::inquiry::Retry;
 use crate::pubsub::distance::may_be_absent;
 use crate::services::Services;
 use crate::session::{Caller, Completion, put};
@@ -50,7 +51,7 @@ pub(super) struct Admin {
     changes: VecDeque<Change>,
     /// Each probed node's revision, and whether it was ready.
     states: BTreeMap<NodeId, (u64, bool)>,
-    next_probe_ns: u64,
+    retry: Retry,
 }
 
 pub(super) fn log_group(catalog: &Catalog) -> Option<GroupId> {
@@ -178,8 +179,7 @@ impl Admin {
     }
 
     pub(super) fn probe(&mut self, cx: &mut Services<'_>) {
-        if cx.now_ns() >= self.next_probe_ns {
-            self.next_probe_ns = cx.now_ns() + TICK_NS / 2;
+        if self.retry.poll(cx.now_ns(), TICK_NS / 2) {
             live_peers(cx).into_iter().for_each(|node| Frame::Probe.send(cx, node));
         }
     }

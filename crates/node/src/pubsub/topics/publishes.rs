@@ -12,7 +12,7 @@ use keypact_resp::Value;
 use super::definitions::Order;
 use super::wire::{Batch, put_part};
 use super::{batch_bytes, deadline_ns, is_alive, live_peers, takes_broadcasts};
-use crate::inquiry::Inquiry;
+use crate::inquiry::{Ids, Inquiry};
 use crate::pubsub::census::Census;
 use crate::pubsub::subscriptions::Kind;
 use crate::pubsub::{ANSWER_NS, distance};
@@ -43,7 +43,7 @@ pub(super) struct Publishes {
     /// Batches that their protocol has not taken yet.
     unsent: [VecDeque<(u64, Vec<u8>)>; 3],
     bytes: [usize; 3],
-    batches: u64,
+    ids: Ids,
     /// Nodes that missed a deadline. They are not awaited until they send another receipt.
     silent: [BTreeSet<NodeId>; 3],
     done: Vec<Completion>,
@@ -73,8 +73,7 @@ impl Publishes {
         let unsent = &mut self.unsent[order as usize];
         if unsent.back().is_none_or(|(_, bytes)| bytes.len() + publish.encoded_len() > batch_bytes(cx)) {
             // The boot id keeps receipts for batches from before a restart apart.
-            self.batches += 1;
-            let id = (cx.boot_id() >> 1) + self.batches;
+            let id = (cx.boot_id() >> 1) + self.ids.allocate();
             unsent.push_back((id, Batch::header(cx.id(), id)));
             let mut awaited = live_peers(cx);
             let distant = awaited.extract_if(.., |node| !distance::is_awaited(cx, *node)).collect();

@@ -16,6 +16,7 @@ use crate::controller::leader::Shared;
 use crate::controller::message::Message;
 use crate::controller::relocation::headroom::{Headroom, size};
 use crate::controller::reply::{has_code, refusal};
+use crate::inquiry::Retry;
 use crate::replica::keeps_own_state;
 use crate::services::Services;
 
@@ -84,7 +85,7 @@ pub(in crate::controller::leader) struct Assessment {
     sources: Vec<GroupId>,
     is_dry_run: bool,
     began_ns: u64,
-    next_ask_ns: u64,
+    retry: Retry,
     estimates: Round,
     /// The moving keys, their bytes and their items.
     sizes: BTreeMap<GroupId, [u64; 3]>,
@@ -117,7 +118,7 @@ impl Assessment {
             sources,
             is_dry_run,
             began_ns: cx.now_ns(),
-            next_ask_ns: 0,
+            retry: Retry::default(),
             estimates,
             sizes: BTreeMap::new(),
             checks,
@@ -151,8 +152,7 @@ impl Assessment {
             shared.nodes.is_alive(*node) && shared.headrooms.since(*node, self.began_ns).is_none()
         };
         let awaited: Vec<NodeId> = members.filter(is_awaited).collect();
-        if cx.now_ns() >= self.next_ask_ns {
-            self.next_ask_ns = cx.now_ns() + ASK_NS;
+        if self.retry.poll(cx.now_ns(), ASK_NS) {
             awaited.iter().for_each(|node| Message::AskHeadroom { asked_ns: cx.now_ns() }.send(cx, *node));
         }
         // The rest of the request's time is for the relocation's start.

@@ -7,21 +7,21 @@ use keypact_resp::Value;
 use crate::budgets::Work;
 use crate::controller::leader::calls::{Call, Calls};
 use crate::controller::{MILLISECOND_NS, RESUME_TIMER};
+use crate::inquiry::{Backoff, Retry};
 use crate::services::Services;
 
 /// The most commands in flight.
 const CALLS_MAX: usize = 256;
-/// The first pause after an error. Clients may be waiting, so it is short; it doubles up to the second.
-const RETRY_NS_MIN: u64 = MILLISECOND_NS;
-const RETRY_NS_MAX: u64 = 100 * MILLISECOND_NS;
+/// The pauses after errors. Clients may be waiting, so the first is short.
+const BACKOFF: Backoff =
+    Backoff { first_ns: MILLISECOND_NS, growth_percent: 100, max_ns: 100 * MILLISECOND_NS };
 
 #[derive(Debug)]
 struct Job {
     group: GroupId,
     command: Command,
     call: Option<Call>,
-    not_before_ns: u64,
-    pause_ns: u64,
+    retry: Retry,
 }
 
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub(super) struct Round(Vec<Job>);
 
 impl Round {
     pub(super) fn push(&mut self, group: GroupId, command: Command) {
-        self.0.push(Job { group, command, call: None, not_before_ns: 0, pause_ns: RETRY_NS_MIN });
+        self.0.push(Job { group, command, call: None, retry: Retry::default() });
     }
 
     /// How many commands remain.
@@ -49,22 +49,22 @@ impl Round {
             let Some(reply) = job.call.and_then(|call| calls.poll(call)) else { return true };
             job.call = None;
             if matches!(reply, Value::Error(_)) {
-                job.not_before_ns = now_ns + job.pause_ns;
-                job.pause_ns = (job.pause_ns * 2).min(RETRY_NS_MAX);
+                job.retry.back_off(now_ns, BACKOFF);
             } else {
                 // A gossip replica answers at once while it waits for its peers.
-                (job.not_before_ns, job.pause_ns) = (now_ns + RETRY_NS_MIN, RETRY_NS_MIN);
+                let mut due_ns = now_ns + BACKOFF.first_ns;
                 if relocation::is_trim(&job.command) && reply == Value::Integer(1) {
-                    job.not_before_ns = job.not_before_ns.max(cx.charge_background(Work::Trim));
+                    due_ns = due_ns.max(cx.charge_background(Work::Trim));
                 }
+                job.retry = Retry::at(due_ns);
             }
             !is_final(job.group, &reply) && cx.catalog().group(job.group).is_some()
         });
         for job in self.0.iter_mut().take(CALLS_MAX).filter(|job| job.call.is_none()) {
-            if now_ns >= job.not_before_ns {
+            if job.retry.is_due(now_ns) {
                 job.call = Some(calls.submit(cx, job.group, job.command.clone()));
             } else {
-                cx.set_timer_no_later(RESUME_TIMER, job.not_before_ns);
+                cx.set_timer_no_later(RESUME_TIMER, job.retry.due_ns());
             }
         }
     }
