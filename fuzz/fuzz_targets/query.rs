@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use keypact_data::internal::search::{Definition, Gather, Index, Next};
 use keypact_data::{Command, Partition};
+use keypact_search::{Definition, Gather, Index, Next, Question, Update};
 
 fn command(line: &str) -> Command {
     Command::from_parts(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()).expect("a command")
@@ -31,11 +31,12 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         partition.initialize(&command(line));
     }
     let mut index = Index::new(Arc::clone(&definition));
-    index.apply(partition.take_index_update(&definition, usize::MAX, u64::MAX));
+    index.apply(Update::take(&mut partition, definition.as_ref(), usize::MAX, u64::MAX));
     for query in ["FT.SEARCH", "FT.AGGREGATE"].into_iter().flat_map(named) {
         let (mut gather, mut answers) = (Gather::new(Arc::clone(&definition)), Vec::new());
         while let Ok(Next::Ask(part)) = gather.advance(&query, answers, 2) {
-            answers = vec![partition.question(0, &part).expect("it has no fence").answer(index.clone()); 2];
+            answers =
+                vec![Question::new(&partition, 0, &part).expect("it has no fence").answer(index.clone()); 2];
         }
     }
 });

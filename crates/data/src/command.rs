@@ -180,7 +180,9 @@ impl Command {
         crate::integer::database_index(self.argument(1).unwrap_or_default())
     }
 
-    pub(crate) fn to_bytes(&self) -> Bytes {
+    /// Its encoding, in a buffer of its own.
+    #[doc(hidden)]
+    pub fn to_bytes(&self) -> Bytes {
         let length = self.encoded_len();
         let mut out = Vec::with_capacity(length);
         self.append_to(&mut out);

@@ -5,7 +5,7 @@ use keypact_resp::DoubleText;
 use crate::integer::integer;
 
 /// A score or coordinate. Refuses spaces, NaN, and numbers that overflow or underflow to zero.
-pub(crate) fn parse(text: &[u8]) -> Option<f64> {
+pub fn parse(text: &[u8]) -> Option<f64> {
     let value = literal(text)?;
     if value != 0.0 && value.is_finite() {
         return Some(value);
@@ -44,7 +44,7 @@ fn hexadecimal(text: &str) -> Option<f64> {
 }
 
 /// C's `%.17g`.
-pub(crate) fn format(value: f64) -> String {
+pub fn format(value: f64) -> String {
     if value.abs() < 1e17 && value == (value as i64) as f64 && value.to_bits() != (-0.0f64).to_bits() {
         return itoa::Buffer::new().format(value as i64).to_owned();
     }
@@ -57,7 +57,7 @@ pub(crate) fn format(value: f64) -> String {
 }
 
 /// The fewest digits that read back as `value`, laid out as since Redis 7.2.
-pub(crate) fn format_shortest(value: f64) -> String {
+pub fn format_shortest(value: f64) -> String {
     if value.abs() <= (i64::MAX / 2) as f64 && value == (value as i64) as f64 && value != 0.0 {
         return itoa::Buffer::new().format(value as i64).to_owned();
     }
@@ -87,7 +87,8 @@ pub(crate) fn trim_zeros(text: &str) -> &str {
 }
 
 /// Widens an IEEE 754 number of 16 bits. Infinities become NaN.
-pub(crate) fn from_float16(bits: u16) -> f32 {
+#[inline]
+pub fn from_float16(bits: u16) -> f32 {
     let size = match bits & 0x7fff {
         0x7c00.. => f32::NAN,
         // The factor is 2 to the power of the difference between the formats' biases.
@@ -96,7 +97,9 @@ pub(crate) fn from_float16(bits: u16) -> f32 {
     if bits >> 15 == 1 { -size } else { size }
 }
 
-pub(crate) fn from_bfloat16(bits: u16) -> f32 {
+/// Widens a bfloat16, which is the upper half of an `f32`.
+#[inline]
+pub fn from_bfloat16(bits: u16) -> f32 {
     f32::from_bits(u32::from(bits) << 16)
 }
 

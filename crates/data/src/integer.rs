@@ -8,7 +8,7 @@ pub(crate) const NOT_AN_INTEGER: ErrorReply =
 
 /// A 64-bit integer in the one way to write it: no plus, no leading zero, no `-0`, no space.
 #[inline]
-pub(crate) fn integer(text: &[u8]) -> Option<i64> {
+pub fn integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
@@ -31,7 +31,7 @@ pub(crate) fn integer(text: &[u8]) -> Option<i64> {
 
 /// The same, or the error that says so.
 #[inline]
-pub(crate) fn integer_or_error(text: &[u8]) -> Result<i64, ErrorReply> {
+pub fn integer_or_error(text: &[u8]) -> Result<i64, ErrorReply> {
     integer(text).ok_or(NOT_AN_INTEGER)
 }
 

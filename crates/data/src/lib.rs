@@ -34,6 +34,7 @@ mod extended;
 mod feed;
 mod float;
 pub mod glob;
+mod indexing;
 mod integer;
 mod key_log;
 pub mod once;
@@ -44,7 +45,6 @@ pub mod rdb;
 pub mod relocation;
 mod scanner;
 pub mod script;
-mod search;
 mod sequence;
 mod snapshot;
 mod spill;
@@ -91,8 +91,44 @@ pub mod internal {
         pub use crate::feed::*;
     }
 
-    pub mod search {
-        pub use crate::search::*;
+    /// The data structures that the crate `search` builds its indexes from.
+    pub mod containers {
+        pub use crate::containers::tree::Tree;
+        pub use crate::containers::{Item, Joined, join, u64_at};
+        pub use crate::feed::record::{put_number, take_number};
+
+        pub mod packed {
+            pub use crate::containers::packed::{Reader, push};
+        }
+    }
+
+    pub mod float {
+        pub use crate::float::{format, format_shortest, from_bfloat16, from_float16, parse};
+    }
+
+    /// What reads the arguments of a command and builds its reply.
+    pub mod handlers {
+        pub use keypact_resp::{ErrorReply, Value};
+
+        pub use crate::commands::parse::MALFORMED;
+        pub use crate::commands::parse::{Words, at_least, either, error, is, quoted, require};
+        pub use crate::commands::reply::{array, copied, named, number, pairs, unsigned};
+        pub use crate::integer::{integer, integer_or_error};
+        pub use crate::partition::context::{MAX_REPLY_BYTES, REPLY_TOO_LARGE};
+        pub use crate::partition::{Reply, argument};
+        pub use crate::scanner::{Comparison, Scanner, unescape};
+    }
+
+    pub mod indexing {
+        pub use crate::commands::search::{is_part, part};
+        pub use crate::indexing::{Change, Moment, Schema, Update};
+    }
+
+    pub mod json {
+        pub use crate::values::json::node::{Json, Node};
+        pub use crate::values::json::path::Path;
+        pub use crate::values::json::print::{compact, compact_list};
+        pub use crate::values::json::{Nodes, root};
     }
 
     pub mod sequence {
@@ -101,15 +137,18 @@ pub mod internal {
 
     pub mod spill {
         pub use crate::spill::{
-            Block, BlockStream, BlockUse, Load, Loaded, Needs, Occupancy, PinnedBlock, Spill, SpillArea,
-            SpillCounts, SpillDisk, Spilled, Spool,
+            Block, BlockStream, BlockUse, Load, Loaded, Needs, Occupancy, PinnedBlock, PinnedFiles, Spill,
+            SpillArea, SpillCounts, SpillDisk, Spilled, Spool,
         };
         pub use crate::store::EmptyTable;
     }
 
     pub mod values {
+        pub use crate::containers::collection::Collection;
+        pub use crate::store::slot::Slot;
         pub use crate::values::Kind;
         pub use crate::values::json::rdb::normalize_json;
+        pub use crate::values::sorted_set::geohash::Point;
         pub use crate::values::spec::{Chunks, Commands, Named, Shape};
     }
 

@@ -24,7 +24,7 @@ use crate::values::hash::commands::named_fields;
 pub(crate) use context::{View, Write};
 
 /// What handlers return. An error changes nothing.
-pub(crate) type Reply = Result<Value, ErrorReply>;
+pub type Reply = Result<Value, ErrorReply>;
 
 /// Expired keys that one applied command removes on its way.
 const EXPIRED_PER_APPLY: usize = 16;
@@ -493,7 +493,7 @@ pub fn is_listing(command: &Command) -> bool {
 
 /// A reply's arguments by index: [`Command`] has checked how many there are.
 #[inline]
-pub(crate) fn argument(arguments: &Arguments, index: usize) -> &[u8] {
+pub fn argument(arguments: &Arguments, index: usize) -> &[u8] {
     arguments.get(index).expect("the table's arity holds for every Command")
 }
 

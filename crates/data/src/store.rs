@@ -24,6 +24,7 @@ pub(crate) mod retired;
 pub(crate) mod scope;
 pub(crate) mod slot;
 pub(crate) mod stub;
+pub(crate) mod trackers;
 pub(crate) mod walk;
 pub(crate) mod watches;
 
@@ -153,7 +154,7 @@ pub(crate) struct Store {
     pub(crate) staged: Option<Box<Staged>>,
     pub(crate) feed: Feed,
     /// What the local search indexes have yet to learn.
-    pub(crate) trackers: crate::search::Trackers,
+    pub(crate) trackers: trackers::Trackers,
     journal: Vec<journal::Frame>,
     /// The results of this leader's evaluations whose entries are not applied yet, oldest first.
     outcomes: VecDeque<outcome::Outcome>,

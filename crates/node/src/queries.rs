@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use keypact_data::internal::search::{Account, QueryMemory};
 use keypact_protocol::GroupId;
+use keypact_search::{Account, QueryMemory};
 
 use crate::memory::Budget;
 use crate::timers::{TimerKey, Timers};

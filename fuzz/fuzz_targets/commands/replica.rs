@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use keypact_data::internal::feed::{self, Setting};
-use keypact_data::internal::search::{Definition, Gather, Index, Next};
 use keypact_data::script::{self, Call, Engine, Environment};
 use keypact_data::{Command, Partition, Place, entry};
+use keypact_search::{Definition, Gather, Index, Next, Question, Update};
 
 use crate::{findings, usage};
 
@@ -119,7 +119,7 @@ impl Replica {
     fn create_index(&mut self, create: &Command) {
         let Ok(definition) = usage::check("ft.create", None, || Definition::parse(create)) else { return };
         for (old, _) in self.indexes.extract_if(.., |(old, _)| old.name() == definition.name()) {
-            self.partition.forget_index(old.id());
+            self.partition.trackers().forget(old.id());
         }
         let definition = Arc::new(definition);
         self.indexes.push((Arc::clone(&definition), Index::new(definition)));
@@ -127,7 +127,7 @@ impl Replica {
 
     fn update_indexes(&mut self) {
         for (definition, index) in &mut self.indexes {
-            let update = self.partition.take_index_update(definition, usize::MAX, u64::MAX);
+            let update = Update::take(&mut self.partition, definition.as_ref(), usize::MAX, u64::MAX);
             usage::check("indexing", Some(index.cost_ns(&update)), || index.apply(update));
         }
     }
@@ -143,7 +143,7 @@ impl Replica {
         let mut next =
             usage::check("planning", Some(estimate_ns), || gather.advance(query, Vec::new(), partitions));
         while let Ok(Next::Ask(part)) = next {
-            let question = self.partition.question(self.now_ms(), &part).expect("it has no fence");
+            let question = Question::new(&self.partition, self.now_ms(), &part).expect("it has no fence");
             let name = query.spec().name;
             let inline = || question.try_answer(index, INLINE_BUDGET_NS).0;
             let answer = usage::check(name, Some(INLINE_BUDGET_NS), inline)

@@ -23,7 +23,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("backup", &[]),
     ("etcd", &[]),
     ("data", &["crdt", "partitioning", "recovery", "ordering", "resp", "coordination"]),
-    ("node", &["data", "replication", "coordination", "partitioning", "ordering", "crdt", "recovery", "log"]),
+    ("search", &["data"]),
+    (
+        "node",
+        &["search", "replication", "coordination", "partitioning", "ordering", "crdt", "recovery", "log"],
+    ),
     ("storage", &["protocol"]),
     ("driver", &["coordination", "storage"]),
     ("simulator", &["protocol"]),
@@ -215,8 +219,10 @@ fn crates_with_std_under_bans_have_the_same_bans() {
         let file = root().join("crates").join(name).join("clippy.toml");
         std::fs::read_to_string(&file).unwrap_or_else(|e| panic!("{}: {e}", file.display()))
     };
-    let (data, node) = (read("data"), read("node"));
-    assert!(data == node, "crates/data/clippy.toml and crates/node/clippy.toml differ");
+    let data = read("data");
+    for name in ["search", "node"] {
+        assert!(data == read(name), "crates/data/clippy.toml and crates/{name}/clippy.toml differ");
+    }
     for banned in ["std::time::Instant", "std::collections::HashMap", "std::thread::spawn", "std::env::var"] {
         assert!(data.contains(&format!("\"{banned}")), "{banned} is not banned");
     }

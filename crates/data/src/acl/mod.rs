@@ -202,7 +202,8 @@ impl Permissions {
     }
 
     /// Whether a command without key arguments may read every key that begins with `prefix`, and with `writes` also change it.
-    pub(crate) fn covers_prefix(&self, command: &Command, prefix: &[u8], writes: bool) -> bool {
+    #[doc(hidden)]
+    pub fn covers_prefix(&self, command: &Command, prefix: &[u8], writes: bool) -> bool {
         self.selectors_for(DatabaseSet::ALL).any(|selector| selector.covers_prefix(command, prefix, writes))
     }
 

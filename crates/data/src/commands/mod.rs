@@ -24,6 +24,7 @@ pub(crate) mod random;
 pub(crate) mod relocation;
 pub(crate) mod reply;
 pub(crate) mod scan;
+pub(crate) mod search;
 mod sentinel;
 mod server;
 mod session;
@@ -62,7 +63,7 @@ pub(crate) const ROWS: &[&[Spec]] = &[
     sentinel::ROWS,
     profile::ROWS,
     feed::ROWS,
-    crate::search::commands::ROWS,
+    search::ROWS,
     crate::containment::injected::ROWS,
     #[cfg(test)]
     &[

@@ -7,6 +7,8 @@ use keypact_resp::{Arguments, ErrorReply};
 use crate::integer::{integer, integer_or_error};
 
 pub(crate) const SYNTAX: ErrorReply = error("syntax error");
+/// The reply to an internal command that cannot be decoded.
+pub const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "malformed internal entry");
 pub(crate) const WRONG_TYPE: ErrorReply =
     ErrorReply::fixed("WRONGTYPE", "Operation against a key holding the wrong kind of value");
 pub(crate) const NO_SUCH_KEY: ErrorReply = error("no such key");
@@ -15,12 +17,15 @@ pub(crate) const NOT_FINITE: ErrorReply = error("increment would produce NaN or 
 pub(crate) const OVERFLOW: ErrorReply = error("increment or decrement would overflow");
 pub(crate) const BAD_LEX_RANGE: ErrorReply = error("min or max not valid string range item");
 
-pub(crate) const fn error(message: &'static str) -> ErrorReply {
+/// An error with the code `ERR`.
+#[inline]
+pub const fn error(message: &'static str) -> ErrorReply {
     ErrorReply::fixed("ERR", message)
 }
 
 /// Fails with `message` unless `condition` holds.
-pub(crate) fn require(condition: bool, message: &'static str) -> Result<(), ErrorReply> {
+#[inline]
+pub fn require(condition: bool, message: &'static str) -> Result<(), ErrorReply> {
     if condition { Ok(()) } else { Err(error(message)) }
 }
 
@@ -30,17 +35,18 @@ pub(crate) fn wrong_arity(name: &str) -> ErrorReply {
 }
 
 /// Client text as it is quoted in an error.
-pub(crate) fn quoted(text: &[u8]) -> String {
+pub fn quoted(text: &[u8]) -> String {
     crate::command::printed(text, 1024)
 }
 
+/// Compares a word with a keyword, in any case.
 #[inline]
-pub(crate) fn is(word: &[u8], name: &str) -> bool {
+pub fn is(word: &[u8], name: &str) -> bool {
     word.eq_ignore_ascii_case(name.as_bytes())
 }
 
 /// False for the first of two keywords, true for the second.
-pub(crate) fn either(word: &[u8], names: [&str; 2]) -> Result<bool, ErrorReply> {
+pub fn either(word: &[u8], names: [&str; 2]) -> Result<bool, ErrorReply> {
     names.iter().position(|name| is(word, name)).map(|index| index == 1).ok_or(SYNTAX)
 }
 
@@ -49,7 +55,7 @@ pub(crate) fn integer_at(arguments: &Arguments, index: usize) -> Result<i64, Err
 }
 
 /// An integer of at least `min`; anything else fails with `message`.
-pub(crate) fn at_least(text: &[u8], min: usize, message: &'static str) -> Result<usize, ErrorReply> {
+pub fn at_least(text: &[u8], min: usize, message: &'static str) -> Result<usize, ErrorReply> {
     integer(text)
         .and_then(|number| usize::try_from(number).ok())
         .filter(|number| *number >= min)
@@ -86,30 +92,34 @@ pub(crate) fn rank_range(start: i64, stop: i64, len: usize) -> Range<usize> {
 }
 
 /// A cursor over the arguments that are left.
-pub(crate) struct Words<'a> {
+pub struct Words<'a> {
     arguments: &'a Arguments,
     pub(crate) index: usize,
 }
 
 impl<'a> Words<'a> {
-    pub(crate) fn new(arguments: &'a Arguments, index: usize) -> Words<'a> {
+    /// Begins at the argument with this index.
+    pub fn new(arguments: &'a Arguments, index: usize) -> Words<'a> {
         Words { arguments, index }
     }
 
-    pub(crate) fn left(&self) -> usize {
+    /// The number of words that have not been taken.
+    pub fn left(&self) -> usize {
         self.arguments.len().saturating_sub(self.index)
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether all words have been taken.
+    pub fn is_empty(&self) -> bool {
         self.left() == 0
     }
 
     /// Takes the next word, which must exist.
-    pub(crate) fn value(&mut self) -> Result<&'a [u8], ErrorReply> {
+    pub fn value(&mut self) -> Result<&'a [u8], ErrorReply> {
         self.next().ok_or(SYNTAX)
     }
 
-    pub(crate) fn integer(&mut self) -> Result<i64, ErrorReply> {
+    /// Takes the next word as an integer.
+    pub fn integer(&mut self) -> Result<i64, ErrorReply> {
         integer_or_error(self.value()?)
     }
 
@@ -120,18 +130,19 @@ impl<'a> Words<'a> {
         found
     }
 
-    pub(crate) fn flag(&mut self, name: &str) -> bool {
+    /// Takes the next word if it is this keyword.
+    pub fn flag(&mut self, name: &str) -> bool {
         self.keyword(name, 0)
     }
 
     /// Takes the keyword `name` and returns its value, if both are next.
-    pub(crate) fn option(&mut self, name: &str) -> Option<&'a [u8]> {
+    pub fn option(&mut self, name: &str) -> Option<&'a [u8]> {
         if self.keyword(name, 1) { self.next() } else { None }
     }
 
     /// Takes any run of these flags, and returns which were given.
     #[inline]
-    pub(crate) fn flags<const N: usize>(&mut self, names: [&str; N]) -> [bool; N] {
+    pub fn flags<const N: usize>(&mut self, names: [&str; N]) -> [bool; N] {
         let mut given = [false; N];
         while let Some(word) = self.arguments.get(self.index)
             && let Some(index) = names.iter().position(|name| is(word, name))
@@ -146,7 +157,7 @@ impl<'a> Words<'a> {
     }
 
     /// Fails if a word is left.
-    pub(crate) fn finish(&self) -> Result<(), ErrorReply> {
+    pub fn finish(&self) -> Result<(), ErrorReply> {
         if self.is_empty() { Ok(()) } else { Err(SYNTAX) }
     }
 }

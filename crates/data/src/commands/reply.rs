@@ -6,29 +6,33 @@ use keypact_resp::Value;
 use crate::float;
 use crate::partition::View;
 
-pub(crate) fn copied(bytes: &[u8]) -> Value {
+/// A bulk string with a copy of the bytes.
+pub fn copied(bytes: &[u8]) -> Value {
     Value::Bulk(Bytes::copy_from_slice(bytes))
 }
 
-pub(crate) fn number(count: impl Into<usize>) -> Value {
+/// A count as an integer.
+pub fn number(count: impl Into<usize>) -> Value {
     Value::Integer(count.into() as i64)
 }
 
-pub(crate) fn unsigned(value: u64) -> Value {
+/// An integer, which wraps above `i64::MAX`.
+pub fn unsigned(value: u64) -> Value {
     Value::Integer(value as i64)
 }
 
-pub(crate) fn array(values: impl IntoIterator<Item = Value>) -> Value {
+/// An array of the values.
+pub fn array(values: impl IntoIterator<Item = Value>) -> Value {
     Value::Array(values.into_iter().collect())
 }
 
 /// A map with fixed names.
-pub(crate) fn named(fields: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
+pub fn named(fields: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
     Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
 }
 
 /// An array of two-element arrays if `nested`, otherwise a flat one.
-pub(crate) fn pairs(nested: bool, pairs: impl Iterator<Item = [Value; 2]>) -> Value {
+pub fn pairs(nested: bool, pairs: impl Iterator<Item = [Value; 2]>) -> Value {
     if nested { array(pairs.map(array)) } else { Value::Array(pairs.collect::<Vec<_>>().into_flattened()) }
 }
 

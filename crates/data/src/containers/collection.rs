@@ -29,8 +29,9 @@ pub(crate) const MAX_PACKED_SEQUENCE_BYTES: usize = 512;
 /// From this many changes on, packing all items again is quicker than changing them one by one.
 pub(super) const MIN_REPACKED_ITEMS: usize = 8;
 
+/// The items of a value that is not a string.
 #[derive(Clone)]
-pub(crate) struct Collection<'a> {
+pub struct Collection<'a> {
     kind: Kind,
     pub(crate) items: Items<'a>,
     pub(crate) index: Tree,

@@ -206,7 +206,8 @@ impl Collection<'_> {
         Reader(data).map(|item| item.0).find(|key| is_same(tail(key, 8), member))
     }
 
-    pub(crate) fn field(&self, field: &[u8]) -> Option<&[u8]> {
+    /// The value of a field.
+    pub fn field(&self, field: &[u8]) -> Option<&[u8]> {
         match &self.items {
             Items::Paged(tree) => tree.get(&hashed(field)),
             Items::Packed { data, len } => {
@@ -220,7 +221,8 @@ impl Collection<'_> {
         if self.is_packed() { 0 } else { HASH_BYTES }
     }
 
-    pub(crate) fn fields(&self) -> impl Iterator<Item = Item<'_>> {
+    /// All fields with their values.
+    pub fn fields(&self) -> impl Iterator<Item = Item<'_>> {
         let hash_bytes = self.hash_bytes();
         self.iter().map(move |(key, value)| (tail(key, hash_bytes), value))
     }

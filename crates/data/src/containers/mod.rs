@@ -17,15 +17,15 @@ use core::cmp::Ordering;
 use smallvec::SmallVec;
 
 /// A key and a value inside a collection.
-pub(crate) type Item<'a> = (&'a [u8], &'a [u8]);
+pub type Item<'a> = (&'a [u8], &'a [u8]);
 
 /// A composite tree key or value, on the stack while short.
-pub(crate) type Joined = SmallVec<[u8; JOINED_BYTES]>;
+pub type Joined = SmallVec<[u8; JOINED_BYTES]>;
 const JOINED_BYTES: usize = 96;
 
 /// It is always inlined, so that parts of a fixed size need no call of `memcpy`.
 #[inline(always)]
-pub(crate) fn join(parts: &[&[u8]]) -> Joined {
+pub fn join(parts: &[&[u8]]) -> Joined {
     let (mut buffer, mut len) = ([0; JOINED_BYTES], 0);
     for part in parts {
         let Some(place) = buffer[len..].get_mut(..part.len()) else { return join_long(parts) };
@@ -65,7 +65,9 @@ pub(crate) fn tail(bytes: &[u8], offset: usize) -> &[u8] {
     bytes.get(offset..).unwrap_or_default()
 }
 
-pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+/// The big-endian number at `offset`, or 0 if the bytes end earlier.
+#[inline]
+pub fn u64_at(bytes: &[u8], offset: usize) -> u64 {
     tail(bytes, offset).first_chunk().map_or(0, |chunk| u64::from_be_bytes(*chunk))
 }
 

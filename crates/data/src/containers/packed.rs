@@ -14,7 +14,7 @@ const MAX_LENGTH_BYTES: usize = 5;
 
 /// Iterates over packed items; stops at the first malformed one.
 #[derive(Clone)]
-pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
+pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Iterator for Reader<'a> {
     type Item = Item<'a>;
@@ -99,7 +99,7 @@ pub(crate) fn size((key, value): Item<'_>) -> usize {
 
 /// It is always inlined, so that a key or value of a fixed size needs neither a test nor a call of `memcpy`.
 #[inline(always)]
-pub(crate) fn push(out: &mut Vec<u8>, (key, value): Item<'_>) {
+pub fn push(out: &mut Vec<u8>, (key, value): Item<'_>) {
     if (key.len() | value.len()) < 0x80 && 2 + key.len() + value.len() <= out.capacity() - out.len() {
         out.extend_from_slice(&[key.len() as u8, value.len() as u8]);
     } else {

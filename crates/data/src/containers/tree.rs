@@ -22,8 +22,9 @@ use leaf::Leaf;
 const PAGE_BYTES: usize = 2048;
 const MAX_CHILDREN: usize = 32;
 
+/// A counted, copy-on-write B+ tree of byte pairs. Cloning it takes O(1) time.
 #[derive(Clone, Default)]
-pub(crate) struct Tree {
+pub struct Tree {
     root: Option<Subtree>,
     /// The size of the largest item since the tree was last empty.
     largest_bytes: usize,
@@ -47,19 +48,21 @@ enum Node {
 }
 
 impl Tree {
+    /// The number of items.
     #[inline]
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.root.as_ref().map_or(0, |root| root.len)
     }
 
+    /// Whether it has no items.
     #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.root.is_none()
     }
 
     /// Estimated memory use, from the contents alone.
     #[inline]
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.root.as_ref().map_or(0, Subtree::memory_bytes)
     }
 
@@ -103,21 +106,26 @@ impl Tree {
         if rank == 0 { bytes } else { bytes + subtree.bytes }
     }
 
-    pub(crate) fn at(&self, rank: usize) -> Option<Item<'_>> {
+    /// The item with this rank.
+    pub fn at(&self, rank: usize) -> Option<Item<'_>> {
         let (leaf, first) = self.root.as_ref().filter(|root| rank < root.len)?.leaf_at(rank);
         Some(leaf.item(rank - first))
     }
 
-    pub(crate) fn range(&self, ranks: Range<usize>) -> Iter<'_> {
+    /// The items with these ranks, as far as they exist.
+    #[inline]
+    pub fn range(&self, ranks: Range<usize>) -> Iter<'_> {
         Iter { tree: self, ranks: ranks.start..ranks.end.min(self.len()), leaf: None }
     }
 
-    pub(crate) fn iter(&self) -> Iter<'_> {
+    /// All items, by rank.
+    #[inline]
+    pub fn iter(&self) -> Iter<'_> {
         self.range(0..self.len())
     }
 
     /// Returns the rank that `key` has or would have, and its value. The tree must be sorted.
-    pub(crate) fn search(&self, key: &[u8]) -> (usize, Option<&[u8]>) {
+    pub fn search(&self, key: &[u8]) -> (usize, Option<&[u8]>) {
         let Some(mut subtree) = self.root.as_ref() else { return (0, None) };
         let (wanted, mut rank, mut upper) = (prefix(key), 0, None);
         loop {
@@ -136,7 +144,9 @@ impl Tree {
         }
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Option<&[u8]> {
+    /// The value of a key in a sorted tree.
+    #[inline]
+    pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
         self.search(key).1
     }
 
@@ -147,18 +157,18 @@ impl Tree {
     }
 
     /// Returns the ranks of the keys that start with `prefix`. The tree must be sorted.
-    pub(crate) fn with_prefix(&self, prefix: &[u8]) -> Range<usize> {
+    pub fn with_prefix(&self, prefix: &[u8]) -> Range<usize> {
         self.search(prefix).0..self.prefix_end(prefix)
     }
 
     /// Returns the rank after all keys that start with `prefix`. The tree must be sorted.
-    pub(crate) fn prefix_end(&self, prefix: &[u8]) -> usize {
+    pub fn prefix_end(&self, prefix: &[u8]) -> usize {
         let Some(last) = prefix.iter().rposition(|byte| *byte != u8::MAX) else { return self.len() };
         self.search(&super::join(&[&prefix[..last], &[prefix[last] + 1]])).0
     }
 
     /// Inserts or overwrites a key. The tree must be sorted.
-    pub(crate) fn put(&mut self, key: &[u8], value: &[u8]) {
+    pub fn put(&mut self, key: &[u8], value: &[u8]) {
         match self.search(key) {
             (rank, Some(_)) => self.replace(rank, (key, value)),
             (rank, None) => self.insert(rank, (key, value)),
@@ -166,17 +176,19 @@ impl Tree {
     }
 
     /// Removes a key and returns whether it existed. The tree must be sorted.
-    pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
+    pub fn delete(&mut self, key: &[u8]) -> bool {
         let (rank, Some(_)) = self.search(key) else { return false };
         self.remove(rank..rank + 1);
         true
     }
 
-    pub(crate) fn push(&mut self, item: Item<'_>) {
+    /// Appends an item.
+    pub fn push(&mut self, item: Item<'_>) {
         self.insert(self.len(), item);
     }
 
-    pub(crate) fn insert(&mut self, rank: usize, item: Item<'_>) {
+    /// Inserts an item, which then has this rank.
+    pub fn insert(&mut self, rank: usize, item: Item<'_>) {
         self.write(rank..rank, item);
     }
 
@@ -199,7 +211,7 @@ impl Tree {
     }
 
     /// Takes O(log n) time, plus the time to free the pages that are removed whole.
-    pub(crate) fn remove(&mut self, ranks: Range<usize>) {
+    pub fn remove(&mut self, ranks: Range<usize>) {
         assert!(ranks.end <= self.len(), "the ranks are inside the tree");
         match &mut self.root {
             Some(_) if ranks.is_empty() => {}
@@ -479,7 +491,7 @@ fn prefix(key: &[u8]) -> u128 {
 }
 
 /// Iterates over a range of ranks, descending once per leaf.
-pub(crate) struct Iter<'a> {
+pub struct Iter<'a> {
     tree: &'a Tree,
     ranks: Range<usize>,
     leaf: Option<(&'a Leaf, usize)>,

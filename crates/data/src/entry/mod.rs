@@ -23,7 +23,7 @@ use crate::store::watches::MAX_WATCH_BYTES;
 use crate::table::keys::Movable;
 use crate::table::{CommandId, Family, Flags, Place};
 
-pub(crate) const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "malformed internal entry");
+pub(crate) use crate::commands::parse::MALFORMED;
 const STALE: ErrorReply = ErrorReply::fixed("STALE", "data changed after the script was evaluated");
 
 /// Whether a reply says that the partition does not own a key. Nothing was executed; route the command again.

@@ -19,10 +19,11 @@ use crate::table::{self, Handler};
 use crate::values::Kind;
 
 /// The most that one reply may copy out of the store, counting [`ELEMENT_BYTES`] more per element.
-pub(crate) const MAX_REPLY_BYTES: u64 = 512 * 1024 * 1024;
+pub const MAX_REPLY_BYTES: u64 = 512 * 1024 * 1024;
 pub(crate) const ELEMENT_BYTES: u64 = 48;
 
-pub(crate) const REPLY_TOO_LARGE: ErrorReply =
+/// The reply in place of one that exceeds [`MAX_REPLY_BYTES`].
+pub const REPLY_TOO_LARGE: ErrorReply =
     ErrorReply::fixed("ERR", "the result would exceed the limit of 512 MiB");
 pub(crate) const WRONG_PARTITION: ErrorReply =
     ErrorReply::fixed("WRONGPARTITION", "the key has moved to another partition; nothing was executed");

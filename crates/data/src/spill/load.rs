@@ -120,11 +120,11 @@ impl Load {
 
 /// A partition's files at one moment, by id. They keep the stubs of that moment readable without the partition.
 #[derive(Default)]
-pub(crate) struct PinnedFiles(Vec<Arc<File>>);
+pub struct PinnedFiles(Vec<Arc<File>>);
 
 impl PinnedFiles {
     /// An entry with its value. It blocks if that is on disk.
-    pub(crate) fn read<'a>(&self, slot: &'a Slot) -> Result<Cow<'a, Slot>, ErrorReply> {
+    pub fn read<'a>(&self, slot: &'a Slot) -> Result<Cow<'a, Slot>, ErrorReply> {
         let find = |id| self.0.binary_search_by_key(&id, |file| file.id).ok().map(|at| &self.0[at]);
         match slot.is_cold() {
             true => Ok(Cow::Owned(Load::new([slot.clone()], find).read()?.values.remove(0).1)),

@@ -29,14 +29,13 @@ mod write;
 
 pub use self::area::{SpillArea, SpillCounts, SpillDisk};
 pub use self::blocks::{Block, BlockStream, BlockUse, PinnedBlock};
-pub use self::load::{Load, Loaded};
+pub use self::load::{Load, Loaded, PinnedFiles};
 pub use self::needs::Needs;
 pub use self::spool::Spool;
 pub use self::write::{Spill, Spilled};
 
 pub(crate) use self::area::ReadFailed;
 use self::files::Files;
-pub(crate) use self::load::PinnedFiles;
 pub(crate) use self::sweep::Arrivals;
 use crate::Partition;
 use crate::store::Store;

@@ -43,7 +43,8 @@ const PAGED_BYTES: usize = 512;
 const SMALL_BYTES_MAX: usize = 1024;
 const DEADLINE_BYTES: usize = size_of::<u64>();
 
-pub(crate) struct Slot {
+/// A key with its deadline, and its value or a stub for it.
+pub struct Slot {
     payload: Payload,
     tag: u32,
     /// From the low bits: key length, [`HAS_DEADLINE`], kind, access information. Reads update the last, through a shared reference.
@@ -203,7 +204,7 @@ impl Slot {
 
     /// Whether its value is copied rather than shared.
     #[inline]
-    pub(crate) fn is_small(&self) -> bool {
+    pub fn is_small(&self) -> bool {
         matches!(self.payload, Payload::Small(_))
     }
 
@@ -212,8 +213,9 @@ impl Slot {
         self.tag
     }
 
+    /// The type of the value.
     #[inline]
-    pub(crate) fn kind(&self) -> Kind {
+    pub fn kind(&self) -> Kind {
         match self.kind_code() {
             code @ ..INLINE_KINDS => Kind::ALL[code],
             _ => self.indirect_kind(),
@@ -256,8 +258,9 @@ impl Slot {
         }
     }
 
+    /// The key.
     #[inline]
-    pub(crate) fn key(&self) -> &[u8] {
+    pub fn key(&self) -> &[u8] {
         self.parts().0
     }
 
@@ -290,7 +293,8 @@ impl Slot {
         }
     }
 
-    pub(crate) fn collection(&self) -> Collection<'_> {
+    /// The value, which must be a collection in memory.
+    pub fn collection(&self) -> Collection<'_> {
         match self.paged() {
             Some(Paged::Collection(collection)) => collection.clone(),
             _ if self.is_stub() => self.decode_compact(),
@@ -393,8 +397,9 @@ impl Slot {
         }
     }
 
+    /// The earliest deadline among the fields of a hash.
     #[inline(always)]
-    pub(crate) fn first_field_deadline(&self) -> Option<u64> {
+    pub fn first_field_deadline(&self) -> Option<u64> {
         match self.stub() {
             Some(stub) => stub.first_field_deadline,
             None => self.paged_expiring_hash()?.nth_deadline(0),
@@ -419,8 +424,9 @@ impl Slot {
         }
     }
 
+    /// Whether the key has not expired at `at_ms`.
     #[inline]
-    pub(crate) fn is_visible(&self, at_ms: u64) -> bool {
+    pub fn is_visible(&self, at_ms: u64) -> bool {
         self.end_ms().is_none_or(|end_ms| at_ms < end_ms)
     }
 
@@ -473,7 +479,7 @@ impl Slot {
 
     /// The size of the value, in whichever form it is kept.
     #[inline(always)]
-    pub(crate) fn value_bytes(&self) -> u64 {
+    pub fn value_bytes(&self) -> u64 {
         let bytes = match self.paged() {
             None => self.stub().map_or(self.parts().1.len(), |stub| stub.value_bytes as usize),
             Some(Paged::Text(text)) => Text::Paged(text).len(),

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use keypact_coordination::two_phase_commit::{Lock, Locks, Mode};
 
+use crate::commands::search::is_part;
 use crate::once::{self, Token};
 use crate::{Command, entry, relocation, script};
 
@@ -33,7 +34,7 @@ pub(super) fn needs_partition(command: &Command) -> bool {
     let is_unbounded = || command.covers_keyspace() || !entry::can_evaluate(command);
     script::is_call(command)
         || command.reads_undeclared_keys()
-        || (crate::search::is_part(command) && !keypact_protocol::Bug::QueryIgnoresLocks.is_planted())
+        || (is_part(command) && !keypact_protocol::Bug::QueryIgnoresLocks.is_planted())
         || (command.spec().is_write() && is_unbounded())
 }
 

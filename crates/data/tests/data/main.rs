@@ -22,7 +22,6 @@ mod redis;
 mod relocation;
 mod replica;
 mod replicas;
-mod search;
 mod spill;
 mod stored_users;
 mod story;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keypact_data::containment::contain;
-use keypact_data::internal::search::{Definition, Row};
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
+use keypact_search::{Definition, Row};
 
 use super::{Catalog, Replication, Table};
 

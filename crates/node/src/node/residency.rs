@@ -40,7 +40,7 @@ impl Node {
     /// The sums over the local replicas' search indexes.
     pub fn search_figures(&self) -> SearchFigures {
         let rows = self.shared.catalog.records(crate::catalog::Table::Indexes);
-        let defined = rows.filter(|(_, row)| keypact_data::internal::search::Row::is_index(row)).count();
+        let defined = rows.filter(|(_, row)| keypact_search::Row::is_index(row)).count();
         let mut figures = SearchFigures {
             defined,
             bytes: self.shared.indexes.memory_bytes(),

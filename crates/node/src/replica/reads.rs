@@ -14,11 +14,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use keypact_data::internal::search::is_part;
 use keypact_data::internal::spill::{EmptyTable, Loaded};
 use keypact_data::{Command, ListingId, entry, is_listing};
 use keypact_protocol::{Bug, Context, RequestId};
 use keypact_resp::Value;
+use keypact_search::is_part;
 
 use super::Core;
 use super::checkpoint::Checkpoints;

@@ -11,11 +11,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use keypact_data::Partition;
-use keypact_data::internal::search::{
-    Account, CancelGuard, Definition, Index, Question, Update, index_of_part,
-};
 use keypact_protocol::Bug;
 use keypact_resp::Value;
+use keypact_search::{Account, CancelGuard, Definition, Index, Question, Update, index_of_part};
 
 use super::Core;
 use super::loan::overdue_ns;
@@ -163,7 +161,7 @@ impl Searches {
             });
         }
         for (id, mut indexer) in dropped {
-            core.partition.adjust(move |partition| partition.forget_index(id));
+            core.partition.adjust(move |partition| partition.trackers().forget(id));
             (core.index_bytes, core.awaits_indexes) =
                 (self.indexers.values().map(|it| it.bytes).sum(), false);
             indexer.clear_queue();
@@ -188,7 +186,7 @@ impl Searches {
             return requests.complete(ticket, Ending::WrongPartition(Box::new(part)), env);
         };
         let (backlog, is_small) =
-            (partition.index_backlog(id), partition.len() <= step && !lacks_memory(env.shared));
+            (partition.trackers().backlog(id), partition.len() <= step && !lacks_memory(env.shared));
         let awaits_build =
             needs_all && backlog.scanned.is_some() && !is_small && !Bug::QueryDuringBuild.is_planted();
         if awaits_build || backlog.noted > 4 * step {
@@ -202,7 +200,7 @@ impl Searches {
         let account = env.shared.queries.memory(env.shared.memory.budget()).account();
         let charged =
             account.add(if matches!(ticket.origin, Origin::Remote(_)) { part.encoded_len() } else { 0 });
-        match (partition.question(wall_ms, &part), charged) {
+        match (Question::new(partition, wall_ms, &part), charged) {
             (Some(question), Ok(())) => {
                 indexer.queue.push_back(Task::Question(ticket, Box::new(question.charged_to(account))))
             }
@@ -248,7 +246,7 @@ impl Searches {
         for (id, indexer) in &mut self.indexers {
             indexer.run_queue(&mut self.running, core, requests, env);
             let Some(partition) = core.partition_mut() else { continue };
-            let (wake_ns, backlog) = (indexer.take_update(partition, env), partition.index_backlog(*id));
+            let (wake_ns, backlog) = (indexer.take_update(partition, env), partition.trackers().backlog(*id));
             wake_ns.inspect(|at_ns| {
                 env.shared.timers.set_no_later(TimerKey::Replica(group, ReplicaTimer::Background), *at_ns)
             });
@@ -386,7 +384,7 @@ impl Indexer {
         env.log(LogLevel::Warn, "index", Some(core.group), message);
         if !NodeBug::IndexNotRebuilt.is_planted() {
             let id = self.definition.id();
-            core.partition.adjust(move |partition| partition.forget_index(id));
+            core.partition.adjust(move |partition| partition.trackers().forget(id));
         }
         self.clear_queue();
         self.is_building = true;
@@ -396,18 +394,22 @@ impl Indexer {
     }
 
     fn queued_keys(&self) -> usize {
-        self.queue.iter().map(|task| if let Task::Update(update) = task { update.len() } else { 0 }).sum()
+        self.queue
+            .iter()
+            .map(|task| if let Task::Update(update) = task { update.changes.len() } else { 0 })
+            .sum()
     }
 
     /// Queues all noted keys, and with `scanned_keys` the rest of the scan. It makes several updates, so that memory is checked between them.
     fn take_backlog(&mut self, partition: &mut Partition, scanned_keys: usize) {
         loop {
-            self.queue.push_back(Task::Update(partition.take_index_update(
-                &self.definition,
+            self.queue.push_back(Task::Update(Update::take(
+                partition,
+                self.definition.as_ref(),
                 scanned_keys,
                 UPDATE_NS,
             )));
-            let backlog = partition.index_backlog(self.definition.id());
+            let backlog = partition.trackers().backlog(self.definition.id());
             if backlog.noted == 0 && (scanned_keys == 0 || backlog.scanned.is_none()) {
                 return;
             }
@@ -417,7 +419,7 @@ impl Indexer {
     /// Queues an update if the index is idle and one is due. Returns when it must be called again, if no job will cause that.
     fn take_update(&mut self, partition: &mut Partition, env: &Env<'_>) -> Option<u64> {
         let (backlog, step, now_ns) =
-            (partition.index_backlog(self.definition.id()), step_keys(env.shared), env.now_ns());
+            (partition.trackers().backlog(self.definition.id()), step_keys(env.shared), env.now_ns());
         let may_scan = backlog.scanned.is_some() && !lacks_memory(env.shared);
         self.due_ns = (backlog.noted > 0).then(|| self.due_ns.unwrap_or(now_ns + GATHER_NS));
         if self.index.is_err() {
@@ -425,12 +427,13 @@ impl Indexer {
         } else if !may_scan && backlog.noted < step / 2 && self.due_ns.is_none_or(|at_ns| now_ns < at_ns) {
             return self.due_ns.or(backlog.scanned.map(|_| now_ns + RETRY_NS));
         }
-        self.queue.push_back(Task::Update(partition.take_index_update(
-            &self.definition,
+        self.queue.push_back(Task::Update(Update::take(
+            partition,
+            self.definition.as_ref(),
             if may_scan { step } else { 0 },
             UPDATE_NS,
         )));
-        self.due_ns.take_if(|_| partition.index_backlog(self.definition.id()).noted == 0);
+        self.due_ns.take_if(|_| partition.trackers().backlog(self.definition.id()).noted == 0);
         self.due_ns
     }
 
@@ -451,9 +454,7 @@ impl Indexer {
             match task {
                 // The steps of a build are always jobs, because the end of a job is what tells waiting queries of progress.
                 Task::Update(update)
-                    if !self.is_building
-                        && !update.reads_disk()
-                        && jobs.is_trivial(index.cost_ns(&update)) =>
+                    if !self.is_building && !update.reads_disk && jobs.is_trivial(index.cost_ns(&update)) =>
                 {
                     index.apply(update);
                     self.on_updated(core, env);

@@ -9,11 +9,11 @@ mod swaps;
 
 use std::collections::BTreeSet;
 
-use keypact_data::internal::search::Gather;
 use keypact_data::internal::{Owner, transaction_covers_keyspace};
 use keypact_data::{Command, Family, Partition, Place, transaction};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_search::Gather;
 
 use super::consistency::{self, Wait};
 use super::fan_out::{FanOut, Progress};

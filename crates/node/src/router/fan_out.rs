@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use keypact_data::internal::search::Gather;
 use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry};
 use keypact_protocol::{Bug, GroupId};
 use keypact_resp::{Bulks, Value};
+use keypact_search::Gather;
 
 use super::query::Query;
 use super::queue::Request;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use keypact_data::Command;
-use keypact_data::internal::search::{Gather, Next, unknown_index};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_search::{Gather, Next, unknown_index};
 
 use super::fan_out::Progress;
 use super::supervision::Supervision;

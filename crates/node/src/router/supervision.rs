@@ -1,9 +1,9 @@
 //! The limits of a connection's query at the client's node: its `TIMEOUT`, and the memory of the answers that wait to be merged.
 
 use keypact_data::entry;
-use keypact_data::internal::search::{Account, CancelGuard, TIMED_OUT, answer_bytes};
 use keypact_protocol::Bug;
 use keypact_resp::{ErrorReply, Value};
+use keypact_search::{Account, CancelGuard, TIMED_OUT, answer_bytes};
 
 use crate::env::{Env, Shared};
 use crate::units::MS;

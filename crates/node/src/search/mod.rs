@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use keypact_data::Command;
 use keypact_data::containment::contain;
-use keypact_data::internal::search::{Definition, Gather, Row, unknown_index};
 use keypact_resp::{ErrorReply, Value};
+use keypact_search::{Definition, Gather, Row, unknown_index};
 
 use crate::catalog::{Catalog, Indexes, RecordChange, Table, Update, index_key};
 use crate::errors::has_code;

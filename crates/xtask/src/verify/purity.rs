@@ -7,7 +7,7 @@ use crate::process::{Failure, Task, none_found};
 use crate::repository::Package;
 
 /// Crates that must behave the same in every process, with std or without.
-const DETERMINISTIC: [&str; 11] = [
+const DETERMINISTIC: [&str; 12] = [
     "protocol",
     "log",
     "ordering",
@@ -18,6 +18,7 @@ const DETERMINISTIC: [&str; 11] = [
     "recovery",
     "resp",
     "data",
+    "search",
     "node",
 ];
 

@@ -41,12 +41,12 @@ impl Slot {
 
     /// Whether the value is on disk. Every accessor of its contents then panics.
     #[inline(always)]
-    pub(crate) fn is_cold(&self) -> bool {
+    pub fn is_cold(&self) -> bool {
         self.position().is_some()
     }
 
     /// The size of a stub in memory.
-    pub(crate) fn stub_bytes(&self) -> usize {
+    pub fn stub_bytes(&self) -> usize {
         self.parts().1.len()
     }
 

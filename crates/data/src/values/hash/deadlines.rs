@@ -178,7 +178,7 @@ impl Collection<'_> {
 
     /// The collection as a reader at `at_ms` sees it. The time grows with the number of expired fields.
     #[inline]
-    pub(crate) fn without_expired(mut self, at_ms: u64) -> Self {
+    pub fn without_expired(mut self, at_ms: u64) -> Self {
         self.remove_expired(at_ms, usize::MAX);
         self
     }

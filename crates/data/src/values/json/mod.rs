@@ -19,7 +19,7 @@ mod select;
 mod writes;
 
 use self::node::Node;
-pub(crate) use self::select::Nodes;
+pub use self::select::Nodes;
 use super::Kind;
 use super::spec::{Commands, Description, Index, Layout, Newer, Shape, TypeSpec, Waiters};
 use crate::containers::collection::Collection;
@@ -50,7 +50,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
 };
 
 /// The document of an entry that has this type and is in memory.
-pub(crate) fn root(slot: &Slot) -> Node<'_> {
+pub fn root(slot: &Slot) -> Node<'_> {
     Node::root(slot.first_paged_item().unwrap_or_default().1)
 }
 

@@ -39,15 +39,20 @@ const HEADER_BYTES: usize = 9;
 
 /// A scalar, or the type of a container.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) enum Json<'a> {
+pub enum Json<'a> {
+    /// `null`
     Null,
+    /// `true` or `false`
     Boolean(bool),
     /// It fits an `i64` or a `u64`.
     Integer(i128),
     /// It is finite.
     Float(f64),
+    /// Its bytes, without escapes.
     String(&'a [u8]),
+    /// Its node has the elements.
     Array,
+    /// Its node has the members.
     Object,
 }
 
@@ -81,7 +86,9 @@ impl Json<'_> {
         out
     }
 
-    pub(crate) fn number(self) -> Option<f64> {
+    /// The value of an integer or a float.
+    #[inline]
+    pub fn number(self) -> Option<f64> {
         match self {
             Json::Integer(number) => Some(number as f64),
             Json::Float(number) => Some(number),
@@ -138,8 +145,9 @@ fn u32_at(bytes: &[u8], offset: usize) -> usize {
 
 /// A value and its place in a document.
 #[derive(Clone, Copy)]
-pub(crate) struct Node<'a> {
-    pub(crate) bytes: &'a [u8],
+pub struct Node<'a> {
+    /// Its encoding, with that of its children.
+    pub bytes: &'a [u8],
     pub(super) offset: u32,
     /// The number of containers that enclose it.
     pub(super) depth: u8,
@@ -150,8 +158,9 @@ impl<'a> Node<'a> {
         Node { bytes, offset: 0, depth: 0 }
     }
 
+    /// Decodes the node, without its children.
     #[inline]
-    pub(crate) fn value(self) -> Json<'a> {
+    pub fn value(self) -> Json<'a> {
         let Some((&tag, mut rest)) = self.bytes.split_first() else { return Json::Null };
         match tag {
             FALSE | TRUE => Json::Boolean(tag == TRUE),
@@ -165,7 +174,9 @@ impl<'a> Node<'a> {
         }
     }
 
-    pub(crate) fn is_array(self) -> bool {
+    /// Whether it is an array.
+    #[inline]
+    pub fn is_array(self) -> bool {
         self.bytes.first() == Some(&ARRAY)
     }
 
@@ -193,7 +204,8 @@ impl<'a> Node<'a> {
         Members { parent: self, rest: if has_children { tail(self.bytes, HEADER_BYTES) } else { &[] } }
     }
 
-    pub(crate) fn children(self) -> impl Iterator<Item = Node<'a>> {
+    /// The elements of an array, or the values of an object.
+    pub fn children(self) -> impl Iterator<Item = Node<'a>> {
         self.members().map(|(_, child)| child)
     }
 

@@ -17,7 +17,8 @@ pub(super) const BYTES_MAX: usize = 64 << 10;
 /// About the most memory that a byte of a path takes once it is parsed, apart from regular expressions.
 pub(super) const PARSED_BYTES: usize = 128;
 
-pub(crate) struct Path {
+/// A parsed path in a JSON document.
+pub struct Path {
     pub(super) steps: Vec<Step>,
     /// A command replies to a legacy path with one value instead of an array, and fails if there is none.
     pub(super) is_legacy: bool,
@@ -56,7 +57,8 @@ pub(super) enum Operand {
 }
 
 impl Path {
-    pub(crate) fn parse(text: &[u8]) -> Result<Path, ErrorReply> {
+    /// Parses a path, without charging an allowance.
+    pub fn parse(text: &[u8]) -> Result<Path, ErrorReply> {
         Path::parse_within(text, Allowance::UNLIMITED)
     }
 

@@ -22,7 +22,8 @@ pub(super) fn plain_length(text: &[u8]) -> usize {
     8 * words.len() + rest.iter().take_while(|byte| !matches!(byte, ..0x20 | b'"' | b'\\')).count()
 }
 
-pub(crate) fn compact(node: Node<'_>) -> Vec<u8> {
+/// The JSON text of a node, without spaces.
+pub fn compact(node: Node<'_>) -> Vec<u8> {
     let mut printer = Printer::default();
     printer.reserve_for(node);
     printer.node(node);
@@ -30,7 +31,7 @@ pub(crate) fn compact(node: Node<'_>) -> Vec<u8> {
 }
 
 /// The text of an array of these values.
-pub(crate) fn compact_list(nodes: &[Node<'_>]) -> Vec<u8> {
+pub fn compact_list(nodes: &[Node<'_>]) -> Vec<u8> {
     let mut printer = Printer::default();
     printer.list(nodes);
     printer.out

@@ -31,7 +31,8 @@ const INDEX_BYTES: usize = 64 << 20;
 const INDEX_NS: usize = 20_000_000;
 const INDEX_NS_PER_BYTE: usize = 128;
 
-pub(crate) type Nodes<'a> = SmallVec<[Node<'a>; 2]>;
+/// The matches of a path.
+pub type Nodes<'a> = SmallVec<[Node<'a>; 2]>;
 
 /// The most nodes that a path may visit.
 pub(super) fn work_limit(document_bytes: usize, path_bytes: usize) -> usize {
@@ -40,7 +41,7 @@ pub(super) fn work_limit(document_bytes: usize, path_bytes: usize) -> usize {
 
 impl Path {
     /// For indexes and queries, which have no command's allowance.
-    pub(crate) fn select<'a>(&self, root: Node<'a>) -> Result<Nodes<'a>, ErrorReply> {
+    pub fn select<'a>(&self, root: Node<'a>) -> Result<Nodes<'a>, ErrorReply> {
         let balance = Balance::new(INDEX_BYTES, INDEX_NS + root.bytes.len() * INDEX_NS_PER_BYTE);
         self.select_within(root, balance.allowance())
     }
@@ -68,7 +69,7 @@ impl Path {
     }
 
     /// An upper estimate of the time that [`Path::select`] takes.
-    pub(crate) fn cost_ns(&self, document_bytes: usize) -> usize {
+    pub fn cost_ns(&self, document_bytes: usize) -> usize {
         match self.steps.iter().any(|step| matches!(step, Step::Filter(_))) {
             true => WORK_MAX.min(100 * work_limit(document_bytes, self.text_bytes)),
             false if self.is_static() => document_bytes,

@@ -19,9 +19,11 @@ const NEIGHBOURS: [(i64, i64); 9] =
 
 /// A position in degrees.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Point {
-    pub(crate) longitude: f64,
-    pub(crate) latitude: f64,
+pub struct Point {
+    /// Degrees east.
+    pub longitude: f64,
+    /// Degrees north.
+    pub latitude: f64,
 }
 
 /// The cell that holds `degrees`, when `-max..max` is divided into 2^bits cells.
@@ -94,7 +96,7 @@ impl Point {
     }
 
     /// The great-circle distance, by the haversine formula.
-    pub(crate) fn meters_to(self, other: Point) -> f64 {
+    pub fn meters_to(self, other: Point) -> f64 {
         let (from, to) = (self.latitude.to_radians(), other.latitude.to_radians());
         let north = sin((to - from) / 2.0);
         let east = sin((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0);

@@ -1,8 +1,8 @@
 //! Ends a connection's query early. A query is a barrier, so all commands in the connection's streams are its parts.
 
-use keypact_data::internal::search::TIMED_OUT;
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
+use keypact_search::TIMED_OUT;
 
 use super::Connection;
 use crate::env::Env;

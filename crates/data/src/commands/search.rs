@@ -1,0 +1,43 @@
+//! The rows of the `FT.*` commands: ids 2340 to 2379. The router answers queries, and the node's search module the rest.
+
+use crate::Command;
+use crate::commands::internal::internal;
+use crate::table::prelude::*;
+
+const PART: CommandId = CommandId(2379);
+const QUERY: Flags = Flags::READONLY.and(Flags::NOSCRIPT);
+const DEFINE: Flags = Flags::WRITE.and(Flags::NOSCRIPT);
+const SUBSET: &str = "See [documents and search](../build/documents.md) for the options that are served.";
+
+/// Whether this is one partition's part of a query.
+#[inline]
+pub fn is_part(command: &Command) -> bool {
+    command.id() == PART
+}
+
+/// A part of a query. The crate `search` defines its arguments.
+pub fn part(arguments: [&[u8]; 4]) -> Command {
+    Command::internal(PART, &arguments)
+}
+
+#[rustfmt::skip]
+pub(crate) const ROWS: &[Spec] = &[
+    row!(2340 "ft.create" -5, DEFINE, NONE &[], Search "8.0.0" "O(N) in the background", "Creates an index over hashes or JSON documents.",
+        "index [ON type] [PREFIX count prefix [prefix ...]] SCHEMA field [field ...]", &[], Node).differs(SUBSET),
+    row!(2341 "ft.alter" -6, DEFINE, NONE &[], Search "8.0.0" "O(N) in the background", "Adds fields to an index.",
+        "index SCHEMA ADD field [field ...]", &[], Node).differs("Queries wait until the index is rebuilt."),
+    row!(2342 "ft.dropindex" -2, DEFINE, NONE &[], Search "8.0.0" "O(1), or O(N) with DD", "Drops an index, and with DD its documents.",
+        "index [DD]", &[], Node),
+    row!(2343 "ft.aliasadd" 3, DEFINE, NONE &[], Search "8.0.0" "O(1)", "Gives an index another name.", "alias index", &[], Node),
+    row!(2344 "ft.aliasupdate" 3, DEFINE, NONE &[], Search "8.0.0" "O(1)", "Points an alias at an index.", "alias index", &[], Node),
+    row!(2345 "ft.aliasdel" 2, DEFINE, NONE &[], Search "8.0.0" "O(1)", "Removes an alias.", "alias", &[], Node),
+    row!(2346 "ft._list" 1, QUERY, NONE &[], Search "8.0.0" "O(N) in the indexes", "Lists the indexes of the database.", "", &[], Node),
+    row!(2347 "ft.info" 2, QUERY, NONE &[], Search "8.0.0" "O(1) per partition", "Returns the definition and the size of an index.",
+        "index", &[], Node).differs("It has fewer statistics."),
+    row!(2348 "ft.search" -3, QUERY, NONE &[], Search "8.0.0" "O(N) in the matches", "Returns the documents that match a query.",
+        "index query [option [option ...]]", &[], Node).differs(SUBSET),
+    row!(2349 "ft.aggregate" -3, QUERY, NONE &[], Search "8.0.0" "O(N) in the matches", "Groups and reduces the matches of a query.",
+        "index query [step [step ...]]", &[], Node).differs(SUBSET),
+    // A replica passes it to its indexes.
+    internal(PART, "search-part", 5, Flags::READONLY.and(WHOLE), NONE, Read(|_, _| Err(error("a query needs an index"))), CONSTANT),
+];

@@ -1,0 +1,290 @@
+//! What `FT.CREATE` says about an index. The catalog stores the encoded command itself, and for an alias its `FT.ALIASADD`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use keypact_data::Command;
+use keypact_data::internal::handlers::*;
+use keypact_data::internal::values::Kind;
+
+use crate::source::Locator;
+use crate::text::Analyzer;
+use crate::vector::Space;
+use crate::words::{Fallible, counted, lookup, real, unsupported};
+
+const FIELDS_MAX: usize = 1024;
+const BYTES_MAX: usize = 128 << 10;
+/// The memory that the parsed paths of a new definition may take.
+const PATHS_BYTES_MAX: usize = 16 << 20;
+
+/// These only save memory or time in Redis, and so are accepted without effect.
+const INDEX_HINTS: [&str; 6] = ["NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS", "MAXTEXTFIELDS", "ASYNC"];
+const FIELD_FLAGS: [&str; 8] =
+    ["CASESENSITIVE", "SORTABLE", "UNF", "NOSTEM", "NOINDEX", "WITHSUFFIXTRIE", "INDEXEMPTY", "INDEXMISSING"];
+
+/// The reply to a command that names no index. Clients compare the whole text, which differs by one letter for `FT.DROPINDEX`.
+pub fn unknown_index(command: &Command) -> ErrorReply {
+    ErrorReply::fixed(
+        "Unknown",
+        if command.spec().name == "ft.dropindex" { "Index name" } else { "index name" },
+    )
+}
+
+/// What the catalog has under a name.
+#[derive(Clone)]
+pub enum Row {
+    /// An index.
+    Index(Arc<Definition>),
+    /// Another name for the index with this name.
+    Alias(Bytes),
+}
+
+impl Row {
+    /// Returns `None` for a damaged row.
+    pub fn decode(row: &Bytes) -> Option<Row> {
+        let command = Command::decode(row.clone()).ok()?;
+        match command.spec().name {
+            "ft.aliasadd" => Some(Row::Alias(command.arguments().slice(2))),
+            _ => {
+                // A stored definition may be older than the limit on paths.
+                let definition = Definition::of_words(command.arguments().iter().skip(1), usize::MAX);
+                Some(Row::Index(Arc::new(definition.ok()?)))
+            }
+        }
+    }
+
+    /// Whether an encoded row is that of an index. This is quicker than decoding it.
+    pub fn is_index(row: &Bytes) -> bool {
+        Command::decode(row.clone()).is_ok_and(|command| command.spec().name == "ft.create")
+    }
+
+    /// The bytes that the catalog stores.
+    pub fn encode(&self) -> Bytes {
+        match self {
+            Row::Index(definition) => definition.command.to_bytes(),
+            Row::Alias(index) => {
+                Command::from_parts(&[b"ft.aliasadd", b"", index]).expect("it has its arity").to_bytes()
+            }
+        }
+    }
+}
+
+/// An index's keys and fields.
+pub struct Definition {
+    command: Command,
+    id: u64,
+    paths_bytes: usize,
+    pub(crate) kind: Kind,
+    prefixes: Vec<Vec<u8>>,
+    pub(crate) hints: Vec<&'static str>,
+    /// A document's score is multiplied by its value of `score_field`, or else by `score`.
+    pub(crate) score: f64,
+    pub(crate) score_field: Option<Locator>,
+    pub(crate) analyzer: Analyzer,
+    pub(crate) fields: Vec<Field>,
+}
+
+pub(crate) struct Field {
+    pub(crate) locator: Locator,
+    /// What queries call it.
+    pub(crate) name: Bytes,
+    pub(crate) kind: FieldKind,
+    pub(crate) flags: Vec<&'static str>,
+}
+
+pub(crate) enum FieldKind {
+    Tag { separator: Option<u8> },
+    Text { weight: f64 },
+    Numeric,
+    Geo,
+    Vector(Space),
+}
+
+impl FieldKind {
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            FieldKind::Tag { .. } => "TAG",
+            FieldKind::Text { .. } => "TEXT",
+            FieldKind::Numeric => "NUMERIC",
+            FieldKind::Geo => "GEO",
+            FieldKind::Vector(_) => "VECTOR",
+        }
+    }
+}
+
+impl Definition {
+    /// Reads an `FT.CREATE`.
+    pub fn parse(create: &Command) -> Fallible<Definition> {
+        Definition::of_words(create.arguments().iter().skip(1), PATHS_BYTES_MAX)
+    }
+
+    /// The definition after an `FT.ALTER`.
+    pub fn altered(&self, alter: &Command) -> Fallible<Definition> {
+        let mut words = Words::new(alter.arguments(), 2);
+        if !(words.flag("schema") && words.flag("add")) {
+            return Err(unsupported("option", words.value()?));
+        }
+        Definition::of_words(self.command.arguments().iter().skip(1).chain(words), PATHS_BYTES_MAX)
+    }
+
+    fn of_words<'a>(words: impl Iterator<Item = &'a [u8]>, paths_bytes_max: usize) -> Fallible<Definition> {
+        let words: Vec<&[u8]> = [&b"ft.create"[..]].into_iter().chain(words).take(BYTES_MAX).collect();
+        require(
+            words.iter().map(|word| 1 + word.len()).sum::<usize>() < BYTES_MAX,
+            "the definition of an index can have 128 KiB",
+        )?;
+        let command = Command::from_parts(&words)?;
+        let mut definition = Definition {
+            id: xxhash_rust::xxh3::xxh3_64(&command.to_bytes()),
+            command: command.clone(),
+            paths_bytes: 0,
+            kind: Kind::Hash,
+            prefixes: Vec::new(),
+            hints: Vec::new(),
+            score: 1.0,
+            score_field: None,
+            analyzer: Analyzer::default(),
+            fields: Vec::new(),
+        };
+        let words = &mut Words::new(command.arguments(), 2);
+        definition.parse_options(words, paths_bytes_max)?;
+        require(!words.is_empty(), "Fields arguments are missing")?;
+        while !words.is_empty() {
+            require(definition.fields.len() < FIELDS_MAX, "an index can have 1024 fields")?;
+            let field =
+                Field::parse(definition.locator(words.value()?, paths_bytes_max)?, words, definition.kind)?;
+            if definition.field(&field.name).is_some() {
+                return Err(ErrorReply::err(format!("Duplicate field in schema - {}", quoted(&field.name))));
+            }
+            definition.fields.push(field);
+        }
+        Ok(definition)
+    }
+
+    fn locator(&mut self, text: &[u8], paths_bytes_max: usize) -> Fallible<Locator> {
+        self.paths_bytes += Locator::memory_bytes(self.kind, text);
+        require(
+            self.paths_bytes <= paths_bytes_max,
+            "the paths of an index have too many regular expressions",
+        )?;
+        Locator::new(self.kind, text)
+    }
+
+    fn parse_options(&mut self, words: &mut Words<'_>, paths_bytes_max: usize) -> Fallible<()> {
+        let mut score_field = None;
+        while !words.flag("schema") {
+            let word = words.next().ok_or(error("No schema found"))?;
+            match &word.to_ascii_lowercase()[..] {
+                b"on" => {
+                    self.kind = lookup(
+                        "key type",
+                        words.value()?,
+                        &[("hash", Kind::Hash), ("json", Kind::Json)],
+                    )?
+                    .1
+                }
+                b"prefix" => self.prefixes.extend(counted(words)?.into_iter().map(<[u8]>::to_vec)),
+                b"score" => self.score = real(words.value()?)?,
+                b"score_field" => score_field = Some(words.value()?),
+                b"language" => self.analyzer.set_language(words.value()?)?,
+                b"stopwords" => self.analyzer.set_stop_words(&counted(words)?),
+                _ => self.hints.push(
+                    INDEX_HINTS
+                        .into_iter()
+                        .find(|hint| is(word, hint))
+                        .ok_or_else(|| unsupported("option", word))?,
+                ),
+            }
+        }
+        if self.prefixes.is_empty() {
+            self.prefixes.push(Vec::new());
+        }
+        self.score_field = score_field.map(|name| self.locator(name, paths_bytes_max)).transpose()?;
+        require((0.0..=1.0).contains(&self.score), "SCORE must be between 0 and 1")
+    }
+
+    /// A hash of the whole definition. Equal definitions give equal indexes, so it identifies one.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// About the memory that it takes at each node, together with its row in the catalog.
+    pub fn memory_bytes(&self) -> u64 {
+        let words_bytes = 4 * self.command.encoded_len() + 48 * self.command.arguments().len();
+        let fields_bytes = self.fields.capacity() * size_of::<Field>();
+        (size_of::<Definition>() + words_bytes + fields_bytes + self.paths_bytes) as u64
+    }
+
+    /// The name that it was created with.
+    pub fn name(&self) -> &[u8] {
+        argument(self.command.arguments(), 1)
+    }
+
+    /// Each indexed key begins with one of these.
+    pub fn prefixes(&self) -> &[Vec<u8>] {
+        &self.prefixes
+    }
+
+    /// Whether it indexes hashes, and not JSON documents.
+    pub fn is_on_hashes(&self) -> bool {
+        self.kind == Kind::Hash
+    }
+
+    /// Refuses a command that changes the index, unless its user may read all keys of the index, and with `deletes_keys` also write them.
+    pub fn check_access(&self, command: &Command, deletes_keys: bool) -> Fallible<()> {
+        let Some(permissions) = command.caller_permissions() else { return Ok(()) };
+        match self.prefixes.iter().find(|prefix| !permissions.covers_prefix(command, prefix, deletes_keys)) {
+            Some(prefix) => Err(ErrorReply::new(
+                "NOPERM",
+                format!("this needs access to all keys that begin with '{}'", quoted(prefix)),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// The position of the field that queries call `name`.
+    pub(crate) fn field(&self, name: &[u8]) -> Option<usize> {
+        self.fields.iter().position(|field| field.name == name)
+    }
+}
+
+impl Field {
+    fn parse(locator: Locator, words: &mut Words<'_>, key_kind: Kind) -> Fallible<Field> {
+        let name = words.option("as").map_or_else(|| locator.text.clone(), Bytes::copy_from_slice);
+        let type_name = words
+            .next()
+            .ok_or_else(|| ErrorReply::err(format!("Field `{}` does not have a type", quoted(&name))))?;
+        let mut kind = match &type_name.to_ascii_lowercase()[..] {
+            b"tag" => FieldKind::Tag { separator: (key_kind == Kind::Hash).then_some(b',') },
+            b"text" => FieldKind::Text { weight: 1.0 },
+            b"numeric" => FieldKind::Numeric,
+            b"geo" => FieldKind::Geo,
+            b"vector" => FieldKind::Vector(Space::parse(words)?),
+            _ => return Err(unsupported("field type", type_name)),
+        };
+        let mut flags = Vec::new();
+        loop {
+            match &mut kind {
+                _ if let Some(flag) = FIELD_FLAGS.into_iter().find(|flag| words.flag(flag)) => {
+                    flags.push(flag)
+                }
+                FieldKind::Tag { separator } if let Some(text) = words.option("separator") => {
+                    require(text.len() <= 1, "the separator of a tag field must be one character")?;
+                    *separator = text.first().copied();
+                }
+                FieldKind::Text { weight } if let Some(text) = words.option("weight") => {
+                    *weight = real(text)?;
+                    require(weight.is_finite() && *weight >= 0.0, "WEIGHT must be at least 0")?;
+                }
+                FieldKind::Text { .. } if words.flag("phonetic") => {
+                    return Err(unsupported("option", b"PHONETIC"));
+                }
+                _ => return Ok(Field { locator, name, kind, flags }),
+            }
+        }
+    }
+
+    pub(crate) fn has(&self, flag: &str) -> bool {
+        self.flags.contains(&flag)
+    }
+}

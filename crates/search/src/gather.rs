@@ -1,0 +1,199 @@
+//! A query at the client's node: the rounds in which it asks all partitions, and the merging of their answers.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use keypact_data::Command;
+use keypact_data::containment::contain;
+use keypact_data::internal::handlers::*;
+
+use crate::definition::Definition;
+use crate::hits::{FIELDS, Search};
+use crate::page::Page;
+use crate::part::{self, KEYS_PER_ROUND, Purpose, Request};
+use crate::words::Fallible;
+use crate::{Account, QueryMemory, info, rows};
+
+/// How often the matches are ranked again, because documents of the page changed before they were fetched.
+const RETRIES_MAX: u8 = 3;
+
+/// What the caller must do next.
+pub enum Next {
+    /// Send this part to every partition of the index.
+    Ask(Command),
+    /// Delete these keys, of which there is at least one.
+    Delete(Vec<Bytes>),
+    /// Give this reply.
+    Done(Value),
+}
+
+enum Awaited {
+    Statistics(Request),
+    Rows(Request),
+    Fields(Search, Page),
+    Info,
+    Keys,
+    Deletions { are_last: bool },
+}
+
+/// An `FT.SEARCH`, `FT.AGGREGATE`, `FT.INFO` or `FT.DROPINDEX DD` in progress.
+pub struct Gather {
+    definition: Arc<Definition>,
+    awaited: Option<Awaited>,
+    /// It covers the parsed query and the merging. The caller accounts for the answers that it passes in.
+    account: Account,
+    /// See [`Gather::fetching_beyond`].
+    allowance_bytes: Option<usize>,
+    /// The encoded sums of the partitions' statistics.
+    statistics: Vec<u8>,
+    timeout_ms: u64,
+    retries: u8,
+}
+
+impl Gather {
+    /// Whether the command needs the partitions.
+    pub fn answers(command: &Command) -> bool {
+        match command.spec().name {
+            "ft.dropindex" => command.arguments().len() == 3 && is(argument(command.arguments(), 2), "dd"),
+            name => matches!(name, "ft.search" | "ft.aggregate" | "ft.info"),
+        }
+    }
+
+    /// The estimated time of the first step.
+    pub fn cost_ns(command: &Command, definition: &Definition) -> u64 {
+        Request::parse_ns(command, definition) as u64
+    }
+
+    /// Prepares for a command on this index.
+    pub fn new(definition: Arc<Definition>) -> Gather {
+        Gather {
+            definition,
+            awaited: None,
+            account: QueryMemory::default().account(),
+            allowance_bytes: None,
+            statistics: Vec::new(),
+            timeout_ms: 0,
+            retries: 0,
+        }
+    }
+
+    /// Limits its memory, and lets it be cancelled.
+    pub fn charged_to(self, account: Account) -> Gather {
+        Gather { account, ..self }
+    }
+
+    /// Lets all partitions together send about so many bytes of fields before the page is known, which saves a round for most first pages.
+    /// The rest of the page is fetched afterwards. With `None`, as cluster version 4 requires, they send the fields of all candidates.
+    pub fn fetching_beyond(self, allowance_bytes: Option<usize>) -> Gather {
+        Gather { allowance_bytes, ..self }
+    }
+
+    /// The query's `TIMEOUT`, which is known after the first step.
+    pub fn timeout_ms(&self) -> Option<u64> {
+        (self.timeout_ms > 0).then_some(self.timeout_ms)
+    }
+
+    /// The index that it asks.
+    pub fn definition(&self) -> &Definition {
+        &self.definition
+    }
+
+    /// Takes the answers of all partitions to the last part, of which there is none at first. A panic becomes an error, and any error
+    /// ends the command.
+    pub fn advance(&mut self, command: &Command, answers: Vec<Value>, partitions: usize) -> Fallible<Next> {
+        self.account.check()?;
+        let answers = answers.into_iter().map(rows::without_size).collect();
+        contain(|| self.step(command, answers, partitions)).unwrap_or_else(|panic| Err(panic.into()))
+    }
+
+    fn step(&mut self, command: &Command, answers: Vec<Value>, partitions: usize) -> Fallible<Next> {
+        let resp3 = command.is_resp3();
+        let awaited = match self.awaited.take() {
+            None => self.begin(command, partitions)?,
+            Some(Awaited::Statistics(request)) => {
+                self.statistics = sum_statistics(answers);
+                Awaited::Rows(request)
+            }
+            Some(Awaited::Rows(Request::Search(search))) => {
+                let (total, rows) = search.merge(answers)?;
+                if !search.has_content || rows.iter().all(|row| !row[FIELDS].is_null()) {
+                    return search.reply(total, rows, resp3, &self.account).map(Next::Done);
+                }
+                self.account.add(rows.iter().map(|row| rows::memory_bytes(row)).sum())?;
+                Awaited::Fields(search, Page { total, rows })
+            }
+            Some(Awaited::Fields(search, mut page)) => {
+                let page_bytes: usize = page.rows.iter().map(|row| rows::memory_bytes(row)).sum();
+                // If the page has all matches, no other document can take the place of a changed one.
+                let has_all = page.rows.len() == page.total && search.query.nearest.is_none();
+                if page.complete(&search, answers)? || has_all || self.retries == RETRIES_MAX {
+                    return search.reply(page.total, page.rows, resp3, &self.account).map(Next::Done);
+                }
+                self.account.set(self.account.bytes() - page_bytes)?;
+                self.retries += 1;
+                Awaited::Rows(Request::Search(search))
+            }
+            Some(Awaited::Rows(Request::Aggregation(aggregation))) => {
+                return aggregation.merge(answers, resp3, &self.account).map(Next::Done);
+            }
+            Some(Awaited::Info) => return info::merge(&self.definition, answers, resp3).map(Next::Done),
+            Some(Awaited::Keys) => {
+                let keys: Vec<Bytes> = rows::decode(answers, 1)?
+                    .1
+                    .iter()
+                    .filter_map(|row| row[0].as_bytes().map(Bytes::copy_from_slice))
+                    .collect();
+                self.awaited = Some(Awaited::Deletions { are_last: keys.len() < KEYS_PER_ROUND });
+                return Ok(if keys.is_empty() { Next::Done(Value::ok()) } else { Next::Delete(keys) });
+            }
+            Some(Awaited::Deletions { are_last: true }) => return Ok(Next::Done(Value::ok())),
+            Some(Awaited::Deletions { are_last: false }) => Awaited::Keys,
+        };
+        let part = self.part_for(&awaited, command, partitions);
+        self.awaited = Some(awaited);
+        Ok(Next::Ask(part))
+    }
+
+    fn begin(&mut self, command: &Command, partitions: usize) -> Fallible<Awaited> {
+        let request = match command.spec().name {
+            "ft.info" => return Ok(Awaited::Info),
+            "ft.dropindex" => return self.definition.check_access(command, true).map(|()| Awaited::Keys),
+            _ => Request::parse(command, &self.definition, &self.account)?,
+        };
+        self.timeout_ms = request.query().timeout_ms;
+        Ok(if partitions > 1 && request.needs_statistics() {
+            Awaited::Statistics(request)
+        } else {
+            Awaited::Rows(request)
+        })
+    }
+
+    fn part_for(&self, awaited: &Awaited, command: &Command, partitions: usize) -> Command {
+        // The first rows of a partition are rarely on a later page.
+        let is_later_page = matches!(awaited, Awaited::Rows(Request::Search(search)) if search.offset > 0);
+        let allowance_bytes =
+            self.allowance_bytes.map(|bytes| if is_later_page { 0 } else { bytes / partitions.max(1) });
+        let encode =
+            |purpose, input: &[u8]| part::encode(command, &self.definition, purpose, input, allowance_bytes);
+        match awaited {
+            Awaited::Statistics(_) => encode(Purpose::Statistics, &[]),
+            Awaited::Rows(_) if partitions == 1 => encode(Purpose::AllRows, &[]),
+            Awaited::Rows(_) => encode(Purpose::Rows, &self.statistics),
+            // Every partition gets all keys, so a key is found even if it has moved since it was ranked.
+            Awaited::Fields(_, page) => encode(Purpose::Fetch, &page.missing_keys()),
+            Awaited::Info => encode(Purpose::Info, &[]),
+            Awaited::Keys | Awaited::Deletions { .. } => encode(Purpose::Keys, &[]),
+        }
+    }
+}
+
+fn sum_statistics(answers: Vec<Value>) -> Vec<u8> {
+    let mut sums: Vec<u64> = Vec::new();
+    for figures in answers.into_iter().map(rows::items) {
+        sums.resize(figures.len(), 0);
+        for (sum, figure) in sums.iter_mut().zip(figures.iter().filter_map(rows::as_number)) {
+            *sum += figure as u64;
+        }
+    }
+    sums.into_iter().flat_map(u64::to_be_bytes).collect()
+}

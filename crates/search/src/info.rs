@@ -1,0 +1,139 @@
+//! `FT.INFO`: the definition, and the sums of the partitions' figures.
+
+use keypact_data::internal::handlers::*;
+
+use crate::definition::{Definition, Field, FieldKind};
+use crate::reader::{DOCUMENT_NS, Reader};
+use crate::rows::{self, as_number};
+use crate::words::Fallible;
+
+const SIZES: [&str; 4] = ["inverted_sz_mb", "vector_index_sz_mb", "doc_table_size_mb", "key_table_size_mb"];
+
+/// The first fields of the reply are those of RediSearch 2.6 in its order, because node-redis 4 reads them by
+/// position. A field that describes a structure that Keypact does not have is null.
+const LAYOUT: &str = "index_name index_options index_definition attributes num_docs max_doc_id num_terms \
+    num_records inverted_sz_mb vector_index_sz_mb total_inverted_index_blocks offset_vectors_sz_mb \
+    doc_table_size_mb sortable_values_size_mb key_table_size_mb records_per_doc_avg bytes_per_record_avg \
+    offsets_per_term_avg offset_bits_per_record_avg hash_indexing_failures indexing percent_indexed gc_stats \
+    cursor_stats";
+
+/// A partition's row has a key that could not be indexed and the reason, then these figures, and then the sizes.
+const SCANNED: usize = 2;
+const FAILURES: usize = 3;
+const POSTINGS: usize = 4;
+const FIRST_SIZE: usize = 5;
+
+pub(crate) fn answer(reader: &Reader<'_>, scanned: Option<f64>) -> Reply {
+    let contents = reader.contents;
+    reader.charge(contents.failures.len() * DOCUMENT_NS)?;
+    let failures = || contents.failures.iter().filter(|(key, _)| reader.may_see(key));
+    let mut row =
+        failures().next().map_or(vec![Value::Null; 2], |(key, reason)| vec![copied(key), copied(reason)]);
+    row.push(Value::Double(scanned.unwrap_or(1.0)));
+    let (postings, sizes) = match reader.patterns {
+        Some(_) => visible_figures(reader)?,
+        None => (contents.posting_count(), contents.sizes()),
+    };
+    row.extend([failures().count(), postings].into_iter().chain(sizes).map(number));
+    Ok(rows::encode(reader.totals()?[0] as usize, [row]))
+}
+
+/// The number of postings and the [sizes](SIZES) for a user who may read only some keys. The totals would tell it of the others.
+fn visible_figures(reader: &Reader<'_>) -> Fallible<(usize, [usize; 4])> {
+    let mut postings = 0;
+    let mut sizes = [0; 4];
+    for id in reader.visible(reader.all()?)? {
+        let document = reader.document(id);
+        reader.charge(DOCUMENT_NS + document.packed_terms.len() + reader.definition.fields.len())?;
+        postings += document.terms().count();
+        for (sum, size) in sizes.iter_mut().zip(reader.contents.sizes_of(id, document)) {
+            *sum += size;
+        }
+    }
+    Ok((postings, sizes))
+}
+
+pub(crate) fn merge(definition: &Definition, answers: Vec<Value>, resp3: bool) -> Reply {
+    let (documents, rows) = rows::decode(answers, FIRST_SIZE + SIZES.len())?;
+    let sum = |column: usize| rows.iter().filter_map(|row| as_number(&row[column])).sum::<f64>() + 0.0;
+    let scanned = if rows.is_empty() { 1.0 } else { sum(SCANNED) / rows.len() as f64 };
+    let failure = |column: usize| {
+        rows.iter().find(|row| !row[0].is_null()).map_or(Value::bulk("N/A"), |row| row[column].clone())
+    };
+    let sizes = (FIRST_SIZE..).zip(SIZES).map(|(column, name)| (name, sum(column) / f64::from(1 << 20)));
+    let mut fields = vec![
+        ("index_name", copied(definition.name())),
+        ("index_options", array(definition.hints.iter().map(|hint| Value::bulk(*hint)))),
+        ("index_definition", describe(definition, resp3)),
+        ("attributes", array(definition.fields.iter().map(|field| describe_field(field, resp3)))),
+        ("num_docs", number(documents)),
+        ("num_records", unsigned(sum(POSTINGS) as u64)),
+        ("total_index_memory_sz_mb", double(sizes.clone().map(|(_, size)| size).sum(), resp3)),
+    ];
+    fields.extend(sizes.map(|(name, size)| (name, double(size, resp3))));
+    let failures = unsigned(sum(FAILURES) as u64);
+    fields.extend([
+        ("hash_indexing_failures", failures.clone()),
+        ("indexing", number(scanned < 1.0)),
+        ("percent_indexed", double(scanned, resp3)),
+        ("gc_stats", named([])),
+        ("cursor_stats", named([])),
+        ("vector_search", Value::bulk("exact")),
+        (
+            "Index Errors",
+            named([
+                ("indexing failures", failures),
+                ("last indexing error", failure(1)),
+                ("last indexing error key", failure(0)),
+            ]),
+        ),
+    ]);
+    let mut ordered = Vec::new();
+    for name in LAYOUT.split(' ') {
+        let at = fields.iter().position(|field| field.0 == name);
+        ordered.push(at.map_or((name, Value::Null), |at| fields.remove(at)));
+    }
+    let stop_words = definition.analyzer.stop_words.as_ref();
+    ordered.extend(stop_words.map(|words| ("stopwords_list", array(words.iter().map(|word| copied(word))))));
+    Ok(named(ordered.into_iter().chain(fields)))
+}
+
+fn double(number: f64, resp3: bool) -> Value {
+    if resp3 { Value::Double(number) } else { rows::show(Value::Double(number), false) }
+}
+
+fn describe(definition: &Definition, resp3: bool) -> Value {
+    let mut fields = vec![
+        ("key_type", Value::bulk(if definition.is_on_hashes() { "HASH" } else { "JSON" })),
+        ("prefixes", array(definition.prefixes().iter().map(|prefix| copied(prefix)))),
+    ];
+    fields.extend(
+        Some(definition.analyzer.language.0)
+            .filter(|name| *name != "english")
+            .map(|name| ("default_language", Value::bulk(name))),
+    );
+    fields.push(("default_score", double(definition.score, resp3)));
+    fields.extend(
+        definition.score_field.as_ref().map(|locator| ("score_field", Value::Bulk(locator.text.clone()))),
+    );
+    named(fields)
+}
+
+fn describe_field(field: &Field, resp3: bool) -> Value {
+    let mut fields = vec![
+        ("identifier", Value::Bulk(field.locator.text.clone())),
+        ("attribute", Value::Bulk(field.name.clone())),
+        ("type", Value::bulk(field.kind.name())),
+    ];
+    match &field.kind {
+        FieldKind::Tag { separator } => fields.push(("SEPARATOR", copied(separator.as_slice()))),
+        FieldKind::Text { weight } => fields.push(("WEIGHT", double(*weight, resp3))),
+        FieldKind::Vector(space) => fields.extend(space.describe()),
+        FieldKind::Numeric | FieldKind::Geo => {}
+    }
+    let flags = field.flags.iter().map(|flag| Value::bulk(*flag));
+    match resp3 {
+        true => named(fields.into_iter().chain([("flags", array(flags))])),
+        false => array(fields.into_iter().flat_map(|(name, value)| [Value::bulk(name), value]).chain(flags)),
+    }
+}

@@ -1,0 +1,218 @@
+//! The options and the named values that `FT.SEARCH` and `FT.AGGREGATE` have in common.
+
+use core::cell::Cell;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use keypact_data::internal::handlers::*;
+use keypact_data::internal::values::Slot;
+
+use crate::account::Account;
+use crate::definition::{Definition, FieldKind};
+use crate::index::document::{List, number_in};
+use crate::query::Query;
+use crate::query::score::{SCORERS, Scorer};
+use crate::reader::{DOCUMENT_NS, Reader};
+use crate::rows;
+use crate::source::Locator;
+use crate::text::Analyzer;
+use crate::words::{Fallible, count, counted, lookup, unsupported};
+
+/// How a query's text is read, and the conditions that are given beside it.
+pub(crate) struct Options<'a> {
+    pub(crate) account: &'a Account,
+    /// It is 0 without a limit.
+    pub(crate) timeout_ms: u64,
+    pub(crate) dialect: usize,
+    pub(crate) analyzer: Analyzer,
+    pub(crate) is_verbatim: bool,
+    pub(crate) scorer: Scorer,
+    pub(crate) slop: i64,
+    pub(crate) is_ordered: bool,
+    pub(crate) fields: Option<BTreeSet<&'a [u8]>>,
+    pub(crate) keys: Option<Vec<&'a [u8]>>,
+    /// The field and the values of each `FILTER` and `GEOFILTER`.
+    pub(crate) ranges: Vec<(&'a [u8], Vec<&'a [u8]>)>,
+    parameters: BTreeMap<&'a [u8], &'a [u8]>,
+    substituted_bytes: Cell<usize>,
+}
+
+impl<'a> Options<'a> {
+    pub(crate) fn new(definition: &Definition, account: &'a Account) -> Options<'a> {
+        Options {
+            account,
+            timeout_ms: 0,
+            dialect: 1,
+            scorer: Scorer::Bm25,
+            analyzer: definition.analyzer.clone(),
+            is_verbatim: false,
+            slop: -1,
+            is_ordered: false,
+            fields: None,
+            keys: None,
+            ranges: Vec::new(),
+            parameters: BTreeMap::new(),
+            substituted_bytes: Cell::new(0),
+        }
+    }
+
+    /// Takes the values of the option `name`.
+    pub(crate) fn parse(&mut self, name: &[u8], words: &mut Words<'a>) -> Fallible<()> {
+        match &name.to_ascii_lowercase()[..] {
+            b"dialect" => {
+                self.dialect = lookup("dialect", words.value()?, &[("1", 1), ("2", 2), ("3", 3), ("4", 4)])?.1
+            }
+            b"language" => self.analyzer.set_language(words.value()?)?,
+            b"nostopwords" => self.analyzer.set_stop_words(&[]),
+            b"verbatim" => self.is_verbatim = true,
+            b"slop" => self.slop = words.integer()?,
+            b"inorder" => self.is_ordered = true,
+            b"infields" => {
+                let names = BTreeSet::from_iter(counted(words)?);
+                self.fields = Some(names).filter(|names| !names.is_empty());
+            }
+            b"inkeys" => self.keys = Some(counted(words)?),
+            b"filter" => self.ranges.push((words.value()?, words.take(2).collect())),
+            b"geofilter" => self.ranges.push((words.value()?, words.take(4).collect())),
+            b"scorer" => self.scorer = lookup("scorer", words.value()?, SCORERS)?.1,
+            b"timeout" => self.timeout_ms = count(words.value()?)? as u64,
+            // A count is always exact.
+            b"withcount" | b"withoutcount" => {}
+            b"params" => {
+                for pair in counted(words)?.chunks(2) {
+                    let &[name, value] = pair else { return Err(error("each parameter needs a value")) };
+                    require(self.parameters.insert(name, value).is_none(), "a parameter is given twice")?;
+                }
+            }
+            _ => return Err(unsupported("option", name)),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn parameter(&self, name: &[u8]) -> Fallible<&'a [u8]> {
+        let value = self
+            .parameters
+            .get(name)
+            .ok_or_else(|| ErrorReply::err(format!("No such parameter `{}`", quoted(name))))?;
+        self.account.add(2 * value.len())?;
+        self.substituted_bytes.update(|bytes| bytes + value.len());
+        require(self.substituted_bytes.get() <= 16 << 20, "a query can use 16 MiB of parameters")
+            .map(|()| *value)
+    }
+}
+
+/// Reads the list of `RETURN` or `LOAD`. Returns each property with its name in the reply.
+pub(crate) fn aliased<'a>(mut words: &[&'a [u8]]) -> Fallible<Vec<(&'a [u8], Bytes)>> {
+    require(words.len() <= 4_096, "RETURN and LOAD can have 4096 arguments")?;
+    let mut list = Vec::new();
+    while let Some(&property) = words.split_off_first() {
+        let has_alias = words.first().is_some_and(|word| is(word, "as"));
+        let name = if has_alias {
+            words.split_off(..2).ok_or(error("AS needs a name"))?[1]
+        } else {
+            without_at(property)
+        };
+        list.push((without_at(property), Bytes::copy_from_slice(name)));
+    }
+    Ok(list)
+}
+
+pub(crate) fn without_at(name: &[u8]) -> &[u8] {
+    name.strip_prefix(b"@").unwrap_or(name)
+}
+
+pub(crate) fn unknown_property(name: &[u8]) -> ErrorReply {
+    ErrorReply::err(format!("Property `{}` not loaded nor in schema", quoted(name)))
+}
+
+/// Something that can be returned or sorted by.
+pub(crate) enum Property {
+    Key,
+    /// The distance from this probe.
+    Distance(usize),
+    /// This field of the schema.
+    Field(usize),
+    Unindexed(Locator),
+}
+
+impl Property {
+    pub(crate) fn named(
+        name: &[u8],
+        definition: &Definition,
+        query: &Query,
+        account: &Account,
+    ) -> Fallible<Property> {
+        account.add(size_of::<Property>())?;
+        let probe = query.probes.iter().rposition(|probe| probe.alias.as_deref() == Some(name));
+        match probe.map(Property::Distance).or_else(|| definition.field(name).map(Property::Field)) {
+            Some(property) => Ok(property),
+            None if name == b"__key" => Ok(Property::Key),
+            None if name.starts_with(b"$") => {
+                account.add(Locator::memory_bytes(definition.kind, name))?;
+                Locator::new(definition.kind, name).map(Property::Unindexed)
+            }
+            None => Ok(Property::Unindexed(Locator::of_hash(name))),
+        }
+    }
+}
+
+/// A match, whose value is loaded when it is first needed. All that it loads and returns is added to the reader's account.
+pub(crate) struct Hit<'a> {
+    reader: &'a Reader<'a>,
+    query: &'a Query,
+    id: u32,
+    slot: Option<Cow<'a, Slot>>,
+}
+
+impl<'a> Hit<'a> {
+    pub(crate) fn new(reader: &'a Reader<'a>, query: &'a Query, id: u32) -> Hit<'a> {
+        Hit { reader, query, id, slot: None }
+    }
+
+    fn slot(&mut self) -> Fallible<&Slot> {
+        let slot = self.slot.take().map_or_else(|| self.reader.load(self.id), Ok)?;
+        Ok(&**self.slot.insert(slot))
+    }
+
+    pub(crate) fn whole(&mut self, as_list: bool) -> Fallible<Vec<(Value, Value)>> {
+        self.reader.whole(self.slot()?, as_list)
+    }
+
+    /// The value as it is stored. Only a distance is a double.
+    pub(crate) fn stored(&mut self, property: &Property, as_list: bool) -> Fallible<Option<Value>> {
+        let reader = self.reader;
+        match property {
+            Property::Key => {
+                let key = reader.key(self.id);
+                reader.charge(2 * DOCUMENT_NS)?;
+                reader.account.add(key.len()).map(|()| Some(copied(key)))
+            }
+            Property::Distance(probe) => {
+                Ok(self.query.probes[*probe].distance(reader, self.id)?.map(Value::Double))
+            }
+            Property::Field(at) => {
+                reader.value(self.slot()?, &reader.definition.fields[*at].locator, as_list)
+            }
+            Property::Unindexed(locator) => reader.value(self.slot()?, locator, as_list),
+        }
+    }
+
+    /// The value for comparisons. A numeric field is a double, which the index supplies if there is only one.
+    pub(crate) fn cell(&mut self, property: &Property) -> Fallible<Value> {
+        let numeric = match property {
+            Property::Field(at) if matches!(self.reader.definition.fields[*at].kind, FieldKind::Numeric) => {
+                List::values(*at)
+            }
+            _ => return Ok(self.stored(property, false)?.unwrap_or(Value::Null)),
+        };
+        let document = self.reader.document(self.id);
+        self.reader.charge(DOCUMENT_NS + document.packed_terms.len() / 2)?;
+        let mut terms =
+            document.terms().take_while(|term| term.list <= numeric).filter(|term| term.list == numeric);
+        match (terms.next(), terms.next()) {
+            (Some(only), None) => Ok(Value::Double(number_in(only.text, 0))),
+            _ => Ok(self.stored(property, false)?.map_or(Value::Null, rows::numeric)),
+        }
+    }
+}
