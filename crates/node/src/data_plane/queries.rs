@@ -14,14 +14,13 @@ impl DataPlane {
                 Origin::Local(session) => self.router.awaits(session, group, ticket.number),
                 Origin::Remote(stream) => self.inbound.is_awaited(stream, env),
             };
-            let (awaited, abandoned): (Vec<_>, Vec<_>) =
-                replica.reads.searches.tickets().partition(is_awaited);
+            let (awaited, abandoned): (Vec<_>, Vec<_>) = replica.searches.tickets().partition(is_awaited);
             if !awaited.is_empty() {
                 env.shared.queries.watch(group, &mut env.shared.timers, now_ns);
             }
             if !abandoned.is_empty() {
                 self.with_replica(group, env, |replica, env| {
-                    replica.reads.searches.cancel(&abandoned, &mut replica.requests, env)
+                    replica.searches.cancel(&abandoned, &mut replica.requests, env)
                 });
             }
         }

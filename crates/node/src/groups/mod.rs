@@ -139,7 +139,7 @@ impl Groups {
         slot.activations += 1;
         if slot.activations == 1 {
             self.active.push_back(group);
-            slot.replica.account.follow_budget(&mut slot.replica.core, shared);
+            slot.replica.account.follow_budget(&mut slot.replica.core, &slot.replica.searches, shared);
         }
         slot.replica.core.clocks.refresh(&shared.peers);
         Some(&mut slot.replica)

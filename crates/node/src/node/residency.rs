@@ -48,7 +48,7 @@ impl Node {
             query_limit_bytes: self.shared.memory.budget().query_bytes() as u64,
             ..SearchFigures::default()
         };
-        self.plane.groups.iter().for_each(|replica| replica.reads.searches.add_figures(&mut figures));
+        self.plane.groups.iter().for_each(|replica| replica.searches.add_figures(&mut figures));
         figures
     }
 

@@ -40,6 +40,7 @@ impl Replica {
             || self.has_backlog()
             || is_staging
             || self.reads.is_working(now_ns)
+            || self.searches.is_working(now_ns)
             || self.misses.is_working(now_ns))
             && !self.core.partition.is_overdue(now_ns)
     }
@@ -168,6 +169,9 @@ impl Replica {
         }
         if self.quarantine.has_job(job) {
             return self.on_reloaded(output, env);
+        }
+        if self.searches.has_job(job) {
+            return self.searches.on_job_done(job, output, &mut self.core, &mut self.requests, env);
         }
         if !self.core.partition.is_lent_to(job) {
             return self.reads.on_job_done(job, output, &mut self.core, &mut self.requests, env);

@@ -8,7 +8,6 @@ use std::borrow::Cow;
 use keypact_coordination::raft::Raft;
 use keypact_crdt::clock::DotContext;
 use keypact_data::internal::sequence::{self, Obstacle};
-use keypact_data::internal::spill::Occupancy;
 use keypact_data::relocation::{CopyError, CopyStatus, Format, Selector};
 use keypact_data::transaction::{conflicts, locks_of};
 use keypact_data::{Command, Partition, Statistics};
@@ -43,9 +42,6 @@ pub(crate) struct Core {
     pub(crate) clocks: Clocks,
     /// The sum of the estimated costs of all entries applied in this boot. It wraps around.
     pub(super) applied_cost_ns: u64,
-    /// The memory of the search indexes, and whether the log must wait for them.
-    pub(super) index_bytes: u64,
-    pub(super) awaits_indexes: bool,
     pub(super) is_bypassed: bool,
     /// The replica has [stopped](super::quarantine) at an entry that another has applied. It takes no entries and serves no reads.
     pub(super) is_left_behind: bool,
@@ -74,8 +70,6 @@ impl Core {
             output: Output::default(),
             clocks: Clocks::new(config.id, config.clock_skew_bound_ms),
             applied_cost_ns,
-            index_bytes: 0,
-            awaits_indexes: false,
             is_bypassed: false,
             is_left_behind: false,
             refused: Vec::new(),
@@ -266,15 +260,6 @@ impl Core {
 
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.partition.memory_bytes().or_else(|| Some(self.adapter.own_state()?.bytes())).unwrap_or(0)
-    }
-
-    /// How much of the data is in memory.
-    #[inline]
-    pub(crate) fn occupancy(&self) -> Occupancy {
-        self.partition
-            .occupancy()
-            .map(|own| Occupancy { resident_bytes: own.resident_bytes + self.index_bytes, ..own })
-            .unwrap_or_else(|| Occupancy { resident_bytes: self.memory_bytes(), ..Occupancy::default() })
     }
 
     /// The size of the records that the change feed retains.

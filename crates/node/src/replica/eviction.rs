@@ -14,6 +14,7 @@ use super::Core;
 use super::gossip::eviction::{Debt, Progress};
 use super::locks::LockQueue;
 use super::requests::Requests;
+use super::searches::Searches;
 use crate::capacity::copies::SecondCopy;
 use crate::capacity::usage::Sample;
 use crate::catalog::{Eviction, KeyspaceId};
@@ -99,8 +100,8 @@ impl Evictions {
     }
 
     /// Records how much the replica holds now.
-    pub(super) fn account(&mut self, core: &Core, shared: &mut Shared) {
-        let mut occupancy = core.occupancy();
+    pub(super) fn account(&mut self, core: &Core, searches: &Searches, shared: &mut Shared) {
+        let mut occupancy = searches.occupancy_with(core);
         if !self.is_on_disk {
             occupancy.spillable_bytes = 0;
         }
@@ -251,13 +252,19 @@ impl Evictions {
     }
 
     /// Takes what became of [`Evictions::plan_without_log`].
-    pub(super) fn on_progress(&mut self, progress: Progress, core: &Core, env: &mut Env<'_>) {
+    pub(super) fn on_progress(
+        &mut self,
+        progress: Progress,
+        core: &Core,
+        searches: &Searches,
+        env: &mut Env<'_>,
+    ) {
         if progress == Progress::Failed {
             self.retry_ns = env.now_ns() + RETRY_NS;
         }
         if progress != Progress::Waiting {
             (self.owed_bytes, self.sample) = (0, None);
-            self.account(core, env.shared);
+            self.account(core, searches, env.shared);
             // The next step belongs to a later turn.
             env.shared.limits.next_plan_ns = env.shared.limits.next_plan_ns.max(env.now_ns() + 1);
             env.shared.limits.request_plan();

@@ -16,7 +16,7 @@ use super::admission::{Candidate, Reason};
 use super::entries::Applied;
 use super::readers::staleness::answer_probe;
 use super::reads::is_incremental;
-use super::requests::{Admitted, Completion, Ending, Origin, Pending, Ticket};
+use super::requests::{Admitted, Completion, Ending, Origin, Pending, Read, Ticket};
 use super::scripts::is_evaluated;
 use super::tracking::Client;
 use super::{Freshness, Replica, redundant};
@@ -283,7 +283,7 @@ impl Replica {
             Some(Pending::Tick { reads }) => {
                 // The tick was proposed after the stream's earlier reads, so its commit confirms them too.
                 while let Some(read) = self.requests.pop_unconfirmed(reads[0].0.origin, id) {
-                    self.reads.answer(read, &mut self.core, &mut self.requests, env);
+                    self.answer_read(read, env);
                 }
                 reads
             }
@@ -308,7 +308,7 @@ impl Replica {
             Some(Pending::Maintenance) | None => return,
             Some(Pending::Read { .. }) => unreachable!("a read is never proposed"),
         };
-        reads.into_iter().for_each(|read| self.reads.answer(read, &mut self.core, &mut self.requests, env));
+        reads.into_iter().for_each(|read| self.answer_read(read, env));
     }
 
     pub(super) fn on_reply(&mut self, reply: Reply, env: &mut Env<'_>) {
@@ -341,7 +341,25 @@ impl Replica {
         let Some(&mut Pending::Read { ticket: Ticket { origin, .. }, .. }) = self.requests.at(id) else {
             return self.finish(id, Value::ok(), env);
         };
-        self.reads.confirm(origin, id, &mut self.core, &mut self.requests, &self.ownership, env);
+        // This also confirms the earlier reads of its stream.
+        while let Some((first, read, admitted)) = self.requests.pop_admitted(origin, id) {
+            if let Some(reads) = self.requests.reads_behind_write(origin) {
+                env.shared.counters.reads_after_own_write += 1;
+                reads.push(read);
+            } else if (!admitted.is_relaxed && self.core.meets_prepared(&read.1))
+                || admitted.routed_since < self.ownership.routed_since(&self.core)
+            {
+                // A prepare or a swap's entry was applied after the read began. Routed again, the read waits for the outcome.
+                self.requests.retry_read(first, read, env);
+            } else {
+                self.answer_read(read, env);
+            }
+        }
+        self.requests.unblock(origin, env);
+    }
+
+    pub(super) fn answer_read(&mut self, read: Read, env: &mut Env<'_>) {
+        self.reads.answer(read, &mut self.core, &mut self.requests, &mut self.searches, env);
     }
 
     /// Ends a request that will not be applied or confirmed here. Without an `ending`, a read is routed again.

@@ -37,16 +37,23 @@ impl Replica {
         self.publish_changes(env);
         let has_resumed = self.resume_waiting(env);
         // The indexes take the keys that were changed above. Their memory is accounted for with the maintenance.
-        if self.reads.searches.has_indexes() {
+        if self.searches.has_indexes() {
             let refuses_writes = self.evictions.is_out_of_memory(env.shared);
-            self.reads.searches.flush(refuses_writes, &mut self.core, &mut self.requests, env);
+            self.searches.flush(refuses_writes, &mut self.core, &mut self.requests, env);
         }
 
         // Maintenance spares the locks that were just granted, and waits until a new leader has recovered those of its predecessor.
         let has_proposed = self.maintain(env);
         // Readers get all that was delivered above. Shipping trims their backlog, which the usage includes, so it comes before that.
         self.serve_readers(env);
-        self.account.report(&mut self.core, &self.checkpoints, &self.snapshots, &self.shipping, env);
+        self.account.report(
+            &mut self.core,
+            &self.checkpoints,
+            &self.snapshots,
+            &self.shipping,
+            &self.searches,
+            env,
+        );
         if self.residency.is_on_disk() {
             self.misses.end_batch();
             self.residency.flush(&mut self.core, env);
@@ -124,7 +131,7 @@ impl Replica {
 
     /// Sets the timers that the state calls for, and proposes the most urgent maintenance entry. Returns whether it proposed one.
     fn maintain(&mut self, env: &mut Env<'_>) -> bool {
-        self.evictions.account(&self.core, env.shared);
+        self.evictions.account(&self.core, &self.searches, env.shared);
         self.evictions.settle(&self.core, &self.requests, env.shared);
         let Some(partition) = self.core.partition() else { return self.evict_without_log(env) };
         assert!(self.reads.has_listings() == partition.is_listing(), "each listing has a client");
@@ -149,7 +156,13 @@ impl Replica {
     fn start_job(&mut self, env: &mut Env<'_>) {
         if self.has_backlog()
             && !self.core.is_lent()
-            && !self.reads.lend_if_due(&mut self.core, &mut self.requests, &self.checkpoints, env)
+            && !self.reads.lend_if_due(
+                &mut self.core,
+                &mut self.requests,
+                &mut self.searches,
+                &self.checkpoints,
+                env,
+            )
             && !self.misses.load_for_entries(&mut self.core, env)
             && !entries::lend(&mut self.core, &self.requests, &self.checkpoints, env)
         {
@@ -239,7 +252,7 @@ impl Replica {
                 adapter.gossip_mut().expect("only a gossip replica evicts without a log").evict(bytes, fx)
             }),
         };
-        self.evictions.on_progress(progress, &self.core, env);
+        self.evictions.on_progress(progress, &self.core, &self.searches, env);
         progress == Progress::Done
     }
 
@@ -325,7 +338,7 @@ impl Replica {
                     self.requests.complete(ticket, ending_of(read, reply), env);
                 }
                 // The batch has no later write of its stream.
-                None => self.reads.answer((ticket, read), &mut self.core, &mut self.requests, env),
+                None => self.answer_read((ticket, read), env),
             }
         }
     }

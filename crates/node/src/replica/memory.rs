@@ -14,6 +14,7 @@ use super::checkpoint::Checkpoints;
 use super::hints::Hints;
 use super::old_values::OldValues;
 use super::readers::shipping::Shipping;
+use super::searches::Searches;
 use super::snapshots::Snapshots;
 use crate::CATALOG;
 use crate::env::Env;
@@ -53,14 +54,19 @@ pub(crate) struct Account {
 impl Account {
     /// Opens or closes the log for the coming batch. A leader's clients wait; a follower takes no entries, and gets them again.
     #[inline]
-    pub(crate) fn follow_budget(&mut self, core: &mut Core, shared: &crate::env::Shared) {
+    pub(crate) fn follow_budget(
+        &mut self,
+        core: &mut Core,
+        searches: &Searches,
+        shared: &crate::env::Shared,
+    ) {
         let (leads, memory) = (core.leads(), &shared.memory);
         // A follower that falls behind may need a snapshot, so it waits longer, unless it must slow its chain for a peer.
         let may_wait = leads || self.catch_up_work > 0 || memory.is_nearly_full();
         let is_paced = (memory.holds_back(&self.usage, leads) && may_wait)
             || memory.awaits_blocks(&self.usage)
             || self.old_values.holds_back_writes()
-            || core.awaits_indexes
+            || searches.is_behind()
             || core.is_left_behind
             || (shared.spills.is_behind && shared.spills.groups.contains(&core.group))
             || self.pacer.holds_back(self.pacer_limit, core.view.log_bytes as u64, leads);
@@ -144,6 +150,7 @@ impl Account {
         checkpoints: &Checkpoints,
         snapshots: &Snapshots,
         shipping: &Shipping,
+        searches: &Searches,
         env: &mut Env<'_>,
     ) {
         if core.group == CATALOG {
@@ -157,7 +164,7 @@ impl Account {
         {
             partition.allow_feed_spills(area);
         }
-        self.follow_budget(core, env.shared);
+        self.follow_budget(core, searches, env.shared);
         if self.is_paced || self.catch_up_work > 0 {
             let key = TimerKey::Replica(core.group, ReplicaTimer::Background);
             env.shared.timers.set_no_later(key, env.context.now_ns + REVIEW_NS);

@@ -104,6 +104,7 @@ use reload::Reload;
 pub(crate) use relocation::Ownership;
 use requests::{Ending, Requests};
 use scripts::Scripts;
+use searches::Searches;
 use snapshots::Snapshots;
 use tracking::Tracking;
 use waiters::Waiters;
@@ -159,6 +160,7 @@ pub(crate) struct Replica {
     pub(crate) core: Core,
     pub(crate) requests: Requests,
     pub(crate) reads: Reads,
+    pub(crate) searches: Searches,
     scripts: Scripts,
     pub(crate) locks: LockQueue,
     pub(crate) waiters: Waiters,
@@ -196,6 +198,7 @@ impl Replica {
             core: Core::new(group, generation, adapter, partition, marks.recovered_cost_ns(), config),
             requests: Requests::new(group),
             reads: Reads::default(),
+            searches: Searches::default(),
             scripts: Scripts::default(),
             locks: LockQueue::default(),
             waiters: Waiters::default(),
@@ -223,7 +226,7 @@ impl Replica {
         self.residency.follow_policy(&self.core, self.monitor.operations, env.shared);
         self.evictions.follow_policy(&mut self.core, env.shared);
         self.ownership.follow_relocations(&self.core, env.shared);
-        self.reads.searches.follow_catalog(&mut self.core, &mut self.requests, env);
+        self.searches.follow_catalog(&mut self.core, &mut self.requests, env);
         let catalog = &env.shared.catalog;
         let Some(descriptor) = catalog.group(self.core.group) else { return };
         self.ownership.follow_descriptor(descriptor, &self.core, catalog);
@@ -253,6 +256,8 @@ impl Replica {
         for id in self.requests.ids() {
             self.fail(id, Some(Ending::Uncertain), env);
         }
+        self.reads.abandon_listings(&mut self.requests, env);
+        self.searches.tickets().for_each(|ticket| self.requests.lose_read(ticket, env));
         self.reads.abandon(&mut self.requests, env);
         self.locks.resume_waiters(group, env);
         self.core.partition.resume_waiters(group, env);
@@ -298,7 +303,11 @@ impl Replica {
     }
 
     pub(crate) fn residency_figures(&self) -> Option<crate::capacity::spills::ResidencyFigures> {
-        self.residency.figures(&self.core, self.monitor.operations, [self.reads.misses, self.misses.tally])
+        self.residency.figures(
+            self.searches.occupancy_with(&self.core),
+            self.monitor.operations,
+            [self.reads.misses, self.misses.tally],
+        )
     }
 
     /// Why this replica makes its node unready, if it does.
@@ -326,7 +335,7 @@ impl Replica {
         );
         assert!(self.reload.is_none() || !core.leads(), "a replica without valid data takes no writes");
         core.output.assert_invariants(core.partition.applied_index());
-        self.requests.assert_invariants(self.reads.tickets());
+        self.requests.assert_invariants(self.reads.tickets().chain(self.searches.tickets()));
         self.locks.assert_invariants();
         self.ownership.assert_invariants();
         self.waiters.assert_invariants();

@@ -27,7 +27,7 @@ use super::loan::{Borrower, Terms, overdue_ns};
 use super::misses::MissTally;
 use super::readers::staleness::Staleness;
 use super::relocation::Ownership;
-use super::requests::{Ending, Origin, Read, Requests, Ticket};
+use super::requests::{Ending, Read, Requests, Ticket};
 use super::searches::Searches;
 use crate::api::job::JobId;
 use crate::env::Env;
@@ -81,7 +81,6 @@ pub(crate) struct Reads {
     /// When the last job ended, plus the time that the next may take.
     overdue_ns: u64,
     pub(crate) misses: MissTally,
-    pub(crate) searches: Searches,
 }
 
 /// The result of a read on clones.
@@ -123,13 +122,12 @@ impl Reads {
 
     /// The confirmed reads that have left the table of requests and have not ended yet.
     pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
-        let due = self.due.iter().map(|(ticket, _)| *ticket).chain(self.searches.tickets());
+        let due = self.due.iter().map(|(ticket, _)| *ticket);
         self.listings.values().copied().chain(due).chain(self.running.values().map(|(ticket, _)| *ticket))
     }
 
     pub(super) fn is_working(&self, now_ns: u64) -> bool {
         self.running.first_key_value().is_some_and(|(_, (_, at_ns))| now_ns < self.overdue_ns.max(*at_ns))
-            || self.searches.is_working(now_ns)
     }
 
     /// Notes that a read goes through the protocol, so that the next ones need not.
@@ -206,38 +204,13 @@ impl Reads {
         self.queue.pop_first().map(|(_, id)| id)
     }
 
-    /// Takes the confirmation of the read `id`, which also confirms the earlier reads of its stream.
-    pub(super) fn confirm(
-        &mut self,
-        origin: Origin,
-        id: RequestId,
-        core: &mut Core,
-        requests: &mut Requests,
-        ownership: &Ownership,
-        env: &mut Env<'_>,
-    ) {
-        while let Some((first, read, admitted)) = requests.pop_admitted(origin, id) {
-            if let Some(reads) = requests.reads_behind_write(origin) {
-                env.shared.counters.reads_after_own_write += 1;
-                reads.push(read);
-            } else if (!admitted.is_relaxed && core.meets_prepared(&read.1))
-                || admitted.routed_since < ownership.routed_since(core)
-            {
-                // A prepare or a swap's entry was applied after the read began. Routed again, the read waits for the outcome.
-                requests.retry_read(first, read, env);
-            } else {
-                self.answer(read, core, requests, env);
-            }
-        }
-        requests.unblock(origin, env);
-    }
-
     /// Answers a read from the current state.
     pub(super) fn answer(
         &mut self,
         (ticket, command): Read,
         core: &mut Core,
         requests: &mut Requests,
+        searches: &mut Searches,
         env: &mut Env<'_>,
     ) {
         assert!(core.partition.exists(), "reads wait only at replicas with a partition");
@@ -246,7 +219,7 @@ impl Reads {
             return self.due.push_back((ticket, command));
         };
         if is_part(&command) {
-            return self.searches.answer((ticket, command), core, requests, env);
+            return searches.answer((ticket, command), core, requests, env);
         }
         if is_listing(&command)
             && command.encoded_len() <= LISTING_BYTES_MAX
@@ -292,13 +265,14 @@ impl Reads {
         &mut self,
         core: &mut Core,
         requests: &mut Requests,
+        searches: &mut Searches,
         checkpoints: &Checkpoints,
         env: &mut Env<'_>,
     ) -> bool {
         for read in core::mem::take(&mut self.due) {
             match self.awaits_loan() {
                 true => self.due.push_back(read),
-                false => self.answer(read, core, requests, env),
+                false => self.answer(read, core, requests, searches, env),
             }
         }
         let Some((ticket, command)) = self.due.pop_front() else { return false };
@@ -334,9 +308,6 @@ impl Reads {
         requests: &mut Requests,
         env: &mut Env<'_>,
     ) {
-        if self.searches.has_job(job) {
-            return self.searches.on_job_done(job, output, core, requests, env);
-        }
         let Some((ticket, _)) = self.running.remove(&job) else { return env.shared.jobs.discard(output) };
         let Detached { ending, loaded, table } = output.take();
         if let Some((loaded, began_ns)) = loaded {
@@ -377,10 +348,8 @@ impl Reads {
         }
     }
 
-    /// Ends the listings and the reads that wait for jobs, because the replica is being dropped.
+    /// Ends the reads that wait for jobs, because the replica is being dropped.
     pub(super) fn abandon(&mut self, requests: &mut Requests, env: &mut Env<'_>) {
-        self.abandon_listings(requests, env);
-        self.searches.tickets().for_each(|ticket| requests.lose_read(ticket, env));
         for (ticket, _) in core::mem::take(&mut self.running).into_values() {
             requests.lose_read(ticket, env);
         }

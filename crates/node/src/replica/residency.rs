@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use keypact_data::Loader;
-use keypact_data::internal::spill::{Loaded, Spill, Spilled};
+use keypact_data::internal::spill::{Loaded, Occupancy, Spill, Spilled};
 use keypact_protocol::GroupId;
 
 use super::Core;
@@ -123,11 +123,11 @@ impl Residency {
     /// Returns `None` unless the replica belongs to a disk keyspace.
     pub(super) fn figures(
         &self,
-        core: &Core,
+        occupancy: Occupancy,
         commands: u64,
         [reads, others]: [MissTally; 2],
     ) -> Option<ResidencyFigures> {
-        let (occupancy, misses) = (core.occupancy(), reads.count + others.count);
+        let misses = reads.count + others.count;
         self.is_on_disk.then(|| ResidencyFigures {
             resident_bytes: occupancy.resident_bytes,
             stored_bytes: occupancy.resident_bytes + occupancy.cold_bytes,

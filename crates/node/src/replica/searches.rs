@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use keypact_data::Partition;
+use keypact_data::internal::spill::Occupancy;
 use keypact_protocol::Bug;
 use keypact_resp::Value;
 use keypact_search::{Account, CancelGuard, Definition, Index, Question, Update, index_of_part};
@@ -81,10 +82,15 @@ enum Task {
     Question(Ticket, Box<Question>),
 }
 
+enum IndexState {
+    Here(Index),
+    /// This job is applying an update to it.
+    Lent(JobId),
+}
+
 struct Indexer {
     definition: Arc<Definition>,
-    /// The index, or the job that has it.
-    index: Result<Index, JobId>,
+    index: IndexState,
     queue: VecDeque<Task>,
     /// The queries that wait for the build, or for a long backlog.
     waiting: Vec<Read>,
@@ -110,12 +116,30 @@ pub(crate) struct Searches {
     /// By the ids of their definitions.
     indexers: BTreeMap<u64, Indexer>,
     running: Running,
+    /// The memory of the indexes, as of the last flush.
+    bytes: u64,
+    is_behind: bool,
 }
 
 impl Searches {
     #[inline]
     pub(super) fn has_indexes(&self) -> bool {
         !self.indexers.is_empty()
+    }
+
+    /// Whether the log must wait for the indexes.
+    #[inline]
+    pub(super) fn is_behind(&self) -> bool {
+        self.is_behind
+    }
+
+    /// How much of the replica's data is in memory, with the indexes counted as data.
+    #[inline]
+    pub(super) fn occupancy_with(&self, core: &Core) -> Occupancy {
+        match core.partition.occupancy() {
+            Some(own) => Occupancy { resident_bytes: own.resident_bytes + self.bytes, ..own },
+            None => Occupancy { resident_bytes: core.memory_bytes(), ..Occupancy::default() },
+        }
     }
 
     pub(crate) fn add_figures(&self, figures: &mut SearchFigures) {
@@ -162,8 +186,8 @@ impl Searches {
         }
         for (id, mut indexer) in dropped {
             core.partition.adjust(move |partition| partition.trackers().forget(id));
-            (core.index_bytes, core.awaits_indexes) =
-                (self.indexers.values().map(|it| it.bytes).sum(), false);
+            self.bytes = self.indexers.values().map(|indexer| indexer.bytes).sum();
+            self.is_behind = false;
             indexer.clear_queue();
             for (ticket, part) in indexer.waiting.drain(..) {
                 requests.complete(ticket, Ending::WrongPartition(Box::new(part)), env);
@@ -274,8 +298,8 @@ impl Searches {
             }
         }
         // Paced writes would otherwise wait for the router's next sweep.
-        env.shared.routes_changed |= core::mem::replace(&mut core.awaits_indexes, is_behind) && !is_behind;
-        core.index_bytes = self.indexers.values().map(|indexer| indexer.bytes).sum();
+        env.shared.routes_changed |= core::mem::replace(&mut self.is_behind, is_behind) && !is_behind;
+        self.bytes = self.indexers.values().map(|indexer| indexer.bytes).sum();
     }
 
     /// Takes the result of one of its jobs. The flush that follows continues the queue.
@@ -299,9 +323,13 @@ impl Searches {
             }
             return reply(ticket, answer, requests, env);
         }
-        match self.indexers.values_mut().find(|indexer| indexer.index.as_ref().err() == Some(&job)) {
+        match self
+            .indexers
+            .values_mut()
+            .find(|indexer| matches!(indexer.index, IndexState::Lent(to) if to == job))
+        {
             Some(indexer) => {
-                indexer.index = Ok(output.take());
+                indexer.index = IndexState::Here(output.take());
                 indexer.on_updated(core, env);
             }
             None => env.shared.jobs.discard(output),
@@ -321,10 +349,9 @@ fn reply(ticket: Ticket, value: Value, requests: &mut Requests, env: &mut Env<'_
 
 impl Indexer {
     fn new(definition: &Arc<Definition>) -> Indexer {
-        let (definition, index) = (Arc::clone(definition), Ok(Index::new(Arc::clone(definition))));
         Indexer {
-            definition,
-            index,
+            definition: Arc::clone(definition),
+            index: IndexState::Here(Index::new(Arc::clone(definition))),
             queue: VecDeque::new(),
             waiting: Vec::new(),
             due_ns: None,
@@ -353,7 +380,7 @@ impl Indexer {
 
     /// Accounts for an update, and starts over if it has panicked or taken too much memory.
     fn on_updated(&mut self, core: &mut Core, env: &mut Env<'_>) {
-        let Ok(index) = &self.index else { return };
+        let IndexState::Here(index) = &self.index else { return };
         if index.is_in_doubt() {
             return self.rebuild(
                 "after an internal error; FT.INFO names a document that is left out",
@@ -378,7 +405,9 @@ impl Indexer {
     }
 
     fn rebuild(&mut self, reason: &str, core: &mut Core, env: &mut Env<'_>) {
-        env.shared.jobs.discard(self.index.as_mut().ok().map(Index::take));
+        if let IndexState::Here(index) = &mut self.index {
+            env.shared.jobs.discard(index.take());
+        }
         self.resize(Indexes::EMPTY_BYTES, env.shared);
         let message = format!("rebuilding index '{}' {reason}", self.definition.name().escape_ascii());
         env.log(LogLevel::Warn, "index", Some(core.group), message);
@@ -422,7 +451,7 @@ impl Indexer {
             (partition.trackers().backlog(self.definition.id()), step_keys(env.shared), env.now_ns());
         let may_scan = backlog.scanned.is_some() && !lacks_memory(env.shared);
         self.due_ns = (backlog.noted > 0).then(|| self.due_ns.unwrap_or(now_ns + GATHER_NS));
-        if self.index.is_err() {
+        if let IndexState::Lent(_) = self.index {
             return None;
         } else if !may_scan && backlog.noted < step / 2 && self.due_ns.is_none_or(|at_ns| now_ns < at_ns) {
             return self.due_ns.or(backlog.scanned.map(|_| now_ns + RETRY_NS));
@@ -445,7 +474,7 @@ impl Indexer {
         env: &mut Env<'_>,
     ) {
         let (owner, keyspace) = (Owner::Replica(core.group), core.keyspace());
-        while let Ok(index) = &mut self.index
+        while let IndexState::Here(index) = &mut self.index
             && let Some(task) = self.queue.pop_front()
         {
             let budget = env.shared.memory.budget();
@@ -468,7 +497,7 @@ impl Indexer {
                         index.apply(update);
                         index
                     });
-                    self.index = Err(job);
+                    self.index = IndexState::Lent(job);
                     running.insert(job, Job { query: None, overdue_ns: overdue_ns(cost_ns, env) });
                 }
                 Task::Question(ticket, question) => {

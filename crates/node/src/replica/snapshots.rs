@@ -11,6 +11,7 @@ use keypact_data::{Loader, Partition};
 use keypact_protocol::{GroupId, SnapshotChunk};
 
 use super::checkpoint::Checkpoints;
+use super::searches::Searches;
 use super::{Core, residency};
 use crate::api::job::JobId;
 use crate::catalog::CatalogLoader;
@@ -194,6 +195,7 @@ impl Snapshots {
         &mut self,
         chunk: SnapshotChunk,
         core: &Core,
+        searches: &Searches,
         checkpoints: &mut Checkpoints,
         env: &mut Env<'_>,
     ) -> Result<(), String> {
@@ -201,7 +203,7 @@ impl Snapshots {
         if checkpoints.is_writing() {
             return Err(String::from("a checkpoint is being written"));
         }
-        let occupancy = core.occupancy();
+        let occupancy = searches.occupancy_with(core);
         let spilled_bytes =
             if env.shared.spills.groups.contains(&core.group) { occupancy.spillable_bytes } else { 0 };
         let feed_bytes = match env.shared.options.spill_area {

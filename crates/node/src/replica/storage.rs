@@ -118,7 +118,7 @@ impl Replica {
             self.checkpoints.take_encoded(Vec::new(), &mut self.core, env);
         }
         // The node decides on the next spill before this replica's flush.
-        self.evictions.account(&self.core, env.shared);
+        self.evictions.account(&self.core, &self.searches, env.shared);
     }
 
     pub(super) fn on_storage_request(&mut self, request: StorageRequest, env: &mut Env<'_>) {
@@ -196,10 +196,10 @@ impl Replica {
 /// Incoming snapshots.
 impl Replica {
     fn receive_snapshot(&mut self, chunk: SnapshotChunk, env: &mut Env<'_>) {
-        let Replica { core, checkpoints, snapshots, shipping, account, .. } = self;
-        match snapshots.receive(chunk, core, checkpoints, env) {
+        let Replica { core, checkpoints, snapshots, shipping, account, searches, .. } = self;
+        match snapshots.receive(chunk, core, searches, checkpoints, env) {
             // The usage is reported at once, because other snapshots may begin in the same batch.
-            Ok(()) => account.report(core, checkpoints, snapshots, shipping, env),
+            Ok(()) => account.report(core, checkpoints, snapshots, shipping, searches, env),
             Err(reason) => {
                 snapshots.abandon_install(&mut env.shared.jobs);
                 self.drive(env, |adapter, fx| {
