@@ -93,7 +93,7 @@ fn run(case: &str, size: usize, peer: Option<&mut Peer>) {
     let mut partition = loaded(&setup);
     let line = expand(case, size, &partition);
     let command = command(&line);
-    let (estimate_ms, start_ms) = (partition.cost_ns(&command) as f64 / 1e6, cpu_ms());
+    let (estimate_ms, start_ms) = (partition.estimates().cost_ns(&command) as f64 / 1e6, cpu_ms());
     let reply = if command.spec().is_write() {
         apply(&mut partition, &command)
     } else {

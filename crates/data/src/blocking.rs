@@ -5,7 +5,9 @@ use bytes::Bytes;
 use keypact_resp::{ErrorReply, Value};
 
 use crate::commands::parse::{error, require};
+use crate::partition::View;
 use crate::partition::argument;
+use crate::partition::evaluation::evaluate_alone;
 use crate::values::Kind;
 use crate::values::stream::commands::parse::ReadOptions;
 use crate::{Command, Family, Flags, Partition, float};
@@ -55,42 +57,30 @@ impl Partition {
     pub fn can_defer(&mut self, command: &Command) -> bool {
         if command.spec().name == "xreadgroup" && command.is_revised() {
             // The attempt that ends the wait marks the consumer as seen, so that effect can be left out.
-            return self.has_all_consumers(command) && self.can_defer(&command.unrevised());
+            return has_all_consumers(&self.store.view(0), command) && self.can_defer(&command.unrevised());
         }
-        if self.needs_disk(command) {
+        if self.storage().needs_disk(command) {
             // A pop fails only by its arguments or by the type of a key.
             let kind = if command.spec().family() == Family::List { Kind::List } else { Kind::SortedSet };
             return command.spec().family() != Family::Stream
-                && self.serves(command)
-                && command.keys().filter_map(|key| self.view(0).peek(key)).all(|slot| slot.kind() == kind)
+                && self.store.scope.serves(command)
+                && command
+                    .keys()
+                    .filter_map(|key| self.store.view(0).peek(key))
+                    .all(|slot| slot.kind() == kind)
                 && Partition::restored(self.store.empty_copier()(Default::default()), 0, 0)
                     .can_defer(command);
         }
         self.begin_evaluation(0, 0);
-        let reply = self.evaluate_alone(command);
+        let reply = evaluate_alone(self, command);
         let has_effect = self.end_evaluation().is_some();
         if reply.is_null() { !has_effect } else { !matches!(reply, Value::Error(_)) }
-    }
-
-    /// Whether an `XREADGROUP` without `CLAIM` names a consumer that exists in each of its streams.
-    fn has_all_consumers(&self, command: &Command) -> bool {
-        let Ok(options @ ReadOptions { group: Some((group, name)), min_idle_ms: None, .. }) =
-            read_options(command)
-        else {
-            return false;
-        };
-        options.streams.iter().all(|(key, _)| {
-            let stream = self.view(0).collection(key, Kind::Stream);
-            stream.is_ok_and(|stream| {
-                stream.group(group).and_then(|group| stream.consumer(group, name)).is_some()
-            })
-        })
     }
 
     /// Whether a blocked client should make another attempt: data of the right type is there, its consumer group is
     /// gone, or a key has moved to another partition.
     pub fn can_serve(&self, command: &Command) -> bool {
-        let view = self.view(0);
+        let view = self.store.view(0);
         let holds = |kind| sources(command).any(|key| view.peek(key).is_some_and(|slot| slot.kind() == kind));
         match command.spec().family() {
             _ if !view.owns(command) => true,
@@ -112,4 +102,18 @@ impl Partition {
             }),
         }
     }
+}
+
+/// Whether an `XREADGROUP` without `CLAIM` names a consumer that exists in each of its streams.
+fn has_all_consumers(view: &View<'_>, command: &Command) -> bool {
+    let Ok(options @ ReadOptions { group: Some((group, name)), min_idle_ms: None, .. }) =
+        read_options(command)
+    else {
+        return false;
+    };
+    options.streams.iter().all(|(key, _)| {
+        let stream = view.collection(key, Kind::Stream);
+        stream
+            .is_ok_and(|stream| stream.group(group).and_then(|group| stream.consumer(group, name)).is_some())
+    })
 }

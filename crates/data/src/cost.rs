@@ -13,16 +13,19 @@ use core::ops::Range;
 
 use keypact_resp::{Arguments, ErrorReply};
 
+use crate::commands::internal::{EFFECTS, STAGE, STAGED_EFFECTS};
 use crate::containers::collection::Collection;
 use crate::containers::text::PAGE_BYTES;
+use crate::entry::apply::{EXPIRED_PER_APPLY, EXPIRED_PER_SKIP};
 use crate::partition::context::typed;
 use crate::store::Store;
 use crate::store::contents::LARGE_ELEMENT_BYTES;
 use crate::store::deadlines::Deadlines;
+use crate::store::eviction::Cohort;
 use crate::store::garbage::MIN_DEFERRED_BYTES;
 use crate::store::slot::Slot;
 use crate::values::Kind;
-use crate::{Command, Partition, Spec};
+use crate::{Command, Spec};
 use weights::*;
 
 /// From here on a command is long by any standard, so estimating stops or extrapolates.
@@ -80,14 +83,18 @@ pub fn cost_class(spec: &Spec) -> CostClass {
     }
 }
 
-impl Partition {
+/// Estimates time and memory from a partition's current state.
+pub struct Estimates<'a> {
+    pub(crate) store: &'a Store,
+}
+
+impl Estimates<'_> {
     /// The estimated time, in nanoseconds, to execute `command` on the current state and build its reply. For a script
     /// call it covers only the arguments.
-    #[doc(hidden)]
     #[inline]
     pub fn cost_ns(&self, command: &Command) -> u64 {
         if command.sequence.is_none_or(|sequence| !sequence.is_resend() && command.reads().is_none())
-            && let (ns, None) = Meter::new(&self.store, self.applied_stamp_ms, command).by_arguments()
+            && let (ns, None) = Meter::new(self.store, self.store.applied_stamp_ms, command).by_arguments()
         {
             // The conversion to a signed number is much cheaper.
             return (ns.min(MAX_NS) as i64).cast_unsigned();
@@ -95,13 +102,36 @@ impl Partition {
         self.metered_ns(command)
     }
 
-    /// [`Partition::cost_ns`] for any command. Most need neither an estimator nor the cost of a trailer.
+    /// [`Estimates::cost_ns`] for any command. Most need neither an estimator nor the cost of a trailer.
     #[inline(never)]
     fn metered_ns(&self, command: &Command) -> u64 {
-        let mut meter = Meter::new(&self.store, self.applied_stamp_ms, command);
+        let mut meter = Meter::new(self.store, self.store.applied_stamp_ms, command);
         meter.stores_reply = command.sequence.is_some();
         let ns = meter.total();
         command.sequence.as_ref().map_or(ns, |sequence| meter.with_trailer(ns, sequence)).min(MAX_NS) as u64
+    }
+
+    /// The estimated time, in nanoseconds, that an entry at `stamp_ms` spends on removing expired fields. A tick has no command.
+    #[inline]
+    pub fn expiry_cost_ns(&self, stamp_ms: u64, command: Option<&Command>) -> u64 {
+        let limit = match command.map(Command::id) {
+            Some(STAGE) => 0,
+            None | Some(EFFECTS | STAGED_EFFECTS) => EXPIRED_PER_SKIP,
+            Some(_) => EXPIRED_PER_APPLY,
+        };
+        self.store.fields_to_remove(stamp_ms, limit) as u64 * FIELD_DEADLINE as u64
+    }
+
+    /// [`Estimates::cost_ns`], or the greatest cost if the command may read the disk.
+    #[inline]
+    pub(crate) fn inline_cost_ns(&self, command: &Command) -> u64 {
+        if self.store.storage().needs_disk(command) { u64::MAX } else { self.cost_ns(command) }
+    }
+
+    /// What the policy could evict at `wall_ms`, estimated from a sample of constant size.
+    pub fn eviction_cohorts(&self, wall_ms: u64) -> Vec<Cohort> {
+        self.store.local.observe_time(wall_ms);
+        self.store.cohorts()
     }
 }
 

@@ -99,10 +99,10 @@ pub struct Changes {
 
 /// The data of a replica at which clients wait.
 pub trait Supplier {
-    /// See [`Partition::supply`].
+    /// What the key has for these clients. It takes O(log N) time, and counts as no access to the key.
     fn supply(&self, key: &[u8], wanted: &Wanted, wall_ms: u64) -> Supply;
 
-    /// See [`Partition::take_changes`].
+    /// The changes since the last call. The first call starts their collection, which [`Partition::track_ready_keys`] can end.
     fn take_changes(&mut self) -> Changes;
 
     /// Itself, if it can try a command out.
@@ -111,23 +111,7 @@ pub trait Supplier {
 
 impl Supplier for Partition {
     fn supply(&self, key: &[u8], wanted: &Wanted, wall_ms: u64) -> Supply {
-        Partition::supply(self, key, wanted, wall_ms)
-    }
-
-    fn take_changes(&mut self) -> Changes {
-        Partition::take_changes(self)
-    }
-
-    fn partition(&mut self) -> Option<&mut Partition> {
-        Some(self)
-    }
-}
-
-impl Partition {
-    /// O(log N). Counts as no access to the key.
-    #[doc(hidden)]
-    pub fn supply(&self, key: &[u8], wanted: &Wanted, wall_ms: u64) -> Supply {
-        let view = self.view(wall_ms);
+        let view = self.store.view(wall_ms);
         let slot = self.store.visible(self.store.locate(key), key, view.at_ms);
         let of_kind = |kind| slot.filter(|slot| slot.kind() == kind);
         let stream = of_kind(Kind::Stream).map(|slot| slot.collection());
@@ -150,14 +134,16 @@ impl Partition {
         Supply { elements: elements.map(|elements| elements as u64), last_id, grows_after }
     }
 
-    /// The changes since the last call. The first call starts their collection, which [`Partition::track_ready_keys`] can end.
-    #[doc(hidden)]
-    pub fn take_changes(&mut self) -> Changes {
+    fn take_changes(&mut self) -> Changes {
         let was_tracking = core::mem::replace(&mut self.store.local.tracks_ready, true);
         Changes {
             keys: self.take_ready_keys(),
             has_stream_reset: core::mem::take(&mut self.store.local.has_stream_reset),
             is_total: self.take_all_ready() || !was_tracking,
         }
+    }
+
+    fn partition(&mut self) -> Option<&mut Partition> {
+        Some(self)
     }
 }

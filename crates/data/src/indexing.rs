@@ -5,7 +5,7 @@ use keypact_partitioning::range::KeyOrder;
 use crate::relocation::Selection;
 use crate::spill::PinnedFiles;
 use crate::store::slot::Slot;
-use crate::store::trackers::{Tracker, Trackers};
+use crate::store::trackers::Tracker;
 use crate::values::Kind;
 use crate::{Command, Partition};
 
@@ -107,7 +107,7 @@ pub struct Moment {
     pub at_ms: u64,
     /// Whether it has fields that have expired but are not yet removed.
     pub has_expired_fields: bool,
-    /// The progress of the index's first scan, as its [backlog](Trackers::backlog) gives it.
+    /// The progress of the index's first scan, as its backlog gives it.
     pub scanned: Option<f64>,
     has_expired_keys: bool,
     leftovers: Option<(Selection, Option<KeyOrder>)>,
@@ -118,7 +118,7 @@ pub struct Moment {
 impl Moment {
     /// Returns `None` if the partition is giving keys away.
     pub fn of(partition: &Partition, index: u64, wall_ms: u64, part: &Command) -> Option<Moment> {
-        let view = partition.read_view(wall_ms);
+        let view = partition.store.read_view(wall_ms);
         let store = view.store;
         let leftovers = store.scope.source.leftovers.as_ref();
         view.owns(part).then(|| Moment {
@@ -141,13 +141,5 @@ impl Moment {
     #[inline]
     pub fn is_leftover(&self, key: &[u8]) -> bool {
         self.leftovers.as_ref().is_some_and(|(selection, order)| selection.contains(*order, key))
-    }
-}
-
-#[doc(hidden)]
-impl Partition {
-    /// What the local search indexes have yet to learn.
-    pub fn trackers(&mut self) -> &mut Trackers {
-        &mut self.store.trackers
     }
 }

@@ -76,6 +76,7 @@ pub mod internal {
     pub use crate::demand::{Changes, Demand, Supplier, Supply, Wanted};
     pub use crate::key_log::{ChangedKeys, Extent, KeyLog};
     pub use crate::partition::borrowed::ReadReply;
+    pub use crate::partition::detach::Detached;
     pub use crate::rdb::file::{FileEncoder, FileFormat, LibrarySource};
     pub use crate::script::call::{Program, program, transaction_covers_keyspace};
     pub use crate::script::limits::{COMPILE_NS_PER_BYTE, Capacity, KillSwitch};

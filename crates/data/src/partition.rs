@@ -2,20 +2,18 @@
 
 pub(crate) mod allowance;
 pub(crate) mod borrowed;
+mod components;
 pub(crate) mod context;
 pub(crate) mod copies;
-mod detach;
+pub(crate) mod detach;
 pub(crate) mod evaluation;
 pub(crate) mod replies;
 pub(crate) mod services;
 
 use bytes::Bytes;
-use keypact_protocol::Bug;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 use crate::command::Command;
-use crate::commands::internal::{EFFECTS, STAGE, STAGED_EFFECTS};
-use crate::cost::weights::FIELD_DEADLINE;
 use crate::snapshot::{Snapshot, SnapshotMeta, records};
 use crate::store::Store;
 use crate::store::listing::ListingId;
@@ -25,13 +23,6 @@ pub(crate) use context::{View, Write};
 
 /// What handlers return. An error changes nothing.
 pub type Reply = Result<Value, ErrorReply>;
-
-/// Expired keys that one applied command removes on its way.
-const EXPIRED_PER_APPLY: usize = 16;
-/// Expired keys that one tick removes.
-pub(crate) const EXPIRED_PER_SKIP: usize = 256;
-/// Entries of a flushed keyspace that one applied command frees.
-const FREED_PER_APPLY: usize = 64;
 
 /// What commands may make a partition hold. Part of its state, as it decides which commands fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,8 +54,6 @@ impl Default for Limits {
 /// and going on. A key with a deadline is gone for whoever asks at or after it, whether or not it was removed yet.
 pub struct Partition {
     pub(crate) store: Store,
-    pub(crate) applied_index: u64,
-    pub(crate) applied_stamp_ms: u64,
     evaluation: Option<evaluation::Evaluation>,
     finished_hash: Option<(u64, u64)>,
     /// What the snapshot before the last one said it had applied, for a planted bug.
@@ -90,10 +79,10 @@ impl Partition {
 
     pub(crate) fn restored(mut store: Store, applied_index: u64, applied_stamp_ms: u64) -> Partition {
         store.local.changes = 0;
+        store.applied_index = applied_index;
+        store.applied_stamp_ms = applied_stamp_ms;
         Partition {
             store,
-            applied_index,
-            applied_stamp_ms,
             evaluation: None,
             finished_hash: None,
             #[cfg(feature = "plant")]
@@ -107,52 +96,18 @@ impl Partition {
     ///
     /// # Panics
     /// If the index does not rise or the stamp falls: the log would be broken. If the command is the node's own.
-    pub fn apply(&mut self, index: u64, stamp_ms: u64, seed: u64, command: &Command) -> Value {
-        if command.spec().min_cluster_version() > 1 || command.sequence.is_some() {
-            self.store.changed_index.get_or_insert(self.applied_index);
-        }
-        // Script effects must find the state that they were evaluated against, so their expiry pass comes afterwards.
-        let is_effects = matches!(command.id(), EFFECTS | STAGED_EFFECTS);
-        let stamp_ms = if command.id() == STAGE { self.applied_stamp_ms } else { stamp_ms };
-        self.advance(index, stamp_ms, seed);
-        if !is_effects && command.id() != STAGE {
-            self.store.staged.take_if(|_| !Bug::StagedPartsUnchecked.is_planted());
-            self.store.remove_expired(stamp_ms, EXPIRED_PER_APPLY);
-        }
-        self.store.begin_command_record(command);
-        self.store.local.changed_keys.attribute(Some(index));
-        let mut write = Write::new(&mut self.store, index, stamp_ms, seed);
-        let reply = match &command.sequence {
-            Some(sequence) => crate::sequence::apply(&mut write, seed, command, sequence),
-            None => write.execute(command),
-        };
-        self.store.local.changed_keys.attribute(None);
-        if is_effects {
-            self.store.staged = None;
-            self.store.end_record();
-            self.store.remove_expired(stamp_ms, EXPIRED_PER_SKIP);
-        }
-        self.finish_entry();
-        reply
-    }
-
-    /// The estimated time, in nanoseconds, that an entry at `stamp_ms` spends on removing expired fields. A tick has no command.
-    #[doc(hidden)]
     #[inline]
-    pub fn expiry_cost_ns(&self, stamp_ms: u64, command: Option<&Command>) -> u64 {
-        let limit = match command.map(Command::id) {
-            Some(STAGE) => 0,
-            None | Some(EFFECTS | STAGED_EFFECTS) => EXPIRED_PER_SKIP,
-            Some(_) => EXPIRED_PER_APPLY,
-        };
-        self.store.fields_to_remove(stamp_ms, limit) as u64 * FIELD_DEADLINE as u64
+    pub fn apply(&mut self, index: u64, stamp_ms: u64, seed: u64, command: &Command) -> Value {
+        assert!(self.evaluation.is_none(), "nothing is applied during an evaluation");
+        self.store.apply(index, stamp_ms, seed, command)
     }
 
     /// Executes an internal entry such as [`crate::entry::set_range`] without a log index. Every replica must do the
     /// same before its first entry.
     pub fn initialize(&mut self, command: &Command) -> Value {
-        self.store.changed_index = Some(self.applied_index);
-        Write::new(&mut self.store, self.applied_index, self.applied_stamp_ms, 0).execute(command)
+        self.store.changed_index = Some(self.store.applied_index);
+        let Store { applied_index, applied_stamp_ms, .. } = self.store;
+        Write::new(&mut self.store, applied_index, applied_stamp_ms, 0).execute(command)
     }
 
     /// Looks at what the next few commands will change, given their first keys: together this waits for memory once where one after the other would
@@ -171,11 +126,10 @@ impl Partition {
     ///
     /// # Panics
     /// As [`Partition::apply`].
+    #[inline]
     pub fn skip(&mut self, index: u64, stamp_ms: u64) {
-        self.advance(index, stamp_ms, 0);
-        self.store.staged.take_if(|_| !Bug::StagedPartsUnchecked.is_planted());
-        self.store.remove_expired(stamp_ms, EXPIRED_PER_SKIP);
-        self.finish_entry();
+        assert!(self.evaluation.is_none(), "nothing is applied during an evaluation");
+        self.store.skip(index, stamp_ms)
     }
 
     /// Answers a read from all that is applied. Which keys are there the last stamp decides, so that no later reader with another clock sees
@@ -186,14 +140,7 @@ impl Partition {
     /// If the command is not a read.
     #[inline]
     pub fn read(&self, wall_ms: u64, command: &Command) -> Value {
-        self.store.local.observe_time(wall_ms);
-        self.store.local.reply_bytes.set(0);
-        if let Some(sequence) = &command.sequence
-            && let Some(reply) = self.store.sequences.reply_if_passed(sequence, command)
-        {
-            return reply;
-        }
-        self.read_view(wall_ms).execute(command)
+        self.store.read(wall_ms, command)
     }
 
     /// Makes reads hide the keys that have expired by their own `wall_ms`. For a replica that gets no entries, and so no stamps, for a long
@@ -207,27 +154,7 @@ impl Partition {
     #[doc(hidden)]
     #[inline]
     pub fn read_stamp_ms(&self, wall_ms: u64) -> u64 {
-        self.applied_stamp_ms.max(if self.store.local.expires_by_clock { wall_ms } else { 0 })
-    }
-
-    #[inline]
-    pub(crate) fn read_view(&self, wall_ms: u64) -> View<'_> {
-        let view = self.view(wall_ms);
-        View { at_ms: view.at_ms.max(self.read_stamp_ms(wall_ms)), ..view }
-    }
-
-    #[inline]
-    pub(crate) fn view(&self, wall_ms: u64) -> View<'_> {
-        let at_ms = self.applied_stamp_ms.max(self.store.target.floor_ms);
-        View {
-            store: &self.store,
-            at_ms,
-            now_ms: wall_ms.max(at_ms),
-            resp3: false,
-            revised: false,
-            counted: false,
-            allowance: allowance::Allowance::UNLIMITED,
-        }
+        self.store.read_stamp_ms(wall_ms)
     }
 
     /// Begins to answer a `KEYS` as of `at_ms` and of this moment, in slices ([`Partition::go_on_listing`]), whatever is
@@ -241,18 +168,18 @@ impl Partition {
             return None;
         }
         let at_ms = at_ms.max(self.store.target.floor_ms);
-        self.store.listings.begin(argument(command.arguments(), 1), at_ms, &self.store.scope)
+        self.store.walks.listings.begin(argument(command.arguments(), 1), at_ms, &self.store.scope)
     }
 
     /// Goes on with the oldest listing, until it has looked at so many `entries` and the rest of a bucket; its answer if
     /// it has all.
     pub fn go_on_listing(&mut self, entries: usize) -> Option<(ListingId, Value)> {
-        self.store.listings.advance(entries, &self.store.contents, &mut self.store.garbage)
+        self.store.walks.listings.advance(entries, &self.store.contents, &mut self.store.garbage)
     }
 
     /// Whether a listing is under way. O(1).
     pub fn is_listing(&self) -> bool {
-        !self.store.listings.is_empty()
+        !self.store.walks.listings.is_empty()
     }
 
     /// Whether a deadline of a key that this read touches lies after the applied stamp, at or before `wall_ms`. A strong
@@ -265,14 +192,14 @@ impl Partition {
         if command.spec().flags.contains(Flags::KEYSPACE) || command.reads_undeclared_keys() {
             return true;
         }
-        let is_unapplied = |at_ms: u64| self.applied_stamp_ms < at_ms && at_ms <= wall_ms;
+        let is_unapplied = |at_ms: u64| self.store.applied_stamp_ms < at_ms && at_ms <= wall_ms;
         command.keys().filter_map(|key| self.store.find(key)).any(|slot| {
             slot.end_ms().is_some_and(is_unapplied)
                 || match named_fields(command).filter(|_| !slot.is_cold()) {
                     Some(mut fields) => slot.expiring_hash().is_some_and(|hash| {
                         fields.any(|field| hash.field_deadline(field).is_some_and(is_unapplied))
                     }),
-                    None => slot.field_deadline_after(self.applied_stamp_ms).is_some_and(is_unapplied),
+                    None => slot.field_deadline_after(self.store.applied_stamp_ms).is_some_and(is_unapplied),
                 }
         })
     }
@@ -282,8 +209,8 @@ impl Partition {
     pub fn has_unapplied_deadline(&self, wall_ms: u64) -> bool {
         let contents = &self.store.contents;
         // Only a hash's first deadline is indexed, and it may hide later ones.
-        self.applied_stamp_ms < wall_ms
-            && (contents.deadlines.any_in(self.applied_stamp_ms + 1, wall_ms)
+        self.store.applied_stamp_ms < wall_ms
+            && (contents.deadlines.any_in(self.store.applied_stamp_ms + 1, wall_ms)
                 || contents.field_deadlines.first_until(wall_ms).is_some())
     }
 
@@ -303,13 +230,13 @@ impl Partition {
     /// Index of the last applied entry; 0 before the first.
     #[inline]
     pub fn applied_index(&self) -> u64 {
-        self.applied_index
+        self.store.applied_index
     }
 
     /// Stamp of the last applied entry.
     #[inline]
     pub fn applied_stamp_ms(&self) -> u64 {
-        self.applied_stamp_ms
+        self.store.applied_stamp_ms
     }
 
     /// Number of keys, with those that have expired but are not yet removed.
@@ -328,15 +255,6 @@ impl Partition {
         self.store.contents.memory_bytes()
     }
 
-    /// The size of the staged parts of large writes and transactions. A snapshot includes them, but
-    /// [`Partition::memory_bytes`] does not.
-    #[doc(hidden)]
-    #[inline]
-    pub fn staged_bytes(&self) -> u64 {
-        self.store.staged.as_ref().map_or(0, |staged| staged.bytes)
-            + self.store.transactions.staged.total_bytes()
-    }
-
     /// A hash of all keys, values and deadlines, whatever their order. O(n) in bytes. Index and stamp are not in it.
     pub fn state_hash(&self) -> u64 {
         let hash = |slot| self.store.read_through(slot).map_or(0, |slot| records::entry_hash(&slot));
@@ -351,9 +269,9 @@ impl Partition {
 
     /// Frees up to `entries` entries of what `FLUSHALL` has thrown away; whether there are more. `apply` does this too;
     /// an idle node may call it.
+    #[inline]
     pub fn reclaim(&mut self, entries: usize) -> bool {
-        self.store.tokens.free(entries);
-        self.store.garbage.free(entries) || self.store.tokens.has_expired()
+        self.store.reclaim(entries)
     }
 
     /// Whether [`Partition::reclaim`] has something to free. O(1).
@@ -367,15 +285,22 @@ impl Partition {
     /// # Panics
     /// If one is already under way.
     pub fn begin_snapshot(&mut self) -> SnapshotMeta {
+        let applied_index = self.store.applied_index;
+        // The injected bug stores newer data under the index of the snapshot before.
+        #[cfg(feature = "plant")]
+        let applied_index = match core::mem::replace(&mut self.earlier_snapshot_index, applied_index) {
+            earlier if keypact_protocol::planted(keypact_protocol::Plant::AppliedIndexNotStored) => earlier,
+            _ => applied_index,
+        };
         let meta = SnapshotMeta {
-            applied_index: self.snapshot_index(),
-            applied_stamp_ms: self.applied_stamp_ms,
+            applied_index,
+            applied_stamp_ms: self.store.applied_stamp_ms,
             hash_key: self.store.hash_key,
             limits: self.store.limits,
         };
-        assert!(self.store.snapshot.is_none(), "one snapshot at a time");
+        assert!(self.store.walks.snapshot.is_none(), "one snapshot at a time");
         self.store.local.changes = 0;
-        self.store.snapshot = Some(Box::new(Snapshot::new(meta, &self.store)));
+        self.store.walks.snapshot = Some(Box::new(Snapshot::new(meta, &self.store)));
         meta
     }
 
@@ -384,40 +309,9 @@ impl Partition {
     pub fn next_chunk(&mut self, max_bytes: usize) -> Option<Bytes> {
         assert!(self.evaluation.is_none(), "a snapshot must not see evaluated writes");
         let store = &mut self.store;
-        let chunk = store.snapshot.as_mut()?.next_chunk(max_bytes, &store.contents, &mut store.garbage);
-        store.snapshot.take_if(|snapshot| snapshot.is_finished());
+        let chunk = store.walks.snapshot.as_mut()?.next_chunk(max_bytes, &store.contents, &mut store.garbage);
+        store.walks.snapshot.take_if(|snapshot| snapshot.is_finished());
         Some(chunk)
-    }
-
-    /// Encodes towards the next chunk. Returns false if that cannot be taken yet, because it needs values from disk, or has one that
-    /// only a job may copy.
-    #[doc(hidden)]
-    pub fn prepare_chunk(&mut self, max_bytes: usize, is_in_job: bool) -> bool {
-        assert!(self.evaluation.is_none(), "a snapshot must not see evaluated writes");
-        let Store { snapshot, contents, garbage, .. } = &mut self.store;
-        snapshot.as_mut().is_none_or(|snapshot| snapshot.fill(max_bytes, is_in_job, contents, garbage))
-    }
-
-    /// Whether an export or a scan has work for a job: a huge value, [copying ahead](Partition::copy_ahead), or reading that copy.
-    #[doc(hidden)]
-    #[inline]
-    pub fn has_long_step(&self) -> bool {
-        self.store.exports.iter().any(|export| export.has_long_step())
-            || self.store.feed.scans.iter().any(|scan| scan.has_long_step())
-    }
-
-    /// Does that work, which may block. Without it, the next pages copy huge values themselves.
-    #[doc(hidden)]
-    pub fn take_long_steps(&mut self) {
-        let Store { exports, feed, contents, garbage, .. } = &mut self.store;
-        exports.iter_mut().for_each(|export| export.take_long_step(contents, garbage));
-        feed.scans.iter_mut().for_each(|scan| scan.take_long_step(contents, garbage));
-    }
-
-    /// Whether the snapshot can encode nothing until values arrive from disk.
-    #[doc(hidden)]
-    pub fn snapshot_awaits_disk(&self) -> bool {
-        self.store.snapshot.as_ref().is_some_and(|snapshot| snapshot.records.awaits_disk())
     }
 
     /// Gives the snapshot up.
@@ -427,7 +321,7 @@ impl Partition {
 
     /// How many entries of the snapshot under way are encoded, and how many it will have; `None` if there is none. O(1).
     pub fn snapshot_progress(&self) -> Option<(u64, u64)> {
-        self.store.snapshot.as_ref().map(|snapshot| snapshot.progress())
+        self.store.walks.snapshot.as_ref().map(|snapshot| snapshot.progress())
     }
 
     /// Checks what must hold between the parts of the state. O(n): for tests and simulators.
@@ -436,53 +330,6 @@ impl Partition {
     /// If something does not hold.
     pub fn assert_invariants(&self) {
         self.store.assert_invariants();
-    }
-
-    #[cfg(not(feature = "plant"))]
-    fn snapshot_index(&mut self) -> u64 {
-        self.applied_index
-    }
-
-    /// With the bug planted, the index of the snapshot before: newer data under an older index.
-    #[cfg(feature = "plant")]
-    fn snapshot_index(&mut self) -> u64 {
-        let earlier = core::mem::replace(&mut self.earlier_snapshot_index, self.applied_index);
-        match keypact_protocol::planted(keypact_protocol::Plant::AppliedIndexNotStored) {
-            true => earlier,
-            false => self.applied_index,
-        }
-    }
-
-    #[inline(always)]
-    fn advance(&mut self, index: u64, stamp_ms: u64, seed: u64) {
-        assert!(self.evaluation.is_none(), "nothing is applied during an evaluation");
-        assert!(index > self.applied_index, "an entry is applied once: {index} after {}", self.applied_index);
-        assert!(
-            stamp_ms >= self.applied_stamp_ms,
-            "stamps never fall: {stamp_ms} after {}",
-            self.applied_stamp_ms
-        );
-        self.applied_index = index;
-        self.applied_stamp_ms = stamp_ms;
-        self.store.changed = false;
-        self.store.tokens.expire(stamp_ms);
-        self.store.begin_recording([index, stamp_ms, seed]);
-    }
-
-    #[inline(always)]
-    fn finish_entry(&mut self) {
-        self.store.end_recording();
-        self.store.expire_outcomes(self.applied_index);
-        if let (true, Some(index)) = (self.store.changed, &mut self.store.changed_index) {
-            *index = self.applied_index;
-        }
-        if !self.store.garbage.is_empty() {
-            self.store.garbage.free(FREED_PER_APPLY);
-        }
-        // Tokens are freed by the segment, which holds hundreds.
-        if self.store.tokens.has_expired() && self.applied_index.is_multiple_of(FREED_PER_APPLY as u64) {
-            self.store.tokens.free(2 * FREED_PER_APPLY);
-        }
     }
 }
 

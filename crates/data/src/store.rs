@@ -26,6 +26,7 @@ pub(crate) mod slot;
 pub(crate) mod stub;
 pub(crate) mod trackers;
 pub(crate) mod walk;
+pub(crate) mod walks;
 pub(crate) mod watches;
 
 use std::collections::VecDeque;
@@ -48,18 +49,17 @@ use crate::once::streams::Streams;
 use crate::once::table::Tokens;
 use crate::partition::Limits;
 use crate::relocation;
-use crate::snapshot::Snapshot;
 use crate::snapshot::records::Records;
 use crate::transaction::state::Transactions;
 use crate::values::Kind;
 use crate::values::spec::Waiters;
 use contents::Contents;
 use garbage::Garbage;
-use listing::Listings;
 use local::Local;
 use scope::Scope;
 use slot::Slot;
-use walk::{Saved, Walk};
+use walk::Saved;
+use walks::Walks;
 use watches::Watches;
 
 /// With ten million keys, a bucket has ten thousand.
@@ -124,6 +124,8 @@ pub(crate) struct Store {
     pub(crate) hash_key: [u8; 16],
     pub(crate) limits: Limits,
     hasher: KeyHasher,
+    pub(crate) applied_index: u64,
+    pub(crate) applied_stamp_ms: u64,
     pub(crate) contents: Contents,
     pub(crate) tokens: Tokens,
     pub(crate) streams: Streams,
@@ -140,16 +142,10 @@ pub(crate) struct Store {
     pub(crate) changed: bool,
     /// The time of the write in progress.
     pub(crate) now_ms: u64,
-    pub(crate) snapshot: Option<Box<Snapshot>>,
-    /// A state hash in progress, with its index.
-    pub(crate) hashing: Option<Box<(u64, Records)>>,
-    pub(crate) listings: Listings,
-    pub(crate) exports: Vec<backup::export::Export>,
+    pub(crate) walks: Walks,
     pub(crate) restore: backup::restore::Progress,
     /// The state as the target of a relocation.
     pub(crate) target: relocation::target::Target,
-    /// A relocation's copy from this replica.
-    pub(crate) copy: Option<Box<relocation::copy::Copy>>,
     /// Script effects that wait for their last entry.
     pub(crate) staged: Option<Box<Staged>>,
     pub(crate) feed: Feed,
@@ -204,6 +200,8 @@ impl Store {
             sequences: Default::default(),
             transactions: Transactions::default(),
             hasher,
+            applied_index: 0,
+            applied_stamp_ms: 0,
             contents,
             scope: Scope::default(),
             watches: Watches::default(),
@@ -211,13 +209,9 @@ impl Store {
             changed_index: None,
             changed: false,
             now_ms: 0,
-            snapshot: None,
-            hashing: None,
-            listings: Listings::default(),
-            exports: Vec::new(),
+            walks: Walks::default(),
             restore: backup::restore::Progress::default(),
             target: relocation::target::Target::default(),
-            copy: None,
             staged: None,
             feed: Feed::default(),
             trackers: Default::default(),
@@ -367,12 +361,12 @@ impl Store {
         let new = new.in_place_of(current);
         let old = self.contents.swap(at, &key, Some(new), None).expect("the entry was just found");
         self.trackers.note(&key, false);
-        if !is_load && let Some(copy) = &mut self.copy {
+        if !is_load && let Some(copy) = &mut self.walks.copy {
             copy.forget_sent(&key, &mut self.garbage);
         }
         // A value is often loaded to be changed. The walks keep its stub, so that they need not keep the value.
         if is_load && self.journal.iter().all(|frame| !frame.saved.contains(at.tag, &key)) {
-            for saved in self.walks().filter_map(|walk| walk.wants(at, &key)) {
+            for saved in self.walks.iter_mut().filter_map(|walk| walk.wants(at, &key)) {
                 saved.insert(at.tag, &key, Some(old.clone()));
             }
         }
@@ -443,7 +437,7 @@ impl Store {
         self.local.all_ready = self.local.tracks_ready;
         self.local.changes += flushed.len() as u64;
         let flushed = Arc::new(flushed);
-        self.walks().for_each(|walk| walk.keep_flushed(&flushed));
+        self.walks.iter_mut().for_each(|walk| walk.keep_flushed(&flushed));
         self.garbage.add_contents(flushed);
     }
 
@@ -500,19 +494,10 @@ impl Store {
         }
     }
 
-    pub(crate) fn walks(&mut self) -> impl Iterator<Item = &mut Walk> {
-        let snapshot = self.snapshot.iter_mut().map(|snapshot| &mut snapshot.records.walk);
-        snapshot
-            .chain(self.hashing.iter_mut().map(|hashing| &mut hashing.1.walk))
-            .chain(self.listings.walks())
-            .chain(self.exports.iter_mut().map(|export| &mut export.records.walk))
-            .chain(self.feed.scans.iter_mut().map(|scan| &mut scan.walk))
-    }
-
     /// The undo frame, or the walks, that still need the current entry of `key`.
     fn savers(&mut self, at: Location, key: &[u8]) -> SmallVec<[&mut Saved; 2]> {
         if !self.is_evaluating() {
-            return self.walks().filter_map(|walk| walk.wants(at, key)).collect();
+            return self.walks.iter_mut().filter_map(|walk| walk.wants(at, key)).collect();
         }
         let saved = self.journal.last_mut().map(|frame| &mut frame.saved);
         saved.into_iter().filter(|saved| !saved.contains(at.tag, key)).collect()
@@ -520,12 +505,7 @@ impl Store {
 
     #[inline]
     fn has_savers(&self) -> bool {
-        self.snapshot.is_some()
-            || self.hashing.is_some()
-            || !self.listings.is_empty()
-            || !self.exports.is_empty()
-            || !self.feed.scans.is_empty()
-            || self.is_evaluating()
+        self.walks.keep_old_values() || self.is_evaluating()
     }
 
     #[inline(always)]
@@ -607,7 +587,7 @@ impl Store {
         old.abort_copy();
         old.expire_outcomes(u64::MAX);
         old.local.leftover_count.set(0);
-        old.walks().for_each(|walk| walk.release(&mut self.garbage));
+        old.walks.iter_mut().for_each(|walk| walk.release(&mut self.garbage));
         self.garbage.add_contents(Arc::new(old.contents));
         self.garbage.add_buffers(old.feed.buffers());
         self.garbage.append(old.garbage);
@@ -617,13 +597,13 @@ impl Store {
     }
 
     pub(crate) fn abort_snapshot(&mut self) {
-        if let Some(mut snapshot) = self.snapshot.take() {
+        if let Some(mut snapshot) = self.walks.snapshot.take() {
             snapshot.records.walk.release(&mut self.garbage);
         }
     }
 
     pub(crate) fn begin_hashing(&mut self, index: u64) {
-        if let Some(mut old) = self.hashing.replace(Box::new((index, Records::default()))) {
+        if let Some(mut old) = self.walks.hashing.replace(Box::new((index, Records::default()))) {
             old.1.walk.release(&mut self.garbage);
         }
     }

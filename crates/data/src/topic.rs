@@ -52,13 +52,13 @@ pub fn appended(reply: &Value) -> Option<(u64, Progress)> {
 /// The position of the last record; 0 before the first.
 #[must_use]
 pub fn last_position(partition: &Partition) -> u64 {
-    Bounds::load(partition.view(0).store).last
+    Bounds::load(&partition.store).last
 }
 
 /// The body at a position, if it is retained.
 #[must_use]
 pub fn record(partition: &Partition, position: u64) -> Option<Bytes> {
-    let mut value = partition.view(0).store.find(&position.to_be_bytes())?.value();
+    let mut value = partition.store.find(&position.to_be_bytes())?.value();
     value.try_get_u64().ok()?;
     Some(value)
 }

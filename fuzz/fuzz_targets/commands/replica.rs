@@ -88,16 +88,17 @@ impl Replica {
     }
 
     fn estimate_ns(&self, command: &Command) -> u64 {
-        usage::check("estimating", Some(INLINE_BUDGET_NS), || self.partition.cost_ns(command))
+        usage::check("estimating", Some(INLINE_BUDGET_NS), || self.partition.estimates().cost_ns(command))
     }
 
     fn apply(&mut self, command: &Command) {
         let index = self.partition.applied_index() + 1;
         let now_ms = self.now_ms();
-        let estimate_ns = self.estimate_ns(command) + self.partition.expiry_cost_ns(now_ms, Some(command));
+        let estimate_ns =
+            self.estimate_ns(command) + self.partition.estimates().expiry_cost_ns(now_ms, Some(command));
         let apply = || self.partition.apply(index, now_ms, index, command);
         drop(usage::check(command.spec().name, Some(estimate_ns), apply));
-        self.partition.take_trimmed_segments();
+        self.partition.feed_mut().take_trimmed_segments();
     }
 
     fn run_script(&mut self, eval: &Command) {

@@ -10,6 +10,7 @@ use crate::spill::copy_ahead::{CopyAhead, Labels};
 use crate::store::contents::Contents;
 use crate::store::garbage::Garbage;
 use crate::store::scope::position_of;
+use crate::store::walks::Walks;
 use crate::{Partition, once};
 
 /// A piece of a partition's record stream, cut anywhere.
@@ -133,7 +134,7 @@ impl Partition {
     /// overwritten key is kept.
     pub fn begin_export(&mut self, id: u64) {
         self.end_export(id);
-        self.store.exports.push(Export {
+        self.store.walks.exports.push(Export {
             id,
             records: Records::default(),
             token_segments: self.store.tokens.shared_segments().collect(),
@@ -148,22 +149,14 @@ impl Partition {
 
     /// Whether the export is open. Installing a snapshot ends all exports.
     pub fn has_export(&self, id: u64) -> bool {
-        self.store.exports.iter().any(|export| export.id == id)
-    }
-
-    /// Whether the export's next page would be empty because it waits for values from disk.
-    #[doc(hidden)]
-    pub fn export_awaits_disk(&self, id: u64) -> bool {
-        self.store.exports.iter().any(|export| {
-            export.id == id && export.unsent.is_empty() && !export.is_ahead() && export.records.awaits_disk()
-        })
+        self.store.walks.exports.iter().any(|export| export.id == id)
     }
 
     /// The next page of the keys that `owns` accepts; `None` if the export is not open. The last page ends it.
     pub fn export_page(&mut self, id: u64, max_bytes: usize, owns: &dyn Fn(&[u8]) -> bool) -> Option<Page> {
         let store = &mut self.store;
         assert!(!store.is_evaluating(), "an export must not see evaluated writes");
-        let export = store.exports.iter_mut().find(|export| export.id == id)?;
+        let export = store.walks.exports.iter_mut().find(|export| export.id == id)?;
         export.copy_huge_value(&store.contents, &mut store.garbage);
         let mut work = export.unsent.len();
         work += export.take_copied(max_bytes.saturating_sub(work), owns);
@@ -198,7 +191,7 @@ impl Partition {
 
     /// Ends an export, if it is open.
     pub fn end_export(&mut self, id: u64) {
-        for mut export in self.store.exports.extract_if(.., |export| export.id == id) {
+        for mut export in self.store.walks.exports.extract_if(.., |export| export.id == id) {
             export.records.walk.release(&mut self.store.garbage);
         }
     }
@@ -214,4 +207,13 @@ fn in_unix_time(record: Record<'_>, clock_offset_ms: u64) -> Record<'_> {
         return record;
     }
     Record { number: record.number.saturating_sub(clock_offset_ms).max(1), ..record }
+}
+
+impl Walks {
+    /// Whether the export's next page would be empty because it waits for values from disk.
+    pub fn export_awaits_disk(&self, id: u64) -> bool {
+        self.exports.iter().any(|export| {
+            export.id == id && export.unsent.is_empty() && !export.is_ahead() && export.records.awaits_disk()
+        })
+    }
 }

@@ -52,7 +52,7 @@ fn name_and_key(command: &Command) -> String {
 /// [replace](Partition::replace) it, and [`Partition::reclaim`] frees its data.
 pub fn discard_state(partition: &mut Partition, index: u64) {
     let store = Store::new(partition.store.hash_key, partition.store.limits);
-    let empty = Partition::restored(store, index - 1, partition.applied_stamp_ms);
+    let empty = Partition::restored(store, index - 1, partition.store.applied_stamp_ms);
     let mut damaged = core::mem::replace(partition, empty);
     damaged.store.local.changed_keys.attribute(None);
     // Subscribers must not learn of the half-applied entry.

@@ -102,6 +102,7 @@ pub fn contained_count() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::partition::evaluation::evaluate_alone;
 
     #[test]
     fn a_test_contains_only_injected_panics() {
@@ -120,7 +121,7 @@ mod tests {
             let before = (partition.state_hash(), partition.memory_bytes());
             partition.begin_evaluation(0, 0);
             assert_eq!(
-                partition.evaluate_alone(&command(&[b"PANIC.WRITE", b"set", b"m"])),
+                evaluate_alone(&mut partition, &command(&[b"PANIC.WRITE", b"set", b"m"])),
                 keypact_resp::Value::Error(Panic::REPLY)
             );
             assert!(partition.end_evaluation().is_none());

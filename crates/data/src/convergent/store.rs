@@ -112,7 +112,7 @@ impl Store {
 
     /// The log of changed keys. A clone continues its own copy.
     #[doc(hidden)]
-    pub fn changed_keys(&mut self) -> &mut crate::internal::ChangedKeys {
+    pub fn changed_keys(&mut self) -> &mut crate::key_log::ChangedKeys {
         &mut self.items.changed_keys
     }
 

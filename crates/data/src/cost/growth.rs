@@ -1,11 +1,12 @@
 //! Estimates what a write may add to the data beyond its arguments, so that a leader can limit the sum over its writes in flight.
 
+use crate::Command;
 use crate::commands::internal::{GROWING_BATCH, GROWING_ONCE};
 use crate::commands::parse::non_negative;
+use crate::cost::Estimates;
 use crate::partition::allowance::{argument_bytes, find};
 use crate::table::prelude::*;
 use crate::values::json::commands::has_one_match;
-use crate::{Command, Partition};
 
 /// A write in flight may create or replace a key. So a document is taken to have at least this many values, and a missing source this size.
 const UNSEEN_VALUES: usize = 8 << 10;
@@ -15,32 +16,11 @@ const FILTER_ITEM_BYTES: usize = 1 << 10;
 const COMPRESSION_MAX: usize = 88;
 
 impl Command {
-    /// Whether [`Partition::growth_bytes`] can be more than 0.
+    /// Whether [`Estimates::growth_bytes`] can be more than 0.
     #[doc(hidden)]
     #[inline(always)]
     pub fn may_outgrow_arguments(&self) -> bool {
         self.is_version_5() || matches!(self.id(), GROWING_BATCH | GROWING_ONCE)
-    }
-}
-
-impl Partition {
-    /// About the most that a client's write or transaction adds beyond its arguments. Replicas need not agree on it.
-    #[doc(hidden)]
-    pub fn growth_bytes(&self, command: &Command) -> usize {
-        let arguments = command.arguments();
-        let Some(parts) = command.carried() else {
-            let grows = command.is_version_5() && command.spec().flags.contains(Flags::DENYOOM);
-            return if grows {
-                growth_bytes(&self.view(0), command).min(command.headroom_bytes())
-            } else {
-                0
-            };
-        };
-        let is_once = command.id() == GROWING_ONCE;
-        let inspected = parts.take(cost::PROBED);
-        let marked =
-            inspected.filter(|at| is_once || Command::is_encoded_version_5(argument(arguments, *at)));
-        marked.flat_map(|at| Command::decode(arguments.slice(at))).map(|part| self.growth_bytes(&part)).sum()
     }
 }
 
@@ -66,5 +46,25 @@ fn growth_bytes(view: &View<'_>, command: &Command) -> usize {
         _ if command.key_indices().nth(1).is_none() => 0,
         _ if command.reads_undeclared_keys() => usize::MAX,
         _ => keys.map(|at| stored(at).unwrap_or(UNSEEN_SOURCE_BYTES)).sum(),
+    }
+}
+
+impl Estimates<'_> {
+    /// About the most that a client's write or transaction adds beyond its arguments. Replicas need not agree on it.
+    pub fn growth_bytes(&self, command: &Command) -> usize {
+        let arguments = command.arguments();
+        let Some(parts) = command.carried() else {
+            let grows = command.is_version_5() && command.spec().flags.contains(Flags::DENYOOM);
+            return if grows {
+                growth_bytes(&self.store.view(0), command).min(command.headroom_bytes())
+            } else {
+                0
+            };
+        };
+        let is_once = command.id() == GROWING_ONCE;
+        let inspected = parts.take(cost::PROBED);
+        let marked =
+            inspected.filter(|at| is_once || Command::is_encoded_version_5(argument(arguments, *at)));
+        marked.flat_map(|at| Command::decode(arguments.slice(at))).map(|part| self.growth_bytes(&part)).sum()
     }
 }

@@ -1,6 +1,7 @@
 //! Internal log entries. Each is a [`Command`] under an id that no client can name, so it is routed, forwarded and
 //! proposed like any other. All need cluster version 2.
 
+pub(crate) mod apply;
 pub(crate) mod range;
 pub(crate) mod staged;
 

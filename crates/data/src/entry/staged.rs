@@ -195,7 +195,7 @@ mod tests {
                 assert_eq!((partition.state_hash(), partition.applied_stamp_ms()), (before, 10));
             }
             assert!(parts.len() > 1 && partition.apply(1_000, 100, 0, &last).is_ok());
-            assert_eq!((partition.state_hash(), partition.staged_bytes()), (whole.state_hash(), 0));
+            assert_eq!((partition.state_hash(), partition.storage().staged_bytes()), (whole.state_hash(), 0));
         }
     }
 
@@ -220,7 +220,7 @@ mod tests {
                 .zip(2..)
                 .for_each(|(each, at)| _ = partition.apply(at, 10, 0, each));
             assert!(entry::is_stale(&partition.apply(99, 10, 0, &last)));
-            assert_eq!((partition.state_hash(), partition.staged_bytes()), (before, 0));
+            assert_eq!((partition.state_hash(), partition.storage().staged_bytes()), (before, 0));
         }
     }
 }

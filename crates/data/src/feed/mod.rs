@@ -30,13 +30,13 @@ pub use self::record::{Cause, Change, Operation, Record, Share, changes, last_ta
 pub(crate) use self::record::{put_number, take_number};
 pub use self::scan::ScanPage;
 pub use self::segment::{Segment, SegmentHeader, SegmentView};
+use crate::Command;
 use crate::commands::feed::{BOUNDARY, CONFIGURE};
 use crate::commands::{backup, internal, relocation};
 use crate::containers::u64_at;
 use crate::partition::{Reply, Write, argument};
 use crate::spill::{Block, BlockStream, BlockUse, SpillArea};
 use crate::store::Store;
-use crate::{Command, Partition};
 
 /// The buffer of the record in progress keeps this capacity.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -50,8 +50,9 @@ pub struct Setting {
     pub limit_bytes: u64,
 }
 
+/// A partition's change feed.
 #[derive(Default)]
-pub(crate) struct Feed {
+pub struct Feed {
     setting: Setting,
     /// `None` until the feed is first turned on.
     state: Option<Box<State>>,
@@ -62,9 +63,7 @@ pub(crate) struct Feed {
     /// Of the entry in progress: its index, stamp and seed.
     entry: [u64; 3],
     changes: Changes,
-    /// Local to this replica.
-    pub(crate) scans: Vec<scan::Scan>,
-    /// The segments that have left the log, until the replica takes them. They are local too.
+    /// The segments that have left the log, until the replica takes them. They are local to this replica.
     trimmed: VecDeque<Segment>,
     /// Decides whether sealed segments can move to disk.
     stream: BlockStream,
@@ -110,11 +109,73 @@ impl Feed {
         self.stream.area().is_some()
     }
 
-    pub(crate) fn allow_spills(&mut self, area: &SpillArea) {
+    pub(crate) fn move_to(&mut self, area: &SpillArea) {
         self.stream = BlockStream::new(Some(area), BlockUse::Feed);
         if let Some(State { log, archives, .. }) = self.state.as_deref_mut() {
             let archived = archives.by_group.values_mut().map(|archive| &mut archive.log);
             archived.chain([log]).for_each(|log| log.move_to(&self.stream));
+        }
+    }
+
+    /// The last setting that was applied.
+    #[inline]
+    pub fn setting(&self) -> Setting {
+        self.setting
+    }
+
+    /// The partition's own log, if its feed is on.
+    #[inline]
+    pub fn log(&self) -> Option<&Log> {
+        self.state.as_ref().filter(|_| self.is_on()).map(|state| &state.log)
+    }
+
+    /// The end of [`Feed::log`].
+    pub fn point(&self) -> Option<Point> {
+        self.log().map(Log::end)
+    }
+
+    /// Whether segments have left the feed's log since they were last taken.
+    #[inline]
+    pub fn has_trimmed_segments(&self) -> bool {
+        !self.trimmed.is_empty()
+    }
+
+    /// The segments that are still in the feed's log, oldest first.
+    pub fn segments(&self) -> VecDeque<Segment> {
+        let mut segments = VecDeque::new();
+        self.log().into_iter().for_each(|log| log.copy_segments(&mut segments));
+        segments
+    }
+
+    /// The log of a group that this partition has replaced.
+    pub fn archived_log(&self, group: GroupId) -> Option<&Log> {
+        self.state.as_ref()?.archives.log(group)
+    }
+
+    /// The size of all retained records. A snapshot includes them, but [`Partition::memory_bytes`] does not.
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        self.state.as_ref().map_or(0, |state| state.log.len_bytes() + state.archives.len_bytes())
+    }
+
+    /// Takes those segments, oldest first. The owner of a partition with a feed must do so, or they accumulate.
+    pub fn take_trimmed_segments(&mut self) -> VecDeque<Segment> {
+        core::mem::take(&mut self.trimmed)
+    }
+
+    /// Drops the oldest of those segments, except for about a quarter of the feed's size.
+    pub fn limit_trimmed_segments(&mut self) {
+        let Feed { trimmed, setting, .. } = self;
+        let end = trimmed.back().map_or(0, |newest| newest.header.end.position);
+        let is_spare = |oldest: &mut Segment| end - oldest.header.end.position > setting.limit_bytes / 4;
+        while trimmed.pop_front_if(is_spare).is_some() {}
+    }
+
+    /// Lets the feed's sealed segments move to `area`, unless they have one already.
+    #[inline]
+    pub fn allow_spills(&mut self, area: &SpillArea) {
+        if !self.may_be_on_disk() {
+            self.move_to(area);
         }
     }
 }
@@ -301,76 +362,4 @@ pub(crate) fn apply_boundary(write: &mut Write<'_>, _: &Arguments) -> Reply {
         write.store.end_record();
     }
     Ok(Value::ok())
-}
-
-#[doc(hidden)]
-impl Partition {
-    /// Lets the feed's sealed segments move to `area`, unless they have one already.
-    #[inline]
-    pub fn allow_feed_spills(&mut self, area: &SpillArea) {
-        if !self.store.feed.may_be_on_disk() {
-            self.store.feed.allow_spills(area);
-        }
-    }
-
-    /// The last setting that was applied.
-    #[inline]
-    pub fn feed_setting(&self) -> Setting {
-        self.store.feed.setting
-    }
-
-    /// The partition's own log, if its feed is on.
-    #[inline]
-    pub fn feed_log(&self) -> Option<&Log> {
-        self.store.feed.state.as_ref().filter(|_| self.store.feed.is_on()).map(|state| &state.log)
-    }
-
-    /// The end of [`Partition::feed_log`].
-    pub fn feed_point(&self) -> Option<Point> {
-        self.feed_log().map(Log::end)
-    }
-
-    /// Whether segments have left the feed's log since they were last taken.
-    #[inline]
-    pub fn has_trimmed_segments(&self) -> bool {
-        !self.store.feed.trimmed.is_empty()
-    }
-
-    /// Takes those segments, oldest first. The owner of a partition with a feed must do so, or they accumulate.
-    pub fn take_trimmed_segments(&mut self) -> VecDeque<Segment> {
-        core::mem::take(&mut self.store.feed.trimmed)
-    }
-
-    /// Drops the oldest of those segments, except for about a quarter of the feed's size.
-    pub fn limit_trimmed_segments(&mut self) {
-        let Feed { trimmed, setting, .. } = &mut self.store.feed;
-        let end = trimmed.back().map_or(0, |newest| newest.header.end.position);
-        let is_spare = |oldest: &mut Segment| end - oldest.header.end.position > setting.limit_bytes / 4;
-        while trimmed.pop_front_if(is_spare).is_some() {}
-    }
-
-    /// The segments that are still in the feed's log, oldest first.
-    pub fn feed_segments(&self) -> VecDeque<Segment> {
-        let mut segments = VecDeque::new();
-        self.feed_log().into_iter().for_each(|log| log.copy_segments(&mut segments));
-        segments
-    }
-
-    /// The log of a group that this partition has replaced.
-    pub fn archived_feed_log(&self, group: GroupId) -> Option<&Log> {
-        self.store.feed.state.as_ref()?.archives.log(group)
-    }
-
-    /// The size of all retained records. A snapshot includes them, but [`Partition::memory_bytes`] does not.
-    #[inline]
-    pub fn feed_bytes(&self) -> u64 {
-        self.store.feed.state.as_ref().map_or(0, |state| state.log.len_bytes() + state.archives.len_bytes())
-    }
-
-    /// The transactions that are prepared here, and whose share may yet be recorded, with their participants.
-    pub fn undecided_transactions(&self) -> impl Iterator<Item = (TransactionId, &[GroupId])> {
-        self.prepared()
-            .filter(|it| !it.is_committed_early())
-            .map(|it| (it.attempt.transaction, &it.writers[..]))
-    }
 }

@@ -4,13 +4,14 @@ use bytes::Bytes;
 
 use super::effects::Progress;
 use super::record::{Cause, Changes};
-use crate::Partition;
 use crate::spill::copy_ahead::{CopyAhead, Labels};
 use crate::store::Store;
 use crate::store::contents::{Contents, is_huge};
 use crate::store::garbage::Garbage;
 use crate::store::slot::Slot;
 use crate::store::walk::Walk;
+use crate::store::walks::Walker;
+use crate::store::walks::Walks;
 
 /// A page ends with the change that reaches this size, or after looking at this many keys.
 const PAGE_BYTES: usize = 256 << 10;
@@ -144,13 +145,25 @@ pub struct ScanPage {
     pub is_last: bool,
 }
 
-#[doc(hidden)]
-impl Partition {
+impl Walks {
+    /// Whether the scan's next page would be empty because it waits for values from disk.
+    pub fn feed_scan_awaits_disk(&self, id: u64) -> bool {
+        let waits = |scan: &Scan| scan.ahead.is_empty() && !scan.can_step() && !scan.walk.cold.is_empty();
+        self.scans.iter().any(|scan| scan.id == id && waits(scan))
+    }
+
+    /// The number of scans that have not ended.
+    pub fn feed_scan_count(&self) -> usize {
+        self.scans.len()
+    }
+}
+
+impl Walker<'_> {
     /// Starts a scan of the current state, replacing one with the same `id`. Until it ends, the old value of each overwritten key is kept.
     pub fn begin_feed_scan(&mut self, id: u64) {
         self.end_feed_scan(id);
         let (walk, queue, progress) = Default::default();
-        self.store.feed.scans.push(Scan {
+        self.store.walks.scans.push(Scan {
             id,
             walk,
             queue,
@@ -162,18 +175,6 @@ impl Partition {
         });
     }
 
-    /// Whether the scan's next page would be empty because it waits for values from disk.
-    #[doc(hidden)]
-    pub fn feed_scan_awaits_disk(&self, id: u64) -> bool {
-        let waits = |scan: &Scan| scan.ahead.is_empty() && !scan.can_step() && !scan.walk.cold.is_empty();
-        self.store.feed.scans.iter().any(|scan| scan.id == id && waits(scan))
-    }
-
-    /// The number of scans that have not ended.
-    pub fn feed_scan_count(&self) -> usize {
-        self.store.feed.scans.len()
-    }
-
     /// About `count` further changes, for the keys that `is_wanted` accepts. `None` if the scan has ended, as it does with its last page and
     /// when a snapshot is installed.
     pub fn feed_scan_page(
@@ -182,9 +183,9 @@ impl Partition {
         count: usize,
         is_wanted: &dyn Fn(&[u8]) -> bool,
     ) -> Option<ScanPage> {
-        let store = &mut self.store;
+        let store = &mut *self.store;
         assert!(!store.is_evaluating(), "a scan must not see evaluated writes");
-        let scan = store.feed.scans.iter_mut().find(|scan| scan.id == id)?;
+        let scan = store.walks.scans.iter_mut().find(|scan| scan.id == id)?;
         scan.copy_huge_value(&mut store.garbage);
         if let Some(changes) = scan.prepared.take() {
             return Some(ScanPage { changes, is_last: false });
@@ -212,7 +213,7 @@ impl Partition {
 
     /// Ends a scan, if it has not ended.
     pub fn end_feed_scan(&mut self, id: u64) {
-        for mut scan in self.store.feed.scans.extract_if(.., |scan| scan.id == id) {
+        for mut scan in self.store.walks.scans.extract_if(.., |scan| scan.id == id) {
             scan.walk.release(&mut self.store.garbage);
             scan.queue.into_iter().for_each(|slot| self.store.garbage.add_slot(slot));
         }

@@ -252,13 +252,6 @@ pub(crate) fn apply_expire_replies(write: &mut Write<'_>, arguments: &Arguments)
 }
 
 impl Partition {
-    /// The memory of the clients' tokens and their replies.
-    #[doc(hidden)]
-    #[inline]
-    pub fn token_bytes(&self) -> u64 {
-        self.store.tokens.bytes
-    }
-
     /// If replies are kept for resends: the latest one's serial number, and for how many milliseconds from now a resend
     /// may still need any of them. O(1).
     #[inline]
@@ -268,7 +261,7 @@ impl Partition {
 
     /// Whether the command is an envelope whose token is known, so that applying it needs no memory.
     pub fn is_repeat(&self, command: &Command, wall_ms: u64) -> bool {
-        let view = View { at_ms: wall_ms.max(self.applied_stamp_ms), ..self.view(wall_ms) };
+        let view = View { at_ms: wall_ms.max(self.store.applied_stamp_ms), ..self.store.view(wall_ms) };
         unwrap(command).is_some_and(|(token, _)| check(&view, &token).is_some())
     }
 }

@@ -44,7 +44,7 @@ impl Partition {
     /// [`Partition::read`] without the copy of a short string that `GET` returns.
     #[doc(hidden)]
     pub fn read_borrowed(&self, wall_ms: u64, command: &Command) -> ReadReply<'_> {
-        let view = View { counted: true, ..self.read_view(wall_ms) };
+        let view = View { counted: true, ..self.store.read_view(wall_ms) };
         if command.id() != GET || command.sequence.is_some() || command.last_mark || !view.owns(command) {
             return ReadReply::Value(self.read(wall_ms, command));
         }

@@ -61,6 +61,45 @@ pub(crate) fn counted_bytes(reply: &Value) -> u64 {
     ELEMENT_BYTES + content
 }
 
+impl Store {
+    #[inline]
+    pub(crate) fn read(&self, wall_ms: u64, command: &Command) -> Value {
+        self.local.observe_time(wall_ms);
+        self.local.reply_bytes.set(0);
+        if let Some(sequence) = &command.sequence
+            && let Some(reply) = self.sequences.reply_if_passed(sequence, command)
+        {
+            return reply;
+        }
+        self.read_view(wall_ms).execute(command)
+    }
+
+    #[inline]
+    pub(crate) fn read_stamp_ms(&self, wall_ms: u64) -> u64 {
+        self.applied_stamp_ms.max(if self.local.expires_by_clock { wall_ms } else { 0 })
+    }
+
+    #[inline]
+    pub(crate) fn read_view(&self, wall_ms: u64) -> View<'_> {
+        let view = self.view(wall_ms);
+        View { at_ms: view.at_ms.max(self.read_stamp_ms(wall_ms)), ..view }
+    }
+
+    #[inline]
+    pub(crate) fn view(&self, wall_ms: u64) -> View<'_> {
+        let at_ms = self.applied_stamp_ms.max(self.target.floor_ms);
+        View {
+            store: self,
+            at_ms,
+            now_ms: wall_ms.max(at_ms),
+            resp3: false,
+            revised: false,
+            counted: false,
+            allowance: Allowance::UNLIMITED,
+        }
+    }
+}
+
 impl<'a> View<'a> {
     /// Whether the command has the [version 5 mark](crate::command::revision).
     pub(crate) fn is_version_5(&self) -> bool {

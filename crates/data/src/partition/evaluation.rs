@@ -11,7 +11,8 @@ use crate::commands::internal::KEEP_REPLY;
 use crate::containment::contain;
 use crate::entry;
 
-pub(super) struct Evaluation {
+/// An evaluation in progress, with the effects that it has collected.
+pub struct Evaluation {
     /// The effects are stale if an entry after this one changes anything before they are applied.
     base_index: u64,
     stamp_ms: u64,
@@ -38,6 +39,41 @@ impl Evaluation {
         self.unencoded.push((self.writes.len(), entry.clone()));
         self.writes.push(Bytes::new());
     }
+
+    /// Declares that the entries up to `index` change nothing that the evaluation uses, although they are not applied yet.
+    pub(crate) fn evaluate_after(&mut self, index: u64) {
+        assert!(index >= self.base_index, "the log does not end before the applied index");
+        self.base_index = index;
+    }
+
+    /// Declares that the entry of the evaluation, which has just begun, will be proposed as it is. Applying it here then installs the
+    /// evaluated values, where that is possible.
+    pub fn keep_outcome(&mut self) {
+        self.keeps_outcome = true;
+    }
+
+    /// Appends an entry to the effects, without executing it.
+    pub(crate) fn add_effect(&mut self, entry: &Command) {
+        match entry.id() {
+            KEEP_REPLY => self.replies.push(self.writes.len()),
+            _ => self.keeps_outcome &= entry::is_client_command(entry) && !entry.spec().is_keyspace_wide(),
+        }
+        if entry.buffer_bytes() > ENCODED_BYTES_MAX {
+            return self.add_unencoded(entry);
+        }
+        let bytes = entry.to_bytes();
+        self.bytes += bytes.len() + 4;
+        self.writes.push(bytes);
+    }
+
+    /// Makes the writes so far a transaction of their own in the feed.
+    pub(crate) fn separate_transactions(&mut self) {
+        let boundary = crate::feed::boundary().to_bytes();
+        if self.writes.last().is_some_and(|last| *last != boundary) {
+            self.bytes += boundary.len() + 4;
+            self.writes.push(boundary);
+        }
+    }
 }
 
 /// A point in an evaluation to which it can return.
@@ -61,9 +97,9 @@ impl Partition {
     /// If one is open. The other evaluation methods panic if none is.
     pub fn begin_evaluation(&mut self, stamp_ms: u64, seed: u64) {
         assert!(self.evaluation.is_none(), "one evaluation at a time");
-        let stamp_ms = stamp_ms.max(self.applied_stamp_ms).max(self.store.target.floor_ms);
+        let stamp_ms = stamp_ms.max(self.store.applied_stamp_ms).max(self.store.target.floor_ms);
         self.evaluation = Some(Evaluation {
-            base_index: self.applied_index,
+            base_index: self.store.applied_index,
             stamp_ms,
             seed,
             writes: Vec::new(),
@@ -77,17 +113,11 @@ impl Partition {
         self.store.push_frame(None);
     }
 
-    /// Declares that the entries up to `index` change nothing that the evaluation uses, although they are not applied yet.
-    pub(crate) fn evaluate_after(&mut self, index: u64) {
-        assert!(index >= self.applied_index, "the log does not end before the applied index");
-        self.evaluation.as_mut().expect(NOT_BEGUN).base_index = index;
-    }
-
-    /// Declares that the entry of the evaluation, which has just begun, will be proposed as it is. Applying it here then installs the
-    /// evaluated values, where that is possible.
+    /// The evaluation that has begun.
     #[doc(hidden)]
-    pub fn keep_outcome(&mut self) {
-        self.evaluation.as_mut().expect(NOT_BEGUN).keeps_outcome = true;
+    #[inline]
+    pub fn evaluation(&mut self) -> &mut Evaluation {
+        self.evaluation.as_mut().expect(NOT_BEGUN)
     }
 
     /// Executes a client's partition command, a batch, a watch or an unwatch on top of the earlier ones.
@@ -99,7 +129,7 @@ impl Partition {
     pub(crate) fn evaluate_part(&mut self, command: &Command, tally: &mut Tally) -> Value {
         if !entry::can_evaluate(command) {
             // A script whose declared keys have moved away is routed again.
-            if !self.serves(command) {
+            if !self.store.scope.serves(command) {
                 return super::context::WRONG_PARTITION.into();
             }
             return Value::error("ERR", "This Redis command is not allowed from script");
@@ -114,57 +144,20 @@ impl Partition {
             false => self.store.local.random.get(),
         };
         self.store.changed = false;
-        let reply =
-            Write::new(&mut self.store, self.applied_index, stamp_ms, seed).execute_part(command, tally);
+        let index = self.store.applied_index;
+        let reply = Write::new(&mut self.store, index, stamp_ms, seed).execute_part(command, tally);
         match (self.store.changed, command.sequence) {
             (false, _) => {}
-            (true, None) => self.add_effect(command),
-            (true, Some(_)) => self.add_effect(&command.without_trailer()),
+            (true, None) => evaluation.add_effect(command),
+            (true, Some(_)) => evaluation.add_effect(&command.without_trailer()),
         }
         reply
-    }
-
-    /// Appends an entry to the effects, without executing it.
-    pub(crate) fn add_effect(&mut self, entry: &Command) {
-        let evaluation = self.evaluation.as_mut().expect(NOT_BEGUN);
-        match entry.id() {
-            KEEP_REPLY => evaluation.replies.push(evaluation.writes.len()),
-            _ => {
-                evaluation.keeps_outcome &=
-                    entry::is_client_command(entry) && !entry.spec().is_keyspace_wide()
-            }
-        }
-        if entry.buffer_bytes() > ENCODED_BYTES_MAX {
-            return evaluation.add_unencoded(entry);
-        }
-        let bytes = entry.to_bytes();
-        evaluation.bytes += bytes.len() + 4;
-        evaluation.writes.push(bytes);
-    }
-
-    /// Whether the partition owns the command's keys, and no fence stops it.
-    pub(crate) fn serves(&self, command: &Command) -> bool {
-        let scope = &self.store.scope;
-        scope.owns_everything()
-            || (command.keys().all(|key| self.owns(key)) && !scope.source.refuses(command))
     }
 
     /// The state as the evaluation sees it.
     pub(crate) fn evaluation_view(&self) -> View<'_> {
         let at_ms = self.evaluation.as_ref().expect(NOT_BEGUN).stamp_ms;
-        View { at_ms, ..self.view(at_ms) }
-    }
-
-    /// Makes the writes so far a transaction of their own in the feed, if there is one.
-    pub(crate) fn separate_transactions(&mut self) {
-        let evaluation = self.evaluation.as_mut().expect(NOT_BEGUN);
-        if self.store.has_feed()
-            && let (Some(last), boundary) = (evaluation.writes.last(), crate::feed::boundary().to_bytes())
-            && *last != boundary
-        {
-            evaluation.bytes += boundary.len() + 4;
-            evaluation.writes.push(boundary);
-        }
+        View { at_ms, ..self.store.view(at_ms) }
     }
 
     /// Marks the current state of the evaluation. O(1).
@@ -188,23 +181,6 @@ impl Partition {
         self.store.undo(savepoint.depth);
         assert!(self.len() == savepoint.keys, "the undo log restores every key, also after a panic");
         self.store.push_frame(None);
-    }
-
-    /// Runs a part of the evaluation, and undoes it if it panics.
-    pub(crate) fn undo_on_panic<T>(
-        &mut self,
-        work: impl FnOnce(&mut Partition) -> T,
-    ) -> Result<T, ErrorReply> {
-        let savepoint = self.savepoint();
-        contain(|| work(self)).map_err(|panic| {
-            self.roll_back_to(savepoint);
-            panic.into()
-        })
-    }
-
-    /// [`Partition::evaluate`] for a command that is a request of its own, and so fails alone if it panics.
-    pub(crate) fn evaluate_alone(&mut self, command: &Command) -> Value {
-        self.undo_on_panic(|partition| partition.evaluate(command)).unwrap_or_else(Value::Error)
     }
 
     /// The encoded size of the writes evaluated so far. The caller must keep it below 4 GiB.
@@ -247,4 +223,21 @@ impl Partition {
         let is_needed = met_deadline || !writes.is_empty();
         (Vec::new(), is_needed.then(|| entry::effects(base_index, stamp_ms, seed, &writes)))
     }
+}
+
+/// Runs a part of the evaluation, and undoes it if it panics.
+pub(crate) fn undo_on_panic<T>(
+    partition: &mut Partition,
+    work: impl FnOnce(&mut Partition) -> T,
+) -> Result<T, ErrorReply> {
+    let savepoint = partition.savepoint();
+    contain(|| work(partition)).map_err(|panic| {
+        partition.roll_back_to(savepoint);
+        panic.into()
+    })
+}
+
+/// [`Partition::evaluate`] for a command that is a request of its own, and so fails alone if it panics.
+pub(crate) fn evaluate_alone(partition: &mut Partition, command: &Command) -> Value {
+    undo_on_panic(partition, |partition| partition.evaluate(command)).unwrap_or_else(Value::Error)
 }

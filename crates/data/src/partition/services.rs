@@ -90,17 +90,17 @@ impl Partition {
     /// The value of a string key. The lookup counts neither as a hit or miss nor as an access.
     #[doc(hidden)]
     pub fn peek_string(&self, key: &[u8]) -> Option<Cow<'_, [u8]>> {
-        let slot = self.view(0).peek(key).filter(|slot| self.owns(key) && slot.is_string())?;
+        let slot = self.store.view(0).peek(key).filter(|slot| self.owns(key) && slot.is_string())?;
         Some(slot.text().whole())
     }
 
     /// The reply to an `SADD` whose members all exist at `wall_ms`; `None` for any other command.
     #[inline]
     pub fn reply_if_redundant(&self, command: &Command, wall_ms: u64) -> Option<Value> {
-        if command.spec().name != "sadd" || self.needs_disk(command) {
+        if command.spec().name != "sadd" || self.storage().needs_disk(command) {
             return None;
         }
-        let view = self.view(wall_ms);
+        let view = self.store.view(wall_ms);
         let view = View { at_ms: view.now_ms, ..view };
         self.store.local.observe_time(wall_ms);
         let set = view.collection(command.argument(1)?, Kind::Set).ok()?;
@@ -115,8 +115,7 @@ impl Partition {
 
     /// Chooses the keyspace events that this replica collects. The caller must drain [`Partition::take_events`].
     pub fn set_notifications(&mut self, classes: EventClasses) {
-        let published = classes.keyspace() || classes.keyevent();
-        self.store.local.classes = if published { classes } else { EventClasses::default() };
+        self.store.local.set_notifications(classes);
     }
 
     /// Whether this replica collects `expired` events, or `hexpired` events and has fields that expire.
@@ -135,12 +134,6 @@ impl Partition {
     /// The events since the last call, in order.
     pub fn take_events(&mut self) -> Vec<KeyEvent> {
         core::mem::take(&mut self.store.local.events)
-    }
-
-    /// The log of changed keys. A change's cause is the index of its entry; expiry has none.
-    #[doc(hidden)]
-    pub fn changed_keys(&mut self) -> &mut crate::internal::ChangedKeys {
-        &mut self.store.local.changed_keys
     }
 
     /// Turns the collection of ready keys on or off.
@@ -182,29 +175,22 @@ impl Partition {
             .then(|| entry::evict(target_bytes, self.store.local.policy.is_volatile(), &victims))
     }
 
-    /// What the policy could evict at `wall_ms`, estimated from a sample of constant size.
-    #[doc(hidden)]
-    pub fn eviction_cohorts(&self, wall_ms: u64) -> Vec<crate::internal::Cohort> {
-        self.store.local.observe_time(wall_ms);
-        self.store.cohorts()
-    }
-
     /// Whether an [`entry::state_hash`] is waiting for [`Partition::continue_hashing`].
     pub fn is_hashing(&self) -> bool {
-        self.store.hashing.is_some()
+        self.store.walks.hashing.is_some()
     }
 
     /// Hashes about `bytes` more of the state as it was at the entry.
     pub fn continue_hashing(&mut self, bytes: usize) {
         let store = &mut self.store;
-        let Some((index, records)) = store.hashing.as_deref_mut() else { return };
+        let Some((index, records)) = store.walks.hashing.as_deref_mut() else { return };
         let mut done = 0;
         while done < bytes && records.can_step() {
             records.step(&store.contents, &mut store.garbage, &mut |record, _| done += record.encoded_len());
         }
         if records.is_finished() {
             self.finished_hash = Some((*index, records.hash_sum));
-            store.hashing = None;
+            store.walks.hashing = None;
         }
     }
 

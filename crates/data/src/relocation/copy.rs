@@ -11,12 +11,13 @@ use super::changes::Changes;
 use super::output::{KEY_WORK, Output};
 use super::transfer::{LARGE_BYTES, Transfer};
 use super::{CopyError, CopyStatus, Format, Selection, Selector};
-use crate::Partition;
 use crate::once::table::{self as tokens, Record as Token};
 use crate::spill::read_ahead::ReadAhead;
 use crate::store::garbage::Garbage;
 use crate::store::slot::{self, Slot};
 use crate::store::stub::Position;
+use crate::store::walks::Walker;
+use crate::store::walks::Walks;
 use crate::store::{BUCKETS, Location, PREFETCH, Store};
 
 /// The rank after the last location.
@@ -267,7 +268,7 @@ impl Store {
     /// Tells the copy, if there is one, that a key may have changed: in place if `is_edit`.
     #[inline]
     pub(crate) fn record_for_copy(&mut self, at: Location, key: &[u8], is_edit: bool) {
-        if self.copy.is_some() && !(is_edit && Bug::ChangedKeyForgotten.is_planted()) {
+        if self.walks.copy.is_some() && !(is_edit && Bug::ChangedKeyForgotten.is_planted()) {
             self.update_copy(&|copy, store| copy.record(store, at, key, is_edit));
         }
     }
@@ -275,7 +276,7 @@ impl Store {
     /// The same for a new token.
     #[inline]
     pub(crate) fn record_token_for_copy(&mut self, token: Token<'_>) {
-        if self.copy.is_none() {
+        if self.walks.copy.is_none() {
             return;
         }
         self.update_copy(&|copy, store| {
@@ -291,29 +292,37 @@ impl Store {
     #[cold]
     fn update_copy(&mut self, update: &dyn Fn(&mut Copy, &Store)) {
         let is_real = !self.is_evaluating();
-        let Some(mut copy) = self.copy.take_if(|_| is_real) else { return };
+        let Some(mut copy) = self.walks.copy.take_if(|_| is_real) else { return };
         update(&mut copy, self);
         if copy.memory_bytes() > limit_bytes(self) {
             copy.release(&mut self.garbage);
         } else {
-            self.copy = Some(copy);
+            self.walks.copy = Some(copy);
         }
     }
 
     /// Ends the copy, whose next step fails with [`CopyError::Lost`].
     pub(crate) fn abort_copy(&mut self) {
-        if let Some(copy) = self.copy.take() {
+        if let Some(copy) = self.walks.copy.take() {
             copy.release(&mut self.garbage);
         }
     }
 }
 
-#[doc(hidden)]
-impl Partition {
+impl Walks {
+    /// Whether the copy can do nothing until values arrive from disk.
+    pub fn copy_awaits_disk(&self) -> bool {
+        let is_idle =
+            |copy: &Copy| copy.transfer.is_none() && copy.unsent.is_none() && copy.deferred.is_empty();
+        self.copy.as_ref().is_some_and(|copy| is_idle(copy) && copy.cold.is_full() && !copy.cold.has_ready())
+    }
+}
+
+impl Walker<'_> {
     /// Starts a copy of the selected keys on this replica, in place of any other. O(1).
     pub fn begin_copy(&mut self, id: u64, selector: Selector, format: Format) {
         self.store.abort_copy();
-        self.store.copy = Some(Box::new(Copy {
+        self.store.walks.copy = Some(Box::new(Copy {
             id,
             selection: (&selector).into(),
             format,
@@ -334,20 +343,9 @@ impl Partition {
         }));
     }
 
-    /// Whether the copy can do nothing until values arrive from disk.
-    #[doc(hidden)]
-    pub fn copy_awaits_disk(&self) -> bool {
-        let is_idle =
-            |copy: &Copy| copy.transfer.is_none() && copy.unsent.is_none() && copy.deferred.is_empty();
-        self.store
-            .copy
-            .as_ref()
-            .is_some_and(|copy| is_idle(copy) && copy.cold.is_full() && !copy.cold.has_ready())
-    }
-
     /// Ends the copy with this id, if there is one.
     pub fn end_copy(&mut self, id: u64) {
-        if self.store.copy.as_ref().is_some_and(|copy| copy.id == id) {
+        if self.store.walks.copy.as_ref().is_some_and(|copy| copy.id == id) {
             self.store.abort_copy();
         }
     }
@@ -366,13 +364,14 @@ impl Partition {
         max_bytes: usize,
         emit: &mut dyn FnMut(&[u8], &[u8]),
     ) -> Result<CopyStatus, CopyError> {
-        let store = &mut self.store;
+        let store = &mut *self.store;
         assert!(!store.is_evaluating(), "a copy must not see evaluated writes");
-        let mut copy = store.copy.take_if(|copy| copy.id == id).ok_or(CopyError::Lost)?;
-        let mut out = Output::new(copy.format, self.applied_stamp_ms, store.clock_offset_ms, max_bytes, emit);
+        let mut copy = store.walks.copy.take_if(|copy| copy.id == id).ok_or(CopyError::Lost)?;
+        let mut out =
+            Output::new(copy.format, store.applied_stamp_ms, store.clock_offset_ms, max_bytes, emit);
         let result = copy.step(store, &mut out);
-        let status = copy.status(self.applied_stamp_ms.saturating_sub(store.clock_offset_ms));
-        store.copy = Some(copy);
+        let status = copy.status(store.applied_stamp_ms.saturating_sub(store.clock_offset_ms));
+        store.walks.copy = Some(copy);
         result.inspect_err(|_| store.abort_copy()).map(|()| status)
     }
 }

@@ -16,7 +16,7 @@ use crate::partition::{Reply, Write};
 use crate::store::scope::key_at;
 use crate::store::slot::Slot;
 use crate::store::{Location, Store};
-use crate::{Command, Partition, script};
+use crate::{Command, script};
 
 /// One entry looks at this many keys for leftovers. Like the other bounds, this is part of the log format.
 const SCANNED_PER_ENTRY: usize = 8192;
@@ -28,8 +28,9 @@ const PREPARED: ErrorReply = ErrorReply::fixed("TRYAGAIN", "the partition has pr
 const UNTRIMMED: ErrorReply =
     ErrorReply::fixed("TRYAGAIN", "the partition still holds keys that it has given up");
 
+/// A partition's state as the source of a relocation.
 #[derive(Default, PartialEq, Eq)]
-pub(crate) struct Source {
+pub struct Source {
     pub(crate) fence: Option<(Fence, Selection)>,
     pub(crate) leftovers: Option<Leftovers>,
     /// No fence up to this epoch is accepted.
@@ -65,6 +66,30 @@ impl Source {
                 || script::is_call(command)
                 || (*selection == Selection::All && entry::can_evaluate(command) && command.id() != UNWATCH)
         })
+    }
+
+    /// The fence, from [`super::fence`] until [`super::unfence`] or the first [`super::trim`].
+    #[inline]
+    pub fn fence(&self) -> Option<Fence> {
+        self.fence.as_ref().map(|(fence, _)| *fence)
+    }
+
+    /// The highest revision of any [`super::trim`] or [`super::require_revision`], or 0.
+    #[inline]
+    pub fn routed_since(&self) -> u64 {
+        self.routed_since
+    }
+
+    /// Whether it may hold keys that it has given up, until a [`super::trim`] replies with 0.
+    #[inline]
+    pub fn has_leftovers(&self) -> bool {
+        self.leftovers.is_some()
+    }
+
+    /// The command that deletes the next leftovers, if there are any.
+    pub fn unfinished_trim(&self) -> Option<Command> {
+        let Leftovers { epoch, selection, .. } = self.leftovers.as_ref()?;
+        Some(super::command::continued_trim(*epoch, selection))
     }
 }
 
@@ -253,31 +278,4 @@ pub(crate) fn deletion_ns(store: &Store) -> f64 {
     len.min(SCANNED_PER_ENTRY) as f64 * SCANNED_KEY
         + len.min(TRIMMED_PER_ENTRY) as f64 * (KEY + TREE_WRITE)
         + (contents.memory_bytes().min(FREED_PER_ENTRY) + largest) as f64 * FREED_BYTE
-}
-
-#[doc(hidden)]
-impl Partition {
-    /// The fence, from [`super::fence`] until [`super::unfence`] or the first [`super::trim`].
-    #[inline]
-    pub fn relocation_fence(&self) -> Option<Fence> {
-        self.store.scope.source.fence.as_ref().map(|(fence, _)| *fence)
-    }
-
-    /// The highest revision of any [`super::trim`] or [`super::require_revision`], or 0.
-    #[inline]
-    pub fn routed_since(&self) -> u64 {
-        self.store.scope.source.routed_since
-    }
-
-    /// Whether it may hold keys that it has given up, until a [`super::trim`] replies with 0.
-    #[inline]
-    pub fn has_leftovers(&self) -> bool {
-        self.store.scope.source.leftovers.is_some()
-    }
-
-    /// The command that deletes the next leftovers, if there are any.
-    pub fn unfinished_trim(&self) -> Option<Command> {
-        let Leftovers { epoch, selection, .. } = self.store.scope.source.leftovers.as_ref()?;
-        Some(super::command::continued_trim(*epoch, selection))
-    }
 }

@@ -3,7 +3,7 @@
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 use super::{CopyError, Selection};
-use crate::Partition;
+use crate::cost::Estimates;
 use crate::cost::weights::SCANNED_KEY;
 use crate::cost::{Estimate, Meter};
 use crate::entry::MALFORMED;
@@ -132,11 +132,10 @@ pub(crate) fn estimate_cost(meter: &Meter<'_>) -> Estimate {
     Ok(meter.store.contents.len().min(SAMPLES) as f64 * SCANNED_KEY)
 }
 
-impl Partition {
+impl Estimates<'_> {
     /// The number of keys with a prefix that ends with its only colon, and their bytes, from a sample of 4,096 keys.
-    #[doc(hidden)]
     pub fn prefix_estimate(&self, prefix: &[u8]) -> (u64, u64) {
-        let [keys, bytes, _] = estimate(&self.store, &Selection::Prefix(prefix.to_vec()));
+        let [keys, bytes, _] = estimate(self.store, &Selection::Prefix(prefix.to_vec()));
         (keys, bytes)
     }
 }

@@ -10,7 +10,6 @@ use keypact_resp::{Arguments, ErrorReply, Value};
 use super::Selection;
 use super::command::Request;
 use super::stream::*;
-use crate::Partition;
 use crate::commands::relocation::{ACTIVATE, IMPORT, OPEN, SEAL};
 use crate::containers::packed;
 use crate::containers::text::PagedText;
@@ -30,8 +29,9 @@ const MISFIT: ErrorReply = ErrorReply::fixed("RESTART", "a patch does not fit th
 const FOREIGN: ErrorReply = ErrorReply::fixed("RESTART", "an imported key belongs to another partition");
 const TOO_LONG: ErrorReply = ErrorReply::fixed("RESTART", "an imported string exceeds the partition's limit");
 
+/// A partition's state as the target of a relocation.
 #[derive(Default, PartialEq, Eq)]
-pub(crate) struct Target {
+pub struct Target {
     pub(crate) is_importing: bool,
     /// A record failed, or the clock was rebased under the imported deadlines.
     pub(super) is_broken: bool,
@@ -285,17 +285,15 @@ pub(crate) fn activate_cost(meter: &Meter<'_>) -> Estimate {
     Ok((keys + fields) as f64 * FIELD_DEADLINE + meter.watches_ns())
 }
 
-impl Partition {
+impl Target {
     /// Whether it is a target that has not been activated.
-    #[doc(hidden)]
     pub fn is_importing(&self) -> bool {
-        self.store.target.is_importing
+        self.is_importing
     }
 
     /// The epoch at which the last thing received from every source was a seal, or 0.
-    #[doc(hidden)]
     pub fn sealed_epoch(&self) -> u64 {
-        let Target { inputs, is_broken, .. } = &self.store.target;
+        let Target { inputs, is_broken, .. } = self;
         let Some(&Input { seal: (epoch, _), .. }) = inputs.values().next() else { return 0 };
         let is_sealed = inputs.values().all(|input| input.seal == (epoch, inputs.len() as u64));
         if is_sealed && !is_broken { epoch } else { 0 }

@@ -15,6 +15,7 @@ use super::vm::Vm;
 use crate::acl::{Denial, Origin};
 use crate::key_log::KeyLog;
 use crate::partition::evaluation::Savepoint;
+use crate::partition::evaluation::evaluate_alone;
 use crate::sequence::batch::{Batch, OPTIONAL_REPLY_BYTES};
 use crate::{Command, Flags, Partition, entry, once};
 
@@ -34,14 +35,14 @@ fn begin(partition: &mut Partition, environment: &dyn Environment, stamp_ms: u64
     let stamp_ms = stamp_ms.max(partition.applied_stamp_ms()).max(end.map_or(0, |end| end.stamp_ms));
     partition.begin_evaluation(stamp_ms, seed);
     if environment.keeps_outcome() {
-        partition.keep_outcome();
+        partition.evaluation().keep_outcome();
     }
     if let Some(end) = end {
         assert!(
             environment.attempt() == Attempt::First,
             "a script that leaves its keys gets another attempt"
         );
-        partition.evaluate_after(end.index);
+        partition.evaluation().evaluate_after(end.index);
     }
     stamp_ms.saturating_sub(partition.clock_offset_ms())
 }
@@ -179,7 +180,9 @@ impl Engine {
                 replies.push(reply);
                 continue;
             }
-            host.partition.separate_transactions();
+            if host.partition.store.has_feed() {
+                host.partition.evaluation().separate_transactions();
+            }
             let before = effects(&host);
             let Some(reply) = self.run_if_fits(request, max_bytes, &mut host, &mut optional_records) else {
                 break;
@@ -233,12 +236,12 @@ impl Engine {
         optional_records: &mut Vec<Command>,
     ) -> Option<Value> {
         // The partition itself refuses a call whose declared keys have moved away.
-        if !is_call(request) || !host.partition.serves(request) {
+        if !is_call(request) || !host.partition.store.scope.serves(request) {
             self.budget.disarm();
             let fits = host.partition.effects_bytes() + request.encoded_len() <= max_bytes;
-            let is_long = !self.allowance.admits(|| host.partition.inline_cost_ns(request));
+            let is_long = !self.allowance.admits(|| host.partition.estimates().inline_cost_ns(request));
             self.has_timed_out |= is_long;
-            return (fits && !is_long).then(|| host.partition.evaluate_alone(request));
+            return (fits && !is_long).then(|| evaluate_alone(&mut host.partition, request));
         }
         let (savepoint, records) = (host.partition.savepoint(), optional_records.len());
         let (messages, called, denials) = (host.messages.len(), host.called.len(), host.denials.len());

@@ -381,7 +381,7 @@ impl<'a> Host<'a> {
     }
 
     fn evaluate(&mut self, command: &Command, is_queued: bool) -> Value {
-        if self.budget.expect(|| self.partition.inline_cost_ns(command)).is_err() {
+        if self.budget.expect(|| self.partition.estimates().inline_cost_ns(command)).is_err() {
             // The caller's next check of the budget ends the request.
             return Value::Null;
         }

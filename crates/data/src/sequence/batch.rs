@@ -33,7 +33,7 @@ impl Batch {
         let reply = partition.store.sequences.reply_if_passed(sequence, request);
         let reply = reply.or_else(|| self.reply_if_passed(sequence, replies));
         if let (None, Some(reads)) = (&reply, request.reads()) {
-            partition.add_effect(&reads_entry(sequence, reads));
+            partition.evaluation().add_effect(&reads_entry(sequence, reads));
         }
         reply
     }
@@ -78,7 +78,7 @@ impl Batch {
                 if bytes <= partition.store.limits.max_entry_bytes() {
                     binary::encode(&replies[*index], &mut encoded);
                 }
-                partition.add_effect(&reply_entry(sequence, &encoded));
+                partition.evaluation().add_effect(&reply_entry(sequence, &encoded));
             } else {
                 self.has_skipped_reply = true;
             }

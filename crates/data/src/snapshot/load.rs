@@ -296,7 +296,7 @@ fn head(mut bytes: Bytes, feed_area: Option<&SpillArea>) -> Result<State, LoadEr
     let meta = SnapshotMeta { applied_index, applied_stamp_ms, hash_key, limits };
     let expected = bytes.get_u64_le();
     let mut store = Store::new(hash_key, limits);
-    feed_area.into_iter().for_each(|area| store.feed.allow_spills(area));
+    feed_area.into_iter().for_each(|area| store.feed.move_to(area));
     store.local.observe_time(applied_stamp_ms);
     Ok(State::Entries { meta, store, expected, hash_sum: 0 })
 }

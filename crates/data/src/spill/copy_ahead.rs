@@ -14,10 +14,12 @@ use bytes::{Buf, Bytes};
 
 use super::SpillArea;
 use super::blocks::{Block, BlockStream, BlockUse};
-use crate::Partition;
 use crate::feed::{put_number, take_number};
+use crate::spill::Storage;
 use crate::store::Store;
 use crate::store::slot::Slot;
+use crate::store::walks::Walker;
+use crate::store::walks::Walks;
 
 /// A smaller value that a walk has taken and not yet encoded is not worth a lookup.
 const NOTABLE_BYTES: u64 = 1 << 20;
@@ -110,28 +112,14 @@ impl Store {
     }
 }
 
-#[doc(hidden)]
-impl Partition {
-    /// Whether an export or a scan is open.
-    #[inline]
-    pub fn is_being_copied(&self) -> bool {
-        !self.store.exports.is_empty() || !self.store.feed.scans.is_empty()
-    }
-
-    /// The size of the old values that they keep. A collection counts whole, although it may share pages with its new value.
-    pub fn old_value_bytes(&self) -> u64 {
-        let store = &self.store;
-        let exports = store.exports.iter().map(|export| export.records.old_value_bytes(store));
-        exports.chain(store.feed.scans.iter().map(|scan| scan.old_value_bytes(store))).sum()
-    }
-
-    /// Has each [long step](Partition::take_long_steps) copy `step_bytes` ahead of their readers, or nothing for 0. Returns the
+impl Walker<'_> {
+    /// Has each [long step](Walker::take_long_steps) copy `step_bytes` ahead of their readers, or nothing for 0. Returns the
     /// size of what was copied since the last call.
     pub fn copy_ahead(&mut self, area: &SpillArea, step_bytes: usize) -> u64 {
-        let Store { exports, feed, .. } = &mut self.store;
+        let Walks { exports, scans, .. } = &mut self.store.walks;
         let exports = exports.iter_mut().map(|export| &mut export.ahead);
         let mut copied_bytes = 0;
-        for ahead in exports.chain(feed.scans.iter_mut().map(|scan| &mut scan.ahead)) {
+        for ahead in exports.chain(scans.iter_mut().map(|scan| &mut scan.ahead)) {
             if ahead.stream.area().is_none() {
                 ahead.stream = BlockStream::new(Some(area), BlockUse::Copy);
             }
@@ -139,5 +127,14 @@ impl Partition {
             copied_bytes += core::mem::take(&mut ahead.copied_bytes);
         }
         copied_bytes
+    }
+}
+
+impl<'a> Storage<'a> {
+    /// The size of the old values that they keep. A collection counts whole, although it may share pages with its new value.
+    pub fn old_value_bytes(&self) -> u64 {
+        let store = self.store;
+        let exports = store.walks.exports.iter().map(|export| export.records.old_value_bytes(store));
+        exports.chain(store.walks.scans.iter().map(|scan| scan.old_value_bytes(store))).sum()
     }
 }

@@ -8,11 +8,12 @@ use keypact_resp::{ErrorReply, Value};
 
 use super::area::{File, ReadFailed};
 use super::write::{CHECKSUM_BYTES, checksum};
+use crate::Command;
+use crate::spill::Spiller;
 use crate::store::eviction::age_ms;
 use crate::store::slot::Slot;
 use crate::store::stub::Position;
 use crate::store::{Store, image};
-use crate::{Command, Partition};
 
 /// Values that are at most this far apart are read together, up to [`READ_BYTES_MAX`].
 const GAP_BYTES_MAX: u32 = 32 << 10;
@@ -39,7 +40,7 @@ pub struct Load {
 /// The result of a [`Load`]. It is empty if a read has failed.
 #[derive(Default)]
 pub struct Loaded {
-    pub(super) values: Vec<(Position, Slot)>,
+    pub(crate) values: Vec<(Position, Slot)>,
     id: Option<u64>,
 }
 
@@ -150,7 +151,7 @@ impl Store {
         load
     }
 
-    fn install(&mut self, values: impl IntoIterator<Item = (Position, Slot)>) {
+    pub(crate) fn install(&mut self, values: impl IntoIterator<Item = (Position, Slot)>) {
         for (at, value) in values {
             self.change_form(value, |current| {
                 current.position() == Some(at) || Bug::StaleLoadInstalled.is_planted()
@@ -210,8 +211,7 @@ impl Store {
     }
 }
 
-#[doc(hidden)]
-impl Partition {
+impl Spiller<'_> {
     /// Gives the values to the walk that asked for them, or else to the keys that have not changed since.
     pub fn install(&mut self, mut loaded: Loaded) {
         match loaded.id {
@@ -231,20 +231,11 @@ impl Partition {
         }
     }
 
-    /// Answers a read on a [detached](Partition::detach) copy, with the values that were loaded for it.
-    pub fn read_with(&mut self, loaded: &Loaded, wall_ms: u64, command: &Command) -> Value {
-        self.store.install(loaded.values.iter().cloned());
-        match self.needs_disk(command) {
-            true => ErrorReply::from(ReadFailed).into(),
-            false => self.read(wall_ms, command),
-        }
-    }
-
     /// [`Partition::read`] for a command whose values may be on disk. It blocks.
     pub fn load_and_read(&mut self, wall_ms: u64, command: &Command) -> Value {
         match self.store.load_for(command) {
             Ok(stubs) => {
-                let reply = self.read(wall_ms, command);
+                let reply = self.store.read(wall_ms, command);
                 self.store.unload(stubs);
                 reply
             }

@@ -10,7 +10,7 @@
 //! everything. Each job is planned from the partition, runs without it, and is installed only for the entries that have not changed.
 //!
 //! A command that meets a stub reads the disk by itself, so its result never depends on a [`Load`]. The node asks
-//! [`Partition::needs_disk`] to keep such commands off its main thread.
+//! [`Storage::needs_disk`] to keep such commands off its main thread.
 //!
 //! Invariant: residency affects no reply and no replicated state.
 //!
@@ -37,7 +37,6 @@ pub use self::write::{Spill, Spilled};
 pub(crate) use self::area::ReadFailed;
 use self::files::Files;
 pub(crate) use self::sweep::Arrivals;
-use crate::Partition;
 use crate::store::Store;
 use crate::store::residency::Residency;
 
@@ -54,6 +53,16 @@ pub struct Occupancy {
     pub cold_keys: u64,
 }
 
+/// Reports how much a partition stores, and what is on disk.
+pub struct Storage<'a> {
+    pub(crate) store: &'a Store,
+}
+
+/// Plans the jobs that move a partition's values to disk and back, and takes their results.
+pub struct Spiller<'a> {
+    pub(crate) store: &'a mut Store,
+}
+
 impl Store {
     pub(crate) fn allow_spills(&mut self, area: &SpillArea) {
         if self.spill.is_none() {
@@ -63,15 +72,14 @@ impl Store {
             }
         }
     }
+
+    #[inline(always)]
+    pub(crate) fn storage(&self) -> Storage<'_> {
+        Storage { store: self }
+    }
 }
 
-#[doc(hidden)]
-impl Partition {
-    /// Lets values be written to `area`, unless the partition has one already.
-    pub fn allow_spills(&mut self, area: &SpillArea) {
-        self.store.allow_spills(area);
-    }
-
+impl<'a> Storage<'a> {
     /// Whether it has or may get spill files.
     #[inline]
     pub fn has_spill_area(&self) -> bool {
@@ -79,7 +87,7 @@ impl Partition {
     }
 
     /// See [`SpillArea::failure`].
-    pub fn spill_failure(&self) -> Option<&str> {
+    pub fn spill_failure(&self) -> Option<&'a str> {
         self.store.spill.as_ref()?.area.failure()
     }
 
@@ -94,13 +102,34 @@ impl Partition {
     pub fn occupancy(&self) -> Occupancy {
         let Residency { spillable_bytes, saved_bytes, cold_bytes, cold_keys, .. } =
             self.store.contents.residency;
-        let resident_bytes = self.memory_bytes().saturating_sub_signed(saved_bytes);
+        let resident_bytes = self.store.contents.memory_bytes().saturating_sub_signed(saved_bytes);
         Occupancy { resident_bytes, spillable_bytes, cold_bytes: cold_bytes.cast_unsigned(), cold_keys }
+    }
+
+    /// The memory of the clients' tokens and their replies.
+    #[inline]
+    pub fn token_bytes(&self) -> u64 {
+        self.store.tokens.bytes
+    }
+
+    /// The size of the staged parts of large writes and transactions. A snapshot includes them, but
+    /// [`Partition::memory_bytes`] does not.
+    #[inline]
+    pub fn staged_bytes(&self) -> u64 {
+        self.store.staged.as_ref().map_or(0, |staged| staged.bytes)
+            + self.store.transactions.staged.total_bytes()
+    }
+}
+
+impl Spiller<'_> {
+    /// Lets values be written to `area`, unless the partition has one already.
+    pub fn allow_spills(&mut self, area: &SpillArea) {
+        self.store.allow_spills(area);
     }
 
     /// Deletes the files that no key refers to, once the walks in progress have ended.
     pub fn release_spill_files(&mut self) {
-        let store = &mut self.store;
+        let store = &mut *self.store;
         assert!(!store.is_evaluating(), "an undo log may refer to any file");
         let Some(files) = &mut store.spill else { return };
         let unused = files.take_unused(&store.contents.residency);

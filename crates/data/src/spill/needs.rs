@@ -3,15 +3,16 @@
 use bytes::Bytes;
 
 use super::load::Load;
+use crate::Command;
 use crate::commands::internal::{EXPORT, IMPORT, KEEP_READS, STAGED_EFFECTS, WATCH};
 use crate::commands::{backup, feed, relocation, txn};
 use crate::cost::entries::{MAX_DEPTH, visit_work};
-use crate::partition::EXPIRED_PER_SKIP;
+use crate::entry::apply::EXPIRED_PER_SKIP;
 use crate::sequence::{self, Sequence};
+use crate::spill::Storage;
 use crate::store::Store;
 use crate::store::slot::Slot;
 use crate::transaction::{self, Trial};
-use crate::{Command, Partition};
 
 /// Looking at more arguments would hold up the main thread.
 const ARGUMENTS_MAX: usize = 8_192;
@@ -50,8 +51,8 @@ impl Store {
 
 impl<'a> Needs<'a> {
     /// Begins with no command.
-    pub fn new(partition: &'a Partition) -> Needs<'a> {
-        Needs { store: &partition.store, stubs: Vec::new(), bytes: 0, is_incomplete: false, arguments: 0 }
+    pub fn new(storage: &Storage<'a>) -> Needs<'a> {
+        Needs { store: storage.store, stubs: Vec::new(), bytes: 0, is_incomplete: false, arguments: 0 }
     }
 
     /// Whether the commands can run without the disk.
@@ -173,8 +174,7 @@ impl<'a> Needs<'a> {
     }
 }
 
-#[doc(hidden)]
-impl Partition {
+impl<'a> Storage<'a> {
     /// Whether executing the command may read the disk.
     #[inline(always)]
     pub fn needs_disk(&self, command: &Command) -> bool {
@@ -184,15 +184,9 @@ impl Partition {
 
     /// The values on disk that the command will use.
     #[inline(never)]
-    pub fn needs(&self, command: &Command) -> Needs<'_> {
+    pub fn needs(&self, command: &Command) -> Needs<'a> {
         let mut needs = Needs::new(self);
         needs.add(command);
         needs
-    }
-
-    /// [`Partition::cost_ns`], or the greatest cost if the command may read the disk.
-    #[inline]
-    pub(crate) fn inline_cost_ns(&self, command: &Command) -> u64 {
-        if self.needs_disk(command) { u64::MAX } else { self.cost_ns(command) }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::area::File;
 use super::files::Files;
 use super::load::Load;
-use crate::Partition;
+use crate::spill::Spiller;
 use crate::store::Store;
 use crate::store::slot::Slot;
 use crate::store::stub::Position;
@@ -107,14 +107,13 @@ impl ReadAhead {
 
 impl Store {
     pub(super) fn for_each_read_ahead(&mut self, mut visit: impl FnMut(&mut ReadAhead)) {
-        self.walks().for_each(|walk| visit(&mut walk.cold));
-        self.copy.iter_mut().for_each(|copy| visit(&mut copy.cold));
+        self.walks.iter_mut().for_each(|walk| visit(&mut walk.cold));
+        self.walks.copy.iter_mut().for_each(|copy| visit(&mut copy.cold));
     }
 }
 
-#[doc(hidden)]
-impl Partition {
-    /// The loads that walks need next. Each must be run and [installed](Partition::install).
+impl Spiller<'_> {
+    /// The loads that walks need next. Each must be run and [installed](Spiller::install).
     pub fn plan_read_ahead(&mut self) -> Vec<Load> {
         let (files, mut loads) = (self.store.spill.take(), Vec::new());
         if let Some(files) = &files {

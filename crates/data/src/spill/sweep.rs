@@ -4,7 +4,8 @@
 //! sample. Neighbours also end up next to each other on disk, where a checkpoint finds them with few reads.
 
 use super::write::{Spill, Spilled};
-use crate::Partition;
+use crate::spill::Spiller;
+use crate::spill::Storage;
 use crate::store::eviction::age_ms;
 use crate::store::residency::spillable_bytes;
 use crate::store::slot::{Paged, Slot};
@@ -80,69 +81,6 @@ impl Store {
     }
 }
 
-#[doc(hidden)]
-impl Partition {
-    /// Chooses values that take up to about `bytes` of memory. Returns `None` if this step has found none, or a spill is in progress.
-    pub fn plan_spill(&mut self, bytes: u64, wall_ms: u64) -> Option<Spill> {
-        self.store.local.observe_time(wall_ms);
-        self.store.plan_spill(bytes, LARGE_IDLE_MS)
-    }
-
-    /// Whether over a third of the spill files is unused, or with `is_urgent` over half. It takes time in proportion to their number.
-    pub fn needs_compaction(&self, is_urgent: bool) -> bool {
-        let Some(files) = &self.store.spill else { return false };
-        (files.compaction.is_some() && !is_urgent)
-            || files.is_wasteful(if is_urgent { 2 } else { 3 }, &self.store.contents.residency)
-    }
-
-    /// Chooses values of the sparsest file. Returns `None` if this step has found none, or a spill is in progress.
-    pub fn plan_compaction(&mut self) -> Option<Spill> {
-        self.release_spill_files();
-        let store = &mut self.store;
-        let (file, rank) = store
-            .spill
-            .as_mut()
-            .filter(|files| !files.is_writing)?
-            .next_compaction(&store.contents.residency)?;
-        let (found, rank) =
-            store.sweep(rank, 1, BATCH_BYTES, |slot| slot.position().is_some_and(|at| at.file == file));
-        let stubs = found.into_iter().cloned().collect();
-        store.spill.as_mut()?.compaction = Some((file, rank));
-        store.begin_spill(stubs)
-    }
-
-    /// Replaces the values that have not changed since they were chosen.
-    pub fn finish_spill(&mut self, spilled: Spilled) {
-        self.store.finish_spill(spilled);
-    }
-
-    /// Spills until the values in memory take at most `bytes`, as far as they can leave, and compacts the files. It blocks.
-    ///
-    /// # Errors
-    /// The text of a failed write.
-    pub fn spill_down_to(&mut self, bytes: u64) -> Result<(), String> {
-        let mut empty_steps = 0;
-        while empty_steps <= self.len() / VISITED_MAX
-            && self.store.spill.as_ref().is_some_and(|files| files.area.failure().is_none())
-        {
-            let step = match self.store.contents.residency.spillable_bytes.saturating_sub(bytes) {
-                0 if self.needs_compaction(false) => self.plan_compaction(),
-                0 => break,
-                surplus_bytes => self.store.plan_spill(surplus_bytes, 0),
-            };
-            empty_steps = if step.is_some() { 0 } else { empty_steps + 1 };
-            if let Some(spilled) = step.map(Spill::run) {
-                let error = spilled.error().map(str::to_owned);
-                self.finish_spill(spilled);
-                error.map_or(Ok(()), Err)?;
-            }
-            self.reclaim(usize::MAX);
-        }
-        self.release_spill_files();
-        Ok(())
-    }
-}
-
 /// Chooses the values of a snapshot that is being loaded: all that arrive once a given amount is in memory.
 pub(crate) struct Arrivals {
     pub(crate) area: super::SpillArea,
@@ -176,5 +114,69 @@ impl Arrivals {
         store.spill.as_ref().filter(|files| is_due && !files.is_writing)?;
         self.bytes = 0;
         store.begin_spill(core::mem::take(&mut self.complete))
+    }
+}
+
+impl<'a> Storage<'a> {
+    /// Whether over a third of the spill files is unused, or with `is_urgent` over half. It takes time in proportion to their number.
+    pub fn needs_compaction(&self, is_urgent: bool) -> bool {
+        let Some(files) = &self.store.spill else { return false };
+        (files.compaction.is_some() && !is_urgent)
+            || files.is_wasteful(if is_urgent { 2 } else { 3 }, &self.store.contents.residency)
+    }
+}
+
+impl Spiller<'_> {
+    /// Chooses values that take up to about `bytes` of memory. Returns `None` if this step has found none, or a spill is in progress.
+    pub fn plan_spill(&mut self, bytes: u64, wall_ms: u64) -> Option<Spill> {
+        self.store.local.observe_time(wall_ms);
+        self.store.plan_spill(bytes, LARGE_IDLE_MS)
+    }
+
+    /// Chooses values of the sparsest file. Returns `None` if this step has found none, or a spill is in progress.
+    pub fn plan_compaction(&mut self) -> Option<Spill> {
+        self.release_spill_files();
+        let store = &mut *self.store;
+        let (file, rank) = store
+            .spill
+            .as_mut()
+            .filter(|files| !files.is_writing)?
+            .next_compaction(&store.contents.residency)?;
+        let (found, rank) =
+            store.sweep(rank, 1, BATCH_BYTES, |slot| slot.position().is_some_and(|at| at.file == file));
+        let stubs = found.into_iter().cloned().collect();
+        store.spill.as_mut()?.compaction = Some((file, rank));
+        store.begin_spill(stubs)
+    }
+
+    /// Replaces the values that have not changed since they were chosen.
+    pub fn finish_spill(&mut self, spilled: Spilled) {
+        self.store.finish_spill(spilled);
+    }
+
+    /// Spills until the values in memory take at most `bytes`, as far as they can leave, and compacts the files. It blocks.
+    ///
+    /// # Errors
+    /// The text of a failed write.
+    pub fn spill_down_to(&mut self, bytes: u64) -> Result<(), String> {
+        let mut empty_steps = 0;
+        while empty_steps <= self.store.contents.len() / VISITED_MAX
+            && self.store.spill.as_ref().is_some_and(|files| files.area.failure().is_none())
+        {
+            let step = match self.store.contents.residency.spillable_bytes.saturating_sub(bytes) {
+                0 if self.store.storage().needs_compaction(false) => self.plan_compaction(),
+                0 => break,
+                surplus_bytes => self.store.plan_spill(surplus_bytes, 0),
+            };
+            empty_steps = if step.is_some() { 0 } else { empty_steps + 1 };
+            if let Some(spilled) = step.map(Spill::run) {
+                let error = spilled.error().map(str::to_owned);
+                self.finish_spill(spilled);
+                error.map_or(Ok(()), Err)?;
+            }
+            self.store.reclaim(usize::MAX);
+        }
+        self.release_spill_files();
+        Ok(())
     }
 }

@@ -102,3 +102,10 @@ pub(crate) struct Local {
     /// See [`crate::internal::Changes::has_stream_reset`].
     pub(crate) has_stream_reset: bool,
 }
+
+impl Local {
+    pub(crate) fn set_notifications(&mut self, classes: EventClasses) {
+        let published = classes.keyspace() || classes.keyevent();
+        self.classes = if published { classes } else { EventClasses::default() };
+    }
+}

@@ -43,7 +43,7 @@ impl Store {
             || self.local.classes != EventClasses::default()
             || self.local.changed_keys.is_enabled()
             || !self.watches.0.is_empty()
-            || self.copy.is_some()
+            || self.walks.copy.is_some()
     }
 
     /// Undoes an evaluation that has changed nothing but single keys, and keeps its values for the entry with this header.

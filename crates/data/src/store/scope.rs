@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use keypact_partitioning::hash::Slot;
 use keypact_partitioning::range::{KeyOrder, RangeKey};
 
+use crate::Command;
 use crate::containers::{Joined, join, tail};
 use crate::relocation::Selection;
 use crate::relocation::source::Source;
@@ -81,6 +82,11 @@ impl Scope {
             && self.slots.as_ref().is_none_or(|slots| slots.contains(&Slot::of(key).number()))
             && self.order.is_none_or(|order| in_range(position(order, key)))
             && !self.is_leftover(key)
+    }
+
+    /// Whether the partition owns the command's keys, and no fence stops it.
+    pub(crate) fn serves(&self, command: &Command) -> bool {
+        self.owns_everything() || (command.keys().all(|key| self.owns(key)) && !self.source.refuses(command))
     }
 }
 

@@ -18,6 +18,7 @@ use super::steps::{export_value, put};
 use crate::containers::{packed, tail, u64_at};
 use crate::once::{self, Token};
 use crate::partition::allowance::Tally;
+use crate::partition::evaluation::undo_on_panic;
 use crate::partition::{View, Write};
 use crate::store::Store;
 use crate::{Command, Partition, entry};
@@ -70,7 +71,7 @@ impl Trial {
             let Some(Ok(slot)) = expires_soon.then(|| partition.store.read_through(slot)) else { continue };
             let copy = if slot.end_ms().is_some_and(|end_ms| end_ms <= soon_ms)
                 && bytes + slot.payload_bytes() <= PRESERVED_BYTES_MAX
-                && let Ok(value) = export_value(&partition.view(stamp_ms), &slot)
+                && let Ok(value) = export_value(&partition.store.view(stamp_ms), &slot)
             {
                 put(key, &value, "").to_bytes()
             } else if bytes < PRESERVED_BYTES_MAX
@@ -87,7 +88,7 @@ impl Trial {
         }
         trial.close(
             partition,
-            (bytes > 0).then(|| entry::effects(partition.applied_index, stamp_ms, 0, &copies)),
+            (bytes > 0).then(|| entry::effects(partition.store.applied_index, stamp_ms, 0, &copies)),
         );
         trial
     }
@@ -113,7 +114,7 @@ impl Trial {
 
     /// The reply if the token's transaction must not run: the first reply, or a refusal.
     pub fn check_token(&self, partition: &Partition, token: &Token) -> Option<Value> {
-        once::check(&View { at_ms: self.stamp_ms, ..partition.view(self.stamp_ms) }, token)
+        once::check(&View { at_ms: self.stamp_ms, ..partition.store.view(self.stamp_ms) }, token)
     }
 
     /// Has a commit store the reply `OK` under a stream's token.
@@ -140,7 +141,7 @@ impl Trial {
         self.open(partition);
         partition.begin_evaluation(self.stamp_ms, seed);
         let mut tally = Tally::default();
-        let replies = partition.undo_on_panic(|partition| {
+        let replies = undo_on_panic(partition, |partition| {
             commands.iter().map(|command| partition.evaluate_part(command, &mut tally)).collect()
         });
         let effects = partition.end_evaluation();
@@ -152,9 +153,8 @@ impl Trial {
     pub fn open(&self, partition: &mut Partition) {
         if !self.rounds.is_empty() {
             partition.store.push_frame(None);
-            self.rounds
-                .iter()
-                .for_each(|effects| replay(&mut partition.store, partition.applied_index + 1, effects));
+            let index = partition.store.applied_index + 1;
+            self.rounds.iter().for_each(|effects| replay(&mut partition.store, index, effects));
         }
     }
 

@@ -6,7 +6,7 @@ use keypact_coordination::two_phase_commit::{
     Attempt, ParticipantBody, ParticipantRecord, TransactionId, Work,
 };
 use keypact_data::backup::{self, Operation};
-use keypact_data::internal::{CostClass, cost_class, feed};
+use keypact_data::internal::{CostClass, Detached, cost_class, feed};
 use keypact_data::transaction::{Record, Trial, locks_of, records_entry};
 use keypact_data::{Command, CommandId, Flags, Partition, Place, Spec, entry, once, table};
 use keypact_partitioning::range::KeyOrder;
@@ -170,7 +170,7 @@ fn commit(mut partition: Partition, write: &Command) -> (Partition, Command) {
     let bodies = [ParticipantBody::Lead, ParticipantBody::Prepare { attempt, writers: Vec::new(), work }];
     let prepare =
         records_entry(&bodies.map(|body| Record::Participant(ParticipantRecord { epoch: 1, body })));
-    assert!(partition.cost_ns(&prepare) < SHORT_NS, "preparing applies nothing");
+    assert!(partition.estimates().cost_ns(&prepare) < SHORT_NS, "preparing applies nothing");
     apply(&mut partition, &prepare);
     let finish = partition.finish_entry_for(attempt, true);
     (partition, finish)
@@ -180,7 +180,7 @@ fn commit(mut partition: Partition, write: &Command) -> (Partition, Command) {
 fn the_estimate_of_every_row_that_can_be_long_grows_with_the_data() {
     let mut covered = BTreeSet::new();
     let mut check = |[small, large]: [(Partition, Command); 2]| {
-        let costs = [&small, &large].map(|(partition, command)| partition.cost_ns(command));
+        let costs = [&small, &large].map(|(partition, command)| partition.estimates().cost_ns(command));
         assert!(costs[1] > costs[0] + (costs[0] / 4).min(LARGE as u64), "{}: {costs:?}", large.1.spec().name);
         covered.insert(large.1.spec().name);
     };
@@ -245,7 +245,11 @@ fn ordinary_commands_on_large_values_are_short_and_estimating_counts_no_access()
         "dbsize",
         "flushall",
     ] {
-        assert!(partition.cost_ns(&parse(line)) < SHORT_NS, "{line}: {}", partition.cost_ns(&parse(line)));
+        assert!(
+            partition.estimates().cost_ns(&parse(line)) < SHORT_NS,
+            "{line}: {}",
+            partition.estimates().cost_ns(&parse(line))
+        );
     }
     assert_eq!(partition.statistics(), before);
 }
@@ -262,10 +266,10 @@ fn a_large_element_is_long_and_its_neighbours_are_not() {
     for line in
         long.into_iter().chain(["spop set", "srandmember set", "bzpopmin zset 0", "getrange paged 0 -1"])
     {
-        assert!(partition.cost_ns(&parse(line)) > 1_000_000, "{line}");
+        assert!(partition.estimates().cost_ns(&parse(line)) > 1_000_000, "{line}");
     }
     for line in ["get flat", "append paged x", "hget hash small", "lpop list", "getrange paged 0 9"] {
-        assert!(partition.cost_ns(&parse(line)) < SHORT_NS, "{line}");
+        assert!(partition.estimates().cost_ns(&parse(line)) < SHORT_NS, "{line}");
     }
     partition.assert_invariants();
 }
@@ -274,7 +278,9 @@ fn a_large_element_is_long_and_its_neighbours_are_not() {
 fn a_part_of_a_batch_pays_for_what_earlier_parts_put_into_its_key() {
     let partition = prepared("_ list stream", LARGE);
     let cost = |lines: &[&str]| {
-        partition.cost_ns(&entry::batch(None, &lines.iter().map(|line| parse(line)).collect::<Vec<_>>()))
+        partition
+            .estimates()
+            .cost_ns(&entry::batch(None, &lines.iter().map(|line| parse(line)).collect::<Vec<_>>()))
     };
     let direct = cost(&["sort list"]);
     assert!(cost(&["rename list a", "copy a b", "sort b"]) > direct / 2);
@@ -305,7 +311,7 @@ fn no_arguments_make_an_estimate_panic() {
             let count = usize::from(row.arity.unsigned_abs()) - 1 + if row.arity < 0 { draw(4) } else { 0 };
             let parts: Vec<_> =
                 (0..count).map(|index| &pool[draw(if index == 0 { 12 } else { pool.len() })][..]).collect();
-            assert!(partition.cost_ns(&of_row(row.name, &parts)) > 0);
+            assert!(partition.estimates().cost_ns(&of_row(row.name, &parts)) > 0);
         }
     }
 }
@@ -331,7 +337,7 @@ fn every_read_of_named_keys_gives_the_same_reply_when_detached() {
                 apply(partition, &entry);
             }
         }
-        let Some(copy) = detached.detach(9000, &read) else {
+        let Some(copy) = detach(&detached, 9000, &read) else {
             assert!(
                 read.spec().is_write() || read.covers_keyspace() || read.reads_undeclared_keys(),
                 "{case}"
@@ -355,10 +361,14 @@ fn every_read_of_named_keys_gives_the_same_reply_when_detached() {
 #[test]
 fn detached_reads_draw_anew_and_do_not_see_later_writes() {
     let (mut partition, read) = (prepared("_ set", 600), parse("srandmember set 20"));
-    let copies = [(); 2].map(|()| partition.detach(1000, &read).unwrap());
+    let copies = [(); 2].map(|()| detach(&partition, 1000, &read).unwrap());
     apply(&mut partition, &parse("spop set 600"));
     let [first, second] = copies.map(|copy| copy.read(1000, &read));
     assert!(matches!(&first, Value::Array(members) if members.len() == 20) && first != second);
     assert_eq!(partition.statistics().hits, 2);
-    assert!(partition.detach(1000, &parse(&format!("mget{}", " k".repeat(600)))).is_none());
+    assert!(detach(&partition, 1000, &parse(&format!("mget{}", " k".repeat(600)))).is_none());
+}
+
+fn detach(partition: &Partition, wall_ms: u64, read: &Command) -> Option<Detached> {
+    Detached::prepare(partition, wall_ms, read).map(|build| build(Default::default()))
 }

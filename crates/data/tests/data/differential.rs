@@ -219,7 +219,7 @@ fn compare(
             redis.answer(&[b"HELLO", if resp3 { b"3" } else { b"2" }]);
         }
         replica.now_ms += 1;
-        replica.partition.spill_down_to(0).expect("the disk has no faults");
+        replica.partition.spiller().spill_down_to(0).expect("the disk has no faults");
         let words = workload.command();
         if is_disputed(control, &words) {
             continue;

@@ -22,7 +22,7 @@ pub(crate) fn with_feed(limit_bytes: u64) -> Replica {
 }
 
 pub(crate) fn log(replica: &Replica) -> &feed::Log {
-    replica.partition.feed_log().expect("the feed is on")
+    replica.partition.feed().log().expect("the feed is on")
 }
 
 /// The encoded changes of each record after a position.
@@ -143,12 +143,12 @@ fn a_copy_from_the_feed_or_from_a_scan_equals_the_partition_and_replicas_agree()
             }
             if step >= 500 && scan_start == 0 {
                 scan_start = log(&source).end_position();
-                source.partition.begin_feed_scan(1);
+                source.partition.walker().begin_feed_scan(1);
             }
-            let page = source.partition.feed_scan_page(1, 1, &|_| true);
+            let page = source.partition.walker().feed_scan_page(1, 1, &|_| true);
             page.inspect(|page| repeat(&mut scanned, &page.changes));
         }
-        while let Some(page) = source.partition.feed_scan_page(1, 100, &|_| true) {
+        while let Some(page) = source.partition.walker().feed_scan_page(1, 100, &|_| true) {
             repeat(&mut scanned, &page.changes);
         }
         assert_eq!(log(&source).read(0, usize::MAX), log(&restarted).read(0, usize::MAX), "seed {seed}");
@@ -224,8 +224,8 @@ fn a_scan_has_small_pages_although_most_pending_entries_were_trimmed() {
         source.run(&format!("XREADGROUP GROUP some c {option}STREAMS s >"));
     }
     (4_000..4_900).for_each(|number| _ = source.run(&format!("XDEL s {number}")));
-    source.partition.begin_feed_scan(1);
-    while let Some(page) = source.partition.feed_scan_page(1, 1, &|_| true) {
+    source.partition.walker().begin_feed_scan(1);
+    while let Some(page) = source.partition.walker().feed_scan_page(1, 1, &|_| true) {
         assert!(feed::changes(&page.changes).count() < 600);
         repeat(&mut copy, &page.changes);
     }
@@ -238,9 +238,9 @@ fn a_feed_keeps_its_limit_and_a_larger_record_and_refuses_what_it_lacks() {
     let start = log(&source).end();
     for _ in 0..1_000 {
         source.run("INCR n");
-        assert!(source.partition.feed_bytes() < 4_096 + 512);
+        assert!(source.partition.feed().bytes() < 4_096 + 512);
     }
-    assert!(source.partition.feed_bytes() >= 4_096);
+    assert!(source.partition.feed().bytes() >= 4_096);
     assert_eq!(log(&source).check(start.position, start), Err(Missing::Trimmed));
     let before = log(&source).end();
     source.run(&format!("SET large {}", "x".repeat(100_000)));
@@ -253,7 +253,7 @@ fn a_feed_keeps_its_limit_and_a_larger_record_and_refuses_what_it_lacks() {
     let end = log(&source).end();
     for (version, limit_bytes) in [(3, 0), (2, 8_192), (4, 4_096)] {
         source.apply(&feed::configure(Setting { version, limit_bytes }));
-        assert_eq!(source.partition.feed_log().is_some(), version == 4);
+        assert_eq!(source.partition.feed().log().is_some(), version == 4);
         source.restart();
     }
     assert_eq!(log(&source).check(end.position, end), Err(Missing::Trimmed));
@@ -285,7 +285,8 @@ fn retired_logs_pass_from_keeper_to_keeper_until_the_limit_follows_them() {
     let kept = |replica: &Replica, group| {
         replica
             .partition
-            .archived_feed_log(GroupId(group))
+            .feed()
+            .archived_log(GroupId(group))
             .map(|log| (log.read(0, usize::MAX).concat(), log.end()))
     };
     for (replica, group) in [(first, 10), (second, 11)] {
@@ -294,7 +295,7 @@ fn retired_logs_pass_from_keeper_to_keeper_until_the_limit_follows_them() {
     third.apply(&command(&format!("SET text {}", "x".repeat(3_000))));
     assert_eq!([10, 11].map(|group| kept(third, group).is_some()), [false, true]);
     third.apply(&command(&format!("SET text {}", "x".repeat(3_000))));
-    assert_eq!((kept(third, 11), third.partition.feed_bytes()), (None, log(third).end_position()));
+    assert_eq!((kept(third, 11), third.partition.feed().bytes()), (None, log(third).end_position()));
 }
 
 #[test]
@@ -351,7 +352,7 @@ fn a_clock_rebase_repeats_the_delivery_times_of_pending_entries() {
 fn a_feed_on_disk_has_the_same_records_and_snapshot_and_frees_its_files() {
     let [mut plain, mut spilled] = [(); 2].map(|()| with_feed(4_096));
     let (area, _) = crate::spill::attach(&mut spilled);
-    spilled.partition.allow_feed_spills(&area);
+    spilled.partition.feed_mut().allow_spills(&area);
     for replica in [&mut plain, &mut spilled] {
         (0..200).for_each(|n| _ = replica.run(&format!("SET k{n} {n:040}")));
     }
@@ -363,11 +364,11 @@ fn a_feed_on_disk_has_the_same_records_and_snapshot_and_frees_its_files() {
     drop(pins);
 
     let export = feed::export(GroupId(7), b"", 1_000);
-    assert!(spilled.partition.needs_disk(&export));
+    assert!(spilled.partition.storage().needs_disk(&export));
     assert_eq!(spilled.partition.read(0, &export), plain.partition.read(0, &export));
     plain.partition.begin_snapshot();
     spilled.partition.begin_snapshot();
-    assert!(!spilled.partition.prepare_chunk(1 << 18, false), "only a job reads the disk");
+    assert!(!spilled.partition.walker().prepare_chunk(1 << 18, false), "only a job reads the disk");
     assert_eq!(spilled.partition.next_chunk(1 << 18), plain.partition.next_chunk(1 << 18));
     drop(spilled);
     assert_eq!(area.counts().file_bytes, 0);
@@ -381,26 +382,26 @@ fn a_scan_and_an_export_give_the_same_however_far_they_run_ahead() {
         let (area, _) = crate::spill::attach(&mut replica);
         (0..2_000).for_each(|n| _ = replica.run(&format!("SET k{n} {n:040}")));
         (0..3_000).for_each(|n| _ = replica.run(&format!("HSET h{} {n} {n:0200}", n % 4)));
-        replica.partition.begin_feed_scan(1);
+        replica.partition.walker().begin_feed_scan(1);
         replica.partition.begin_export(1);
         replica.run("FLUSHALL");
         let partition = &mut replica.partition;
-        assert!(partition.old_value_bytes() > 1 << 20);
-        partition.copy_ahead(&area, 512);
-        (0..steps).for_each(|_| partition.take_long_steps());
-        assert_eq!(partition.old_value_bytes() == 0, steps == 10_000);
-        partition.copy_ahead(&area, 0);
+        assert!(partition.storage().old_value_bytes() > 1 << 20);
+        partition.walker().copy_ahead(&area, 512);
+        (0..steps).for_each(|_| partition.walker().take_long_steps());
+        assert_eq!(partition.storage().old_value_bytes() == 0, steps == 10_000);
+        partition.walker().copy_ahead(&area, 0);
         area.spill_blocks(0, u64::MAX).unwrap();
         let mut changes = Vec::new();
-        while let Some(page) = partition.feed_scan_page(1, 7, &is_wanted) {
+        while let Some(page) = partition.walker().feed_scan_page(1, 7, &is_wanted) {
             changes.extend_from_slice(&page.changes);
-            partition.take_long_steps();
+            partition.walker().take_long_steps();
         }
         let mut records = Vec::new();
         while let Some(page) = partition.export_page(1, 300, &is_wanted) {
             records.extend_from_slice(&page.bytes);
             assert!(!page.is_last || page.keys == 1_803);
-            partition.take_long_steps();
+            partition.walker().take_long_steps();
         }
         assert_eq!(area.counts().read_bytes > 0, steps > 0);
         (changes, records)

@@ -116,12 +116,16 @@ fn the_estimate_of_an_entry_counts_the_fields_that_it_removes() {
     replica.run("HSET few kept v");
     replica.run("HSET many kept v");
     let (partition, set) = (&replica.partition, command("SET k v"));
-    let each_ns = partition.expiry_cost_ns(START_MS + 5, None) / 10;
+    let each_ns = partition.estimates().expiry_cost_ns(START_MS + 5, None) / 10;
     assert!(each_ns > 0);
     for (at_ms, command, fields) in
         [(4, None, 0), (5, Some(&set), 10), (10, Some(&set), 64), (10, None, 1024)]
     {
-        assert_eq!(partition.expiry_cost_ns(START_MS + at_ms, command), fields * each_ns, "{at_ms}");
+        assert_eq!(
+            partition.estimates().expiry_cost_ns(START_MS + at_ms, command),
+            fields * each_ns,
+            "{at_ms}"
+        );
     }
 }
 

@@ -1,5 +1,6 @@
 //! A leader that installs the values of its evaluation must agree with a replica that executes the entry.
 
+use keypact_data::internal::Supplier;
 use keypact_data::{Command, EventClasses, Partition, entry};
 
 use crate::replica::{Replica, command, restore};
@@ -19,7 +20,7 @@ fn installed_values_equal_executed_ones() {
         for round in 0..25 {
             let (before, partition) = (state(&leader.partition), &mut leader.partition);
             partition.begin_evaluation(leader.now_ms, round);
-            partition.keep_outcome();
+            partition.evaluation().keep_outcome();
             for _ in 0..5 {
                 let savepoint = partition.savepoint();
                 (0..6).for_each(|_| drop(partition.evaluate(&client_command(&mut workload))));
@@ -61,7 +62,7 @@ fn is_installed(first: &str, seed: u64, meanwhile: fn(&mut Replica)) -> bool {
     let mut replica = Replica::new();
     let [other, _] = [("SET k executed", seed), ("SET k installed", 1)].map(|(line, seed)| {
         replica.partition.begin_evaluation(replica.now_ms, seed);
-        replica.partition.keep_outcome();
+        replica.partition.evaluation().keep_outcome();
         let commands = [command("SET k first"), command(first), command(line)];
         let commands =
             if first == "EXISTS in-a-batch" { &[entry::batch(None, &commands)][..] } else { &commands };

@@ -49,17 +49,17 @@ impl SpillDisk for Disk {
 pub(crate) fn attach(replica: &mut Replica) -> (SpillArea, Disk) {
     let disk = Disk::default();
     let area = SpillArea::new(Box::new(disk.clone()), true);
-    replica.partition.allow_spills(&area);
+    replica.partition.spiller().allow_spills(&area);
     (area, disk)
 }
 
 fn spill_all(replica: &mut Replica) {
-    replica.partition.spill_down_to(0).expect("the disk has no faults");
+    replica.partition.spiller().spill_down_to(0).expect("the disk has no faults");
 }
 
 fn next_chunk(partition: &mut Partition) -> Option<Bytes> {
-    while !partition.prepare_chunk(512, true) {
-        partition.read_ahead();
+    while !partition.walker().prepare_chunk(512, true) {
+        partition.spiller().read_ahead();
     }
     partition.next_chunk(512)
 }
@@ -69,7 +69,7 @@ fn with_cold_strings(count: usize) -> (Replica, SpillArea, Disk) {
     let (area, disk) = attach(&mut replica);
     (0..count).for_each(|n| _ = replica.run(&format!("SET k{n} {n:0200}")));
     spill_all(&mut replica);
-    assert_eq!(replica.partition.occupancy().cold_keys, count as u64);
+    assert_eq!(replica.partition.storage().occupancy().cold_keys, count as u64);
     (replica, area, disk)
 }
 
@@ -91,11 +91,11 @@ fn random_commands_have_the_same_results_without_any_memory_for_values() {
             let command = if step % 7 == 0 { entry::batch(None, &[command]) } else { command };
             plain.now_ms += [1, 1, 1, 900, 20_000][workload.below(5)];
             cold.now_ms = plain.now_ms;
-            let (mut needs, before) = (Needs::new(&cold.partition), area.counts().read_bytes);
+            let (mut needs, before) = (Needs::new(&cold.partition.storage()), area.counts().read_bytes);
             needs.add(&command);
             needs.add_expiry(cold.now_ms);
             let is_predicted = !needs.is_empty();
-            assert!(cold.partition.cost_ns(&command) > 0);
+            assert!(cold.partition.estimates().cost_ns(&command) > 0);
             assert_eq!(cold.reply(&command), plain.reply(&command), "seed {seed}, step {step}: {words:?}");
             assert!(is_predicted || area.counts().read_bytes == before, "seed {seed}: {words:?}");
             spill_all(&mut cold);
@@ -123,7 +123,7 @@ fn commands_that_need_no_value_leave_the_disk_alone() {
         "SCAN 0",
     ] {
         assert!(
-            !replica.partition.needs_disk(&command(line)) && !replica.run(line).contains("ERR"),
+            !replica.partition.storage().needs_disk(&command(line)) && !replica.run(line).contains("ERR"),
             "{line}"
         );
     }
@@ -133,16 +133,22 @@ fn commands_that_need_no_value_leave_the_disk_alone() {
 #[test]
 fn a_job_is_ignored_for_the_keys_that_have_changed_since_its_plan() {
     let (mut replica, ..) = with_cold_strings(3);
-    let loaded = replica.partition.needs(&command("MGET k0 k1 k2")).into_load().run();
+    let loaded = replica.partition.storage().needs(&command("MGET k0 k1 k2")).into_load().run();
     ["SET k0 new", "DEL k1", "EXPIRE k2 9"].iter().for_each(|line| _ = replica.run(line));
     let hash = replica.partition.state_hash();
-    replica.partition.install(loaded);
-    assert_eq!((replica.partition.state_hash(), replica.partition.occupancy().cold_keys), (hash, 0));
-    let spilled = replica.partition.plan_spill(u64::MAX, 0).unwrap().run();
+    replica.partition.spiller().install(loaded);
+    assert_eq!(
+        (replica.partition.state_hash(), replica.partition.storage().occupancy().cold_keys),
+        (hash, 0)
+    );
+    let spilled = replica.partition.spiller().plan_spill(u64::MAX, 0).unwrap().run();
     replica.run("SET k0 old");
     let hash = replica.partition.state_hash();
-    replica.partition.finish_spill(spilled);
-    assert_eq!((replica.partition.state_hash(), replica.partition.occupancy().cold_keys), (hash, 1));
+    replica.partition.spiller().finish_spill(spilled);
+    assert_eq!(
+        (replica.partition.state_hash(), replica.partition.storage().occupancy().cold_keys),
+        (hash, 1)
+    );
 }
 
 #[test]
@@ -168,7 +174,7 @@ fn a_snapshot_keeps_its_files_through_overwrites_compactions_and_a_flush() {
     }
     let loaded = loader.finish().unwrap();
     loaded.assert_invariants();
-    assert!(loaded.state_hash() == hash && loaded.occupancy().spillable_bytes < 42_000);
+    assert!(loaded.state_hash() == hash && loaded.storage().occupancy().spillable_bytes < 42_000);
 }
 
 #[test]
@@ -194,7 +200,7 @@ fn a_damaged_or_missing_file_is_a_failure_and_not_a_missing_key() {
         for line in ["GET k0", "APPEND k0 x", "RENAME k0 other"] {
             assert!(replica.run(line).contains("cannot be read from disk"), "{line}");
         }
-        assert!(area.failure().is_some() && replica.partition.occupancy().cold_keys == 1);
+        assert!(area.failure().is_some() && replica.partition.storage().occupancy().cold_keys == 1);
     }
 }
 
@@ -216,8 +222,8 @@ fn fields_expire_while_their_hash_is_compact_or_on_disk() {
         (plain.now_ms, cold.now_ms) = (plain.now_ms + 10_000, cold.now_ms + 10_000);
         assert_eq!(cold.run(line), plain.run(line), "{line}");
         spill_all(&mut cold);
-        assert_eq!(cold.partition.occupancy().cold_keys, u64::from(step < 7), "{line}");
-        assert!(plain.partition.occupancy().resident_bytes < 350);
+        assert_eq!(cold.partition.storage().occupancy().cold_keys, u64::from(step < 7), "{line}");
+        assert!(plain.partition.storage().occupancy().resident_bytes < 350);
     }
     assert_eq!(cold.partition.statistics(), plain.partition.statistics());
 }

@@ -96,7 +96,9 @@ impl Injector {
 pub(super) fn is_relocating(node: &Node) -> bool {
     node.relocation_states().next().is_some()
         || node.partitions().any(|(_, partition)| {
-            partition.relocation_fence().is_some() || partition.is_importing() || partition.has_leftovers()
+            partition.source().fence().is_some()
+                || partition.target().is_importing()
+                || partition.source().has_leftovers()
         })
 }
 

@@ -173,7 +173,7 @@ impl Backups {
             Some((Message::Ask(subject, message::Question::Read), _))
                 if cx
                     .partition(subject.group)
-                    .is_some_and(|partition| partition.export_awaits_disk(subject.job)) =>
+                    .is_some_and(|partition| partition.walks().export_awaits_disk(subject.job)) =>
             {
                 cx.postpone_until_read(subject.group, Notice::Message { from, bytes: bytes.clone() })
             }

@@ -81,7 +81,7 @@ fn ownership(catalog: &Catalog, group: GroupId) -> impl Fn(&[u8]) -> bool {
 /// `None` for a partition without a feed.
 fn cut(cx: &Services<'_>, group: GroupId) -> Option<Cut> {
     let partition = cx.partition(group)?;
-    let point = partition.feed_point()?;
+    let point = partition.feed().point()?;
     let stamp_ms = partition.applied_stamp_ms().max(cx.group_wall_ms(group));
     let time_ms = stamp_ms.saturating_sub(partition.clock_offset_ms());
     Some(Cut { position: point.position, tag: point.tag, time_ms })
@@ -291,10 +291,9 @@ impl Sources {
             let page = lease.sources.get_mut(&group).and_then(|source| source.next_page(cx, subject));
             let Some(page) = page else { return lost.send(cx, from) };
             lease.page = (round, page);
-            if cx
-                .partition(group)
-                .is_some_and(|partition| partition.has_spill_area() || partition.has_long_step())
-            {
+            if cx.partition(group).is_some_and(|partition| {
+                partition.storage().has_spill_area() || partition.walks().has_long_step()
+            }) {
                 // The replica's next flush starts the jobs for the next page.
                 cx.activate(group);
             }

@@ -54,8 +54,8 @@ pub(super) struct Holder {
 /// `None` for a retired log of which the partition has no copy.
 fn log_of<'a>(partition: &'a Partition, ask: &Ask) -> Result<Option<&'a Log>, Answer> {
     match ask.keeper == ask.subject.log {
-        true => partition.feed_log().map(Some).ok_or(Answer::NotYet),
-        false => Ok(partition.archived_feed_log(ask.subject.log)),
+        true => partition.feed().log().map(Some).ok_or(Answer::NotYet),
+        false => Ok(partition.feed().archived_log(ask.subject.log)),
     }
 }
 
@@ -257,7 +257,11 @@ impl Holder {
         let partition = cx.partition(ask.keeper).ok_or(Answer::NotYet)?;
         let (history, is_own) =
             (History { log: log_of(partition, ask)?, chain }, ask.keeper == ask.subject.log);
-        let mut undecided = partition.undecided_transactions().filter(|_| is_own);
+        // The shares of these transactions may yet be recorded.
+        let mut undecided = partition
+            .prepared()
+            .filter(|prepared| is_own && !prepared.is_committed_early())
+            .map(|prepared| (prepared.attempt.transaction, &prepared.writers[..]));
         match &ask.question {
             Question::Find { id, from } => {
                 history.check(*from)?;

@@ -46,7 +46,7 @@ pub(super) struct Scans(BTreeMap<u64, Lease>);
 fn close(cx: &mut Services<'_>, scan: u64, parts: BTreeMap<GroupId, Part>) {
     for (group, _) in parts.into_iter().filter(|(_, part)| !part.page.is_last) {
         if let Some(replica) = cx.replica_mut(group) {
-            replica.core.partition.adjust(move |partition| partition.end_feed_scan(scan));
+            replica.core.partition.adjust(move |partition| partition.walker().end_feed_scan(scan));
         }
         // The replica's next flush starts freeing what the scan kept.
         cx.activate(group);
@@ -71,11 +71,11 @@ impl Scans {
         let (catalog, may_tell) = (cx.catalog().clone_routing(), cx.catalog().supports(Feature::ScanLimits));
         let partition =
             cx.replica_mut(group).and_then(|replica| replica.core.partition_mut()).ok_or(Answer::NotYet)?;
-        if partition.feed_scan_count() >= OPEN_MAX {
+        if partition.walks().feed_scan_count() >= OPEN_MAX {
             return Err(if may_tell { Answer::TooManyScans } else { Answer::NotYet });
         }
-        let start = partition.feed_point().ok_or(Answer::NotYet)?;
-        partition.begin_feed_scan(scan);
+        let start = partition.feed().point().ok_or(Answer::NotYet)?;
+        partition.walker().begin_feed_scan(scan);
         let part = Part { start, catalog, pages: 0, page: ScanPage::default() };
         self.0.entry(scan).or_default().parts.insert(group, part);
         self.renew(cx, scan, GroupId(0), true);
@@ -105,7 +105,11 @@ impl Scans {
                     && catalog.resolve(database, key) == Some(group)
             };
             (*page, *pages) = (
-                cx.replica_mut(group)?.core.partition_mut()?.feed_scan_page(scan, count, &is_wanted)?,
+                cx.replica_mut(group)?
+                    .core
+                    .partition_mut()?
+                    .walker()
+                    .feed_scan_page(scan, count, &is_wanted)?,
                 number + 1,
             );
             let has_skipped = page.changes.is_empty() && !page.is_last;
@@ -114,11 +118,13 @@ impl Scans {
             } else {
                 page.changes.len()
             }));
-            if cx.partition(group).is_some_and(|partition| partition.feed_scan_awaits_disk(scan)) {
+            if cx.partition(group).is_some_and(|partition| partition.walks().feed_scan_awaits_disk(scan)) {
                 *resume_ns = (*resume_ns).max(cx.now_ns() + DISK_WAIT_NS);
             }
             if cx.partition(group).is_some_and(|partition| {
-                partition.has_discarded() || partition.has_spill_area() || partition.has_long_step()
+                partition.has_discarded()
+                    || partition.storage().has_spill_area()
+                    || partition.walks().has_long_step()
             }) {
                 cx.activate(group);
             }

@@ -206,7 +206,9 @@ impl Node {
             self.shared.catalog.resolve(database, key).and_then(|group| self.plane.groups.get(group));
         replica.is_some_and(|replica| {
             replica.core.is_lent()
-                || replica.partition().is_some_and(|partition| partition.cost_ns(command) >= LONG_NS)
+                || replica
+                    .partition()
+                    .is_some_and(|partition| partition.estimates().cost_ns(command) >= LONG_NS)
         })
     }
 
@@ -216,8 +218,9 @@ impl Node {
     pub fn expected_reply_bytes(&self, database: u8, command: &keypact_data::Command) -> usize {
         let group = command.keys().next().and_then(|key| self.shared.catalog.resolve(database, key));
         let partition = group.and_then(|group| self.plane.groups.get(group)?.partition());
-        let cost_ns =
-            partition.map_or(0, |partition| partition.cost_ns(command) + partition.needs(command).bytes());
+        let cost_ns = partition.map_or(0, |partition| {
+            partition.estimates().cost_ns(command) + partition.storage().needs(command).bytes()
+        });
         crate::jobs::ReplyMemory::expected_bytes(cost_ns)
     }
 

@@ -138,7 +138,7 @@ impl Notifications {
             return self.enqueue(cx, pubsub, 0, events);
         };
         self.release(cx, pubsub);
-        let routed_since = cx.partition(group).map_or(0, |partition| partition.routed_since());
+        let routed_since = cx.partition(group).map_or(0, |partition| partition.source().routed_since());
         let batch = Batch { keyspace, routed_since, events };
         if !batch.awaits(cx.catalog()) {
             self.number(cx, pubsub, batch);

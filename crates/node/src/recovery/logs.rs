@@ -149,11 +149,11 @@ impl NodeRecovery {
         else {
             return Err(StartError::Record { lsn, what: format!("{group} has no state for its entries") });
         };
-        self.options.spill_area.iter().for_each(|area| partition.allow_feed_spills(area));
+        self.options.spill_area.iter().for_each(|area| partition.feed_mut().allow_spills(area));
         let after_entry = |partition: &mut keypact_data::Partition| {
             // The feed's files have most of the segments that were trimmed before a mark.
             if !is_hinted {
-                partition.limit_trimmed_segments();
+                partition.feed_mut().limit_trimmed_segments();
             }
             spilling::limit_blocks(&self.options, self.limits);
             values.as_ref().map_or(Ok(()), |it| it.after_entry(partition))

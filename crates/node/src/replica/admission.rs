@@ -177,7 +177,9 @@ impl Reason {
             Reason::BlockedClients => replica.waiters.has_any(),
             Reason::OutOfMemory => replica.evictions.is_out_of_memory(shared),
             Reason::ClaimedPrefix => ownership.is_fenced(command),
-            Reason::ColdValue => core.partition().is_some_and(|partition| partition.needs_disk(command)),
+            Reason::ColdValue => {
+                core.partition().is_some_and(|partition| partition.storage().needs_disk(command))
+            }
             Reason::FeedSetting => replica.change_feed.owes_setting(core),
             Reason::QueuedScripts => replica.scripts.is_holding(),
         }

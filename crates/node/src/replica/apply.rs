@@ -93,7 +93,7 @@ impl Replica {
                         break;
                     }
                     entries::decode(delivery, &self.core.refused, &mut command).map_err(failed)?;
-                    if partition.has_cold_values()
+                    if partition.storage().has_cold_values()
                         && !entries::needs(partition, delivery, command.as_ref()).is_empty()
                     {
                         break;

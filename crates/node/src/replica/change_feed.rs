@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
+use keypact_data::Command;
 use keypact_data::internal::feed::{self, Log, Segment, Setting};
-use keypact_data::{Command, Partition};
 use keypact_protocol::GroupId;
 
 use super::Core;
@@ -44,7 +44,7 @@ impl ChangeFeed {
     #[inline]
     pub(crate) fn lacks_setting(&self, core: &Core) -> bool {
         let (wanted, Some(partition)) = (self.wanted, core.partition()) else { return false };
-        let applied = partition.feed_setting();
+        let applied = partition.feed().setting();
         (wanted.limit_bytes > 0 || applied.limit_bytes > 0) && applied.version < wanted.version
     }
 
@@ -68,14 +68,14 @@ impl ChangeFeed {
 
     /// Asks for one [`Notice::FeedGrown`] when the feed no longer ends where it does now.
     pub(crate) fn watch(&mut self, core: &Core) {
-        let end = core.partition().and_then(|partition| partition.feed_log()).map(Log::end_position);
+        let end = core.partition().and_then(|partition| partition.feed().log()).map(Log::end_position);
         self.watched_end = self.watched_end.or(end);
     }
 
     #[inline]
     pub(super) fn report_growth(&mut self, core: &Core, env: &mut Env<'_>) {
         if let Some((seen, partition)) = self.watched_end.zip(core.partition())
-            && partition.feed_log().map(Log::end_position) != Some(seen)
+            && partition.feed().log().map(Log::end_position) != Some(seen)
         {
             self.watched_end = None;
             env.notify(Module::Feed, Notice::FeedGrown { group: core.group });
@@ -85,8 +85,8 @@ impl ChangeFeed {
     /// Passes on the segments that the feed has trimmed.
     #[inline]
     pub(crate) fn pass_on_trimmed(&self, core: &mut Core, env: &mut Env<'_>) {
-        if let Some(partition) = core.partition.here_mut().filter(|it| it.has_trimmed_segments()) {
-            self.pass_on(core.group, partition.take_trimmed_segments(), env);
+        if let Some(partition) = core.partition.here_mut().filter(|it| it.feed().has_trimmed_segments()) {
+            self.pass_on(core.group, partition.feed_mut().take_trimmed_segments(), env);
         }
     }
 
@@ -96,6 +96,10 @@ impl ChangeFeed {
     pub(super) fn pass_on_all(&self, core: &mut Core, env: &mut Env<'_>) {
         self.pass_on_trimmed(core, env);
         let partition = core.partition().filter(|_| self.is_history_final);
-        self.pass_on(core.group, partition.map(Partition::feed_segments).unwrap_or_default(), env);
+        self.pass_on(
+            core.group,
+            partition.map(|partition| partition.feed().segments()).unwrap_or_default(),
+            env,
+        );
     }
 }

@@ -126,7 +126,7 @@ pub(super) fn encode_ahead(partition: &mut Partition, count: usize, chunk_bytes:
     let mut chunks: Vec<Encoded> = Vec::new();
     while chunks.len() < count
         && chunks.last().is_none_or(|(chunk, _)| chunk.is_some())
-        && partition.prepare_chunk(chunk_bytes, true)
+        && partition.walker().prepare_chunk(chunk_bytes, true)
     {
         chunks.push(encode(partition, chunk_bytes));
     }
@@ -330,7 +330,7 @@ impl Checkpoints {
     pub(super) fn lend_if_awaited(&self, core: &mut Core, env: &mut Env<'_>) {
         if self.writing.as_ref().is_some_and(|checkpoint| checkpoint.is_awaited)
             && let Some(partition) =
-                core.partition.here().filter(|partition| !partition.snapshot_awaits_disk())
+                core.partition.here().filter(|partition| !partition.walks().snapshot_awaits_disk())
         {
             core.lend(Terms::new(Borrower::Checkpoint, step_ns(partition), self, env), env, |_| ());
         }
@@ -366,7 +366,7 @@ impl Checkpoints {
             (Some(encoded), _) => encoded,
             (None, Holding::Here(partition)) if step_ns(partition) <= inline_ns => {
                 let chunk_bytes = env.shared.options.checkpoint_chunk_bytes.min(CHUNK_BYTES);
-                if !partition.prepare_chunk(chunk_bytes, false) {
+                if !partition.walker().prepare_chunk(chunk_bytes, false) {
                     return;
                 }
                 encode(partition, chunk_bytes)

@@ -309,14 +309,16 @@ impl Core {
     pub(crate) fn begin_copy(&mut self, id: u64, selector: Selector, format: Format) {
         match self.adapter.gossip_mut() {
             Some(gossip) => gossip.begin_copy(id, selector),
-            None => self.partition.adjust(move |partition| partition.begin_copy(id, selector, format)),
+            None => {
+                self.partition.adjust(move |partition| partition.walker().begin_copy(id, selector, format))
+            }
         }
     }
 
     pub(crate) fn end_copy(&mut self, id: u64) {
         match self.adapter.gossip_mut() {
             Some(gossip) => gossip.end_copy(id),
-            None => self.partition.adjust(move |partition| partition.end_copy(id)),
+            None => self.partition.adjust(move |partition| partition.walker().end_copy(id)),
         }
     }
 
@@ -333,7 +335,8 @@ impl Core {
             None => Some(
                 self.partition
                     .here_mut()
-                    .filter(|partition| !partition.copy_awaits_disk())?
+                    .filter(|partition| !partition.walks().copy_awaits_disk())?
+                    .walker()
                     .copy_step(id, max_bytes, emit),
             ),
         }

@@ -32,7 +32,7 @@ impl Clearance {
     /// Whether this read needs no job and no tick. It is charged to the turn.
     #[inline(always)]
     pub(super) fn admits(self, command: &Command, partition: &Partition, jobs: &mut Jobs) -> bool {
-        jobs.admit_read(partition.cost_ns(command))
+        jobs.admit_read(partition.estimates().cost_ns(command))
             && !(self.has_unapplied_deadline && partition.read_meets_deadline(command, self.wall_ms))
     }
 }

@@ -103,8 +103,8 @@ fn replace_if_refused(delivery: &Delivery, refused: &[EntryId], command: &mut Op
 
 #[inline(always)]
 pub(super) fn cost_ns(partition: &Partition, delivery: &Delivery, command: Option<&Command>) -> u64 {
-    command.map_or(TICK_NS, |command| partition.cost_ns(command))
-        + partition.expiry_cost_ns(delivery.stamp_ms, command)
+    command.map_or(TICK_NS, |command| partition.estimates().cost_ns(command))
+        + partition.estimates().expiry_cost_ns(delivery.stamp_ms, command)
 }
 
 /// The values on disk that the entry uses.
@@ -113,7 +113,7 @@ pub(super) fn needs<'a>(
     delivery: &Delivery,
     command: Option<&Command>,
 ) -> Needs<'a> {
-    let mut needs = Needs::new(partition);
+    let mut needs = Needs::new(&partition.storage());
     needs.add_expiry(delivery.stamp_ms);
     command.into_iter().for_each(|command| needs.add(command));
     needs
@@ -160,7 +160,7 @@ pub(crate) fn replay(partition: &mut Partition, entry: &Entry, refused: &[EntryI
     if partition.has_discarded() {
         _ = partition.reclaim(usize::MAX);
     }
-    Ok(cost_ns + partition.take_blocked_ns())
+    Ok(cost_ns + partition.spiller().take_blocked_ns())
 }
 
 /// Stops before an entry that cannot be decoded, unless that is the first.
@@ -179,7 +179,7 @@ fn apply_in_job(
         }
         // Its values are better read while the partition serves.
         if rest.len() < count
-            && partition.has_cold_values()
+            && partition.storage().has_cold_values()
             && needs(partition, delivery, command.as_ref()).bytes() > 0
         {
             break;
@@ -189,7 +189,7 @@ fn apply_in_job(
             Ok(applied) => applied,
             Err(failure) => return Ok(Progress { results, rest, cost_ns: spent_ns, failure: Some(failure) }),
         };
-        spent_ns = spent_ns.saturating_add(partition.take_blocked_ns());
+        spent_ns = spent_ns.saturating_add(partition.spiller().take_blocked_ns());
         results.extend(delivery.request.map(|id| (id, applied)));
         rest.pop_front();
     }

@@ -60,7 +60,7 @@ pub(super) struct Plan {
 }
 
 fn growth_bytes(command: &Command, core: &Core) -> usize {
-    core.partition().map_or(0, |partition| partition.growth_bytes(command))
+    core.partition().map_or(0, |partition| partition.estimates().growth_bytes(command))
 }
 
 /// Whether a write must wait until earlier ones, which may add much, count against the limits.
@@ -192,7 +192,7 @@ impl Evictions {
             cohorts: core
                 .partition
                 .here()
-                .map_or_else(Vec::new, |partition| partition.eviction_cohorts(wall_ms)),
+                .map_or_else(Vec::new, |partition| partition.estimates().eviction_cohorts(wall_ms)),
             at_ns: now_ns,
         })
     }

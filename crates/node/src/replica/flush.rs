@@ -5,7 +5,7 @@
 
 use core::ops::ControlFlow;
 
-use keypact_data::{Command, Partition, entry};
+use keypact_data::{Command, entry};
 use keypact_protocol::{Draft, Request, RequestId, SnapshotInput};
 
 use super::adapter::{Step, View};
@@ -65,7 +65,8 @@ impl Replica {
 
     fn prepare_log(&mut self, env: &mut Env<'_>) {
         if let Some(bytes) = self.core.partition.memory_bytes() {
-            let staged_bytes = self.core.partition().map_or(0, Partition::staged_bytes);
+            let staged_bytes =
+                self.core.partition().map_or(0, |partition| partition.storage().staged_bytes());
             self.core.adapter.weigh_state(bytes + self.core.feed_bytes() + staged_bytes);
         }
         if let Some(meta) = self.checkpoints.marks.take_completed(&self.core, env) {
@@ -169,7 +170,7 @@ impl Replica {
             // The last read was short after all.
             self.advance(env);
         }
-        if self.core.partition().is_some_and(Partition::has_long_step) {
+        if self.core.partition().is_some_and(|partition| partition.walks().has_long_step()) {
             let terms = Terms::new(Borrower::Checkpoint, crate::units::MS, &self.checkpoints, env);
             self.core.lend(terms, env, |_| ());
         }

@@ -95,9 +95,9 @@ impl Summary {
             applied_stamp_ms: partition.applied_stamp_ms(),
             clock_offset_ms: partition.clock_offset_ms(),
             memory_bytes: partition.memory_bytes(),
-            occupancy: partition.occupancy(),
-            feed_bytes: partition.feed_bytes(),
-            staged_bytes: partition.staged_bytes(),
+            occupancy: partition.storage().occupancy(),
+            feed_bytes: partition.feed().bytes(),
+            staged_bytes: partition.storage().staged_bytes(),
             statistics: partition.statistics(),
             finished_hash: partition.finished_hash(),
         }
@@ -193,15 +193,16 @@ impl Holding {
 
     #[inline]
     pub(super) fn occupancy(&self) -> Option<Occupancy> {
-        self.figure(Partition::occupancy, |summary| summary.occupancy)
+        self.figure(|partition| partition.storage().occupancy(), |summary| summary.occupancy)
     }
 
     pub(super) fn feed_bytes(&self) -> Option<u64> {
-        self.figure(Partition::feed_bytes, |summary| summary.feed_bytes)
+        self.figure(|partition| partition.feed().bytes(), |summary| summary.feed_bytes)
     }
 
     pub(super) fn staged_bytes(&self) -> u64 {
-        self.figure(Partition::staged_bytes, |summary| summary.staged_bytes).unwrap_or(0)
+        self.figure(|partition| partition.storage().staged_bytes(), |summary| summary.staged_bytes)
+            .unwrap_or(0)
     }
 
     pub(super) fn assert_invariants(&self) {

@@ -53,7 +53,7 @@ pub(crate) struct Maintenance {
 pub(super) fn catch_up_on_background_work(partition: &mut Partition) -> Vec<(ListingId, Value)> {
     partition.reclaim(SLICES_PER_JOB * FREE_ENTRIES);
     partition.continue_hashing(SLICES_PER_JOB * HASH_BYTES);
-    partition.take_long_steps();
+    partition.walker().take_long_steps();
     let mut listings = Vec::new();
     while partition.is_listing() {
         listings.extend(partition.go_on_listing(SLICES_PER_JOB * FREE_ENTRIES));
@@ -82,7 +82,7 @@ pub(super) fn plan_rebase(core: &Core, env: &mut Env<'_>) -> Option<(Command, u6
         return None;
     }
     // Fenced keys may already be served by another partition, with the times that they had when they were copied.
-    if !core.clocks.majority_agrees(env.context) || partition.relocation_fence().is_some() {
+    if !core.clocks.majority_agrees(env.context) || partition.source().fence().is_some() {
         let key = TimerKey::Replica(core.group, ReplicaTimer::Background);
         env.shared.timers.set_no_later(key, env.context.now_ns + REBASE_CHECK_NS);
         return None;

@@ -162,7 +162,7 @@ impl Account {
         if self.usage.feeds > 0
             && let Some((partition, area)) = core.partition_mut().zip(env.shared.options.spill_area.as_ref())
         {
-            partition.allow_feed_spills(area);
+            partition.feed_mut().allow_spills(area);
         }
         self.follow_budget(core, searches, env.shared);
         if self.is_paced || self.catch_up_work > 0 {
@@ -206,7 +206,8 @@ impl Account {
         }
         usage.backlog = shipping.bytes();
         usage.feeds = fixed_feed_bytes(core.feed_bytes());
-        usage.tokens = core.partition().map_or(self.usage.tokens, |partition| partition.token_bytes());
+        usage.tokens =
+            core.partition().map_or(self.usage.tokens, |partition| partition.storage().token_bytes());
         usage.old_values = self.old_values.bytes();
         usage.duplicated += usage.backlog;
         usage.work += u64::from(checkpoints.marks.is_pending());

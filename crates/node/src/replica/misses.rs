@@ -110,7 +110,7 @@ impl Misses {
         let needs = core
             .partition()
             .filter(|_| !has_waited && !is_detached)
-            .map(|partition| partition.needs(command));
+            .map(|partition| partition.storage().needs(command));
         let load = needs.filter(|needs| needs.bytes() > 0).map(Needs::into_load);
         load.is_none_or(|load| !self.start(Waiter::Stream(origin), load, core, env))
     }
@@ -133,11 +133,11 @@ impl Misses {
         }
         let first = core.output.deliveries.front().filter(|first| first.index != self.served_index);
         let Some((first, partition)) =
-            first.zip(core.partition().filter(|partition| partition.has_cold_values()))
+            first.zip(core.partition().filter(|partition| partition.storage().has_cold_values()))
         else {
             return false;
         };
-        let (mut needs, mut command) = (Needs::new(partition), None);
+        let (mut needs, mut command) = (Needs::new(&partition.storage()), None);
         needs.add_expiry(first.stamp_ms);
         for delivery in core.output.deliveries.iter().take(LOOK_AHEAD) {
             if !env.shared.jobs.is_trivial(entries::decoding_ns(delivery))
@@ -166,7 +166,7 @@ impl Misses {
     pub(super) fn on_job_done(&mut self, job: JobId, output: Output, core: &mut Core, env: &mut Env<'_>) {
         let (waiter, loaded) =
             (self.jobs.remove(&job).expect("the caller has checked"), output.take::<Loaded>());
-        core.partition.adjust(|partition| partition.install(loaded));
+        core.partition.adjust(|partition| partition.spiller().install(loaded));
         let wait = self.waits.get_mut(&waiter).expect("a wait lasts as long as its jobs");
         wait.jobs -= 1;
         if wait.jobs == 0 {

@@ -33,7 +33,8 @@ impl OldValues {
     /// Measures the old values, and decides whether the next job copies ahead.
     #[inline]
     pub(super) fn update(&mut self, core: &mut Core, env: &Env<'_>) {
-        if self.bytes > 0 || core.partition().is_some_and(|partition| partition.is_being_copied()) {
+        if self.bytes > 0 || core.partition().is_some_and(|partition| partition.walks().has_export_or_scan())
+        {
             self.review(core, env);
         }
     }
@@ -42,8 +43,8 @@ impl OldValues {
         let Some(partition) = core.partition_mut() else { return };
         let shared = &*env.shared;
         let Some(area) = &shared.options.spill_area else { return };
-        self.bytes = partition.old_value_bytes();
-        let footprint_bytes = self.bytes + partition.occupancy().resident_bytes;
+        self.bytes = partition.storage().old_value_bytes();
+        let footprint_bytes = self.bytes + partition.storage().occupancy().resident_bytes;
         let growth_bytes = footprint_bytes.saturating_sub(self.footprint_bytes);
         self.footprint_bytes = footprint_bytes;
 
@@ -52,7 +53,7 @@ impl OldValues {
             true => shared.options.checkpoint_chunk_bytes.min(CHUNK_BYTES),
             false => 0,
         };
-        let copied_bytes = partition.copy_ahead(area, step_bytes);
+        let copied_bytes = partition.walker().copy_ahead(area, step_bytes);
         self.owed_bytes = match shared.memory.copying_per_written_byte(shared.stored_bytes()) {
             Some(ratio) if is_due => {
                 let owed_bytes = self.owed_bytes.saturating_add(growth_bytes.saturating_mul(ratio));

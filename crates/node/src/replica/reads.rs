@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use keypact_data::internal::Detached;
 use keypact_data::internal::spill::{EmptyTable, Loaded};
 use keypact_data::{Command, ListingId, entry, is_listing};
 use keypact_protocol::{Bug, Context, RequestId};
@@ -26,7 +27,6 @@ use super::direct::Clearance;
 use super::loan::{Borrower, Terms, overdue_ns};
 use super::misses::MissTally;
 use super::readers::staleness::Staleness;
-use super::relocation::Ownership;
 use super::requests::{Ending, Read, Requests, Ticket};
 use super::searches::Searches;
 use crate::api::job::JobId;
@@ -84,7 +84,7 @@ pub(crate) struct Reads {
 }
 
 /// The result of a read on clones.
-struct Detached {
+struct DetachedResult {
     ending: Ending,
     /// The values that it has read from disk, and when it began.
     loaded: Option<(Loaded, u64)>,
@@ -234,15 +234,16 @@ impl Reads {
                 None => requests.complete(ticket, Ending::Overloaded, env),
             };
         }
-        let (cost_ns, needs_disk) = (partition.cost_ns(&command), partition.needs_disk(&command));
+        let (cost_ns, needs_disk) =
+            (partition.estimates().cost_ns(&command), partition.storage().needs_disk(&command));
         if !needs_disk && env.shared.jobs.admit_read(cost_ns) {
             env.shared.counters.reads_answered += 1;
             let value = partition.read(wall_ms, &command);
             return requests.complete(ticket, ending_of(command, value), env);
         }
         // The load comes first, so that its values have the access times from before this read.
-        let load = needs_disk.then(|| partition.needs(&command).into_load());
-        let Some(clones) = partition.detach_lazily(wall_ms, &command) else {
+        let load = needs_disk.then(|| partition.storage().needs(&command).into_load());
+        let Some(clones) = Detached::prepare(partition, wall_ms, &command) else {
             return self.due.push_back((ticket, command));
         };
         let is_miss = cost_ns < MS && load.as_ref().is_some_and(|load| load.bytes() <= MISS_BYTES_MAX);
@@ -255,7 +256,11 @@ impl Reads {
                 Some((loaded, _)) => clones.read_with(loaded, wall_ms, &command),
                 None => clones.read(wall_ms, &command),
             };
-            Detached { table: clones.into_empty_table(&command), ending: ending_of(command, value), loaded }
+            DetachedResult {
+                table: clones.into_empty_table(&command),
+                ending: ending_of(command, value),
+                loaded,
+            }
         });
         self.running.insert(job, (ticket, overdue_ns(cost_ns, env)));
     }
@@ -277,10 +282,10 @@ impl Reads {
         }
         let Some((ticket, command)) = self.due.pop_front() else { return false };
         let wall_ms = core.context(env.context).wall_ms;
-        let cost_ns = core.partition().map_or(0, |partition| partition.cost_ns(&command));
+        let cost_ns = core.partition().map_or(0, |partition| partition.estimates().cost_ns(&command));
         let terms = Terms::new(Borrower::Read(ticket), cost_ns, checkpoints, env);
         let job = core.lend(terms, env, move |partition| {
-            let value = partition.load_and_read(wall_ms, &command);
+            let value = partition.spiller().load_and_read(wall_ms, &command);
             ending_of(command, value)
         });
         self.running.insert(job, (ticket, 0));
@@ -309,13 +314,13 @@ impl Reads {
         env: &mut Env<'_>,
     ) {
         let Some((ticket, _)) = self.running.remove(&job) else { return env.shared.jobs.discard(output) };
-        let Detached { ending, loaded, table } = output.take();
+        let DetachedResult { ending, loaded, table } = output.take();
         if let Some((loaded, began_ns)) = loaded {
             self.misses.record(began_ns, env);
             env.shared.spills.keep_table(table);
             let idle_ms = env.shared.spills.admitted_idle_ms();
             match core.partition.here_mut().filter(|_| !env.shared.spills.is_behind) {
-                Some(partition) => partition.install_recent(loaded, idle_ms),
+                Some(partition) => partition.spiller().install_recent(loaded, idle_ms),
                 None => env.shared.jobs.discard(loaded),
             }
         }

@@ -128,7 +128,7 @@ impl Ownership {
             // Clients would miss their own earlier writes.
             Role::Serving if self.owes_handover && !self.has_handed_over => true,
             Role::Serving if self.thawed_index > 0 && self.may_have_unapplied_fence(core) => true,
-            _ => core.partition().is_some_and(|partition| partition.relocation_fence().is_some()),
+            _ => core.partition().is_some_and(|partition| partition.source().fence().is_some()),
         }
     }
 
@@ -185,7 +185,7 @@ impl Ownership {
     /// The revision before which routes to this group are out of date.
     #[inline]
     pub(super) fn routed_since(&self, core: &Core) -> u64 {
-        self.switched_at.max(core.partition().map_or(0, |partition| partition.routed_since()))
+        self.switched_at.max(core.partition().map_or(0, |partition| partition.source().routed_since()))
     }
 
     /// Whether keys are routed to the group, as far as this node knows. Otherwise it is a target before the switch, or a retired source.
@@ -293,7 +293,7 @@ impl Ownership {
 
     fn missing_entry(&mut self, core: &Core, shared: &Shared) -> Option<Command> {
         let (partition, descriptor) = (core.partition.here()?, core.descriptor.as_ref()?);
-        if let Some(fence) = partition.relocation_fence() {
+        if let Some(fence) = partition.source().fence() {
             // The catalog has moved on from this fence. If it has switched, a trim precedes this entry, or the log is lossy.
             return (fence.epoch <= self.revision).then(|| relocation::unfence(fence.epoch));
         }
@@ -305,10 +305,10 @@ impl Ownership {
         if descriptor.is_split_off && !partition.has_imported() {
             return Some(relocation::activate(end));
         }
-        if descriptor.policy.is_synchronous() || self.revision < partition.routed_since() {
+        if descriptor.policy.is_synchronous() || self.revision < partition.source().routed_since() {
             return None;
         }
-        if let Some(trim) = partition.unfinished_trim() {
+        if let Some(trim) = partition.source().unfinished_trim() {
             return Some(trim);
         }
         let end = end.filter(|end| partition.ends_at(None) || !partition.ends_at(Some(end)))?;

@@ -161,9 +161,9 @@ impl Residency {
     /// Starts the jobs that are due.
     pub(super) fn flush(&mut self, core: &mut Core, env: &mut Env<'_>) {
         let (group, Some(partition)) = (core.group, core.partition_mut()) else { return };
-        env.shared.options.spill_area.iter().for_each(|area| partition.allow_spills(area));
-        partition.release_spill_files();
-        for load in partition.plan_read_ahead() {
+        env.shared.options.spill_area.iter().for_each(|area| partition.spiller().allow_spills(area));
+        partition.spiller().release_spill_files();
+        for load in partition.spiller().plan_read_ahead() {
             self.read_ahead.insert(env.shared.jobs.submit(
                 Owner::SpillFiles(group),
                 Lane::ReadAhead,
@@ -174,7 +174,7 @@ impl Residency {
         if self.read_ahead.is_empty() {
             self.repeat_notices(env);
         }
-        let blocked_ns = partition.take_blocked_ns();
+        let blocked_ns = partition.spiller().take_blocked_ns();
         core.applied_cost_ns = core.applied_cost_ns.wrapping_add(blocked_ns);
         if self.write.is_none() {
             let due_ns = self.retry_ns.max(if self.requested_bytes.is_some() { 0 } else { self.review_ns });
@@ -191,12 +191,12 @@ impl Residency {
     fn start_write(&mut self, core: &mut Core, env: &mut Env<'_>) {
         let (group, wall_ms, now_ns) = (core.group, core.context(env.context).wall_ms, env.now_ns());
         let Some(partition) = core.partition_mut() else { return };
-        let spill = if partition.needs_compaction(self.requested_bytes.is_some())
+        let spill = if partition.storage().needs_compaction(self.requested_bytes.is_some())
             && !env.shared.disks.is_own_exhausted()
         {
-            partition.plan_compaction()
+            partition.spiller().plan_compaction()
         } else if let Some(bytes) = self.requested_bytes.take() {
-            partition.plan_spill(bytes, wall_ms).inspect(|spill| {
+            partition.spiller().plan_spill(bytes, wall_ms).inspect(|spill| {
                 (env.shared.spills.idle_ms, self.spilled_use_ns) =
                     (spill.idle_ms, now_ns.saturating_sub(spill.idle_ms * MS));
             })
@@ -225,7 +225,7 @@ impl Residency {
     ) -> bool {
         if self.read_ahead.remove(&job) {
             let loaded: Loaded = output.take();
-            core.partition.adjust(|partition| partition.install(loaded));
+            core.partition.adjust(|partition| partition.spiller().install(loaded));
             self.repeat_notices(env);
             env.notify_all(Notice::Returned { group: core.group });
             return true;
@@ -233,7 +233,7 @@ impl Residency {
         if self.write.take_if(|(own, _)| *own == job).is_some() {
             let spilled = take_spilled(output, core.group, env);
             self.retry_ns = spilled.error().map_or(0, |_| env.now_ns() + RETRY_NS);
-            core.partition.adjust(|partition| partition.finish_spill(spilled));
+            core.partition.adjust(|partition| partition.spiller().finish_spill(spilled));
         } else {
             env.shared.jobs.discard(output);
         }

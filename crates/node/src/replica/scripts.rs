@@ -234,8 +234,9 @@ impl Scripts {
     pub(super) fn front(&self, core: &Core, requests: &Requests, env: &Env<'_>) -> Front {
         let (mut length, mut places, mut has_script) = (0, 0, false);
         // A long write would be executed twice.
-        let is_short =
-            |command: &Command| core.partition().is_some_and(|partition| partition.cost_ns(command) <= MS);
+        let is_short = |command: &Command| {
+            core.partition().is_some_and(|partition| partition.estimates().cost_ns(command) <= MS)
+        };
         let can_join =
             |(_, read): &Read| entry::can_evaluate(read) && !read.covers_keyspace() && is_short(read);
         for (id, command) in self.held.range(self.committing_count()..) {

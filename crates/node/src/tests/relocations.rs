@@ -32,7 +32,8 @@ fn until_done(cluster: &mut Cluster) {
     cluster.until(|cluster| !has_phase(cluster, |_| true));
     cluster.until(|cluster| {
         let mut partitions = cluster.nodes.values().flat_map(|node| node.partitions());
-        partitions.all(|(_, partition)| partition.relocation_fence().is_none() && !partition.has_leftovers())
+        partitions
+            .all(|(_, partition)| partition.source().fence().is_none() && !partition.source().has_leftovers())
     });
     for catalog in cluster.nodes.values().map(|node| node.catalog()) {
         let routed: usize = catalog.topology().keyspaces().map(|keyspace| keyspace.groups.len()).sum();

@@ -44,7 +44,7 @@ fn unions(cluster: &mut Cluster, group: GroupId, ms: u64) {
     const UNION: &str = "SUNIONSTORE a:union a:set a:set";
     let cost_ns = |cluster: &Cluster| {
         let (_, partition) = cluster.nodes[&1].partitions().find(|(id, _)| *id == group).unwrap();
-        partition.cost_ns(&super::cluster::command(UNION))
+        partition.estimates().cost_ns(&super::cluster::command(UNION))
     };
     until_converged(cluster, group);
     for _ in 0..=ms * 1_000_000 / cost_ns(cluster) {

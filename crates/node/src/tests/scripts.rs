@@ -175,14 +175,14 @@ fn a_script_whose_leader_dies_while_staging_is_applied_once() {
     let mut cluster = Cluster::current(3, |options| options.entry_part_bytes = 50);
     let (leader, follower) = cluster.pair();
     let fill = cluster.ask(follower, 1, &format!("{FILL} list"));
-    cluster.until(|cluster| cluster.nodes[&follower].partition().staged_bytes() > 0);
+    cluster.until(|cluster| cluster.nodes[&follower].partition().storage().staged_bytes() > 0);
     assert!(cluster.nodes[&leader].partition().is_empty(), "the last entry is not applied yet");
     cluster.crash(leader, true);
     assert_eq!(cluster.until_told(&[fill]), [":1"]);
     assert_eq!(cluster.call(follower, 1, "LLEN list"), Value::Integer(300));
     cluster.start(leader);
     cluster.until(|cluster| cluster.nodes[&leader].partition().len() == 1);
-    assert!(cluster.nodes.values().all(|node| node.partition().staged_bytes() == 0));
+    assert!(cluster.nodes.values().all(|node| node.partition().storage().staged_bytes() == 0));
 }
 
 #[test]

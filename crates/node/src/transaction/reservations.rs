@@ -65,7 +65,7 @@ impl Reservation {
 
     /// The values on disk that its next round uses.
     fn needs<'a>(&self, partition: &'a keypact_data::Partition) -> Needs<'a> {
-        let mut needs = Needs::new(partition);
+        let mut needs = Needs::new(&partition.storage());
         self.commands.iter().for_each(|command| needs.add(command));
         self.trial.iter().for_each(|trial| needs.add_trial(trial));
         if let Some(claim) = self.claim.as_ref().filter(|_| self.id.attempt >= TOLERANT_ATTEMPT) {

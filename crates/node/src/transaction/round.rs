@@ -56,6 +56,7 @@ pub(super) fn cost_ns(partition: &Partition, claim: Option<&Claim>, commands: &[
         .iter()
         .map(|command| {
             partition
+                .estimates()
                 .cost_ns(command)
                 .saturating_mul(2)
                 .saturating_add(command.arguments().buffer.len() as u64)

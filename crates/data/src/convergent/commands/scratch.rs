@@ -1,4 +1,4 @@
-//! Commands that compute over whole values. They run on a temporary [`Partition`], so each has one implementation.
+//! Commands that compute over whole values. They run on a temporary [`Store`], so each has one implementation.
 
 use std::collections::BTreeSet;
 
@@ -8,22 +8,23 @@ use smallvec::SmallVec;
 use super::super::edit::{Edit, ITEM_BYTES};
 use super::{Call, Reply, unsupported};
 use crate::key_log::Extent;
+use crate::store::Store;
 use crate::store::slot::Slot;
 use crate::values::spec::Shape;
-use crate::{Command, Partition};
+use crate::{Command, Limits};
 
-fn apply(scratch: &mut Partition, now_ms: u64, seed: u64, command: &Command) -> Reply {
-    match scratch.apply(scratch.applied_index() + 1, now_ms, seed, command) {
+fn apply(scratch: &mut Store, now_ms: u64, seed: u64, command: &Command) -> Reply {
+    match scratch.apply(scratch.applied_index + 1, now_ms, seed, command) {
         Value::Error(error) => Err(error),
         reply => Ok(reply),
     }
 }
 
 /// Copies the values of the command's keys, in time proportional to their size. Of a key that is `unread`, one element shows that it exists.
-fn load(call: &mut Call<'_, '_>, unread: Option<&[u8]>) -> Result<Partition, ErrorReply> {
+fn load(call: &mut Call<'_, '_>, unread: Option<&[u8]>) -> Result<Store, ErrorReply> {
     let seed = call.random_below(usize::MAX) as u64;
     let (items, now_ms) = (call.edit.items(), call.now_ms());
-    let mut scratch = Partition::new(u128::from(seed).to_le_bytes());
+    let mut scratch = Store::new(u128::from(seed).to_le_bytes(), Limits::default());
     for key in call.command.keys().collect::<BTreeSet<_>>() {
         let Some(section) = items.kind(key) else { continue };
         let limit = if unread == Some(key) { 1 } else { usize::MAX };
@@ -77,15 +78,15 @@ pub(crate) fn restore(call: &mut Call<'_, '_>) -> Reply {
 fn write_then(
     call: &mut Call<'_, '_>,
     destination: &[u8],
-    adjust: fn(&Call<'_, '_>, &mut Partition) -> Result<(), ErrorReply>,
+    adjust: fn(&Call<'_, '_>, &mut Store) -> Result<(), ErrorReply>,
 ) -> Reply {
     let is_read = call.command.keys().filter(|key| *key == destination).count() > 1;
     let mut scratch = load(call, (!is_read).then_some(destination))?;
-    scratch.set_notifications(call.edit.origin.settings.classes);
-    scratch.changed_keys().set_enabled(true);
+    scratch.local.set_notifications(call.edit.origin.settings.classes);
+    scratch.local.changed_keys.set_enabled(true);
     let reply = apply(&mut scratch, call.now_ms(), 0, call.command)?;
     adjust(call, &mut scratch)?;
-    let log = scratch.changed_keys().take();
+    let log = scratch.local.changed_keys.take();
     let is_changed = |key: &&[u8]| log.extent != Extent::Listed || log.keys.iter().any(|(_, it)| it == key);
     let changed: BTreeSet<&[u8]> = call.command.keys().filter(is_changed).collect();
     let view = scratch.view(call.now_ms());
@@ -94,18 +95,18 @@ fn write_then(
     call.edit.check_deletion(changed.iter().copied())?;
     changed.iter().for_each(|key| _ = call.edit.delete_key(key));
     values.into_iter().for_each(|slot| put(call.edit, slot));
-    call.edit.publish(scratch.take_events());
+    call.edit.publish(scratch.local.events);
     Ok(reply)
 }
 
 /// Makes the time to live of a restored key count from [`Call::latest_ms`], as that of `SET` does.
-fn postpone_deadline(call: &Call<'_, '_>, scratch: &mut Partition, key: &[u8]) -> Result<(), ErrorReply> {
+fn postpone_deadline(call: &Call<'_, '_>, scratch: &mut Store, key: &[u8]) -> Result<(), ErrorReply> {
     let (now_ms, lag_ms) = (call.now_ms(), call.latest_ms() - call.now_ms());
     let deadline = scratch.view(now_ms).peek(key).and_then(Slot::deadline);
     if let Some(at_ms) = deadline.filter(|_| lag_ms > 0) {
         let at_ms = at_ms.saturating_add(lag_ms).min(i64::MAX as u64).to_string();
         // `RESTORE` announces no `expire` event.
-        scratch.set_notifications(crate::EventClasses::default());
+        scratch.local.set_notifications(crate::EventClasses::default());
         apply(scratch, now_ms, 0, &Command::from_parts(&[b"pexpireat", key, at_ms.as_bytes()])?)?;
     }
     Ok(())

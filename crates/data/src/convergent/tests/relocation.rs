@@ -115,7 +115,7 @@ fn check_copy(from: Format, to: Format, seed: u64) {
     let selector = if prefix.is_empty() { Selector::All } else { Selector::Prefix(prefix.into()) };
     (0..40).for_each(|_| source.disturb(&mut random));
     let mut copier = Copier::new(&selector);
-    source.partition.iter_mut().for_each(|partition| partition.begin_copy(1, selector.clone(), to));
+    source.partition.iter_mut().for_each(|partition| partition.walker().begin_copy(1, selector.clone(), to));
     assert!(target.apply(&relocation::open(1, None, &[])).is_ok());
     assert!(target.apply(&relocation::import(9, 0, &[])).is_ok());
     let (mut unsent, mut number) = (Vec::new(), 1);
@@ -130,7 +130,7 @@ fn check_copy(from: Format, to: Format, seed: u64) {
             let (max_bytes, now_ms) = (1 + draw(&mut random, 1_500), source.replicas.now_ms);
             let emit = &mut |_: &[u8], bytes: &[u8]| unsent.extend_from_slice(bytes);
             let status = match &mut source.partition {
-                Some(partition) => partition.copy_step(1, max_bytes, emit).unwrap(),
+                Some(partition) => partition.walker().copy_step(1, max_bytes, emit).unwrap(),
                 None => copier.step(&mut source.replicas.stores[0], max_bytes, now_ms, emit),
             };
             assert!(!status.is_drained || status.walked_permille == 1000);
@@ -210,7 +210,7 @@ fn large_lists_and_sorted_sets_are_patched_in_both_directions() {
     for (from, to) in [(Format::Logged, Format::Convergent), (Format::Convergent, Format::Logged)] {
         let (mut source, mut target, mut copier) =
             (Group::new(from), Group::new(to), Copier::new(&Selector::All));
-        source.partition.iter_mut().for_each(|partition| partition.begin_copy(1, Selector::All, to));
+        source.partition.iter_mut().for_each(|partition| partition.walker().begin_copy(1, Selector::All, to));
         let [first, patch] = [&fill, changes].map(|lines| {
             lines.split("; ").for_each(|line| drop(source.run(0, line)));
             let Some(partition) = &mut source.partition else {
@@ -218,6 +218,7 @@ fn large_lists_and_sorted_sets_are_patched_in_both_directions() {
             };
             let mut stream = Vec::new();
             while !partition
+                .walker()
                 .copy_step(1, 8 << 10, &mut |_, bytes| stream.extend_from_slice(bytes))
                 .unwrap()
                 .is_drained
@@ -251,14 +252,14 @@ fn a_large_value_is_sent_in_steps_and_then_only_its_changes() {
 fn a_hot_hash_is_patched_although_its_earlier_deadlines_have_passed() {
     let (mut source, mut target) = (Group::new(Format::Logged), Group::new(Format::Convergent));
     assert_eq!(source.run(0, &format!("hset h {}", members(1_200))), "600");
-    source.partition.as_mut().unwrap().begin_copy(1, Selector::All, Format::Convergent);
+    source.partition.as_mut().unwrap().walker().begin_copy(1, Selector::All, Format::Convergent);
     let mut streams = Vec::new();
     for round in 0..5 {
         source.run(0, &format!("hset h m0 {round}"));
         source.run(0, "pexpire h 4000");
         let (partition, mut stream) = (source.partition.as_mut().unwrap(), Vec::<u8>::new());
         let emit = &mut |_: &[u8], bytes: &[u8]| stream.extend_from_slice(bytes);
-        while !partition.copy_step(1, 1 << 16, emit).unwrap().is_drained {}
+        while !partition.walker().copy_step(1, 1 << 16, emit).unwrap().is_drained {}
         assert!(round == 0 || stream.len() < 300, "round {round}: {} bytes", stream.len());
         streams.push(stream);
         source.replicas.now_ms += 3_000;

@@ -295,7 +295,7 @@ impl Replay {
         let partition = &mut self.database(self.selected)?.partition;
         let mut evaluation = engine.evaluate(partition, &OneDatabase, FROZEN_MS, 0, &mut [&call].into_iter());
         if let Some(effects) = &evaluation.entry {
-            partition.apply(partition.applied_index + 1, FROZEN_MS, 0, effects);
+            partition.apply(partition.store.applied_index + 1, FROZEN_MS, 0, effects);
         }
         self.engine = Some(engine);
         Ok(evaluation.replies.pop().unwrap_or(Value::Null))

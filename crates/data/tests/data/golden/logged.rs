@@ -51,12 +51,12 @@ pub(super) fn from_backup(bytes: &[u8]) -> Partition {
 pub(super) fn relocation_of(case: &Case, format: Format) -> [Vec<u8>; 2] {
     let mut source = Replica::new();
     run(&mut source, &case.creation);
-    source.partition.begin_copy(ID, Selector::All, format);
+    source.partition.walker().begin_copy(ID, Selector::All, format);
     [&[][..], &case.edits].map(|commands| {
         run(&mut source, commands);
         let mut stream = Vec::new();
         let emit = &mut |_: &[u8], bytes: &[u8]| stream.extend_from_slice(bytes);
-        while !source.partition.copy_step(ID, STEP_BYTES, emit).expect("a copy").is_drained {}
+        while !source.partition.walker().copy_step(ID, STEP_BYTES, emit).expect("a copy").is_drained {}
         stream
     })
 }
@@ -109,8 +109,8 @@ fn from_changes(changes: impl IntoIterator<Item = Bytes>) -> Partition {
 }
 
 fn scan_of(partition: &mut Partition) -> Bytes {
-    partition.begin_feed_scan(ID);
-    core::iter::from_fn(|| partition.feed_scan_page(ID, 1_000, &|_| true))
+    partition.walker().begin_feed_scan(ID);
+    core::iter::from_fn(|| partition.walker().feed_scan_page(ID, 1_000, &|_| true))
         .flat_map(|page| page.changes)
         .collect()
 }

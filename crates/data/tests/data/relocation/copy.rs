@@ -101,7 +101,7 @@ fn targets_end_up_with_what_the_sources_have() {
                 relocation.thaw(round);
             }
         }
-        relocation.sources.iter_mut().for_each(|source| source.partition.end_copy(COPY));
+        relocation.sources.iter_mut().for_each(|source| source.partition.walker().end_copy(COPY));
         relocation.activate();
         assert!(contents(&relocation.sources) == contents(&relocation.targets), "seed {seed}");
         for (reply, envelope) in tokened {
@@ -180,12 +180,12 @@ fn gossip_gets_commands_and_only_the_changed_fields() {
         [("HEXPIRE small 100 FIELDS 1 f", "has fields that expire"), ("XADD small * f v", "is a stream")]
     {
         let source = &mut relocation.sources[0];
-        source.partition.begin_copy(COPY, Selector::All, Format::Convergent);
+        source.partition.walker().begin_copy(COPY, Selector::All, Format::Convergent);
         source.run(line);
         let message = format!("the key 'small' {reason}");
         expect(source, &relocation::check(&Selector::All), &format!("-UNSUPPORTED {message}"));
         expect(source, &relocation::check(&Selector::Prefix(b"p:".to_vec())), "+OK");
-        let result = source.partition.copy_step(COPY, usize::MAX, &mut |_, _| {});
+        let result = source.partition.walker().copy_step(COPY, usize::MAX, &mut |_, _| {});
         assert!(matches!(result, Err(CopyError::Unsupported(text)) if text.starts_with(&message)));
         source.run("DEL small");
     }
@@ -232,7 +232,7 @@ fn a_flush_a_rebase_or_a_snapshot_loses_the_copy() {
         relocation.drain();
         change(&mut relocation.sources[0]);
         assert!(matches!(
-            relocation.sources[0].partition.copy_step(COPY, 1, &mut |_, _| {}),
+            relocation.sources[0].partition.walker().copy_step(COPY, 1, &mut |_, _| {}),
             Err(CopyError::Lost)
         ));
     }

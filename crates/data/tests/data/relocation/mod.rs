@@ -71,7 +71,9 @@ impl Relocation {
         format: Format,
     ) -> Self {
         targets.iter_mut().for_each(|target| expect(target, &relocation::open(1, None, &[]), "+OK"));
-        sources.iter_mut().for_each(|source| source.partition.begin_copy(COPY, selector.clone(), format));
+        sources
+            .iter_mut()
+            .for_each(|source| source.partition.walker().begin_copy(COPY, selector.clone(), format));
         let links = sources.iter().map(|_| targets.iter().map(|_| Link::default()).collect()).collect();
         Relocation { sources, targets, links, emitted_bytes: 0 }
     }
@@ -86,7 +88,7 @@ impl Relocation {
 
     fn step(&mut self, source: usize, max_bytes: usize) -> CopyStatus {
         let links = &mut self.links[source];
-        let status = self.sources[source].partition.copy_step(COPY, max_bytes, &mut |key, bytes| {
+        let status = self.sources[source].partition.walker().copy_step(COPY, max_bytes, &mut |key, bytes| {
             let target = owner(key, links.len());
             links[target].unsent.extend_from_slice(bytes);
             self.emitted_bytes += bytes.len();
@@ -125,7 +127,7 @@ impl Relocation {
         for source in 0..count {
             let unix_ms = self.step(source, 0).unix_ms;
             for (link, target) in self.links[source].iter_mut().zip(&mut self.targets) {
-                assert_ne!(target.partition.sealed_epoch(), epoch);
+                assert_ne!(target.partition.target().sealed_epoch(), epoch);
                 expect(
                     target,
                     &relocation::seal(source as u64, link.next, epoch, count as u32, unix_ms),
@@ -134,7 +136,7 @@ impl Relocation {
                 link.next += 1;
             }
         }
-        assert!(self.targets.iter().all(|target| target.partition.sealed_epoch() == epoch));
+        assert!(self.targets.iter().all(|target| target.partition.target().sealed_epoch() == epoch));
     }
 
     fn thaw(&mut self, epoch: u64) {

@@ -30,7 +30,7 @@ fn a_fence_stops_the_selected_keys_until_its_epoch_is_closed() {
     source.now_ms += 20;
     source.restart();
     assert_eq!(source.reply(&fence(5, &prefix())), mark);
-    assert_eq!(source.partition.relocation_fence().map(|fence| format!(":{}", fence.mark)), Some(mark));
+    assert_eq!(source.partition.source().fence().map(|fence| format!(":{}", fence.mark)), Some(mark));
     assert_eq!((source.partition.len(), source.partition.next_deadline_ms()), (5, None));
     for line in ["GET p:0", "MSET a 2 p:9 2", "DBSIZE", "FLUSHALL", "SORT list BY w*"] {
         run(&mut source, line, "-WRONGPARTITION");
@@ -68,7 +68,7 @@ fn leftovers_are_invisible_and_go_without_a_trace() {
         expect(&mut source, &trim, ":1");
         source.restart();
         source.partition.set_notifications(EventClasses::parse(b"KEA").expect("classes"));
-        assert!(source.partition.has_leftovers() && source.partition.routed_since() == 8);
+        assert!(source.partition.source().has_leftovers() && source.partition.source().routed_since() == 8);
         for wait_ms in [0, 20] {
             source.now_ms += wait_ms;
             run(&mut source, "DBSIZE", ":2");
@@ -84,7 +84,7 @@ fn leftovers_are_invisible_and_go_without_a_trace() {
         expect(&mut source, &fence(7, &Selector::All), "-TRYAGAIN");
         expect(&mut source, &trim, ":0");
         assert_eq!((source.partition.len(), source.partition.statistics().expired), (2, 0));
-        assert!(!source.partition.has_leftovers() && !source.partition.has_events());
+        assert!(!source.partition.source().has_leftovers() && !source.partition.has_events());
         expect(&mut source, &fence(6, &selector), "-STALE");
         let is_forgotten = selector == prefix() && !keeps_prefix;
         run(&mut source, "SET p:1 1", if is_forgotten { "+OK" } else { "-WRONGPARTITION" });
@@ -108,7 +108,7 @@ fn eviction_takes_leftovers_first() {
 #[test]
 fn only_the_selected_keys_are_copied() {
     let mut source = source(10);
-    assert_eq!(source.partition.prefix_estimate(b"p:").0, 10);
+    assert_eq!(source.partition.estimates().prefix_estimate(b"p:").0, 10);
     assert!(
         matches!(source.apply(&estimate(&Selector::All)), Value::Array(both) if both[0] == Value::Integer(12))
     );
@@ -124,10 +124,10 @@ fn the_entries_of_an_earlier_relocation_end_a_copy() {
     for late in [trim(5, 6, &prefix(), true), open(1, None, &[]), import(1, 0, b"")] {
         let mut source = source(3);
         expect(&mut source, &fence(5, &prefix()), ":");
-        source.partition.begin_copy(COPY, Selector::All, Format::Logged);
-        assert!(source.partition.copy_step(COPY, 1 << 16, &mut |_, _| {}).is_ok());
+        source.partition.walker().begin_copy(COPY, Selector::All, Format::Logged);
+        assert!(source.partition.walker().copy_step(COPY, 1 << 16, &mut |_, _| {}).is_ok());
         expect(&mut source, &late, "");
-        assert!(source.partition.copy_step(COPY, 1, &mut |_, _| {}).is_err(), "{:?}", late.spec());
+        assert!(source.partition.walker().copy_step(COPY, 1, &mut |_, _| {}).is_err(), "{:?}", late.spec());
     }
 }
 

@@ -317,7 +317,7 @@ impl Salvaged {
         };
         let page = match source {
             Source::Log(partition) => {
-                partition.read_ahead();
+                partition.spiller().read_ahead();
                 partition.export_page(0, PAGE_BYTES, &owns).expect("open until its last page")
             }
             Source::Gossip(export) => export.page(PAGE_BYTES, &owns),
@@ -336,7 +336,7 @@ impl Salvaged {
     #[must_use]
     pub fn failure(&self) -> Option<&str> {
         self.unread.iter().find_map(|(_, source)| match source {
-            Source::Log(partition) => partition.spill_failure(),
+            Source::Log(partition) => partition.storage().spill_failure(),
             Source::Gossip(_) => None,
         })
     }

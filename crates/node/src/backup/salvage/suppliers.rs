@@ -42,7 +42,7 @@ impl Salvage {
         };
         match self.origin(group) {
             _ if self.stores.contains_key(&group) || partition.has_imported() => true,
-            Some(relocation) => partition.sealed_epoch() >= relocation.fence_epoch.max(1),
+            Some(relocation) => partition.target().sealed_epoch() >= relocation.fence_epoch.max(1),
             // The sources are gone or trimmed, so a part of the keys is all there is.
             None if self.catalog.supports(Feature::Relocations) && !partition.is_empty() => true,
             None => !partition.may_await_import(),

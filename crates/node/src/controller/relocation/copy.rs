@@ -260,7 +260,7 @@ impl Copy {
         let epoch = relocation.fence()?;
         let group = cx.catalog().group(self.source.id)?;
         if !keeps_own_state(group) {
-            let fence = cx.partition(group.id)?.relocation_fence();
+            let fence = cx.partition(group.id)?.source().fence();
             return fence.filter(|fence| fence.epoch == epoch).map(|fence| fence.mark);
         }
         let is_final = cx.persisted_revision() >= epoch
@@ -387,7 +387,7 @@ fn copy_step(
     if replica
         .core
         .partition()
-        .is_some_and(|partition| partition.has_discarded() || partition.has_spill_area())
+        .is_some_and(|partition| partition.has_discarded() || partition.storage().has_spill_area())
     {
         // The replica's next flush starts freeing that, and reading ahead.
         cx.activate(group);

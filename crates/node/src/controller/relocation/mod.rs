@@ -267,7 +267,7 @@ fn filled_targets(cx: &Services<'_>, relocation: &Relocation) -> Vec<(GroupId, F
         }
         let is_synced = group.policy.durability == Durability::None
             || cx.replica(group.id).is_some_and(|it| it.core.has_synced(it.core.position()));
-        (is_synced && cx.partition(group.id)?.sealed_epoch() == epoch).then(Vec::new)
+        (is_synced && cx.partition(group.id)?.target().sealed_epoch() == epoch).then(Vec::new)
     };
     let lossy = relocation.targets.iter().filter_map(|id| cx.catalog().group(*id)).filter(|it| is_lossy(it));
     lossy.filter_map(|group| Some((group.id, Finding::Settled { epoch, version: finding(group)? }))).collect()

@@ -121,8 +121,8 @@ impl Retention {
         self.collect(cx, Some(log));
         let Some((partition, group)) = cx.partition(log).zip(cx.catalog().group(log)) else { return };
         let Anchor::End(end, _) = anchor else { return };
-        if partition.feed_log().is_some_and(|log| log.first().position < end) {
-            let (keyspace, mut segments) = (group.keyspace, partition.feed_segments());
+        if partition.feed().log().is_some_and(|log| log.first().position < end) {
+            let (keyspace, mut segments) = (group.keyspace, partition.feed().segments());
             segments.retain(|segment| segment.header.end.position <= end);
             self.store(cx, vec![TrimmedSegments { keyspace, log, segments }]);
         }

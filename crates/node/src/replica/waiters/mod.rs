@@ -9,7 +9,7 @@
 mod queues;
 mod table;
 
-use keypact_data::internal::Demand;
+use keypact_data::internal::{Demand, Supplier};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{GroupId, NodeId};
 
