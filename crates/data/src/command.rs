@@ -10,8 +10,13 @@
 //! ```
 //! All numbers are little-endian. The name itself is not sent: after decoding, argument 0 is empty.
 
+pub(crate) mod allowance;
+pub(crate) mod context;
+pub(crate) mod copies;
+pub(crate) mod cost;
 pub(crate) mod large;
-mod parts;
+pub(crate) mod parts;
+pub(crate) mod replies;
 pub(crate) mod revision;
 
 use core::fmt;
@@ -21,8 +26,8 @@ use keypact_resp::{Arguments, ErrorReply, Span};
 use smallvec::SmallVec;
 
 use self::parts::{Attachments, Mark, Marks};
-use crate::commands::parse::wrong_arity;
-use crate::sequence::Sequence;
+use crate::arguments::{printed, wrong_arity};
+use crate::entry::sequence::Sequence;
 use crate::table::keys::{Movable, has_sort_pattern, sort_prefixes};
 use crate::table::{self, CommandId, Flags, Spec};
 
@@ -56,7 +61,7 @@ const _: () = assert!(size_of::<Command>() <= 128);
 fn find_alias(name: &[u8]) -> Option<&'static Spec> {
     table::find(b"restore")
         .filter(|_| name.eq_ignore_ascii_case(b"restore-asking"))
-        .or_else(|| crate::containment::injected::find(name))
+        .or_else(|| crate::commands::panics::find(name))
 }
 
 impl Command {
@@ -122,8 +127,8 @@ impl Command {
     /// Notes the name of the next command, which the client has sent without waiting for this one's reply.
     #[doc(hidden)]
     pub fn set_successor(&mut self, name: &[u8]) {
-        let is_plain_write =
-            table::find(name).is_some_and(|spec| spec.is_write() && !crate::once::takes_elements(spec));
+        let is_plain_write = table::find(name)
+            .is_some_and(|spec| spec.is_write() && !crate::entry::once::takes_elements(spec));
         self.marks = self.marks.with(Mark::PrecedesPlainWrite, is_plain_write);
     }
 
@@ -205,7 +210,9 @@ impl Command {
     pub fn sort_prefixes(&self) -> Vec<Vec<u8>> {
         match self.spec.has_patterns {
             true => sort_prefixes(&self.arguments).map(<[u8]>::to_vec).collect(),
-            false => crate::once::unwrap(self).map_or_else(Vec::new, |(_, inner)| inner.sort_prefixes()),
+            false => {
+                crate::entry::once::unwrap(self).map_or_else(Vec::new, |(_, inner)| inner.sort_prefixes())
+            }
         }
     }
 
@@ -219,8 +226,8 @@ impl Command {
     #[inline]
     pub fn any_part(&self, test: fn(&Command) -> bool) -> bool {
         match self.spec.family {
-            table::Family::Internal if crate::once::is_wrapped(self) => {
-                crate::once::unwrap(self).is_some_and(|(_, inner)| inner.any_part(test))
+            table::Family::Internal if crate::entry::once::is_wrapped(self) => {
+                crate::entry::once::unwrap(self).is_some_and(|(_, inner)| inner.any_part(test))
             }
             table::Family::Internal => {
                 crate::entry::unpack_batch(self).is_some_and(|(_, parts)| parts.iter().any(test))
@@ -529,12 +536,6 @@ fn unknown(name: &[u8], arguments: &Arguments) -> ErrorReply {
 fn unknown_sub(spec: &Spec, sub: &[u8]) -> ErrorReply {
     let container = spec.name.to_ascii_uppercase();
     ErrorReply::err(format!("unknown subcommand '{}'. Try {container} HELP.", printed(sub, MAX_ECHO_BYTES)))
-}
-
-/// At most `limit` bytes of client text, up to a zero byte, where C strings end.
-pub(crate) fn printed(text: &[u8], limit: usize) -> String {
-    let end = text.iter().take(limit).position(|&byte| byte == 0).unwrap_or(text.len().min(limit));
-    String::from_utf8_lossy(&text[..end]).into_owned()
 }
 
 #[cfg(test)]

@@ -3,7 +3,10 @@
 
 use bytes::Bytes;
 
-use crate::blocking::{read_options, sources};
+use crate::commands::blocking::{read_options, sources};
+use crate::convergent::Store;
+use crate::convergent::item::Section;
+use crate::key_log::Extent;
 use crate::values::Kind;
 use crate::{Command, Family, Partition};
 
@@ -145,5 +148,32 @@ impl Supplier for Partition {
 
     fn partition(&mut self) -> Option<&mut Partition> {
         Some(self)
+    }
+}
+
+impl Supplier for Store {
+    fn supply(&self, key: &[u8], wanted: &Wanted, wall_ms: u64) -> Supply {
+        let section = match wanted {
+            Wanted::List => Some(Section::List),
+            Wanted::SortedSet => Some(Section::SortedSet),
+            _ => None,
+        };
+        let elements = section.map(|section| match self.items.kind(key) == Some(section) {
+            // An attempt deletes what has expired, and then finds the rest.
+            _ if self.items.passed_deadline(key, wall_ms).is_some() => 1,
+            true => self.items.ranking(key, section).len() as u64,
+            false => 0,
+        });
+        Supply { elements, last_id: None, grows_after: None }
+    }
+
+    fn take_changes(&mut self) -> Changes {
+        let log = self.items.ready_keys.take();
+        let keys = log.keys.into_iter().map(|(_, key)| key.into()).collect();
+        Changes { keys, has_stream_reset: false, is_total: log.extent != Extent::Listed }
+    }
+
+    fn partition(&mut self) -> Option<&mut Partition> {
+        None
     }
 }

@@ -5,12 +5,13 @@ mod syntax;
 use bytes::Bytes;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
-use crate::acl::was_added;
+pub use crate::acl::categories::categories;
+use crate::arguments::{error, require};
 use crate::command::Command;
 use crate::commands::reply::{array, copied, named as fields, number};
-use crate::commands::{error, require};
 use crate::glob;
 use crate::table::keys::Movable;
+pub use crate::table::keys::key_flags;
 use crate::table::{self, Family, Flags, Spec, TABLE};
 
 /// More names than there are commands would only repeat descriptions, each of which is far longer than its name.
@@ -73,10 +74,10 @@ pub fn list(arguments: &Arguments) -> Value {
         Value::Array(TABLE.iter().filter(wanted).map(|spec| Value::bulk(spec.name)).collect())
     };
     let (Some(filter), Some(value)) = (arguments.get(3), arguments.get(4)) else {
-        return if arguments.len() == 2 { names(&|_| true) } else { Value::Error(crate::commands::SYNTAX) };
+        return if arguments.len() == 2 { names(&|_| true) } else { Value::Error(crate::arguments::SYNTAX) };
     };
     if !arguments.get(2).unwrap_or_default().eq_ignore_ascii_case(b"filterby") || arguments.len() != 5 {
-        return Value::Error(crate::commands::SYNTAX);
+        return Value::Error(crate::arguments::SYNTAX);
     }
     if filter.eq_ignore_ascii_case(b"pattern") {
         let pattern = value.to_ascii_lowercase();
@@ -86,7 +87,7 @@ pub fn list(arguments: &Arguments) -> Value {
     } else if filter.eq_ignore_ascii_case(b"module") {
         names(&|_| false)
     } else {
-        Value::Error(crate::commands::SYNTAX)
+        Value::Error(crate::arguments::SYNTAX)
     }
 }
 
@@ -105,7 +106,7 @@ fn find_keys(arguments: &Arguments, with_flags: bool) -> Result<Value, ErrorRepl
     require(spec.has_keys() || spec.name == "once", "The command has no key arguments")?;
     let command = Command::from_parts(&parts)
         .map_err(|_| error("Invalid number of arguments specified for command"))?;
-    let command = crate::once::inner(&command).unwrap_or(command);
+    let command = crate::entry::once::inner(&command).unwrap_or(command);
     require(
         command.keys().next().is_some() || spec.flags.contains(Flags::NO_MANDATORY_KEYS),
         "Invalid arguments specified for command",
@@ -113,17 +114,6 @@ fn find_keys(arguments: &Arguments, with_flags: bool) -> Result<Value, ErrorRepl
     let flags = |nth| flag_set(key_flags(&command, nth));
     let key = |(nth, key)| if with_flags { array([copied(key), flags(nth)]) } else { copied(key) };
     Ok(array(command.keys().enumerate().map(key)))
-}
-
-/// How a command uses its `nth` key, as in `COMMAND GETKEYSANDFLAGS`: `access` reads the value; `insert`, `update` and
-/// `delete` write it; `not_key` marks a shard channel.
-pub fn key_flags(command: &Command, nth: usize) -> &'static [&'static str] {
-    let spec = command.spec();
-    match spec.call_key_flags {
-        Some(flags) => flags(command.arguments()),
-        None if nth > 0 && !spec.other_key_flags.is_empty() => spec.other_key_flags,
-        None => spec.key_flags,
-    }
 }
 
 fn flag_set(flags: &[&'static str]) -> Value {
@@ -207,40 +197,6 @@ fn flag_names(spec: &Spec) -> Vec<&'static str> {
 /// The version of Redis whose commands are all served. `script/sandbox.lua` repeats it.
 #[doc(hidden)]
 pub const REDIS_VERSION: &str = "7.4.0";
-
-/// The ACL categories, which family and flags decide.
-pub fn categories(spec: &Spec) -> impl Iterator<Item = &'static str> {
-    let has = |flag| spec.flags.contains(flag);
-    let runs = !has(Flags::CONTAINER) || spec.arity == -1;
-    let of = |family| runs && spec.family == family;
-    let of_connection = matches!(
-        spec.container().unwrap_or(spec.name),
-        "command" | "readonly" | "readwrite" | "wait" | "waitaof" | "asking"
-    );
-    let sorts = spec.has_patterns;
-    let all = [
-        ((of(Family::Generic) && !sorts && !of_connection) || spec.is_keyspace_wide(), "@keyspace"),
-        (has(Flags::READONLY) && !of(Family::Scripting), "@read"),
-        (has(Flags::WRITE), "@write"),
-        (sorts, "@set"),
-        (sorts, "@sortedset"),
-        (sorts, "@list"),
-        spec.family.type_category().map_or((false, ""), |category| (runs, category)),
-        (has(Flags::PUBSUB), "@pubsub"),
-        (
-            has(Flags::ADMIN) || matches!(spec.name, "role" | "lastsave") || was_added(spec, "@admin"),
-            "@admin",
-        ),
-        (has(Flags::FAST), "@fast"),
-        (!has(Flags::FAST), "@slow"),
-        (has(Flags::BLOCKING) || was_added(spec, "@blocking"), "@blocking"),
-        (has(Flags::DANGEROUS) || was_added(spec, "@dangerous"), "@dangerous"),
-        (of(Family::Connection) || of_connection, "@connection"),
-        (of(Family::Transactions), "@transaction"),
-        (of(Family::Scripting), "@scripting"),
-    ];
-    all.into_iter().filter(|&(given, _)| given).map(|(_, name)| name)
-}
 
 /// Where the keys are and what happens to them.
 fn key_specifications(spec: &Spec) -> Vec<Value> {

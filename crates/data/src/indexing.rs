@@ -2,9 +2,9 @@
 
 use keypact_partitioning::range::KeyOrder;
 
-use crate::relocation::Selection;
-use crate::spill::PinnedFiles;
+use crate::entry::relocation::Selection;
 use crate::store::slot::Slot;
+use crate::store::spill::PinnedFiles;
 use crate::store::trackers::Tracker;
 use crate::values::Kind;
 use crate::{Command, Partition};

@@ -17,6 +17,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod acl;
+mod arguments;
 pub mod backup;
 pub mod blocking;
 mod command;
@@ -25,29 +26,25 @@ mod containers;
 #[doc(hidden)]
 pub mod containment;
 pub mod convergent;
-mod cost;
 mod demand;
 pub mod describe;
+mod disk;
 pub mod entry;
 mod events;
 mod extended;
-mod feed;
 mod float;
 pub mod glob;
 mod indexing;
 mod integer;
 mod key_log;
+mod limits;
 pub mod once;
 mod partition;
+mod quarantine;
 #[doc(hidden)]
 pub mod rdb;
-#[doc(hidden)]
-pub mod relocation;
 mod scanner;
 pub mod script;
-mod sequence;
-mod snapshot;
-mod spill;
 mod store;
 pub mod table;
 pub mod topic;
@@ -58,45 +55,50 @@ mod values;
 pub use command::{Command, DecodeError};
 pub use commands::key_range::KeyRangeQuery;
 pub use commands::scan::CURSOR_BITS;
+#[doc(hidden)]
+pub use entry::relocation;
 pub use events::{EventClasses, KeyEvent};
+pub use limits::Limits;
 pub use partition::evaluation::Savepoint;
+pub use partition::loader::{LoadError, Loader};
 pub use partition::services::Statistics;
-pub use partition::{Limits, Partition, is_listing};
-pub use snapshot::load::{LoadError, Loader};
-pub use snapshot::{MAX_CHUNK_BYTES, SnapshotMeta};
+pub use partition::{Partition, is_listing};
 pub use store::eviction::EvictionPolicy;
 pub use store::listing::ListingId;
+pub use store::snapshot::{MAX_CHUNK_BYTES, SnapshotMeta};
 pub use table::{CommandId, Family, Flags, Group, Place, Spec, Support};
 
 /// Plumbing for Keypact's own crates, outside the compatibility promise.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::command::large::{PLAIN_VALUE_BYTES, takes_large_values};
-    pub use crate::cost::{CostClass, cost_class};
+    pub use crate::command::cost::{CostClass, cost_class};
+    pub use crate::command::large::takes_large_values;
     pub use crate::demand::{Changes, Demand, Supplier, Supply, Wanted};
+    pub use crate::entry::script::{Program, program, transaction_covers_keyspace};
+    pub use crate::entry::transaction::staged::{STAGED_BYTES_MAX, Staging};
     pub use crate::key_log::{ChangedKeys, Extent, KeyLog};
+    pub use crate::limits::PLAIN_VALUE_BYTES;
     pub use crate::partition::borrowed::ReadReply;
+    pub use crate::partition::defragment::Defragmentation;
     pub use crate::partition::detach::Detached;
-    pub use crate::rdb::file::{FileEncoder, FileFormat, LibrarySource};
-    pub use crate::script::call::{Program, program, transaction_covers_keyspace};
+    pub use crate::partition::retired::RetiredTable;
+    pub use crate::rdb::file::{FileEncoder, LibrarySource};
     pub use crate::script::limits::{COMPILE_NS_PER_BYTE, Capacity, KillSwitch};
     pub use crate::script::overlap::{Footprint, LogEnd};
-    pub use crate::store::defragment::Defragmentation;
     pub use crate::store::eviction::Cohort;
-    pub use crate::store::retired::RetiredTable;
     pub use crate::table::across::Across;
     pub use crate::table::owner::Owner;
-    pub use crate::transaction::staged::{STAGED_BYTES_MAX, Staging};
+    pub use crate::values::rdb::format::FileFormat;
 
     pub mod feed {
-        pub use crate::feed::*;
+        pub use crate::store::feed::*;
     }
 
     /// The data structures that the crate `search` builds its indexes from.
     pub mod containers {
         pub use crate::containers::tree::Tree;
         pub use crate::containers::{Item, Joined, join, u64_at};
-        pub use crate::feed::record::{put_number, take_number};
+        pub use crate::integer::{put_number, take_number};
 
         pub mod packed {
             pub use crate::containers::packed::{Reader, push};
@@ -111,12 +113,12 @@ pub mod internal {
     pub mod handlers {
         pub use keypact_resp::{ErrorReply, Value};
 
-        pub use crate::commands::parse::MALFORMED;
-        pub use crate::commands::parse::{Words, at_least, either, error, is, quoted, require};
+        pub use crate::arguments::{
+            MALFORMED, Reply, Words, argument, at_least, either, error, is, quoted, require,
+        };
+        pub use crate::command::context::{MAX_REPLY_BYTES, REPLY_TOO_LARGE};
         pub use crate::commands::reply::{array, copied, named, number, pairs, unsigned};
         pub use crate::integer::{integer, integer_or_error};
-        pub use crate::partition::context::{MAX_REPLY_BYTES, REPLY_TOO_LARGE};
-        pub use crate::partition::{Reply, argument};
         pub use crate::scanner::{Comparison, Scanner, unescape};
     }
 
@@ -132,22 +134,28 @@ pub mod internal {
         pub use crate::values::json::{Nodes, root};
     }
 
+    pub mod quarantine {
+        pub use crate::quarantine::*;
+    }
+
     pub mod sequence {
-        pub use crate::sequence::{CarriedReads, Obstacle, Sequence, is_overtaken, is_reply_lost, look_up};
+        pub use crate::entry::sequence::{
+            CarriedReads, Obstacle, Sequence, is_overtaken, is_reply_lost, look_up,
+        };
     }
 
     pub mod spill {
-        pub use crate::spill::{
-            Block, BlockStream, BlockUse, Load, Loaded, Needs, Occupancy, PinnedBlock, PinnedFiles, Spill,
-            SpillArea, SpillCounts, SpillDisk, Spilled, Spool,
+        pub use crate::disk::{
+            Block, BlockStream, BlockUse, PinnedBlock, SpillArea, SpillCounts, SpillDisk, Spool,
         };
         pub use crate::store::EmptyTable;
+        pub use crate::store::spill::{Load, Loaded, Needs, Occupancy, PinnedFiles, Spill, Spilled};
     }
 
     pub mod values {
-        pub use crate::containers::collection::Collection;
         pub use crate::store::slot::Slot;
         pub use crate::values::Kind;
+        pub use crate::values::collection::Collection;
         pub use crate::values::json::rdb::normalize_json;
         pub use crate::values::sorted_set::geohash::Point;
         pub use crate::values::spec::{Chunks, Commands, Named, Shape};

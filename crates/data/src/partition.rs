@@ -1,52 +1,26 @@
 //! One partition: the state that replicas agree on, and the two ways in.
 
-pub(crate) mod allowance;
 pub(crate) mod borrowed;
 mod components;
-pub(crate) mod context;
-pub(crate) mod copies;
+pub(crate) mod defragment;
 pub(crate) mod detach;
 pub(crate) mod evaluation;
-pub(crate) mod replies;
+pub(crate) mod loader;
+pub(crate) mod retired;
 pub(crate) mod services;
 
 use bytes::Bytes;
-use keypact_resp::{Arguments, ErrorReply, Value};
+use keypact_resp::Value;
 
+use crate::arguments::argument;
 use crate::command::Command;
-use crate::snapshot::{Snapshot, SnapshotMeta, records};
+use crate::command::context::Write;
+use crate::limits::Limits;
 use crate::store::Store;
 use crate::store::listing::ListingId;
+use crate::store::snapshot::{Snapshot, SnapshotMeta, records};
 use crate::table::Flags;
 use crate::values::hash::commands::named_fields;
-pub(crate) use context::{View, Write};
-
-/// What handlers return. An error changes nothing.
-pub type Reply = Result<Value, ErrorReply>;
-
-/// What commands may make a partition hold. Part of its state, as it decides which commands fail.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Limits {
-    /// Length of one value, in bytes; at most [`Limits::MAX_VALUE_BYTES`].
-    pub max_value_bytes: u32,
-}
-
-impl Limits {
-    /// The most that can be set: 512 MiB.
-    pub const MAX_VALUE_BYTES: u32 = 512 * 1024 * 1024;
-
-    /// What surely fits a log entry, which has 64 KiB of room beside the largest value.
-    pub(crate) fn max_entry_bytes(self) -> usize {
-        self.max_value_bytes as usize + (32 << 10)
-    }
-}
-
-impl Default for Limits {
-    /// Values of 16 MiB.
-    fn default() -> Limits {
-        Limits { max_value_bytes: 16 * 1024 * 1024 }
-    }
-}
 
 /// Keys and values of one partition, at one index of its log.
 ///
@@ -336,12 +310,6 @@ impl Partition {
 /// Whether this is the command that [`Partition::begin_listing`] answers.
 pub fn is_listing(command: &Command) -> bool {
     command.spec().name == "keys"
-}
-
-/// A reply's arguments by index: [`Command`] has checked how many there are.
-#[inline]
-pub fn argument(arguments: &Arguments, index: usize) -> &[u8] {
-    arguments.get(index).expect("the table's arity holds for every Command")
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use keypact_resp::ErrorReply;
 
-use crate::command::printed;
+use crate::arguments::printed;
 
 /// The parsers are recursive, so this bounds their stack.
 const NESTING_MAX: usize = 128;

@@ -7,11 +7,12 @@
 //! totals, save the old entry for walks or the undo log, invalidate watches and report ready and changed keys.
 //! All but `modify` also describe their effect to the feed.
 
+pub(crate) mod backup;
 mod bucket;
 pub(crate) mod contents;
 pub(crate) mod deadlines;
-pub(crate) mod defragment;
 pub(crate) mod eviction;
+pub(crate) mod feed;
 mod fields;
 pub(crate) mod garbage;
 pub(crate) mod image;
@@ -20,9 +21,10 @@ pub(crate) mod listing;
 pub(crate) mod local;
 mod outcome;
 pub(crate) mod residency;
-pub(crate) mod retired;
 pub(crate) mod scope;
 pub(crate) mod slot;
+pub(crate) mod snapshot;
+pub(crate) mod spill;
 pub(crate) mod stub;
 pub(crate) mod trackers;
 pub(crate) mod walk;
@@ -39,18 +41,16 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_secret;
 
-use crate::backup;
-use crate::command::large::PLAIN_VALUE_BYTES;
+use self::feed::{Cause, Feed, Operation};
+use self::snapshot::records::Records;
+use crate::entry::once::streams::Streams;
+use crate::entry::once::table::Tokens;
 use crate::entry::staged::Staged;
+use crate::entry::transaction::state::Transactions;
+use crate::entry::{relocation, restore};
 use crate::events::{Class, KeyEvent};
-use crate::feed::{Cause, Feed, Operation};
 use crate::key_log::Extent;
-use crate::once::streams::Streams;
-use crate::once::table::Tokens;
-use crate::partition::Limits;
-use crate::relocation;
-use crate::snapshot::records::Records;
-use crate::transaction::state::Transactions;
+use crate::limits::{Limits, PLAIN_VALUE_BYTES};
 use crate::values::Kind;
 use crate::values::spec::Waiters;
 use contents::Contents;
@@ -129,7 +129,7 @@ pub(crate) struct Store {
     pub(crate) contents: Contents,
     pub(crate) tokens: Tokens,
     pub(crate) streams: Streams,
-    pub(crate) sequences: crate::sequence::table::Table,
+    pub(crate) sequences: crate::entry::sequence::table::Table,
     pub(crate) transactions: Transactions,
     pub(crate) scope: Scope,
     pub(crate) watches: Watches,
@@ -143,7 +143,7 @@ pub(crate) struct Store {
     /// The time of the write in progress.
     pub(crate) now_ms: u64,
     pub(crate) walks: Walks,
-    pub(crate) restore: backup::restore::Progress,
+    pub(crate) restore: restore::Progress,
     /// The state as the target of a relocation.
     pub(crate) target: relocation::target::Target,
     /// Script effects that wait for their last entry.
@@ -157,7 +157,7 @@ pub(crate) struct Store {
     pub(crate) garbage: Garbage,
     pub(crate) local: Local,
     /// It is present if values may be on disk.
-    pub(crate) spill: Option<Box<crate::spill::files::Files>>,
+    pub(crate) spill: Option<Box<crate::store::spill::files::Files>>,
 }
 
 impl Store {
@@ -210,7 +210,7 @@ impl Store {
             changed: false,
             now_ms: 0,
             walks: Walks::default(),
-            restore: backup::restore::Progress::default(),
+            restore: restore::Progress::default(),
             target: relocation::target::Target::default(),
             staged: None,
             feed: Feed::default(),

@@ -12,11 +12,11 @@ use core::ops::BitOr;
 
 use keypact_resp::{Arguments, Value};
 
+use crate::arguments::Reply;
+use crate::command::context::{View, Write};
+use crate::command::cost::Cost;
 use crate::convergent::commands::rule::Rule;
-use crate::partition::{Reply, View, Write};
 use crate::values::Kind;
-
-use crate::cost::Cost;
 use across::Across;
 pub use family::{Family, Support};
 use keys::Movable;
@@ -254,7 +254,7 @@ impl Spec {
     }
 
     /// Marks a released command that behaves differently from cluster version 5 on. That includes each one that can take far more memory
-    /// or time than the size of its arguments and its data, and so needs an [allowance](crate::partition::allowance).
+    /// or time than the size of its arguments and its data, and so needs an [allowance](crate::command::allowance).
     pub(crate) const fn changed_in_version_5(self) -> Spec {
         Spec { is_changed_in_version_5: true, ..self }
     }
@@ -446,7 +446,7 @@ const fn all_rows() -> ([Spec; row_count()], usize) {
                 has_one_key || !runs_in_partition || !matches!(row.across, Across::Unstated),
                 "a row with several keys states how it runs across partitions"
             );
-            if matches!(row.family, Family::Internal) || crate::containment::injected::has_row(row.id) {
+            if matches!(row.family, Family::Internal) || crate::commands::panics::has_row(row.id) {
                 back -= 1;
                 rows[back] = Spec { ..*row };
             } else {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 pub use keypact_partitioning::hash::{Slot, tag};
 use smallvec::SmallVec;
 
-use crate::script::call::Texts;
+use crate::entry::script::Texts;
 use crate::table::keys::Movable;
 use crate::{Command, Spec};
 

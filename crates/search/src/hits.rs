@@ -9,9 +9,10 @@ use keypact_data::Command;
 use keypact_data::internal::handlers::*;
 
 use crate::definition::Definition;
+use crate::query::options::Options;
 use crate::query::{Query, parse};
 use crate::reader::{DOCUMENT_NS, Reader};
-use crate::request::{Hit, Options, Property, aliased, unknown_property, without_at};
+use crate::request::{Hit, Property, aliased, unknown_property, without_at};
 use crate::rows::{self, Best, CELL_BYTES, Row};
 use crate::words::{Fallible, count, counted};
 use crate::{Account, text};

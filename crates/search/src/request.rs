@@ -1,4 +1,4 @@
-//! The options and the named values that `FT.SEARCH` and `FT.AGGREGATE` have in common.
+//! The named values that `FT.SEARCH` and `FT.AGGREGATE` have in common.
 
 use core::cell::Cell;
 use std::borrow::Cow;
@@ -18,89 +18,6 @@ use crate::rows;
 use crate::source::Locator;
 use crate::text::Analyzer;
 use crate::words::{Fallible, count, counted, lookup, unsupported};
-
-/// How a query's text is read, and the conditions that are given beside it.
-pub(crate) struct Options<'a> {
-    pub(crate) account: &'a Account,
-    /// It is 0 without a limit.
-    pub(crate) timeout_ms: u64,
-    pub(crate) dialect: usize,
-    pub(crate) analyzer: Analyzer,
-    pub(crate) is_verbatim: bool,
-    pub(crate) scorer: Scorer,
-    pub(crate) slop: i64,
-    pub(crate) is_ordered: bool,
-    pub(crate) fields: Option<BTreeSet<&'a [u8]>>,
-    pub(crate) keys: Option<Vec<&'a [u8]>>,
-    /// The field and the values of each `FILTER` and `GEOFILTER`.
-    pub(crate) ranges: Vec<(&'a [u8], Vec<&'a [u8]>)>,
-    parameters: BTreeMap<&'a [u8], &'a [u8]>,
-    substituted_bytes: Cell<usize>,
-}
-
-impl<'a> Options<'a> {
-    pub(crate) fn new(definition: &Definition, account: &'a Account) -> Options<'a> {
-        Options {
-            account,
-            timeout_ms: 0,
-            dialect: 1,
-            scorer: Scorer::Bm25,
-            analyzer: definition.analyzer.clone(),
-            is_verbatim: false,
-            slop: -1,
-            is_ordered: false,
-            fields: None,
-            keys: None,
-            ranges: Vec::new(),
-            parameters: BTreeMap::new(),
-            substituted_bytes: Cell::new(0),
-        }
-    }
-
-    /// Takes the values of the option `name`.
-    pub(crate) fn parse(&mut self, name: &[u8], words: &mut Words<'a>) -> Fallible<()> {
-        match &name.to_ascii_lowercase()[..] {
-            b"dialect" => {
-                self.dialect = lookup("dialect", words.value()?, &[("1", 1), ("2", 2), ("3", 3), ("4", 4)])?.1
-            }
-            b"language" => self.analyzer.set_language(words.value()?)?,
-            b"nostopwords" => self.analyzer.set_stop_words(&[]),
-            b"verbatim" => self.is_verbatim = true,
-            b"slop" => self.slop = words.integer()?,
-            b"inorder" => self.is_ordered = true,
-            b"infields" => {
-                let names = BTreeSet::from_iter(counted(words)?);
-                self.fields = Some(names).filter(|names| !names.is_empty());
-            }
-            b"inkeys" => self.keys = Some(counted(words)?),
-            b"filter" => self.ranges.push((words.value()?, words.take(2).collect())),
-            b"geofilter" => self.ranges.push((words.value()?, words.take(4).collect())),
-            b"scorer" => self.scorer = lookup("scorer", words.value()?, SCORERS)?.1,
-            b"timeout" => self.timeout_ms = count(words.value()?)? as u64,
-            // A count is always exact.
-            b"withcount" | b"withoutcount" => {}
-            b"params" => {
-                for pair in counted(words)?.chunks(2) {
-                    let &[name, value] = pair else { return Err(error("each parameter needs a value")) };
-                    require(self.parameters.insert(name, value).is_none(), "a parameter is given twice")?;
-                }
-            }
-            _ => return Err(unsupported("option", name)),
-        }
-        Ok(())
-    }
-
-    pub(crate) fn parameter(&self, name: &[u8]) -> Fallible<&'a [u8]> {
-        let value = self
-            .parameters
-            .get(name)
-            .ok_or_else(|| ErrorReply::err(format!("No such parameter `{}`", quoted(name))))?;
-        self.account.add(2 * value.len())?;
-        self.substituted_bytes.update(|bytes| bytes + value.len());
-        require(self.substituted_bytes.get() <= 16 << 20, "a query can use 16 MiB of parameters")
-            .map(|()| *value)
-    }
-}
 
 /// Reads the list of `RETURN` or `LOAD`. Returns each property with its name in the reply.
 pub(crate) fn aliased<'a>(mut words: &[&'a [u8]]) -> Fallible<Vec<(&'a [u8], Bytes)>> {

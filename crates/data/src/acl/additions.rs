@@ -9,7 +9,7 @@
 //! | `+@all -@dangerous` | `+@all -@dangerous -ft.dropindex` |
 //! | `+@all -@dangerous +ft.dropindex` | `+@all -@dangerous` |
 
-use crate::describe;
+use crate::acl::categories::categories;
 use crate::table::{self, Spec};
 
 /// Decides what a category means in a list of rules.
@@ -74,7 +74,7 @@ impl Addition {
         for &rule in rules {
             let is_covered = match &rule[1..] {
                 name if name == self.category => dialect == Dialect::Client,
-                name if name.starts_with('@') => describe::categories(self.spec()).any(|own| own == name),
+                name if name.starts_with('@') => categories(self.spec()).any(|own| own == name),
                 name => name == self.command,
             };
             if is_covered {

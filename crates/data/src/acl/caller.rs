@@ -4,6 +4,7 @@ use bytes::Buf;
 use keypact_resp::ErrorReply;
 
 use super::Permissions;
+use crate::command::parts::Caller;
 
 /// The reply to a write while a node is short of disk space.
 pub const DISK_FULL: ErrorReply = ErrorReply::fixed(
@@ -13,10 +14,6 @@ pub const DISK_FULL: ErrorReply = ErrorReply::fixed(
 
 /// The ids of a client's node and session.
 pub type Origin = (u64, u64);
-
-/// Who runs a script. It is sent with the call, because the leader's copy of the users may be behind.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Caller(pub(crate) Vec<u8>, Option<Vec<u8>>);
 
 impl Caller {
     /// With `is_disk_full`, the script's writes fail with [`DISK_FULL`].

@@ -5,8 +5,9 @@ use std::sync::LazyLock;
 
 use super::additions::{ADDITIONS, Dialect};
 use super::{RuleError, SYNTAX, absent, has_space};
+use crate::acl::categories::categories;
 use crate::table::{self, FIRST_VERSION_3_ID, FIRST_VERSION_4_ID, FIRST_VERSION_5_ID, MAX_IDS, TABLE};
-use crate::{Command, CommandId, Flags, describe};
+use crate::{Command, CommandId, Flags};
 
 /// The command categories, in the order of `ACL CAT`.
 #[rustfmt::skip]
@@ -22,7 +23,7 @@ const VERSION_3_SERVER_IDS: Range<u16> = 338..512;
 /// The commands of each of [`CATEGORIES`].
 static MEMBERS: LazyLock<Vec<Vec<CommandId>>> = LazyLock::new(|| {
     let members = |name: &&str| {
-        let rows = TABLE.iter().filter(|spec| describe::categories(spec).any(|of| of[1..] == **name));
+        let rows = TABLE.iter().filter(|spec| categories(spec).any(|of| of[1..] == **name));
         rows.map(|spec| spec.id).collect()
     };
     CATEGORIES.iter().map(members).collect()

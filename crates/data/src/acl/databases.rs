@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Denial, Reason, RuleError, SYNTAX};
-use crate::commands::parse::is;
+use crate::arguments::is;
 use crate::integer::database_index;
 use crate::{Command, Flags};
 

@@ -4,8 +4,9 @@
 //! the [`Caller`] that travels with it.
 
 mod absent;
-mod additions;
+pub(crate) mod additions;
 mod caller;
+pub(crate) mod categories;
 mod command_set;
 mod databases;
 mod selector;
@@ -15,19 +16,19 @@ mod user;
 
 use keypact_resp::ErrorReply;
 
-pub(crate) use additions::was_added;
-pub(crate) use caller::Restrictions;
-pub use caller::{Caller, DISK_FULL, Origin};
-pub use command_set::CATEGORIES;
-#[doc(hidden)]
-pub use databases::DatabaseSet;
-pub use selector::Selector;
-pub use user::{DEFAULT_USER, PasswordHash, RATE_MAX, User, parse_rate};
-
 use self::additions::Dialect;
 use self::databases::Databases;
 use crate::Command;
-use crate::command::printed;
+use crate::arguments::printed;
+pub use crate::command::parts::Caller;
+pub(crate) use caller::Restrictions;
+pub use caller::{DISK_FULL, Origin};
+pub use command_set::CATEGORIES;
+pub use selector::Selector;
+pub use user::{DEFAULT_USER, PasswordHash, RATE_MAX, User, parse_rate};
+
+#[doc(hidden)]
+pub use databases::DatabaseSet;
 
 /// As much of a key or channel as a [`Denial`] keeps.
 const OBJECT_BYTES_MAX: usize = 1_024;

@@ -4,8 +4,8 @@ use super::additions::Dialect;
 use super::command_set::CommandSet;
 use super::databases::{DatabaseSet, Databases};
 use super::{Denial, Reason, RuleError, SYNTAX, has_space};
-use crate::table::keys::options;
-use crate::{Command, Flags, describe, glob};
+use crate::table::keys::{key_flags, options};
+use crate::{Command, Flags, glob};
 
 const READ: u8 = 1;
 const WRITE: u8 = 2;
@@ -121,7 +121,7 @@ impl Selector {
 
     fn check_keys(&self, command: &Command, range_prefix: &[u8]) -> Result<(), Denial> {
         for (nth, key) in command.keys().enumerate() {
-            let flags = describe::key_flags(command, nth);
+            let flags = key_flags(command, nth);
             let needed = flags.iter().fold(0, |needed, flag| match *flag {
                 "access" => needed | READ,
                 "insert" | "update" | "delete" => needed | WRITE,

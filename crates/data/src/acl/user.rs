@@ -4,7 +4,7 @@ use keypact_resp::ErrorReply;
 
 use super::additions::Dialect;
 use super::{Permissions, RuleError, Selector, has_space};
-use crate::command::printed;
+use crate::arguments::printed;
 
 /// The user of a connection that has not named one.
 pub const DEFAULT_USER: &[u8] = b"default";

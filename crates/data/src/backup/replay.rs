@@ -5,9 +5,10 @@
 use bytes::Bytes;
 use keypact_resp::{ErrorReply, Value};
 
-use super::{MALFORMED, restore};
-use crate::partition::context::Write;
-use crate::snapshot::records::Record;
+use crate::command::context::Write;
+use crate::entry::restore;
+use crate::store::backup::MALFORMED;
+use crate::store::snapshot::records::Record;
 use crate::{Command, Limits, Partition, Place};
 
 /// A stamp before every deadline.

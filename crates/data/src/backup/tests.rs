@@ -1,6 +1,7 @@
 use keypact_resp::Value;
 
-use super::{Operation, Reader, Replay, entry};
+use super::{Reader, Replay};
+use crate::entry::restore::{Operation, entry};
 use crate::{Command, Loader, Partition};
 
 fn apply(partition: &mut Partition, command: &Command) -> Value {

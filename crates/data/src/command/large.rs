@@ -3,12 +3,10 @@
 //! A leader evaluates such a command like a script, and [stages](crate::entry::staged) it in several entries. The limit on strings is
 //! replicated state, and earlier releases have logged commands that it refused. So only an [extended](super::revision) write may exceed it.
 
-use crate::rdb::normalize::RESTORE;
+use crate::limits::PLAIN_VALUE_BYTES;
 use crate::table::{self, Flags, Place};
-use crate::{Command, Family, Limits, entry};
-
-/// The longest argument of earlier releases. It is still the limit for keys, and for commands that store nothing.
-pub const PLAIN_VALUE_BYTES: usize = 16 << 20;
+use crate::values::rdb::normalize::RESTORE;
+use crate::{Command, Family, entry};
 
 /// Whether the command with this name may store its arguments, and so take large ones.
 pub fn takes_large_values(name: &[u8]) -> bool {
@@ -16,17 +14,6 @@ pub fn takes_large_values(name: &[u8]) -> bool {
         Place::Partition => spec.is_write() && !spec.flags.contains(Flags::BLOCKING),
         Place::Node => matches!(spec.name, "eval" | "evalsha" | "fcall" | "once"),
     })
-}
-
-impl Limits {
-    /// The longest string that a write may produce. A limit that was chosen for the partition applies to every write.
-    #[inline]
-    pub(crate) fn string_bytes(self, is_extended: bool) -> usize {
-        match self.max_value_bytes as usize {
-            PLAIN_VALUE_BYTES if is_extended => Limits::MAX_VALUE_BYTES as usize,
-            bytes => bytes,
-        }
-    }
 }
 
 #[doc(hidden)]

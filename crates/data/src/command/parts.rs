@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Command;
-use crate::acl::Caller;
 
 #[derive(Clone, Copy)]
 pub(super) enum Mark {
@@ -83,3 +82,7 @@ impl Command {
         }
     }
 }
+
+/// Who runs a script. It is sent with the call, because the leader's copy of the users may be behind.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Caller(pub(crate) Vec<u8>, pub(crate) Option<Vec<u8>>);

@@ -13,12 +13,12 @@
 //!
 //! The *version 5 mark* selects all that a released command does differently from cluster version 5 on. A row asks for it with
 //! `changed_in_version_5`, and a handler tests it with `View::is_version_5`. The mark is a number `n` from 1 to 15, which also gives the
-//! command a [headroom](crate::partition::allowance) of 2^`n` MiB.
+//! command a [headroom](crate::command::allowance) of 2^`n` MiB.
 
 use super::{Command, Mark};
+use crate::entry::transaction::Request;
+use crate::entry::{self, once, script};
 use crate::table::{Family, Place};
-use crate::transaction::Request;
-use crate::{entry, once, script};
 
 /// The cluster version that introduces revised commands.
 pub(crate) const REVISED_VERSION: u32 = 3;

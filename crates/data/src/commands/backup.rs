@@ -2,8 +2,8 @@
 
 use super::internal::internal;
 use super::*;
-use crate::backup::restore;
-use crate::cost::entries;
+use crate::command::cost::entries;
+use crate::entry::restore;
 
 pub(crate) const RESTORE_CHECK: CommandId = CommandId(848);
 pub(crate) const RESTORE_CLEAR: CommandId = CommandId(849);

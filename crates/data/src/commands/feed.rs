@@ -2,7 +2,7 @@
 
 use super::internal::internal;
 use super::*;
-use crate::feed::{self, archive, rebase};
+use crate::store::feed::{self, archive, rebase};
 
 pub(crate) const CONFIGURE: CommandId = CommandId(1860);
 pub(crate) const BOUNDARY: CommandId = CommandId(1861);

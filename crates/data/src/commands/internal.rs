@@ -1,11 +1,10 @@
 //! Ids and rows of the internal entries, which [`crate::entry`] builds and executes.
 
 use super::*;
+use crate::command::cost::entries;
 use crate::convergent::commands as gossip;
-use crate::cost::entries;
-use crate::entry::{self, range, staged};
+use crate::entry::{self, once, range, sequence, staged};
 use crate::table::Handler;
-use crate::{once, sequence};
 
 pub(crate) const BATCH: CommandId = CommandId(1024);
 /// A batch with a command that may need more memory.

@@ -150,7 +150,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Creates a key from the result of DUMP.",
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         &[], Mutate(dump::restore), Data(WORD, dump::restore_cost))
-        .extended_by(|arguments| crate::rdb::module::is_own_payload(argument(arguments, 3)))
+        .extended_by(|arguments| crate::values::rdb::module::is_own_payload(argument(arguments, 3)))
         .differs("Reads payloads up to Redis 8.8 and Valkey 9, except arrays and module values.")
         .gossip_since_3(scratch::restore, Work::Payload).gossip_differs(reasons::REWRITES)
         .growing_strings().changed_in_version_5(),

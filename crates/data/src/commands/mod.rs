@@ -4,9 +4,11 @@
 //! Ids 1 to 255 and 1024 to 2047 are partition commands. Each module with ids in between names its range. Ids 2048 to 3071
 //! need cluster version 4, and 3072 to 4095 need version 5.
 
+pub(crate) mod blocking;
+pub(crate) mod panics;
+
 use crate::table::owner::Owner;
 use crate::table::prelude::*;
-pub(crate) use parse::*;
 
 pub(crate) mod acl;
 pub(crate) mod backup;
@@ -17,7 +19,6 @@ pub(crate) mod internal;
 pub(crate) mod key_range;
 pub(crate) mod keys;
 mod operations;
-pub(crate) mod parse;
 pub(crate) mod pop;
 mod profile;
 pub(crate) mod random;
@@ -64,7 +65,7 @@ pub(crate) const ROWS: &[&[Spec]] = &[
     profile::ROWS,
     feed::ROWS,
     search::ROWS,
-    crate::containment::injected::ROWS,
+    crate::commands::panics::ROWS,
     #[cfg(test)]
     &[
         row!(4095 "only-in-tests" 2, READ_FAST, ONE META, Generic "0.1.0" "O(1)", "Has the last number of cluster version 5.",

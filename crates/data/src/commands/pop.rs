@@ -3,8 +3,8 @@
 use core::ops::Range;
 
 use super::*;
-use crate::blocking::parse_timeout;
-use crate::partition::context::typed;
+use crate::command::context::typed;
+use crate::commands::blocking::parse_timeout;
 
 /// The keys of `BLPOP` or `BZPOPMIN`, or the arguments of `LMPOP`, `ZMPOP` or their blocking forms.
 pub(crate) struct MultiPop {

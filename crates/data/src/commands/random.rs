@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::partition::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
+use crate::command::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
 
 /// Parses `[count [keyword]]` after the key. Returns the count and whether the keyword was given.
 pub(crate) fn parse_count(arguments: &Arguments, keyword: &str) -> Result<(Option<i64>, bool), ErrorReply> {

@@ -1,9 +1,9 @@
-//! The internal commands of [`crate::relocation`]: ids 1820 to 1839.
+//! The internal commands of [`crate::entry::relocation`]: ids 1820 to 1839.
 
 use super::internal::internal;
 use super::*;
 use crate::convergent::commands as gossip;
-use crate::relocation::{source, suitability, target};
+use crate::entry::relocation::{source, suitability, target};
 
 pub(crate) const CHECK: CommandId = CommandId(1820);
 pub(crate) const ESTIMATE: CommandId = CommandId(1821);

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use keypact_resp::Value;
 
+use crate::command::context::View;
 use crate::float;
-use crate::partition::View;
 
 /// A bulk string with a copy of the bytes.
 pub fn copied(bytes: &[u8]) -> Value {

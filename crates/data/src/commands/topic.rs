@@ -21,6 +21,6 @@ pub(crate) const ROWS: &[Spec] = &[
         "Describes a topic and its state on this node.", "name", &[], Node),
     row!(805 "topic|help" 2, ALWAYS, NONE &[], PubSub "0.2.0" "O(1)",
         "Lists the subcommands.", "", &[], Node),
-    internal::internal(APPEND, "entry-topic-append", 3, Flags::WRITE, NONE, Mutate(crate::topic::apply_append),
+    internal::internal(APPEND, "entry-topic-append", 3, Flags::WRITE, NONE, Mutate(crate::entry::topic::apply_append),
         Cost::Arguments(10.0 * KEY)),
 ];

@@ -2,8 +2,8 @@
 
 use super::internal::internal;
 use super::*;
-use crate::cost::entries;
-use crate::transaction::{fields, state, steps};
+use crate::command::cost::entries;
+use crate::entry::transaction::{fields, state, steps};
 
 pub(crate) const REQUEST: CommandId = CommandId(780);
 pub(crate) const RECORDS: CommandId = CommandId(781);

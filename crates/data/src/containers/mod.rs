@@ -3,12 +3,7 @@
 //! Every collection is a sequence of byte pairs: packed next to its key while small, and in a copy-on-write
 //! [`tree::Tree`] once large. Snapshots, memory accounting and freeing therefore need no code per type.
 
-pub(crate) mod collection;
-pub(crate) mod map;
-mod members;
 pub(crate) mod packed;
-#[cfg(test)]
-mod tests;
 pub(crate) mod text;
 pub(crate) mod tree;
 

@@ -500,7 +500,7 @@ pub struct Iter<'a> {
 impl<'a> Iter<'a> {
     /// Any item of the tree, whose rank must be below its length.
     #[inline(always)]
-    pub(super) fn item(&mut self, rank: usize) -> Option<Item<'a>> {
+    pub(crate) fn item(&mut self, rank: usize) -> Option<Item<'a>> {
         let (leaf, first) = match self.leaf {
             Some((leaf, first)) if rank.wrapping_sub(first) < leaf.starts.len() => (leaf, first),
             _ => self.descend(rank)?,

@@ -11,7 +11,6 @@
     reason = "a panic hook can learn only from its thread whether the panic will be contained"
 )]
 
-pub mod entries;
 pub mod injected;
 
 use core::any::Any;

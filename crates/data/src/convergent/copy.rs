@@ -1,4 +1,4 @@
-//! The source of a relocation: the visible values of a store, and then their changes, as a [stream](crate::relocation::stream).
+//! The source of a relocation: the visible values of a store, and then their changes, as a [stream](crate::entry::relocation::stream).
 //!
 //! The copy proceeds in rounds. Each compares a snapshot with that of the previous round, skipping the pages that they share, so
 //! it finds every change whatever made it, and the store needs no hooks. The first round compares with an empty store.
@@ -15,8 +15,8 @@ use super::export::{COMMAND_BYTES, VISIT_BYTES, put};
 use super::item::{Cell, Deadline, Item, Section, keep_latest};
 use super::items::{Entry, Items};
 use super::value::Parts;
-use crate::relocation::stream::{ListSplice, put_delete};
-use crate::relocation::{CopyStatus, Selection, Selector};
+use crate::entry::relocation::stream::{ListSplice, put_delete};
+use crate::entry::relocation::{CopyStatus, Selection, Selector};
 
 /// What a deletion counts in the backlog.
 const DELETION_BYTES: u64 = 100;

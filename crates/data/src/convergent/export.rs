@@ -10,7 +10,7 @@ use super::edit::Edit;
 use super::item::{Item, Section};
 use super::{Origin, Store};
 use crate::Command;
-use crate::backup::{Page, put_command};
+use crate::store::backup::{Page, put_command};
 
 /// The fields or members of one command take at most this much, unless there is only one.
 pub(super) const COMMAND_BYTES: usize = 16 << 10;

@@ -15,8 +15,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::export::VISIT_BYTES;
 use super::item::{Item, Payload};
 use super::{Delta, Store};
-use crate::relocation::CopyStatus;
-use crate::relocation::stream::{MALFORMED, Record};
+use crate::entry::relocation::CopyStatus;
+use crate::entry::relocation::stream::{MALFORMED, Record};
 
 /// The tag of a relocation's record whose value is a delta.
 pub(super) const DELTA: u8 = 0x60;

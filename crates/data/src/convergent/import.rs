@@ -10,8 +10,10 @@ use keypact_resp::ErrorReply;
 use super::edit::{Edit, ITEM_BYTES};
 use super::item::{Cell, Section};
 use crate::Command;
+use crate::entry::relocation::stream::{
+    COMMAND, DELETE, ListSplice, MALFORMED, Reader, SPLICE_LIST, parse_command,
+};
 use crate::integer::integer;
-use crate::relocation::stream::{COMMAND, DELETE, ListSplice, MALFORMED, Reader, SPLICE_LIST, parse_command};
 
 /// A delta ends at this size. Every element repeats its key, so a delta can be far larger than its records.
 const DELTA_BYTES: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };

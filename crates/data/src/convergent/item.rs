@@ -110,7 +110,7 @@ pub(super) const NEVER: u64 = u64::MAX;
 
 /// A scheduled removal of a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Deadline {
+pub(crate) struct Deadline {
     pub(super) at_ms: u64,
     pub(super) observed: VectorClock,
     /// The observed counts of a string counter. They become resets if their runs continue concurrently.

@@ -50,7 +50,7 @@ pub(crate) struct Items {
     pub(super) removed_bytes: u64,
     pub(super) changed_keys: ChangedKeys,
     /// The lists and sorted sets that may have gained elements.
-    pub(super) ready_keys: ChangedKeys,
+    pub(crate) ready_keys: ChangedKeys,
 }
 
 fn dot_order(dot: Dot) -> (u64, u64) {
@@ -294,7 +294,7 @@ impl Items {
         self.deadlines.range(ranks).for_each(|entry| self.changed_keys.record(entry.item.key()));
     }
 
-    pub(super) fn passed_deadline(&self, key: &[u8], now_ms: u64) -> Option<Deadline> {
+    pub(crate) fn passed_deadline(&self, key: &[u8], now_ms: u64) -> Option<Deadline> {
         self.deadlines.get(0).filter(|first| first.order.0 < now_ms)?;
         self.deadline(key).filter(|deadline| deadline.at_ms < now_ms)
     }

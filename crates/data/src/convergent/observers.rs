@@ -8,9 +8,7 @@ use keypact_ordering::clock::{Dot, ReplicaId};
 use super::item::{Cell, Section};
 use super::{Settings, Store};
 use crate::KeyEvent;
-use crate::demand::{Changes, Supplier, Supply, Wanted};
 use crate::events::Class;
-use crate::key_log::Extent;
 
 /// Deadlines examined in one call: more than one sweep removes.
 const ANNOUNCED_MAX: usize = 2 * super::edit::SWEEP_ITEMS;
@@ -73,35 +71,8 @@ impl Store {
         None
     }
 
-    /// Ends what [`Supplier::take_changes`] has started.
+    /// Ends what `Supplier::take_changes` has started.
     pub fn stop_tracking_ready_keys(&mut self) {
         self.items.ready_keys.set_enabled(false);
-    }
-}
-
-impl Supplier for Store {
-    fn supply(&self, key: &[u8], wanted: &Wanted, wall_ms: u64) -> Supply {
-        let section = match wanted {
-            Wanted::List => Some(Section::List),
-            Wanted::SortedSet => Some(Section::SortedSet),
-            _ => None,
-        };
-        let elements = section.map(|section| match self.items.kind(key) == Some(section) {
-            // An attempt deletes what has expired, and then finds the rest.
-            _ if self.items.passed_deadline(key, wall_ms).is_some() => 1,
-            true => self.items.ranking(key, section).len() as u64,
-            false => 0,
-        });
-        Supply { elements, last_id: None, grows_after: None }
-    }
-
-    fn take_changes(&mut self) -> Changes {
-        let log = self.items.ready_keys.take();
-        let keys = log.keys.into_iter().map(|(_, key)| key.into()).collect();
-        Changes { keys, has_stream_reset: false, is_total: log.extent != Extent::Listed }
-    }
-
-    fn partition(&mut self) -> Option<&mut crate::Partition> {
-        None
     }
 }

@@ -1,4 +1,4 @@
-//! The commands of a [relocation](crate::relocation) at one gossip replica.
+//! The commands of a [relocation](crate::entry::relocation) at one gossip replica.
 //!
 //! Their state is local and in memory. An import that continues at another replica, after a restart, or under a new identity
 //! finds a gap and fails with `RESTART`; a trim starts again.
@@ -15,9 +15,9 @@ use super::import::Import;
 use super::{Delta, Origin, Store};
 use crate::Command;
 use crate::commands::relocation::{ACTIVATE, IMPORT, SEAL, TRIM};
-use crate::relocation::Selection;
-use crate::relocation::command::Request;
-use crate::relocation::stream::{ACTIVATED, GAP, MALFORMED};
+use crate::entry::relocation::Selection;
+use crate::entry::relocation::command::Request;
+use crate::entry::relocation::stream::{ACTIVATED, GAP, MALFORMED};
 
 /// The keys that one `trim` examines.
 const TRIM_KEYS: usize = if cfg!(test) { 8 } else { 8_192 };

@@ -4,8 +4,8 @@ use keypact_protocol::Bug;
 use keypact_resp::Value;
 
 use crate::Command;
+use crate::command::context::Write;
 use crate::commands::internal::{EFFECTS, STAGE, STAGED_EFFECTS};
-use crate::partition::Write;
 use crate::store::Store;
 
 /// Expired keys that one applied command removes on its way.
@@ -32,7 +32,7 @@ impl Store {
         self.local.changed_keys.attribute(Some(index));
         let mut write = Write::new(self, index, stamp_ms, seed);
         let reply = match &command.sequence {
-            Some(sequence) => crate::sequence::apply(&mut write, seed, command, sequence),
+            Some(sequence) => crate::entry::sequence::apply(&mut write, seed, command, sequence),
             None => write.execute(command),
         };
         self.local.changed_keys.attribute(None);

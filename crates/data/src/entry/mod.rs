@@ -2,29 +2,36 @@
 //! proposed like any other. All need cluster version 2.
 
 pub(crate) mod apply;
+pub(crate) mod once;
 pub(crate) mod range;
+#[doc(hidden)]
+pub mod relocation;
+pub(crate) mod restore;
+pub(crate) mod script;
+pub(crate) mod sequence;
 pub(crate) mod staged;
+pub(crate) mod topic;
+pub(crate) mod transaction;
 
 use bytes::Bytes;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
-pub use range::{export, import, import_part, set_range, split_point, trim};
-
+pub(crate) use crate::arguments::MALFORMED;
+use crate::arguments::{Reply, argument};
 use crate::command::Command;
+use crate::command::allowance::Tally;
+use crate::command::context::{WRONG_PARTITION, Write};
 use crate::commands::internal::*;
 use crate::containers::{join, u64_at, u128_at};
 use crate::events::Class;
-use crate::feed::Cause;
-use crate::partition::allowance::Tally;
-use crate::partition::context::WRONG_PARTITION;
-use crate::partition::{Reply, Write, argument};
 use crate::store::Store;
+use crate::store::feed::Cause;
 use crate::store::scope::{encode_slots, parse_slots, prefix_of};
 use crate::store::watches::MAX_WATCH_BYTES;
 use crate::table::keys::Movable;
 use crate::table::{CommandId, Family, Flags, Place};
+pub use range::{export, import, import_part, set_range, split_point, trim};
 
-pub(crate) use crate::commands::parse::MALFORMED;
 const STALE: ErrorReply = ErrorReply::fixed("STALE", "data changed after the script was evaluated");
 
 /// Whether a reply says that the partition does not own a key. Nothing was executed; route the command again.
@@ -43,7 +50,7 @@ pub fn can_evaluate(command: &Command) -> bool {
     is_client_command(command)
         || matches!(command.id(), BATCH | GROWING_BATCH | WATCH | UNWATCH | ONCE | GROWING_ONCE | ONCE_RECORD)
         || matches!(command.id(), KEEP_REPLY | KEEP_READS | crate::commands::feed::BOUNDARY)
-        || crate::transaction::steps::is_step(command)
+        || crate::entry::transaction::steps::is_step(command)
 }
 
 pub(crate) fn is_client_command(command: &Command) -> bool {
@@ -92,7 +99,7 @@ pub fn client_writes(command: Command) -> Vec<Command> {
     let parts = match command.id() {
         BATCH | GROWING_BATCH | EFFECTS => inner_commands(command.arguments(), can_evaluate).ok(),
         _ if is_client_command(&command) && command.spec().is_write() => return vec![command],
-        _ => crate::once::unwrap(&command).map(|(_, inner)| vec![inner]),
+        _ => crate::entry::once::unwrap(&command).map(|(_, inner)| vec![inner]),
     };
     parts.into_iter().flatten().flat_map(client_writes).collect()
 }

@@ -9,13 +9,14 @@ use keypact_partitioning::range::{KeyOrder, RangeKey};
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 use super::MALFORMED;
+use crate::arguments::{Reply, argument};
 use crate::command::Command;
+use crate::command::context::{View, Write};
 use crate::commands::internal::*;
 use crate::containers::{join, packed, tail, u64_at};
-use crate::partition::{Reply, View, Write, argument};
-use crate::snapshot::records::{Record, emit_record};
 use crate::store::Store;
 use crate::store::scope::{key_at, order_name, parse_order, position, position_of};
+use crate::store::snapshot::records::{Record, emit_record};
 
 pub(crate) const PAGE_BYTES: usize = 256 * 1024;
 /// Starts a cursor into the token table. No record offset is this large.
@@ -45,15 +46,8 @@ pub(crate) fn apply_set_range(write: &mut Write<'_>, arguments: &Arguments) -> R
     Ok(Value::ok())
 }
 
-impl crate::Partition {
-    /// Whether it has applied the last page of an [`import`], or has been activated as the target of a relocation.
-    pub fn has_imported(&self) -> bool {
-        self.store.scope.imported
-    }
-}
-
 fn check_end(store: &Store, end: &[u8]) -> Result<(), ErrorReply> {
-    crate::commands::require(store.scope.end == end, "the partition's range ends elsewhere")
+    crate::arguments::require(store.scope.end == end, "the partition's range ends elsewhere")
 }
 
 /// The ranks, in the ordered index, of the keys past the end of the range.

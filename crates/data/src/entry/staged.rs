@@ -16,11 +16,12 @@ use keypact_protocol::Bug;
 use keypact_resp::{Arguments, Value};
 
 use super::{MALFORMED, STALE, can_evaluate};
+use crate::arguments::{Reply, argument};
 use crate::command::Command;
+use crate::command::context::Write;
+use crate::command::cost::{Estimate, Meter};
 use crate::commands::internal::{STAGE, STAGED_EFFECTS};
 use crate::containers::{join, u64_at};
-use crate::cost::{Estimate, Meter};
-use crate::partition::{Reply, Write, argument};
 
 const ID_BYTES: usize = 24;
 const LENGTH_BYTES: usize = 4;

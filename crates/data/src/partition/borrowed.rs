@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use keypact_resp::{Value, binary};
 
-use super::context::REPLY_TOO_LARGE;
-use super::{Partition, View};
+use super::Partition;
 use crate::command::Command;
+use crate::command::context::{REPLY_TOO_LARGE, View};
 use crate::table::CommandId;
 
 const GET: CommandId = CommandId(1);

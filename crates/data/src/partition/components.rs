@@ -1,12 +1,12 @@
 //! Access to the components of a partition, for Keypact's own crates.
 
 use super::Partition;
-use crate::cost::Estimates;
-use crate::feed::Feed;
+use crate::command::cost::Estimates;
+use crate::entry::relocation::source::Source;
+use crate::entry::relocation::target::Target;
 use crate::key_log::ChangedKeys;
-use crate::relocation::source::Source;
-use crate::relocation::target::Target;
-use crate::spill::{Spiller, Storage};
+use crate::store::feed::Feed;
+use crate::store::spill::{Spiller, Storage};
 use crate::store::trackers::Trackers;
 use crate::store::walks::{Walker, Walks};
 

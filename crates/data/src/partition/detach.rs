@@ -2,11 +2,12 @@
 
 use keypact_resp::{ErrorReply, Value};
 
-use super::{Partition, View};
+use super::Partition;
 use crate::Command;
-use crate::spill::{Loaded, ReadFailed};
-use crate::store::EmptyTable;
-use crate::store::Store;
+use crate::command::context::View;
+use crate::disk::ReadFailed;
+use crate::store::spill::Loaded;
+use crate::store::{EmptyTable, Store};
 use crate::table::Handler;
 
 /// Cloning this many keys takes about 100 microseconds. Values are shared, so their size does not matter.

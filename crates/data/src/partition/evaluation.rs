@@ -4,9 +4,10 @@
 use bytes::Bytes;
 use keypact_resp::{ErrorReply, Value};
 
-use super::allowance::Tally;
-use super::{Partition, View, Write};
+use super::Partition;
 use crate::command::Command;
+use crate::command::allowance::Tally;
+use crate::command::context::{View, Write};
 use crate::commands::internal::KEEP_REPLY;
 use crate::containment::contain;
 use crate::entry;
@@ -68,7 +69,7 @@ impl Evaluation {
 
     /// Makes the writes so far a transaction of their own in the feed.
     pub(crate) fn separate_transactions(&mut self) {
-        let boundary = crate::feed::boundary().to_bytes();
+        let boundary = crate::store::feed::boundary().to_bytes();
         if self.writes.last().is_some_and(|last| *last != boundary) {
             self.bytes += boundary.len() + 4;
             self.writes.push(boundary);
@@ -130,7 +131,7 @@ impl Partition {
         if !entry::can_evaluate(command) {
             // A script whose declared keys have moved away is routed again.
             if !self.store.scope.serves(command) {
-                return super::context::WRONG_PARTITION.into();
+                return crate::command::context::WRONG_PARTITION.into();
             }
             return Value::error("ERR", "This Redis command is not allowed from script");
         }

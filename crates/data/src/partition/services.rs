@@ -6,7 +6,8 @@ use bytes::Bytes;
 use keypact_partitioning::range::RangeKey;
 use keypact_resp::Value;
 
-use super::{Partition, View};
+use super::Partition;
+use crate::command::context::View;
 use crate::events::Class;
 use crate::values::Kind;
 use crate::{Command, EventClasses, EvictionPolicy, KeyEvent, entry};
@@ -207,5 +208,17 @@ impl Partition {
     /// [`Partition::split_key`] as a position.
     pub fn split_point(&self) -> Option<RangeKey> {
         Some(self.store.scope.order?.split_point(&self.split_key()?))
+    }
+
+    /// Whether the command is a resent read, and a later write of its stream is applied. [`Partition::read`] then returns the kept reply.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_passed(&self, read: &Command) -> bool {
+        read.sequence.is_some_and(|sequence| self.store.sequences.has_passed(&sequence))
+    }
+
+    /// Whether it has applied the last page of an [`entry::import`], or has been activated as the target of a relocation.
+    pub fn has_imported(&self) -> bool {
+        self.store.scope.imported
     }
 }

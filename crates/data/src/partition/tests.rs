@@ -3,6 +3,7 @@
 use keypact_resp::Arguments;
 
 use super::*;
+use crate::entry::apply::{EXPIRED_PER_APPLY, EXPIRED_PER_SKIP};
 use crate::store::listing::MAX_LISTINGS;
 use crate::{LoadError, Loader, MAX_CHUNK_BYTES};
 

@@ -2,11 +2,12 @@
 
 use keypact_resp::{ErrorReply, Value};
 
-use super::codec::{crc64_update, put_length, put_string};
-use super::{Detail, DumpOptions};
-use crate::backup::{MALFORMED, Reader, Sink};
 use crate::commands::internal::ONCE_RECORD;
-use crate::snapshot::records::Record;
+use crate::store::backup::{MALFORMED, Reader, Sink};
+use crate::store::snapshot::records::Record;
+use crate::values::rdb::codec::{crc64_update, put_length, put_string};
+use crate::values::rdb::format::FileFormat;
+use crate::values::rdb::{Detail, DumpOptions};
 use crate::{Command, Limits, Partition};
 
 const FUNCTION: u8 = 0xf5;
@@ -20,40 +21,6 @@ const FUNCTIONS_TABLE: u64 = 1;
 
 /// Gives the source code of the function library that a catalog row holds.
 pub type LibrarySource = fn(&[u8]) -> Option<Vec<u8>>;
-
-/// The servers for which a file is written. No encoding of field deadlines suits both Redis and Valkey.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-#[non_exhaustive]
-pub enum FileFormat {
-    /// Redis 7.2 and later, and Valkey. If a field has a deadline, only Redis 7.4 and later.
-    #[default]
-    Redis,
-    /// Valkey 9 and later.
-    Valkey,
-}
-
-impl FileFormat {
-    /// The name in `CONFIG`.
-    pub fn name(self) -> &'static str {
-        match self {
-            FileFormat::Redis => "redis",
-            FileFormat::Valkey => "valkey",
-        }
-    }
-
-    /// The inverse of [`FileFormat::name`].
-    pub fn from_name(name: &str) -> Option<FileFormat> {
-        [FileFormat::Redis, FileFormat::Valkey].into_iter().find(|format| format.name() == name)
-    }
-
-    fn header(self) -> &'static [u8] {
-        match self {
-            // The newest version that Valkey loads too. Redis accepts its newer types in it.
-            FileFormat::Redis => b"REDIS0011",
-            FileFormat::Valkey => b"VALKEY080",
-        }
-    }
-}
 
 /// Holds one key and one incomplete record. The time of a call grows with the size of the keys that it completes.
 pub struct FileEncoder {

@@ -2,11 +2,11 @@
 
 use keypact_resp::ErrorReply;
 
-use super::codec::put_string;
-use super::decode::{FUNCTION, Input, Rules};
-use super::restore::ORIGINAL_MAX_BYTES;
-use super::{VERSION, seal, unseal};
 use crate::script::parse_library;
+use crate::values::rdb::codec::put_string;
+use crate::values::rdb::decode::{FUNCTION, Input, Rules};
+use crate::values::rdb::restore::ORIGINAL_MAX_BYTES;
+use crate::values::rdb::{VERSION, seal, unseal};
 
 /// The payload for these sources, which Redis 7.0 and all later servers restore.
 pub fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {

@@ -8,17 +8,18 @@
 use core::any::Any;
 use core::ffi::{c_int, c_void};
 use core::ptr::null_mut;
-use core::sync::atomic::{AtomicPtr, Ordering::Relaxed};
+use core::sync::atomic::AtomicPtr;
+use core::sync::atomic::Ordering::Relaxed;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use keypact_resp::{Arguments, Bulks, DoubleText, ErrorReply, Value as Reply};
 use mlua::{Lua, Table, ffi};
 
-use super::call::Call;
 use super::convert::format_number;
 use super::host::{Caller, Host};
 use super::limits::{Budget, Exceeded};
+use crate::entry::script::Call;
 use crate::integer::integer;
 
 /// In place of a protocol version: the script only asks whether it may run the command.

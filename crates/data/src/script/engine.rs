@@ -6,18 +6,18 @@ use std::sync::Arc;
 
 use keypact_resp::{ErrorReply, Value, binary};
 
-use super::call::{Call, Request, is_call, target};
 use super::host::{Attempt, Called, Environment, Host, OUT_OF_MEMORY};
 use super::limits::{Allowance, Budget, Exceeded, KillSwitch, Limits};
 use super::overlap::{self, Footprint, LogEnd};
-use super::source::{Digest, Library};
+use super::source::Library;
 use super::vm::Vm;
 use crate::acl::{Denial, Origin};
+use crate::entry::script::{Call, Digest, Request, is_call, target};
+use crate::entry::{self, once};
 use crate::key_log::KeyLog;
-use crate::partition::evaluation::Savepoint;
-use crate::partition::evaluation::evaluate_alone;
-use crate::sequence::batch::{Batch, OPTIONAL_REPLY_BYTES};
-use crate::{Command, Flags, Partition, entry, once};
+use crate::partition::evaluation::{Savepoint, evaluate_alone};
+use crate::script::batch::{Batch, OPTIONAL_REPLY_BYTES};
+use crate::{Command, Flags, Partition};
 
 /// A batch takes no further request after this much time or output.
 const BATCH_NS: u64 = 3_000_000;
@@ -241,7 +241,7 @@ impl Engine {
             let fits = host.partition.effects_bytes() + request.encoded_len() <= max_bytes;
             let is_long = !self.allowance.admits(|| host.partition.estimates().inline_cost_ns(request));
             self.has_timed_out |= is_long;
-            return (fits && !is_long).then(|| evaluate_alone(&mut host.partition, request));
+            return (fits && !is_long).then(|| evaluate_alone(host.partition, request));
         }
         let (savepoint, records) = (host.partition.savepoint(), optional_records.len());
         let (messages, called, denials) = (host.messages.len(), host.called.len(), host.denials.len());

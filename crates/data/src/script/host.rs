@@ -2,15 +2,15 @@
 
 use keypact_resp::{Arguments, ErrorReply, Value};
 
-use super::call::Call;
 use super::limits::{Budget, Capacity, Exceeded};
 use super::overlap::{LogEnd, keeps_to_its_keys};
 use super::source::ScriptFlags;
 use super::wait::{WAIT_VERSION, wait};
 use crate::acl::{DISK_FULL, DatabaseSet, Denial, Origin, Restrictions};
+use crate::command::allowance::Tally;
 use crate::command::revision::{HEADROOM_VERSION, REVISED_VERSION};
+use crate::entry::script::Call;
 use crate::key_log::KeyLog;
-use crate::partition::allowance::Tally;
 use crate::usage::{Declared, ScriptUsage};
 use crate::{Command, CommandId, Flags, Partition, Place, entry};
 

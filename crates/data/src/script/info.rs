@@ -2,7 +2,7 @@
 
 use keypact_resp::Value;
 
-use crate::commands::is;
+use crate::arguments::is;
 use crate::{Command, Partition};
 
 pub(super) fn info(command: &Command, partition: &Partition, database: u8) -> Value {

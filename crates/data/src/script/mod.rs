@@ -4,9 +4,9 @@
 //! queued calls with [`Engine::evaluate`], which leaves the partition unchanged and returns the writes as a
 //! log entry. Replicas never run Lua, so the interpreter need not be deterministic.
 
+mod batch;
 mod bit;
 mod bridge;
-pub(crate) mod call;
 mod concat;
 mod convert;
 mod depth;
@@ -23,13 +23,12 @@ mod vm;
 mod wait;
 mod zero_bytes;
 
-pub use call::{Call, is_call, key_count, transaction};
-pub(crate) use call::{incidental_arguments, restore_sources, unpack_transaction};
+pub use crate::entry::script::{Call, Digest, is_call, key_count, transaction};
 pub use engine::{Engine, Evaluation};
 pub use host::{Attempt, Called, Environment};
 pub use limits::Limits;
 pub(crate) use source::parse_library;
-pub use source::{Digest, FunctionInfo, Library, declares_no_writes, digest};
+pub use source::{FunctionInfo, Library, declares_no_writes, digest};
 
 #[cfg(test)]
 mod tests;

@@ -4,8 +4,9 @@
 //! nothing that it uses. They change the keys of their [`Footprint`], remove what has expired by their stamps, and change watches, tokens
 //! and kept replies.
 
+use crate::entry::once;
 use crate::store::slot::Slot;
-use crate::{Command, Family, Partition, Place, once};
+use crate::{Command, Family, Partition, Place};
 
 /// A batch that changes more keys has no footprint, since sorting them would hold up the main thread.
 const KEYS_MAX: usize = 4_096;

@@ -4,8 +4,7 @@ use bytes::Bytes;
 use keypact_resp::ErrorReply;
 use sha1::{Digest as _, Sha1};
 
-/// A SHA-1 digest in lower-case hexadecimal.
-pub type Digest = [u8; 40];
+use crate::entry::script::Digest;
 
 /// The digest by which `EVALSHA` names this text.
 pub fn digest(text: &[u8]) -> Digest {

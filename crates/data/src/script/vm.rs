@@ -10,14 +10,14 @@ use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Error, Function, Lua, LuaString, Table, Value};
 
 use super::bridge::Bridge;
-use super::call::Call;
 use super::convert::{TAGS, ToReply, to_error};
 use super::host::{Caller, Host};
 use super::limits::{
     Allowance, Budget, COMPILE_NS_PER_BYTE, Exceeded, MAX_SOURCE_BYTES, STANDARD_HEAP_BYTES,
 };
-use super::source::{self, Digest, FunctionInfo, Library, ScriptFlags};
+use super::source::{self, FunctionInfo, Library, ScriptFlags};
 use super::{bit, concat, json, msgpack, structs};
+use crate::entry::script::{Call, Digest};
 
 /// Compiled scripts and functions that are kept. Every call carries its source, so the cache can be dropped.
 const MAX_COMPILED: usize = 10_000;

@@ -4,9 +4,8 @@
 use keypact_resp::{ErrorReply, Value};
 
 use crate::Command;
-use crate::commands::parse::{error, integer_at, non_negative, require};
+use crate::arguments::{argument, error, integer_at, non_negative, require};
 use crate::integer::integer;
-use crate::partition::argument;
 
 /// The first cluster version whose scripts may call these commands.
 pub(super) const WAIT_VERSION: u32 = 4;

@@ -109,7 +109,7 @@ impl Bucket {
     }
 
     /// The same for changes that keep each entry's key.
-    pub(super) fn iter_mut_from(&mut self, tag: u32) -> impl Iterator<Item = &mut Slot> {
+    pub(crate) fn iter_mut_from(&mut self, tag: u32) -> impl Iterator<Item = &mut Slot> {
         let start = self.probe(tag);
         self.slots[start..].iter_mut().filter(|slot| !slot.is_vacant())
     }
@@ -194,7 +194,7 @@ impl Bucket {
     }
 
     /// All slots, vacant ones included.
-    pub(super) fn into_slots(self) -> Vec<Slot> {
+    pub(crate) fn into_slots(self) -> Vec<Slot> {
         self.slots
     }
 }

@@ -6,12 +6,13 @@ use keypact_partitioning::range::KeyOrder;
 
 use super::bucket::Bucket;
 use super::deadlines::Deadlines;
-use super::residency::{Residency, SPILL_BYTES_MIN, spillable_bytes};
+use super::residency::{Residency, spillable_bytes};
 use super::scope::{position, prefix_of};
 use super::slot::{Paged, Slot};
 use super::{BUCKETS, Location};
 use crate::containers::tree::Tree;
-use crate::relocation::suitability::may_exceed_gossip;
+use crate::disk::area::SPILL_BYTES_MIN;
+use crate::entry::relocation::suitability::may_exceed_gossip;
 
 /// What an entry counts besides its key and value. A small one takes about 40 bytes, but this decides where a logged eviction stops, so
 /// it must equal the releases' figure.
@@ -23,7 +24,7 @@ const PREFIX_CLASSES: usize = 256;
 pub(crate) const LARGE_ELEMENT_BYTES: usize = 256 * 1024;
 
 pub(crate) struct Contents {
-    pub(super) buckets: Vec<Bucket>,
+    pub(crate) buckets: Vec<Bucket>,
     pub(crate) deadlines: Deadlines,
     /// The earliest field deadline of each hash that has one.
     pub(crate) field_deadlines: Deadlines,
@@ -58,7 +59,7 @@ fn large_element_bytes(slot: &Slot) -> u64 {
 
 /// Whether copying the string, or one of the items, takes too long for the main thread.
 pub(crate) fn is_huge(slot: &Slot) -> bool {
-    large_element_bytes(slot) > crate::command::large::PLAIN_VALUE_BYTES as u64
+    large_element_bytes(slot) > crate::limits::PLAIN_VALUE_BYTES as u64
 }
 
 /// What one entry contributes to the totals and indexes. The default is that of no entry.

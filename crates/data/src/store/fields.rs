@@ -4,12 +4,12 @@
 
 use super::slot::{Paged, Slot};
 use super::{FIELDS_PER_KEY, Location, Store};
-use crate::containers::collection::Collection;
 use crate::containers::join;
 use crate::events::Class;
-use crate::feed::effects::Edit;
-use crate::feed::{Cause, Operation};
+use crate::store::feed::effects::Edit;
+use crate::store::feed::{Cause, Operation};
 use crate::values::Kind;
+use crate::values::collection::Collection;
 
 impl Store {
     /// The earliest deadline of a field that may be removed. None may during a split, whose cursor counts fields.

@@ -59,7 +59,7 @@ impl Garbage {
         self.others.push(Box::new(parts));
     }
 
-    pub(crate) fn add_buffers(&mut self, buffers: Vec<crate::spill::Block>) {
+    pub(crate) fn add_buffers(&mut self, buffers: Vec<crate::disk::Block>) {
         if !buffers.is_empty() {
             self.add_each(buffers.into_iter().map(|_| None));
         }

@@ -10,9 +10,9 @@ use bytes::Buf;
 
 use super::slot::{Paged, Slot};
 use super::stub::{Body, Stub};
-use crate::containers::collection::Collection;
 use crate::containers::packed;
 use crate::values::Kind;
+use crate::values::collection::Collection;
 
 const FLAT: u8 = 0;
 const TREES: u8 = 1;

@@ -9,7 +9,7 @@ use super::walk::Saved;
 use super::watches::Watches;
 use super::{Location, Store};
 use crate::containers::tree::Tree;
-use crate::once::streams::Streams;
+use crate::entry::once::streams::Streams;
 use crate::values::Kind;
 
 /// The changes since a savepoint or a flush.

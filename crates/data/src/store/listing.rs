@@ -11,8 +11,8 @@ use super::garbage::Garbage;
 use super::scope::Scope;
 use super::slot::Slot;
 use super::walk::Walk;
+use crate::entry::relocation::Selection;
 use crate::glob;
-use crate::relocation::Selection;
 
 /// One partition has at most so many listings under way: each keeps what writes change meanwhile.
 pub(crate) const MAX_LISTINGS: usize = 4;

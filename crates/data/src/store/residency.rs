@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use super::slot::Slot;
 use super::stub::Position;
 
-/// A smaller value takes little more memory than its stub.
-pub(crate) const SPILL_BYTES_MIN: u64 = 64;
 /// A value is loaded whole, and its position has 32 bits.
 const SPILL_BYTES_MAX: u64 = 2 << 30;
 /// The replicated size counts 96 bytes for each entry. A stub takes about 40 besides its bytes.

@@ -8,8 +8,8 @@ use keypact_partitioning::range::{KeyOrder, RangeKey};
 
 use crate::Command;
 use crate::containers::{Joined, join, tail};
-use crate::relocation::Selection;
-use crate::relocation::source::Source;
+use crate::entry::relocation::Selection;
+use crate::entry::relocation::source::Source;
 
 #[derive(Default)]
 pub(crate) struct Scope {

@@ -17,15 +17,16 @@
 
 mod forms;
 
-use core::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use core::sync::atomic::AtomicU32;
+use core::sync::atomic::Ordering::Relaxed;
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::containers::collection::{Collection, Stored};
 use crate::containers::text::{PagedText, Text};
 use crate::values::Kind;
+use crate::values::collection::{Collection, Stored};
 
 /// Keys of this length or more have their length in the four bytes before them.
 const LONG_KEY: u32 = 0x3f;
@@ -198,7 +199,7 @@ impl Slot {
     }
 
     #[inline]
-    pub(super) fn is_vacant(&self) -> bool {
+    pub(crate) fn is_vacant(&self) -> bool {
         matches!(self.payload, Payload::Large(None))
     }
 

@@ -11,7 +11,7 @@ use super::contents::Contents;
 use super::garbage::Garbage;
 use super::slot::Slot;
 use super::{BUCKETS, Location};
-use crate::spill::read_ahead::ReadAhead;
+use crate::store::spill::read_ahead::ReadAhead;
 use crate::values::Kind;
 
 /// What a saved entry takes besides its key and value.

@@ -3,11 +3,11 @@
 use super::Store;
 use super::listing::Listings;
 use super::walk::Walk;
-use crate::backup::export::Export;
-use crate::feed::scan::Scan;
-use crate::relocation::copy::Copy;
-use crate::snapshot::Snapshot;
-use crate::snapshot::records::Records;
+use crate::entry::relocation::copy::Copy;
+use crate::store::backup::export::Export;
+use crate::store::feed::scan::Scan;
+use crate::store::snapshot::Snapshot;
+use crate::store::snapshot::records::Records;
 
 /// The snapshot, state hash, listings, exports, scans and copy that a partition is producing.
 #[derive(Default)]
@@ -42,7 +42,7 @@ impl Walks {
             || !self.scans.is_empty()
     }
 
-    /// Whether an export or a scan has work for a job: a huge value, [copying ahead](Partition::copy_ahead), or reading that copy.
+    /// Whether an export or a scan has work for a job: a huge value, [copying ahead](Walker::copy_ahead), or reading that copy.
     #[inline]
     pub fn has_long_step(&self) -> bool {
         self.exports.iter().any(|export| export.has_long_step())

@@ -102,3 +102,14 @@ pub(crate) fn options(arguments: &Arguments, mut next: usize) -> impl Iterator<I
 pub(crate) fn is_any(word: &[u8], names: &[&str]) -> bool {
     names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
+
+/// How a command uses its `nth` key, as in `COMMAND GETKEYSANDFLAGS`: `access` reads the value; `insert`, `update` and
+/// `delete` write it; `not_key` marks a shard channel.
+pub fn key_flags(command: &Command, nth: usize) -> &'static [&'static str] {
+    let spec = command.spec();
+    match spec.call_key_flags {
+        Some(flags) => flags(command.arguments()),
+        None if nth > 0 && !spec.other_key_flags.is_empty() => spec.other_key_flags,
+        None => spec.key_flags,
+    }
+}

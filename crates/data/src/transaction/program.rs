@@ -12,9 +12,9 @@ use keypact_resp::{ErrorReply, Value};
 use super::Request;
 use super::statement::Statement;
 use crate::Command;
-use crate::partition::allowance::NO_HEADROOM;
-use crate::partition::context::counted_bytes;
-use crate::partition::copies::Copies;
+use crate::command::allowance::NO_HEADROOM;
+use crate::command::context::counted_bytes;
+use crate::command::copies::Copies;
 
 /// A command for one partition.
 pub type Step = (GroupId, Command);

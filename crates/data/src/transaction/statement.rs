@@ -6,19 +6,20 @@ use keypact_coordination::two_phase_commit::Lock;
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 
-use super::locks::{mode_of, needs_partition};
 use super::program::{Layout, Step};
-use super::steps::{export, probe, put};
+use crate::arguments::argument;
+use crate::commands::blocking;
 use crate::commands::reply::{ScoreFormat, array};
+use crate::entry::transaction::locks::{mode_of, needs_partition};
+use crate::entry::transaction::steps::{export, probe, put};
 use crate::integer::database_index;
-use crate::partition::argument;
 use crate::table::across::Across;
 use crate::table::keys::Movable;
 use crate::values::list::moves::ListMove;
 use crate::values::sorted_set::commands::moves::ScoredMove;
 use crate::values::string::commands::msetex::MSetEx;
 use crate::values::string::commands::options::Condition;
-use crate::{Command, EventClasses, Family, Flags, Partition, blocking, float};
+use crate::{Command, EventClasses, Family, Flags, Partition, float};
 
 /// The refusal of what cannot span partitions.
 const CROSS_PARTITION: ErrorReply = ErrorReply::fixed(
@@ -68,7 +69,7 @@ pub(super) struct Statement {
     /// The argument index and group of each key. `MOVE` has its key twice.
     keys: Vec<(usize, GroupId)>,
     method: Method,
-    /// Whether it [copies](crate::partition::copies) data that an earlier statement has copied.
+    /// Whether it [copies](crate::command::copies) data that an earlier statement has copied.
     pub(super) is_repetition: bool,
 }
 
@@ -165,7 +166,7 @@ impl Statement {
             Across::SetAll | Across::SetIfAbsent | Across::SetIfValid
                 if arguments.len() % command.spec().key_step as usize != 1 =>
             {
-                Method::Invalid(crate::commands::parse::wrong_arity(name))
+                Method::Invalid(crate::arguments::wrong_arity(name))
             }
             Across::ByPartition | Across::SetAll => Method::ByPartition,
             Across::SetIfValid => Method::SetIfValid,

@@ -5,6 +5,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::*;
+use crate::entry::transaction::staged;
 use crate::{Command, Partition};
 
 const ATTEMPT: Attempt =
@@ -64,7 +65,7 @@ fn a_commit_leaves_its_marker_whichever_keys_the_partition_owns() {
         assert!(apply(&mut partition, 0, &crate::entry::set_slots(first_slot, 16_384)).is_ok());
         assert_eq!(partition.owns(b""), first_slot == 0);
         apply(&mut partition, 0, &entry(ParticipantBody::Lead));
-        let token = crate::once::Token::in_stream([1, 2, 3], 1, 1, 20_000, false);
+        let token = crate::entry::once::Token::in_stream([1, 2, 3], 1, 1, 20_000, false);
         let locks = locks_of(&command("INCR n"));
         let mut trial = Trial::new(&partition, 0, &locks);
         trial.add_marker(&token);
@@ -74,7 +75,7 @@ fn a_commit_leaves_its_marker_whichever_keys_the_partition_owns() {
         assert!(apply(&mut partition, 0, &prepare).is_ok());
         let finish = partition.finish_entry_for(ATTEMPT, commit);
         apply(&mut partition, 0, &finish);
-        let look_up = crate::once::wrap(&token, &crate::entry::batch(None, &[command("EXISTS n")]));
+        let look_up = crate::entry::once::wrap(&token, &crate::entry::batch(None, &[command("EXISTS n")]));
         let expected = if commit { Value::ok() } else { Value::Array(vec![Value::Integer(0)]) };
         assert_eq!(apply(&mut partition, 0, &look_up), expected, "from slot {first_slot}");
     }
@@ -82,9 +83,9 @@ fn a_commit_leaves_its_marker_whichever_keys_the_partition_owns() {
 
 #[test]
 fn a_relocations_fence_waits_for_prepared_transactions() {
-    let ((mut partition, prepare), all) = (expiring_counter(), crate::relocation::Selector::All);
+    let ((mut partition, prepare), all) = (expiring_counter(), crate::entry::relocation::Selector::All);
     assert!(apply(&mut partition, 60, &prepare).is_ok());
-    let fence = crate::relocation::fence(1, &all);
+    let fence = crate::entry::relocation::fence(1, &all);
     assert!(matches!(apply(&mut partition, 60, &fence), Value::Error(error) if &*error.code == "TRYAGAIN"));
     let finish = partition.finish_entry_for(ATTEMPT, true);
     apply(&mut partition, 60, &finish);

@@ -3,10 +3,6 @@
 //! Each round is evaluated as scripts are, on top of the earlier rounds, and then undone. A commit replays the writes
 //! with their original time and seeds. The locks keep out every other change except expiry, so a trial is valid only
 //! until the first of its keys or their fields expires. Once it is prepared, expired keys stay until its outcome.
-//!
-//! ```text
-//! operations   valid until u64, Unix time of the evaluation u64, one packed effects entry per round
-//! ```
 
 use std::collections::BTreeSet;
 
@@ -14,16 +10,16 @@ use bytes::Bytes;
 use keypact_coordination::two_phase_commit::{Lock, Mode};
 use keypact_resp::Value;
 
-use super::steps::{export_value, put};
-use crate::containers::{packed, tail, u64_at};
-use crate::once::{self, Token};
-use crate::partition::allowance::Tally;
+use crate::command::allowance::Tally;
+use crate::command::context::View;
+use crate::containers::packed;
+use crate::entry::once::{self, Token};
+use crate::entry::transaction::operations::{HEADER_BYTES, replay};
+use crate::entry::transaction::steps::{export_value, put};
 use crate::partition::evaluation::undo_on_panic;
-use crate::partition::{View, Write};
-use crate::store::Store;
+use crate::store::spill::Needs;
 use crate::{Command, Partition, entry};
 
-pub(super) const HEADER_BYTES: usize = 16;
 /// Keys that expire later than this are not worth preserving.
 const PRESERVED_WITHIN_MS: u64 = 10_000;
 const PRESERVED_BYTES_MAX: u64 = 4 << 20;
@@ -75,7 +71,8 @@ impl Trial {
             {
                 put(key, &value, "").to_bytes()
             } else if bytes < PRESERVED_BYTES_MAX
-                && let Some((copy, valid_until_ms)) = super::fields::preserve(&slot, stamp_ms, soon_ms)
+                && let Some((copy, valid_until_ms)) =
+                    crate::entry::transaction::fields::preserve(&slot, stamp_ms, soon_ms)
             {
                 trial.valid_until_ms = trial.valid_until_ms.min(valid_until_ms);
                 copy.to_bytes()
@@ -205,30 +202,9 @@ impl Trial {
     }
 }
 
-pub(super) fn valid_until_ms(operations: &[u8]) -> u64 {
-    u64_at(operations, 0)
-}
-
-/// The Unix time at which prepared operations were evaluated.
-pub fn evaluated_at_ms(operations: &[u8]) -> u64 {
-    u64_at(operations, 8)
-}
-
-/// The encoded effects entries of prepared operations.
-pub(crate) fn rounds_of(operations: &Bytes) -> impl Iterator<Item = Bytes> {
-    packed::Reader(tail(operations, HEADER_BYTES)).map(|(_, effects)| operations.slice_ref(effects))
-}
-
-pub(super) fn commit(store: &mut Store, index: u64, operations: &Bytes) {
-    for effects in rounds_of(operations) {
-        replay(store, index, &Command::decode(effects).expect("a leader encoded it"));
+impl Needs<'_> {
+    /// Adds the writes that each further round of a transaction repeats.
+    pub fn add_trial(&mut self, trial: &Trial) {
+        trial.rounds().iter().for_each(|effects| self.add(effects));
     }
-}
-
-fn replay(store: &mut Store, index: u64, effects: &Command) {
-    // A script's effects are refused after any change to the partition. These are protected by locks instead.
-    let (changed_index, stamp_ms) = (store.changed_index.take(), store.now_ms);
-    let reply = Write::new(store, index, stamp_ms, 0).execute(effects);
-    assert!(reply.is_ok(), "evaluated writes can be replayed: {reply:?}");
-    (store.changed_index, store.now_ms) = (changed_index, stamp_ms);
 }

@@ -5,9 +5,12 @@
 //! `slot.kind().spec().description`. The struct has no defaults, so a new type does not compile until it has answered every question.
 
 mod bloom;
+pub(crate) mod collection;
 pub(crate) mod hash;
 pub(crate) mod json;
 pub(crate) mod list;
+#[doc(hidden)]
+pub(crate) mod rdb;
 pub(crate) mod set;
 pub(crate) mod sorted_set;
 pub(crate) mod spec;

@@ -5,15 +5,15 @@ use std::borrow::Cow;
 
 use crate::Family;
 use crate::containers::Item;
-use crate::containers::collection::Collection;
 use crate::containers::tree::Tree;
 use crate::convergent::edit::Edit as GossipEdit;
 use crate::events::Class;
-use crate::feed::effects::{Edit, Progress};
-use crate::rdb::decode::Part;
-use crate::rdb::{DumpOptions, Restore};
-use crate::snapshot::records::Record;
+use crate::store::feed::effects::{Edit, Progress};
 use crate::store::slot::Slot;
+use crate::store::snapshot::records::Record;
+use crate::values::collection::Collection;
+use crate::values::rdb::decode::Part;
+use crate::values::rdb::{DumpOptions, Restore};
 
 /// The properties and operations of one value type. Most of them decide stored bytes or replicated behaviour, and so must not change
 /// after a release.

@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 
 use keypact_data::containment::{self, contain};
+use keypact_data::internal::quarantine::{note_repeated, refusal_of};
 use keypact_data::internal::spill::Needs;
 use keypact_data::{Command, Partition, Place, entry};
 use keypact_log::{Entry, Kind};
@@ -97,7 +98,7 @@ pub(super) fn decode(
 #[cold]
 fn replace_if_refused(delivery: &Delivery, refused: &[EntryId], command: &mut Option<Command>) {
     if refused.contains(&EntryId::of(delivery)) {
-        *command = command.as_ref().map(containment::entries::refusal_of);
+        *command = command.as_ref().map(refusal_of);
     }
 }
 
@@ -154,7 +155,7 @@ pub(crate) fn replay(partition: &mut Partition, entry: &Entry, refused: &[EntryI
     let mut command = None;
     decode(delivery, refused, &mut command)?;
     let cost_ns = cost_ns(partition, delivery, command.as_ref());
-    containment::injected::note_repeated(partition, delivery.index);
+    note_repeated(partition, delivery.index);
     contain(|| execute(partition, delivery, command.as_ref()))
         .map_err(|_| format!("entry {} met a bug", delivery.index))?;
     if partition.has_discarded() {

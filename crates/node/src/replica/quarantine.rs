@@ -13,6 +13,7 @@
 use std::collections::BTreeSet;
 
 use keypact_data::containment;
+use keypact_data::internal::quarantine::{describe, discard_state, is_from_client};
 use keypact_data::{Command, Partition};
 use keypact_log::{Entry, Position};
 use keypact_protocol::{Delivery, GroupId, Lsn, NodeId};
@@ -76,12 +77,11 @@ impl Failure {
     ) -> Box<Failure> {
         let mut summary = Summary::of(partition);
         summary.applied_index = delivery.index - 1;
-        containment::entries::discard_state(partition, delivery.index);
+        discard_state(partition, delivery.index);
         Box::new(Failure {
             id: EntryId::of(delivery),
-            commands: command
-                .map_or_else(|| String::from("the expiry of keys"), containment::entries::describe),
-            can_be_refused: command.is_some_and(containment::entries::is_from_client),
+            commands: command.map_or_else(|| String::from("the expiry of keys"), describe),
+            can_be_refused: command.is_some_and(is_from_client),
             summary,
         })
     }
@@ -218,7 +218,7 @@ impl Quarantine {
     #[inline]
     pub(super) fn turns_away(&self, command: &Command) -> bool {
         // The first copy of a resent write may be in the log.
-        self.lasting().is_some() && containment::entries::is_from_client(command) && !is_resent_write(command)
+        self.lasting().is_some() && is_from_client(command) && !is_resent_write(command)
     }
 
     /// Whether the replica is stopped and no job is reloading it, so that a peer's snapshot can take the state's place.

@@ -9,8 +9,9 @@ use super::group::{Grouping, Reducer};
 use super::{Aggregation, Column, Input, Stage};
 use crate::Account;
 use crate::definition::Definition;
+use crate::query::options::Options;
 use crate::query::{Query, parse};
-use crate::request::{Options, Property, aliased, unknown_property, without_at};
+use crate::request::{Property, aliased, unknown_property, without_at};
 use crate::words::{Fallible, count, counted};
 
 const ARGUMENTS_MAX: usize = 8_192;

@@ -6,7 +6,7 @@ use keypact_data::internal::handlers::*;
 use super::{Node, Pattern};
 use crate::definition::{Definition, FieldKind};
 use crate::index::document::List;
-use crate::request::Options;
+use crate::query::options::Options;
 use crate::text::{is_word_byte, term};
 use crate::words::{Fallible, lookup, real};
 

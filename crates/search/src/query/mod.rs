@@ -2,6 +2,7 @@
 
 mod evaluate;
 mod filters;
+pub(crate) mod options;
 pub(crate) mod parse;
 pub(crate) mod score;
 

@@ -14,7 +14,7 @@ use super::filters::{self, affixed, glob, operand};
 use super::{Node, Pattern, Probe, Query, Terms};
 use crate::definition::{Definition, FieldKind};
 use crate::index::document::List;
-use crate::request::Options;
+use crate::query::options::Options;
 use crate::text::{is_word_byte, term};
 use crate::words::{Fallible, count, real, unsupported};
 

@@ -1,6 +1,37 @@
 //! The layers of each crate.
 
-pub(crate) const CRATES: &[Crate] = &[NODE];
+pub(crate) const CRATES: &[Crate] = &[DATA, SEARCH, NODE];
+
+/// Its unit tests drive the lower layers through a `Partition`.
+const DATA: Crate = Crate {
+    name: "data",
+    layers: &[
+        Layer::new(
+            "base",
+            "arguments containers containment disk events extended float glob integer key_log limits scanner",
+        ),
+        // A command points to its row, the row to its handlers, and a handler takes commands and the store.
+        Layer::new("state machine", "command commands convergent entry store table values").with_cycles_of(7),
+        Layer::new("partition", "partition"),
+        Layer::new(
+            "services",
+            "acl backup blocking demand describe indexing once quarantine rdb script topic transaction usage",
+        ),
+        Layer::new("exports", "internal"),
+    ],
+    includes_tests: false,
+};
+
+const SEARCH: Crate = Crate {
+    name: "search",
+    layers: &[
+        Layer::new("base", "account rows source text vector words"),
+        Layer::new("index", "definition index reader"),
+        Layer::new("queries", "aggregate hits info query request"),
+        Layer::new("partitions", "gather page part"),
+    ],
+    includes_tests: true,
+};
 
 pub(crate) const NODE: Crate = Crate {
     name: "node",

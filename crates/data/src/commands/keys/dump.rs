@@ -1,8 +1,8 @@
 //! `DUMP` and `RESTORE`.
 
 use super::*;
-use crate::partition::allowance::COPIES;
-use crate::rdb;
+use crate::command::allowance::COPIES;
+use crate::values::rdb;
 
 /// A value of this many times its payload's size needs no headroom.
 const USUAL_EXPANSION: usize = 8;

@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 
 use super::*;
+use crate::command::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
 use crate::containers::{join, packed};
 use crate::float;
-use crate::partition::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
 
 /// What the allowance is charged for one pattern and one element, beside their bytes.
 const LOOKUP_NS: usize = 100;

@@ -8,7 +8,7 @@ use super::super::edit::ITEM_BYTES;
 use super::super::item::{Cell, Item, Section};
 use super::{Call, Reply, count, keys, scratch};
 use crate::commands::scan::{ScanOptions, cursor};
-use crate::relocation::suitability::MAX_ELEMENTS;
+use crate::entry::relocation::suitability::MAX_ELEMENTS;
 
 /// Nodes of cluster version 2 merge and delete a value on their main thread.
 const VERSION_2_MAX_ELEMENTS: usize = 250_000;

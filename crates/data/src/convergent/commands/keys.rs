@@ -10,12 +10,12 @@ use super::super::edit::ITEM_BYTES;
 use super::super::item::{NEVER, Section};
 use super::super::items::{Entry, Items};
 use super::{Call, Reply, count};
-use crate::commands::SYNTAX;
+use crate::arguments::SYNTAX;
 use crate::commands::expire::{Clock, Conditions, invalid_time};
 use crate::commands::scan::{ScanOptions, cursor};
+use crate::entry::relocation::Selection;
 use crate::events::Class;
 use crate::integer::integer_or_error;
-use crate::relocation::Selection;
 use crate::{Command, glob};
 
 /// `DBSIZE` examines this many passed deadlines, and assumes that each further one hides one key.

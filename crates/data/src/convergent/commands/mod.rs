@@ -15,10 +15,9 @@ use super::edit::Edit;
 use super::item::{Cell, Section};
 use super::ranking::Ranking;
 use super::{Delta, Origin, Store};
-use crate::commands::{SYNTAX, WRONG_TYPE};
+use crate::arguments::{SYNTAX, WRONG_TYPE};
 use crate::store::eviction::accessed;
 use crate::{Command, EvictionPolicy, entry};
-
 pub use keys::KeyListing;
 pub use rule::support;
 
@@ -90,7 +89,7 @@ impl<'a> Call<'a, '_> {
             return Err(ErrorReply::fixed("ERR", "the command would read more than 512 MiB"));
         }
         if self.command.is_changed_in_version_5() && self.read_bytes.get() > self.command.headroom_bytes() {
-            return Err(crate::partition::allowance::NO_HEADROOM);
+            return Err(crate::command::allowance::NO_HEADROOM);
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use super::super::item::Section::{self, List, SortedSet};
 use super::super::items::Entry;
 use super::{Call, Reply, count};
 use crate::Command;
-use crate::commands::parse::{SYNTAX, non_negative, wrong_arity};
+use crate::arguments::{SYNTAX, non_negative, wrong_arity};
 use crate::commands::pop::MultiPop;
 use crate::commands::reply::{array, copied};
 use crate::convergent::Store;

@@ -6,7 +6,7 @@ use keypact_resp::Value;
 use super::*;
 use crate::Command;
 use crate::convergent::Origin;
-use crate::relocation::stream::Reader;
+use crate::entry::relocation::stream::Reader;
 
 const RENAMING: Renaming = Renaming(9);
 const KEYS: u64 = 12;

@@ -6,7 +6,7 @@ use keypact_resp::Value;
 
 use super::{Replicas, WRITES, parse, round_trip, show, show_reply};
 use crate::convergent::relocation::{Context, Copier, Next, Relocation};
-use crate::relocation::{self, Format, Selector};
+use crate::entry::relocation::{self, Format, Selector};
 use crate::{Command, Partition};
 
 const KEYS: [&str; 6] = ["k0", "k1", "a:0", "a:1", "a:2", "a:3"];

@@ -5,7 +5,7 @@ use std::io;
 use bytes::BytesMut;
 use keypact_resp::{CommandParser, Limits};
 
-use crate::rdb::decode::invalid;
+use crate::values::rdb::decode::invalid;
 
 /// Names of files in the manifest's directory.
 #[derive(Default)]

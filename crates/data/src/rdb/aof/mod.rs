@@ -9,8 +9,8 @@ use std::io::{self, BufRead, Read};
 
 use keypact_resp::Arguments;
 
-use super::decode::invalid;
 use crate::integer::integer;
+use crate::values::rdb::decode::invalid;
 pub use manifest::{Manifest, parse_manifest};
 pub use replay::{Replay, Replayed};
 

@@ -13,14 +13,15 @@ use keypact_resp::{Arguments, ErrorReply, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::idempotence::LoggedAdd;
+use crate::command::context::Write;
 use crate::integer::integer;
-use crate::partition::context::Write;
-use crate::rdb::decode::{File, Key, Part, invalid};
-use crate::rdb::restore::Builder;
-use crate::rdb::{Detail, Edition, dump, read_libraries};
+use crate::rdb::read_libraries;
 use crate::script::{self, Call, Digest, Engine, Environment};
 use crate::store::Store;
 use crate::store::slot::Slot;
+use crate::values::rdb::decode::{File, Key, Part, invalid};
+use crate::values::rdb::restore::Builder;
+use crate::values::rdb::{Detail, Edition, dump};
 use crate::{Command, Partition, Place};
 
 /// Commands run at this stamp, before every deadline, because no key expires while a server loads the file.

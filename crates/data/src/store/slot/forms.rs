@@ -6,11 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Large, Paged, Payload, STUB, Slot};
-use crate::containers::collection::Collection;
-use crate::relocation::suitability::may_exceed_gossip;
+use crate::entry::relocation::suitability::may_exceed_gossip;
 use crate::store::image;
 use crate::store::stub::{Body, Position, Stub};
 use crate::values::Kind;
+use crate::values::collection::Collection;
 
 /// A paged hash or a document up to this size is kept compact. Commands decode it, so it must be small.
 const COMPACT_BYTES_MAX: usize = 512;

@@ -17,8 +17,8 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
 use super::sizing::{BLOCK_BYTES_MAX, Header, Layer};
-use crate::containers::collection::Collection;
 use crate::containers::tree::Tree;
+use crate::values::collection::Collection;
 
 const HEADER_KEY: &[u8] = b"h";
 pub(super) const GROUP_HASHES: u32 = 8;

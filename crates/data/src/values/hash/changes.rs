@@ -3,8 +3,8 @@
 
 use core::ops::Range;
 
-use crate::feed::Operation;
-use crate::feed::effects::{CHUNK_ITEMS, Edit, unix_ms};
+use crate::store::feed::Operation;
+use crate::store::feed::effects::{CHUNK_ITEMS, Edit, unix_ms};
 
 /// Describes the fields of these ranks, and then their deadlines.
 pub(super) fn describe_fields(edit: &mut Edit<'_>, ranks: Range<usize>) {

@@ -8,12 +8,11 @@
 //! Only a paged collection has an index, so the first deadline pages a hash. A field is gone at its deadline, whether or not
 //! it has been removed, and so is the hash once all its fields are.
 
-use crate::containers::collection::{Collection, Items};
-use crate::containers::map::{HASH_BYTES, hashed};
-use crate::containers::packed;
 use crate::containers::tree::Tree;
-use crate::containers::{Joined, join, tail, u64_at};
+use crate::containers::{Joined, join, packed, tail, u64_at};
 use crate::values::Kind;
+use crate::values::collection::map::{HASH_BYTES, hashed};
+use crate::values::collection::{Collection, Items};
 
 /// The latest Unix time in milliseconds that Redis accepts for a field.
 pub(crate) const MAX_FIELD_DEADLINE_MS: u64 = (1 << 46) - 1;

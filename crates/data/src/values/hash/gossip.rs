@@ -2,7 +2,7 @@
 
 use keypact_resp::{ErrorReply, Value};
 
-use crate::commands::{NOT_A_FLOAT, error, require};
+use crate::arguments::{NOT_A_FLOAT, error, require};
 use crate::convergent::commands::collections::{cell, check_growth, list, put};
 use crate::convergent::commands::{Call, Reply, count};
 use crate::convergent::edit::Edit;

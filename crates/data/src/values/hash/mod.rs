@@ -1,4 +1,4 @@
-//! A hash is stored as a [map](crate::containers::map), and its index holds the [deadlines] of its fields.
+//! A hash is stored as a [map](crate::values::collection::map), and its index holds the [deadlines] of its fields.
 
 mod changes;
 pub(crate) mod commands;
@@ -9,9 +9,9 @@ mod rdb;
 use super::spec::{
     Commands, Description, GossipForm, Index, Layout, Named, Newer, Shape, TypeSpec, ValuePosition, Waiters,
 };
-use crate::containers::map;
 use crate::events::Class;
-use crate::snapshot::records::FIELD_DEADLINES;
+use crate::store::snapshot::records::FIELD_DEADLINES;
+use crate::values::collection::map;
 
 pub(super) static TYPE: TypeSpec = TypeSpec {
     name: "hash",

@@ -8,15 +8,17 @@
 //! ```
 
 use super::deadlines::MAX_FIELD_DEADLINE_MS;
-use crate::containers::collection::Collection;
+use crate::command::cost::weights::TREE_READ;
 use crate::containers::{packed, u64_at};
-use crate::cost::weights::TREE_READ;
-use crate::rdb::decode::Part;
-use crate::rdb::file::FileFormat;
-use crate::rdb::tag::{EXPIRING_HASH, HASH, VALKEY_EXPIRING_HASH};
-use crate::rdb::{self, Batch, DumpOptions, Restore, Target, VALKEY_VERSION, put_length, put_string, seal};
 use crate::store::slot::Slot;
 use crate::values::Kind;
+use crate::values::collection::Collection;
+use crate::values::rdb::decode::Part;
+use crate::values::rdb::format::FileFormat;
+use crate::values::rdb::tag::{EXPIRING_HASH, HASH, VALKEY_EXPIRING_HASH};
+use crate::values::rdb::{
+    self, Batch, DumpOptions, Restore, Target, VALKEY_VERSION, put_length, put_string, seal,
+};
 use crate::values::spec::Rdb;
 
 /// The version of Redis 7.4.

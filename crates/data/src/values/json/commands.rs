@@ -2,7 +2,7 @@
 
 use super::select::work_limit;
 use super::{reads, writes};
-use crate::partition::allowance::SHARED_NS;
+use crate::command::allowance::SHARED_NS;
 use crate::table::prelude::*;
 
 const TRIPLES: Keys = (1, -1, 3, Movable::None);

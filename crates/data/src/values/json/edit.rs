@@ -13,7 +13,7 @@ use keypact_resp::ErrorReply;
 
 use super::node::{BYTES_MAX, DEPTH_MAX, Json, Node, TOO_DEEP, TOO_LARGE, close, put_name};
 use super::{path, print};
-use crate::feed::Operation;
+use crate::store::feed::Operation;
 
 /// What happens to one node. Values are in the stored form.
 pub(super) enum Change<'a> {

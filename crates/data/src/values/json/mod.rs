@@ -22,10 +22,10 @@ use self::node::Node;
 pub use self::select::Nodes;
 use super::Kind;
 use super::spec::{Commands, Description, Index, Layout, Newer, Shape, TypeSpec, Waiters};
-use crate::containers::collection::Collection;
 use crate::events::Class;
-use crate::feed::Operation;
+use crate::store::feed::Operation;
 use crate::store::slot::Slot;
+use crate::values::collection::Collection;
 
 pub(super) static TYPE: TypeSpec = TypeSpec {
     name: rdb::MODULE_NAME,

@@ -16,9 +16,9 @@ use std::collections::BTreeMap;
 
 use keypact_resp::ErrorReply;
 
-use crate::commands::parse::error;
+use crate::arguments::error;
 use crate::containers::tail;
-use crate::feed::{put_number, take_number};
+use crate::integer::{put_number, take_number};
 
 /// The most arrays and objects that may enclose a value.
 pub(super) const DEPTH_MAX: u8 = 128;

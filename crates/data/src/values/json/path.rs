@@ -9,8 +9,8 @@ use keypact_resp::ErrorReply;
 use super::node::{Json, Node};
 use super::parse;
 use super::regex::Regex;
-use crate::commands::parse::{error, require};
-use crate::partition::allowance::Allowance;
+use crate::arguments::{error, require};
+use crate::command::allowance::Allowance;
 use crate::scanner::{Comparison, Scanner, unescape};
 
 pub(super) const BYTES_MAX: usize = 64 << 10;

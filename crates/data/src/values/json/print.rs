@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use super::node::{Json, Node};
-use crate::partition::context::{MAX_REPLY_BYTES, View};
+use crate::command::context::{MAX_REPLY_BYTES, View};
 
 /// The number of bytes before the first that a string must escape.
 #[inline]

@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use super::commands::TEXT_BYTE;
 use super::node::Node;
 use super::{cbor, collection_of, parse, print, root};
-use crate::rdb::decode::Part;
-use crate::rdb::{self, Restore, Target};
 use crate::store::slot::Slot;
+use crate::values::rdb::decode::Part;
+use crate::values::rdb::{self, Restore, Target};
 use crate::values::spec::Rdb;
 
 pub(crate) const MODULE_NAME: &str = "ReJSON-RL";

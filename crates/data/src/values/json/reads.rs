@@ -7,7 +7,7 @@ use super::path::{PARSED_BYTES, Path};
 use super::print::Printer;
 use super::select::clamp;
 use super::{parse, root};
-use crate::partition::context::{REPLY_TOO_LARGE, typed};
+use crate::command::context::{REPLY_TOO_LARGE, typed};
 use crate::table::prelude::*;
 
 pub(super) const NO_KEY: ErrorReply = error("could not perform this operation on a key that doesn't exist");

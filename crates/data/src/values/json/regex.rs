@@ -7,7 +7,7 @@ use keypact_resp::ErrorReply;
 use regex_lite::RegexBuilder;
 
 use super::node::{Json, Node};
-use crate::partition::allowance::Allowance;
+use crate::command::allowance::Allowance;
 
 const BYTES_MAX: usize = 64 << 10;
 const STATE_BYTES: usize = 32;

@@ -12,8 +12,8 @@ use smallvec::{SmallVec, smallvec};
 use super::node::{Json, Node};
 use super::path::{Filter, Operand, Path, Step};
 use super::regex::Regex;
-use crate::commands::parse::error;
-use crate::partition::allowance::{Allowance, Balance};
+use crate::arguments::error;
+use crate::command::allowance::{Allowance, Balance};
 
 const WORK_MAX: usize = 1 << 28;
 const MATCHES_MAX: usize = 1 << 23;

@@ -8,8 +8,8 @@ use super::path::{Path, Step};
 use super::reads::{NO_KEY, at_most, document, number_reply, path_at, wrong_value};
 use super::select::{Nodes, clamp};
 use super::{collection_of, parse, print};
-use crate::partition::allowance::Allowance;
-use crate::partition::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
+use crate::command::allowance::Allowance;
+use crate::command::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
 use crate::table::prelude::*;
 
 const NOT_AT_ROOT: ErrorReply = error("new objects must be created at the root");

@@ -6,7 +6,7 @@
 
 use super::gossip;
 use super::moves::ListMove;
-use crate::blocking::parse_timeout;
+use crate::commands::blocking::parse_timeout;
 use crate::commands::pop::{self, MultiPop};
 use crate::containers::is_same;
 use crate::convergent::commands::{collections, pops};

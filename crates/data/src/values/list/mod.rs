@@ -6,15 +6,15 @@ pub(crate) mod moves;
 
 use super::Kind;
 use super::spec::{Commands, Description, GossipForm, Index, Layout, Rdb, Shape, TypeSpec, Waiters};
-use crate::containers::collection::{Collection, MAX_PACKED_SEQUENCE_BYTES};
+use crate::command::context::Write;
 use crate::containers::tree::Pages;
+use crate::entry::relocation::stream::{ListSplice, MALFORMED};
 use crate::events::Class;
-use crate::feed::Operation;
-use crate::partition::Write;
-use crate::rdb::decode::Part;
-use crate::rdb::{self, Restore, Target, put_string, tag};
-use crate::relocation::stream::{ListSplice, MALFORMED};
+use crate::store::feed::Operation;
 use crate::store::slot::Slot;
+use crate::values::collection::{Collection, MAX_PACKED_SEQUENCE_BYTES};
+use crate::values::rdb::decode::Part;
+use crate::values::rdb::{self, Restore, Target, put_string, tag};
 
 pub(super) static TYPE: TypeSpec = TypeSpec {
     name: "list",

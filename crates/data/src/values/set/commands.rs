@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use self::Operation::{Difference, Intersection, Union};
 use super::gossip;
 use crate::convergent::commands::{collections, scratch};
-use crate::feed;
+use crate::store::feed;
 use crate::table::prelude::*;
 
 #[rustfmt::skip]

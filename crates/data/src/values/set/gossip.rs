@@ -2,11 +2,10 @@
 
 use keypact_resp::{ErrorReply, Value};
 
-use crate::commands::SYNTAX;
+use crate::arguments::SYNTAX;
 use crate::convergent::commands::collections::{cell, check_len, pick, put};
 use crate::convergent::commands::{Call, Reply, count};
-use crate::convergent::edit::Edit;
-use crate::convergent::edit::ITEM_BYTES;
+use crate::convergent::edit::{Edit, ITEM_BYTES};
 use crate::convergent::item::{Cell, Section};
 use crate::integer::integer;
 use crate::store::slot::Slot;

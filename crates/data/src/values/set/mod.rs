@@ -1,4 +1,4 @@
-//! A set is stored as a [map](crate::containers::map) whose values are empty.
+//! A set is stored as a [map](crate::values::collection::map) whose values are empty.
 
 pub(crate) mod commands;
 pub(crate) mod gossip;
@@ -7,13 +7,13 @@ use super::Kind;
 use super::spec::{
     Commands, Description, GossipForm, Index, Named, Rdb, Shape, TypeSpec, ValuePosition, Waiters,
 };
-use crate::containers::map;
 use crate::events::Class;
-use crate::feed::Operation;
 use crate::integer::integer;
-use crate::rdb::decode::Part;
-use crate::rdb::{self, Batch, Items, put_string, tag};
+use crate::store::feed::Operation;
 use crate::store::slot::Slot;
+use crate::values::collection::map;
+use crate::values::rdb::decode::Part;
+use crate::values::rdb::{self, Batch, Items, put_string, tag};
 
 pub(super) static TYPE: TypeSpec = TypeSpec {
     name: "set",

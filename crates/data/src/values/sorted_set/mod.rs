@@ -11,13 +11,13 @@ use super::spec::{
     Commands, Description, GossipForm, Index, Layout, Named, Shape, TypeSpec, ValuePosition, Waiters,
 };
 use crate::containers::Item;
-use crate::containers::collection::MAX_PACKED_SEQUENCE_BYTES;
-use crate::containers::map::hashed;
 use crate::containers::tree::Tree;
 use crate::events::Class;
-use crate::feed::Operation;
-use crate::feed::effects::Edit;
 use crate::float;
+use crate::store::feed::Operation;
+use crate::store::feed::effects::Edit;
+use crate::values::collection::MAX_PACKED_SEQUENCE_BYTES;
+use crate::values::collection::map::hashed;
 
 /// The length of the encoded score with which an item's key begins.
 const SCORE_BYTES: usize = 8;

@@ -1,12 +1,12 @@
 //! In RDB, each member of a sorted set is followed by its score as a little-endian double.
 
-use crate::containers::collection::Collection;
-use crate::containers::map::distinct_order;
 use crate::containers::{packed, u64_at};
-use crate::rdb::decode::Part;
-use crate::rdb::{self, Batch, DumpOptions, Items, put_string, tag};
 use crate::store::slot::Slot;
 use crate::values::Kind;
+use crate::values::collection::Collection;
+use crate::values::collection::map::distinct_order;
+use crate::values::rdb::decode::Part;
+use crate::values::rdb::{self, Batch, DumpOptions, Items, put_string, tag};
 use crate::values::spec::Rdb;
 
 pub(super) const FORMAT: Rdb = Rdb {

@@ -10,12 +10,11 @@
 use core::cmp::Ordering::{Greater, Less};
 use core::ops::Range;
 
-use crate::containers::collection::Collection;
-use crate::containers::map;
-use crate::containers::map::{HASH_BYTES, distinct_order, hashed, tree_order};
 use crate::containers::tree::{MIN_BULK_ITEMS, Pages, Tree};
 use crate::containers::{Joined, compare, join, tail, u64_at};
 use crate::values::Kind;
+use crate::values::collection::Collection;
+use crate::values::collection::map::{self, HASH_BYTES, distinct_order, hashed, tree_order};
 
 /// A member and its score.
 pub(crate) type Scored<'a> = (&'a [u8], f64);

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use keypact_resp::ErrorReply;
 
 use super::value::{Group, Header, Id, NO_CONSUMER, Pending, id_text};
-use crate::containers::collection::Collection;
+use crate::command::context::Write;
 use crate::containers::tree::{Difference, Tree};
 use crate::containers::{Item, packed, tail, u64_at, u128_at};
-use crate::feed::effects::{CHUNK_ITEMS, Edit, Progress, chunk};
-use crate::feed::record::Operation;
-use crate::partition::Write;
+use crate::store::feed::effects::{CHUNK_ITEMS, Edit, Progress, chunk};
+use crate::store::feed::record::Operation;
 use crate::store::slot::Slot;
 use crate::values::Kind;
+use crate::values::collection::Collection;
 
 // These are the stages of a whole stream's description, in order. An entry can be pending although it was deleted, but only an existing
 // one can be claimed. A placeholder therefore stands in for it until the last stage.

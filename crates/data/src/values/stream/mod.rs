@@ -7,10 +7,10 @@ mod restore;
 pub(crate) mod value;
 
 use super::spec::{Commands, Description, Index, Layout, Newer, Rdb, Shape, TypeSpec, Waiters};
+use crate::command::cost::weights::{ITEM, TREE_READ};
 use crate::containers::packed;
-use crate::cost::weights::{ITEM, TREE_READ};
 use crate::events::Class;
-use crate::snapshot::records::{INDEX, Record};
+use crate::store::snapshot::records::{INDEX, Record};
 
 pub(super) static TYPE: TypeSpec = TypeSpec {
     name: "stream",

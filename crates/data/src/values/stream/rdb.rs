@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use super::value::{Group, Id, NO_CONSUMER};
-use crate::containers::collection::Collection;
 use crate::containers::packed;
-use crate::rdb::codec::{put_length, put_string};
-use crate::rdb::decode::{Detail, Idempotence, Producer, StreamConsumer, StreamGroup, StreamState};
-use crate::rdb::listpack::Builder;
-use crate::rdb::seal;
-use crate::rdb::tag::*;
+use crate::values::collection::Collection;
+use crate::values::rdb::codec::{put_length, put_string};
+use crate::values::rdb::decode::{Detail, Idempotence, Producer, StreamConsumer, StreamGroup, StreamState};
+use crate::values::rdb::listpack::Builder;
+use crate::values::rdb::seal;
+use crate::values::rdb::tag::*;
 
 /// Stands for an unknown count of entries read, and for a consumer that was never active.
 const NONE: u64 = u64::MAX;

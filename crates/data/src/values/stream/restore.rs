@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use super::value::producers::{Deduplication, Message};
 use super::value::{Group, Header, Id, Pending};
-use crate::containers::collection::Collection;
 use crate::containers::tree::Pages;
-use crate::rdb::decode::{Idempotence, Part, StreamGroup, StreamState};
-use crate::rdb::{Edition, Restore, Target};
 use crate::store::slot::Slot;
 use crate::values::Kind;
+use crate::values::collection::Collection;
+use crate::values::rdb::decode::{Idempotence, Part, StreamGroup, StreamState};
+use crate::values::rdb::{Edition, Restore, Target};
 
 #[derive(Default)]
 struct Builder {

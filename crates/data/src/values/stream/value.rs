@@ -20,9 +20,9 @@ mod tests;
 
 use core::ops::Range;
 
-use crate::containers::collection::Collection;
 use crate::containers::tree::MIN_BULK_ITEMS;
 use crate::containers::{Joined, join, tail, u64_at, u128_at};
+use crate::values::collection::Collection;
 use index::{few_with_prefix, remove_with_prefix, take, update};
 
 /// An id has the milliseconds in its high half and the sequence number in its low half.

@@ -1,8 +1,8 @@
 //! In RDB, a string value is its type tag followed by one RDB string. A paged string is written contiguously.
 
-use crate::rdb::decode::Part;
-use crate::rdb::{Restore, Target, VERSION, put_string, seal, tag};
 use crate::store::slot::Slot;
+use crate::values::rdb::decode::Part;
+use crate::values::rdb::{Restore, Target, VERSION, put_string, seal, tag};
 use crate::values::spec::Rdb;
 
 pub(super) const FORMAT: Rdb = Rdb {

@@ -296,7 +296,7 @@ impl Log {
                 Command::decode(bytes).ok().filter(|command| command.spec().place() == Place::Partition);
             let mut command = command.ok_or_else(|| undecodable(group, &entry))?;
             if refused.contains(&EntryId::of_logged(&entry)) {
-                command = keypact_data::containment::entries::refusal_of(&command);
+                command = keypact_data::internal::quarantine::refusal_of(&command);
             }
             self.partition.apply(header.index, header.stamp_ms, header.seed, &command);
         }

@@ -1,7 +1,7 @@
 //! These commands compute unions, intersections and differences of sorted sets. A plain set is an input whose scores are all 1.
 
 use super::*;
-use crate::containers::map::hash_of;
+use crate::values::collection::map::hash_of;
 use crate::values::set::commands::{Operation, common_ns, input_sizes, parse_limit};
 use crate::values::sorted_set::value::{decode, sort};
 

@@ -2,7 +2,7 @@
 //! acknowledge and list a group's pending entries.
 
 use super::*;
-use crate::feed::Operation;
+use crate::store::feed::Operation;
 
 const KEY_REQUIRED: &str = "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use \
      the MKSTREAM option to create an empty stream automatically.";

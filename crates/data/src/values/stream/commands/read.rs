@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::parse::ReadOptions;
 use super::*;
-use crate::partition::replies::whole_reply_bytes;
+use crate::command::replies::whole_reply_bytes;
 
 const NEW_WITHOUT_GROUP: ErrorReply = error(
     "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",

@@ -1,7 +1,7 @@
 //! These commands treat a string as a number and add to it. They keep the key's deadline.
 
+use crate::command::context::typed;
 use crate::extended::Extended;
-use crate::partition::context::typed;
 use crate::table::prelude::*;
 
 const DECREMENT_OVERFLOW: ErrorReply = error("decrement would overflow");

@@ -4,9 +4,8 @@
 use keypact_resp::{Arguments, ErrorReply};
 
 use super::compare::Comparison;
-use crate::commands::SYNTAX;
+use crate::arguments::{SYNTAX, argument};
 use crate::commands::expire::{Clock, Expiry};
-use crate::partition::argument;
 
 /// The command whose options are parsed.
 #[derive(Clone, Copy, PartialEq, Eq)]

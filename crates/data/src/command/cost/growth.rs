@@ -1,0 +1,70 @@
+//! Estimates what a write may add to the data beyond its arguments, so that a leader can limit the sum over its writes in flight.
+
+use crate::Command;
+use crate::arguments::non_negative;
+use crate::command::allowance::{argument_bytes, find};
+use crate::command::cost::Estimates;
+use crate::commands::internal::{GROWING_BATCH, GROWING_ONCE};
+use crate::table::prelude::*;
+use crate::values::json::commands::has_one_match;
+
+/// A write in flight may create or replace a key. So a document is taken to have at least this many values, and a missing source this size.
+const UNSEEN_VALUES: usize = 8 << 10;
+const UNSEEN_SOURCE_BYTES: usize = 256 << 10;
+/// The blocks that an item allocates in an empty Bloom filter with a low error rate.
+const FILTER_ITEM_BYTES: usize = 1 << 10;
+const COMPRESSION_MAX: usize = 88;
+
+impl Command {
+    /// Whether [`Estimates::growth_bytes`] can be more than 0.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn may_outgrow_arguments(&self) -> bool {
+        self.is_version_5() || matches!(self.id(), GROWING_BATCH | GROWING_ONCE)
+    }
+}
+
+fn growth_bytes(view: &View<'_>, command: &Command) -> usize {
+    let arguments = command.arguments();
+    let word = |at: usize| arguments.get(at).unwrap_or_default();
+    let stored = |at: usize| find(view, word(at)).map(|slot| slot.value_bytes() as usize);
+    let padding = |end: usize| end.saturating_sub(stored(1).unwrap_or(0));
+    let keys = command.key_indices().take(cost::PROBED);
+    match (command.spec().family(), command.spec().name) {
+        (Family::Json, _) => {
+            let documents = keys.filter(|at| !has_one_match(word(at + 1)));
+            let values = documents.map(|at| stored(at).unwrap_or(0).max(UNSEEN_VALUES)).max();
+            values.map_or(0, |values| values * argument_bytes(command))
+        }
+        (Family::Bloom, _) => arguments.len() * FILTER_ITEM_BYTES,
+        (_, "restore") => word(3).len() * COMPRESSION_MAX,
+        (_, "setrange") => padding(non_negative(word(2)).unwrap_or(0)),
+        (_, "setbit") => padding(non_negative(word(2)).unwrap_or(0) / 8),
+        (_, "bitfield") => padding(crate::values::string::bitmap::written_end(arguments).unwrap_or(0)),
+        _ if crate::entry::once::takes_elements(command.spec()) => 0,
+        // Without a destination, `SORT` and `GEORADIUS` store nothing.
+        _ if command.key_indices().nth(1).is_none() => 0,
+        _ if command.reads_undeclared_keys() => usize::MAX,
+        _ => keys.map(|at| stored(at).unwrap_or(UNSEEN_SOURCE_BYTES)).sum(),
+    }
+}
+
+impl Estimates<'_> {
+    /// About the most that a client's write or transaction adds beyond its arguments. Replicas need not agree on it.
+    pub fn growth_bytes(&self, command: &Command) -> usize {
+        let arguments = command.arguments();
+        let Some(parts) = command.carried() else {
+            let grows = command.is_version_5() && command.spec().flags.contains(Flags::DENYOOM);
+            return if grows {
+                growth_bytes(&self.store.view(0), command).min(command.headroom_bytes())
+            } else {
+                0
+            };
+        };
+        let is_once = command.id() == GROWING_ONCE;
+        let inspected = parts.take(cost::PROBED);
+        let marked =
+            inspected.filter(|at| is_once || Command::is_encoded_version_5(argument(arguments, *at)));
+        marked.flat_map(|at| Command::decode(arguments.slice(at))).map(|part| self.growth_bytes(&part)).sum()
+    }
+}

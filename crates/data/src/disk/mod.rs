@@ -1,0 +1,10 @@
+//! The spill area, and the blocks and spools in it. They hold bytes of any kind, and the host provides the files.
+
+pub(crate) mod area;
+pub(crate) mod blocks;
+mod spool;
+
+pub(crate) use self::area::ReadFailed;
+pub use self::area::{SpillArea, SpillCounts, SpillDisk};
+pub use self::blocks::{Block, BlockStream, BlockUse, PinnedBlock};
+pub use self::spool::Spool;

@@ -1,0 +1,253 @@
+//! Reads values from spill files, and puts them back into the key table.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use keypact_protocol::Bug;
+use keypact_resp::{ErrorReply, Value};
+
+use super::write::{CHECKSUM_BYTES, checksum};
+use crate::Command;
+use crate::disk::area::{File, ReadFailed};
+use crate::store::eviction::age_ms;
+use crate::store::slot::Slot;
+use crate::store::spill::Spiller;
+use crate::store::stub::Position;
+use crate::store::{Store, image};
+
+/// Values that are at most this far apart are read together, up to [`READ_BYTES_MAX`].
+const GAP_BYTES_MAX: u32 = 32 << 10;
+const READ_BYTES_MAX: u32 = 1 << 20;
+/// The estimated time of one read.
+const READ_NS: u64 = 100_000;
+/// Once the commands of one job have read this much, their further reads leave the values on disk.
+const KEPT_BYTES_MAX: u64 = 16 << 20;
+
+impl From<ReadFailed> for ErrorReply {
+    fn from(_: ReadFailed) -> ErrorReply {
+        ErrorReply::fixed("ERR", "a value cannot be read from disk")
+    }
+}
+
+/// Values to be read by a job. It keeps their files.
+#[derive(Default)]
+pub struct Load {
+    stubs: Vec<(Position, Slot, Arc<File>)>,
+    /// It is set if the values are for a walk, and not for the table.
+    pub(super) id: Option<u64>,
+}
+
+/// The result of a [`Load`]. It is empty if a read has failed.
+#[derive(Default)]
+pub struct Loaded {
+    pub(crate) values: Vec<(Position, Slot)>,
+    id: Option<u64>,
+}
+
+impl Load {
+    pub(super) fn new<'a>(
+        stubs: impl IntoIterator<Item = Slot>,
+        find: impl Fn(u32) -> Option<&'a Arc<File>>,
+    ) -> Load {
+        let locate = |stub: Slot| {
+            let at = stub.position().expect("only a value on disk is loaded");
+            (at, stub, Arc::clone(find(at.file).expect("a file is kept while a stub refers to it")))
+        };
+        let mut stubs: Vec<_> = stubs.into_iter().map(locate).collect();
+        stubs.sort_unstable_by_key(|(at, ..)| *at);
+        stubs.dedup_by_key(|(at, ..)| *at);
+        Load { stubs, id: None }
+    }
+
+    /// Whether it reads nothing.
+    pub fn is_empty(&self) -> bool {
+        self.stubs.is_empty()
+    }
+
+    /// The size of the values.
+    pub fn bytes(&self) -> u64 {
+        self.stubs.iter().map(|(at, ..)| u64::from(at.length)).sum()
+    }
+
+    pub(super) fn value_bytes(&self) -> u64 {
+        self.stubs.iter().map(|(_, stub, _)| stub.value_bytes()).sum()
+    }
+
+    /// The estimated time.
+    pub fn cost_ns(&self) -> u64 {
+        self.stubs.len() as u64 * READ_NS + 2 * self.bytes()
+    }
+
+    /// Divides it into at most `count` loads, which can wait for the disk at the same time.
+    pub fn split(mut self, count: usize) -> impl Iterator<Item = Load> {
+        assert!(self.id.is_none(), "a walk has one load at a time");
+        let each = self.stubs.len().div_ceil(count);
+        core::iter::from_fn(move || {
+            let stubs = self.stubs.split_off(self.stubs.len().saturating_sub(each));
+            Some(Load { stubs, id: None }).filter(|part| !part.is_empty())
+        })
+    }
+
+    /// Reads the values. It blocks.
+    pub fn run(self) -> Loaded {
+        self.read().unwrap_or_default()
+    }
+
+    pub(super) fn read(self) -> Result<Loaded, ReadFailed> {
+        let (mut values, mut buffer) = (Vec::with_capacity(self.stubs.len()), Vec::new());
+        let is_near = |a: &Position, b: &Position| {
+            (a.file, a.offset / READ_BYTES_MAX) == (b.file, b.offset / READ_BYTES_MAX)
+                && b.offset - a.offset - a.length <= GAP_BYTES_MAX
+        };
+        for run in self.stubs.chunk_by(|a, b| is_near(&a.0, &b.0)) {
+            let ((first, _, file), (last, ..)) = (&run[0], &run[run.len() - 1]);
+            buffer.resize((last.offset + last.length - first.offset) as usize, 0);
+            file.read(first.offset.into(), &mut buffer)?;
+            for (at, stub, _) in run {
+                let (sum, image) = buffer[(at.offset - first.offset) as usize..][..at.length as usize]
+                    .split_at(CHECKSUM_BYTES);
+                if sum != checksum(*at, image) {
+                    return Err(file.fail(at.offset.into(), "the checksum is wrong"));
+                }
+                let mut value = image::decode(stub.key(), stub.kind(), image).in_place_of(stub);
+                assert!(value.value_bytes() == stub.value_bytes(), "a value returns from disk with its size");
+                value.compact();
+                values.push((*at, value));
+            }
+        }
+        Ok(Loaded { values, id: self.id })
+    }
+}
+
+/// A partition's files at one moment, by id. They keep the stubs of that moment readable without the partition.
+#[derive(Default)]
+pub struct PinnedFiles(Vec<Arc<File>>);
+
+impl PinnedFiles {
+    /// An entry with its value. It blocks if that is on disk.
+    pub fn read<'a>(&self, slot: &'a Slot) -> Result<Cow<'a, Slot>, ErrorReply> {
+        let find = |id| self.0.binary_search_by_key(&id, |file| file.id).ok().map(|at| &self.0[at]);
+        match slot.is_cold() {
+            true => Ok(Cow::Owned(Load::new([slot.clone()], find).read()?.values.remove(0).1)),
+            false => Ok(Cow::Borrowed(slot)),
+        }
+    }
+}
+
+impl Store {
+    pub(crate) fn pin_files(&self) -> PinnedFiles {
+        PinnedFiles(self.spill.iter().flat_map(|files| files.all()).cloned().collect())
+    }
+
+    /// The load of these entries of the table.
+    pub(super) fn load_of(&self, stubs: impl IntoIterator<Item = Slot>) -> Load {
+        Load::new(stubs, |id| self.spill.as_ref()?.get(id))
+    }
+
+    /// The same for values that commands wait for.
+    pub(super) fn load_of_misses(&self, stubs: impl IntoIterator<Item = Slot>) -> Load {
+        let load = self.load_of(stubs);
+        self.spill.iter().for_each(|files| files.area.count_misses(load.stubs.len()));
+        load
+    }
+
+    pub(crate) fn install(&mut self, values: impl IntoIterator<Item = (Position, Slot)>) {
+        for (at, value) in values {
+            self.change_form(value, |current| {
+                current.position() == Some(at) || Bug::StaleLoadInstalled.is_planted()
+            });
+        }
+    }
+
+    /// An entry of the table with its value. It blocks if that is on disk, where it stays.
+    #[inline]
+    pub(crate) fn read_through<'a>(&self, slot: &'a Slot) -> Result<Cow<'a, Slot>, ReadFailed> {
+        match slot.is_cold() {
+            true => Ok(Cow::Owned(self.load_of([slot.clone()]).read()?.values.remove(0).1)),
+            false => Ok(Cow::Borrowed(slot)),
+        }
+    }
+
+    /// Brings a key's value into memory. It blocks if that is on disk.
+    #[inline]
+    pub(crate) fn load_key(&mut self, key: &[u8]) -> Result<(), ReadFailed> {
+        match self.has_cold().then(|| self.find(key)).flatten().filter(|slot| slot.is_cold()).cloned() {
+            Some(stub) => self.load_now(&[stub]),
+            None => Ok(()),
+        }
+    }
+
+    fn load_now(&mut self, stubs: &[Slot]) -> Result<(), ReadFailed> {
+        let load = self.load_of_misses(stubs.iter().cloned());
+        if let Some(files) = &mut self.spill {
+            files.blocking_reads.0 += load.stubs.len() as u64;
+            files.blocking_reads.1 += load.bytes();
+        }
+        self.install(load.read()?.values);
+        Ok(())
+    }
+
+    /// Brings the values into memory that a command uses, apart from those of the commands that it carries. It blocks.
+    ///
+    /// Returns the stubs that the caller must pass to [`Store::unload`] after the command. A script can read more than fits in memory.
+    pub(crate) fn load_for(&mut self, command: &Command) -> Result<Vec<Slot>, ReadFailed> {
+        let mut stubs: Vec<Slot> = self.cold_values_of(command).cloned().collect();
+        if !stubs.is_empty() {
+            self.load_now(&stubs)?;
+        }
+        if command.spec().is_write()
+            || self.spill.as_ref().is_some_and(|files| files.blocking_reads.1 <= KEPT_BYTES_MAX)
+        {
+            stubs.clear();
+        }
+        Ok(stubs)
+    }
+
+    pub(crate) fn unload(&mut self, stubs: Vec<Slot>) {
+        for stub in stubs {
+            self.change_form(stub, |_| true);
+            self.garbage.free(usize::MAX);
+        }
+    }
+}
+
+impl Spiller<'_> {
+    /// Gives the values to the walk that asked for them, or else to the keys that have not changed since.
+    pub fn install(&mut self, mut loaded: Loaded) {
+        match loaded.id {
+            None => self.store.install(loaded.values),
+            Some(id) => self.store.for_each_read_ahead(|queue| queue.receive(id, &mut loaded.values)),
+        }
+    }
+
+    /// Installs only the values that had been used within `idle_ms` before they were read.
+    pub fn install_recent(&mut self, loaded: Loaded, idle_ms: u64) {
+        let (policy, now_ms) = (self.store.local.policy, self.store.local.access_ms.get());
+        for (at, value) in loaded.values {
+            match age_ms(value.access(), policy, now_ms) <= idle_ms {
+                true => self.store.install([(at, value)]),
+                false => self.store.garbage.add_slot(value),
+            }
+        }
+    }
+
+    /// [`crate::Partition::read`] for a command whose values may be on disk. It blocks.
+    pub fn load_and_read(&mut self, wall_ms: u64, command: &Command) -> Value {
+        match self.store.load_for(command) {
+            Ok(stubs) => {
+                let reply = self.store.read(wall_ms, command);
+                self.store.unload(stubs);
+                reply
+            }
+            Err(failure) => ErrorReply::from(failure).into(),
+        }
+    }
+
+    /// The estimated time for which commands have waited for the disk since the last call.
+    #[inline]
+    pub fn take_blocked_ns(&mut self) -> u64 {
+        let Some(files) = &mut self.store.spill else { return 0 };
+        let (count, bytes) = core::mem::take(&mut files.blocking_reads);
+        count * READ_NS + 2 * bytes
+    }
+}

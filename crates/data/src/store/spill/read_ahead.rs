@@ -1,0 +1,130 @@
+//! Reads the values on disk for a checkpoint, a backup, a scan or a copy, without bringing them into the key table.
+//!
+//! A walk sets its stubs aside, and goes on with the values in memory. Once it has many, they are read in the order of their positions.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use super::files::Files;
+use super::load::Load;
+use crate::disk::area::File;
+use crate::store::Store;
+use crate::store::slot::Slot;
+use crate::store::spill::Spiller;
+use crate::store::stub::Position;
+
+/// A walk pauses at this many stubs, until all are being read.
+const STUBS_MAX: usize = 8_192;
+/// The size of one load. The next begins while less than this is ready.
+const LOAD_BYTES: u64 = 2 << 20;
+const LOAD_VALUES_MAX: usize = 2_048;
+
+#[derive(Default)]
+pub(crate) struct ReadAhead {
+    /// While `is_sorted`, the next to be read is last.
+    stubs: Vec<Slot>,
+    is_sorted: bool,
+    /// The id of the load in progress.
+    loading: Option<u64>,
+    ready: VecDeque<(Position, Slot)>,
+    ready_bytes: u64,
+    /// The size of all values that were pushed and not yet popped.
+    bytes: u64,
+    /// The files that the table has given up since the walk began.
+    pinned: BTreeMap<u32, Arc<File>>,
+}
+
+impl ReadAhead {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.stubs.len() >= if self.is_sorted { 1 } else { STUBS_MAX }
+    }
+
+    pub(crate) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    pub(crate) fn peek(&self) -> Option<&Slot> {
+        self.ready.front().map(|(_, value)| value)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn push(&mut self, stub: Slot) {
+        (self.bytes, self.is_sorted) = (self.bytes + stub.value_bytes(), false);
+        self.stubs.push(stub);
+    }
+
+    /// Returns a value, and the position that its stub had.
+    pub(crate) fn pop(&mut self) -> Option<(Position, Slot)> {
+        let (at, value) = self.ready.pop_front()?;
+        (self.bytes, self.ready_bytes) =
+            (self.bytes - value.value_bytes(), self.ready_bytes - value.value_bytes());
+        Some((at, value))
+    }
+
+    pub(super) fn pin(&mut self, files: &[Arc<File>]) {
+        self.pinned.extend(files.iter().map(|file| (file.id, Arc::clone(file))));
+    }
+
+    /// Releases the files if nothing waits to be read. Only an owner that keeps no other stubs may call it.
+    pub(crate) fn unpin(&mut self) {
+        if self.stubs.is_empty() {
+            self.pinned.clear();
+        }
+    }
+
+    fn plan(&mut self, files: &Files) -> Option<Load> {
+        if self.stubs.is_empty() || self.loading.is_some() || self.ready_bytes >= LOAD_BYTES {
+            return None;
+        }
+        if !core::mem::replace(&mut self.is_sorted, true) {
+            self.stubs.sort_by_cached_key(|stub| core::cmp::Reverse(stub.position()));
+        }
+        let mut bytes = 0;
+        let next = core::iter::from_fn(|| {
+            self.stubs.pop_if(|_| bytes < LOAD_BYTES).inspect(|stub| bytes += stub.value_bytes())
+        });
+        let mut load = Load::new(next.take(LOAD_VALUES_MAX), |id| files.get(id).or(self.pinned.get(&id)));
+        // A copy can push one stub twice, and gets its value once.
+        self.bytes = self.bytes - bytes + load.value_bytes();
+        load.id = Some(*self.loading.insert(files.area.next_load_id()));
+        Some(load)
+    }
+
+    pub(super) fn receive(&mut self, id: u64, values: &mut Vec<(Position, Slot)>) {
+        if self.loading.take_if(|awaited| *awaited == id).is_some() {
+            self.ready_bytes += values.iter().map(|(_, value)| value.value_bytes()).sum::<u64>();
+            self.ready.extend(values.drain(..));
+        }
+    }
+}
+
+impl Store {
+    pub(super) fn for_each_read_ahead(&mut self, mut visit: impl FnMut(&mut ReadAhead)) {
+        self.walks.iter_mut().for_each(|walk| visit(&mut walk.cold));
+        self.walks.copy.iter_mut().for_each(|copy| visit(&mut copy.cold));
+    }
+}
+
+impl Spiller<'_> {
+    /// The loads that walks need next. Each must be run and [installed](Spiller::install).
+    pub fn plan_read_ahead(&mut self) -> Vec<Load> {
+        let (files, mut loads) = (self.store.spill.take(), Vec::new());
+        if let Some(files) = &files {
+            self.store.for_each_read_ahead(|queue| loads.extend(queue.plan(files)));
+        }
+        self.store.spill = files;
+        loads
+    }
+
+    /// Does that on this thread. It blocks.
+    pub fn read_ahead(&mut self) {
+        self.plan_read_ahead().into_iter().for_each(|load| self.install(load.run()));
+    }
+}
