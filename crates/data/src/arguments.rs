@@ -87,7 +87,8 @@ pub(crate) fn negatable(number: i64) -> Result<i64, ErrorReply> {
 /// The ranks from `start` to `stop`, both included; negative ones count from the end.
 pub(crate) fn rank_range(start: i64, stop: i64, len: usize) -> Range<usize> {
     let absolute = |rank: i64| if rank < 0 { rank + len as i64 } else { rank };
-    let (start, stop) = (absolute(start).max(0), absolute(stop).min(len as i64 - 1));
+    let start = absolute(start).max(0);
+    let stop = absolute(stop).min(len as i64 - 1);
     if start > stop { 0..0 } else { start as usize..stop as usize + 1 }
 }
 

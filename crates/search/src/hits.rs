@@ -57,8 +57,12 @@ impl Search {
     pub(crate) fn parse(command: &Command, definition: &Definition, account: &Account) -> Fallible<Search> {
         let words = &mut Words::new(command.arguments(), 3);
         let mut options = Options::new(definition, account);
-        let (mut offset, mut limit, mut has_scores, mut has_content, mut sort, mut names) =
-            (0, 10, false, true, None, None);
+        let mut offset = 0;
+        let mut limit = 10;
+        let mut has_scores = false;
+        let mut has_content = true;
+        let mut sort = None;
+        let mut names = None;
         while let Some(word) = words.next() {
             match &word.to_ascii_lowercase()[..] {
                 b"limit" => (offset, limit) = (count(words.value()?)?, count(words.value()?)?),
@@ -79,7 +83,8 @@ impl Search {
             None if query.has_words() || definition.score_field.is_some() => (Order::Score, true),
             None => (Order::Key, false),
         };
-        let (returns_whole, mut seen) = (names.is_none(), BTreeSet::new());
+        let returns_whole = names.is_none();
+        let mut seen = BTreeSet::new();
         let implied =
             query.probes.iter().filter_map(|probe| probe.alias.as_deref()).chain(sort.map(|(name, _)| name));
         let names =

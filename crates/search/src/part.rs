@@ -187,7 +187,8 @@ impl Question {
         let patterns = packed::Reader(argument(self.part.arguments(), 3))
             .map(|(pattern, _)| (pattern != b"*").then_some(pattern))
             .collect();
-        let (definition, contents) = (&*index.definition, &*index.contents);
+        let definition = &*index.definition;
+        let contents = &*index.contents;
         Reader {
             definition,
             contents,
@@ -200,7 +201,8 @@ impl Question {
     }
 
     fn run(&self, reader: &Reader<'_>) -> Reply {
-        let (purpose, arguments) = (purpose_of(&self.part).ok_or(MALFORMED)?, self.part.arguments());
+        let purpose = purpose_of(&self.part).ok_or(MALFORMED)?;
+        let arguments = self.part.arguments();
         if purpose == Purpose::Info {
             return info::answer(reader, self.moment.scanned);
         } else if purpose == Purpose::Keys {

@@ -1,8 +1,6 @@
 //! The named values that `FT.SEARCH` and `FT.AGGREGATE` have in common.
 
-use core::cell::Cell;
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use keypact_data::internal::handlers::*;
@@ -12,12 +10,10 @@ use crate::account::Account;
 use crate::definition::{Definition, FieldKind};
 use crate::index::document::{List, number_in};
 use crate::query::Query;
-use crate::query::score::{SCORERS, Scorer};
 use crate::reader::{DOCUMENT_NS, Reader};
 use crate::rows;
 use crate::source::Locator;
-use crate::text::Analyzer;
-use crate::words::{Fallible, count, counted, lookup, unsupported};
+use crate::words::Fallible;
 
 /// Reads the list of `RETURN` or `LOAD`. Returns each property with its name in the reply.
 pub(crate) fn aliased<'a>(mut words: &[&'a [u8]]) -> Fallible<Vec<(&'a [u8], Bytes)>> {

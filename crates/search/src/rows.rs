@@ -101,7 +101,8 @@ pub(crate) fn encode(total: usize, rows: impl IntoIterator<Item = Row>) -> Value
 
 /// Joins the partitions' answers, whose rows have `width` cells.
 pub(crate) fn decode(answers: Vec<Value>, width: usize) -> Result<(usize, Vec<Row>), ErrorReply> {
-    let (mut total, mut rows) = (0, Vec::new());
+    let mut total = 0;
+    let mut rows = Vec::new();
     for mut answer in answers.into_iter().map(|answer| items(answer).into_iter()) {
         total += answer.next().as_ref().and_then(as_number).ok_or(MALFORMED)? as usize;
         rows.extend(answer.map(items));

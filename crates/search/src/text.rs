@@ -107,7 +107,8 @@ pub(crate) fn is_similar(a: &[u8], b: &[u8], limit: usize) -> bool {
     fn within(a: &str, b: &str, limit: usize) -> bool {
         let common: usize =
             a.chars().zip(b.chars()).take_while(|(a, b)| a == b).map(|(a, _)| a.len_utf8()).sum();
-        let (a, b) = (&a[common..], &b[common..]);
+        let a = &a[common..];
+        let b = &b[common..];
         let [after_a, after_b] = [a, b].map(|text| &text[text.chars().next().map_or(0, char::len_utf8)..]);
         a == b
             || (limit > 0

@@ -48,7 +48,10 @@ pub(crate) struct Space {
 impl Space {
     pub(crate) fn parse(words: &mut Words<'_>) -> Fallible<Space> {
         let (algorithm, ()) = lookup("vector algorithm", words.value()?, &[("FLAT", ()), ("HNSW", ())])?;
-        let (mut element, mut dimensions, mut metric, mut tuning) = (None, 0, None, Vec::new());
+        let mut element = None;
+        let mut dimensions = 0;
+        let mut metric = None;
+        let mut tuning = Vec::new();
         for pair in counted(words)?.chunks(2) {
             let &[name, value] = pair else {
                 return Err(error("each parameter of a vector field needs a value"));
@@ -88,7 +91,8 @@ impl Space {
 
     pub(crate) fn decode(&self, blob: &[u8]) -> Fallible<Vec<f32>> {
         let (width, read) = self.element.1;
-        let (size, expected) = (blob.len(), width * self.dimensions);
+        let size = blob.len();
+        let expected = width * self.dimensions;
         if size != expected {
             return Err(ErrorReply::err(format!(
                 "the vector blob size ({size}) does not match the index's expected size ({expected})"

@@ -149,14 +149,16 @@ impl<'a> View<'a> {
     /// Looks a key up without marking it as used.
     #[inline(always)]
     pub(crate) fn peek(&self, key: &[u8]) -> Option<&'a Slot> {
-        let (slot, local) = (self.store.visible(self.store.locate(key), key, self.at_ms), &self.store.local);
+        let slot = self.store.visible(self.store.locate(key), key, self.at_ms);
+        let local = &self.store.local;
         if slot.is_some() { &local.hits } else { &local.misses }.add(self.counted.into());
         slot
     }
 
     #[inline]
     pub(crate) fn slot(&self, key: &[u8]) -> Option<&'a Slot> {
-        let (found, local) = (self.peek(key), &self.store.local);
+        let found = self.peek(key);
+        let local = &self.store.local;
         found.filter(|_| local.no_touch.get() == 0).inspect(|slot| local.touch(slot, Some(slot)));
         found
     }
@@ -400,7 +402,8 @@ impl<'a> Write<'a> {
         change: impl FnOnce(&mut Collection<'_>) -> Result<T, ErrorReply>,
         describe: impl FnOnce(&mut Edit<'_>, &T),
     ) -> Result<T, ErrorReply> {
-        let (mut change, mut result) = (Some(change), None);
+        let mut change = Some(change);
+        let mut result = None;
         let changed = self.edit_with(key, kind, event, &mut |collection| {
             result = change.take().map(|change| change(collection))
         })?;
@@ -472,7 +475,8 @@ impl<'a> Write<'a> {
 
     /// Replaces `key` with a command's result, or deletes it if that is empty. Returns the result's length.
     pub(crate) fn store_result(&mut self, key: &[u8], event: &'static str, result: Collection<'_>) -> Value {
-        let (len, kind) = (result.len(), result.kind());
+        let len = result.len();
+        let kind = result.kind();
         if len == 0 {
             self.delete(key);
         } else {
@@ -486,10 +490,12 @@ impl<'a> Write<'a> {
     pub(crate) fn patch(&mut self, key: &[u8], offset: usize, bytes: &[u8]) -> Result<usize, ErrorReply> {
         let at = self.store.locate(key);
         let slot = typed(self.store.visible(at, key, self.stamp_ms), Kind::String)?;
-        let (old_len, end) = (slot.map_or(0, |slot| slot.text().len()), offset.saturating_add(bytes.len()));
+        let old_len = slot.map_or(0, |slot| slot.text().len());
+        let end = offset.saturating_add(bytes.len());
         self.check_length(end)?;
         self.allowance.require_bytes(offset.saturating_sub(old_len))?;
-        let (len, existing_len) = (old_len.max(end), slot.map(|_| old_len));
+        let len = old_len.max(end);
+        let existing_len = slot.map(|_| old_len);
         if slot.is_some_and(|slot| slot.paged().is_some() || (len == old_len && len <= PAGE_BYTES)) {
             self.store.modify(at, key, |slot| {
                 match slot.paged_mut() {

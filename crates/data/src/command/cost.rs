@@ -257,7 +257,8 @@ impl<'a> Meter<'a> {
         mut indices: impl Iterator<Item = usize>,
         mut cost: impl FnMut(&'a Slot) -> f64,
     ) -> f64 {
-        let (mut sum, mut done) = (0.0, 0.0);
+        let mut sum = 0.0;
+        let mut done = 0.0;
         while let Some(index) = indices.next() {
             sum += self.slot(self.argument(index)).map_or(0.0, &mut cost);
             done += 1.0;
@@ -355,7 +356,8 @@ pub(crate) fn edits_string(meter: &Meter<'_>) -> Estimate {
 /// The same for a change that ends at byte `end`. The pages before it are created empty.
 pub(crate) fn extends_string(meter: &Meter<'_>, end: usize) -> Estimate {
     let end = end.min(meter.store.limits.string_bytes(true));
-    let (key, store) = (meter.argument(1), meter.store);
+    let key = meter.argument(1);
+    let store = meter.store;
     let slot = store.find(key).filter(|slot| slot.is_string());
     let (len, flat) = slot.map_or((0, 0), |slot| (slot.text().len(), slot.inline_value().len()));
     let added_ns = (end.saturating_sub(len) as f64 * BYTE - meter.written_ns(key)).max(0.0);

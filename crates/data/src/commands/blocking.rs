@@ -26,7 +26,8 @@ pub(crate) fn read_options(command: &Command) -> Result<ReadOptions<'_>, ErrorRe
 /// # Errors
 /// If the timeout, or an option of a stream read, is malformed.
 pub fn timeout_ms(command: &Command) -> Result<Option<u64>, ErrorReply> {
-    let (spec, arguments) = (command.spec(), command.arguments());
+    let spec = command.spec();
+    let arguments = command.arguments();
     if !spec.flags.contains(Flags::BLOCKING) || !spec.has_keys() {
         return Ok(None);
     }

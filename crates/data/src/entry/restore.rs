@@ -56,7 +56,8 @@ impl Progress {
 
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         if self.attempt > 0 {
-            let (position, mut value) = ([self.attempt, self.next].map(u64::to_be_bytes), Vec::new());
+            let position = [self.attempt, self.next].map(u64::to_be_bytes);
+            let mut value = Vec::new();
             packed::push(&mut value, (position.as_flattened(), &self.reader.rest));
             Record { tag: SECTION, key: &[], value: &value, number: SNAPSHOT_SECTION }.encode(out);
         }
@@ -126,7 +127,8 @@ pub(crate) fn apply_load(write: &mut Write<'_>, arguments: &Arguments) -> Reply 
 pub(crate) fn load(write: &mut Write<'_>, mut record: Record<'_>) -> Result<(), ErrorReply> {
     if record.tag == COMMAND {
         // Executing the command replaces the entry's mark, which the following records need.
-        let (extended, reply) = (write.extended, write.execute(&parse_command(record.value)?));
+        let extended = write.extended;
+        let reply = write.execute(&parse_command(record.value)?);
         write.extended = extended;
         return if let Value::Error(error) = reply { Err(error) } else { Ok(()) };
     }

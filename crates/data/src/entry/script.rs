@@ -128,7 +128,8 @@ impl<'a> Call<'a> {
     /// As [`key_count`].
     pub fn new(request: &'a Command, digest: &'a Digest, source: &'a [u8]) -> Result<Call<'a>, ErrorReply> {
         let name = request.spec().name;
-        let (count, mut rest) = (key_count(request)?, Texts::of(request.arguments()));
+        let count = key_count(request)?;
+        let mut rest = Texts::of(request.arguments());
         let keys = rest.take(3).and_then(|_| rest.take(count)).expect("the number of keys was checked");
         Ok(Call {
             digest,
@@ -188,7 +189,8 @@ pub fn transaction_covers_keyspace(command: &Command) -> bool {
 /// Gives every call of a transaction its source, so that the calls can go to different partitions. `None` if that
 /// would take too much memory.
 pub(crate) fn restore_sources<'a>(commands: impl Iterator<Item = &'a mut Command>) -> Option<()> {
-    let (mut sources, mut restored_bytes) = (BTreeMap::new(), 0);
+    let mut sources = BTreeMap::new();
+    let mut restored_bytes = 0;
     for command in commands.filter(|command| command.id() == SCRIPT_CALL) {
         let Some(Request::Call(call)) = Request::parse(command) else { continue };
         let source: &Vec<u8> = sources.entry(*call.digest).or_insert_with(|| call.source.to_vec());

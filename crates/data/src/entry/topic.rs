@@ -49,7 +49,8 @@ pub fn appended(reply: &Value) -> Option<(u64, Progress)> {
 
 pub(crate) fn apply_append(write: &mut Write<'_>, arguments: &Arguments) -> Result<Value, ErrorReply> {
     let limit_bytes = argument(arguments, 1).try_get_u64().map_err(|_| MALFORMED)?;
-    let (mut bounds, mut progress) = (Bounds::load(write.store), Progress::default());
+    let mut bounds = Bounds::load(write.store);
+    let mut progress = Progress::default();
     if !argument(arguments, 2).is_empty() {
         let stored = write.store.find(SENDERS_KEY).map(|slot| SenderTable::decode(slot.value()));
         let mut senders = stored.transpose().map_err(|_| MALFORMED)?.unwrap_or_default();

@@ -36,9 +36,10 @@ impl Detached {
             return None;
         }
         partition.store.local.observe_time(wall_ms);
-        let (view, empty_copy) =
-            (View { counted: true, ..partition.store.read_view(wall_ms) }, partition.store.empty_copier());
-        let (is_owned, mut slots) = (view.owns(command), Vec::new());
+        let view = View { counted: true, ..partition.store.read_view(wall_ms) };
+        let empty_copy = partition.store.empty_copier();
+        let is_owned = view.owns(command);
+        let mut slots = Vec::new();
         if is_owned {
             for slot in command.keys().filter_map(|key| view.peek(key)) {
                 slots.push(slot.clone());
@@ -49,7 +50,8 @@ impl Detached {
         }
         // The copy continues the random sequence, so this partition moves to another one.
         partition.store.local.random.add(1);
-        let (index, at_ms) = (partition.store.applied_index, view.at_ms);
+        let index = partition.store.applied_index;
+        let at_ms = view.at_ms;
         Some(move |table| {
             let mut store = empty_copy(table);
             slots.iter().for_each(|slot| store.share_entry(slot));

@@ -287,7 +287,8 @@ fn take_huge_string(rest: &mut BytesMut, store: &mut Store) -> Result<(), LoadEr
 }
 
 fn head(mut bytes: Bytes, feed_area: Option<&SpillArea>) -> Result<State, LoadError> {
-    let (applied_index, applied_stamp_ms) = (bytes.get_u64_le(), bytes.get_u64_le());
+    let applied_index = bytes.get_u64_le();
+    let applied_stamp_ms = bytes.get_u64_le();
     let mut hash_key = [0; 16];
     bytes.copy_to_slice(&mut hash_key);
     let limits = Limits { max_value_bytes: bytes.get_u32_le() };

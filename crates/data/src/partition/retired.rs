@@ -97,7 +97,8 @@ mod tests {
         let mut all: Vec<usize> = partition.store.contents.iter().map(address).collect();
         all.sort_unstable();
         let mut table = RetiredTable::take(&mut partition);
-        let (bytes, mut counts) = (table.memory_bytes() / 8, Vec::new());
+        let bytes = table.memory_bytes() / 8;
+        let mut counts = Vec::new();
         while let Some(rest) = table.free(bytes) {
             table = rest;
             let mut left: Vec<usize> =

@@ -230,7 +230,8 @@ impl<'a> Collection<'a> {
     /// Inserts an item at the [rank of its key](Collection::rank_of).
     pub(crate) fn insert_sorted(&mut self, item: Item<'_>) {
         let Items::Packed { data, .. } = &self.items else { return self.insert(self.rank_of(item.0), item) };
-        let (mut items, mut after) = (Reader(data), data.len());
+        let mut items = Reader(data);
+        let mut after = data.len();
         while items.next().is_some_and(|other| compare(other.0, item.0).is_lt()) {
             after = items.0.len();
         }
@@ -250,7 +251,8 @@ impl<'a> Collection<'a> {
 
     /// Removes the items at `ranks`, which are distinct and ascending.
     pub(crate) fn remove_each(&mut self, ranks: &[usize]) {
-        let (mut rank, mut removed) = (0, 0);
+        let mut rank = 0;
+        let mut removed = 0;
         let mut is_kept = |_: Item<'_>| {
             let is_removed = ranks.get(removed) == Some(&rank);
             (rank, removed) = (rank + 1, removed + usize::from(is_removed));
@@ -338,7 +340,8 @@ impl<'a> Collection<'a> {
 
     pub(crate) fn page(&mut self) {
         let Items::Packed { data, .. } = &self.items else { return };
-        let (mut tree, page_item) = (Tree::default(), self.kind.spec().layout.page_item);
+        let mut tree = Tree::default();
+        let page_item = self.kind.spec().layout.page_item;
         Reader(data).for_each(|item| page_item([&mut tree, &mut self.index], item));
         self.items = Items::Paged(tree);
     }

@@ -209,8 +209,8 @@ impl Searches {
         let (Some(indexer), Some(partition)) = (self.indexers.get_mut(&id), core.partition_mut()) else {
             return requests.complete(ticket, Ending::WrongPartition(Box::new(part)), env);
         };
-        let (backlog, is_small) =
-            (partition.trackers().backlog(id), partition.len() <= step && !lacks_memory(env.shared));
+        let backlog = partition.trackers().backlog(id);
+        let is_small = partition.len() <= step && !lacks_memory(env.shared);
         let awaits_build =
             needs_all && backlog.scanned.is_some() && !is_small && !Bug::QueryDuringBuild.is_planted();
         if awaits_build || backlog.noted > 4 * step {
@@ -265,12 +265,15 @@ impl Searches {
         requests: &mut Requests,
         env: &mut Env<'_>,
     ) {
-        let (group, step, mut is_behind) = (core.group, step_keys(env.shared), false);
+        let group = core.group;
+        let step = step_keys(env.shared);
+        let mut is_behind = false;
         let unindexed_bytes_max = unindexed_bytes_max(env.shared) / self.indexers.len().max(1) as u64;
         for (id, indexer) in &mut self.indexers {
             indexer.run_queue(&mut self.running, core, requests, env);
             let Some(partition) = core.partition_mut() else { continue };
-            let (wake_ns, backlog) = (indexer.take_update(partition, env), partition.trackers().backlog(*id));
+            let wake_ns = indexer.take_update(partition, env);
+            let backlog = partition.trackers().backlog(*id);
             wake_ns.inspect(|at_ns| {
                 env.shared.timers.set_no_later(TimerKey::Replica(group, ReplicaTimer::Background), *at_ns)
             });
@@ -447,8 +450,9 @@ impl Indexer {
 
     /// Queues an update if the index is idle and one is due. Returns when it must be called again, if no job will cause that.
     fn take_update(&mut self, partition: &mut Partition, env: &Env<'_>) -> Option<u64> {
-        let (backlog, step, now_ns) =
-            (partition.trackers().backlog(self.definition.id()), step_keys(env.shared), env.now_ns());
+        let backlog = partition.trackers().backlog(self.definition.id());
+        let step = step_keys(env.shared);
+        let now_ns = env.now_ns();
         let may_scan = backlog.scanned.is_some() && !lacks_memory(env.shared);
         self.due_ns = (backlog.noted > 0).then(|| self.due_ns.unwrap_or(now_ns + GATHER_NS));
         if let IndexState::Lent(_) = self.index {
@@ -473,7 +477,8 @@ impl Indexer {
         requests: &mut Requests,
         env: &mut Env<'_>,
     ) {
-        let (owner, keyspace) = (Owner::Replica(core.group), core.keyspace());
+        let owner = Owner::Replica(core.group);
+        let keyspace = core.keyspace();
         while let IndexState::Here(index) = &mut self.index
             && let Some(task) = self.queue.pop_front()
         {
@@ -490,8 +495,8 @@ impl Indexer {
                 }
                 Task::Update(update) => {
                     let least_ns = if self.is_building { BUILD_STEP_NS } else { 0 };
-                    let (cost_ns, mut index) =
-                        (index.cost_ns(&update).clamp(least_ns, QUERY_NS), index.clone());
+                    let cost_ns = index.cost_ns(&update).clamp(least_ns, QUERY_NS);
+                    let mut index = index.clone();
                     // The job starts after this batch, and by then it has the only reference.
                     let job = jobs.submit(owner, Lane::Indexes(keyspace), cost_ns, move || {
                         index.apply(update);

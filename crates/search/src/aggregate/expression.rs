@@ -148,7 +148,8 @@ fn chain(
         [] => input.take_any(Comparison::TOKENS).map(Operator::Compare),
         _ => input.take_any(operators),
     };
-    let (first, mut rest) = (chain(input, tighter, resolve)?, Vec::new());
+    let first = chain(input, tighter, resolve)?;
+    let mut rest = Vec::new();
     while let Some(operator) = next(input) {
         require(!tighter.is_empty() || rest.is_empty(), "a power of a power needs parentheses")?;
         rest.push((operator, chain(input, tighter, resolve)?));

@@ -142,7 +142,8 @@ impl Reducer {
     }
 
     fn finish(&self, mut state: Row) -> Value {
-        let (count, nth) = (state.len() as f64, |at: usize| state.get(at).and_then(as_number));
+        let count = state.len() as f64;
+        let nth = |at: usize| state.get(at).and_then(as_number);
         Value::Double(match self.function {
             Function::First => return state.pop().unwrap_or(Value::Null),
             Function::List => return Value::Array(state),

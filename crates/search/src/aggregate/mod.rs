@@ -113,7 +113,8 @@ impl Aggregation {
             [Stage::Limit { offset, count }, ..] => (&[][..], offset + count),
             _ => (&[][..], usize::MAX),
         };
-        let (mut best, mut total) = (Best::new(wanted, |a: &Row, b: &Row| rows::order_by(order, a, b)), 0);
+        let mut best = Best::new(wanted, |a: &Row, b: &Row| rows::order_by(order, a, b));
+        let mut total = 0;
         self.each_row(reader, statistics, |row| {
             total += 1;
             let bytes = rows::memory_bytes(&row);
@@ -130,7 +131,8 @@ impl Aggregation {
         statistics: &[u64],
         mut visit: impl FnMut(Row) -> Fallible<usize>,
     ) -> Fallible<()> {
-        let (ids, stages) = (self.query.matches(reader)?, self.split().0);
+        let ids = self.query.matches(reader)?;
+        let stages = self.split().0;
         let scores =
             if self.needs_scores() { self.query.scores(reader, &ids, statistics)? } else { Vec::new() };
         reader.charge(ids.len() * (DOCUMENT_NS + self.row_ns))?;
@@ -211,8 +213,8 @@ impl Aggregation {
         let is_new = |(name, _): &(Value, Value)| {
             self.columns.iter().all(|column| column.name.as_deref() != name.as_bytes())
         };
-        let (is_grouped, mut fields) =
-            (self.stages.iter().any(|stage| matches!(stage, Stage::Group(_))), Vec::new());
+        let is_grouped = self.stages.iter().any(|stage| matches!(stage, Stage::Group(_)));
+        let mut fields = Vec::new();
         for (column, cell) in self.columns.iter().zip(row) {
             match (&column.name, cell) {
                 (_, Value::Map(whole)) => fields.extend(whole.into_iter().filter(is_new)),

@@ -42,7 +42,9 @@ impl Aggregation {
         require(command.arguments().len() <= ARGUMENTS_MAX, "FT.AGGREGATE can have 8192 arguments")?;
         let words = &mut Words::new(command.arguments(), 3);
         let mut options = Options::new(definition, account);
-        let (mut steps, mut has_cursor, mut has_scores) = (Vec::new(), false, false);
+        let mut steps = Vec::new();
+        let mut has_cursor = false;
+        let mut has_scores = false;
         while let Some(word) = words.next() {
             match (&word.to_ascii_lowercase()[..], steps.last_mut()) {
                 (b"load", _) => {
@@ -182,7 +184,8 @@ impl<'a> Planner<'a> {
                 return Ok(());
             }
             Step::Apply(text, alias) => {
-                let (expression, name) = (self.expression(text)?, alias.unwrap_or(text));
+                let expression = self.expression(text)?;
+                let name = alias.unwrap_or(text);
                 let column = self.find(name).unwrap_or_else(|| self.push(Some(name), Input::Nothing));
                 self.columns[column].is_computed = true;
                 Stage::Apply(column, expression)
@@ -219,7 +222,8 @@ impl<'a> Planner<'a> {
 
     fn grouping(&mut self, names: &[&[u8]], steps: &[Reduce<'_>]) -> Fallible<Grouping> {
         let keys: Vec<usize> = names.iter().map(|name| self.column(name)).collect::<Fallible<_>>()?;
-        let (mut columns, mut reducers) = (vec![Column::default()], Vec::new());
+        let mut columns = vec![Column::default()];
+        let mut reducers = Vec::new();
         columns.extend(keys.iter().map(|key| self.columns[*key].clone()));
         for Reduce { function, arguments, alias } in steps {
             let reducer = Reducer::parse(function, arguments, &mut |name| self.column(name))?;

@@ -228,7 +228,8 @@ impl Found<'_> {
             self.texts.len() + value.len() <= TEXT_BYTES_MAX,
             "a document can have 128 MiB of indexed text",
         )?;
-        let (list, analyzer) = (List::values(at), &self.definition.analyzer);
+        let list = List::values(at);
+        let analyzer = &self.definition.analyzer;
         match &field.kind {
             FieldKind::Tag { separator } => {
                 let tags = value.split(|byte| Some(*byte) == *separator).map(<[u8]>::trim_ascii);
@@ -272,8 +273,8 @@ impl Found<'_> {
             (*list, &self.texts[bytes.start as usize..bytes.end as usize])
         };
         self.terms.sort_by_key(key);
-        let (mut out, mut positions) =
-            (Vec::with_capacity(self.texts.len() + 6 * self.terms.len()), Vec::new());
+        let mut out = Vec::with_capacity(self.texts.len() + 6 * self.terms.len());
+        let mut positions = Vec::new();
         for equal in self.terms.chunk_by(|a, b| key(a) == key(b)) {
             let (list, text) = key(&equal[0]);
             positions.clear();

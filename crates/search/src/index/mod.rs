@@ -392,8 +392,8 @@ impl Contents {
                 );
             }
             let Some(term) = next else { return };
-            let (same, frequency) =
-                (old.next_if(|old| (old.list, old.text) == (term.list, term.text)), term.positions().count());
+            let same = old.next_if(|old| (old.list, old.text) == (term.list, term.text));
+            let frequency = term.positions().count();
             if same.is_none_or(|same| same.positions().count() != frequency) {
                 let value = if frequency > 1 { &(frequency as u32).to_be_bytes()[..] } else { &[] };
                 injected::panic_on(term.text);

@@ -92,7 +92,9 @@ impl Pattern {
                 .charge((start..end).len() * POSTING_NS)
                 .map(|()| items.map(Posting::of).for_each(visit));
         }
-        let (mut term, mut is_accepted, mut run) = (None, false, 0);
+        let mut term = None;
+        let mut is_accepted = false;
+        let mut run = 0;
         while let Some(posting) = items.next().map(Posting::of) {
             if term.replace(posting.term) != Some(posting.term) {
                 reader.charge(self.test_ns() * (1 + posting.term.len() / 8))?;

@@ -177,7 +177,8 @@ fn range_of(definition: &Definition, name: &[u8], values: &[&[u8]]) -> Fallible<
         (true, [longitude, latitude, radius, unit]) => {
             let meters = real(radius)?
                 * lookup("unit", unit, &[("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)])?.1;
-            let (longitude, latitude) = (real(longitude)?, real(latitude)?);
+            let longitude = real(longitude)?;
+            let latitude = real(latitude)?;
             require(
                 longitude.abs() <= 180.0 && latitude.abs() <= 90.0 && meters >= 0.0,
                 "invalid place or radius",

@@ -138,7 +138,8 @@ impl<'a> Parser<'a> {
 
     fn on_field(&mut self) -> Parsed {
         let (name, Parser { definition, options, .. }) = (self.name(), &*self);
-        let (definition, options) = (*definition, *options);
+        let definition = *definition;
+        let options = *options;
         if let Some(comparison) = self.input.take_any(Comparison::TOKENS) {
             return filters::comparison(definition, &name, comparison, operand(&mut self.input, options)?)
                 .map(Some);
@@ -239,7 +240,8 @@ impl<'a> Parser<'a> {
             }
             _ => return Err(self.input.fail("a fuzzy word has one to three `%` on each side")),
         };
-        let (mut terms, analyzer) = (self.terms(fields, &pattern)?, &self.options.analyzer);
+        let mut terms = self.terms(fields, &pattern)?;
+        let analyzer = &self.options.analyzer;
         let unstemmed_bytes = terms.memory_bytes();
         match pattern {
             Pattern::Exact(word) if analyzer.is_stop_word(&word) => return Ok(None),
@@ -269,7 +271,9 @@ impl<'a> Parser<'a> {
 
     /// Applies an `=>{...}`, if one follows.
     fn attributes(&mut self, node: &mut Node) -> Fallible<()> {
-        let (mut input, mut slop, mut is_ordered) = (self.input, -1, false);
+        let mut input = self.input;
+        let mut slop = -1;
+        let mut is_ordered = false;
         if !(input.take("=>") && input.take("{")) {
             return Ok(());
         }
@@ -314,7 +318,8 @@ impl<'a> Parser<'a> {
     }
 
     fn vector_range(&mut self, name: &[u8]) -> Fallible<Node> {
-        let (radius, probe) = (real(operand(&mut self.input, self.options)?)?, self.probe(name)?);
+        let radius = real(operand(&mut self.input, self.options)?)?;
+        let probe = self.probe(name)?;
         require(radius >= 0.0, "the radius of VECTOR_RANGE must be at least 0")?;
         self.input.require("]").map(|()| Node::Within { probe, radius })
     }

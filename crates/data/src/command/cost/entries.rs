@@ -58,7 +58,8 @@ impl Written {
     }
 
     fn add(&mut self, command: &Command, ns: f64, copy_ns: f64) {
-        let (mut classes, removes) = (0u64, removes(command.spec()));
+        let mut classes = 0u64;
+        let removes = removes(command.spec());
         for class in command.keys().map(class_of) {
             if classes & 1 << class == 0 {
                 classes |= 1 << class;
@@ -108,7 +109,8 @@ impl<'a> Sequence<'a> {
         is_last: bool,
         depth: usize,
     ) {
-        let (arguments, before_ns) = (carrier.arguments(), self.total_ns);
+        let arguments = carrier.arguments();
+        let before_ns = self.total_ns;
         let stores_reply = stores_reply || crate::entry::once::is_wrapped(carrier);
         if crate::entry::is_batch(carrier) {
             self.total_ns += registration_ns(self.meter.store, arguments.get(1).unwrap_or_default());
@@ -138,7 +140,8 @@ impl<'a> Sequence<'a> {
         // A key keeps what it was given before. Only a command with several keys can pass that on to another.
         let passes_on =
             matches!(command.spec().cost, Cost::Data(..)) && command.key_indices().nth(1).is_some();
-        let (own_ns, shared_ns) = (ns - meter.unseen_ns.get(), meter.shared_ns.get());
+        let own_ns = ns - meter.unseen_ns.get();
+        let shared_ns = meter.shared_ns.get();
         let (added_ns, copy_ns) = match passes_on {
             true => (ns, ns),
             false => (own_ns, argument_bytes(command.arguments()) * BYTE),
@@ -172,7 +175,8 @@ impl Command {
 
 /// A batch, the effects of scripts, or a probe.
 pub(crate) fn carrier(meter: &Meter<'_>) -> Estimate {
-    let (mut sequence, parts) = (Sequence::new(meter), meter.command.carried().ok_or(MALFORMED)?);
+    let mut sequence = Sequence::new(meter);
+    let parts = meter.command.carried().ok_or(MALFORMED)?;
     sequence.add_parts(meter.command, parts, meter.stores_reply, true, 0);
     Ok(sequence.total_ns)
 }
@@ -244,7 +248,8 @@ pub(crate) fn checks_watches(meter: &Meter<'_>) -> Estimate {
 }
 
 pub(crate) fn fence(meter: &Meter<'_>) -> Estimate {
-    let (prefix, store) = (meter.argument(1), meter.store);
+    let prefix = meter.argument(1);
+    let store = meter.store;
     if store.scope.fences.contains(prefix) {
         return Ok(0.0);
     }

@@ -219,7 +219,8 @@ pub(crate) fn record_marker(token: &Token) -> Command {
 
 /// The record that accompanies the effects of a script.
 pub(crate) fn record_call(room_bytes: usize, token: &Token, call: &Command, reply: &Value) -> Command {
-    let (key, mut encoded) = (call.keys().next().filter(|_| !token.is_stream()), Vec::new());
+    let key = call.keys().next().filter(|_| !token.is_stream());
+    let mut encoded = Vec::new();
     encode(room_bytes, key.unwrap_or_default(), reply, &mut encoded);
     record_entry(token, key, &encoded)
 }

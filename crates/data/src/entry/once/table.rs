@@ -47,8 +47,9 @@ pub(super) fn granularity(ttl_ms: u64) -> u8 {
 impl<'a> Record<'a> {
     fn parse(bytes: &'a [u8]) -> Option<Record<'a>> {
         let (mut header, rest) = bytes.split_at_checked(HEADER_BYTES)?;
-        let (deadline_ms, granularity, fingerprint) =
-            (header.get_u64_le(), header.get_u8(), header.get_u64_le());
+        let deadline_ms = header.get_u64_le();
+        let granularity = header.get_u8();
+        let fingerprint = header.get_u64_le();
         let (name, rest) = rest.split_at_checked(header.get_u16_le().into())?;
         let (key, rest) = rest.split_at_checked(header.get_u32_le() as usize)?;
         let reply = rest.get(..header.get_u32_le() as usize)?;
@@ -269,7 +270,8 @@ impl Tokens {
     pub(crate) fn records_from(&self, from: Cursor) -> impl Iterator<Item = (Cursor, Record<'_>)> {
         let segments = self.groups.range(from.0..).flat_map(move |(&deadline_ms, group)| {
             group.segments.iter().scan(0, move |end, &id| {
-                let (start, bytes) = (*end, &self.segments[id as usize].bytes[..]);
+                let start = *end;
+                let bytes = &self.segments[id as usize].bytes[..];
                 *end += bytes.len() as u64;
                 Some((deadline_ms, start, if (deadline_ms, *end) > from { bytes } else { &[] }))
             })

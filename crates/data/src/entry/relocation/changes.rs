@@ -39,7 +39,8 @@ impl Changes {
             self.total_weight = self.total_weight - before + *weight;
             return;
         }
-        let (key, weight) = (Bytes::copy_from_slice(key), weigh(0));
+        let key = Bytes::copy_from_slice(key);
+        let weight = weigh(0);
         self.total_weight += weight;
         self.memory_bytes += key.len() as u64 + ENTRY_BYTES;
         self.order.push_back(key.clone());

@@ -30,7 +30,8 @@ impl<'a> Request<'a> {
     }
 
     pub(crate) fn of_arguments(id: CommandId, arguments: &'a Arguments) -> Option<Request<'a>> {
-        let (numbers, bytes) = (arguments.get(1)?, arguments.get(2)?);
+        let numbers = arguments.get(1)?;
+        let bytes = arguments.get(2)?;
         let [a, b, c, d, e] = [0, 8, 16, 24, 32].map(|offset| u64_at(numbers, offset));
         let selection = || Selection::decode(bytes);
         Some(match id {
@@ -78,7 +79,8 @@ pub fn estimate(selector: &Selector) -> Command {
 /// Marks a target as importing, and sets the end of its range. Replaces its prefix fences, unless a higher epoch has
 /// changed them. It has no effect after [`activate`].
 pub fn open(epoch: u64, range_end: Option<&RangeKey>, prefixes: &[Vec<u8>]) -> Command {
-    let (numbers, end) = (encode_numbers(&[epoch]), range_end.map(position_of).unwrap_or_default());
+    let numbers = encode_numbers(&[epoch]);
+    let end = range_end.map(position_of).unwrap_or_default();
     let parts = [&numbers[..], &end[..]].into_iter().chain(prefixes.iter().map(Vec::as_slice));
     Command::internal(OPEN, &parts.collect::<Vec<_>>())
 }

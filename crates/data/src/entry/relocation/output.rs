@@ -120,7 +120,8 @@ impl<'a> Output<'a> {
 
     /// Emits a command that adds named elements with their stored values, if there are any.
     pub(super) fn add_fields(&mut self, slot: &Slot, fields: &[Item<'_>]) {
-        let (commands, form) = (slot.kind().commands(), gossip_form(slot));
+        let commands = slot.kind().commands();
+        let form = gossip_form(slot);
         let values: Vec<_> = fields.iter().map(|(_, value)| (form.value_argument)(value)).collect();
         let arguments =
             fields.iter().zip(&values).flat_map(|((name, _), value)| commands.element(*name, value));
@@ -142,7 +143,8 @@ impl<'a> Output<'a> {
     /// Emits an entry that is not paged.
     pub(super) fn small_value(&mut self, slot: &Slot) -> Result<(), CopyError> {
         assert!(slot.paged().is_none(), "a paged value needs a transfer");
-        let (key, value) = (slot.key(), slot.inline_value());
+        let key = slot.key();
+        let value = slot.inline_value();
         self.spend(KEY_WORK / 4);
         if self.format == Format::Logged {
             self.record(Record { tag: whole_tag(slot), key, value, number: self.deadline(slot) });

@@ -23,7 +23,9 @@ use crate::store::{BUCKETS, Store};
 pub(crate) const NUMBER: u64 = 10;
 
 pub(crate) fn encode(store: &Store, out: &mut BytesMut) {
-    let (source, target, mut items) = (&store.scope.source, &store.target, Vec::new());
+    let source = &store.scope.source;
+    let target = &store.target;
+    let mut items = Vec::new();
     if *source == Source::default() && *target == Target::default() {
         return;
     }
@@ -48,7 +50,8 @@ pub(crate) fn encode(store: &Store, out: &mut BytesMut) {
 
 /// `None` if the item is malformed or unknown.
 pub(crate) fn load_item(store: &mut Store, (key, value): Item<'_>) -> Option<()> {
-    let (source, target) = (&mut store.scope.source, &mut store.target);
+    let source = &mut store.scope.source;
+    let target = &mut store.target;
     let [a, b, c, d] = [1, 9, 17, 25].map(|offset| u64_at(key, offset));
     match key.first()? {
         b's' => (source.closed_epoch, source.trimmed_epoch, source.routed_since) = (a, b, c),

@@ -212,7 +212,8 @@ impl Store {
 
     /// The keys that one entry deletes, and the cursor after them unless the table ends there.
     fn next_leftovers(&self) -> (Vec<Bytes>, Option<u64>) {
-        let (mut keys, mut freed) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut freed = 0;
         let Some(leftovers) = &self.scope.source.leftovers else { return (keys, None) };
         // Returns whether the entry is full.
         let mut add = |slot: &Slot| {
@@ -225,7 +226,8 @@ impl Store {
             let is_full = positions.filter_map(|(position, _)| self.find(key_at(position))).any(add);
             return (keys, is_full.then_some(0));
         }
-        let (mut previous, mut is_full) = (None, false);
+        let mut previous = None;
+        let mut is_full = false;
         for (scanned, (at, slot)) in self.contents.iter_from(Location::of_rank(leftovers.cursor)).enumerate()
         {
             if previous.replace(at) != Some(at) && (is_full || scanned >= SCANNED_PER_ENTRY) {
@@ -261,7 +263,8 @@ impl Store {
 }
 
 pub(crate) fn trim_cost(meter: &Meter<'_>) -> Estimate {
-    let (store, contents) = (meter.store, &meter.store.contents);
+    let store = meter.store;
+    let contents = &meter.store.contents;
     let is_due = match Selection::decode(meter.argument(2)) {
         Some(Selection::Prefix(prefix)) => contents.may_have_prefix(&prefix),
         Some(Selection::From(start)) => contents.ordered.search(&start).0 < contents.ordered.len(),
@@ -274,8 +277,8 @@ pub(crate) fn trim_cost(meter: &Meter<'_>) -> Estimate {
 /// The time of [`Store::delete_leftovers`].
 pub(crate) fn deletion_ns(store: &Store) -> f64 {
     let contents = &store.contents;
-    let (len, largest) =
-        (contents.len(), contents.large_element_bytes().min(store.limits.max_value_bytes.into()));
+    let len = contents.len();
+    let largest = contents.large_element_bytes().min(store.limits.max_value_bytes.into());
     len.min(SCANNED_PER_ENTRY) as f64 * SCANNED_KEY
         + len.min(TRIMMED_PER_ENTRY) as f64 * (KEY + TREE_WRITE)
         + (contents.memory_bytes().min(FREED_PER_ENTRY) + largest) as f64 * FREED_BYTE

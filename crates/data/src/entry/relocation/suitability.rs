@@ -79,7 +79,8 @@ fn is_moving(store: &Store, selection: &Selection, slot: &Slot) -> bool {
 }
 
 pub(crate) fn read_check(view: &View<'_>, arguments: &Arguments) -> Reply {
-    let (store, selection) = (view.store, Selection::decode(argument(arguments, 2)).ok_or(MALFORMED)?);
+    let store = view.store;
+    let selection = Selection::decode(argument(arguments, 2)).ok_or(MALFORMED)?;
     let suspects = if may_select(store, &selection) { store.contents.may_exceed_gossip() } else { 0 };
     for slot in store.contents.iter().filter(|slot| may_exceed_gossip(slot)).take(suspects) {
         if !slot.is_visible(view.at_ms) || !is_moving(store, &selection, slot) {
@@ -106,9 +107,13 @@ pub(crate) fn check_cost(meter: &Meter<'_>) -> Estimate {
 fn estimate(store: &Store, selection: &Selection) -> [u64; 3] {
     let contents = &store.contents;
     let sampled = if may_select(store, selection) { contents.len().min(SAMPLES) } else { 0 };
-    let (mut keys, mut bytes, mut items, mut sampled_bytes) = (0, 0, 0, 0);
+    let mut keys = 0;
+    let mut bytes = 0;
+    let mut items = 0;
+    let mut sampled_bytes = 0;
     for slot in contents.iter().take(sampled) {
-        let (size, is_selected) = (entry_bytes(slot), is_moving(store, selection, slot));
+        let size = entry_bytes(slot);
+        let is_selected = is_moving(store, selection, slot);
         sampled_bytes += size;
         if is_selected {
             let has_elements = matches!(slot.kind().commands().shape, Shape::Sequence | Shape::Named(_));

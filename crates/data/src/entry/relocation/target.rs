@@ -66,7 +66,8 @@ pub(crate) fn apply_open(write: &mut Write<'_>, arguments: &Arguments) -> Reply 
     if prefixes.iter().any(|prefix| prefix_of(prefix) != Some(prefix)) {
         return Err(crate::entry::MALFORMED);
     }
-    let (scope, target) = (&mut write.store.scope, &mut write.store.target);
+    let scope = &mut write.store.scope;
+    let target = &mut write.store.target;
     if !scope.imported {
         target.is_importing = true;
         if scope.order.is_some() {
@@ -151,7 +152,8 @@ pub(crate) fn apply_activate(write: &mut Write<'_>, arguments: &Arguments) -> Re
     store.changed |= !core::mem::replace(&mut store.scope.imported, true);
     store.target.inputs.values_mut().for_each(|input| input.reader = Reader::default());
     store.target.is_importing = false;
-    let (floor_ms, now_ms) = (core::mem::take(&mut store.target.floor_ms), store.now_ms);
+    let floor_ms = core::mem::take(&mut store.target.floor_ms);
+    let now_ms = store.now_ms;
     // Otherwise the log's own time has passed the seals, and ordinary expiry will do.
     if floor_ms > 0 && floor_ms >= now_ms {
         store.remove_expired(floor_ms, u32::MAX as usize);
@@ -176,11 +178,13 @@ fn load(write: &mut Write<'_>, record: Record<'_>) -> Result<(), ErrorReply> {
             _ => Ok(()),
         };
     }
-    let (store, key) = (&mut *write.store, record.key);
+    let store = &mut *write.store;
+    let key = record.key;
     if !store.scope.owns(key) {
         return Err(FOREIGN);
     }
-    let (at, offset_ms) = (store.locate(key), store.clock_offset_ms);
+    let at = store.locate(key);
+    let offset_ms = store.clock_offset_ms;
     let deadline = (record.number > 0).then(|| record.number.saturating_add(offset_ms));
     if matches!(record.tag, SPLICE_ITEMS | SPLICE_INDEX | SPLICE_LIST | WRITE_TEXT) {
         store.load_key(key)?;
@@ -216,7 +220,8 @@ fn load(write: &mut Write<'_>, record: Record<'_>) -> Result<(), ErrorReply> {
 /// `None`, with no change, if the splice does not fit.
 fn splice(store: &mut Store, at: Location, record: Record<'_>) -> Option<()> {
     let (removed, items) = record.value.split_first_chunk()?;
-    let (start, which) = (usize::try_from(record.number).ok()?, usize::from(record.tag == SPLICE_INDEX));
+    let start = usize::try_from(record.number).ok()?;
+    let which = usize::from(record.tag == SPLICE_INDEX);
     let end = start.checked_add(u64::from_be_bytes(*removed).try_into().ok()?)?;
     let slot = store.contents.find(at, record.key)?.expanded();
     let Paged::Collection(collection) = slot.paged()? else { return None };
@@ -266,14 +271,16 @@ fn write_text(store: &mut Store, at: Location, record: Record<'_>) -> Result<(),
 
 /// Completing a record copies it, and a patch may move a large string into pages or replace it.
 pub(crate) fn import_cost(meter: &Meter<'_>) -> Estimate {
-    let (store, source) = (meter.store, crate::containers::u64_at(meter.argument(1), 0));
+    let store = meter.store;
+    let source = crate::containers::u64_at(meter.argument(1), 0);
     let incomplete = store.target.inputs.get(&source).map_or(0, |input| input.reader.rest.len());
     let largest = store.contents.large_element_bytes().min(store.limits.max_value_bytes.into());
     Ok(meter.argument(2).len() as f64 * LOADED_BYTE + (incomplete as u64 + largest) as f64 * BYTE)
 }
 
 pub(crate) fn activate_cost(meter: &Meter<'_>) -> Estimate {
-    let (contents, floor_ms) = (&meter.store.contents, meter.store.target.floor_ms);
+    let contents = &meter.store.contents;
+    let floor_ms = meter.store.target.floor_ms;
     let is_ahead = floor_ms > 0 && floor_ms >= meter.at_ms;
     let has_fields = is_ahead && contents.field_deadlines.first_until(floor_ms).is_some();
     let keys = match contents.deadlines.count_until(floor_ms, crate::command::cost::PROBED) {

@@ -83,7 +83,9 @@ impl Transfer {
             suitability::require(&new)?;
         }
         let old = old.take_if(|old| can_patch(old, &new, out));
-        let (key, kind, is_patch) = (new.key(), new.kind(), old.is_some());
+        let key = new.key();
+        let kind = new.kind();
+        let is_patch = old.is_some();
         let head = |tag| Record { tag, key, value: &[], number: 0 };
         let number = out.deadline(&new);
         match out.format {
@@ -121,7 +123,8 @@ impl Transfer {
     }
 
     fn tree_phase(&self, tag: u8) -> Phase {
-        let (which, empty) = (usize::from(tag == SPLICE_INDEX), Tree::default());
+        let which = usize::from(tag == SPLICE_INDEX);
+        let empty = Tree::default();
         let [old, new] = [self.old.as_ref(), Some(&self.new)]
             .map(|slot| slot.and_then(trees).map_or(&empty, |trees| trees[which]));
         Phase::Tree(tag, Difference::new(old, new), Splice::default())
@@ -191,12 +194,14 @@ fn set_command(slot: &Slot) -> Bytes {
 
 /// Sends the part of a page that differs. The target pads with zero bytes, so only the last of those is needed.
 fn send_page(old: Text<'_>, slot: &Slot, page: usize, out: &mut Output<'_>) {
-    let (new, start) = (slot.text(), page * PAGE_BYTES);
+    let new = slot.text();
+    let start = page * PAGE_BYTES;
     let sets_length = new.len() > old.len() && new.len() <= start + PAGE_BYTES;
     if old.shares_page(new, page) && !sets_length {
         return out.spend(1);
     }
-    let (mut before, after) = (old.read(start..start + PAGE_BYTES), new.read(start..start + PAGE_BYTES));
+    let mut before = old.read(start..start + PAGE_BYTES);
+    let after = new.read(start..start + PAGE_BYTES);
     if before.len() < after.len() {
         before.to_mut().resize(after.len(), 0);
     }
@@ -210,7 +215,8 @@ fn send_page(old: Text<'_>, slot: &Slot, page: usize, out: &mut Output<'_>) {
     for run in differs.chunk_by(|a, b| a == b) {
         let end = (offset + run.len() * BLOCK_BYTES).min(after.len());
         if run[0] {
-            let (value, number) = (&after[offset..end], (start + offset) as u64);
+            let value = &after[offset..end];
+            let number = (start + offset) as u64;
             out.record(Record { tag: WRITE_TEXT, key: slot.key(), value, number });
         }
         offset = end;
@@ -219,10 +225,13 @@ fn send_page(old: Text<'_>, slot: &Slot, page: usize, out: &mut Output<'_>) {
 
 /// Sends one record of a splice. The target's items before it are already those of `tree`.
 fn send_items(slot: &Slot, tag: u8, tree: &Tree, splice: &mut Splice, out: &mut Output<'_>) -> Unsent {
-    let (key, rank, removed) = (slot.key(), splice.new.start, (splice.old.len() as u64).to_be_bytes());
+    let key = slot.key();
+    let rank = splice.new.start;
+    let removed = (splice.old.len() as u64).to_be_bytes();
     let record = Record { tag, key, value: &removed, number: rank as u64 };
     let shift_ms = if tag == SPLICE_INDEX { -out.clock_offset_ms.cast_signed() } else { 0 };
-    let (mut items, limit) = (Vec::new(), RECORD_BYTES.max(key.len()));
+    let mut items = Vec::new();
+    let limit = RECORD_BYTES.max(key.len());
     splice.old = 0..0;
     for item in tree.range(splice.new.clone()) {
         if !items.is_empty() && items.len() + packed::size(item) > limit {

@@ -125,8 +125,9 @@ pub(crate) fn apply(write: &mut Write<'_>, seed: u64, command: &Command, sequenc
 
 /// Executes the reads that a write carries, without counting them as accesses.
 fn keep_reads(write: &mut Write<'_>, stream: &mut table::Entry<'_>, sequence: &Sequence, reads: &Bytes) {
-    let (hits, misses, mut left_ns) =
-        (write.store.local.hits.get(), write.store.local.misses.get(), READS_NS_MAX);
+    let hits = write.store.local.hits.get();
+    let misses = write.store.local.misses.get();
+    let mut left_ns = READS_NS_MAX;
     for (position, mut read) in reads_of(sequence, reads) {
         if write.store.has_cold()
             && (!is_worth_loading(write.store, &read) || write.store.load_for(&read).is_err())
@@ -134,7 +135,8 @@ fn keep_reads(write: &mut Write<'_>, stream: &mut table::Entry<'_>, sequence: &S
             continue;
         }
         let store = &*write.store;
-        let (cost_ns, prepared) = (Meter::of_stored_reply(store, &read), &store.transactions.locks);
+        let cost_ns = Meter::of_stored_reply(store, &read);
+        let prepared = &store.transactions.locks;
         // Other partitions may already show what a prepared transaction writes here.
         let is_locked =
             || !prepared.is_empty() && transaction::conflicts(prepared, &transaction::locks_of(&read));

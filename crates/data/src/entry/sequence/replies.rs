@@ -20,7 +20,8 @@ pub(super) struct Replies {
 /// The first reply's position and bytes.
 #[inline]
 fn first_of(mut bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let (position, length) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u32_le().ok()?);
+    let position = bytes.try_get_u64_le().ok()?;
+    let length = bytes.try_get_u32_le().ok()?;
     Some((position, bytes.get(..length as usize)?))
 }
 

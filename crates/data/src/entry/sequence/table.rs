@@ -133,7 +133,8 @@ impl Table {
     /// Finds or adds the command's stream, and removes the replies that its router has received.
     #[inline]
     pub(super) fn stream(&mut self, sequence: &Sequence) -> Entry<'_> {
-        let (stream, first) = (find_or_add(&mut self.streams, sequence.stream), sequence.first_unanswered());
+        let stream = find_or_add(&mut self.streams, sequence.stream);
+        let first = sequence.first_unanswered();
         self.sizes.write_bytes -=
             if first > stream.last_position { stream.writes.clear() } else { stream.writes.trim(first) };
         self.sizes.read_bytes -= stream.reads.trim(first);

@@ -83,7 +83,9 @@ impl Sequence {
     #[inline]
     pub(crate) fn decode(bytes: &[u8]) -> Option<Sequence> {
         let mut bytes = &<&[u8; Sequence::BYTES]>::try_from(bytes).ok()?[..];
-        let (stream, position, window) = (bytes.get_u64_le(), bytes.get_u64_le(), bytes.get_u32_le());
+        let stream = bytes.get_u64_le();
+        let position = bytes.get_u64_le();
+        let window = bytes.get_u32_le();
         Some(Sequence {
             stream,
             position: NonZeroU64::new(position)?,
@@ -121,7 +123,8 @@ impl CarriedReads {
 
 /// The positions and commands of carried reads, up to the first that is malformed.
 pub(crate) fn reads_of(sequence: &Sequence, reads: &Bytes) -> impl Iterator<Item = (u64, Command)> + use<> {
-    let (mut rest, write_position) = (reads.clone(), sequence.position());
+    let mut rest = reads.clone();
+    let write_position = sequence.position();
     core::iter::from_fn(move || {
         let position = write_position.checked_sub(rest.try_get_u32_le().ok()?.into())?;
         let length = Some(rest.try_get_u32_le().ok()? as usize).filter(|length| *length <= rest.len())?;

@@ -17,7 +17,8 @@ const PRESERVED_BYTES_MAX: usize = 256 * 1024;
 /// The command that puts back the first fields to expire after `stamp_ms`, up to `until_ms`, and the time from which that no
 /// longer suffices. `None` if it would hold no field.
 pub(crate) fn preserve(slot: &Slot, stamp_ms: u64, until_ms: u64) -> Option<(Command, u64)> {
-    let (hash, mut fields) = (slot.expiring_hash()?, Vec::new());
+    let hash = slot.expiring_hash()?;
+    let mut fields = Vec::new();
     let mut valid_until_ms = slot.end_ms().unwrap_or(u64::MAX);
     for (field, deadline_ms) in hash.expiring_after(stamp_ms) {
         let value = hash.field(field)?;

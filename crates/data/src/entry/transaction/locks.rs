@@ -63,7 +63,8 @@ pub fn conflicts(held: &Locks, wanted: &[Lock]) -> bool {
 
 /// An entry from [`crate::Partition::plan_eviction`] without its locked victims; `None` if all are locked.
 pub fn spare(eviction: &Command, is_locked: &dyn Fn(Lock) -> bool) -> Option<Command> {
-    let (arguments, header) = (eviction.arguments(), eviction.argument(1)?);
+    let arguments = eviction.arguments();
+    let header = eviction.argument(1)?;
     let free = (3..arguments.len())
         .filter(|index| !is_locked(Lock { key: arguments.slice(*index), mode: Mode::Exclusive }));
     let victims: Vec<&[u8]> = free.filter_map(|index| arguments.get(index)).collect();

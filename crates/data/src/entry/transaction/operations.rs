@@ -35,7 +35,8 @@ pub(super) fn commit(store: &mut Store, index: u64, operations: &Bytes) {
 
 pub(crate) fn replay(store: &mut Store, index: u64, effects: &Command) {
     // A script's effects are refused after any change to the partition. These are protected by locks instead.
-    let (changed_index, stamp_ms) = (store.changed_index.take(), store.now_ms);
+    let changed_index = store.changed_index.take();
+    let stamp_ms = store.now_ms;
     let reply = Write::new(store, index, stamp_ms, 0).execute(effects);
     assert!(reply.is_ok(), "evaluated writes can be replayed: {reply:?}");
     (store.changed_index, store.now_ms) = (changed_index, stamp_ms);

@@ -57,7 +57,8 @@ pub struct Request {
 impl Request {
     /// The internal command that carries an `EXEC` through the router of the client's node.
     pub fn to_command(&self) -> Command {
-        let (mut commands, mut watches) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut watches = Vec::new();
         for (database, command) in &self.commands {
             packed::push(&mut commands, (&[*database], &command.to_bytes()));
         }

@@ -35,7 +35,8 @@ pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
 }
 
 pub(crate) fn export_value(view: &View<'_>, slot: &Slot) -> Reply {
-    let (mut out, mut next) = (BytesMut::new(), Some(0));
+    let mut out = BytesMut::new();
+    let mut next = Some(0);
     out.put_u64(slot.deadline().map_or(0, |at| view.unix_ms(at).max(1)));
     // The receiver's clock may be behind, and must not bring expired fields back.
     let slot = match slot.expiring_hash() {
@@ -83,7 +84,8 @@ pub(crate) fn apply_put(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 }
 
 fn load_value(store: &mut Store, key: &[u8], exported: &[u8]) -> Result<(), ErrorReply> {
-    let (at, mut records) = (store.locate(key), tail(exported, 8));
+    let at = store.locate(key);
+    let mut records = tail(exported, 8);
     while !records.is_empty() {
         let mut record = Record::parse(records).ok_or(MALFORMED)?;
         records = &records[record.encoded_len()..];
@@ -105,7 +107,8 @@ pub(crate) fn probe(command: &Command) -> Command {
 
 pub(crate) fn apply_probe(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let command = Command::decode(arguments.slice(2)).ok().filter(entry::can_evaluate).ok_or(MALFORMED)?;
-    let (had_changed, depth) = (write.store.changed, write.store.push_frame(None));
+    let had_changed = write.store.changed;
+    let depth = write.store.push_frame(None);
     let reply = write.execute(&command);
     write.store.undo(depth);
     write.store.changed = had_changed;

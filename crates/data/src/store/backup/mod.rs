@@ -98,8 +98,8 @@ impl Reader {
         let bytes = Some(Record::needed_bytes(&self.rest))
             .filter(|bytes| (STREAMED_BYTES_MIN..=RECORD_BYTES_MAX).contains(bytes))?;
         let (mut header, rest) = self.rest.split_at(crate::store::snapshot::records::HEADER_BYTES);
-        let (is_data, missing) =
-            (!matches!(header.get_u8(), DATABASE | ROW | COMMAND), bytes - self.rest.len());
+        let is_data = !matches!(header.get_u8(), DATABASE | ROW | COMMAND);
+        let missing = bytes - self.rest.len();
         let key = rest.get(..header.get_u32_le() as usize).filter(|_| is_data)?.to_vec();
         Some((key, core::mem::take(&mut self.rest), missing))
     }

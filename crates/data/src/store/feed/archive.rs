@@ -68,7 +68,8 @@ impl Archives {
     /// Drops each log after which more than `limit_bytes` have been recorded.
     #[inline]
     pub(super) fn trim(&mut self, own: &Log, limit_bytes: u64, garbage: &mut Garbage) {
-        let (count, own_bytes) = (self.by_group.len(), own.end_position());
+        let count = self.by_group.len();
+        let own_bytes = own.end_position();
         if count == 0 || (count <= ARCHIVES_MAX && self.totals.1 + own_bytes <= limit_bytes) {
             return;
         }
@@ -127,10 +128,13 @@ pub fn import(page: &[u8]) -> Command {
 }
 
 pub(crate) fn apply_import(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let (store, mut page) = (&mut *write.store, argument(arguments, 1));
+    let store = &mut *write.store;
+    let mut page = argument(arguments, 1);
     let Some(&is_first) = page.split_off_first() else { return Ok(Value::ok()) };
     let mut number = || take_number(&mut page).ok_or(MALFORMED);
-    let (group, position, newer_bytes) = (GroupId(number()?), number()?, number()?);
+    let group = GroupId(number()?);
+    let position = number()?;
+    let newer_bytes = number()?;
     let header = (is_first == 1).then(|| Log::decode_header(&mut page).ok_or(MALFORMED)).transpose()?;
     let limit_bytes = store.feed.setting.limit_bytes;
     let stream = store.feed.stream.clone();

@@ -25,7 +25,8 @@ pub(crate) fn unix_ms(stamp_ms: u64, clock_offset_ms: u64) -> u64 {
 
 /// The ranks of the next change, from `rank` on.
 pub(crate) fn chunk(collection: &Collection<'_>, rank: usize) -> Range<usize> {
-    let (mut end, mut bytes) = (rank, 0);
+    let mut end = rank;
+    let mut bytes = 0;
     for (key, value) in collection.range(rank..collection.len().min(rank + CHUNK_ITEMS), false) {
         (end, bytes) = (end + 1, bytes + key.len() + value.len());
         if bytes >= CHUNK_BYTES {
@@ -91,7 +92,8 @@ impl Edit<'_> {
     ) {
         let mut values = values.into_iter().peekable();
         while values.peek().is_some() {
-            let (mut change, mut bytes) = (self.out.add(operation, self.key), 0);
+            let mut change = self.out.add(operation, self.key);
+            let mut bytes = 0;
             for value in values.by_ref().take(CHUNK_ITEMS) {
                 change.bytes(&value);
                 bytes += value.as_ref().len();

@@ -218,7 +218,8 @@ impl Log {
 
     /// Whole records from a [checked](Log::check) position on, until they reach `max_bytes` or a segment on disk.
     pub fn read(&self, position: u64, max_bytes: usize) -> Vec<Bytes> {
-        let (mut pieces, mut left) = (Vec::new(), max_bytes);
+        let mut pieces = Vec::new();
+        let mut left = max_bytes;
         for index in self.index_of(position)..=self.sealed.len() {
             let piece = self.view(index, |view| view.read(position, left)).unwrap_or_default();
             if piece.is_empty() {
@@ -430,7 +431,8 @@ impl Log {
         let dropped_epoch = take_number(bytes)?;
         let fences = (0..take_number(bytes)?).map(|_| take_number(bytes).zip(take_number(bytes)));
         let fences = fences.collect::<Option<_>>()?;
-        let (dropped, committed) = (Frontier::decode(bytes)?, Frontier::decode(bytes)?);
+        let dropped = Frontier::decode(bytes)?;
+        let committed = Frontier::decode(bytes)?;
         Some(Log {
             first,
             open_start: first.position,
@@ -469,7 +471,8 @@ mod tests {
 
     #[test]
     fn trimmed_segments_lead_up_to_the_log_and_keep_their_fences_and_shares() {
-        let (mut log, mut segments) = (Log::default(), VecDeque::new());
+        let mut log = Log::default();
+        let mut segments = VecDeque::new();
         let id = |number| TransactionId { coordinator: GroupId(5), epoch: 1, number };
         let mut fences = Vec::new();
         for number in 1..=50 {

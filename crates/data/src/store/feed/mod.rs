@@ -261,7 +261,8 @@ impl Store {
     }
 
     fn append_record(&mut self, time_ms: u64, share: Option<&Share>) {
-        let (tag, feed) = (self.feed.tag(), &mut self.feed);
+        let tag = self.feed.tag();
+        let feed = &mut self.feed;
         if feed.changes.is_too_large || feed.changes.bytes.len() > record::RECORD_BYTES_MAX {
             self.restart_feed();
         } else if let Some(State { log, archives, .. }) = feed.state.as_deref_mut() {
@@ -286,7 +287,8 @@ impl Store {
 
     /// Drops all records, and makes every cursor invalid.
     fn restart_feed(&mut self) {
-        let (tag, committed) = (self.feed.tag(), self.committed_transactions());
+        let tag = self.feed.tag();
+        let committed = self.committed_transactions();
         self.garbage.add_buffers(self.feed.buffers());
         let log = match &self.feed.state {
             Some(state) => state.log.successor(tag, committed),

@@ -115,7 +115,8 @@ pub(super) fn put_id(out: &mut Vec<u8>, id: TransactionId) {
 }
 
 pub(super) fn take_id(bytes: &mut &[u8]) -> Option<TransactionId> {
-    let (coordinator, epoch) = (GroupId(take_number(bytes)?), take_number(bytes)?);
+    let coordinator = GroupId(take_number(bytes)?);
+    let epoch = take_number(bytes)?;
     Some(TransactionId { coordinator, epoch, number: take_number(bytes)? })
 }
 
@@ -206,7 +207,8 @@ pub fn changes(mut bytes: &[u8]) -> impl Iterator<Item = Change<'_>> {
         let cause =
             [Cause::Write, Cause::Expired, Cause::Evicted, Cause::Scan][usize::from(code >> CAUSE_SHIFT)];
         let length = take_number(&mut bytes)? as usize;
-        let (key, values) = (bytes.split_off(..length)?, bytes);
+        let key = bytes.split_off(..length)?;
+        let values = bytes;
         while take_value(&mut bytes).is_some() {}
         Some(Change { operation, cause, key, values })
     })
@@ -294,7 +296,8 @@ pub(super) fn share_of(record: &[u8]) -> Option<Share> {
 }
 
 fn take_share(bytes: &mut &[u8]) -> Option<Share> {
-    let (id, prepared_at) = (take_id(bytes)?, take_number(bytes)?);
+    let id = take_id(bytes)?;
+    let prepared_at = take_number(bytes)?;
     let participants =
         (0..take_number(bytes)?).map(|_| take_number(bytes).map(GroupId)).collect::<Option<_>>()?;
     Some(Share { id, prepared_at, participants })
@@ -305,7 +308,9 @@ pub fn records(bytes: &Bytes, mut start: u64) -> impl Iterator<Item = Record> {
     split(bytes).map_while(move |record| {
         let mut body = &record[HEADER_BYTES..record.len() - TAG_BYTES];
         let share = if record[HEADER_BYTES - 1] == 1 { Some(Box::new(take_share(&mut body)?)) } else { None };
-        let (time_ms, tag, end) = (time_of(record), last_tag(record)?, start + record.len() as u64);
+        let time_ms = time_of(record);
+        let tag = last_tag(record)?;
+        let end = start + record.len() as u64;
         let start = core::mem::replace(&mut start, end);
         Some(Record { start, end, time_ms, tag, share, changes: bytes.slice_ref(body) })
     })

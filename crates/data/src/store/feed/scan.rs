@@ -193,7 +193,8 @@ impl Walker<'_> {
             return Some(ScanPage { changes: scan.take_copied(count, is_wanted), is_last: false });
         }
         scan.follow_reader(&mut store.garbage, is_wanted);
-        let (mut out, mut visited) = (Changes { cause: Cause::Scan, ..Changes::default() }, 0);
+        let mut out = Changes { cause: Cause::Scan, ..Changes::default() };
+        let mut visited = 0;
         while out.count < count && out.bytes.len() < PAGE_BYTES && !scan.is_at_huge_value() {
             if !scan.queue.is_empty() {
                 scan.describe_next(&mut out, &mut store.garbage);

@@ -73,8 +73,9 @@ impl Feed {
         }
         state.log = Log::decode_header(bytes)?;
         while !bytes.is_empty() {
-            let (group, newer_bytes, length) =
-                (take_number(bytes)?, take_number(bytes)?, take_number(bytes)?);
+            let group = take_number(bytes)?;
+            let newer_bytes = take_number(bytes)?;
+            let length = take_number(bytes)?;
             let incomplete = bytes.split_off(..length as usize)?.to_vec();
             let archive = Archive { log: Log::decode_header(bytes)?, newer_bytes, incomplete };
             state.archives.by_group.insert(GroupId(group), archive);

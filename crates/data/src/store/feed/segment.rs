@@ -82,7 +82,8 @@ impl SegmentHeader {
     pub fn decode(bytes: &mut &[u8]) -> Option<SegmentHeader> {
         let mut point =
             || Some(Point { position: take_number(bytes)?, tag: take_number(bytes)?.try_into().ok()? });
-        let (start, end) = (point()?, point()?);
+        let start = point()?;
+        let end = point()?;
         let time_ms = take_number(bytes)?;
         let fences = (0..take_number(bytes)?).map(|_| take_number(bytes).zip(take_number(bytes)));
         let fences = fences.collect::<Option<_>>()?;

@@ -180,7 +180,9 @@ fn index_tag(kind: Kind) -> u8 {
 /// Emits the record of an entry at `offset`, which starts at 0. Returns the offset of the next, if there is one.
 pub(crate) fn emit_record(slot: &Slot, offset: usize, emit: &mut dyn FnMut(Record<'_>)) -> Option<usize> {
     let slot = &*slot.expanded();
-    let (key, number, kind) = (slot.key(), slot.deadline().unwrap_or(0), slot.kind());
+    let key = slot.key();
+    let number = slot.deadline().unwrap_or(0);
+    let kind = slot.kind();
     let Some(Paged::Collection(collection)) = slot.paged() else {
         emit(Record { tag: whole_tag(slot), key, value: &slot.text().whole(), number });
         return None;
@@ -210,7 +212,8 @@ pub(crate) fn emit_record(slot: &Slot, offset: usize, emit: &mut dyn FnMut(Recor
 
 /// The sum of the hashes of an entry's records.
 pub(crate) fn entry_hash(slot: &Slot) -> u64 {
-    let (mut sum, mut next) = (0u64, Some(0));
+    let mut sum = 0u64;
+    let mut next = Some(0);
     while let Some(offset) = next {
         next = emit_record(slot, offset, &mut |record| sum = sum.wrapping_add(record.hash()));
     }

@@ -94,7 +94,8 @@ impl Load {
     }
 
     pub(super) fn read(self) -> Result<Loaded, ReadFailed> {
-        let (mut values, mut buffer) = (Vec::with_capacity(self.stubs.len()), Vec::new());
+        let mut values = Vec::with_capacity(self.stubs.len());
+        let mut buffer = Vec::new();
         let is_near = |a: &Position, b: &Position| {
             (a.file, a.offset / READ_BYTES_MAX) == (b.file, b.offset / READ_BYTES_MAX)
                 && b.offset - a.offset - a.length <= GAP_BYTES_MAX
@@ -222,7 +223,8 @@ impl Spiller<'_> {
 
     /// Installs only the values that had been used within `idle_ms` before they were read.
     pub fn install_recent(&mut self, loaded: Loaded, idle_ms: u64) {
-        let (policy, now_ms) = (self.store.local.policy, self.store.local.access_ms.get());
+        let policy = self.store.local.policy;
+        let now_ms = self.store.local.access_ms.get();
         for (at, value) in loaded.values {
             match age_ms(value.access(), policy, now_ms) <= idle_ms {
                 true => self.store.install([(at, value)]),

@@ -114,7 +114,8 @@ impl<'a> Needs<'a> {
     }
 
     fn add_at(&mut self, command: &Command, depth: usize) {
-        let (store, arguments) = (self.store, command.arguments());
+        let store = self.store;
+        let arguments = command.arguments();
         if let Some((sequence, reads)) = command.sequence.as_ref().zip(command.reads()) {
             self.add_reads(sequence, reads);
         }

@@ -115,7 +115,8 @@ impl Store {
 impl Spiller<'_> {
     /// The loads that walks need next. Each must be run and [installed](Spiller::install).
     pub fn plan_read_ahead(&mut self) -> Vec<Load> {
-        let (files, mut loads) = (self.store.spill.take(), Vec::new());
+        let files = self.store.spill.take();
+        let mut loads = Vec::new();
         if let Some(files) = &files {
             self.store.for_each_read_ahead(|queue| loads.extend(queue.plan(files)));
         }

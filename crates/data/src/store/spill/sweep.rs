@@ -32,7 +32,8 @@ impl Store {
         is_wanted: impl Fn(&Slot) -> bool,
     ) -> (Vec<&Slot>, u64) {
         let entries = [rank, 0].into_iter().flat_map(|rank| self.contents.iter_from(Location::of_rank(rank)));
-        let (mut found, mut found_bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut found_bytes = 0;
         for (visited, (at, slot)) in entries.take(self.contents.len()).enumerate() {
             let has_enough = found_bytes >= batches as u64 * bytes && found.len() >= batches;
             if has_enough || found.len() >= batches * BATCH_VALUES || visited >= VISITED_MAX {
@@ -55,7 +56,8 @@ impl Store {
 
     fn plan_spill(&mut self, wanted_bytes: u64, large_idle_ms: u64) -> Option<Spill> {
         let hand = self.spill.as_ref().filter(|files| !files.is_writing)?.hand;
-        let (policy, now_ms) = (self.local.policy, self.local.access_ms.get());
+        let policy = self.local.policy;
+        let now_ms = self.local.access_ms.get();
         let idle_ms = |slot: &Slot| age_ms(slot.access(), policy, now_ms);
         let is_busy = |slot: &Slot| {
             matches!(slot.paged(), Some(Paged::Collection(_)))

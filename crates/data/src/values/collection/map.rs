@@ -79,7 +79,8 @@ pub(crate) fn distinct_order<'f>(positions: Range<usize>, field: impl Fn(usize) 
 /// About `count` fields from `cursor` on, and the next cursor. Fields with equal hashes stay together.
 pub(crate) fn scan(tree: &Tree, cursor: u64, count: usize) -> (Vec<Item<'_>>, u64) {
     let start = u32::try_from(cursor).map_or(tree.len(), |hash| tree.search(&hash.to_be_bytes()).0);
-    let (mut found, mut previous) = (Vec::with_capacity(count.min(tree.len() - start)), 0);
+    let mut found = Vec::with_capacity(count.min(tree.len() - start));
+    let mut previous = 0;
     for (key, value) in tree.range(start..tree.len()) {
         let hash = key.first_chunk().map_or(0, |hash| u32::from_be_bytes(*hash));
         if found.len() >= count && hash != previous {
@@ -229,7 +230,8 @@ impl Collection<'_> {
 
     /// The fields at `ranks`, which are below the length. It is quickest if they ascend.
     pub(crate) fn fields_at(&self, ranks: impl Iterator<Item = usize>) -> impl Iterator<Item = Item<'_>> {
-        let (mut picker, hash_bytes) = (self.picker(), self.hash_bytes());
+        let mut picker = self.picker();
+        let hash_bytes = self.hash_bytes();
         ranks.filter_map(move |rank| picker.at(rank).map(|(key, value)| (tail(key, hash_bytes), value)))
     }
 
@@ -285,7 +287,8 @@ impl Collection<'_> {
 
     /// Applies [`Collection::set_field`] to `count` items in turn. Returns the number of new fields.
     pub(crate) fn set_fields<'i>(&mut self, count: usize, item: impl Fn(usize) -> Item<'i>) -> usize {
-        let (before, kind) = (self.len(), self.kind());
+        let before = self.len();
+        let kind = self.kind();
         match &mut self.items {
             Items::Paged(tree) if count >= MIN_BULK_ITEMS => set_paged(tree, 0..count, item),
             Items::Packed { .. } if count >= MIN_REPACKED_ITEMS => {

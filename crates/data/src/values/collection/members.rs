@@ -47,7 +47,8 @@ pub(super) fn integer_offset(data: &[u8], len: usize, number: i64) -> usize {
     let is_below = |(member, _)| integer(member).is_some_and(|other| other < number);
     let mut rest = Reader(data);
     if len >= MIN_MEMBERS && is_delimited(data, len) {
-        let (mut low, mut high) = (0, data.len());
+        let mut low = 0;
+        let mut high = data.len();
         while high - low > SCANNED_BYTES {
             let middle = low.midpoint(high);
             let mut ahead = Reader(&data[item_before(data, middle)..]);
@@ -76,7 +77,8 @@ fn first_candidate(data: &[u8], member: &[u8]) -> Option<usize> {
     let [a, b, c] = member.last_chunk().copied().unwrap_or([0, member[0], member[1]]);
     let mut start = 0;
     loop {
-        let (lengths, ends) = (&data[start..][..BLOCK_BYTES], &data[start + len - 1..][..BLOCK_BYTES + 2]);
+        let lengths = &data[start..][..BLOCK_BYTES];
+        let ends = &data[start + len - 1..][..BLOCK_BYTES + 2];
         let mut is_found = false;
         for at in 0..BLOCK_BYTES {
             is_found |=
@@ -123,7 +125,8 @@ mod tests {
     /// The alphabets have bytes that also occur in lengths. With a zero byte, members can contain whole items.
     #[test]
     fn searches_agree_with_reading_every_item() {
-        let (random, mut skipping) = (Counter::default(), 0);
+        let random = Counter::default();
+        let mut skipping = 0;
         for alphabet in [&b"\x01\x02\x03\x80\x81a"[..], b"\0\x02\x03"].repeat(12) {
             let word = || -> Vec<u8> {
                 let len = if random.draw(12) == 0 { 126 + random.draw(5) } else { 1 + random.draw(9) };
@@ -132,7 +135,8 @@ mod tests {
             let numbers: Vec<i64> = (0..random.draw(120) as i64).map(|rank| 3 * rank - 50).collect();
             let mut members: Vec<_> = numbers.iter().map(|number| number.to_string().into_bytes()).collect();
             members.extend(core::iter::repeat_with(word).take(random.draw(150)));
-            let (mut data, len) = (Vec::new(), members.len());
+            let mut data = Vec::new();
+            let len = members.len();
             members.iter().for_each(|member| packed::push(&mut data, (member, &[])));
             assert_eq!(is_delimited(&data, len), !members.concat().contains(&0));
             for member in members.into_iter().chain(core::iter::repeat_with(word).take(40)).chain([vec![]]) {
@@ -151,7 +155,8 @@ mod tests {
     fn an_item_is_found_from_every_offset() {
         let lengths = [1, 2, 127, 128, 129, 256];
         for pair in lengths.into_iter().flat_map(|first| lengths.map(|second| [first, second])) {
-            let (mut data, mut items) = (Vec::new(), Vec::new());
+            let mut data = Vec::new();
+            let mut items = Vec::new();
             for len in pair.repeat(2) {
                 let start = data.len();
                 packed::push(&mut data, (&vec![0x81; len], &[]));

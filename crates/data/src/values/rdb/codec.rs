@@ -17,7 +17,8 @@ pub fn crc64_update(crc: u64, bytes: &[u8]) -> u64 {
     static TABLE: [u64; 256] = {
         let (mut table, mut index) = ([0; 256], 0);
         while index < 256 {
-            let (mut crc, mut step) = (index as u64, 0);
+            let mut crc = index as u64;
+            let mut step = 0;
             while step < 8 {
                 crc = crc >> 1 ^ ((crc & 1) * 0x95ac_9329_ac4b_c9b5);
                 step += 1;
@@ -117,7 +118,8 @@ impl<'a> Reader<'a> {
         match self.byte()? & 0x3f {
             size @ 0..3 => self.signed(1 << size).map(decimal),
             3 => {
-                let (compressed, len) = (self.string_length()?, self.string_length()?);
+                let compressed = self.string_length()?;
+                let len = self.string_length()?;
                 self.decompressed_bytes =
                     Some(self.decompressed_bytes + len).filter(|sum| *sum <= ORIGINAL_MAX_BYTES)?;
                 decompress_lzf(self.take(compressed)?, len).map(Element::from)
@@ -129,7 +131,8 @@ impl<'a> Reader<'a> {
 
 /// LZF: a control byte starts either literal bytes or a reference to earlier output.
 pub fn decompress_lzf(input: &[u8], len: usize) -> Option<Vec<u8>> {
-    let (mut input, mut out) = (Reader::new(input, 0), Vec::with_capacity(len.min(4096)));
+    let mut input = Reader::new(input, 0);
+    let mut out = Vec::with_capacity(len.min(4096));
     while out.len() < len {
         let control = usize::from(input.byte()?);
         let count = match control >> 5 {

@@ -145,7 +145,8 @@ pub(super) fn widen(bytes: &[u8]) -> Option<Vec<u8>> {
     if bytes.len() < BOUNDARIES[0] {
         return None;
     }
-    let (mut rest, mut wide) = (Elements::new(bytes)?.rest, Builder::default());
+    let mut rest = Elements::new(bytes)?.rest;
+    let mut wide = Builder::default();
     while !rest.is_empty() {
         let (_, size, after) = split_element(rest, true)?;
         wide.push(&rest[..size], &[]);

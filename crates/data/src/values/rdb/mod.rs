@@ -146,7 +146,8 @@ mod tests {
             let parts: Vec<_> = line.split(' ').map(str::as_bytes).collect();
             partition.apply(index, 1, 0, &Command::from_parts(&parts).unwrap());
         }
-        let (store, mut refused) = (&partition.store, 0);
+        let store = &partition.store;
+        let mut refused = 0;
         let body = |slot: &_| unseal(&dump(slot, store, 1, Detail::All)).unwrap().0.to_vec();
         let restore = |body: &[u8]| {
             Payload::verify(&seal(body.to_vec(), 12), Edition::WithModules)?.restore(b"k", store)

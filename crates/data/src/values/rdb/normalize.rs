@@ -60,7 +60,8 @@ fn widen_listpacks(body: &[u8]) -> Option<Vec<u8>> {
         _ => return None,
     };
     // `out` stands for `body[..copied]`.
-    let (mut out, mut copied) = (Vec::new(), 0);
+    let mut out = Vec::new();
+    let mut copied = 0;
     for _ in 0..nodes {
         let is_listpack = match tag {
             QUICKLIST => reader.length()? == 2,
@@ -68,7 +69,8 @@ fn widen_listpacks(body: &[u8]) -> Option<Vec<u8>> {
             STREAM_1 | STREAM_2 | STREAM_3 => reader.string().map(|_| true)?,
             _ => true,
         };
-        let (start, node) = (body.len() - reader.rest.len(), reader.string()?);
+        let start = body.len() - reader.rest.len();
+        let node = reader.string()?;
         if is_listpack && let Some(wide) = listpack::widen(&node) {
             out.extend_from_slice(&body[copied..start]);
             put_string(&mut out, &wide);

@@ -67,8 +67,8 @@ impl<'a> Payload<'a> {
             reads_narrow: is_revised,
             has_checksum: false,
         };
-        let (mut input, mut builder) =
-            (Input::new(&mut self.body, rules), Builder::new(key, store, self.edition, max_bytes));
+        let mut input = Input::new(&mut self.body, rules);
+        let mut builder = Builder::new(key, store, self.edition, max_bytes);
         let tag = input.byte().ok().filter(|tag| is_revised || is_original_type(*tag))?;
         let sink = &mut |part: Part<'_>| builder.add(&part).ok_or_else(decode::damaged);
         decode::read_value(&mut input, tag, self.dialect, sink).ok()?;
@@ -259,7 +259,8 @@ mod tests {
                 let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
                 partition.apply(index as u64, 1, 0, &Command::from_parts(&words).unwrap());
                 let slot = partition.store.find(b"k").unwrap();
-                let (source, payload) = (slot.collection(), dump(slot, &partition.store, 1, Detail::All));
+                let source = slot.collection();
+                let payload = dump(slot, &partition.store, 1, Detail::All);
                 let restore = |max_bytes| {
                     let mut builder = Builder::new(b"k", &partition.store, Edition::Revised, max_bytes);
                     let sink = &mut |part: Part<'_>| builder.add(&part).ok_or_else(decode::damaged);

@@ -188,7 +188,8 @@ impl<'a> File<'a> {
 
 /// Name, engine, an optional description, and code without the `#!` line.
 fn read_early_library(input: &mut Input<'_>) -> io::Result<Vec<u8>> {
-    let (name, engine) = (input.name()?, input.name()?);
+    let name = input.name()?;
+    let engine = input.name()?;
     if input.length()? != 0 {
         input.string()?;
     }

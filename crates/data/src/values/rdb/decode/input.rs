@@ -95,7 +95,8 @@ impl<'a> Input<'a> {
         }
         let max_string_bytes = usize::try_from(self.rules.max_string_bytes).unwrap_or(usize::MAX);
         let read = self.buffered(|buffer| {
-            let (mut reader, mut length) = (Reader::new(buffer, max_string_bytes), 0);
+            let mut reader = Reader::new(buffer, max_string_bytes);
+            let mut length = 0;
             for read in 0..count {
                 let Some(result) = item(&mut reader) else { return Some((Ok(read), length)) };
                 length = buffer.len() - reader.rest.len();
@@ -222,7 +223,8 @@ impl<'a> Input<'a> {
 
     /// Reads the checksum of all bytes so far. Returns false if the server was set to write none.
     pub(super) fn verify_checksum(&mut self) -> io::Result<bool> {
-        let (computed, stored) = (self.checksum, u64::from_le_bytes(self.array()?));
+        let computed = self.checksum;
+        let stored = u64::from_le_bytes(self.array()?);
         if stored != 0 && stored != computed {
             return Err(invalid("the checksum does not match, so the data is damaged"));
         }

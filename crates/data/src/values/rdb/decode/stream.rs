@@ -110,7 +110,8 @@ fn read_raw_id(input: &mut Input<'_>) -> io::Result<Id> {
 }
 
 pub(super) fn read(decoder: &mut Decoder<'_, '_, '_>, tag: u8) -> io::Result<()> {
-    let (mut first, mut buffer) = (None, Vec::new());
+    let mut first = None;
+    let mut buffer = Vec::new();
     decoder.repeat(|decoder| {
         let (Some(base), Some(bytes)) = (decoder.string()?, decoder.string()?) else { return Ok(()) };
         let base = Id::from_be_bytes(base.try_into().map_err(|_| damaged())?);
@@ -121,7 +122,8 @@ pub(super) fn read(decoder: &mut Decoder<'_, '_, '_>, tag: u8) -> io::Result<()>
         .ok_or_else(damaged)?
     })?;
     let input = &mut *decoder.input;
-    let (length, last) = (input.length()?, read_id(input)?);
+    let length = input.length()?;
+    let last = read_id(input)?;
     let (_first, max_deleted, added) =
         if tag == STREAM_1 { (0, 0, length) } else { (read_id(input)?, read_id(input)?, input.length()?) };
     let mut groups = input.list(|input| read_group(input, tag))?;
@@ -146,12 +148,14 @@ fn read_node(
     mut entry: impl FnMut(Id, Fields<'_>) -> io::Result<()>,
 ) -> Option<io::Result<()>> {
     let [_live, _deleted, shared] = node.three_integers()?;
-    let (names, mut name_digits, mut value_digits) = (node.clone(), itoa::Buffer::new(), itoa::Buffer::new());
+    let names = node.clone();
+    let mut name_digits = itoa::Buffer::new();
+    let mut value_digits = itoa::Buffer::new();
     skip_run(&mut node, shared)?;
     while !node.is_empty() {
         let [flags, ms, sequence] = node.three_integers()?;
-        let (ms, sequence) =
-            (((base >> 64) as u64).wrapping_add_signed(ms), (base as u64).wrapping_add_signed(sequence));
+        let ms = ((base >> 64) as u64).wrapping_add_signed(ms);
+        let sequence = (base as u64).wrapping_add_signed(sequence);
         if flags & DELETED != 0 {
             let count = if flags & SAME_FIELDS != 0 { shared } else { node.integer()?.saturating_mul(2) };
             skip_run(&mut node, count)?;
@@ -188,11 +192,13 @@ fn skip_run(node: &mut Elements<'_>, count: i64) -> Option<()> {
 }
 
 fn read_group(input: &mut Input<'_>, tag: u8) -> io::Result<StreamGroup> {
-    let (name, last) = (input.name()?, read_id(input)?);
+    let name = input.name()?;
+    let last = read_id(input)?;
     let read = if tag == STREAM_1 { None } else { Some(input.length()?).filter(|read| *read != NONE) };
     let pending = input.list(|input| Ok((read_raw_id(input)?, input.time()?, input.length()?)))?;
     let consumers = input.list(|input| {
-        let (name, seen_ms) = (input.name()?, input.time()?);
+        let name = input.name()?;
+        let seen_ms = input.time()?;
         let active_ms =
             Some(if tag >= STREAM_3 { input.time()? } else { seen_ms }).filter(|at_ms| *at_ms != NONE);
         Ok(StreamConsumer { name, seen_ms, active_ms, pending: input.list(read_raw_id)? })
@@ -202,7 +208,8 @@ fn read_group(input: &mut Input<'_>, tag: u8) -> io::Result<StreamGroup> {
 }
 
 fn read_idempotence(input: &mut Input<'_>) -> io::Result<Idempotence> {
-    let (duration_seconds, max_size) = (input.length()?, input.length()?);
+    let duration_seconds = input.length()?;
+    let max_size = input.length()?;
     let producers = input.list(|input| {
         Ok(Producer {
             name: input.name()?,
@@ -226,7 +233,9 @@ mod tests {
 
     /// The entries of a node with these elements and the base 5-5.
     fn entries(words: &[&str]) -> Option<Vec<String>> {
-        let (mut node, mut bytes, mut entries) = (Builder::default(), Vec::new(), Vec::new());
+        let mut node = Builder::default();
+        let mut bytes = Vec::new();
+        let mut entries = Vec::new();
         for word in words {
             match word.parse() {
                 Ok(number) => node.integers([number]),
@@ -253,7 +262,8 @@ mod tests {
             ("1 129 0 1 d e 6", None),
             ("2 127 128 8 9 5", Some("132-133 a 8 7 9")),
         ];
-        let (mut words, mut expected) = (Vec::new(), Vec::new());
+        let mut words = Vec::new();
+        let mut expected = Vec::new();
         for (elements, entry) in rows {
             for (index, word) in elements.split(' ').enumerate() {
                 assert!(index == 0 || entries(&words).is_none(), "{words:?}");

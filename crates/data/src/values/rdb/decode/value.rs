@@ -160,7 +160,8 @@ impl Decoder<'_, '_, '_> {
         self.repeat_in_place(
             count,
             |reader| {
-                let (name, value) = (reader.plain_string()?, reader.plain_string()?);
+                let name = reader.plain_string()?;
+                let value = reader.plain_string()?;
                 Some(Part::Field { name, value, deadline_ms: None })
             },
             |this| this.field(|_| Ok(None)),
@@ -172,7 +173,8 @@ impl Decoder<'_, '_, '_> {
         self.repeat_in_place(
             count,
             |reader| {
-                let (member, score) = (reader.plain_string()?, f64::from_le_bytes(reader.array()?));
+                let member = reader.plain_string()?;
+                let score = f64::from_le_bytes(reader.array()?);
                 (!score.is_nan()).then_some(Part::Scored { member, score })
             },
             |this| this.member(|input| input.array().map(f64::from_le_bytes)),
@@ -262,8 +264,8 @@ impl Decoder<'_, '_, '_> {
                 Shape::Set => (self.sink)(Part::Member(&first)),
                 Shape::Hash => (self.sink)(Part::Field { name: &first, value: &next()?, deadline_ms: None }),
                 Shape::ExpiringHash => {
-                    let (value, at_ms) =
-                        (next()?, integer(&next()?).and_then(|at_ms| u64::try_from(at_ms).ok()));
+                    let value = next()?;
+                    let at_ms = integer(&next()?).and_then(|at_ms| u64::try_from(at_ms).ok());
                     let at_ms = at_ms.filter(|at_ms| *at_ms <= MAX_FIELD_DEADLINE_MS).ok_or_else(damaged)?;
                     let deadline_ms = (at_ms > 0).then_some(at_ms);
                     (self.sink)(Part::Field { name: &first, value: &value, deadline_ms })
@@ -291,7 +293,8 @@ fn text_score(input: &mut Input<'_>) -> io::Result<f64> {
 
 /// A count, an optional insert position, and elements with their index and type.
 fn skip_array(input: &mut Input<'_>) -> io::Result<()> {
-    let (count, has_position) = (input.length()?, input.length()? != 0);
+    let count = input.length()?;
+    let has_position = input.length()? != 0;
     input.skip_lengths(has_position.into())?;
     (0..count).try_for_each(|_| match (input.length()?, input.length()?) {
         (_, 0 | 3) => input.string().map(drop),

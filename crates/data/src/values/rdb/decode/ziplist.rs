@@ -52,7 +52,8 @@ pub(super) fn zipmap<'a>(bytes: &'a [u8]) -> io::Result<impl Iterator<Item = io:
     let mut is_value = true;
     elements(bytes.get(1..), move |reader| {
         is_value = !is_value;
-        let (length, unused) = (short_or_long(reader)?, if is_value { reader.byte()? } else { 0 });
+        let length = short_or_long(reader)?;
+        let unused = if is_value { reader.byte()? } else { 0 };
         let element = reader.take(length)?;
         reader.take(unused.into()).map(|_| element.into())
     })
