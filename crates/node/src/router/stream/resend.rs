@@ -1,7 +1,7 @@
 //! Resends a stream's commands after their leader was lost, so that each takes effect once and in order.
 //!
 //! Every write leaves with a trailer that has its position in the stream, and the unanswered reads just before it. The partition keeps their
-//! replies (`crates/data/src/sequence`). When an outcome becomes unknown, the stream puts back all commands in flight from there on, and
+//! replies (`crates/data/src/entry/sequence`). When an outcome becomes unknown, the stream puts back all commands in flight from there on, and
 //! sends them again in order:
 //!
 //! | command | resent as | result |
