@@ -1,4 +1,4 @@
-//! Integers in text, as strictly as Redis reads them.
+//! Integers in text, as strictly as Redis reads them, and in LEB128.
 
 use keypact_resp::ErrorReply;
 

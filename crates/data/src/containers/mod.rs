@@ -1,4 +1,4 @@
-//! This module holds the data structures in which values are stored.
+//! This module holds the data structures from which values and indexes are built.
 //!
 //! Every collection is a sequence of byte pairs: packed next to its key while small, and in a copy-on-write
 //! [`tree::Tree`] once large. Snapshots, memory accounting and freeing therefore need no code per type.

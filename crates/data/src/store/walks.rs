@@ -67,7 +67,7 @@ pub struct Walker<'a> {
 }
 
 impl Walker<'_> {
-    /// Does that work, which may block. Without it, the next pages copy huge values themselves.
+    /// Does the [work for a job](Walks::has_long_step), which may block. Without it, the next pages copy huge values themselves.
     pub fn take_long_steps(&mut self) {
         let Store { walks: Walks { exports, scans, .. }, contents, garbage, .. } = &mut *self.store;
         exports.iter_mut().for_each(|export| export.take_long_step(contents, garbage));

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use keypact_data::containment::{self, contain};
+use keypact_data::containment::contain;
 use keypact_data::internal::quarantine::{note_repeated, refusal_of};
 use keypact_data::internal::spill::Needs;
 use keypact_data::{Command, Partition, Place, entry};
