@@ -144,12 +144,9 @@ fn read_sources(directory: &Path, prefix: &str, sources: &mut Sources) {
 }
 
 fn sources_of(rules: &Crate) -> Sources {
+    let manifest = std::env::var("CARGO_MANIFEST_DIR").unwrap_or(env!("CARGO_MANIFEST_DIR").into());
     let mut sources = Sources::new();
-    read_sources(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../{}/src", rules.name)),
-        "",
-        &mut sources,
-    );
+    read_sources(&Path::new(&manifest).join(format!("../{}/src", rules.name)), "", &mut sources);
     sources
 }
 
