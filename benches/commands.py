@@ -184,7 +184,7 @@ class Callgrind:
 def under_callgrind(command: Sequence[str], port: int) -> Iterator[tuple[Client, Callgrind]]:
     options = "--tool=callgrind --dump-before=accept4 --compress-strings=no --compress-pos=no"
     # The timers that run each second would add to arbitrary cases, so nothing is counted inside them.
-    options += " --toggle-collect=keypact_server::admin::*::tick --toggle-collect=serverCron --collect-atstart=yes"
+    options += " --toggle-collect=keypact_front::dispatch::*::tick --toggle-collect=serverCron --collect-atstart=yes"
     with tempfile.TemporaryDirectory() as directory:
         with subprocess.Popen(
             ["valgrind", *options.split(), "--callgrind-out-file=callgrind", *command],

@@ -176,12 +176,8 @@ impl Definition {
             let word = words.next().ok_or(error("No schema found"))?;
             match &word.to_ascii_lowercase()[..] {
                 b"on" => {
-                    self.kind = lookup(
-                        "key type",
-                        words.value()?,
-                        &[("hash", Kind::Hash), ("json", Kind::Json)],
-                    )?
-                    .1
+                    self.kind =
+                        lookup("key type", words.value()?, &[("hash", Kind::Hash), ("json", Kind::Json)])?.1
                 }
                 b"prefix" => self.prefixes.extend(counted(words)?.into_iter().map(<[u8]>::to_vec)),
                 b"score" => self.score = real(words.value()?)?,

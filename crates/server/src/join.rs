@@ -7,6 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use hmac::{Hmac, KeyInit, Mac};
+use keypact_front::host::Host;
 use keypact_node::{CLUSTER_VERSION, JoinProgress, Member, Node};
 use keypact_resp::{ErrorReply, Value};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -15,7 +16,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use sha2::Sha256;
 
 use crate::platform::random;
-use crate::runtime::{Host, Setup};
+use crate::runtime::Setup;
 use crate::{Identity, Options, Settings};
 
 /// The code of the error reply to a request that was sealed with another token.

@@ -5,51 +5,42 @@
 //! | module | job | threads |
 //! |---|---|---|
 //! | `runtime` | start-up, the event loop, jobs, shutdown | the caller's; `worker` |
-//! | `client` | client connections, dispatch, order of replies | the caller's |
+//! | `client` | the clients' sockets | the caller's |
 //! | `peer` | handshake, probes, send queues | the caller's; `dns` |
 //! | `io_threads` | optional: reading, parsing, TLS and writing for both | `io` |
 //! | `disk` | identity, recovery, log and checkpoint writing | `log`, `checkpoint` |
-//! | `admin` | server commands, statistics, HTTP | the caller's; `http` |
-//! | `profile` | what clients do with each keyspace and prefix; `HOTKEYS` | the caller's |
-//! | `sentinel` | discovery and failover events for Sentinel clients | the caller's |
+//! | `http` | the listener for the routes of `keypact-console` | `http` |
 //! | `join` | admission of nodes with a join token | the caller's |
 //! | `etcd` | the catalog's log and the node's lease in etcd | `etcd` |
-//! | `access` | users, permissions, refusal of writes | the caller's |
 //! | `tls` | certificates, client handshakes, encryption | the caller's; `tls` |
 //! | `platform` | calls that depend on the operating system | |
 //!
-//! The main thread's state is a list of components, which `runtime/batch.rs` introduces.
+//! What happens to a client's bytes is decided in `keypact-front`. This crate is its driver, through `runtime/io.rs`.
 //!
 //! Invariant: nothing that depends on a log record leaves before that record is synced, and nothing leaves after a disk error.
 
-mod access;
-mod admin;
 mod client;
 mod disk;
 mod error;
 mod etcd;
-mod handover;
+mod http;
 mod io_threads;
 pub mod join;
 mod offline;
 mod options;
 mod peer;
 mod platform;
-mod profile;
-mod regions;
 mod runtime;
-mod sentinel;
 mod settings;
 #[cfg(test)]
 mod testing;
 mod tls;
 
-pub use admin::config::Parameters;
 pub use disk::{Identity, identity_of, init, peek_identity};
 pub use error::ServeError;
 pub use etcd::check_etcd;
 pub use offline::read_stopped;
-pub use options::{Options, SentinelOptions, TlsFiles, parse_bytes};
+pub use options::{Options, Parameters, SentinelOptions, TlsFiles, parse_bytes};
 pub use runtime::{Served, Shutdown, run, run_with};
 pub use settings::{Bind, Limits, Listeners, Settings};
 

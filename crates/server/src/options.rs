@@ -1,7 +1,10 @@
 //! Settings beyond [`crate::Settings`].
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::str::FromStr;
 
+use keypact_front::commands::config::parameters::parse_parameters;
 use keypact_node::internal::{JOBS_MAX, check_region_name};
 use keypact_node::{Location, Policy};
 
@@ -81,7 +84,7 @@ pub struct Options {
     /// Writes are refused while the data directory's file system has less space than this. `None` chooses by its size.
     pub disk_reserve_bytes: Option<u64>,
     /// The values that parameters of `CONFIG SET` have at start.
-    pub parameters: crate::Parameters,
+    pub parameters: Parameters,
     /// How the node answers Sentinel clients.
     pub sentinel: SentinelOptions,
     /// Whether `CLUSTER` is refused, as a standalone Redis does.
@@ -197,7 +200,7 @@ impl Default for Options {
             purge_memory: None,
             tls: None,
             disk_reserve_bytes: None,
-            parameters: crate::Parameters::default(),
+            parameters: Parameters::default(),
             sentinel: SentinelOptions::default(),
             standalone: false,
             replica_roles: false,
@@ -280,17 +283,17 @@ impl Options {
 /// Parses a size as Redis writes it: `k`, `m` and `g` are powers of 1,000; `kb`, `mb` and `gb` (or `KiB`, `MiB`, `GiB`) of 1,024.
 #[must_use]
 pub fn parse_bytes(text: &str) -> Option<u64> {
-    let text = text.trim();
-    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let factor = match unit.trim_start().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" => 1_000,
-        "m" => 1_000_000,
-        "g" => 1_000_000_000,
-        "kb" | "ki" | "kib" => 1 << 10,
-        "mb" | "mi" | "mib" => 1 << 20,
-        "gb" | "gi" | "gib" => 1 << 30,
-        _ => return None,
-    };
-    digits.parse::<u64>().ok()?.checked_mul(factor)
+    keypact_front::text::parse_bytes(text)
+}
+
+/// Initial values of the integer parameters of `CONFIG SET`, parsed from a text such as `timeout=300, slowlog-max-len=1024`.
+#[derive(Clone, Debug, Default)]
+pub struct Parameters(pub(crate) BTreeMap<&'static str, i64>);
+
+impl FromStr for Parameters {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Parameters, String> {
+        parse_parameters(text).map(Parameters)
+    }
 }

@@ -4,10 +4,10 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 
 use keypact_data::internal::PLAIN_VALUE_BYTES;
+use keypact_front::connection::registry::CONNECTIONS_MAX;
 use keypact_node::{NodeConfig, NodeOptions};
 use keypact_protocol::NodeId;
 
-use crate::client::CONNECTIONS_MAX;
 use crate::{Identity, Options, ServeError};
 
 /// All that [`crate::run`] must be told.

@@ -149,8 +149,9 @@ impl Repository {
             .iter()
             .map(Package::bare_name)
             .filter(|name| !["blocking", "driver", "xtask"].contains(name));
-        let (unsimulated, simulated): (Vec<&str>, Vec<&str>) =
-            names.partition(|name| ["cli", "backup", "migrate", "etcd", "client", "server"].contains(name));
+        let (unsimulated, simulated): (Vec<&str>, Vec<&str>) = names.partition(|name| {
+            ["cli", "backup", "migrate", "etcd", "client", "console", "server"].contains(name)
+        });
         let all = [&unsimulated[..], &simulated].concat();
         let task = with_setting(with_setting(task, "opt-level=0", &unsimulated), "opt-level=1", &simulated);
         with_setting(with_setting(task, "incremental=true", &all), "codegen-units=64", &all)

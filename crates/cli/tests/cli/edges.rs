@@ -31,11 +31,13 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("storage", &["protocol"]),
     ("driver", &["coordination", "storage"]),
     ("simulator", &["protocol"]),
-    ("server", &["node", "storage", "resp", "etcd"]),
+    ("front", &["node"]),
+    ("console", &["front"]),
+    ("server", &["console", "storage", "etcd"]),
     ("client", &["recovery", "partitioning", "resp"]),
     ("blocking", &["resp"]),
     ("migrate", &["node", "client", "backup"]),
-    ("lab", &["node", "storage", "simulator", "checker", "migrate"]),
+    ("lab", &["front", "storage", "simulator", "checker", "migrate"]),
     ("cli", &["server", "client", "lab", "checker", "backup"]),
 ];
 
@@ -220,7 +222,7 @@ fn crates_with_std_under_bans_have_the_same_bans() {
         std::fs::read_to_string(&file).unwrap_or_else(|e| panic!("{}: {e}", file.display()))
     };
     let data = read("data");
-    for name in ["search", "node"] {
+    for name in ["search", "node", "front"] {
         assert!(data == read(name), "crates/data/clippy.toml and crates/{name}/clippy.toml differ");
     }
     for banned in ["std::time::Instant", "std::collections::HashMap", "std::thread::spawn", "std::env::var"] {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use keypact_front::dispatch::Port;
 use keypact_node::SessionId;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, Shutdown};
@@ -16,13 +17,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use super::connection::Connection;
-use super::input::Input;
-use super::login::resp_limits;
+use super::socket::ClientSocket;
 use crate::io_threads::{Decoder, Socket};
+use crate::platform;
+use crate::platform::listen::canonical;
 use crate::platform::sockets::Call;
-use crate::platform::{self, clock};
-use crate::runtime::{ACCEPT_PAUSE, Core, Engine};
+use crate::runtime::{ACCEPT_PAUSE, Core, Engine, Parts};
 use crate::tls::{Session, Tls};
 
 /// A half-closed connection is closed after this long without input,
@@ -36,12 +36,6 @@ const EXTRA_HANDSHAKES: usize = 8;
 /// How long an evicted subscriber has to read the reason.
 const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Port {
-    Client,
-    Sentinel,
-}
 
 async fn write_all(socket: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
@@ -86,7 +80,7 @@ impl Engine {
         if let Some(listener) = sentinel {
             let (core, address) = (&mut *self.core.borrow_mut(), listener.local_addr()?);
             let configured = core.setup.options.sentinel.address.as_deref().unwrap_or_default();
-            core.sentinel.set_address(configured, address);
+            core.front.sentinel.set_address(configured, address);
             tracing::info!(%address, "listening for Sentinel clients");
             let task = self.clone().accept_clients(TcpListener::from_std(listener)?, Port::Sentinel);
             tasks.push(self.spawn("clients", task));
@@ -116,20 +110,23 @@ impl Engine {
 
     fn start_handshake(self: &Rc<Self>, tls: Arc<Tls>, socket: TcpStream, address: SocketAddr, port: Port) {
         let core = &mut *self.core.borrow_mut();
-        let (limit, clients) =
-            (core.setup.max_clients(&core.host) + EXTRA_HANDSHAKES, &mut core.host.world.clients);
-        if clients.len() + clients.handshakes + clients.lingering.saturating_sub(LINGERING_FREE) >= limit {
+        let limit = core.front.setup.max_clients(&core.front.host) + EXTRA_HANDSHAKES;
+        let Parts { clients, io, .. } = core.parts();
+        if clients.len() + io.clients.handshakes + io.clients.lingering.saturating_sub(LINGERING_FREE)
+            >= limit
+        {
             clients.statistics.counters.rejected_connections += 1;
             return;
         }
-        clients.handshakes += 1;
+        io.clients.handshakes += 1;
         let engine = self.clone();
         self.spawn("handshake", async move {
             let accepted = tls.accept_client(socket).await;
             let admitted = accepted
                 .and_then(|(socket, session)| engine.admit_client(socket, address, port, Some(session)));
-            let clients = &mut engine.core.borrow_mut().host.world.clients;
-            clients.handshakes -= 1;
+            let core = &mut *engine.core.borrow_mut();
+            let Parts { clients, io, .. } = core.parts();
+            io.clients.handshakes -= 1;
             if let Err(error) = admitted {
                 let count = &mut clients.statistics.counters.failed_handshakes;
                 *count += 1;
@@ -148,20 +145,23 @@ impl Engine {
         tls: Option<Session>,
     ) -> io::Result<()> {
         let core = &mut *self.core.borrow_mut();
-        let clients = &core.host.world.clients;
-        if clients.len() + clients.lingering.saturating_sub(LINGERING_FREE)
-            >= core.setup.max_clients(&core.host)
+        let clients = &core.front.host.world.clients;
+        if clients.len() + core.io().clients.lingering.saturating_sub(LINGERING_FREE)
+            >= core.front.setup.max_clients(&core.front.host)
         {
             let text = tls.map_or_else(|| TOO_MANY_CLIENTS.to_vec(), |tls| tls.finish(TOO_MANY_CLIENTS));
             let refusal = Call::Send(socket.as_fd(), &text);
-            core.host.world.clients.statistics.counters.rejected_connections += 1;
-            return core.host.world.sockets.make(&mut [refusal]).try_for_each(|result| result.map(drop));
+            core.front.host.world.clients.statistics.counters.rejected_connections += 1;
+            return core.io_mut().sockets.make(&mut [refusal]).try_for_each(|result| result.map(drop));
         }
         socket.set_nodelay(true)?;
-        if core.setup.tunables.keepalive_seconds > 0 {
-            platform::set_keepalive(&socket, Duration::from_secs(core.setup.tunables.keepalive_seconds))?;
+        if core.front.setup.tunables.keepalive_seconds > 0 {
+            platform::set_keepalive(
+                &socket,
+                Duration::from_secs(core.front.setup.tunables.keepalive_seconds),
+            )?;
         }
-        let addresses = (address, socket.local_addr()?);
+        let addresses = (canonical(address), canonical(socket.local_addr()?));
         self.add_client(core, socket, addresses, port, tls)
     }
 
@@ -179,30 +179,24 @@ impl Engine {
         port: Port,
         tls: Option<Session>,
     ) -> io::Result<()> {
-        let input = Input::new(resp_limits(&core.host.node, false));
-        let socket = match core.host.world.io_threads.count() {
+        let socket = match core.io().io_threads.count() {
             0 => Socket::Main(Rc::new(socket)),
-            _ => Socket::Threaded(core.host.world.io_threads.channel(socket.into_std()?)),
+            _ => Socket::Threaded(core.io_mut().io_threads.channel(socket.into_std()?)),
         };
-        let mut connection = Connection::new(socket, addresses, input, clock::now_ns());
-        connection.profile.sentinel = (port == Port::Sentinel).then(Box::default);
-        let id = core.host.world.clients.insert(connection);
-        let account = core.access.users_for(&core.host.world.clients, id).anonymous();
-        core.access.set_account(&mut core.host, id, account);
-        core.host.world.clients.statistics.counters.connections += 1;
-        let connection = core.host.world.clients.current(id);
-        match &connection.socket {
+        let id = core.front.connect(Box::new(ClientSocket::new(socket)), addresses, port);
+        let Parts { clients, io, .. } = core.parts();
+        let client = ClientSocket::of_mut(&mut *clients.current(id).transport);
+        match &client.socket {
             Socket::Threaded(channel) => {
                 channel.start(Decoder::Client(id, BytesMut::new()), tls);
-                core.host.world.io_threads.flush();
+                io.io_threads.flush();
             }
             Socket::Main(socket) => {
-                connection.watcher =
-                    Some(self.spawn("client", self.clone().watch_client(id, socket.clone())));
+                client.watcher = Some(self.spawn("client", self.clone().watch_client(id, socket.clone())));
                 // The first commands may have arrived with the end of the handshake.
                 if tls.is_some() {
-                    (connection.tls, connection.is_readable) = (tls, true);
-                    core.host.world.clients.schedule(id);
+                    client.tls = tls;
+                    clients.on_readable(id, false);
                     self.touch();
                 }
             }
@@ -216,34 +210,30 @@ impl Engine {
         while !has_hung_up {
             has_hung_up = socket.ready(Interest::READABLE).await.map_or(true, |ready| ready.is_read_closed());
             clear_readiness(&socket);
-            let clients = &mut self.core.borrow_mut().host.world.clients;
-            let Some(connection) = clients.get_mut(id) else { return };
-            if has_hung_up {
-                connection.note_hang_up(clock::now_ns());
-            }
-            (connection.is_readable, connection.has_hung_up) = (true, has_hung_up);
-            clients.schedule(id);
+            self.core.borrow_mut().front.host.world.clients.on_readable(id, has_hung_up);
             self.touch();
         }
     }
 
     /// Starts the tasks that the last batch asked for.
     pub(crate) fn spawn_client_tasks(self: &Rc<Self>) {
-        let clients = &mut self.core.borrow_mut().host.world.clients;
-        while let Some(id) = clients.newly_full.pop() {
+        let core = &mut *self.core.borrow_mut();
+        let Parts { clients, io, .. } = core.parts();
+        while let Some(id) = io.clients.newly_full.pop() {
             let Some(connection) = clients.get_mut(id) else { continue };
-            let Some(socket) = connection.socket.on_main() else { continue };
+            let client = ClientSocket::of_mut(&mut *connection.transport);
+            let Some(socket) = client.socket.on_main() else { continue };
             let task = self.clone().wait_until_writable(id, socket.clone());
-            connection.waiter = Some(self.spawn("client", task));
+            client.waiter = Some(self.spawn("client", task));
         }
-        while let Some((socket, last_output)) = clients.to_linger.pop() {
-            clients.lingering += 1;
+        while let Some((socket, last_output)) = io.clients.to_linger.pop() {
+            io.clients.lingering += 1;
             let engine = self.clone();
             self.spawn("linger", async move {
                 // The socket is closed whatever the result.
                 let _ = timeout(LAST_OUTPUT_TIMEOUT, write_all(&socket, &last_output)).await;
                 let _ = timeout(LINGER_MAX, linger(&socket)).await;
-                engine.core.borrow_mut().host.world.clients.lingering -= 1;
+                engine.core.borrow_mut().io_mut().clients.lingering -= 1;
             });
         }
     }
@@ -251,10 +241,7 @@ impl Engine {
     async fn wait_until_writable(self: Rc<Self>, id: SessionId, socket: Rc<TcpStream>) {
         // The next write reports any error.
         let _ = socket.writable().await;
-        let clients = &mut self.core.borrow_mut().host.world.clients;
-        let Some(connection) = clients.get_mut(id) else { return };
-        connection.is_full = false;
-        clients.touch(id);
+        self.core.borrow_mut().front.host.world.clients.on_writable(id, false);
         self.touch();
     }
 }

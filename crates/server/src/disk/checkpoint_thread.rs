@@ -16,8 +16,6 @@ use keypact_protocol::{GroupId, NodeId, SnapshotChunk};
 use keypact_storage::{CheckpointWriter, Checkpoints, Disk, Folder, RateLimit, StorageError};
 use tokio::sync::mpsc;
 
-use super::space::Usage;
-
 /// A job that writes waits until the disk has this much space.
 const JOB_BYTES: u64 = 2 << 20;
 const SPACE_POLL: Duration = Duration::from_millis(100);
@@ -207,9 +205,9 @@ impl<D: Disk> Writer<D> {
     fn wait_for_space(&self, job: &Job) -> bool {
         let directory =
             self.directory.as_ref().filter(|_| !matches!(job, Job::Read { .. } | Job::Delete { .. }));
-        while directory
-            .is_some_and(|path| Usage::of(path).is_ok_and(|usage| usage.available_bytes < JOB_BYTES))
-        {
+        while directory.is_some_and(|path| {
+            super::space::measure(path).is_ok_and(|usage| usage.available_bytes < JOB_BYTES)
+        }) {
             if self.answers.is_closed() {
                 return false;
             }

@@ -53,14 +53,14 @@ impl std::fmt::Debug for Identity {
 
 impl Identity {
     /// The built-in user that may do everything, and that ACL commands cannot change.
-    pub const OPERATOR: &str = "keypact-operator";
+    pub const OPERATOR: &str = keypact_front::users::OPERATOR;
 
     /// The password of [`Identity::OPERATOR`]. It derives from the cluster's secret, with which one could already act
     /// as a node. `None` if the cluster has no secret.
     #[must_use]
     pub fn operator_password(&self) -> Option<String> {
         let mac = Hmac::<Sha256>::new_from_slice(&self.secret).ok().filter(|_| self.secret != [0; 32])?;
-        Some(crate::access::hex(&mac.chain_update(b"keypact operator 1").finalize().into_bytes()))
+        Some(keypact_front::text::hex(&mac.chain_update(b"keypact operator 1").finalize().into_bytes()))
     }
 
     /// The identities of a new cluster's nodes, one per member, with new random id, hash key and secret.

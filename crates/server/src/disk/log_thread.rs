@@ -11,13 +11,13 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use keypact_front::host::driver_figures::LogFigures;
+use keypact_front::statistics::histogram::Log2;
 use keypact_node::Event;
 use keypact_protocol::Lsn;
 use keypact_storage::scrub::LogExtent;
 use keypact_storage::{Batch, Disk, StorageError, Wal};
 use tokio::sync::Notify;
-
-use crate::admin::Log2;
 
 /// Without a batch for this long the log counts as idle, and says in itself what is durable.
 const IDLE: Duration = Duration::from_millis(10);
@@ -85,14 +85,6 @@ pub(crate) struct LogThread {
     under_way: bool,
     /// The same for a step of a purge.
     is_purging: bool,
-}
-
-/// How the log has fared: sizes of batches in bytes, and times of write and sync in microseconds.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct LogFigures {
-    pub(crate) batch_bytes: Log2,
-    pub(crate) sync_us: Log2,
-    pub(crate) bytes: u64,
 }
 
 impl LogThread {

@@ -1,9 +1,9 @@
 //! The data directory: identity, recovery, and the threads that write the log, the checkpoints and the feed files.
 
-mod checkpoint_thread;
-mod feed_thread;
+pub(crate) mod checkpoint_thread;
+pub(crate) mod feed_thread;
 mod identity;
-mod log_thread;
+pub(crate) mod log_thread;
 mod recovery;
 pub(crate) mod scrub;
 pub(crate) mod space;
@@ -14,7 +14,7 @@ pub(crate) use checkpoint_thread::{ANSWERS, Answer, CheckpointThread, Job};
 pub(crate) use feed_thread::FeedThread;
 pub(crate) use identity::read_identity;
 pub use identity::{Identity, identity_of, init, peek_identity};
-pub(crate) use log_thread::{LogFigures, LogThread, PurgeStep};
+pub(crate) use log_thread::{LogThread, PurgeStep};
 pub(crate) use recovery::{Opened, recover};
 
 /// The threads that answer the node's own requests.

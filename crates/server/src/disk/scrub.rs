@@ -183,7 +183,7 @@ impl Engine {
     pub(crate) async fn repair_files(self: Rc<Self>) {
         loop {
             tokio::time::sleep(REMINDER_INTERVAL).await;
-            let damaged = self.core.borrow().scrubber.findings().damaged;
+            let damaged = self.core.borrow().io().scrubber.findings().damaged;
             damaged.into_iter().for_each(|file| self.repair(file));
         }
     }
@@ -194,10 +194,10 @@ impl Engine {
             NeededFile::Checkpoint(group, _) => self.input(Event::CheckpointDamaged(group)),
             NeededFile::Segment(_) => self.input(Event::LogDamaged),
             NeededFile::Feed(file) => self.input(Event::FeedFiles(FeedFileEvent::Damaged { file })),
-            NeededFile::Small(SmallFile::LogMarker) => self.core.borrow().log.thread.rewrite_marker(),
+            NeededFile::Small(SmallFile::LogMarker) => self.core.borrow().io().log.thread.rewrite_marker(),
             NeededFile::Small(SmallFile::Witness) => self.core.borrow().witness.request_rewrite(),
             NeededFile::Small(SmallFile::Format | SmallFile::Identity | SmallFile::Inventory) => {
-                self.core.borrow().host.world.checkpoints.rewrite_small_files()
+                self.core.borrow().io().checkpoints.rewrite_small_files()
             }
         }
     }

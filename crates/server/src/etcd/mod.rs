@@ -94,10 +94,10 @@ impl Engine {
         let Some(config) = core.setup.options.etcd.clone() else { return Ok(()) };
         let (request_sender, requests) = mpsc::unbounded_channel();
         let (event_sender, mut events) = mpsc::channel(EVENTS_MAX);
-        core.host.world.etcd = Some(request_sender);
+        core.io_mut().etcd = Some(request_sender);
         let Identity { cluster_id, node, incarnation, .. } = core.setup.identity;
         let root = format!("{}/{:032x}", config.prefix(), u128::from_be_bytes(cluster_id));
-        let log = log::Log::new(root, core.host.node.catalog().applied_index(), event_sender.clone());
+        let log = log::Log::new(root, core.front.host.node.catalog().applied_index(), event_sender.clone());
         let session = Session::new((NodeId(node), Incarnation(incarnation)), log, requests);
         let runtime = runtime()?;
         std::thread::Builder::new().name("etcd".to_owned()).spawn(move || {

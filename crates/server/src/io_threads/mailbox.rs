@@ -3,12 +3,12 @@
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use keypact_front::connection::parse_ahead::Piece;
 use keypact_node::SessionId;
 use mio::{Token, Waker};
 use tokio::sync::Notify;
 
 use super::stream::Stream;
-use crate::client::Piece;
 use crate::peer::{Cut, Frame, LinkId};
 
 /// The reports of 32 clients that do not pipeline.

@@ -6,11 +6,11 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
+use keypact_front::connection::parse_ahead::{Piece, parse_ahead};
 use keypact_node::SessionId;
 
 use super::channel::ACKNOWLEDGED_BYTES;
 use super::mailbox::{Detached, Reports, Status};
-use crate::client::{Piece, parse_ahead};
 use crate::peer::{FrameReader, LinkId, READ_TURN_BYTES};
 use crate::platform::sockets::{Call, Sockets};
 use crate::tls::Session;

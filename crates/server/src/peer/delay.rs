@@ -5,8 +5,12 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use keypact_node::Node;
+use keypact_protocol::NodeId;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, sleep_until};
+
+use crate::options::Options;
 
 /// The most bytes in transit, like a TCP window.
 const WINDOW_BYTES: usize = 8 << 20;
@@ -46,6 +50,16 @@ impl<R: AsyncRead + Unpin> Delayed<R> {
             }
         }
     }
+}
+
+/// A peer counts as distant until its region is known, so that timeouts are never derived from a link that is about to slow down.
+#[inline]
+pub(crate) fn simulated_delay(node: &Node, options: &Options, peer: NodeId) -> Duration {
+    let rtt_ms = options.simulated_rtt_ms;
+    if rtt_ms == 0 || node.region_of(peer) == options.location.region() {
+        return Duration::ZERO;
+    }
+    Duration::from_millis(rtt_ms) / 2
 }
 
 #[cfg(test)]

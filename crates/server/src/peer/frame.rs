@@ -1,11 +1,11 @@
 //! Framing after the handshake: a little-endian `u32` length, then a node's message or a probe.
 
 use bytes::{Buf, BytesMut};
+use keypact_front::disk::Refusal;
 use keypact_node::PeerFrame;
 use keypact_protocol::{Lsn, Wire};
 
 use super::Cut;
-use crate::disk::space::Refusal;
 
 const LENGTH_BYTES: usize = 4;
 /// First byte of a probe. No message of a node begins with it.

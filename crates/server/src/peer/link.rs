@@ -7,6 +7,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::fd::AsFd;
 
+use keypact_front::disk::Refusal;
+use keypact_front::host::driver_figures::LinkFigures;
 use keypact_node::{Member, PeerFrame, Traffic};
 use keypact_protocol::{Incarnation, Lsn, NodeId};
 use keypact_storage::PeerPosition;
@@ -16,7 +18,6 @@ use tokio::task::AbortHandle;
 
 use super::compression::Compressor;
 use super::{Cut, frame};
-use crate::disk::space::Refusal;
 use crate::io_threads::Socket;
 use crate::platform::sockets::Call;
 use crate::settings::Limits;
@@ -27,25 +28,6 @@ const SEGMENT_BYTES: usize = 1 << 20;
 /// Replies to clients may queue up to this multiple of the limit, because nobody resends them.
 const REPLY_FACTOR: usize = 16;
 pub(super) const CLASSES: [Traffic; 2] = [Traffic::Control, Traffic::Bulk];
-
-/// Totals over all connections.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct LinkFigures {
-    pub(crate) messages_out: u64,
-    pub(crate) bytes_out: u64,
-    pub(crate) messages_in: u64,
-    pub(crate) bytes_in: u64,
-    /// The part of `bytes_out` that was compressed, with probes, and what it became.
-    pub(crate) compression_input_bytes: u64,
-    pub(crate) compression_output_bytes: u64,
-    pub(crate) dropped_unconnected: u64,
-    pub(crate) dropped_full: u64,
-    pub(crate) dropped_long: u64,
-    pub(crate) connects: u64,
-    pub(crate) disconnects: u64,
-    /// In the order of [`Cut::ALL`].
-    pub(crate) cuts: [u64; Cut::ALL.len()],
-}
 
 /// Names one connection; a later one to the same peer has another number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -138,7 +120,10 @@ impl Links {
             budget_bytes: usize::MAX,
             synced: Lsn::ZERO,
             newly_full: Vec::new(),
-            figures: LinkFigures::default(),
+            figures: LinkFigures {
+                cuts: Cut::ALL.map(|cut| (cut.name(), 0)).into(),
+                ..LinkFigures::default()
+            },
         };
         links.add(members);
         links
@@ -456,8 +441,8 @@ impl Links {
     /// Counts a refused connection, and logs the first ten for each reason and ever fewer after them.
     pub(super) fn cut(&mut self, who: &str, cut: Cut, error: Option<&io::Error>) {
         let at = Cut::ALL.iter().position(|other| *other == cut).expect("ALL is complete");
-        self.figures.cuts[at] += 1;
-        let count = self.figures.cuts[at];
+        self.figures.cuts[at].1 += 1;
+        let count = self.figures.cuts[at].1;
         if count <= 10 || count.is_power_of_two() {
             let error = error.map(tracing::field::display);
             tracing::warn!(

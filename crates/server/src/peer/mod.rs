@@ -8,14 +8,14 @@ mod delay;
 mod frame;
 mod frame_reader;
 mod handshake;
-mod link;
+pub(crate) mod link;
 mod receiving;
 mod resolver;
 mod tasks;
-mod transport;
+pub(crate) mod transport;
 mod upkeep;
 
 pub(crate) use frame::Frame;
 pub(crate) use frame_reader::{FrameReader, READ_TURN_BYTES};
 pub(crate) use handshake::{Credentials, Cut};
-pub(crate) use link::{LinkFigures, LinkId, Links};
+pub(crate) use link::{LinkId, Links};

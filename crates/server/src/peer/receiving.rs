@@ -7,13 +7,12 @@ use keypact_node::Event;
 use tokio::net::tcp::OwnedReadHalf;
 
 use super::Cut;
-use super::delay::Delayed;
+use super::delay::{Delayed, simulated_delay};
 use super::frame::Frame;
 use super::frame_reader::{FrameReader, READ_BYTES, READ_TURN_BYTES};
 use super::link::{LinkId, Links};
 use crate::io_threads::{Reports, Status};
-use crate::regions::simulated_delay;
-use crate::runtime::{Engine, Host};
+use crate::runtime::{Engine, Parts};
 
 impl Engine {
     /// Reads frames until the connection ends, and returns why it did.
@@ -25,19 +24,20 @@ impl Engine {
         loop {
             if is_encrypted
                 && let Err(error) =
-                    self.core.borrow_mut().host.world.links.decrypt(id, &mut records, reader.plaintext())
+                    self.core.borrow_mut().io_mut().links.decrypt(id, &mut records, reader.plaintext())
             {
                 return error.to_string();
             }
             turn_bytes += match reader.decode(|frame| self.deliver_frame(id, frame)) {
                 Ok(weight_bytes) => weight_bytes,
                 Err(cut) => {
-                    let Host { world, inbox, .. } = &mut self.core.borrow_mut().host;
-                    world.links.cut_link(id, cut, inbox);
+                    let core = &mut *self.core.borrow_mut();
+                    let Parts { io, inbox, .. } = core.parts();
+                    io.links.cut_link(id, cut, inbox);
                     return cut.to_string();
                 }
             };
-            if !self.core.borrow().host.inbox.is_empty() {
+            if !self.core.borrow().front.host.inbox.is_empty() {
                 self.touch();
             }
             if turn_bytes >= READ_TURN_BYTES {
@@ -48,8 +48,11 @@ impl Engine {
                 continue;
             }
             reader.make_room();
-            let delay =
-                simulated_delay(&self.core.borrow().host.node, &self.core.borrow().setup.options, id.peer);
+            let delay = simulated_delay(
+                &self.core.borrow().front.host.node,
+                &self.core.borrow().setup.options,
+                id.peer,
+            );
             let bytes =
                 match read.read(if is_encrypted { &mut records } else { reader.plaintext() }, delay).await {
                     Ok(0) => return "closed by the peer".to_owned(),
@@ -57,14 +60,15 @@ impl Engine {
                     Err(error) => return error.to_string(),
                 };
             turn_bytes += bytes;
-            self.core.borrow_mut().host.world.links.count_input(id, bytes);
+            self.core.borrow_mut().io_mut().links.count_input(id, bytes);
         }
     }
 
     #[inline]
     fn deliver_frame(&self, id: LinkId, frame: Frame) {
-        let Host { world, inbox, .. } = &mut self.core.borrow_mut().host;
-        world.links.on_frame(id, frame, inbox);
+        let core = &mut *self.core.borrow_mut();
+        let Parts { io, inbox, .. } = core.parts();
+        io.links.on_frame(id, frame, inbox);
     }
 }
 

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use keypact_front::disk::Refusal;
 use keypact_node::{Event, Traffic};
 use keypact_protocol::NodeId;
 use keypact_storage::{Fence, PeerPosition};
@@ -18,10 +19,9 @@ use super::handshake::{self, Cut, Failed, Hello};
 use super::link::CLASSES;
 use super::resolver::Resolver;
 use super::transport::Transport;
-use crate::disk::space::Refusal;
 use crate::io_threads::{Decoder, Socket};
 use crate::platform::{self, random};
-use crate::runtime::{ACCEPT_PAUSE, Engine, Host};
+use crate::runtime::{ACCEPT_PAUSE, Engine, Parts};
 
 const BACKOFF_BASE_MS: u64 = 20;
 /// Below the election timeout, so that a witness reaches a restarted node before that node can vote.
@@ -60,13 +60,14 @@ impl Engine {
     /// Applies a change of membership. A removed node dials all others: a group may need its vote, and later members do not know
     /// its address.
     pub(crate) fn follow_roster(self: &Rc<Self>) {
-        let Host { node, world, .. } = &mut self.core.borrow_mut().host;
+        let core = &mut *self.core.borrow_mut();
+        let Parts { node, io, .. } = core.parts();
         self.credentials.roster.replace(node.roster().clone());
         self.credentials.needed.replace(node.needed());
-        world.has_new_roster = false;
-        world.links.add(node.roster().nodes());
-        world.links.keep(node.roster().nodes(), &self.credentials.needed.borrow());
-        for (peer, number) in world.links.take_undialled(if node.is_gone() { NodeId(0) } else { node.id() }) {
+        io.has_new_roster = false;
+        io.links.add(node.roster().nodes());
+        io.links.keep(node.roster().nodes(), &self.credentials.needed.borrow());
+        for (peer, number) in io.links.take_undialled(if node.is_gone() { NodeId(0) } else { node.id() }) {
             self.spawn("dialler", self.clone().keep_dialling(peer, number));
         }
     }
@@ -76,16 +77,13 @@ impl Engine {
         loop {
             sleep(Duration::from_millis(PROBE_INTERVAL_MS)).await;
             let core = &mut *self.core.borrow_mut();
-            core.host.world.links.compress_between_regions(&core.host.node, &core.setup.options);
-            for id in core.host.world.links.tick(PROBE_INTERVAL_MS, limit_ms) {
-                core.host.world.links.fail(
-                    id,
-                    &format_args!("silent for {limit_ms} ms"),
-                    &mut core.host.inbox,
-                );
+            let Parts { node, io, inbox, setup, .. } = core.parts();
+            io.links.compress_between_regions(node, &setup.options);
+            for id in io.links.tick(PROBE_INTERVAL_MS, limit_ms) {
+                io.links.fail(id, &format_args!("silent for {limit_ms} ms"), inbox);
             }
-            for (peer, silence_ms) in core.host.world.links.bulk_silences() {
-                core.host.node.set_bulk_silence(peer, silence_ms);
+            for (peer, silence_ms) in io.links.bulk_silences() {
+                node.set_bulk_silence(peer, silence_ms);
             }
             self.touch();
         }
@@ -94,8 +92,7 @@ impl Engine {
     async fn keep_dialling(self: Rc<Self>, peer: NodeId, number: u64) {
         let (mut resolver, mut attempt) = (Resolver::new(), 0u32);
         while let Some(address) = self.address(peer, number) {
-            if peer < self.credentials.node && self.core.borrow().host.world.links.has(peer, Traffic::Control)
-            {
+            if peer < self.credentials.node && self.core.borrow().io().links.has(peer, Traffic::Control) {
                 // It knows this node, and dials by itself.
                 sleep(Duration::from_millis(BACKOFF_MAX_MS)).await;
                 continue;
@@ -106,9 +103,9 @@ impl Engine {
                     let [closed, _] = pair.map(|connection| self.install(connection));
                     let _ = closed.await;
                 }
-                Err(Failed::Cut(cut)) => self.core.borrow_mut().host.world.links.cut(&address, cut, None),
+                Err(Failed::Cut(cut)) => self.core.borrow_mut().io_mut().links.cut(&address, cut, None),
                 Err(Failed::Tls(error)) => {
-                    self.core.borrow_mut().host.world.links.cut(&address, Cut::Tls, Some(&error))
+                    self.core.borrow_mut().io_mut().links.cut(&address, Cut::Tls, Some(&error))
                 }
                 Err(Failed::Io(error)) if attempt >= LOGGED_ATTEMPTS && self.may_be_absent(peer) => {
                     if attempt == LOGGED_ATTEMPTS {
@@ -127,18 +124,19 @@ impl Engine {
     }
 
     fn may_be_absent(&self, peer: NodeId) -> bool {
-        let node = &self.core.borrow().host.node;
+        let node = &self.core.borrow().front.host.node;
         node.may_be_absent(peer) || node.is_edge(node.id())
     }
 
     /// Where to dial a peer; `None` once it is removed and not needed.
     fn address(&self, peer: NodeId, number: u64) -> Option<String> {
-        let Host { node, world, .. } = &mut self.core.borrow_mut().host;
+        let core = &mut *self.core.borrow_mut();
+        let Parts { node, io, .. } = core.parts();
         if node.roster().node(peer).is_none() {
             self.credentials.needed.replace(node.needed());
-            world.links.keep(node.roster().nodes(), &self.credentials.needed.borrow());
+            io.links.keep(node.roster().nodes(), &self.credentials.needed.borrow());
         }
-        world.links.address(peer, number)
+        io.links.address(peer, number)
     }
 
     /// Makes both connections or neither, trying each address of the name.
@@ -173,7 +171,7 @@ impl Engine {
         let exchange = async {
             let mut transport = Transport::dial(stream, tls.as_deref(), name).await.map_err(Failed::Tls)?;
             let (binding, mut stream) = (transport.binding()?, transport.stream());
-            self.credentials.cluster_version.set(self.core.borrow().host.node.cluster_version());
+            self.credentials.cluster_version.set(self.core.borrow().front.host.node.cluster_version());
             let hello =
                 handshake::dial(&mut stream, &self.credentials, (peer, traffic), random::bytes(), &binding)
                     .await?;
@@ -221,7 +219,7 @@ impl Engine {
                 }
             };
             if handshakes.get() >= self.core.borrow().setup.limits.handshakes {
-                self.core.borrow_mut().host.world.links.cut(&address.to_string(), Cut::Busy, None);
+                self.core.borrow_mut().io_mut().links.cut(&address.to_string(), Cut::Busy, None);
                 continue;
             }
             handshakes.set(handshakes.get() + 1);
@@ -235,7 +233,7 @@ impl Engine {
                     Ok(Err(Failed::Tls(error))) => (Cut::Tls, Some(error)),
                     Ok(Err(Failed::Io(_))) | Err(_) => (Cut::Silent, None),
                 };
-                engine.core.borrow_mut().host.world.links.cut(&address.to_string(), cut, error.as_ref());
+                engine.core.borrow_mut().io_mut().links.cut(&address.to_string(), cut, error.as_ref());
             });
         }
     }
@@ -245,10 +243,10 @@ impl Engine {
         let tls = self.core.borrow().setup.tls.clone();
         let mut transport = Transport::accept(stream, tls.as_deref()).await?;
         let (binding, mut stream) = (transport.binding()?, transport.stream());
-        let needed = self.core.borrow().host.node.needed();
-        self.core.borrow_mut().host.world.links.expect(&needed);
+        let needed = self.core.borrow().front.host.node.needed();
+        self.core.borrow_mut().io_mut().links.expect(&needed);
         self.credentials.needed.replace(needed);
-        self.credentials.cluster_version.set(self.core.borrow().host.node.cluster_version());
+        self.credentials.cluster_version.set(self.core.borrow().front.host.node.cluster_version());
         let hello = handshake::accept(&mut stream, &self.credentials, random::bytes(), &binding).await?;
         let mut position = None;
         if hello.has_probes() {
@@ -263,7 +261,7 @@ impl Engine {
 
     /// Takes a connection to a node of the same process, without a handshake. This node then dials no peer.
     pub(crate) fn add_local_link(self: &Rc<Self>, peer: &Engine, traffic: Traffic, socket: TcpStream) {
-        self.core.borrow_mut().host.world.links.take_undialled(NodeId(0));
+        self.core.borrow_mut().io_mut().links.take_undialled(NodeId(0));
         let greeting = peer.core.borrow().witness.greeting(self.credentials.node);
         let position = self.admit(peer.credentials.node, &greeting).ok();
         assert!(position.is_some(), "new nodes accept each other's log positions");
@@ -280,41 +278,42 @@ impl Engine {
         let is_encrypted = tls.is_some();
         let (open, closed) = oneshot::channel();
         let core = &mut *self.core.borrow_mut();
-        if core.host.world.links.has(peer, traffic) {
-            core.host.world.links.disconnect(peer, &"it has connected again", &mut core.host.inbox);
+        let Parts { node, io, inbox, setup, .. } = core.parts();
+        if io.links.has(peer, traffic) {
+            io.links.disconnect(peer, &"it has connected again", inbox);
         }
         // Only the main thread knows the peer's region, on which a simulated delay depends.
-        let (socket, read) =
-            if core.host.world.io_threads.count() == 0 || core.setup.options.simulated_rtt_ms > 0 {
-                let (read, write) = stream.into_split();
-                (Socket::Main(Rc::new(write)), Some(read))
-            } else {
-                let Ok(stream) = stream.into_std() else { return closed };
-                (Socket::Threaded(core.host.world.io_threads.channel(stream)), None)
-            };
-        let links = &mut core.host.world.links;
+        let (socket, read) = if io.io_threads.count() == 0 || setup.options.simulated_rtt_ms > 0 {
+            let (read, write) = stream.into_split();
+            (Socket::Main(Rc::new(write)), Some(read))
+        } else {
+            let Ok(stream) = stream.into_std() else { return closed };
+            (Socket::Threaded(io.io_threads.channel(stream)), None)
+        };
+        let links = &mut io.links;
         let Some(id) = links.connect(peer, traffic, socket, position.is_some()) else { return closed };
         let (engine, link) = (self.clone(), links.link(id).expect("it was just connected"));
         (link.position, link.on_close) = (position, Some(open));
         link.told_refusal = hello.has_disk_state().then_some(Refusal::Nothing);
         match link.socket.channel() {
             Some(channel) => {
-                channel.start(Decoder::Peer(id, FrameReader::new(core.setup.limits.frame_bytes)), tls)
+                channel.start(Decoder::Peer(id, FrameReader::new(setup.limits.frame_bytes)), tls)
             }
             None => link.tls = tls,
         }
         link.reader = read.map(|read| {
             self.spawn("link", async move {
                 let reason = engine.read_link(id, read, is_encrypted).await;
-                let Host { world, inbox, .. } = &mut engine.core.borrow_mut().host;
-                world.links.fail(id, &reason, inbox);
+                let core = &mut *engine.core.borrow_mut();
+                let Parts { io, inbox, .. } = core.parts();
+                io.links.fail(id, &reason, inbox);
                 engine.touch();
             })
         });
         if CLASSES.into_iter().all(|traffic| links.has(peer, traffic)) {
             tracing::info!(%peer, "connected");
-            core.host.inbox.push(Event::Reachable(peer));
-            core.host.world.links.compress_between_regions(&core.host.node, &core.setup.options);
+            inbox.push(Event::Reachable(peer));
+            io.links.compress_between_regions(node, &setup.options);
         }
         self.touch();
         closed
@@ -322,14 +321,15 @@ impl Engine {
 
     /// Starts the tasks that the last batch asked for.
     pub(crate) fn spawn_link_tasks(self: &Rc<Self>) {
-        let links = &mut self.core.borrow_mut().host.world.links;
+        let core = &mut *self.core.borrow_mut();
+        let links = &mut core.io_mut().links;
         while let Some(id) = links.newly_full.pop() {
             let Some(link) = links.link(id) else { continue };
             let (engine, Some(socket)) = (self.clone(), link.socket.on_main().cloned()) else { continue };
             link.waiter = Some(self.spawn("link", async move {
                 // The next write reports any error.
                 let _ = socket.writable().await;
-                engine.core.borrow_mut().host.world.links.mark_writable(id);
+                engine.core.borrow_mut().io_mut().links.mark_writable(id);
                 engine.touch();
             }));
         }

@@ -2,12 +2,12 @@
 
 use std::fmt::Display;
 
+use keypact_front::regions::is_remote;
 use keypact_node::{Event, Node};
 use keypact_protocol::NodeId;
 
 use super::link::{CLASSES, LinkId, Links};
 use crate::Options;
-use crate::regions::is_remote;
 
 impl Links {
     /// A peer's region may become known, and the cluster's version may rise, after it has connected.

@@ -2,10 +2,9 @@
 
 use std::io;
 
+use keypact_front::platform::ProcessUsage;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 use tokio::net::TcpStream;
-
-use super::Usage;
 
 /// A monotonic clock that keeps running in suspend, as leases require.
 pub(super) fn boot_time() -> Timespec {
@@ -22,7 +21,7 @@ pub(super) fn lower_thread_priority() -> io::Result<()> {
     Ok(rustix::process::nice(5).map(drop)?)
 }
 
-pub(super) fn usage() -> Option<Usage> {
+pub(super) fn usage() -> Option<ProcessUsage> {
     /// The unit of times in `/proc` (`USER_HZ`).
     const TICKS_PER_SECOND: f64 = 100.0;
     let resident_bytes = super::memory::resident_bytes()?;
@@ -30,5 +29,5 @@ pub(super) fn usage() -> Option<Usage> {
     // Fields 14 and 15; field 2, the name in parentheses, may contain spaces.
     let mut times = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     let mut seconds = || Some(times.next()?.parse::<f64>().ok()? / TICKS_PER_SECOND);
-    Some(Usage { resident_bytes, user_seconds: seconds()?, system_seconds: seconds()? })
+    Some(ProcessUsage { resident_bytes, user_seconds: seconds()?, system_seconds: seconds()? })
 }

@@ -20,6 +20,7 @@ use std::net::TcpListener;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use keypact_front::platform::{Platform, ProcessUsage};
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl};
 use tokio::net::TcpStream;
 
@@ -32,16 +33,8 @@ pub(crate) fn is_portable() -> bool {
     *IS_PORTABLE
 }
 
-/// Resources that this process uses.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Usage {
-    pub(crate) resident_bytes: u64,
-    pub(crate) user_seconds: f64,
-    pub(crate) system_seconds: f64,
-}
-
 /// `None` where the system does not report it.
-pub(crate) fn usage() -> Option<Usage> {
+pub(crate) fn usage() -> Option<ProcessUsage> {
     #[cfg(target_os = "linux")]
     if !is_portable() {
         return linux::usage();
@@ -81,4 +74,25 @@ pub(crate) fn prepare_peer(stream: &TcpStream, timeout_ms: u64) -> io::Result<()
         linux::set_user_timeout(stream, timeout_ms)?;
     }
     set_keepalive(stream, Duration::from_secs((timeout_ms / 2_000).max(1)))
+}
+
+/// The operating system, as the front end sees it.
+pub(crate) struct System;
+
+impl Platform for System {
+    fn now_ns(&self) -> u64 {
+        clock::now_ns()
+    }
+
+    fn wall(&self) -> Duration {
+        clock::wall()
+    }
+
+    fn fill_random(&self, bytes: &mut [u8]) {
+        random::fill(bytes);
+    }
+
+    fn usage(&self) -> Option<ProcessUsage> {
+        usage()
+    }
 }

@@ -3,6 +3,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use keypact_front::figures::memory::MemoryFigures;
+
 use super::Engine;
 use crate::platform::{self, clock};
 
@@ -40,9 +42,8 @@ impl Defragmenter {
 impl Engine {
     /// The unexplained memory, and the size of the data.
     fn measure_waste(&self) -> (u64, u64) {
-        let host = &self.core.borrow().host;
-        let (data_bytes, other_bytes) =
-            (host.node.used_memory(), crate::admin::memory::MemoryFigures::of(host).used_bytes());
+        let host = &self.core.borrow().front.host;
+        let (data_bytes, other_bytes) = (host.node.used_memory(), MemoryFigures::of(host).used_bytes());
         (
             platform::usage()
                 .map_or(0, |usage| usage.resident_bytes)
@@ -55,21 +56,21 @@ impl Engine {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let (waste_bytes, data_bytes) = self.measure_waste();
-            if !self.core.borrow_mut().defragmenter.is_due(waste_bytes, data_bytes) {
+            if !self.core.borrow_mut().io_mut().defragmenter.is_due(waste_bytes, data_bytes) {
                 continue;
             }
-            self.core.borrow_mut().defragmenter.is_running = true;
-            let mut pass = self.core.borrow().host.node.begin_defragmentation();
+            self.core.borrow_mut().io_mut().defragmenter.is_running = true;
+            let mut pass = self.core.borrow().front.host.node.begin_defragmentation();
             loop {
                 let began_ns = clock::now_ns();
-                if !self.core.borrow_mut().host.node.defragment(&mut pass, STEP_BYTES) {
+                if !self.core.borrow_mut().front.host.node.defragment(&mut pass, STEP_BYTES) {
                     break;
                 }
                 tokio::time::sleep(Duration::from_nanos(PAUSE_FACTOR * (clock::now_ns() - began_ns))).await;
             }
             tokio::time::sleep(SETTLING).await;
             let after = self.measure_waste();
-            self.core.borrow_mut().defragmenter.end_pass((waste_bytes, data_bytes), after);
+            self.core.borrow_mut().io_mut().defragmenter.end_pass((waste_bytes, data_bytes), after);
         }
     }
 }

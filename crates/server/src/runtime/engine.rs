@@ -10,18 +10,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keypact_node::{Event, SessionId};
+use keypact_console::backend::Request;
+use keypact_console::probes::Question;
+use keypact_front::figures::report::Report;
+use keypact_node::Event;
 use keypact_storage::StorageError;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::gathering::{self, Wait};
+use super::shutdown::Shutdown;
 use super::workers::Finished;
-use super::{Core, Done, Host, turns};
+use super::{Core, Done, turns};
 use crate::ServeError;
-use crate::admin::Report;
-use crate::admin::http::Question;
-use crate::client::closing;
 use crate::disk::Answer;
 use crate::peer::Credentials;
 use crate::platform::clock;
@@ -45,6 +46,7 @@ pub(crate) struct Engine {
     rearm: Notify,
     failure: RefCell<Option<ServeError>>,
     failed: Notify,
+    pub(super) stop_by_client: Shutdown,
 }
 
 impl Engine {
@@ -58,6 +60,7 @@ impl Engine {
             rearm: Notify::new(),
             failure: RefCell::new(None),
             failed: Notify::new(),
+            stop_by_client: Shutdown::new(),
         })
     }
 
@@ -76,7 +79,7 @@ impl Engine {
 
     /// Puts an input into the inbox.
     pub(crate) fn input(&self, input: Event) {
-        self.core.borrow_mut().host.inbox.push(input);
+        self.core.borrow_mut().front.host.inbox.push(input);
         self.touch();
     }
 
@@ -155,7 +158,7 @@ impl Engine {
         if !is_touched && self.core.borrow().wake_at_ns() > now_ns {
             return Ok(false);
         }
-        self.core.borrow_mut().host.fire_timer(now_ns);
+        self.core.borrow_mut().fire_timer(now_ns);
         self.core.borrow_mut().batch()?;
         self.after_batch();
         Ok(true)
@@ -163,14 +166,18 @@ impl Engine {
 
     /// Does what a batch has asked for. Returns whether other tasks must run before the next one.
     fn after_batch(self: &Rc<Self>) -> bool {
-        if self.core.borrow().host.world.has_new_roster {
+        if self.core.borrow().io().has_new_roster {
             self.follow_roster();
         }
         self.spawn_client_tasks();
         self.spawn_link_tasks();
         let core = self.core.borrow();
-        let has_work = core.host.world.clients.has_work() || core.host.world.links.has_work();
-        if has_work || !core.host.inbox.is_empty() || core.host.world.io_threads.has_work() {
+        if core.front.stopping.is_requested {
+            self.stop_by_client.stop();
+        }
+        let io = core.io();
+        let has_work = core.front.host.world.clients.has_work() || io.links.has_work();
+        if has_work || !core.front.host.inbox.is_empty() || io.io_threads.has_work() {
             self.touch();
         }
         if core.wake_at_ns() < self.armed_ns.get() {
@@ -179,35 +186,30 @@ impl Engine {
         has_work || core.batch_ended_ns.saturating_sub(turns::began_ns()) > LONG_TURN_NS
     }
 
-    /// Once a second: frees idle memory and samples rates.
+    /// Once a second: frees idle memory, and follows the limit on it.
     pub(super) async fn maintain(self: Rc<Self>) {
         loop {
             tokio::time::sleep(MAINTENANCE_INTERVAL).await;
-            let ids = self.core.borrow().host.world.clients.ids();
+            let ids = self.core.borrow().front.host.world.clients.ids();
             for slice in ids.chunks(SWEEP_CONNECTIONS) {
-                self.sweep_clients(slice);
+                self.core.borrow_mut().front.sweep(slice);
                 tokio::task::yield_now().await;
             }
             let core = &mut *self.core.borrow_mut();
             let now_ns = clock::now_ns();
-            core.host.world.workers.stop_idle_threads(now_ns);
+            core.io_mut().workers.stop_idle_threads(now_ns);
             // A container can be resized while it runs.
             if let Some(bytes) = crate::platform::memory::limit_bytes() {
-                core.host.node.set_memory_limit(bytes);
+                core.front.host.node.set_memory_limit(bytes);
             }
-            core.host.world.clients.statistics.sample(now_ns, core.host.node.used_memory());
-            core.purger.follow(core.host.node.options());
-            core.host.inbox.shrink_to(1_024);
+
+            core.purger.follow(core.front.host.node.options());
+            core.front.host.inbox.shrink_to(1_024);
             if let Some(release_memory) = core.setup.options.release_memory {
                 release_memory();
             }
             self.touch();
         }
-    }
-
-    fn sweep_clients(&self, ids: &[SessionId]) {
-        let Core { host, setup, .. } = &mut *self.core.borrow_mut();
-        closing::sweep(host, setup, ids, clock::now_ns());
     }
 
     /// Looks at the sockets for a moment instead of going to sleep: clients that were just answered are about to ask again, and each that
@@ -230,7 +232,7 @@ impl Engine {
                 // Sockets are looked at first. A node that works in slices has its next wish due when a slice ends, and would read from no
                 // peer until `BATCH_TASKS` of them are done.
                 turns::yield_now().await;
-                self.core.borrow_mut().host.fire_timer(now_ns);
+                self.core.borrow_mut().fire_timer(now_ns);
                 self.armed_ns.set(u64::MAX);
                 self.touch();
                 self.rearm.notified().await;
@@ -271,13 +273,31 @@ impl Engine {
     /// Takes the workers' results. A job that panicked stops the node, as a task does.
     pub(super) async fn receive_job_results(self: Rc<Self>, mut results: mpsc::UnboundedReceiver<Finished>) {
         while let Some(finished) = results.recv().await {
-            let Host { world, inbox, .. } = &mut self.core.borrow_mut().host;
-            match world.workers.finish(finished, clock::now_ns()) {
-                Done::Job(job) => inbox.push(Event::JobDone(job)),
-                Done::Parsed(parsed) => parsed.deliver(&mut world.clients),
-                Done::Encoded(encoded) => encoded.deliver(&mut world.clients, &mut world.workers),
-                Done::Freed => {}
+            let core = &mut *self.core.borrow_mut();
+            match core.io_mut().workers.finish(finished, clock::now_ns()) {
+                Done::Job(job) => core.front.host.inbox.push(Event::JobDone(job)),
+                Done::Front(result) => core.front.finish_work(result),
                 Done::Panicked => return self.fail(ServeError::Panicked { task: "worker" }),
+            }
+            self.touch();
+        }
+    }
+
+    /// Answers the console, and has the front end take its samples.
+    pub(super) async fn serve_console(self: Rc<Self>, mut requests: mpsc::Receiver<Request>) {
+        let console = self.core.borrow().io().console.clone();
+        let mut ticks = tokio::time::interval(MAINTENANCE_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        loop {
+            let request = tokio::select! {
+                _ = ticks.tick() => None,
+                Some(request) = requests.recv() => Some(request),
+            };
+            let front = &mut self.core.borrow_mut().front;
+            console.close_finished(front);
+            match request {
+                Some(request) => console.answer(front, request),
+                None => front.tick(),
             }
             self.touch();
         }
@@ -286,7 +306,7 @@ impl Engine {
     /// Answers the admin HTTP thread with reports.
     pub(crate) async fn answer_http(self: Rc<Self>, mut questions: mpsc::Receiver<Question>) {
         while let Some(question) = questions.recv().await {
-            let answer = Report::of(&self.core.borrow());
+            let answer = Report::of(&self.core.borrow().front.sources());
             // Whoever asked may have gone.
             let _ = question.answer.send(Box::new(answer));
         }

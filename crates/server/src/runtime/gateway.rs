@@ -17,10 +17,10 @@ impl Engine {
         let reason = loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let core = self.core.borrow();
-            isolated_checks = if core.host.node.reaches_data_node() { 0 } else { isolated_checks + 1 };
-            if core.stopping.has_begun {
+            isolated_checks = if core.front.host.node.reaches_data_node() { 0 } else { isolated_checks + 1 };
+            if core.front.stopping.has_begun {
                 return;
-            } else if core.host.node.is_gone() {
+            } else if core.front.host.node.is_gone() {
                 break "this gateway was removed".to_owned();
             } else if isolated_checks >= ISOLATED_CHECKS_MAX {
                 let address = &core.setup.identity.me().peer;

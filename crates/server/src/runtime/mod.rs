@@ -1,53 +1,54 @@
 //! Start-up, the event loop, and shutdown.
 
-mod batch;
+pub(crate) mod batch;
 pub(crate) mod counting;
 mod defragment;
-mod engine;
+pub(crate) mod engine;
 mod gateway;
 mod gathering;
-mod host;
+mod io;
 mod listeners;
 mod log_writer;
 pub(crate) mod purging;
 mod setup;
-mod shutdown;
+pub(crate) mod shutdown;
 pub(crate) mod turns;
 mod workers;
-mod world;
 
 use std::cell::RefCell;
-use std::io;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keypact_console::backend::Backend;
+use keypact_front::access::exposure::Exposure;
+use keypact_front::dispatch::Front;
+use keypact_front::platform::Platform;
+use keypact_front::users::Users;
 use keypact_node::Node;
 use keypact_protocol::{Incarnation, NodeId};
 use keypact_storage::{Checkpoints, FileDisk, Folder};
+use log_writer::LogWriter;
 use tokio::net::TcpListener;
 use tokio::runtime::{LocalOptions, LocalRuntime};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 
-pub(crate) use batch::Core;
-pub(crate) use engine::Engine;
-pub(crate) use host::Host;
-use log_writer::LogWriter;
-pub(crate) use setup::Setup;
-pub use shutdown::Shutdown;
-pub(crate) use workers::{Done, Workers};
-pub(crate) use world::World;
-
-use crate::access::{Access, Exposure, Users};
-use crate::admin::config::Config;
-use crate::admin::http;
-use crate::disk::space::Usage;
+use self::defragment::Defragmenter;
+use self::io::Io;
+use crate::client::ClientSockets;
 use crate::disk::{self, CheckpointThread, DiskThreads, FeedThread, LogThread, Opened};
 use crate::io_threads::IoThreads;
 use crate::peer::{Credentials, Links};
+use crate::platform::sockets::Sockets;
 use crate::tls::Tls;
-use crate::{Identity, Listeners, Options, ServeError, Settings, platform};
+use crate::{Identity, Listeners, Options, ServeError, Settings, http, platform};
+
+pub(crate) use batch::{Core, Parts};
+pub(crate) use engine::Engine;
+pub(crate) use setup::Setup;
+pub use shutdown::Shutdown;
+pub(crate) use workers::{Done, Workers};
 
 /// How long a listener rests after `accept` failed, usually for lack of file descriptors.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -100,8 +101,8 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
     }
     // Before recovery, which can take long.
     options.validate()?;
-    let log_ceiling_bytes =
-        Usage::of(&settings.folder).map_or(0, |usage| usage.fit_log(&mut settings.limits));
+    let log_ceiling_bytes = disk::space::measure(&settings.folder)
+        .map_or(0, |usage| disk::space::fit_log(usage, &mut settings.limits));
     let tls = options
         .tls
         .as_ref()
@@ -125,7 +126,7 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
     Ok(served)
 }
 
-fn system(operation: &'static str) -> impl Fn(io::Error) -> ServeError {
+fn system(operation: &'static str) -> impl Fn(std::io::Error) -> ServeError {
     move |source| ServeError::System { operation, source }
 }
 
@@ -155,23 +156,43 @@ fn assemble(
     let stored = disk::stored::Stored { disk: unlocked_disk.clone(), log: log.extent() };
     let (threads, [checkpoint_answers, feed_answers]) =
         spawn_disk_threads(checkpoints, folder, disk, &settings)?;
-    let (_, feed_thread) = &threads;
+    let (checkpoints, mut feed_files) = threads;
     let scrubber =
-        disk::scrub::Scrubber::spawn(unlocked_disk, log.extent(), feed_thread.extents.clone(), &options)
+        disk::scrub::Scrubber::spawn(unlocked_disk, log.extent(), feed_files.extents.clone(), &options)
             .map_err(system("start the scrub thread"))?;
     let links = Links::new(node.id(), node.roster().nodes(), &settings.limits);
     let (workers, job_results) = Workers::new(&options);
     let io_threads = IoThreads::spawn(options.io_thread_count(), news.clone(), options.release_memory)
         .map_err(system("start the I/O threads"))?;
-    let world = World::new(node.id(), links, recovered.appender, threads, workers, io_threads, &options);
-    let users = Users::new(settings.password.as_deref(), identity.operator_password());
-    let mut access = Access::new(&users, &options.sentinel, &node);
-    let (mut host, mut setup) = (Host::new(node, world), Setup::new(identity, settings, options, tls));
-    host.world.stored = Some(stored);
-    host.inbox.extend(host.world.feed_files.take_found());
-    Config { host: &mut host, setup: &mut setup, access: &mut access }.set_initial_parameters();
-    let mut core = Core::new(host, LogWriter::new(log), witness, setup, access);
-    core.scrubber = scrubber;
+    let setup = Rc::new(Setup { identity, limits: settings.limits.clone(), options, tls });
+    let options = setup.for_front(settings, io_threads.count());
+    let found_feeds = feed_files.take_found();
+    let io = Io {
+        clients: ClientSockets::default(),
+        log: LogWriter::new(log, recovered.appender),
+        links,
+        sockets: Sockets::new(),
+        io_threads,
+        console: Backend::new(platform::clock::wall_ms()),
+        users: watch::Sender::new(Arc::new(Users::new(options.password.as_deref(), None))),
+        scrubber,
+        defragmenter: Defragmenter::default(),
+        tls: setup.tls.clone(),
+        files: 0,
+        checkpoints,
+        feed_files,
+        workers,
+        wake_at_ns: u64::MAX,
+        purge: None,
+        deferred: Vec::new(),
+        etcd: None,
+        stored,
+        has_new_roster: false,
+    };
+    let system: Rc<dyn Platform> = Rc::new(platform::System);
+    let mut front = Front::new(node, Box::new(io), &system, options);
+    front.host.inbox.extend(found_feeds);
+    let core = Core::new(front, witness, setup);
     Ok(Assembled { core, credentials, news, checkpoint_answers, feed_answers, job_results })
 }
 
@@ -188,23 +209,26 @@ fn serve(
     let (directory, http_shutdown) = (settings.folder.clone(), Shutdown::new());
     let runtime = build_runtime().map_err(system("start the runtime"))?;
     let _saver = opened.witness.spawn_saver().map_err(system("start the witness thread"))?;
-    let (questions, http_questions) = mpsc::channel(http::QUESTIONS);
-    let (console, console_requests) = crate::admin::console::routes();
+    let (questions, http_questions) = mpsc::channel(keypact_console::probes::QUESTIONS);
+    let (console, console_requests) = keypact_console::routes::routes();
     log_addresses(&listeners);
     let Assembled { mut core, credentials, news, checkpoint_answers, feed_answers, job_results } =
         assemble(settings, options, opened, identity, tls.clone())?;
     if let Some(purge) = core.setup.options.purge_memory {
-        core.purger.start(purge, core.host.node.options()).map_err(system("start the memory thread"))?;
+        core.purger
+            .start(purge, core.front.host.node.options())
+            .map_err(system("start the memory thread"))?;
     }
-    core.access.exposure = Exposure::new(&listeners, &core.access.users);
-    let (users, obstacle) = (core.access.subscribe(), http::obstacle(&listeners, &core.setup.options));
+    let addresses = [&listeners.resp, &listeners.http].into_iter().flat_map(|socket| socket.local_addr());
+    core.front.access.exposure = Exposure::new(addresses, &core.front.access.users);
+    let (users, obstacle) = (core.io().users.subscribe(), http::obstacle(&listeners, &core.setup.options));
     let http = http::spawn(listeners.http, questions, console, users, obstacle, tls, http_shutdown.clone());
     let http = http.map_err(system("start the admin HTTP server"))?;
     let engine = Engine::new(core, credentials);
     let result = runtime.block_on(async {
         let resp = TcpListener::from_std(listeners.resp).map_err(system("watch the client socket"))?;
         let peer = TcpListener::from_std(listeners.peer).map_err(system("watch the peer socket"))?;
-        engine.core.borrow_mut().step_inbox();
+        engine.core.borrow_mut().front.step_inbox();
         engine.start_event_loop(news);
         engine.spawn("space", engine.clone().watch_space(directory));
         engine.spawn("defragmentation", engine.clone().defragment());
@@ -221,11 +245,7 @@ fn serve(
         engine.touch();
         turns::reset();
         tokio::select! {
-            () = async {
-                engine.stop_requested(shutdown).await;
-                engine.stop_accepting(&acceptors).await;
-                engine.drain().await;
-            } => Ok(()),
+            () = engine.stop_on_request(shutdown, &acceptors) => Ok(()),
             error = engine.failure() => Err(error),
         }
     });
@@ -266,15 +286,16 @@ fn spawn_disk_threads(
     Ok(((checkpoints, feed_files), [checkpoint_answers, feed_answers]))
 }
 
-fn finish(mut core: Core) -> Result<(Served, Vec<OwnedFd>), ServeError> {
-    let clients = &core.host.world.clients;
+fn finish(core: Core) -> Result<(Served, Vec<OwnedFd>), ServeError> {
+    let clients = &core.front.host.world.clients;
     let served = Served { connections: clients.accepted, commands: clients.statistics.lifetime_commands };
-    let awaiting_exit = std::mem::take(&mut core.intake.awaiting_exit);
-    core.log.finish(&mut core.host, &core.witness)?;
-    Ok((served, awaiting_exit))
+    let driver: Box<dyn std::any::Any> = core.front.host.world.driver;
+    let io = driver.downcast::<Io>().expect("the server is the driver");
+    io.log.finish(&core.witness)?;
+    Ok((served, io.clients.awaiting_exit))
 }
 
-fn build_runtime() -> io::Result<LocalRuntime> {
+fn build_runtime() -> std::io::Result<LocalRuntime> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .event_interval(BATCH_TASKS)

@@ -4,10 +4,12 @@
 //! more than the whole budget. They do so on workers too, so a thread of its own watches the resident size.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use keypact_front::intake::claims::ceiling_bytes;
 use keypact_node::NodeOptions;
 
 use crate::platform;
@@ -17,13 +19,6 @@ const MARGIN_BYTES: u64 = 96 << 20;
 /// The thread looks again before a process that grows this fast has reached that level.
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
 const INTERVAL_MS: (u64, u64) = (5, 250);
-
-/// The most memory that the process may take: 1.5 x `maxmemory` + 256 MiB, or the limit of its cgroup or machine if that is lower.
-pub(crate) fn ceiling_bytes(options: &NodeOptions) -> u64 {
-    let or_unlimited = |bytes: u64| if bytes == 0 { u64::MAX } else { bytes };
-    let maxmemory = or_unlimited(options.maxmemory_bytes);
-    maxmemory.saturating_add(maxmemory / 2 + (256 << 20)).min(or_unlimited(options.memory_limit_bytes))
-}
 
 /// The thread ends when this is dropped.
 #[derive(Default)]

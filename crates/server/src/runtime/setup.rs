@@ -1,57 +1,78 @@
-//! What this process was started with: its identity, options, limits and certificates. `CONFIG SET` can change a few of them.
+//! What this process was started with: its identity, options, limits and certificates.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
-use super::Host;
-use crate::access::hex;
-use crate::admin::Tunables;
-use crate::platform::{clock, descriptors, random};
+use keypact_front::host::Host;
+use keypact_front::setup as front;
+use keypact_resp::{ErrorReply, Value};
+
+use crate::join::{self, Token};
 use crate::tls::Tls;
-use crate::{Identity, Limits, Options, Settings};
+use crate::{Identity, Limits, Options, Settings, platform};
 
 pub(crate) struct Setup {
     pub(crate) identity: Identity,
     pub(crate) limits: Limits,
     pub(crate) options: Options,
-    pub(crate) tunables: Tunables,
     pub(crate) tls: Option<Arc<Tls>>,
-    /// The path of the data directory.
-    pub(crate) directory: String,
-    pub(crate) started_ns: u64,
-    /// Identifies this process in `INFO`.
-    pub(crate) run_id: String,
-    /// The limit on open files.
-    files: usize,
 }
 
 impl Setup {
-    pub(super) fn new(
-        identity: Identity,
-        settings: Settings,
-        options: Options,
-        tls: Option<Arc<Tls>>,
-    ) -> Setup {
-        Setup {
-            identity,
-            files: descriptors::raise_limit(settings.limits.connections),
-            limits: settings.limits,
-            options,
-            tunables: Tunables::default(),
-            tls,
-            directory: settings.folder.display().to_string(),
-            started_ns: clock::now_ns(),
-            run_id: hex(&random::bytes::<20>()),
+    /// The part that the front end needs.
+    pub(super) fn for_front(self: &Rc<Self>, settings: Settings, io_threads: usize) -> front::Options {
+        let Setup { identity, limits, options, tls } = &**self;
+        front::Options {
+            me: identity.me().clone(),
+            cluster_id: identity.cluster_id,
+            password: settings.password,
+            operator_password: identity.operator_password(),
+            joining: Some(self.clone()),
+            limits: keypact_front::connection::limits::Limits {
+                in_flight: limits.in_flight,
+                in_flight_bytes: limits.in_flight_bytes,
+                all_in_flight_bytes: limits.all_in_flight_bytes,
+                output_bytes: limits.output_bytes,
+                output_bytes_max: limits.output_bytes_max,
+            },
+            connections: limits.connections,
+            segment_bytes: limits.segment_bytes,
+            input_bytes: options.input_bytes,
+            subscriber_output_bytes: options.subscriber_output_bytes,
+            client_stall_ms: options.client_stall_ms,
+            command_timeout_ms: options.command_timeout_ms,
+            drain_ms: options.drain_ms,
+            handover_ms: options.handover_ms,
+            handover_node_redis: options.handover_node_redis,
+            local_scans: options.local_scans,
+            standalone: options.standalone,
+            cluster_clients: options.cluster_clients,
+            replica_roles: options.replica_roles,
+            disk_reserve_bytes: options.disk_reserve_bytes,
+            release_memory: options.release_memory,
+            sentinel: front::SentinelOptions {
+                names: options.sentinel.names.clone(),
+                password: options.sentinel.password.clone(),
+                announced_address: options.sentinel.announced_address.clone(),
+                announced_client_address: options.sentinel.announced_client_address.clone(),
+            },
+            parameters: options.parameters.0.clone(),
+            shown: front::ShownOptions {
+                directory: settings.folder.display().to_string(),
+                has_tls: tls.is_some(),
+                io_threads,
+                listen_backlog: platform::LISTEN_BACKLOG,
+            },
         }
     }
+}
 
-    /// The configured limit on clients, or fewer if open files are scarce.
-    pub(crate) fn max_clients(&self, host: &Host) -> usize {
-        let in_use = host.world.checkpoints.open_files() + 2 * host.node.roster().nodes().len();
-        self.limits.connections.min(descriptors::clients_within(self.files.saturating_sub(in_use)))
+impl front::Joining for Setup {
+    fn token(&self) -> String {
+        Token::of(self).into_text()
     }
 
-    pub(crate) fn set_max_clients(&mut self, clients: usize) {
-        self.limits.connections = clients;
-        self.files = descriptors::raise_limit(clients);
+    fn answer(&self, host: &mut Host, request: &[u8]) -> Result<Value, ErrorReply> {
+        Token::of(self).reply(request, |request| join::respond(host, self, &request))
     }
 }

@@ -4,34 +4,28 @@
 
 use std::cell::Cell;
 
+use keypact_front::host::driver_figures::LongestTurn;
+
 use crate::platform::clock;
 
 /// Reading the CPU clock is a system call, so it is done at most this often. A turn's CPU time may be too high by as much.
 const CPU_READING_INTERVAL_NS: u64 = 1_000_000;
 
-/// The longest turn since the node started or its statistics were reset. The two figures may come from different turns.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Longest {
-    pub(crate) wall_ns: u64,
-    /// Leaves out the time for which the system ran other threads.
-    pub(crate) cpu_ns: u64,
-}
-
 thread_local! {
     static BEGAN_NS: Cell<u64> = const { Cell::new(0) };
     /// When the CPU clock was last read, and its value.
     static CPU_READING: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
-    static LONGEST: Cell<Longest> = const { Cell::new(Longest { wall_ns: 0, cpu_ns: 0 }) };
+    static LONGEST: Cell<LongestTurn> = const { Cell::new(LongestTurn { wall_ns: 0, cpu_ns: 0 }) };
 }
 
 /// Forgets all turns, including the current one so far.
 pub(crate) fn reset() {
     begin();
     CPU_READING.set((BEGAN_NS.get(), clock::thread_cpu_ns()));
-    LONGEST.set(Longest { wall_ns: 0, cpu_ns: 0 });
+    LONGEST.set(LongestTurn { wall_ns: 0, cpu_ns: 0 });
 }
 
-pub(crate) fn longest() -> Longest {
+pub(crate) fn longest() -> LongestTurn {
     LONGEST.get()
 }
 
@@ -76,7 +70,7 @@ mod tests {
         reset();
         std::thread::sleep(std::time::Duration::from_millis(30));
         end();
-        let Longest { wall_ns, cpu_ns } = longest();
+        let LongestTurn { wall_ns, cpu_ns } = longest();
         assert!(wall_ns >= 30_000_000 && cpu_ns < wall_ns / 2, "{wall_ns} {cpu_ns}");
         let until_ns = clock::thread_cpu_ns() + cpu_ns + 2_000_000;
         while clock::thread_cpu_ns() < until_ns {}

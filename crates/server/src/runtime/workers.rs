@@ -1,5 +1,5 @@
 //! The threads for long work. The node decides when its jobs run, so they never queue here: each gets an idle thread or a new one. The
-//! server's own tasks, such as parsing large commands and freeing large replies, use the same threads.
+//! front end's tasks, such as parsing large commands and freeing large replies, use the same threads.
 //!
 //! The main thread owns the list of idle threads. It shares no lock with a worker, which has a lower priority and could be preempted while
 //! holding one. Workers are never joined: a job writes nothing that must last, so shutdown need not wait for it.
@@ -10,10 +10,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
+use keypact_front::connection::work::{Work, WorkResult};
 use keypact_node::internal::{Job, JobId};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use crate::client::{Encoded, Parsed};
 use crate::{Options, platform};
 
 /// Twice the usual stack of a main thread. Only the pages that are used take memory.
@@ -26,22 +26,20 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 /// What a task has produced.
 pub(crate) enum Done {
     Job(JobId),
-    Parsed(Box<Parsed>),
-    Encoded(Box<Encoded>),
-    Freed,
+    Front(WorkResult),
     Panicked,
 }
 
 enum Task {
     Node(Job),
-    Server(Box<dyn FnOnce() -> Done + Send>),
+    Front(Work),
 }
 
 impl Task {
     fn run(self) -> Done {
         let run = || match self {
             Task::Node(job) => Done::Job(job.run()),
-            Task::Server(work) => work(),
+            Task::Front(work) => Done::Front(work()),
         };
         catch_unwind(AssertUnwindSafe(run)).unwrap_or(Done::Panicked)
     }
@@ -60,9 +58,9 @@ pub(super) struct Finished {
 pub(crate) struct Workers {
     /// With the time at which each became idle, oldest first.
     idle: Vec<(Handle, u64)>,
-    /// The server's own tasks that have not started: at most one for each connection, and garbage.
+    /// The front end's tasks that have not started: at most one for each connection, and garbage.
     waiting: VecDeque<Task>,
-    /// How many more of the server's own tasks may run.
+    /// How many more of the front end's tasks may run.
     free_slots: usize,
     results: UnboundedSender<Finished>,
     release_memory: Option<fn()>,
@@ -85,17 +83,9 @@ impl Workers {
     }
 
     /// Runs a task of the server, after those that came before it.
-    pub(crate) fn run(&mut self, work: impl FnOnce() -> Done + Send + 'static) {
-        self.waiting.push_back(Task::Server(Box::new(work)));
+    pub(crate) fn run(&mut self, work: Work) {
+        self.waiting.push_back(Task::Front(work));
         self.start_waiting();
-    }
-
-    /// Frees something large.
-    pub(crate) fn discard(&mut self, garbage: impl Send + 'static) {
-        self.run(move || {
-            drop(garbage);
-            Done::Freed
-        });
     }
 
     fn start_waiting(&mut self) {
@@ -137,7 +127,7 @@ impl Workers {
     /// Takes a thread back, and returns its result.
     pub(super) fn finish(&mut self, Finished { done, thread }: Finished, now_ns: u64) -> Done {
         self.idle.extend(thread.map(|thread| (thread, now_ns)));
-        if matches!(done, Done::Parsed(_) | Done::Encoded(_) | Done::Freed) {
+        if matches!(done, Done::Front(_)) {
             self.free_slots += 1;
             self.start_waiting();
         }

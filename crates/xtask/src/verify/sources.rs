@@ -10,8 +10,8 @@ use crate::repository::Repository;
 
 /// The crates that no library scenario runs. Any other crate, including a new one, counts as an input.
 const NODE_CRATES: [&str; 13] = [
-    "resp", "data", "search", "node", "storage", "server", "client", "blocking", "backup", "migrate",
-    "driver", "etcd", "cli",
+    "resp", "data", "search", "node", "front", "console", "storage", "server", "client", "blocking",
+    "backup", "migrate", "driver", "etcd", "cli",
 ];
 /// The one file of those crates that every simulation runs.
 const SIM_COMMAND: &str = "crates/cli/src/cmd/sim.rs";

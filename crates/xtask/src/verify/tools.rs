@@ -23,7 +23,7 @@ pub(super) fn console(context: &Context) -> Result<String, Failure> {
     // tsc needs the types of the editor's dependencies.
     Task::new(context.repository, "npm").arguments(["ci", "--include=dev", "--prefix", editor]).run()?;
     for tool in [["oxlint@1.99.0", "oxlint", "--deny-warnings"], ["typescript@7.1.2", "tsc", "--project"]] {
-        for directory in ["crates/server/console", editor] {
+        for directory in ["crates/console/pages", editor] {
             Task::new(context.repository, "npx")
                 .arguments(["--yes", "--package"])
                 .arguments(tool)

@@ -60,8 +60,8 @@ impl Server {
         let opened = disk::recover(&settings, &identity, node_options, &files, folder)?;
         let Assembled { mut core, credentials, checkpoint_answers, feed_answers, job_results, .. } =
             assemble(settings, options, opened, identity, None)?;
-        core.host.world.workers.is_inline = true;
-        core.step_inbox();
+        core.io_mut().workers.is_inline = true;
+        core.front.step_inbox();
         let engine = Engine::new(core, credentials);
         engine.spawn("feed files", engine.clone().receive_disk_answers(feed_answers));
         engine.spawn("jobs", engine.clone().receive_job_results(job_results));
@@ -73,8 +73,8 @@ impl Server {
     fn await_disk(&mut self) -> Result<(), ServeError> {
         loop {
             let core = self.engine.core.borrow();
-            let is_idle = core.log.thread.is_idle() && core.host.world.checkpoints.is_idle();
-            if core.log.thread.is_busy() {
+            let is_idle = core.io().log.thread.is_idle() && core.io().checkpoints.is_idle();
+            if core.io().log.thread.is_busy() {
                 self.engine.touch();
             }
             drop(core);
@@ -112,7 +112,7 @@ impl Cluster {
         let (mut cluster, until_ns) = (Cluster { servers, runtime }, clock::now_ns() + START_NS);
         cluster.run_until(|| Ok(clock::now_ns() >= until_ns))?;
         for server in &cluster.servers {
-            let node = &server.engine.core.borrow().host.node;
+            let node = &server.engine.core.borrow().front.host.node;
             node.readiness(clock::context()).map_err(CountError::Unexpected)?;
             if node.cluster_version() != CLUSTER_VERSION {
                 return Err(CountError::Unexpected("the cluster has not reached its version".to_owned()));
@@ -124,7 +124,7 @@ impl Cluster {
     /// The index of the node that leads the first partition.
     pub(super) fn leader(&self) -> Result<usize, CountError> {
         let leads = |server: &Server| {
-            let node = &server.engine.core.borrow().host.node;
+            let node = &server.engine.core.borrow().front.host.node;
             let replicas = node.replica_reports(clock::context());
             replicas.iter().any(|it| it.partition == Some(0) && it.leader == Some(node.id().0))
         };

@@ -1,0 +1,87 @@
+//! Answers the console's requests on the node's thread.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use keypact_data::Command;
+use keypact_front::dispatch::Front;
+use keypact_front::figures::feeds::FeedFigures;
+use keypact_front::monitoring::Overview;
+use keypact_front::monitoring::gather::{self, Gathered};
+use keypact_front::monitoring::reports::Question;
+use keypact_front::profile::{self, Asker};
+use keypact_front::users::Account;
+use keypact_node::SessionId;
+use keypact_node::internal::health::Health;
+use keypact_resp::Value;
+use tokio::sync::oneshot;
+
+use crate::sessions::{Batch, Sessions};
+
+pub enum Request {
+    /// Each node's history after the given sequence number.
+    Cluster(BTreeMap<u64, u64>, oneshot::Sender<Overview>),
+    Health(oneshot::Sender<Health>),
+    Feeds(oneshot::Sender<FeedFigures>),
+    Run(Batch, oneshot::Sender<Vec<Value>>),
+    /// `OK` if the user may run the command, which does not run.
+    Admit(Arc<Account>, Command, oneshot::Sender<Value>),
+    Gather(Question, oneshot::Sender<Gathered>),
+    /// `KEYSPACE PROFILE`, with the user whose key patterns apply.
+    Profile(Command, Arc<Account>, oneshot::Sender<Value>),
+}
+
+/// The console's sessions at the node. Clones share them, because the node's replies arrive through the driver.
+#[derive(Clone)]
+pub struct Backend {
+    sessions: Rc<RefCell<Sessions>>,
+}
+
+impl Backend {
+    pub fn new(wall_ms: u64) -> Backend {
+        // The ids must exceed those of this node's previous process.
+        Backend { sessions: Rc::new(RefCell::new(Sessions::starting_at(wall_ms << 10))) }
+    }
+
+    /// Takes the node's reply in one of the sessions.
+    pub fn reply(&self, session: SessionId, seq: u64, value: Value) {
+        self.sessions.borrow_mut().reply(session, seq, value);
+    }
+
+    /// Closes the sessions that are answered, or whose browser has left.
+    pub fn close_finished(&self, front: &mut Front) {
+        self.sessions.borrow_mut().close_finished(&mut front.host.inbox);
+    }
+
+    /// Answers a request, or starts to. A batch must follow.
+    pub fn answer(&self, front: &mut Front, request: Request) {
+        let host = &mut front.host;
+        // A send fails if the browser has left.
+        match request {
+            Request::Health(answer) => _ = answer.send(front.health()),
+            Request::Feeds(answer) => _ = answer.send(FeedFigures::of(&host.node)),
+            Request::Cluster(cursors, answer) => _ = answer.send(front.monitoring.overview(host, &cursors)),
+            Request::Run(batch, answer) => {
+                self.sessions.borrow_mut().submit(batch, answer, &host.node, &front.access, &mut host.inbox);
+            }
+            Request::Admit(account, command, answer) => {
+                let verdict = front.access.admit_console(&host.node, &account, 0, &command);
+                _ = answer.send(verdict.map_or_else(Value::Error, |()| Value::ok()));
+            }
+            Request::Gather(question, answer) => {
+                let answer = Box::new(|reports| _ = answer.send(reports));
+                gather::start(host, &mut front.monitoring, &question, answer);
+            }
+            Request::Profile(command, account, answer) => match profile::parse(host, &command, Some(account))
+            {
+                Ok(query) => {
+                    let asker = Asker::Console(Box::new(|profile| _ = answer.send(profile)));
+                    profile::start(host, &mut front.tasks.profiles, asker, query);
+                }
+                Err(error) => _ = answer.send(error.into()),
+            },
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! `CONFIG GET` and `CONFIG SET`.
+
+pub mod parameters;
+
+use std::collections::BTreeMap;
+
+use keypact_data::acl::DEFAULT_USER;
+use keypact_data::internal::FileFormat;
+use keypact_data::{Command, EventClasses, glob};
+use keypact_node::{Durability, Eviction, Policy, SessionId};
+use keypact_resp::{ErrorReply, Value};
+
+use crate::access::Access;
+use crate::connection::registry::CONNECTIONS_MAX;
+use crate::host::Host;
+use crate::setup::{Setup, THRESHOLDS};
+use crate::statistics::command_log::{LARGE_REPLY, LARGE_REQUEST, SLOW};
+use crate::text::{SYNTAX, argument, keyword, number, parse_bytes, quotable};
+
+const EVICTION: &str = "maxmemory-policy";
+const PASSWORD: &str = "requirepass";
+const NOTIFICATIONS: &str = "notify-keyspace-events";
+const LOCAL_SCANS: &str = "keypact-local-scans";
+const RDB_FORMAT: &str = "keypact-rdb-format";
+const CLUSTER_CLIENTS: &str = "keypact-cluster-clients";
+/// Patterns of one `CONFIG GET`.
+const PATTERNS_MAX: usize = 1_024;
+
+/// The components whose parameters `CONFIG` reads and changes.
+pub struct Config<'a> {
+    pub(crate) host: &'a mut Host,
+    pub(crate) setup: &'a mut Setup,
+    pub(crate) access: &'a mut Access,
+}
+
+/// An integer parameter: name, minimum, maximum, getter, setter.
+type Numeric = (&'static str, i64, i64, fn(&Config<'_>) -> i64, fn(&mut Config<'_>, i64));
+
+#[rustfmt::skip]
+const NUMERIC: [Numeric; 14] = [
+    ("acllog-max-len", 0, 10_000,
+        |it| it.access.log.capacity as i64, |it, n| it.access.log.capacity = n as usize),
+    ("maxmemory", 0, i64::MAX,
+        |it| it.host.node.options().maxmemory_bytes as i64, |it, n| it.host.node.set_maxmemory(n as u64)),
+    ("maxclients", 1, CONNECTIONS_MAX as i64 - 1,
+        |it| it.setup.max_clients(it.host) as i64, |it, n| it.setup.set_max_clients(it.host, n as usize)),
+    ("tracking-table-max-keys", 0, i64::MAX,
+        |it| it.host.node.tracking_stats().keys_max as i64, |it, n| it.host.node.set_tracking_keys_max(n as usize)),
+    ("tcp-keepalive", 0, i16::MAX as i64,
+        |it| it.setup.tunables.keepalive_seconds as i64, |it, n| it.setup.tunables.keepalive_seconds = n as u64),
+    ("timeout", 0, i32::MAX as i64,
+        |it| it.setup.tunables.idle_timeout_seconds as i64, |it, n| it.setup.tunables.idle_timeout_seconds = n as u64),
+    ("keypact-profile", 0, 1,
+        |it| it.host.world.clients.profiler.is_on.into(), |it, n| it.host.world.clients.profiler.switch(n == 1, it.host.platform.now_ns())),
+    log_threshold::<SLOW>("commandlog-execution-slower-than"),
+    log_threshold::<LARGE_REQUEST>("commandlog-request-larger-than"),
+    log_threshold::<LARGE_REPLY>("commandlog-reply-larger-than"),
+    log_capacity::<SLOW>("commandlog-slow-execution-max-len"),
+    log_capacity::<LARGE_REQUEST>("commandlog-large-request-max-len"),
+    log_capacity::<LARGE_REPLY>("commandlog-large-reply-max-len"),
+    ("latency-monitor-threshold", 0, i64::MAX,
+        |it| it.host.world.clients.statistics.spikes.threshold_ms as i64,
+        |it, n| it.host.world.clients.statistics.spikes.threshold_ms = n as u64),
+];
+
+/// Redis's names of parameters, and Valkey's.
+const ALIASES: [(&str, &str); 2] = [
+    ("slowlog-log-slower-than", "commandlog-execution-slower-than"),
+    ("slowlog-max-len", "commandlog-slow-execution-max-len"),
+];
+
+const fn log_threshold<const LOG: usize>(name: &'static str) -> Numeric {
+    let get = |it: &Config<'_>| it.host.world.clients.statistics.command_logs.0[LOG].threshold;
+    (name, -1, i64::MAX, get, |it, n| it.host.world.clients.statistics.command_logs.0[LOG].threshold = n)
+}
+
+const fn log_capacity<const LOG: usize>(name: &'static str) -> Numeric {
+    let get = |it: &Config<'_>| it.host.world.clients.statistics.command_logs.0[LOG].capacity as i64;
+    (name, 0, 100_000, get, |it, n| {
+        it.host.world.clients.statistics.command_logs.0[LOG].capacity = n as usize
+    })
+}
+
+/// The name and policy of the keyspace behind the connection's database, once it exists.
+fn keyspace(host: &Host, id: SessionId) -> Option<(&str, &Policy)> {
+    host.node.catalog().database_policy(host.world.clients.get(id)?.profile.database)
+}
+
+pub(crate) fn eviction(host: &Host, id: SessionId) -> &'static str {
+    host.node
+        .eviction_policy(host.world.clients.get(id).map_or(0, |connection| connection.profile.database))
+        .name()
+}
+
+/// A validated assignment.
+enum Change {
+    Numeric(fn(&mut Config<'_>, i64), i64),
+    Threshold(&'static str, i64),
+    LocalScans(bool),
+    RdbFormat(FileFormat),
+    ClusterClients(bool),
+    Notifications(String),
+    /// The `KEYSPACE ALTER` that sets the eviction policy.
+    Eviction(Command),
+    Nothing,
+}
+
+fn sets(command: &Command, parameter: &str) -> bool {
+    command.arguments().iter().step_by(2).any(|name| name.eq_ignore_ascii_case(parameter.as_bytes()))
+}
+
+pub(super) fn changes_catalog(command: &Command) -> bool {
+    sets(command, EVICTION) || sets(command, PASSWORD)
+}
+
+impl Config<'_> {
+    fn parameters(&self, id: SessionId) -> BTreeMap<String, String> {
+        let (config, options) = (self.host.node.config(), self.host.node.options());
+        let fsync = match keyspace(self.host, id).map_or(Durability::Always, |(_, policy)| policy.durability)
+        {
+            Durability::None => "no",
+            other => other.name(),
+        };
+        let port = self.host.world.clients.get(id).map_or(0, |connection| connection.local_address.port());
+        let output_limits = format!(
+            "normal 0 {} {} slave 0 0 0 pubsub {} 0 0",
+            self.setup.options.limits.output_bytes,
+            self.setup.options.client_stall_ms.div_ceil(1_000),
+            self.host.world.subscriber_output_bytes
+        );
+        let texts: &[(&str, &dyn ToString)] = &[
+            ("appendfsync", &fsync),
+            ("appendonly", &"yes"),
+            ("acl-pubsub-default", &"resetchannels"),
+            ("tls-port", &if self.setup.options.shown.has_tls { port } else { 0 }),
+            ("save", &""),
+            ("cluster-enabled", &if options.local_scans { "yes" } else { "no" }),
+            ("databases", &if self.host.node.has_keyspaces() { 16 } else { 1 }),
+            ("dir", &self.setup.options.shown.directory),
+            ("port", &port),
+            // Redis counts the main thread.
+            ("io-threads", &(self.setup.options.shown.io_threads + 1)),
+            ("tcp-backlog", &self.setup.options.shown.listen_backlog),
+            ("proto-max-bulk-len", &self.host.node.value_limit_bytes()),
+            ("client-query-buffer-limit", &self.setup.options.input_bytes),
+            ("client-output-buffer-limit", &output_limits),
+            (EVICTION, &eviction(self.host, id)),
+            (NOTIFICATIONS, &self.host.node.notifications()),
+            (LOCAL_SCANS, &if options.local_scans { "yes" } else { "no" }),
+            (CLUSTER_CLIENTS, &if self.setup.options.cluster_clients { "yes" } else { "no" }),
+            (RDB_FORMAT, &self.setup.tunables.rdb_format.name()),
+            ("keypact-cluster", &config.cluster),
+            ("keypact-node", &config.id.0),
+            ("keypact-region", &options.location.region()),
+            ("keypact-edge", &if options.location.is_edge() { "yes" } else { "no" }),
+            ("keypact-gateway", &if options.gateway { "yes" } else { "no" }),
+            ("keypact-zone", &options.location.zone()),
+            ("keypact-reads", &config.reads.name()),
+            ("keypact-heartbeat-ms", &config.heartbeat_ms),
+            ("keypact-election-timeout-ms", &config.election_timeout_ms),
+            ("keypact-command-timeout-ms", &options.command_timeout_ms),
+        ];
+        let mut all: BTreeMap<_, _> =
+            texts.iter().map(|(name, value)| ((*name).to_owned(), value.to_string())).collect();
+        all.extend(NUMERIC.map(|(name, _, _, get, _)| (name.to_owned(), get(self).to_string())));
+        all.extend(ALIASES.map(|(alias, name)| (alias.to_owned(), all[name].clone())));
+        for (name, value) in &self.setup.tunables.thresholds {
+            all.extend(
+                [(*name).to_owned(), name.replace("listpack", "ziplist")]
+                    .map(|name| (name, value.to_string())),
+            );
+        }
+        all
+    }
+
+    pub(crate) fn get(&self, id: SessionId, command: &Command) -> Value {
+        if command.arguments().len() - 2 > PATTERNS_MAX {
+            return Value::error("ERR", format!("CONFIG GET takes at most {PATTERNS_MAX} patterns"));
+        }
+        let patterns: Vec<String> = (2..command.arguments().len()).map(|at| keyword(command, at)).collect();
+        let is_wanted =
+            |name: &str| patterns.iter().any(|pattern| glob::matches(pattern.as_bytes(), name.as_bytes()));
+        let found = self.parameters(id).into_iter().filter(|(name, _)| is_wanted(name));
+        Value::Map(found.map(|(name, value)| (Value::bulk(name), Value::bulk(value))).collect())
+    }
+
+    /// The `ACL SETUSER` that replaces the default user's passwords.
+    fn set_password(&mut self, id: SessionId, command: &Command) -> Result<Command, ErrorReply> {
+        let rule = match (command.arguments().len(), argument(command, 3)) {
+            (4, []) => b"nopass".to_vec(),
+            (4, password) => [b">", password].concat(),
+            _ => {
+                return Err(ErrorReply::err(
+                    "CONFIG SET requirepass cannot be combined with other parameters",
+                ));
+            }
+        };
+        super::acl::set_user(
+            &mut self.host.world.clients,
+            &self.access.users,
+            id,
+            DEFAULT_USER,
+            &[b"resetpass", &rule],
+        )
+    }
+
+    /// Changes nothing unless all assignments are valid. Returns a command that the node must run to complete them.
+    pub(crate) fn set(&mut self, id: SessionId, command: &Command) -> Result<Option<Command>, ErrorReply> {
+        if !command.arguments().len().is_multiple_of(2) {
+            return Err(SYNTAX);
+        }
+        if sets(command, PASSWORD) {
+            return self.set_password(id, command).map(Some);
+        }
+        let (current, mut changes) = (self.parameters(id), BTreeMap::new());
+        for at in (2..command.arguments().len()).step_by(2) {
+            let (written, value) = (quotable(argument(command, at)), quotable(argument(command, at + 1)));
+            let name = keyword(command, at).replace("ziplist", "listpack");
+            let name =
+                ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, name)| (*name).to_owned());
+            let failed = |why: &str| {
+                ErrorReply::err(format!(
+                    "CONFIG SET failed (possibly related to argument '{written}') - {why}"
+                ))
+            };
+            let change = match current.get(&name) {
+                None => {
+                    return Err(ErrorReply::err(format!(
+                        "Unknown option or number of arguments for CONFIG SET - '{written}'"
+                    )));
+                }
+                Some(present) if *present == value => Change::Nothing,
+                Some(_) => parse(self.host, id, &name, &value).map_err(|why| failed(&why))?,
+            };
+            if changes.insert(name, change).is_some() {
+                return Err(failed("duplicate parameter"));
+            }
+        }
+        let mut delegated = None;
+        for (name, change) in changes {
+            match change {
+                Change::Numeric(set, number) => set(self, number),
+                Change::Threshold(name, number) => self.setup.tunables.thresholds.extend([(name, number)]),
+                Change::RdbFormat(format) => self.setup.tunables.rdb_format = format,
+                Change::LocalScans(is_on) => self.host.node.set_local_scans(is_on),
+                Change::ClusterClients(is_on) => self.setup.options.cluster_clients = is_on,
+                Change::Notifications(classes) => {
+                    self.host.node.set_notifications(&classes, self.host.context, &mut self.host.world)?
+                }
+                Change::Eviction(command) => delegated = Some(command),
+                Change::Nothing => continue,
+            }
+            tracing::info!(parameter = name, "CONFIG SET");
+        }
+        Ok(delegated)
+    }
+}
+
+fn parse(host: &Host, id: SessionId, name: &str, value: &str) -> Result<Change, String> {
+    if let Some((_, min, max, _, set)) = NUMERIC.iter().find(|row| row.0 == name) {
+        return Ok(Change::Numeric(*set, parse_number(name, value, *min, *max)?));
+    }
+    if let Some((name, default)) = THRESHOLDS.iter().find(|row| row.0 == name) {
+        let min = if *default < 0 { i32::MIN.into() } else { 0 };
+        return Ok(Change::Threshold(name, parse_number(name, value, min, i64::MAX)?));
+    }
+    match (name, value.to_ascii_lowercase().as_str()) {
+        (LOCAL_SCANS, switch @ ("yes" | "no")) => Ok(Change::LocalScans(switch == "yes")),
+        (CLUSTER_CLIENTS, switch @ ("yes" | "no")) => Ok(Change::ClusterClients(switch == "yes")),
+        (LOCAL_SCANS | CLUSTER_CLIENTS, _) => Err("argument must be 'yes' or 'no'".to_owned()),
+        (RDB_FORMAT, format) => FileFormat::from_name(format)
+            .map(Change::RdbFormat)
+            .ok_or_else(|| "argument(s) must be one of the following: redis, valkey".to_owned()),
+        (NOTIFICATIONS, _) if EventClasses::parse(value.as_bytes()).is_some() => {
+            Ok(Change::Notifications(value.to_owned()))
+        }
+        (NOTIFICATIONS, _) => Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".to_owned()),
+        (EVICTION, policy) => {
+            let policy = Eviction::from_name(policy).ok_or(
+                "argument(s) must be one of the following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, \
+                 allkeys-lru, allkeys-lfu, allkeys-random, noeviction",
+            )?;
+            let (keyspace, _) =
+                keyspace(host, id).ok_or("the selected database has no keyspace yet: write a key first")?;
+            let words = ["KEYSPACE", "ALTER", keyspace, "EVICTION", policy.name()].map(str::as_bytes);
+            Command::from_parts(&words).map(Change::Eviction).map_err(|error| error.to_string())
+        }
+        _ => Err("can't set immutable config".to_owned()),
+    }
+}
+
+fn parse_number(name: &str, value: &str, min: i64, max: i64) -> Result<i64, String> {
+    let parsed = match name == "maxmemory" || name.ends_with("-bytes") || name.ends_with("-value") {
+        true => parse_bytes(value)
+            .and_then(|bytes| bytes.try_into().ok())
+            .ok_or("argument must be a memory value")?,
+        false => number(value.as_bytes()).ok_or("argument couldn't be parsed into an integer")?,
+    };
+    match (min..=max).contains(&parsed) {
+        true => Ok(parsed),
+        false => Err(format!("argument must be between {min} and {max} inclusive")),
+    }
+}

@@ -1,0 +1,177 @@
+//! `SAVE`, `BGSAVE` and `BGREWRITEAOF`. Each writes checkpoints of this node's replicas, which also shortens its log.
+
+use std::time::Duration;
+
+use keypact_data::Command;
+use keypact_node::internal::{Save, SaveProgress};
+use keypact_resp::{ErrorReply, Value};
+
+use super::Outcome;
+use super::tasks::{Caller, Task};
+use crate::host::Host;
+use crate::text::{Reply, SYNTAX, keyword};
+
+/// A save fails once no replica has been writing for this long.
+const STALL_NS: u64 = 30_000_000_000;
+const IN_PROGRESS: ErrorReply = ErrorReply::fixed("ERR", "Background save already in progress");
+
+/// What `INFO` reports about saves, or about rewrites of the log.
+#[derive(Default)]
+struct Record {
+    /// When the one in progress began.
+    began_ns: Option<u64>,
+    count: u64,
+    has_failed: bool,
+    last_seconds: Option<u64>,
+}
+
+pub(crate) struct Saves {
+    /// With the time of its last progress.
+    running: Option<(Save, u64)>,
+    /// The clients that wait in `SAVE`.
+    callers: Vec<Caller>,
+    saves: Record,
+    rewrites: Record,
+    /// Unix time.
+    pub(crate) last_saved_seconds: u64,
+}
+
+impl Record {
+    fn begin(&mut self, now_ns: u64) {
+        self.count += u64::from(self.began_ns.is_none());
+        self.began_ns.get_or_insert(now_ns);
+    }
+
+    /// Returns whether one was in progress.
+    fn end(&mut self, has_succeeded: bool, now_ns: u64) -> bool {
+        let Some(began_ns) = self.began_ns.take() else { return false };
+        (self.has_failed, self.last_seconds) = (!has_succeeded, Some((now_ns - began_ns) / 1_000_000_000));
+        true
+    }
+
+    /// In progress, status, last duration, current duration, count.
+    fn figures(&self, now_ns: u64) -> [String; 5] {
+        let seconds = |seconds: Option<u64>| seconds.map_or("-1".to_owned(), |seconds| seconds.to_string());
+        [
+            u8::from(self.began_ns.is_some()).to_string(),
+            if self.has_failed { "err" } else { "ok" }.to_owned(),
+            seconds(self.last_seconds),
+            seconds(self.began_ns.map(|began_ns| (now_ns - began_ns) / 1_000_000_000)),
+            self.count.to_string(),
+        ]
+    }
+}
+
+impl Saves {
+    pub(super) fn new(wall: Duration) -> Saves {
+        Saves {
+            running: None,
+            callers: Vec::new(),
+            saves: Record::default(),
+            rewrites: Record::default(),
+            last_saved_seconds: wall.as_secs(),
+        }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Fields of `INFO persistence`.
+    pub(crate) fn fields(&self, now_ns: u64) -> impl Iterator<Item = (&'static str, String)> {
+        #[rustfmt::skip]
+        let names = [
+            "rdb_bgsave_in_progress", "rdb_last_bgsave_status", "rdb_last_bgsave_time_sec", "rdb_current_bgsave_time_sec",
+            "rdb_saves", "aof_rewrite_in_progress", "aof_last_bgrewrite_status", "aof_last_rewrite_time_sec",
+            "aof_current_rewrite_time_sec", "aof_rewrites",
+        ];
+        names.into_iter().zip(self.saves.figures(now_ns).into_iter().chain(self.rewrites.figures(now_ns)))
+    }
+
+    /// Starts over if one is running, so that the result has all data as of now.
+    fn restart(&mut self, host: &mut Host) {
+        self.running = Some((host.node.begin_save(), host.context.now_ns));
+        host.poll_timer.poll_soon();
+    }
+
+    pub(super) fn begin_save(&mut self, host: &mut Host) {
+        self.saves.begin(host.context.now_ns);
+        self.restart(host);
+    }
+
+    /// Redis runs one `SAVE` after the other, so only a background save makes it fail.
+    pub(crate) fn save(&self) -> Result<Outcome, ErrorReply> {
+        if self.saves.began_ns.is_some() && self.callers.is_empty() {
+            Err(IN_PROGRESS)
+        } else {
+            Ok(Outcome::Later(Task::Save))
+        }
+    }
+
+    pub(crate) fn start_for(&mut self, host: &mut Host, caller: Caller) {
+        self.callers.push(caller);
+        self.begin_save(host);
+    }
+
+    /// A save that `is_awaited` by `SHUTDOWN` cannot be cancelled.
+    pub(crate) fn bgsave(&mut self, host: &mut Host, command: &Command, is_awaited: bool) -> Reply {
+        let is_saving = self.saves.began_ns.is_some();
+        match (keyword(command, 1).as_str(), command.arguments().len()) {
+            (_, 1) | ("schedule", 2) if is_saving => Err(IN_PROGRESS),
+            (_, 1) | ("schedule", 2) => {
+                self.begin_save(host);
+                Ok(Value::Simple("Background saving started"))
+            }
+            ("cancel", 2) if is_saving && self.callers.is_empty() && !is_awaited => {
+                // Checkpoints that have begun are finished, because their replicas wait for them.
+                self.saves.began_ns = None;
+                self.running.take_if(|_| self.rewrites.began_ns.is_none());
+                Ok(Value::Simple("Background saving cancelled"))
+            }
+            ("cancel", 2) => {
+                Err(ErrorReply::err("Background saving is currently not in progress or scheduled"))
+            }
+            _ => Err(SYNTAX),
+        }
+    }
+
+    pub(crate) fn bgrewriteaof(&mut self, host: &mut Host) -> Reply {
+        if self.rewrites.began_ns.is_some() {
+            return Err(ErrorReply::err("Background append only file rewriting already in progress"));
+        }
+        self.rewrites.begin(host.context.now_ns);
+        self.restart(host);
+        Ok(Value::Simple("Background append only file rewriting started"))
+    }
+
+    /// Continues the save in progress. When it ends, returns whether it has succeeded.
+    pub(super) fn poll(&mut self, host: &mut Host) -> Option<bool> {
+        let now_ns = host.context.now_ns;
+        let (save, progress_ns) = self.running.as_mut()?;
+        let failure = match host.node.continue_save(save, host.context, &mut host.world) {
+            SaveProgress::Writing => {
+                *progress_ns = now_ns;
+                return None;
+            }
+            SaveProgress::Waiting if now_ns < *progress_ns + STALL_NS => return None,
+            SaveProgress::Waiting => Some("a replica did not begin its checkpoint"),
+            SaveProgress::DiskFull => Some("the disk is full"),
+            SaveProgress::Done => None,
+        };
+        match failure {
+            Some(reason) => tracing::warn!("the requested save failed: {reason}"),
+            None => tracing::info!("the requested save is complete"),
+        }
+        self.running = None;
+        self.rewrites.end(failure.is_none(), now_ns);
+        if self.saves.end(failure.is_none(), now_ns) && failure.is_none() {
+            self.last_saved_seconds = host.platform.wall().as_secs();
+        }
+        for (id, seq) in self.callers.drain(..) {
+            let reply = failure
+                .map_or(Value::ok(), |reason| Value::error("ERR", format!("the save failed: {reason}")));
+            host.world.clients.reply(id, seq, reply);
+        }
+        Some(failure.is_none())
+    }
+}

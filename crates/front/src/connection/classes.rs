@@ -1,0 +1,157 @@
+//! Sorts commands into classes, which decide who answers a command and what it must wait for.
+//!
+//! For example, `GET` is `Fast` and goes straight to the node, while `INFO` is `Server` and waits until the connection's earlier
+//! commands are answered. The rules that depend only on a command and its connection's state are here too.
+
+use keypact_data::internal::Owner;
+use keypact_data::table::{self, Spec};
+use keypact_data::{Command, Flags};
+use keypact_resp::{ErrorReply, Version};
+
+use super::Connection;
+use super::pause::Pause;
+use super::profile::Profile;
+use crate::users::permissions::{changes_named_reader, is_keypact};
+
+const SELECT_REFUSED: &str =
+    "the last SELECT on this connection failed, so this command was not run; SELECT a valid database first";
+
+/// How the dispatcher treats a command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Class {
+    /// Goes to the node and takes constant time.
+    Fast,
+    /// Goes to the node.
+    Data,
+    /// Goes to the node and may wait without a deadline.
+    Blocking,
+    /// Goes to the node, and may be a dry run, whose reply the server completes.
+    KeyspaceChange,
+    /// Any other `KEYSPACE` command that goes to the node.
+    Keyspace,
+    /// Goes to the node with the name of its user.
+    NamedReader,
+    /// The server answers it, independently of earlier commands.
+    Immediate,
+    /// The server answers it once earlier commands are answered.
+    Server,
+    Select,
+    Subscription,
+    Multi,
+    Exec,
+    Discard,
+    Watch,
+    Reset,
+    Quit,
+    Sync,
+}
+
+impl Class {
+    fn uses_data(self) -> bool {
+        use Class::{Blocking, Data, Fast, Keyspace, KeyspaceChange, NamedReader, Watch};
+        matches!(self, Fast | Data | Blocking | KeyspaceChange | Keyspace | NamedReader | Watch)
+    }
+}
+
+/// The [`Class`] of each command id.
+pub(crate) struct Classes(Vec<Class>);
+
+impl Classes {
+    /// With `is_standalone`, the server answers `CLUSTER`, with an error.
+    pub(crate) fn new(is_standalone: bool) -> Classes {
+        let mut classes = vec![Class::Data; table::MAX_IDS];
+        for spec in table::TABLE.iter() {
+            let is_refused = is_standalone && spec.container() == Some("cluster");
+            classes[usize::from(spec.id.0)] = if is_refused { Class::Server } else { classify(spec) };
+        }
+        Classes(classes)
+    }
+
+    #[inline]
+    pub(crate) fn is_fast(&self, command: &Command) -> bool {
+        self.0[usize::from(command.id().0)] == Class::Fast
+    }
+
+    #[inline]
+    pub(crate) fn of(&self, command: &Command) -> Class {
+        match self.0[usize::from(command.id().0)] {
+            Class::Blocking
+                if matches!(command.spec().name, "xread" | "xreadgroup" | "feed|read")
+                    && !command.arguments().iter().any(|word| word.eq_ignore_ascii_case(b"BLOCK")) =>
+            {
+                Class::Data
+            }
+            class => class,
+        }
+    }
+}
+
+fn classify(spec: &Spec) -> Class {
+    match spec.name {
+        "ping" | "echo" => Class::Immediate,
+        "select" => Class::Select,
+        "multi" => Class::Multi,
+        "exec" => Class::Exec,
+        "discard" => Class::Discard,
+        "watch" => Class::Watch,
+        "reset" => Class::Reset,
+        "quit" => Class::Quit,
+        "sync" => Class::Sync,
+        "set" | "once" | "client|caching" => Class::Fast,
+        "wait" | "waitaof" | "feed|read" => Class::Blocking,
+        "keyspace|create" | "keyspace|alter" | "keyspace|drop" => Class::KeyspaceChange,
+        name if name.ends_with("subscribe") => Class::Subscription,
+        _ if is_server_command(spec) => Class::Server,
+        _ if spec.container() == Some("keyspace") => Class::Keyspace,
+        _ if changes_named_reader(spec) => Class::NamedReader,
+        _ if spec.flags.contains(Flags::BLOCKING) => Class::Blocking,
+        _ if spec.flags.contains(Flags::FAST) => Class::Fast,
+        _ => Class::Data,
+    }
+}
+
+pub(super) fn may_write(command: &Command) -> bool {
+    command.spec().is_write() || command.spec().flags.contains(Flags::MAY_REPLICATE)
+}
+
+/// Whether `CLIENT PAUSE` holds the command back.
+pub(crate) fn is_paused(pause: Pause, connection: &Connection, command: &Command) -> bool {
+    match command.spec().name {
+        // Operators can always inspect the node and end the pause.
+        "keypact" | "auth" | "client|unpause" => false,
+        _ if connection.profile.sentinel.is_some() => false,
+        _ if pause.is_total => true,
+        "exec" => connection.transaction.as_ref().is_some_and(|transaction| transaction.has_writes),
+        _ => may_write(command),
+    }
+}
+
+/// Why the connection's state forbids a command.
+#[inline]
+pub(crate) fn refusal(profile: &Profile, command: &Command, class: Class) -> Option<ErrorReply> {
+    let spec = command.spec();
+    if profile.sentinel.is_some()
+        && let Some(error) = super::sentinel_port::refusal(command)
+    {
+        return Some(error);
+    }
+    if profile.account.is_none() && !spec.flags.contains(Flags::NO_AUTH) && !is_keypact(command, "join") {
+        return Some(ErrorReply::fixed("NOAUTH", "Authentication required."));
+    }
+    if profile.is_subscribed
+        && profile.version == Version::Resp2
+        && !matches!(class, Class::Subscription | Class::Reset | Class::Quit)
+        && spec.name != "ping"
+    {
+        return Some(ErrorReply::err(format!(
+            "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+            spec.name
+        )));
+    }
+    (profile.is_select_refused && class.uses_data()).then(|| ErrorReply::err(SELECT_REFUSED))
+}
+
+/// Whether the server answers this command, and not the node.
+pub(crate) fn is_server_command(spec: &Spec) -> bool {
+    matches!(spec.owner(), Some(Owner::Server | Owner::Acl)) || spec.name.ends_with("|help")
+}

@@ -1,0 +1,56 @@
+//! Keeps a subscriber's own message behind the reply to the command that has published it, as Redis does.
+//!
+//! The node does not say who has published a message, and all messages must keep their order. So each waits for the commands that were in
+//! flight when it arrived, up to the last one that may publish. No such command blocks.
+
+use std::collections::VecDeque;
+
+use keypact_data::{Command, Flags};
+use keypact_resp::Value;
+
+/// The messages of one connection that wait for replies.
+#[derive(Default)]
+pub(crate) struct Postponed {
+    /// The number of the first command whose reply a new message need not wait for.
+    until: u64,
+    /// Each message with that number, and its size.
+    queue: VecDeque<(u64, Value, usize)>,
+    bytes: usize,
+}
+
+pub(crate) fn may_publish(command: &Command) -> bool {
+    command.spec().flags.contains(Flags::MAY_REPLICATE) || command.spec().name == "exec"
+}
+
+impl Postponed {
+    /// From now on, messages follow the reply to this command.
+    pub(super) fn follow(&mut self, seq: u64) {
+        self.until = seq + 1;
+    }
+
+    #[inline]
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Keeps a message, or returns it if the first `answered` commands include all that it must follow.
+    pub(super) fn keep(&mut self, message: Value, bytes: usize, answered: u64) -> Option<Value> {
+        if self.until <= answered {
+            return Some(message);
+        }
+        self.bytes += bytes;
+        self.queue.push_back((self.until, message, bytes));
+        None
+    }
+
+    /// The next message that is due after `answered` commands, with its size.
+    #[inline]
+    pub(super) fn pop(&mut self, answered: u64) -> Option<(Value, usize)> {
+        let (_, message, bytes) = self.queue.pop_front_if(|(until, ..)| *until <= answered)?;
+        self.bytes -= bytes;
+        if self.queue.is_empty() {
+            self.queue.shrink_to(4);
+        }
+        Some((message, bytes))
+    }
+}

@@ -1,0 +1,513 @@
+//! Decides when a connection's next command runs, and who answers it: the node or the server.
+//!
+//! Most commands go to the node, whose replies reach the client without passing through here. A command with a [`FollowUp`] makes its
+//! connection wait, because its reply changes how later commands run: after `SELECT`, for example, the dispatcher records the database.
+//!
+//! These are methods of [`Front`] because a command can reach any component: `EXEC` may run `INFO` or `CONFIG SET`.
+
+use keypact_data::{Command, Flags};
+use keypact_node::internal::ReplyLimit;
+use keypact_node::{Node, SessionId};
+use keypact_resp::{Arguments, ErrorReply, Value};
+use output::reply_bytes;
+
+use super::Front;
+use super::plain::{self, Started};
+use crate::access::full_disk::knows_of_full_disk;
+use crate::commands::monitor::show_to_monitors;
+use crate::commands::{Outcome, is_allowed_in_transaction};
+use crate::connection::classes::{Class, is_paused, refusal};
+use crate::connection::pause::Pause;
+use crate::connection::profile::Profile;
+use crate::connection::rdb_transfer::RdbTransfer;
+use crate::connection::requests::{FollowUp, resp_text};
+use crate::connection::transaction::{DEFERRED_BYTES_MAX, Step, Transaction};
+use crate::connection::{Connection, Phase, output, shares};
+use crate::host::Host;
+use crate::host::world::World;
+use crate::intake::{self, BATCH_BYTES, BATCH_NS, large_command};
+use crate::profile::dry_run;
+use crate::text::number;
+use crate::text::redaction::redacted;
+use crate::users::reasons::hide_keys;
+
+/// While commands are dispatched, the clock is read at least this often.
+const COMMANDS_PER_CLOCK_READING: u32 = 64;
+/// The keys of this many pipelined `GET` commands are prefetched together.
+const PREFETCH_KEYS: usize = 16;
+
+/// What is left for dispatching in this batch.
+struct Budget {
+    bytes: usize,
+    until_ns: u64,
+    commands: u32,
+}
+
+impl Budget {
+    fn new(now_ns: u64) -> Budget {
+        Budget { bytes: BATCH_BYTES, until_ns: now_ns + BATCH_NS, commands: 0 }
+    }
+
+    fn is_spent(&self, now_ns: u64) -> bool {
+        self.bytes == 0 || now_ns > self.until_ns
+    }
+}
+
+/// Lets the cache misses of a pipeline's reads overlap. Writes are prefetched when they are applied.
+#[inline(never)]
+fn prefetch(node: &Node, connection: &Connection) {
+    let mut keys = [&[][..]; PREFETCH_KEYS];
+    let count = connection.input.upcoming_gets(&mut keys);
+    if count > 1 {
+        node.prefetch(connection.profile.database, &keys[..count]);
+    }
+}
+
+/// A pause of writes lets a script run if the node knows that it only reads.
+#[inline]
+fn is_held(pause: Pause, connection: &Connection, command: &Command, node: &Node) -> bool {
+    is_paused(pause, connection, command) && (pause.is_total || !node.is_read_only_script(command))
+}
+
+/// The database that a `SELECT` chooses if it succeeds.
+fn database_of(select: &Command) -> u8 {
+    select.argument(1).and_then(number).unwrap_or(0)
+}
+
+fn finish_select(profile: &mut Profile, database: u8, reply: &Value) {
+    profile.is_select_refused = !reply.is_ok();
+    if reply.is_ok() {
+        profile.database = database;
+    }
+}
+
+fn refresh_subscribed(host: &mut Host, id: SessionId) {
+    let state = host.node.client_state(id);
+    host.world.clients.current(id).profile.is_subscribed =
+        state.channels + state.patterns + state.shard_channels > 0;
+}
+
+impl Front {
+    /// Runs the commands of the connections whose wait for their share is over, and then those of the first `count` scheduled ones.
+    pub(crate) fn dispatch_clients(&mut self, count: usize) {
+        let clients = &mut self.host.world.clients;
+        if count == 0 && !clients.scheduler.has_waiting() {
+            return;
+        }
+        clients.now_ns = self.host.platform.now_ns();
+        clients.scheduler.begin_turn(clients.now_ns);
+        self.dispatch_resumed();
+        self.dispatch_scheduled(count);
+        let clients = &mut self.host.world.clients;
+        if clients.scheduler.has_waiting() {
+            clients.scheduler.end_turn(self.host.platform.now_ns());
+        }
+    }
+
+    fn dispatch_resumed(&mut self) {
+        let mut budget = Budget::new(self.host.world.clients.now_ns);
+        while !budget.is_spent(self.host.world.clients.now_ns)
+            && let Some(id) = self.host.world.clients.resume()
+        {
+            if self.dispatch_connection(id, &mut budget) {
+                intake::after_dispatch(&mut self.host, id);
+            } else {
+                self.host.world.clients.schedule(id);
+            }
+            self.host.world.clients.now_ns = self.host.platform.now_ns();
+        }
+    }
+
+    /// These have a budget of their own, so that a tenant with no backlog is served in every batch.
+    fn dispatch_scheduled(&mut self, count: usize) {
+        let mut budget = Budget::new(self.host.world.clients.now_ns);
+        for _ in 0..count {
+            let Some(id) = self.host.world.clients.scheduled.pop_front() else { return };
+            let Some(connection) = self.host.world.clients.get_mut(id) else { continue };
+            connection.is_scheduled = false;
+            if !self.dispatch_connection(id, &mut budget) {
+                return self.host.world.clients.schedule(id);
+            }
+            intake::after_dispatch(&mut self.host, id);
+        }
+    }
+
+    /// Returns whether the budget sufficed.
+    fn dispatch_connection(&mut self, id: SessionId, budget: &mut Budget) -> bool {
+        let (mut is_first, mut until_prefetch, mut is_plain) = (true, 0, None);
+        loop {
+            let clients = &mut self.host.world.clients;
+            let (all_bytes, now_ns) = (clients.in_flight_bytes, clients.now_ns);
+            let Some(connection) = clients.get_mut(id) else { return true };
+            connection.prepare_dispatch(&self.intake.limits);
+            connection.is_waiting = connection.phase != Phase::Closing;
+            if !connection.is_waiting
+                || !connection.can_dispatch(&self.intake.limits, all_bytes)
+                || (connection.held.is_some() && !is_first)
+            {
+                return true;
+            }
+            if budget.is_spent(now_ns) {
+                return false;
+            }
+            is_first = false;
+            if (connection.held.is_some() || connection.standing.deferred.is_some())
+                && let Some(command) = connection.held.take().or_else(|| connection.standing.deferred.take())
+            {
+                self.dispatch(id, command);
+                continue;
+            }
+            if until_prefetch == 0 {
+                prefetch(&self.host.node, connection);
+                until_prefetch = PREFETCH_KEYS;
+            }
+            until_prefetch -= 1;
+            match connection.input.next() {
+                Ok(Some(arguments)) => {
+                    budget.bytes = budget.bytes.saturating_sub(arguments.buffer.len());
+                    budget.commands += 1;
+                    self.dispatch_arguments(id, arguments, &mut is_plain);
+                    if budget.commands.is_multiple_of(COMMANDS_PER_CLOCK_READING) {
+                        self.host.world.clients.now_ns = self.host.platform.now_ns();
+                    }
+                }
+                Ok(None) => {
+                    connection.is_waiting = false;
+                    if connection.input.announced().is_some() {
+                        large_command::parse(&mut self.host, &mut self.intake.claims, id);
+                    }
+                    return true;
+                }
+                Err(error) => {
+                    connection.close_after_replies();
+                    clients.statistics.counters.protocol_errors += 1;
+                    if let Some(reply) = error.reply() {
+                        clients.reply_now(id, reply);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Runs a command that has just been parsed. `is_plain` keeps the result of [`plain::is_plain`] until a command may have changed it.
+    #[inline(always)]
+    fn dispatch_arguments(&mut self, id: SessionId, arguments: Arguments, is_plain: &mut Option<bool>) {
+        let is_select = arguments.get(0).is_some_and(|name| name.eq_ignore_ascii_case(b"SELECT"));
+        let (mut parsed, mut started) = (Command::parse(arguments), None);
+        if let Ok(command) = &mut parsed
+            && self.classes.is_fast(command)
+            && *is_plain.get_or_insert_with(|| plain::is_plain(&self.host, id))
+        {
+            started = plain::start(&mut self.host, id, command);
+        }
+        match started {
+            Some(Started::Answered) => return,
+            Some(_) => {}
+            None => *is_plain = None,
+        }
+        match parsed {
+            Ok(command) => match started {
+                Some(Started::Denied(denied)) => self.host.world.clients.turn_away(id, command, denied),
+                Some(_) => self.submit(id, command, false, None),
+                None => self.dispatch(id, command),
+            },
+            Err(error) => self.host.world.clients.reject(id, error, is_select),
+        }
+    }
+
+    /// Whether a server command waits for an election or for a replica. A client that has left is answered at once, so that its
+    /// connection can close.
+    fn awaits_cluster(&mut self, id: SessionId, command: &Command) -> bool {
+        let connection = self.host.world.clients.current(id);
+        let is_idle = connection.in_flight() == 0;
+        !connection.is_at_eof
+            && connection.transaction.is_none()
+            && (self.sentinel.must_wait(&mut self.host, command, self.stopping.has_begun)
+                || (is_idle && self.own_writes.must_wait(&self.host, id, command)))
+    }
+
+    /// Runs a command, or leaves it with its connection for later.
+    #[inline(never)]
+    fn dispatch(&mut self, id: SessionId, command: Command) {
+        let (spec, class) = (command.spec(), self.classes.of(&command));
+        let pause = self.host.world.clients.pause;
+        let awaits_cluster = class == Class::Server && self.awaits_cluster(id, &command);
+        let connection = self.host.world.clients.current(id);
+        if class == Class::Sync && connection.rdb_transfer.is_some() {
+            return self.transfer_rdb(id, command);
+        }
+        connection.last_command = spec.name;
+        if let Some(error) = refusal(&connection.profile, &command, class) {
+            self.host.world.clients.statistics.count_rejection(spec.id);
+            return self.host.world.clients.reject(id, error, class == Class::Select);
+        }
+        let is_barrier =
+            matches!(class, Class::Server | Class::Select | Class::Subscription | Class::Reset | Class::Sync);
+        if (is_barrier && connection.in_flight() > 0)
+            || awaits_cluster
+            || pause.is_some_and(|pause| is_held(pause, connection, &command, &self.host.node))
+        {
+            connection.held = Some(command);
+            return;
+        }
+        let reads_much =
+            class == Class::Exec && connection.transaction.as_ref().is_some_and(|it| it.reply_bytes > 0);
+        let Host { node, world: World { clients, .. }, .. } = &mut self.host;
+        if (reads_much || clients.large_replies.concerns(class))
+            && !clients.reserve_reply(id, &command, class, node)
+        {
+            clients.current(id).held = Some(command);
+            return;
+        }
+        self.run(id, command, class);
+    }
+
+    /// Runs a command that has nothing to wait for.
+    #[inline]
+    fn run(&mut self, id: SessionId, mut command: Command, class: Class) {
+        let (spec, connection) = (command.spec(), self.host.world.clients.current(id));
+        connection.annotate(&mut command);
+        if connection.profile.no_touch && self.host.node.has_client_controls() {
+            command.set_no_touch();
+        }
+        let is_in_transaction = connection.transaction.is_some();
+        let is_on_sentinel_port = connection.profile.sentinel.is_some();
+        // The read window starts before any reply shows how large the replies are, and would let many huge ones pile up.
+        let is_long_read = class == Class::Data
+            && connection.in_flight() > 0
+            && spec.flags.contains(Flags::READONLY)
+            && self.host.node.is_long_read(connection.profile.database, &command);
+        let is_restricted = connection.profile.is_restricted;
+        if (is_restricted || knows_of_full_disk(&self.host) || class == Class::NamedReader)
+            && let Err(error) = self.access.admit(&mut self.host, id, &mut command)
+        {
+            self.host.world.clients.statistics.count_rejection(spec.id);
+            return self.deny(id, error, class, is_in_transaction);
+        }
+        if let Err(denied) = shares::admit(&mut self.host.world.clients, &self.host.node, id, &command, class)
+        {
+            return self.host.world.clients.turn_away(id, command, denied);
+        }
+        self.host.world.clients.statistics.count_call(spec.id);
+        self.host.world.clients.observe(id, &command);
+        if !self.host.world.clients.monitors.is_empty() {
+            show_to_monitors(&mut self.host.world, id, &command);
+        }
+        let follow_up = match class {
+            _ if is_on_sentinel_port => return self.serve(id, &command),
+            Class::Reset => return self.reset(id, command),
+            Class::Quit => return self.serve(id, &command),
+            _ if is_in_transaction => return self.dispatch_in_transaction(id, command, class),
+            Class::Immediate | Class::Server => return self.serve(id, &command),
+            Class::Sync => return self.transfer_rdb(id, command),
+            Class::Data if is_long_read => Some(FollowUp::None),
+            Class::Fast | Class::Data | Class::NamedReader | Class::Exec | Class::Discard | Class::Watch => {
+                None
+            }
+            Class::Blocking => {
+                command.unshare();
+                Some(FollowUp::Blocking)
+            }
+            Class::KeyspaceChange if dry_run::is_requested(&command) => Some(FollowUp::DryRun),
+            Class::KeyspaceChange | Class::Keyspace => is_restricted.then_some(FollowUp::HideKeys),
+            Class::Select => Some(FollowUp::Select(database_of(&command))),
+            Class::Subscription => Some(FollowUp::Subscription),
+            Class::Multi => Some(FollowUp::Multi),
+        };
+        self.submit(id, command, class != Class::Fast, follow_up);
+    }
+
+    /// Answers a command that was not admitted.
+    #[cold]
+    fn deny(&mut self, id: SessionId, error: ErrorReply, class: Class, is_in_transaction: bool) {
+        match class {
+            Class::Exec if is_in_transaction => self.abort(
+                id,
+                ErrorReply::new("EXECABORT", format!("Transaction discarded because of: {error}")),
+            ),
+            _ => self.host.world.clients.reject(id, error, class == Class::Select),
+        }
+    }
+
+    /// Gives a command to the node. With a follow-up, the connection waits for the reply.
+    #[inline(always)]
+    fn submit(&mut self, id: SessionId, command: Command, is_timed: bool, follow_up: Option<FollowUp>) {
+        let seq = self.host.world.clients.begin(id, &command, is_timed, follow_up);
+        self.host.node.step_command(id, seq, command, self.host.context, &mut self.host.world);
+        if follow_up.is_some() {
+            self.complete_awaited();
+        }
+    }
+
+    /// Runs a command that the server answers, and sends or awaits its reply.
+    fn serve(&mut self, id: SessionId, command: &Command) {
+        match self.execute_timed(id, command) {
+            Outcome::Reply(value) => self.host.world.clients.reply_now(id, value),
+            Outcome::Delegate(command) => self.submit(id, command, true, Some(FollowUp::None)),
+            Outcome::Later(task) => {
+                let follow_up = if task.ends_connection() { FollowUp::Cancelled } else { FollowUp::None };
+                let seq = self.host.world.clients.begin(id, command, true, Some(follow_up));
+                self.start_task(task, (id, seq));
+                self.complete_awaited();
+            }
+        }
+    }
+
+    fn execute_timed(&mut self, id: SessionId, command: &Command) -> Outcome {
+        let started_ns = self.host.platform.now_ns();
+        let outcome = self.execute(id, command);
+        let clients = &mut self.host.world.clients;
+        clients.now_ns = self.host.platform.now_ns();
+        // The others are counted when they are answered.
+        let Outcome::Reply(reply) = &outcome else { return outcome };
+        let elapsed_ns = clients.now_ns - started_ns;
+        clients.statistics.count_completion(command.id(), elapsed_ns, matches!(reply, Value::Error(_)));
+        let measures =
+            [elapsed_ns / 1_000, command.arguments().buffer.len() as u64, reply_bytes(reply) as u64];
+        if clients.statistics.command_logs.wants(measures) {
+            clients.log_command(id, &resp_text(&redacted(command)), measures);
+        }
+        outcome
+    }
+
+    fn reset(&mut self, id: SessionId, command: Command) {
+        self.host.world.clients.monitors.retain(|monitor| *monitor != id);
+        let connection = self.host.world.clients.current(id);
+        (connection.profile, connection.transaction) = (Profile::default(), None);
+        self.access.set_account(&mut self.host, id, self.access.users.anonymous());
+        self.submit(id, command, false, Some(FollowUp::None));
+    }
+
+    fn dispatch_in_transaction(&mut self, id: SessionId, mut command: Command, class: Class) {
+        command.unshare();
+        let Host { node, world, .. } = &mut self.host;
+        match Transaction::take(
+            &mut world.clients.current(id).transaction,
+            &command,
+            class,
+            node,
+            is_allowed_in_transaction,
+        ) {
+            Step::Reply(value) => world.clients.reply_now(id, value),
+            Step::Reject { error, is_select } => world.clients.reject(id, error, is_select),
+            Step::Abort(error) => self.abort(id, error),
+            Step::Submit => self.submit(id, command, false, None),
+            Step::SubmitAndMerge => self.submit(id, command, true, Some(FollowUp::Exec)),
+        }
+    }
+
+    /// Takes the next step of `SYNC`.
+    fn transfer_rdb(&mut self, id: SessionId, sync: Command) {
+        let format = self.setup.tunables.rdb_format;
+        if let Some(command) = RdbTransfer::step(&mut self.host.world.clients, id, sync, format) {
+            self.submit(id, command, false, Some(FollowUp::RdbTransfer));
+        }
+    }
+
+    /// Discards the transaction, and answers its `EXEC` with this error.
+    fn abort(&mut self, id: SessionId, error: ErrorReply) {
+        self.host.world.clients.current(id).transaction.as_mut().expect("the caller has checked").failure =
+            Some(error);
+        self.host.world.clients.current(id).profile.trail.end_transaction();
+        let discard = Command::from_parts(&[b"DISCARD"]).expect("it is in the table");
+        self.submit(id, discard, false, Some(FollowUp::Exec));
+    }
+
+    /// Handles the replies to awaited commands, and lets their connections continue.
+    pub(crate) fn complete_awaited(&mut self) {
+        for (id, mut value) in std::mem::take(&mut self.host.world.clients.completed) {
+            let Some(connection) = self.host.world.clients.get_mut(id) else {
+                output::discard(value, &mut self.host.world.clients.garbage);
+                continue;
+            };
+            let Some((seq, follow_up)) = connection.awaited.take() else {
+                self.host.world.push_to_client(id, value);
+                continue;
+            };
+            if matches!(follow_up, FollowUp::DryRun | FollowUp::HideKeys) && connection.profile.is_restricted
+            {
+                let account = connection.profile.account.as_ref();
+                hide_keys(&mut value, &|key| account.is_some_and(|account| account.may_read(key)));
+            }
+            match follow_up {
+                // A null would claim that the timeout has passed.
+                FollowUp::Cancelled if value.is_null() => {
+                    connection.mute_last();
+                    connection.close_after_replies();
+                }
+                FollowUp::None | FollowUp::Blocking | FollowUp::Cancelled | FollowUp::HideKeys => {}
+                FollowUp::Select(database) => finish_select(&mut connection.profile, database, &value),
+                FollowUp::Subscription => refresh_subscribed(&mut self.host, id),
+                FollowUp::Multi => connection.transaction.insert(Box::default()).is_refused = !value.is_ok(),
+                FollowUp::Exec => value = self.finish_exec(id, value),
+                FollowUp::RdbTransfer => {
+                    let World { clients, driver, .. } = &mut self.host.world;
+                    value = RdbTransfer::on_reply(clients, &mut **driver, id, value);
+                }
+                FollowUp::DryRun => {
+                    let Some(reply) =
+                        dry_run::complete(&mut self.host, &mut self.tasks.profiles, (id, seq), value)
+                    else {
+                        self.host.world.clients.current(id).awaited = Some((seq, FollowUp::None));
+                        continue;
+                    };
+                    value = reply;
+                }
+            }
+            self.host.world.clients.deliver(id, seq, value, Some(follow_up));
+        }
+    }
+
+    /// Runs the transaction's server commands, and inserts their replies among the node's.
+    fn finish_exec(&mut self, id: SessionId, reply: Value) -> Value {
+        let connection = self.host.world.clients.current(id);
+        let transaction = connection.transaction.take().expect("EXEC ends a transaction");
+        let (deferred, reply) = (transaction.deferred, transaction.failure.map_or(reply, Value::Error));
+        let Value::Array(from_node) = reply else {
+            let selects = deferred.iter().any(|(_, command)| self.classes.of(command) == Class::Select);
+            connection.profile.is_select_refused |= selects && !reply.is_null();
+            return reply;
+        };
+        let (mut from_node, mut replies) = (from_node.into_iter(), Vec::new());
+        let mut limit = ReplyLimit::new(DEFERRED_BYTES_MAX);
+        for (position, command) in deferred {
+            replies.extend(from_node.by_ref().take(position - replies.len()));
+            match self.classes.of(&command) {
+                Class::Select => {
+                    let reply = from_node.as_slice().first().unwrap_or(&Value::Null);
+                    finish_select(
+                        &mut self.host.world.clients.current(id).profile,
+                        database_of(&command),
+                        reply,
+                    );
+                }
+                Class::Subscription => refresh_subscribed(&mut self.host, id),
+                _ if command.spec().name == "client|tracking" => {
+                    // The transaction does not wait for the leaders, and its reads have run already.
+                    replies.push(match self.execute_timed(id, &command) {
+                        Outcome::Reply(value) => value,
+                        Outcome::Later(task) => self.run_task_in_transaction(task, id),
+                        Outcome::Delegate(_) => Value::ok(),
+                    });
+                    if from_node.len() > 0 {
+                        self.host.node.invalidate_cache(id, self.host.context, &mut self.host.world);
+                    }
+                }
+                _ if let Err(error) = limit.admit(&command) => replies.push(error.into()),
+                _ => {
+                    let reply = match self.execute_timed(id, &command) {
+                        Outcome::Reply(value) => value,
+                        Outcome::Later(task) => self.run_task_in_transaction(task, id),
+                        Outcome::Delegate(_) => {
+                            unreachable!("such commands are not allowed in a transaction")
+                        }
+                    };
+                    limit.count(&reply);
+                    replies.push(reply);
+                }
+            }
+        }
+        replies.extend(from_node);
+        Value::Array(replies)
+    }
+}

@@ -1,0 +1,219 @@
+//! Gives each server command, and each message from a peer's server, to the component that handles it.
+//!
+//! Every arm names the components that its handler may use. `("bgrewriteaof", _)`, for example, passes only the host
+//! to `tasks.saves`. The handlers themselves belong in the components' modules.
+
+use keypact_data::{Command, describe};
+use keypact_node::SessionId;
+use keypact_protocol::NodeId;
+use keypact_resp::{ErrorReply, Value};
+use postcard::from_bytes;
+
+use super::Front;
+use crate::commands::cluster_clients::{self, Request, Tally};
+use crate::commands::config::Config;
+use crate::commands::tasks::{Caller, Task};
+use crate::commands::{
+    Outcome, acl, auth, clients, execute_profile, monitor, operator, ping, reset_statistics, time, tracking,
+};
+use crate::figures::report::Report;
+use crate::figures::{info, memory, status};
+use crate::host::description;
+use crate::host::messages::MessageKind;
+use crate::monitoring::gather;
+use crate::profile::{self, Asker};
+use crate::sentinel::commands::SentinelOutcome;
+use crate::sentinel::port::change_subscriptions;
+use crate::statistics::latency;
+use crate::text::{Reply, argument, copy, integer, keyword, unsupported, verbatim};
+
+fn later(outcome: Result<Outcome, ErrorReply>) -> Outcome {
+    outcome.unwrap_or_else(|error| Outcome::Reply(error.into()))
+}
+
+impl Front {
+    /// Runs a command that the server answers.
+    pub(crate) fn execute(&mut self, id: SessionId, command: &Command) -> Outcome {
+        let Front { host, setup, access, sentinel, tasks, stopping, .. } = self;
+        let name = command.spec().name;
+        // Clients check the role of the node that a Sentinel has just named.
+        if setup.options.replica_roles && matches!(name, "role" | "info" | "hello") {
+            sentinel.review(host, stopping.has_begun);
+        }
+        let reply = match name.split_once('|').unwrap_or((name, "")) {
+            ("ping", _) => ping(&mut host.world.clients, id, command),
+            ("echo", _) => Ok(copy(argument(command, 1))),
+            ("quit", _) => {
+                host.world.clients.current(id).close_after_replies();
+                Ok(Value::ok())
+            }
+            ("auth", _) => auth::auth(host, access, id, command),
+            ("hello", _) => auth::hello(host, access, sentinel, id, command),
+            ("cluster", _) if setup.options.standalone => {
+                Err(ErrorReply::err("This instance has cluster support disabled"))
+            }
+            ("command", _) | (_, "help") => Ok(describe::answer(command)),
+            ("sentinel", subcommand) => match sentinel.execute(host, id, subcommand, command) {
+                SentinelOutcome::Reply(value) => Ok(value),
+                SentinelOutcome::Delegate(command) => return Outcome::Delegate(command),
+            },
+            // Clients set up all their connections alike, and these options mean nothing where no keys are read.
+            ("client", "tracking" | "no-touch" | "no-evict" | "capa")
+                if host.world.clients.is_on_sentinel_port(id) =>
+            {
+                Ok(Value::ok())
+            }
+            (name, _) if name.ends_with("subscribe") => change_subscriptions(&mut host.world, id, command),
+            ("acl", subcommand) => return later(acl::execute(host, access, id, subcommand, command)),
+            ("metrics", _) => Ok(verbatim(Box::new(Report::of(&self.sources())).encode())),
+            ("client", "tracking") => return later(tracking::switch(host, id, command)),
+            ("client", "getredir") => Ok(Value::Integer(description::redirect(&host.node, id))),
+            ("client", "trackinginfo") => Ok(tracking::info(host, id)),
+            ("client", "list" | "kill" | "unblock") => return later(self.execute_on_clients(id, command)),
+            ("keyspace" | "hotkeys", _) => {
+                return later(execute_profile(host, setup.options.standalone, id, command));
+            }
+            ("save", _) => return later(tasks.saves.save()),
+            ("shutdown", _) => return later(self.execute_shutdown(command)),
+            ("bgsave", _) => tasks.saves.bgsave(host, command, stopping.awaits_save()),
+            ("bgrewriteaof", _) => tasks.saves.bgrewriteaof(host),
+            ("lastsave", _) => Ok(integer(tasks.saves.last_saved_seconds)),
+            ("memory", subcommand) => memory::execute(host, &setup.options, subcommand, command),
+            ("client", subcommand) => clients::execute(host, id, subcommand, command),
+            ("config", "get") => Ok(Config { host, setup, access }.get(id, command)),
+            ("config", "set") => match (Config { host, setup, access }).set(id, command) {
+                Ok(Some(command)) => return Outcome::Delegate(command),
+                result => result.map(|_| Value::ok()),
+            },
+            ("config", "resetstat") => Ok(reset_statistics(host)),
+            ("info", _) => Ok(verbatim(info::info(&self.sources(), id, command))),
+            ("role", _) => Ok(info::role(&self.sources(), id)),
+            ("module", _) => Ok(info::module_list()),
+            ("time", _) => Ok(time(host.platform.wall())),
+            ("slowlog" | "commandlog", subcommand) => {
+                host.world.clients.statistics.command_logs.execute(subcommand, command)
+            }
+            ("latency", verb) => latency::execute(&mut host.world.clients.statistics, verb, command),
+            ("monitor", _) => Ok(monitor::start(&mut host.world.clients, id)),
+            ("replconf", _) => host.world.clients.current(id).profile.sync_options.configure(command),
+            ("keypact", _) if keyword(command, 1) == "status" => status::status(&self.sources(), command),
+            ("keypact", _) => operator::execute(host, setup, command),
+            _ => Err(unsupported(command)),
+        };
+        Outcome::Reply(reply.unwrap_or_else(Value::Error))
+    }
+
+    fn execute_shutdown(&mut self, command: &Command) -> Result<Outcome, ErrorReply> {
+        let vitals = self.sources().vitals;
+        let obstacle = || self.health.obstacle_to_stopping(&self.host.node, &vitals);
+        self.stopping.execute(&mut self.host.world.clients, command, obstacle)
+    }
+
+    /// Runs `CLIENT LIST`, `KILL` or `UNBLOCK` at this node, or makes it a task for all nodes.
+    fn execute_on_clients(&mut self, id: SessionId, command: &Command) -> Result<Outcome, ErrorReply> {
+        if self.setup.options.cluster_clients && self.host.node.has_client_controls() {
+            cluster_clients::task(&self.access.users, command)
+        } else {
+            self.execute_on_own_clients(id, command).map(Outcome::Reply)
+        }
+    }
+
+    fn execute_on_own_clients(&mut self, id: SessionId, command: &Command) -> Reply {
+        let (request, finish) = Request::parse(&self.access.users, command)?;
+        let (tally, closes_caller) = self.run_client_request(&request, Some(id));
+        if closes_caller {
+            self.host.world.clients.current(id).close_after_replies();
+        }
+        finish(tally)
+    }
+
+    fn run_client_request(&mut self, request: &Request<'_>, caller: Option<SessionId>) -> (Tally, bool) {
+        let result = request.run(&mut self.host, caller);
+        if matches!(request, Request::Kill(_)) {
+            // The node learns of it at once, so that a blocked victim takes nothing from the caller's next command.
+            self.step_inbox();
+        }
+        result
+    }
+
+    /// Starts a command whose reply comes in a later batch.
+    pub(crate) fn start_task(&mut self, task: Task, caller: Caller) {
+        let Front { host, tasks, .. } = self;
+        match task {
+            Task::Save => tasks.saves.start_for(host, caller),
+            Task::Shutdown(stop) => self.stopping.start(host, tasks, caller, stop),
+            Task::Redirect(request) => self.redirects.start(host, caller, *request),
+            Task::Clients(command) => {
+                let (request, finish) =
+                    Request::parse(&self.access.users, &command).expect("it has just been checked");
+                let asked = request.ask_peers(host, &command);
+                let own = self.run_client_request(&request, Some(caller.0));
+                self.tasks.queries.insert(&self.host, asked, caller, finish, own);
+            }
+            Task::Profile(query) => profile::start(host, &mut tasks.profiles, Asker::Client(caller), *query),
+        }
+        self.host.poll_timer.poll_soon();
+    }
+
+    /// `EXEC` cannot wait, so the task covers only this node.
+    pub(crate) fn run_task_in_transaction(&mut self, task: Task, id: SessionId) -> Value {
+        match task {
+            Task::Clients(command) => self.execute_on_own_clients(id, &command).unwrap_or_else(Value::Error),
+            Task::Redirect(_) => {
+                Value::error("ERR", "inside MULTI, REDIRECT needs a client of the same node")
+            }
+            _ => unreachable!("the others are not allowed in a transaction"),
+        }
+    }
+
+    /// Takes a message of a peer's front end.
+    #[cold]
+    pub(super) fn receive(&mut self, from: NodeId, payload: &[u8]) -> postcard::Result<()> {
+        let (kind, body) = postcard::take_from_bytes(payload)?;
+        let Front { host, monitoring, .. } = self;
+        let now_ns = host.context.now_ns;
+        match kind {
+            MessageKind::Poll => monitoring.answer_poll(host, from, from_bytes(body)?),
+            MessageKind::History
+            | MessageKind::HistoryWithResources
+            | MessageKind::HistoryWithCaches
+            | MessageKind::HistoryWithMemory => monitoring.merge_history(from, body, host.context.wall_ms)?,
+            MessageKind::Reports => gather::receive(host, monitoring, from, from_bytes(body)?),
+            MessageKind::Observation => self.health.receive(from, from_bytes(body)?, now_ns),
+            MessageKind::NamedObservation => {
+                if let Ok(observation) = serde_json::from_str(from_bytes(body)?) {
+                    self.health.receive(from, observation, now_ns);
+                }
+            }
+            MessageKind::Announcement => self.sentinel.receive(from, from_bytes(body)?),
+            MessageKind::Tenants => {
+                host.world.clients.scheduler.receive_report(&from_bytes::<Vec<_>>(body)?, now_ns)
+            }
+            MessageKind::Claims => self.intake.claims.receive(host, from, from_bytes(body)?),
+            MessageKind::Redirects => self.redirects.receive(host, from, from_bytes(body)?),
+            MessageKind::Profiles => {
+                profile::receive(host, &mut self.tasks.profiles, from, from_bytes(body)?)
+            }
+            MessageKind::Clients => self.receive_client_request(from, from_bytes(body)?),
+        }
+        Ok(())
+    }
+
+    fn receive_client_request(&mut self, from: NodeId, message: cluster_clients::Message) {
+        match message {
+            cluster_clients::Message::Run { id, words } => {
+                let command = Command::from_parts(&words.iter().map(Vec::as_slice).collect::<Vec<_>>()).ok();
+                // A user that this node does not know yet has no connections here.
+                let request =
+                    command.as_ref().and_then(|command| Request::parse(&self.access.users, command).ok());
+                let tally = request.map(|(request, _)| self.run_client_request(&request, None).0);
+                tally.unwrap_or_default().send(&mut self.host, from, id);
+            }
+            cluster_clients::Message::Part { id, tally, is_last } => {
+                if self.tasks.queries.add_part(from, id, tally, is_last, self.host.context.now_ns) {
+                    self.host.poll_timer.poll_soon();
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! The memory budget and its use, for `MEMORY`, `INFO` and the metrics.
+
+use keypact_data::Command;
+use keypact_node::internal::MemoryReport;
+use keypact_resp::Value;
+use serde::{Deserialize, Serialize};
+
+use crate::host::Host;
+use crate::platform::ProcessUsage;
+use crate::setup::Options;
+use crate::text::{Reply, integer, unsupported, verbatim};
+
+/// `MEMORY DOCTOR` ignores differences below this size.
+const NOTABLE_BYTES: u64 = 64 << 20;
+
+/// One use of the budget.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Share {
+    pub(super) name: &'static str,
+    pub(super) budget_bytes: u64,
+    pub(super) used_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct MemoryFigures {
+    pub(super) node: MemoryReport,
+    /// The cgroup's limit or physical memory; 0 if unknown.
+    pub(super) limit_bytes: u64,
+    pub(super) shares: [Share; 6],
+}
+
+impl MemoryFigures {
+    pub fn of(host: &Host) -> MemoryFigures {
+        let (node, clients) = (host.node.memory_report(), &host.world.clients);
+        let held = clients.usage.buffered + clients.usage.state + clients.in_flight_bytes;
+        let search = host.node.search_figures();
+        let shares = [
+            ("logs", node.budget.logs, node.log_bytes),
+            ("snapshots", node.budget.snapshots, node.snapshot_bytes),
+            ("clients", node.budget.clients, (held + host.node.tracking_bytes()) as u64),
+            ("peers", node.budget.peers, host.world.driver.figures().peer_queue_bytes as u64),
+            ("feeds", node.budget.feeds, node.feed_bytes),
+            ("queries", search.query_limit_bytes, search.query_bytes),
+        ];
+        MemoryFigures {
+            node,
+            limit_bytes: host.node.options().memory_limit_bytes,
+            shares: shares.map(|(name, budget_bytes, used_bytes)| Share { name, budget_bytes, used_bytes }),
+        }
+    }
+
+    pub fn used_bytes(&self) -> u64 {
+        self.shares.iter().map(|share| share.used_bytes).sum::<u64>() + self.node.backup_bytes
+    }
+}
+
+/// What the process's memory holds, in bytes. Peers read it by position.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct MemoryUses {
+    data: u64,
+    indexes: u64,
+    feeds: u64,
+    /// With the queues to peers.
+    logs: u64,
+    clients: u64,
+    /// Queries, checkpoints, snapshots, backups and scans.
+    jobs: u64,
+    /// What those leave of the resident size: the program, thread stacks, and the allocator's free memory.
+    other: u64,
+}
+
+impl MemoryUses {
+    /// O(groups).
+    pub(crate) fn of(host: &Host, usage: Option<ProcessUsage>) -> MemoryUses {
+        let figures = MemoryFigures::of(host);
+        let [logs, _, clients, peers, ..] = figures.shares.map(|share| share.used_bytes);
+        let stored = host.node.used_memory() + figures.node.token_bytes;
+        let indexes = host.node.search_figures().bytes.min(stored);
+        let feeds = figures.node.feed_bytes;
+        MemoryUses {
+            data: stored - indexes,
+            indexes,
+            feeds,
+            logs: logs + peers,
+            clients,
+            jobs: figures.used_bytes() - (feeds + logs + peers + clients),
+            other: usage
+                .map_or(0, |usage| usage.resident_bytes)
+                .saturating_sub(stored + figures.used_bytes()),
+        }
+    }
+
+    pub(super) fn by_name(self) -> [(&'static str, u64); 7] {
+        let MemoryUses { data, indexes, feeds, logs, clients, jobs, other } = self;
+        [
+            ("data", data),
+            ("indexes", indexes),
+            ("feeds", feeds),
+            ("logs", logs),
+            ("clients", clients),
+            ("jobs", jobs),
+            ("other", other),
+        ]
+    }
+}
+
+pub(crate) fn execute(host: &Host, options: &Options, subcommand: &str, command: &Command) -> Reply {
+    match subcommand {
+        "stats" => Ok(stats(host)),
+        "doctor" => Ok(verbatim(diagnosis(host))),
+        "purge" => {
+            options.release_memory.into_iter().for_each(|release| release());
+            Ok(Value::ok())
+        }
+        "malloc-stats" => Ok(verbatim("Stats not supported for the current allocator".to_owned())),
+        _ => Err(unsupported(command)),
+    }
+}
+
+/// Redis's names for what has a counterpart, then the budget.
+fn stats(host: &Host) -> Value {
+    let (figures, data) = (MemoryFigures::of(host), host.node.used_memory());
+    let ([logs, _, clients, peers, ..], overhead) = (figures.shares, figures.used_bytes());
+    let total = data + overhead;
+    let peak = host.world.clients.statistics.counters.peak_memory_bytes.max(data) + overhead;
+    let replicas = host.node.replica_reports(host.context);
+    let keys: u64 =
+        replicas.iter().filter(|replica| replica.copy.is_none()).map(|replica| replica.keys).sum();
+    let ratio = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
+    let mut fields = vec![
+        ("peak.allocated", integer(peak)),
+        ("total.allocated", integer(total)),
+        ("replication.backlog", integer(logs.used_bytes)),
+        ("clients.slaves", integer(0)),
+        ("clients.normal", integer(clients.used_bytes)),
+        ("cluster.links", integer(peers.used_bytes)),
+        ("overhead.total", integer(overhead)),
+        ("keys.count", integer(keys)),
+        ("keys.bytes-per-key", integer(data.checked_div(keys).unwrap_or(0))),
+        ("dataset.bytes", integer(data)),
+        ("dataset.percentage", Value::Double(100.0 * ratio(data, total))),
+        ("peak.percentage", Value::Double(100.0 * ratio(total, peak))),
+    ];
+    if let Some(usage) = host.platform.usage() {
+        fields.push(("fragmentation", Value::Double(ratio(usage.resident_bytes, total))));
+        fields.push(("fragmentation.bytes", integer(usage.resident_bytes.saturating_sub(total))));
+    }
+    fields.extend([
+        ("budget.bytes", integer(figures.node.budget.total)),
+        ("limit.bytes", integer(figures.limit_bytes)),
+    ]);
+    Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
+}
+
+fn diagnosis(host: &Host) -> String {
+    let (figures, data, maxmemory) =
+        (MemoryFigures::of(host), host.node.used_memory(), host.node.options().maxmemory_bytes);
+    let resident = host.platform.usage().map_or(0, |usage| usage.resident_bytes);
+    let total = data + figures.used_bytes();
+    let is_near = |bytes: u64, limit: u64| limit > 0 && bytes >= limit / 10 * 9;
+    let mut findings = Vec::new();
+    if is_near(data, maxmemory) {
+        findings.push(format!(
+            "The data takes {data} bytes, and maxmemory is {maxmemory}. At the limit, keys are evicted or writes are refused."
+        ));
+    }
+    if is_near(resident, figures.limit_bytes) {
+        findings.push(format!(
+            "The process uses {resident} of the {} bytes that the system allows. Lower maxmemory, or add memory or nodes.",
+            figures.limit_bytes
+        ));
+    }
+    for Share { name, budget_bytes, used_bytes } in figures.shares {
+        // Feeds are meant to fill their share.
+        if is_near(used_bytes, budget_bytes) && name != "feeds" {
+            findings.push(format!("The {name} use {used_bytes} bytes of their budget of {budget_bytes}."));
+        }
+    }
+    if figures.node.is_pacing {
+        findings.push("Writes are slowed down until checkpoints have released memory.".to_owned());
+    }
+    if resident > total / 2 * 3 + NOTABLE_BYTES {
+        findings.push(format!(
+            "The process uses {resident} bytes for {total} bytes of data and buffers. That is usual after many keys were \
+             deleted; MEMORY PURGE returns the pages that are wholly free."
+        ));
+    }
+    match findings.is_empty() {
+        true => "No memory problems were found on this node.\n".to_owned(),
+        false => findings.iter().fold("Memory problems on this node:\n\n".to_owned(), |text, finding| {
+            text + " * " + finding + "\n"
+        }),
+    }
+}

@@ -1,0 +1,28 @@
+//! The figures behind `INFO`, the metrics and the status.
+
+pub mod feeds;
+pub(crate) mod info;
+pub mod memory;
+pub(crate) mod own_writes;
+pub mod report;
+pub mod status;
+
+use crate::commands::save::Saves;
+use crate::health::space::Space;
+use crate::health::{HealthMonitor, Vitals};
+use crate::host::Host;
+use crate::host::driver_figures::DriverFigures;
+use crate::sentinel::Sentinel;
+use crate::setup::Setup;
+
+/// The components that figures are read from.
+pub struct Sources<'a> {
+    pub(crate) host: &'a Host,
+    pub(crate) setup: &'a Setup,
+    pub(crate) sentinel: &'a Sentinel,
+    pub(crate) health: &'a HealthMonitor,
+    pub(crate) saves: &'a Saves,
+    pub(crate) space: Space,
+    pub(crate) vitals: Vitals,
+    pub(crate) driver: DriverFigures,
+}

@@ -1,0 +1,51 @@
+//! Holds `INFO` back until this node's replicas have applied the connection's writes, so that its key counts include them.
+//!
+//! A follower learns of a commit after the reply has passed through it.
+
+use std::collections::BTreeMap;
+
+use keypact_data::Command;
+use keypact_node::SessionId;
+
+use super::info::shows_keyspace;
+use crate::host::Host;
+
+/// `INFO` must also work at a node that lags or is cut off.
+const WAIT_MAX_NS: u64 = 1_000_000_000;
+
+/// The connections whose `INFO` is held.
+#[derive(Default)]
+pub(crate) struct OwnWrites {
+    /// When each wait ends at the latest. It is `None` once the connection has been scheduled.
+    waits: BTreeMap<SessionId, Option<u64>>,
+}
+
+impl OwnWrites {
+    /// Whether a command must be held. The connection has nothing in flight.
+    pub(crate) fn must_wait(&mut self, host: &Host, id: SessionId, command: &Command) -> bool {
+        if command.spec().name != "info" || !shows_keyspace(command) {
+            return false;
+        }
+        let wait = self.waits.remove(&id).unwrap_or(Some(host.context.now_ns + WAIT_MAX_NS));
+        let wait = wait.filter(|until_ns| !is_over(host, id, *until_ns));
+        self.waits.extend(wait.map(|until_ns| (id, Some(until_ns))));
+        wait.is_some()
+    }
+
+    /// Schedules the connections whose wait is over. Runs once a batch, and the node's timers cause one at least every 50 ms.
+    #[inline]
+    pub(crate) fn poll(&mut self, host: &mut Host) {
+        if !self.waits.is_empty() {
+            self.waits.retain(|id, wait| {
+                if wait.take_if(|until_ns| is_over(host, *id, *until_ns)).is_some() {
+                    host.world.clients.schedule(*id);
+                }
+                host.world.clients.get(*id).is_some()
+            });
+        }
+    }
+}
+
+fn is_over(host: &Host, id: SessionId, until_ns: u64) -> bool {
+    host.context.now_ns >= until_ns || host.node.has_applied_writes_of(id)
+}

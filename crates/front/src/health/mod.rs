@@ -1,0 +1,139 @@
+//! This node's view of the cluster's health. The node observes itself, sends the observation to its peers, and keeps theirs.
+
+pub(crate) mod space;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+use keypact_node::Node;
+use keypact_node::internal::health::{Health, Kind, NodeState, Observation, Observer, Snapshot};
+use keypact_protocol::NodeId;
+
+use crate::disk::Level;
+use crate::host::Host;
+use crate::host::messages::MessageKind;
+
+/// An unchanged observation is sent again after this long, since frames can be lost.
+const REFRESH_NS: u64 = 5_000_000_000;
+/// A peer's observation is ignored after this long.
+const EXPIRY_NS: u64 = 3 * REFRESH_NS;
+
+/// What the server knows about its own state, and the node does not.
+
+pub(crate) struct Vitals {
+    pub(crate) is_stopping: bool,
+    pub(crate) disk: Level,
+    /// One of the files that are being replaced.
+    pub(crate) damaged: Option<String>,
+    /// When they were taken.
+    pub(crate) context: keypact_protocol::Context,
+    /// Whether other machines can log in as some user without a password.
+    pub(crate) is_open: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct HealthMonitor {
+    observer: RefCell<Observer>,
+    /// Whether this process has been ready with all of its replicas current.
+    has_caught_up: Cell<bool>,
+    /// The last observation sent, and when.
+    sent: Option<(u64, Observation)>,
+    /// Each peer's latest observation, and when it arrived.
+    peers: BTreeMap<u64, (u64, Observation)>,
+}
+
+impl HealthMonitor {
+    pub(super) fn receive(&mut self, from: NodeId, observation: Observation, now_ns: u64) {
+        self.peers.insert(from.0, (now_ns, observation));
+    }
+
+    /// Whether clients should be sent here.
+    ///
+    /// After a start, the node is not ready until its replicas have caught up, so a rollout waits before it stops the next node. Later
+    /// rebuilds do not count, because they can affect all nodes at once. Nor does an unavailable partition, where waiting would not help.
+    pub(super) fn readiness(&self, node: &Node, vitals: &Vitals) -> Result<(), String> {
+        if vitals.is_stopping {
+            return Err("the node is stopping".to_owned());
+        }
+        node.readiness(vitals.context)?;
+        // A node with a full disk cannot catch up, but it forwards commands.
+        if self.has_caught_up.get() || vitals.disk == Level::Full {
+            return Ok(());
+        }
+        // The peers' observations may date from before the start.
+        let own = self.observer.borrow_mut().observe(node, vitals.context);
+        let behind =
+            snapshot(node, own, &BTreeMap::new()).assess().conditions.into_iter().find(|condition| {
+                matches!(condition.kind, Kind::ReplicaRebuilding | Kind::ReplicaLagging)
+                    && condition.node == Some(node.id().0)
+            });
+        self.has_caught_up.set(behind.is_none());
+        behind.map_or(Ok(()), |condition| Err(format!("the node is catching up: {}", condition.message)))
+    }
+
+    /// Observes this node. O(local replicas).
+    pub(super) fn observe(&self, node: &Node, vitals: &Vitals) -> Observation {
+        let observed = self.observer.borrow_mut().observe(node, vitals.context);
+        Observation {
+            not_ready: self.readiness(node, vitals).err(),
+            is_stopping: vitals.is_stopping,
+            is_disk_low: vitals.disk >= Level::Low,
+            is_disk_full: vitals.disk == Level::Full,
+            is_open: vitals.is_open,
+            damaged: vitals.damaged.iter().cloned().collect(),
+            ..observed
+        }
+    }
+
+    /// Assesses the cluster's health from this node's observation and those of its peers. O(replicas in the cluster).
+    pub(super) fn assess(&self, node: &Node, vitals: &Vitals) -> Health {
+        snapshot(node, self.observe(node, vitals), &self.peers).assess()
+    }
+
+    /// Why the other nodes cannot do without this one now.
+    pub(super) fn obstacle_to_stopping(&self, node: &Node, vitals: &Vitals) -> Option<String> {
+        let obstacles =
+            snapshot(node, self.observe(node, vitals), &self.peers).obstacles_to_stopping(node.id().0);
+        obstacles
+            .into_iter()
+            .next()
+            .filter(|_| node.roster().nodes().len() > 1)
+            .map(|obstacle| obstacle.message)
+    }
+
+    /// Runs once a second. A healthy node sends a few bytes to each peer every [`REFRESH_NS`].
+    pub(super) fn share_observation(&mut self, host: &mut Host, vitals: &Vitals) {
+        let own = Observation { slow: Vec::new(), ..self.observe(&host.node, vitals) };
+        let now_ns = host.platform.now_ns();
+        self.peers.retain(|id, (at_ns, _)| now_ns < *at_ns + EXPIRY_NS && !own.unreachable.contains(id));
+        let is_known =
+            self.sent.as_ref().is_some_and(|(at_ns, sent)| now_ns < at_ns + REFRESH_NS && *sent == own);
+        if !is_known && host.node.shares_health() {
+            broadcast(host, &own);
+            self.sent = Some((now_ns, own));
+        }
+    }
+}
+
+fn snapshot(node: &Node, own: Observation, peers: &BTreeMap<u64, (u64, Observation)>) -> Snapshot {
+    let layout = node.health_layout();
+    let reachable = layout.nodes.iter().filter(|id| !own.unreachable.contains(id));
+    let state =
+        |id: &u64| peers.get(id).map_or(NodeState::Unobserved, |(_, seen)| NodeState::Observed(seen.clone()));
+    let mut nodes: BTreeMap<u64, NodeState> = reachable.map(|id| (*id, state(id))).collect();
+    nodes.insert(node.id().0, NodeState::Observed(own));
+    Snapshot::new(layout, nodes)
+}
+
+fn broadcast(host: &mut Host, observation: &Observation) {
+    let has_later_lists =
+        !observation.slow.is_empty() || !observation.damaged.is_empty() || !observation.stopped.is_empty();
+    if has_later_lists && host.node.shares_damage() {
+        let named = serde_json::to_string(observation).expect("it has no map");
+        host.broadcast(MessageKind::NamedObservation, &named);
+    } else {
+        let positional =
+            Observation { slow: Vec::new(), damaged: Vec::new(), stopped: Vec::new(), ..observation.clone() };
+        host.broadcast(MessageKind::Observation, &positional);
+    }
+}

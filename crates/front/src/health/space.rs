@@ -1,0 +1,123 @@
+//! Acts on the free space of the data directory's file system.
+//!
+//! The node receives each measurement, and decides which groups continue without it. Where that is impossible, and in a cluster
+//! that still has nodes of an earlier release, clients' writes are refused. Replication then goes on, so that elections and reads
+//! still work; the reserve is what they and the next checkpoint use.
+
+use keypact_node::Event;
+use keypact_node::internal::DiskSpace;
+use keypact_protocol::GroupId;
+
+use crate::disk::{DiskUsage, Level};
+use crate::host::Host;
+use crate::setup::Setup;
+
+const MIB: u64 = 1 << 20;
+/// Between two rounds of checkpoints that return the space of deleted keys.
+const COMPACTION_INTERVAL_NS: u64 = 2_000_000_000;
+
+impl Level {
+    /// Leaving a level takes an eighth more space than entering it, so that the state does not flap.
+    fn next(self, available_bytes: u64, reserve_bytes: u64) -> Level {
+        let is_under = |level: Level, limit: u64| {
+            available_bytes < limit.saturating_add(if self >= level { limit / 8 } else { 0 })
+        };
+        if is_under(Level::Full, reserve_bytes) {
+            Level::Full
+        } else if is_under(Level::Low, reserve_bytes.saturating_mul(2)) {
+            Level::Low
+        } else {
+            Level::Ample
+        }
+    }
+}
+
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Space {
+    /// `None` if the file system does not report it.
+    pub(crate) usage: Option<DiskUsage>,
+    pub reserve_bytes: u64,
+    pub(crate) level: Level,
+    /// The most data since the last compaction, which the checkpoints may still hold.
+    peak_data_bytes: u64,
+    next_compaction_ns: u64,
+}
+
+impl Space {
+    /// Takes a measurement, and passes its consequences on to the node and the peers.
+    pub fn update(&mut self, usage: DiskUsage, host: &mut Host, setup: &Setup) {
+        let (data_bytes, segment_bytes) = (host.node.stored_bytes(), setup.options.segment_bytes);
+        let for_log = (usage.total_bytes / 8).min(256 * MIB);
+        let automatic = (for_log + data_bytes).min(usage.total_bytes / 2).max(segment_bytes + MIB);
+        let (available_bytes, reserve_bytes) =
+            (usage.available_bytes, setup.options.disk_reserve_bytes.unwrap_or(automatic));
+        let level = self.level.next(available_bytes, reserve_bytes);
+        if self.level == Level::Ample && level > Level::Ample {
+            tracing::warn!(
+                available_bytes,
+                reserve_bytes,
+                "disk space is low; this node stores no new data below the reserve"
+            );
+        }
+        if self.level < Level::Full && level == Level::Full {
+            tracing::error!(
+                available_bytes,
+                reserve_bytes,
+                "the disk is nearly full; partitions continue without this node or refuse writes until space is freed"
+            );
+        } else if self.level == Level::Full && level < Level::Full {
+            tracing::info!(available_bytes, reserve_bytes, "disk space is available again");
+        }
+        if level != self.level {
+            // This causes a batch, in which the node acts on it.
+            host.inbox.push(Event::Wake);
+        }
+        (self.usage, self.reserve_bytes, self.level) = (Some(usage), reserve_bytes, level);
+        let state = match level {
+            Level::Full if available_bytes < segment_bytes + 2 * MIB => DiskSpace::Exhausted,
+            Level::Full => DiskSpace::Full,
+            Level::Ample | Level::Low => DiskSpace::Ample,
+        };
+        host.node.set_disk_space(state, available_bytes);
+        host.node.set_disk_headroom(available_bytes.saturating_sub(reserve_bytes));
+        host.world.driver.set_own_refusal(state.into());
+
+        self.peak_data_bytes = self.peak_data_bytes.max(data_bytes);
+        let has_shrunk = data_bytes + data_bytes / 8 + MIB < self.peak_data_bytes;
+        if level == Level::Full
+            && has_shrunk
+            && data_bytes < available_bytes
+            && host.platform.now_ns() >= self.next_compaction_ns
+        {
+            (self.peak_data_bytes, self.next_compaction_ns) =
+                (data_bytes, host.platform.now_ns() + COMPACTION_INTERVAL_NS);
+            let replicas = host.node.replica_reports(host.platform.context());
+            host.inbox.extend(replicas.iter().map(|replica| Event::LogLong(GroupId(replica.group))));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Level::{Ample, Full, Low};
+
+    #[test]
+    fn levels_have_hysteresis() {
+        let mut level = Ample;
+        for (available, expected) in [
+            (160, Ample),
+            (159, Low),
+            (80, Low),
+            (79, Full),
+            (89, Full),
+            (90, Low),
+            (179, Low),
+            (180, Ample),
+            (0, Full),
+        ] {
+            level = level.next(available, 80);
+            assert_eq!(level, expected, "at {available}");
+        }
+        assert_eq!(level.next(0, 0), Ample, "a reserve of 0 turns the check off");
+    }
+}

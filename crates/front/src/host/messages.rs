@@ -1,0 +1,66 @@
+//! The messages that the front ends of two nodes exchange, for the console, health, Sentinel and commands that cover all nodes.
+//!
+//! They travel inside the node's frames, but the node does not read them. A message is its kind followed by a body, whose type belongs to
+//! the component that sends it. `dispatch/routing.rs` gives each to that component when it arrives.
+
+use bytes::Bytes;
+use keypact_node::{PeerFrame, Traffic};
+use keypact_protocol::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::Host;
+
+/// A longer observation takes the bulk connection, so that it delays no vote.
+const CONTROL_BYTES_MAX: usize = 32 << 10;
+
+/// Variants are encoded by position: only append.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum MessageKind {
+    Poll,
+    History,
+    HistoryWithResources,
+    Observation,
+    Announcement,
+    Clients,
+    Redirects,
+    Profiles,
+    HistoryWithCaches,
+    Reports,
+    /// Some of the tenants that the sender's clients have used in the last second.
+    Tenants,
+    /// An observation as JSON. Its positional form leaves out empty lists, and so cannot tell its last ones apart.
+    NamedObservation,
+    Claims,
+    HistoryWithMemory,
+}
+
+impl MessageKind {
+    fn encode(self, body: &impl Serialize) -> Bytes {
+        postcard::to_allocvec(&(self, body)).expect("a vector takes any length").into()
+    }
+
+    fn traffic(self, bytes: usize) -> Traffic {
+        match self {
+            Self::Announcement | Self::Tenants | Self::Claims => Traffic::Control,
+            // The bulk connection may be busy with the very snapshot that the observation is about.
+            Self::Observation | Self::NamedObservation if bytes <= CONTROL_BYTES_MAX => Traffic::Control,
+            _ => Traffic::Bulk,
+        }
+    }
+}
+
+impl Host {
+    pub(crate) fn send(&mut self, to: NodeId, kind: MessageKind, body: &impl Serialize) {
+        let bytes = kind.encode(body);
+        self.node.send_to_peer(to, kind.traffic(bytes.len()), PeerFrame::for_driver(bytes), &mut self.world);
+    }
+
+    /// Sends to all live peers.
+    pub(crate) fn broadcast(&mut self, kind: MessageKind, body: &impl Serialize) {
+        let bytes = kind.encode(body);
+        for peer in self.node.live_peers() {
+            let frame = PeerFrame::for_driver(bytes.clone());
+            self.node.send_to_peer(peer, kind.traffic(bytes.len()), frame, &mut self.world);
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Receives a large command without stalling the main thread. That only reads it in chunks; workers join and parse the chunks as they
+//! arrive, and check the user's permissions for its keys.
+
+use std::sync::Arc;
+
+use keypact_data::Command;
+use keypact_data::acl::DatabaseSet;
+use keypact_node::SessionId;
+use keypact_resp::Arguments;
+
+use super::claims::{Admission, Claims};
+use crate::connection::work::{Parsed, Verdict, WorkResult};
+use crate::host::Host;
+use crate::host::world::World;
+use crate::users::Account;
+use crate::users::permissions::check_permissions;
+
+/// With fewer arguments, the main thread checks the permissions.
+const CHECKED_ARGUMENTS_MIN: usize = 1_024;
+
+fn check(account: Arc<Account>, database: u8, arguments: &Arguments) -> Option<Verdict> {
+    let command = Command::parse(arguments.clone()).ok()?;
+    // Commands without keys have exceptions that only the main thread knows.
+    let has_keys = command.keys().next().is_some();
+    (has_keys && arguments.len() >= CHECKED_ARGUMENTS_MIN).then(|| Verdict {
+        result: check_permissions(&account, DatabaseSet::of(database), &command, b""),
+        account,
+        database,
+    })
+}
+
+/// Gives a worker the new chunks of the connection's [announced](Input::announced) command, once there is memory for it.
+#[cold]
+pub(crate) fn parse(host: &mut Host, claims: &mut Claims, id: SessionId) {
+    let admission = claims.admit(host, id);
+    let World { clients, driver, .. } = &mut host.world;
+    let connection = clients.current(id);
+    let reserved_bytes = match admission {
+        Admission::Unclaimed => 0,
+        Admission::Granted(bytes) => bytes,
+        Admission::Wait => return connection.input.set_awaits_claim(true),
+        Admission::Refused(error) => {
+            connection.input.skip();
+            clients.reject(id, error, false);
+            return clients.schedule(id);
+        }
+    };
+    connection.input.set_awaits_claim(false);
+    let Some(mut input) = connection.input.lend() else { return };
+    let account = connection.profile.account.clone().filter(|_| connection.profile.is_restricted);
+    let database = connection.next_database();
+    driver.run(Box::new(move || {
+        input.reserve(reserved_bytes);
+        let result = input.finish_command().transpose();
+        let arguments = result.as_ref().and_then(|result| result.as_ref().ok());
+        let verdict =
+            account.zip(arguments).and_then(|(account, arguments)| check(account, database, arguments));
+        WorkResult::Parsed(Box::new(Parsed { id, input, result, verdict }))
+    }));
+}

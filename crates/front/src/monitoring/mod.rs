@@ -1,0 +1,164 @@
+//! What the console shows: each node's recent samples and events, and the reports that it gathers from all nodes.
+
+pub mod counts;
+mod day;
+pub mod gather;
+pub(crate) mod history;
+pub mod reports;
+pub(crate) mod sampler;
+
+use std::collections::BTreeMap;
+
+use keypact_protocol::NodeId;
+use serde::Serialize;
+
+use self::day::Day;
+use self::gather::Gathering;
+use self::history::History;
+use self::sampler::{Reading, Sampler};
+use crate::host::Host;
+use crate::host::messages::MessageKind;
+use crate::platform::Platform;
+use crate::regions::{self, RoundTrip};
+
+/// Peers are polled at most this often, however many browsers watch.
+const POLL_INTERVAL_NS: u64 = 400_000_000;
+
+#[derive(Serialize)]
+pub struct Overview {
+    cluster: String,
+    version: &'static str,
+    node: u64,
+    now_ms: u64,
+    nodes: Vec<NodeOverview>,
+    round_trips: Vec<RoundTrip>,
+    /// Whether `SCAN` covers only what this node leads.
+    local_scans: bool,
+}
+
+#[derive(Serialize)]
+struct NodeOverview {
+    id: u64,
+    address: String,
+    alive: bool,
+    region: String,
+    edge: bool,
+    gateway: bool,
+    #[serde(flatten)]
+    history: History,
+}
+
+pub struct Monitoring {
+    own: History,
+    /// Copies of the peers' histories, kept current while a browser watches.
+    peers: BTreeMap<NodeId, History>,
+    polled_ns: u64,
+    pub(crate) sampler: Sampler,
+    day: Day,
+    pub(crate) gathering: Gathering,
+}
+
+impl Monitoring {
+    pub(crate) fn new(platform: &dyn Platform) -> Monitoring {
+        // The numbers must exceed those of this node's previous process.
+        let own = History::starting_at(platform.wall_ms() << 10);
+        Monitoring {
+            own,
+            peers: BTreeMap::new(),
+            polled_ns: 0,
+            sampler: Sampler::new(platform),
+            day: Day::new(),
+            gathering: Gathering::default(),
+        }
+    }
+
+    /// Takes what the node has logged.
+    #[cold]
+    pub(crate) fn record_events(&mut self, host: &mut Host) {
+        for event in host.world.events.drain(..) {
+            self.own.add_event(host.context.wall_ms, &event);
+        }
+    }
+
+    pub(crate) fn add_reading(&mut self, reading: Reading, platform: &dyn Platform) {
+        if let Some((sample, totals)) = self.sampler.sample(reading) {
+            self.day.add(platform.now_ns(), &sample, &totals);
+            self.own.add_sample(platform.wall_ms(), sample);
+        }
+    }
+
+    /// Sends a peer the history after this number, in the newest form that all nodes read. Each later form adds a list with an item for each sample.
+    pub(crate) fn answer_poll(&self, host: &mut Host, to: NodeId, after: u64) {
+        let now_ms = host.platform.wall_ms();
+        let mut history = self.own.after(after);
+        let (resources, caches) = history.take_additions();
+        let memory = history.take_memory();
+        if !host.node.shares_health() {
+            host.send(to, MessageKind::History, &(now_ms, history));
+        } else if host.node.shares_memory_uses() {
+            host.send(to, MessageKind::HistoryWithMemory, &(now_ms, history, resources, caches, memory));
+        } else if host.node.shares_console_reports() {
+            host.send(to, MessageKind::HistoryWithCaches, &(now_ms, history, resources, caches));
+        } else {
+            host.send(to, MessageKind::HistoryWithResources, &(now_ms, history, resources));
+        }
+    }
+
+    /// Takes a peer's answer to a poll, in any of its forms.
+    pub(crate) fn merge_history(&mut self, from: NodeId, body: &[u8], wall_ms: u64) -> postcard::Result<()> {
+        let ((sent_ms, history), rest) = postcard::take_from_bytes::<(u64, History)>(body)?;
+        let (resources, rest) = take_list(rest)?;
+        let (caches, rest) = take_list(rest)?;
+        let (memory, _) = take_list(rest)?;
+        let history = history.with_additions(resources, caches).with_memory(memory);
+        self.peers.entry(from).or_default().merge(history, wall_ms.wrapping_sub(sent_ms));
+        Ok(())
+    }
+
+    pub fn overview(&mut self, host: &mut Host, cursors: &BTreeMap<u64, u64>) -> Overview {
+        let mut status = host.node.status();
+        // Their samples count the commands and connections of their clients.
+        status.nodes.extend(host.node.gateways().into_iter().filter(|gateway| gateway.id != status.node));
+        self.peers.retain(|id, _| status.nodes.iter().any(|node| node.id == id.0));
+        let now_ns = host.platform.now_ns();
+        if host.node.has_keyspaces() && now_ns >= self.polled_ns + POLL_INTERVAL_NS {
+            self.polled_ns = now_ns;
+            for peer in status.nodes.iter().filter(|node| node.alive && node.id != status.node) {
+                let after = self.peers.get(&NodeId(peer.id)).map_or(0, History::last_sequence);
+                host.send(NodeId(peer.id), MessageKind::Poll, &after);
+            }
+        }
+        let nodes = status.nodes.into_iter().map(|node| {
+            let history =
+                if node.id == status.node { Some(&self.own) } else { self.peers.get(&NodeId(node.id)) };
+            let cursor = cursors.get(&node.id).copied().unwrap_or(0);
+            let history = history.map(|history| history.after(cursor)).unwrap_or_default();
+            let (region, edge) =
+                (host.node.region_of(NodeId(node.id)).to_owned(), host.node.is_edge(NodeId(node.id)));
+            let gateway = host.node.is_gateway(NodeId(node.id));
+            NodeOverview {
+                id: node.id,
+                address: node.resp,
+                alive: node.alive,
+                region,
+                edge,
+                gateway,
+                history,
+            }
+        });
+        Overview {
+            cluster: status.cluster,
+            version: env!("CARGO_PKG_VERSION"),
+            node: status.node,
+            now_ms: host.platform.wall_ms(),
+            nodes: nodes.collect(),
+            round_trips: regions::round_trips(&host.node),
+            local_scans: host.node.options().local_scans,
+        }
+    }
+}
+
+/// Decodes a list that the message may end without.
+fn take_list<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> postcard::Result<(Vec<T>, &[u8])> {
+    if bytes.is_empty() { Ok((Vec::new(), bytes)) } else { postcard::take_from_bytes(bytes) }
+}

@@ -1,0 +1,268 @@
+//! Redis's `HOTKEYS`: on request, ranks the keys of this node's clients by the time and the bytes that their commands take.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use keypact_data::internal::usage::Slot;
+use keypact_data::{Command, Family, once};
+use keypact_resp::{ErrorReply, Value};
+
+use super::recorder::SAMPLED_ARGUMENTS_MAX;
+use super::reply::{Fields, Viewer, map};
+use super::samples::{Heaviest, KEY_BYTES_MAX, heaviest, random_below};
+use crate::platform::Platform;
+use crate::text::{SYNTAX, integer, number};
+use crate::users::Account;
+
+const SLOTS: u64 = 16_384;
+
+struct Settings {
+    by_cpu: bool,
+    by_net: bool,
+    count: u64,
+    duration_s: Option<u64>,
+    sample_ratio: u64,
+    /// Empty for all.
+    slots: BTreeSet<u16>,
+}
+
+/// The clocks at the start or the end of a session.
+#[derive(Clone, Copy)]
+struct Moment {
+    now_ns: u64,
+    /// Of the process: user and system time.
+    cpu_ms: [u64; 2],
+}
+
+impl Moment {
+    fn now(platform: &dyn Platform) -> Moment {
+        let seconds = platform.usage().map_or([0.0; 2], |usage| [usage.user_seconds, usage.system_seconds]);
+        Moment { now_ns: platform.now_ns(), cpu_ms: seconds.map(|seconds| (seconds * 1e3) as u64) }
+    }
+}
+
+/// Nanoseconds and bytes.
+type Cost = [u64; 2];
+
+pub(crate) struct Session {
+    settings: Settings,
+    started_unix_ms: u64,
+    start: Moment,
+    end: Option<Moment>,
+    commands: u64,
+    /// Of all commands, of those in the selected slots, and of those that were also sampled.
+    totals: [Cost; 3],
+    keys: [Heaviest<256>; 2],
+}
+
+/// A command in the selected slots, until it is answered.
+#[derive(Debug)]
+pub(crate) struct Tracked {
+    /// Empty unless it is sampled.
+    keys: Vec<Vec<u8>>,
+}
+
+pub(crate) struct HotKeys {
+    platform: Rc<dyn Platform>,
+    session: Option<Box<Session>>,
+    is_active: bool,
+}
+
+impl HotKeys {
+    pub(crate) fn new(platform: Rc<dyn Platform>) -> HotKeys {
+        HotKeys { platform, session: None, is_active: false }
+    }
+
+    #[inline]
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    /// Takes a command that goes to the node while a session is active.
+    #[cold]
+    pub(crate) fn begin(&mut self, command: &Command) -> Option<Tracked> {
+        let (session, inner) = (self.session.as_mut()?, once::inner(command));
+        let command =
+            Some(inner.as_ref().unwrap_or(command)).filter(|it| it.spec().family() != Family::PubSub)?;
+        let slots = &session.settings.slots;
+        let is_selected = |key: &&[u8]| slots.is_empty() || slots.contains(&Slot::of(key).number());
+        let mut keys = command.keys().take(SAMPLED_ARGUMENTS_MAX).filter(is_selected).peekable();
+        keys.peek()?;
+        session.commands += 1;
+        let is_sampled = random_below(session.commands, session.settings.sample_ratio) == 0;
+        let keys = keys.filter(|_| is_sampled).map(|key| key[..key.len().min(KEY_BYTES_MAX)].to_vec());
+        Some(Tracked { keys: keys.collect() })
+    }
+
+    /// Takes the cost of an answered command, which its keys share equally.
+    #[cold]
+    pub(crate) fn finish(&mut self, tracked: Option<&Tracked>, cost: Cost) {
+        let Some(session) = &mut self.session else { return };
+        let keys = tracked.map_or(&[][..], |tracked| &tracked.keys);
+        let applies = [true, tracked.is_some(), !keys.is_empty()];
+        for (total, _) in session.totals.iter_mut().zip(applies).filter(|(_, applies)| *applies) {
+            *total = [total[0] + cost[0], total[1] + cost[1]];
+        }
+        for metric in (0..2).filter(|metric| [session.settings.by_cpu, session.settings.by_net][*metric]) {
+            keys.iter().for_each(|key| _ = session.keys[metric].add(key, cost[metric] / keys.len() as u64));
+        }
+    }
+
+    /// Ends a session whose duration has passed.
+    pub(crate) fn expire(&mut self, now_ns: u64) {
+        let Some(session) = &mut self.session else { return };
+        let ends_ns =
+            session.settings.duration_s.map(|seconds| session.start.now_ns + seconds * 1_000_000_000);
+        if self.is_active && ends_ns.is_some_and(|ends_ns| ends_ns <= now_ns) {
+            (session.end, self.is_active) = (Some(Moment::now(&*self.platform)), false);
+        }
+    }
+
+    pub(crate) fn execute(
+        &mut self,
+        subcommand: &str,
+        command: &Command,
+        account: Option<Arc<Account>>,
+        is_standalone: bool,
+    ) -> Result<Value, ErrorReply> {
+        self.expire(self.platform.now_ns());
+        match (subcommand, &mut self.session) {
+            ("start", _) if self.is_active => {
+                return Err(ErrorReply::err("hotkey tracking session already in progress"));
+            }
+            ("start", session) => {
+                *session = Some(Box::new(Session {
+                    settings: Settings::parse(command, is_standalone)?,
+                    started_unix_ms: self.platform.wall_ms(),
+                    start: Moment::now(&*self.platform),
+                    end: None,
+                    commands: 0,
+                    totals: Default::default(),
+                    keys: Default::default(),
+                }));
+                self.is_active = true;
+            }
+            ("stop", Some(session)) if self.is_active => {
+                (session.end, self.is_active) = (Some(Moment::now(&*self.platform)), false)
+            }
+            ("reset", _) if self.is_active => {
+                return Err(ErrorReply::err("hotkey tracking session in progress, stop tracking first"));
+            }
+            ("reset", session) => *session = None,
+            ("get", Some(session)) => {
+                return Ok(Value::Array(vec![map(session.fields(&Viewer(account), &*self.platform))]));
+            }
+            _ => return Ok(Value::Null),
+        }
+        Ok(Value::ok())
+    }
+}
+
+impl Session {
+    fn fields(&self, viewer: &Viewer, platform: &dyn Platform) -> Fields {
+        let (settings, start, end) =
+            (&self.settings, self.start, self.end.unwrap_or_else(|| Moment::now(platform)));
+        let [all, selected, sampled] = self.totals;
+        let has_slots = !settings.slots.is_empty();
+        let is_sampling = has_slots && settings.sample_ratio > 1;
+        let top = |metric: usize, unit: u64| {
+            let counters = self.keys[metric].counters().iter().filter(|it| viewer.sees_key(&it.name));
+            let top = heaviest(counters.map(|it| (&it.name[..], it.weight)), settings.count as usize);
+            Value::Array(
+                top.into_iter().flat_map(|(key, sum)| [Value::bulk(key), integer(sum / unit)]).collect(),
+            )
+        };
+        let cpu_ms = |kind: usize| integer(end.cpu_ms[kind].saturating_sub(start.cpu_ms[kind]));
+        let fields = [
+            (true, "tracking-active", integer(self.end.is_none().into())),
+            (true, "sample-ratio", integer(settings.sample_ratio)),
+            (true, "selected-slots", slot_ranges(&settings.slots)),
+            (is_sampling, "sampled-commands-selected-slots-us", integer(sampled[0] / 1_000)),
+            (has_slots, "all-commands-selected-slots-us", integer(selected[0] / 1_000)),
+            (true, "all-commands-all-slots-us", integer(all[0] / 1_000)),
+            (is_sampling, "net-bytes-sampled-commands-selected-slots", integer(sampled[1])),
+            (has_slots, "net-bytes-all-commands-selected-slots", integer(selected[1])),
+            (true, "net-bytes-all-commands-all-slots", integer(all[1])),
+            (true, "collection-start-time-unix-ms", integer(self.started_unix_ms)),
+            (true, "collection-duration-ms", integer((end.now_ns - start.now_ns) / 1_000_000)),
+            (settings.by_cpu, "total-cpu-time-user-ms", cpu_ms(0)),
+            (settings.by_cpu, "total-cpu-time-sys-ms", cpu_ms(1)),
+            (settings.by_net, "total-net-bytes", integer(sampled[1])),
+            (settings.by_cpu, "by-cpu-time-us", top(0, 1_000)),
+            (settings.by_net, "by-net-bytes", top(1, 1)),
+        ];
+        fields.into_iter().filter(|(is_shown, ..)| *is_shown).map(|(_, name, value)| (name, value)).collect()
+    }
+}
+
+/// Each run of slots as its first and last, or as its only one.
+fn slot_ranges(slots: &BTreeSet<u16>) -> Value {
+    let slots: Vec<u64> =
+        if slots.is_empty() { (0..SLOTS).collect() } else { slots.iter().map(|it| u64::from(*it)).collect() };
+    let range = |run: &[u64]| match run {
+        [first, .., last] => Value::Array(vec![integer(*first), integer(*last)]),
+        only => Value::Array(vec![integer(only[0])]),
+    };
+    Value::Array(slots.chunk_by(|a, b| a + 1 == *b).map(range).collect())
+}
+
+fn within(word: Option<&[u8]>, min: u64, max: u64, error: &'static str) -> Result<u64, ErrorReply> {
+    number(word.ok_or(SYNTAX)?).filter(|it| (min..=max).contains(it)).ok_or(ErrorReply::fixed("ERR", error))
+}
+
+impl Settings {
+    fn parse(command: &Command, is_standalone: bool) -> Result<Settings, ErrorReply> {
+        let is = |word: &[u8], keyword: &str| word.eq_ignore_ascii_case(keyword.as_bytes());
+        let mut words = command.arguments().iter().skip(2);
+        if command.arguments().len() < 4 || !words.next().is_some_and(|word| is(word, "METRICS")) {
+            return Err(ErrorReply::err("METRICS parameter is required"));
+        }
+        let count = within(words.next(), 1, 2, "METRICS count must be > 0 and <= 2")? as usize;
+        let metrics: Vec<&[u8]> = words.by_ref().take(count).collect();
+        let uses = |metric: &str| match metrics.iter().filter(|word| is(word, metric)).count() {
+            _ if metrics.len() < count => {
+                Err(ErrorReply::err("METRICS count does not match number of metric types provided"))
+            }
+            2 => Err(ErrorReply::err(format!("METRICS {metric} defined more than once!"))),
+            times => Ok(times == 1),
+        };
+        let (by_cpu, by_net) = (uses("CPU")?, uses("NET")?);
+        if !by_cpu && !by_net {
+            return Err(ErrorReply::err("METRICS no valid metrics passed. Supported: CPU|NET"));
+        }
+        let mut settings =
+            Settings { by_cpu, by_net, count: 10, duration_s: None, sample_ratio: 1, slots: BTreeSet::new() };
+        while let Some(option) = words.next() {
+            let value = Some(words.next().ok_or(SYNTAX)?);
+            if is(option, "COUNT") {
+                settings.count = within(value, 1, 64, "COUNT must be between 1 and 64")?;
+            } else if is(option, "DURATION") {
+                settings.duration_s =
+                    Some(within(value, 1, 1_000_000, "DURATION must be between 1 and 1000000")?);
+            } else if is(option, "SAMPLE") {
+                settings.sample_ratio = within(value, 1, i32::MAX as u64, "SAMPLE ratio must be positive")?;
+            } else if !is(option, "SLOTS") {
+                return Err(SYNTAX);
+            } else if is_standalone {
+                return Err(ErrorReply::err("SLOTS parameter cannot be used in non-cluster mode"));
+            } else if !settings.slots.is_empty() {
+                return Err(ErrorReply::err("SLOTS parameter already specified"));
+            } else {
+                for _ in 0..within(value, 1, SLOTS, "SLOTS count must be between 1 and 16384")? {
+                    let word = words.next().ok_or(ErrorReply::err("not enough slot numbers provided"))?;
+                    if !settings.slots.insert(within(
+                        Some(word),
+                        0,
+                        SLOTS - 1,
+                        "Invalid or out of range slot",
+                    )? as u16)
+                    {
+                        return Err(ErrorReply::err("duplicate slot number"));
+                    }
+                }
+            }
+        }
+        Ok(settings)
+    }
+}

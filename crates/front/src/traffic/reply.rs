@@ -1,0 +1,249 @@
+//! Adds the nodes' answers up to the replies of `KEYSPACE PROFILE`, without the names that the caller may not see.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use keypact_data::internal::usage::Options;
+use keypact_data::table::{self, CommandId, Spec, TABLE};
+use keypact_resp::Value;
+use serde::{Deserialize, Serialize};
+
+use super::recorder::type_name;
+use super::samples::{KEY_BYTES_MAX, Sizes, heaviest};
+use super::summary::{Row, Summary};
+use super::usage::{CommandCount, FEATURES, SPAN_BITS, SPANS, Usage};
+use crate::text::integer;
+use crate::users::Account;
+
+/// Only the parts that the question asks for are filled.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Answer {
+    pub(crate) summary: Summary,
+    pub(crate) rows: Vec<Row>,
+    pub(crate) round_trips: Vec<(u64, u64)>,
+}
+
+const HOT_KEYS_MAX: usize = 16;
+const PREFIXES_MAX: usize = 32;
+/// A rate over a shorter window would say nothing.
+const WINDOW_MS_MIN: u64 = 1_000;
+
+pub(super) type Fields = Vec<(&'static str, Value)>;
+
+/// Whose permissions apply. `None` for the console of a node without users.
+pub(crate) struct Viewer(pub(crate) Option<Arc<Account>>);
+
+impl Viewer {
+    pub(super) fn sees_key(&self, key: &[u8]) -> bool {
+        // A pattern may match a truncated key and not the whole one.
+        self.0.as_ref().map(|account| account.user.permissions()).is_none_or(|permissions| {
+            permissions.is_unrestricted() || (key.len() < KEY_BYTES_MAX && permissions.allows_reading(key))
+        })
+    }
+
+    pub(crate) fn sees_prefix(&self, prefix: &[u8]) -> bool {
+        self.sees_key(&[prefix, b":"].concat())
+    }
+}
+
+pub(crate) struct Member<'a> {
+    pub(crate) id: u64,
+    pub(crate) zone: &'a str,
+    pub(crate) answer: Option<&'a Answer>,
+}
+
+pub(super) fn map(fields: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
+    Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
+}
+
+fn names(names: impl Iterator<Item = &'static str>) -> Value {
+    Value::Array(names.map(Value::bulk).collect())
+}
+
+fn rounded(number: f64) -> Value {
+    Value::Double((number * 1e4).round() / 1e4)
+}
+
+fn share(part: u64, whole: u64) -> Value {
+    rounded((part as f64 / whole.max(1) as f64).min(1.0))
+}
+
+fn rate(requests: u64, window_ms: u64) -> f64 {
+    requests as f64 * 1e3 / window_ms.max(WINDOW_MS_MIN) as f64
+}
+
+/// A later release may report commands that this one does not know.
+fn known(commands: &[CommandCount]) -> impl Iterator<Item = (&'static Spec, &CommandCount)> {
+    commands.iter().filter_map(|command| Some((table::by_id(CommandId(command.id))?, command)))
+}
+
+/// The sums by name, largest first.
+fn counts(counts: impl Iterator<Item = (&'static str, u64)>) -> Value {
+    let mut sums = BTreeMap::<&str, u64>::new();
+    counts.for_each(|(name, count)| *sums.entry(name).or_default() += count);
+    let mut sums: Vec<_> = sums.into_iter().collect();
+    sums.sort_by_key(|(_, count)| Reverse(*count));
+    map(sums.into_iter().map(|(name, count)| (name, integer(count))))
+}
+
+fn command_fields(Summary { usage, possible, .. }: &Summary) -> Fields {
+    let all = || known(&usage.commands).chain(known(&usage.script_commands));
+    let mut options = BTreeMap::<&str, u32>::new();
+    for (spec, command) in all().filter(|(_, command)| command.options & !SPAN_BITS != 0) {
+        *options.entry(spec.name).or_default() |= command.options;
+    }
+    let by_name = |commands| counts(known(commands).map(|(spec, command)| (spec.name, command.count)));
+    let is_only_possible =
+        |spec: &&Spec| possible.contains(spec.id.0) && all().all(|(used, _)| used.id != spec.id);
+    let features =
+        (0..FEATURES.len()).filter(|at| possible.features >> at & 1 == 1 && usage.feature(*at) == 0);
+    vec![
+        ("commands", by_name(&usage.commands)),
+        ("script_commands", by_name(&usage.script_commands)),
+        ("options", map(options.into_iter().map(|(name, options)| (name, names(Options(options).names()))))),
+        ("possible_commands", names(TABLE.iter().filter(is_only_possible).map(|spec| spec.name))),
+        ("possible_features", names(features.map(|at| FEATURES[at]))),
+        ("types", counts(all().filter_map(|(spec, command)| Some((type_name(spec)?, command.count))))),
+    ]
+}
+
+/// Null unless every node reports spans: a list that left out a node's commands would look complete.
+fn span_fields(usage: &Usage, members: &[Member<'_>]) -> Fields {
+    let is_known = answers(members).all(|answer| answer.summary.usage.has_spans());
+    let by_command = |commands| {
+        let spanned = |options: u32| SPANS.into_iter().filter(move |(_, bit)| options & bit != 0);
+        let spanning = known(commands).filter(|(_, command)| spanned(command.options).next().is_some());
+        let rows = spanning
+            .map(|(spec, command)| (spec.name, names(spanned(command.options).map(|(name, _)| name))));
+        if is_known { map(rows.collect::<BTreeMap<_, _>>()) } else { Value::Null }
+    };
+    vec![("spans", by_command(&usage.commands)), ("script_spans", by_command(&usage.script_commands))]
+}
+
+fn feature_fields(usage: &Usage) -> Fields {
+    let once =
+        known(&usage.commands).find(|(spec, _)| spec.name == "once").map_or(0, |(_, it)| it.count.max(1));
+    let features = FEATURES.iter().enumerate().map(|(at, name)| (*name, integer(usage.feature(at))));
+    features.chain([("once", integer(once))]).collect()
+}
+
+fn sizes(sizes: &Sizes) -> Value {
+    let percentiles = [("p50", 50), ("p90", 90), ("p99", 99), ("max", 100)];
+    let percentiles = percentiles.map(|(name, percent)| (name, integer(sizes.percentile(percent))));
+    map([("samples", integer(sizes.samples))].into_iter().chain(percentiles))
+}
+
+fn hot_key_fields(sum: &Summary, viewer: &Viewer) -> Fields {
+    let hottest = heaviest(sum.hot_keys.iter().map(|(key, weight)| (&key[..], *weight)), HOT_KEYS_MAX);
+    let (requests, top) = (sum.usage.requests(), hottest.first().map_or(0, |(_, weight)| *weight));
+    let (shown, hidden): (Vec<_>, Vec<_>) = hottest.into_iter().partition(|(key, _)| viewer.sees_key(key));
+    let row = |(key, weight): (Vec<u8>, u64)| {
+        map([
+            ("key", Value::bulk(key)),
+            ("requests", integer(weight.min(requests))),
+            ("share", share(weight, requests)),
+        ])
+    };
+    vec![
+        ("hot_keys", Value::Array(shown.into_iter().map(row).collect())),
+        ("hidden_hot_keys", integer(hidden.len() as u64)),
+        ("hottest_share", share(top, requests)),
+    ]
+}
+
+/// `load` gives a node's requests and their window.
+fn cluster_fields(members: &[Member<'_>], load: fn(&Answer) -> (u64, u64)) -> Fields {
+    let row = |member: &Member<'_>| {
+        let (requests, window_ms) = member.answer.map_or((0, 0), load);
+        let trips = member.answer.iter().flat_map(|answer| &answer.round_trips);
+        let trips = trips.map(|(node, us)| map([("node", integer(*node)), ("us", integer(*us))]));
+        map([
+            ("id", integer(member.id)),
+            ("zone", Value::bulk(member.zone.to_owned())),
+            ("answered", integer(member.answer.is_some().into())),
+            ("requests", integer(requests)),
+            ("requests_per_second", rounded(rate(requests, window_ms))),
+            ("window_ms", integer(window_ms)),
+            ("observed_ms", integer(member.answer.map_or(0, |answer| answer.summary.observed_ms))),
+            ("round_trips", Value::Array(trips.collect())),
+        ])
+    };
+    let mut trips_us: Vec<u64> = answers(members).flat_map(|it| &it.round_trips).map(|(_, us)| *us).collect();
+    trips_us.sort_unstable();
+    vec![
+        ("nodes", Value::Array(members.iter().map(row).collect())),
+        ("missing_nodes", Value::Array(missing(members).map(integer).collect())),
+        (
+            "round_trip_us",
+            trips_us.get(trips_us.len().saturating_sub(1) / 2).map_or(Value::Null, |us| integer(*us)),
+        ),
+    ]
+}
+
+fn answers<'a>(members: &[Member<'a>]) -> impl Iterator<Item = &'a Answer> {
+    members.iter().filter_map(|member| member.answer)
+}
+
+fn missing(members: &[Member<'_>]) -> impl Iterator<Item = u64> {
+    members.iter().filter(|member| member.answer.is_none()).map(|member| member.id)
+}
+
+pub(crate) fn profile(name: &[u8], is_keyspace: bool, members: &[Member<'_>], viewer: &Viewer) -> Value {
+    let load = |answer: &Answer| (answer.summary.usage.requests(), answer.summary.window_ms);
+    let mut sum = Summary::default();
+    answers(members).for_each(|answer| sum.add(&answer.summary));
+    let per_second = answers(members).map(load).map(|(requests, window_ms)| rate(requests, window_ms));
+    let usage = &sum.usage;
+    let totals = vec![
+        ("name", Value::bulk(name.to_vec())),
+        ("kind", Value::bulk(if is_keyspace { "keyspace" } else { "prefix" })),
+        ("window_ms", integer(sum.window_ms)),
+        ("observed_ms", integer(sum.observed_ms)),
+        ("requests", integer(usage.requests())),
+        ("requests_per_second", rounded(per_second.sum())),
+        ("reads", integer(usage.reads)),
+        ("writes", integer(usage.writes)),
+        ("read_share", share(usage.reads, usage.requests())),
+    ];
+    let sampled = [vec![("value_bytes", sizes(&sum.sizes))], hot_key_fields(&sum, viewer)].concat();
+    let features = [feature_fields(usage), span_fields(usage, members)].concat();
+    map([totals, command_fields(&sum), sampled, features, cluster_fields(members, load)].concat())
+}
+
+pub(crate) fn list(members: &[Member<'_>], viewer: &Viewer) -> Value {
+    let rows = |is_wanted: &dyn Fn(&Row) -> bool, count: usize| {
+        let mut sums = BTreeMap::<&[u8], (u64, u64, f64)>::new();
+        for row in answers(members).flat_map(|answer| &answer.rows).filter(|row| is_wanted(row)) {
+            let (sum, requests) = (sums.entry(&row.name).or_default(), row.reads + row.writes);
+            *sum = (sum.0 + requests, sum.1 + row.reads, sum.2 + rate(requests, row.window_ms));
+        }
+        let mut sums: Vec<_> = sums.into_iter().collect();
+        sums.sort_by_key(|(_, (requests, ..))| Reverse(*requests));
+        let row = |(name, (requests, reads, per_second)): (&[u8], _)| {
+            map([
+                ("name", Value::bulk(name.to_vec())),
+                ("requests", integer(requests)),
+                ("requests_per_second", rounded(per_second)),
+                ("read_share", share(reads, requests)),
+            ])
+        };
+        Value::Array(sums.into_iter().take(count).map(row).collect())
+    };
+    let lists = vec![
+        ("keyspaces", rows(&|row| row.is_keyspace, usize::MAX)),
+        ("prefixes", rows(&|row| !row.is_keyspace && viewer.sees_prefix(&row.name), PREFIXES_MAX)),
+    ];
+    let load = |answer: &Answer| {
+        let requests = answer.rows.iter().filter(|row| row.is_keyspace).map(|row| row.reads + row.writes);
+        (requests.sum(), answer.rows.first().map_or(0, |row| row.window_ms))
+    };
+    map([lists, cluster_fields(members, load)].concat())
+}
+
+pub(crate) fn reset(members: &[Member<'_>]) -> Value {
+    match missing(members).map(|id| format!(" {id}")).collect::<String>() {
+        ids if ids.is_empty() => Value::ok(),
+        ids => Value::Status(format!("OK except on nodes{ids}").into()),
+    }
+}

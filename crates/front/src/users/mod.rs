@@ -1,0 +1,131 @@
+//! The users as this node knows them.
+
+pub(crate) mod databases;
+pub mod permissions;
+pub mod reasons;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+use keypact_data::Command;
+use keypact_data::acl::{DEFAULT_USER, DatabaseSet, PasswordHash, User};
+use keypact_node::Node;
+use sha2::{Digest, Sha256};
+
+use crate::text::hex;
+
+/// The user with which a cluster's own tools log in.
+pub const OPERATOR: &str = "keypact-operator";
+
+pub(crate) fn hash(password: &[u8]) -> PasswordHash {
+    hex(&Sha256::digest(password)).as_bytes().try_into().expect("SHA-256 has 64 hexadecimal digits")
+}
+
+#[derive(Debug)]
+pub struct Account {
+    pub name: Bytes,
+    pub user: User,
+    /// Stands for the name in the scheduler, and is the same at all nodes.
+    pub(crate) id: u64,
+}
+
+impl Account {
+    pub fn new(name: Bytes, user: User) -> Account {
+        let id = Sha256::digest(&name).iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte));
+        Account { name, user, id }
+    }
+
+    /// Whether some command could read the key, in whichever database it is.
+    pub fn may_read(&self, key: &[u8]) -> bool {
+        self.may_read_in(DatabaseSet::ALL, key)
+    }
+
+    /// Whether some command could read the key in these databases. No pattern matches the empty key, not even `*`.
+    pub fn may_read_in(&self, databases: DatabaseSet, key: &[u8]) -> bool {
+        let permissions = self.user.permissions();
+        permissions.is_unrestricted() || permissions.allows_reading_in(databases, key)
+    }
+
+    /// Whether one of its selectors is restricted to some databases.
+    pub(super) fn has_database_rules(&self) -> bool {
+        self.user.permissions().selectors().any(|selector| selector.database_rule().is_some())
+    }
+
+    pub fn may_read_metrics(&self) -> bool {
+        static METRICS: LazyLock<Command> =
+            LazyLock::new(|| Command::from_parts(&[b"METRICS"]).expect("it is in the table"));
+        self.user.permissions().check(&METRICS, b"").is_ok()
+    }
+}
+
+/// An immutable snapshot, shared with the HTTP thread.
+#[derive(Clone)]
+pub struct Users {
+    /// Always contains the default user.
+    accounts: BTreeMap<Bytes, Arc<Account>>,
+    /// See [`Identity::operator_password`].
+    operator: Option<Arc<Account>>,
+    /// The password in the node's settings.
+    pub(crate) configured: Option<PasswordHash>,
+    /// That password without the byte order mark, line ending or spaces that files and variables tend to add.
+    trimmed: Option<PasswordHash>,
+    /// Whether the catalog holds any user.
+    pub are_stored: bool,
+}
+
+impl Users {
+    pub fn new(password: Option<&str>, operator_password: Option<String>) -> Users {
+        let operator = operator_password.map(|password| {
+            let user = User::initial_default().at_node(Some(hash(password.as_bytes())));
+            Arc::new(Account::new(OPERATOR.into(), user))
+        });
+        let configured = password.map(|password| hash(password.as_bytes()));
+        let trimmed = password
+            .map(|password| password.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}'))
+            .filter(|trimmed| !trimmed.is_empty())
+            .map(|trimmed| hash(trimmed.as_bytes()));
+        let mut users = Users { accounts: BTreeMap::new(), operator, configured, trimmed, are_stored: false };
+        users.insert(DEFAULT_USER, User::initial_default());
+        users
+    }
+
+    /// The snapshot of the node's current catalog. O(users).
+    pub(super) fn reloaded(&self, node: &Node) -> Users {
+        let mut users = Users { accounts: BTreeMap::new(), are_stored: false, ..self.clone() };
+        users.insert(DEFAULT_USER, User::initial_default());
+        for (name, user) in node.users() {
+            users.insert(name, user);
+            users.are_stored = true;
+        }
+        users
+    }
+
+    fn insert(&mut self, name: &[u8], user: User) {
+        let name = Bytes::copy_from_slice(name);
+        self.accounts.insert(name.clone(), Arc::new(Account::new(name, user.at_node(self.configured))));
+    }
+
+    /// By name, without the operator.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Account>> {
+        self.accounts.values()
+    }
+
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&Arc<Account>> {
+        self.operator.as_ref().filter(|operator| operator.name == name).or_else(|| self.accounts.get(name))
+    }
+
+    /// The account of a client that has not authenticated.
+    pub fn anonymous(&self) -> Option<Arc<Account>> {
+        self.get(DEFAULT_USER).filter(|account| account.user.is_open()).cloned()
+    }
+
+    pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {
+        // Hashed first, so that an unknown user takes as long as a wrong password.
+        let given = hash(password);
+        let untrimmed = self.configured.filter(|_| name == DEFAULT_USER && self.trimmed == Some(given));
+        let accepts =
+            |account: &&Arc<Account>| [given].iter().chain(&untrimmed).any(|hash| account.user.accepts(hash));
+        self.get(name).filter(accepts).cloned()
+    }
+}
