@@ -25,7 +25,8 @@ pub(crate) struct RoundTrip {
 
 /// Whether this node and the peer are known to be in different regions.
 pub fn is_remote(node: &Node, peer: NodeId) -> bool {
-    let (own, other) = (node.region_of(node.id()), node.region_of(peer));
+    let own = node.region_of(node.id());
+    let other = node.region_of(peer);
     !own.is_empty() && !other.is_empty() && own != other
 }
 
@@ -49,7 +50,8 @@ pub(crate) fn peer_round_trips(node: &Node) -> impl Iterator<Item = (NodeId, Dur
 
 /// This node's own measurements, and the catalog's for other pairs. Of those, pairs of edge sites are left out: there can be thousands.
 pub(crate) fn round_trips(node: &Node) -> Vec<RoundTrip> {
-    let (own, mut pairs) = (node.region_of(node.id()), BTreeMap::new());
+    let own = node.region_of(node.id());
+    let mut pairs = BTreeMap::new();
     for (peer, time) in peer_round_trips(node).filter(|(peer, _)| is_remote(node, *peer)) {
         let other = node.region_of(peer);
         let least_ms = pairs.entry((own.min(other), own.max(other))).or_insert(u64::MAX);

@@ -145,7 +145,10 @@ impl Reader {
 
     /// `SCAN` ignores key patterns, so its keys are filtered here.
     async fn scan(&self, pattern: &[u8], start: String) -> Result<(Option<String>, Vec<Bytes>), Failure> {
-        let (mut cursor, mut keys, mut count, started) = (start, Vec::new(), PAGE_ITEMS, Instant::now());
+        let mut cursor = start;
+        let mut keys = Vec::new();
+        let mut count = PAGE_ITEMS;
+        let started = Instant::now();
         for _ in 0..SCAN_ROUNDS_MAX {
             let digits = count.to_string();
             let words: [&[u8]; 6] =
@@ -304,7 +307,8 @@ pub(super) async fn inspect(
     Extension(viewer): Extension<Viewer>,
     Path(Target { database, cursor, name }): Path<Target>,
 ) -> Result<Response, Failure> {
-    let (reader, key) = (Reader::new(requests, viewer, database)?, &json::parse_name(&name)[..]);
+    let reader = Reader::new(requests, viewer, database)?;
+    let key = &json::parse_name(&name)[..];
     let replies =
         reader.run(&[vec![b"TYPE", key], vec![b"PTTL", key], vec![b"MEMORY", b"USAGE", key]]).await?;
     let listed = Listed::new(key, &checked(replies[0].clone())?, &replies[1]);

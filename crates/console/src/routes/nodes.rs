@@ -45,7 +45,8 @@ async fn gather<T: DeserializeOwned>(
 
 /// The viewer's account, if it may run the command that shows the same to a client.
 async fn admitted(requests: &Requests, viewer: Viewer, words: &[&[u8]]) -> Result<Arc<Account>, Failure> {
-    let (account, command) = (account_of(viewer)?, parse(words)?);
+    let account = account_of(viewer)?;
+    let command = parse(words)?;
     checked(ask(requests, |answer| Request::Admit(account.clone(), command, answer)).await?)?;
     Ok(account)
 }
@@ -98,7 +99,8 @@ pub(super) async fn counts(
     Extension(viewer): Extension<Viewer>,
 ) -> Result<Response, Failure> {
     let (reports, missing) = gather::<CountsReport>(&requests, Question::Counts).await?;
-    let (mut recent, mut lifetime) = (Details::default(), Details::default());
+    let mut recent = Details::default();
+    let mut lifetime = Details::default();
     for report in reports.values() {
         recent.add(&report.recent);
         lifetime.add(&report.lifetime);
@@ -146,7 +148,8 @@ pub(super) async fn slow(
     let account = admitted(&requests, viewer, &[b"SLOWLOG", b"GET"]).await?;
     let (logs, missing) = gather::<SlowLog>(&requests, Question::SlowLog).await?;
     let thresholds: BTreeMap<u64, i64> = logs.iter().map(|(node, log)| (*node, log.threshold_us)).collect();
-    let (now_ms, mut commands) = (wall_ms(), Vec::new());
+    let now_ms = wall_ms();
+    let mut commands = Vec::new();
     for (node, log) in logs {
         let skew_ms =
             if now_ms.abs_diff(log.now_ms) < SKEW_MS_MIN { 0 } else { now_ms.wrapping_sub(log.now_ms) };

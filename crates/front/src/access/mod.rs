@@ -179,7 +179,8 @@ impl Access {
         if std::mem::replace(&mut self.seen_index, index) == index {
             return false;
         }
-        let (was_joining, revision) = (self.is_joining, host.node.users_revision());
+        let was_joining = self.is_joining;
+        let revision = host.node.users_revision();
         self.is_joining = was_joining && is_joining(&host.node);
         let has_changed = std::mem::replace(&mut self.seen_revision, revision) != revision;
         let swap = host.node.swap_revision();
@@ -236,7 +237,8 @@ impl Access {
         is_swapped: bool,
     ) -> bool {
         let connection = host.world.clients.current(id);
-        let (database, Some(command)) = (connection.profile.database, connection.blocking_command()) else {
+        let database = connection.profile.database;
+        let Some(command) = connection.blocking_command() else {
             return true;
         };
         match (command.spec().name, check(&host.node, new, database, &command)) {
@@ -260,7 +262,8 @@ impl Access {
 }
 
 fn is_joining(node: &Node) -> bool {
-    let (config, roster) = (node.config(), node.catalog().roster());
+    let config = node.config();
+    let roster = node.catalog().roster();
     let is_listed = roster.node(config.id).is_some_and(|member| member.incarnation >= config.incarnation.0);
     !config.founder && !is_listed && !roster.is_gone(config.id, config.incarnation)
 }
@@ -276,7 +279,8 @@ fn is_served_while_joining(command: &Command) -> bool {
 
 /// Whether the user may still receive what the connection has subscribed to, monitors, or tracks with `BCAST`.
 fn may_continue(host: &Host, id: SessionId, account: &Account) -> bool {
-    let (node, permissions) = (&host.node, account.user.permissions());
+    let node = &host.node;
+    let permissions = account.user.permissions();
     let allows =
         |words: &[&[u8]]| permissions.check(&Command::from_parts(words).expect("it is in the table"), b"");
     let is_monitor = host.world.clients.get(id).is_some_and(|connection| connection.profile.is_monitor);

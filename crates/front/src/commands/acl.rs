@@ -28,7 +28,8 @@ pub(crate) fn execute(
     subcommand: &str,
     command: &Command,
 ) -> Result<Outcome, ErrorReply> {
-    let (users, first) = (&access.users, argument(command, 2));
+    let users = &access.users;
+    let first = argument(command, 2);
     let reply = match (subcommand, command.arguments().len()) {
         ("setuser", _) => {
             return set_user(

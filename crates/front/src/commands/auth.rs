@@ -55,7 +55,8 @@ pub(crate) fn hello(
     command: &Command,
 ) -> Reply {
     let profile = &host.world.clients.current(id).profile;
-    let (mut account, mut name) = (profile.account.clone(), profile.name.clone());
+    let mut account = profile.account.clone();
+    let mut name = profile.name.clone();
     let version = match command.argument(1).map(number::<i64>) {
         None => profile.version,
         Some(Some(2)) => Version::Resp2,
@@ -83,7 +84,8 @@ pub(crate) fn hello(
     let mode = if host.world.clients.is_on_sentinel_port(id) { "sentinel" } else { "standalone" };
     let role = if sentinel.is_replica() { "replica" } else { "master" };
     let connection = host.world.clients.current(id);
-    (connection.profile.version, connection.profile.name) = (version, name);
+    connection.profile.version = version;
+    connection.profile.name = name;
     // redis-py's client-side cache, which needs RESP3, refuses a server with any other name.
     let server = if version == Version::Resp3 { "redis" } else { "keypact" };
     let fields = [

@@ -80,14 +80,17 @@ fn condition<'a>(users: &Users, name: &str, value: &'a [u8]) -> Result<Condition
 
 impl<'a> Filter<'a> {
     pub(super) fn parse(users: &Users, command: &'a Command) -> Result<Filter<'a>, ErrorReply> {
-        let (is_kill, length) = (command.spec().name == "client|kill", command.arguments().len());
+        let is_kill = command.spec().name == "client|kill";
+        let length = command.arguments().len();
         if is_kill && length == 3 {
             let conditions = [("addr".to_owned(), Condition::Text(has_address, argument(command, 2)))].into();
             return Ok(Filter { conditions, skips_caller: false });
         }
-        let (mut filter, mut at) = (Filter { conditions: BTreeMap::new(), skips_caller: is_kill }, 2);
+        let mut filter = Filter { conditions: BTreeMap::new(), skips_caller: is_kill };
+        let mut at = 2;
         while at < length {
-            let (name, value) = (keyword(command, at), command.argument(at + 1).ok_or(SYNTAX)?);
+            let name = keyword(command, at);
+            let value = command.argument(at + 1).ok_or(SYNTAX)?;
             match (name.as_str(), keyword(command, at + 1).as_str()) {
                 ("id" | "not-id", _) => {
                     let ids: Vec<i64> =

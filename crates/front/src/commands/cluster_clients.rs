@@ -224,7 +224,8 @@ impl Queries {
 
     /// Answers the queries that wait for no node any more.
     pub(super) fn poll(&mut self, host: &mut Host) {
-        let (live, now_ns): (Vec<NodeId>, _) = (host.node.live_peers().collect(), host.context.now_ns);
+        let live: Vec<NodeId> = host.node.live_peers().collect();
+        let now_ns = host.context.now_ns;
         let silence_ns = SILENCE_NS + SILENCE_ROUND_TRIPS * longest_round_trip(&host.node).as_nanos() as u64;
         let is_done = |_: &u64, query: &mut Query| {
             query
@@ -233,7 +234,8 @@ impl Queries {
             query.awaited.is_empty()
         };
         for (_, query) in self.0.extract_if(.., is_done) {
-            let (mut sum, (id, seq)) = (Tally::default(), query.caller);
+            let mut sum = Tally::default();
+            let (id, seq) = query.caller;
             query.tallies.into_values().for_each(|tally| sum.add(tally));
             if let Some(connection) = host.world.clients.get_mut(id).filter(|_| query.closes_caller) {
                 connection.close_after_replies();

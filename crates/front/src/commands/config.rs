@@ -115,7 +115,8 @@ pub(super) fn changes_catalog(command: &Command) -> bool {
 
 impl Config<'_> {
     fn parameters(&self, id: SessionId) -> BTreeMap<String, String> {
-        let (config, options) = (self.host.node.config(), self.host.node.options());
+        let config = self.host.node.config();
+        let options = self.host.node.options();
         let fsync = match keyspace(self.host, id).map_or(Durability::Always, |(_, policy)| policy.durability)
         {
             Durability::None => "no",
@@ -212,9 +213,11 @@ impl Config<'_> {
         if sets(command, PASSWORD) {
             return self.set_password(id, command).map(Some);
         }
-        let (current, mut changes) = (self.parameters(id), BTreeMap::new());
+        let current = self.parameters(id);
+        let mut changes = BTreeMap::new();
         for at in (2..command.arguments().len()).step_by(2) {
-            let (written, value) = (quotable(argument(command, at)), quotable(argument(command, at + 1)));
+            let written = quotable(argument(command, at));
+            let value = quotable(argument(command, at + 1));
             let name = keyword(command, at).replace("ziplist", "listpack");
             let name =
                 ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, name)| (*name).to_owned());

@@ -109,7 +109,9 @@ impl Redirects {
     }
 
     pub(crate) fn start(&mut self, host: &mut Host, caller: Caller, request: Request) {
-        let (node, target, now_ns) = (request.node, request.target, host.context.now_ns);
+        let node = request.node;
+        let target = request.target;
+        let now_ns = host.context.now_ns;
         let outbound = self.outbound.entry(node).or_insert_with(|| Outbound {
             stream: host.platform.random_number(),
             next_sequence: 0,
@@ -173,8 +175,10 @@ impl Redirects {
             }
         }
         let inbound = self.inbound.get_mut(&from).expect("the stream is open");
-        (inbound.next_sequence, inbound.received_ns) = (sequence + 1, now_ns);
-        let (limit_bytes, clients) = (host.world.subscriber_output_bytes, &mut host.world.clients);
+        inbound.next_sequence = sequence + 1;
+        inbound.received_ns = now_ns;
+        let limit_bytes = host.world.subscriber_output_bytes;
+        let clients = &mut host.world.clients;
         let mut missing = match content {
             Content::Add(target) => {
                 inbound.targets.remove(&target);

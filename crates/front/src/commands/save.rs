@@ -45,7 +45,8 @@ impl Record {
     /// Returns whether one was in progress.
     fn end(&mut self, has_succeeded: bool, now_ns: u64) -> bool {
         let Some(began_ns) = self.began_ns.take() else { return false };
-        (self.has_failed, self.last_seconds) = (!has_succeeded, Some((now_ns - began_ns) / 1_000_000_000));
+        self.has_failed = !has_succeeded;
+        self.last_seconds = Some((now_ns - began_ns) / 1_000_000_000);
         true
     }
 

@@ -50,7 +50,8 @@ pub(super) fn find(clients: &Clients, number: i64) -> Option<SessionId> {
 }
 
 pub(crate) fn info(host: &Host, id: SessionId) -> Value {
-    let (tracking, off) = (host.node.tracking(id), TrackingOptions::default());
+    let tracking = host.node.tracking(id);
+    let off = TrackingOptions::default();
     let (options, is_marked) = tracking.unwrap_or((&off, false));
     let flags = [
         (if tracking.is_some() { "on" } else { "off" }, true),

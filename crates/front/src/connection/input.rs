@@ -117,15 +117,15 @@ impl Input {
     pub(crate) fn new(limits: Limits) -> Input {
         let mut parser = CommandParser::new(limits);
         configure(&mut parser, limits);
-        let (buffer, backlog, ahead) = Default::default();
+
         Input {
             limits,
             parser,
-            buffer,
+            buffer: BytesMut::new(),
             allocated_bytes: 0,
-            backlog,
+            backlog: VecDeque::new(),
             backlog_bytes: 0,
-            ahead,
+            ahead: Pieces::default(),
             large: None,
             extent: Extent::default(),
             verdict: None,
@@ -386,14 +386,18 @@ impl Input {
     /// prefetching: the parser decides what the commands are.
     #[inline]
     pub(crate) fn upcoming_gets<'a>(&'a self, keys: &mut [&'a [u8]]) -> usize {
-        let (mut count, mut unparsed) = (0, &self.buffer[..]);
+        let mut count = 0;
+        let mut unparsed = &self.buffer[..];
         while count < keys.len()
             && let Some((key, rest)) = split_get(unparsed)
         {
-            (keys[count], unparsed, count) = (key, rest, count + 1);
+            keys[count] = key;
+            unparsed = rest;
+            count += 1;
         }
         for (place, key) in keys[count..].iter_mut().zip(self.ahead.upcoming_gets()) {
-            (*place, count) = (key, count + 1);
+            *place = key;
+            count += 1;
         }
         count
     }
@@ -440,11 +444,14 @@ mod tests {
 
     #[test]
     fn a_large_command_is_parsed_from_lent_input_and_keeps_its_place() {
-        let (value, many) = (vec![b'v'; 3 * OFFLOAD_BYTES], vec![&b"member"[..]; 100_000]);
+        let value = vec![b'v'; 3 * OFFLOAD_BYTES];
+        let many = vec![&b"member"[..]; 100_000];
         let commands: [&[&[u8]]; 5] = [&[b"PING"], &[b"ECHO", &value], &many, &[b"PING"], &many];
         let mut stream = BytesMut::new();
         commands.iter().for_each(|command| keypact_resp::encode_command(command, &mut stream));
-        let (mut input, mut lent, mut seen) = (Input::new(Limits::default()), None::<Input>, Vec::new());
+        let mut input = Input::new(Limits::default());
+        let mut lent = None::<Input>;
+        let mut seen = Vec::new();
         for step in 0..10_000 {
             let mut read = input.begin_read(false);
             let room = (read.bytes.capacity() - read.bytes.len()).min(stream.len());
@@ -468,7 +475,8 @@ mod tests {
 
     #[test]
     fn the_buffer_of_parsed_commands_is_counted_until_it_is_freed() {
-        let (mut input, mut stream) = (Input::new(Limits::default()), BytesMut::new());
+        let mut input = Input::new(Limits::default());
+        let mut stream = BytesMut::new();
         keypact_resp::encode_command(&[b"ECHO", &vec![b'x'; 60_000]], &mut stream);
         for (bytes, arguments) in [(&[&stream[..], b"*1\r\n$4\r\nPI"].concat()[..], 2), (b"NG\r\n", 1)] {
             let mut read = input.begin_read(false);
@@ -488,7 +496,9 @@ mod tests {
         for &length in &lengths {
             keypact_resp::encode_command(&[b"ECHO", &vec![b'x'; length]], &mut stream);
         }
-        let (mut input, mut seen, mut reads) = (Input::new(Limits::default()), Vec::new(), 0);
+        let mut input = Input::new(Limits::default());
+        let mut seen = Vec::new();
+        let mut reads = 0;
         while !stream.is_empty() {
             reads += 1;
             let is_deferred = reads % 20 > 8;

@@ -45,7 +45,9 @@ impl Held {
 
     fn push(&mut self, until: u64, mut invalidation: Invalidation) {
         if self.bytes + bytes_of(&invalidation) > HELD_BYTES_MAX {
-            (self.queue, self.bytes, invalidation.keys) = (VecDeque::new(), 0, None);
+            self.queue = VecDeque::new();
+            self.bytes = 0;
+            invalidation.keys = None;
             invalidation.cause = InvalidationCause::UnnamedLoss;
         }
         self.bytes += bytes_of(&invalidation);

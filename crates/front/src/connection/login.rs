@@ -15,10 +15,8 @@ const SENTINEL_ARGUMENTS_MAX: usize = 1_024;
 pub fn resp_limits(node: &Node, is_authenticated: bool) -> RespLimits {
     match is_authenticated {
         true => {
-            let (max_bulk_bytes, usual) = (
-                node.config().value_limit_bytes.max(node.options().large_value_bytes),
-                RespLimits::default(),
-            );
+            let max_bulk_bytes = node.config().value_limit_bytes.max(node.options().large_value_bytes);
+            let usual = RespLimits::default();
             // One value of the largest size fits, with its key and options.
             let max_command_bytes = usual.max_command_bytes.max(max_bulk_bytes + (1 << 20));
             RespLimits { max_bulk_bytes, max_command_bytes, ..usual }
@@ -34,7 +32,8 @@ impl Connection {
         let mut limits = resp_limits(node, account.is_some() && is_on_client_port);
         if account.is_some() && !is_on_client_port {
             // The sizes stay small, because that port may have no password.
-            (limits.max_arguments, limits.authenticated) = (SENTINEL_ARGUMENTS_MAX, true);
+            limits.max_arguments = SENTINEL_ARGUMENTS_MAX;
+            limits.authenticated = true;
         }
         let [old, new] =
             [&self.profile.account, &account].map(|account| Some(account.as_ref()?.user.permissions()));

@@ -292,7 +292,8 @@ impl Connection {
     /// Runs no further command, and closes once the replies are sent.
     pub(crate) fn close_after_replies(&mut self) {
         self.phase = Phase::Closing;
-        (self.held, self.standing) = Default::default();
+        self.held = None;
+        self.standing = Standing::default();
     }
 
     pub(super) fn is_finished(&mut self) -> bool {
@@ -458,7 +459,8 @@ impl Connection {
 
     /// Answers a command that did not go to the node.
     pub(super) fn answer_now(&mut self, value: Value) {
-        let (version, bytes) = (self.next_reply_version(), reply_bytes(&value));
+        let version = self.next_reply_version();
+        let bytes = reply_bytes(&value);
         if self.slots.is_empty() {
             return self.release(value, version, bytes);
         }
@@ -514,7 +516,8 @@ impl Connection {
         self.input.shrink();
         self.transport.shrink();
         if self.slots.is_empty() && self.output.is_empty() {
-            (self.slots, self.output) = (VecDeque::new(), Output::default());
+            self.slots = VecDeque::new();
+            self.output = Output::default();
         }
     }
 }

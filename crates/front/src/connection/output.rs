@@ -280,7 +280,8 @@ impl Output {
                     self.queue_bytes -= bytes;
                     self.queue_overhead_bytes -= overhead_bytes;
                     self.parts_memory_bytes = bytes + overhead_bytes;
-                    (self.parts_version, self.parts_bytes) = (version, bytes);
+                    self.parts_version = version;
+                    self.parts_bytes = bytes;
                     self.parts.push(Part::Value(value));
                 }
             }
@@ -385,7 +386,9 @@ mod tests {
     #[test]
     fn incremental_encoding_gives_the_same_bytes_in_bounded_memory() {
         for (version, piece) in [(Version::Resp2, usize::MAX), (Version::Resp3, 7_001)] {
-            let (mut output, mut expected, mut sent) = (Output::default(), BytesMut::new(), Vec::new());
+            let mut output = Output::default();
+            let mut expected = BytesMut::new();
+            let mut sent = Vec::new();
             for value in replies() {
                 value.encode(version, &mut expected);
                 let bytes = reply_bytes(&value);

@@ -113,7 +113,8 @@ mod tests {
     }
 
     fn by_parser(mut stream: BytesMut) -> Results {
-        let (mut parser, mut results) = (CommandParser::new(Limits::before_authentication()), Results::new());
+        let mut parser = CommandParser::new(Limits::before_authentication());
+        let mut results = Results::new();
         while results.last().is_none_or(Result::is_ok) {
             let result = parser.next(&mut stream).transpose().unwrap();
             result.iter().filter_map(limits_after).for_each(|limits| parser.set_limits(limits));
@@ -123,10 +124,12 @@ mod tests {
     }
 
     fn in_pieces(stream: &[u8], read_bytes: usize, defers: bool) -> Results {
-        let (mut input, mut results) = (Input::new(Limits::before_authentication()), Results::new());
+        let mut input = Input::new(Limits::before_authentication());
+        let mut results = Results::new();
         let reads = stream.chunks(read_bytes);
         for (left, read) in (0..reads.len()).rev().zip(reads) {
-            let (mut pieces, is_deferred) = (Pieces::default(), defers && left % 3 == 1);
+            let mut pieces = Pieces::default();
+            let is_deferred = defers && left % 3 == 1;
             parse_ahead(&mut read.into(), |piece| pieces.push(piece));
             assert_eq!(pieces.len_bytes(), read.len());
             input.accept(&mut pieces, is_deferred);
@@ -143,7 +146,8 @@ mod tests {
 
     #[test]
     fn no_division_into_reads_changes_the_commands() {
-        let (mut stream, many) = (BytesMut::from(&b"PING *1\r\n*0\r\n\r\n"[..]), [&b"a"[..]; 11]);
+        let mut stream = BytesMut::from(&b"PING *1\r\n*0\r\n\r\n"[..]);
+        let many = [&b"a"[..]; 11];
         let decoy = b"\r\n*1\r\n$8\r\nFLUSHALL\r\n*1\r\n$8\r\nFLUSHALL";
         let commands: [&[&[u8]]; 7] = [
             &[b"AUTH"],
@@ -164,7 +168,8 @@ mod tests {
 
     #[test]
     fn only_the_commands_at_the_ends_of_a_read_stay_raw() {
-        let (mut stream, mut parsed) = (BytesMut::new(), Vec::new());
+        let mut stream = BytesMut::new();
+        let mut parsed = Vec::new();
         (0..4).for_each(|_| encode_command(&[b"GET", b"key"], &mut stream));
         let read = &stream[5..stream.len() - 1];
         parse_ahead(&mut read.into(), |piece| parsed.push(matches!(piece, Piece::Command(_))));

@@ -140,7 +140,8 @@ impl RdbTransfer {
         let transfer = connection.rdb_transfer.as_mut().expect("only a transfer awaits this");
         let page = match reply {
             Value::Error(_) if !transfer.has_started => {
-                (connection.rdb_transfer, connection.held) = (None, None);
+                connection.rdb_transfer = None;
+                connection.held = None;
                 return reply;
             }
             _ if !transfer.has_started => {
@@ -177,7 +178,8 @@ impl Encoded {
             return workers.discard(Box::new((encoder, result)));
         };
         let transfer = connection.rdb_transfer.as_mut().expect("a transfer ends with its connection");
-        (transfer.is_encoded, transfer.encoder) = (encoder.is_none(), encoder);
+        transfer.is_encoded = encoder.is_none();
+        transfer.encoder = encoder;
         match result {
             Ok(bytes) => transfer.unsent = bytes.into(),
             // The protocol has no way to report an error now. The client notices that the delimiter is missing.

@@ -157,7 +157,8 @@ impl Clients {
         }
         self.accepted += 1;
         let id = SessionId((self.first_serial + self.accepted) << INDEX_BITS | index as u64);
-        (connection.id, connection.number) = (id, client_number(NodeId(self.node), self.accepted));
+        connection.id = id;
+        connection.number = client_number(NodeId(self.node), self.accepted);
         self.table[index] = Some(Box::new(connection));
         id
     }
@@ -236,7 +237,8 @@ impl Clients {
     #[inline(always)]
     pub(crate) fn observe(&mut self, id: SessionId, command: &Command) {
         let sample = find(&mut self.table, id).filter(|_| self.profiler.is_on).and_then(|connection| {
-            let (is_queued, settings) = (connection.transaction.is_some(), &mut connection.profile);
+            let is_queued = connection.transaction.is_some();
+            let settings = &mut connection.profile;
             self.profiler.record(command, settings.database, is_queued, &mut settings.trail)
         });
         let tracked = if self.hotkeys.is_active() { self.hotkeys.begin(command) } else { None };
@@ -265,7 +267,8 @@ impl Clients {
         let request = connection.answer(seq, value);
         self.in_flight_bytes -= request.text.len();
         let Request { id: command, started_ns, is_timed, ticket, .. } = request;
-        let (text, observed) = (&request.text[..], request.observed.as_deref());
+        let text = &request.text[..];
+        let observed = request.observed.as_deref();
         self.finish(
             id,
             Answered { id: command, text, started_ns, is_timed, observed, ticket },
@@ -318,7 +321,8 @@ impl Clients {
             let tracked = request.observed.and_then(|observed| observed.tracked.as_ref());
             self.hotkeys.finish(tracked, [elapsed_ns, measures[1] + measures[2]]);
         }
-        let (has_invalidations, is_touched) = (!connection.invalidations.is_empty(), connection.is_touched);
+        let has_invalidations = !connection.invalidations.is_empty();
+        let is_touched = connection.is_touched;
         // A blocking command that was queued behind this one could not be cancelled until now.
         if connection.is_in_blocking_command() {
             self.schedule(id);

@@ -59,7 +59,9 @@ impl Clients {
         let text = resp_text(command.arguments());
         self.in_flight_bytes += text.len();
         let is_read = command.spec().flags.contains(Flags::READONLY);
-        let (started_ns, observed, ticket) = (self.now_ns, self.observed.take(), self.ticket.take());
+        let started_ns = self.now_ns;
+        let observed = self.observed.take();
+        let ticket = self.ticket.take();
         let request = Request { id: command.id(), text, started_ns, is_timed, is_read, observed, ticket };
         let connection = self.current(id);
         let seq = connection.begin(request);

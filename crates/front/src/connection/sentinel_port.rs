@@ -31,7 +31,8 @@ impl Subscriptions {
     /// Runs one of the four subscribe and unsubscribe commands. Returns at least one confirmation.
     pub(crate) fn change(&mut self, command: &Command) -> Result<Vec<Value>, ErrorReply> {
         let verb = command.spec().name;
-        let (is_pattern, adds) = (verb.starts_with('p'), !verb.ends_with("unsubscribe"));
+        let is_pattern = verb.starts_with('p');
+        let adds = !verb.ends_with("unsubscribe");
         let mut names: Vec<Bytes> = command.arguments().iter().skip(1).map(Bytes::copy_from_slice).collect();
         let is_too_long = |name: &Bytes| name.len() > NAME_BYTES_MAX;
         if adds && (self.len() + names.len() > SUBSCRIPTIONS_MAX || names.iter().any(is_too_long)) {

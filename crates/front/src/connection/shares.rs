@@ -41,7 +41,8 @@ impl Connection {
     #[cold]
     fn demand_in_transaction(&mut self, demand: Option<Demand>, class: Class) -> Option<Demand> {
         if class == Class::Exec {
-            let (tenant, (commands, bytes)) = (self.standing.transaction?, self.queued()?);
+            let tenant = self.standing.transaction?;
+            let (commands, bytes) = self.queued()?;
             let weight = weight(commands, bytes);
             return Some(Demand { tenant, keyspace_rate: 0, user_rate: 0, weight, may_shed: false });
         }
@@ -85,7 +86,8 @@ impl Clients {
         }
         let connection = self.current(id);
         connection.standing.has_pipelined |= connection.is_in_pipeline();
-        (connection.standing.deferred, connection.standing.is_queued) = (Some(command), true);
+        connection.standing.deferred = Some(command);
+        connection.standing.is_queued = true;
     }
 
     /// The next queued connection that may continue.

@@ -1,6 +1,5 @@
 //! Flow control, the order of replies, and the end of a connection.
 
-use std::future::pending;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -129,7 +128,8 @@ fn the_reads_of_a_pipeline_start_as_their_replies_prove_small() {
 #[test]
 fn replies_leave_in_request_order_and_pushes_do_not_wait() {
     let mut connection = connection();
-    let (first, second) = (connection.begin(request(1)), connection.begin(request(1)));
+    let first = connection.begin(request(1));
+    let second = connection.begin(request(1));
     connection.answer_now(Value::Integer(3));
     connection.answer(second, Value::Integer(2));
     connection.push(Value::Integer(0));

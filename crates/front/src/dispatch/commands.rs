@@ -134,10 +134,13 @@ impl Front {
 
     /// Returns whether the budget sufficed.
     fn dispatch_connection(&mut self, id: SessionId, budget: &mut Budget) -> bool {
-        let (mut is_first, mut until_prefetch, mut is_plain) = (true, 0, None);
+        let mut is_first = true;
+        let mut until_prefetch = 0;
+        let mut is_plain = None;
         loop {
             let clients = &mut self.host.world.clients;
-            let (all_bytes, now_ns) = (clients.in_flight_bytes, clients.now_ns);
+            let all_bytes = clients.in_flight_bytes;
+            let now_ns = clients.now_ns;
             let Some(connection) = clients.get_mut(id) else { return true };
             connection.prepare_dispatch(&self.intake.limits);
             connection.is_waiting = connection.phase != Phase::Closing;
@@ -193,7 +196,8 @@ impl Front {
     #[inline(always)]
     fn dispatch_arguments(&mut self, id: SessionId, arguments: Arguments, is_plain: &mut Option<bool>) {
         let is_select = arguments.get(0).is_some_and(|name| name.eq_ignore_ascii_case(b"SELECT"));
-        let (mut parsed, mut started) = (Command::parse(arguments), None);
+        let mut parsed = Command::parse(arguments);
+        let mut started = None;
         if let Ok(command) = &mut parsed
             && self.classes.is_fast(command)
             && *is_plain.get_or_insert_with(|| plain::is_plain(&self.host, id))
@@ -229,7 +233,8 @@ impl Front {
     /// Runs a command, or leaves it with its connection for later.
     #[inline(never)]
     fn dispatch(&mut self, id: SessionId, command: Command) {
-        let (spec, class) = (command.spec(), self.classes.of(&command));
+        let spec = command.spec();
+        let class = self.classes.of(&command);
         let pause = self.host.world.clients.pause;
         let awaits_cluster = class == Class::Server && self.awaits_cluster(id, &command);
         let connection = self.host.world.clients.current(id);
@@ -265,7 +270,8 @@ impl Front {
     /// Runs a command that has nothing to wait for.
     #[inline]
     fn run(&mut self, id: SessionId, mut command: Command, class: Class) {
-        let (spec, connection) = (command.spec(), self.host.world.clients.current(id));
+        let spec = command.spec();
+        let connection = self.host.world.clients.current(id);
         connection.annotate(&mut command);
         if connection.profile.no_touch && self.host.node.has_client_controls() {
             command.set_no_touch();
@@ -373,7 +379,8 @@ impl Front {
     fn reset(&mut self, id: SessionId, command: Command) {
         self.host.world.clients.monitors.retain(|monitor| *monitor != id);
         let connection = self.host.world.clients.current(id);
-        (connection.profile, connection.transaction) = (Profile::default(), None);
+        connection.profile = Profile::default();
+        connection.transaction = None;
         self.access.set_account(&mut self.host, id, self.access.users.anonymous());
         self.submit(id, command, false, Some(FollowUp::None));
     }
@@ -462,13 +469,15 @@ impl Front {
     fn finish_exec(&mut self, id: SessionId, reply: Value) -> Value {
         let connection = self.host.world.clients.current(id);
         let transaction = connection.transaction.take().expect("EXEC ends a transaction");
-        let (deferred, reply) = (transaction.deferred, transaction.failure.map_or(reply, Value::Error));
+        let deferred = transaction.deferred;
+        let reply = transaction.failure.map_or(reply, Value::Error);
         let Value::Array(from_node) = reply else {
             let selects = deferred.iter().any(|(_, command)| self.classes.of(command) == Class::Select);
             connection.profile.is_select_refused |= selects && !reply.is_null();
             return reply;
         };
-        let (mut from_node, mut replies) = (from_node.into_iter(), Vec::new());
+        let mut from_node = from_node.into_iter();
+        let mut replies = Vec::new();
         let mut limit = ReplyLimit::new(DEFERRED_BYTES_MAX);
         for (position, command) in deferred {
             replies.extend(from_node.by_ref().take(position - replies.len()));

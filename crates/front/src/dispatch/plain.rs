@@ -44,7 +44,8 @@ pub(super) fn is_plain(host: &Host, id: SessionId) -> bool {
 /// Admits and counts a fast command of a plain connection, and answers it if that takes no waiting. After `None`, nothing has happened.
 #[inline(always)]
 pub(super) fn start(host: &mut Host, id: SessionId, command: &mut Command) -> Option<Started> {
-    let (clients, spec) = (&mut host.world.clients, command.spec());
+    let clients = &mut host.world.clients;
+    let spec = command.spec();
     if clients.large_replies.concerns(Class::Fast) {
         return None;
     }

@@ -151,7 +151,8 @@ fn server(info: &mut Info<'_>) {
 }
 
 fn clients(info: &mut Info<'_>) {
-    let (sources, clients) = (info.sources, &info.sources.host.world.clients);
+    let sources = info.sources;
+    let clients = &info.sources.host.world.clients;
     let paused = clients.iter().filter(|connection| clients.is_paused(connection)).count();
     info.put("connected_clients", &clients.len());
     info.put("maxclients", &sources.setup.max_clients(sources.host));
@@ -215,8 +216,10 @@ fn search(info: &mut Info<'_>) {
 }
 
 fn memory(info: &mut Info<'_>) {
-    let (sources, clients) = (info.sources, &info.sources.host.world.clients);
-    let (data, sessions) = (sources.host.node.used_memory(), sources.host.node.session_stats());
+    let sources = info.sources;
+    let clients = &info.sources.host.world.clients;
+    let data = sources.host.node.used_memory();
+    let sessions = sources.host.node.session_stats();
     let tails: u64 = info.status.groups.iter().map(|group| group.tail_bytes).sum();
     let buffers: usize =
         clients.iter().map(|c| c.input_bytes().0 + c.input_bytes().1 + c.output_bytes()).sum();
@@ -279,8 +282,10 @@ fn persistence(info: &mut Info<'_>) {
 }
 
 fn stats(info: &mut Info<'_>) {
-    let (sources, statistics) = (info.sources, &info.sources.host.world.clients.statistics);
-    let (counters, [operations, input, output]) = (&statistics.counters, statistics.rates);
+    let sources = info.sources;
+    let statistics = &info.sources.host.world.clients.statistics;
+    let counters = &statistics.counters;
+    let [operations, input, output] = statistics.rates;
     info.put("total_connections_received", &counters.connections);
     info.put("total_commands_processed", &counters.commands);
     info.put("instantaneous_ops_per_sec", &operations.round());
@@ -324,7 +329,8 @@ fn stats(info: &mut Info<'_>) {
     info.put("log_syncs", &sources.driver.log.sync_us.count());
     info.put("peer_bytes_sent", &sources.driver.links.bytes_out);
     info.put("peer_bytes_received", &sources.driver.links.bytes_in);
-    let (turn, jobs) = (sources.driver.longest_turn, sources.host.node.job_report());
+    let turn = sources.driver.longest_turn;
+    let jobs = sources.host.node.job_report();
     info.put("longest_turn_usec", &(turn.wall_ns / 1_000));
     info.put("longest_turn_cpu_usec", &(turn.cpu_ns / 1_000));
     info.put("jobs_running", &jobs.running);
@@ -360,7 +366,8 @@ fn cpu(info: &mut Info<'_>) {
 
 fn command_stats(info: &mut Info<'_>) {
     for (spec, counts) in info.sources.host.world.clients.statistics.commands() {
-        let (calls, usec) = (counts.calls, counts.nanoseconds / 1_000);
+        let calls = counts.calls;
+        let usec = counts.nanoseconds / 1_000;
         let line = format!(
             "calls={calls},usec={usec},usec_per_call={:.2},rejected_calls={},failed_calls={}",
             usec as f64 / calls.max(1) as f64,
@@ -441,7 +448,8 @@ fn feeds(info: &mut Info<'_>) {
 }
 
 fn keypact(info: &mut Info<'_>) {
-    let (sources, status) = (info.sources, info.status.clone());
+    let sources = info.sources;
+    let status = info.status.clone();
     info.put("cluster", &status.cluster.escape_debug());
     info.put("cluster_version", &sources.host.node.cluster_version());
     info.put("node", &status.node);

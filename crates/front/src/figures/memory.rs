@@ -31,7 +31,8 @@ pub struct MemoryFigures {
 
 impl MemoryFigures {
     pub fn of(host: &Host) -> MemoryFigures {
-        let (node, clients) = (host.node.memory_report(), &host.world.clients);
+        let node = host.node.memory_report();
+        let clients = &host.world.clients;
         let held = clients.usage.buffered + clients.usage.state + clients.in_flight_bytes;
         let search = host.node.search_figures();
         let shares = [
@@ -119,8 +120,10 @@ pub(crate) fn execute(host: &Host, options: &Options, subcommand: &str, command:
 
 /// Redis's names for what has a counterpart, then the budget.
 fn stats(host: &Host) -> Value {
-    let (figures, data) = (MemoryFigures::of(host), host.node.used_memory());
-    let ([logs, _, clients, peers, ..], overhead) = (figures.shares, figures.used_bytes());
+    let figures = MemoryFigures::of(host);
+    let data = host.node.used_memory();
+    let [logs, _, clients, peers, ..] = figures.shares;
+    let overhead = figures.used_bytes();
     let total = data + overhead;
     let peak = host.world.clients.statistics.counters.peak_memory_bytes.max(data) + overhead;
     let replicas = host.node.replica_reports(host.context);
@@ -153,8 +156,9 @@ fn stats(host: &Host) -> Value {
 }
 
 fn diagnosis(host: &Host) -> String {
-    let (figures, data, maxmemory) =
-        (MemoryFigures::of(host), host.node.used_memory(), host.node.options().maxmemory_bytes);
+    let figures = MemoryFigures::of(host);
+    let data = host.node.used_memory();
+    let maxmemory = host.node.options().maxmemory_bytes;
     let resident = host.platform.usage().map_or(0, |usage| usage.resident_bytes);
     let total = data + figures.used_bytes();
     let is_near = |bytes: u64, limit: u64| limit > 0 && bytes >= limit / 10 * 9;

@@ -95,7 +95,8 @@ impl Report {
     /// Copies the server's figures. O(members + groups + commands).
     pub fn of(sources: &Sources<'_>) -> Report {
         let Host { node, world, .. } = sources.host;
-        let (clients, statistics) = (&world.clients, &world.clients.statistics);
+        let clients = &world.clients;
+        let statistics = &world.clients.statistics;
         let mut latency_us = Log2::default();
         for (_, counts) in statistics.commands().filter(|(spec, _)| !is_server_command(spec)) {
             latency_us.add(&counts.latency_us);

@@ -90,7 +90,8 @@ fn status_with_announced_leader(node: &Node, sentinel: &Sentinel) -> Status {
 
 /// Answers `KEYPACT STATUS`.
 pub(crate) fn status(sources: &Sources<'_>, command: &Command) -> Reply {
-    let (node, full) = (&sources.host.node, FullStatus::of(sources));
+    let node = &sources.host.node;
+    let full = FullStatus::of(sources);
     let json = if keyword(command, 2) == "observed" {
         let observation = sources.health.observe(node, &sources.vitals);
         serde_json::to_vec(&ObservedStatus { full, observation, layout: node.health_layout() })

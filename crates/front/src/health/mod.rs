@@ -19,7 +19,6 @@ const REFRESH_NS: u64 = 5_000_000_000;
 const EXPIRY_NS: u64 = 3 * REFRESH_NS;
 
 /// What the server knows about its own state, and the node does not.
-
 pub(crate) struct Vitals {
     pub(crate) is_stopping: bool,
     pub(crate) disk: Level,

@@ -46,11 +46,12 @@ pub struct Space {
 impl Space {
     /// Takes a measurement, and passes its consequences on to the node and the peers.
     pub fn update(&mut self, usage: DiskUsage, host: &mut Host, setup: &Setup) {
-        let (data_bytes, segment_bytes) = (host.node.stored_bytes(), setup.options.segment_bytes);
+        let data_bytes = host.node.stored_bytes();
+        let segment_bytes = setup.options.segment_bytes;
         let for_log = (usage.total_bytes / 8).min(256 * MIB);
         let automatic = (for_log + data_bytes).min(usage.total_bytes / 2).max(segment_bytes + MIB);
-        let (available_bytes, reserve_bytes) =
-            (usage.available_bytes, setup.options.disk_reserve_bytes.unwrap_or(automatic));
+        let available_bytes = usage.available_bytes;
+        let reserve_bytes = setup.options.disk_reserve_bytes.unwrap_or(automatic);
         let level = self.level.next(available_bytes, reserve_bytes);
         if self.level == Level::Ample && level > Level::Ample {
             tracing::warn!(
@@ -72,7 +73,9 @@ impl Space {
             // This causes a batch, in which the node acts on it.
             host.inbox.push(Event::Wake);
         }
-        (self.usage, self.reserve_bytes, self.level) = (Some(usage), reserve_bytes, level);
+        self.usage = Some(usage);
+        self.reserve_bytes = reserve_bytes;
+        self.level = level;
         let state = match level {
             Level::Full if available_bytes < segment_bytes + 2 * MIB => DiskSpace::Exhausted,
             Level::Full => DiskSpace::Full,
@@ -89,8 +92,8 @@ impl Space {
             && data_bytes < available_bytes
             && host.platform.now_ns() >= self.next_compaction_ns
         {
-            (self.peak_data_bytes, self.next_compaction_ns) =
-                (data_bytes, host.platform.now_ns() + COMPACTION_INTERVAL_NS);
+            self.peak_data_bytes = data_bytes;
+            self.next_compaction_ns = host.platform.now_ns() + COMPACTION_INTERVAL_NS;
             let replicas = host.node.replica_reports(host.platform.context());
             host.inbox.extend(replicas.iter().map(|replica| Event::LogLong(GroupId(replica.group))));
         }

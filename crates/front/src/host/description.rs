@@ -8,7 +8,8 @@ use crate::connection::Connection;
 
 /// The `flags` of `CLIENT LIST`.
 pub(crate) fn flags(host: &Host, connection: &Connection) -> String {
-    let (profile, state) = (&connection.profile, host.node.client_state(connection.id));
+    let profile = &connection.profile;
+    let state = host.node.client_state(connection.id);
     let tracking = host.node.tracking(connection.id);
     let flags = [
         ('O', profile.is_monitor),
@@ -27,13 +28,15 @@ pub(crate) fn flags(host: &Host, connection: &Connection) -> String {
 
 /// The line of `CLIENT LIST`.
 pub(crate) fn describe(host: &Host, connection: &Connection) -> String {
-    let (profile, state) = (&connection.profile, host.node.client_state(connection.id));
+    let profile = &connection.profile;
+    let state = host.node.client_state(connection.id);
     let seconds_since = |ns: u64| host.context.now_ns.saturating_sub(ns) / 1_000_000_000;
     let (multi, multi_mem) = connection.queued().map_or((-1, 0), |(count, bytes)| (count as i64, bytes));
     let redirect = redirect(&host.node, connection.id);
     let (qbuf, qbuf_free) = connection.input_bytes();
     let (obl, rbs, oll) = connection.output_layout();
-    let (argv_mem, omem) = (connection.in_flight_bytes(), connection.output_bytes() - obl);
+    let argv_mem = connection.in_flight_bytes();
+    let omem = connection.output_bytes() - obl;
     let total = size_of::<Connection>() + qbuf + qbuf_free + argv_mem + connection.state_bytes() + rbs + omem;
     format!(
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={multi} watch={} qbuf={qbuf} \

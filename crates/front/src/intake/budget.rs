@@ -88,7 +88,8 @@ impl Intake {
     /// Sets the limits for the coming batch.
     pub(crate) fn apply_budget(&mut self, host: &mut Host, configured: &Limits, budget: &Budget) {
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
-        let (share, buffered) = (size(budget.clients), host.world.clients.usage.buffered);
+        let share = size(budget.clients);
+        let buffered = host.world.clients.usage.buffered;
         self.limits.all_in_flight_bytes = configured.all_in_flight_bytes.min(share);
         self.limits.output_bytes =
             configured.output_bytes.min(if buffered > share { MIN_OUTPUT_BYTES } else { share });
@@ -121,7 +122,8 @@ impl Pressure {
 
     #[inline]
     fn relieve(&mut self, host: &mut Host, claims: &Claims, limit_bytes: usize, anonymous_bytes: usize) {
-        let (clients, now_ns) = (&mut host.world.clients, host.context.now_ns);
+        let clients = &mut host.world.clients;
+        let now_ns = host.context.now_ns;
         clients.large_replies.begin_batch(limit_bytes, now_ns);
         let is_short = clients.used_bytes() + clients.large_replies.needed_bytes() > limit_bytes;
         self.short_since_ns = is_short.then(|| self.short_since_ns.unwrap_or(now_ns));
@@ -135,7 +137,8 @@ impl Pressure {
         }
         let clients = &mut host.world.clients;
         if self.is_pausing && clients.used_bytes() <= limit_bytes {
-            (self.is_pausing, self.short_since_ns) = (false, None);
+            self.is_pausing = false;
+            self.short_since_ns = None;
             pause_senders(clients, now_ns, |_| None);
             host.node.set_congested(false);
         }
@@ -147,7 +150,8 @@ impl Pressure {
     /// O(connections · log connections).
     #[cold]
     fn search(&mut self, host: &mut Host, claims: &Claims, bounds: Bounds) {
-        let (clients, now_ns) = (&mut host.world.clients, host.context.now_ns);
+        let clients = &mut host.world.clients;
+        let now_ns = host.context.now_ns;
         for id in clients.ids() {
             if self.short_since_ns.is_some() || clients.current(id).is_anonymous() {
                 clients.shrink(id);
@@ -226,7 +230,8 @@ impl Victims {
 
 /// Closes clients for which waiting would free nothing, until `needed_bytes` more fit.
 fn close_hoarders(host: &mut Host, bounds: Bounds, needed_bytes: usize) {
-    let (now_ns, limit_bytes) = (host.context.now_ns, bounds.limit_bytes);
+    let now_ns = host.context.now_ns;
+    let limit_bytes = bounds.limit_bytes;
     let excess = |host: &Host| (host.world.clients.used_bytes() + needed_bytes).saturating_sub(limit_bytes);
     let unread = |c: &Connection| if c.is_not_reading(now_ns) { c.usage.held() } else { 0 };
     Victims::among(&host.world.clients, bounds, unread).close(

@@ -19,7 +19,8 @@ pub(crate) fn sweep(host: &mut Host, setup: &Setup, ids: &[SessionId], now_ns: u
     for &id in ids {
         host.world.clients.expire_wait(id, setup.options.client_stall_ms, now_ns);
         let Some(connection) = host.world.clients.get(id) else { continue };
-        let (idle_ns, unread_bytes) = (now_ns.saturating_sub(connection.active_ns), connection.output.len());
+        let idle_ns = now_ns.saturating_sub(connection.active_ns);
+        let unread_bytes = connection.output.len();
         if idle_ns >= IDLE_NS {
             host.world.clients.shrink(id);
         }

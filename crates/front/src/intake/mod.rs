@@ -60,7 +60,9 @@ impl Intake {
         }
         let now_ns = host.platform.now_ns();
         let limit = clients.scheduled.len().min(BATCH_CONNECTIONS);
-        let (mut reads, mut count, mut capacity) = (Vec::with_capacity(limit), 0, 0);
+        let mut reads = Vec::with_capacity(limit);
+        let mut count = 0;
+        let mut capacity = 0;
         while count < limit && capacity < 4 * BATCH_BYTES {
             let clients = &mut host.world.clients;
             let id = clients.scheduled[count];
@@ -134,13 +136,15 @@ impl Intake {
     pub(crate) fn write(&mut self, host: &mut Host) {
         let mut touched = std::mem::take(&mut host.world.clients.touched);
         host.world.clients.sent = 0;
-        let (mut budget, mut unfinished) = (BATCH_BYTES, Vec::new());
+        let mut budget = BATCH_BYTES;
+        let mut unfinished = Vec::new();
         let until_ns = host.world.clients.now_ns + BATCH_NS;
         let platform = host.platform.clone();
         let is_late = || platform.now_ns() > until_ns;
         for id in touched.drain(..) {
             let clients = &mut host.world.clients;
-            let (all_bytes, now_ns) = (clients.in_flight_bytes, clients.now_ns);
+            let all_bytes = clients.in_flight_bytes;
+            let now_ns = clients.now_ns;
             let Some(connection) = clients.get_mut(id) else { continue };
             connection.is_touched = false;
             connection.session_bytes = host.node.session_bytes(id);

@@ -72,7 +72,8 @@ impl Day {
                 tier.samples.pop_front();
             }
             tier.samples.push_back((now_ns, tier.current(sample)));
-            (tier.totals, tier.lag) = (Totals::default(), 0);
+            tier.totals = Totals::default();
+            tier.lag = 0;
         }
         self.latest = (now_ns, sample.clone());
     }
@@ -97,7 +98,8 @@ mod tests {
 
     #[test]
     fn two_days_leave_one_that_is_averaged_and_keeps_its_peaks() {
-        let (mut day, end) = (Day::new(), 2 * 86_400);
+        let mut day = Day::new();
+        let end = 2 * 86_400;
         for second in 1..=end {
             let mut totals = Totals { ns: SECOND_NS, commands: second % 2 * 200, ..Totals::default() };
             totals.latency_us.record(if second % 50 == 0 { 4_000 } else { 100 });

@@ -87,9 +87,11 @@ impl History {
         resources: Vec<Option<Resources>>,
         caches: Vec<Option<Cache>>,
     ) -> History {
-        let (mut resources, mut caches) = (resources.into_iter(), caches.into_iter());
+        let mut resources = resources.into_iter();
+        let mut caches = caches.into_iter();
         for entry in &mut self.samples {
-            (entry.data.resources, entry.data.cache) = (resources.next().flatten(), caches.next().flatten());
+            entry.data.resources = resources.next().flatten();
+            entry.data.cache = caches.next().flatten();
         }
         self
     }
@@ -141,7 +143,8 @@ mod tests {
 
     #[test]
     fn a_copy_is_bounded_free_of_duplicates_and_in_local_time() {
-        let (mut peer, mut copy) = (History::starting_at(7), History::default());
+        let mut peer = History::starting_at(7);
+        let mut copy = History::default();
         for second in 1..=700 {
             peer.add_sample(5_000 + second * 1_000, Sample::default());
             copy.merge(peer.after(copy.last_sequence().saturating_sub(2)), 5_000u64.wrapping_neg());

@@ -133,8 +133,8 @@ impl Monitoring {
                 if node.id == status.node { Some(&self.own) } else { self.peers.get(&NodeId(node.id)) };
             let cursor = cursors.get(&node.id).copied().unwrap_or(0);
             let history = history.map(|history| history.after(cursor)).unwrap_or_default();
-            let (region, edge) =
-                (host.node.region_of(NodeId(node.id)).to_owned(), host.node.is_edge(NodeId(node.id)));
+            let region = host.node.region_of(NodeId(node.id)).to_owned();
+            let edge = host.node.is_edge(NodeId(node.id));
             let gateway = host.node.is_gateway(NodeId(node.id));
             NodeOverview {
                 id: node.id,

@@ -110,7 +110,8 @@ impl Sample {
         let rate = |count: u64| per_second(count, totals.ns);
         self.commands_per_second = rate(totals.commands).round() as u64;
         self.errors_per_second = rate(totals.errors).round() as u64;
-        (self.p50_us, self.p99_us) = (totals.latency_us.percentile(50), totals.latency_us.percentile(99));
+        self.p50_us = totals.latency_us.percentile(50);
+        self.p99_us = totals.latency_us.percentile(99);
         if let Some(percent) = self.resources.as_mut().and_then(|resources| resources.cpu_percent.as_mut()) {
             *percent = (rate(totals.cpu_ns) / 1e7).round() as u64;
         }
@@ -149,7 +150,8 @@ impl Reading {
     pub(crate) fn of(sources: &Sources<'_>, requests: BTreeMap<String, u64>) -> Reading {
         let usage = sources.host.platform.usage();
         let statistics = &sources.host.world.clients.statistics;
-        let (mut commands, mut data_latency_us) = (BTreeMap::new(), Log2::default());
+        let mut commands = BTreeMap::new();
+        let mut data_latency_us = Log2::default();
         for (spec, counts) in statistics.commands().filter(|(_, counts)| counts.latency_us.count() > 0) {
             let calls = Calls { failed: counts.failed, latency_us: counts.latency_us.clone() };
             commands.insert(spec.name.to_owned(), calls);
@@ -179,18 +181,19 @@ impl Reading {
     }
 
     fn details_since(&self, before: &Reading) -> Details {
-        let (mut groups, mut keyspaces) =
-            (self.groups.since(&before.groups), BTreeMap::<String, KeyCounts>::new());
+        let mut groups = self.groups.since(&before.groups);
+        let mut keyspaces = BTreeMap::<String, KeyCounts>::new();
         for replica in &self.replicas {
             let mut counts = groups.remove(&replica.group).unwrap_or_default();
             // Each gossip replica counts only the keys that it chose to evict.
             if !leads(replica) && replica.replication != "gossip" {
-                (counts.evicted, counts.expired) = (0, 0);
+                counts.evicted = 0;
+                counts.expired = 0;
             }
             keyspaces.entry(replica.keyspace.clone()).or_default().add(&counts);
         }
-        let (commands, mut requests) =
-            (self.commands.since(&before.commands), self.requests.since(&before.requests));
+        let commands = self.commands.since(&before.commands);
+        let mut requests = self.requests.since(&before.requests);
         // A prefix takes its past requests along when it becomes a keyspace, or stops being one.
         let is_keyspace = |name: &&String| !name.ends_with(":*");
         if !self.requests.keys().filter(is_keyspace).eq(before.requests.keys().filter(is_keyspace)) {
@@ -235,7 +238,8 @@ impl Sampler {
         if now.ns < before.ns + INTERVAL_NS_MIN {
             return None;
         }
-        let (details, mut keys) = (now.details_since(before), KeyCounts::default());
+        let details = now.details_since(before);
+        let mut keys = KeyCounts::default();
         details.keyspaces.values().for_each(|counts| keys.add(counts));
         let totals = Totals {
             ns: details.ns,

@@ -75,8 +75,8 @@ impl Check {
         match self.queries.next() {
             Some(query) => super::start(host, gathering, Asker::DryRun(Box::new(self)), query),
             None => {
-                let ((id, seq), reply) =
-                    (self.caller, completed(self.plan, &self.change, Ok(&self.profiles)));
+                let (id, seq) = self.caller;
+                let reply = completed(self.plan, &self.change, Ok(&self.profiles));
                 host.world.clients.reply(id, seq, reply);
             }
         }

@@ -84,7 +84,8 @@ impl Gathering {
 
 /// Without an account, no key is hidden.
 pub fn parse(host: &mut Host, command: &Command, account: Option<Arc<Account>>) -> Result<Query, ErrorReply> {
-    let (name, viewer) = (command.spec().name, Viewer(account));
+    let name = command.spec().name;
+    let viewer = Viewer(account);
     if command.arguments().len() > 3 {
         return Err(ErrorReply::err(format!("wrong number of arguments for '{name}' command")));
     }
@@ -172,7 +173,8 @@ pub(crate) fn receive(host: &mut Host, gathering: &mut Gathering, from: NodeId, 
 
 /// Answers the queries that wait for no node any more.
 pub(crate) fn poll(host: &mut Host, gathering: &mut Gathering) {
-    let (live, now_ns): (Vec<NodeId>, _) = (host.node.live_peers().collect(), host.context.now_ns);
+    let live: Vec<NodeId> = host.node.live_peers().collect();
+    let now_ns = host.context.now_ns;
     let is_done = |_: &u64, pending: &mut Pending| {
         now_ns >= pending.deadline_ns || !pending.awaited.iter().any(|node| live.contains(node))
     };

@@ -38,7 +38,8 @@ impl Sentinel {
         let is_on_sentinel_port = host.world.clients.current(id).profile.sentinel.is_some();
         self.record_use(is_on_sentinel_port);
         let view = View { sentinel: self, host, is_on_sentinel_port };
-        let (names, argument) = (&self.names, command.argument(2).unwrap_or_default());
+        let names = &self.names;
+        let argument = command.argument(2).unwrap_or_default();
         let name = names.iter().find(|name| name.as_bytes() == argument);
         SentinelOutcome::Reply(match (subcommand, name) {
             ("masters" | "primaries", _) => {
@@ -105,7 +106,8 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn replicas(&self) -> impl Iterator<Item = &'a Member> {
-        let (node, primary) = (&self.host.node, self.named().id);
+        let node = &self.host.node;
+        let primary = self.named().id;
         node.roster()
             .nodes()
             .iter()
@@ -155,7 +157,8 @@ impl<'a> View<'a> {
     }
 
     fn primary(&self, name: &str) -> Value {
-        let (primary, sentinel) = (self.named(), self.sentinel);
+        let primary = self.named();
+        let sentinel = self.sentinel;
         let flags = if sentinel.serving().is_some() { "master" } else { "s_down,master,disconnected" };
         let mut fields = self.instance(name, primary, self.named_address(), flags);
         fields.extend([

@@ -124,7 +124,9 @@ impl Sentinel {
     fn record_use(&mut self, is_on_sentinel_port: bool) {
         let usage = if is_on_sentinel_port { Usage::SentinelPort } else { Usage::ClientPort };
         if usage > self.own.usage {
-            (self.own.usage, self.next_review_ns, self.next_repeat_ns) = (usage, 0, 0);
+            self.own.usage = usage;
+            self.next_review_ns = 0;
+            self.next_repeat_ns = 0;
         }
     }
 
@@ -214,7 +216,9 @@ impl Sentinel {
         peers.retain(|id, _| node.roster().node(*id).is_some());
         // A peer that returns announces itself again. Its addresses are still listed meanwhile.
         for (_, announcement) in peers.iter_mut().filter(|(id, _)| !node.is_alive(**id)) {
-            (announcement.led_term, announcement.is_stopping, announcement.started_ms) = (None, false, None);
+            announcement.led_term = None;
+            announcement.is_stopping = false;
+            announcement.started_ms = None;
         }
         let accepts_clients = |id: &NodeId| match *id == node.id() {
             true => !is_stopping,
@@ -234,7 +238,8 @@ impl Sentinel {
 
     fn announce(&mut self, host: &mut Host, is_stopping: bool, has_new_peer: bool) {
         let led = host.node.default_leader().filter(|(_, leader)| *leader == host.node.id());
-        let (own, state) = (&mut self.own, (led.map(|(term, _)| term), is_stopping));
+        let own = &mut self.own;
+        let state = (led.map(|(term, _)| term), is_stopping);
         let has_changed = state != (own.led_term, own.is_stopping);
         (own.led_term, own.is_stopping) = state;
         let is_due = has_changed || has_new_peer || host.context.now_ns >= self.next_repeat_ns;
@@ -246,7 +251,8 @@ impl Sentinel {
 
     /// Also returns the leader's term, or 0.
     fn choose_primary(&mut self, host: &Host) -> (Choice, u64) {
-        let (node, now_ns) = (&host.node, host.context.now_ns);
+        let node = &host.node;
+        let now_ns = host.context.now_ns;
         let newest = self.default_leader(node);
         let leader = newest.filter(|(_, leader)| self.usable.contains(leader));
         self.leaderless_since_ns = leader.is_none().then(|| self.leaderless_since_ns.unwrap_or(now_ns));
@@ -288,7 +294,8 @@ impl Sentinel {
         let Some(old) = self.primary.replace(new.clone()) else { return };
         self.epoch += 1;
         tracing::info!(from = old.id, to = new.id, "Sentinel clients are sent to another node");
-        let ((old_host, old_port), (new_host, new_port)) = (endpoint(&old.resp), endpoint(&new.resp));
+        let (old_host, old_port) = endpoint(&old.resp);
+        let (new_host, new_port) = endpoint(&new.resp);
         // As Sentinel does, because clients read a server's role when they connect.
         let has_new_role = old.id != new.id && [old.node_id(), node].contains(&host.node.id());
         if self.replica_roles && has_new_role && !is_stopping {
@@ -312,8 +319,8 @@ impl Sentinel {
             return;
         }
         let address = self.client_address(&host.node, member);
-        let ((primary_host, primary_port), (member_host, member_port)) =
-            (endpoint(&primary.resp), endpoint(address));
+        let (primary_host, primary_port) = endpoint(&primary.resp);
+        let (member_host, member_port) = endpoint(address);
         let subject = match member.id == primary.id {
             true => "master".to_owned(),
             false => format!("slave {address} {member_host} {member_port} @"),

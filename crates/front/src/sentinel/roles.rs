@@ -73,10 +73,12 @@ impl Sentinel {
 
     /// `INFO sentinel`.
     pub(crate) fn info_sentinel(&self, host: &Host) -> Lines {
-        let (view, names) = (View { sentinel: self, host, is_on_sentinel_port: true }, &self.names);
+        let view = View { sentinel: self, host, is_on_sentinel_port: true };
+        let names = &self.names;
         let status = if self.serving().is_some() { "ok" } else { "sdown" };
-        let (address, replicas, sentinels) =
-            (view.named_address(), view.replicas().count(), view.sentinels().count() + 1);
+        let address = view.named_address();
+        let replicas = view.replicas().count();
+        let sentinels = view.sentinels().count() + 1;
         let mut lines = vec![("sentinel_masters".to_owned(), names.len().to_string())];
         let unused = ["sentinel_tilt", "sentinel_running_scripts", "sentinel_scripts_queue_length"];
         lines.extend(unused.map(|name| (name.to_owned(), "0".to_owned())));

@@ -120,8 +120,8 @@ impl CommandLogs {
     }
 
     pub(crate) fn execute(&mut self, subcommand: &str, command: &Command) -> Reply {
-        let (is_slow_log, length) =
-            (command.spec().container() == Some("slowlog"), command.arguments().len());
+        let is_slow_log = command.spec().container() == Some("slowlog");
+        let length = command.arguments().len();
         if is_slow_log && length > 3 {
             return Err(SYNTAX);
         }

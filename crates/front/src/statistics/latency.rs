@@ -72,7 +72,8 @@ impl Series {
 
     fn headline(&self, event: &str) -> String {
         let values = || self.samples.iter().map(|(_, ms)| *ms);
-        let (high, low) = (values().max().unwrap_or(0), values().min().unwrap_or(0));
+        let high = values().max().unwrap_or(0);
+        let low = values().min().unwrap_or(0);
         format!("{event} - high {high} ms, low {low} ms (all time high {} ms)\n", self.highest_ms)
     }
 
@@ -86,7 +87,8 @@ impl Series {
 }
 
 pub(crate) fn execute(statistics: &mut Statistics, subcommand: &str, command: &Command) -> Reply {
-    let (events, event) = (&mut statistics.spikes.events, keyword(command, 2));
+    let events = &mut statistics.spikes.events;
+    let event = keyword(command, 2);
     let names = || command.arguments().iter().skip(2);
     let is_named =
         |name: &str| names().len() == 0 || names().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));

@@ -131,7 +131,8 @@ impl Statistics {
 
     #[inline(always)]
     pub(crate) fn count_completion(&mut self, id: CommandId, elapsed_ns: u64, has_failed: bool) {
-        let (counts, elapsed_us) = (self.of(id), elapsed_ns / 1_000);
+        let counts = self.of(id);
+        let elapsed_us = elapsed_ns / 1_000;
         counts.failed += u64::from(has_failed);
         counts.nanoseconds = counts.nanoseconds.saturating_add(elapsed_ns);
         counts.latency_us.record(elapsed_us);
@@ -177,6 +178,7 @@ impl Statistics {
 
     /// `CONFIG RESETSTAT`.
     pub(super) fn reset(&mut self) {
-        (self.counters, self.commands) = (Counters::default(), Vec::new());
+        self.counters = Counters::default();
+        self.commands = Vec::new();
     }
 }

@@ -113,7 +113,8 @@ pub fn parse_pattern(text: &str) -> Vec<u8> {
 /// Puts `quote` before each byte that was escaped. Any other backslash stays.
 fn unescape(text: &str, quote: &[u8]) -> Vec<u8> {
     let digit = |letter: &u8| char::from(*letter).to_digit(16);
-    let (mut rest, mut bytes) = (text.as_bytes(), Vec::new());
+    let mut rest = text.as_bytes();
+    let mut bytes = Vec::new();
     while let Some(first) = rest.first() {
         let escape = match rest {
             [b'\\', b'\\', ..] => Some((b'\\', 2)),

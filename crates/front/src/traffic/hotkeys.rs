@@ -82,7 +82,8 @@ impl HotKeys {
     /// Takes a command that goes to the node while a session is active.
     #[cold]
     pub(crate) fn begin(&mut self, command: &Command) -> Option<Tracked> {
-        let (session, inner) = (self.session.as_mut()?, once::inner(command));
+        let session = self.session.as_mut()?;
+        let inner = once::inner(command);
         let command =
             Some(inner.as_ref().unwrap_or(command)).filter(|it| it.spec().family() != Family::PubSub)?;
         let slots = &session.settings.slots;
@@ -115,7 +116,8 @@ impl HotKeys {
         let ends_ns =
             session.settings.duration_s.map(|seconds| session.start.now_ns + seconds * 1_000_000_000);
         if self.is_active && ends_ns.is_some_and(|ends_ns| ends_ns <= now_ns) {
-            (session.end, self.is_active) = (Some(Moment::now(&*self.platform)), false);
+            session.end = Some(Moment::now(&*self.platform));
+            self.is_active = false;
         }
     }
 
@@ -144,7 +146,8 @@ impl HotKeys {
                 self.is_active = true;
             }
             ("stop", Some(session)) if self.is_active => {
-                (session.end, self.is_active) = (Some(Moment::now(&*self.platform)), false)
+                session.end = Some(Moment::now(&*self.platform));
+                self.is_active = false;
             }
             ("reset", _) if self.is_active => {
                 return Err(ErrorReply::err("hotkey tracking session in progress, stop tracking first"));
@@ -161,8 +164,9 @@ impl HotKeys {
 
 impl Session {
     fn fields(&self, viewer: &Viewer, platform: &dyn Platform) -> Fields {
-        let (settings, start, end) =
-            (&self.settings, self.start, self.end.unwrap_or_else(|| Moment::now(platform)));
+        let settings = &self.settings;
+        let start = self.start;
+        let end = self.end.unwrap_or_else(|| Moment::now(platform));
         let [all, selected, sampled] = self.totals;
         let has_slots = !settings.slots.is_empty();
         let is_sampling = has_slots && settings.sample_ratio > 1;
@@ -227,7 +231,8 @@ impl Settings {
             2 => Err(ErrorReply::err(format!("METRICS {metric} defined more than once!"))),
             times => Ok(times == 1),
         };
-        let (by_cpu, by_net) = (uses("CPU")?, uses("NET")?);
+        let by_cpu = uses("CPU")?;
+        let by_net = uses("NET")?;
         if !by_cpu && !by_net {
             return Err(ErrorReply::err("METRICS no valid metrics passed. Supported: CPU|NET"));
         }

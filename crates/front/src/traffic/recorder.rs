@@ -126,7 +126,9 @@ struct Span {
 impl Span {
     fn clear(&mut self) {
         self.scopes.clear();
-        (self.tag, self.crosses_tags, self.is_truncated) = (None, false, false);
+        self.tag = None;
+        self.crosses_tags = false;
+        self.is_truncated = false;
     }
 
     fn add_scope(&mut self, scope: Scope) {
@@ -153,7 +155,9 @@ impl Span {
         let Some(first_key) = keys.next() else { return (None, 0) };
         let first = table.resolve_key(database, first_key);
         self.scopes.push(first.0);
-        let (mut last, mut count, mut first_tag) = (first.0, 1, None);
+        let mut last = first.0;
+        let mut count = 1;
+        let mut first_tag = None;
         keys.take(KEYS_MAX).for_each(|key| {
             let scope = table.scope_of_key(database, key);
             if std::mem::replace(&mut last, scope) != scope {
@@ -338,14 +342,16 @@ impl Profiler {
         is_queued: bool,
         trail: &mut Trail,
     ) -> Option<Sample> {
-        let (table, span) = (&mut self.table, &mut self.span);
+        let table = &mut self.table;
+        let span = &mut self.span;
         let (first, count) =
             span.gather(command, database, table, is_queued || traits.features & usage::WATCH != 0);
         let is_indirect = traits.role == Role::Indirect && add_indirect(command, database, table, span);
         if span.scopes.is_empty() {
             span.add_scope(table.scope_of_key(database, b""));
         }
-        let (mut used, has_several) = (traits.use_of(command), count > 1 || is_indirect);
+        let mut used = traits.use_of(command);
+        let has_several = count > 1 || is_indirect;
         // Inside `MULTI` nothing blocks, so such a command only adds its keys to those of the transaction.
         let may_block = used.features & usage::BLOCKING != 0;
         used.options |=
@@ -400,7 +406,8 @@ impl Profiler {
 
     /// Counts a command that a script ran on this node.
     pub(crate) fn record_called(&mut self, call: &Called) {
-        let (span, undeclared) = (&mut self.span, call.usage.undeclared);
+        let span = &mut self.span;
+        let undeclared = call.usage.undeclared;
         span.clear();
         call.usage
             .prefixes()

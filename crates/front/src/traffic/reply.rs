@@ -136,7 +136,8 @@ fn sizes(sizes: &Sizes) -> Value {
 
 fn hot_key_fields(sum: &Summary, viewer: &Viewer) -> Fields {
     let hottest = heaviest(sum.hot_keys.iter().map(|(key, weight)| (&key[..], *weight)), HOT_KEYS_MAX);
-    let (requests, top) = (sum.usage.requests(), hottest.first().map_or(0, |(_, weight)| *weight));
+    let requests = sum.usage.requests();
+    let top = hottest.first().map_or(0, |(_, weight)| *weight);
     let (shown, hidden): (Vec<_>, Vec<_>) = hottest.into_iter().partition(|(key, _)| viewer.sees_key(key));
     let row = |(key, weight): (Vec<u8>, u64)| {
         map([
@@ -215,7 +216,8 @@ pub(crate) fn list(members: &[Member<'_>], viewer: &Viewer) -> Value {
     let rows = |is_wanted: &dyn Fn(&Row) -> bool, count: usize| {
         let mut sums = BTreeMap::<&[u8], (u64, u64, f64)>::new();
         for row in answers(members).flat_map(|answer| &answer.rows).filter(|row| is_wanted(row)) {
-            let (sum, requests) = (sums.entry(&row.name).or_default(), row.reads + row.writes);
+            let sum = sums.entry(&row.name).or_default();
+            let requests = row.reads + row.writes;
             *sum = (sum.0 + requests, sum.1 + row.reads, sum.2 + rate(requests, row.window_ms));
         }
         let mut sums: Vec<_> = sums.into_iter().collect();

@@ -56,7 +56,8 @@ impl Sampler {
         let weight = self.interval;
         self.taken += 1;
         if self.taken == SAMPLES_PER_INTERVAL {
-            (self.interval, self.taken) = ((2 * weight).min(1 << 20), SAMPLES_PER_INTERVAL / 4);
+            self.interval = (2 * weight).min(1 << 20);
+            self.taken = SAMPLES_PER_INTERVAL / 4;
         }
         self.draw();
         weight.into()
@@ -107,8 +108,8 @@ impl<const CAPACITY: usize> Heaviest<CAPACITY> {
         let at = known.unwrap_or_else(|| self.replace_lightest(hash, name));
         self.ranks[at].1 = self.ranks[at].1.saturating_add(weight);
         let counter = &mut self.counters[at];
-        (counter.weight, counter.samples) =
-            (counter.weight.saturating_add(weight), counter.samples.saturating_add(1));
+        counter.weight = counter.weight.saturating_add(weight);
+        counter.samples = counter.samples.saturating_add(1);
         counter
     }
 
@@ -121,7 +122,9 @@ impl<const CAPACITY: usize> Heaviest<CAPACITY> {
         let at = (0..CAPACITY).min_by_key(|at| self.ranks[*at].1).expect("the capacity is not 0");
         let counter = &mut self.counters[at];
         name.clone_into(&mut counter.name);
-        (self.ranks[at].0, counter.weight, counter.samples) = (hash, 0, 0);
+        self.ranks[at].0 = hash;
+        counter.weight = 0;
+        counter.samples = 0;
         at
     }
 

@@ -13,7 +13,8 @@ impl Scope {
     /// Of a key in home 0. It depends only on the key's [prefix](keypact_data::internal::usage::prefix), and is home 0 without one.
     #[inline]
     pub(super) fn of_key(seed: u64, key: &[u8]) -> Scope {
-        let (mut hash, mut at) = (seed, 0);
+        let mut hash = seed;
+        let mut at = 0;
         while at < key.len() && at <= PREFIX_BYTES_MAX {
             let word = word_at(key, at);
             if let Some(mask) = through_colon(word) {
@@ -21,13 +22,15 @@ impl Scope {
                 let hash = mix(hash ^ (word & mask)).max(DATABASES as u64);
                 return Scope(if (1..=PREFIX_BYTES_MAX).contains(&length) { hash } else { 0 });
             }
-            (hash, at) = (mix(hash ^ word), at + 8);
+            hash = mix(hash ^ word);
+            at += 8;
         }
         Scope(0)
     }
 
     pub(super) fn of_prefix(seed: u64, prefix: &[u8]) -> Scope {
-        let (mut key, length) = ([b':'; PREFIX_BYTES_MAX + 8], prefix.len().min(PREFIX_BYTES_MAX + 1));
+        let mut key = [b':'; PREFIX_BYTES_MAX + 8];
+        let length = prefix.len().min(PREFIX_BYTES_MAX + 1);
         key[..length].copy_from_slice(&prefix[..length]);
         Scope::of_key(seed, &key)
     }
@@ -61,7 +64,9 @@ impl Scopes {
         let Some(word) = key.first().map(|_| word_at(key, 0)) else { return Scope(0) };
         let scope = Scope::of_key(self.seed, key);
         if let Some(mask) = through_colon(word) {
-            (self.mask, self.head, self.scope) = (mask, word & mask, scope);
+            self.mask = mask;
+            self.head = word & mask;
+            self.scope = scope;
         }
         scope
     }
@@ -102,7 +107,8 @@ mod tests {
 
     #[test]
     fn keys_have_the_same_scope_exactly_if_they_have_the_same_prefix() {
-        let (mut scopes, mut prefixes) = (Scopes::new(7), BTreeMap::from([(Scope(0), Vec::new())]));
+        let mut scopes = Scopes::new(7);
+        let mut prefixes = BTreeMap::from([(Scope(0), Vec::new())]);
         for (length, filler) in (0..80).flat_map(|length| [0, b'9', b';', 0xba].map(|it| (length, it))) {
             for rest in ["", ":", "::", ":;", ":1234567", ":a:longer:rest"] {
                 let key = [&vec![filler; length][..], rest.as_bytes()].concat();

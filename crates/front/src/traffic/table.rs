@@ -59,7 +59,8 @@ pub(crate) struct Entry {
 impl Entry {
     fn clear(&mut self, now_ns: u64) {
         let Entry { name, is_claimed, is_pinned, activity, .. } = std::mem::take(self);
-        let (started_ns, window_start_ns) = (now_ns, now_ns);
+        let started_ns = now_ns;
+        let window_start_ns = now_ns;
         *self =
             Entry { name, is_claimed, is_pinned, activity, started_ns, window_start_ns, ..Entry::default() };
     }
@@ -270,7 +271,8 @@ impl Table {
     /// Gives a prefix the entry of one that is less than half as busy.
     fn consider(&mut self, prefix: &[u8], weight: u64) {
         let candidate = self.candidates.add(prefix, weight);
-        let (samples, activity) = (candidate.samples, candidate.weight);
+        let samples = candidate.samples;
+        let activity = candidate.weight;
         if !samples.is_multiple_of(ADMISSION_SAMPLES) {
             return;
         }
@@ -295,7 +297,9 @@ impl Table {
 
     #[cold]
     fn admit(&mut self, prefix: &[u8]) -> usize {
-        let (scope, at, rest) = (self.scope_of(prefix), self.entries.len(), &self.entries[REST]);
+        let scope = self.scope_of(prefix);
+        let at = self.entries.len();
+        let rest = &self.entries[REST];
         let possible = self.shared_set(prefix).clone();
         // A prefix that cannot have been used has been observed all along.
         let (started_ns, window_start_ns) = match possible == UseSet::default() {
@@ -382,7 +386,8 @@ impl Table {
 
     /// Runs once a second. O(entries).
     pub(super) fn tick(&mut self, now_ns: u64) {
-        (self.now_ns, self.ticks) = (now_ns, self.ticks + 1);
+        self.now_ns = now_ns;
+        self.ticks += 1;
         self.flush();
         self.entries.iter_mut().for_each(|entry| entry.sampler.tick());
         if self.ticks.is_multiple_of(ACTIVITY_HALF_LIFE_TICKS) {

@@ -190,7 +190,8 @@ fn counts_decay_with_their_window_but_never_to_zero() {
 
 #[test]
 fn a_set_of_uses_holds_every_command_number_in_the_bytes_of_version_3() {
-    let (mut set, last) = (super::usage::UseSet::default(), table::MAX_IDS as u16 - 1);
+    let mut set = super::usage::UseSet::default();
+    let last = table::MAX_IDS as u16 - 1;
     assert_eq!(postcard::to_allocvec(&set).unwrap(), [0; 33]);
     set.insert(last, 0);
     assert!(set.contains(last) && !set.contains(last - 1));

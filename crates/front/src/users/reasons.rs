@@ -16,7 +16,8 @@ pub(crate) fn without_key(text: &str, may_read: &dyn Fn(&[u8]) -> bool) -> Optio
         is_escaped = symbol == '\\' && !is_escaped;
         ends
     })?;
-    let (key, after) = (&rest[..length], &rest[length + 1..]);
+    let key = &rest[..length];
+    let after = &rest[length + 1..];
     // A pattern may match an escaped or truncated key and not the real one.
     let is_exact = !key.contains('\\') && !key.ends_with("...");
     (!(is_exact && may_read(key.as_bytes()))).then(|| format!("{before}a key{after}"))

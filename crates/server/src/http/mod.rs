@@ -75,6 +75,8 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpStream;
 
+    use tokio::sync::mpsc;
+
     use super::*;
 
     fn guard(is_local: bool) -> Guard {

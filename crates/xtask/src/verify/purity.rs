@@ -7,7 +7,7 @@ use crate::process::{Failure, Task, none_found};
 use crate::repository::Package;
 
 /// Crates that must behave the same in every process, with std or without.
-const DETERMINISTIC: [&str; 12] = [
+const DETERMINISTIC: [&str; 13] = [
     "protocol",
     "log",
     "ordering",
@@ -20,6 +20,7 @@ const DETERMINISTIC: [&str; 12] = [
     "data",
     "search",
     "node",
+    "front",
 ];
 
 /// A package (any, if empty feature) that these crates must not get, and why.

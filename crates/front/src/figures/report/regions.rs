@@ -16,7 +16,8 @@ impl Report {
         out.gauge("gateway", "1 if this is a gateway", is_gateway.into())?;
         let live = gateways.iter().filter(|gateway| gateway.alive).count();
         out.gauge("live_gateways", "Gateways that this node reaches, including itself", live as u64)?;
-        let (input, output) = (self.links.compression_input_bytes, self.links.compression_output_bytes);
+        let input = self.links.compression_input_bytes;
+        let output = self.links.compression_output_bytes;
         out.counter("peer_compression_input_bytes", "Bytes for other regions, before compression", input)?;
         out.counter("peer_compression_output_bytes", "The same bytes after compression", output)?;
         let help = "Estimated round trip to each live peer";

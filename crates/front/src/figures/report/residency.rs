@@ -48,7 +48,8 @@ pub(super) fn encode(report: &ResidencyReport, out: &mut Out<'_, '_>) -> fmt::Re
         MetricType::Histogram,
         |mut encoder| {
             let bounds = MISS_BOUNDS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::INFINITY]);
-            let (latency, buckets) = (report.latency, bounds.zip(report.latency.counts).collect::<Vec<_>>());
+            let latency = report.latency;
+            let buckets = bounds.zip(report.latency.counts).collect::<Vec<_>>();
             encoder.encode_histogram::<NoLabelSet>(
                 latency.total_us as f64 / 1e6,
                 latency.counts.iter().sum(),
