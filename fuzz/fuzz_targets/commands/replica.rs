@@ -128,7 +128,7 @@ impl Replica {
 
     fn update_indexes(&mut self) {
         for (definition, index) in &mut self.indexes {
-            let update = Update::take(&mut self.partition, definition.as_ref(), usize::MAX, u64::MAX);
+            let update = Update::take(&mut self.partition, &**definition, usize::MAX, u64::MAX);
             usage::check("indexing", Some(index.cost_ns(&update)), || index.apply(update));
         }
     }

@@ -257,11 +257,7 @@ impl Holder {
         let partition = cx.partition(ask.keeper).ok_or(Answer::NotYet)?;
         let (history, is_own) =
             (History { log: log_of(partition, ask)?, chain }, ask.keeper == ask.subject.log);
-        // The shares of these transactions may yet be recorded.
-        let mut undecided = partition
-            .prepared()
-            .filter(|prepared| is_own && !prepared.is_committed_early())
-            .map(|prepared| (prepared.attempt.transaction, &prepared.writers[..]));
+        let mut undecided = undecided_in(partition).filter(|_| is_own);
         match &ask.question {
             Question::Find { id, from } => {
                 history.check(*from)?;
@@ -349,4 +345,12 @@ fn locate(history: &History<'_>, place: Place) -> Result<Point, Obstacle> {
 /// Whether the local replica has yet to apply the option `FEED` as the catalog has it.
 fn lacks_setting(cx: &Services<'_>, group: GroupId) -> bool {
     cx.replica(group).is_none_or(|replica| replica.change_feed.lacks_setting(replica.core))
+}
+
+/// The transactions that are prepared in the partition, and whose share may yet be recorded, with their participants.
+fn undecided_in(partition: &Partition) -> impl Iterator<Item = (TransactionId, &[GroupId])> {
+    partition
+        .prepared()
+        .filter(|prepared| !prepared.is_committed_early())
+        .map(|prepared| (prepared.attempt.transaction, &prepared.writers[..]))
 }
