@@ -16,16 +16,13 @@ use serde::{Deserialize, Deserializer, Serialize};
 use sha2::Sha256;
 
 use crate::platform::random;
-use crate::runtime::Setup;
 use crate::{Identity, Options, Settings};
 
 /// The code of the error reply to a request that was sealed with another token.
 pub const WRONG_TOKEN: &str = "WRONGTOKEN";
 const TOKEN_BYTES: std::ops::RangeInclusive<usize> = 16..=512;
 
-/// The secret that lets a node join a cluster.
-#[derive(Clone)]
-pub struct Token(String);
+pub use crate::options::Token;
 
 /// What a joining node sends, repeatedly.
 #[derive(Debug, Serialize, Deserialize)]
@@ -105,11 +102,6 @@ fn derive(secret: &[u8], purpose: &str) -> [u8; 32] {
 
 impl Token {
     /// The configured token, or else one that all members derive from the cluster's secret.
-    pub(crate) fn of(setup: &Setup) -> Token {
-        Token::of_member(&setup.identity, &setup.options)
-    }
-
-    /// The same for a member that is not running.
     #[doc(hidden)]
     pub fn of_member(identity: &Identity, options: &Options) -> Token {
         options.join_token.clone().unwrap_or_else(|| {
@@ -189,14 +181,19 @@ impl Token {
 }
 
 /// A member's side of the exchange.
-pub(crate) fn respond(host: &mut Host, setup: &Setup, request: &Request) -> Response {
-    if let Some(reason) = mismatch(&host.node, setup, request) {
+pub(crate) fn respond(
+    host: &mut Host,
+    identity: &Identity,
+    options: &Options,
+    request: &Request,
+) -> Response {
+    if let Some(reason) = mismatch(&host.node, identity, options, request) {
         return Response::Refused(reason);
     }
     let join = if request.is_gateway { Node::join_gateway } else { Node::join };
     match join(&mut host.node, &request.member, request.ticket, host.context, &mut host.world) {
         JoinProgress::Admitted(member) => {
-            Response::Admitted(Box::new(setup.identity.of_joining(&member, host.node.catalog().nodes())))
+            Response::Admitted(Box::new(identity.of_joining(&member, host.node.catalog().nodes())))
         }
         JoinProgress::Offered(member) => Response::Offered(member),
         JoinProgress::Waiting(reason) => Response::Waiting(reason),
@@ -205,9 +202,9 @@ pub(crate) fn respond(host: &mut Host, setup: &Setup, request: &Request) -> Resp
 }
 
 /// A setting with which the node could not work in this cluster.
-fn mismatch(node: &Node, setup: &Setup, request: &Request) -> Option<String> {
-    let (etcd, timeout_ms) = (setup.options.etcd.as_ref(), node.config().election_timeout_ms);
-    let (own, theirs) = (&setup.identity.me().resp, &request.member.resp);
+fn mismatch(node: &Node, identity: &Identity, options: &Options, request: &Request) -> Option<String> {
+    let (etcd, timeout_ms) = (options.etcd.as_ref(), node.config().election_timeout_ms);
+    let (own, theirs) = (&identity.me().resp, &request.member.resp);
     let is_loopback = |address: &str| {
         address.starts_with("localhost:")
             || address.parse::<std::net::SocketAddr>().is_ok_and(|address| address.ip().is_loopback())

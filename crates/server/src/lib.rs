@@ -4,11 +4,11 @@
 //!
 //! | module | job | threads |
 //! |---|---|---|
-//! | `runtime` | start-up, the event loop, jobs, shutdown | the caller's; `worker` |
+//! | `runtime` | start-up, the event loop and its tasks, jobs | the caller's; `worker` |
 //! | `client` | the clients' sockets | the caller's |
-//! | `peer` | handshake, probes, send queues | the caller's; `dns` |
+//! | `peer`, `wire` | handshake, probes, send queues; frames and compression | the caller's; `dns` |
 //! | `io_threads` | optional: reading, parsing, TLS and writing for both | `io` |
-//! | `disk` | identity, recovery, log and checkpoint writing | `log`, `checkpoint` |
+//! | `disk` | recovery, log and checkpoint writing | `log`, `checkpoint` |
 //! | `http` | the listener for the routes of `keypact-console` | `http` |
 //! | `join` | admission of nodes with a join token | the caller's |
 //! | `etcd` | the catalog's log and the node's lease in etcd | `etcd` |
@@ -24,6 +24,7 @@ mod disk;
 mod error;
 mod etcd;
 mod http;
+mod identity;
 mod io_threads;
 pub mod join;
 mod offline;
@@ -32,17 +33,20 @@ mod peer;
 mod platform;
 mod runtime;
 mod settings;
+mod shutdown;
 #[cfg(test)]
 mod testing;
 mod tls;
+mod wire;
 
-pub use disk::{Identity, identity_of, init, peek_identity};
 pub use error::ServeError;
 pub use etcd::check_etcd;
+pub use identity::{Identity, identity_of, init, peek_identity};
 pub use offline::read_stopped;
 pub use options::{Options, Parameters, SentinelOptions, TlsFiles, parse_bytes};
-pub use runtime::{Served, Shutdown, run, run_with};
+pub use runtime::{Served, run, run_with};
 pub use settings::{Bind, Limits, Listeners, Settings};
+pub use shutdown::Shutdown;
 
 /// For the `keypact` binary. Outside the compatibility promise.
 #[doc(hidden)]

@@ -12,7 +12,7 @@ use crate::{Identity, Options, ServeError, Settings, disk};
 pub fn read_stopped(settings: &Settings, options: &Options, files: &FileDisk) -> Result<Node, ServeError> {
     let folder = Folder::open(files.clone())?;
     let not_initialised = ServeError::NotInitialised { folder: settings.folder.display().to_string() };
-    let identity = disk::read_identity(&folder, &settings.folder)?.ok_or(not_initialised)?;
+    let identity = crate::identity::read_identity(&folder, &settings.folder)?.ok_or(not_initialised)?;
     // The manifest has a copy of the catalog, so the settings need not name the etcd, which may be lost.
     let embedded = Identity { cluster_id: [0; 16], ..identity.clone() };
     let mut node_options =

@@ -8,7 +8,7 @@ use keypact_front::commands::config::parameters::parse_parameters;
 use keypact_node::internal::{JOBS_MAX, check_region_name};
 use keypact_node::{Location, Policy};
 
-use crate::{ServeError, io_threads};
+use crate::ServeError;
 
 /// Further settings for [`crate::run_with`]. Start from [`Options::default`].
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ pub struct Options {
     /// The etcd that holds the catalog. Required if, and only if, the [identity says so](crate::Identity::uses_etcd).
     pub etcd: Option<keypact_etcd::Config>,
     /// What a joining node must know. By default it is derived from the cluster's secret.
-    pub join_token: Option<crate::join::Token>,
+    pub join_token: Option<Token>,
     /// The rate at which this node sends snapshots to replicas that are being added.
     pub move_bytes_per_second: u64,
     /// How long a script may run; 0 for one minute.
@@ -220,7 +220,7 @@ impl Options {
     /// `io_threads`, with its default resolved.
     pub(crate) fn io_thread_count(&self) -> usize {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        self.io_threads.unwrap_or(io_threads::default_count(cores))
+        self.io_threads.unwrap_or(default_io_threads(cores))
     }
 
     pub(crate) fn validate(&self) -> Result<(), ServeError> {
@@ -244,7 +244,7 @@ impl Options {
             ),
             (self.script_time_limit_ms <= 3_600_000, "script_time_limit_ms must be at most 3600000"),
             (self.workers <= JOBS_MAX, "workers must be at most 64"),
-            (self.io_thread_count() <= io_threads::THREADS_MAX, "io_threads must be at most 64"),
+            (self.io_thread_count() <= IO_THREADS_MAX, "io_threads must be at most 64"),
             (self.once_max_bytes >= 1 << 10, "once_max_bytes must be at least 1 KiB"),
             (
                 (1..=512 << 20).contains(&self.value_limit_bytes),
@@ -297,3 +297,15 @@ impl FromStr for Parameters {
         parse_parameters(text).map(Parameters)
     }
 }
+
+/// The highest value of the setting `io_threads`.
+pub(crate) const IO_THREADS_MAX: usize = 64;
+
+/// Two cores are left to the main and log threads. The main thread limits throughput, so a few I/O threads suffice.
+pub(crate) fn default_io_threads(cores: usize) -> usize {
+    if cores < 4 { 0 } else { (cores / 2).min(4) }
+}
+
+/// The secret that lets a node join a cluster.
+#[derive(Clone)]
+pub struct Token(pub(crate) String);

@@ -15,15 +15,15 @@ use crate::io_threads::{Channel, Socket};
 use crate::platform::sockets::Call;
 use crate::tls::Session;
 
-pub(super) struct ClientSocket {
-    pub(super) socket: Socket<TcpStream>,
+pub(crate) struct ClientSocket {
+    pub(crate) socket: Socket<TcpStream>,
     /// `None` also if an I/O thread has the session.
-    pub(super) tls: Option<Session>,
+    pub(crate) tls: Option<Session>,
     pub(super) received: Received,
     /// The task that waits for input.
-    pub(super) watcher: Option<AbortHandle>,
+    pub(crate) watcher: Option<AbortHandle>,
     /// The task that waits for a full socket.
-    pub(super) waiter: Option<AbortHandle>,
+    pub(crate) waiter: Option<AbortHandle>,
 }
 
 /// What an I/O thread has read for a connection. Like a socket's receive buffer, it is emptied only while the connection wants input.
@@ -37,7 +37,7 @@ pub(super) struct Received {
 }
 
 impl ClientSocket {
-    pub(super) fn new(socket: Socket<TcpStream>) -> ClientSocket {
+    pub(crate) fn new(socket: Socket<TcpStream>) -> ClientSocket {
         ClientSocket { socket, tls: None, received: Received::default(), watcher: None, waiter: None }
     }
 
@@ -47,7 +47,7 @@ impl ClientSocket {
     }
 
     #[inline]
-    pub(super) fn of_mut(transport: &mut dyn Transport) -> &mut ClientSocket {
+    pub(crate) fn of_mut(transport: &mut dyn Transport) -> &mut ClientSocket {
         (transport as &mut dyn Any).downcast_mut().expect("the server has no other transport")
     }
 

@@ -20,11 +20,11 @@ pub(crate) struct ClientSockets {
     /// Connections that need a task to wait for their full socket.
     pub(crate) newly_full: Vec<SessionId>,
     /// Sockets that need a task to close them gracefully, each with its last bytes.
-    pub(super) to_linger: Vec<(Rc<TcpStream>, Vec<u8>)>,
+    pub(crate) to_linger: Vec<(Rc<TcpStream>, Vec<u8>)>,
     /// How many such tasks run, or wait for an I/O thread to return the socket.
-    pub(super) lingering: usize,
+    pub(crate) lingering: usize,
     /// Sockets in their TLS handshake.
-    pub(super) handshakes: usize,
+    pub(crate) handshakes: usize,
     /// The sockets of the clients that have sent `SHUTDOWN`. They stay open until the node has released its data directory.
     pub(crate) awaiting_exit: Vec<OwnedFd>,
 }

@@ -2,7 +2,6 @@
 
 pub(crate) mod checkpoint_thread;
 pub(crate) mod feed_thread;
-mod identity;
 pub(crate) mod log_thread;
 mod recovery;
 pub(crate) mod scrub;
@@ -12,8 +11,6 @@ pub(crate) mod stored;
 
 pub(crate) use checkpoint_thread::{ANSWERS, Answer, CheckpointThread, Job};
 pub(crate) use feed_thread::FeedThread;
-pub(crate) use identity::read_identity;
-pub use identity::{Identity, identity_of, init, peek_identity};
 pub(crate) use log_thread::{LogThread, PurgeStep};
 pub(crate) use recovery::{Opened, recover};
 

@@ -5,20 +5,15 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::rc::Rc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use keypact_node::Event;
-use keypact_node::internal::FeedFileEvent;
 use keypact_storage::scrub::{Extents, FeedExtents, LogExtent, NeededFile, SmallFile, needed_files};
 use keypact_storage::{FileDisk, RateLimit};
 
 use crate::Options;
-use crate::runtime::Engine;
 
-const REMINDER_INTERVAL: Duration = Duration::from_secs(1);
 /// A file that is being replaced is no longer listed after this long.
 const CONFIRMATION_DELAY: Duration = Duration::from_millis(500);
 /// The rate is applied to so many bytes at a time. Opening a file counts as much.
@@ -174,30 +169,6 @@ impl Worker {
             }
             if self.is_stopped || left.is_zero() {
                 return !self.is_stopped;
-            }
-        }
-    }
-}
-
-impl Engine {
-    pub(crate) async fn repair_files(self: Rc<Self>) {
-        loop {
-            tokio::time::sleep(REMINDER_INTERVAL).await;
-            let damaged = self.core.borrow().io().scrubber.findings().damaged;
-            damaged.into_iter().for_each(|file| self.repair(file));
-        }
-    }
-
-    /// A small file is written by the thread that always writes it, so that no older contents can replace newer ones.
-    fn repair(self: &Rc<Self>, file: NeededFile) {
-        match file {
-            NeededFile::Checkpoint(group, _) => self.input(Event::CheckpointDamaged(group)),
-            NeededFile::Segment(_) => self.input(Event::LogDamaged),
-            NeededFile::Feed(file) => self.input(Event::FeedFiles(FeedFileEvent::Damaged { file })),
-            NeededFile::Small(SmallFile::LogMarker) => self.core.borrow().io().log.thread.rewrite_marker(),
-            NeededFile::Small(SmallFile::Witness) => self.core.borrow().witness.request_rewrite(),
-            NeededFile::Small(SmallFile::Format | SmallFile::Identity | SmallFile::Inventory) => {
-                self.core.borrow().io().checkpoints.rewrite_small_files()
             }
         }
     }

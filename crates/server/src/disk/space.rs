@@ -1,20 +1,13 @@
 //! Measures the free space of the data directory's file system, for the front end to act on.
 
 use std::io;
-use std::path::{Path, PathBuf};
-use std::rc::Rc;
-use std::time::Duration;
+use std::path::Path;
 
 use keypact_front::disk::DiskUsage;
 
 use crate::Limits;
-use crate::runtime::engine::Engine;
 
 const MIB: u64 = 1 << 20;
-/// The next measurement comes before writes at this rate could reach the reserve, within [`INTERVAL_MS`].
-const FASTEST_BYTES_PER_MS: u64 = 4 * MIB;
-
-const INTERVAL_MS: (u64, u64) = (20, 250);
 
 pub(crate) fn measure(directory: &Path) -> io::Result<DiskUsage> {
     let statistics = rustix::fs::statvfs(directory)?;
@@ -38,23 +31,4 @@ pub(crate) fn fit_log(usage: DiskUsage, limits: &mut Limits) -> u64 {
     limits.log_bytes =
         (usage.total_bytes / 8).max(limits.segment_bytes.saturating_mul(2)).min(defaults.log_bytes);
     usage.total_bytes / 4
-}
-
-impl Engine {
-    pub(crate) async fn watch_space(self: Rc<Self>, directory: PathBuf) {
-        loop {
-            let (directory, mut wait_ms) = (directory.clone(), INTERVAL_MS.1);
-            // A network file system can take long to answer.
-            if let Ok(Ok(usage)) = tokio::task::spawn_blocking(move || measure(&directory)).await {
-                let core = &mut *self.core.borrow_mut();
-                core.front.space.update(usage, &mut core.front.host, &core.front.setup);
-                wait_ms = usage.available_bytes.saturating_sub(core.front.space.reserve_bytes)
-                    / FASTEST_BYTES_PER_MS;
-                if core.io().links.has_work() || !core.front.host.inbox.is_empty() {
-                    self.touch();
-                }
-            }
-            tokio::time::sleep(Duration::from_millis(wait_ms.clamp(INTERVAL_MS.0, INTERVAL_MS.1))).await;
-        }
-    }
 }

@@ -14,16 +14,14 @@ mod session;
 
 use std::io;
 use std::ops::Range;
-use std::rc::Rc;
 
 use keypact_etcd::{Client, Config};
-use keypact_node::{Event, StoreRequest};
+use keypact_node::{StoreEvent, StoreRequest};
 use keypact_protocol::{Incarnation, NodeId};
+use session::Session;
 use tokio::sync::mpsc;
 
-use crate::runtime::Engine;
 use crate::{Identity, Options, ServeError};
-use session::Session;
 
 /// How the id of a cluster with its catalog in etcd ends. Peers compare ids, so all agree on which kind of catalog they use.
 const CLUSTER_ID_TAG: &[u8; 6] = b"\0etcd\0";
@@ -87,34 +85,26 @@ fn below(path: &str) -> Range<String> {
     format!("{path}/")..format!("{path}0")
 }
 
-impl Engine {
-    /// Connects the node to etcd, if its catalog is there. The thread ends with the node's runtime.
-    pub(crate) fn start_etcd(self: &Rc<Self>) -> io::Result<()> {
-        let core = &mut *self.core.borrow_mut();
-        let Some(config) = core.setup.options.etcd.clone() else { return Ok(()) };
-        let (request_sender, requests) = mpsc::unbounded_channel();
-        let (event_sender, mut events) = mpsc::channel(EVENTS_MAX);
-        core.io_mut().etcd = Some(request_sender);
-        let Identity { cluster_id, node, incarnation, .. } = core.setup.identity;
-        let root = format!("{}/{:032x}", config.prefix(), u128::from_be_bytes(cluster_id));
-        let log = log::Log::new(root, core.front.host.node.catalog().applied_index(), event_sender.clone());
-        let session = Session::new((NodeId(node), Incarnation(incarnation)), log, requests);
-        let runtime = runtime()?;
-        std::thread::Builder::new().name("etcd".to_owned()).spawn(move || {
-            runtime.block_on(async {
-                tokio::select! {
-                    () = session.run(&config) => {}
-                    () = event_sender.closed() => {}
-                }
-            });
-        })?;
-        let engine = self.clone();
-        self.spawn("etcd", async move {
-            while let Some(event) = events.recv().await {
-                engine.input(Event::CatalogStore(event));
+/// Starts the thread that talks to etcd. It ends when the receiver of its events is dropped.
+pub(crate) fn spawn(
+    config: Config,
+    identity: &Identity,
+    applied_index: u64,
+) -> io::Result<(Requests, mpsc::Receiver<StoreEvent>)> {
+    let (request_sender, requests) = mpsc::unbounded_channel();
+    let (event_sender, events) = mpsc::channel(EVENTS_MAX);
+    let Identity { cluster_id, node, incarnation, .. } = *identity;
+    let root = format!("{}/{:032x}", config.prefix(), u128::from_be_bytes(cluster_id));
+    let log = log::Log::new(root, applied_index, event_sender.clone());
+    let session = Session::new((NodeId(node), Incarnation(incarnation)), log, requests);
+    let runtime = runtime()?;
+    std::thread::Builder::new().name("etcd".to_owned()).spawn(move || {
+        runtime.block_on(async {
+            tokio::select! {
+                () = session.run(&config) => {}
+                () = event_sender.closed() => {}
             }
-            engine.fail(ServeError::Panicked { task: "etcd" });
         });
-        Ok(())
-    }
+    })?;
+    Ok((request_sender, events))
 }

@@ -14,8 +14,8 @@ use keypact_console::probes::{Questions, router};
 use keypact_front::users::Users;
 use tokio::sync::watch;
 
+use crate::Shutdown;
 use crate::options::Options;
-use crate::runtime::shutdown::Shutdown;
 use crate::settings::Listeners;
 use crate::tls::Tls;
 

@@ -9,7 +9,8 @@ use mio::{Token, Waker};
 use tokio::sync::Notify;
 
 use super::stream::Stream;
-use crate::peer::{Cut, Frame, LinkId};
+use crate::wire::frame::Frame;
+use crate::wire::{Cut, LinkId};
 
 /// The reports of 32 clients that do not pipeline.
 const TURN_REPORTS: usize = 64;

@@ -29,14 +29,6 @@ pub(crate) use self::mailbox::{Detached, Reports, Status};
 use self::mailbox::{Inbox, Mailbox, Order, Orders};
 pub(crate) use self::stream::Decoder;
 
-/// The highest value of the setting `io_threads`.
-pub(crate) const THREADS_MAX: usize = 64;
-
-/// Two cores are left to the main and log threads. The main thread limits throughput, so a few I/O threads suffice.
-pub(crate) fn default_count(cores: usize) -> usize {
-    if cores < 4 { 0 } else { (cores / 2).min(4) }
-}
-
 struct Thread {
     /// Orders that are not posted yet. Each of the thread's channels holds a reference.
     pending: Rc<RefCell<Orders>>,

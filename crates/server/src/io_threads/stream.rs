@@ -11,9 +11,10 @@ use keypact_node::SessionId;
 
 use super::channel::ACKNOWLEDGED_BYTES;
 use super::mailbox::{Detached, Reports, Status};
-use crate::peer::{FrameReader, LinkId, READ_TURN_BYTES};
 use crate::platform::sockets::{Call, Sockets};
 use crate::tls::Session;
+use crate::wire::LinkId;
+use crate::wire::frame_reader::{FrameReader, READ_TURN_BYTES};
 
 /// The weight of a client's input that may wait for the main thread.
 pub(super) const CLIENT_WINDOW_BYTES: usize = 64 << 10;

@@ -53,7 +53,7 @@ impl Fixture {
 
 #[test]
 fn the_default_leaves_two_cores_to_the_other_threads() {
-    assert_eq!([1, 2, 3, 4, 6, 8, 96].map(default_count), [0, 0, 0, 2, 3, 4, 4]);
+    assert_eq!([1, 2, 3, 4, 6, 8, 96].map(crate::options::default_io_threads), [0, 0, 0, 2, 3, 4, 4]);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::options::Options;
 const WINDOW_BYTES: usize = 8 << 20;
 const READ_BYTES: usize = 64 << 10;
 
-pub(super) struct Delayed<R> {
+pub(crate) struct Delayed<R> {
     source: R,
     held: BytesMut,
     /// The results of the reads that filled `held`, and when each is due.
@@ -24,12 +24,12 @@ pub(super) struct Delayed<R> {
 }
 
 impl<R: AsyncRead + Unpin> Delayed<R> {
-    pub(super) fn new(source: R) -> Delayed<R> {
+    pub(crate) fn new(source: R) -> Delayed<R> {
         Delayed { source, held: BytesMut::new(), reads: VecDeque::new() }
     }
 
     /// Like `read_buf`. The end of the stream and errors are delayed too.
-    pub(super) async fn read(&mut self, into: &mut BytesMut, delay: Duration) -> io::Result<usize> {
+    pub(crate) async fn read(&mut self, into: &mut BytesMut, delay: Duration) -> io::Result<usize> {
         if delay.is_zero() && self.reads.is_empty() {
             return self.source.read_buf(into).await;
         }

@@ -23,7 +23,6 @@
 //! 10 highest version  u16    36 zero u8, node u64     54 zero, 3 bytes; nonce, 32 bytes
 //! ```
 
-use core::fmt;
 use std::cell::{Cell, RefCell};
 use std::io;
 
@@ -32,6 +31,8 @@ use keypact_node::{Roster, Traffic};
 use keypact_protocol::{Incarnation, NodeId};
 use sha2::Sha256;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use crate::wire::Cut;
 
 const MAGIC: [u8; 8] = *b"KEYPACTP";
 /// The highest peer protocol version that this program speaks.
@@ -120,96 +121,6 @@ impl Hello {
     }
 }
 
-/// Why a peer was cut off.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Cut {
-    /// Not our protocol at all.
-    NotAPeer,
-    /// No version in common.
-    Version,
-    /// Another cluster.
-    Cluster,
-    /// Not among the members, or not the one that was dialled.
-    Stranger,
-    /// A life of its folder that is over, or not admitted.
-    Incarnation,
-    /// It does not know the secret.
-    Secret,
-    /// It took too long, or hung up.
-    Silent,
-    /// Too many handshakes are under way.
-    Busy,
-    /// A frame over the limit.
-    FrameTooLong,
-    /// A message that can't be decoded.
-    BadMessage,
-    /// The peer refused us; it says why in its own log.
-    Refused,
-    /// Its directory has lost records that it had synced.
-    Fenced,
-    /// The TLS handshake failed.
-    Tls,
-}
-
-impl Cut {
-    pub(crate) const ALL: [Cut; 13] = [
-        Cut::NotAPeer,
-        Cut::Version,
-        Cut::Cluster,
-        Cut::Stranger,
-        Cut::Incarnation,
-        Cut::Secret,
-        Cut::Silent,
-        Cut::Busy,
-        Cut::FrameTooLong,
-        Cut::BadMessage,
-        Cut::Refused,
-        Cut::Fenced,
-        Cut::Tls,
-    ];
-
-    /// Its name in metrics.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Cut::NotAPeer => "not-a-peer",
-            Cut::Version => "version",
-            Cut::Cluster => "cluster",
-            Cut::Stranger => "stranger",
-            Cut::Incarnation => "incarnation",
-            Cut::Secret => "secret",
-            Cut::Silent => "silent",
-            Cut::Busy => "busy",
-            Cut::FrameTooLong => "frame-too-long",
-            Cut::BadMessage => "bad-message",
-            Cut::Refused => "refused",
-            Cut::Fenced => "fenced",
-            Cut::Tls => "tls",
-        }
-    }
-}
-
-impl fmt::Display for Cut {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Cut::NotAPeer => "it does not use the peer protocol, or uses TLS while this node does not",
-            Cut::Version => {
-                "its release and this node's have no cluster version in common; upgrade the older of the two"
-            }
-            Cut::Cluster => "it belongs to another cluster",
-            Cut::Stranger => "it is not the expected member",
-            Cut::Incarnation => "its incarnation was removed or replaced",
-            Cut::Secret => "it does not know the cluster's secret",
-            Cut::Silent => "it did not finish the handshake in time",
-            Cut::Busy => "too many handshakes are in progress",
-            Cut::FrameTooLong => "it sent a frame over the limit",
-            Cut::BadMessage => "it sent a message that can't be decoded",
-            Cut::Refused => "it refused this node; see its log",
-            Cut::Tls => "the TLS handshake failed; all nodes need certificates from a trusted CA",
-            Cut::Fenced => "it is fenced, because its directory has lost records that it had synced",
-        })
-    }
-}
-
 /// A handshake that came to nothing.
 #[derive(Debug)]
 pub(crate) enum Failed {
@@ -245,7 +156,7 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    pub(super) fn hello(&self, traffic: Traffic, nonce: [u8; 32]) -> Hello {
+    pub(crate) fn hello(&self, traffic: Traffic, nonce: [u8; 32]) -> Hello {
         Hello {
             versions: (lowest_version(self.cluster_version.get()), VERSION),
             features: FEATURE_PROBES | FEATURE_DISK_STATE,

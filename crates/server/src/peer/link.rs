@@ -16,43 +16,35 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
-use super::compression::Compressor;
-use super::{Cut, frame};
 use crate::io_threads::Socket;
 use crate::platform::sockets::Call;
 use crate::settings::Limits;
 use crate::tls::Session;
+use crate::wire::compression::Compressor;
+use crate::wire::{Cut, LinkId, frame};
 
 /// A segment of a send queue takes no further message beyond this length, so that a long queue is never moved.
 const SEGMENT_BYTES: usize = 1 << 20;
 /// Replies to clients may queue up to this multiple of the limit, because nobody resends them.
 const REPLY_FACTOR: usize = 16;
-pub(super) const CLASSES: [Traffic; 2] = [Traffic::Control, Traffic::Bulk];
+pub(crate) const CLASSES: [Traffic; 2] = [Traffic::Control, Traffic::Bulk];
 
-/// Names one connection; a later one to the same peer has another number.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct LinkId {
-    pub(super) peer: NodeId,
-    pub(super) traffic: Traffic,
-    number: u64,
-}
-
-pub(super) struct Link {
+pub(crate) struct Link {
     id: LinkId,
-    pub(super) socket: Socket<OwnedWriteHalf>,
+    pub(crate) socket: Socket<OwnedWriteHalf>,
     /// Where the peer's probes are recorded; `None` if it sends none.
-    pub(super) position: Option<PeerPosition>,
+    pub(crate) position: Option<PeerPosition>,
     /// Dropped with the connection, which wakes the dialler.
-    pub(super) on_close: Option<oneshot::Sender<()>>,
+    pub(crate) on_close: Option<oneshot::Sender<()>>,
     /// `None` also if an I/O thread has the session.
-    pub(super) tls: Option<Session>,
+    pub(crate) tls: Option<Session>,
     compressor: Option<Compressor>,
     /// What the peer was last told about this node's disk; `None` if it would not understand.
-    pub(super) told_refusal: Option<Refusal>,
+    pub(crate) told_refusal: Option<Refusal>,
     peer_refusal: Refusal,
-    pub(super) reader: Option<AbortHandle>,
+    pub(crate) reader: Option<AbortHandle>,
     /// The task that waits while the socket is full.
-    pub(super) waiter: Option<AbortHandle>,
+    pub(crate) waiter: Option<AbortHandle>,
     /// Whether the peer sends and understands probes. Version 0.1.0 does not.
     has_probes: bool,
     /// Counted in ticks rather than read from the clock, so that a pause of this process is not held against the peer.
@@ -96,7 +88,7 @@ pub(crate) struct Links {
     /// How far this node's log is synced. Announced ahead of any message that may rest on it.
     pub(crate) synced: Lsn,
     /// Connections that need a task to wait for their full socket.
-    pub(super) newly_full: Vec<LinkId>,
+    pub(crate) newly_full: Vec<LinkId>,
     pub(crate) figures: LinkFigures,
 }
 
@@ -141,14 +133,14 @@ impl Links {
     }
 
     /// Lets removed nodes connect whose votes are still needed. Their addresses may be unknown.
-    pub(super) fn expect(&mut self, needed: &[(NodeId, Incarnation)]) {
+    pub(crate) fn expect(&mut self, needed: &[(NodeId, Incarnation)]) {
         for (id, _) in needed {
             self.entry(*id);
         }
     }
 
     /// Forgets removed nodes, unless they are needed, or are connected and can learn of their removal.
-    pub(super) fn keep(&mut self, members: &[Member], needed: &[(NodeId, Incarnation)]) {
+    pub(crate) fn keep(&mut self, members: &[Member], needed: &[(NodeId, Incarnation)]) {
         let is_needed = |id: NodeId| needed.iter().any(|(other, _)| *other == id);
         let is_member = |id: NodeId| members.iter().any(|member| member.node_id() == id);
         self.peers.retain(|peer| {
@@ -176,12 +168,12 @@ impl Links {
         self.peers.iter_mut().find(|peer| peer.id == id)
     }
 
-    pub(super) fn link(&mut self, id: LinkId) -> Option<&mut Link> {
+    pub(crate) fn link(&mut self, id: LinkId) -> Option<&mut Link> {
         self.peer(id.peer)?.links[index(id.traffic)].as_mut().filter(|link| link.id == id)
     }
 
     /// Peers with an id above `above` that need a dialling task, each with its number.
-    pub(super) fn take_undialled(&mut self, above: NodeId) -> Vec<(NodeId, u64)> {
+    pub(crate) fn take_undialled(&mut self, above: NodeId) -> Vec<(NodeId, u64)> {
         let known = self.peers.iter_mut().filter(|peer| peer.id > above && !peer.address.is_empty());
         known
             .filter_map(|peer| {
@@ -190,11 +182,11 @@ impl Links {
             .collect()
     }
 
-    pub(super) fn address(&mut self, peer: NodeId, number: u64) -> Option<String> {
+    pub(crate) fn address(&mut self, peer: NodeId, number: u64) -> Option<String> {
         self.peer(peer).filter(|peer| peer.number == number).map(|peer| peer.address.clone())
     }
 
-    pub(super) fn has(&self, peer: NodeId, traffic: Traffic) -> bool {
+    pub(crate) fn has(&self, peer: NodeId, traffic: Traffic) -> bool {
         self.peers.iter().any(|other| other.id == peer && other.links[index(traffic)].is_some())
     }
 
@@ -214,7 +206,7 @@ impl Links {
     }
 
     /// Takes a new connection; `None` if the peer is unknown.
-    pub(super) fn connect(
+    pub(crate) fn connect(
         &mut self,
         peer: NodeId,
         traffic: Traffic,
@@ -294,7 +286,7 @@ impl Links {
     }
 
     /// Probes idle connections, and returns those that have been silent for `limit_ms`.
-    pub(super) fn tick(&mut self, elapsed_ms: u64, limit_ms: u64) -> Vec<LinkId> {
+    pub(crate) fn tick(&mut self, elapsed_ms: u64, limit_ms: u64) -> Vec<LinkId> {
         self.share_disk_state();
         let mut silent = Vec::new();
         for peer in &mut self.peers {
@@ -320,7 +312,7 @@ impl Links {
     }
 
     /// For each peer, how long its bulk connection alone had been silent at the last tick, in milliseconds.
-    pub(super) fn bulk_silences(&self) -> impl Iterator<Item = (NodeId, u64)> {
+    pub(crate) fn bulk_silences(&self) -> impl Iterator<Item = (NodeId, u64)> {
         let silence_ms =
             |peer: &Peer| peer.links[index(Traffic::Bulk)].as_ref().map_or(0, |it| it.silent_alone_ms);
         self.peers.iter().map(move |peer| (peer.id, silence_ms(peer)))
@@ -429,7 +421,7 @@ impl Links {
         self.peers.iter().any(|peer| peer.is_touched)
     }
 
-    pub(super) fn mark_writable(&mut self, id: LinkId) {
+    pub(crate) fn mark_writable(&mut self, id: LinkId) {
         if let Some(link) = self.link(id) {
             (link.is_full, link.blocked_ticks) = (false, 0);
         }
@@ -439,7 +431,7 @@ impl Links {
     }
 
     /// Counts a refused connection, and logs the first ten for each reason and ever fewer after them.
-    pub(super) fn cut(&mut self, who: &str, cut: Cut, error: Option<&io::Error>) {
+    pub(crate) fn cut(&mut self, who: &str, cut: Cut, error: Option<&io::Error>) {
         let at = Cut::ALL.iter().position(|other| *other == cut).expect("ALL is complete");
         self.figures.cuts[at].1 += 1;
         let count = self.figures.cuts[at].1;

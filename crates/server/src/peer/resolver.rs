@@ -13,7 +13,7 @@ type Addresses = io::Result<Vec<SocketAddr>>;
 
 /// Keeps the last addresses of a name and refreshes them in the background, so that slow or failing DNS delays only the first
 /// connection.
-pub(super) struct Resolver {
+pub(crate) struct Resolver {
     look_up: fn(&str) -> Addresses,
     name: String,
     known: Vec<SocketAddr>,
@@ -22,7 +22,7 @@ pub(super) struct Resolver {
 }
 
 impl Resolver {
-    pub(super) fn new() -> Resolver {
+    pub(crate) fn new() -> Resolver {
         Resolver {
             look_up: |name| name.to_socket_addrs().map(Iterator::collect),
             name: String::new(),
@@ -33,7 +33,7 @@ impl Resolver {
     }
 
     /// The addresses of `host:port`. Waits only if none is known yet.
-    pub(super) async fn resolve(&mut self, name: &str) -> Addresses {
+    pub(crate) async fn resolve(&mut self, name: &str) -> Addresses {
         if let Ok(address) = name.parse() {
             return Ok(vec![address]);
         }

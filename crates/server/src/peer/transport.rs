@@ -17,19 +17,19 @@ pub(crate) enum Transport {
 
 impl Transport {
     /// `address` is the peer's as advertised; its certificate must name that host.
-    pub(super) async fn dial(socket: TcpStream, tls: Option<&Tls>, address: &str) -> io::Result<Transport> {
+    pub(crate) async fn dial(socket: TcpStream, tls: Option<&Tls>, address: &str) -> io::Result<Transport> {
         let Some(tls) = tls else { return Ok(Transport::Plain(socket)) };
         let stream = TlsConnector::from(tls.configs().dialler).connect(server_name(address)?, socket).await?;
         Ok(Transport::Tls(Box::new(stream.into())))
     }
 
-    pub(super) async fn accept(socket: TcpStream, tls: Option<&Tls>) -> io::Result<Transport> {
+    pub(crate) async fn accept(socket: TcpStream, tls: Option<&Tls>) -> io::Result<Transport> {
         let Some(tls) = tls else { return Ok(Transport::Plain(socket)) };
         Ok(Transport::Tls(Box::new(TlsAcceptor::from(tls.configs().peers).accept(socket).await?.into())))
     }
 
     /// A value that only the two ends of this TLS session share; empty without TLS.
-    pub(super) fn binding(&self) -> io::Result<Vec<u8>> {
+    pub(crate) fn binding(&self) -> io::Result<Vec<u8>> {
         let Transport::Tls(stream) = self else { return Ok(Vec::new()) };
         let exported = match &**stream {
             TlsStream::Client(stream) => {
@@ -42,14 +42,14 @@ impl Transport {
         exported.map_err(io::Error::other)
     }
 
-    pub(super) fn stream(&mut self) -> &mut dyn Stream {
+    pub(crate) fn stream(&mut self) -> &mut dyn Stream {
         match self {
             Transport::Plain(socket) => socket,
             Transport::Tls(stream) => stream,
         }
     }
 
-    pub(super) fn into_parts(self) -> (TcpStream, Option<Session>) {
+    pub(crate) fn into_parts(self) -> (TcpStream, Option<Session>) {
         let stream = match self {
             Transport::Plain(socket) => return (socket, None),
             Transport::Tls(stream) => *stream,

@@ -6,12 +6,13 @@ use keypact_front::regions::is_remote;
 use keypact_node::{Event, Node};
 use keypact_protocol::NodeId;
 
-use super::link::{CLASSES, LinkId, Links};
+use super::link::{CLASSES, Links};
 use crate::Options;
+use crate::wire::LinkId;
 
 impl Links {
     /// A peer's region may become known, and the cluster's version may rise, after it has connected.
-    pub(super) fn compress_between_regions(&mut self, node: &Node, options: &Options) {
+    pub(crate) fn compress_between_regions(&mut self, node: &Node, options: &Options) {
         if options.region_compression && node.supports_compression() {
             self.compress(|peer| is_remote(node, peer));
         }
@@ -25,13 +26,13 @@ impl Links {
     }
 
     /// Disconnects the link's peer, unless the link has already been reset.
-    pub(super) fn fail(&mut self, id: LinkId, reason: &dyn Display, inbox: &mut Vec<Event>) {
+    pub(crate) fn fail(&mut self, id: LinkId, reason: &dyn Display, inbox: &mut Vec<Event>) {
         if self.link(id).is_some() {
             self.disconnect(id.peer, &format_args!("{:?} connection: {reason}", id.traffic), inbox);
         }
     }
 
-    pub(super) fn disconnect(&mut self, peer: NodeId, reason: &dyn Display, inbox: &mut Vec<Event>) {
+    pub(crate) fn disconnect(&mut self, peer: NodeId, reason: &dyn Display, inbox: &mut Vec<Event>) {
         if self.reset(peer) == CLASSES.len() {
             tracing::info!(%peer, "disconnected ({reason})");
         }

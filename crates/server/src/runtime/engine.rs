@@ -6,12 +6,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::pending;
+use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use keypact_console::backend::Request;
 use keypact_console::probes::Question;
+use keypact_front::dispatch::stop::{PlannedStop, STOP_POLL_NS};
 use keypact_front::figures::report::Report;
 use keypact_node::Event;
 use keypact_storage::StorageError;
@@ -19,13 +21,12 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::gathering::{self, Wait};
-use super::shutdown::Shutdown;
 use super::workers::Finished;
 use super::{Core, Done, turns};
-use crate::ServeError;
 use crate::disk::Answer;
 use crate::peer::Credentials;
 use crate::platform::clock;
+use crate::{ServeError, Shutdown};
 
 /// A leader that expects more writes polls for this long before it sleeps.
 const AWAKE_NS: u64 = 50_000;
@@ -280,6 +281,39 @@ impl Engine {
                 Done::Panicked => return self.fail(ServeError::Panicked { task: "worker" }),
             }
             self.touch();
+        }
+    }
+
+    /// Connects the node to etcd, if its catalog is there. The thread ends with the node's runtime.
+    pub(crate) fn start_etcd(self: &Rc<Self>) -> io::Result<()> {
+        let core = &mut *self.core.borrow_mut();
+        let Some(config) = core.setup.options.etcd.clone() else { return Ok(()) };
+        let applied_index = core.front.host.node.catalog().applied_index();
+        let (requests, mut events) = crate::etcd::spawn(config, &core.setup.identity, applied_index)?;
+        core.io_mut().etcd = Some(requests);
+        let engine = self.clone();
+        self.spawn("etcd", async move {
+            while let Some(event) = events.recv().await {
+                engine.input(Event::CatalogStore(event));
+            }
+            engine.fail(ServeError::Panicked { task: "etcd" });
+        });
+        Ok(())
+    }
+
+    /// Waits for `shutdown` or for a client's `SHUTDOWN`, and then until the node may end.
+    pub(super) async fn stop_on_request(&self, shutdown: &Shutdown, acceptors: &[AbortHandle]) {
+        tokio::select! {
+            () = shutdown.asked() => {}
+            () = self.stop_by_client.asked() => {}
+        }
+        let mut stop = PlannedStop::begin(&mut self.core.borrow_mut().front);
+        while !stop.advance(&mut self.core.borrow_mut().front) {
+            if !stop.accepts_clients() {
+                acceptors.iter().for_each(AbortHandle::abort);
+            }
+            self.touch();
+            tokio::time::sleep(Duration::from_nanos(STOP_POLL_NS)).await;
         }
     }
 

@@ -1,17 +1,20 @@
 //! Start-up, the event loop, and shutdown.
 
 pub(crate) mod batch;
+mod clients;
 pub(crate) mod counting;
 mod defragment;
 pub(crate) mod engine;
+mod files;
 mod gateway;
 mod gathering;
 mod io;
+mod link_reader;
+mod links;
 mod listeners;
 mod log_writer;
 pub(crate) mod purging;
 mod setup;
-pub(crate) mod shutdown;
 pub(crate) mod turns;
 mod workers;
 
@@ -41,13 +44,14 @@ use crate::disk::{self, CheckpointThread, DiskThreads, FeedThread, LogThread, Op
 use crate::io_threads::IoThreads;
 use crate::peer::{Credentials, Links};
 use crate::platform::sockets::Sockets;
+use crate::shutdown::Shutdown;
 use crate::tls::Tls;
 use crate::{Identity, Listeners, Options, ServeError, Settings, http, platform};
 
 pub(crate) use batch::{Core, Parts};
 pub(crate) use engine::Engine;
 pub(crate) use setup::Setup;
-pub use shutdown::Shutdown;
+
 pub(crate) use workers::{Done, Workers};
 
 /// How long a listener rests after `accept` failed, usually for lack of file descriptors.
@@ -91,7 +95,7 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
     }
     let files = FileDisk::open(&settings.folder)?;
     let folder = Folder::open(files.clone())?;
-    let identity = disk::read_identity(&folder, &settings.folder)?.ok_or(not_initialised)?;
+    let identity = crate::identity::read_identity(&folder, &settings.folder)?.ok_or(not_initialised)?;
     if let exposed @ [example, ..] = &files.exposed_files()[..] {
         tracing::warn!(
             files = exposed.len(),

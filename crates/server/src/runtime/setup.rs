@@ -69,10 +69,11 @@ impl Setup {
 
 impl front::Joining for Setup {
     fn token(&self) -> String {
-        Token::of(self).into_text()
+        Token::of_member(&self.identity, &self.options).into_text()
     }
 
     fn answer(&self, host: &mut Host, request: &[u8]) -> Result<Value, ErrorReply> {
-        Token::of(self).reply(request, |request| join::respond(host, self, &request))
+        Token::of_member(&self.identity, &self.options)
+            .reply(request, |request| join::respond(host, &self.identity, &self.options, &request))
     }
 }

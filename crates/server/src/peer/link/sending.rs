@@ -6,9 +6,9 @@ use keypact_protocol::Lsn;
 
 use super::Link;
 use crate::io_threads::Socket;
-use crate::peer::compression::{self, Compressor};
-use crate::peer::frame;
 use crate::tls::Session;
+use crate::wire::compression::{self, Compressor};
+use crate::wire::frame;
 
 /// Bytes written to one connection in one batch.
 const WRITE_BYTES: usize = 4 << 20;

@@ -3,8 +3,8 @@
 use tokio::runtime::Runtime;
 
 use super::*;
-use crate::peer::compression;
 use crate::testing::{ends, message, runtime};
+use crate::wire::compression;
 
 const PEER: NodeId = NodeId(2);
 

@@ -52,7 +52,7 @@ impl Server {
         settings.limits.checkpoint_bytes_per_second = u64::MAX;
         let default_policy = Some(policy.clone());
         let options = Options { default_policy, workers: 4, io_threads: Some(0), ..Options::default() };
-        disk::init(&settings.folder, &identity)?;
+        crate::identity::init(&settings.folder, &identity)?;
         let files = FileDisk::open(&settings.folder)?;
         let folder = Folder::open(files.clone())?;
         let mut node_options = settings.node_options(&identity, &options, folder.version())?;

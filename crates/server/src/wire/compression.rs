@@ -16,7 +16,7 @@ const BLOCK_BYTES: usize = u16::MAX as usize;
 /// Part of the format. The sender indexes this much again for every block.
 const HISTORY_BYTES: usize = 4 << 10;
 /// A connection compresses or expands about this much in one turn.
-pub(super) const TURN_BYTES: usize = 256 << 10;
+pub(crate) const TURN_BYTES: usize = 256 << 10;
 
 /// The end of the uncompressed stream.
 #[derive(Default)]
@@ -30,23 +30,23 @@ impl History {
 }
 
 #[derive(Default)]
-pub(super) struct Compressor {
+pub(crate) struct Compressor {
     /// Bytes that were queued before the switch, and so pass unchanged.
     plain_bytes: usize,
     history: History,
     block: Vec<u8>,
     sent: usize,
     /// Bytes before and after compression, since the owner last took them.
-    pub(super) totals: (u64, u64),
+    pub(crate) totals: (u64, u64),
 }
 
 impl Compressor {
-    pub(super) fn after(plain_bytes: usize) -> Compressor {
+    pub(crate) fn after(plain_bytes: usize) -> Compressor {
         Compressor { plain_bytes, ..Compressor::default() }
     }
 
     /// Makes a block from the start of `queued`, unless the last one is still unsent. Returns how much it took.
-    pub(super) fn fill(&mut self, queued: &[u8]) -> usize {
+    pub(crate) fn fill(&mut self, queued: &[u8]) -> usize {
         if !self.unsent().is_empty() || queued.is_empty() {
             return 0;
         }
@@ -75,11 +75,11 @@ impl Compressor {
         original.len()
     }
 
-    pub(super) fn unsent(&self) -> &[u8] {
+    pub(crate) fn unsent(&self) -> &[u8] {
         &self.block[self.sent..]
     }
 
-    pub(super) fn advance(&mut self, bytes: usize) {
+    pub(crate) fn advance(&mut self, bytes: usize) {
         self.sent += bytes;
         assert!(self.sent <= self.block.len(), "only bytes of the block are sent");
     }

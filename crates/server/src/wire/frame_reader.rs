@@ -7,7 +7,7 @@ use super::compression::{self, Decompressor};
 use super::frame::{self, Frame};
 
 /// The read buffer grows by this much.
-pub(super) const READ_BYTES: usize = 64 << 10;
+pub(crate) const READ_BYTES: usize = 64 << 10;
 /// Less spare capacity than this is not worth a read.
 const READ_BYTES_MIN: usize = 8 << 10;
 /// The weight of the input that the main thread takes from one connection in one turn.
@@ -25,7 +25,7 @@ pub(crate) struct FrameReader {
 
 impl FrameReader {
     /// A reader of frames of up to `limit_bytes`.
-    pub(super) fn new(limit_bytes: usize) -> FrameReader {
+    pub(crate) fn new(limit_bytes: usize) -> FrameReader {
         FrameReader { limit_bytes, frames: BytesMut::new(), decompressor: None }
     }
 

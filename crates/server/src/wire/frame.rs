@@ -31,24 +31,24 @@ pub(crate) enum Frame {
     Compressed,
 }
 
-pub(super) fn encode_compressed(out: &mut Vec<u8>) {
+pub(crate) fn encode_compressed(out: &mut Vec<u8>) {
     out.extend_from_slice(&1u32.to_le_bytes());
     out.push(COMPRESSED);
 }
 
-pub(super) fn encode_disk_full(refusal: Refusal, out: &mut Vec<u8>) {
+pub(crate) fn encode_disk_full(refusal: Refusal, out: &mut Vec<u8>) {
     out.extend_from_slice(&2u32.to_le_bytes());
     out.extend_from_slice(&[DISK_FULL, refusal as u8]);
 }
 
-pub(super) fn encode_probe(synced: Lsn, out: &mut Vec<u8>) {
+pub(crate) fn encode_probe(synced: Lsn, out: &mut Vec<u8>) {
     out.extend_from_slice(&9u32.to_le_bytes());
     out.push(PROBE);
     out.extend_from_slice(&synced.0.to_le_bytes());
 }
 
 /// Appends a message and returns the frame's size; appends nothing if the message is longer than `limit_bytes`.
-pub(super) fn encode_message(message: &PeerFrame, limit_bytes: usize, out: &mut Vec<u8>) -> Option<usize> {
+pub(crate) fn encode_message(message: &PeerFrame, limit_bytes: usize, out: &mut Vec<u8>) -> Option<usize> {
     let at = out.len();
     out.extend_from_slice(&[0; LENGTH_BYTES]);
     message.encode(out);

@@ -1,15 +1,10 @@
-//! Requests for a stop, and the task that drives the front end's [`PlannedStop`].
+//! A request to stop, which any thread can make.
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use keypact_front::dispatch::stop::{PlannedStop, STOP_POLL_NS};
 use tokio::sync::Notify;
-use tokio::task::AbortHandle;
-
-use super::Engine;
 
 /// Asks a running node to stop, from any thread.
 #[derive(Clone, Default)]
@@ -46,24 +41,6 @@ impl Shutdown {
                 return;
             }
             notified.await;
-        }
-    }
-}
-
-impl Engine {
-    /// Waits for `shutdown` or for a client's `SHUTDOWN`, and then until the node may end.
-    pub(super) async fn stop_on_request(&self, shutdown: &Shutdown, acceptors: &[AbortHandle]) {
-        tokio::select! {
-            () = shutdown.asked() => {}
-            () = self.stop_by_client.asked() => {}
-        }
-        let mut stop = PlannedStop::begin(&mut self.core.borrow_mut().front);
-        while !stop.advance(&mut self.core.borrow_mut().front) {
-            if !stop.accepts_clients() {
-                acceptors.iter().for_each(AbortHandle::abort);
-            }
-            self.touch();
-            tokio::time::sleep(Duration::from_nanos(STOP_POLL_NS)).await;
         }
     }
 }

@@ -14,14 +14,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::FrameReader;
-use super::handshake::{self, Cut, Failed, Hello};
-use super::link::CLASSES;
-use super::resolver::Resolver;
-use super::transport::Transport;
 use crate::io_threads::{Decoder, Socket};
+use crate::peer::handshake::{self, Failed, Hello};
+use crate::peer::link::CLASSES;
+use crate::peer::resolver::Resolver;
+use crate::peer::transport::Transport;
 use crate::platform::{self, random};
 use crate::runtime::{ACCEPT_PAUSE, Engine, Parts};
+use crate::wire::Cut;
+use crate::wire::frame_reader::FrameReader;
 
 const BACKOFF_BASE_MS: u64 = 20;
 /// Below the election timeout, so that a witness reaches a restarted node before that node can vote.

@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use super::socket::ClientSocket;
+use crate::client::socket::ClientSocket;
 use crate::io_threads::{Decoder, Socket};
 use crate::platform;
 use crate::platform::listen::canonical;
