@@ -156,7 +156,7 @@ def test_the_metrics_page_has_every_metric(make_cluster) -> None:
 
 
 def test_the_errors_page_has_every_code() -> None:
-    source = source_of("data", "search", "node", "server")
+    source = source_of("data", "search", "node", "front", "console", "server")
     constants = dict(re.findall(r'const (\w+): &str = "([A-Z]+)";', source))
     codes = {literal or constants[constant] for literal, constant in ERROR_CODE.findall(source)}
     listed = re.findall(r"^\| `([A-Z]+)` \|", (REFERENCE / "errors.md").read_text(), re.MULTILINE)

@@ -293,6 +293,7 @@ impl Front {
         self.health.share_observation(host, &vitals);
 
         let tenants = host.world.clients.scheduler.take_report();
+        // Without users or a second keyspace, all clients are one tenant.
         let may_differ = self.access.users.are_stored || host.node.catalog().keyspaces().len() > 1;
         if may_differ && !tenants.is_empty() && host.node.shares_tenants() {
             host.broadcast(MessageKind::Tenants, &tenants);

@@ -41,7 +41,9 @@ impl MessageKind {
 
     fn traffic(self, bytes: usize) -> Traffic {
         match self {
-            Self::Announcement | Self::Tenants | Self::Claims => Traffic::Control,
+            Self::Announcement | Self::Tenants => Traffic::Control,
+            // The bulk connection may be busy with the write that a claim is for.
+            Self::Claims => Traffic::Control,
             // The bulk connection may be busy with the very snapshot that the observation is about.
             Self::Observation | Self::NamedObservation if bytes <= CONTROL_BYTES_MAX => Traffic::Control,
             _ => Traffic::Bulk,

@@ -325,7 +325,9 @@ fn are_near(
                     .flat_map(|(_, term)| term.positions().map(move |position| (term.list.field(), position)))
                     .collect();
                 own.sort_unstable();
-                reader.account.add(own.capacity() * size_of::<(usize, u64)>())?;
+                reader
+                    .account
+                    .add(own.capacity() * size_of::<(usize, u64)>() + size_of_val(&entry.key()[..]))?;
                 entry.insert(Rc::new(own))
             }
         };

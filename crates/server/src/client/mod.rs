@@ -1,4 +1,4 @@
-//! The clients' sockets: accepting, reading, writing, TLS and closing. The front end decides what the bytes mean.
+//! The clients' sockets: reading, writing, TLS and closing. The front end decides what the bytes mean.
 
 pub(crate) mod socket;
 pub(crate) mod sockets;

@@ -47,7 +47,8 @@ pub(crate) struct Engine {
     rearm: Notify,
     failure: RefCell<Option<ServeError>>,
     failed: Notify,
-    pub(super) stop_by_client: Shutdown,
+    /// `SHUTDOWN` triggers this one, because the one that the caller of `run` holds may be shared with other nodes.
+    stop_by_client: Shutdown,
 }
 
 impl Engine {

@@ -33,7 +33,6 @@ use crate::platform::{self, descriptors};
 use crate::tls::Tls;
 
 pub(crate) struct Io {
-    pub(crate) clients: ClientSockets,
     pub(crate) log: LogWriter,
     pub(crate) links: Links,
     pub(crate) sockets: Sockets,
@@ -58,6 +57,8 @@ pub(crate) struct Io {
     pub(crate) etcd: Option<crate::etcd::Requests>,
     pub(super) stored: crate::disk::stored::Stored,
     pub(crate) has_new_roster: bool,
+    /// It is dropped last, because a client of `SHUTDOWN` takes its closing for the end of the node.
+    pub(crate) clients: ClientSockets,
 }
 
 impl Driver for Io {

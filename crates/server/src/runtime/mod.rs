@@ -296,6 +296,8 @@ fn finish(core: Core) -> Result<(Served, Vec<OwnedFd>), ServeError> {
     let driver: Box<dyn std::any::Any> = core.front.host.world.driver;
     let io = driver.downcast::<Io>().expect("the server is the driver");
     io.log.finish(&core.witness)?;
+    // The node releases its files before the threads that delete them end.
+    drop(core.front.host.node);
     Ok((served, io.clients.awaiting_exit))
 }
 

@@ -28,7 +28,7 @@ pub(crate) enum Cut {
     Cluster,
     /// Not among the members, or not the one that was dialled.
     Stranger,
-    /// An incarnation that has ended, or not admitted.
+    /// An incarnation that has ended, or was not admitted.
     Incarnation,
     /// It does not know the secret.
     Secret,

@@ -9,7 +9,7 @@ use crate::process::{Failure, Task};
 use crate::repository::Repository;
 
 /// The crates that no library scenario runs. Any other crate, including a new one, counts as an input.
-const NODE_CRATES: [&str; 13] = [
+const NODE_CRATES: [&str; 15] = [
     "resp", "data", "search", "node", "front", "console", "storage", "server", "client", "blocking",
     "backup", "migrate", "driver", "etcd", "cli",
 ];

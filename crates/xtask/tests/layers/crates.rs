@@ -51,9 +51,27 @@ pub(crate) const NODE: Crate = Crate {
     includes_tests: true,
 };
 
-const FRONT: Crate = Crate { name: "front", layers: &[Layer::new("base", "disk platform regions statistics text traffic users"), Layer::new("connections", "connection host setup"), Layer::new("components", "access handover health intake profile sentinel"), Layer::new("commands", "commands figures monitoring"), Layer::new("dispatch", "dispatch")], includes_tests: true };
+const FRONT: Crate = Crate {
+    name: "front",
+    layers: &[
+        Layer::new("base", "disk platform regions statistics text traffic users"),
+        Layer::new("connections", "connection host setup"),
+        Layer::new("components", "access handover health intake profile sentinel"),
+        Layer::new("commands", "commands figures monitoring"),
+        Layer::new("dispatch", "dispatch"),
+    ],
+    includes_tests: true,
+};
 
-const SERVER: Crate = Crate { name: "server", layers: &[Layer::new("base", "error identity options platform shutdown testing wire"), Layer::new("resources", "client disk etcd http io_threads join peer settings tls"), Layer::new("runtime", "internal offline runtime")], includes_tests: true };
+const SERVER: Crate = Crate {
+    name: "server",
+    layers: &[
+        Layer::new("base", "error identity options platform shutdown testing wire"),
+        Layer::new("resources", "client disk etcd http io_threads join peer settings tls"),
+        Layer::new("runtime", "internal offline runtime"),
+    ],
+    includes_tests: true,
+};
 
 pub(crate) struct Crate {
     /// Its directory in `crates`.
