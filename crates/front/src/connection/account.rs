@@ -69,7 +69,7 @@ impl Connection {
             + self.invalidations.bytes()
             + self.held.as_ref().map_or(0, |command| command.arguments().buffer.len())
             + self.standing.deferred.as_ref().map_or(0, |command| command.arguments().buffer.len())
-            + self.transaction.as_ref().map_or(0, |transaction| transaction.deferred_bytes)
+            + self.transaction.as_ref().map_or(0, |transaction| transaction.step_bytes)
             + self.rdb_transfer.as_ref().map_or(0, |transfer| transfer.unsent_bytes())
     }
 

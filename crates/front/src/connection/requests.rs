@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use bytes::{Bytes, BytesMut};
 use keypact_data::table::{self, CommandId};
 use keypact_data::{Command, Flags};
-use keypact_node::SessionId;
+use keypact_node::internal::AbortReason;
+use keypact_node::{Node, SessionId};
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 use super::Request;
@@ -34,11 +35,14 @@ pub(crate) enum FollowUp {
 impl Clients {
     /// Answers a command that will not run. That fails its transaction, and after a `SELECT` the data commands that follow.
     #[cold]
-    pub(crate) fn reject(&mut self, id: SessionId, error: ErrorReply, is_select: bool) {
+    pub(crate) fn reject(&mut self, node: &mut Node, id: SessionId, error: ErrorReply, is_select: bool) {
         let connection = self.current(id);
         connection.profile.is_select_refused |= is_select;
-        if let Some(transaction) = &mut connection.transaction {
-            transaction.is_aborted = true;
+        // The session may still hold a transaction whose `EXEC` was submitted before this command. That one must not fail.
+        if connection.transaction.is_some()
+            && let Some(open) = node.open_transaction(id)
+        {
+            open.abort(AbortReason::RejectedCommand);
         }
         self.reply_now(id, Value::Error(error));
     }

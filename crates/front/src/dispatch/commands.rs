@@ -6,22 +6,22 @@
 //! These are methods of [`Front`] because a command can reach any component: `EXEC` may run `INFO` or `CONFIG SET`.
 
 use keypact_data::{Command, Flags};
-use keypact_node::internal::ReplyLimit;
+use keypact_node::internal::AbortReason;
 use keypact_node::{Node, SessionId};
 use keypact_resp::{Arguments, ErrorReply, Value};
 use output::reply_bytes;
 
 use super::Front;
 use super::plain::{self, Started};
+use super::transaction::{self, Steps};
 use crate::access::full_disk::knows_of_full_disk;
+use crate::commands::Outcome;
 use crate::commands::monitor::show_to_monitors;
-use crate::commands::{Outcome, is_allowed_in_transaction};
 use crate::connection::classes::{Class, is_paused, refusal};
 use crate::connection::pause::Pause;
 use crate::connection::profile::Profile;
 use crate::connection::rdb_transfer::RdbTransfer;
 use crate::connection::requests::{FollowUp, resp_text};
-use crate::connection::transaction::{DEFERRED_BYTES_MAX, Step, Transaction};
 use crate::connection::{Connection, Phase, output, shares};
 use crate::host::Host;
 use crate::host::world::World;
@@ -70,18 +70,18 @@ fn is_held(pause: Pause, connection: &Connection, command: &Command, node: &Node
 }
 
 /// The database that a `SELECT` chooses if it succeeds.
-fn database_of(select: &Command) -> u8 {
+pub(super) fn database_of(select: &Command) -> u8 {
     select.argument(1).and_then(number).unwrap_or(0)
 }
 
-fn finish_select(profile: &mut Profile, database: u8, reply: &Value) {
+pub(super) fn finish_select(profile: &mut Profile, database: u8, reply: &Value) {
     profile.is_select_refused = !reply.is_ok();
     if reply.is_ok() {
         profile.database = database;
     }
 }
 
-fn refresh_subscribed(host: &mut Host, id: SessionId) {
+pub(super) fn refresh_subscribed(host: &mut Host, id: SessionId) {
     let state = host.node.client_state(id);
     host.world.clients.current(id).profile.is_subscribed =
         state.channels + state.patterns + state.shard_channels > 0;
@@ -215,7 +215,7 @@ impl Front {
                 Some(_) => self.submit(id, command, false, None),
                 None => self.dispatch(id, command),
             },
-            Err(error) => self.host.world.clients.reject(id, error, is_select),
+            Err(error) => self.reject(id, error, is_select),
         }
     }
 
@@ -244,7 +244,7 @@ impl Front {
         connection.last_command = spec.name;
         if let Some(error) = refusal(&connection.profile, &command, class) {
             self.host.world.clients.statistics.count_rejection(spec.id);
-            return self.host.world.clients.reject(id, error, class == Class::Select);
+            return self.reject(id, error, class == Class::Select);
         }
         let is_barrier =
             matches!(class, Class::Server | Class::Select | Class::Subscription | Class::Reset | Class::Sync);
@@ -288,7 +288,10 @@ impl Front {
             && let Err(error) = self.access.admit(&mut self.host, id, &mut command)
         {
             self.host.world.clients.statistics.count_rejection(spec.id);
-            return self.deny(id, error, class, is_in_transaction);
+            if class == Class::Exec && is_in_transaction {
+                return transaction::abort(self, id, command, AbortReason::DeniedExec(error));
+            }
+            return self.reject(id, error, class == Class::Select);
         }
         if let Err(denied) = shares::admit(&mut self.host.world.clients, &self.host.node, id, &command, class)
         {
@@ -303,7 +306,7 @@ impl Front {
             _ if is_on_sentinel_port => return self.serve(id, &command),
             Class::Reset => return self.reset(id, command),
             Class::Quit => return self.serve(id, &command),
-            _ if is_in_transaction => return self.dispatch_in_transaction(id, command, class),
+            _ if is_in_transaction => return transaction::dispatch(self, id, command, class),
             Class::Immediate | Class::Server => return self.serve(id, &command),
             Class::Sync => return self.transfer_rdb(id, command),
             Class::Data if is_long_read => Some(FollowUp::None),
@@ -323,21 +326,21 @@ impl Front {
         self.submit(id, command, class != Class::Fast, follow_up);
     }
 
-    /// Answers a command that was not admitted.
+    /// Answers a command that will not run.
     #[cold]
-    fn deny(&mut self, id: SessionId, error: ErrorReply, class: Class, is_in_transaction: bool) {
-        match class {
-            Class::Exec if is_in_transaction => self.abort(
-                id,
-                ErrorReply::new("EXECABORT", format!("Transaction discarded because of: {error}")),
-            ),
-            _ => self.host.world.clients.reject(id, error, class == Class::Select),
-        }
+    pub(super) fn reject(&mut self, id: SessionId, error: ErrorReply, is_select: bool) {
+        self.host.world.clients.reject(&mut self.host.node, id, error, is_select);
     }
 
     /// Gives a command to the node. With a follow-up, the connection waits for the reply.
     #[inline(always)]
-    fn submit(&mut self, id: SessionId, command: Command, is_timed: bool, follow_up: Option<FollowUp>) {
+    pub(super) fn submit(
+        &mut self,
+        id: SessionId,
+        command: Command,
+        is_timed: bool,
+        follow_up: Option<FollowUp>,
+    ) {
         let seq = self.host.world.clients.begin(id, &command, is_timed, follow_up);
         self.host.node.step_command(id, seq, command, self.host.context, &mut self.host.world);
         if follow_up.is_some() {
@@ -359,7 +362,7 @@ impl Front {
         }
     }
 
-    fn execute_timed(&mut self, id: SessionId, command: &Command) -> Outcome {
+    pub(super) fn execute_timed(&mut self, id: SessionId, command: &Command) -> Outcome {
         let started_ns = self.host.platform.now_ns();
         let outcome = self.execute(id, command);
         let clients = &mut self.host.world.clients;
@@ -385,39 +388,12 @@ impl Front {
         self.submit(id, command, false, Some(FollowUp::None));
     }
 
-    fn dispatch_in_transaction(&mut self, id: SessionId, mut command: Command, class: Class) {
-        command.unshare();
-        let Host { node, world, .. } = &mut self.host;
-        match Transaction::take(
-            &mut world.clients.current(id).transaction,
-            &command,
-            class,
-            node,
-            is_allowed_in_transaction,
-        ) {
-            Step::Reply(value) => world.clients.reply_now(id, value),
-            Step::Reject { error, is_select } => world.clients.reject(id, error, is_select),
-            Step::Abort(error) => self.abort(id, error),
-            Step::Submit => self.submit(id, command, false, None),
-            Step::SubmitAndMerge => self.submit(id, command, true, Some(FollowUp::Exec)),
-        }
-    }
-
     /// Takes the next step of `SYNC`.
     fn transfer_rdb(&mut self, id: SessionId, sync: Command) {
         let format = self.setup.tunables.rdb_format;
         if let Some(command) = RdbTransfer::step(&mut self.host.world.clients, id, sync, format) {
             self.submit(id, command, false, Some(FollowUp::RdbTransfer));
         }
-    }
-
-    /// Discards the transaction, and answers its `EXEC` with this error.
-    fn abort(&mut self, id: SessionId, error: ErrorReply) {
-        self.host.world.clients.current(id).transaction.as_mut().expect("the caller has checked").failure =
-            Some(error);
-        self.host.world.clients.current(id).profile.trail.end_transaction();
-        let discard = Command::from_parts(&[b"DISCARD"]).expect("it is in the table");
-        self.submit(id, discard, false, Some(FollowUp::Exec));
     }
 
     /// Handles the replies to awaited commands, and lets their connections continue.
@@ -446,7 +422,10 @@ impl Front {
                 FollowUp::Select(database) => finish_select(&mut connection.profile, database, &value),
                 FollowUp::Subscription => refresh_subscribed(&mut self.host, id),
                 FollowUp::Multi => connection.transaction.insert(Box::default()).is_refused = !value.is_ok(),
-                FollowUp::Exec => value = self.finish_exec(id, value),
+                FollowUp::Exec => {
+                    connection.transaction = None;
+                    value = self.host.node.take_exec_remainder(id).run(value, &mut Steps::new(self, id));
+                }
                 FollowUp::RdbTransfer => {
                     let World { clients, driver, .. } = &mut self.host.world;
                     value = RdbTransfer::on_reply(clients, &mut **driver, id, value);
@@ -463,60 +442,5 @@ impl Front {
             }
             self.host.world.clients.deliver(id, seq, value, Some(follow_up));
         }
-    }
-
-    /// Runs the transaction's server commands, and inserts their replies among the node's.
-    fn finish_exec(&mut self, id: SessionId, reply: Value) -> Value {
-        let connection = self.host.world.clients.current(id);
-        let transaction = connection.transaction.take().expect("EXEC ends a transaction");
-        let deferred = transaction.deferred;
-        let reply = transaction.failure.map_or(reply, Value::Error);
-        let Value::Array(from_node) = reply else {
-            let selects = deferred.iter().any(|(_, command)| self.classes.of(command) == Class::Select);
-            connection.profile.is_select_refused |= selects && !reply.is_null();
-            return reply;
-        };
-        let mut from_node = from_node.into_iter();
-        let mut replies = Vec::new();
-        let mut limit = ReplyLimit::new(DEFERRED_BYTES_MAX);
-        for (position, command) in deferred {
-            replies.extend(from_node.by_ref().take(position - replies.len()));
-            match self.classes.of(&command) {
-                Class::Select => {
-                    let reply = from_node.as_slice().first().unwrap_or(&Value::Null);
-                    finish_select(
-                        &mut self.host.world.clients.current(id).profile,
-                        database_of(&command),
-                        reply,
-                    );
-                }
-                Class::Subscription => refresh_subscribed(&mut self.host, id),
-                _ if command.spec().name == "client|tracking" => {
-                    // The transaction does not wait for the leaders, and its reads have run already.
-                    replies.push(match self.execute_timed(id, &command) {
-                        Outcome::Reply(value) => value,
-                        Outcome::Later(task) => self.run_task_in_transaction(task, id),
-                        Outcome::Delegate(_) => Value::ok(),
-                    });
-                    if from_node.len() > 0 {
-                        self.host.node.invalidate_cache(id, self.host.context, &mut self.host.world);
-                    }
-                }
-                _ if let Err(error) = limit.admit(&command) => replies.push(error.into()),
-                _ => {
-                    let reply = match self.execute_timed(id, &command) {
-                        Outcome::Reply(value) => value,
-                        Outcome::Later(task) => self.run_task_in_transaction(task, id),
-                        Outcome::Delegate(_) => {
-                            unreachable!("such commands are not allowed in a transaction")
-                        }
-                    };
-                    limit.count(&reply);
-                    replies.push(reply);
-                }
-            }
-        }
-        replies.extend(from_node);
-        Value::Array(replies)
     }
 }

@@ -21,6 +21,7 @@ mod commands;
 mod plain;
 mod routing;
 pub mod stop;
+mod transaction;
 
 use std::net::SocketAddr;
 use std::rc::Rc;

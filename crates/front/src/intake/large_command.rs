@@ -41,7 +41,7 @@ pub(crate) fn parse(host: &mut Host, claims: &mut Claims, id: SessionId) {
         Admission::Wait => return connection.input.set_awaits_claim(true),
         Admission::Refused(error) => {
             connection.input.skip();
-            clients.reject(id, error, false);
+            clients.reject(&mut host.node, id, error, false);
             return clients.schedule(id);
         }
     };

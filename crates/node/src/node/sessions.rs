@@ -9,6 +9,7 @@ use super::Node;
 use crate::env::Env;
 use crate::notices::Module;
 use crate::services::Services;
+use crate::session::front_end::{OpenTransaction, Remainder};
 use crate::{ClientState, NodeIo, SessionId, SessionStats};
 
 impl Node {
@@ -28,6 +29,19 @@ impl Node {
     /// A connection's channels and patterns, each with whether it is a pattern.
     pub fn subscriptions(&self, session: SessionId) -> impl Iterator<Item = (&[u8], bool)> {
         self.sessions.subscriptions_of(session)
+    }
+
+    /// A connection's transaction. The caller must not have submitted the command that ends it. O(log connections).
+    #[doc(hidden)]
+    #[inline]
+    pub fn open_transaction(&mut self, session: SessionId) -> Option<OpenTransaction<'_>> {
+        self.sessions.open_transaction(session)
+    }
+
+    /// Takes what the front end has yet to run of the transaction whose `EXEC` the node has just answered.
+    #[doc(hidden)]
+    pub fn take_exec_remainder(&mut self, session: SessionId) -> Remainder {
+        self.sessions.take_remainder(session)
     }
 
     /// Whether a `PUBLISH` goes to an ordered topic.

@@ -7,6 +7,7 @@ mod api;
 mod assembly;
 mod blocking;
 mod compiler;
+pub(crate) mod front_end;
 mod functions;
 mod kills;
 mod memory;
@@ -29,6 +30,7 @@ use keypact_resp::{ErrorReply, Value};
 
 pub use self::api::{ClientState, SessionStats};
 use self::blocking::Blocking;
+use self::front_end::{FrontStep, Remainder};
 pub use self::functions::library_source;
 use self::kills::Kills;
 use self::publications::{Publication, Publications, is_publish};
@@ -36,6 +38,7 @@ use self::scripts::Scripts;
 pub(crate) use self::scripts::put;
 use self::tracking::Tracking;
 pub use self::tracking::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
+pub use self::transaction::EXEC_ABORTED;
 use self::transaction::{Execution, Transaction};
 use self::watch::Watches;
 use crate::catalog::{Catalog, Feature};
@@ -83,12 +86,22 @@ pub(crate) enum Started {
     Pending,
 }
 
+/// What a connection has sent.
+enum Input {
+    Command { seq: u64, command: Command },
+    Front(Box<FrontStep>),
+}
+
+type Backlog = VecDeque<Input>;
+
 #[derive(Default)]
 struct Client {
     database: u8,
     transaction: Option<Transaction>,
     execution: Option<Execution>,
-    backlog: VecDeque<(u64, Command)>,
+    /// The front end takes this when it has the reply to `EXEC`.
+    remainder: Remainder,
+    backlog: Backlog,
     /// A command is [`Started::Pending`].
     is_pending: bool,
     publications: Publications,
@@ -113,7 +126,7 @@ impl Client {
     fn is_barrier(&self, command: &Command, watches: &Watches, session: SessionId) -> bool {
         match (&self.transaction, command.spec().name) {
             (_, "reset") => true,
-            (Some(transaction), "exec") => {
+            (Some(transaction), "exec") if !transaction.is_aborted() => {
                 transaction.has_node_commands() && !self.exec_is_publication(watches, session)
             }
             (Some(_), _) => false,
@@ -128,7 +141,9 @@ impl Client {
         !self.publications.is_empty()
             && match &self.transaction {
                 Some(transaction) => {
-                    command.spec().name == "exec" && !transaction.is_silent(has_notifications)
+                    command.spec().name == "exec"
+                        && !transaction.is_aborted()
+                        && !transaction.is_silent(has_notifications)
                 }
                 None => !publications::may_pass(command, has_notifications),
             }
@@ -208,7 +223,7 @@ impl Sessions {
 
     fn enqueue(&mut self, cx: &mut Services<'_>, caller: Caller, command: Command) {
         let client = self.clients.entry(caller.session).or_default();
-        client.backlog.push_back((caller.seq, command));
+        client.backlog.push_back(Input::Command { seq: caller.seq, command });
         if client.backlog.len() == 1 {
             self.drain(cx, caller.session);
         }
@@ -216,7 +231,16 @@ impl Sessions {
 
     /// Starts what may start of a connection's backlog. The driver bounds a connection's unanswered commands.
     fn drain(&mut self, cx: &mut Services<'_>, session: SessionId) {
-        while let Some((seq, command)) = self.take_next(cx, session) {
+        while let Some(input) = self.take_next(cx, session) {
+            let (seq, command) = match input {
+                Input::Command { seq, command } => (seq, command),
+                Input::Front(step) => {
+                    let transaction =
+                        self.clients.get_mut(&session).and_then(|client| client.transaction.as_mut());
+                    transaction.expect("a step precedes the end of its transaction").queue_front_step(step);
+                    continue;
+                }
+            };
             match self.start(cx, Caller { session, seq }, command, false) {
                 Ok(Started::Answered(value)) => cx.reply(session, seq, value),
                 Ok(Started::Routed) => {}
@@ -227,10 +251,12 @@ impl Sessions {
     }
 
     /// Publishes the connection's messages that are due, and then takes the first command of its backlog if that may start.
-    fn take_next(&mut self, cx: &mut Services<'_>, session: SessionId) -> Option<(u64, Command)> {
+    fn take_next(&mut self, cx: &mut Services<'_>, session: SessionId) -> Option<Input> {
         let client = self.clients.get_mut(&session)?;
         client.publications.advance(cx, &mut self.pubsub);
-        let (_, command) = client.backlog.front().filter(|_| !client.is_pending)?;
+        let Input::Command { command, .. } = client.backlog.front().filter(|_| !client.is_pending)? else {
+            return client.backlog.pop_front();
+        };
         let may_start = if client.is_barrier(command, &self.watches, session) {
             let milestone = cx.client(session).add_milestone();
             client.publications.is_empty() && cx.has_reached(session, milestone)
@@ -332,12 +358,21 @@ impl Sessions {
     }
 
     fn exec(&mut self, cx: &mut Services<'_>, caller: Caller) -> Result<Started, ErrorReply> {
-        let client = self.clients.entry(caller.session).or_default();
+        let client = self.clients.get_mut(&caller.session).expect("starting a command creates its client");
         let is_publication = client.exec_is_publication(&self.watches, caller.session);
-        let transaction = client.transaction.take().ok_or(ErrorReply::err("EXEC without MULTI"))?;
+        let transaction = client.transaction.take().ok_or_else(|| ErrorReply::err("EXEC without MULTI"))?;
+        // The front end observes a failure too, so this precedes every way to fail.
+        if let Some(remainder) = transaction.remainder() {
+            client.remainder = remainder;
+        }
+        if let Some(reason) = transaction.abort_reason {
+            self.watches.release(cx, caller.session);
+            return Err(reason.into_error());
+        }
         let tracks_script =
             self.tracking.observe_transaction(cx, caller.session, client.database, transaction.commands());
-        let (watches, is_large) = (self.watches.of(caller.session, cx.catalog()), transaction.is_large);
+        let watches = self.watches.of(caller.session, cx.catalog());
+        let is_large = transaction.is_large;
         let plan = transaction.plan(cx, &mut self.scripts, client.database, watches);
         let plan = match plan {
             Ok(plan) => plan,

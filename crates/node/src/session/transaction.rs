@@ -1,5 +1,5 @@
 //! `MULTI` and `EXEC`. The data commands and scripts become one log entry, or one transaction across partitions.
-//! Commands that the node answers, such as `PUBLISH`, run in order after that has committed.
+//! Commands that the node answers, such as `PUBLISH`, run in order after that has committed. The front end's steps run last.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -9,6 +9,7 @@ use keypact_data::{Command, Flags, Place, entry, once, script};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 
+use super::front_end::{AbortReason, FrontStep, Remainder, Turn};
 use super::publications::{is_publish, is_silent};
 use super::reply_limit::ReplyLimit;
 use super::scripts::{self, Scripts};
@@ -20,6 +21,9 @@ use crate::services::{Routing, Services};
 const MAX_BYTES: usize = 32 << 20;
 /// The same where large values are allowed: there is room for the largest value besides.
 const LARGE_MAX_BYTES: usize = MAX_BYTES + (512 << 20);
+/// The reply to `EXEC` after a command could not be queued.
+pub const EXEC_ABORTED: ErrorReply =
+    ErrorReply::fixed("EXECABORT", "Transaction discarded because of previous errors.");
 const OUT_OF_MEMORY: ErrorReply =
     ErrorReply::fixed("OOM", "command not allowed when used memory > 'maxmemory'.");
 const MISPLACED_ONCE: ErrorReply = ErrorReply::fixed(
@@ -31,15 +35,27 @@ const KEYLESS_ONCE: ErrorReply =
 const SWAP_NOT_ALONE: ErrorReply =
     ErrorReply::fixed("ERR", "SWAPDB cannot share a transaction with WATCH or with other commands on data");
 
+/// One position in a transaction's queue.
+enum Queued {
+    Command(Command),
+    /// The `ONCE` that gave the transaction its token.
+    Once,
+    Front(Box<FrontStep>),
+}
+
 /// The commands since `MULTI`.
 #[derive(Default)]
 pub(super) struct Transaction {
-    commands: Vec<Command>,
+    queue: Vec<Queued>,
+    front_steps: usize,
     token: Option<once::Token>,
     bytes: usize,
     /// The memory that the commands take.
     pub(super) memory_bytes: usize,
+    /// The session has refused a command.
     pub(super) has_failed: bool,
+    /// It takes precedence over the session's own reasons, and lets `EXEC` fail without waiting for earlier commands.
+    pub(super) abort_reason: Option<Box<AbortReason>>,
     has_swap: bool,
     /// Whether a job must build its entry.
     pub(super) is_large: bool,
@@ -146,16 +162,48 @@ fn lacks_memory(cx: &Services<'_>, database: u8, command: &Command) -> bool {
 }
 
 impl Transaction {
+    /// The number of commands that the node answers.
     pub(super) fn len(&self) -> usize {
-        self.commands.len() + usize::from(self.token.is_some())
+        self.queue.len() - self.front_steps
     }
 
-    pub(super) fn commands(&self) -> &[Command] {
-        &self.commands
+    /// The commands that the node runs.
+    pub(super) fn commands(&self) -> impl Iterator<Item = &Command> {
+        self.queue.iter().filter_map(|queued| match queued {
+            Queued::Command(command) => Some(command),
+            Queued::Once | Queued::Front(_) => None,
+        })
+    }
+
+    pub(super) fn queue_front_step(&mut self, step: Box<FrontStep>) {
+        self.front_steps += 1;
+        self.queue.push(Queued::Front(step));
+    }
+
+    /// What is left to do after the node's reply to `EXEC`, if anything.
+    #[inline]
+    pub(super) fn remainder(&self) -> Option<Remainder> {
+        let turns = self.queue.iter().map(|queued| match queued {
+            Queued::Command(_) | Queued::Once => Turn::Node,
+            Queued::Front(step) => Turn::Front(step.clone()),
+        });
+        (self.front_steps > 0).then(|| Remainder(turns.collect()))
+    }
+
+    /// The first reason counts, unless `EXEC` itself is denied.
+    pub(super) fn abort(&mut self, reason: AbortReason) {
+        if !self.is_aborted() || matches!(reason, AbortReason::DeniedExec(_)) {
+            self.abort_reason = Some(Box::new(reason));
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_aborted(&self) -> bool {
+        self.abort_reason.is_some()
     }
 
     pub(super) fn has_node_commands(&self) -> bool {
-        !self.commands.iter().all(is_for_partition)
+        !self.commands().all(is_for_partition)
     }
 
     /// Whether its node commands only publish, and do so whenever it commits. With a token, that depends on whether it is a repeat.
@@ -163,12 +211,12 @@ impl Transaction {
         self.token.is_none()
             && !self.is_large
             && self.has_node_commands()
-            && self.commands.iter().all(|command| is_for_partition(command) || is_publish(command))
+            && self.commands().all(|command| is_for_partition(command) || is_publish(command))
     }
 
     /// Whether applying its entry cannot cause a message.
     pub(super) fn is_silent(&self, has_notifications: bool) -> bool {
-        self.commands.iter().all(|command| is_publish(command) || is_silent(command, has_notifications))
+        self.commands().all(|command| is_publish(command) || is_silent(command, has_notifications))
     }
 
     pub(super) fn queue(
@@ -186,13 +234,14 @@ impl Transaction {
         let refusal = if command.spec().flags.contains(Flags::NO_MULTI) || command.spec().name == "keyrange" {
             ErrorReply::err("Command not allowed inside a transaction")
         } else if (self.has_swap && (is_swap(&command) || is_for_partition(&command)))
-            || (is_swap(&command) && !self.has_failed && self.commands.iter().any(is_for_partition))
+            || (is_swap(&command) && !self.has_failed && self.commands().any(is_for_partition))
         {
             SWAP_NOT_ALONE
         } else if command.spec().name == "once" {
             match super::once::parse(cx, &command) {
                 Ok((token, None)) if self.len() == 0 => {
                     self.token = Some(token);
+                    self.queue.push(Queued::Once);
                     return Ok(Value::Simple("QUEUED"));
                 }
                 parsed => parsed.err().unwrap_or(MISPLACED_ONCE),
@@ -204,12 +253,12 @@ impl Transaction {
         } else if NodeBug::QueuedScriptUnrestricted.is_planted() && command.caller_permissions().is_some() {
             let mut copy = Command::parse(command.arguments().clone())?;
             copy.inherit_from(&command);
-            self.commands.push(copy);
+            self.queue.push(Queued::Command(copy));
             return Ok(Value::Simple("QUEUED"));
         } else {
             self.has_swap |= is_swap(&command);
             self.memory_bytes += super::memory::queued_bytes(&command);
-            self.commands.push(command);
+            self.queue.push(Queued::Command(command));
             return Ok(Value::Simple("QUEUED"));
         };
         self.has_failed = true;
@@ -218,20 +267,14 @@ impl Transaction {
 
     fn check(&self, cx: &Services<'_>, selected: u8, watches: Option<&[Watch]>) -> Result<(), Value> {
         if self.has_failed {
-            return Err(Value::error("EXECABORT", "Transaction discarded because of previous errors."));
+            return Err(EXEC_ABORTED.into());
         }
         if self.has_swap && watches.is_some_and(|watches| !watches.is_empty()) {
-            return Err(Value::error(
-                "EXECABORT",
-                format!("Transaction discarded because of: {SWAP_NOT_ALONE}"),
-            ));
+            return Err(discarded_because_of(&SWAP_NOT_ALONE).into());
         }
         // A repeat needs no memory, and only the partition knows whether this is one.
-        if self.token.is_none() && self.commands.iter().any(|command| lacks_memory(cx, selected, command)) {
-            return Err(Value::error(
-                "EXECABORT",
-                format!("Transaction discarded because of: {OUT_OF_MEMORY}"),
-            ));
+        if self.token.is_none() && self.commands().any(|command| lacks_memory(cx, selected, command)) {
+            return Err(discarded_because_of(&OUT_OF_MEMORY).into());
         }
         Ok(())
     }
@@ -245,13 +288,18 @@ impl Transaction {
         watches: Option<Vec<Watch>>,
     ) -> Result<Plan, Value> {
         self.check(cx, selected, watches.as_deref())?;
-        let (mut sources, mut commands, mut databases, mut bytes) =
-            (VecDeque::new(), Vec::new(), Vec::new(), 0);
-        sources.extend(self.token.as_ref().map(|_| Source::Known(Value::ok())));
+        let mut sources = VecDeque::with_capacity(self.len());
+        let mut commands = Vec::with_capacity(self.len());
+        let mut databases = Vec::with_capacity(self.len());
+        let mut bytes = 0;
+        if self.token.is_some() {
+            sources.push_back(Source::Known(Value::ok()));
+        }
         // Only a transaction across partitions reports that it was a repeat.
-        let mut is_across = self.token.is_some() && self.commands.iter().any(is_publish);
+        let mut is_across = self.token.is_some() && self.commands().any(is_publish);
         let mut carried = CarriedScripts::default();
-        for command in self.commands {
+        for queued in self.queue {
+            let Queued::Command(command) = queued else { continue };
             if !is_for_partition(&command) {
                 sources.push_back(plan_node_command(cx, scripts, &mut selected, command));
                 continue;
@@ -275,8 +323,8 @@ impl Transaction {
         if self.token.is_some() && commands.iter().all(|command| command.keys().next().is_none()) {
             return Err(KEYLESS_ONCE.into());
         }
-        let (token, watches) =
-            (self.token.map(|token| bind(token, &sources, &commands)), watches.ok_or(Value::NullArray)?);
+        let token = self.token.map(|token| bind(token, &sources, &commands));
+        let watches = watches.ok_or(Value::NullArray)?;
         is_across |= !may_be_one_entry(cx, &databases, &commands, &watches);
         let limit = if carried.omitted_bytes > MAX_BYTES { MAX_BYTES } else { max_bytes(cx) };
         bytes += carried.omitted_bytes;
@@ -420,6 +468,10 @@ impl Execution {
 
 fn max_bytes(cx: &Services<'_>) -> usize {
     if cx.options().allows_large_values(cx.catalog()) { LARGE_MAX_BYTES } else { MAX_BYTES }
+}
+
+pub(super) fn discarded_because_of(error: &ErrorReply) -> ErrorReply {
+    ErrorReply::new("EXECABORT", format!("Transaction discarded because of: {error}"))
 }
 
 fn too_large(limit_bytes: usize) -> ErrorReply {

@@ -20,6 +20,7 @@ mod feed_regressions;
 mod feed_retention;
 mod feed_sharing;
 mod forwarding;
+mod front_steps;
 mod gateways;
 mod gossip_edges;
 mod gossip_jobs;

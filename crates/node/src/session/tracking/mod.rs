@@ -272,12 +272,12 @@ impl Tracking {
     }
 
     /// Called before `EXEC` runs the queued commands. Returns whether the keys that a script reads must be reported.
-    pub(super) fn observe_transaction(
+    pub(super) fn observe_transaction<'a>(
         &mut self,
         cx: &mut Services<'_>,
         session: SessionId,
         mut database: u8,
-        commands: &[Command],
+        commands: impl Iterator<Item = &'a Command>,
     ) -> bool {
         let Some(client) = self.clients.get(&session) else { return false };
         let (is_broadcast, mut has_script) = (client.options.is_broadcast, false);
