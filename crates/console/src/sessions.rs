@@ -7,6 +7,7 @@ use keypact_data::Command;
 use keypact_front::access::Access;
 use keypact_front::host::world::DRIVER_SESSION_BIT;
 use keypact_front::users::Account;
+use keypact_node::internal::Feature;
 use keypact_node::{Event, Node, SessionId};
 use keypact_resp::Value;
 use tokio::sync::oneshot;
@@ -83,7 +84,7 @@ impl Sessions {
                 database = command.selected_database().unwrap_or(database);
             }
             // Looking at a key must not save it from eviction.
-            if account.is_some() && node.has_client_controls() {
+            if account.is_some() && node.supports(Feature::ClientControls) {
                 command.set_no_touch();
             }
             inbox.push(Event::Command { session, seq, command });

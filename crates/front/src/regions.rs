@@ -25,44 +25,48 @@ pub(crate) struct RoundTrip {
 
 /// Whether this node and the peer are known to be in different regions.
 pub fn is_remote(node: &Node, peer: NodeId) -> bool {
-    let own = node.region_of(node.id());
-    let other = node.region_of(peer);
+    let own = node.members().region_of(node.id());
+    let other = node.members().region_of(peer);
     !own.is_empty() && !other.is_empty() && own != other
 }
 
 fn located(node: &Node) -> impl Iterator<Item = NodeId> {
-    node.roster().nodes().iter().map(Member::node_id).filter(|id| !node.region_of(*id).is_empty())
+    node.roster().nodes().iter().map(Member::node_id).filter(|id| !node.members().region_of(*id).is_empty())
 }
 
 pub(crate) fn locations(node: &Node) -> Vec<NodeLocation> {
     let location = |id: NodeId| NodeLocation {
         node: id.0,
-        region: node.region_of(id).to_owned(),
-        edge: node.is_edge(id),
+        region: node.members().region_of(id).to_owned(),
+        edge: node.members().is_edge(id),
     };
     located(node).map(location).collect()
 }
 
 /// The live peers whose round trip has been measured.
 pub(crate) fn peer_round_trips(node: &Node) -> impl Iterator<Item = (NodeId, Duration)> {
-    node.live_peers().filter_map(|peer| Some((peer, Duration::from_nanos(node.round_trip_ns(peer)?))))
+    node.members()
+        .live_peers()
+        .filter_map(|peer| Some((peer, Duration::from_nanos(node.members().round_trip_ns(peer)?))))
 }
 
 /// This node's own measurements, and the catalog's for other pairs. Of those, pairs of edge sites are left out: there can be thousands.
 pub(crate) fn round_trips(node: &Node) -> Vec<RoundTrip> {
-    let own = node.region_of(node.id());
+    let own = node.members().region_of(node.id());
     let mut pairs = BTreeMap::new();
     for (peer, time) in peer_round_trips(node).filter(|(peer, _)| is_remote(node, *peer)) {
-        let other = node.region_of(peer);
+        let other = node.members().region_of(peer);
         let least_ms = pairs.entry((own.min(other), own.max(other))).or_insert(u64::MAX);
         *least_ms = (time.as_millis() as u64).min(*least_ms);
     }
-    let all: BTreeSet<&str> = located(node).map(|id| node.region_of(id)).collect();
-    let voting: BTreeSet<&str> =
-        located(node).filter(|id| !node.is_edge(*id)).map(|id| node.region_of(id)).collect();
+    let all: BTreeSet<&str> = located(node).map(|id| node.members().region_of(id)).collect();
+    let voting: BTreeSet<&str> = located(node)
+        .filter(|id| !node.members().is_edge(*id))
+        .map(|id| node.members().region_of(id))
+        .collect();
     for a in voting {
         for &b in all.iter().filter(|b| **b != a) {
-            if let Some(ms) = node.region_round_trip_ms(a, b) {
+            if let Some(ms) = node.members().region_round_trip_ms(a, b) {
                 pairs.entry((a.min(b), a.max(b))).or_insert(ms.into());
             }
         }

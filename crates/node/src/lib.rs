@@ -102,6 +102,7 @@ pub mod internal {
     pub use crate::api::stored::StoredState;
     pub use crate::budgets::background::BackgroundReport;
     pub use crate::capacity::spills::{MISS_BOUNDS_US, MissLatency, ResidencyFigures};
+    pub use crate::catalog::Feature;
     pub use crate::catalog::check_region_name;
     pub use crate::catalog::option_table;
     pub use crate::catalog::policy::Storage;
@@ -110,9 +111,12 @@ pub mod internal {
     pub use crate::jobs::{JOBS_MAX, JobReport};
     pub use crate::memory::{Budget, MemoryReport};
     pub use crate::node::layouts::GroupLayout;
+    pub use crate::node::members::Members;
     pub use crate::node::operations::{Save, SaveProgress};
     pub use crate::node::profile::Claims;
     pub use crate::node::relocations::RelocationState;
+    pub use crate::node::replicas::Replicas;
+    pub use crate::node::reports::NodeFigures;
     pub use crate::node::residency::{DefragmentationPass, ResidencyReport};
     pub use crate::plant::NodeBug;
     pub use crate::replica::searches::SearchFigures;

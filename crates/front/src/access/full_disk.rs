@@ -3,6 +3,7 @@
 
 use keypact_data::Command;
 use keypact_node::Node;
+use keypact_node::internal::Feature;
 
 use crate::disk::Refusal;
 use crate::host::Host;
@@ -10,13 +11,13 @@ use crate::host::Host;
 /// Whether commands may be refused for lack of disk space.
 #[inline]
 pub(crate) fn knows_of_full_disk(host: &Host) -> bool {
-    host.world.driver.refusal() != Refusal::Nothing || host.node.knows_of_full_disk()
+    host.world.driver.refusal() != Refusal::Nothing || host.node.members().knows_of_full_disk()
 }
 
 /// What the disks that the command would be logged on make the cluster refuse.
 pub(super) fn refusal_for(host: &Host, database: u8, command: &Command) -> Refusal {
-    match (host.node.bypasses_full_disks(), host.node.knows_of_full_disk()) {
-        (true, true) => host.node.disk_space_for(database, command).into(),
+    match (host.node.supports(Feature::CapacityReports), host.node.members().knows_of_full_disk()) {
+        (true, true) => host.node.members().disk_space_for(database, command).into(),
         (true, false) => Refusal::Nothing,
         (false, _) => host.world.driver.refusal(),
     }

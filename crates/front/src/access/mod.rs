@@ -57,7 +57,7 @@ impl Access {
             sentinel_users: Users::new(sentinel.password.as_deref(), None),
             seen_index: 0,
             seen_revision: node.users_revision(),
-            seen_swap: node.swap_revision(),
+            seen_swap: node.catalog().swap_revision(),
             is_joining: is_joining(node),
             log: Log::new(),
             exposure: Exposure::default(),
@@ -183,7 +183,7 @@ impl Access {
         let revision = host.node.users_revision();
         self.is_joining = was_joining && is_joining(&host.node);
         let has_changed = std::mem::replace(&mut self.seen_revision, revision) != revision;
-        let swap = host.node.swap_revision();
+        let swap = host.node.catalog().swap_revision();
         let is_swapped = std::mem::replace(&mut self.seen_swap, swap) != swap;
         if !has_changed && !is_swapped && self.is_joining == was_joining {
             return false;

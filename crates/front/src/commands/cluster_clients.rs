@@ -145,7 +145,8 @@ impl Request<'_> {
 
     /// Sends the command to the live peers whose clients it may concern.
     pub(crate) fn ask_peers(&self, host: &mut Host, command: &Command) -> Asked {
-        let peers: Vec<NodeId> = host.node.live_peers().filter(|node| self.concerns(*node)).collect();
+        let peers: Vec<NodeId> =
+            host.node.members().live_peers().filter(|node| self.concerns(*node)).collect();
         // The id is random, so that an answer to an earlier process matches nothing.
         let id = host.platform.random_number();
         for &peer in &peers {
@@ -224,7 +225,7 @@ impl Queries {
 
     /// Answers the queries that wait for no node any more.
     pub(super) fn poll(&mut self, host: &mut Host) {
-        let live: Vec<NodeId> = host.node.live_peers().collect();
+        let live: Vec<NodeId> = host.node.members().live_peers().collect();
         let now_ns = host.context.now_ns;
         let silence_ns = SILENCE_NS + SILENCE_ROUND_TRIPS * longest_round_trip(&host.node).as_nanos() as u64;
         let is_done = |_: &u64, query: &mut Query| {

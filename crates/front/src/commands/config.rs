@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use keypact_data::acl::DEFAULT_USER;
 use keypact_data::internal::FileFormat;
 use keypact_data::{Command, EventClasses, glob};
+use keypact_node::internal::Feature;
 use keypact_node::{Durability, Eviction, Policy, SessionId};
 use keypact_resp::{ErrorReply, Value};
 
@@ -45,7 +46,7 @@ const NUMERIC: [Numeric; 14] = [
     ("maxclients", 1, CONNECTIONS_MAX as i64 - 1,
         |it| it.setup.max_clients(it.host) as i64, |it, n| it.setup.set_max_clients(it.host, n as usize)),
     ("tracking-table-max-keys", 0, i64::MAX,
-        |it| it.host.node.tracking_stats().keys_max as i64, |it, n| it.host.node.set_tracking_keys_max(n as usize)),
+        |it| it.host.node.figures().tracking.keys_max as i64, |it, n| it.host.node.set_tracking_keys_max(n as usize)),
     ("tcp-keepalive", 0, i16::MAX as i64,
         |it| it.setup.tunables.keepalive_seconds as i64, |it, n| it.setup.tunables.keepalive_seconds = n as u64),
     ("timeout", 0, i32::MAX as i64,
@@ -88,6 +89,7 @@ fn keyspace(host: &Host, id: SessionId) -> Option<(&str, &Policy)> {
 
 pub(crate) fn eviction(host: &Host, id: SessionId) -> &'static str {
     host.node
+        .replicas()
         .eviction_policy(host.world.clients.get(id).map_or(0, |connection| connection.profile.database))
         .name()
 }
@@ -136,7 +138,7 @@ impl Config<'_> {
             ("tls-port", &if self.setup.options.shown.has_tls { port } else { 0 }),
             ("save", &""),
             ("cluster-enabled", &if options.local_scans { "yes" } else { "no" }),
-            ("databases", &if self.host.node.has_keyspaces() { 16 } else { 1 }),
+            ("databases", &if self.host.node.supports(Feature::Keyspaces) { 16 } else { 1 }),
             ("dir", &self.setup.options.shown.directory),
             ("port", &port),
             // Redis counts the main thread.

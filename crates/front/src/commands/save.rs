@@ -91,7 +91,7 @@ impl Saves {
 
     /// Starts over if one is running, so that the result has all data as of now.
     fn restart(&mut self, host: &mut Host) {
-        self.running = Some((host.node.begin_save(), host.context.now_ns));
+        self.running = Some((Save::begin(&host.node), host.context.now_ns));
         host.poll_timer.poll_soon();
     }
 
@@ -149,7 +149,7 @@ impl Saves {
     pub(super) fn poll(&mut self, host: &mut Host) -> Option<bool> {
         let now_ns = host.context.now_ns;
         let (save, progress_ns) = self.running.as_mut()?;
-        let failure = match host.node.continue_save(save, host.context, &mut host.world) {
+        let failure = match save.advance(&mut host.node, host.context, &mut host.world) {
             SaveProgress::Writing => {
                 *progress_ns = now_ns;
                 return None;

@@ -2,6 +2,7 @@
 
 use keypact_data::Command;
 use keypact_node::SessionId;
+use keypact_node::internal::Feature;
 use keypact_node::internal::{Redirect, TrackingOptions};
 use keypact_resp::{ErrorReply, Value};
 
@@ -15,7 +16,8 @@ use crate::host::description::redirect;
 
 pub(crate) fn switch(host: &mut Host, id: SessionId, command: &Command) -> Result<Outcome, ErrorReply> {
     let peer_of = |target: i64| {
-        let mut peers = host.node.live_peers().filter(|_| host.node.has_client_controls());
+        let mut peers =
+            host.node.members().live_peers().filter(|_| host.node.supports(Feature::ClientControls));
         peers.find(|peer| is_client_of(*peer, target.cast_unsigned()))
     };
     let options = TrackingOptions::parse(command, &|target| {

@@ -121,7 +121,7 @@ impl Clients {
             return true;
         }
         let is_estimated = class == Class::Data && command.spec().flags.contains(Flags::READONLY);
-        let estimate = || node.expected_reply_bytes(connection.next_database(), command);
+        let estimate = || node.replicas().expected_reply_bytes(connection.next_database(), command);
         let mut bytes = known.or_else(|| is_estimated.then(estimate)).unwrap_or(0);
         if let Some(transaction) = &mut connection.transaction {
             if class != Class::Exec {

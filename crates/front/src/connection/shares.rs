@@ -62,7 +62,8 @@ pub(crate) fn admit(
 ) -> Result<(), Denied> {
     let connection = clients.current(id);
     let Some(account) = &connection.profile.account else { return Ok(()) };
-    let mut demand = node.demand(connection.next_database(), command, account.id, account.user.rate());
+    let mut demand =
+        node.catalog().demand(connection.next_database(), command, account.id, account.user.rate());
     if connection.transaction.is_some() {
         demand = connection.demand_in_transaction(demand, class);
     } else if let Some(demand) = &mut demand {

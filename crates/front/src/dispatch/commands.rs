@@ -7,6 +7,7 @@
 
 use keypact_data::{Command, Flags};
 use keypact_node::internal::AbortReason;
+use keypact_node::internal::Feature;
 use keypact_node::{Node, SessionId};
 use keypact_resp::{Arguments, ErrorReply, Value};
 use output::reply_bytes;
@@ -273,7 +274,7 @@ impl Front {
         let spec = command.spec();
         let connection = self.host.world.clients.current(id);
         connection.annotate(&mut command);
-        if connection.profile.no_touch && self.host.node.has_client_controls() {
+        if connection.profile.no_touch && self.host.node.supports(Feature::ClientControls) {
             command.set_no_touch();
         }
         let is_in_transaction = connection.transaction.is_some();
@@ -282,7 +283,7 @@ impl Front {
         let is_long_read = class == Class::Data
             && connection.in_flight() > 0
             && spec.flags.contains(Flags::READONLY)
-            && self.host.node.is_long_read(connection.profile.database, &command);
+            && self.host.node.replicas().is_long_read(connection.profile.database, &command);
         let is_restricted = connection.profile.is_restricted;
         if (is_restricted || knows_of_full_disk(&self.host) || class == Class::NamedReader)
             && let Err(error) = self.access.admit(&mut self.host, id, &mut command)

@@ -26,6 +26,7 @@ mod transaction;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use keypact_node::internal::Feature;
 use keypact_node::internal::health::Health;
 use keypact_node::{Event, Node, SessionId};
 use keypact_protocol::Lsn;
@@ -296,7 +297,7 @@ impl Front {
         let tenants = host.world.clients.scheduler.take_report();
         // Without users or a second keyspace, all clients are one tenant.
         let may_differ = self.access.users.are_stored || host.node.catalog().keyspaces().len() > 1;
-        if may_differ && !tenants.is_empty() && host.node.shares_tenants() {
+        if may_differ && !tenants.is_empty() && host.node.supports(Feature::ActiveTenants) {
             host.broadcast(MessageKind::Tenants, &tenants);
         }
 

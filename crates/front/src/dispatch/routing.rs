@@ -5,6 +5,7 @@
 
 use keypact_data::{Command, describe};
 use keypact_node::SessionId;
+use keypact_node::internal::Feature;
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 use postcard::from_bytes;
@@ -111,7 +112,7 @@ impl Front {
 
     /// Runs `CLIENT LIST`, `KILL` or `UNBLOCK` at this node, or makes it a task for all nodes.
     fn execute_on_clients(&mut self, id: SessionId, command: &Command) -> Result<Outcome, ErrorReply> {
-        if self.setup.options.cluster_clients && self.host.node.has_client_controls() {
+        if self.setup.options.cluster_clients && self.host.node.supports(Feature::ClientControls) {
             cluster_clients::task(&self.access.users, command)
         } else {
             self.execute_on_own_clients(id, command).map(Outcome::Reply)

@@ -37,9 +37,9 @@ pub(super) struct Lag {
 
 impl FeedFigures {
     pub fn of(node: &Node) -> FeedFigures {
-        let retention = node.feed_retention();
+        let retention = node.figures().feed_retention;
         FeedFigures {
-            bytes: node.feed_bytes().into_iter().collect(),
+            bytes: node.replicas().feed_bytes().into_iter().collect(),
             disk_bytes: retention.disk_bytes,
             disk_read_bytes: retention.read_bytes,
             readers: node.feed_readers().into_iter().map(ReaderFigures::of).collect(),

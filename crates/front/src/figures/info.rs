@@ -113,7 +113,7 @@ fn offset(status: &Status) -> u64 {
 }
 
 pub(super) fn key_counters(node: &Node) -> KeyCounters {
-    node.partition_statistics().fold([0; 5], |[hits, misses, expired, evicted, fields], (_, more)| {
+    node.replicas().partition_statistics().fold([0; 5], |[hits, misses, expired, evicted, fields], (_, more)| {
         [
             hits + more.hits,
             misses + more.misses,
@@ -160,14 +160,14 @@ fn clients(info: &mut Info<'_>) {
     info.put("client_recent_max_output_buffer", &clients.iter().map(|c| c.output_bytes()).max().unwrap_or(0));
     let sessions = sources.host.node.session_stats();
     info.put("blocked_clients", &(sessions.blocked_clients + paused));
-    info.put("tracking_clients", &sources.host.node.tracking_stats().clients);
+    info.put("tracking_clients", &sources.host.node.figures().tracking.clients);
     info.put("watching_clients", &sessions.watching_clients);
     info.put("total_watched_keys", &sessions.watched_keys);
     info.put("pubsub_clients", &clients.iter().filter(|c| c.profile.is_subscribed).count());
 }
 
 fn disk_keyspaces(info: &mut Info<'_>) {
-    let report = info.sources.host.node.residency_report();
+    let report = info.sources.host.node.replicas().residency_report();
     let sum: keypact_node::internal::ResidencyFigures = report.keyspaces.into_values().sum();
     info.put("storage_resident_bytes", &sum.resident_bytes);
     info.put("storage_stored_bytes", &sum.stored_bytes);
@@ -207,7 +207,7 @@ fn modules(info: &mut Info<'_>) {
 }
 
 fn search(info: &mut Info<'_>) {
-    let figures = info.sources.host.node.search_figures();
+    let figures = info.sources.host.node.replicas().search_figures();
     info.put("search_number_of_indexes", &figures.defined);
     info.put("search_used_memory_indexes", &figures.bytes);
     info.put("search_indexes_building", &figures.building);
@@ -246,7 +246,7 @@ fn memory(info: &mut Info<'_>) {
     info.put("number_of_cached_scripts", &sessions.cached_scripts);
     info.put("number_of_functions", &sessions.functions);
     info.put("number_of_libraries", &sessions.libraries);
-    let partitions = || sources.host.node.partition_statistics().map(|(_, figures)| figures);
+    let partitions = || sources.host.node.replicas().partition_statistics().map(|(_, figures)| figures);
     info.put("once_tokens", &partitions().map(|figures| figures.tokens).sum::<u64>());
     info.put("once_bytes", &partitions().map(|figures| figures.token_bytes).sum::<u64>());
     info.put("log_tail_bytes", &tails);
@@ -269,7 +269,7 @@ fn persistence(info: &mut Info<'_>) {
     info.put("loading", &0);
     info.put("async_loading", &0);
     let changes: u64 =
-        info.sources.host.node.partition_statistics().map(|(_, figures)| figures.changes).sum();
+        info.sources.host.node.replicas().partition_statistics().map(|(_, figures)| figures.changes).sum();
     info.put("rdb_changes_since_last_save", &changes);
     let saves = &info.sources.saves;
     info.put("rdb_last_save_time", &saves.last_saved_seconds);
@@ -303,7 +303,7 @@ fn stats(info: &mut Info<'_>) {
     info.put("pubsub_channels", &sessions.pubsub_channels);
     info.put("pubsub_patterns", &sessions.pubsub_patterns);
     info.put("pubsubshard_channels", &sessions.pubsub_shard_channels);
-    let tracking = sources.host.node.tracking_stats();
+    let tracking = sources.host.node.figures().tracking;
     info.put("tracking_total_keys", &tracking.keys);
     info.put("tracking_total_items", &tracking.items);
     info.put("tracking_total_prefixes", &tracking.prefixes);
@@ -330,7 +330,7 @@ fn stats(info: &mut Info<'_>) {
     info.put("peer_bytes_sent", &sources.driver.links.bytes_out);
     info.put("peer_bytes_received", &sources.driver.links.bytes_in);
     let turn = sources.driver.longest_turn;
-    let jobs = sources.host.node.job_report();
+    let jobs = sources.host.node.figures().jobs;
     info.put("longest_turn_usec", &(turn.wall_ns / 1_000));
     info.put("longest_turn_cpu_usec", &(turn.cpu_ns / 1_000));
     info.put("jobs_running", &jobs.running);
@@ -402,7 +402,7 @@ fn cluster(info: &mut Info<'_>) {
 fn keyspace(info: &mut Info<'_>) {
     let node = &info.sources.host.node;
     let statistics: BTreeMap<u64, _> =
-        node.partition_statistics().map(|(group, figures)| (group.0, figures)).collect();
+        node.replicas().partition_statistics().map(|(group, figures)| (group.0, figures)).collect();
     let mut databases: BTreeMap<u8, (u64, u64, u128, u64)> = BTreeMap::new();
     let replicas = node.replica_reports(info.sources.host.context).into_iter();
     for replica in replicas.filter(|replica| replica.keys > 0 && replica.copy.is_none()) {

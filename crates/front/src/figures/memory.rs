@@ -34,7 +34,7 @@ impl MemoryFigures {
         let node = host.node.memory_report();
         let clients = &host.world.clients;
         let held = clients.usage.buffered + clients.usage.state + clients.in_flight_bytes;
-        let search = host.node.search_figures();
+        let search = host.node.replicas().search_figures();
         let shares = [
             ("logs", node.budget.logs, node.log_bytes),
             ("snapshots", node.budget.snapshots, node.snapshot_bytes),
@@ -76,7 +76,7 @@ impl MemoryUses {
         let figures = MemoryFigures::of(host);
         let [logs, _, clients, peers, ..] = figures.shares.map(|share| share.used_bytes);
         let stored = host.node.used_memory() + figures.node.token_bytes;
-        let indexes = host.node.search_figures().bytes.min(stored);
+        let indexes = host.node.replicas().search_figures().bytes.min(stored);
         let feeds = figures.node.feed_bytes;
         MemoryUses {
             data: stored - indexes,

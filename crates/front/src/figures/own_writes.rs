@@ -47,5 +47,5 @@ impl OwnWrites {
 }
 
 fn is_over(host: &Host, id: SessionId, until_ns: u64) -> bool {
-    host.context.now_ns >= until_ns || host.node.has_applied_writes_of(id)
+    host.context.now_ns >= until_ns || host.node.replicas().has_applied_writes_of(id)
 }

@@ -60,7 +60,7 @@ impl FullStatus {
             restoring: node.is_restoring(),
             replicas: node.replica_reports(sources.host.platform.context()),
             changes: node.changes(sources.host.platform.context()),
-            gateways: node.gateways(),
+            gateways: node.members().gateways(),
             locations: regions::locations(node),
             region_round_trips: regions::round_trips(node),
         }
@@ -79,7 +79,7 @@ impl FullStatus {
 /// Without a replica of `default`, the node itself has only the router's guess of who leads it.
 fn status_with_announced_leader(node: &Node, sentinel: &Sentinel) -> Status {
     let mut status = node.status();
-    if node.default_leader().is_none() && node.default_gossip_holders().is_none() {
+    if node.replicas().default_leader().is_none() && node.catalog().default_gossip_holders().is_none() {
         let leader = sentinel.default_leader(node).map(|(_, leader)| leader.0);
         for row in status.nodes.iter_mut().filter(|row| row.id != node.id().0) {
             row.role = if Some(row.id) == leader { Role::Leader } else { Role::Follower };
@@ -94,7 +94,7 @@ pub(crate) fn status(sources: &Sources<'_>, command: &Command) -> Reply {
     let full = FullStatus::of(sources);
     let json = if keyword(command, 2) == "observed" {
         let observation = sources.health.observe(node, &sources.vitals);
-        serde_json::to_vec(&ObservedStatus { full, observation, layout: node.health_layout() })
+        serde_json::to_vec(&ObservedStatus { full, observation, layout: Layout::of(node) })
     } else {
         serde_json::to_vec(&AssessedStatus {
             full: &full,

@@ -6,6 +6,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use keypact_node::Node;
+use keypact_node::internal::Feature;
+use keypact_node::internal::health::Layout;
 use keypact_node::internal::health::{Health, Kind, NodeState, Observation, Observer, Snapshot};
 use keypact_protocol::NodeId;
 
@@ -107,7 +109,7 @@ impl HealthMonitor {
         self.peers.retain(|id, (at_ns, _)| now_ns < *at_ns + EXPIRY_NS && !own.unreachable.contains(id));
         let is_known =
             self.sent.as_ref().is_some_and(|(at_ns, sent)| now_ns < at_ns + REFRESH_NS && *sent == own);
-        if !is_known && host.node.shares_health() {
+        if !is_known && host.node.supports(Feature::HealthReports) {
             broadcast(host, &own);
             self.sent = Some((now_ns, own));
         }
@@ -115,7 +117,7 @@ impl HealthMonitor {
 }
 
 fn snapshot(node: &Node, own: Observation, peers: &BTreeMap<u64, (u64, Observation)>) -> Snapshot {
-    let layout = node.health_layout();
+    let layout = Layout::of(node);
     let reachable = layout.nodes.iter().filter(|id| !own.unreachable.contains(id));
     let state =
         |id: &u64| peers.get(id).map_or(NodeState::Unobserved, |(_, seen)| NodeState::Observed(seen.clone()));
@@ -127,7 +129,7 @@ fn snapshot(node: &Node, own: Observation, peers: &BTreeMap<u64, (u64, Observati
 fn broadcast(host: &mut Host, observation: &Observation) {
     let has_later_lists =
         !observation.slow.is_empty() || !observation.damaged.is_empty() || !observation.stopped.is_empty();
-    if has_later_lists && host.node.shares_damage() {
+    if has_later_lists && host.node.supports(Feature::Repairs) {
         let named = serde_json::to_string(observation).expect("it has no map");
         host.broadcast(MessageKind::NamedObservation, &named);
     } else {

@@ -46,7 +46,7 @@ pub struct Space {
 impl Space {
     /// Takes a measurement, and passes its consequences on to the node and the peers.
     pub fn update(&mut self, usage: DiskUsage, host: &mut Host, setup: &Setup) {
-        let data_bytes = host.node.stored_bytes();
+        let data_bytes = host.node.replicas().stored_bytes();
         let segment_bytes = setup.options.segment_bytes;
         let for_log = (usage.total_bytes / 8).min(256 * MIB);
         let automatic = (for_log + data_bytes).min(usage.total_bytes / 2).max(segment_bytes + MIB);

@@ -54,15 +54,20 @@ impl MessageKind {
 impl Host {
     pub(crate) fn send(&mut self, to: NodeId, kind: MessageKind, body: &impl Serialize) {
         let bytes = kind.encode(body);
-        self.node.send_to_peer(to, kind.traffic(bytes.len()), PeerFrame::for_driver(bytes), &mut self.world);
+        self.node.members().send_to_peer(
+            to,
+            kind.traffic(bytes.len()),
+            PeerFrame::for_driver(bytes),
+            &mut self.world,
+        );
     }
 
     /// Sends to all live peers.
     pub(crate) fn broadcast(&mut self, kind: MessageKind, body: &impl Serialize) {
         let bytes = kind.encode(body);
-        for peer in self.node.live_peers() {
+        for peer in self.node.members().live_peers() {
             let frame = PeerFrame::for_driver(bytes.clone());
-            self.node.send_to_peer(peer, kind.traffic(bytes.len()), frame, &mut self.world);
+            self.node.members().send_to_peer(peer, kind.traffic(bytes.len()), frame, &mut self.world);
         }
     }
 }

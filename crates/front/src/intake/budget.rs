@@ -260,7 +260,7 @@ fn end_stall(host: &mut Host, bounds: Bounds) {
     let has_waiters = clients.large_replies.has_waiters()
         || clients.iter().any(|c| c.is_readable && c.is_paused_for_memory() && !c.input.awaits_claim())
         || (is_congested(clients, bounds)
-            && (host.node.job_report().waiting > 0 || clients.iter().any(awaits_reply)));
+            && (host.node.figures().jobs.waiting > 0 || clients.iter().any(awaits_reply)));
     // Spare capacity does not count: a paused sender may have more of it than the one that it waits for.
     let size = |c: &Connection| c.retained_bytes() + c.output_bytes();
     if has_waiters && !Victims::among(clients, bounds, size).close(host, 1, "keep others waiting") {

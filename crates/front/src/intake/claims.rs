@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use keypact_data::internal::{PLAIN_VALUE_BYTES, takes_large_values};
+use keypact_node::internal::Feature;
 use keypact_node::{Node, NodeOptions, SessionId};
 use keypact_protocol::NodeId;
 use keypact_resp::ErrorReply;
@@ -52,7 +53,7 @@ fn copies(name: &[u8], is_in_transaction: bool, node: &Node) -> u64 {
         5
     };
     // The write's keys may not have arrived yet, so any feed counts.
-    let has_feed = !node.feed_bytes().is_empty();
+    let has_feed = node.catalog().has_feed();
     own + u64::from(is_in_transaction) + if has_feed { FEED_COPIES } else { 0 }
 }
 
@@ -185,8 +186,8 @@ impl Claims {
         let claim = &self.own[&ticket];
         let has_answered = |peer| self.peers.get(&peer).is_some_and(|(last, _)| last.clock >= ticket);
         let awaits_answers = claim.huge_since_ns.is_some_and(|since_ns| now_ns < since_ns + RENEWAL_NS)
-            && node.shares_claims()
-            && !node.live_peers().all(has_answered);
+            && node.supports(Feature::FlowControl)
+            && !node.members().live_peers().all(has_answered);
         let earlier = self.remote().filter(|(place, _)| *place < (ticket, node.id()));
         let earlier_bytes = earlier.fold(local_bytes, |sum, (_, bytes)| sum.saturating_add(bytes));
         !awaits_answers
@@ -338,10 +339,10 @@ impl Claims {
     fn announce(&mut self, host: &mut Host) {
         let announcement = self.announcement(&host.node, true);
         let is_due = !self.announced.is_empty() && host.context.now_ns >= self.renewal_ns;
-        if (is_due || announcement.claims != self.announced) && host.node.shares_claims() {
+        if (is_due || announcement.claims != self.announced) && host.node.supports(Feature::FlowControl) {
             self.announced.clone_from(&announcement.claims);
             self.renewal_ns = host.context.now_ns + RENEWAL_NS;
-            for peer in host.node.live_peers().collect::<Vec<_>>() {
+            for peer in host.node.members().live_peers().collect::<Vec<_>>() {
                 host.send(peer, MessageKind::Claims, &announcement);
             }
         }
@@ -349,7 +350,7 @@ impl Claims {
 }
 
 fn has_replicas(node: &Node) -> bool {
-    node.used_memory() > 0 || node.partition_statistics().next().is_some()
+    node.used_memory() > 0 || node.replicas().partition_statistics().next().is_some()
 }
 
 fn too_large(length: usize, limit_bytes: u64) -> ErrorReply {

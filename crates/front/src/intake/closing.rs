@@ -106,7 +106,8 @@ fn awaits_quota(host: &Host, connection: &Connection) -> bool {
         return false;
     };
     let Some(account) = &connection.profile.account else { return false };
-    let demand = host.node.demand(connection.next_database(), command, account.id, account.user.rate());
+    let demand =
+        host.node.catalog().demand(connection.next_database(), command, account.id, account.user.rate());
     let tenant = demand.map(|demand| demand.tenant).or(connection.standing.transaction);
     tenant.is_some_and(|tenant| host.world.clients.scheduler.lacks_quota(tenant, host.context.now_ns))
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keypact_node::internal::Feature;
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -61,7 +62,7 @@ pub fn start(
         return;
     }
     let awaited: BTreeSet<NodeId> =
-        host.node.live_peers().filter(|_| host.node.shares_console_reports()).collect();
+        host.node.members().live_peers().filter(|_| host.node.supports(Feature::ConsoleReports)).collect();
     // Random, so that an answer to an earlier process matches nothing.
     let id = host.platform.random_number();
     for &peer in &awaited {
@@ -96,12 +97,13 @@ impl Gathering {
         let node = &host.node;
         let now_ns = host.platform.now_ns();
         let is_done = |_: &u64, pending: &mut Pending| {
-            now_ns >= pending.deadline_ns || !pending.awaited.iter().any(|peer| node.is_alive(*peer))
+            now_ns >= pending.deadline_ns
+                || !pending.awaited.iter().any(|peer| node.members().is_alive(*peer))
         };
-        let reason = |peer: NodeId| match node.is_alive(peer) {
-            true if node.shares_console_reports() => "silent",
+        let reason = |peer: NodeId| match node.members().is_alive(peer) {
+            true if node.supports(Feature::ConsoleReports) => "silent",
             true => "upgrading",
-            false if node.may_be_absent(peer) => "absent",
+            false if node.members().may_be_absent(peer) => "absent",
             false => "down",
         };
         for (_, Pending { answer, reports, .. }) in self.0.extract_if(.., is_done) {

@@ -9,6 +9,7 @@ pub(crate) mod sampler;
 
 use std::collections::BTreeMap;
 
+use keypact_node::internal::Feature;
 use keypact_protocol::NodeId;
 use serde::Serialize;
 
@@ -93,11 +94,11 @@ impl Monitoring {
         let mut history = self.own.after(after);
         let (resources, caches) = history.take_additions();
         let memory = history.take_memory();
-        if !host.node.shares_health() {
+        if !host.node.supports(Feature::HealthReports) {
             host.send(to, MessageKind::History, &(now_ms, history));
-        } else if host.node.shares_memory_uses() {
+        } else if host.node.supports(Feature::MemoryUses) {
             host.send(to, MessageKind::HistoryWithMemory, &(now_ms, history, resources, caches, memory));
-        } else if host.node.shares_console_reports() {
+        } else if host.node.supports(Feature::ConsoleReports) {
             host.send(to, MessageKind::HistoryWithCaches, &(now_ms, history, resources, caches));
         } else {
             host.send(to, MessageKind::HistoryWithResources, &(now_ms, history, resources));
@@ -118,10 +119,12 @@ impl Monitoring {
     pub fn overview(&mut self, host: &mut Host, cursors: &BTreeMap<u64, u64>) -> Overview {
         let mut status = host.node.status();
         // Their samples count the commands and connections of their clients.
-        status.nodes.extend(host.node.gateways().into_iter().filter(|gateway| gateway.id != status.node));
+        status
+            .nodes
+            .extend(host.node.members().gateways().into_iter().filter(|gateway| gateway.id != status.node));
         self.peers.retain(|id, _| status.nodes.iter().any(|node| node.id == id.0));
         let now_ns = host.platform.now_ns();
-        if host.node.has_keyspaces() && now_ns >= self.polled_ns + POLL_INTERVAL_NS {
+        if host.node.supports(Feature::Keyspaces) && now_ns >= self.polled_ns + POLL_INTERVAL_NS {
             self.polled_ns = now_ns;
             for peer in status.nodes.iter().filter(|node| node.alive && node.id != status.node) {
                 let after = self.peers.get(&NodeId(peer.id)).map_or(0, History::last_sequence);
@@ -133,9 +136,9 @@ impl Monitoring {
                 if node.id == status.node { Some(&self.own) } else { self.peers.get(&NodeId(node.id)) };
             let cursor = cursors.get(&node.id).copied().unwrap_or(0);
             let history = history.map(|history| history.after(cursor)).unwrap_or_default();
-            let region = host.node.region_of(NodeId(node.id)).to_owned();
-            let edge = host.node.is_edge(NodeId(node.id));
-            let gateway = host.node.is_gateway(NodeId(node.id));
+            let region = host.node.members().region_of(NodeId(node.id)).to_owned();
+            let edge = host.node.members().is_edge(NodeId(node.id));
+            let gateway = host.node.members().is_gateway(NodeId(node.id));
             NodeOverview {
                 id: node.id,
                 address: node.resp,

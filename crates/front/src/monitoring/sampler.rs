@@ -93,8 +93,8 @@ impl Sample {
                 disk_reserve_bytes: sources.space.reserve_bytes,
                 maxmemory_bytes: sources.host.node.options().maxmemory_bytes,
                 longest_turn_us: sources.driver.longest_turn.wall_ns / 1_000,
-                jobs_running: sources.host.node.job_report().running,
-                jobs_waiting: sources.host.node.job_report().waiting,
+                jobs_running: sources.host.node.figures().jobs.running,
+                jobs_waiting: sources.host.node.figures().jobs.waiting,
             }),
             cache: Some(Cache {
                 memory_limit_bytes: sources.host.node.options().memory_limit_bytes,
@@ -159,7 +159,7 @@ impl Reading {
                 data_latency_us.add(&counts.latency_us);
             }
         }
-        let groups = sources.host.node.partition_statistics().map(|(group, it)| {
+        let groups = sources.host.node.replicas().partition_statistics().map(|(group, it)| {
             (
                 group.0,
                 KeyCounts { hits: it.hits, misses: it.misses, evicted: it.evicted, expired: it.expired },

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use keypact_data::Command;
 use keypact_data::internal::usage::PREFIX_BYTES_MAX;
 use keypact_node::SessionId;
+use keypact_node::internal::Feature;
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 use serde::{Deserialize, Serialize};
@@ -120,7 +121,8 @@ pub fn start(host: &mut Host, gathering: &mut Gathering, asker: Asker, query: Qu
     if matches!(asker, Asker::Console(_)) && gathering.pending.len() >= CONSOLE_QUERIES_MAX {
         return;
     }
-    let awaited: BTreeSet<NodeId> = host.node.live_peers().filter(|_| host.node.shares_profiles()).collect();
+    let awaited: BTreeSet<NodeId> =
+        host.node.members().live_peers().filter(|_| host.node.supports(Feature::Profiles)).collect();
     // Random, so that an answer to an earlier process matches nothing.
     let id = host.platform.random_number();
     for &peer in &awaited {
@@ -155,7 +157,7 @@ pub(crate) fn receive(host: &mut Host, gathering: &mut Gathering, from: NodeId, 
     match message {
         Message::Ask { id, question } => {
             let mut answer = answer(host, &question);
-            if let Some(answer) = answer.as_mut().filter(|_| !host.node.shares_command_spans()) {
+            if let Some(answer) = answer.as_mut().filter(|_| !host.node.supports(Feature::CommandSpans)) {
                 answer.summary.usage.forget_spans();
             }
             host.send(from, MessageKind::Profiles, &Message::Answer { id, answer });
@@ -173,7 +175,7 @@ pub(crate) fn receive(host: &mut Host, gathering: &mut Gathering, from: NodeId, 
 
 /// Answers the queries that wait for no node any more.
 pub(crate) fn poll(host: &mut Host, gathering: &mut Gathering) {
-    let live: Vec<NodeId> = host.node.live_peers().collect();
+    let live: Vec<NodeId> = host.node.members().live_peers().collect();
     let now_ns = host.context.now_ns;
     let is_done = |_: &u64, pending: &mut Pending| {
         now_ns >= pending.deadline_ns || !pending.awaited.iter().any(|node| live.contains(node))
@@ -191,11 +193,12 @@ pub(crate) fn poll(host: &mut Host, gathering: &mut Gathering) {
 
 fn finish(host: &Host, Pending { query, answers, .. }: &Pending) -> Value {
     let roster = host.node.roster().nodes().iter().map(|member| member.node_id());
-    let roster = roster.filter(|id| !host.node.is_gateway(*id) || host.node.is_alive(*id));
+    let roster =
+        roster.filter(|id| !host.node.members().is_gateway(*id) || host.node.members().is_alive(*id));
     let ids: BTreeSet<NodeId> = roster.chain([host.node.id()]).collect();
     let member = |id: NodeId| Member {
         id: id.0,
-        zone: host.node.zone_of(id),
+        zone: host.node.members().zone_of(id),
         answer: answers.get(&id).map(|it| &**it),
     };
     let members: Vec<Member<'_>> = ids.into_iter().map(member).collect();

@@ -213,9 +213,9 @@ impl<'a> View<'a> {
         let node = &self.host.node;
         // A region can serve without most of the nodes.
         let serves_region =
-            || !node.region_of(node.id()).is_empty() && node.readiness(self.host.context).is_ok();
+            || !node.members().region_of(node.id()).is_empty() && node.readiness(self.host.context).is_ok();
         // In a large cluster, a majority of the nodes need not include one of the replicas of `default`.
-        let has_quorum = usable >= quorum(node) && node.reaches_default_quorum() != Some(false);
+        let has_quorum = usable >= quorum(node) && node.members().reaches_default_quorum() != Some(false);
         if has_quorum || serves_region() {
             let text =
                 format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");

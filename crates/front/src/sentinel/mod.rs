@@ -13,6 +13,7 @@ mod roles;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use keypact_node::internal::Feature;
 use keypact_node::{Member, Node};
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
@@ -138,11 +139,11 @@ impl Sentinel {
     /// The latest term and leader of the first partition of `default`, by the local replica and the peers' announcements.
     pub(crate) fn default_leader(&self, node: &Node) -> Option<(u64, NodeId)> {
         let claims = self.peers.iter().filter_map(|(id, peer)| Some((peer.led_term?, *id)));
-        claims.chain(node.default_leader()).max()
+        claims.chain(node.replicas().default_leader()).max()
     }
 
     fn usable_voters(&self, node: &Node) -> usize {
-        self.usable.iter().filter(|id| !node.may_be_absent(**id)).count()
+        self.usable.iter().filter(|id| !node.members().may_be_absent(**id)).count()
     }
 
     fn is_primary(&self, member: &Member) -> bool {
@@ -167,7 +168,8 @@ impl Sentinel {
     pub(crate) fn successors<'a>(&'a self, node: &'a Node) -> Vec<&'a str> {
         let mut others: Vec<NodeId> = self.usable.iter().copied().filter(|id| *id != node.id()).collect();
         let has_nearby = others.iter().any(|id| is_nearby(node, *id));
-        others.retain(|id| if has_nearby { is_nearby(node, *id) } else { !node.may_be_absent(*id) });
+        others
+            .retain(|id| if has_nearby { is_nearby(node, *id) } else { !node.members().may_be_absent(*id) });
         let members = others.into_iter().filter_map(|id| node.roster().node(id));
         members.map(|member| self.client_address(node, member)).collect()
     }
@@ -215,7 +217,7 @@ impl Sentinel {
         let is_behind_nat = self.own.client_address.is_some();
         peers.retain(|id, _| node.roster().node(*id).is_some());
         // A peer that returns announces itself again. Its addresses are still listed meanwhile.
-        for (_, announcement) in peers.iter_mut().filter(|(id, _)| !node.is_alive(**id)) {
+        for (_, announcement) in peers.iter_mut().filter(|(id, _)| !node.members().is_alive(**id)) {
             announcement.led_term = None;
             announcement.is_stopping = false;
             announcement.started_ms = None;
@@ -226,7 +228,7 @@ impl Sentinel {
             false => peers.get(id).map_or(!is_behind_nat, |announcement| !announcement.is_stopping),
         };
         let members = node.roster().nodes().iter().map(Member::node_id);
-        members.filter(|id| node.is_alive(*id) && accepts_clients(id)).collect()
+        members.filter(|id| node.members().is_alive(*id) && accepts_clients(id)).collect()
     }
 
     fn record_outages(&mut self, host: &Host) {
@@ -237,13 +239,13 @@ impl Sentinel {
     }
 
     fn announce(&mut self, host: &mut Host, is_stopping: bool, has_new_peer: bool) {
-        let led = host.node.default_leader().filter(|(_, leader)| *leader == host.node.id());
+        let led = host.node.replicas().default_leader().filter(|(_, leader)| *leader == host.node.id());
         let own = &mut self.own;
         let state = (led.map(|(term, _)| term), is_stopping);
         let has_changed = state != (own.led_term, own.is_stopping);
         (own.led_term, own.is_stopping) = state;
         let is_due = has_changed || has_new_peer || host.context.now_ns >= self.next_repeat_ns;
-        if is_due && host.node.shares_announcements() {
+        if is_due && host.node.supports(Feature::Announcements) {
             self.next_repeat_ns = host.context.now_ns + REPEAT_INTERVAL_NS;
             host.broadcast(MessageKind::Announcement, &self.own);
         }
@@ -258,25 +260,25 @@ impl Sentinel {
         self.leaderless_since_ns = leader.is_none().then(|| self.leaderless_since_ns.unwrap_or(now_ns));
         let election_ns = (node.config().election_timeout_ms + node.config().election_jitter_ms) * MS;
         // A leader that stops answers its clients before it transfers leadership, which can take seconds.
-        let is_draining = newest.is_some_and(|(_, leader)| node.is_alive(leader));
+        let is_draining = newest.is_some_and(|(_, leader)| node.members().is_alive(leader));
         let is_cut_off = self.usable_voters(node) < quorum(node);
         let mut candidates: BTreeSet<NodeId> =
             self.usable.iter().copied().filter(|id| is_nearby(node, *id)).collect();
         if candidates.is_empty() {
             // This node is the last of its region, and is stopping.
-            candidates.extend(self.usable.iter().filter(|id| !node.may_be_absent(**id)));
+            candidates.extend(self.usable.iter().filter(|id| !node.members().may_be_absent(**id)));
         }
         let patience_ns = if is_draining || is_cut_off { election_ns } else { 4 * election_ns };
         let started_ms = |id: NodeId| match id == node.id() {
-            true => self.own.started_ms.filter(|_| node.shares_announcements()),
+            true => self.own.started_ms.filter(|_| node.supports(Feature::Announcements)),
             false => self.peers.get(&id)?.started_ms,
         };
         let situation = Situation {
             started_ms: &started_ms,
             usable: &candidates,
-            is_edge: node.may_be_absent(node.id()),
+            is_edge: node.members().may_be_absent(node.id()),
             leader: leader.map(|(_, leader)| leader),
-            gossip_holders: node.default_gossip_holders(),
+            gossip_holders: node.catalog().default_gossip_holders(),
             previous: self.primary.as_ref().map(Member::node_id),
             expects_leader: self.leaderless_since_ns.is_some_and(|since_ns| now_ns < since_ns + patience_ns),
             can_serve: &|| node.readiness(host.context).is_ok(),
@@ -358,16 +360,18 @@ fn disconnect_clients(clients: &mut Clients, reason: &str) {
 /// Whether this node's clients are sent to a member. Edge nodes are a site of their own, even in a region that has other nodes.
 /// A gateway names only itself, and no other node names it.
 fn is_nearby(node: &Node, member: NodeId) -> bool {
-    if node.is_gateway(node.id()) || node.is_gateway(member) {
+    if node.members().is_gateway(node.id()) || node.members().is_gateway(member) {
         return member == node.id();
     }
-    let region = node.region_of(node.id());
-    node.is_edge(member) == node.is_edge(node.id()) && (region.is_empty() || node.region_of(member) == region)
+    let region = node.members().region_of(node.id());
+    node.members().is_edge(member) == node.members().is_edge(node.id())
+        && (region.is_empty() || node.members().region_of(member) == region)
 }
 
 /// A majority of the members that are neither edge nodes nor gateways.
 fn quorum(node: &Node) -> usize {
-    node.roster().nodes().iter().filter(|member| !node.may_be_absent(member.node_id())).count() / 2 + 1
+    node.roster().nodes().iter().filter(|member| !node.members().may_be_absent(member.node_id())).count() / 2
+        + 1
 }
 
 /// The host, without the brackets of an IPv6 address, and the port.

@@ -37,9 +37,9 @@ impl Profiler {
     /// Follows the keyspaces. Runs once a batch, before the clients' commands.
     #[inline]
     pub(crate) fn follow_claims(&mut self, node: &Node) {
-        let revision = Some(node.claims_revision());
+        let revision = Some(node.catalog().claims_revision());
         if std::mem::replace(&mut self.claims_revision, revision) != revision {
-            let claims = node.claims();
+            let claims = node.catalog().claims();
             self.table.set_claims(claims.homes, &claims.keyspaces);
         }
     }

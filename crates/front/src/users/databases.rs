@@ -14,7 +14,8 @@ pub(crate) fn used_by(node: &Node, command: &Command, selected: u8) -> DatabaseS
         None => DatabaseSet::of(selected),
         Some(names) if names.len() > NAMES_BYTES_MAX => DatabaseSet::ALL,
         Some(names) => {
-            let of = |name| node.database_of_keyspace(name).map_or(DatabaseSet::ALL, DatabaseSet::of);
+            let of =
+                |name| node.catalog().database_of_keyspace(name).map_or(DatabaseSet::ALL, DatabaseSet::of);
             names.split(|byte| *byte == b',').map(of).fold(DatabaseSet::NONE, DatabaseSet::and)
         }
     }

@@ -186,7 +186,7 @@ impl Process for ClusterProcess {
         let has_left = |report: &ReplicaReport| {
             report.replication == "gossip"
                 && report.role == "joining"
-                && self.node().is_leaving(GroupId(report.group))
+                && self.node().replicas().is_leaving(GroupId(report.group))
         };
         let data =
             self.data_replicas().filter(|report| is_member(report) && !has_left(report)).map(|report| {
@@ -199,7 +199,7 @@ impl Process for ClusterProcess {
 
     fn is_at_rest(&self) -> bool {
         !is_relocating(self.node())
-            && self.data_replicas().all(|report| !self.node().is_lent(GroupId(report.group)))
+            && self.data_replicas().all(|report| !self.node().replicas().is_lent(GroupId(report.group)))
     }
 
     fn check_settled(&self) -> Result<(), Violation> {
@@ -223,7 +223,7 @@ impl Process for ClusterProcess {
     fn describe(&self) -> Vec<String> {
         let replicas =
             self.node().replica_reports(self.context).into_iter().map(|report| format!("{report:?}"));
-        replicas.chain(self.node().relocation_states().map(|state| format!("{state:?}"))).collect()
+        replicas.chain(self.node().catalog().relocation_states().map(|state| format!("{state:?}"))).collect()
     }
 
     fn count(&self, counters: &mut Counters) {
@@ -231,8 +231,8 @@ impl Process for ClusterProcess {
         self.driver.count_jobs(counters);
         counters.add("forwarded", node.forwarded);
         counters.add("forwarded-by-gateway", if self.node().options().gateway { node.forwarded } else { 0 });
-        counters.add("command-resent", self.node().resent_commands());
-        counters.add("relayed", self.node().relayed_frames());
+        counters.add("command-resent", self.node().figures().resent_commands);
+        counters.add("relayed", self.node().figures().relayed_frames);
         counters.add("stopped-as-planned", self.shutdown.is_some().into());
         counters.add("clock-hours-wrong", self.has_wrong_clock.into());
         counters.add("checkpoint", node.checkpoints);
@@ -240,11 +240,11 @@ impl Process for ClusterProcess {
         counters.add("full-disk-bypassed", self.driver.logged("disk"));
         counters.add("slow-node-detected", self.driver.logged("slow"));
         counters.add(CLOCK_REBASED, self.driver.logged(CLOCK_REBASED));
-        for (_, statistics) in self.node().partition_statistics() {
+        for (_, statistics) in self.node().replicas().partition_statistics() {
             counters.add("key-evicted", statistics.evicted);
             counters.add("field-expired", statistics.expired_fields);
         }
-        let retention = self.node().feed_retention();
+        let retention = self.node().figures().feed_retention;
         counters.add("feed-bytes-read-from-disk", retention.read_bytes);
         counters.add("feed-bytes-fetched", retention.fetched_bytes);
         let memory = self.node().memory_report();

@@ -61,7 +61,7 @@ pub(super) struct Injector {
 
 impl Injector {
     pub(super) fn new(node: &Node, seed: u64) -> Injector {
-        let version = node.relocation_states().map(|state| state.version).max().unwrap_or(0);
+        let version = node.catalog().relocation_states().map(|state| state.version).max().unwrap_or(0);
         Injector { random: Random::new(seed.rotate_left(32)), version, outage_ns: 0, crash_in_ns: None }
     }
 
@@ -77,7 +77,7 @@ impl Injector {
 
     /// Call after each step. Returns whether the process must crash.
     pub(super) fn stepped(&mut self, faults: &AimedFaults, node: &Node) -> bool {
-        let newest = node.relocation_states().max_by_key(|state| state.version);
+        let newest = node.catalog().relocation_states().max_by_key(|state| state.version);
         if let Some(state) = newest.filter(|state| faults.left_ns > 0 && state.version > self.version) {
             self.version = state.version;
             if self.random.chance(if state.is_fenced { FENCE_PPM } else { TRANSITION_PPM }) {
@@ -94,7 +94,7 @@ impl Injector {
 
 /// Whether a relocation is in progress, or has left a local partition fenced, importing or with keys that it has given up.
 pub(super) fn is_relocating(node: &Node) -> bool {
-    node.relocation_states().next().is_some()
+    node.catalog().relocation_states().next().is_some()
         || node.partitions().any(|(_, partition)| {
             partition.source().fence().is_some()
                 || partition.target().is_importing()
@@ -123,11 +123,11 @@ pub(super) struct RelocationWatch {
 
 impl RelocationWatch {
     pub(super) fn stepped(&mut self, id: NodeId, node: &Node) {
-        if node.background_report().pauses > 0 && self.paused.insert(id) {
+        if node.figures().background.pauses > 0 && self.paused.insert(id) {
             self.counters.add("background-work-paused", 1);
         }
         self.fenced.remove(&id);
-        for state in node.relocation_states() {
+        for state in node.catalog().relocation_states() {
             let RelocationState { version, is_fenced, is_switched, restarts, .. } = state;
             self.fenced.extend(is_fenced.then_some(id));
             let seen = self.seen.entry(state.id).or_default();

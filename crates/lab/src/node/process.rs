@@ -99,7 +99,7 @@ pub(crate) struct Seen {
 
 impl Seen {
     fn update(&mut self, node: &Node) {
-        if !node.is_lent(DEFAULT) {
+        if !node.replicas().is_lent(DEFAULT) {
             let partition = node.partition();
             self.samples.take(node);
             self.applied_index = partition.applied_index();
@@ -252,7 +252,7 @@ impl Process for NodeProcess {
     }
 
     fn is_at_rest(&self) -> bool {
-        !self.node().is_lent(DEFAULT)
+        !self.node().replicas().is_lent(DEFAULT)
             && self.node().raft(DEFAULT).is_none_or(|raft| raft.last().index <= self.seen.applied_index)
     }
 

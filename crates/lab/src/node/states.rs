@@ -49,7 +49,7 @@ impl Samples {
     pub(crate) fn end_batch(&mut self, node: &Node) {
         if self.batches.is_multiple_of(AUDITED_EVERY) {
             node.assert_invariants();
-            for (group, _) in node.partition_statistics() {
+            for (group, _) in node.replicas().partition_statistics() {
                 self.digest.add(node.state_hash(group).unwrap_or_default());
             }
         }

@@ -136,7 +136,8 @@ impl Catalog {
 
     /// The revision that the last swap has led to; 0 if there was none.
     #[inline]
-    pub(crate) fn swap_revision(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn swap_revision(&self) -> u64 {
         self.routes.map.last_swapped_at
     }
 

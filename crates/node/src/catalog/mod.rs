@@ -71,7 +71,7 @@ pub use store::{LeaseHolder, StoreEvent, StoreRequest};
 pub(crate) use system::{RegionalCoordinator, SYSTEM_DATABASE, System};
 pub(crate) use topology::Handoff;
 pub(crate) use update::{Change, ControllerState, Layout, Update};
-pub(crate) use version::Feature;
+pub use version::Feature;
 
 use crate::Member;
 pub(crate) use crate::roster::CLUSTER_NODES_MAX;

@@ -20,7 +20,9 @@ macro_rules! features {
     ($($(#[$doc:meta])* $name:ident = $version:literal,)*) => {
         /// Something that only nodes from a certain cluster version on understand.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub(crate) enum Feature {
+        #[doc(hidden)]
+        #[non_exhaustive]
+        pub enum Feature {
             $($(#[$doc])* $name,)*
         }
 

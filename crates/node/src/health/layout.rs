@@ -153,22 +153,12 @@ impl Layout {
         };
         short.filter(|_| self.nodes.contains(&node)).map(warning).collect()
     }
-}
 
-impl Node {
-    fn eligible_nodes(&self, keyspace: &KeyspaceDescriptor, drained: &[u64]) -> usize {
-        let unknown = Location::default();
-        let members = self.data_nodes().filter(|member| !drained.contains(&member.id));
-        let locations = members.map(|member| self.catalog().topology().location(member.node_id()));
-        locations.filter(|location| keyspace.policy.admits_member(location.unwrap_or(&unknown))).count()
-    }
-
-    /// The layout by this node's catalog. O(partitions).
-    #[doc(hidden)]
+    /// The layout by a node's catalog. O(partitions).
     #[must_use]
-    pub fn health_layout(&self) -> Layout {
-        let catalog = self.catalog();
-        let ids = || self.data_nodes().map(|member| member.node_id());
+    pub fn of(node: &Node) -> Layout {
+        let catalog = node.catalog();
+        let ids = || node.members().data_nodes().map(|member| member.node_id());
         let nodes: Vec<u64> = ids().map(|id| id.0).collect();
         let drained: Vec<u64> =
             ids().filter(|id| catalog.topology().is_draining(*id)).map(|id| id.0).collect();
@@ -187,16 +177,16 @@ impl Node {
                 max_staleness_ms: None,
             }
         };
-        let quorum = if self.options().external_catalog { Quorum::External } else { Quorum::Majority };
+        let quorum = if node.options().external_catalog { Quorum::External } else { Quorum::Majority };
         let mut keyspaces = vec![founding("catalog", CATALOG.0, quorum)];
         // Before cluster version 2 the catalog describes no groups.
-        if catalog.groups().len() == 0 && self.raft(DEFAULT).is_some() {
+        if catalog.groups().len() == 0 && node.raft(DEFAULT).is_some() {
             keyspaces.push(founding("default", DEFAULT.0, Quorum::Majority));
         }
         let unmet = unmet_placements(catalog);
         let describe = |keyspace: &KeyspaceDescriptor| {
             let replicas = |drained: &[u64]| {
-                let nodes = self.eligible_nodes(keyspace, drained);
+                let nodes = eligible_nodes(node, keyspace, drained);
                 let automatic = AUTO_REPLICAS.min(nodes).max(usize::from(keyspace.policy.acks) + 1);
                 let wanted = keyspace.policy.replicas.map_or(automatic, usize::from);
                 // Edge nodes may make up the number.
@@ -218,8 +208,8 @@ impl Node {
         keyspaces.extend(active.map(describe));
         let site = |id: NodeId| Site {
             node: id.0,
-            region: self.region_of(id).to_owned(),
-            zone: self.zone_of(id).to_owned(),
+            region: node.members().region_of(id).to_owned(),
+            zone: node.members().zone_of(id).to_owned(),
         };
         Layout {
             revision: catalog.revision(),
@@ -231,6 +221,13 @@ impl Node {
             keyspaces,
         }
     }
+}
+
+fn eligible_nodes(node: &Node, keyspace: &KeyspaceDescriptor, drained: &[u64]) -> usize {
+    let unknown = Location::default();
+    let members = node.members().data_nodes().filter(|member| !drained.contains(&member.id));
+    let locations = members.map(|member| node.catalog().topology().location(member.node_id()));
+    locations.filter(|location| keyspace.policy.admits_member(location.unwrap_or(&unknown))).count()
 }
 
 fn partition(group: &GroupDescriptor, replicas: usize, edges: &[u64]) -> PartitionLayout {

@@ -138,7 +138,7 @@ impl Observer {
         let is_data_node = |peer: &NodeId| !shared.catalog.is_gateway(*peer);
         let unreachable =
             shared.peers.others().filter(is_data_node).filter(|peer| !shared.peers.is_alive(*peer));
-        let relayed = node.relayed_peers().into_iter().filter(|(peer, _)| is_data_node(peer));
+        let relayed = node.members().relayed_peers().into_iter().filter(|(peer, _)| is_data_node(peer));
         let running =
             shared.peers.others().filter(|peer| shared.peers.is_reachable(*peer)).chain([node.id()]);
         Observation {
@@ -151,29 +151,6 @@ impl Observer {
             stopped: super::stopped_entries(node),
             ..Observation::default()
         }
-    }
-}
-
-impl Node {
-    /// Whether all peers understand observations.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn shares_health(&self) -> bool {
-        self.catalog().supports(Feature::HealthReports)
-    }
-
-    /// Whether all peers answer the console's questions.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn shares_console_reports(&self) -> bool {
-        self.catalog().supports(Feature::ConsoleReports)
-    }
-
-    /// Whether all peers read samples that say what a node's memory holds.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn shares_memory_uses(&self) -> bool {
-        self.catalog().supports(Feature::MemoryUses)
     }
 }
 

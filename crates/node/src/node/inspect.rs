@@ -1,14 +1,14 @@
 //! Read-only views of a node.
 
-use std::collections::BTreeSet;
-
 use keypact_coordination::raft::{Raft, Seat};
 use keypact_data::Partition;
 use keypact_protocol::{Context, GroupId, Incarnation, NodeId};
 
 use super::Node;
-use crate::catalog::{DEFAULT_KEYSPACE, Feature, PlacementState};
-use crate::health::Quorum;
+use super::members::Members;
+use super::replicas::Replicas;
+use crate::catalog::{Feature, PlacementState};
+use crate::feed::FeedReader;
 use crate::replica::Replica;
 use crate::{
     CATALOG, Catalog, Counters, DEFAULT, GoneStatus, Member, NodeConfig, NodeOptions, NodeStatus, Role,
@@ -58,13 +58,6 @@ impl Node {
         self.catalog().version()
     }
 
-    /// Whether the cluster version has keyspaces and numbered databases.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_keyspaces(&self) -> bool {
-        self.catalog().supports(Feature::Keyspaces)
-    }
-
     /// The cluster's current and removed members, as far as known here.
     #[must_use]
     pub fn roster(&self) -> &Roster {
@@ -74,7 +67,7 @@ impl Node {
     /// Nodes that ask to be admitted and that the catalog does not know. Only an operator can admit them.
     #[must_use]
     pub fn asking(&self) -> &[Member] {
-        self.controller().asking()
+        self.controller.asking()
     }
 
     /// Whether this incarnation of the node was removed from the cluster.
@@ -87,11 +80,6 @@ impl Node {
     #[must_use]
     pub fn needed(&self) -> Vec<(NodeId, Incarnation)> {
         self.plane.groups.removed_members(self.roster())
-    }
-
-    #[cfg(test)]
-    pub(crate) fn plane(&self) -> &crate::data_plane::DataPlane {
-        &self.plane
     }
 
     /// The protocol of a local Raft replica.
@@ -114,20 +102,6 @@ impl Node {
         }
     }
 
-    /// While [`Node::log_may_wait`]: how many more writes the node expects before it syncs.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn awaited_writes(&self) -> u64 {
-        self.plane.groups.awaited_writes()
-    }
-
-    /// How often this node has sent a client's command again because its outcome was unknown.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn resent_commands(&self) -> u64 {
-        self.shared.resent_count
-    }
-
     /// This node's seat in a Raft group.
     #[must_use]
     pub fn seat(&self, group: GroupId) -> Option<Seat> {
@@ -141,18 +115,11 @@ impl Node {
             |raft: &Raft| raft.seat() == Some(Seat::Voter) && raft.commit_index() >= raft.membership_index();
         let must_vote = |replica: &&Replica| replica.group() != CATALOG || self.catalog().is_voter(self.id());
         let mut placed = self.catalog().placed_on(self.id(), self.config().incarnation);
-        (!self.catalog().supports(Feature::Keyspaces) || self.is_admitted())
+        (!self.catalog().supports(Feature::Keyspaces) || self.members().is_admitted())
             && placed.all(|(group, placement)| {
                 placement.state != PlacementState::Joining && self.plane.groups.get(group.id).is_some()
             })
             && self.plane.groups.iter().filter(must_vote).filter_map(Replica::raft).all(votes)
-    }
-
-    fn is_admitted(&self) -> bool {
-        self.catalog()
-            .roster()
-            .node(self.id())
-            .is_some_and(|own| own.incarnation == self.config().incarnation.0)
     }
 
     /// The data of group 2, which is keyspace `default` unless the cluster was founded with another policy. Empty if it is not hosted here.
@@ -170,72 +137,6 @@ impl Node {
         self.plane.groups.iter().filter_map(|replica| Some((replica.group(), replica.partition()?)))
     }
 
-    /// The figures of the local partitions, including those that are lent to jobs.
-    #[doc(hidden)]
-    pub fn partition_statistics(&self) -> impl Iterator<Item = (GroupId, keypact_data::Statistics)> {
-        self.plane.groups.iter().filter_map(|replica| {
-            Some((
-                replica.group(),
-                replica.core.statistics().or_else(|| replica.core.adapter.gossip()?.statistics())?,
-            ))
-        })
-    }
-
-    /// Whether a move is taking the group's replica away from this node.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_leaving(&self, group: GroupId) -> bool {
-        let placement = self.catalog().group(group).and_then(|descriptor| descriptor.placement(self.id()));
-        placement.is_some_and(|placement| placement.state == crate::catalog::PlacementState::Leaving)
-    }
-
-    /// Whether a job has the group's partition, which [`Node::partition`] and [`Node::partitions`] then leave out.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_lent(&self, group: GroupId) -> bool {
-        self.plane.groups.get(group).is_some_and(|replica| replica.core.is_lent())
-    }
-
-    /// Whether a read may have a very large reply, as far as the local replicas show.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_long_read(&self, database: u8, command: &keypact_data::Command) -> bool {
-        const LONG_NS: u64 = 5_000_000;
-        let Some(key) = command.keys().next() else { return keypact_data::is_listing(command) };
-        let replica =
-            self.shared.catalog.resolve(database, key).and_then(|group| self.plane.groups.get(group));
-        replica.is_some_and(|replica| {
-            replica.core.is_lent()
-                || replica
-                    .partition()
-                    .is_some_and(|partition| partition.estimates().cost_ns(command) >= LONG_NS)
-        })
-    }
-
-    /// About the most memory that the reply to a read takes, as far as the local replica of its first key shows. It is 0 below 1 MiB.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn expected_reply_bytes(&self, database: u8, command: &keypact_data::Command) -> usize {
-        let group = command.keys().next().and_then(|key| self.shared.catalog.resolve(database, key));
-        let partition = group.and_then(|group| self.plane.groups.get(group)?.partition());
-        let cost_ns = partition.map_or(0, |partition| {
-            partition.estimates().cost_ns(command) + partition.storage().needs(command).bytes()
-        });
-        crate::jobs::ReplyMemory::expected_bytes(cost_ns)
-    }
-
-    /// Whether all servers can decode each other's claims for large writes.
-    #[doc(hidden)]
-    pub fn shares_claims(&self) -> bool {
-        self.shared.catalog.supports(crate::catalog::Feature::FlowControl)
-    }
-
-    /// Whether all servers can decode an observation with damaged files.
-    #[doc(hidden)]
-    pub fn shares_damage(&self) -> bool {
-        self.shared.catalog.supports(crate::catalog::Feature::Repairs)
-    }
-
     /// The largest value that a client can write now.
     #[doc(hidden)]
     pub fn value_limit_bytes(&self) -> usize {
@@ -245,20 +146,6 @@ impl Node {
         } else {
             options.config.value_limit_bytes
         }
-    }
-
-    /// The node's jobs. O(1).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn job_report(&self) -> crate::internal::JobReport {
-        self.shared.jobs.report()
-    }
-
-    /// The allowance for background work. O(1).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn background_report(&self) -> crate::internal::BackgroundReport {
-        self.shared.budgets.background.report()
     }
 
     /// A hash of a local replica's data as applied now. O(data): for tests and simulations.
@@ -314,14 +201,6 @@ impl Node {
             || self.shared.is_leaving
     }
 
-    pub(super) fn default_groups(&self) -> &[GroupId] {
-        self.catalog().keyspace(DEFAULT_KEYSPACE).map_or(&[DEFAULT], |keyspace| &keyspace.groups)
-    }
-
-    pub(super) fn leader_of(&self, group: GroupId) -> Option<NodeId> {
-        self.plane.router.leader_of(group, &self.plane.groups, &self.shared)
-    }
-
     /// Whether clients should be sent here: the node is a member, reaches keyspace `default`, and none of its replicas has stalled. Other
     /// keyspaces need no leader, or one unavailable partition would take every node out of service. For the same reason, a node that reaches
     /// most of the cluster stays ready when `default` has lost its quorum, if another keyspace can serve. For a keyspace with `SURVIVE`,
@@ -335,26 +214,27 @@ impl Node {
                 Some(replica) if replica.core.tracks_leader() => replica.view().serves_stale,
                 Some(replica) if replica.leads() => true,
                 // The router only guesses the leader then, and any live replica will do for a guess.
-                _ => self.reaches_quorum(*group),
+                _ => self.members().reaches_quorum(*group),
             };
             is_current
                 && self
+                    .replicas()
                     .leader_of(*group)
                     .is_some_and(|leader| leader == self.id() || self.shared.peers.is_alive(leader))
         };
-        let is_upgrading =
-            !self.has_keyspaces() && Feature::Keyspaces.is_in(self.shared.peers.common_version());
+        let is_upgrading = !self.supports(Feature::Keyspaces)
+            && Feature::Keyspaces.is_in(self.shared.peers.common_version());
         let checks = [
             (!self.is_gone(), "this node was removed from the cluster"),
             (self.catalog().is_founded(), "the catalog has no leader yet"),
-            (self.is_admitted(), "this node has not been admitted to the cluster yet"),
+            (self.members().is_admitted(), "this node has not been admitted to the cluster yet"),
             (
-                self.default_groups().iter().any(is_served)
-                    || self.serves_without_default()
+                self.catalog().default_groups().iter().any(is_served)
+                    || self.members().serves_without_default()
                     || self.catalog().is_edge(self.id()),
                 "keyspace default has no reachable leader",
             ),
-            (!self.is_voting_edge(), "this edge node is still giving up its votes"),
+            (!self.members().is_voting_edge(), "this edge node is still giving up its votes"),
             (!is_upgrading, "the cluster is moving to version 2"),
         ];
         let failed = self.fatal().or(checks.into_iter().find(|(holds, _)| !holds).map(|(_, reason)| reason));
@@ -364,69 +244,11 @@ impl Node {
         failed.map(str::to_owned).or_else(stalled).map_or(Ok(()), Err)
     }
 
-    /// An edge that was among the founders must not go offline while a group counts on it.
-    fn is_voting_edge(&self) -> bool {
-        let catalog = self.catalog();
-        self.options().location.is_edge()
-            && catalog.supports(Feature::Regions)
-            && catalog.voting_nodes() > 0
-            && (!catalog.is_edge(self.id())
-                || catalog.groups().any(|group| {
-                    !crate::replica::keeps_own_state(group) && group.placement(self.id()).is_some()
-                }))
-    }
-
-    /// The members that are neither edge nodes nor gateways.
-    fn core_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.roster().nodes().iter().map(Member::node_id).filter(|node| !self.catalog().may_be_absent(*node))
-    }
-
-    /// Whether this node reaches a majority of the counted members. Edge nodes never count.
-    fn reaches_most(&self, is_counted: &dyn Fn(&NodeId) -> bool) -> bool {
-        let counted = || self.core_nodes().filter(is_counted);
-        2 * counted().filter(|node| self.is_alive(*node)).count() > counted().count()
-    }
-
-    /// Whether this node reaches enough of a group's replicas for a write, and the catalog's voters if the group needs their leases.
-    pub(super) fn reaches_quorum(&self, group: GroupId) -> bool {
-        let Some(group) = self.catalog().group(group) else { return false };
-        let holders = group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
-        let quorum =
-            Quorum::of(group.policy.replication.name(), group.policy.acks.into(), group.staying().count());
-        let up = holders.clone().filter(|placement| self.is_alive(placement.node)).count();
-        up >= quorum.size(holders.count())
-            && (!matches!(quorum, Quorum::Chain | Quorum::Leased(_))
-                || self.options().external_catalog
-                || self.reaches_most(&|node| self.catalog().is_voter(*node)))
-    }
-
-    /// Whether `default` lacks a quorum because of other nodes' failures, while some other keyspace has one.
-    fn serves_without_default(&self) -> bool {
-        let catalog = self.catalog();
-        let has_quorum = |group: &GroupId| self.reaches_quorum(*group);
-        // A lost region may have had most of the nodes.
-        let survives_region = || {
-            let mut lost: BTreeSet<&str> = self.core_nodes().map(|node| catalog.region_of(node)).collect();
-            self.core_nodes()
-                .filter(|node| self.is_alive(*node))
-                .for_each(|node| _ = lost.remove(catalog.region_of(node)));
-            lost.iter().any(|region| {
-                !region.is_empty() && self.reaches_most(&|node| catalog.region_of(*node) != *region)
-            })
-        };
-        let has_majority = self.reaches_most(&|_| true);
-        let keyspaces = catalog.topology().user_keyspaces();
-        let expected = keyspaces.filter(|keyspace| has_majority || keyspace.policy.survive().is_some());
-        (has_majority || survives_region())
-            && !self.default_groups().iter().any(has_quorum)
-            && expected.flat_map(|keyspace| &keyspace.groups).any(has_quorum)
-    }
-
     /// The running changes of keyspaces, with the progress that their copiers last reported to this node.
     #[doc(hidden)]
     #[must_use]
     pub fn changes(&self, context: Context) -> Vec<crate::controller::ChangeStatus> {
-        self.controller().changes(crate::controller::ClusterView {
+        self.controller.changes(crate::controller::ClusterView {
             id: self.shared.options.config.id,
             catalog: &self.shared.catalog,
             peers: &self.shared.peers,
@@ -446,7 +268,7 @@ impl Node {
             node: self.id().0,
             incarnation: self.config().incarnation.0,
             removed: self.is_gone(),
-            nodes: self.node_rows(),
+            nodes: node_rows(self),
             gone: self
                 .roster()
                 .gone()
@@ -454,40 +276,66 @@ impl Node {
                 .map(|&(node, incarnation)| GoneStatus { node, incarnation })
                 .collect(),
             asking: self.asking().iter().map(|member| member.id).collect(),
-            groups: self.group_statuses(),
+            groups: self.replicas().group_statuses(),
             keys: serving().map(|replica| replica.core.keys()).sum(),
             memory_bytes: serving().map(|replica| replica.core.memory_bytes()).sum(),
         }
     }
 
-    /// All members but the gateways, and this node even if it is not among them.
-    fn node_rows(&self) -> Vec<NodeStatus> {
-        let group = self.default_groups().first().copied().unwrap_or(DEFAULT);
-        let is_candidate =
-            self.plane.groups.get(group).is_some_and(|replica| replica.view().role == "candidate");
-        let is_listed =
-            |member: &&Member| member.node_id() == self.id() || !self.is_gateway(member.node_id());
-        let own = self
-            .config()
-            .members
-            .iter()
-            .filter(|member| member.node_id() == self.id() && self.roster().node(self.id()).is_none());
-        let rows = self.roster().nodes().iter().filter(is_listed).chain(own).map(|member| NodeStatus {
-            id: member.id,
-            incarnation: member.incarnation,
-            resp: member.resp.clone(),
-            peer: member.peer.clone(),
-            http: member.http.clone(),
-            alive: member.node_id() == self.id() || self.shared.peers.is_alive(member.node_id()),
-            role: match member.node_id() {
-                id if Some(id) == self.leader_of(group) => Role::Leader,
-                id if id == self.id() && is_candidate => Role::Candidate,
-                _ => Role::Follower,
-            },
-        });
-        let mut rows: Vec<NodeStatus> = rows.collect();
-        rows.sort_by_key(|row| row.id);
-        assert!(rows.windows(2).all(|pair| pair[0].id < pair[1].id), "a node is listed once");
-        rows
+    /// The named readers, with their lag as of the last few seconds.
+    #[doc(hidden)]
+    pub fn feed_readers(&self) -> Vec<FeedReader> {
+        self.feeds.consumers().to_vec()
     }
+
+    /// Whether every member understands the feature, now and in the future.
+    #[doc(hidden)]
+    #[inline]
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.shared.catalog.supports(feature)
+    }
+
+    /// The cluster's members, as this node sees them.
+    #[doc(hidden)]
+    #[inline]
+    pub fn members(&self) -> Members<'_> {
+        Members { shared: &self.shared }
+    }
+
+    /// The replicas that this node hosts.
+    #[doc(hidden)]
+    #[inline]
+    pub fn replicas(&self) -> Replicas<'_> {
+        Replicas { shared: &self.shared, plane: &self.plane, controller: &self.controller }
+    }
+}
+
+/// All members but the gateways, and this node even if it is not among them.
+fn node_rows(node: &Node) -> Vec<NodeStatus> {
+    let group = node.catalog().default_groups().first().copied().unwrap_or(DEFAULT);
+    let is_candidate = node.plane.groups.get(group).is_some_and(|replica| replica.view().role == "candidate");
+    let is_listed =
+        |member: &&Member| member.node_id() == node.id() || !node.members().is_gateway(member.node_id());
+    let own = node
+        .config()
+        .members
+        .iter()
+        .filter(|member| member.node_id() == node.id() && node.roster().node(node.id()).is_none());
+    let rows = node.roster().nodes().iter().filter(is_listed).chain(own).map(|member| NodeStatus {
+        id: member.id,
+        incarnation: member.incarnation,
+        resp: member.resp.clone(),
+        peer: member.peer.clone(),
+        http: member.http.clone(),
+        alive: member.node_id() == node.id() || node.shared.peers.is_alive(member.node_id()),
+        role: match member.node_id() {
+            id if Some(id) == node.replicas().leader_of(group) => Role::Leader,
+            id if id == node.id() && is_candidate => Role::Candidate,
+            _ => Role::Follower,
+        },
+    });
+    let mut rows: Vec<NodeStatus> = rows.collect();
+    rows.sort_by_key(|row| row.id);
+    assert!(rows.windows(2).all(|pair| pair[0].id < pair[1].id), "a node is listed once");
+    rows
 }

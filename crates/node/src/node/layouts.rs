@@ -2,9 +2,9 @@
 
 use keypact_protocol::{GroupId, NodeId};
 
-use super::Node;
-use crate::Policy;
-use crate::catalog::{GroupDescriptor, Placement};
+use crate::catalog::{DEFAULT_KEYSPACE, GroupDescriptor, Placement, PlacementState};
+use crate::replica::keeps_own_state;
+use crate::{Catalog, DEFAULT, Policy};
 
 /// The copies of one group.
 #[derive(Debug)]
@@ -23,11 +23,11 @@ pub struct GroupLayout<'a> {
 }
 
 #[doc(hidden)]
-impl Node {
-    /// Every group in this node's catalog.
+impl Catalog {
+    /// Every group in the catalog.
     pub fn group_layouts(&self) -> impl Iterator<Item = GroupLayout<'_>> {
         let nodes = |copies: &[Placement]| copies.iter().map(|copy| copy.node).collect();
-        self.catalog().groups().map(move |group| GroupLayout {
+        self.groups().map(move |group| GroupLayout {
             group: group.id,
             keyspace: group.keyspace.0,
             policy: &group.policy,
@@ -39,7 +39,18 @@ impl Node {
     /// Whether a move of replicas is planned or running.
     #[must_use]
     pub fn has_moves(&self) -> bool {
-        !self.catalog().topology().plan().is_empty()
-            || self.catalog().groups().any(GroupDescriptor::is_moving)
+        !self.topology().plan().is_empty() || self.groups().any(GroupDescriptor::is_moving)
+    }
+
+    pub(super) fn default_groups(&self) -> &[GroupId] {
+        self.keyspace(DEFAULT_KEYSPACE).map_or(&[DEFAULT], |keyspace| &keyspace.groups)
+    }
+
+    /// The nodes that hold the first partition of `default`, if it is replicated by gossip and so has no leader.
+    #[must_use]
+    pub fn default_gossip_holders(&self) -> Option<Vec<NodeId>> {
+        let group = self.group(*self.default_groups().first()?).filter(|group| keeps_own_state(group))?;
+        let holders = group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
+        Some(holders.map(|placement| placement.node).collect())
     }
 }

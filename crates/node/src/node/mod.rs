@@ -1,20 +1,17 @@
 //! [`Node`]: dispatches events to the modules.
 
 mod backup;
-mod capacity;
-mod change_feeds;
 mod direct;
 mod discovery;
-mod gateways;
 mod inspect;
 mod invariants;
 pub(crate) mod layouts;
+pub(crate) mod members;
 pub(crate) mod operations;
 pub(crate) mod profile;
-mod regions;
-mod relay;
 pub(crate) mod relocations;
-mod reports;
+pub(crate) mod replicas;
+pub(crate) mod reports;
 pub(crate) mod residency;
 mod sessions;
 mod tenants;
@@ -53,7 +50,7 @@ pub struct Node {
     pub(crate) shared: Shared,
     pub(crate) plane: DataPlane,
     sessions: Sessions,
-    controller: Controller,
+    pub(crate) controller: Controller,
     transactions: Transactions,
     backups: Backups,
     feeds: Feeds,
@@ -328,10 +325,6 @@ impl Node {
             Call::EnsureDatabase(database) => self.controller.ensure_database(cx, database),
             Call::ConfirmCatalog => self.controller.confirm_catalog(cx),
         }
-    }
-
-    pub(crate) fn controller(&self) -> &Controller {
-        &self.controller
     }
 
     #[inline]

@@ -1,11 +1,13 @@
-//! What a server needs for `SAVE`, and for the `CLIENT` subcommands that reach other nodes.
+//! What a server needs for `SAVE`, and what it tells a node about disks, links and gateways.
 
 use keypact_protocol::{Context, GroupId, NodeId};
 
 use super::Node;
-use crate::catalog::{Durability, Feature};
+use crate::catalog::Durability;
 use crate::env::Env;
-use crate::{Member, NodeIo};
+use crate::units::MS;
+use crate::wire::capacity::DiskSpace;
+use crate::{JoinProgress, Member, NodeIo};
 
 /// A request for checkpoints of all data that the local replicas had when it began.
 #[derive(Debug)]
@@ -31,32 +33,68 @@ pub enum SaveProgress {
 
 #[doc(hidden)]
 impl Node {
-    /// Nothing is written until [`Node::continue_save`]. Keyspaces with `DURABILITY none` are left out. O(local replicas).
+    /// While the clients have too many unread replies, this node builds no large one, and asks its peers to send none.
+    #[doc(hidden)]
+    pub fn set_congested(&mut self, is_congested: bool) {
+        self.shared.jobs.replies.set_congested(is_congested);
+    }
+
+    /// Reports a measurement of the data directory's file system. It takes effect with the next batch.
+    pub fn set_disk_space(&mut self, space: DiskSpace, available_bytes: u64) {
+        self.shared.disks.set_own(space, available_bytes);
+    }
+
+    /// Reports the free disk space above the reserve, which the copy of a keyspace must fit in.
+    pub fn set_disk_headroom(&mut self, bytes: u64) {
+        self.shared.disks.headroom_bytes = Some(bytes);
+    }
+
+    /// Reports for how long the peer's bulk connection has been silent while its control connection was not. Only the driver can tell
+    /// that from a large frame that is still arriving.
+    pub fn set_bulk_silence(&mut self, peer: NodeId, silence_ms: u64) {
+        self.shared.peers.overlay_mut().record_bulk_silence(peer, silence_ms.saturating_mul(MS));
+    }
+
+    /// [`Node::join`] for a gateway. It may be offered the id of a gateway that was removed.
+    pub fn join_gateway(
+        &mut self,
+        member: &Member,
+        ticket: u128,
+        context: Context,
+        io: &mut dyn NodeIo,
+    ) -> JoinProgress {
+        self.with_controller(context, io, |controller, cx| controller.join(cx, member, ticket, true))
+    }
+}
+
+impl Save {
+    /// Nothing is written until [`Save::advance`]. Keyspaces with `DURABILITY none` are left out. O(local replicas).
     #[must_use]
-    pub fn begin_save(&self) -> Save {
+    pub fn begin(node: &Node) -> Save {
         let is_durable = |group: &GroupId| {
-            self.catalog()
+            node.catalog()
                 .group(*group)
                 .map_or(*group == crate::DEFAULT, |it| it.policy.durability != Durability::None)
         };
-        let groups = self.plane.groups.iter().map(|replica| replica.group()).filter(is_durable);
+        let groups = node.plane.groups.iter().map(|replica| replica.group()).filter(is_durable);
         Save {
-            checkpoints: self.shared.counters.checkpoints,
+            checkpoints: node.shared.counters.checkpoints,
             groups: groups.map(|group| (group, false)).collect(),
         }
     }
 
     /// Call it at most once a batch, before [`Node::end_batch`]. O(remaining replicas).
-    pub fn continue_save(&mut self, save: &mut Save, context: Context, io: &mut dyn NodeIo) -> SaveProgress {
-        if self.shared.disks.is_own_exhausted() {
+    pub fn advance(&mut self, node: &mut Node, context: Context, io: &mut dyn NodeIo) -> SaveProgress {
+        if node.shared.disks.is_own_exhausted() {
             return SaveProgress::DiskFull;
         }
-        let (groups, env) = (&mut self.plane.groups, &mut Env { shared: &mut self.shared, io, context });
+        let groups = &mut node.plane.groups;
+        let env = &mut Env { shared: &mut node.shared, io, context };
         let mut is_writing = false;
-        save.groups.retain_mut(|(group, was_asked)| {
+        self.groups.retain_mut(|(group, was_asked)| {
             let unsaved = groups.get(*group).filter(|replica| {
                 !replica.checkpoints.is_saved_since(
-                    save.checkpoints,
+                    self.checkpoints,
                     *was_asked,
                     &replica.core,
                     &replica.snapshots,
@@ -71,29 +109,11 @@ impl Node {
             }
             true
         });
-        self.settle(context, io);
-        match (save.groups.is_empty(), is_writing) {
+        node.settle(context, io);
+        match (self.groups.is_empty(), is_writing) {
             (true, _) => SaveProgress::Done,
             (false, true) => SaveProgress::Writing,
             (false, false) => SaveProgress::Waiting,
         }
-    }
-
-    /// Whether all peers understand queries about clients, and commands with `CLIENT NO-TOUCH`.
-    #[must_use]
-    pub fn has_client_controls(&self) -> bool {
-        self.catalog().supports(Feature::ClientControls)
-    }
-
-    /// The other members that are connected and not silent.
-    pub fn live_peers(&self) -> impl Iterator<Item = NodeId> {
-        let members = self.roster().nodes().iter().map(Member::node_id);
-        members.filter(|node| *node != self.id() && self.shared.peers.is_alive(*node))
-    }
-
-    /// While the clients have too many unread replies, this node builds no large one, and asks its peers to send none.
-    #[doc(hidden)]
-    pub fn set_congested(&mut self, is_congested: bool) {
-        self.shared.jobs.replies.set_congested(is_congested);
     }
 }

@@ -1,10 +1,10 @@
 //! What a server needs to attribute its clients' commands to keyspaces.
 
-use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::Node;
-use crate::catalog::{DATABASES, DEFAULT_KEYSPACE, Feature, KeyspaceState};
+use crate::Catalog;
+use crate::catalog::{DATABASES, DEFAULT_KEYSPACE, KeyspaceState};
 use crate::controller::traffic::DryRun;
 
 /// Which keys belong to which keyspace. A *home* is a database as it was numbered before any `SWAPDB`.
@@ -17,50 +17,41 @@ pub struct Claims {
 }
 
 #[doc(hidden)]
-impl Node {
-    /// Changes whenever [`Node::claims`] may have.
+impl Catalog {
+    /// Changes whenever [`Catalog::claims`] may have.
     #[must_use]
     #[inline]
     pub fn claims_revision(&self) -> (u64, u64) {
-        (self.catalog().revision(), self.catalog().swap_revision())
+        (self.revision(), self.swap_revision())
     }
 
     /// O(keyspaces).
     #[must_use]
     pub fn claims(&self) -> Claims {
-        let catalog = self.catalog();
-        let keyspaces = catalog.topology().user_keyspaces();
+        let keyspaces = self.topology().user_keyspaces();
         let active = keyspaces.filter(|it| it.state == KeyspaceState::Active && it.id != DEFAULT_KEYSPACE);
         Claims {
-            homes: core::array::from_fn(|database| catalog.home_of(database as u8)),
+            homes: core::array::from_fn(|database| self.home_of(database as u8)),
             keyspaces: active.map(|keyspace| (keyspace.name.clone(), keyspace.database)).collect(),
         }
     }
 
-    /// A member's zone; empty if it has none.
-    #[must_use]
-    pub fn zone_of(&self, node: NodeId) -> &str {
-        match self.catalog().topology().location(node) {
-            _ if node == self.id() => self.options().location.zone(),
-            location => location.map_or("", |location| location.zone()),
-        }
+    /// The number under which clients reach the keyspace with this name. O(keyspaces).
+    pub fn database_of_keyspace(&self, name: &[u8]) -> Option<u8> {
+        self.keyspace_named(name).map(|keyspace| self.database_of(keyspace))
     }
 
-    /// Whether all peers understand queries about profiles, and probes of round trips.
+    /// Whether any keyspace has a change feed. O(groups), without allocating.
     #[must_use]
-    pub fn shares_profiles(&self) -> bool {
-        self.catalog().supports(Feature::Profiles)
+    pub fn has_feed(&self) -> bool {
+        self.groups().any(|group| group.policy.feed_bytes() > 0 && self.keyspace(group.keyspace).is_some())
     }
+}
 
-    /// Whether all peers understand a profile that states what each command's keys spanned.
-    #[must_use]
-    pub fn shares_command_spans(&self) -> bool {
-        self.catalog().supports(Feature::CommandSpans)
-    }
-
+impl DryRun {
     /// The change that `reply` describes, if it is a reply to `DRYRUN`. O(keyspaces).
     #[must_use]
-    pub fn dry_run_of(&self, reply: &Value) -> Option<DryRun> {
-        DryRun::new(reply, &self.claims().keyspaces, self.options().maxmemory_policy)
+    pub fn of(node: &Node, reply: &Value) -> Option<DryRun> {
+        DryRun::new(reply, &node.catalog().claims().keyspaces, node.options().maxmemory_policy)
     }
 }

@@ -1,8 +1,7 @@
 //! What the simulator sees of relocations.
 
-use super::Node;
-use crate::Policy;
 use crate::catalog::Phase;
+use crate::{Catalog, Policy};
 
 /// A relocation as one node's catalog has it.
 #[derive(Clone, Copy, Debug)]
@@ -26,28 +25,15 @@ pub struct RelocationState<'a> {
     pub restarts: u32,
 }
 
-impl Node {
-    /// The size of the dropped sources that are not completely freed.
-    #[cfg(test)]
-    pub(crate) fn retired_bytes(&self) -> u64 {
-        self.shared.budgets.retired.backlog_bytes()
-    }
-
-    /// The size of the entries that a local replica has in memory.
-    #[cfg(test)]
-    pub(crate) fn resident_log_bytes(&self, group: keypact_protocol::GroupId) -> usize {
-        self.plane.groups.get(group).map_or(0, |replica| replica.view().log_bytes)
-    }
-
+#[doc(hidden)]
+impl Catalog {
     /// The relocations in progress.
-    #[doc(hidden)]
     pub fn relocation_states(&self) -> impl Iterator<Item = RelocationState<'_>> {
-        let catalog = &self.shared.catalog;
-        catalog.topology().relocations().iter().map(|relocation| RelocationState {
+        self.topology().relocations().iter().map(|relocation| RelocationState {
             id: relocation.id,
             version: relocation.version,
             purpose: relocation.purpose.name(),
-            from: catalog.group(relocation.sources[0]).map(|source| &source.policy),
+            from: self.group(relocation.sources[0]).map(|source| &source.policy),
             to: &relocation.policy,
             is_fenced: relocation.phase == Phase::Fenced,
             is_switched: relocation.is_switched(),

@@ -7,9 +7,14 @@
 use keypact_protocol::{Context, NodeId};
 
 use super::Node;
+use super::replicas::Replicas;
+use crate::budgets::background::BackgroundReport;
+use crate::feed::RetentionReport;
+use crate::jobs::JobReport;
 use crate::replica::clocks::Clocks;
 use crate::replica::{Replica, monitor};
-use crate::{CATALOG, DEFAULT, GroupStatus, Member, ReplicaReport, SeatStatus, SessionId};
+use crate::session::TrackingStats;
+use crate::{CATALOG, DEFAULT, GroupStatus, Member, ReplicaReport, SeatStatus};
 
 /// The role in the catalog of a node without a vote.
 const SUBSCRIBER: &str = "subscriber";
@@ -23,55 +28,37 @@ struct Subscription {
     applied: u64,
 }
 
+/// The figures that a node's components keep.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct NodeFigures {
+    /// How often a client's command was sent again because its outcome was unknown.
+    pub resent_commands: u64,
+    /// The frames that were passed on between other nodes.
+    pub relayed_frames: u64,
+    /// The work of the worker threads.
+    pub jobs: JobReport,
+    /// The allowance for background work.
+    pub background: BackgroundReport,
+    /// The size of the tracking table.
+    pub tracking: TrackingStats,
+    /// What is kept on disk for the named readers of change feeds.
+    pub feed_retention: RetentionReport,
+}
+
 impl Node {
     /// The state of each local replica, by group.
     #[must_use]
     pub fn replica_reports(&self, context: Context) -> Vec<ReplicaReport> {
         let report = |replica: &Replica| {
             let report = replica.report(&self.shared, context.now_ns);
-            let Some(Subscription { term, leader, applied }) = self.subscription(replica) else {
+            let Some(Subscription { term, leader, applied }) = self.replicas().subscription(replica) else {
                 return report;
             };
             let (role, last, commit) = (SUBSCRIBER, applied, applied);
             ReplicaReport { role, term, leader, last, commit, applied, lag: 0, stalled_ms: 0, ..report }
         };
-        self.used_replicas().map(report).collect()
-    }
-
-    /// Whether [`Node::replica_reports`] reflects the writes that a connection has been answered. O(groups that it has written to).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_applied_writes_of(&self, session: SessionId) -> bool {
-        self.plane.router.last_writes(session).all(|(group, write)| {
-            let follower =
-                self.plane.groups.get(group).filter(|replica| !replica.leads() && self.is_used(replica));
-            follower.is_none_or(|replica| replica.view().applied >= write.index)
-        })
-    }
-
-    /// In the order of [`Node::replica_reports`].
-    pub(super) fn group_statuses(&self) -> Vec<GroupStatus> {
-        let seat = |member: &Member| SeatStatus {
-            node: member.id,
-            incarnation: member.incarnation,
-            seat: "voter",
-            missing: None,
-        };
-        let status = |replica: &Replica| {
-            let status = monitor::status(&replica.core, &self.shared);
-            let Some(Subscription { term, leader, applied }) = self.subscription(replica) else {
-                return status;
-            };
-            let members = self.catalog_voters().map(seat).collect();
-            GroupStatus { term, leader, commit: applied, applied, lag: 0, members, ..status }
-        };
-        self.used_replicas().map(status).collect()
-    }
-
-    /// The peers whose wall clocks this node has heard since it started.
-    #[doc(hidden)]
-    pub fn peers_with_known_clocks(&self) -> impl Iterator<Item = NodeId> {
-        self.shared.peers.with_known_clocks()
+        self.replicas().used_replicas().map(report).collect()
     }
 
     /// How far this node's wall clock is ahead of the latest time that a majority of the voters have reached.
@@ -85,43 +72,87 @@ impl Node {
         let Some(replica) = self.plane.groups.get(if is_current { DEFAULT } else { CATALOG }) else {
             return 0;
         };
-        if self.subscription(replica).is_none() {
+        if self.replicas().subscription(replica).is_none() {
             return replica.core.clocks.ahead_ms(context);
         }
         let mut clocks = Clocks::new(self.id(), self.config().clock_skew_bound_ms);
-        let voters: Vec<NodeId> = self.catalog_voters().map(Member::node_id).collect();
+        let voters: Vec<NodeId> = self.replicas().catalog_voters().map(Member::node_id).collect();
         clocks.follow(voters.into_iter());
         clocks.refresh(&self.shared.peers);
         clocks.ahead_ms(context)
     }
 
-    fn used_replicas(&self) -> impl Iterator<Item = &Replica> {
+    /// The figures that the node's components keep.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn figures(&self) -> NodeFigures {
+        NodeFigures {
+            resent_commands: self.shared.resent_count,
+            relayed_frames: self.shared.peers.relayed_frames(),
+            jobs: self.shared.jobs.report(),
+            background: self.shared.budgets.background.report(),
+            tracking: self.sessions.tracking_stats(),
+            feed_retention: self.feeds.retention_report(),
+        }
+    }
+}
+
+impl<'a> Replicas<'a> {
+    /// In the order of [`Node::replica_reports`].
+    pub(super) fn group_statuses(self) -> Vec<GroupStatus> {
+        let seat = |member: &Member| SeatStatus {
+            node: member.id,
+            incarnation: member.incarnation,
+            seat: "voter",
+            missing: None,
+        };
+        let status = |replica: &Replica| {
+            let status = monitor::status(&replica.core, self.shared);
+            let Some(Subscription { term, leader, applied }) = self.subscription(replica) else {
+                return status;
+            };
+            let members = self.catalog_voters().map(seat).collect();
+            GroupStatus { term, leader, commit: applied, applied, lag: 0, members, ..status }
+        };
+        self.used_replicas().map(status).collect()
+    }
+
+    fn used_replicas(self) -> impl Iterator<Item = &'a Replica> {
         self.plane.groups.iter().filter(move |replica| self.is_used(replica))
     }
 
-    fn is_used(&self, replica: &Replica) -> bool {
+    pub(super) fn is_used(self, replica: &Replica) -> bool {
         let is_unused = replica.group() == DEFAULT
-            && self.catalog().group(DEFAULT).is_some_and(|group| group.placement(self.id()).is_none())
-            && self.raft(DEFAULT).is_some_and(|raft| raft.membership().members().is_empty());
+            && self.shared.catalog.group(DEFAULT).is_some_and(|group| group.placement(self.id()).is_none())
+            && self
+                .plane
+                .groups
+                .get(DEFAULT)
+                .and_then(Replica::raft)
+                .is_some_and(|raft| raft.membership().members().is_empty());
         !is_unused
     }
 
-    fn catalog_voters(&self) -> impl Iterator<Item = &Member> {
-        self.catalog().nodes().iter().filter(|member| self.catalog().is_voter(member.node_id()))
+    fn catalog_voters(self) -> impl Iterator<Item = &'a Member> {
+        self.shared
+            .catalog
+            .nodes()
+            .iter()
+            .filter(move |member| self.shared.catalog.is_voter(member.node_id()))
     }
 
     /// `None` unless this is the catalog's Raft replica on a node without a vote. A leader that has lost its vote is still a member.
-    fn subscription(&self, replica: &Replica) -> Option<Subscription> {
+    fn subscription(self, replica: &Replica) -> Option<Subscription> {
         let is_subscriber = replica.group() == CATALOG
             && replica.raft().is_some()
             && !replica.leads()
-            && !self.catalog().is_voter(self.id());
+            && !self.shared.catalog.is_voter(self.id());
         is_subscriber.then(|| {
-            let leader = self.controller().catalog_leader();
+            let leader = self.controller.catalog_leader();
             Subscription {
-                term: self.controller().announced_term().max(replica.view().term),
+                term: self.controller.announced_term().max(replica.view().term),
                 leader: leader.map(|leader| leader.0),
-                applied: self.catalog().applied_index(),
+                applied: self.shared.catalog.applied_index(),
             }
         })
     }

@@ -2,15 +2,14 @@
 
 use keypact_data::{Command, Family, Place, once};
 
-use super::Node;
-use crate::catalog::Feature;
+use crate::Catalog;
 use crate::scheduler::{Demand, Tenant, weight};
 
 /// Stands for the keyspace of a database that has none yet.
 const NO_KEYSPACE: u32 = u32::MAX;
 
 #[doc(hidden)]
-impl Node {
+impl Catalog {
     /// What a command of this user asks of the scheduler. `None` if it never waits, as administration does not. A command belongs to the
     /// keyspace of its first key, and without a key to that of its database.
     #[must_use]
@@ -27,7 +26,7 @@ impl Node {
     /// The id of the key's keyspace, and its `RATE`.
     #[inline(always)]
     fn quota_of_key(&self, database: u8, key: &[u8]) -> (u32, u32) {
-        self.catalog().quota_of(database, key).map_or((NO_KEYSPACE, 0), |(id, rate)| (id.0, rate))
+        self.quota_of(database, key).map_or((NO_KEYSPACE, 0), |(id, rate)| (id.0, rate))
     }
 
     /// The same for any command that can wait.
@@ -44,11 +43,5 @@ impl Node {
             }
         };
         Some(self.quota_of_key(database, effective.keys().next().unwrap_or_default()))
-    }
-
-    /// Whether all peers understand the message that names a server's active tenants.
-    #[must_use]
-    pub fn shares_tenants(&self) -> bool {
-        self.catalog().supports(Feature::ActiveTenants)
     }
 }

@@ -4,7 +4,7 @@ use keypact_protocol::Context;
 use keypact_resp::ErrorReply;
 
 use super::Node;
-use crate::session::{TrackingOptions, TrackingStats};
+use crate::session::TrackingOptions;
 use crate::{NodeIo, SessionId};
 
 impl Node {
@@ -34,12 +34,6 @@ impl Node {
     #[doc(hidden)]
     pub fn invalidate_cache(&mut self, session: SessionId, context: Context, io: &mut dyn NodeIo) {
         self.with_sessions(context, io, |sessions, cx| sessions.invalidate_cache(cx, session));
-    }
-
-    /// The size of the tracking table. O(1).
-    #[doc(hidden)]
-    pub fn tracking_stats(&self) -> TrackingStats {
-        self.sessions.tracking_stats()
     }
 
     /// The memory of the table of tracked keys. O(1).

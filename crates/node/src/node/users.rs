@@ -26,18 +26,6 @@ impl Node {
             && keyspaces.any(|keyspace| keyspace.database == 0 && keyspace.name.as_bytes() == name)
     }
 
-    /// The number under which clients reach the keyspace with this name. O(keyspaces).
-    #[doc(hidden)]
-    pub fn database_of_keyspace(&self, name: &[u8]) -> Option<u8> {
-        self.catalog().keyspace_named(name).map(|keyspace| self.catalog().database_of(keyspace))
-    }
-
-    /// Changes whenever `SWAPDB` gives keyspaces other numbers.
-    #[doc(hidden)]
-    pub fn swap_revision(&self) -> u64 {
-        self.catalog().swap_revision()
-    }
-
     /// The oldest unreported command that a script of one of this node's clients was denied.
     pub fn pop_script_denial(&mut self) -> Option<(SessionId, Denial)> {
         self.acl.pop_denial()

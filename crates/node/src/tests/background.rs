@@ -116,7 +116,7 @@ impl Bench {
     }
 
     fn pauses(&self) -> u64 {
-        self.cluster.nodes.values().map(|node| node.background_report().pauses).sum()
+        self.cluster.nodes.values().map(|node| node.figures().background.pauses).sum()
     }
 }
 
@@ -128,9 +128,9 @@ fn a_change_at_most_doubles_the_latency_of_a_client() {
         let (normal_ms, _) = bench.take_latencies_ms();
         bench.call("KEYSPACE ALTER k PARTITIONS 4");
         // The copy is so short that the commands which its fence holds would reach the 99th percentile.
-        bench.until(|cluster| cluster.nodes[&1].relocation_states().any(|state| state.is_fenced));
+        bench.until(|cluster| cluster.nodes[&1].catalog().relocation_states().any(|state| state.is_fenced));
         let (p99_ms, longest_ms) = bench.take_latencies_ms();
-        bench.until(|cluster| cluster.nodes[&1].relocation_states().next().is_none());
+        bench.until(|cluster| cluster.nodes[&1].catalog().relocation_states().next().is_none());
         (normal_ms, p99_ms, longest_ms.max(bench.take_latencies_ms().1))
     });
     assert!(unlimited_p99_ms > 5 * normal_ms, "{unlimited_p99_ms} ms without yielding");
@@ -213,11 +213,13 @@ fn the_checkpoints_of_targets_yield_and_finish() {
     let target = |cluster: &Cluster| cluster.nodes[&1].catalog().groups().last().expect("it exists").id;
     let (target, node) = (target(&bench.cluster), bench.client_node);
     bench.until(|it| it.nodes[&node].partitions().any(|(id, keys)| id == target && keys.len() > 512));
-    let (began_ms, pauses) = (bench.now_ms(), bench.cluster.nodes[&node].background_report().pauses);
+    let (began_ms, pauses) = (bench.now_ms(), bench.cluster.nodes[&node].figures().background.pauses);
     let size = |cluster: &Cluster| cluster.worlds[&node].checkpoints.get(&target).map_or(0, |it| it.1.len());
     bench.cluster.input(node, Event::LogLong(target));
     bench.until(|cluster| size(cluster) >= 15);
-    assert!(bench.cluster.nodes[&node].background_report().pauses > pauses && bench.now_ms() > began_ms + 50);
+    assert!(
+        bench.cluster.nodes[&node].figures().background.pauses > pauses && bench.now_ms() > began_ms + 50
+    );
     assert_eq!(bench.cluster.group_of("k:0"), source, "it has finished before the switch");
 }
 
@@ -226,7 +228,7 @@ fn a_large_source_is_freed_gradually_unless_its_memory_is_needed() {
     for is_needed in [false, true] {
         let mut bench = Bench::new("", 20, FREE, |_| None);
         bench.change("ALTER k REPLICATION chain");
-        let is_freed = |cluster: &Cluster| cluster.nodes[&1].retired_bytes() == 0;
+        let is_freed = |cluster: &Cluster| cluster.nodes[&1].shared.budgets.retired.backlog_bytes() == 0;
         bench.until(|cluster| !is_freed(cluster));
         let began_ms = bench.now_ms();
         if is_needed {
@@ -248,7 +250,9 @@ fn a_target_keeps_a_short_log_in_memory_and_recovers_from_its_marks() {
         for node in 1..=3 {
             let chunks = cluster.worlds[&node].checkpoints[&target].1.len();
             assert!(chunks < 24, "only the first request becomes a checkpoint, but it has {chunks} chunks");
-            lengths.push(cluster.nodes[&node].resident_log_bytes(target));
+            lengths.push(
+                cluster.nodes[&node].plane.groups.get(target).map_or(0, |replica| replica.view().log_bytes),
+            );
         }
         assert!(lengths.iter().all(|bytes| *bytes < 6 << 20), "{lengths:?}");
         let hash = |cluster: &Cluster| {

@@ -23,7 +23,7 @@ fn it_is_founded_once_and_equal_on_all() {
         .nodes
         .keys()
         .copied()
-        .find(|id| cluster.nodes[id].plane().groups.get(CATALOG).is_some_and(|replica| replica.leads()));
+        .find(|id| cluster.nodes[id].plane.groups.get(CATALOG).is_some_and(|replica| replica.leads()));
     let leader = leader.expect("someone leads the catalog");
     cluster.network(
         move |packet| {

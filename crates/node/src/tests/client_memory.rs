@@ -77,7 +77,7 @@ fn the_tracking_table_keeps_to_its_share() {
         assert_eq!(cluster.call(1, 1, &format!("GET {number}{name}")), Value::Null);
         assert!(cluster.nodes[&1].tracking_bytes() <= MIB);
     }
-    assert_eq!(cluster.nodes[&1].tracking_stats().keys, 10);
+    assert_eq!(cluster.nodes[&1].figures().tracking.keys, 10);
 }
 
 #[test]

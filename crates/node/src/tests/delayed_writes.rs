@@ -36,7 +36,7 @@ impl Script {
         assert_eq!(self.cluster.call(node, 1, &format!("KEYSPACE FAILOVER k TO {node}")), Value::ok());
         self.cluster.advance(500);
         let node = &self.cluster.nodes[&node];
-        let replica = node.catalog().resolve(0, b"k:x").and_then(|group| node.plane().groups.get(group));
+        let replica = node.catalog().resolve(0, b"k:x").and_then(|group| node.plane.groups.get(group));
         assert!(replica.is_some_and(|replica| replica.leads()));
     }
 

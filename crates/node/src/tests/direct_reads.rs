@@ -15,7 +15,7 @@ fn with_keys() -> (Cluster, u64) {
     for text in ["SET a 1", &long, "HSET hash field 2", "SET brief 3 PX 5000"] {
         assert!(!matches!(cluster.call(1, 1, text), Value::Error(_)), "{text}");
     }
-    let leads = |node: &u64| cluster.nodes[node].plane().groups.get(DEFAULT).is_some_and(|it| it.leads());
+    let leads = |node: &u64| cluster.nodes[node].plane.groups.get(DEFAULT).is_some_and(|it| it.leads());
     let leader = (1..=3).find(leads).expect("a write has succeeded");
     assert_eq!(cluster.call(leader, 1, "GET a"), Value::bulk("1"));
     (cluster, leader)
@@ -35,7 +35,7 @@ fn a_direct_read_has_the_reply_and_the_counts_of_a_routed_one() {
     let (mut cluster, leader) = with_keys();
     let counts = |cluster: &Cluster| {
         let node = &cluster.nodes[&leader];
-        let statistics = node.plane().groups.get(DEFAULT).unwrap().core.statistics().unwrap();
+        let statistics = node.plane.groups.get(DEFAULT).unwrap().core.statistics().unwrap();
         [node.counters().reads_answered, statistics.hits, statistics.misses]
     };
     for text in ["GET a", "GET long", "GET missing", "GET hash", "HGET hash field", "EXISTS a", "PTTL brief"]

@@ -4,6 +4,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, command};
+use crate::catalog::Feature;
 use crate::internal::DiskSpace::{self, Ample, Exhausted, Full};
 use crate::{CATALOG, Event};
 
@@ -30,7 +31,7 @@ fn groups(cluster: &Cluster) -> Vec<GroupId> {
 }
 
 fn space_for(cluster: &Cluster, text: &str) -> Vec<DiskSpace> {
-    cluster.nodes.values().map(|node| node.disk_space_for(0, &command(text))).collect()
+    cluster.nodes.values().map(|node| node.members().disk_space_for(0, &command(text))).collect()
 }
 
 fn logged_bytes(cluster: &Cluster, id: u64) -> usize {
@@ -188,7 +189,10 @@ fn a_cluster_at_version_2_replicates_to_a_full_node() {
     let mut cluster = Cluster::current(3, |options| (options.format, options.highest_version) = (2, 2));
     assert!(cluster.call(1, 1, "KEYSPACE CREATE k").is_ok());
     set_space(&mut cluster, 3, Full);
-    assert!(!cluster.nodes[&3].bypasses_full_disks() && !cluster.nodes[&1].knows_of_full_disk());
+    assert!(
+        !cluster.nodes[&3].supports(Feature::CapacityReports)
+            && !cluster.nodes[&1].members().knows_of_full_disk()
+    );
     write(&mut cluster, 0..3);
     until_equal(&mut cluster);
 }

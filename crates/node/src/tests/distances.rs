@@ -98,10 +98,11 @@ fn time_to_write_ms(cluster: &mut Cluster, node: u64, key: &str) -> u64 {
 fn the_catalog_records_distances_and_ignores_small_changes() {
     let mut cluster = continents(THREE);
     let recorded = |cluster: &Cluster| {
-        [("us", "eu"), ("ap", "us"), ("eu", "ap")].map(|(a, b)| cluster.nodes[&1].region_round_trip_ms(a, b))
+        [("us", "eu"), ("ap", "us"), ("eu", "ap")]
+            .map(|(a, b)| cluster.nodes[&1].members().region_round_trip_ms(a, b))
     };
     assert_eq!(recorded(&cluster), [80, 180, 260].map(Some));
-    assert_eq!(cluster.nodes[&2].round_trip_ns(NodeId(3)), Some(80 * MS));
+    assert_eq!(cluster.nodes[&2].members().round_trip_ns(NodeId(3)), Some(80 * MS));
     cluster.wan.as_mut().unwrap().round_trip_ms = Box::new(|_, _| 220);
     cluster.until(|cluster| recorded(cluster) == [220, 180, 260].map(Some));
     assert_eq!(cluster.nodes[&1].catalog().longest_distance_ms(), 300);
@@ -125,7 +126,7 @@ fn stalls_do_not_make_close_nodes_distant() {
 #[test]
 fn a_distant_edge_lengthens_no_lease() {
     let cluster = continents(&["us", "us", "us", "edge"]);
-    assert_eq!(cluster.nodes[&1].region_round_trip_ms("us", "edge"), Some(180));
+    assert_eq!(cluster.nodes[&1].members().region_round_trip_ms("us", "edge"), Some(180));
     assert_eq!(cluster.nodes[&1].catalog().longest_distance_ms(), 0);
     assert_eq!(cluster.nodes[&1].shared.peers.farthest_ms((1..=4).map(NodeId)), 0);
 }

@@ -20,7 +20,7 @@ fn group(cluster: &Cluster, key: &str) -> GroupId {
 
 fn leader(cluster: &Cluster, key: &str) -> u64 {
     let leads =
-        |id: &u64| cluster.nodes[id].plane().groups.get(group(cluster, key)).is_some_and(|each| each.leads());
+        |id: &u64| cluster.nodes[id].plane.groups.get(group(cluster, key)).is_some_and(|each| each.leads());
     cluster.nodes.keys().copied().find(leads).expect("the partition has a leader")
 }
 
@@ -43,7 +43,7 @@ fn read_all(cluster: &mut Cluster, prefix: &str, keys: core::ops::Range<u64>) ->
 fn keyspace_bytes(cluster: &Cluster, name: &str) -> u64 {
     let groups = &cluster.nodes[&1].catalog().keyspace_named(name.as_bytes()).expect("it exists").groups;
     let bytes = |group: &GroupId| {
-        let replicas = cluster.nodes.values().filter_map(|node| node.plane().groups.get(*group));
+        let replicas = cluster.nodes.values().filter_map(|node| node.plane.groups.get(*group));
         replicas.map(|replica| replica.core.memory_bytes()).max().unwrap_or(0)
     };
     groups.iter().map(bytes).sum()

@@ -39,13 +39,13 @@ fn files(cluster: &Cluster) -> Vec<usize> {
 }
 
 fn fetched_bytes(cluster: &Cluster) -> u64 {
-    cluster.nodes.values().map(|node| node.feed_retention().fetched_bytes).sum()
+    cluster.nodes.values().map(|node| node.figures().feed_retention.fetched_bytes).sum()
 }
 
 fn leader(cluster: &Cluster) -> u64 {
     let group = cluster.nodes.values().find_map(|node| node.catalog().resolve(0, b"k:a")).expect("it exists");
     let mut leaders =
-        cluster.nodes.iter().filter(|(_, it)| it.plane().groups.get(group).is_some_and(|it| it.leads()));
+        cluster.nodes.iter().filter(|(_, it)| it.plane.groups.get(group).is_some_and(|it| it.leads()));
     *leaders.next().expect("it has taken writes").0
 }
 

@@ -429,7 +429,7 @@ fn a_stream_that_was_idle_for_long_goes_on() {
     assert_eq!(cluster.run(other, 1, "INCR n"), ":1");
     cluster.advance(400_000);
     assert_eq!(
-        cluster.nodes[&leader].plane().inbound.streams_in_flight().len(),
+        cluster.nodes[&leader].plane.inbound.streams_in_flight().len(),
         0,
         "idle streams are forgotten"
     );
@@ -467,7 +467,7 @@ fn a_late_copy_is_refused_in_whatever_order_streams_were_forgotten() {
     replies_to(&mut cluster, vec![forward(1, term, 3, 1, "GET n")]);
     cluster.advance(400_000);
     assert_eq!(
-        cluster.nodes[&leader].plane().inbound.streams_in_flight().len(),
+        cluster.nodes[&leader].plane.inbound.streams_in_flight().len(),
         0,
         "idle streams are forgotten"
     );
@@ -486,7 +486,7 @@ fn many_short_connections_are_served() {
         assert_eq!(cluster.run(other, session, "GET a"), "_");
         cluster.input(other, NodeInput::SessionClosed(SessionId(session)));
     }
-    assert!(cluster.nodes[&leader].plane().inbound.streams_in_flight().len() <= 65_536);
+    assert!(cluster.nodes[&leader].plane.inbound.streams_in_flight().len() <= 65_536);
     assert_eq!(cluster.run(other, 0, "INCR n"), ":1");
 }
 
@@ -506,11 +506,11 @@ fn an_old_generations_read_frees_nothing_in_the_new_one() {
     ] {
         cluster.input(leader, NodeInput::Peer { from: NodeId(other), message });
     }
-    assert_eq!(cluster.nodes[&leader].plane().inbound.streams_in_flight(), [2]);
+    assert_eq!(cluster.nodes[&leader].plane.inbound.streams_in_flight(), [2]);
     assert_eq!(cluster.raft(leader).last().index, last, "the write waits for both reads");
     cluster.network_heals();
     cluster.advance(100);
     assert_eq!(cluster.nodes[&leader].in_flight(), 0);
-    assert_eq!(cluster.nodes[&leader].plane().inbound.streams_in_flight(), [0]);
+    assert_eq!(cluster.nodes[&leader].plane.inbound.streams_in_flight(), [0]);
     assert_eq!(cluster.raft(leader).last().index, last + 1);
 }

@@ -4,6 +4,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, World};
+use crate::health::Layout;
 use crate::{CATALOG, Catalog, JoinProgress, Member, NodeConfig, NodeInput, NodeOptions};
 
 /// A member at the addresses of this host, before it is offered an id.
@@ -87,7 +88,7 @@ fn a_gateway_serves_every_kind_of_keyspace_and_gets_no_replica_or_vote() {
     let catalog = cluster.nodes[&1].catalog();
     assert!(catalog.groups().flat_map(|group| group.copies()).all(|copy| copy.node != NodeId(4)));
     assert_eq!(cluster.nodes[&1].raft(CATALOG).unwrap().membership().members().len(), 3);
-    assert_eq!(cluster.nodes[&1].health_layout().nodes, [1, 2, 3]);
+    assert_eq!(Layout::of(&cluster.nodes[&1]).nodes, [1, 2, 3]);
     assert!(Catalog::from_chunk(&catalog.to_chunk()).unwrap().is_gateway(NodeId(4)));
 }
 

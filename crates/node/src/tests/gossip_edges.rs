@@ -52,7 +52,7 @@ fn step_until(cluster: &mut Cluster, holds: impl Fn(&Cluster) -> bool) {
 
 fn cut_off(cluster: &mut Cluster) {
     cluster.loses = Box::new(|from, to, _| from == EDGE || to == EDGE);
-    cluster.until(|cluster| (1..EDGE).all(|id| !cluster.nodes[&id].is_alive(NodeId(EDGE))));
+    cluster.until(|cluster| (1..EDGE).all(|id| !cluster.nodes[&id].members().is_alive(NodeId(EDGE))));
     cluster.advance(3_000);
 }
 
@@ -145,7 +145,7 @@ fn an_edge_that_crashes_during_its_handover_finishes_it_offline() {
     let target = catalog(&cluster).resolve(0, b"g:set").unwrap();
     cluster.loses = Box::new(|_, _, _| false);
     step_until(&mut cluster, |cluster| {
-        let replica = cluster.nodes[&EDGE].plane().groups.get(target);
+        let replica = cluster.nodes[&EDGE].plane.groups.get(target);
         replica.and_then(|replica| replica.core.handover_state()?.next_part()) > Some(0)
     });
     cluster.loses = Box::new(|from, to, _| from == EDGE || to == EDGE);

@@ -16,7 +16,7 @@ fn with_large_set(policy: &str) -> (Cluster, GroupId) {
 }
 
 fn is_working(cluster: &Cluster, id: u64, group: GroupId) -> bool {
-    cluster.nodes[&id].plane().groups.get(group).unwrap().is_working(cluster.now_ns)
+    cluster.nodes[&id].plane.groups.get(group).unwrap().is_working(cluster.now_ns)
 }
 
 #[test]

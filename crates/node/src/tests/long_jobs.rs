@@ -125,7 +125,10 @@ fn a_keyspace_is_dropped_and_created_again_during_its_jobs() {
             asked.push(cluster.ask(leader, session, text));
             cluster.advance(100);
         }
-        assert!(cluster.nodes[&leader].is_lent(GroupId(report(&cluster, 1).group)), "{replication}");
+        assert!(
+            cluster.nodes[&leader].replicas().is_lent(GroupId(report(&cluster, 1).group)),
+            "{replication}"
+        );
         assert_eq!(cluster.call(1, 1, "KEYSPACE DROP a"), Value::ok(), "{replication}");
         let told = cluster.until_told(&asked);
         // A forwarded read is sent again, and finds the keys gone.
@@ -137,7 +140,7 @@ fn a_keyspace_is_dropped_and_created_again_during_its_jobs() {
         assert_eq!(cluster.call(3, 1, "EXISTS a:n a:ranks a:union"), Value::Integer(1), "{replication}");
         until_equal(&mut cluster);
         for node in cluster.nodes.values() {
-            assert_eq!((node.job_report().running, node.job_report().waiting), (0, 0), "{replication}");
+            assert_eq!((node.figures().jobs.running, node.figures().jobs.waiting), (0, 0), "{replication}");
         }
     }
 }

@@ -117,7 +117,7 @@ fn a_prepared_transaction_is_listed_while_its_partition_is_lent() {
         cluster.run_job(2, 0);
     }
     cluster.advance(500);
-    assert!(cluster.nodes[&2].is_lent(cluster.group_of("b:k")));
+    assert!(cluster.nodes[&2].replicas().is_lent(cluster.group_of("b:k")));
     assert_eq!(cluster.nodes[&2].transaction_stats().in_doubt, 1);
 }
 
@@ -150,7 +150,7 @@ fn a_leader_that_dies_while_staging_leaves_no_parts_behind() {
     let mut cluster = small_entries();
     let (leader, group) = (cluster.key_leader("b:s"), cluster.group_of("b:s"));
     let has_parts = |cluster: &Cluster, id: u64| {
-        let partition = cluster.nodes[&id].plane().groups.get(group).and_then(|replica| replica.partition());
+        let partition = cluster.nodes[&id].plane.groups.get(group).and_then(|replica| replica.partition());
         partition.is_some_and(|partition| partition.has_staged_operations())
     };
     // The leader is cut off once it has sent a few parts.
@@ -182,7 +182,7 @@ fn a_transactions_script_runs_in_a_job() {
     cluster.hold_jobs(2);
     let asked = cluster.ask(3, 2, "EXEC");
     cluster.assert_unanswered_after(STEP_MS, &[asked]);
-    assert!(cluster.nodes[&2].is_lent(cluster.group_of("b:k")));
+    assert!(cluster.nodes[&2].replicas().is_lent(cluster.group_of("b:k")));
     cluster.release_jobs(2);
     assert_eq!(cluster.until_told(&[asked]), [":1"]);
     assert_eq!(cluster.call(3, 2, "MGET a:k b:k"), Value::Array(vec![Value::bulk("1"); 2]));

@@ -138,7 +138,10 @@ fn a_client_may_leave_while_its_job_runs() {
         cluster.release_jobs(1);
         cluster.advance(100);
         assert_eq!(cluster.told(asked), "nothing");
-        assert_eq!((cluster.nodes[&1].job_report().running, cluster.nodes[&1].job_report().waiting), (0, 0));
+        assert_eq!(
+            (cluster.nodes[&1].figures().jobs.running, cluster.nodes[&1].figures().jobs.waiting),
+            (0, 0)
+        );
     }
 }
 

@@ -11,7 +11,7 @@ fn error(reply: &Value) -> &str {
 
 /// The quota of the keyspace that a command is charged to, unless the command never waits.
 fn rate(cluster: &Cluster, text: &str) -> Option<u32> {
-    cluster.nodes[&1].demand(0, &command(text), 0, 0).map(|demand| demand.keyspace_rate)
+    cluster.nodes[&1].catalog().demand(0, &command(text), 0, 0).map(|demand| demand.keyspace_rate)
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn with_keyspace(options: &str) -> Cluster {
 }
 
 fn replica(cluster: &Cluster, node: u64) -> Option<&Replica> {
-    cluster.nodes.get(&node)?.plane().groups.get(groups(cluster, "k")[0].id)
+    cluster.nodes.get(&node)?.plane.groups.get(groups(cluster, "k")[0].id)
 }
 
 fn leader(cluster: &Cluster) -> Option<u64> {

@@ -10,6 +10,7 @@ use super::regional_placement::{
     admit, catalog, cut_off, groups, located, location, ok, placement, until_placed,
 };
 use crate::Catalog;
+use crate::health::Layout;
 use crate::health::{Health, Kind, NodeState, Observer, Snapshot};
 
 fn restart_in(cluster: &mut Cluster, node: u64, region: &str) {
@@ -26,7 +27,7 @@ fn health(cluster: &Cluster, nodes: &[u64]) -> Health {
     let observe = |id: &u64| {
         (*id, NodeState::Observed(Observer::default().observe(&cluster.nodes[id], cluster.context())))
     };
-    Snapshot::new(cluster.nodes[&nodes[0]].health_layout(), nodes.iter().map(observe).collect()).assess()
+    Snapshot::new(Layout::of(&cluster.nodes[&nodes[0]]), nodes.iter().map(observe).collect()).assess()
 }
 
 fn unmet(cluster: &Cluster) -> Vec<String> {

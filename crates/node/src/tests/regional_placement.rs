@@ -5,6 +5,7 @@ use keypact_resp::Value;
 
 use super::cluster::{Cluster, World, members};
 use crate::catalog::GroupDescriptor;
+use crate::health::Layout;
 use crate::health::{NodeState, Observer, Snapshot};
 use crate::{CATALOG, Catalog, DEFAULT, JoinProgress, Location, NodeConfig, NodeOptions, Policy};
 
@@ -193,7 +194,7 @@ fn an_absent_edge_is_no_fault_and_serves_alone() {
     let observe = |id: u64| {
         (id, NodeState::Observed(Observer::default().observe(&cluster.nodes[&id], cluster.context())))
     };
-    let health = Snapshot::new(cluster.nodes[&1].health_layout(), (1..=3).map(observe).collect()).assess();
+    let health = Snapshot::new(Layout::of(&cluster.nodes[&1]), (1..=3).map(observe).collect()).assess();
     assert_eq!(health.conditions, []);
     assert!(cluster.nodes[&1].replica_reports(cluster.context()).iter().all(|report| report.lag == 0));
     ok(&mut cluster, 1, "SET price 8");

@@ -31,7 +31,8 @@ fn cut(cluster: &mut Cluster, a: u64, b: u64) -> Captured {
 }
 
 fn is_relayed(cluster: &Cluster, a: u64, b: u64) -> bool {
-    let relays = |from, to| cluster.nodes[&from].relayed_peers().iter().any(|(peer, _)| peer.0 == to);
+    let relays =
+        |from, to| cluster.nodes[&from].members().relayed_peers().iter().any(|(peer, _)| peer.0 == to);
     relays(a, b) && relays(b, a)
 }
 
@@ -49,7 +50,10 @@ fn a_write_that_was_lost_on_a_cut_link_is_resent_through_the_third_node() {
     assert_eq!(cluster.until_told(&[asked]), [":1"]);
     assert!(cluster.now_ns - began_ns < 1_000_000_000, "it does not wait for the forwarding timeout");
     assert_eq!(cluster.raft(leader).term(), term);
-    assert_eq!(cluster.nodes[&follower].relayed_peers(), [(NodeId(leader), NodeId(6 - leader - follower))]);
+    assert_eq!(
+        cluster.nodes[&follower].members().relayed_peers(),
+        [(NodeId(leader), NodeId(6 - leader - follower))]
+    );
 }
 
 #[test]
@@ -67,7 +71,10 @@ fn a_link_whose_bulk_connection_alone_is_silent_is_relayed_until_that_recovers()
     assert_eq!((cluster.told(asked).as_str(), cluster.raft(leader).term()), (":1", term));
     for silence_ms in [0, 1_000] {
         report(&mut cluster, silence_ms);
-        assert!(cluster.nodes.values().all(|node| node.relayed_peers().is_empty()), "{silence_ms} ms");
+        assert!(
+            cluster.nodes.values().all(|node| node.members().relayed_peers().is_empty()),
+            "{silence_ms} ms"
+        );
     }
 }
 
@@ -91,7 +98,7 @@ fn traffic_returns_to_a_recovered_link_and_the_overlay_falls_silent() {
     cluster.advance(500);
     assert!(is_relayed(&cluster, 1, 2), "a flapping link is not used at once");
     cluster.advance(1_500);
-    assert!(cluster.nodes.values().all(|node| node.relayed_peers().is_empty()));
+    assert!(cluster.nodes.values().all(|node| node.members().relayed_peers().is_empty()));
     let overlay_frames = capture(&mut cluster, |_, _, frame| matches!(frame, Frame::Overlay(_)));
     cluster.advance(5_000);
     assert_eq!(overlay_frames.borrow().len(), 0);
@@ -127,7 +134,7 @@ fn a_restarted_node_is_relayed_only_if_its_link_stays_down() {
         cluster.advance(down_ms);
         cluster.loses = Box::new(|_, _, _| false);
         cluster.advance(500);
-        let has_relay = |node| !cluster.nodes[&node].relayed_peers().is_empty();
+        let has_relay = |node| !cluster.nodes[&node].members().relayed_peers().is_empty();
         assert_eq!([1, 2].map(has_relay), [needs_relay; 2], "{down_ms} ms");
     }
 }

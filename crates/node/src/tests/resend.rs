@@ -142,7 +142,7 @@ fn a_large_write_has_more_time_to_commit() {
     cluster.advance(4_000);
     cluster.worlds.values_mut().for_each(|world| world.disk_hangs = false);
     assert_eq!(cluster.until_told(&[asked]), ["+OK"]);
-    assert_eq!(cluster.nodes[&follower].resent_commands(), 0);
+    assert_eq!(cluster.nodes[&follower].figures().resent_commands, 0);
 }
 
 #[test]

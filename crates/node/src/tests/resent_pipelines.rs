@@ -32,7 +32,7 @@ impl Script {
         (1..=4).for_each(|node| assert!(cluster.call(node, 1, "SET k:n 0").is_ok()));
         let group = cluster.nodes[&1].catalog().resolve(0, b"k:n").expect("it was created");
         let with_role = |role: Option<bool>| {
-            let leads = |id: &u64| cluster.nodes[id].plane().groups.get(group).map(|replica| replica.leads());
+            let leads = |id: &u64| cluster.nodes[id].plane.groups.get(group).map(|replica| replica.leads());
             (1..=4).find(|id| leads(id) == role).expect("there are three replicas and a leader")
         };
         let [leader, follower, outsider] = [Some(true), Some(false), None].map(with_role);
@@ -119,7 +119,7 @@ fn a_local_pipeline_survives_when_its_node_is_deposed() {
         assert_eq!(script.cluster.call(script.follower, 1, "SET k:other v"), Value::ok());
         script.heal();
         assert_eq!(script.finish(leader, &asked), exact());
-        assert!(script.cluster.nodes[&leader].resent_commands() > 0);
+        assert!(script.cluster.nodes[&leader].figures().resent_commands > 0);
     }
 }
 

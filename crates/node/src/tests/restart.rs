@@ -141,7 +141,7 @@ fn checkpoints_of_a_large_partition_write_at_most_twice_the_log() {
     for (policy, budget) in LOGGED.into_iter().flat_map(|policy| [(policy, None), (policy, Some(BUDGET))]) {
         let (mut cluster, group) = large(policy, |options| options.memory_budget_bytes = budget);
         cluster.worlds.values_mut().for_each(|world| world.logged.clear());
-        let released = cluster.nodes[&1].plane().groups.get(group).unwrap().oldest_needed_lsn();
+        let released = cluster.nodes[&1].plane.groups.get(group).unwrap().oldest_needed_lsn();
         write(&mut cluster, 0..2 * KEYS);
         for id in 1..=3 {
             let ratio =
@@ -149,7 +149,7 @@ fn checkpoints_of_a_large_partition_write_at_most_twice_the_log() {
             assert!((1.0..2.1).contains(&ratio), "{policy}, {budget:?}, node {id}: {ratio}");
             assert!(cluster.nodes[&id].memory_report().log_bytes < BUDGET / 2);
         }
-        assert!(cluster.nodes[&1].plane().groups.get(group).unwrap().oldest_needed_lsn() > released);
+        assert!(cluster.nodes[&1].plane.groups.get(group).unwrap().oldest_needed_lsn() > released);
     }
 }
 
@@ -163,7 +163,7 @@ fn recovery_applies_marked_entries_instead_of_holding_them() {
             let hash = until_converged(&mut cluster, group);
             (1..=3).for_each(|id| cluster.crash(id, true));
             let node = cluster.recover(1).unwrap();
-            let tail = node.plane().groups.get(group).unwrap().core.adapter.tail().unwrap();
+            let tail = node.plane.groups.get(group).unwrap().core.adapter.tail().unwrap();
             assert!(tail.len_bytes() < 160 << 10, "{policy}: {} bytes in memory", tail.len_bytes());
             (1..=3).for_each(|id| cluster.start(id));
             cluster.until(|cluster| cluster.nodes.values().all(|node| node.state_hash(group) == Some(hash)));
@@ -190,7 +190,7 @@ fn a_peer_behind_a_mark_gets_a_new_checkpoint() {
                 node.plane.groups.activate(group, env.shared).unwrap().force_checkpoint(env);
                 cluster.input(id, Event::Wake);
                 cluster.settle();
-                assert_eq!(cluster.nodes[&id].plane().groups.get(group).unwrap().view().log_bytes, 0);
+                assert_eq!(cluster.nodes[&id].plane.groups.get(group).unwrap().view().log_bytes, 0);
             }
             cluster.worlds.values_mut().for_each(|world| world.logged.clear());
             cluster.start(3);
@@ -232,8 +232,7 @@ fn a_snapshot_whose_first_chunk_was_lost_starts_again_after_a_mark() {
 #[test]
 fn marks_over_entries_that_were_rolled_back_are_ignored() {
     let (mut cluster, group) = large("leader-follower ACKS 0", |_| ());
-    let leads =
-        move |cluster: &Cluster, id: u64| cluster.nodes[&id].plane().groups.get(group).unwrap().leads();
+    let leads = move |cluster: &Cluster, id: u64| cluster.nodes[&id].plane.groups.get(group).unwrap().leads();
     let old = (1..=3).find(|id| leads(&cluster, *id)).unwrap();
     (1..=3).for_each(|id| cluster.input(id, Event::LogLong(group)));
     let hash = until_converged(&mut cluster, group);
@@ -273,7 +272,7 @@ fn a_checkpoint_advances_by_several_chunks_with_each_job() {
     cluster.settle();
     let mut jobs = 0;
     while checkpoints(&cluster, 1).is_empty() {
-        assert!(cluster.nodes[&1].is_lent(group));
+        assert!(cluster.nodes[&1].replicas().is_lent(group));
         cluster.run_job(1, 0);
         jobs += 1;
     }
@@ -293,7 +292,7 @@ fn partitions_with_stuck_jobs_do_not_block_other_checkpoints() {
     groups.iter().for_each(|group| cluster.input(1, Event::LogLong(*group)));
     cluster.input(1, Event::LogLong(crate::CATALOG));
     cluster.settle();
-    assert!(groups.iter().all(|group| cluster.nodes[&1].is_lent(*group)));
+    assert!(groups.iter().all(|group| cluster.nodes[&1].replicas().is_lent(*group)));
     assert!(cluster.worlds[&1].checkpoints.contains_key(&crate::CATALOG));
     cluster.release_jobs(1);
     assert!(groups.iter().all(|group| cluster.worlds[&1].checkpoints.contains_key(group)));
@@ -308,7 +307,7 @@ fn a_worker_frees_a_long_log() {
     }
     until_converged(&mut cluster, group);
     let tail = |cluster: &Cluster| {
-        cluster.nodes[&1].plane().groups.get(group).unwrap().core.adapter.tail().unwrap().clone()
+        cluster.nodes[&1].plane.groups.get(group).unwrap().core.adapter.tail().unwrap().clone()
     };
     let mut copy = tail(&cluster);
     let (index, count) = (copy.last().index - 2, copy.len() - 2);

@@ -64,7 +64,7 @@ fn a_read_that_waits_for_a_job_is_retried_with_the_read_before_it() {
         sync_one_follower(&mut cluster);
         let second = cluster.ask(leader, 1, "GET a");
         cluster.settle();
-        assert!(cluster.nodes[&leader].is_lent(DEFAULT));
+        assert!(cluster.nodes[&leader].replicas().is_lent(DEFAULT));
 
         let mut events = depose(&mut cluster, leader);
         let jobs = cluster.worlds.get_mut(&leader).unwrap().held_jobs.take().unwrap();
@@ -84,7 +84,7 @@ fn a_read_behind_a_committed_tick_is_retried_with_the_read_before_it() {
         sync_one_follower(&mut cluster);
         let reads = ["GET a", "MGET expired a"].map(|text| cluster.ask(leader, 1, text));
         cluster.settle();
-        assert!(cluster.nodes[&leader].is_lent(DEFAULT));
+        assert!(cluster.nodes[&leader].replicas().is_lent(DEFAULT));
         assert_eq!(cluster.nodes[&leader].counters().ticks, 1);
 
         let events = depose(&mut cluster, leader);

@@ -8,6 +8,7 @@ use keypact_protocol::{GroupId, Lsn, NodeId};
 
 use super::cluster::Cluster;
 use super::wan::Wan;
+use crate::health::Layout;
 use crate::health::{Kind, NodeState, Observer, Snapshot};
 use crate::plant::NodeBug;
 use crate::units::MS;
@@ -52,7 +53,7 @@ fn reported(cluster: &Cluster, at: u64) -> Vec<u64> {
     let (node, unobserved) =
         (&cluster.nodes[&at], cluster.nodes.keys().map(|id| (*id, NodeState::Unobserved)));
     let own = NodeState::Observed(Observer::default().observe(node, cluster.context()));
-    let health = Snapshot::new(node.health_layout(), unobserved.chain([(at, own)]).collect()).assess();
+    let health = Snapshot::new(Layout::of(node), unobserved.chain([(at, own)]).collect()).assess();
     health.conditions.iter().filter(|it| it.kind == Kind::NodeSlow).filter_map(|it| it.node).collect()
 }
 

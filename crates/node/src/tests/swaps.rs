@@ -11,7 +11,7 @@ use crate::wire::Frame;
 use crate::{CATALOG, NodeInput};
 
 fn replica(cluster: &Cluster, node: u64, group: GroupId) -> &Replica {
-    cluster.nodes[&node].plane().groups.get(group).expect("the node has a replica")
+    cluster.nodes[&node].plane.groups.get(group).expect("the node has a replica")
 }
 
 fn succeed(cluster: &mut Cluster, node: u64, commands: &[&str]) {

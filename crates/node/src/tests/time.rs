@@ -271,7 +271,7 @@ fn a_leader_that_restarts_without_its_followers_expires_nothing_early() {
         let create = format!("KEYSPACE CREATE k REPLICATION {replication} REPLICAS 3 PARTITIONS 9");
         assert_eq!(cluster.call(1, 1, &create), Value::ok());
         let replica = |node: u64, key: &str| {
-            cluster.nodes[&node].plane().groups.get(cluster.nodes[&1].catalog().resolve(0, key.as_bytes())?)
+            cluster.nodes[&node].plane.groups.get(cluster.nodes[&1].catalog().resolve(0, key.as_bytes())?)
         };
         let mut keys = (0..1_000).map(|number| format!("k:{number}"));
         let key = keys.find(|key| replica(leader, key).is_some_and(|it| it.leads())).unwrap();

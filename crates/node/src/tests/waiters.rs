@@ -305,7 +305,7 @@ fn waiters_work_while_the_partition_is_lent() {
     cluster.hold_jobs(leader);
     cluster.ask(leader, 1, &format!("RPUSH q {}", elements(6, "").join(" ")));
     cluster.settle();
-    assert!(cluster.nodes[&leader].is_lent(DEFAULT));
+    assert!(cluster.nodes[&leader].replicas().is_lent(DEFAULT));
     let invalid = cluster.ask(other, 2, "BLPOP text q 0");
     for node in [other, leader, follower] {
         cluster.settle();

@@ -41,11 +41,11 @@ fn a_write_is_answered_when_its_job_has_run() {
     cluster.hold_jobs(1);
     let asked = [1, 2].map(|session| cluster.ask(1, session, "INCR n"));
     cluster.settle();
-    assert!(cluster.nodes[&1].is_lent(DEFAULT));
+    assert!(cluster.nodes[&1].replicas().is_lent(DEFAULT));
     assert_eq!((cluster.held_jobs(1), cluster.told(asked[0]).as_str()), (1, "nothing"));
     cluster.run_job(1, 0);
     assert_eq!(cluster.told(asked[0]), ":1");
     cluster.release_jobs(1);
     assert_eq!(cluster.told(asked[1]), ":2");
-    assert!(!cluster.nodes[&1].is_lent(DEFAULT));
+    assert!(!cluster.nodes[&1].replicas().is_lent(DEFAULT));
 }

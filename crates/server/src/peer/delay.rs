@@ -56,7 +56,7 @@ impl<R: AsyncRead + Unpin> Delayed<R> {
 #[inline]
 pub(crate) fn simulated_delay(node: &Node, options: &Options, peer: NodeId) -> Duration {
     let rtt_ms = options.simulated_rtt_ms;
-    if rtt_ms == 0 || node.region_of(peer) == options.location.region() {
+    if rtt_ms == 0 || node.members().region_of(peer) == options.location.region() {
         return Duration::ZERO;
     }
     Duration::from_millis(rtt_ms) / 2

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use keypact_front::regions::is_remote;
+use keypact_node::internal::Feature;
 use keypact_node::{Event, Node};
 use keypact_protocol::NodeId;
 
@@ -13,7 +14,7 @@ use crate::wire::LinkId;
 impl Links {
     /// A peer's region may become known, and the cluster's version may rise, after it has connected.
     pub(crate) fn compress_between_regions(&mut self, node: &Node, options: &Options) {
-        if options.region_compression && node.supports_compression() {
+        if options.region_compression && node.supports(Feature::Compression) {
             self.compress(|peer| is_remote(node, peer));
         }
     }

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use keypact_front::figures::memory::MemoryFigures;
+use keypact_node::internal::DefragmentationPass;
 
 use super::Engine;
 use crate::platform::{self, clock};
@@ -60,10 +61,10 @@ impl Engine {
                 continue;
             }
             self.core.borrow_mut().io_mut().defragmenter.is_running = true;
-            let mut pass = self.core.borrow().front.host.node.begin_defragmentation();
+            let mut pass = DefragmentationPass::begin(&self.core.borrow().front.host.node);
             loop {
                 let began_ns = clock::now_ns();
-                if !self.core.borrow_mut().front.host.node.defragment(&mut pass, STEP_BYTES) {
+                if !pass.step(&mut self.core.borrow_mut().front.host.node, STEP_BYTES) {
                     break;
                 }
                 tokio::time::sleep(Duration::from_nanos(PAUSE_FACTOR * (clock::now_ns() - began_ns))).await;

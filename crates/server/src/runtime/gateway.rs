@@ -17,7 +17,8 @@ impl Engine {
         let reason = loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let core = self.core.borrow();
-            isolated_checks = if core.front.host.node.reaches_data_node() { 0 } else { isolated_checks + 1 };
+            isolated_checks =
+                if core.front.host.node.members().reaches_data_node() { 0 } else { isolated_checks + 1 };
             if core.front.stopping.has_begun {
                 return;
             } else if core.front.host.node.is_gone() {

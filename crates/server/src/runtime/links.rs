@@ -126,7 +126,7 @@ impl Engine {
 
     fn may_be_absent(&self, peer: NodeId) -> bool {
         let node = &self.core.borrow().front.host.node;
-        node.may_be_absent(peer) || node.is_edge(node.id())
+        node.members().may_be_absent(peer) || node.members().is_edge(node.id())
     }
 
     /// Where to dial a peer; `None` once it is removed and not needed.

@@ -55,7 +55,7 @@ impl Observer<ClusterProcess> for SwitchWatch {
         _: &NodeDisk,
     ) -> Result<(), Violation> {
         let (mut switches, node) = (self.switches.get(), process.node());
-        for state in node.relocation_states().filter(|state| state.is_switched) {
+        for state in node.catalog().relocation_states().filter(|state| state.is_switched) {
             self.switched.entry(state.id).or_insert_with(|| {
                 switches.splits += u64::from(state.purpose == "split");
                 switches.merges += u64::from(state.purpose == "merge");
@@ -64,7 +64,7 @@ impl Observer<ClusterProcess> for SwitchWatch {
             });
         }
         for (relocation, witness) in self.switched.iter_mut().filter(|(_, witness)| **witness == Some(id)) {
-            if node.relocation_states().all(|state| state.id != *relocation) {
+            if node.catalog().relocation_states().all(|state| state.id != *relocation) {
                 (*witness, switches.finished_alters) = (None, switches.finished_alters + 1);
             }
         }

@@ -37,13 +37,13 @@ pub(in crate::cluster) fn check_settled(process: &ClusterProcess) -> Result<(), 
         return Ok(());
     }
     let reports: Vec<_> = process.data_replicas().collect();
-    for layout in node.group_layouts() {
+    for layout in node.catalog().group_layouts() {
         let (policy, is_placed) = (layout.policy, copies(&layout).any(|copy| copy == id));
         let report = reports.iter().find(|report| report.group == layout.group.0);
         let has_leader = policy.replication != Replication::Gossip;
         let leads = has_leader && report.is_some_and(|report| report.leader == Some(id.0));
         let has_data = is_placed || report.is_some_and(|report| report.keys > 0);
-        let has_copy = |region: &String| copies(&layout).any(|copy| node.region_of(copy) == region);
+        let has_copy = |region: &String| copies(&layout).any(|copy| node.members().region_of(copy) == region);
         let checks = [
             ("copies-within-regions", !has_data || allows(policy, location.region())),
             ("copies-run", !is_placed || report.is_some()),
@@ -58,7 +58,7 @@ pub(in crate::cluster) fn check_settled(process: &ClusterProcess) -> Result<(), 
     let groups = reports.iter().map(|report| GroupId(report.group)).chain([CATALOG]);
     for (group, raft) in groups.filter_map(|group| Some((group, node.raft(group)?))) {
         let members = raft.membership().members();
-        if raft.leader() == Some(id) && members.iter().any(|member| node.is_edge(member.id)) {
+        if raft.leader() == Some(id) && members.iter().any(|member| node.members().is_edge(member.id)) {
             return Err(Violation::new("edge-has-no-vote", format!("{group} has the members {members:?}")));
         }
     }
@@ -120,7 +120,9 @@ impl PlacementWatch {
         is_moving: bool,
     ) -> Result<(), Violation> {
         // A node knows its own location before the catalog does.
-        for edge in self.geography.nodes().filter(|other| *other != node.id() && node.is_edge(*other)) {
+        for edge in
+            self.geography.nodes().filter(|other| *other != node.id() && node.members().is_edge(*other))
+        {
             let mut voting = layouts.iter().filter(|layout| layout.policy.replication != Replication::Gossip);
             match voting.find(|layout| layout.members.contains(&edge)) {
                 Some(layout) if self.voteless.contains(&edge) => {
@@ -147,8 +149,8 @@ impl Observer<ClusterProcess> for PlacementWatch {
             return Ok(());
         }
         self.index = node.catalog().applied_index();
-        let layouts: Vec<_> = node.group_layouts().collect();
-        let is_moving = node.has_moves() || node.relocation_states().next().is_some();
+        let layouts: Vec<_> = node.catalog().group_layouts().collect();
+        let is_moving = node.catalog().has_moves() || node.catalog().relocation_states().next().is_some();
         self.check_regions(&layouts, is_moving)?;
         self.check_edges(node, &layouts, is_moving)
     }

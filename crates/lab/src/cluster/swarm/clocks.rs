@@ -58,7 +58,7 @@ impl Observer<ClusterProcess> for ClockWatch {
         stage.has_unrecorded_rebase |=
             node.cluster_version() < RECORDED_REBASES_VERSION && process.logged(CLOCK_REBASED) > 0;
         if let Some(wrong) = self.wrong {
-            let heard: Vec<NodeId> = node.peers_with_known_clocks().collect();
+            let heard: Vec<NodeId> = node.members().peers_with_known_clocks().collect();
             let before = self.heard.insert(id, heard).unwrap_or_default();
             if is_misled(id, [&before, &self.heard[&id]], wrong, stage.clock_error_ms > 0) {
                 stage.last_misled_ns = Some(now_ns);

@@ -44,8 +44,10 @@ pub(in crate::cluster) fn check_settled(process: &ClusterProcess) -> Result<(), 
     if !node.options().gateway {
         return Ok(());
     }
-    let placed =
-        node.group_layouts().find(|layout| layout.members.contains(&id) || layout.readers.contains(&id));
+    let placed = node
+        .catalog()
+        .group_layouts()
+        .find(|layout| layout.members.contains(&id) || layout.readers.contains(&id));
     let (group, seat) = (placed.map(|layout| layout.group), node.seat(keypact_node::CATALOG));
     require(group.is_none() && seat.is_none(), "gateway-holds-nothing", || {
         format!("the gateway {id} has a copy of {group:?}, and the seat {seat:?} in the catalog")

@@ -19,7 +19,7 @@ impl Observer<ClusterProcess> for PeerWatch {
         _: &NodeDisk,
     ) -> Result<(), Violation> {
         let stage = &mut *self.0.borrow_mut();
-        if !(1..=stage.nodes).all(|peer| process.node().is_alive(NodeId(peer))) {
+        if !(1..=stage.nodes).all(|peer| process.node().members().is_alive(NodeId(peer))) {
             stage.last_unreachable_ns = now_ns;
         }
         Ok(())

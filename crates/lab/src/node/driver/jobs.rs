@@ -1,5 +1,6 @@
 //! Completes a node's jobs. They share the process's single wake-up with the node's timers, so a paused process completes none.
 
+use keypact_node::internal::DefragmentationPass;
 use keypact_node::{Event, Node};
 use keypact_protocol::{Context, GroupId};
 use keypact_simulator::Counters;
@@ -21,7 +22,10 @@ impl Alarm {
 }
 
 fn lent_groups(node: &Node) -> impl Iterator<Item = GroupId> {
-    node.partition_statistics().map(|(group, _)| group).filter(|group| node.is_lent(*group))
+    node.replicas()
+        .partition_statistics()
+        .map(|(group, _)| group)
+        .filter(|group| node.replicas().is_lent(*group))
 }
 
 impl NodeDriver {
@@ -45,9 +49,10 @@ impl NodeDriver {
                 self.world.workers.coverage.add("read-on-clones", 1);
             }
             // It changes no state, so any moment will do. This one often lies between the plan of a spill and its end.
-            if self.node.options().spill_area.is_some() && self.node.job_report().started.is_multiple_of(64) {
-                let mut pass = self.node.begin_defragmentation();
-                (0..16).for_each(|_| _ = self.node.defragment(&mut pass, 4_096));
+            if self.node.options().spill_area.is_some() && self.node.figures().jobs.started.is_multiple_of(64)
+            {
+                let mut pass = DefragmentationPass::begin(&self.node);
+                (0..16).for_each(|_| _ = pass.step(&mut self.node, 4_096));
             }
             inspect(&self.node);
         }
@@ -75,7 +80,7 @@ impl NodeDriver {
             Event::IncomingTaken { group, .. } => (group, "snapshot-waited-for-job"),
             _ => return,
         };
-        if self.node.is_lent(group) {
+        if self.node.replicas().is_lent(group) {
             self.world.workers.coverage.add(counter, 1);
         }
     }

@@ -60,7 +60,7 @@ impl NodeDriver {
             return;
         };
         while let Some((seq, command)) = commands.pop_front_if(|(_, command)| {
-            self.node.demand(0, command, user, rate).is_none_or(|demand| {
+            self.node.catalog().demand(0, command, user, rate).is_none_or(|demand| {
                 self.quotas.scheduler.admit(session, &Demand { weight: 0, ..demand }, context.now_ns).is_ok()
             })
         }) {

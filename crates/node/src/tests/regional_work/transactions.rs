@@ -13,7 +13,7 @@ use crate::wire::Frame;
 use crate::{Event, PeerFrame, PeerMessage};
 
 fn leader(cluster: &Cluster, group: GroupId) -> Option<u64> {
-    let leads = |id: &u64| cluster.nodes[id].plane().groups.get(group).is_some_and(|replica| replica.leads());
+    let leads = |id: &u64| cluster.nodes[id].plane.groups.get(group).is_some_and(|replica| replica.leads());
     cluster.nodes.keys().copied().find(leads)
 }
 

@@ -1,0 +1,268 @@
+//! The members of the cluster as one node sees them: where they are, which it reaches, and how full their disks are.
+
+use std::collections::BTreeSet;
+
+use keypact_data::Command;
+use keypact_protocol::{GroupId, NodeId};
+
+use crate::catalog::{Feature, PlacementState, System};
+use crate::env::Shared;
+use crate::health::Quorum;
+use crate::wire::capacity::DiskSpace;
+use crate::{Member, NodeIo, NodeStatus, PeerFrame, Role, Traffic};
+
+/// Answers from the catalog and the links to peers. It has no access to replicas or sessions.
+#[derive(Clone, Copy)]
+pub struct Members<'a> {
+    pub(super) shared: &'a Shared,
+}
+
+impl<'a> Members<'a> {
+    #[inline]
+    fn id(self) -> NodeId {
+        self.shared.options.config.id
+    }
+
+    /// Whether a node is this one, or a peer that is being heard.
+    #[must_use]
+    pub fn is_alive(self, node: NodeId) -> bool {
+        node == self.id() || self.shared.peers.is_alive(node)
+    }
+
+    /// Whether a member is a gateway.
+    #[must_use]
+    pub fn is_gateway(self, node: NodeId) -> bool {
+        if node == self.id() { self.shared.options.gateway } else { self.shared.catalog.is_gateway(node) }
+    }
+
+    /// Whether a member's absence is no fault: it is an edge node or a gateway.
+    #[must_use]
+    pub fn may_be_absent(self, node: NodeId) -> bool {
+        self.is_edge(node) || self.is_gateway(node)
+    }
+
+    /// The members that are not gateways.
+    pub fn data_nodes(self) -> impl Iterator<Item = &'a Member> {
+        self.shared.peers.roster().nodes().iter().filter(move |member| !self.is_gateway(member.node_id()))
+    }
+
+    /// The gateways, by id. [`Node::status`](super::Node::status) leaves them out, so that tools neither query them nor wait for them.
+    #[must_use]
+    pub fn gateways(self) -> Vec<NodeStatus> {
+        let gateways =
+            self.shared.peers.roster().nodes().iter().filter(|member| self.is_gateway(member.node_id()));
+        let row = |member: &Member| {
+            let Member { id, incarnation, resp, peer, http } = member.clone();
+            NodeStatus {
+                id,
+                incarnation,
+                resp,
+                peer,
+                http,
+                alive: self.is_alive(NodeId(id)),
+                role: Role::Follower,
+            }
+        };
+        gateways.map(row).collect()
+    }
+
+    /// The other members that are connected and not silent.
+    pub fn live_peers(self) -> impl Iterator<Item = NodeId> {
+        let members = self.shared.peers.roster().nodes().iter().map(Member::node_id);
+        members.filter(move |node| *node != self.id() && self.shared.peers.is_alive(*node))
+    }
+
+    /// Whether this node has the catalog, and reaches another member that is not a gateway.
+    #[must_use]
+    pub fn reaches_data_node(self) -> bool {
+        self.shared.catalog.data_nodes().any(|member| self.shared.peers.is_alive(member.node_id()))
+    }
+
+    /// A member's zone; empty if it has none.
+    #[must_use]
+    pub fn zone_of(self, node: NodeId) -> &'a str {
+        match self.shared.catalog.topology().location(node) {
+            _ if node == self.id() => self.shared.options.location.zone(),
+            location => location.map_or("", |location| location.zone()),
+        }
+    }
+
+    /// A member's region; empty if it has none, or has not reported it yet.
+    #[must_use]
+    pub fn region_of(self, node: NodeId) -> &'a str {
+        if node == self.id() {
+            self.shared.options.location.region()
+        } else {
+            self.shared.catalog.region_of(node)
+        }
+    }
+
+    /// Whether a member is an edge node.
+    #[must_use]
+    pub fn is_edge(self, node: NodeId) -> bool {
+        if node == self.id() {
+            self.shared.options.location.is_edge()
+        } else {
+            self.shared.catalog.is_edge(node)
+        }
+    }
+
+    /// The smoothed round trip from this node to a peer, once it has been measured.
+    #[must_use]
+    pub fn round_trip_ns(self, peer: NodeId) -> Option<u64> {
+        self.shared.peers.round_trip_ns(peer)
+    }
+
+    /// The round trip between two regions that placement relies on.
+    #[must_use]
+    pub fn region_round_trip_ms(self, a: &str, b: &str) -> Option<u32> {
+        self.shared.catalog.region_round_trip_ms(a, b)
+    }
+
+    /// Each peer that is reached only through other nodes, with the first of them.
+    #[must_use]
+    pub fn relayed_peers(self) -> Vec<(NodeId, NodeId)> {
+        self.shared
+            .peers
+            .overlay()
+            .relayed()
+            .iter()
+            .map(|(peer, relays)| (*peer, NodeId(relays[0])))
+            .collect()
+    }
+
+    /// The peers whose wall clocks this node has heard since it started.
+    pub fn peers_with_known_clocks(self) -> impl Iterator<Item = NodeId> {
+        self.shared.peers.with_known_clocks()
+    }
+
+    /// Sends a frame of the driver's own, through relays if the direct link has failed.
+    pub fn send_to_peer(self, to: NodeId, traffic: Traffic, frame: PeerFrame, io: &mut dyn NodeIo) {
+        self.shared.peers.send(to, traffic, frame, io);
+    }
+
+    /// Whether this node or a peer has a full disk.
+    #[must_use]
+    #[inline]
+    pub fn knows_of_full_disk(self) -> bool {
+        self.shared.disks.is_any_full()
+    }
+
+    /// The state of the fullest disk that the command would be logged on. O(keys), or O(groups) for a restore.
+    #[must_use]
+    pub fn disk_space_for(self, database: u8, command: &Command) -> DiskSpace {
+        let catalog = &self.shared.catalog;
+        let mut groups: Vec<GroupId> = match command.spec().name {
+            "backup|restore" | "backup|load" => catalog.groups().map(|group| group.id).collect(),
+            "publish" if crate::pubsub::is_totally_ordered(catalog, command) => {
+                catalog.system_groups(System::Topics).to_vec()
+            }
+            // A node logs its own FIFO and causal messages before it sends them.
+            "publish" => return self.shared.disk_space(self.id()),
+            _ => {
+                let keys = command.keys().chain(command.keys().next().is_none().then_some(&[][..]));
+                keys.filter_map(|key| catalog.resolve(database, key)).collect()
+            }
+        };
+        groups.sort_unstable();
+        groups.dedup();
+        match groups.len() {
+            // The write creates its database, wherever there are nodes.
+            0 => return self.disk_spaces().min().unwrap_or_default(),
+            1 => {}
+            _ => groups.extend(catalog.coordinator_for(groups.iter().copied())),
+        }
+        groups.into_iter().map(|group| self.shared.group_disk_space(group)).max().unwrap_or_default()
+    }
+
+    /// Those of this node and its live peers.
+    fn disk_spaces(self) -> impl Iterator<Item = DiskSpace> {
+        let peers = self.shared.peers.others().filter(move |peer| self.shared.peers.is_alive(*peer));
+        peers.chain([self.id()]).map(move |node: NodeId| self.shared.disk_space(node))
+    }
+
+    pub(super) fn is_admitted(self) -> bool {
+        self.shared
+            .catalog
+            .roster()
+            .node(self.id())
+            .is_some_and(|own| own.incarnation == self.shared.options.config.incarnation.0)
+    }
+
+    /// An edge that was among the founders must not go offline while a group counts on it.
+    pub(super) fn is_voting_edge(self) -> bool {
+        let catalog = &self.shared.catalog;
+        self.shared.options.location.is_edge()
+            && catalog.supports(Feature::Regions)
+            && catalog.voting_nodes() > 0
+            && (!catalog.is_edge(self.id())
+                || catalog.groups().any(|group| {
+                    !crate::replica::keeps_own_state(group) && group.placement(self.id()).is_some()
+                }))
+    }
+
+    /// The members that are neither edge nodes nor gateways.
+    fn core_nodes(self) -> impl Iterator<Item = NodeId> {
+        self.shared
+            .peers
+            .roster()
+            .nodes()
+            .iter()
+            .map(Member::node_id)
+            .filter(move |node| !self.shared.catalog.may_be_absent(*node))
+    }
+
+    /// Whether this node reaches a majority of the counted members. Edge nodes never count.
+    fn reaches_most(self, is_counted: &dyn Fn(&NodeId) -> bool) -> bool {
+        let counted = || self.core_nodes().filter(is_counted);
+        2 * counted().filter(|node| self.is_alive(*node)).count() > counted().count()
+    }
+
+    /// Whether this node reaches enough of a group's replicas for a write, and the catalog's voters if the group needs their leases.
+    pub(super) fn reaches_quorum(self, group: GroupId) -> bool {
+        let Some(group) = self.shared.catalog.group(group) else { return false };
+        let holders = group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
+        let quorum =
+            Quorum::of(group.policy.replication.name(), group.policy.acks.into(), group.staying().count());
+        let up = holders.clone().filter(|placement| self.is_alive(placement.node)).count();
+        up >= quorum.size(holders.count())
+            && (!matches!(quorum, Quorum::Chain | Quorum::Leased(_))
+                || self.shared.options.external_catalog
+                || self.reaches_most(&|node| self.shared.catalog.is_voter(*node)))
+    }
+
+    /// Whether this node reaches enough replicas of the first partition of `default` for a write. Before cluster version 2
+    /// the catalog does not list them, and the answer is `None`.
+    #[must_use]
+    pub fn reaches_default_quorum(self) -> Option<bool> {
+        let group = self
+            .shared
+            .catalog
+            .default_groups()
+            .first()
+            .filter(|_| self.shared.catalog.supports(Feature::Keyspaces))?;
+        Some(self.reaches_quorum(*group))
+    }
+
+    /// Whether `default` lacks a quorum because of other nodes' failures, while some other keyspace has one.
+    pub(super) fn serves_without_default(self) -> bool {
+        let catalog = &self.shared.catalog;
+        let has_quorum = |group: &GroupId| self.reaches_quorum(*group);
+        // A lost region may have had most of the nodes.
+        let survives_region = || {
+            let mut lost: BTreeSet<&str> = self.core_nodes().map(|node| catalog.region_of(node)).collect();
+            self.core_nodes()
+                .filter(|node| self.is_alive(*node))
+                .for_each(|node| _ = lost.remove(catalog.region_of(node)));
+            lost.iter().any(|region| {
+                !region.is_empty() && self.reaches_most(&|node| catalog.region_of(*node) != *region)
+            })
+        };
+        let has_majority = self.reaches_most(&|_| true);
+        let keyspaces = catalog.topology().user_keyspaces();
+        let expected = keyspaces.filter(|keyspace| has_majority || keyspace.policy.survive().is_some());
+        (has_majority || survives_region())
+            && !self.shared.catalog.default_groups().iter().any(has_quorum)
+            && expected.flat_map(|keyspace| &keyspace.groups).any(has_quorum)
+    }
+}

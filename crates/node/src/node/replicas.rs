@@ -1,0 +1,164 @@
+//! Questions about the replicas that a node hosts.
+
+use std::collections::BTreeMap;
+
+use keypact_data::internal::spill::SpillArea;
+use keypact_protocol::{GroupId, NodeId};
+
+use super::residency::ResidencyReport;
+use crate::capacity::spills::ResidencyFigures;
+use crate::catalog::Feature;
+use crate::controller::Controller;
+use crate::data_plane::DataPlane;
+use crate::env::Shared;
+use crate::replica::searches::SearchFigures;
+use crate::{DEFAULT, Eviction, SessionId};
+
+/// A read-only view of the local replicas.
+#[derive(Clone, Copy)]
+pub struct Replicas<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) plane: &'a DataPlane,
+    pub(super) controller: &'a Controller,
+}
+
+impl Replicas<'_> {
+    #[inline]
+    pub(super) fn id(self) -> NodeId {
+        self.shared.options.config.id
+    }
+
+    /// While `Node::log_may_wait`: how many more writes the node expects before it syncs.
+    #[must_use]
+    pub fn awaited_writes(self) -> u64 {
+        self.plane.groups.awaited_writes()
+    }
+
+    /// The figures of the local partitions, including those that are lent to jobs.
+    pub fn partition_statistics(self) -> impl Iterator<Item = (GroupId, keypact_data::Statistics)> {
+        self.plane.groups.iter().filter_map(|replica| {
+            Some((
+                replica.group(),
+                replica.core.statistics().or_else(|| replica.core.adapter.gossip()?.statistics())?,
+            ))
+        })
+    }
+
+    /// Whether a move is taking the group's replica away from this node.
+    #[must_use]
+    pub fn is_leaving(self, group: GroupId) -> bool {
+        let placement =
+            self.shared.catalog.group(group).and_then(|descriptor| descriptor.placement(self.id()));
+        placement.is_some_and(|placement| placement.state == crate::catalog::PlacementState::Leaving)
+    }
+
+    /// Whether a job has the group's partition, which `Node::partition` and `Node::partitions` then leave out.
+    #[must_use]
+    pub fn is_lent(self, group: GroupId) -> bool {
+        self.plane.groups.get(group).is_some_and(|replica| replica.core.is_lent())
+    }
+
+    /// Whether a read may have a very large reply, as far as the local replicas show.
+    #[must_use]
+    pub fn is_long_read(self, database: u8, command: &keypact_data::Command) -> bool {
+        const LONG_NS: u64 = 5_000_000;
+        let Some(key) = command.keys().next() else { return keypact_data::is_listing(command) };
+        let replica =
+            self.shared.catalog.resolve(database, key).and_then(|group| self.plane.groups.get(group));
+        replica.is_some_and(|replica| {
+            replica.core.is_lent()
+                || replica
+                    .partition()
+                    .is_some_and(|partition| partition.estimates().cost_ns(command) >= LONG_NS)
+        })
+    }
+
+    /// About the most memory that the reply to a read takes, as far as the local replica of its first key shows. It is 0 below 1 MiB.
+    #[must_use]
+    pub fn expected_reply_bytes(self, database: u8, command: &keypact_data::Command) -> usize {
+        let group = command.keys().next().and_then(|key| self.shared.catalog.resolve(database, key));
+        let partition = group.and_then(|group| self.plane.groups.get(group)?.partition());
+        let cost_ns = partition.map_or(0, |partition| {
+            partition.estimates().cost_ns(command) + partition.storage().needs(command).bytes()
+        });
+        crate::jobs::ReplyMemory::expected_bytes(cost_ns)
+    }
+
+    /// Whether `Node::replica_reports` reflects the writes that a connection has been answered. O(groups that it has written to).
+    #[must_use]
+    pub fn has_applied_writes_of(self, session: SessionId) -> bool {
+        self.plane.router.last_writes(session).all(|(group, write)| {
+            let follower =
+                self.plane.groups.get(group).filter(|replica| !replica.leads() && self.is_used(replica));
+            follower.is_none_or(|replica| replica.view().applied >= write.index)
+        })
+    }
+
+    /// The eviction policy that this node applies to a database's keyspace, or would apply once that exists.
+    #[must_use]
+    pub fn eviction_policy(self, database: u8) -> Eviction {
+        let keyspace = self.shared.catalog.database(database);
+        keyspace.map_or(self.shared.options.maxmemory_policy, |keyspace| {
+            self.shared.configured_eviction(keyspace)
+        })
+    }
+
+    /// The size of the data of all local replicas, in memory or on disk.
+    pub fn stored_bytes(self) -> u64 {
+        self.shared.stored_bytes()
+    }
+
+    /// The sums over the local replicas' search indexes.
+    pub fn search_figures(self) -> SearchFigures {
+        let rows = self.shared.catalog.records(crate::catalog::Table::Indexes);
+        let defined = rows.filter(|(_, row)| keypact_search::Row::is_index(row)).count();
+        let mut figures = SearchFigures {
+            defined,
+            bytes: self.shared.indexes.memory_bytes(),
+            query_bytes: self.shared.queries.used_bytes(),
+            query_limit_bytes: self.shared.memory.budget().query_bytes() as u64,
+            ..SearchFigures::default()
+        };
+        self.plane.groups.iter().for_each(|replica| replica.searches.add_figures(&mut figures));
+        figures
+    }
+
+    /// It takes time in proportion to the number of those replicas.
+    pub fn residency_report(self) -> ResidencyReport {
+        let shared = self.shared;
+        let mut keyspaces = BTreeMap::<String, ResidencyFigures>::new();
+        for replica in shared.spills.groups.iter().filter_map(|group| self.plane.groups.get(*group)) {
+            let sum = keyspaces.entry(shared.keyspace_name(replica.group()).to_owned()).or_default();
+            *sum = replica.residency_figures().into_iter().chain([*sum]).sum();
+        }
+        let files = shared.options.spill_area.as_ref().map(SpillArea::counts).unwrap_or_default();
+        ResidencyReport { keyspaces, files, latency: shared.spills.latency }
+    }
+
+    /// For each keyspace with a feed, the size of the changes that this node's replicas retain. O(groups).
+    pub fn feed_bytes(self) -> Vec<(String, u64)> {
+        let mut sizes = BTreeMap::new();
+        for group in self.shared.catalog.groups().filter(|group| group.policy.feed_bytes() > 0) {
+            let Some(keyspace) = self.shared.catalog.keyspace(group.keyspace) else { continue };
+            let bytes = self.plane.groups.get(group.id).map_or(0, |replica| replica.core.feed_bytes());
+            *sizes.entry(&keyspace.name).or_default() += bytes;
+        }
+        sizes.into_iter().map(|(name, bytes)| (name.clone(), bytes)).collect()
+    }
+
+    pub(super) fn leader_of(self, group: GroupId) -> Option<NodeId> {
+        self.plane.router.leader_of(group, &self.plane.groups, self.shared)
+    }
+
+    /// The term and the leader of the first partition of `default`, if a local replica knows them. In a cluster without
+    /// announcements, other nodes return the router's guess with term 0.
+    #[must_use]
+    pub fn default_leader(self) -> Option<(u64, NodeId)> {
+        let group = self.shared.catalog.default_groups().first().copied().unwrap_or(DEFAULT);
+        match self.plane.groups.get(group).filter(|replica| replica.core.tracks_leader() || replica.leads()) {
+            Some(replica) => Some((replica.view().term, replica.view().leader?)),
+            None if self.shared.catalog.supports(Feature::Announcements) => None,
+            None => Some((0, self.leader_of(group)?)),
+        }
+    }
+}
