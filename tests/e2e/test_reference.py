@@ -140,10 +140,8 @@ def test_the_metrics_page_has_every_metric(make_cluster) -> None:
         node.configure(region=region)
     metrics = collect_metrics(start(nodes))
 
-    report = ROOT / "crates/front/src/figures/report"
-    source = "".join(path.read_text() for path in [report.with_suffix(".rs"), *report.rglob("*.rs")])
-    # In the source, a metric's name is followed by its help text.
-    named = {f"keypact_{name}" for name in re.findall(r'\(\s*"([a-z_]+)",\s*(?:"[A-Z1]|help\b)', source)}
+    source = (ROOT / "crates/front/src/figures/table.rs").read_text()
+    named = {f"keypact_{name}" for name in re.findall(r'\b(?:counter|gauge|histogram)\(\s*"(\w+)"', source)}
     assert named == set(metrics)
     assert set(METRIC_SECTIONS) <= named
 

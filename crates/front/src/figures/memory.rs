@@ -26,7 +26,12 @@ pub struct MemoryFigures {
     pub(super) node: MemoryReport,
     /// The cgroup's limit or physical memory; 0 if unknown.
     pub(super) limit_bytes: u64,
-    pub(super) shares: [Share; 6],
+    logs: Share,
+    snapshots: Share,
+    clients: Share,
+    peers: Share,
+    feeds: Share,
+    queries: Share,
 }
 
 impl MemoryFigures {
@@ -35,23 +40,25 @@ impl MemoryFigures {
         let clients = &host.world.clients;
         let held = clients.usage.buffered + clients.usage.state + clients.in_flight_bytes;
         let search = host.node.replicas().search_figures();
-        let shares = [
-            ("logs", node.budget.logs, node.log_bytes),
-            ("snapshots", node.budget.snapshots, node.snapshot_bytes),
-            ("clients", node.budget.clients, (held + host.node.tracking_bytes()) as u64),
-            ("peers", node.budget.peers, host.world.driver.figures().peer_queue_bytes as u64),
-            ("feeds", node.budget.feeds, node.feed_bytes),
-            ("queries", search.query_limit_bytes, search.query_bytes),
-        ];
+        let share = |name, budget_bytes, used_bytes| Share { name, budget_bytes, used_bytes };
         MemoryFigures {
             node,
             limit_bytes: host.node.options().memory_limit_bytes,
-            shares: shares.map(|(name, budget_bytes, used_bytes)| Share { name, budget_bytes, used_bytes }),
+            logs: share("logs", node.budget.logs, node.log_bytes),
+            snapshots: share("snapshots", node.budget.snapshots, node.snapshot_bytes),
+            clients: share("clients", node.budget.clients, (held + host.node.tracking_bytes()) as u64),
+            peers: share("peers", node.budget.peers, host.world.driver.figures().peer_queue_bytes as u64),
+            feeds: share("feeds", node.budget.feeds, node.feed_bytes),
+            queries: share("queries", search.query_limit_bytes, search.query_bytes),
         }
     }
 
+    pub(super) fn shares(&self) -> [Share; 6] {
+        [self.logs, self.snapshots, self.clients, self.peers, self.feeds, self.queries]
+    }
+
     pub fn used_bytes(&self) -> u64 {
-        self.shares.iter().map(|share| share.used_bytes).sum::<u64>() + self.node.backup_bytes
+        self.shares().iter().map(|share| share.used_bytes).sum::<u64>() + self.node.backup_bytes
     }
 }
 
@@ -71,20 +78,24 @@ pub(crate) struct MemoryUses {
 }
 
 impl MemoryUses {
-    /// O(groups).
-    pub(crate) fn of(host: &Host, usage: Option<ProcessUsage>) -> MemoryUses {
-        let figures = MemoryFigures::of(host);
-        let [logs, _, clients, peers, ..] = figures.shares.map(|share| share.used_bytes);
-        let stored = host.node.used_memory() + figures.node.token_bytes;
-        let indexes = host.node.replicas().search_figures().bytes.min(stored);
+    pub(super) fn of(
+        data_bytes: u64,
+        index_bytes: u64,
+        figures: &MemoryFigures,
+        usage: Option<ProcessUsage>,
+    ) -> MemoryUses {
+        let logs = figures.logs.used_bytes + figures.peers.used_bytes;
+        let clients = figures.clients.used_bytes;
+        let stored = data_bytes + figures.node.token_bytes;
+        let indexes = index_bytes.min(stored);
         let feeds = figures.node.feed_bytes;
         MemoryUses {
             data: stored - indexes,
             indexes,
             feeds,
-            logs: logs + peers,
+            logs,
             clients,
-            jobs: figures.used_bytes() - (feeds + logs + peers + clients),
+            jobs: figures.used_bytes() - (feeds + logs + clients),
             other: usage
                 .map_or(0, |usage| usage.resident_bytes)
                 .saturating_sub(stored + figures.used_bytes()),
@@ -122,7 +133,7 @@ pub(crate) fn execute(host: &Host, options: &Options, subcommand: &str, command:
 fn stats(host: &Host) -> Value {
     let figures = MemoryFigures::of(host);
     let data = host.node.used_memory();
-    let [logs, _, clients, peers, ..] = figures.shares;
+    let MemoryFigures { logs, clients, peers, .. } = figures;
     let overhead = figures.used_bytes();
     let total = data + overhead;
     let peak = host.world.clients.statistics.counters.peak_memory_bytes.max(data) + overhead;
@@ -174,7 +185,7 @@ fn diagnosis(host: &Host) -> String {
             figures.limit_bytes
         ));
     }
-    for Share { name, budget_bytes, used_bytes } in figures.shares {
+    for Share { name, budget_bytes, used_bytes } in figures.shares() {
         // Feeds are meant to fill their share.
         if is_near(used_bytes, budget_bytes) && name != "feeds" {
             findings.push(format!("The {name} use {used_bytes} bytes of their budget of {budget_bytes}."));

@@ -1,11 +1,16 @@
-//! The figures behind `INFO`, the metrics and the status.
+//! The figures behind `INFO`, the metrics, the console and the status. To add one, add a row to `table.rs`.
 
 pub mod feeds;
 pub(crate) mod info;
+mod listings;
 pub mod memory;
 pub(crate) mod own_writes;
+pub(crate) mod readings;
 pub mod report;
+mod row;
+mod series;
 pub mod status;
+mod table;
 
 use crate::commands::save::Saves;
 use crate::health::space::Space;

@@ -66,14 +66,21 @@ impl FullStatus {
         }
     }
 
-    /// The groups under unique names. Partitions share their keyspace's name, so all but the two original groups get their id.
-    pub(super) fn labelled_groups(&self) -> Vec<GroupStatus> {
-        let mut groups = self.status.groups.clone();
-        for (group, replica) in groups.iter_mut().zip(&self.replicas).filter(|(_, r)| r.group > DEFAULT.0) {
-            group.name = format!("{}/{}", group.name, replica.group);
-        }
-        groups
+    pub(super) fn groups(&self) -> impl Iterator<Item = Group<'_>> {
+        self.status.groups.iter().zip(&self.replicas).map(|(status, replica)| {
+            let name = &status.name;
+            let label =
+                if replica.group > DEFAULT.0 { format!("{name}/{}", replica.group) } else { name.clone() };
+            Group { label, status, replica }
+        })
     }
+}
+
+pub(super) struct Group<'a> {
+    /// A unique name. Partitions share their keyspace's name, so all but the two original groups get their id.
+    pub(super) label: String,
+    pub(super) status: &'a GroupStatus,
+    pub(super) replica: &'a ReplicaReport,
 }
 
 /// Without a replica of `default`, the node itself has only the router's guess of who leads it.

@@ -6,11 +6,11 @@ use keypact_node::ReplicaReport;
 use serde::{Deserialize, Serialize};
 
 use super::counts::{Calls, Count, Details, KeyCounts, Totals, per_second};
-use crate::connection::classes::is_server_command;
 use crate::figures::Sources;
 use crate::figures::memory::MemoryUses;
+use crate::figures::readings::Readings;
 use crate::host::Host;
-use crate::platform::{Platform, ProcessUsage};
+use crate::platform::Platform;
 use crate::statistics::histogram::Log2;
 use crate::text::json;
 
@@ -50,7 +50,7 @@ pub(super) struct Sample {
 /// `None` where the system does not report a figure.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Resources {
-    /// Of one sources, since the previous sample.
+    /// Of one core, since the previous sample.
     cpu_percent: Option<u64>,
     disk_available_bytes: Option<u64>,
     disk_total_bytes: Option<u64>,
@@ -75,32 +75,33 @@ pub(crate) struct Cache {
 
 impl Sample {
     /// The node's present state, without rates.
-    fn of(sources: &Sources<'_>, replicas: &[ReplicaReport], usage: Option<ProcessUsage>) -> Sample {
+    fn of(readings: &Readings<'_>, replicas: &[ReplicaReport]) -> Sample {
+        let Readings { sources, usage, .. } = readings;
         Sample {
             lag: replicas.iter().map(|replica| replica.lag).max().unwrap_or(0),
             replicas: replicas.len(),
             leaders: replicas.iter().filter(|replica| leads(replica)).count(),
             keys: replicas.iter().map(|replica| replica.keys).sum(),
-            data_bytes: sources.host.node.used_memory(),
+            data_bytes: readings.node.used_memory(),
             resident_bytes: usage.map(|usage| usage.resident_bytes),
-            connections: sources.host.world.clients.len(),
-            uptime_s: (sources.host.platform.now_ns() - sources.setup.started_ns) / 1_000_000_000,
-            not_ready: sources.health.readiness(&sources.host.node, &sources.vitals).err(),
+            connections: readings.clients.len(),
+            uptime_s: readings.uptime_seconds(),
+            not_ready: sources.health.readiness(readings.node, &sources.vitals).err(),
             resources: Some(Resources {
                 cpu_percent: usage.map(|_| 0),
                 disk_available_bytes: sources.space.usage.map(|usage| usage.available_bytes),
                 disk_total_bytes: sources.space.usage.map(|usage| usage.total_bytes),
                 disk_reserve_bytes: sources.space.reserve_bytes,
-                maxmemory_bytes: sources.host.node.options().maxmemory_bytes,
+                maxmemory_bytes: readings.node.options().maxmemory_bytes,
                 longest_turn_us: sources.driver.longest_turn.wall_ns / 1_000,
-                jobs_running: sources.host.node.figures().jobs.running,
-                jobs_waiting: sources.host.node.figures().jobs.waiting,
+                jobs_running: readings.figures.jobs.running,
+                jobs_waiting: readings.figures.jobs.waiting,
             }),
             cache: Some(Cache {
-                memory_limit_bytes: sources.host.node.options().memory_limit_bytes,
+                memory_limit_bytes: readings.node.options().memory_limit_bytes,
                 ..Cache::default()
             }),
-            memory: Some(MemoryUses::of(sources.host, usage)),
+            memory: Some(readings.memory_uses()),
             ..Sample::default()
         }
     }
@@ -148,32 +149,26 @@ pub(crate) struct Reading {
 impl Reading {
     /// Reads the counters. `requests` comes from [`requests`]. O(groups + commands).
     pub(crate) fn of(sources: &Sources<'_>, requests: BTreeMap<String, u64>) -> Reading {
-        let usage = sources.host.platform.usage();
-        let statistics = &sources.host.world.clients.statistics;
+        let readings = Readings::new(sources, None);
+        let usage = *readings.usage;
+        let statistics = &readings.clients.statistics;
         let mut commands = BTreeMap::new();
-        let mut data_latency_us = Log2::default();
         for (spec, counts) in statistics.commands().filter(|(_, counts)| counts.latency_us.count() > 0) {
             let calls = Calls { failed: counts.failed, latency_us: counts.latency_us.clone() };
             commands.insert(spec.name.to_owned(), calls);
-            if !is_server_command(spec) {
-                data_latency_us.add(&counts.latency_us);
-            }
         }
-        let groups = sources.host.node.replicas().partition_statistics().map(|(group, it)| {
-            (
-                group.0,
-                KeyCounts { hits: it.hits, misses: it.misses, evicted: it.evicted, expired: it.expired },
-            )
+        let groups = readings.partitions.iter().map(|(group, it)| {
+            (*group, KeyCounts { hits: it.hits, misses: it.misses, evicted: it.evicted, expired: it.expired })
         });
-        let mut replicas = sources.host.node.replica_reports(sources.host.platform.context());
+        let mut replicas = readings.node.replica_reports(sources.host.platform.context());
         replicas.retain(|replica| replica.group != keypact_node::CATALOG.0 && replica.copy.is_none());
         Reading {
-            state: Sample::of(sources, &replicas, usage),
+            state: Sample::of(&readings, &replicas),
             replicas,
             ns: sources.host.platform.now_ns(),
             cpu_ns: usage.map_or(0, |usage| ((usage.user_seconds + usage.system_seconds) * 1e9) as u64),
             errors: statistics.counters.error_replies,
-            data_latency_us,
+            data_latency_us: readings.data_latency_us(),
             commands,
             groups: groups.collect(),
             requests,

@@ -56,8 +56,13 @@ pub(super) struct CommandCounts {
     pub(super) latency_us: Log2,
 }
 
-/// Hits, misses, expired keys and evicted keys of the local replicas.
-pub(crate) type KeyCounters = [u64; 5];
+/// The clients' traffic, as totals or as rates.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Throughput<T> {
+    pub(super) commands: T,
+    pub(super) input_bytes: T,
+    pub(super) output_bytes: T,
+}
 
 pub struct Statistics {
     pub counters: Counters,
@@ -65,9 +70,9 @@ pub struct Statistics {
     pub lifetime_commands: u64,
     pub(crate) command_logs: CommandLogs,
     pub(super) spikes: Spikes,
-    /// Commands, input bytes and output bytes per second, between the last two samples.
-    pub(super) rates: [f64; 3],
-    last_sample: (u64, [u64; 3]),
+    /// Per second, between the last two samples.
+    pub(super) rates: Throughput<f64>,
+    last_sample: (u64, Throughput<u64>),
     /// By command id.
     commands: Vec<Option<Box<CommandCounts>>>,
 }
@@ -79,8 +84,8 @@ impl Statistics {
             lifetime_commands: 0,
             command_logs: CommandLogs::default(),
             spikes: Spikes::new(platform),
-            rates: [0.0; 3],
-            last_sample: (0, [0; 3]),
+            rates: Throughput::default(),
+            last_sample: (0, Throughput::default()),
             commands: Vec::new(),
         }
     }
@@ -170,10 +175,16 @@ impl Statistics {
     pub(crate) fn sample(&mut self, now_ns: u64, memory_bytes: u64) {
         let counters = &mut self.counters;
         counters.peak_memory_bytes = counters.peak_memory_bytes.max(memory_bytes);
-        let totals = [counters.commands, counters.input_bytes, counters.output_bytes];
+        let Counters { commands, input_bytes, output_bytes, .. } = *counters;
+        let totals = Throughput { commands, input_bytes, output_bytes };
         let (then_ns, before) = std::mem::replace(&mut self.last_sample, (now_ns, totals));
         let seconds = (now_ns - then_ns).max(1) as f64 / 1e9;
-        self.rates = std::array::from_fn(|at| totals[at].saturating_sub(before[at]) as f64 / seconds);
+        let rate = |now: u64, before: u64| now.saturating_sub(before) as f64 / seconds;
+        self.rates = Throughput {
+            commands: rate(commands, before.commands),
+            input_bytes: rate(input_bytes, before.input_bytes),
+            output_bytes: rate(output_bytes, before.output_bytes),
+        };
     }
 
     /// `CONFIG RESETSTAT`.
