@@ -2,8 +2,7 @@
 
 use keypact_data::Command;
 use keypact_node::SessionId;
-use keypact_node::internal::Feature;
-use keypact_node::internal::{Redirect, TrackingOptions};
+use keypact_node::internal::{Feature, Redirect, TrackingOptions};
 use keypact_resp::{ErrorReply, Value};
 
 use super::Outcome;

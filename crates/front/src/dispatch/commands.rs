@@ -6,8 +6,7 @@
 //! These are methods of [`Front`] because a command can reach any component: `EXEC` may run `INFO` or `CONFIG SET`.
 
 use keypact_data::{Command, Flags};
-use keypact_node::internal::AbortReason;
-use keypact_node::internal::Feature;
+use keypact_node::internal::{AbortReason, Feature};
 use keypact_node::{Node, SessionId};
 use keypact_resp::{Arguments, ErrorReply, Value};
 use output::reply_bytes;

@@ -1,4 +1,4 @@
-//! Where the catalog places each group, for the simulator's checks.
+//! Where the catalog places each group.
 
 use keypact_protocol::{GroupId, NodeId};
 
