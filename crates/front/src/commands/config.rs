@@ -144,7 +144,7 @@ impl Config<'_> {
             // Redis counts the main thread.
             ("io-threads", &(self.setup.options.shown.io_threads + 1)),
             ("tcp-backlog", &self.setup.options.shown.listen_backlog),
-            ("proto-max-bulk-len", &self.host.node.value_limit_bytes()),
+            ("proto-max-bulk-len", &self.host.node.replicas().value_limit_bytes()),
             ("client-query-buffer-limit", &self.setup.options.input_bytes),
             ("client-output-buffer-limit", &output_limits),
             (EVICTION, &eviction(self.host, id)),

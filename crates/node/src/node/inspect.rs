@@ -137,17 +137,6 @@ impl Node {
         self.plane.groups.iter().filter_map(|replica| Some((replica.group(), replica.partition()?)))
     }
 
-    /// The largest value that a client can write now.
-    #[doc(hidden)]
-    pub fn value_limit_bytes(&self) -> usize {
-        let options = &self.shared.options;
-        if options.allows_large_values(&self.shared.catalog) {
-            options.large_value_bytes
-        } else {
-            options.config.value_limit_bytes
-        }
-    }
-
     /// A hash of a local replica's data as applied now. O(data): for tests and simulations.
     #[must_use]
     pub fn state_hash(&self, group: GroupId) -> Option<u64> {

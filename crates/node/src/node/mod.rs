@@ -384,9 +384,11 @@ impl Node {
         let alive: Vec<NodeId> = members.filter(|id| self.shared.peers.is_alive(*id)).collect();
         let mut is_in_flight = false;
         self.shared.is_leaving = true;
-        self.for_each_replica(context, io, &mut |replica, env| {
+        let env = &mut Env { shared: &mut self.shared, io, context };
+        self.plane.groups.for_each(env, &|_| true, &mut |replica, env| {
             is_in_flight |= replica.transfer_leadership(&alive, env)
         });
+        self.settle(context, io);
         is_in_flight
     }
 
@@ -411,18 +413,10 @@ impl Node {
         if !self.catalog().supports(Feature::Verification) {
             return Err(String::from("verification needs cluster version 2; upgrade every node first"));
         }
-        self.for_each_replica(context, io, &mut |replica, env| replica.begin_verify(env));
-        Ok(())
-    }
-
-    fn for_each_replica(
-        &mut self,
-        context: Context,
-        io: &mut dyn NodeIo,
-        act: &mut dyn FnMut(&mut Replica, &mut Env<'_>),
-    ) {
-        self.plane.groups.for_each(&mut Env { shared: &mut self.shared, io, context }, &|_| true, act);
+        let env = &mut Env { shared: &mut self.shared, io, context };
+        self.plane.groups.for_each(env, &|_| true, &mut |replica, env| replica.begin_verify(env));
         self.settle(context, io);
+        Ok(())
     }
 
     /// Changes [`NodeOptions::maxmemory_bytes`](crate::NodeOptions::maxmemory_bytes). Evictions start with the next batch.

@@ -94,6 +94,16 @@ impl Replicas<'_> {
         })
     }
 
+    /// The largest value that a client can write now.
+    pub fn value_limit_bytes(self) -> usize {
+        let options = &self.shared.options;
+        if options.allows_large_values(&self.shared.catalog) {
+            options.large_value_bytes
+        } else {
+            options.config.value_limit_bytes
+        }
+    }
+
     /// The eviction policy that this node applies to a database's keyspace, or would apply once that exists.
     #[must_use]
     pub fn eviction_policy(self, database: u8) -> Eviction {
