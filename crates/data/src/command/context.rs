@@ -18,7 +18,7 @@ use crate::table::{self, Handler};
 use crate::values::Kind;
 use crate::values::collection::Collection;
 
-/// The most that one reply may copy out of the store, counting [`ELEMENT_BYTES`] more per element.
+/// The most that one reply may copy out of the store, counting `ELEMENT_BYTES` more per element.
 pub const MAX_REPLY_BYTES: u64 = 512 * 1024 * 1024;
 pub(crate) const ELEMENT_BYTES: u64 = 48;
 

@@ -295,6 +295,7 @@ impl Slot {
     }
 
     /// The value, which must be a collection in memory.
+    #[inline]
     pub fn collection(&self) -> Collection<'_> {
         match self.paged() {
             Some(Paged::Collection(collection)) => collection.clone(),

@@ -1,6 +1,6 @@
 //! Decides which commands a connection may run. Its user's permissions restrict them, and so does a full disk.
 //!
-//! The dispatcher calls [`Access::admit`] only if one of them applies, so other connections pay two comparisons.
+//! The dispatcher calls `Access::admit` only if one of them applies, so other connections pay two comparisons.
 
 pub mod exposure;
 pub(crate) mod full_disk;
@@ -122,7 +122,7 @@ impl Access {
         Ok(())
     }
 
-    /// Decides as [`Access::admit`] does, for a read that the console makes on a user's behalf.
+    /// Decides as `Access::admit` does, for a read that the console makes on a user's behalf.
     pub fn admit_console(
         &self,
         node: &Node,

@@ -116,7 +116,7 @@ pub fn parse(host: &mut Host, command: &Command, account: Option<Arc<Account>>) 
     Ok(Query { question, name: name.to_vec(), is_keyspace, viewer })
 }
 
-/// The reply follows from [`poll`].
+/// The reply follows from `poll`.
 pub fn start(host: &mut Host, gathering: &mut Gathering, asker: Asker, query: Query) {
     if matches!(asker, Asker::Console(_)) && gathering.pending.len() >= CONSOLE_QUERIES_MAX {
         return;

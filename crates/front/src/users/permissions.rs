@@ -17,7 +17,7 @@ pub(crate) fn check(node: &Node, account: &Account, database: u8, command: &Comm
     check_permissions(account, used_by(node, command, database), command, &range_prefix(node, command))
 }
 
-/// The part of [`check`] that needs nothing of the node. O(keys).
+/// The part of `check` that needs nothing of the node. O(keys).
 pub fn check_permissions(
     account: &Account,
     used: DatabaseSet,

@@ -23,7 +23,7 @@ pub(crate) fn without_key(text: &str, may_read: &dyn Fn(&[u8]) -> bool) -> Optio
     (!(is_exact && may_read(key.as_bytes()))).then(|| format!("{before}a key{after}"))
 }
 
-/// Applies [`without_key`] to the error or the fields of a `KEYSPACE` command's reply.
+/// Applies `without_key` to the error or the fields of a `KEYSPACE` command's reply.
 pub fn hide_keys(reply: &mut Value, may_read: &dyn Fn(&[u8]) -> bool) {
     match reply {
         Value::Error(error) => {

@@ -250,7 +250,7 @@ impl Sessions {
         }
     }
 
-    /// Publishes the connection's messages that are due, and then takes the first command of its backlog if that may start.
+    /// Publishes the connection's messages that are due, and then takes the first input of its backlog if that may start.
     fn take_next(&mut self, cx: &mut Services<'_>, session: SessionId) -> Option<Input> {
         let client = self.clients.get_mut(&session)?;
         client.publications.advance(cx, &mut self.pubsub);

@@ -113,7 +113,7 @@ pub fn unfence(epoch: u64) -> Command {
     build(UNFENCE, &[epoch], &[])
 }
 
-/// Raises [`super::source::Source::routed_since`] to this catalog revision, and changes nothing else: it is an [`unfence`] of
+/// Raises `Source::routed_since` to this catalog revision, and changes nothing else: it is an [`unfence`] of
 /// epoch 0, which no fence has. Releases before cluster version 4 ignore the revision.
 pub fn require_revision(revision: u64) -> Command {
     build(UNFENCE, &[0, revision], &[])

@@ -208,6 +208,7 @@ impl Collection<'_> {
     }
 
     /// The value of a field.
+    #[inline]
     pub fn field(&self, field: &[u8]) -> Option<&[u8]> {
         match &self.items {
             Items::Paged(tree) => tree.get(&hashed(field)),
@@ -223,6 +224,7 @@ impl Collection<'_> {
     }
 
     /// All fields with their values.
+    #[inline]
     pub fn fields(&self) -> impl Iterator<Item = Item<'_>> {
         let hash_bytes = self.hash_bytes();
         self.iter().map(move |(key, value)| (tail(key, hash_bytes), value))

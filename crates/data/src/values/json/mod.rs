@@ -50,6 +50,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
 };
 
 /// The document of an entry that has this type and is in memory.
+#[inline]
 pub fn root(slot: &Slot) -> Node<'_> {
     Node::root(slot.first_paged_item().unwrap_or_default().1)
 }

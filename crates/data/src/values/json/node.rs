@@ -205,6 +205,7 @@ impl<'a> Node<'a> {
     }
 
     /// The elements of an array, or the values of an object.
+    #[inline]
     pub fn children(self) -> impl Iterator<Item = Node<'a>> {
         self.members().map(|(_, child)| child)
     }

@@ -96,6 +96,7 @@ impl Point {
     }
 
     /// The great-circle distance, by the haversine formula.
+    #[inline]
     pub fn meters_to(self, other: Point) -> f64 {
         let (from, to) = (self.latitude.to_radians(), other.latitude.to_radians());
         let north = sin((to - from) / 2.0);
