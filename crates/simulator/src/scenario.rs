@@ -135,11 +135,20 @@ impl Report {
     }
 }
 
+/// The seeds from here on are *siblings*: each thousand has the setup of one lower seed, with other schedules and faults.
+const FIRST_SIBLING: u64 = 1_000_000_000_000;
+const SIBLINGS_PER_SETUP: u64 = 1_000;
+
+/// The seed whose setup this one uses. For 1,000,000,943,017 that is 943.
+fn setup_seed(seed: u64) -> u64 {
+    seed.checked_sub(FIRST_SIBLING).map_or(seed, |offset| offset / SIBLINGS_PER_SETUP)
+}
+
 /// Runs and checks `scenario` for one seed. If `printer` is given, it receives a line for every event. A
 /// violation or a panic in the run is returned as a [`Failure`] in the report.
 #[must_use]
 pub fn run_seed<S: Scenario>(scenario: &S, seed: u64, printer: Option<Printer>) -> Report {
-    let setup = scenario.setup(&mut Random::new(seed ^ 0x5bd1_e995_7b93_15c7));
+    let setup = scenario.setup(&mut Random::new(setup_seed(seed) ^ 0x5bd1_e995_7b93_15c7));
     let mut world = World::new(setup, seed);
     if let Some(printer) = printer {
         world.print_to(printer);
@@ -203,4 +212,15 @@ pub fn run_seeds<S: Scenario>(
         }
     });
     shared.into_inner().expect("every thread has ended").0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::setup_seed;
+
+    #[test]
+    fn a_thousand_siblings_share_the_setup_of_one_seed() {
+        let seeds = [943, 1_000_000_943_000, 1_000_000_943_999, 1_000_000_944_000];
+        assert_eq!(seeds.map(setup_seed), [943, 943, 943, 944]);
+    }
 }
