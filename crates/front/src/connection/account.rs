@@ -81,6 +81,15 @@ impl Connection {
 }
 
 impl Clients {
+    /// Asserts that the totals count exactly the open connections. O(connections).
+    pub fn assert_invariants(&self) {
+        let mut usage = Usage::default();
+        self.iter().for_each(|connection| usage.replace(&Usage::default(), &connection.usage));
+        assert_eq!(self.usage, usage, "only open connections hold memory");
+        let in_flight_bytes: usize = self.iter().map(Connection::in_flight_bytes).sum();
+        assert_eq!(self.in_flight_bytes, in_flight_bytes, "only open connections have commands in flight");
+    }
+
     /// What all connections hold, as of each one's last turn.
     #[inline]
     pub(crate) fn used_bytes(&self) -> usize {

@@ -165,7 +165,7 @@ impl Sentinel {
     }
 
     /// Where clients reach the other nodes that can take them over: those of this region or site, or else those of other regions.
-    pub(crate) fn successors<'a>(&'a self, node: &'a Node) -> Vec<&'a str> {
+    pub fn successors<'a>(&'a self, node: &'a Node) -> Vec<&'a str> {
         let mut others: Vec<NodeId> = self.usable.iter().copied().filter(|id| *id != node.id()).collect();
         let has_nearby = others.iter().any(|id| is_nearby(node, *id));
         others

@@ -188,7 +188,9 @@ impl<W: Workload, P: WholeNode> Clients<P> for Driver<W> {
             return;
         }
         if reply.place == RESET {
-            self.fail(event, u64::MAX);
+            let refused_place =
+                if let Value::Integer(place) = reply.value { place.cast_unsigned() } else { u64::MAX };
+            self.fail(event, refused_place);
         } else if let Some(number) = reply.place.checked_sub(PUSH) {
             self.take_push(event, number, reply.value);
         } else if let Err(value) = connection.store_reply(reply.place, reply.value, now_ns) {

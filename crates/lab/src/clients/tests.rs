@@ -59,6 +59,8 @@ impl Workload for Recorder {
 enum Input {
     Reply(u64),
     Refusal(u64),
+    /// With the place from which no command has run, if that is known.
+    Reset(Option<i64>),
     Timeout,
 }
 
@@ -72,6 +74,10 @@ fn run(inputs: &[Input]) -> (String, Option<&'static str>) {
             Input::Reply(place) => {
                 let value = if place == 0 { Value::ok() } else { Value::Integer((place % PUSH) as i64) };
                 driver.reply(1, id, node, NodeReply { connection: 1, place, value }, random, out);
+            }
+            Input::Reset(unexecuted) => {
+                let value = unexecuted.map_or(Value::Null, Value::Integer);
+                driver.reply(1, id, node, NodeReply { connection: 1, place: RESET, value }, random, out);
             }
             Input::Refusal(place) => {
                 let request = NodeRequest { place, connection: 1, command: parse_command("INCR k") };
@@ -87,13 +93,14 @@ fn run(inputs: &[Input]) -> (String, Option<&'static str>) {
 
 #[test]
 fn a_call_ends_once_with_one_reply_for_each_command() {
-    use Input::{Refusal, Reply, Timeout};
+    use Input::{Refusal, Reply, Reset, Timeout};
     let rows: [(&[Input], &str, Option<&str>); 7] = [
         (&[Reply(3), Reply(0), Reply(2), Reply(1), Timeout], "1 2 3", None),
         (&[Reply(0), Reply(1), Reply(3)], "", None),
         (&[Reply(0), Reply(1), Timeout, Reply(2), Reply(3)], "1 UNCERTAIN UNCERTAIN", None),
         (&[Refusal(2), Refusal(3), Timeout], "UNCERTAIN CLUSTERDOWN CLUSTERDOWN", None),
-        (&[Reply(1), Reply(RESET), Reply(2)], "1 UNCERTAIN UNCERTAIN", None),
+        (&[Reply(1), Reset(None), Reply(2)], "1 UNCERTAIN UNCERTAIN", None),
+        (&[Reply(1), Reset(Some(3))], "1 UNCERTAIN CLUSTERDOWN", None),
         (&[Reply(1), Reply(1)], "", Some("answered-once")),
         (&[Reply(PUSH + 2), Reply(PUSH + 1), Reply(PUSH)], "0 1 2", None),
     ];

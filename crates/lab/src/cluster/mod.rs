@@ -24,7 +24,6 @@ mod process;
 pub(crate) mod regions;
 mod relocations;
 mod removals;
-mod shutdown;
 pub(crate) mod swarm;
 #[cfg(test)]
 mod tests;

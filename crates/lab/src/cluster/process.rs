@@ -11,16 +11,16 @@ use keypact_simulator::{
 use keypact_storage::WalOptions;
 
 use super::relocations::{Injector, RelocationWatch, is_relocating};
-use super::shutdown::Shutdown;
 use crate::clients::{WholeNode, require};
 use crate::node::disk::NodeDisk;
-use crate::node::driver::{CLOCK_REBASED, NodeDriver, RESET};
+use crate::node::driver::{CLOCK_REBASED, Direct, Engine, NodeDriver, RESET};
+use crate::node::front::FrontEngine;
 use crate::node::process::{NodeReply, NodeRequest};
 use crate::node::states::{Samples, StateWatch};
 use crate::scenarios::members;
 
 pub(crate) struct ClusterProcess {
-    driver: NodeDriver,
+    driver: NodeDriver<dyn Engine>,
     /// The clocks at its last step.
     context: Context,
     started_ns: u64,
@@ -28,7 +28,6 @@ pub(crate) struct ClusterProcess {
     paced_steps: u64,
     samples: Samples,
     injector: Injector,
-    shutdown: Option<Shutdown>,
     has_wrong_clock: bool,
     must_upgrade: bool,
 }
@@ -41,14 +40,16 @@ impl ClusterProcess {
         let is_overdue = self.context.now_ns > self.started_ns + 10 * SECOND_NS;
         if catalog.keyspaces().len() > 1 || catalog.applied_index() > 10 || is_overdue {
             let member = members(node.0 as usize).pop().expect("node ids start at 1");
-            _ = self.driver.node.execute_order(&Order::Add(member), self.context, &mut self.driver.world);
+            let (own, io) = self.driver.engine.node_with_io();
+            _ = own.execute_order(&Order::Add(member), self.context, io);
         }
     }
 
     /// Plays the server, to which the gateway has shown the join token.
     fn admit_gateway(&mut self, node: NodeId) {
         let member = members(node.0 as usize).pop().expect("node ids start at 1");
-        _ = self.driver.node.join_gateway(&member, node.0.into(), self.context, &mut self.driver.world);
+        let (own, io) = self.driver.engine.node_with_io();
+        _ = own.join_gateway(&member, node.0.into(), self.context, io);
     }
 
     /// Counts down the disk's period of being full while the process runs, so that a restart continues it.
@@ -57,26 +58,22 @@ impl ClusterProcess {
             (&mut disk.full_during_ns, context.now_ns.saturating_sub(self.context.now_ns));
         *period = period.start.saturating_sub(elapsed_ns)..period.end.saturating_sub(elapsed_ns);
         let space = if period.contains(&0) { DiskSpace::Full } else { DiskSpace::Ample };
-        self.driver.node.set_disk_space(space, 1 << 30);
+        let (node, _) = self.driver.engine.parts_mut();
+        node.set_disk_space(space, 1 << 30);
     }
 
-    /// Does the server's part with a request. Unlike the server, it answers `SHUTDOWN`, so that the client knows of the stop.
     fn serve(&mut self, client: ClientId, request: NodeRequest, out: &mut Effects<Self>) {
-        let NodeRequest { connection, place, .. } = request;
+        let connection = request.connection;
         // The server, too, serves no client before it has joined.
         let is_joining =
             self.node().options().gateway && self.node().catalog().roster().node(self.node().id()).is_none();
-        if is_joining {
-            return out.reply(client, NodeReply { connection, place: RESET, value: Value::Null });
-        }
-        if self.shutdown.is_some() || !self.driver.expects(client, &request) {
-            out.reply(client, NodeReply { connection, place: RESET, value: Value::Null });
-        } else if request.command.spec().name == "shutdown" {
-            self.shutdown = Some(Shutdown::begin(self.context));
-            out.reply(client, NodeReply { connection, place, value: Value::ok() });
-        }
-        if self.shutdown.is_none() {
-            self.driver.client(client, request, self.context);
+        let reset = if is_joining {
+            Some(Value::Null)
+        } else {
+            self.driver.engine.request(client, request, self.context)
+        };
+        if let Some(value) = reset {
+            out.reply(client, NodeReply { connection, place: RESET, value });
         }
     }
 
@@ -91,7 +88,7 @@ impl ClusterProcess {
 
 impl WholeNode for ClusterProcess {
     fn node(&self) -> &Node {
-        &self.driver.node
+        self.driver.node()
     }
 }
 
@@ -111,17 +108,23 @@ impl Process for ClusterProcess {
         out: &mut Effects<Self>,
     ) -> Result<Self, StartRefused> {
         let context = disk.clocks(context);
-        let mut driver = NodeDriver::start(options.clone(), *wal, disk, seed, context)
+        let front = disk.front;
+        let start_engine = |node, world, context| -> Box<dyn Engine> {
+            match front {
+                Some(model) => FrontEngine::start(node, world, model, seed, context),
+                None => Direct::start(node, world, context),
+            }
+        };
+        let mut driver = NodeDriver::start(options.clone(), *wal, disk, seed, context, start_engine)
             .map_err(|why| StartRefused { why })?;
         driver.end_batch(context, |frame| frame, out);
         Ok(ClusterProcess {
-            injector: Injector::new(&driver.node, seed),
+            injector: Injector::new(driver.node(), seed),
             driver,
             context,
             started_ns: context.now_ns,
             paced_steps: 0,
             samples: Samples::default(),
-            shutdown: None,
             has_wrong_clock: disk.clock_error_ms != 0,
             must_upgrade: disk.must_upgrade,
         })
@@ -157,14 +160,11 @@ impl Process for ClusterProcess {
                 }
             }
         }
-        if self.shutdown.as_ref().is_some_and(|shutdown| shutdown.advance(&mut self.driver, context)) {
-            out.stop("a planned stop");
-        }
         self.driver.end_batch(context, |frame| frame, out);
-        self.samples.take(&self.driver.node);
-        self.samples.end_batch(&self.driver.node);
+        self.samples.take(self.driver.node());
+        self.samples.end_batch(self.driver.node());
         self.paced_steps += u64::from(self.node().memory_report().is_pacing);
-        if self.injector.stepped(&disk.aimed_faults, &self.driver.node) {
+        if self.injector.stepped(&disk.aimed_faults, self.driver.node()) {
             out.stop("a crash aimed at a relocation");
         }
     }
@@ -229,11 +229,11 @@ impl Process for ClusterProcess {
     fn count(&self, counters: &mut Counters) {
         let node = self.node().counters();
         self.driver.count_jobs(counters);
+        self.driver.engine.count(counters);
         counters.add("forwarded", node.forwarded);
         counters.add("forwarded-by-gateway", if self.node().options().gateway { node.forwarded } else { 0 });
         counters.add("command-resent", self.node().figures().resent_commands);
         counters.add("relayed", self.node().figures().relayed_frames);
-        counters.add("stopped-as-planned", self.shutdown.is_some().into());
         counters.add("clock-hours-wrong", self.has_wrong_clock.into());
         counters.add("checkpoint", node.checkpoints);
         counters.add("snapshot-installed", node.snapshots_installed);

@@ -5,6 +5,7 @@ use keypact_simulator::{Disk, DiskDamage, Loss, Random};
 use keypact_storage::MemoryDisk;
 
 use crate::cluster::AimedFaults;
+use crate::node::front::FrontModel;
 use crate::node::workers::WorkerModel;
 
 /// The wall time at which every run begins.
@@ -42,6 +43,8 @@ pub struct NodeDisk {
     pub(crate) admits_gateways: bool,
     /// Whether the node is told now and then to replace one of its files.
     pub(crate) is_repaired: bool,
+    /// Set if the node runs behind its front end.
+    pub(crate) front: Option<FrontModel>,
 }
 
 impl NodeDisk {
@@ -65,6 +68,7 @@ impl NodeDisk {
             must_upgrade: false,
             admits_gateways: false,
             is_repaired: false,
+            front: None,
         }
     }
 

@@ -2,10 +2,10 @@
 //!
 //! A disk job writes when it begins and syncs when it ends, so a crash between the two meets the log in the middle of a write.
 
+mod direct;
 mod disk_queue;
 mod feed_files;
 mod jobs;
-mod quotas;
 mod repairs;
 mod spill;
 mod stored;
@@ -14,32 +14,33 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use keypact_coordination::raft;
-use keypact_data::Command;
-use keypact_node::internal::{FeedFileRequest, Invalidation, InvalidationCause, TrackingOptions};
+use keypact_front::connection::work::Work;
+use keypact_node::internal::{FeedFileRequest, Invalidation, InvalidationCause};
 use keypact_node::{
     Event, LogEvent, Member, Node, NodeIo, NodeOptions, NodeRecovery, PeerFrame, Roster, SessionId,
 };
 use keypact_protocol::{Context, GroupId, Lsn, NodeId, SnapshotChunk, Wire};
 use keypact_resp::Value;
-use keypact_simulator::{ClientId, DiskWork, Effects, Process, Traffic};
+use keypact_simulator::{ClientId, Counters, DiskWork, Effects, Process, Traffic};
 use keypact_storage::{
     Appender, Batch, CheckpointReader, CheckpointWriter, Checkpoints, MemoryDisk, MemoryFile, Wal, WalOptions,
 };
 
+pub(crate) use self::direct::Direct;
+pub(super) use self::direct::limit_tracking;
 use self::disk_queue::{CheckpointJob, DiskQueue, Job};
 use crate::node::disk::NodeDisk;
-use crate::node::logins::Logins;
 use crate::node::process::{NodeReply, NodeRequest};
 use crate::node::workers::Workers;
 use feed_files::FeedDisk;
 use jobs::Alarm;
-use quotas::Quotas;
 use spill::Thread;
 
 /// The place of a connection's first push; later ones count up from it. A pushed error ends the connection.
 pub(crate) const PUSH: u64 = 1 << 63;
 
 /// The place of the reply that stands for a TCP reset. A node sends it for a request on a connection that it has closed, or never had.
+/// Its value is the place from which no command has run, or null if that is unknown.
 pub(crate) const RESET: u64 = u64::MAX;
 
 /// The kind under which snapshots for readers are also counted.
@@ -48,14 +49,35 @@ pub(crate) const READER_SNAPSHOT: &str = "reader-snapshot";
 /// The kind under which rebases of a partition's clock are also counted.
 pub(crate) const CLOCK_REBASED: &str = "clock-rebased";
 
+/// The way in which inputs reach a node: [directly](Direct), or through its [front end](super::front).
+pub(crate) trait Engine {
+    fn parts(&self) -> (&Node, &World);
+
+    fn parts_mut(&mut self) -> (&mut Node, &mut World);
+
+    /// The node, and where its effects must go.
+    fn node_with_io(&mut self) -> (&mut Node, &mut dyn NodeIo);
+
+    /// Gives the node an event, at the latest when the batch ends.
+    fn step(&mut self, event: Event, context: Context);
+
+    /// Takes a request, or returns the value of a [`RESET`]. That follows a gap in the connection, which a restart leaves too.
+    fn request(&mut self, client: ClientId, request: NodeRequest, context: Context) -> Option<Value>;
+
+    /// Returns when it needs a batch even if the node does not, or `u64::MAX`.
+    fn end_batch(&mut self, context: Context) -> u64;
+
+    /// Whether a planned stop is complete.
+    fn has_stopped(&self) -> bool {
+        false
+    }
+
+    fn count(&self, _: &mut Counters) {}
+}
+
 /// A node with its storage and client connections.
-pub(crate) struct NodeDriver {
-    pub(crate) node: Node,
-    pub(crate) world: World,
-    /// The next place on each connection; `None` once it is broken.
-    connections: BTreeMap<SessionId, Option<u64>>,
-    logins: Logins,
-    quotas: Quotas,
+pub(crate) struct NodeDriver<E: ?Sized = Direct> {
+    pub(crate) engine: Box<E>,
     repairs: repairs::Repairs,
 }
 
@@ -86,6 +108,8 @@ pub(crate) struct World {
     /// The jobs of this batch, and the groups whose leader changed in it.
     spawned: Vec<keypact_node::internal::Job>,
     elections: Vec<GroupId>,
+    /// What the front end has left to workers in this batch.
+    pub(super) front_work: Vec<Work>,
     failed: bool,
     logged: BTreeMap<&'static str, u64>,
     log_lines: Vec<String>,
@@ -93,7 +117,7 @@ pub(crate) struct World {
 }
 
 /// Clients' connections are numbered by client and by the client's own count.
-fn session_of(client: ClientId, connection: u64) -> SessionId {
+pub(super) fn session_of(client: ClientId, connection: u64) -> SessionId {
     assert!(connection < 1 << 32, "a client's connection number fits in 32 bits");
     SessionId((u64::from(client.0) << 32) | connection)
 }
@@ -168,6 +192,7 @@ fn recover(
         workers: Workers::new(disk.workers, seed, now_ns),
         spawned: Vec::new(),
         elections: Vec::new(),
+        front_work: Vec::new(),
         failed: false,
         logged: BTreeMap::new(),
         log_lines: Vec::new(),
@@ -176,7 +201,7 @@ fn recover(
     Ok((node, world))
 }
 
-impl NodeDriver {
+impl<E: Engine + ?Sized> NodeDriver<E> {
     /// Recovers and starts a node. The caller ends the batch.
     pub(crate) fn start(
         mut options: NodeOptions,
@@ -184,7 +209,8 @@ impl NodeDriver {
         disk: &mut NodeDisk,
         seed: u64,
         context: Context,
-    ) -> Result<NodeDriver, String> {
+        start_engine: impl FnOnce(Node, World, Context) -> Box<E>,
+    ) -> Result<Self, String> {
         disk.boot(&mut options);
         let spills = options.resident_value_bytes.is_some()
             || options.resident_buffer_bytes.is_some()
@@ -192,101 +218,52 @@ impl NodeDriver {
         options.spill_area = spills.then(|| spill::area(seed));
         options.log_segment_bytes = wal.segment_bytes;
         let (node, world) = recover(options, wal, disk, seed, context.now_ns)?;
-        let (connections, logins, quotas, repairs) = Default::default();
-        let mut driver = NodeDriver { node, world, connections, logins, quotas, repairs };
-        driver.step(Event::Start, context);
-        if let Some(found) = driver.world.feed_files.found() {
+        let mut driver =
+            NodeDriver { engine: start_engine(node, world, context), repairs: repairs::Repairs::default() };
+        if let Some(found) = driver.world_mut().feed_files.found() {
             driver.step(Event::FeedFiles(found), context);
         }
         Ok(driver)
     }
 
     pub(crate) fn step(&mut self, event: Event, context: Context) {
-        Thread::Main.run(|| self.node.step(event, context, &mut self.world));
+        Thread::Main.run(|| self.engine.step(event, context));
     }
 
-    /// Offers a command to the short path first, as the server does.
-    fn start_command(&mut self, session: SessionId, seq: u64, mut command: Command, context: Context) {
-        match Thread::Main.run(|| Some(self.node.read_now(session, &mut command, context)?.into_value())) {
-            Some(reply) => self.world.reply(session, seq, reply),
-            None => self.step(Event::Command { session, seq, command }, context),
-        }
+    pub(crate) fn node(&self) -> &Node {
+        self.engine.parts().0
+    }
+
+    fn world(&self) -> &World {
+        self.engine.parts().1
+    }
+
+    fn world_mut(&mut self) -> &mut World {
+        self.engine.parts_mut().1
     }
 
     pub(crate) fn wal(&self) -> &Wal<MemoryDisk> {
-        &self.world.wal
+        &self.world().wal
     }
 
     /// How often the node logged each kind of event.
     pub(crate) fn logged(&self, kind: &str) -> u64 {
-        self.world.logged.get(kind).copied().unwrap_or(0)
+        self.world().logged.get(kind).copied().unwrap_or(0)
     }
 
     /// Whether this process started on an older directory, and has seen the cluster reach the newest version.
     pub(crate) fn has_upgraded_to_newest(&self) -> bool {
         let newest = keypact_node::CLUSTER_VERSION;
-        self.node.options().format < newest && self.node.cluster_version() == newest
+        self.node().options().format < newest && self.node().cluster_version() == newest
     }
 
     /// Returns the frame if it comes from a stranger, whom the server would not let in.
     pub(crate) fn receive(&mut self, from: NodeId, frame: PeerFrame, context: Context) -> Option<PeerFrame> {
-        if !self.world.links.contains(&from) {
+        if !self.world().links.contains(&from) {
             return Some(frame);
         }
         self.step(Event::Peer { from, frame }, context);
         None
-    }
-
-    /// Whether the node would take this request. It would not after a gap in the connection, which a restart leaves too.
-    pub(crate) fn expects(&self, client: ClientId, request: &NodeRequest) -> bool {
-        let next = self.connections.get(&session_of(client, request.connection));
-        next.copied().unwrap_or(Some(0)) == Some(request.place)
-    }
-
-    /// Returns the reply if the node gave it at once.
-    pub(crate) fn client(
-        &mut self,
-        client: ClientId,
-        request: NodeRequest,
-        context: Context,
-    ) -> Option<&Value> {
-        let NodeRequest { place, connection, mut command } = request;
-        let session = session_of(client, connection);
-        let next = self.connections.entry(session).or_insert(Some(0));
-        if *next != Some(place) {
-            next.take()?;
-            self.quotas.close(session);
-            self.step(Event::SessionClosed(session), context);
-            return None;
-        }
-        *next = Some(place + 1);
-        if let Some(reply) = self.logins.admit(&self.node, session, &mut command) {
-            self.world.reply(session, place, reply);
-            return None;
-        }
-        if self.logins.quota(session).is_some() {
-            self.quotas.push(session, place, command);
-            return None;
-        }
-        if command.spec().name == "client|tracking" {
-            let options = TrackingOptions::parse(&command, &|_| None).expect("clients give valid options");
-            self.world.tracked.insert(session, place);
-            // One node's table overflows. At the others, that must not hide a missed invalidation.
-            if self.node.id() == NodeId(3) {
-                self.node.set_tracking_keys_max(8);
-            }
-            if let Err(error) = self.node.set_tracking(session, options, context, &mut self.world) {
-                self.world.reply(session, place, error.into());
-                return None;
-            }
-        }
-        self.world.tracked.entry(session).and_modify(|count| *count = place + 1);
-        self.start_command(session, place, command, context);
-        self.world
-            .replies
-            .last()
-            .filter(|reply| (reply.0, reply.1) == (session, place))
-            .map(|(.., value)| value)
     }
 
     /// Ends the batch and hands its effects to the simulator. `wrap` makes the process's message of a frame.
@@ -300,15 +277,15 @@ impl NodeDriver {
             out.wake_at(at_ns);
         }
         assert!(
-            self.node.fatal().is_none(),
+            self.node().fatal().is_none(),
             "the node stopped with a fatal error that no simulated fault explains: {:?}",
-            self.node.fatal()
+            self.node().fatal()
         );
-        self.world.keep_links(&self.node);
-        if !self.node.log_may_wait() {
-            self.world.start_write();
+        if self.engine.has_stopped() {
+            out.stop("a planned stop");
         }
-        let world = &mut self.world;
+        let (node, world) = self.engine.parts_mut();
+        world.keep_links(node);
         world.log_lines.drain(..).for_each(|line| out.log(line));
         for (to, traffic, message) in world.sends.drain(..) {
             out.send(to, traffic, wrap(message));
@@ -336,24 +313,24 @@ impl NodeDriver {
         if !ok {
             disk.memory().fail_syncs(1);
         }
-        let event = match self.world.jobs.complete(token) {
+        let event = match self.world_mut().jobs.complete(token) {
             Some(Job::Log) => {
-                let durable = self.world.finish_write()?;
-                disk.note_synced(durable, self.world.wal.provable_end());
+                let durable = self.world_mut().finish_write()?;
+                disk.note_synced(durable, self.world().wal.provable_end());
                 self.step(Event::Durable(durable), context);
-                Some(Event::LogSize { bytes: self.world.wal.len_bytes() })
+                Some(Event::LogSize { bytes: self.world().wal.len_bytes() })
             }
-            Some(Job::Checkpoint(job)) => self.world.checkpoint_done(job)?,
+            Some(Job::Checkpoint(job)) => self.world_mut().checkpoint_done(job)?,
             Some(Job::RaiseFormat(version)) => {
                 disk.raise_format(version);
                 Some(Event::FormatRaised(version))
             }
-            Some(Job::BeginPurge) => Some(Event::PurgeBegun(self.world.wal.begin_purge().ok()?)),
+            Some(Job::BeginPurge) => Some(Event::PurgeBegun(self.world_mut().wal.begin_purge().ok()?)),
             Some(Job::FinishPurge) => {
-                self.world.wal.finish_purge().ok()?;
+                self.world_mut().wal.finish_purge().ok()?;
                 Some(Event::PurgeFinished)
             }
-            Some(Job::FeedFiles) => Some(Event::FeedFiles(self.world.feed_files.finish_one())),
+            Some(Job::FeedFiles) => Some(Event::FeedFiles(self.world_mut().feed_files.finish_one())),
             // Its group was deleted.
             None => None,
         };
@@ -377,7 +354,7 @@ impl World {
     }
 
     /// Writes the next frame of the log if none is under way.
-    fn start_write(&mut self) {
+    pub(super) fn start_write(&mut self) {
         if self.failed || self.jobs.is_writing_log() {
             return;
         }
@@ -486,7 +463,7 @@ impl NodeIo for World {
         self.replies.push((session, *place, value));
     }
 
-    /// The server would hold it back. Here it begins with the number of replies that the client must take first.
+    /// A front end would hold it back. Without one, it begins with the number of replies that the client must take first.
     fn invalidate(&mut self, session: SessionId, invalidation: Invalidation) {
         // The clients ignore this null, as Lettuce does, and so depend on the keys that follow. After an unnamed loss the server would
         // close such a connection, which empties its cache as the null does here.

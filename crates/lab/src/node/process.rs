@@ -14,7 +14,7 @@ use keypact_storage::WalOptions;
 
 use crate::clients::WholeNode;
 pub use crate::node::disk::NodeDisk;
-use crate::node::driver::NodeDriver;
+use crate::node::driver::{Direct, NodeDriver};
 use crate::node::operator::Operator;
 use crate::node::states::Samples;
 
@@ -120,7 +120,7 @@ impl NodeProcess {
     /// The node, to look at.
     #[must_use]
     pub fn node(&self) -> &Node {
-        &self.driver.node
+        self.driver.node()
     }
 
     /// What its wall clock showed at its last step, Unix milliseconds.
@@ -138,7 +138,7 @@ impl NodeProcess {
 
 impl WholeNode for NodeProcess {
     fn node(&self) -> &Node {
-        &self.driver.node
+        self.driver.node()
     }
 }
 
@@ -193,7 +193,7 @@ impl Process for NodeProcess {
         // Short enough that groups quiesce between operations.
         options.quiesce_after_ms = config.node.election_timeout_ms / 2;
         let mut process = NodeProcess {
-            driver: NodeDriver::start(options, config.wal, disk, seed, context)
+            driver: NodeDriver::start(options, config.wal, disk, seed, context, Direct::start)
                 .map_err(|why| StartRefused { why })?,
             damaged: disk.is_damaged(),
             expired_read: None,
@@ -320,7 +320,7 @@ impl NodeProcess {
 
     fn client(&mut self, client: ClientId, request: NodeRequest, context: Context) {
         let command = request.command.clone();
-        let has_value = matches!(self.driver.client(client, request, context), Some(Value::Bulk(_)));
+        let has_value = matches!(self.driver.engine.execute(client, request, context), Some(Value::Bulk(_)));
         let node = self.node();
         let is_clock_trusted =
             node.clock_ahead_ms(context).unsigned_abs() < node.config().clock_skew_bound_ms;
@@ -346,14 +346,14 @@ impl NodeProcess {
     fn end_batch(&mut self, context: Context, out: &mut Effects<Self>) {
         self.wall_ms = context.wall_ms;
         // Ending the batch may lend the partition.
-        self.seen.update(&self.driver.node);
-        let ends = self.operator.act(&mut self.driver.node, context, &mut self.driver.world);
+        self.seen.update(self.driver.node());
+        let ends = self.operator.act(&mut self.driver.engine.node, context, &mut self.driver.engine.world);
         let is_version_1 = self.node().options().highest_version < 2;
         let plain =
             |frame: PeerFrame| frame.into_message().expect("a version 1 node sends only plain messages");
         self.driver.end_batch(context, if is_version_1 { plain } else { wrap }, out);
-        self.seen.update(&self.driver.node);
-        self.seen.samples.end_batch(&self.driver.node);
+        self.seen.update(self.driver.node());
+        self.seen.samples.end_batch(self.driver.node());
         if ends {
             out.stop("the operator requested a shutdown");
         }

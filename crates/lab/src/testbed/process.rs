@@ -8,7 +8,7 @@ use keypact_storage::WalOptions;
 use super::Model;
 use crate::clients::WholeNode;
 use crate::node::disk::NodeDisk;
-use crate::node::driver::NodeDriver;
+use crate::node::driver::{Direct, NodeDriver};
 use crate::node::process::{NodeReply, NodeRequest};
 
 /// Smaller than the server's, because simulated disks are held in memory.
@@ -26,7 +26,7 @@ pub(super) struct TimedNode {
 
 impl WholeNode for TimedNode {
     fn node(&self) -> &Node {
-        &self.driver.node
+        self.driver.node()
     }
 }
 
@@ -46,7 +46,7 @@ impl Process for TimedNode {
         out: &mut Effects<Self>,
     ) -> Result<Self, StartRefused> {
         let wal = WalOptions { segment_bytes: SEGMENT_BYTES, ..WalOptions::default() };
-        let mut driver = NodeDriver::start(options.clone(), wal, disk, seed, context)
+        let mut driver = NodeDriver::start(options.clone(), wal, disk, seed, context, Direct::start)
             .map_err(|why| StartRefused { why })?;
         driver.end_batch(context, |frame| frame, out);
         Ok(TimedNode { driver, model: *model, encoded: Vec::new(), context, received_bytes: 0 })
@@ -73,7 +73,7 @@ impl Process for TimedNode {
                 }
                 ProcessInput::Client { client, request } => {
                     out.worked(self.model.socket_ns());
-                    self.driver.client(client, request, context);
+                    self.driver.engine.execute(client, request, context);
                 }
                 ProcessInput::WakeUp => self.driver.wake(disk, context, |_| ()),
                 ProcessInput::Unreachable(peer) => self.driver.step(Event::Unreachable(peer), context),

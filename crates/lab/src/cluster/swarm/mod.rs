@@ -38,7 +38,7 @@ use self::peers::PeerWatch;
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::workloads::{
     Announcements, Bank, COMMAND_TIMEOUT_MS, Deadlines, Documents, Evictions, Filters, Histories, Mirrors,
-    Panics, Queues, Quotas, Resends, Revisions, StopWatch, Users,
+    Panics, Queues, Quotas, Resends, Revisions, Revocations, StopWatch, Users,
 };
 use super::caching::{CachedKeyspace, CachingWorkload};
 use super::keyspace::Replication;
@@ -47,6 +47,7 @@ use super::topics::{Settings, TopicWorkload};
 use super::{ClusterProcess, ClusterWatch, DAMAGE, assemble};
 use crate::clients::{Driver, Mix, Workload};
 use crate::node::disk::NodeDisk;
+use crate::node::front::{self, FrontModel};
 use crate::node::workers::WorkerModel;
 
 type SwarmClients = Mix<SwarmDirector, ClusterProcess>;
@@ -75,12 +76,17 @@ const CHECKED: &[&str] = &[
     "cache-size-checked",
     "feed-file-replaced",
     "feed-filtered",
+    "transaction-denied",
     "feed-bytes-read-from-disk",
     "feed-bytes-fetched",
 ];
 
 static SOMETIMES: LazyLock<Vec<&'static str>> = LazyLock::new(|| {
-    features::counter_names().chain(CHECKED.iter().copied()).chain(followers::COUNTERS).collect()
+    features::counter_names()
+        .chain(CHECKED.iter().copied())
+        .chain(followers::COUNTERS)
+        .chain(front::COUNTERS)
+        .collect()
 });
 
 #[derive(Clone, Copy, Debug)]
@@ -296,16 +302,19 @@ fn assemble_clients(stage: Stage, random: &mut Random) -> SwarmClients {
     add(clients, any(&[Feature::Documents]).then(|| Documents::new(stage(), random)));
     add(clients, (any(&[Feature::Documents]) && !any(&[Feature::Upgrade])).then(|| Revisions::new(stage())));
     add(clients, (any(&[Feature::Panics]) && !any(&[Feature::Upgrade])).then(|| Panics::new(stage())));
+    add(clients, any(&[Feature::Users]).then(|| Revocations::new(stage())));
     mix
 }
 
-/// Gives one machine the wrong clock, and now and then one a full disk.
+/// Gives every machine a front end, one the wrong clock, and now and then one a full disk.
 fn draw_machines(disks: &mut [NodeDisk], clock_error_ms: i64, loses_disks: bool, random: &mut Random) {
     disks[random.index(disks.len())].clock_error_ms = clock_error_ms;
     // A bypassed node leaves fewer copies than a lost disk needs.
     if !loses_disks && random.chance(150_000) {
         super::fill_disk(disks, random);
     }
+    let model = FrontModel { expects_full_disk: disks.iter().any(|disk| !disk.full_during_ns.is_empty()) };
+    disks.iter_mut().for_each(|disk| disk.front = Some(model));
 }
 
 /// It leaves the generator as it is, so that the other seeds do not depend on it.

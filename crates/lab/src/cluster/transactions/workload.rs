@@ -95,6 +95,11 @@ pub(in crate::cluster) fn multi(commands: impl IntoIterator<Item = String>) -> V
     ["MULTI".to_owned()].into_iter().chain(commands).chain(["EXEC".to_owned()]).collect()
 }
 
+/// Whether a full disk has refused the write of a script. As after any error within `EXEC`, the other commands have run.
+pub(in crate::cluster) fn is_refused_script(reply: &Value) -> bool {
+    matches!(reply, Value::Error(error) if error.code == "DISKFULL")
+}
+
 fn numbers(reply: &Value) -> Vec<i64> {
     let text = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default());
     text.split_terminator(',').map(|number| number.parse().unwrap_or(i64::MIN)).collect()
@@ -242,15 +247,19 @@ impl Transactions {
                 format!("unexpected reply to {commands:?}: {reply:?}")
             })
         };
+        // RESP3 has only one null.
+        let has_watch_failed = reply.is_null() && commands.last().is_some_and(|command| command == "EXEC");
         let (outcome, is_expected) = match reply {
             Value::Error(error) if error.code == "UNCERTAIN" => (ListOutcome::Unknown, true),
             Value::Error(error) => {
                 let is_refusal = matches!(&*error.code, "TRYAGAIN" | "CLUSTERDOWN");
                 (ListOutcome::Aborted, is_refusal || error.message == "no such key")
             }
-            Value::NullArray => (ListOutcome::Aborted, true),
+            _ if has_watch_failed => (ListOutcome::Aborted, true),
             Value::Array(items) => {
-                (ListOutcome::Committed, !items.iter().any(|item| matches!(item, Value::Error(_))))
+                let has_script = commands.iter().any(|command| command.starts_with("EVAL"));
+                let mut errors = items.iter().filter(|item| matches!(item, Value::Error(_)));
+                (ListOutcome::Committed, errors.all(|error| has_script && is_refused_script(error)))
             }
             _ => (ListOutcome::Committed, true),
         };
@@ -273,9 +282,7 @@ impl Transactions {
                 return Ok(Some((Job::List { index, tries: tries + 1, first_reply: None }, commands)));
             }
             (Job::Transfer(counter), ListOutcome::Committed) => self.counters.add(counter, 1),
-            (Job::Transfer(_), _) => {
-                self.counters.add("watch-aborted", u64::from(*reply == Value::NullArray))
-            }
+            (Job::Transfer(_), _) => self.counters.add("watch-aborted", has_watch_failed.into()),
             // The watch ends with a connection that has failed.
             (Job::Watch(keys), ListOutcome::Committed) if !answer.is_broken => {
                 let writes = keys
@@ -304,6 +311,10 @@ impl Transactions {
             if let MicroOperation::Read { list, .. } = operation {
                 *list = Some(numbers(reply).into_iter().map(Element::Integer).collect());
             }
+        }
+        // Only the first operation can be a script. No read may find its element now.
+        if replies.iter().any(is_refused_script) {
+            transaction.operations.remove(0);
         }
         self.counters.add("list-committed", 1);
     }

@@ -5,8 +5,8 @@ use keypact_node::{Event, Node};
 use keypact_protocol::{Context, GroupId};
 use keypact_simulator::Counters;
 
-use super::NodeDriver;
 use super::spill::Thread;
+use super::{Engine, NodeDriver};
 use crate::node::disk::NodeDisk;
 
 /// Times on the node's monotonic clock, or `u64::MAX`.
@@ -28,48 +28,49 @@ fn lent_groups(node: &Node) -> impl Iterator<Item = GroupId> {
         .filter(|group| node.replicas().is_lent(*group))
 }
 
-impl NodeDriver {
+impl<E: Engine + ?Sized> NodeDriver<E> {
     /// Handles the process's wake-up. `inspect` sees the node after each job.
     pub(crate) fn wake(&mut self, disk: &mut NodeDisk, context: Context, mut inspect: impl FnMut(&Node)) {
         // A clock whose rate has changed may not show the requested time yet.
-        let set_ns = core::mem::replace(&mut self.world.alarm.set_ns, u64::MAX);
+        let set_ns = core::mem::replace(&mut self.world_mut().alarm.set_ns, u64::MAX);
         let now_ns = if set_ns == u64::MAX { context.now_ns } else { context.now_ns.max(set_ns) };
-        disk.workers = self.world.workers.remaining_model(context.now_ns);
-        if self.world.alarm.node_ns <= now_ns {
-            self.world.alarm.node_ns = u64::MAX;
+        disk.workers = self.world().workers.remaining_model(context.now_ns);
+        if self.world().alarm.node_ns <= now_ns {
+            self.world_mut().alarm.node_ns = u64::MAX;
             self.step(Event::Wake, context);
         }
         if disk.is_repaired {
             self.report_damage(&disk.memory().clone(), context);
         }
-        while let Some(job) = self.world.workers.pop_done(now_ns) {
-            let (lent, reads) = (lent_groups(&self.node).count(), self.node.counters().reads_answered);
+        while let Some(job) = self.world_mut().workers.pop_done(now_ns) {
+            let (lent, reads) = (lent_groups(self.node()).count(), self.node().counters().reads_answered);
             self.step(Event::JobDone(Thread::Worker.run(|| job.run())), context);
-            if self.node.counters().reads_answered > reads && lent_groups(&self.node).count() == lent {
-                self.world.workers.coverage.add("read-on-clones", 1);
+            if self.node().counters().reads_answered > reads && lent_groups(self.node()).count() == lent {
+                self.world_mut().workers.coverage.add("read-on-clones", 1);
             }
             // It changes no state, so any moment will do. This one often lies between the plan of a spill and its end.
-            if self.node.options().spill_area.is_some() && self.node.figures().jobs.started.is_multiple_of(64)
+            if self.node().options().spill_area.is_some()
+                && self.node().figures().jobs.started.is_multiple_of(64)
             {
-                let mut pass = DefragmentationPass::begin(&self.node);
-                (0..16).for_each(|_| _ = pass.step(&mut self.node, 4_096));
+                let (node, _) = self.engine.parts_mut();
+                let mut pass = DefragmentationPass::begin(node);
+                (0..16).for_each(|_| _ = pass.step(node, 4_096));
             }
-            inspect(&self.node);
+            inspect(self.node());
         }
     }
 
     /// Ends the node's batch and starts its jobs. Returns the process's wake-up, if it has changed.
     pub(super) fn end_node_batch(&mut self, context: Context) -> Option<u64> {
-        self.admit_within_quotas(context);
-        let world = &mut self.world;
         let lent: Vec<GroupId> =
-            if world.workers.is_busy() { lent_groups(&self.node).collect() } else { Vec::new() };
-        Thread::Main.run(|| self.node.end_batch(context, world));
+            if self.has_jobs() { lent_groups(self.node()).collect() } else { Vec::new() };
+        let engine_ns = Thread::Main.run(|| self.engine.end_batch(context));
+        let world = self.world_mut();
         for _ in world.elections.drain(..).filter(|group| lent.contains(group)) {
             world.workers.coverage.add("leader-change-during-job", 1);
         }
         world.spawned.drain(..).for_each(|job| world.workers.start(job, context.now_ns));
-        let next_ns = world.alarm.node_ns.min(world.workers.next_done_ns()).min(self.quotas.wake_at_ns());
+        let next_ns = world.alarm.node_ns.min(world.workers.next_done_ns()).min(engine_ns);
         (core::mem::replace(&mut world.alarm.set_ns, next_ns) != next_ns).then_some(next_ns)
     }
 
@@ -80,18 +81,18 @@ impl NodeDriver {
             Event::IncomingTaken { group, .. } => (group, "snapshot-waited-for-job"),
             _ => return,
         };
-        if self.node.replicas().is_lent(group) {
-            self.world.workers.coverage.add(counter, 1);
+        if self.node().replicas().is_lent(group) {
+            self.world_mut().workers.coverage.add(counter, 1);
         }
     }
 
     pub(crate) fn has_jobs(&self) -> bool {
-        self.world.workers.is_busy()
+        self.world().workers.is_busy()
     }
 
     pub(crate) fn count_jobs(&self, counters: &mut Counters) {
-        counters.merge(&self.world.workers.coverage);
-        if let Some(area) = &self.node.options().spill_area {
+        counters.merge(&self.world().workers.coverage);
+        if let Some(area) = &self.node().options().spill_area {
             counters.add("value-read-from-disk", area.counts().misses);
         }
         for (name, count) in [

@@ -8,7 +8,7 @@ use keypact_protocol::Context;
 use keypact_storage::MemoryDisk;
 use keypact_storage::scrub::{Extents, NeededFile, needed_files};
 
-use super::NodeDriver;
+use super::{Engine, NodeDriver};
 
 const REMINDER_NS: u64 = 300_000_000;
 /// A boot has only so many, so that the cluster can become idle.
@@ -24,15 +24,16 @@ pub(super) struct Repairs {
     pub(super) feed_files: u64,
 }
 
-impl NodeDriver {
+impl<E: Engine + ?Sized> NodeDriver<E> {
     pub(super) fn report_damage(&mut self, disk: &MemoryDisk, context: Context) {
         let repairs = &mut self.repairs;
         if context.now_ns < repairs.next_ns || repairs.reminders == REMINDERS_MAX {
             return;
         }
         (repairs.next_ns, repairs.reminders) = (context.now_ns + REMINDER_NS, repairs.reminders + 1);
-        let mut extents = Extents { feeds: self.world.feed_files.extents(), ..Extents::default() };
-        extents.log.update(&self.world.wal);
+        let (_, world) = self.engine.parts();
+        let mut extents = Extents { feeds: world.feed_files.extents(), ..Extents::default() };
+        extents.log.update(&world.wal);
         let Some(needed) = needed_files(disk, &extents) else { return };
         match repairs.file.take_if(|file| !needed.contains(file)) {
             Some(NeededFile::Checkpoint(..)) => repairs.checkpoints += 1,
@@ -40,13 +41,12 @@ impl NodeDriver {
             Some(NeededFile::Feed(_)) => repairs.feed_files += 1,
             Some(NeededFile::Small(_)) | None => {}
         }
-        let event =
-            match *repairs.file.get_or_insert(needed[self.world.wal.durable().0 as usize % needed.len()]) {
-                NeededFile::Checkpoint(group, _) => Event::CheckpointDamaged(group),
-                NeededFile::Segment(_) => Event::LogDamaged,
-                NeededFile::Feed(file) => Event::FeedFiles(FeedFileEvent::Damaged { file }),
-                NeededFile::Small(_) => unreachable!("small files are not listed"),
-            };
+        let event = match *repairs.file.get_or_insert(needed[world.wal.durable().0 as usize % needed.len()]) {
+            NeededFile::Checkpoint(group, _) => Event::CheckpointDamaged(group),
+            NeededFile::Segment(_) => Event::LogDamaged,
+            NeededFile::Feed(file) => Event::FeedFiles(FeedFileEvent::Damaged { file }),
+            NeededFile::Small(_) => unreachable!("small files are not listed"),
+        };
         self.step(event, context);
     }
 }

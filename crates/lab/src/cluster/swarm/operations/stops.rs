@@ -45,7 +45,7 @@ impl Workload for Stops {
         stage.call(client, 0, (), &["SHUTDOWN".to_owned()], 0);
     }
 
-    /// A node that refuses the connection is down already.
+    /// `SHUTDOWN` has no reply. It counts as refused if the node closes the connection in order to stop, or is down already.
     fn answered(&mut self, _: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
         if !is_uncertain(answer.last()) && stage.old_nodes.pop().is_some() {

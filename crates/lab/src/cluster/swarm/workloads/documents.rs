@@ -19,7 +19,7 @@ use keypact_resp::Value;
 use keypact_simulator::{Random, Violation};
 
 use crate::clients::{self, Answer, Workload, require};
-use crate::cluster::history::items;
+use crate::cluster::history::{field, items};
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Class, Shared, Site, Stage, think_ns};
 use crate::cluster::transactions::workload::multi;
@@ -76,6 +76,13 @@ pub(super) fn strings(reply: &Value) -> Vec<String> {
         Value::Array(items) => items.iter().flat_map(strings).collect(),
         _ => Vec::from_iter(reply.as_bytes().map(|text| String::from_utf8_lossy(text).into_owned())),
     }
+}
+
+/// The strings of a query's results: for each its key, unless it is an aggregate, and then its fields and values.
+pub(super) fn result_strings(reply: &Value) -> Vec<String> {
+    let results = field(reply, "results").and_then(items).unwrap_or_default();
+    let parts = results.iter().flat_map(|result| [field(result, "id"), field(result, "extra_attributes")]);
+    parts.flatten().flat_map(strings).collect()
 }
 
 /// The number in a scanned document, if that matches the query.
@@ -206,7 +213,7 @@ impl Documents {
         let (keys, mut count) = (&self.keys[&site], 0);
         let (earlier, after) = replies.split_at(replies.len() - keys.len());
         let mut earlier = earlier.iter().rev();
-        let result = strings(earlier.next().expect("the call has a query"));
+        let result = result_strings(earlier.next().expect("the call has a query"));
         let first_number = result.get(2).and_then(|number| number.parse().ok()).unwrap_or(u64::MAX);
         for ((name, key), after) in keys.iter().zip(after).rev() {
             let found: Vec<Option<u64>> =

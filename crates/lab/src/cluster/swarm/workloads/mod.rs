@@ -13,6 +13,7 @@ mod queues;
 mod quotas;
 mod resends;
 mod revisions;
+mod revocations;
 mod users;
 
 pub(super) use self::announcements::Announcements;
@@ -28,4 +29,5 @@ pub(super) use self::queues::Queues;
 pub(super) use self::quotas::Quotas;
 pub(super) use self::resends::{COMMAND_TIMEOUT_MS, Resends};
 pub(super) use self::revisions::Revisions;
+pub(super) use self::revocations::Revocations;
 pub(super) use self::users::Users;

@@ -3,7 +3,7 @@
 //! | property | must hold |
 //! |---|---|
 //! | `exactly-once` | until a pipeline's first error, each reply counts exactly the increments before it |
-//! | `no-early-uncertain` | a node answers `UNCERTAIN` only at the command's deadline, or if the partition was replaced meanwhile |
+//! | `no-early-uncertain` | a node answers `UNCERTAIN` only at the command's deadline, after `drain_ms` of a stop, or if the partition was replaced meanwhile |
 //! | `liveness` | finally a whole pipeline succeeds |
 
 use keypact_resp::Value;
@@ -45,6 +45,7 @@ impl Resends {
         let is_explained = |reply: &Value| {
             let says = |text: &str| matches!(reply, Value::Error(error) if error.message.contains(text));
             says("this node was removed")
+                || (stage.has(Feature::PlannedStop) && says("the node stopped before"))
                 || (may_relocate
                     && (says("the partition was replaced") || says("the commit was not confirmed")))
         };

@@ -7,7 +7,7 @@
 use keypact_resp::Value;
 use keypact_simulator::{MILLISECOND_NS, Violation};
 
-use super::documents::strings;
+use super::documents::{result_strings, strings};
 use crate::clients::{self, Answer, Workload, require};
 use crate::cluster::swarm::stage::{Class, Shared, Site, Stage, think_ns};
 use crate::cluster::transactions::workload::multi;
@@ -40,7 +40,7 @@ fn key(stage: &Stage, site: Site, position: u64) -> String {
 }
 
 fn check(stage: &Stage, site: Site, read: u64, reply: &Value) -> Result<(), Violation> {
-    let result = strings(reply);
+    let result = result_strings(reply);
     (0..KEYS).map(|position| key(stage, site, position)).try_for_each(|key| {
         let found = result.windows(3).find(|row| row[0] == key).and_then(|row| row[2].parse().ok());
         require(found >= Some(read), "query-follows-read", || {

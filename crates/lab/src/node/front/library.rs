@@ -1,0 +1,153 @@
+//! The part of a client library: it greets the node, encodes a workload's commands, and matches replies to them only by their order.
+
+use std::collections::VecDeque;
+
+use bytes::BytesMut;
+use keypact_data::Command;
+use keypact_resp::{ErrorReply, Limits, Value, ValueParser, encode_command};
+
+use crate::node::driver::PUSH;
+
+/// Wraps the bytes of a real client's command, which may be invalid. The simulator's requests hold only valid commands.
+pub(crate) fn verbatim(bytes: &[u8]) -> Command {
+    Command::from_parts(&[b"ECHO", bytes]).expect("it has its argument")
+}
+
+pub(super) fn is_verbatim(command: &Command) -> bool {
+    command.spec().name == "echo"
+}
+
+/// How far a connection is on its way to another node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Handover {
+    NotRequested,
+    /// The node has acknowledged `CLIENT MAINT_NOTIFICATIONS ON`.
+    Requested,
+    /// The node has begun to stop while it knew of another that takes clients.
+    Due,
+    /// `MOVING` has arrived.
+    Notified,
+}
+
+/// What the next reply belongs to.
+enum Awaited {
+    Hello,
+    Notifications,
+    /// A workload's command of this name.
+    Command(&'static str),
+}
+
+pub(super) struct Library {
+    parser: ValueParser,
+    awaited: VecDeque<Awaited>,
+    /// The numbers of the workload's commands, replies and pushes so far.
+    pub(super) sent: u64,
+    pub(super) answered: u64,
+    pushes: u64,
+    pub(super) handover: Handover,
+    /// Whether the workload has a real client of its own, whose commands are [`verbatim`] and which gets errors as they are.
+    is_raw: bool,
+    /// Whether some node's disk is full during this run.
+    expects_full_disk: bool,
+    is_in_transaction: bool,
+    /// The first error since `MULTI`.
+    queueing_error: Option<ErrorReply>,
+}
+
+impl Library {
+    pub(super) fn new(expects_full_disk: bool) -> Library {
+        Library {
+            parser: ValueParser::new(Limits::default()),
+            awaited: VecDeque::new(),
+            sent: 0,
+            answered: 0,
+            pushes: 0,
+            handover: Handover::NotRequested,
+            is_raw: true,
+            expects_full_disk,
+            is_in_transaction: false,
+            queueing_error: None,
+        }
+    }
+
+    /// Sets the connection up for a workload that has no client of its own.
+    pub(super) fn greet(&mut self, wants_handover: bool, requests: &mut BytesMut) {
+        self.is_raw = false;
+        requests.extend_from_slice(b"HELLO 3\r\n");
+        self.awaited.push_back(Awaited::Hello);
+        if wants_handover {
+            requests.extend_from_slice(b"CLIENT MAINT_NOTIFICATIONS ON\r\n");
+            self.awaited.push_back(Awaited::Notifications);
+        }
+    }
+
+    pub(super) fn send(&mut self, command: &Command, requests: &mut BytesMut) {
+        if self.is_raw {
+            requests.extend_from_slice(command.argument(1).expect("it wraps a command"));
+        } else {
+            encode_command(&command.arguments().iter().collect::<Vec<_>>(), requests);
+        }
+        self.awaited.push_back(Awaited::Command(command.spec().name));
+        self.sent += 1;
+    }
+
+    /// The next reply or push for the workload, with its place.
+    pub(super) fn receive(&mut self, replies: &mut BytesMut) -> Option<(u64, Value)> {
+        loop {
+            let mut value = self.parser.next(replies).expect("a node sends valid RESP")?;
+            let is_push = match &mut value {
+                Value::Push(parts) => match parts[0].as_bytes().expect("a push begins with its kind") {
+                    b"MOVING" => {
+                        self.handover = Handover::Notified;
+                        continue;
+                    }
+                    b"invalidate" => {
+                        // The simulator may reorder what follows, so the cache must learn which replies came first.
+                        parts[0] = Value::Integer(self.answered.cast_signed());
+                        true
+                    }
+                    kind => !kind.ends_with(b"subscribe"),
+                },
+                // It precedes the closing of a subscriber that has missed messages.
+                Value::Error(error) => error.code == "TOPICGAP",
+                _ => false,
+            };
+            if is_push {
+                self.pushes += 1;
+                return Some((PUSH + self.pushes - 1, value));
+            }
+            match self.awaited.pop_front() {
+                Some(Awaited::Hello) if matches!(value, Value::Map(_)) => {}
+                Some(Awaited::Notifications) if value.is_ok() => self.handover = Handover::Requested,
+                Some(Awaited::Command(name)) => {
+                    if !self.is_raw {
+                        self.explain(name, &mut value);
+                    }
+                    self.answered += 1;
+                    return Some((self.answered - 1, value));
+                }
+                _ => panic!("no command awaits the reply {value:?}"),
+            }
+        }
+    }
+
+    /// Reports a transaction that could not be queued by its first error, and a full disk as one more reason to try again.
+    fn explain(&mut self, name: &str, reply: &mut Value) {
+        self.is_in_transaction |= name == "multi";
+        if let Value::Error(error) = reply {
+            if self.expects_full_disk && error.code == "DISKFULL" {
+                error.code = "TRYAGAIN".into();
+            }
+            let is_consequence = error.code == "EXECABORT" || error.message.starts_with("MULTI failed");
+            match &self.queueing_error {
+                Some(cause) if is_consequence => *error = cause.clone(),
+                None if self.is_in_transaction => self.queueing_error = Some(error.clone()),
+                _ => {}
+            }
+        }
+        if matches!(name, "exec" | "discard") {
+            self.is_in_transaction = false;
+            self.queueing_error = None;
+        }
+    }
+}
