@@ -8,6 +8,7 @@ use std::hash::BuildHasher;
 use std::net::IpAddr;
 
 use keypact_node::SessionId;
+use keypact_node::internal::NodeBug;
 use keypact_resp::{Value, Version};
 
 use crate::connection::Connection;
@@ -72,6 +73,9 @@ impl ClientHandover {
         for connection in host.world.clients.iter() {
             let Some(request) = connection.profile.handover else { continue };
             if self.notified.contains_key(&connection.id) || !self.can_move(host, connection, request) {
+                continue;
+            }
+            if NodeBug::HandoverLost.is_planted() && connection.in_flight() == 0 {
                 continue;
             }
             let ends = (connection.address.ip(), connection.local_address.ip());

@@ -1,4 +1,4 @@
-//! The injected bugs ("plants") of the node and of the followers. A build with the `plant` feature can enable one at a time, to show that the simulator detects it.
+//! The injected bugs ("plants") of the node, its front end and the followers. A build with the `plant` feature can enable one at a time, to show that the simulator detects it.
 //!
 //! The table is in this crate so that a new row rebuilds only the crates above it. Without the feature, [`NodeBug::is_planted`] is `false`
 //! at compile time and the bugs are not in the binary.
@@ -91,6 +91,11 @@ bugs! {
     (ImportOvertakesKilledRun, "import-overtakes-killed-run", "swarm", "an import starts while a node still has writes of a killed run"),
     (ImportEndsEarly, "import-ends-early", "swarm", "an import catches up to an offset that its source had named before the request to finish"),
     (ImportMissesEvents, "import-misses-events", "swarm", "an import by keyspace events does not notice that some were never published"),
+    (RepliesOutOfOrder, "replies-out-of-order", "swarm", "a reply is sent at once although an earlier command of its connection is unanswered"),
+    (ExecKeepsOldPermissions, "exec-keeps-old-permissions", "swarm", "EXEC runs queued commands that its user is no longer allowed to run"),
+    (StopLeavesUnanswered, "stop-leaves-unanswered", "swarm", "a node that stops as planned does not answer the last command that it runs for a client"),
+    (HandoverLost, "handover-lost", "swarm", "a node that stops as planned sends MOVING only to clients with a command in flight"),
+    (ClosedConnectionKeepsMemory, "closed-connection-keeps-memory", "swarm", "the node keeps the subscriptions and watched keys of a closed connection"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use keypact_node::Node;
+use keypact_node::internal::NodeBug;
 use keypact_resp::Limits as RespLimits;
 
 use super::Connection;
@@ -39,7 +40,8 @@ impl Connection {
             [&self.profile.account, &account].map(|account| Some(account.as_ref()?.user.permissions()));
         let is_limited = new.is_some_and(|permissions| !permissions.is_unrestricted());
         if let Some(transaction) = &mut self.transaction {
-            transaction.has_stale_permissions |= is_limited && old != new;
+            transaction.has_stale_permissions |=
+                is_limited && old != new && !NodeBug::ExecKeepsOldPermissions.is_planted();
         }
         self.profile.is_restricted = is_limited || (is_joining && is_on_client_port);
         self.profile.account = account;

@@ -35,6 +35,7 @@ use bytes::{Bytes, BytesMut};
 use keypact_data::acl::Denial;
 use keypact_data::{Command, CommandId, table};
 use keypact_node::SessionId;
+use keypact_node::internal::NodeBug;
 use keypact_node::internal::scheduler::Ticket;
 use keypact_resp::{Value, Version};
 
@@ -446,6 +447,9 @@ impl Connection {
             slot.state
         } else {
             let at = seq.checked_sub(self.first).expect("a command is answered once");
+            if NodeBug::RepliesOutOfOrder.is_planted() {
+                self.send_ahead(at as usize, &value);
+            }
             self.answered_bytes += bytes;
             std::mem::replace(&mut self.slots[at as usize].state, SlotState::Answered(value, bytes))
         };
@@ -455,6 +459,13 @@ impl Connection {
             self.reads.end(bytes);
         }
         request
+    }
+
+    /// The injected bug [`NodeBug::RepliesOutOfOrder`], kept out of the path of every reply.
+    #[cold]
+    fn send_ahead(&mut self, slot: usize, value: &Value) {
+        self.slots[slot].version = None;
+        self.push(value.clone());
     }
 
     /// Answers a command that did not go to the node.

@@ -11,6 +11,7 @@ pub mod world;
 
 use std::rc::Rc;
 
+use keypact_node::internal::NodeBug;
 use keypact_node::{Event, Node, SessionId};
 use keypact_protocol::Context;
 
@@ -48,7 +49,7 @@ impl Host {
 
     /// Drops a client's connection with its unsent replies. The node learns of it with the next events.
     pub(crate) fn close(&mut self, id: SessionId) {
-        if self.world.clients.close(id) {
+        if self.world.clients.close(id) && !NodeBug::ClosedConnectionKeepsMemory.is_planted() {
             self.inbox.push(Event::SessionClosed(id));
         }
     }

@@ -1,5 +1,6 @@
 //! Ends connections on the server's initiative: those that are idle or do not read their replies, and all of them when the node stops.
 
+use keypact_node::internal::NodeBug;
 use keypact_node::{Event, SessionId};
 use keypact_resp::Value;
 
@@ -65,6 +66,9 @@ pub(crate) fn drain(clients: &mut Clients, finish_pipelines: bool) -> bool {
             Phase::Open if finish_pipelines && is_midway => connection.phase = Phase::Draining,
             Phase::Draining if finish_pipelines => {}
             _ => connection.close_after_replies(),
+        }
+        if NodeBug::StopLeavesUnanswered.is_planted() && connection.phase == Phase::Closing {
+            connection.mute_last();
         }
         is_drained &= connection.phase == Phase::Closing && connection.in_flight() == 0;
         clients.schedule(id);
