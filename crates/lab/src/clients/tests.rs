@@ -94,7 +94,7 @@ fn run(inputs: &[Input]) -> (String, Option<&'static str>) {
 #[test]
 fn a_call_ends_once_with_one_reply_for_each_command() {
     use Input::{Refusal, Reply, Reset, Timeout};
-    let rows: [(&[Input], &str, Option<&str>); 7] = [
+    let rows: [(&[Input], &str, Option<&str>); 8] = [
         (&[Reply(3), Reply(0), Reply(2), Reply(1), Timeout], "1 2 3", None),
         (&[Reply(0), Reply(1), Reply(3)], "", None),
         (&[Reply(0), Reply(1), Timeout, Reply(2), Reply(3)], "1 UNCERTAIN UNCERTAIN", None),
