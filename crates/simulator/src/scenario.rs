@@ -1,6 +1,6 @@
 //! Runs a scenario over many seeds and aggregates the results.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -135,13 +135,13 @@ impl Report {
     }
 }
 
-/// The seeds from here on are *siblings*: each thousand has the setup of one lower seed, with other schedules and faults.
-const FIRST_SIBLING: u64 = 1_000_000_000_000;
+/// These seeds are *siblings*: each thousand has the setup of one lower seed, with other schedules and faults.
+const SIBLINGS: Range<u64> = 1_000_000_000_000..1_000_100_000_000;
 const SIBLINGS_PER_SETUP: u64 = 1_000;
 
 /// The seed whose setup this one uses. For 1,000,000,943,017 that is 943.
 fn setup_seed(seed: u64) -> u64 {
-    seed.checked_sub(FIRST_SIBLING).map_or(seed, |offset| offset / SIBLINGS_PER_SETUP)
+    if SIBLINGS.contains(&seed) { (seed - SIBLINGS.start) / SIBLINGS_PER_SETUP } else { seed }
 }
 
 /// Runs and checks `scenario` for one seed. If `printer` is given, it receives a line for every event. A
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn a_thousand_siblings_share_the_setup_of_one_seed() {
-        let seeds = [943, 1_000_000_943_000, 1_000_000_943_999, 1_000_000_944_000];
-        assert_eq!(seeds.map(setup_seed), [943, 943, 943, 944]);
+        let seeds = [943, 1_000_000_943_000, 1_000_000_943_999, 1_000_000_944_000, 1_000_100_000_000];
+        assert_eq!(seeds.map(setup_seed), [943, 943, 943, 944, 1_000_100_000_000]);
     }
 }
