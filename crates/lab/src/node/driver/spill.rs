@@ -20,10 +20,13 @@ pub(super) enum Thread {
 
 thread_local! {
     static CURRENT: Cell<Thread> = const { Cell::new(Thread::Neither) };
+    /// The writes of the running job.
+    static JOB_WRITES: Cell<u64> = const { Cell::new(0) };
 }
 
 impl Thread {
     pub(super) fn run<T>(self, work: impl FnOnce() -> T) -> T {
+        JOB_WRITES.set(0);
         let outer = CURRENT.replace(self);
         let result = work();
         CURRENT.set(outer);
@@ -48,8 +51,11 @@ pub(super) fn area(seed: u64) -> SpillArea {
 impl SpillDisk for Files {
     fn write(&self, file: u32, offset: u64, bytes: &[u8]) -> Result<(), String> {
         assert!(CURRENT.get() != Thread::Main, "the main thread never writes a spill file");
+        JOB_WRITES.set(JOB_WRITES.get() + 1);
+        // A long job fails only near its start. Otherwise no attempt to reload a large replica could succeed.
         let fails = CURRENT.get() == Thread::Worker
-            && self.writes.fetch_add(1, Relaxed).is_multiple_of(WRITES_PER_FAILURE);
+            && self.writes.fetch_add(1, Relaxed).is_multiple_of(WRITES_PER_FAILURE)
+            && JOB_WRITES.get() < WRITES_PER_FAILURE;
         self.files
             .write(file, offset, if fails { &bytes[..bytes.len() / 2] } else { bytes })
             .map_err(|error| error.to_string())?;
@@ -64,5 +70,18 @@ impl SpillDisk for Files {
     fn remove(&self, file: u32) {
         // Its first write may not have run.
         let _ = self.files.remove(file);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_job_succeeds_when_it_is_repeated() {
+        let files =
+            Files { files: SpillFiles::open(MemoryDisk::new(), 1).unwrap(), writes: AtomicU64::new(7) };
+        let job = |file| (0..3 * WRITES_PER_FAILURE).all(|at| files.write(file, 2 * at, b"ab").is_ok());
+        assert_eq!([1, 2].map(|file| Thread::Worker.run(|| job(file))), [false, true]);
     }
 }
