@@ -129,6 +129,8 @@
 
 mod batch;
 mod checkpoint;
+#[doc(hidden)]
+pub mod checkpoint_jobs;
 mod checkpoint_layout;
 mod deletion;
 mod disk;

@@ -13,6 +13,8 @@ mod stored;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use feed_files::FeedDisk;
+use jobs::Alarm;
 use keypact_coordination::raft;
 use keypact_front::connection::work::Work;
 use keypact_node::internal::{FeedFileRequest, Invalidation, InvalidationCause};
@@ -22,19 +24,17 @@ use keypact_node::{
 use keypact_protocol::{Context, GroupId, Lsn, NodeId, SnapshotChunk, Wire};
 use keypact_resp::Value;
 use keypact_simulator::{ClientId, Counters, DiskWork, Effects, Process, Traffic};
-use keypact_storage::{
-    Appender, Batch, CheckpointReader, CheckpointWriter, Checkpoints, MemoryDisk, MemoryFile, Wal, WalOptions,
-};
+use keypact_storage::checkpoint_jobs::{CheckpointJobs, Received};
+use keypact_storage::{Appender, Batch, Checkpoints, MemoryDisk, Wal, WalOptions};
+use spill::Thread;
 
-pub(crate) use self::direct::Direct;
-pub(super) use self::direct::limit_tracking;
 use self::disk_queue::{CheckpointJob, DiskQueue, Job};
 use crate::node::disk::NodeDisk;
 use crate::node::process::{NodeReply, NodeRequest};
 use crate::node::workers::Workers;
-use feed_files::FeedDisk;
-use jobs::Alarm;
-use spill::Thread;
+
+pub(crate) use self::direct::Direct;
+pub(super) use self::direct::limit_tracking;
 
 /// The place of a connection's first push; later ones count up from it. A pushed error ends the connection.
 pub(crate) const PUSH: u64 = 1 << 63;
@@ -86,12 +86,7 @@ pub(crate) struct World {
     appender: Appender,
     wal: Wal<MemoryDisk>,
     writing: Option<Batch>,
-    checkpoints: Checkpoints<MemoryDisk>,
-    writers: Vec<CheckpointWriter<MemoryDisk>>,
-    /// Peers' snapshots that are being written, one a group at most.
-    incoming: Vec<CheckpointWriter<MemoryDisk>>,
-    /// The checkpoint of each group that is being sent, so that it stays while a newer one comes.
-    readers: BTreeMap<GroupId, CheckpointReader<MemoryFile>>,
+    checkpoints: CheckpointJobs<MemoryDisk>,
     feed_files: FeedDisk,
     jobs: DiskQueue,
     /// Peers whose address it knows; as the server, it reaches nobody else.
@@ -176,10 +171,7 @@ fn recover(
         appender: recovered.appender,
         wal: recovered.wal,
         writing: None,
-        checkpoints,
-        writers: Vec::new(),
-        incoming: Vec::new(),
-        readers: BTreeMap::new(),
+        checkpoints: CheckpointJobs::new(checkpoints),
         feed_files: FeedDisk::new(disk.memory().clone()),
         jobs: DiskQueue::default(),
         links: node.roster().nodes().iter().map(Member::node_id).collect(),
@@ -391,65 +383,26 @@ impl World {
     /// Carries out what a checkpoint job was for. `None` if the disk failed; otherwise what to tell the node, if anything.
     fn checkpoint_done(&mut self, job: CheckpointJob) -> Option<Option<Event>> {
         Some(match job {
-            CheckpointJob::ChunkWanted(group) => self
-                .writers
-                .iter()
-                .any(|writer| writer.group() == group)
-                .then_some(Event::CheckpointChunkWanted(group)),
-            CheckpointJob::Finish(group) => match self.take_writer(group) {
-                Some(writer) => {
-                    self.checkpoints.finish(writer).ok()?;
-                    Some(Event::Checkpointed(group))
-                }
-                None => None,
-            },
+            CheckpointJob::ChunkWanted(group) => Some(Event::CheckpointChunkWanted(group)),
+            CheckpointJob::Finish(group) => {
+                self.checkpoints.finish(group).ok()?;
+                Some(Event::Checkpointed(group))
+            }
             CheckpointJob::Delete(group) => {
                 self.jobs.cancel_checkpoints(group);
-                self.take_writer(group);
-                self.incoming.retain(|writer| writer.group() != group);
-                self.readers.remove(&group);
-                self.checkpoints.forget(group).ok()?;
+                self.checkpoints.delete(group).ok()?;
                 Some(Event::CheckpointDeleted(group))
             }
             CheckpointJob::Read { group, to, chunk } => {
-                let chunk = self.read_chunk(group, chunk);
+                let chunk = self.checkpoints.read(group, chunk).ok().flatten();
                 Some(Event::CheckpointRead { group, to, chunk })
             }
-            CheckpointJob::Incoming { group, chunk } => self.write_incoming(group, &chunk)?,
+            CheckpointJob::Incoming { group, chunk } => {
+                let received = self.checkpoints.receive(group, &chunk).ok()?;
+                matches!(received, Received::Written)
+                    .then_some(Event::IncomingTaken { group, chunk: chunk.chunk })
+            }
         })
-    }
-
-    fn take_writer(&mut self, group: GroupId) -> Option<CheckpointWriter<MemoryDisk>> {
-        let at = self.writers.iter().position(|writer| writer.group() == group)?;
-        Some(self.writers.remove(at))
-    }
-
-    fn read_chunk(&mut self, group: GroupId, chunk: u32) -> Option<SnapshotChunk> {
-        if chunk == 0 || !self.readers.contains_key(&group) {
-            self.readers.insert(group, self.checkpoints.newest(group)?);
-        }
-        let reader = &self.readers[&group];
-        let bytes = reader.chunk(chunk).ok()?;
-        Some(SnapshotChunk { meta: reader.meta(), chunk, bytes, last: chunk + 1 == reader.chunk_count() })
-    }
-
-    fn write_incoming(&mut self, group: GroupId, chunk: &SnapshotChunk) -> Option<Option<Event>> {
-        if chunk.chunk == 0 {
-            self.incoming.retain(|writer| writer.group() != group);
-            self.incoming.push(self.checkpoints.begin_incoming(group, &chunk.meta).ok()?);
-        }
-        let Some(at) = self.incoming.iter().position(|writer| writer.group() == group) else {
-            return Some(None);
-        };
-        if self.incoming[at].chunk_count() != chunk.chunk {
-            return Some(None);
-        }
-        self.incoming[at].chunk_at(chunk.chunk, &chunk.bytes).ok()?;
-        if chunk.last {
-            let writer = self.incoming.remove(at);
-            self.checkpoints.finish(writer).ok()?;
-        }
-        Some(Some(Event::IncomingTaken { group, chunk: chunk.chunk }))
     }
 }
 
@@ -539,10 +492,8 @@ impl NodeIo for World {
     }
 
     fn checkpoint_begin(&mut self, group: GroupId, meta: Bytes) {
-        self.writers.retain(|writer| writer.group() != group);
         match self.checkpoints.begin(group, &meta) {
-            Ok(writer) => {
-                self.writers.push(writer);
+            Ok(()) => {
                 self.job(
                     Job::Checkpoint(CheckpointJob::ChunkWanted(group)),
                     DiskWork::Checkpoint { bytes: 0 },
@@ -553,8 +504,7 @@ impl NodeIo for World {
     }
 
     fn checkpoint_chunk(&mut self, group: GroupId, chunk: Bytes) {
-        let Some(writer) = self.writers.iter_mut().find(|writer| writer.group() == group) else { return };
-        self.failed |= writer.chunk(&chunk).is_err();
+        self.failed |= self.checkpoints.write(group, &chunk).is_err();
         let bytes = chunk.len() as u64;
         self.job(Job::Checkpoint(CheckpointJob::ChunkWanted(group)), DiskWork::Checkpoint { bytes });
     }

@@ -1,7 +1,6 @@
 //! Checkpoints' own thread: writes them, reads them for peers, takes those that come from peers; at a limited rate, so that the log's
 //! syncs need not wait behind many megabytes.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,7 +12,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use keypact_node::Event;
 use keypact_protocol::{GroupId, NodeId, SnapshotChunk};
-use keypact_storage::{CheckpointWriter, Checkpoints, Disk, Folder, RateLimit, StorageError};
+use keypact_storage::checkpoint_jobs::{CheckpointJobs, Received};
+use keypact_storage::{Checkpoints, Disk, Folder, RateLimit, StorageError};
 use tokio::sync::mpsc;
 
 /// A job that writes waits until the disk has this much space.
@@ -78,13 +78,11 @@ impl CheckpointThread {
         let files = Arc::new(AtomicUsize::new(0));
         let unfinished = Arc::new(AtomicUsize::new(0));
         let writer = Writer {
-            checkpoints,
+            checkpoints: CheckpointJobs::new(checkpoints),
             folder,
             directory,
             files: files.clone(),
             unfinished: unfinished.clone(),
-            own: BTreeMap::new(),
-            incoming: BTreeMap::new(),
             rate: RateLimit::new(bytes_per_second, BURST_BYTES),
             began: Instant::now(),
             later: Vec::new(),
@@ -157,11 +155,9 @@ impl Drop for CheckpointThread {
 }
 
 struct Writer<D: Disk> {
-    checkpoints: Checkpoints<D>,
+    checkpoints: CheckpointJobs<D>,
     folder: Folder<D>,
     directory: Option<PathBuf>,
-    own: BTreeMap<GroupId, CheckpointWriter<D>>,
-    incoming: BTreeMap<GroupId, CheckpointWriter<D>>,
     rate: RateLimit,
     began: Instant,
     /// Answers that the rate holds back.
@@ -178,8 +174,7 @@ impl<D: Disk> Writer<D> {
     fn run(mut self, jobs: &Receiver<Job>) {
         loop {
             self.answer_due();
-            let files = self.checkpoints.groups().count() + self.own.len() + self.incoming.len();
-            self.files.store(files, Ordering::Relaxed);
+            self.files.store(self.checkpoints.open_files(), Ordering::Relaxed);
             let next = self.later.iter().map(|(at, _)| *at).min();
             let job = match next {
                 Some(at) => jobs.recv_timeout(at.saturating_duration_since(Instant::now())),
@@ -249,24 +244,20 @@ impl<D: Disk> Writer<D> {
     fn take(&mut self, job: Job) -> Result<(), StorageError> {
         match job {
             Job::Begin { group, meta } => {
-                // No group writes a checkpoint while it takes a snapshot: what there is of one was given up.
-                self.incoming.remove(&group);
-                self.own.insert(group, self.checkpoints.begin(group, &meta)?);
+                self.checkpoints.begin(group, &meta)?;
                 self.answer(Event::CheckpointChunkWanted(group));
             }
             Job::Chunk { group, bytes } => {
-                let writer = self.own.get_mut(&group).expect("a checkpoint begins before its chunks");
-                writer.chunk(&bytes)?;
+                self.checkpoints.write(group, &bytes)?;
                 self.answer_at_rate(bytes.len(), Event::CheckpointChunkWanted(group));
             }
             Job::Finish { group } => {
-                let writer = self.own.remove(&group).expect("a checkpoint begins before it ends");
-                self.checkpoints.finish(writer)?;
+                self.checkpoints.finish(group)?;
                 self.answer(Event::Checkpointed(group));
             }
             Job::Read { group, to, chunk } => {
                 self.reads.fetch_sub(1, Ordering::Relaxed);
-                let chunk = self.read(group, chunk).unwrap_or_else(|error| {
+                let chunk = self.checkpoints.read(group, chunk).unwrap_or_else(|error| {
                     // What the node has in memory is sound: it lives on, and writes another.
                     tracing::error!(%group, ?error, "cannot read a checkpoint; writing a new one");
                     self.answer(Event::LogLong(group));
@@ -274,11 +265,18 @@ impl<D: Disk> Writer<D> {
                 });
                 self.answer(Event::CheckpointRead { group, to, chunk });
             }
-            Job::Incoming { group, chunk } => self.incoming(group, &chunk)?,
+            Job::Incoming { group, chunk } => match self.checkpoints.receive(group, &chunk)? {
+                Received::Written => {
+                    self.answer_at_rate(
+                        chunk.bytes.len(),
+                        Event::IncomingTaken { group, chunk: chunk.chunk },
+                    );
+                }
+                Received::Ignored => {}
+                Received::Refused(error) => tracing::warn!(%group, %error, "abandoned a peer's snapshot"),
+            },
             Job::Delete { group } => {
-                self.own.remove(&group);
-                self.incoming.remove(&group);
-                self.checkpoints.forget(group)?;
+                self.checkpoints.delete(group)?;
                 self.answer_in_order(Event::CheckpointDeleted(group));
             }
             Job::RewriteSmallFiles => {
@@ -291,39 +289,6 @@ impl<D: Disk> Writer<D> {
                 self.answer(Event::FormatRaised(version));
             }
         }
-        Ok(())
-    }
-
-    fn read(&self, group: GroupId, index: u32) -> Result<Option<SnapshotChunk>, StorageError> {
-        let Some(newest) = self.checkpoints.newest(group) else { return Ok(None) };
-        let bytes = match newest.chunk(index) {
-            Ok(bytes) => bytes,
-            Err(StorageError::BadChunk { .. } | StorageError::NoCheckpoint { .. }) => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        let last = index + 1 == newest.chunk_count();
-        Ok(Some(SnapshotChunk { meta: newest.meta(), chunk: index, bytes, last }))
-    }
-
-    fn incoming(&mut self, group: GroupId, chunk: &SnapshotChunk) -> Result<(), StorageError> {
-        if chunk.chunk == 0 {
-            self.incoming.insert(group, self.checkpoints.begin_incoming(group, &chunk.meta)?);
-        }
-        // One that was given up is not asked for any more.
-        let Some(writer) = self.incoming.get_mut(&group) else { return Ok(()) };
-        if let Err(error) = writer.chunk_at(chunk.chunk, &chunk.bytes) {
-            if !matches!(error, StorageError::BadChunk { .. }) {
-                return Err(error);
-            }
-            tracing::warn!(%group, %error, "abandoned a peer's snapshot");
-            self.incoming.remove(&group);
-            return Ok(());
-        }
-        if chunk.last {
-            let writer = self.incoming.remove(&group).expect("it was just written to");
-            self.checkpoints.finish(writer)?;
-        }
-        self.answer_at_rate(chunk.bytes.len(), Event::IncomingTaken { group, chunk: chunk.chunk });
         Ok(())
     }
 }
