@@ -1,6 +1,6 @@
-//! Who a node is: written once into its folder, by [`init`].
+//! Who a node is: written once into its data directory, by [`init`].
 //!
-//! Invariant: a folder without identity never forms or joins a cluster.
+//! Invariant: a data directory without identity never forms or joins a cluster.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ pub struct Identity {
     pub cluster: String,
     /// This node's id, from 1.
     pub node: u64,
-    /// Which life of the folder.
+    /// Counts the data directories that this node has had.
     pub incarnation: u64,
     /// Key of the hash by which keys are put into buckets.
     pub hash_key: [u8; 16],
@@ -113,10 +113,10 @@ impl Identity {
     }
 }
 
-/// Makes a folder a node's. Durable when it returns.
+/// Makes a data directory a node's. Durable when it returns.
 ///
 /// # Errors
-/// [`ServeError::Storage`] if the folder has an identity already, is in use, or can't be written.
+/// [`ServeError::Storage`] if the data directory has an identity already, is in use, or can't be written.
 pub fn init(folder: &Path, identity: &Identity) -> Result<(), ServeError> {
     let disk = FileDisk::open(folder)?;
     let mut opened = Folder::open(disk)?;
@@ -134,10 +134,10 @@ pub fn init(folder: &Path, identity: &Identity) -> Result<(), ServeError> {
     Ok(())
 }
 
-/// Who the node in a folder is; `None` if [`init`] was never run there. Fails while a node is running on it.
+/// Who the node in a data directory is; `None` if [`init`] was never run there. Fails while a node is running on it.
 ///
 /// # Errors
-/// As [`crate::run`] for this folder.
+/// As [`crate::run`] for this data directory.
 pub fn identity_of(folder: &Path) -> Result<Option<Identity>, ServeError> {
     if !folder.exists() {
         return Ok(None);
@@ -146,7 +146,7 @@ pub fn identity_of(folder: &Path) -> Result<Option<Identity>, ServeError> {
     read_identity(&opened, folder)
 }
 
-/// Who the node in a folder is, while it may be running there; `None` if there is no folder, or [`init`] was never run there.
+/// Who the node in a data directory is, while it may be running there; `None` if there is no data directory, or [`init`] was never run there.
 ///
 /// # Errors
 /// [`ServeError`] if it can't be read, or makes no sense.
@@ -157,7 +157,7 @@ pub fn peek_identity(folder: &Path) -> Result<Option<Identity>, ServeError> {
         .map_err(|what| ServeError::Identity { folder: folder.display().to_string(), what })
 }
 
-/// The identity in a folder that is open already.
+/// The identity in a data directory that is open already.
 pub(crate) fn read_identity(
     opened: &Folder<FileDisk>,
     folder: &Path,
@@ -172,7 +172,7 @@ pub(crate) fn read_identity(
 mod tests {
     use super::*;
 
-    /// Guards a folder's identity: with a part of it misread, a node could vote as another.
+    /// Guards a data directory's identity: with a part of it misread, a node could vote as another.
     #[test]
     fn an_identity_that_makes_no_sense_is_refused() {
         let member =
