@@ -6,6 +6,7 @@
 use keypact_data::internal::ReadReply;
 use keypact_data::{Command, Flags};
 use keypact_node::SessionId;
+use keypact_node::internal::NodeBug;
 use keypact_node::internal::scheduler::Denied;
 
 use crate::access::full_disk::knows_of_full_disk;
@@ -63,6 +64,9 @@ pub(super) fn start(host: &mut Host, id: SessionId, command: &mut Command) -> Op
     world.clients.statistics.count_call(spec.id);
     world.clients.observe(id, command);
     if !may_read_now {
+        if spec.flags.contains(Flags::READONLY) && NodeBug::DirectReadPassesWrite.is_planted() {
+            return Some(read_too_early(host, id, command));
+        }
         return Some(Started::Admitted);
     }
     let Some(reply) = node.read_now(id, command, *context) else { return Some(Started::Admitted) };
@@ -81,4 +85,13 @@ pub(super) fn start(host: &mut Host, id: SessionId, command: &mut Command) -> Op
     };
     clients.finish(id, request, has_failed, None);
     Some(Started::Answered)
+}
+
+/// The front end's half of the injected bug [`NodeBug::DirectReadPassesWrite`]. The router tests for commands in flight too.
+#[cold]
+fn read_too_early(host: &mut Host, id: SessionId, command: &mut Command) -> Started {
+    let Some(reply) = host.node.read_now(id, command, host.context) else { return Started::Admitted };
+    let seq = host.world.clients.begin(id, command, false, None);
+    host.world.clients.reply(id, seq, reply.into_value());
+    Started::Answered
 }
