@@ -103,7 +103,8 @@ impl Workload for Panics {
         let key = stage.stem(site, 1, "panics");
         self.unchecked.insert(site);
         let (purpose, commands) = match client.random.below(8) {
-            choice if choice == 0 || client.is_healed() => {
+            // Panics are faults. Each one restarts a copy of its partition, so no change of that keyspace could end while they continue.
+            choice if choice == 0 || stage.have_faults_ended || client.is_healed() => {
                 (Purpose::Check(site), vec![format!("SMEMBERS {key}")])
             }
             1 => (Purpose::Failing(site), vec![format!("PANIC.READ {key}")]),
