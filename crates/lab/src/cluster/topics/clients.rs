@@ -123,6 +123,11 @@ impl TopicWorkload {
             Awaited::Ignored => {}
             Awaited::Info => connection.knows_topic = matches!(value, Value::Map(_)),
             Awaited::Confirmation(_) | Awaited::Token(_) if answer.is_broken => {}
+            // A planned stop gives up on the commands that outlast `drain_ms`, and closes the connection.
+            Awaited::Confirmation(_) | Awaited::Token(_) if matches!(value, Value::Error(error) if error.message.starts_with("the node stopped before")) =>
+            {
+                return Some(false);
+            }
             Awaited::Confirmation(at) => {
                 topic.subscriptions[at].confirmed_ns =
                     matches!(value, Value::Push(_)).then_some(answer.now_ns)?
