@@ -39,6 +39,9 @@ pub(in crate::cluster::swarm) trait Follower {
     /// The next run of the command. With `is_last`, its copy will be audited.
     fn program(&mut self, is_last: bool, stage: &mut Stage, random: &mut Random) -> Program;
 
+    /// Learns when that run has started.
+    fn started(&mut self, _now_ns: u64) {}
+
     /// The server besides the cluster, if there is one.
     fn redis(&mut self) -> Option<&mut Redis>;
 
@@ -140,6 +143,7 @@ impl<F: Follower> Operator<F> {
         };
         let process = Process::start(program, now_ns, self.wall_start_ms, random.fork());
         self.state = State::Running(Run { process, interrupt_at_ns, kill_at_ns, request: None });
+        self.follower.started(now_ns);
         self.log(now_ns, "(started)");
     }
 

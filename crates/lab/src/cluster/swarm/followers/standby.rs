@@ -22,11 +22,18 @@ pub(in crate::cluster::swarm) struct Standby {
     witnesses: Witnesses,
     /// Whether the current run only pauses at its end, and so leaves the deadlines postponed.
     is_service: bool,
+    /// When the current run has started. It has no measurement from before.
+    started_ns: u64,
 }
 
 impl Standby {
     pub(in crate::cluster::swarm) fn new(random: &mut Random) -> Standby {
-        Standby { redis: Redis::new(random.fork()), witnesses: Witnesses::default(), is_service: false }
+        Standby {
+            redis: Redis::new(random.fork()),
+            witnesses: Witnesses::default(),
+            is_service: false,
+            started_ns: 0,
+        }
     }
 
     fn contents(&self) -> Contents {
@@ -51,6 +58,10 @@ impl Follower for Standby {
         Box::new(move |on_start| export::follow(&options, &offer, on_start))
     }
 
+    fn started(&mut self, now_ns: u64) {
+        self.started_ns = now_ns;
+    }
+
     fn redis(&mut self) -> Option<&mut Redis> {
         Some(&mut self.redis)
     }
@@ -70,7 +81,7 @@ impl Follower for Standby {
         stage: &mut Stage,
     ) -> Result<(), Violation> {
         if status["lag_ms"] == 0 {
-            let measured_ns = now_ns.saturating_sub(LAG_LIFETIME_NS);
+            let measured_ns = now_ns.saturating_sub(LAG_LIFETIME_NS).max(self.started_ns);
             let checked =
                 self.witnesses.check(&self.contents(), Claim::at_least("lag-is-true", measured_ns), stage)?;
             stage.counters.add("lag-checked", checked);
