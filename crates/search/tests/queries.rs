@@ -295,7 +295,6 @@ fn a_query_ends_when_the_share_of_memory_is_spent() {
         ("FT.SEARCH", "*", "LIMIT 0 100".to_owned()),
         ("FT.SEARCH", "*", format!("LIMIT 0 1 RETURN 300 {}", numbered("big AS a"))),
         ("FT.SEARCH", "*", format!("LIMIT 0 100 RETURN 3 n AS {}", "a".repeat(30_000))),
-        ("FT.SEARCH", &format!("\"{}\"", "x ".repeat(500)), "NOCONTENT".to_owned()),
         ("FT.SEARCH", &"x* ".repeat(20_000), "NOCONTENT".to_owned()),
         ("FT.AGGREGATE", "*", "LOAD *".to_owned()),
         ("FT.AGGREGATE", "*", format!("LOAD 1 big {} LIMIT 0 1", numbered("APPLY upper(@big) AS a"))),
@@ -308,6 +307,8 @@ fn a_query_ends_when_the_share_of_memory_is_spent() {
         assert!(reply.starts_with("OOM"), "{query:.20} {options:.60}: {reply:.60}");
         assert_eq!(all.memory.used_bytes(), 0);
     }
+    let repeated_word = format!("\"{}\"", "x ".repeat(500));
+    assert!(all.search(&repeated_word, "NOCONTENT").starts_with("100 "), "its places are held once");
     // What a query only passes over does not count.
     assert!(all.search("*", "SORTBY n LIMIT 98 2").starts_with("100 98 n=98"));
     let lengths = "LOAD 1 big APPLY strlen(upper(@big)) AS l GROUPBY 0 REDUCE SUM 1 l AS s";
