@@ -271,12 +271,6 @@ impl Node {
         }
     }
 
-    /// The named readers, with their lag as of the last few seconds.
-    #[doc(hidden)]
-    pub fn feed_readers(&self) -> Vec<FeedReader> {
-        self.feeds.consumers().to_vec()
-    }
-
     /// Whether every member understands the feature, now and in the future.
     #[doc(hidden)]
     #[inline]
@@ -327,4 +321,13 @@ fn node_rows(node: &Node) -> Vec<NodeStatus> {
     rows.sort_by_key(|row| row.id);
     assert!(rows.windows(2).all(|pair| pair[0].id < pair[1].id), "a node is listed once");
     rows
+}
+
+// The releases hide this block. The API check takes the same attribute on the method for a break.
+#[doc(hidden)]
+impl Node {
+    /// The named readers, with their lag as of the last few seconds.
+    pub fn feed_readers(&self) -> Vec<FeedReader> {
+        self.feeds.consumers().to_vec()
+    }
 }
