@@ -369,11 +369,9 @@ fn condition(random: &mut Random, depth: usize) -> (String, Test) {
 fn random_queries_agree_with_a_scan() {
     for seed in 0..4 {
         let schema = "ON JSON SCHEMA $[0] AS g TAG $[1] AS n NUMERIC $[2] AS t TEXT $[3] AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 37 DISTANCE_METRIC L2";
-        let (mut all, mut random, mut model) = (
-            Partitions::new(1 + seed as usize % 3, schema),
-            Random(ChaCha8Rng::seed_from_u64(seed)),
-            BTreeMap::new(),
-        );
+        let mut all = Partitions::new(1 + seed as usize % 3, schema);
+        let mut random = Random(ChaCha8Rng::seed_from_u64(seed));
+        let mut model = BTreeMap::new();
         for _ in 0..150 {
             for _ in 0..10 {
                 let (key, [tag, number, word]) =
