@@ -209,7 +209,7 @@ impl Replica {
         self.locks.reexamine();
         self.advance(env);
         // A module may borrow the partition again before the next flush.
-        self.locks.advance(&self.core, self.scripts.is_holding(), env);
+        self.locks.advance(&self.core, self.scripts.held_writes(), env);
         loan.announce_return(self.core.group, env);
     }
 

@@ -126,7 +126,7 @@ impl Replica {
     /// Continues the blocked clients, the commands behind locks and those behind a fence. Returns whether a stream was resumed.
     fn resume_waiting(&mut self, env: &mut Env<'_>) -> bool {
         self.waiters.serve(&mut self.core, env);
-        self.locks.advance(&self.core, self.scripts.is_holding(), env)
+        self.locks.advance(&self.core, self.scripts.held_writes(), env)
             | self.ownership.advance(&self.core, self.reads.has_listings(), env)
     }
 

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use keypact_coordination::two_phase_commit::{Lock, Locks, Mode, TransactionId};
 use keypact_data::transaction::{conflicts, locks_of, partition_lock};
 use keypact_data::{Command, Partition};
-use keypact_protocol::{Bug, GroupId};
+use keypact_protocol::{Bug, GroupId, RequestId};
 
 use super::readers::staleness::Staleness;
 use super::requests::Origin;
@@ -25,6 +25,39 @@ use crate::table::Table;
 enum Waiter {
     Stream(Origin),
     Transaction(TransactionId, Vec<Lock>),
+}
+
+/// What a reservation waits for before it can be used. Later commands respect it, so only earlier ones matter.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Drain {
+    /// The next flush examines what precedes it.
+    New,
+    /// This write, and those before it, wait behind scripts and have no index yet.
+    HeldWrite(RequestId),
+    /// This index must be applied.
+    Index(u64),
+}
+
+impl Drain {
+    fn has_index(self) -> bool {
+        matches!(self, Drain::Index(_))
+    }
+
+    fn advance(self, held: Option<HeldWrites>, last_command: u64) -> Drain {
+        match (self, held) {
+            (Drain::New, Some(held)) => Drain::HeldWrite(held.last),
+            (Drain::HeldWrite(id), Some(held)) if id >= held.first => self,
+            (Drain::New | Drain::HeldWrite(_), _) => Drain::Index(last_command),
+            (Drain::Index(_), _) => self,
+        }
+    }
+}
+
+/// The two ends of the queue of scripts and of the writes behind them. Its ids increase.
+#[derive(Clone, Copy)]
+pub(super) struct HeldWrites {
+    pub(super) first: RequestId,
+    pub(super) last: RequestId,
 }
 
 /// The union of the waiters' locks.
@@ -59,8 +92,8 @@ pub(crate) struct LockQueue {
     /// The index of the last entry that may change keys without locking them.
     last_command: u64,
     reserved: Locks,
-    /// Reservations, each with the index that must be applied before it can be used, once that is known.
-    draining: VecDeque<(TransactionId, Option<u64>)>,
+    /// The reservations that cannot be used yet, oldest first.
+    draining: VecDeque<(TransactionId, Drain)>,
     granted: Vec<TransactionId>,
     waiting: VecDeque<Waiter>,
     /// What the first command of each waiting stream needs.
@@ -103,7 +136,7 @@ impl LockQueue {
             "only a leader that knows all prepared transactions has reservations"
         );
         assert!(
-            self.draining.iter().map(|(_, index)| index.is_none()).is_sorted(),
+            self.draining.iter().map(|(_, drain)| !drain.has_index()).is_sorted(),
             "reservations learn their index in order"
         );
     }
@@ -224,7 +257,7 @@ impl LockQueue {
             return false;
         }
         self.reserved.take(owner, locks).expect("the locks were just found free");
-        self.draining.push_back((owner, None));
+        self.draining.push_back((owner, Drain::New));
         true
     }
 
@@ -244,10 +277,8 @@ impl LockQueue {
     }
 
     /// Lets waiters proceed. Returns whether it must be called again after the resumed streams have run.
-    ///
-    /// While scripts hold writes back, the last entry that a new reservation must wait for is not known yet.
     #[inline]
-    pub(super) fn advance(&mut self, core: &Core, has_held_writes: bool, env: &mut Env<'_>) -> bool {
+    pub(super) fn advance(&mut self, core: &Core, held: Option<HeldWrites>, env: &mut Env<'_>) -> bool {
         self.follow_leadership(core);
         if !self.is_recovering()
             && self.waiting.is_empty()
@@ -257,11 +288,11 @@ impl LockQueue {
             self.examined_at = Some(core.applied_index());
             return false;
         }
-        self.advance_waiters(core, has_held_writes, env)
+        self.advance_waiters(core, held, env)
     }
 
     #[inline(never)]
-    fn advance_waiters(&mut self, core: &Core, has_held_writes: bool, env: &mut Env<'_>) -> bool {
+    fn advance_waiters(&mut self, core: &Core, held: Option<HeldWrites>, env: &mut Env<'_>) -> bool {
         let (applied, mut has_news) = (core.applied_index(), false);
         if let Some(index) = self.recovery_index {
             // A paused leader may still be completing its log.
@@ -274,13 +305,12 @@ impl LockQueue {
         }
         let has_resumed =
             self.examined_at.replace(applied) != Some(applied) && self.examine_waiters(core, env);
-        if !has_held_writes {
-            let unknown = self.draining.iter_mut().rev().take_while(|(_, index)| index.is_none());
-            let last_command = if Bug::LockSkipsLog.is_planted() { 0 } else { self.last_command };
-            unknown.for_each(|(_, index)| *index = Some(last_command));
+        let last_command = if Bug::LockSkipsLog.is_planted() { 0 } else { self.last_command };
+        for (_, drain) in self.draining.iter_mut().rev().take_while(|(_, drain)| !drain.has_index()) {
+            *drain = drain.advance(held, last_command);
         }
         while let Some((owner, _)) =
-            self.draining.pop_front_if(|(_, index)| index.is_some_and(|index| index <= applied))
+            self.draining.pop_front_if(|(_, drain)| matches!(*drain, Drain::Index(index) if index <= applied))
         {
             self.granted.push(owner);
             has_news = true;

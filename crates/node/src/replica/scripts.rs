@@ -27,6 +27,7 @@ use self::batch::{Batch, Commit};
 use super::checkpoint::Checkpoints;
 use super::eviction::Evictions;
 use super::loan::{Borrower, Terms};
+use super::locks::HeldWrites;
 use super::reads::Reads;
 use super::requests::{Origin, Pending, Read, Requests};
 use super::tracking::{Client, report_script_reads};
@@ -133,6 +134,13 @@ impl Scripts {
     #[inline]
     pub(super) fn is_holding(&self) -> bool {
         !self.held.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn held_writes(&self) -> Option<HeldWrites> {
+        let (first, _) = *self.held.front()?;
+        let (last, _) = *self.held.back()?;
+        Some(HeldWrites { first, last })
     }
 
     #[inline]

@@ -202,3 +202,29 @@ fn replanning_does_not_extend_the_deadline_while_the_catalog_cannot_commit() {
     cluster.advance(3_000);
     assert!(matches!(cluster.answer(asked), Some(Value::Error(_))), "{}", cluster.told(asked));
 }
+
+/// Large writes queue as scripts do, but lock only their own keys. So they keep coming while a transaction holds its reservation.
+#[test]
+fn a_transaction_does_not_wait_for_large_writes_that_came_after_it() {
+    let mut cluster = Cluster::current(3, |options| options.staging_above_bytes = 256);
+    for text in ["KEYSPACE CREATE other", "MSET k old other:k old"] {
+        assert!(cluster.call(1, 1, text).is_ok(), "{text}");
+    }
+    cluster.wan = Some(super::wan::Wan::new(|_, _| 10));
+    let large_write = format!("SET large {}", "x".repeat(512));
+    let mut sessions = 10..;
+    let mut keep_writing = |cluster: &mut Cluster, count: usize| {
+        for session in sessions.by_ref().take(count) {
+            cluster.ask(1, session, &large_write);
+            cluster.advance(3);
+        }
+    };
+    keep_writing(&mut cluster, 20);
+    let transaction = cluster.ask(1, 1, "MSET k new other:k new");
+    keep_writing(&mut cluster, 150);
+    assert!(
+        cluster.answer(transaction).is_some_and(keypact_resp::Value::is_ok),
+        "{}",
+        cluster.told(transaction)
+    );
+}
