@@ -154,3 +154,11 @@ pub(crate) fn loading() -> Value {
         "a restore is unfinished; if it was interrupted, run `keypact restore` again or with --abort",
     )
 }
+
+/// The reply to a follower's connection whose epoch has ended.
+pub(crate) fn fenced() -> Value {
+    Value::error(
+        "TRYAGAIN",
+        "FENCED this connection's epoch has ended, so connect again; nothing was applied",
+    )
+}

@@ -96,6 +96,9 @@ bugs! {
     (StopLeavesUnanswered, "stop-leaves-unanswered", "swarm", "a node that stops as planned does not answer the last command that it runs for a client"),
     (HandoverLost, "handover-lost", "swarm", "a node that stops as planned sends MOVING only to clients with a command in flight"),
     (ClosedConnectionKeepsMemory, "closed-connection-keeps-memory", "swarm", "the node keeps the subscriptions and watched keys of a closed connection"),
+    (FencedConnectionWrites, "fenced-connection-writes", "swarm", "a node executes the commands of a follower's connection whose epoch has ended"),
+    (ImportResendsUnfenced, "import-resends-unfenced", "swarm", "an import continues after a lost connection without fencing that connection's writes"),
+    (SupersededRunContinues, "superseded-run-continues", "swarm", "a frozen import wakes and joins the epoch of the run that has taken over"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -110,6 +110,7 @@ fn implied_databases(command: &Command, used: DatabaseSet) -> DatabaseSet {
         ("keyspace|create" | "flushall" | "sync" | "monitor", _)
         | ("slowlog|get" | "commandlog|get" | "txn|info", _)
         | (_, Some("backup")) => DatabaseSet::ALL,
+        (_, Some("follower")) if matches!(command.argument(2), Some(b"*")) => DatabaseSet::ALL,
         ("client|tracking", _) if command.arguments().iter().skip(3).any(|word| is(word, "bcast")) => {
             DatabaseSet::ALL
         }
@@ -127,6 +128,7 @@ fn database_arguments(command: &Command) -> Vec<&[u8]> {
     match command.spec().name {
         "select" | "swapdb" => from(1).collect(),
         "move" => from(2).collect(),
+        "follower|attach" | "follower|fence" => from(2).take(1).collect(),
         "copy" => from(3).zip(from(4)).filter(|(name, _)| is(name, "db")).map(|(_, number)| number).collect(),
         _ => Vec::new(),
     }

@@ -1,4 +1,4 @@
-//! Rows of the `KEYSPACE` and `CLUSTER` commands: ids 640 to 767, 1720 to 1739, and 3200 to 3219.
+//! Rows of the `KEYSPACE`, `CLUSTER` and `FOLLOWER` commands: ids 640 to 767, 1720 to 1739, and 3200 to 3219.
 
 use super::*;
 
@@ -100,4 +100,14 @@ pub(crate) const ROWS: &[Spec] = &[
         .differs("Only `STATUS`, which is always empty; see `KEYSPACE MOVES`."),
     row!(707 "cluster|help" 2, ALWAYS, NONE &[], Cluster "5.0.0" "O(1)",
         "Lists the subcommands of CLUSTER.", "", &[], Node),
+    row!(3206 "follower" -2, Flags::CONTAINER, NONE &[], Cluster "0.1.0" "as its subcommands",
+        "Keeps the late writes of an import or export out of its target.", "", &[], Node),
+    row!(3207 "follower|attach" 3, INSPECT, NONE &[], Cluster "0.1.0" "O(1)",
+        "Binds this connection to the current epoch of one or all databases, and returns the epoch and the registered run.",
+        "database|*", &[VARIES], Node),
+    row!(3208 "follower|fence" -3, INSPECT.and(Flags::DANGEROUS), NONE &[], Cluster "0.1.0" "O(N) in partitions",
+        "Begins an epoch, so that connections of earlier ones can no longer write, and optionally registers a run.",
+        "database|* [run ticket]", &[], Node),
+    row!(3209 "follower|help" 2, ALWAYS, NONE &[], Cluster "0.1.0" "O(1)",
+        "Lists the subcommands of FOLLOWER.", "", &[], Node),
 ];

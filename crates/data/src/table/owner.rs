@@ -51,7 +51,7 @@ mod tests {
         for row in &crate::table::ROWS {
             let expected = match row.container().unwrap_or(row.name) {
                 "keyspace" if row.name.ends_with("profile") => Some(Owner::Server),
-                "keyspace" | "cluster" => Some(Owner::Controller),
+                "keyspace" | "cluster" | "follower" => Some(Owner::Controller),
                 "txn" | "entry-transaction" => Some(Owner::Transactions),
                 "backup" => Some(Owner::Backup),
                 "feed" => Some(Owner::Feed),

@@ -12,6 +12,8 @@
 //!
 //! A node that was down, or crashed before it had stored the marker, may return without it. So before its keys are checked or deleted, each partition
 //! with a log is told to refuse commands that were routed by a catalog without the marker.
+//!
+//! Entries name their attempt, but gossip's commands cannot. So those are sent only under a lease on the catalog, which the next attempt waits out.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,10 +28,10 @@ use super::message::{Answer, Question, Subject};
 use super::round::{Round, Versions, to_replicas};
 use super::routing::{Router, batches};
 use super::{SECOND_NS, layout, wake_at};
-use crate::CATALOG;
 use crate::catalog::{Feature, RecordChange, System, Table, Update};
 use crate::inquiry::Ids;
 use crate::services::Services;
+use crate::{CATALOG, Catalog};
 
 const CLOSED: &[u8] = b"closed";
 const LOADING: &[u8] = b"loading";
@@ -42,6 +44,7 @@ const STALL_NS: u64 = 30 * SECOND_NS;
 /// A replica that fell behind may need a whole snapshot.
 const CATCH_UP_NS: u64 = 120 * SECOND_NS;
 const RETRY_NS: u64 = SECOND_NS / 10;
+const LEASE_POLL_NS: u64 = SECOND_NS / 100;
 
 enum Step {
     /// Refuses a scope that holds keys, without disturbing it.
@@ -50,6 +53,8 @@ enum Step {
     Mark(Option<&'static [u8]>, Vec<RecordChange>),
     /// Waits until the nodes of the running replicas have the marker.
     Close,
+    /// Waits until a displaced attempt at a stalled node can no longer write to gossip.
+    OutlastLease,
     /// An entry in every partition.
     Everywhere(Operation<'static>),
     Survey,
@@ -122,7 +127,13 @@ fn mark(state: Option<&'static [u8]>) -> Step {
 /// Takes an unfinished restore over, and deletes what it has loaded.
 fn start_over() -> Vec<Step> {
     // A gossip replica deletes only the writes that have reached it.
-    vec![mark(Some(LOADING)), Step::Survey, Step::Replicate, Step::Everywhere(Operation::Clear)]
+    vec![
+        mark(Some(LOADING)),
+        Step::OutlastLease,
+        Step::Survey,
+        Step::Replicate,
+        Step::Everywhere(Operation::Clear),
+    ]
 }
 
 impl Restore {
@@ -304,6 +315,14 @@ impl Restore {
                     }
                 }
             }
+            Step::OutlastLease => {
+                let wait_ns = Catalog::tool_lease_wait_ns(cx.options().config.drift_bound_ppm);
+                if let Some(group) = groups.into_iter().find(|group| layout::is_gossip(cx.catalog(), *group))
+                {
+                    self.push(group, keyless(b"RANDOMKEY"));
+                    self.ready.insert(group, cx.now_ns() + wait_ns);
+                }
+            }
             Step::Close => {
                 let revision = self.revision;
                 self.round.begin(to_replicas(cx, &groups, &|_| Question::Closed { revision }));
@@ -353,6 +372,18 @@ impl Restore {
             self.deadline_ns =
                 Some(now_ns + if matches!(step, Step::Replicate) { CATCH_UP_NS } else { STALL_NS });
             self.start(cx, step);
+        }
+        for (group, at_ns) in self.ready.iter_mut().filter(|_| self.marker.is_some()) {
+            if *at_ns > now_ns || !layout::is_gossip(cx.catalog(), *group) {
+                continue;
+            }
+            if cx.catalog().table_revision(Table::Backup) > self.revision {
+                self.reply = Some(Value::error("ERR", TAKEN_OVER));
+                return;
+            }
+            if !cx.use_tool_lease() {
+                *at_ns = now_ns + LEASE_POLL_NS;
+            }
         }
         for (group, _) in self.ready.extract_if(.., |_, at_ns| *at_ns <= now_ns) {
             let tag = tags.allocate();

@@ -9,6 +9,7 @@ mod descriptor;
 mod distances;
 mod extensions;
 mod fences;
+mod followers;
 mod gateways;
 mod geography;
 mod group_set;
@@ -48,6 +49,7 @@ pub(crate) use descriptor::{
     PlacementState, Span, Split,
 };
 pub(crate) use fences::Fences;
+pub(crate) use followers::{Attachment, Destination, FollowerRun, NewEpoch};
 pub use geography::check_region_name;
 pub(crate) use group_set::GroupSet;
 pub(crate) use indexes::{Indexes, index_key};
@@ -229,8 +231,10 @@ impl Catalog {
                 states.into_iter().for_each(|state| Arc::make_mut(&mut self.topology).save_controller(state))
             }
             Update::Topology(change) => {
-                if let Change::Swap(step) = change {
-                    self.apply_swap_step(step)?;
+                match change {
+                    Change::Swap(step) => self.apply_swap_step(step)?,
+                    Change::Epoch(epoch) => self.begin_epoch(epoch)?,
+                    _ => {}
                 }
                 Arc::make_mut(&mut self.topology).apply(change, &self.roster)?
             }

@@ -32,6 +32,8 @@ pub(crate) enum Table {
     Indexes,
     /// The log entries that an operator has refused.
     Refusals,
+    /// By database, the registered run of the follower that writes to it, and the epoch.
+    Followers,
 }
 
 impl Table {

@@ -272,8 +272,8 @@ impl Topology {
                 self.plan.extend(moves.into_iter().filter(|(id, _)| self.groups.contains_key(&id.0)))
             }
             Change::CancelPlan => self.plan.clear(),
-            // The map is a record, because this format cannot grow. Only the revision rises here.
-            Change::Swap(_) => {}
+            // These are stored as records, because this format cannot grow. Only the revision rises here.
+            Change::Swap(_) | Change::Epoch(_) => {}
             Change::Relocate(step) => self.relocate(step, roster)?,
             Change::StartMoves(groups) => groups.into_iter().for_each(|group| self.start_move(group, roster)),
             Change::FinishMove(group, version) => self.finish_move(group, version)?,

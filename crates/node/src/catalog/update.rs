@@ -122,6 +122,8 @@ pub(crate) enum Change {
     DropLeaving(#[serde(with = "repr")] GroupId, u64),
     /// Begins a drop, but keeps the groups until [`Change::Drop`].
     Close(KeyspaceId),
+    /// Only `FOLLOWER FENCE` leads to it, which needs cluster version 5.
+    Epoch(super::NewEpoch),
 }
 
 impl Update {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::relocation::headroom::Headroom;
 use super::relocation::report::Report;
 use crate::catalog::repr::{self, Repr};
-use crate::catalog::{Feature, Location, Options, Swap, System};
+use crate::catalog::{Catalog, Feature, Location, NewEpoch, Options, Swap, System};
 use crate::services::Services;
 use crate::{Member, Traffic};
 
@@ -260,11 +260,16 @@ pub(super) enum Request {
     Confirm,
     /// `SWAPDB`.
     Swap([u8; 2]),
+    /// `FOLLOWER FENCE`.
+    Fence(NewEpoch),
 }
 
 impl Request {
-    /// Time beyond the command timeout. Only the creation of a wide keyspace gets any: each of its groups must start and elect a leader.
+    /// Time beyond the command timeout. A fence may wait for a lease, and each group of a wide new keyspace must start and elect a leader.
     pub(super) fn extra_ms(&self) -> u64 {
+        if matches!(self, Request::Fence(_)) {
+            return Catalog::TOOL_LEASE_NS / super::MILLISECOND_NS;
+        }
         let (Request::Command(words) | Request::ResumeCreate(words)) = self else { return 0 };
         if !words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"create")) {
             return 0;

@@ -7,6 +7,7 @@ mod background;
 mod cluster;
 mod contract;
 pub(crate) mod failover;
+mod followers;
 mod former_voter;
 mod gossip;
 mod group;
@@ -194,7 +195,7 @@ impl Controller {
         }
     }
 
-    /// Takes a `KEYSPACE`, `CLUSTER` or `SWAPDB` command.
+    /// Takes a `KEYSPACE`, `CLUSTER`, `FOLLOWER` or `SWAPDB` command.
     pub(crate) fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
         self.has_input = true;
         let surveyed = match command.spec().name {
@@ -206,6 +207,9 @@ impl Controller {
                     }
                     Err(error) => cx.reply(session, seq, error),
                 };
+            }
+            name if name.starts_with("follower|") => {
+                return followers::command(cx, &mut self.requests, (session, seq), &command);
             }
             "cluster|shards" => cluster::default_groups(cx),
             "cluster|slots" | "cluster|nodes" | "cluster|info" | "cluster|replicas" | "cluster|slaves"

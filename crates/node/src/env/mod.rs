@@ -121,6 +121,16 @@ impl Shared {
         }
     }
 
+    /// Whether a tool's command that no log can fence may start now. This renews the lease before it ends.
+    #[cold]
+    pub(crate) fn use_tool_lease(&mut self, now_ns: u64) -> bool {
+        let age_ns = self.catalog_confirmed_ns.map_or(u64::MAX, |at_ns| now_ns.saturating_sub(at_ns));
+        if age_ns > Catalog::TOOL_LEASE_NS / 4 {
+            self.calls.push_back(Call::ConfirmCatalog);
+        }
+        age_ns < Catalog::TOOL_LEASE_NS
+    }
+
     /// What `maxmemory` limits. A node without keys counts for a little, so that `maxmemory 1` refuses writes as it does in Redis.
     #[inline]
     pub(crate) fn counted_memory(&self) -> u64 {

@@ -123,14 +123,17 @@ fn map<const N: usize>(fields: [(&'static str, Value); N]) -> Value {
     Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
 }
 
-fn info(cx: &Services<'_>) -> Value {
+/// The reply to `FEED INFO`. With `LATEST` it has ids, which tell a keyspace from a dropped one of the same name.
+fn info(cx: &Services<'_>, is_latest: bool) -> Value {
     let keyspaces = cx.catalog().topology().user_keyspaces().filter(|it| it.can_be_followed());
     let rows = keyspaces.map(|keyspace| {
-        map([
-            ("keyspace", Value::bulk(keyspace.name.clone())),
-            ("database", Value::Integer(cx.catalog().database_of(keyspace).into())),
-            ("size", Value::Integer(keyspace.policy.feed_bytes() as i64)),
-        ])
+        let name = ("keyspace", Value::bulk(keyspace.name.clone()));
+        let database = ("database", Value::Integer(cx.catalog().database_of(keyspace).into()));
+        let size = ("size", Value::Integer(keyspace.policy.feed_bytes() as i64));
+        match is_latest {
+            true => map([name, database, size, ("id", Value::Integer(keyspace.id.0.into()))]),
+            false => map([name, database, size]),
+        }
     });
     Value::Array(rows.collect())
 }
@@ -190,7 +193,7 @@ impl Feeds {
         let reply = match command.spec().name {
             "feed|help" => describe::help("feed"),
             _ if !cx.catalog().supports(Feature::ChangeFeeds) => errors::needs_upgrade(),
-            "feed|info" if command.arguments().len() == 2 => info(cx),
+            "feed|info" if command.arguments().len() == 2 => info(cx, false),
             "feed|readers" => return self.survey(cx, Some(caller)),
             "feed|read" | "feed|scan" if is_restoring(cx, command) => errors::loading(),
             _ => match self.begin(cx, caller, command) {

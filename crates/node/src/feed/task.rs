@@ -356,7 +356,7 @@ impl Task {
 
     fn plan(&mut self, cx: &mut Services<'_>, link: &mut Link) -> Step {
         if self.purpose == Purpose::Describe {
-            return Ok(self.confirm_catalog(cx).then(|| Finished::Reply(info(cx))));
+            return Ok(self.confirm_catalog(cx).then(|| Finished::Reply(info(cx, true))));
         }
         if let Origin::Consumer(name) = &self.origin {
             if !self.confirm_catalog(cx) {

@@ -51,7 +51,7 @@ pub(crate) struct Ownership {
     role: Role,
     /// The catalog revision that `role` comes from.
     revision: u64,
-    /// The revision of the last switch that took keys from this group, or of its last `SWAPDB`, as far as this process has seen.
+    /// The revision of the last switch that took keys from this group, or of its last `SWAPDB` or follower's epoch, as far as this process has seen.
     switched_at: u64,
     /// In a target, the end of the log at the switch. A replica that has it has the imported keys.
     filled_index: u64,
@@ -80,6 +80,7 @@ impl Ownership {
     pub(super) fn follow_relocations(&mut self, core: &Core, shared: &Shared) {
         let relocations = shared.catalog.topology().relocations();
         self.revision = shared.catalog.revision();
+        self.switched_at = self.switched_at.max(shared.catalog.follower_epoch_of(core.group));
         self.owes_handover = relocations.edges_owing_to(core.group).contains(&shared.options.config.id);
         if self.role == Role::Filling {
             self.filled_index = core.view.last;

@@ -1,5 +1,6 @@
 //! Assigns a connection's commands to groups, in order.
 
+mod epochs;
 mod invariants;
 mod merging;
 mod offload;
@@ -201,6 +202,7 @@ impl Connection {
 
     pub(super) fn reset(&mut self) {
         (self.queue.is_read_only, self.queue.has_session) = (false, false);
+        self.queue.attachment = None;
         self.streams.streams.iter_mut().for_each(|stream| stream.token = None);
     }
 
@@ -379,6 +381,9 @@ impl Connection {
 
     /// Continues the barrier, if there is one, and then routes what can be routed.
     fn advance(&mut self, scope: &mut Scope<'_, '_>) {
+        if self.queue.is_fenced(&scope.env.shared.catalog) {
+            return self.refuse_fenced(scope.env);
+        }
         while self.job.is_none()
             && self.follow_catalog(scope.env.shared)
             && self.advance_barrier(scope)
@@ -436,7 +441,7 @@ impl Connection {
         let must_wait = match plan {
             Plan::Group(group) => next.is_overtaken && next.rejected_by == Some(group),
             Plan::Barrier | Plan::Transaction => {
-                self.queue.routed > 0 || self.fence_stray_writes(plan, scope)
+                self.queue.routed > 0 || self.lacks_lease(scope.env) || self.fence_stray_writes(plan, scope)
             }
             Plan::NoDatabase if header.is_write => {
                 scope.env.shared.calls.push_back(Call::EnsureDatabase(header.database));

@@ -32,7 +32,7 @@ pub(crate) use self::fan_out::goes_key_by_key;
 pub(crate) use self::milestones::Milestone;
 use self::reporters::Reporters;
 use crate::api::job::JobId;
-use crate::catalog::{Catalog, Swap};
+use crate::catalog::{Attachment, Catalog, Swap};
 use crate::completion::{Completion, Origin, Resume};
 use crate::env::{Env, Shared};
 use crate::groups::Groups;
@@ -282,6 +282,16 @@ impl Router {
         if let Some(connection) = self.connections.get_mut(&session) {
             connection.reset();
         }
+    }
+
+    pub(crate) fn attach(&mut self, session: SessionId, attachment: Attachment) {
+        if let Some(connection) = self.connections.get_mut(&session) {
+            connection.attach(attachment);
+        }
+    }
+
+    pub(crate) fn attachment(&self, session: SessionId) -> Option<Attachment> {
+        self.connections.get(&session)?.attachment()
     }
 
     pub(crate) fn is_idle(&self, session: SessionId) -> bool {

@@ -9,10 +9,11 @@ use keypact_resp::Value;
 
 use super::milestones::Milestones;
 use super::supervision::Supervision;
+use crate::catalog::Attachment;
 use crate::completion::Resume;
 use crate::env::Env;
 use crate::notices::{Module, Notice};
-use crate::{SessionId, errors};
+use crate::{Catalog, SessionId, errors};
 
 /// Codes that say that one attempt was not applied. They say nothing of an earlier one.
 const REFUSALS: [&str; 5] = ["CLUSTERDOWN", "TRYAGAIN", "OOM", "WRONGPARTITION", "LOADING"];
@@ -140,6 +141,8 @@ pub(super) struct Queue {
     pub(super) is_read_only: bool,
     /// `SESSION SET` was used.
     pub(super) has_session: bool,
+    /// `FOLLOWER ATTACH` was used.
+    pub(super) attachment: Option<Attachment>,
     /// A write was answered with `UNCERTAIN`, so it may take effect at any later time.
     pub(super) has_uncertain_write: bool,
     /// When a command of the connection last showed progress. The deadlines of unrouted commands count from then.
@@ -159,9 +162,16 @@ impl Queue {
             milestones: Milestones::default(),
             is_read_only: false,
             has_session: false,
+            attachment: None,
             has_uncertain_write: false,
             progress_ns: 0,
         }
+    }
+
+    /// Whether the connection belongs to a follower whose epoch has ended.
+    #[inline]
+    pub(super) fn is_fenced(&self, catalog: &Catalog) -> bool {
+        self.attachment.is_some_and(|attachment| attachment.is_fenced(catalog))
     }
 
     /// Gives the clients' waiting commands the current behaviour. A new node did not know the cluster's version when they arrived.

@@ -234,6 +234,13 @@ impl Stream {
         }
     }
 
+    /// Whether a follower's command must wait for the catalog. Gossip has no log that would tell a stalled node of a new epoch.
+    #[cold]
+    fn lacks_lease(&self, env: &mut Env<'_>) -> bool {
+        env.shared.catalog.group(self.group).is_some_and(crate::replica::keeps_own_state)
+            && !env.shared.use_tool_lease(env.context.now_ns)
+    }
+
     /// Takes the request out of `unstarted`, unless it must wait.
     #[inline]
     fn start(&mut self, unstarted: &mut Option<Request>, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
@@ -251,7 +258,9 @@ impl Stream {
             // One of them may hand back an earlier command.
             return self.resume(queue, scope.env);
         }
-        if !self.choose_format(&request.header, scope) {
+        if !self.choose_format(&request.header, scope)
+            || (queue.attachment.is_some() && self.lacks_lease(scope.env))
+        {
             return;
         }
         let is_involved = |replica: &Replica| queue.is_read_only || !replica.defers_to_leader();

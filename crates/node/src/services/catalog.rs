@@ -41,6 +41,12 @@ impl Services<'_> {
         self.env.shared.calls.push_back(Call::ConfirmCatalog);
     }
 
+    /// See [`Shared::use_tool_lease`](crate::env::Shared::use_tool_lease).
+    pub(crate) fn use_tool_lease(&mut self) -> bool {
+        let now_ns = self.now_ns();
+        self.env.shared.use_tool_lease(now_ns)
+    }
+
     /// The catalog holds every change that was committed before this time.
     pub(crate) fn catalog_confirmed_ns(&self) -> Option<u64> {
         self.env.shared.catalog_confirmed_ns

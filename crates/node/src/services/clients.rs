@@ -6,6 +6,7 @@ use keypact_resp::Value;
 
 use super::{Milestone, Module, Routing, Services};
 use crate::api::invalidation::Invalidation;
+use crate::catalog::Attachment;
 use crate::env::Env;
 use crate::router::{Recipient, Router};
 use crate::wire::Token;
@@ -38,7 +39,12 @@ impl Client<'_, '_> {
         self.router.add_milestone(self.session)
     }
 
-    /// Ends `READONLY` and forgets the session token.
+    /// Binds the connection to a follower's epoch. The module must be answering its command.
+    pub(crate) fn attach(self, attachment: Attachment) {
+        self.router.attach(self.session, attachment);
+    }
+
+    /// Ends `READONLY`, and forgets the session token and the epoch.
     pub(crate) fn reset(self) {
         self.router.reset(self.session);
     }
@@ -57,6 +63,11 @@ impl Client<'_, '_> {
 impl<'b> Services<'b> {
     pub(crate) fn client(&mut self, session: SessionId) -> Client<'_, 'b> {
         Client { session, router: &mut self.plane.router, env: &mut self.env }
+    }
+
+    /// The epoch of a follower's connection.
+    pub(crate) fn attachment(&self, session: SessionId) -> Option<Attachment> {
+        self.plane.router.attachment(session)
     }
 
     /// Whether a write of the connection may take effect long after its reply.

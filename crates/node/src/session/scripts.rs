@@ -34,6 +34,7 @@ pub(super) type Change = (Vec<RecordChange>, Value);
 /// A subcommand that changes the catalog.
 struct Request {
     caller: Caller,
+    attachment: Option<crate::catalog::Attachment>,
     command: Command,
     libraries: Loaded,
     retries: u32,
@@ -153,7 +154,13 @@ impl Scripts {
         {
             return Ok(Started::Answered(crate::errors::out_of_memory()));
         }
-        let request = Request { caller, command, libraries: Ok(Vec::new()), retries: 0 };
+        let request = Request {
+            caller,
+            attachment: cx.attachment(caller.session),
+            command,
+            libraries: Ok(Vec::new()),
+            retries: 0,
+        };
         let is_dump = request.command.spec().name == "function|restore";
         if !is_dump && request.command.spec().name != "function|load" {
             return Ok(self.run(cx, request).map_or(Started::Pending, |(_, reply)| Started::Answered(reply)));
@@ -190,9 +197,17 @@ impl Scripts {
     }
 
     fn run(&mut self, cx: &mut Services<'_>, request: Request) -> Option<Completion> {
-        let (changes, reply) = self.plan(cx, &request).unwrap_or_else(|error| (Vec::new(), error.into()));
+        let (mut changes, reply) = self.plan(cx, &request).unwrap_or_else(|error| (Vec::new(), error.into()));
         if changes.is_empty() {
             return Some((request.caller, reply));
+        }
+        if let Some(attachment) = request.attachment {
+            if attachment.is_fenced(cx.catalog()) {
+                return Some((request.caller, crate::errors::fenced()));
+            }
+            // This node may not know yet that the follower's epoch has ended.
+            let table = Table::Followers;
+            changes.push(RecordChange::Expect { table, revision: cx.catalog().table_revision(table) });
         }
         let tag = self.draw_tag();
         self.saving.insert(tag, (request, reply));

@@ -19,6 +19,7 @@ mod eviction;
 mod feed_regressions;
 mod feed_retention;
 mod feed_sharing;
+mod followers;
 mod forwarding;
 mod front_steps;
 mod gateways;

@@ -16,6 +16,7 @@ use super::plan::Obstacle;
 use super::planning::{self, Planned};
 use super::shares::Shares;
 use super::{Common, tag};
+use crate::catalog::Attachment;
 use crate::services::{Module, Notice, Services};
 use crate::session::Caller;
 use crate::units::MS;
@@ -60,6 +61,8 @@ enum State {
 pub(super) struct Driver {
     id: AttemptId,
     caller: Caller,
+    /// The epoch of a follower's connection. A remainder has none, because the rest of its request is applied.
+    attachment: Option<Attachment>,
     /// The stream of its [markers](super::marker).
     pub(super) slot: u64,
     /// Set if it runs a share of another driver's request, which gets the reply under this tag.
@@ -94,6 +97,7 @@ impl Driver {
         Driver {
             id: AttemptId { node: cx.id(), boot_id: cx.boot_id(), driver: number, attempt: 0 },
             caller,
+            attachment: cx.attachment(caller.session).filter(|_| parent_tag.is_none()),
             slot,
             parent_tag,
             request: Arc::new(request),
@@ -180,6 +184,9 @@ impl Driver {
         };
         let mut plan = match plan {
             _ if cx.catalog().restoring().is_cluster => return Ok(Some(Ending::Aborted(errors::loading()))),
+            _ if self.attachment.is_some_and(|attachment| attachment.is_fenced(cx.catalog())) => {
+                return Ok(Some(Ending::Aborted(errors::fenced())));
+            }
             _ if self.id.attempt == u16::MAX => return Ok(Some(self.time_out(cx))),
             Ok(plan) if plan.claims.keys().any(|group| cx.catalog().restores(*group)) => {
                 return Ok(Some(Ending::Aborted(errors::loading())));

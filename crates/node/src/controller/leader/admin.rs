@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
+use super::fencing::Fencing;
 use super::relocations::assessment::Assessment;
 use super::relocations::{blueprints, commands, dry_run};
 use super::transfers::{current_leader, displaced_leader, unreported_leader};
 use super::{Shared, consumers, coordinators, keyspaces, moves};
 use crate::catalog::{
-    Catalog, Change, DEFAULT_KEYSPACE, Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceId,
+    Catalog, Change, DEFAULT_KEYSPACE, Destination, Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceId,
     KeyspaceState, NAME_BYTES_MAX, Options, PlacementState, Policy, RegionalCoordinator, Replication,
     SYSTEM_DATABASE, Span, Swap, SwapStep, System, Table, number, quoted,
 };
@@ -37,6 +38,8 @@ pub(super) enum Goal {
     Split(GroupId),
     Failover(Vec<(GroupId, Option<NodeId>)>),
     Swapped(Swap),
+    /// The wait begins once the new epoch is committed.
+    Fenced(Destination, Option<Fencing>),
 }
 
 pub(super) struct Decision {

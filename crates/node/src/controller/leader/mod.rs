@@ -9,6 +9,7 @@ mod consumers;
 mod coordinators;
 mod database_leases;
 mod distances;
+mod fencing;
 mod gateways;
 mod keyspaces;
 mod moves;

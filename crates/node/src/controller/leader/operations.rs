@@ -7,6 +7,7 @@ use keypact_resp::Value;
 
 use super::admin::{self, Decision, Goal};
 use super::calls::Call;
+use super::fencing::{self, Fencing};
 use super::keyspaces::Keyspaces;
 use super::moves::awaits_locations;
 use super::relocations::Relocations;
@@ -157,6 +158,7 @@ impl Operation {
             Request::Database(database) => admin::create_database(cx, shared, *database),
             Request::System(system) => admin::create_system(cx.catalog(), shared, *system),
             Request::Swap(databases) => Ok(admin::swap(cx.catalog(), *databases)),
+            Request::Fence(epoch) => Ok(fencing::decide(cx.catalog(), *epoch)),
             Request::Confirm => {
                 shared.database_leases.grant(cx, self.from);
                 self.stage = Stage::Confirming(shared.calls.confirm_leadership(cx));
@@ -269,6 +271,9 @@ fn progress(
         Goal::Swapped(_) => Some(Err(
             "the databases were not swapped: one of their partitions is unavailable, or busy with a long command".to_owned(),
         )),
+        Goal::Fenced(destination, fencing) => {
+            fencing.get_or_insert_with(|| Fencing::new(cx, *destination)).advance(cx, shared).then_some(Ok(()))
+        }
         Goal::Relocated(awaited) => awaited.progress(cx, relocations),
         Goal::Dropped(keyspace) => catalog.keyspace(*keyspace).is_none().then_some(Ok(())),
         Goal::Split(source) => {

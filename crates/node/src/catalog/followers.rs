@@ -1,0 +1,124 @@
+//! The followers that write to the cluster, such as imports, and their epochs (`docs/decisions/0128`).
+//!
+//! A database has one row once a follower has fenced it. The row's *epoch* is the catalog revision that the last fence has led to, so a
+//! command of an earlier epoch was routed by an earlier revision, and replicas can refuse it without knowing who sent it.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use keypact_protocol::GroupId;
+use serde::{Deserialize, Serialize};
+
+use super::{Catalog, DATABASES, RecordChange, Table};
+use crate::plant::NodeBug;
+
+/// The databases that a follower writes to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Destination {
+    All,
+    Database(u8),
+}
+
+impl Destination {
+    pub(crate) fn databases(self) -> RangeInclusive<u8> {
+        match self {
+            Destination::All => 0..=DATABASES as u8 - 1,
+            Destination::Database(database) => database..=database,
+        }
+    }
+}
+
+/// One process of a follower. A higher number takes over from a lower one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct FollowerRun {
+    pub(crate) number: u64,
+    /// It is random, and distinguishes a repeated request from another process that has chosen the same number.
+    pub(crate) ticket: u64,
+}
+
+/// The change that begins an epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct NewEpoch {
+    pub(crate) destination: Destination,
+    /// With `None`, the registered runs stay.
+    pub(crate) run: Option<FollowerRun>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Row {
+    epoch: u64,
+    run: FollowerRun,
+}
+
+impl Row {
+    fn of(catalog: &Catalog, database: u8) -> Row {
+        let stored = catalog.record(Table::Followers, &[database]);
+        stored.and_then(|bytes| postcard::from_bytes(bytes).ok()).unwrap_or_default()
+    }
+}
+
+/// The epoch to which a connection is bound.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Attachment {
+    pub(crate) destination: Destination,
+    pub(crate) epoch: u64,
+}
+
+impl Attachment {
+    /// Whether a later epoch has begun.
+    pub(crate) fn is_fenced(self, catalog: &Catalog) -> bool {
+        catalog.follower_epoch(self.destination) > self.epoch && !NodeBug::FencedConnectionWrites.is_planted()
+    }
+}
+
+impl Catalog {
+    /// For this long after a node has asked to confirm its catalog, it may start a tool's commands that no log can fence.
+    pub(crate) const TOOL_LEASE_NS: u64 = 2_000_000_000;
+
+    /// How long another node waits for such a lease to end. The holder's clock may be slow, and its own fast.
+    pub(crate) fn tool_lease_wait_ns(drift_ppm: u64) -> u64 {
+        const MILLION: u64 = 1_000_000;
+        (Catalog::TOOL_LEASE_NS * (MILLION + drift_ppm)).div_ceil(MILLION - drift_ppm)
+    }
+
+    /// The latest epoch of these databases, or 0.
+    pub(crate) fn follower_epoch(&self, destination: Destination) -> u64 {
+        destination.databases().map(|database| Row::of(self, database).epoch).max().unwrap_or(0)
+    }
+
+    /// The same for a group's database.
+    pub(crate) fn follower_epoch_of(&self, group: GroupId) -> u64 {
+        let keyspace = self.group(group).and_then(|group| self.keyspace(group.keyspace));
+        keyspace.map_or(0, |keyspace| Row::of(self, self.database_of(keyspace)).epoch)
+    }
+
+    /// The highest number of a run that is registered for these databases, or 0.
+    pub(crate) fn follower_run(&self, destination: Destination) -> u64 {
+        destination.databases().map(|database| Row::of(self, database).run.number).max().unwrap_or(0)
+    }
+
+    /// The caller raises the revision next.
+    pub(super) fn begin_epoch(&mut self, NewEpoch { destination, run }: NewEpoch) -> Result<(), String> {
+        // A client that could skip numbers could leave none for its successors.
+        let next = self.follower_run(destination) + 1;
+        if run.is_some_and(|run| run.number > next) {
+            return Err(format!("the next run has the number {next}"));
+        }
+        let mut changes = Vec::new();
+        for database in destination.databases() {
+            let registered = Row::of(self, database).run;
+            let run = run.unwrap_or(registered);
+            if run != registered && run.number <= registered.number {
+                return Err(format!("run {} has taken over database {database}", registered.number));
+            }
+            let row = Row { epoch: self.revision() + 1, run };
+            changes.push(RecordChange::Put {
+                table: Table::Followers,
+                key: Bytes::copy_from_slice(&[database]),
+                value: postcard::to_allocvec(&row).expect("a vector takes any length").into(),
+            });
+        }
+        self.records.apply(changes);
+        Ok(())
+    }
+}
