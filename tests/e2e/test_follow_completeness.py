@@ -207,6 +207,50 @@ def test_a_backup_that_has_missed_a_keyspace_is_repeated_after_a_request_to_stop
     assert keys(source) == {"late:key"}
 
 
+def test_a_keyspace_that_is_created_as_the_last_backup_begins_gets_a_feed(source, tmp_path):
+    commands, processes = ["KEYSPACE CREATE last FEED 0", "KEYSPACE CREATE late FEED 0"], []
+
+    def create_and_stop(request):
+        if b"BEGIN" in request and commands:
+            if len(commands) == 2:
+                wait_for(lambda: processes, "the process")[0].send_signal(signal.SIGINT)
+            run(source, commands.pop())
+
+    with proxy_to(source, lambda _: False, create_and_stop) as proxy:
+        command = [BINARY, "backup", tmp_path, "--follow", "--enable-feed", "--port", proxy.rsplit(":", 1)[1]]
+        with subprocess.Popen(command) as process:
+            processes.append(process)
+            try:
+                assert process.wait(60) == 0
+            finally:
+                process.kill()
+    assert sizes(source)["last"]
+
+
+def test_a_keyspace_that_is_created_again_gets_a_feed_and_one_turned_off_does_not(source, start_target, export):
+    create(source, again="FEED 1mb", off="FEED 1mb")
+    exporter = export(source, start_target(), "--enable-feed").following()
+    exporter.process.send_signal(signal.SIGSTOP)
+    run(source, "KEYSPACE ALTER off FEED off", "KEYSPACE ALTER again FEED off")
+    run(source, "KEYSPACE DROP again", "KEYSPACE CREATE again FEED off")
+    exporter.process.send_signal(signal.SIGCONT)
+    exporter.said("keyspace off has no feed")
+    exporter.finish()
+    assert sizes(source)["again"] and not sizes(source)["off"]
+
+
+@pytest.mark.parametrize("tool", ["backup", "export"])
+def test_a_feed_is_offered_again_once_a_change_allows_it(source, start_target, export, tmp_path, tool):
+    create(source, g="REPLICATION gossip")
+    with ExitStack() as stack:
+        if tool == "backup":
+            stack.enter_context(following(source, tmp_path, "--enable-feed"))
+        else:
+            export(source, start_target(), "--enable-feed").following()
+        run(source, "KEYSPACE ALTER g REPLICATION raft")
+        wait_for(lambda: sizes(source)["g"], "the feed")
+
+
 def test_enabling_a_feed_waits_for_a_change_of_its_keyspace(cluster, start_target, export):
     node = cluster.nodes[0]
     create(node, k="REPLICAS 1")

@@ -251,6 +251,11 @@ impl<'a> Run<'a> {
 
     /// Looks for the changes that no feed has, and finds out if the target has restarted without its data.
     fn check(&mut self) -> Result<(), Stop> {
+        if self.offer.is_due() && !self.request.is_made() {
+            let only = self.standby.server.database;
+            // After an error the offer is due again, and the feeds are followed meanwhile.
+            self.offer.make(&mut self.source, |row| only.is_none_or(|only| only == row.database)).ok();
+        }
         self.check_keyspaces()?;
         self.monitor.record_keyspaces(&self.standby.state.keyspaces, self.copier.schedule.covered());
         self.standby.commit()?;

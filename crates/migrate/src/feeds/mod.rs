@@ -23,7 +23,7 @@ use crate::server::Server;
 /// A node that is silent for this long counts as failed, so `BLOCK` must be well below it.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
-/// How long the offer waits for the catalog, and for a feed to appear.
+/// How long the offer waits for the catalog.
 const PATIENCE: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -77,6 +77,8 @@ pub(crate) fn copy_reader_name(own_name: &str) -> String {
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Keyspace {
     pub(crate) name: String,
+    /// Only `FEED INFO LATEST` has it, and not that of a release.
+    id: Option<i64>,
     pub(crate) database: u64,
     /// 0 without a feed.
     pub(crate) feed_bytes: u64,
@@ -229,6 +231,7 @@ impl Source {
         let reply = self.call(command)?;
         let describe = |row| Keyspace {
             name: text(field(row, "keyspace")),
+            id: integer(field(row, "id")),
             database: number(row, "database"),
             feed_bytes: number(row, "size"),
         };

@@ -1,17 +1,17 @@
 //! The offer to turn on the feeds that a follower needs.
 
-use std::collections::BTreeSet;
-use std::io;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Error, Keyspace, Source};
 use crate::failure::Failure;
-use crate::host;
+use crate::host::{self, Instant};
 use crate::link::{bytes, field, items, text};
 use crate::output::note;
 
 pub const DEFAULT_SIZE: &str = "64mb";
 const CHANGE_POLL: Duration = Duration::from_millis(250);
+const OFFER_INTERVAL: Duration = Duration::from_secs(2);
 /// What happens to the keys of a keyspace without a feed.
 const CONSEQUENCE: &str = "only copied periodically";
 
@@ -34,85 +34,133 @@ impl FeedOffer {
         source: &mut Source,
         wanted: impl Fn(&Keyspace) -> bool,
     ) -> Result<Option<StandingOffer>, Failure> {
-        let list = |source: &mut Source| {
-            source.patiently(Source::keyspaces).map(|all| all.into_iter().filter(&wanted).collect::<Vec<_>>())
+        let mut standing = StandingOffer {
+            size: self.size.clone(),
+            settled: BTreeMap::new(),
+            without_feed: BTreeMap::new(),
+            made_at: Instant::now(),
         };
-        let keyspaces = list(source)?;
-        let standing = StandingOffer { size: self.size.clone(), known: names(&keyspaces) };
-        if keyspaces.iter().all(Keyspace::has_feed) {
-            return Ok((!keyspaces.is_empty()).then_some(standing));
+        if self.size.is_none() {
+            let mut keyspaces = source.patiently(Source::keyspaces)?;
+            keyspaces.retain(&wanted);
+            let gossip = source.patiently(|source| gossip_among(source, &keyspaces))?;
+            let able = keyspaces.iter().filter(|row| !row.has_feed() && !gossip.contains(&row.name));
+            let names: Vec<&String> = able.map(|row| &row.name).collect();
+            standing.size = ask(&names)?.then(|| DEFAULT_SIZE.to_owned());
         }
-        let gossip = source.patiently(gossip_keyspaces)?.unwrap_or_default();
-        let without_feed = keyspaces.iter().filter(|row| !row.has_feed()).map(|row| &row.name);
-        let (unable, able): (Vec<&String>, Vec<&String>) =
-            without_feed.partition(|name| gossip.contains(name));
-        for name in unable {
-            note(format!(
-                "warning: keyspace {name} uses gossip, which cannot have a feed, so its keys are {CONSEQUENCE}"
-            ));
+        loop {
+            source.patiently(|source| standing.make(source, &wanted))?;
+            for (name, obstacle) in &standing.without_feed {
+                if let Obstacle::Refused(error) = obstacle {
+                    return Err(Failure::cannot(format!("cannot turn on the feed of {name}: {error}")));
+                }
+            }
+            if standing.without_feed.values().all(|obstacle| *obstacle != Obstacle::Changing) {
+                break;
+            }
+            host::thread::sleep(CHANGE_POLL);
         }
-        let accepted = match &self.size {
-            Some(size) => Some(size.as_str()),
-            None => ask(&able)?.then_some(DEFAULT_SIZE),
-        };
-        for name in able {
-            let Some(size) = accepted else {
-                note(format!(
-                    "warning: keyspace {name} has no feed, so its keys are {CONSEQUENCE}. \
-                     To turn it on, pass --enable-feed, or run: KEYSPACE ALTER {name} FEED {DEFAULT_SIZE}"
-                ));
-                continue;
-            };
-            let failed = |error| Failure::cannot(format!("cannot turn on the feed of {name}: {error}"));
-            enable_feed_after_change(source, name, size).map_err(failed)?;
-            note(format!("turned on the feed of {name}, with {size} per partition"));
-        }
-        Ok(list(source)?.iter().any(Keyspace::has_feed).then_some(standing))
+        // The user's answer does not cover later keyspaces.
+        standing.size.clone_from(&self.size);
+        Ok((!standing.settled.is_empty()).then_some(standing))
     }
 }
 
-/// Applies `--enable-feed` to keyspaces that appear later. The cluster does that itself only for a named reader of all keyspaces.
+/// Why a keyspace has no feed after an offer.
+#[derive(Clone, PartialEq, Eq)]
+enum Obstacle {
+    Gossip,
+    NotAccepted,
+    /// An operator has turned its feed off.
+    TurnedOff,
+    /// A feed cannot begin while its keyspace is being altered or split.
+    Changing,
+    Refused(String),
+}
+
+impl Obstacle {
+    fn describe(&self, name: &str) -> String {
+        let warning = format!("warning: keyspace {name} has no feed, so its keys are {CONSEQUENCE}");
+        match self {
+            Obstacle::Gossip => format!(
+                "warning: keyspace {name} uses gossip, which cannot have a feed, so its keys are {CONSEQUENCE}"
+            ),
+            Obstacle::NotAccepted => format!(
+                "{warning}. To turn it on, pass --enable-feed, or run: KEYSPACE ALTER {name} FEED {DEFAULT_SIZE}"
+            ),
+            Obstacle::TurnedOff => warning,
+            Obstacle::Changing => format!(
+                "waiting for a change of {name} to end before its feed is turned on; see KEYSPACE MOVES"
+            ),
+            Obstacle::Refused(error) => format!("{warning}. It cannot be turned on: {error}"),
+        }
+    }
+}
+
+/// Applies `--enable-feed` for as long as the follower runs. The cluster does that itself only for a named reader of all keyspaces.
+///
+/// A keyspace is offered a feed until it has been seen with one, so it does not matter what happens between two offers.
 #[derive(Clone)]
 pub(crate) struct StandingOffer {
     size: Option<String>,
-    /// A feed that an operator turns off in one of these stays off.
-    known: BTreeSet<String>,
+    /// The names and ids of those that have had a feed. If an operator turns it off, it stays off.
+    settled: BTreeMap<String, Option<i64>>,
+    /// The result of the last offer.
+    without_feed: BTreeMap<String, Obstacle>,
+    made_at: Instant,
 }
 
 impl StandingOffer {
-    /// Whether the keyspace has appeared since the last offer. A copy that finds such a keyspace without a feed must begin again.
+    /// Whether the last offer does not explain why the keyspace has no feed. A copy that finds such a keyspace must begin again.
     pub(crate) fn has_missed(&self, name: &str) -> bool {
-        !self.known.contains(name)
+        !self.without_feed.contains_key(name)
     }
 
-    /// Call this before a new copy of all keys. A keyspace that gets no feed is named, and then copied periodically.
+    /// Whether to repeat the offer between two copies. Any other keyspace that lacks a feed causes a new copy.
+    pub(crate) fn is_due(&self) -> bool {
+        self.size.is_some() && !self.without_feed.is_empty() && self.made_at.elapsed() >= OFFER_INTERVAL
+    }
+
+    /// Call this before a new copy of all keys, and when it is due. A keyspace that gets no feed is named, and copied periodically.
     pub(crate) fn make(
         &mut self,
         source: &mut Source,
         wanted: impl Fn(&Keyspace) -> bool,
     ) -> Result<(), Error> {
-        let keyspaces: Vec<Keyspace> = source.keyspaces()?.into_iter().filter(wanted).collect();
-        for Keyspace { name, .. } in
-            keyspaces.iter().filter(|row| !row.has_feed() && self.has_missed(&row.name))
-        {
-            let warning = format!("warning: keyspace {name} has no feed, so its keys are {CONSEQUENCE}");
-            match &self.size {
-                Some(size) if !gossip_keyspaces(source)?.unwrap_or_default().contains(name) => {
-                    match enable_feed(source, name, size) {
-                        Ok(()) => note(format!("turned on the feed of {name}, with {size} per partition")),
-                        Err(error) => note(format!("{warning}. It cannot be turned on: {error}")),
-                    }
-                }
-                _ => note(warning),
+        let result = self.try_make(source, wanted);
+        self.made_at = Instant::now();
+        result
+    }
+
+    fn try_make(&mut self, source: &mut Source, wanted: impl Fn(&Keyspace) -> bool) -> Result<(), Error> {
+        let mut keyspaces =
+            if self.size.is_some() { source.latest_keyspaces()? } else { source.keyspaces()? };
+        keyspaces.retain(wanted);
+        self.settled.retain(|name, _| keyspaces.iter().any(|row| row.name == *name));
+        self.without_feed.retain(|name, _| keyspaces.iter().any(|row| row.name == *name));
+        let gossip = gossip_among(source, &keyspaces)?;
+        for row in keyspaces {
+            // During an upgrade, only some nodes report ids.
+            let is_same = |id: &Option<i64>| id.zip(row.id).is_none_or(|(old, new)| old == new);
+            let obstacle = match &self.size {
+                _ if row.has_feed() => None,
+                _ if gossip.contains(&row.name) => Some(Obstacle::Gossip),
+                _ if self.settled.get(&row.name).is_some_and(is_same) => Some(Obstacle::TurnedOff),
+                None => Some(Obstacle::NotAccepted),
+                Some(size) => offer_feed(source, &row.name, size)?,
+            };
+            let previous = self.without_feed.remove(&row.name);
+            let Some(obstacle) = obstacle else {
+                self.settled.insert(row.name, row.id);
+                continue;
+            };
+            if previous.as_ref() != Some(&obstacle) {
+                note(obstacle.describe(&row.name));
             }
+            self.without_feed.insert(row.name, obstacle);
         }
-        self.known = names(&keyspaces);
         Ok(())
     }
-}
-
-fn names(keyspaces: &[Keyspace]) -> BTreeSet<String> {
-    keyspaces.iter().map(|row| row.name.clone()).collect()
 }
 
 /// Asks whether to turn on the feeds of these keyspaces. Without a terminal the answer is no.
@@ -141,30 +189,25 @@ pub(crate) fn gossip_keyspaces(source: &mut Source) -> Result<Option<Vec<String>
     Ok(Some(rows.map(|row| text(field(row, "name"))).collect()))
 }
 
-/// A feed cannot begin while its keyspace is being altered or split, so this waits for that to end.
-fn enable_feed_after_change(source: &mut Source, name: &str, size: &str) -> Result<(), Error> {
-    let mut has_reported = false;
-    loop {
-        match enable_feed(source, name, size) {
-            Err(Error::Refused(reply)) if reply.message.contains(" is in progress") => {
-                if !std::mem::replace(&mut has_reported, true) {
-                    note(format!(
-                        "waiting for a change of {name} to end before its feed is turned on; see KEYSPACE MOVES"
-                    ));
-                }
-                host::thread::sleep(CHANGE_POLL);
-            }
-            result => return result,
-        }
+/// Includes those of these keyspaces that are known to use gossip.
+fn gossip_among(source: &mut Source, keyspaces: &[Keyspace]) -> Result<Vec<String>, Error> {
+    if keyspaces.iter().all(Keyspace::has_feed) {
+        return Ok(Vec::new());
     }
+    Ok(gossip_keyspaces(source)?.unwrap_or_default())
 }
 
-/// Returns once the node that answers lists the feed.
-fn enable_feed(source: &mut Source, name: &str, size: &str) -> Result<(), Error> {
-    let alter = [b"KEYSPACE", b"ALTER".as_slice(), name.as_bytes(), b"FEED", size.as_bytes()];
-    source.patiently(|source| source.call(&alter))?;
-    source.patiently(|source| {
-        let is_listed = source.keyspaces()?.iter().any(|row| row.name == name && row.has_feed());
-        is_listed.then_some(()).ok_or(Error::Unavailable(io::Error::other("the feed has not started")))
-    })
+/// Turns the feed on, or returns why it cannot.
+fn offer_feed(source: &mut Source, name: &str, size: &str) -> Result<Option<Obstacle>, Error> {
+    match source.call(&["KEYSPACE", "ALTER", name, "FEED", size].map(str::as_bytes)) {
+        Ok(_) => {
+            note(format!("turned on the feed of {name}, with {size} per partition"));
+            Ok(None)
+        }
+        Err(Error::Refused(reply)) if reply.message.contains(" is in progress") => {
+            Ok(Some(Obstacle::Changing))
+        }
+        Err(error @ Error::Refused(_)) => Ok(Some(Obstacle::Refused(error.to_string()))),
+        Err(error) => Err(error),
+    }
 }

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use self::report::Report;
 use self::tail::{Halt, StoredCursor};
-use self::target::{Claim, Followed, NO_FEED, Target};
+use self::target::{Claim, Followed, NO_FEED, Target, is_missed_keyspace};
 use super::session::Error;
 use super::summary::Summary;
 use crate::failure::Failure;
@@ -34,6 +34,8 @@ const POLL: Duration = Duration::from_millis(25);
 /// Full backups that fail, or that the feed does not continue for long, are spaced out up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const PAUSE_MIN: Duration = Duration::from_millis(250);
+/// The command must end even if a new keyspace appears at the start of every full backup.
+const LAST_ATTEMPTS_MAX: u32 = 4;
 
 pub struct Options {
     pub source: Server,
@@ -56,7 +58,7 @@ struct Next {
     thread: JoinHandle<Result<Followed, Error>>,
     claim: Claim,
     stored: StoredCursor,
-    /// Whether it began after the request to finish, so that no other follows if it fails.
+    /// Whether it began after the request to finish, so that another follows only if it has missed a keyspace.
     is_last: bool,
 }
 
@@ -69,6 +71,8 @@ struct Follower<'a> {
     current: Option<Followed>,
     next: Option<Next>,
     last_number: u64,
+    /// The full backups that have begun after the request to finish.
+    last_attempts: u32,
     /// No full backup starts before this.
     not_before: Instant,
     pause: Duration,
@@ -105,6 +109,7 @@ pub fn run(
         report: Report::new(&options.target, options.json),
         current: current.flatten(),
         next: None,
+        last_attempts: 0,
         not_before: Instant::now(),
         pause: PAUSE_MIN,
     };
@@ -171,19 +176,10 @@ impl Follower<'_> {
         };
         let may_start = self.next.is_none() && (must_stop || Instant::now() >= self.not_before);
         if may_start && self.current.as_ref().is_none_or(is_old) {
-            self.report.clear();
-            // An error is left to the full backup, which meets it too.
+            self.start_full(must_stop);
+        } else if self.next.is_none() && !must_stop && self.offer.is_due() {
+            // After an error the offer is due again.
             self.offer.make(&mut self.source, |_| true).ok();
-            self.last_number += 1;
-            let (target, number) = (Arc::clone(&self.target), self.last_number);
-            let (source, claim, stored) =
-                (self.source.duplicate(), Claim::default(), StoredCursor::default());
-            let (own_claim, own_stored) = (claim.clone(), stored.clone());
-            // The last backup is not repeated for a missed keyspace, because it has that keyspace's keys anyway.
-            let offer = (!must_stop).then(|| self.offer.clone());
-            let thread =
-                thread::spawn(move || target.take_full(number, source, offer, &own_claim, own_stored));
-            self.next = Some(Next { thread, claim, stored, is_last: must_stop });
         }
         if let Some(next) = &self.next {
             self.report.retain_changes(&next.stored.get(), &mut self.source);
@@ -196,10 +192,30 @@ impl Follower<'_> {
         Ok(false)
     }
 
+    fn start_full(&mut self, is_last: bool) {
+        self.report.clear();
+        // A backup has the keys of a keyspace without a feed too, so a failed offer must not prevent the last one.
+        let is_offered = self.offer.make(&mut self.source, |_| true).is_ok();
+        self.last_attempts += u32::from(is_last);
+        let may_repeat = !is_last || (is_offered && self.last_attempts < LAST_ATTEMPTS_MAX);
+        let offer = may_repeat.then(|| self.offer.clone());
+        self.last_number += 1;
+        let number = self.last_number;
+        let target = Arc::clone(&self.target);
+        let source = self.source.duplicate();
+        let claim = Claim::default();
+        let stored = StoredCursor::default();
+        let (own_claim, own_stored) = (claim.clone(), stored.clone());
+        let thread = thread::spawn(move || target.take_full(number, source, offer, &own_claim, own_stored));
+        self.next = Some(Next { thread, claim, stored, is_last });
+    }
+
     fn on_full(&mut self, taken: Result<Followed, Error>, is_last: bool) -> Result<(), Failure> {
         let followed = match taken {
             Ok(followed) => followed,
-            Err(error) if self.current.is_some() || (!is_last && may_pass(&error)) => {
+            Err(error)
+                if self.current.is_some() || (!is_last && may_pass(&error)) || is_missed_keyspace(&error) =>
+            {
                 note(format!("the full backup failed: {error}; trying again"));
                 // The node may answer, and still be cut off from the others.
                 self.source.move_to_next_node();

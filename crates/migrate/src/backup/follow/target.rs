@@ -21,6 +21,7 @@ use crate::host::{self, Instant};
 use crate::output::note;
 
 pub(super) const NO_FEED: &str = "no keyspace has a feed, so there is nothing to follow; pass --enable-feed";
+const MISSED: &str = "was just created without a feed";
 
 pub(super) struct Target {
     pub(super) series: Series,
@@ -58,6 +59,11 @@ impl Claim {
     pub(super) fn make(&self) -> bool {
         !self.0.swap(true, Ordering::Relaxed)
     }
+}
+
+/// Whether a full backup has failed only because a keyspace must first be offered a feed.
+pub(super) fn is_missed_keyspace(error: &Error) -> bool {
+    matches!(error, Error::Refused(reply) if reply.message.ends_with(MISSED))
 }
 
 pub(super) fn is_other(one: &str, other: &str) -> bool {
@@ -171,7 +177,7 @@ impl Target {
         }
         let is_missed = |name| offer.as_ref().is_some_and(|offer| offer.has_missed(name));
         if let Some(new) = keyspaces.iter().find(|each| !has_feed(each) && is_missed(&each.name)) {
-            let reason = format!("keyspace {} was just created without a feed", new.name);
+            let reason = format!("keyspace {} {MISSED}", new.name);
             return Err(Error::Refused(ErrorReply::new("TRYAGAIN", reason)));
         }
         // A gossip partition's snapshot can be as old as the request for it.
