@@ -180,9 +180,10 @@ def test_a_stopped_import_is_a_condition_until_it_has_finished(make_cluster, sta
     assert (kinds(), node("PEXPIRETIME", "session")) == ([], FUTURE_MS)
 
 
-def test_a_new_run_waits_for_the_writes_of_a_killed_one(make_cluster, start_source, follow):
+def test_a_new_run_without_an_epoch_waits_for_the_writes_of_a_killed_one(make_cluster, start_source, follow):
     cluster, source = make_cluster(command_timeout_ms=120_000, hold_ms=60_000), start_source(*NO_PSYNC)
     first, stalled, _ = cluster.nodes
+    assert first("ACL", "SETUSER", "default", "-follower") == "OK"
     first.lead()
     source("SET", "key", "new")
     killed = follow(source, first).following()
@@ -198,10 +199,12 @@ def test_a_new_run_waits_for_the_writes_of_a_killed_one(make_cluster, start_sour
     assert_equal(source, first)
 
 
-def test_a_new_run_takes_over_from_one_that_stays_connected(make_cluster, start_source, follow):
+def test_a_new_run_without_an_epoch_takes_over_from_one_that_stays_connected(make_cluster, start_source, follow):
     [node], source = make_cluster(1, command_timeout_ms=1_000).nodes, start_source(*NO_PSYNC)
+    assert node("ACL", "SETUSER", "default", "-follower") == "OK"
     follow(source, node).following().process.send_signal(signal.SIGSTOP)
     second = follow(source, node).following()
+    assert "lacks +follower" in second.errors.read_text()
     assert "another import is still connected" in second.errors.read_text()
     source("SET", "key", "value")
     second.finish()
@@ -211,7 +214,7 @@ def test_a_new_run_takes_over_from_one_that_stays_connected(make_cluster, start_
 @pytest.mark.parametrize("command", ["CLIENT LIST", "CLUSTER NODES"])
 def test_a_new_run_that_may_not_ask_the_nodes_waits_for_their_timeout(make_cluster, start_source, follow, command):
     [node], source = make_cluster(1, command_timeout_ms=2_000).nodes, start_source(*NO_PSYNC)
-    assert node("ACL", "SETUSER", "default", "-" + command.replace(" ", "|")) == "OK"
+    assert node("ACL", "SETUSER", "default", "-follower", "-" + command.replace(" ", "|")) == "OK"
     follow(source, node).following().kill()
     source("SET", "key", "value")
     second = follow(source, node).following()
@@ -221,7 +224,7 @@ def test_a_new_run_that_may_not_ask_the_nodes_waits_for_their_timeout(make_clust
 
 
 def test_a_closed_connection_is_listed_until_its_write_has_ended(make_cluster):
-    """An import relies on this to find the writes of a killed run."""
+    """An import without an epoch relies on this to find the writes of a killed run."""
     cluster = make_cluster(command_timeout_ms=120_000, hold_ms=60_000)
     node, *others = cluster.nodes
     with node.connect() as connection:

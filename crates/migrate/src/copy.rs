@@ -50,8 +50,9 @@ pub fn copy(source: &Source, target: Server, replace: bool) -> Result<Report, Fa
         if let Source::Server(server) = source { server.database } else { None }.or(target.database);
     let target = Server { database: only_database, ..target };
     let unchanged = |error| Failure::cannot(format!("{error}; nothing was changed"));
-    let transfer = Transfer::open(target, replace).map_err(unchanged)?;
+    let mut transfer = Transfer::open(target, replace).map_err(unchanged)?;
     let source = source.open().map_err(unchanged)?;
+    transfer.target.register().map_err(unchanged)?;
     let copied = transfer.run(|writer| match source {
         Opened::Files(files) => files.copy(writer),
         Opened::Server(mut peer) => scan::copy(&mut peer, writer),

@@ -43,6 +43,7 @@ mod locate;
 mod meter;
 mod peer;
 mod rdb;
+mod registration;
 mod scan;
 mod spool;
 mod target;

@@ -238,13 +238,20 @@ impl Link {
 
     /// Sends the commands and returns all their replies. Fails if one is a transient error.
     pub(super) fn exchange(&mut self, commands: &Pipeline) -> io::Result<Vec<Value>> {
-        self.run(|connection| {
-            let replies = connection.exchange(commands)?;
+        let mut is_in_doubt = false;
+        let result = self.run(|connection| {
+            let replies = connection.exchange(commands).inspect_err(|_| is_in_doubt = true)?;
+            is_in_doubt =
+                replies.iter().any(|reply| matches!(reply, Value::Error(error) if error.code == "UNCERTAIN"));
             match replies.iter().find(|reply| is_transient(reply)).and_then(error_in) {
                 Some(error) => Err(io::Error::other(error)),
                 None => Ok(replies),
             }
-        })
+        });
+        if is_in_doubt {
+            self.server.note_unknown_outcome();
+        }
+        result
     }
 
     /// As [`Link::exchange`], in a database. Any other error reply is permanent.

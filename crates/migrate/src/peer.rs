@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use keypact_resp::encode_command;
 
-use super::link::{cluster_id_in, number, permanent};
+use super::link::{cluster_id_in, is_permanent, number, permanent};
 use crate::host::{self, Socket};
 use crate::server::{Server, trim_secret};
 
@@ -39,12 +39,13 @@ pub(super) fn unexpected() -> io::Error {
 }
 
 impl Server {
-    /// Tries each address. The failure is permanent if one of them has refused the credentials.
+    /// Tries each address. The failure is permanent if one of them has refused the credentials or the registration.
     pub(super) fn connect(&self) -> io::Result<Peer> {
         let mut causes = Vec::new();
         for address in &self.addresses {
             match self.connect_to(address) {
                 Ok(peer) => return Ok(peer),
+                Err(error) if self.registration.is_some() && is_permanent(&error) => return Err(error),
                 // A port without TLS waits for the end of a command that the handshake never sends.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     causes.push(format!("cannot connect to {address}: no answer; does that port use TLS?"))
@@ -88,6 +89,9 @@ impl Server {
         }
         if let Some(name) = &self.client_name {
             drop(peer.call(&[b"CLIENT", b"SETNAME", name.as_bytes()])?);
+        }
+        if let Some(registration) = &self.registration {
+            registration.attach(&mut peer)?;
         }
         peer.set_timeout(REPLY_TIMEOUT).map(|()| peer)
     }

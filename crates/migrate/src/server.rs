@@ -5,6 +5,8 @@ use std::sync::Arc;
 use keypact_client::{ClientError, Connection, Timeouts};
 use rustls::ClientConfig;
 
+use crate::registration::Registration;
+
 /// A Redis server, or the nodes of a Keypact cluster.
 #[derive(Clone)]
 pub struct Server {
@@ -16,11 +18,20 @@ pub struct Server {
     pub(crate) cluster_id: Option<String>,
     /// The name that each connection gets, if the user may set one.
     pub(crate) client_name: Option<String>,
+    /// Each connection attaches to its current epoch.
+    pub(crate) registration: Option<Arc<Registration>>,
 }
 
 impl Server {
     pub fn new(addresses: Vec<String>, credentials: Credentials, database: Option<u64>) -> Server {
-        Server { addresses, credentials, database, cluster_id: None, client_name: None }
+        Server { addresses, credentials, database, cluster_id: None, client_name: None, registration: None }
+    }
+
+    /// Call this before reconnecting, if a command has got no reply or `UNCERTAIN`.
+    pub(crate) fn note_unknown_outcome(&self) {
+        if let Some(registration) = &self.registration {
+            registration.doubt();
+        }
     }
 
     /// The same, at this address only.

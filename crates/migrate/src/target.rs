@@ -14,7 +14,9 @@ use super::peer::{Head, Peer, unexpected};
 use super::writer::{Batch, Expect, Step, now_ms};
 use crate::host::channel::Receiver;
 use crate::host::{self, Instant, thread};
+use crate::link::is_permanent;
 use crate::output::{counted, grouped, note};
+use crate::registration::{Registration, Role};
 use crate::server::Server;
 
 const RETRY_FOR_NS: u64 = 30 * SECOND_NS;
@@ -106,6 +108,13 @@ impl Target {
             accepts_evictions: false,
             report: Report::default(),
         })
+    }
+
+    /// Fences the writes of earlier copies. The next batch gets a connection of the new epoch.
+    pub(super) fn register(&mut self) -> io::Result<()> {
+        self.server.registration = Registration::make(&self.server, self.server.database, Role::Copy)?;
+        self.connection.take_if(|_| self.server.registration.is_some());
+        Ok(())
     }
 
     /// For a mirror, which no client writes to: a key that is not whole is deleted, and is no failure.
@@ -218,6 +227,7 @@ impl Target {
         loop {
             let error = match self.try_send(batch, &expected) {
                 Ok(errors) => return Ok(errors),
+                Err(error) if is_permanent(&error) => return Err(error),
                 Err(error) => error,
             };
             let failed_at = failed_at.get_or_insert_with(|| {
@@ -245,10 +255,14 @@ impl Target {
             }
             return Ok(vec![Some(error); expected.len()]);
         }
-        peer.send_encoded(&batch.commands)?;
         // All replies are read first, so that no command of this try is still running during the next.
-        let errors =
-            expected.iter().map(|expect| check_reply(&mut peer, *expect)).collect::<io::Result<Vec<_>>>()?;
+        let errors: Vec<_> = peer
+            .send_encoded(&batch.commands)
+            .and_then(|()| expected.iter().map(|expect| check_reply(&mut peer, *expect)).collect())
+            .inspect_err(|_| self.server.note_unknown_outcome())?;
+        if errors.iter().flatten().any(|error| has_code(error, &["UNCERTAIN"])) {
+            self.server.note_unknown_outcome();
+        }
         if let Some(error) = errors.iter().flatten().find(|error| has_code(error, &TRANSIENT)) {
             return Err(io::Error::other(error.clone()));
         }

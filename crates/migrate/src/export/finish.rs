@@ -105,6 +105,7 @@ impl Standby {
                 "no export has followed into the target; give the same URL as with --follow, with its database",
             )),
         })?;
+        self.register()?;
         match self.hand_over() {
             Ok(()) => Ok(self.state),
             Err(Stop::Failed(error)) => Err(error),

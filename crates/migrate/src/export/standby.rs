@@ -19,6 +19,7 @@ use crate::import::task::Complaints;
 use crate::journal::{Journal, Outcome, refused};
 use crate::link::{LIMITS, Link, Pipeline, error_in, info_field, is_permanent, permanent};
 use crate::output::note;
+use crate::registration::{Registration, Role};
 use crate::server::Server;
 use crate::target::quoted;
 use crate::topology::{scan_all, scan_matching};
@@ -194,7 +195,17 @@ impl Standby {
             let mut state = standby.admit(stored)?;
             state.owner = *standby.owner.get_or_insert((state.owner.0 + 1, host::random()? >> 1));
             Ok(state)
-        })
+        })?;
+        self.register()
+    }
+
+    /// Fences what earlier runs write outside the journal: periodic copies, deadlines and libraries. The journal fences itself.
+    pub(super) fn register(&mut self) -> io::Result<()> {
+        if self.server.cluster_id.is_some() && self.server.registration.is_none() {
+            let register = || Registration::make(&self.server, self.server.database, Role::Follower);
+            self.server.registration = retry(&self.request, register)?;
+        }
+        Ok(())
     }
 
     /// Replaces the target's state with the result of `change`, even if another export stored it.

@@ -1,4 +1,5 @@
-//! Waits for the writes that a killed run has left at the target.
+//! Waits for the writes that a killed run has left at the target, if either run has no [registration](crate::registration).
+//! That is so for a released tool, a cluster below version 5, and a user without `+follower`.
 //!
 //! Copies of whole keys are plain pipelines, which the journal does not fence. A node executes them after their client has gone, and
 //! may first wait for a leader. They could then overwrite what the next run has copied. A node lists a connection until its commands

@@ -31,7 +31,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub use deadlines::original as original_deadline;
-use keypact_node::internal::NodeBug;
 pub use task::Options;
 
 use super::journal::Journal;
@@ -43,6 +42,7 @@ use crate::finish::FinishRequest;
 use crate::host::Instant;
 use crate::host::thread::{self, JoinHandle};
 use crate::output::{counted, note, say, say_json};
+use crate::registration::{Registration, Role};
 use deadlines::{Postponed, Shift};
 use events::Scanner;
 use layout::Layout;
@@ -89,11 +89,13 @@ pub fn follow(mut options: Options, request: FinishRequest) -> Result<(), Failur
 
 /// Does everything that must precede the first write.
 fn prepare(options: &mut Options) -> io::Result<()> {
-    if check_sides(options)?.iter().any(State::may_be_copying)
-        && !NodeBug::ImportOvertakesKilledRun.is_planted()
-    {
+    let states = check_sides(options)?;
+    let registration = Registration::make(&options.target, options.database, Role::Follower)?;
+    let is_fenced = |state: &State| state.is_registered && registration.is_some();
+    if states.iter().any(|state| state.may_be_copying() && !is_fenced(state)) {
         earlier_runs::await_end(&options.target, options.database)?;
     }
+    options.target.registration = registration;
     options.target.client_name = Some(earlier_runs::client_name(options.database));
     Ok(())
 }

@@ -62,6 +62,8 @@ pub(super) struct State {
     pub(super) has_uncounted_reads: bool,
     /// The source's own `notify-keyspace-events`, if it was changed.
     pub(super) events_setting: Option<String>,
+    /// Whether the run that stored this had an epoch. Earlier releases drop the field when they store the state.
+    pub(super) is_registered: bool,
     #[serde(skip)]
     stored_at: Option<Instant>,
     #[serde(skip)]
@@ -135,6 +137,7 @@ impl Journal {
         let state = task.retry(|| {
             let mut state = State::parse(&journal.watch()?)?.unwrap_or_default();
             state.serial = host::random()? >> 1;
+            state.is_registered = task.options.target.registration.is_some();
             if (state.fingerprint, state.database) != (task.fingerprint, task.options.database) {
                 (state.fingerprint, state.database) = (task.fingerprint, task.options.database);
                 state.position = None;
