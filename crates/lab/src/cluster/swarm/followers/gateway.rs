@@ -29,6 +29,8 @@ struct Connection {
     input: BytesMut,
     parser: CommandParser,
     is_open: bool,
+    /// It has asked for an epoch, so nothing limits how late its commands may arrive.
+    is_attached: bool,
     /// Its client is about to act, or has a call in flight.
     is_busy: bool,
 }
@@ -42,7 +44,15 @@ impl Gateway {
         let node = member.expect("a follower connects only to the addresses that it was given").node_id();
         let Some(slot) = self.0.iter_mut().find(|slot| slot.is_none()) else { return pipe.reset() };
         let (input, parser) = (BytesMut::new(), CommandParser::new(Limits::default()));
-        *slot = Some(Connection { pipe, node, input, parser, is_open: false, is_busy: false });
+        *slot = Some(Connection {
+            pipe,
+            node,
+            input,
+            parser,
+            is_open: false,
+            is_attached: false,
+            is_busy: false,
+        });
     }
 
     /// The connections whose clients must now [`act`](Gateway::act).
@@ -60,9 +70,25 @@ impl Gateway {
         pipe.is_some_and(|pipe| pipe.requests_contain(b"UNLINK") && !pipe.requests_contain(b"MULTI"))
     }
 
+    pub(super) fn is_attached(&self, slot: usize) -> bool {
+        self.0[slot].as_ref().is_some_and(|connection| connection.is_attached)
+    }
+
+    /// Breaks the connection for the follower only. The node still gets what was sent.
+    pub(super) fn reset(&self, slot: usize) {
+        self.0[slot].iter().for_each(|connection| connection.pipe.reset());
+    }
+
     /// Sends what the follower has written, or closes the connection.
     pub(super) fn act(&mut self, slot: usize, client: &mut Client<'_, ()>, timeout_ns: u64) {
         let connection = self.0[slot].as_mut().expect("only a connection that is ready acts");
+        // The node may have closed it while its commands were held.
+        if connection.is_open && client.node().is_none() {
+            connection.pipe.reset();
+            self.0[slot] = None;
+            return;
+        }
+        connection.is_attached |= connection.pipe.requests_contain(b"ATTACH");
         connection.input.unsplit(connection.pipe.take_requests());
         let mut commands = Vec::new();
         while let Some(arguments) =

@@ -30,9 +30,10 @@ pub(super) use self::operator::Operator;
 pub(super) use self::standby::Standby;
 
 /// The counters of the situations and checks that the followers must reach.
-pub(super) const COUNTERS: [&str; 9] = [
+pub(super) const COUNTERS: [&str; 10] = [
     "follower-killed",
     "follower-killed-during-copy",
+    "follower-stall-released",
     "follower-failed",
     "witness-checked",
     "lag-checked",

@@ -25,6 +25,7 @@ const AUDITOR: usize = 2;
 const FIRST_CONNECTION: usize = 3;
 
 const HOUR_MS: i64 = 3_600_000;
+const RELEASE_NS: u64 = SECOND_NS / 2;
 /// How many lines of the follower's output a violation shows.
 const LOG_LINES: usize = 25;
 
@@ -76,10 +77,28 @@ struct Run {
     request: Option<(u64, bool)>,
 }
 
+/// A copy of keys that reaches its node at the worst time: after a run has succeeded, and before the audit.
+struct Stall {
+    /// The client that holds the commands.
+    client: usize,
+    /// The process that has sent them, if it is frozen until then.
+    frozen: Option<Process>,
+}
+
 enum State {
-    Stopped { until_ns: u64 },
+    Stopped {
+        until_ns: u64,
+    },
     Running(Run),
-    Auditing { is_last: bool },
+    /// A [`Stall`] has ended, and gets the time to do harm.
+    Releasing {
+        process: Option<Process>,
+        until_ns: u64,
+        is_last: bool,
+    },
+    Auditing {
+        is_last: bool,
+    },
     Done,
 }
 
@@ -90,8 +109,9 @@ pub(in crate::cluster::swarm) struct Operator<F> {
     gateway: Gateway,
     /// The chance that a connection to a node breaks after its commands have run.
     loss_ppm: u32,
-    /// Whether a run has been killed during a copy, which happens at most once.
+    /// Whether a run without an epoch has been killed during a copy, which happens at most once.
     has_killed_copy: bool,
+    stall: Option<Stall>,
     /// What the wall clock of the follower's machine shows at time 0.
     wall_start_ms: u64,
     /// When the timer next acts.
@@ -112,6 +132,7 @@ impl<F: Follower> Operator<F> {
             loss_ppm: random.pick(&[0, 0, 5_000, 30_000]),
             wall_start_ms: WALL_START_MS.saturating_add_signed(error_ms),
             has_killed_copy: false,
+            stall: None,
             wake_ns: None,
             snapshot: None,
             log: VecDeque::new(),
@@ -153,6 +174,10 @@ impl<F: Follower> Operator<F> {
         let is_due = |at_ns: Option<u64>| at_ns.is_some_and(|at_ns| at_ns <= now_ns);
         match &mut self.state {
             State::Stopped { until_ns } if *until_ns <= now_ns => self.start(client, stage),
+            State::Releasing { until_ns, is_last, .. } if *until_ns <= now_ns => {
+                self.state = State::Auditing { is_last: *is_last };
+                client.wake(AUDITOR, now_ns);
+            }
             State::Running(run) if is_due(run.kill_at_ns) && !is_healed => {
                 stage.counters.add("follower-killed", 1);
                 self.log(now_ns, "(killed)");
@@ -170,21 +195,55 @@ impl<F: Follower> Operator<F> {
         }
     }
 
-    /// Sometimes kills the process just after it has sent keys, and has its node execute them late. Returns whether it did.
-    fn kill_during_copy(&mut self, client: &mut Client<'_>, stage: &mut Stage) -> bool {
-        let State::Running(run) = &mut self.state else { return false };
-        let is_due = !self.has_killed_copy
+    /// Sometimes has a node execute the keys that the process has just sent late. Returns whether it did.
+    fn disturb_copy(&mut self, client: &mut Client<'_>, stage: &mut Stage) -> bool {
+        let slot = client.index - FIRST_CONNECTION;
+        let is_possible = matches!(self.state, State::Running(_))
+            && self.stall.is_none()
             && !stage.have_faults_ended
             && !client.is_healed()
-            && self.gateway.is_copying(client.index - FIRST_CONNECTION)
-            && client.random.chance(200_000);
-        if is_due {
-            (self.has_killed_copy, run.kill_at_ns) = (true, Some(client.now_ns));
-            stage.counters.add("follower-killed-during-copy", 1);
-            let delay_ns = client.random.below(SECOND_NS);
-            client.wake(client.index, client.now_ns + delay_ns);
+            && self.gateway.is_copying(slot);
+        if !is_possible || !client.random.chance(500_000) {
+            return false;
         }
-        is_due
+        if self.gateway.is_attached(slot) {
+            self.stall = Some(Stall { client: client.index, frozen: self.abandon_copy(slot, client, stage) });
+            return true;
+        }
+        if std::mem::replace(&mut self.has_killed_copy, true) {
+            return false;
+        }
+        // Below cluster version 5, the next run waits only for the command timeout.
+        self.kill_during_copy(client, stage);
+        let delay_ns = client.random.below(SECOND_NS);
+        client.wake(client.index, client.now_ns + delay_ns);
+        true
+    }
+
+    /// Kills the process, breaks its connection, or freezes it. Returns it in the last case.
+    fn abandon_copy(&mut self, slot: usize, client: &mut Client<'_>, stage: &mut Stage) -> Option<Process> {
+        match client.random.below(5) {
+            0 => self.kill_during_copy(client, stage),
+            1 | 2 => {
+                self.log(client.now_ns, "(a copy is stalled, and its connection reset)");
+                self.gateway.reset(slot);
+            }
+            _ => {
+                self.log(client.now_ns, "(frozen during a copy)");
+                let state = std::mem::replace(&mut self.state, State::Done);
+                self.stop(client);
+                if let State::Running(run) = state {
+                    return Some(run.process);
+                }
+            }
+        }
+        None
+    }
+
+    fn kill_during_copy(&mut self, client: &mut Client<'_>, stage: &mut Stage) {
+        stage.counters.add("follower-killed-during-copy", 1);
+        self.log(client.now_ns, "(killed during a copy)");
+        self.stop(client);
     }
 
     fn exited(
@@ -205,7 +264,12 @@ impl<F: Follower> Operator<F> {
         let unasked = || Violation::new("success-is-complete", "the follower has ended without a request");
         let (requested_ns, is_last) = request.ok_or_else(unasked)?;
         stage.counters.add(F::COMPLETED, 1);
-        if is_last || F::AUDITS_EACH_RUN {
+        if let Some(stall) = self.stall.take() {
+            stage.counters.add("follower-stall-released", 1);
+            let until_ns = client.now_ns + RELEASE_NS;
+            self.state = State::Releasing { process: stall.frozen, until_ns, is_last };
+            client.wake(stall.client, client.now_ns);
+        } else if is_last || F::AUDITS_EACH_RUN {
             self.state = State::Auditing { is_last };
             client.wake(AUDITOR, client.now_ns);
         }
@@ -213,8 +277,12 @@ impl<F: Follower> Operator<F> {
     }
 
     fn run_process(&mut self, client: &mut Client<'_>, stage: &mut Stage) -> Result<(), Violation> {
-        let State::Running(run) = &self.state else { return Ok(()) };
-        let (activity, request) = (run.process.run(client.now_ns)?, run.request);
+        let (State::Running(Run { process, .. }) | State::Releasing { process: Some(process), .. }) =
+            &self.state
+        else {
+            return Ok(());
+        };
+        let activity = process.run(client.now_ns)?;
         for pipe in activity.opened {
             match self.follower.redis().filter(|_| pipe.address == redis::ADDRESS) {
                 Some(redis) => redis.accept(pipe),
@@ -228,7 +296,18 @@ impl<F: Follower> Operator<F> {
                 self.follower.reported(&status, client.now_ns, stage)?;
             }
         }
-        activity.exit.map_or(Ok(()), |exit| self.exited(exit, request, client, stage))
+        match (activity.exit, &mut self.state) {
+            (Some(exit), &mut State::Running(Run { request, .. })) => {
+                self.exited(exit, request, client, stage)
+            }
+            (Some(exit), State::Releasing { process, .. }) => {
+                *process = None;
+                clients::require(exit.is_err(), "success-is-complete", || {
+                    "a superseded run has succeeded".to_owned()
+                })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Does everything that is due, and sets the timer.
@@ -242,6 +321,9 @@ impl<F: Follower> Operator<F> {
         let own_ns = match &self.state {
             State::Stopped { until_ns } => [Some(*until_ns), None, None],
             State::Running(run) => [run.process.deadline_ns(), run.interrupt_at_ns, run.kill_at_ns],
+            State::Releasing { process, until_ns, .. } => {
+                [process.as_ref().and_then(Process::deadline_ns), Some(*until_ns), None]
+            }
             State::Auditing { .. } | State::Done => [None; 3],
         };
         let next_ns = own_ns.into_iter().chain([redis_ns]).flatten().filter(|at_ns| *at_ns > now_ns).min();
@@ -255,8 +337,10 @@ impl<F: Follower> Operator<F> {
     }
 
     fn is_writing(&self) -> bool {
-        let is_checking =
-            matches!(self.state, State::Running(Run { request: Some(_), .. }) | State::Auditing { .. });
+        let is_checking = matches!(
+            self.state,
+            State::Running(Run { request: Some(_), .. }) | State::Releasing { .. } | State::Auditing { .. }
+        );
         !(F::AUDITS_EACH_RUN && is_checking)
     }
 
@@ -305,7 +389,7 @@ impl<F: Follower> Workload for Operator<F> {
     fn act(&mut self, client: &mut Client<'_>) {
         let shared = Shared::clone(&self.stage);
         let stage = &mut *shared.borrow_mut();
-        let is_delayed = client.index >= FIRST_CONNECTION && self.kill_during_copy(client, stage);
+        let is_delayed = client.index >= FIRST_CONNECTION && self.disturb_copy(client, stage);
         match client.index {
             TIMER => {}
             APPLICATION if self.is_writing() && !client.is_healed() => self.follower.write(client, stage),
