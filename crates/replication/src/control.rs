@@ -159,7 +159,7 @@ pub(crate) enum Signal {
     Suspect { node: u64 },
 }
 
-/// The two kinds of [`Frame`].
+/// The kinds of [`Frame`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Content<M> {
     /// `intact` is false from the sender's restart until it has caught up.
@@ -170,6 +170,11 @@ pub(crate) enum Content<M> {
     Signal {
         epoch: u64,
         signal: Signal,
+    },
+    /// A follower's reply to an append. It knows that the entries up to `commit` are committed, as far as its log matches.
+    Reply {
+        message: M,
+        commit: u64,
     },
 }
 
@@ -186,7 +191,7 @@ impl<M> Frame<M> {
     #[must_use]
     pub fn message(&self) -> Option<&M> {
         match &self.0 {
-            Content::Message { message, .. } => Some(message),
+            Content::Message { message, .. } | Content::Reply { message, .. } => Some(message),
             Content::Signal { .. } => None,
         }
     }
@@ -207,12 +212,18 @@ impl<M> From<M> for Frame<M> {
 const TAG_RESTARTED: u8 = 0;
 const TAG_INTACT: u8 = 1;
 const TAG_SIGNAL: u8 = 2;
+const TAG_REPLY: u8 = 3;
 
 impl<M: Wire> Wire for Frame<M> {
     fn encode(&self, out: &mut Vec<u8>) {
         match &self.0 {
             Content::Message { message, intact } => {
                 out.push(if *intact { TAG_INTACT } else { TAG_RESTARTED });
+                message.encode(out);
+            }
+            Content::Reply { message, commit } => {
+                out.push(TAG_REPLY);
+                out.extend_from_slice(&commit.to_le_bytes());
                 message.encode(out);
             }
             Content::Signal { epoch, signal } => {
@@ -229,6 +240,11 @@ impl<M: Wire> Wire for Frame<M> {
                 message: M::decode(bytes.slice(1..))?,
                 intact: tag == TAG_INTACT,
             })),
+            Some(TAG_REPLY) => {
+                let commit = bytes[1..].first_chunk().ok_or(DecodeError::new("a commit index"))?;
+                let message = M::decode(bytes.slice(1 + commit.len()..))?;
+                Ok(Frame(Content::Reply { message, commit: u64::from_le_bytes(*commit) }))
+            }
             Some(TAG_SIGNAL) => match postcard::take_from_bytes::<(u64, Signal)>(&bytes[1..]) {
                 Ok(((epoch, signal), [])) if epoch < 1 << 62 => Ok(Frame::signal(epoch, signal)),
                 _ => Err(DecodeError::new("a management signal")),
@@ -277,12 +293,27 @@ impl<P: Protocol, S, W: Protocol<Record = P::Record>> Recover<W> for Recovering<
 pub(crate) struct Framing<'a, W, S> {
     out: &'a mut S,
     intact: bool,
+    /// The leader whose append is being answered, and its commit index.
+    reply: Option<(NodeId, u64)>,
     wrapper: core::marker::PhantomData<W>,
 }
 
 impl<'a, W: Protocol, S: Sink<W>> Framing<'a, W, S> {
     pub(crate) fn new(out: &'a mut S, intact: bool) -> Self {
-        Framing { out, intact, wrapper: core::marker::PhantomData }
+        Framing { out, intact, reply: None, wrapper: core::marker::PhantomData }
+    }
+
+    /// The same, but messages to `leader` carry this commit index.
+    #[cfg(feature = "leader-follower")]
+    pub(crate) fn replying(self, leader: NodeId, commit: u64) -> Self {
+        Framing { reply: Some((leader, commit)), ..self }
+    }
+
+    fn frame<M>(&self, to: NodeId, message: M) -> Frame<M> {
+        match self.reply {
+            Some((leader, commit)) if leader == to => Frame(Content::Reply { message, commit }),
+            _ => Frame(Content::Message { message, intact: self.intact }),
+        }
     }
 }
 
@@ -297,11 +328,11 @@ where
     }
 
     fn send(&mut self, to: NodeId, message: P::Message) {
-        self.out.send(to, Frame(Content::Message { message, intact: self.intact }));
+        self.out.send(to, self.frame(to, message));
     }
 
     fn send_early(&mut self, to: NodeId, message: P::Message) {
-        self.out.send_early(to, Frame(Content::Message { message, intact: self.intact }));
+        self.out.send_early(to, self.frame(to, message));
     }
 
     fn reply(&mut self, reply: Reply) {

@@ -126,6 +126,7 @@ pub struct ClientEffects<P: Process> {
     pub(crate) outages: Vec<(u64, Outage, Vec<NodeId>, u64)>,
     pub(crate) link_delays: Vec<(NodeId, NodeId, (u64, u64))>,
     pub(crate) stalls: Vec<(NodeId, NodeId, u64)>,
+    pub(crate) sync_delays: Vec<(NodeId, u64)>,
     pub(crate) is_quiet: Option<bool>,
 }
 
@@ -138,6 +139,7 @@ impl<P: Process> Default for ClientEffects<P> {
             outages: Vec::new(),
             link_delays: Vec::new(),
             stalls: Vec::new(),
+            sync_delays: Vec::new(),
             is_quiet: None,
         }
     }
@@ -178,6 +180,12 @@ impl<P: Process> ClientEffects<P> {
     #[doc(hidden)]
     pub fn stall_link(&mut self, from: NodeId, to: NodeId, until_ns: u64) {
         self.stalls.push((from, to, until_ns));
+    }
+
+    /// Adds this time to every later sync of the node's disk, in either phase and across restarts.
+    #[doc(hidden)]
+    pub fn set_sync_delay(&mut self, node: NodeId, delay_ns: u64) {
+        self.sync_delays.push((node, delay_ns));
     }
 
     /// While the world is quiet, it starts no random fault except those of single messages.

@@ -384,6 +384,10 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             self.print(format_args!("bulk messages from {from} to {to} are held until {until_ns} ns"));
             self.network.stall((from.0 as usize - 1, to.0 as usize - 1), until_ns);
         }
+        for (node, delay_ns) in wanted.sync_delays.drain(..) {
+            self.print(format_args!("the syncs of {node} take {delay_ns} ns longer"));
+            self.nodes[node.0 as usize - 1].sync_delay_ns = delay_ns;
+        }
         self.is_quiet = wanted.is_quiet.take().unwrap_or(self.is_quiet);
         if let Some(links) = wanted.cut_links.take() {
             assert!(!self.faulty, "clients cut links only after the injected faults have ended");

@@ -128,6 +128,9 @@ impl Raft {
             out.set_timer(Timer::Election, due_ns);
             return;
         }
+        if self.election_awaits_disks(now_ns) {
+            return self.rearm_election(now_ns, out);
+        }
         self.campaign(now_ns, out);
     }
 

@@ -259,15 +259,16 @@ impl Raft {
             return Err(ChangeRefusal::NotCaughtUp { node: to.0, missing: peer.missing() });
         }
         assert!(to != OPERATOR && to != own, "the target is another voter");
-        leader.transfer =
-            Some(Transfer { to, until_ns: now_ns + window_ns, notified: false, is_extended: false });
+        let until_ns = now_ns + window_ns + self.disk.quorum_wait_ns;
+        leader.transfer = Some(Transfer { to, until_ns, notified: false, is_extended: false });
         Ok(())
     }
 
     /// Sends `TimeoutNow` to the transfer target once its log is complete and committed. Stepping down
     /// earlier would leave the outcome of the last proposals uncertain.
     fn advance_transfer(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
-        let (last, window_ns) = (self.tail.last().index, self.election_timeout_ns());
+        let last = self.tail.last().index;
+        let window_ns = self.election_timeout_ns() + self.disk.quorum_wait_ns;
         let State::Leader(leader) = &mut self.state else { return };
         let Some(Transfer { to, until_ns, notified, is_extended }) = leader.transfer else { return };
         let has_all = leader.peer_mut(to).is_some_and(|peer| peer.matched() == last);
@@ -312,9 +313,9 @@ impl Raft {
     pub(super) fn tick_catch_up(&mut self, now_ns: u64) {
         let last = self.tail.last().index;
         let State::Leader(leader) = &mut self.state else { return };
-        // Under load, even a peer that keeps up is a round trip behind.
+        // Under load, even a peer that keeps up is a round trip and a sync behind.
         if now_ns >= leader.goals_due_ns {
-            leader.goals_due_ns = now_ns + self.distances.extension_ns();
+            leader.goals_due_ns = now_ns + self.distances.extension_ns() + self.disk.quorum_wait_ns;
             leader.peers.iter_mut().for_each(|peer| peer.advance_goal(last));
         }
     }

@@ -2,6 +2,7 @@
 
 use keypact_protocol::{Lsn, NodeId, Sink};
 
+use super::config::ns;
 use super::stall::Allowance;
 use super::{HardState, Raft, Record};
 
@@ -28,6 +29,11 @@ pub(super) struct Disk {
     /// A raised limit on a leader's writes. If every disk is slow, the next leader gets the same writes again,
     /// so with a fixed limit each leader would step down in turn.
     backoff: Allowance,
+    /// When the term or the vote last changed.
+    hard_changed_ns: u64,
+    /// How long a record may take to become durable here, and on a quorum. Both are 0 on fast disks.
+    own_wait_ns: u64,
+    pub(super) quorum_wait_ns: u64,
 }
 
 impl Disk {
@@ -83,6 +89,24 @@ impl Disk {
 }
 
 impl Raft {
+    /// Adapts the timeouts to how long a sync takes at this member, and at the slowest member that a quorum
+    /// needs. It affects only liveness, and does not delay the detection of a silent leader.
+    #[doc(hidden)]
+    pub fn set_sync_times(&mut self, own_ms: u64, quorum_ms: u64) {
+        // A record waits for the sync that is running, and then for its own.
+        self.disk.own_wait_ns = 2 * ns(own_ms);
+        self.disk.quorum_wait_ns = 2 * ns(quorum_ms);
+    }
+
+    /// Whether this term's election may still be waiting for slow disks: first the candidate's, and then the
+    /// voters'. Another campaign would discard their votes.
+    pub(super) fn election_awaits_disks(&self, now_ns: u64) -> bool {
+        let wait_ns = self.disk.own_wait_ns.max(self.disk.quorum_wait_ns);
+        wait_ns > 0
+            && self.leaderless_terms > 0
+            && now_ns < self.disk.hard_changed_ns + 2 * wait_ns + self.election_timeout_ns()
+    }
+
     /// Appends a record to the node's log and tracks its durability.
     #[inline(always)]
     pub(super) fn append(&mut self, record: Record, now_ns: u64, out: &mut impl Sink<Raft>) -> Lsn {
@@ -112,6 +136,7 @@ impl Raft {
             self.leaderless_terms = self.leaderless_terms.saturating_add(1);
         }
         self.hard = HardState { term, voted_for };
+        self.disk.hard_changed_ns = now_ns;
         self.write_hard(now_ns, out);
     }
 
@@ -134,9 +159,10 @@ impl Raft {
         self.disk.hangs(now_ns, self.config.disk_hang_ns().saturating_add(2 * self.allowance.at(now_ns)))
     }
 
-    /// Whether the disk hangs, and for longer than its recent slow writes explain.
+    /// Whether the disk hangs, and for longer than its recent slow writes and those of a quorum explain.
     pub(super) fn disk_hangs_past_backoff(&self, now_ns: u64) -> bool {
-        self.disk_hangs(now_ns) && self.disk.hangs(now_ns, self.disk.backoff.at(now_ns))
+        let limit_ns = self.config.disk_hang_ns().saturating_add(self.disk.quorum_wait_ns);
+        self.disk_hangs(now_ns) && self.disk.hangs(now_ns, limit_ns.max(self.disk.backoff.at(now_ns)))
     }
 
     /// Starts releasing the log before the checkpoint by re-appending the hard state. The old records are

@@ -153,7 +153,7 @@ impl Raft {
     }
 
     pub(super) fn resend_ns(&self) -> u64 {
-        self.config.resend_ns().saturating_add(2 * self.distances.extension_ns())
+        self.config.resend_ns().saturating_add(2 * self.distances.extension_ns() + self.disk.quorum_wait_ns)
     }
 
     /// Until when this member neither campaigns nor votes, unless it leads.

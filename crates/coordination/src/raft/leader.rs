@@ -230,7 +230,8 @@ impl Raft {
     pub(super) fn on_heartbeat_timer(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         let State::Leader(leader) = &mut self.state else { return };
         let silent_ns = leader.silence_ns(now_ns, self.config.heartbeat_ns(), &self.active);
-        if silent_ns > self.quorum_timeout_ns() + self.allowance.at(now_ns) {
+        // A follower that is storing its term does not answer heartbeats.
+        if silent_ns > self.quorum_timeout_ns() + self.allowance.at(now_ns) + self.disk.quorum_wait_ns {
             return self.step_down(StepDown::NoQuorum, now_ns, out);
         }
         if self.disk_hangs_past_backoff(now_ns) {

@@ -85,7 +85,8 @@ impl Raft {
 
     /// Counts a heartbeat. Returns whether the peers that still make progress are too few to commit.
     pub(super) fn commit_has_stalled(&mut self, now_ns: u64) -> bool {
-        let limit = self.stall_heartbeats() + 2 * self.allowance.at(now_ns) / self.config.heartbeat_ns();
+        let extra_ns = self.allowance.at(now_ns) + self.disk.quorum_wait_ns;
+        let limit = self.stall_heartbeats() + 2 * extra_ns / self.config.heartbeat_ns();
         let last = self.tail.last().index;
         let State::Leader(leader) = &mut self.state else { return false };
         leader.peers.iter_mut().for_each(|peer| peer.count_heartbeat(last, limit));
@@ -116,7 +117,9 @@ impl Raft {
     /// timeouts.
     #[must_use]
     pub fn is_stalled(&self, now_ns: u64) -> bool {
-        let limit_ns = self.election_timeout_ns() * STALL_TIMEOUTS / 2 + self.allowance.at(now_ns);
+        let limit_ns = self.election_timeout_ns() * STALL_TIMEOUTS / 2
+            + self.allowance.at(now_ns)
+            + self.disk.quorum_wait_ns;
         self.lag.leader_commit > self.commit
             && self.lag.since_ns.is_some_and(|since_ns| now_ns > since_ns + limit_ns)
     }

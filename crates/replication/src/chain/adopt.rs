@@ -158,17 +158,18 @@ impl Chain {
 
     pub(super) fn on_renew_timer(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
         out.set_timer(Timer::Renew, now_ns + self.config.renew_ns());
-        let hangs = self
-            .disk
-            .waiting_since_ns
-            .is_some_and(|since| now_ns - since.min(now_ns) > self.config.disk_hang_ns());
+        let limit_ns = self.config.disk_hang_ns().saturating_add(self.disk.slow_wait_ns);
+        let hangs = self.disk.waiting_since_ns.is_some_and(|since| now_ns - since.min(now_ns) > limit_ns);
         if hangs && self.serving().any(|node| node != self.config.id) {
             // Every commit waits for this disk. Letting the lease expire allows the others to continue.
             self.counters.disk_hangs += 1;
             return;
         }
         let renew = self.message(Body::Renew { life: self.life, sent_ns: now_ns });
-        if self.disk.life <= self.disk.durable {
+        // Each checkpoint writes the record again, and on a slow disk the lease would expire behind that copy.
+        // The original is durable if a layout has named this process.
+        let skips_copy = self.disk.slow_wait_ns > 0 && self.epoch > 0;
+        if self.disk.life <= self.disk.durable || skips_copy {
             // Early: the message only announces this process lifetime, whose record is durable.
             out.send_early(CATALOG, renew);
         } else {

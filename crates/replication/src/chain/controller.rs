@@ -181,7 +181,7 @@ impl Controller {
             Content::Signal { signal: Signal::Suspect { node }, .. } => {
                 self.contacts.entry(NodeId(node)).and_modify(|suspect| suspect.suspected_in = epoch);
             }
-            Content::Signal { .. } => {}
+            Content::Signal { .. } | Content::Reply { .. } => {}
         }
         // Expiry alone waits for the next tick: renewals of the other members may be queued behind this report.
         if self.contacts.values().any(|contact| contact.new_life.is_some() || contact.drained_in == epoch) {

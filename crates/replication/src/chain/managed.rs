@@ -6,6 +6,7 @@ use keypact_protocol::{Context, Input, NodeId, Protocol, RecoveryError, Refusal,
 
 use super::{Body, CATALOG, Chain, Config, MemberState, Message, Record, Timer};
 use crate::control::{Content, Frame, Framing, Recovering, Signal, aligned};
+use crate::shared::config::sync_wait_ns;
 
 /// A successor that blocks commits is reported after this many unanswered heartbeats.
 const SUSPECT_BEATS: u32 = 60;
@@ -169,6 +170,12 @@ impl Managed {
         self.member.distance.round_trip_ms = round_trip_ms;
     }
 
+    /// Adapts the limit for a hung disk to how long the chain's syncs take. It affects only liveness.
+    #[doc(hidden)]
+    pub fn set_sync_time(&mut self, sync_ms: u64) {
+        self.member.disk.slow_wait_ns = sync_wait_ns(sync_ms);
+    }
+
     /// Whether a proposal would be accepted now, provided that it fits in the in-memory log.
     #[must_use]
     #[inline]
@@ -240,6 +247,7 @@ impl Managed {
                 self.exit = Exit::Draining;
             }
             Content::Signal { .. } => self.member.counters.refused_stale += 1,
+            Content::Reply { .. } => self.member.counters.refused_contradictions += 1,
         }
         if self.member.epoch != before {
             self.member.config.members = self.member.members.iter().map(|member| member.node).collect();

@@ -180,6 +180,8 @@ struct Disk {
     drop_after: Option<Lsn>,
     /// Since when unsynced records have waited without any progress of the disk.
     waiting_since_ns: Option<u64>,
+    /// How long a record may take to become durable if the chain's disks are slow, and otherwise 0.
+    slow_wait_ns: u64,
 }
 
 impl Protocol for Chain {
@@ -269,6 +271,7 @@ impl Chain {
                 life: last,
                 drop_after: None,
                 waiting_since_ns: None,
+                slow_wait_ns: 0,
             },
             commit: base,
             delivered: base,

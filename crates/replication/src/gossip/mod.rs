@@ -151,6 +151,8 @@ pub struct Gossip<L: Replicated> {
     held: VecDeque<Held>,
     /// The timeouts of new writes do not begin before this time.
     acks_expected_ns: u64,
+    /// By how much slow disks extend the timeouts of all held writes.
+    ack_delay_ns: u64,
     recent: Recent,
     /// Local deltas since the last flush, still to be pushed to peers.
     fresh: Vec<Bytes>,
@@ -257,6 +259,13 @@ impl<L: Replicated> Gossip<L> {
     #[doc(hidden)]
     pub fn expect_acks_at(&mut self, at_ns: u64) {
         self.acks_expected_ns = self.acks_expected_ns.max(at_ns);
+    }
+
+    /// Adapts [`Config::ack_timeout_ms`] to how long syncs take. A write is stored here first, and then at a peer.
+    #[doc(hidden)]
+    pub fn set_sync_time(&mut self, sync_ms: u64) {
+        // Each copy waits for the sync that is running, and then for its own.
+        self.ack_delay_ns = sync_ms.saturating_mul(4 * 1_000_000);
     }
 
     /// Whether writes await the acknowledgements of peers that may still be busy.

@@ -171,6 +171,7 @@ fn blank<L: Replicated>(config: Config, seed: u64) -> Gossip<L> {
         index: 0,
         held: VecDeque::new(),
         acks_expected_ns: 0,
+        ack_delay_ns: 0,
         recent: Recent::new(config.recent_bytes_max),
         fresh: Vec::new(),
         incoming: None,

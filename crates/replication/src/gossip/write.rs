@@ -251,7 +251,7 @@ impl<L: Replicated> Gossip<L> {
             let acks = self.config.acks;
             let (done, late) = front.wait.as_ref().map_or((true, false), |wait| {
                 let enough = wait.events.is_empty() || wait.confirmed.len() >= acks;
-                (enough, wait.until_ns <= now_ns)
+                (enough, wait.until_ns.saturating_add(self.ack_delay_ns) <= now_ns)
             });
             if !done && !late {
                 break;
@@ -274,7 +274,7 @@ impl<L: Replicated> Gossip<L> {
 
     fn set_acknowledge_timer(&self, out: &mut impl Sink<Self>) {
         match self.held.front().and_then(|held| held.wait.as_ref()) {
-            Some(wait) => out.set_timer(Timer::Acknowledge, wait.until_ns),
+            Some(wait) => out.set_timer(Timer::Acknowledge, wait.until_ns.saturating_add(self.ack_delay_ns)),
             None => out.cancel_timer(Timer::Acknowledge),
         }
     }

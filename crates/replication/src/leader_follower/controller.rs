@@ -10,11 +10,14 @@ use keypact_protocol::NodeId;
 use super::succession::{Plan, Report};
 use super::{Body, Choice, Durability, MEMBERS_MAX, Message, Sealing, Succession};
 use crate::control::{Content, FailoverError, Frame, Lease, Phase, Placement, Signal};
+use crate::shared::config::sync_wait_ns;
 
 type Decisions = crate::control::Decisions<Message>;
 
 /// How many leases an asynchronous failover waits for more members when all that answered have restarted or missed the last epoch.
 const STALE_WAIT_LEASES: u64 = 5;
+/// The answer to an order waits for this many records in turn: the catalog's previous entry, its entry for the order, and the member's.
+pub(super) const WAITS_PER_ORDER: u64 = 3;
 
 /// Events counted since the controller was created.
 #[derive(Clone, Copy, Default, Debug)]
@@ -61,6 +64,10 @@ pub struct Controller {
     granted_ns: u64,
     /// This controller has neither granted a lease nor promoted a member.
     is_inherited: bool,
+    /// The current leader has asked this controller for a lease. From then on, its renewals wait for no disk.
+    has_renewed: bool,
+    /// How long a record may take to become durable if disks are slow, and otherwise 0.
+    slow_wait_ns: u64,
     /// While sealing: when the old leader's lease expires.
     lease_over_ns: u64,
     /// When the current sealing or epoch began.
@@ -90,6 +97,8 @@ impl Controller {
             forced: false,
             granted_ns: now_ns,
             is_inherited: true,
+            has_renewed: false,
+            slow_wait_ns: 0,
             lease_over_ns: lease.expiry_ns(now_ns),
             since_ns: now_ns,
             next_resend_ns: 0,
@@ -200,6 +209,17 @@ impl Controller {
         self.lease.resize(duration_ns, now_ns);
     }
 
+    /// Adapts the timeouts to how long the syncs of the catalog and the members take. Leases keep their duration.
+    #[doc(hidden)]
+    pub fn set_sync_time(&mut self, sync_ms: u64) {
+        self.slow_wait_ns = sync_wait_ns(sync_ms);
+    }
+
+    /// By how much slow disks may delay the answer to an order.
+    fn order_delay_ns(&self) -> u64 {
+        WAITS_PER_ORDER * self.slow_wait_ns
+    }
+
     /// Begins a failover if a lease has passed since `heard_ns`, the driver's last contact with the leader. A new controller then
     /// collects log positions while it waits for its predecessor's lease, and not after that.
     #[doc(hidden)]
@@ -244,11 +264,12 @@ impl Controller {
     pub fn tick(&mut self, now_ns: u64) -> Decisions {
         let mut out = Decisions::default();
         // Missed renewals are the failure detector.
-        let silent = now_ns.saturating_sub(self.granted_ns) > self.lease.duration_ns;
+        let delay_ns = if self.has_renewed { 0 } else { self.order_delay_ns() };
+        let silent = now_ns.saturating_sub(self.granted_ns) > self.lease.duration_ns + delay_ns;
         if self.group.sealing().is_some() {
             self.resend(now_ns, &mut out);
             self.choose(now_ns, &mut out);
-        } else if silent || (self.plan.is_some() && now_ns >= self.drain_until_ns) {
+        } else if silent || (self.plan.is_some() && now_ns >= self.drain_until_ns + self.slow_wait_ns) {
             self.seal(now_ns, &mut out);
         } else if self.resend(now_ns, &mut out) {
             self.reconfigure(now_ns, &mut out);
@@ -274,7 +295,7 @@ impl Controller {
                 }
                 _ => {}
             },
-            Content::Signal { .. } => {}
+            Content::Signal { .. } | Content::Reply { .. } => {}
         }
         out
     }
@@ -292,6 +313,7 @@ impl Controller {
             Body::Renew { sent_ns, last } => {
                 let Some((allowed, raised)) = self.group.renewed(from, epoch, last) else { return };
                 (self.granted_ns, self.is_inherited) = (now_ns, false);
+                self.has_renewed = true;
                 self.mark_known(from);
                 self.counters.allowed_more += u64::from(raised);
                 out.save |= raised;
@@ -505,7 +527,10 @@ impl Controller {
     /// Whether to promote although acknowledged writes may be lost.
     fn accepts_loss(&self, sealing: &Sealing, waited_ns: u64) -> bool {
         let (config, current) = (&self.group.config, self.group.current());
-        let had_time = waited_ns > self.lease.duration_ns / 5;
+        let awaits_follower =
+            config.members.iter().any(|node| *node != current.leader && !sealing.has(*node));
+        let delay_ns = if awaits_follower { self.order_delay_ns() } else { 0 };
+        let had_time = waited_ns > self.lease.duration_ns / 5 + delay_ns;
         if (self.forced && had_time) || self.force_after_ns.is_some_and(|after_ns| waited_ns > after_ns) {
             return true;
         }
@@ -519,7 +544,7 @@ impl Controller {
         let joins = |node| {
             self.replicas().iter().any(|replica| replica.node == node && replica.phase == Phase::Joining)
         };
-        let overdue = waited_ns > STALE_WAIT_LEASES * self.lease.duration_ns;
+        let overdue = waited_ns > STALE_WAIT_LEASES * self.lease.duration_ns + self.order_delay_ns();
         let eligible = |report: &Report| {
             let recent = report.intact && report.last.term == current.epoch;
             (recent && had_time) || (overdue && !joins(report.node) && self.group.has_its_storage(report))
@@ -539,7 +564,7 @@ impl Controller {
             .any(|report| report.node == old_leader && self.group.has_its_storage(report));
         let waited_ns = now_ns.saturating_sub(self.since_ns);
         let awaits_successor = self.plan.as_ref().is_some_and(|plan| !sealing.has(plan.leader))
-            && waited_ns < self.lease.duration_ns / 2;
+            && waited_ns < self.lease.duration_ns / 2 + self.order_delay_ns();
         if awaits_successor || (!silenced && now_ns < self.lease_over_ns) {
             return;
         }
@@ -555,10 +580,11 @@ impl Controller {
         self.counters.forced += u64::from(chosen.forced);
         self.counters.leases_waited_out += u64::from(!silenced);
         if self.plan.take().is_some_and(|plan| plan.leader != chosen.leader) {
-            self.next_change_ns = now_ns + 2 * self.lease.duration_ns;
+            self.next_change_ns = now_ns + 2 * (self.lease.duration_ns + self.order_delay_ns());
         }
         (self.known, self.granted_ns, self.since_ns, self.forced) = (heard, now_ns, now_ns, false);
         self.is_inherited = false;
+        self.has_renewed = false;
         out.save = true;
         self.register_generations(now_ns, out);
         for &member in &self.group.config.members {

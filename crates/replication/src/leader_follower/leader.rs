@@ -44,6 +44,8 @@ pub(super) struct Peer {
     probe_sent: bool,
     /// The commit index last sent with entries or announced.
     sent_commit: u64,
+    /// The highest commit index that its replies have carried.
+    known_commit: u64,
     /// The `sent_ns` of its latest reply, on the follower's clock; 0 before the first.
     follower_clock_ns: u64,
     /// When its latest message arrived, on the leader's clock.
@@ -191,6 +193,7 @@ impl LeaderFollower {
                 probing: true,
                 probe_sent: false,
                 sent_commit: 0,
+                known_commit: 0,
                 follower_clock_ns: 0,
                 last_contact_ns: 0,
                 outgoing: None,
@@ -521,6 +524,21 @@ impl LeaderFollower {
         self.leads()
             && self.commit == self.tail.last().index
             && self.peers().all(|peer| peer.matched == self.commit && !peer.probing)
+    }
+
+    /// Takes the commit index that came with a follower's reply.
+    pub(super) fn record_known_commit(&mut self, from: NodeId, reply: &Message, commit: u64) {
+        if let Body::AppendReply { outcome: AppendOutcome::Match { index }, .. } = reply.body
+            && reply.epoch == self.hard.epoch
+            && let Some(peer) = self.leading.as_mut().and_then(|leader| leader.peer_mut(from))
+        {
+            peer.known_commit = peer.known_commit.max(commit.min(index));
+        }
+    }
+
+    /// Whether every follower has replied with this leader's commit index.
+    pub(super) fn is_commit_known_to_all(&self) -> bool {
+        self.peers().all(|peer| peer.known_commit >= self.commit)
     }
 
     /// Whether every follower has responded at or after `since_ns`.

@@ -9,8 +9,10 @@ use keypact_protocol::{
     Context, Input, NodeId, Protocol, ReadLevel, RecoveryError, Refusal, Reply, Request, Sink,
 };
 
+use super::controller::WAITS_PER_ORDER;
 use super::{Body, CATALOG, Config, Durability, LeaderFollower, Message, Record, Timer};
 use crate::control::{Content, Frame, Framing, Recovering, Signal, aligned};
+use crate::shared::config::sync_wait_ns;
 
 /// Heartbeats sent at the normal interval after the last write, so that followers learn the commit index and their staleness.
 const BEATS_BEFORE_IDLE: u32 = 3;
@@ -56,6 +58,8 @@ struct Drain {
 }
 
 /// The heartbeats with which an idle leader tells its followers that their last entry is committed.
+///
+/// Where replies carry no commit index, any later reply counts as an answer, although it may be a delayed one.
 #[derive(Clone, Copy, Debug)]
 struct Announcement {
     position: Position,
@@ -85,6 +89,11 @@ pub struct Managed {
     reported_synced: Vec<u64>,
     idle_beats: u32,
     announcement: Option<Announcement>,
+    replies_carry_commit: bool,
+    /// How long a record may take to become durable if the group's disks are slow, and otherwise 0.
+    slow_wait_ns: u64,
+    /// The renewal intervals by which slow disks extend the limits of the next two counts.
+    extra_renewals: u32,
     stalled_renewals: u32,
     isolated_renewals: u32,
 }
@@ -123,7 +132,18 @@ impl Protocol for Managed {
             }
             Input::Request(request) => Input::Request(request),
             Input::Message { from, message } => match message.0 {
+                Content::Message {
+                    message: message @ Message { body: Body::Append { commit, .. }, .. },
+                    ..
+                } if self.replies_carry_commit => {
+                    let mut framing = Framing::<Self, _>::new(out, self.is_intact()).replying(from, commit);
+                    return self.member.handle(Input::Message { from, message }, context, &mut framing);
+                }
                 Content::Message { message, .. } => Input::Message { from, message },
+                Content::Reply { message, commit } => {
+                    self.member.record_known_commit(from, &message, commit);
+                    Input::Message { from, message }
+                }
                 Content::Signal { epoch, signal } if from == CATALOG => {
                     return self.on_signal(epoch, signal, context, out);
                 }
@@ -191,6 +211,9 @@ impl Managed {
             reported_synced: Vec::new(),
             idle_beats: 0,
             announcement: None,
+            replies_carry_commit: false,
+            slow_wait_ns: 0,
+            extra_renewals: 0,
             stalled_renewals: 0,
             isolated_renewals: 0,
         }
@@ -219,6 +242,22 @@ impl Managed {
         self.member.distance.round_trip_ms = round_trip_ms;
     }
 
+    /// Adapts the timeouts to how long the group's syncs take. It affects only liveness.
+    #[doc(hidden)]
+    pub fn set_sync_time(&mut self, sync_ms: u64) {
+        self.slow_wait_ns = sync_wait_ns(sync_ms);
+        // A follower that must discard entries answers only after an order of the controller.
+        let renewals = WAITS_PER_ORDER * self.slow_wait_ns / self.member.config.renew_ns();
+        self.extra_renewals = u32::try_from(renewals).unwrap_or(u32::MAX);
+    }
+
+    /// Adds the commit index to this replica's replies, and expects it in those of the others. Every member must be able to decode it.
+    #[doc(hidden)]
+    #[inline]
+    pub fn carry_commit_in_replies(&mut self) {
+        self.replies_carry_commit = true;
+    }
+
     /// Whether a proposal would be accepted now, provided that it fits in the in-memory log.
     #[must_use]
     #[inline]
@@ -235,6 +274,7 @@ impl Managed {
     #[inline]
     pub fn is_isolated(&self) -> bool {
         self.isolated_renewals >= ISOLATED_RENEWALS
+            && self.isolated_renewals - ISOLATED_RENEWALS >= self.extra_renewals
     }
 
     /// Whether this replica leads, and its timers do nothing but renew its lease and the followers' freshness.
@@ -244,7 +284,15 @@ impl Managed {
             && self.stopping_ns.is_none()
             && self.isolated_renewals == 0
             && self.member.is_fully_replicated()
-            && !self.announcement.is_some_and(|announcement| announcement.is_unanswered)
+            && self.is_commit_announced()
+    }
+
+    fn is_commit_announced(&self) -> bool {
+        if self.replies_carry_commit {
+            self.member.is_commit_known_to_all()
+        } else {
+            !self.announcement.is_some_and(|announcement| announcement.is_unanswered)
+        }
     }
 
     /// Treats every follower as having responded at `now_ns`. For a driver that has suspended the timers.
@@ -330,7 +378,9 @@ impl Managed {
                 self.report_progress(context.now_ns, out);
             }
             Signal::Drain { successor } if epoch == self.member.epoch() && self.member.leads() => {
-                let until_ns = context.now_ns + self.member.distance.timeout_ns(self.slow_ns());
+                let until_ns = context.now_ns
+                    + self.member.distance.timeout_ns(self.slow_ns())
+                    + WAITS_PER_ORDER * self.slow_wait_ns;
                 self.drain = Some(Drain { successor: successor.map(NodeId), until_ns, reported: false });
             }
             _ => self.member.counters.refused_stale += 1,
@@ -365,10 +415,12 @@ impl Managed {
             return;
         }
         if self.member.lacks_followers(context.now_ns, 2 * self.slow_ns()) {
-            self.isolated_renewals = ISOLATED_RENEWALS.min(self.isolated_renewals + 1);
+            self.isolated_renewals = self.isolated_renewals.saturating_add(1);
         }
         self.stalled_renewals = if self.member.needs_sync() { self.stalled_renewals + 1 } else { 0 };
-        if self.stalled_renewals < DISK_HANG_RENEWALS || self.member.config.members.len() == 1 {
+        if self.stalled_renewals < DISK_HANG_RENEWALS.saturating_add(self.extra_renewals)
+            || self.member.config.members.len() == 1
+        {
             self.step(Input::Timer(Timer::Renew), context, out);
         }
         if self.stopping_ns.is_some() {
@@ -378,7 +430,8 @@ impl Managed {
     }
 
     fn report_progress(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
-        let synced = || self.member.synced_members(now_ns, self.slow_ns() * 2).map(|node| node.0);
+        let silence_ns = 2 * self.slow_ns() + self.slow_wait_ns;
+        let synced = || self.member.synced_members(now_ns, silence_ns).map(|node| node.0);
         if self.member.leads() && !synced().eq(self.reported_synced.iter().copied()) {
             self.reported_synced = synced().collect();
             self.report(Signal::Progress { synced: self.reported_synced.clone() }, out);

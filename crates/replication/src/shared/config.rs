@@ -39,6 +39,11 @@ pub(crate) const fn ns(ms: u64) -> u64 {
     ms.saturating_mul(1_000_000)
 }
 
+/// How long a record may take to become durable: it waits for the sync that is running, and then for its own.
+pub(crate) const fn sync_wait_ns(sync_ms: u64) -> u64 {
+    2 * sync_ms * 1_000_000
+}
+
 /// The round trip to a group's farthest member, by which its timeouts and windows grow; 0 within one data centre.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Distance {

@@ -44,6 +44,7 @@ pub(super) struct Node<P: Process> {
     stopped_since_ns: Option<u64>,
     pub(super) slow: u64,
     pub(super) disk_slow: u64,
+    pub(super) sync_delay_ns: u64,
     pub(super) disk_hangs: bool,
     hung_jobs: Vec<u64>,
     pub(super) fail_next_sync: bool,
@@ -75,6 +76,7 @@ impl<P: Process> Node<P> {
             stopped_since_ns: None,
             slow: 1,
             disk_slow: 1,
+            sync_delay_ns: 0,
             disk_hangs: false,
             hung_jobs: Vec::new(),
             fail_next_sync: false,
@@ -397,7 +399,8 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             node.hung_jobs.push(token);
             return;
         }
-        let takes_ns = (base_ns + spread_ns + work.bytes() * DISK_NS_PER_BYTE) * node.disk_slow;
+        let delay_ns = if syncs { node.sync_delay_ns } else { 0 };
+        let takes_ns = (base_ns + spread_ns + work.bytes() * DISK_NS_PER_BYTE) * node.disk_slow + delay_ns;
         let event = Event::DiskDone { node: index as u16, boot: node.boot, token, ok };
         self.queue.push(self.now_ns + takes_ns, event);
     }

@@ -192,6 +192,14 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
+    /// Takes the timeouts of `config` for the transactions that begin from now on.
+    #[doc(hidden)]
+    pub fn set_timeouts(&mut self, config: &CoordinatorConfig) {
+        self.config.vote_ms = config.vote_ms;
+        self.config.transaction_ms = config.transaction_ms;
+        self.config.answer_ms = config.answer_ms;
+    }
+
     /// Creates a follower from the recovered `table`. `seed` drives the backoff jitter, and should differ at
     /// every restart.
     ///

@@ -113,7 +113,8 @@ fn a_replaced_replica_does_not_count_towards_the_quorum() {
 fn frames_survive_the_wire_and_truncation_is_an_error() {
     let configure = Signal::Configure { leader: 2, after: (9, 1), members: [1, 2].into(), acks: 1 };
     let restarted = Content::Message { message: Message { epoch: 3, body: Body::Seal }, intact: false };
-    for frame in [Frame::signal(2, configure), Frame(restarted)] {
+    let reply = Content::Reply { message: Message { epoch: 3, body: Body::Seal }, commit: 300 };
+    for frame in [Frame::signal(2, configure), Frame(restarted), Frame(reply)] {
         let mut bytes = Vec::new();
         frame.encode(&mut bytes);
         assert!((0..bytes.len()).all(|len| Frame::<Message>::decode(bytes[..len].to_vec().into()).is_err()));
