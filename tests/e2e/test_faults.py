@@ -40,31 +40,6 @@ def test_nodes_serve_when_nobody_reads_their_log(make_cluster):
     wait_for(lambda: all(node("SET", "k", 1) == "OK" for node in survivors), "the survivors to serve")
 
 
-SYNC_SHIM = """
-#include <stdlib.h>
-#include <sys/syscall.h>
-#include <unistd.h>
-int fdatasync(int file) {
-    if (access(getenv("SLOW_WHILE"), F_OK) == 0) usleep(400000);
-    return syscall(SYS_fdatasync, file);
-}
-"""
-
-
-@pytest.mark.parametrize("size", [3, pytest.param(9, marks=pytest.mark.long)])
-def test_a_leader_is_replaced_while_all_disks_are_slow(make_cluster, tmp_path, size):
-    library, slow = tmp_path / "sync.so", tmp_path / "slow"
-    subprocess.run(["cc", "-shared", "-fPIC", "-x", "c", "-o", library, "-"], input=SYNC_SHIM, text=True, check=True)
-    cluster = make_cluster(size, env={"LD_PRELOAD": str(library), "SLOW_WHILE": str(slow)})
-    leader, survivor = cluster.leader(), cluster.followers()[0]
-    assert leader("SET", "before", 1) == "OK"
-    slow.touch()
-    leader.kill()
-    wait_for(lambda: survivor("SET", "after", 2) == "OK", "a new leader", timeout=60)
-    assert survivor("MGET", "before", "after") == [b"1", b"2"]
-    slow.unlink()
-
-
 CLOCK_SHIM = """
 #include <stdlib.h>
 #include <sys/syscall.h>

@@ -10,14 +10,14 @@ from harness import wait_for
 
 
 @contextmanager
-def throttled(node):
-    """Lets the node run for 20 ms of every 200."""
+def throttled(node, period=0.2):
+    """Lets the node run for 20 ms of every period."""
     done = Event()
 
     def throttle():
         while not done.is_set():
             node.pause()
-            time.sleep(0.18)
+            time.sleep(period - 0.02)
             node.resume()
             time.sleep(0.02)
 
@@ -33,6 +33,13 @@ def throttled(node):
 def reported_slow(node):
     health = json.loads(node.http("/status")[1])["health"]
     return [row["node"] for row in health["conditions"] if row["kind"] == "node_slow"]
+
+
+def test_a_leader_under_a_cpu_limit_is_replaced(cluster):
+    slow, (other, _) = cluster.leader(), cluster.followers()
+    with throttled(slow, period=0.1):
+        wait_for(lambda: reported_slow(other) == [slow.id], "node_slow")
+        wait_for(lambda: other.group()["leader"] not in (None, slow.id), "another leader")
 
 
 @pytest.mark.long

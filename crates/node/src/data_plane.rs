@@ -1,5 +1,6 @@
 //! The replicas and the router, and the delivery of peer frames and results between them.
 
+pub(crate) mod delays;
 mod progress;
 mod queries;
 mod relay;
@@ -276,6 +277,7 @@ impl DataPlane {
                 env.shared.peers.record_timings(from, timings, env.context.now_ns);
                 self.on_ping(from, boot_id, wall_ms, wants_frequent, env);
             }
+            Signal::Delays(report) => env.shared.peers.delays.record(from, report, env.context.now_ns),
             Signal::Probe { boot_id, sent_ns } => {
                 env.send(from, Traffic::Control, Frame::Signal(Signal::Echo { boot_id, sent_ns }))
             }
@@ -447,6 +449,10 @@ impl DataPlane {
             let late_ns = now_ns.saturating_sub(self.next_ping_ns).min(ALLOWANCE_LASTS_NS);
             self.extend_timeouts(LATENESS_FACTOR * late_ns, now_ns);
         }
+        if self.next_ping_ns == 0 {
+            delays::probe_for_stalls(env);
+        }
+        delays::round(&mut self.groups, timeout_ns / 3, env);
         if self.next_ping_ns > 0 && Feature::SlowNodes.is_in(version) {
             self.judge_slowness(now_ns.saturating_sub(self.next_ping_ns), env);
         }

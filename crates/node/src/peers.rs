@@ -1,9 +1,11 @@
 //! What this node knows about the other nodes: membership, liveness, clocks and versions.
 
+pub(crate) mod delays;
 mod distances;
 mod median_clock;
 mod round_trip;
 pub(crate) mod slowness;
+mod stalls;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +20,12 @@ use crate::wire::message::HEARTBEATS_LIMIT;
 use crate::wire::parts::{Assembly, Part};
 use crate::wire::{Frame, Signal, Versions};
 use crate::{Member, NodeIo, NodeOptions, PeerFrame, PeerMessage, Roster, Traffic};
+use delays::Delays;
 pub(crate) use median_clock::MedianClock;
 use round_trip::RoundTrip;
 pub(crate) use round_trip::distance_ms;
 use slowness::{OwnSpeed, PeerSpeed};
+use stalls::StallMeter;
 
 /// Peers that share no group with this node get one ping in this many rounds.
 const RARE_PING_ROUNDS: u64 = 10;
@@ -79,6 +83,8 @@ pub(crate) struct Peers {
     logged_clock: Option<Context>,
     ping_round: u64,
     speed: OwnSpeed,
+    pub(crate) delays: Delays,
+    pub(crate) stalls: StallMeter,
     /// Raft heartbeats and votes of the current batch, sent as one message per peer.
     heartbeats: BTreeMap<NodeId, Vec<(GroupId, raft::Message)>>,
 }
@@ -105,6 +111,8 @@ impl Peers {
             logged_clock: None,
             ping_round: 0,
             speed: OwnSpeed::new(options),
+            delays: Delays::new(options),
+            stalls: StallMeter::new(options),
             heartbeats: BTreeMap::new(),
         }
     }
@@ -384,6 +392,12 @@ impl Peers {
         let advertised = |id| self.peers.get(&id).map_or(0, |peer| field(peer.versions));
         let counts = |id: &NodeId| !self.may_be_absent(*id) || self.is_alive(*id);
         self.others().filter(counts).map(advertised).fold(field(self.versions), u32::min)
+    }
+
+    /// Whether a signal of this feature may go to the peer. This is known before the catalog's first election.
+    pub(crate) fn understands(&self, id: NodeId, feature: Feature, cluster_version: u32) -> bool {
+        let supported = self.peers.get(&id).map_or(0, |peer| peer.versions.supported);
+        feature.is_in(cluster_version.max(self.versions.directory.min(supported)))
     }
 
     /// The highest cluster version that all members are known to support.

@@ -99,6 +99,7 @@ bugs! {
     (FencedConnectionWrites, "fenced-connection-writes", "swarm", "a node executes the commands of a follower's connection whose epoch has ended"),
     (ImportResendsUnfenced, "import-resends-unfenced", "swarm", "an import continues after a lost connection without fencing that connection's writes"),
     (SupersededRunContinues, "superseded-run-continues", "swarm", "a frozen import wakes and joins the epoch of the run that has taken over"),
+    (TimeoutsIgnoreSyncs, "timeouts-ignore-syncs", "swarm", "timeouts stay as configured although all disks are slow"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -23,6 +23,8 @@ pub(crate) enum TimerKey {
     Progress,
     /// Node-level heartbeats.
     Ping,
+    /// Its lateness shows whether the process is throttled.
+    StallProbe,
     /// Records of keyspaces with relaxed durability are due for a sync.
     LazySync,
     /// The next snapshot chunk of a move is due.

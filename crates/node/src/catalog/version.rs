@@ -189,6 +189,10 @@ features! {
     LogHints = 5,
     /// The console's samples say what a node's memory holds.
     MemoryUses = 5,
+    /// Nodes report slow syncs and stalls of their processes.
+    DelayReports = 5,
+    /// The replies of a leader-follower group's followers carry the commit index.
+    CommitInReplies = 5,
 }
 
 impl Feature {

@@ -113,7 +113,9 @@ impl Transfer {
         Transfer {
             from,
             to,
-            deadline_ns: cx.now_ns + TRANSFER_LEASES * lease_ns_at(distance_ms(cx)),
+            deadline_ns: cx.now_ns
+                + TRANSFER_LEASES * lease_ns_at(distance_ms(cx))
+                + cx.peers.delays.patience_ms() * MS,
             overdue: false,
         }
     }

@@ -172,6 +172,7 @@ impl Pending {
         {
             (self.request, self.is_idempotent) = (Request::ResumeCreate(words.clone()), true);
         }
+        let hold_ms = cx.options().config.hold_ms + cx.peers().delays.patience_ms();
         let has_begun = matches!(self.request, Request::ResumeCreate(_));
         match &self.stage {
             Stage::Answered { index, value } => {
@@ -181,9 +182,7 @@ impl Pending {
             Stage::Sent { .. } if is_overdue => Some(uncertain("the request did not finish in time")),
             Stage::Sent { .. } if !self.is_idempotent => Some(uncertain("the catalog lost its leader")),
             Stage::Unsent(_) if has_begun && is_overdue => Some(uncertain("the catalog lost its leader")),
-            Stage::Unsent(_) if !has_begun && (is_overdue || waited_ms >= cx.options().config.hold_ms) => {
-                Some(unavailable(cx))
-            }
+            Stage::Unsent(_) if !has_begun && (is_overdue || waited_ms >= hold_ms) => Some(unavailable(cx)),
             Stage::Unsent(retry) if !retry.is_due(cx.now_ns()) => None,
             Stage::Unsent(_) | Stage::Sent { .. } => {
                 let leader = current.filter(|_| cx.catalog().supports(Feature::Keyspaces))?;

@@ -9,12 +9,11 @@ use crate::catalog::{PlacementState, Replication};
 use crate::env::{Env, Shared};
 use crate::plant::NodeBug;
 use crate::replica::Replica;
+use crate::replica::chain::CHAIN_LENGTH_MIN;
 use crate::{CATALOG, LogLevel};
 
 /// A node with this much unsent for a peer is saturating its link.
 const SATURATED_BYTES: usize = 64 << 10;
-/// A chain keeps this many members, however slow they are.
-const CHAIN_LENGTH_MIN: usize = 2;
 
 impl DataPlane {
     /// Runs before each round of pings, which is `late_ns` late. O(peers · log peers) unless this node is slow.

@@ -547,6 +547,7 @@ fn fire_timers(plane: &mut DataPlane, env: &mut Env<'_>) {
             TimerKey::SweepQueries => plane.sweep_queries(env),
             TimerKey::Progress => plane.progress_round(env),
             TimerKey::Ping => plane.ping_round(env),
+            TimerKey::StallProbe => crate::data_plane::delays::probe_for_stalls(env),
             TimerKey::Purge => plane.lifecycle.continue_purge(&mut plane.groups, env),
             TimerKey::LazySync => plane.groups.on_lazy_sync_due(),
             TimerKey::MoveThrottle => env.release_throttled_reads(),

@@ -34,7 +34,7 @@ impl Peers {
 
     /// What to add to a timeout for work that may involve any nodes but edges, such as a failover.
     pub(crate) fn cluster_patience_ms(&self) -> u64 {
-        2 * super::PATIENCE_ROUND_TRIPS * self.durable_distance_ms
+        2 * super::PATIENCE_ROUND_TRIPS * self.durable_distance_ms + self.delays.patience_ms()
     }
 
     /// The [`Catalog::longest_distance_ms`] that this node would know after a crash.
@@ -66,10 +66,9 @@ impl Peers {
     /// Sends the probes of one ping round. It does not wait for the catalog, whose first election may need the result.
     pub(crate) fn probe_round(&self, cluster_version: u32, now_ns: u64, io: &mut dyn NodeIo) {
         for (id, peer) in self.peers.iter().filter(|(_, peer)| peer.is_reachable && !peer.is_silent) {
-            let version = cluster_version.max(self.versions.directory.min(peer.versions.supported));
             let rounds = if self.neighbors.contains(id) { RARE_PING_ROUNDS } else { RARE_PROBE_ROUNDS };
             let is_due = !peer.round_trip.is_settled() || self.ping_round.is_multiple_of(rounds);
-            if is_due && Feature::Distances.is_in(version) {
+            if is_due && self.understands(*id, Feature::Distances, cluster_version) {
                 let probe = Signal::Probe { boot_id: self.boot_id, sent_ns: now_ns };
                 self.send(*id, Traffic::Control, PeerFrame(Frame::Signal(probe)), io);
             }

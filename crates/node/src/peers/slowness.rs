@@ -1,6 +1,7 @@
 //! Finds out whether this node is much slower than the others (`docs/decisions/0096-slow-nodes.md`).
 //!
-//! A node cannot time its own stalls or links, so its peers do. Each ping echoes an earlier one, and states the sender's sync time.
+//! A node cannot time its own links, so its peers do. Each ping echoes an earlier one, and states the sender's sync time. A node also
+//! compares its [stalls](super::stalls) with those that its peers report.
 //!
 //! ```text
 //! each peer: is the node slow, absolutely and against the rest? ── vote ──▶ the node: a majority, and not just busy? ──▶ its breaker
@@ -30,6 +31,8 @@ const ROUND_NS_MIN: u64 = 100 * MS;
 const BUSY_PERCENT: u64 = 20;
 /// The shortest period over which that share is measured.
 const CPU_PERIOD_NS: u64 = 500 * MS;
+/// A throttled process loses at least this share of its time to stalls.
+const THROTTLED_PERCENT: u64 = 40;
 
 /// What is known of one peer's speed since its connections last closed.
 #[derive(Debug, Default)]
@@ -172,7 +175,9 @@ impl Peers {
     pub(crate) fn measure_own_speed(&mut self, late_ns: u64, syncs: &Samples, now_ns: u64) {
         let own = &mut self.speed;
         own.lateness.record(late_ns / MS, now_ns);
-        own.sync_ms = syncs.median_ms(now_ns.saturating_sub(own.fresh_ns));
+        // Writes that wait for a very slow disk leave long gaps between the samples, on the other disks too.
+        let fresh_ns = own.fresh_ns + 2 * self.delays.longest_sync_ms() * MS;
+        own.sync_ms = syncs.median_ms(now_ns.saturating_sub(fresh_ns));
         own.measure_cpu(now_ns);
         if (1..=now_ns).contains(&own.overdue_until_ns) {
             (own.overdue_until_ns, own.revision) = (0, own.revision + 1);
@@ -195,6 +200,9 @@ impl Peers {
             .max(own.lateness.median_ms(since_ns).unwrap_or(0));
         let usual_sync_ms =
             typical_ms(members().filter_map(|peer| peer.report_since(since_ns)?.sync_ms).chain(own.sync_ms));
+        // When all disks turn slow, their medians rise one after the other.
+        let nodes = || self.others().filter(|id| !self.may_be_absent(*id)).chain([self.own]);
+        let usual_sync_ms = usual_sync_ms.max(self.delays.sync_ms(nodes(), nodes().count().div_ceil(2)));
         let stands_out = |ms: u64, usual_ms: u64| {
             own.threshold_ms > 0 && ms >= own.threshold_ms.max(usual_ms.saturating_mul(FACTOR))
         };
@@ -228,6 +236,12 @@ impl Peers {
             2 * reports().filter(|timings| timings.vote == Some(*symptom)).count() > nodes
                 && !(self.speed.is_busy && *symptom == Symptom::Responses)
         };
+        // On a busy machine, all of its nodes stall.
+        let stalled = |id: NodeId| u64::from(self.delays.of(id).stalled_percent);
+        let runs_freely = |id: &&NodeId| self.is_alive(**id) && FACTOR * stalled(**id) <= stalled(self.own);
+        if stalled(self.own) >= THROTTLED_PERCENT && 2 * voters().filter(runs_freely).count() > nodes {
+            return Some(Symptom::Responses);
+        }
         [Symptom::Disk, Symptom::Responses].into_iter().find(is_upheld)
     }
 

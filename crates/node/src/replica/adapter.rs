@@ -20,6 +20,7 @@ use crate::api::job::JobId;
 use crate::catalog::GroupDescriptor;
 use crate::env::Shared;
 use crate::notices::{Call, Module, Notice};
+use crate::peers::delays::Delays;
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::wire::readers::ReaderFrame;
 use crate::wire::{Frame, Token};
@@ -225,6 +226,9 @@ pub(crate) trait Adapter: Send {
 
     /// Extends Raft's failure-detection timeouts for a few seconds.
     fn extend_timeouts(&mut self, _extra_ns: u64, _now_ns: u64) {}
+
+    /// Adapts the protocol's timeouts to the disks that its commits need.
+    fn follow_sync_times(&mut self, _delays: &Delays) {}
 
     /// A serving chain member's distance from the head.
     fn chain_position(&self) -> Option<u64> {

@@ -11,7 +11,10 @@ use super::leader_follower::RENEW_MS;
 use super::leader_follower::quiescence::{Leased, Quiescence};
 use crate::Traffic;
 use crate::catalog::{GroupDescriptor, ReadPolicy};
+use crate::peers::delays::Delays;
 
+/// A chain keeps this many members, however slow they are.
+pub(crate) const CHAIN_LENGTH_MIN: usize = 2;
 /// Reads that may wait for the tail's commit index at one member.
 const PENDING_READS_MAX: usize = 65_536;
 
@@ -112,6 +115,12 @@ impl Adapter for ChainAdapter {
 
     fn chain_length(&self) -> usize {
         self.member().members().iter().filter(|member| member.state == MemberState::Serving).count()
+    }
+
+    fn follow_sync_times(&mut self, delays: &Delays) {
+        let sync_ms =
+            delays.sync_ms(self.member().members().iter().map(|member| member.node), CHAIN_LENGTH_MIN);
+        self.host.protocol_mut().set_sync_time(sync_ms);
     }
 
     fn step(&mut self, step: Step, fx: &mut Effects<'_>) {

@@ -13,7 +13,8 @@ use self::quiescence::{Leased, Quiescence, hint};
 use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, SyncNeed, View};
 use super::host::{Host, Hosted};
 use crate::Traffic;
-use crate::catalog::Durability;
+use crate::catalog::{Durability, Feature};
+use crate::peers::delays::Delays;
 use crate::wire::Token;
 
 /// How often a leader or chain member renews its lease.
@@ -118,6 +119,12 @@ impl LeaderFollowerAdapter {
 }
 
 impl Adapter for LeaderFollowerAdapter {
+    fn follow_sync_times(&mut self, delays: &Delays) {
+        let config = self.member().config();
+        let sync_ms = delays.sync_ms(config.members.iter().copied(), config.acks + 1);
+        self.host.protocol_mut().set_sync_time(sync_ms);
+    }
+
     fn step(&mut self, step: Step, fx: &mut Effects<'_>) {
         self.now_ns = fx.context().now_ns;
         if matches!(step, Step::Timer) && self.host.protocol().is_isolated() {
@@ -132,6 +139,9 @@ impl Adapter for LeaderFollowerAdapter {
 
     fn flush(&mut self, fx: &mut Effects<'_>) {
         self.now_ns = fx.context().now_ns;
+        if fx.shared.catalog.supports(Feature::CommitInReplies) {
+            self.host.protocol_mut().carry_commit_in_replies();
+        }
         self.quiescence.flush(&mut self.host, fx);
     }
 

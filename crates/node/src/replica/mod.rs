@@ -26,7 +26,7 @@ pub(crate) mod adapter;
 mod admission;
 mod apply;
 mod catch_up;
-mod chain;
+pub(crate) mod chain;
 mod change_feed;
 mod checkpoint;
 pub(crate) mod clocks;

@@ -12,6 +12,7 @@ use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, Sy
 use super::host::{Host, Hosted};
 use crate::api::raft_config::{config, founding_config};
 use crate::catalog::{Feature, GroupDescriptor};
+use crate::peers::delays::Delays;
 use crate::units::MS;
 use crate::{LogLevel, NodeConfig, PeerMessage, Traffic};
 
@@ -205,6 +206,13 @@ impl Adapter for RaftAdapter {
 
     fn extend_timeouts(&mut self, extra_ns: u64, now_ns: u64) {
         self.host.protocol_mut().extend_timeouts(extra_ns, now_ns);
+    }
+
+    fn follow_sync_times(&mut self, delays: &Delays) {
+        let membership = self.protocol().membership();
+        let voters = membership.members().iter().filter(|member| member.seat.votes());
+        let quorum_ms = delays.sync_ms(voters.map(|member| member.id), membership.voters() / 2 + 1);
+        self.host.protocol_mut().set_sync_times(delays.own_sync_ms(), quorum_ms);
     }
 
     fn step(&mut self, step: Step, fx: &mut Effects<'_>) {

@@ -58,6 +58,7 @@ mod retried_reads;
 mod round_trips;
 mod routing;
 mod scripts;
+mod slow_disks;
 mod slow_nodes;
 mod swaps;
 mod time;

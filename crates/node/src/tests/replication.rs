@@ -1,7 +1,10 @@
 //! Chain, leader-follower and gossip keyspaces: quiescence, isolated leaders, lag; and bugs that scenario `cluster` found.
 
+use std::cell::OnceCell;
+use std::rc::Rc;
+
 use keypact_coordination::raft::Raft;
-use keypact_protocol::GroupId;
+use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, encoded};
@@ -9,7 +12,7 @@ use crate::errors::has_code;
 use crate::notices::Module;
 use crate::replica::leader_follower::quiescence::hint;
 use crate::wire::Frame;
-use crate::{CATALOG, PeerMessage};
+use crate::{CATALOG, Event, PeerMessage};
 
 const LEASED: [&str; 2] = ["chain", "leader-follower ACKS 1"];
 
@@ -169,6 +172,42 @@ fn a_leader_stays_awake_for_a_follower_that_has_missed_the_commit_index() {
     cluster.loses = Box::new(|_, _, _| false);
     cluster.advance(2_000);
     assert_eq!(view(&cluster, follower).commit, last);
+}
+
+/// The follower misses every heartbeat, and a copy of its acknowledgement arrives after the first of them.
+fn learns_the_commit_despite_a_delayed_reply(version: u32) -> bool {
+    let mut cluster = Cluster::current(3, |options| {
+        options.quiesce_all_above_groups = 0;
+        (options.format, options.highest_version) = (version, version);
+    });
+    assert_eq!(cluster.call(1, 1, "KEYSPACE CREATE a REPLICATION leader-follower ACKS 1"), Value::ok());
+    cluster.advance(500);
+    let group = cluster.group_of("a:k");
+    let view = |cluster: &Cluster, id| cluster.nodes[&id].plane.groups.get(group).expect("it exists").view();
+    let leader = cluster.key_leader("a:k");
+    let follower = leader % 3 + 1;
+    let reply = Rc::new(OnceCell::new());
+    let captured = Rc::clone(&reply);
+    cluster.loses = Box::new(move |from, to, frame| {
+        let Frame::Replica { bytes, .. } = &frame.0 else { return false };
+        if from == follower {
+            captured.get_or_init(|| frame.clone());
+        }
+        to == follower && !bytes.windows(6).any(|window| window == b"marker")
+    });
+    assert_eq!(cluster.call(leader, 1, "SET a:k marker"), Value::ok());
+    cluster.advance(1_500);
+    let frame = reply.get().expect("the follower has replied").clone();
+    cluster.input(leader, Event::Peer { from: NodeId(follower), frame });
+    cluster.advance(8_000);
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.advance(2_000);
+    view(&cluster, follower).commit == view(&cluster, leader).last
+}
+
+#[test]
+fn from_version_5_on_a_delayed_reply_does_not_let_a_leader_quiesce() {
+    assert_eq!([4, 5].map(learns_the_commit_despite_a_delayed_reply), [false, true]);
 }
 
 #[test]

@@ -20,6 +20,8 @@ const REPLICATIONS: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1"];
 enum Fault {
     /// The node runs for 20 ms of every 200.
     Cpu,
+    /// It runs for 20 ms of every 100, which is also the period of its pings.
+    Throttled,
     /// A sync of its log takes 100 ms.
     Disk,
     /// Its round trips take 100 ms instead of 2.
@@ -28,7 +30,7 @@ enum Fault {
 
 const FAULTS: [Fault; 3] = [Fault::Cpu, Fault::Disk, Fault::Link];
 
-fn cluster_with(nodes: u64, options: &str, set: impl Fn(&mut NodeOptions)) -> (Cluster, GroupId) {
+pub(super) fn cluster_with(nodes: u64, options: &str, set: impl Fn(&mut NodeOptions)) -> (Cluster, GroupId) {
     let mut cluster = Cluster::current(nodes, set);
     cluster.wan = Some(Wan::new(|_, _| 2));
     let reply = cluster.call(1, 1, &format!("KEYSPACE CREATE k PARTITIONS 1 REPLICATION {options}"));
@@ -39,12 +41,12 @@ fn cluster_with(nodes: u64, options: &str, set: impl Fn(&mut NodeOptions)) -> (C
 }
 
 /// The latest term or epoch, and its leader.
-fn leadership(cluster: &Cluster, group: GroupId) -> (u64, u64) {
+pub(super) fn leadership(cluster: &Cluster, group: GroupId) -> (u64, u64) {
     let views = cluster.nodes.values().filter_map(|node| Some(node.plane.groups.get(group)?.view()));
     views.filter_map(|view| Some((view.term, view.leader?.0))).max().expect("it has a leader")
 }
 
-fn is_in_chain(cluster: &Cluster, group: GroupId, node: u64) -> bool {
+pub(super) fn is_in_chain(cluster: &Cluster, group: GroupId, node: u64) -> bool {
     cluster.nodes[&node].plane.groups.get(group).is_some_and(|it| it.core.adapter.chain_position().is_some())
 }
 
@@ -57,12 +59,12 @@ fn reported(cluster: &Cluster, at: u64) -> Vec<u64> {
     health.conditions.iter().filter(|it| it.kind == Kind::NodeSlow).filter_map(|it| it.node).collect()
 }
 
-fn has_opened(cluster: &Cluster) -> bool {
+pub(super) fn has_opened(cluster: &Cluster) -> bool {
     cluster.worlds.values().flat_map(|world| &world.logged).any(|event| event.kind == "slow")
 }
 
 /// Ends the running sync if it is due, and begins the next. `running` is its last record, and its end.
-fn sync_slowly(cluster: &mut Cluster, node: u64, running: &mut Option<(u64, u64)>) {
+pub(super) fn sync_slowly(cluster: &mut Cluster, node: u64, sync_ms: u64, running: &mut Option<(u64, u64)>) {
     let now_ns = cluster.now_ns;
     if let Some((last, _)) = running.take_if(|(_, end_ns)| now_ns >= *end_ns) {
         cluster.worlds.get_mut(&node).expect("it exists").durable = last;
@@ -71,7 +73,7 @@ fn sync_slowly(cluster: &mut Cluster, node: u64, running: &mut Option<(u64, u64)
     let world = cluster.worlds.get_mut(&node).expect("it exists");
     world.disk_hangs = true;
     if world.durable < world.log.len() as u64 {
-        running.get_or_insert((world.log.len() as u64, now_ns + 100 * MS));
+        running.get_or_insert((world.log.len() as u64, now_ns + sync_ms * MS));
     }
 }
 
@@ -87,8 +89,9 @@ fn write(cluster: &mut Cluster, client: u64, (fault, slow): (Fault, &[u64]), ms:
             let phase_ms = now_ms + 70 * node;
             cluster.paused.remove(node);
             cluster.paused.extend((fault == Fault::Cpu && phase_ms % 200 >= 20).then_some(*node));
+            cluster.paused.extend((fault == Fault::Throttled && phase_ms % 100 >= 20).then_some(*node));
             if fault == Fault::Disk {
-                sync_slowly(cluster, *node, syncing.entry(node).or_default());
+                sync_slowly(cluster, *node, 100, syncing.entry(node).or_default());
             }
         }
         if now_ms < ms && now_ms % 20 == 0 && !cluster.paused.contains(&client) {
@@ -216,9 +219,34 @@ fn a_busy_node_and_one_with_the_setting_off_keep_their_roles() {
     }
 }
 
+fn measure_stalls(options: &mut NodeOptions) {
+    options.cpu_clock = Some(|| 0);
+}
+
+#[test]
+fn a_throttled_leader_is_replaced_whatever_the_phase_of_its_pings() {
+    for (replication, phase_ms) in REPLICATIONS.into_iter().cycle().zip((0..100).step_by(17)) {
+        let (mut cluster, group) = cluster_with(3, replication, measure_stalls);
+        cluster.advance(phase_ms);
+        let slow = leadership(&cluster, group).1;
+        write(&mut cluster, slow % 3 + 1, (Fault::Throttled, &[slow]), 6_000);
+        assert_ne!(leadership(&cluster, group).1, slow, "{replication}, {phase_ms} ms");
+        assert_eq!(reported(&cluster, slow % 3 + 1), [slow]);
+    }
+}
+
+#[test]
+fn nothing_moves_when_most_or_all_nodes_are_throttled() {
+    for slow in [&[2, 3][..], &[1, 2, 3]] {
+        let (mut cluster, _) = cluster_with(3, "raft", measure_stalls);
+        write(&mut cluster, 1, (Fault::Throttled, slow), 6_000);
+        assert!(!has_opened(&cluster), "{slow:?}");
+    }
+}
+
 #[test]
 fn a_single_pause_or_hung_sync_is_not_slowness() {
-    let (mut cluster, _) = cluster_with(3, "raft", |_| ());
+    let (mut cluster, _) = cluster_with(3, "raft", measure_stalls);
     for (ms, is_disk) in [350, 1_500, 6_000].into_iter().flat_map(|ms| [(ms, false), (ms, true)]) {
         cluster.paused.extend((!is_disk).then_some(3));
         cluster.worlds.get_mut(&3).unwrap().disk_hangs = is_disk;

@@ -362,7 +362,8 @@ impl Attempt {
         }
         let mut reserved = self.parts.iter().filter(|(_, part)| part.is_reserved);
         if let Phase::Committing { coordinator, node, since_ns, .. } = &mut self.phase {
-            let (config, waited_ms) = (&cx.options().config, (cx.now_ns() - *since_ns) / MS);
+            let config = &cx.options().config;
+            let waited_ms = ((cx.now_ns() - *since_ns) / MS).saturating_sub(cx.peers().delays.patience_ms());
             node.take_if(|node| {
                 live_leader(cx, *coordinator) != Some(*node) || waited_ms > config.forward_timeout_ms
             });

@@ -171,8 +171,9 @@ impl Driver {
         self.leaderless.take_if(|(earlier, _)| *earlier != group);
         let (_, since_ns) = *self.leaderless.get_or_insert((group, cx.now_ns()));
         self.wait(cx, cx.now_ns() + 10 * MS);
+        let hold_ms = cx.options().config.hold_ms + cx.peers().delays.patience_ms();
         // Creating a database or the coordinator takes several commits and an election, so only the deadline limits that.
-        let is_late = group != CATALOG && cx.now_ns() > since_ns + cx.options().config.hold_ms * MS;
+        let is_late = group != CATALOG && cx.now_ns() > since_ns + hold_ms * MS;
         is_late.then(|| Ending::Aborted(cx.no_leader_error(group)))
     }
 

@@ -32,6 +32,8 @@ use crate::wire::Token;
 const BACKLOG_MAX: usize = 8_192;
 /// Long enough to log the largest transaction on a slow disk.
 const VOTE_MS: u64 = 2_500;
+/// Slow syncs extend the timeouts by at most this much, because keys stay locked while a vote is missing.
+const PATIENCE_MS_MAX: u64 = 20_000;
 
 enum Machine {
     Participant(Box<Participant>),
@@ -105,6 +107,20 @@ impl protocol::Store for Applied {
 fn reference(id: Option<AttemptId>) -> Work {
     let operations = id.and_then(|id| postcard::to_allocvec(&id).ok()).unwrap_or_default().into();
     Work { locks: vec![Lock { key: Bytes::new(), mode: Mode::Exclusive }], operations }
+}
+
+fn coordinator_config(cx: &Services<'_>, group: GroupId) -> CoordinatorConfig {
+    let defaults = CoordinatorConfig::new(group);
+    let patience_ms = cx.peers().delays.patience_ms().min(PATIENCE_MS_MAX);
+    CoordinatorConfig {
+        max_participants: PARTITIONS_MAX,
+        // A retry needs a new evaluation, so it is the driver's.
+        max_attempts: 1,
+        vote_ms: VOTE_MS + patience_ms,
+        transaction_ms: defaults.transaction_ms + patience_ms,
+        answer_ms: defaults.answer_ms + patience_ms,
+        ..defaults
+    }
 }
 
 pub(super) struct Site {
@@ -346,13 +362,7 @@ impl Site {
         );
         if keyspace.is_system() {
             self.started_ns = cx.now_ns();
-            // A retry needs a new evaluation, so it is the driver's.
-            let config = CoordinatorConfig {
-                max_participants: PARTITIONS_MAX,
-                max_attempts: 1,
-                vote_ms: VOTE_MS,
-                ..CoordinatorConfig::new(self.group)
-            };
+            let config = coordinator_config(cx, self.group);
             let table = partition.coordinator_table();
             self.machine =
                 Some(Machine::Coordinator(Box::new(Coordinator::new(config, table.clone(), cx.boot_id()))));
@@ -374,6 +384,7 @@ impl Site {
     fn run(&mut self, cx: &mut Services<'_>, link: &mut Link, task: Task) {
         match (task, &mut self.machine) {
             (Task::Commit { id, writers, is_early }, Some(Machine::Coordinator(coordinator))) => {
+                coordinator.set_timeouts(&coordinator_config(cx, self.group));
                 self.last_request += 1;
                 self.requests.insert(RequestId(self.last_request), id);
                 let work = reference(Some(id));

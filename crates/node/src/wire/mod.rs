@@ -139,6 +139,8 @@ pub(crate) enum Signal {
     PauseReplies {
         for_ms: u32,
     },
+    /// Accompanies the pings of a node whose disk is slow, or whose process stalls.
+    Delays(slowness::DelayReport),
 }
 
 /// Asks about the oldest unanswered command of a forwarded stream.

@@ -23,6 +23,17 @@ impl Symptom {
     }
 }
 
+/// The [delays](crate::peers::delays) that a node has measured itself. All are 0 on a healthy one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct DelayReport {
+    /// How long its recent syncs took.
+    pub(crate) synced_ms: u64,
+    /// How long its current sync has been running.
+    pub(crate) syncing_ms: u64,
+    /// The share of its recent time that the process has lost to long stalls.
+    pub(crate) stalled_percent: u8,
+}
+
 /// The timings and judgements that accompany a ping.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Timings {

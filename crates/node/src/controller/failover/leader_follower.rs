@@ -56,6 +56,9 @@ impl LeaderFollowerController {
 
     fn follow(&mut self, cx: &mut GroupContext<'_>) {
         let GroupDescriptor { version, policy, .. } = cx.descriptor;
+        // No disk explains the silence of a leader whose pings have stopped.
+        let is_leader_lost = self.leader().is_some_and(|leader| !cx.is_alive(leader));
+        self.controller.set_sync_time(if is_leader_lost { 0 } else { cx.peers.delays.longest_sync_ms() });
         let impairments = cx.peers.impairment_revision();
         let is_reordered = core::mem::replace(&mut self.impairments, impairments) != impairments;
         if self.version.replace(*version) != Some(*version) || is_reordered {
@@ -67,8 +70,8 @@ impl LeaderFollowerController {
 
     fn apply(&mut self, decisions: &Decisions<Message>, cx: &mut GroupContext<'_>) {
         if decisions.save {
-            // Among close nodes a commit is quick, and a leader that never renews then has a lower bound on its loss.
-            if distance_ms(cx) > 0 {
+            // Among close nodes with fast disks a commit is quick, and a leader that never renews then has a lower bound on its loss.
+            if distance_ms(cx) > 0 || cx.peers.delays.longest_sync_ms() > 0 {
                 self.controller.reserve_allowance();
             }
             self.controller.trim_listed(LISTED_BYTES_MAX);

@@ -9,10 +9,10 @@ use keypact_protocol::{GroupId, NodeId};
 use super::nodes::Nodes;
 use super::roles::Roles;
 use crate::catalog::{GroupDescriptor, PlacementState, Replication};
-use crate::controller::SECOND_NS;
 use crate::controller::cluster::default_groups;
 use crate::controller::message::Message;
 use crate::controller::placement::has_movable_leader;
+use crate::controller::{MILLISECOND_NS, SECOND_NS};
 use crate::services::Services;
 
 const TRANSFER_NS: u64 = 5 * SECOND_NS;
@@ -84,8 +84,8 @@ fn refuses_roles(cx: &Services<'_>, node: NodeId) -> bool {
 
 impl Transfers {
     pub(super) fn begin(&mut self, cx: &Services<'_>, group: GroupId, to: NodeId) {
-        self.running
-            .insert(group, Transfer { to, deadline_ns: cx.now_ns() + TRANSFER_NS, is_delegated: false });
+        let deadline_ns = cx.now_ns() + TRANSFER_NS + cx.peers().delays.patience_ms() * MILLISECOND_NS;
+        self.running.insert(group, Transfer { to, deadline_ns, is_delegated: false });
     }
 
     /// Moves a group's leadership to its preferred leader.

@@ -488,7 +488,9 @@ fn live_peers(cx: &Services<'_>) -> Vec<NodeId> {
 /// When a command that starts now gives up.
 pub(super) fn deadline_ns(cx: &Services<'_>) -> u64 {
     let config = &cx.options().config;
-    cx.now_ns() + (config.hold_ms + config.forward_timeout_ms) * MS
+    let usual_ms = config.hold_ms + config.forward_timeout_ms;
+    let spare_ms = cx.options().command_timeout_ms.saturating_sub(usual_ms);
+    cx.now_ns() + (usual_ms + cx.peers().delays.patience_ms().min(spare_ms)) * MS
 }
 
 /// How much is gathered into one batch or frame; a larger message goes alone. Entries and frames are limited by the largest value.

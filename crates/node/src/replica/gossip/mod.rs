@@ -35,6 +35,7 @@ use super::leader_follower::quiescence::may_quiesce;
 use crate::api::job::JobId;
 use crate::catalog::{Durability, GroupDescriptor};
 use crate::jobs::Output;
+use crate::peers::delays::Delays;
 use crate::wording::counted;
 use crate::{LogLevel, Traffic};
 use peers::Peers;
@@ -235,6 +236,10 @@ impl GossipAdapter {
 }
 
 impl Adapter for GossipAdapter {
+    fn follow_sync_times(&mut self, delays: &Delays) {
+        self.host.protocol_mut().set_sync_time(delays.own_sync_ms().max(delays.longest_sync_ms()));
+    }
+
     fn step(&mut self, step: Step, fx: &mut Effects<'_>) {
         match &step {
             Step::Start => self.peers.start(fx.context().now_ns),

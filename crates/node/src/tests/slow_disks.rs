@@ -1,0 +1,153 @@
+//! Clusters whose syncs outlast the configured timeouts. All times are virtual.
+
+use std::collections::BTreeMap;
+
+use keypact_protocol::GroupId;
+
+use super::cluster::Cluster;
+use super::slow_nodes::{cluster_with, has_opened, is_in_chain, leadership, sync_slowly};
+use crate::plant::NodeBug;
+use crate::units::MS;
+
+const LED: [&str; 4] =
+    ["raft", "chain", "leader-follower ACKS 1", "leader-follower ACKS 0 DURABILITY always"];
+const STEP_MS: u64 = 20;
+
+/// Three nodes with the keyspace `k`.
+struct SlowCluster {
+    cluster: Cluster,
+    group: GroupId,
+    slow: Vec<u64>,
+    sync_ms: u64,
+    running: BTreeMap<u64, Option<(u64, u64)>>,
+}
+
+impl SlowCluster {
+    fn new(replication: &str, sync_ms: u64) -> SlowCluster {
+        let (cluster, group) =
+            cluster_with(3, replication, |options| options.config.checkpoint_after_bytes = 2_000);
+        SlowCluster { cluster, group, slow: vec![1, 2, 3], sync_ms, running: BTreeMap::new() }
+    }
+
+    fn leadership(&self) -> (u64, u64) {
+        leadership(&self.cluster, self.group)
+    }
+
+    fn step(&mut self) {
+        for node in &self.slow {
+            if self.cluster.nodes.contains_key(node) {
+                sync_slowly(&mut self.cluster, *node, self.sync_ms, self.running.entry(*node).or_default());
+            }
+        }
+        self.cluster.advance(STEP_MS);
+    }
+
+    fn call(&mut self, node: u64, text: &str) -> String {
+        self.step();
+        let asked = self.cluster.ask(node, 1, text);
+        while self.cluster.answer(asked).is_none() {
+            self.step();
+        }
+        self.cluster.told(asked)
+    }
+
+    /// Repeats a write, and returns whether it was acknowledged in time.
+    fn serves_within(&mut self, ms: u64, node: u64, text: &str) -> bool {
+        let end_ns = self.cluster.now_ns + ms * MS;
+        while self.cluster.now_ns <= end_ns && self.call(node, text) != "+OK" {}
+        self.cluster.now_ns <= end_ns
+    }
+}
+
+/// The values are large enough for checkpoints, which log a replica's term again.
+#[test]
+fn no_write_fails_and_no_role_moves_when_all_disks_turn_slow() {
+    let write = format!("SET k:a {}", "v".repeat(1_500));
+    for replication in LED.into_iter().chain(["gossip ACKS 1"]) {
+        let mut slow = SlowCluster::new(replication, if LED.contains(&replication) { 4_000 } else { 2_500 });
+        let before = slow.leadership();
+        for node in [1, 2, 3, 1, 2, 3] {
+            assert_eq!(slow.call(node, &write), "+OK", "{replication} at node {node}");
+        }
+        assert_eq!(slow.leadership(), before, "{replication}");
+        assert!(!has_opened(&slow.cluster), "{replication}");
+    }
+}
+
+fn fails_over(replication: &str, sync_ms: u64, victim: u64) -> bool {
+    let mut slow = SlowCluster::new(replication, sync_ms);
+    slow.cluster.crash(victim, true);
+    slow.serves_within(4_000 + 15 * sync_ms, victim % 3 + 1, "SET k:a 1")
+}
+
+#[test]
+fn every_replication_fails_over_on_slow_disks_whichever_node_dies() {
+    for (replication, victim) in LED.into_iter().flat_map(|name| [1, 2, 3].map(|id| (name, id))) {
+        for sync_ms in [600, 4_000] {
+            assert!(fails_over(replication, sync_ms, victim), "{replication}, {sync_ms} ms, node {victim}");
+        }
+    }
+    assert!(
+        !NodeBug::TimeoutsIgnoreSyncs.planted_in(|| (1..=3).all(|victim| fails_over(LED[2], 600, victim)))
+    );
+}
+
+#[test]
+fn a_group_waits_for_one_slow_disk_that_it_cannot_do_without() {
+    for (replication, offset) in LED.into_iter().flat_map(|name| [(name, 0), (name, 1)]) {
+        let mut slow = SlowCluster::new(replication, 4_000);
+        let victim = slow.leadership().1;
+        slow.slow = vec![(victim + offset) % 3 + 1];
+        slow.cluster.crash(victim, true);
+        assert!(slow.serves_within(60_000, victim % 3 + 1, "SET k:a 1"), "{replication}, {offset}");
+        assert_eq!(slow.call(victim % 3 + 1, "SET k:a 2"), "+OK", "{replication}, {offset}");
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_alone_hangs_or_crawls_is_replaced() {
+    for (replication, sync_ms) in LED.into_iter().flat_map(|name| [(name, 2_500), (name, 3_600_000)]) {
+        let mut slow = SlowCluster::new(replication, sync_ms);
+        let leader = slow.leadership().1;
+        slow.slow = vec![leader];
+        let end_ns = slow.cluster.now_ns + 20_000 * MS;
+        while slow.leadership().1 == leader || is_in_chain(&slow.cluster, slow.group, leader) {
+            assert!(slow.cluster.now_ns < end_ns, "{replication}, {sync_ms} ms");
+            assert_eq!(slow.call(leader % 3 + 1, "SET k:a 1"), "+OK", "{replication}, {sync_ms} ms");
+        }
+    }
+}
+
+#[test]
+fn a_cluster_restarts_on_slow_disks() {
+    for replication in LED {
+        let mut slow = SlowCluster::new(replication, 2_500);
+        (1..=3).for_each(|node| slow.cluster.crash(node, true));
+        (1..=3).for_each(|node| slow.cluster.start(node));
+        assert!(slow.serves_within(60_000, 1, "SET k:a 1"), "{replication}");
+    }
+}
+
+#[test]
+fn transactions_and_manual_failovers_end_on_slow_disks() {
+    for replication in &LED[..3] {
+        let mut slow = SlowCluster::new(replication, 2_500);
+        assert!(slow.serves_within(60_000, 1, "MSET k:a 1 b 1"), "{replication}");
+        let successor = slow.leadership().1 % 3 + 1;
+        slow.call(1, &format!("KEYSPACE FAILOVER k TO {successor}"));
+        assert!(slow.serves_within(40_000, 1, "SET k:a 2"), "{replication}");
+        assert_eq!(slow.leadership().1, successor, "{replication}");
+    }
+}
+
+#[test]
+fn timeouts_return_to_their_settings_when_the_disks_recover() {
+    let mut slow = SlowCluster::new("raft", 2_500);
+    let patience_ms = |cluster: &Cluster| cluster.nodes[&1].shared.peers.cluster_patience_ms();
+    assert_eq!(slow.call(1, "SET k:a 1"), "+OK");
+    assert!(patience_ms(&slow.cluster) > 0);
+    slow.cluster.worlds.values_mut().for_each(|world| world.disk_hangs = false);
+    assert!(slow.cluster.call(1, 1, "SET k:a 2").is_ok());
+    slow.cluster.advance(500);
+    assert_eq!(patience_ms(&slow.cluster), 0);
+}
