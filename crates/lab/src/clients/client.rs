@@ -16,6 +16,7 @@ pub(crate) trait Controls {
     fn outage_at(&mut self, at_ns: u64, outage: Outage, nodes: Vec<NodeId>, length_ns: u64);
     fn set_link_delay(&mut self, from: NodeId, to: NodeId, delay_ns: (u64, u64));
     fn stall_link(&mut self, from: NodeId, to: NodeId, until_ns: u64);
+    fn set_sync_delay(&mut self, node: NodeId, delay_ns: u64);
     fn set_quiet(&mut self, is_quiet: bool);
 }
 
@@ -42,6 +43,10 @@ impl<P: WholeNode> Controls for ClientEffects<P> {
 
     fn stall_link(&mut self, from: NodeId, to: NodeId, until_ns: u64) {
         ClientEffects::stall_link(self, from, to, until_ns);
+    }
+
+    fn set_sync_delay(&mut self, node: NodeId, delay_ns: u64) {
+        ClientEffects::set_sync_delay(self, node, delay_ns);
     }
 
     fn set_quiet(&mut self, is_quiet: bool) {

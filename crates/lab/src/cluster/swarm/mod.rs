@@ -33,7 +33,7 @@ use self::director::SwarmDirector;
 pub use self::features::PAIR_PREFIX;
 use self::features::{CLOCK_FAULTS, Feature};
 use self::followers::{FollowedBackup, Import, Operator, Standby};
-use self::operations::{Backups, Changes, DelayedFrames, Resets, SlowNode, Stops};
+use self::operations::{Backups, Changes, DelayedFrames, Resets, SlowDisks, SlowNode, Stops};
 use self::peers::PeerWatch;
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::workloads::{
@@ -62,6 +62,7 @@ const ABANDONED_BACKUP_NS: u64 = 130 * SECOND_NS;
 /// The counters of checks that must have had something to check.
 const CHECKED: &[&str] = &[
     "repair-spooled",
+    "served-on-slow-disks",
     "command-resent",
     "background-work-paused",
     "backup-read-checked",
@@ -124,8 +125,8 @@ const STAGING_PPM: u32 = 120_000;
 /// The share of seeds in which gossip repairs are spooled.
 const SPOOLING_PPM: u32 = 200_000;
 
-fn draw_focus(random: &mut Random) -> Vec<Feature> {
-    let mut features = random.pick(&FOCUSES).to_vec();
+fn draw_focus(has_slow_disks: bool, random: &mut Random) -> Vec<Feature> {
+    let mut features = if has_slow_disks { Vec::new() } else { random.pick(&FOCUSES).to_vec() };
     features.push(random.pick(Feature::WORKLOADS));
     features
 }
@@ -288,6 +289,7 @@ fn assemble_clients(stage: Stage, random: &mut Random) -> SwarmClients {
     add(clients, any(&[Feature::Backup, Feature::Restore]).then(|| Backups::new(stage())));
     add(clients, any(&[Feature::PlannedStop, Feature::Upgrade]).then(|| Stops::new(stage(), random)));
     add(clients, any(&[Feature::DelayedFrames]).then(|| DelayedFrames::new(stage())));
+    add(clients, SlowDisks::draw(&shared, random));
     add(clients, any(&[Feature::SlowNode]).then(|| SlowNode::new(stage())));
     add(
         clients,
@@ -393,8 +395,9 @@ impl Scenario for SwarmScenario {
 
     fn setup(&self, random: &mut Random) -> SwarmSetup {
         let variations = variations::Variations::draw(random);
-        let is_focused = random.chance(FOCUSED_PPM);
-        let features = if is_focused { draw_focus(random) } else { draw_features(random) };
+        let is_focused = random.chance(FOCUSED_PPM) || variations.has_slow_disks;
+        let features =
+            if is_focused { draw_focus(variations.has_slow_disks, random) } else { draw_features(random) };
         let (mut swarm, mut stage) = draw_faults(features, is_focused, random);
         stage.variations = variations;
         if !is_focused {
@@ -431,6 +434,9 @@ impl Scenario for SwarmScenario {
         }
         super::draw_feed_disks(&mut setup, random);
         draw_yielding(&mut setup, random);
+        if variations.has_slow_disks {
+            SlowDisks::configure(&mut setup);
+        }
         draw_staging(&mut setup, random);
         draw_spooling(&mut setup, random);
         setup.disks.iter_mut().for_each(|disk| disk.is_repaired = has_repairs);

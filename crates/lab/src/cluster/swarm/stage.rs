@@ -267,6 +267,9 @@ impl Stage {
     /// Draws the options of a policy that fits the keyspace's class.
     pub(super) fn draw_policy(&mut self, at: usize, random: &mut Random) -> String {
         let replication = match self.keyspaces[at].class {
+            // With `default`, every linearizable replication then meets the slow disks.
+            _ if self.variations.has_slow_disks && at == 1 => Replication::Chain,
+            _ if self.variations.has_slow_disks && at == 2 => Replication::Synchronous,
             Class::Convergent if random.chance(700_000) => Replication::Gossip,
             Class::Cache if random.chance(400_000) => Replication::Asynchronous,
             Class::Cache if !self.has(Feature::Feeds) && random.chance(300_000) => Replication::Gossip,

@@ -6,6 +6,8 @@ use keypact_simulator::Random;
 pub(super) struct Variations {
     /// Whether the seed has the workload of panics.
     pub(super) has_panics: bool,
+    /// The seed is focused on disks that stay slow.
+    pub(super) has_slow_disks: bool,
     /// Small feeds, copies and recoveries take the path of those that do not fit in memory.
     pub(super) spills_buffers: bool,
     /// The cluster version at which an upgrade begins.
@@ -20,6 +22,7 @@ impl Variations {
         let chance = |salt: u64, ppm| Random::new(random.clone().bits() ^ salt).chance(ppm);
         Variations {
             has_panics: chance(166, 200_000),
+            has_slow_disks: chance(1130, 80_000),
             spills_buffers: chance(901, 200_000),
             released_version: if chance(930, 500_000) { 4 } else { 3 },
             strains_search: chance(1021, 500_000),

@@ -5,6 +5,7 @@ mod changes;
 mod delayed_frames;
 mod plans;
 mod resets;
+mod slow_disks;
 mod slow_node;
 mod stops;
 
@@ -12,5 +13,6 @@ pub(super) use self::backups::{Backup, Backups};
 pub(super) use self::changes::Changes;
 pub(super) use self::delayed_frames::DelayedFrames;
 pub(super) use self::resets::Resets;
+pub(super) use self::slow_disks::SlowDisks;
 pub(super) use self::slow_node::SlowNode;
 pub(super) use self::stops::Stops;
