@@ -22,7 +22,7 @@ impl Variations {
         let chance = |salt: u64, ppm| Random::new(random.clone().bits() ^ salt).chance(ppm);
         Variations {
             has_panics: chance(166, 200_000),
-            has_slow_disks: chance(1130, 80_000),
+            has_slow_disks: chance(1775, 80_000),
             spills_buffers: chance(901, 200_000),
             released_version: if chance(930, 500_000) { 4 } else { 3 },
             strains_search: chance(1021, 500_000),
