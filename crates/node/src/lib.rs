@@ -110,6 +110,7 @@ pub mod internal {
     pub use crate::feed::{FeedReader, RetentionReport};
     pub use crate::jobs::{JOBS_MAX, JobReport};
     pub use crate::memory::{Budget, MemoryReport};
+    pub use crate::node::catalog_check::{CatalogCheck, CatalogVerdict};
     pub use crate::node::layouts::GroupLayout;
     pub use crate::node::members::Members;
     pub use crate::node::operations::{Save, SaveProgress};

@@ -100,6 +100,8 @@ bugs! {
     (ImportResendsUnfenced, "import-resends-unfenced", "swarm", "an import continues after a lost connection without fencing that connection's writes"),
     (SupersededRunContinues, "superseded-run-continues", "swarm", "a frozen import wakes and joins the epoch of the run that has taken over"),
     (TimeoutsIgnoreSyncs, "timeouts-ignore-syncs", "swarm", "timeouts stay as configured although all disks are slow"),
+    (CatalogLeaseNeverEnds, "catalog-lease-never-ends", "swarm", "a node acts on its catalog although its lease has expired"),
+    (ChangeIgnoresLeases, "change-ignores-leases", "swarm", "a change of the catalog is acknowledged while a node that lacks it holds a lease"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -6,11 +6,13 @@ pub mod exposure;
 pub(crate) mod full_disk;
 mod log;
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use keypact_data::acl::{Caller, DISK_FULL, Denial, Reason};
 use keypact_data::{Command, Family, Flags, Place, once};
+use keypact_node::internal::{CatalogCheck, CatalogVerdict};
 use keypact_node::{Node, SessionId};
 use keypact_resp::ErrorReply;
 
@@ -20,6 +22,7 @@ use self::log::{Event, Log};
 use crate::connection::registry::Clients;
 use crate::disk::Refusal;
 use crate::host::{Host, description};
+use crate::platform::Platform;
 use crate::setup::SentinelOptions;
 use crate::users::databases::used_by;
 use crate::users::permissions::{changes_named_reader, check, is_keypact};
@@ -46,10 +49,16 @@ pub struct Access {
     is_joining: bool,
     pub(crate) log: Log,
     pub exposure: Exposure,
+    platform: Rc<dyn Platform>,
 }
 
 impl Access {
-    pub(crate) fn new(initial: &Users, sentinel: &SentinelOptions, node: &Node) -> Access {
+    pub(crate) fn new(
+        initial: &Users,
+        sentinel: &SentinelOptions,
+        node: &Node,
+        platform: Rc<dyn Platform>,
+    ) -> Access {
         let users = Arc::new(initial.reloaded(node));
 
         Access {
@@ -61,6 +70,7 @@ impl Access {
             is_joining: is_joining(node),
             log: Log::new(),
             exposure: Exposure::default(),
+            platform,
         }
     }
 
@@ -132,6 +142,12 @@ impl Access {
     ) -> Result<(), ErrorReply> {
         if self.is_joining {
             return Err(NOT_JOINED);
+        }
+        // The console's reads have no session yet, and do not wait.
+        if CatalogCheck(node).judge(SessionId(0), database, command, self.platform.now_ns())
+            != CatalogVerdict::Run
+        {
+            return Err(CatalogCheck::REFUSAL);
         }
         check(node, account, database, command).map_err(|denial| denial.error())
     }

@@ -1,6 +1,6 @@
 //! All client connections, and the queues of those that need attention.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -54,6 +54,8 @@ pub struct Clients {
     pub(crate) garbage: Garbage,
     pub(crate) monitors: Vec<SessionId>,
     pub(crate) pause: Option<Pause>,
+    /// The connections whose held command waits for a lease on the catalog, and since when.
+    pub(crate) awaiting_catalog: BTreeMap<SessionId, u64>,
     pub(crate) in_flight_bytes: usize,
     /// The memory of all connections, as of each one's last turn.
     pub(crate) usage: Usage,
@@ -108,6 +110,7 @@ impl Clients {
             garbage: Garbage::new(),
             monitors: Vec::new(),
             pause: None,
+            awaiting_catalog: BTreeMap::new(),
             in_flight_bytes: 0,
             usage: Usage::default(),
             large_replies: LargeReplies::default(),
@@ -436,9 +439,10 @@ impl Clients {
         held.into_iter().for_each(|id| self.schedule(id));
     }
 
-    /// Whether `CLIENT PAUSE` holds this connection's next command.
+    /// Whether `CLIENT PAUSE` or the check of the catalog holds this connection's next command.
     pub(crate) fn is_paused(&self, connection: &Connection) -> bool {
-        let (Some(pause), Some(command)) = (self.pause, &connection.held) else { return false };
-        super::classes::is_paused(pause, connection, command)
+        let Some(command) = &connection.held else { return false };
+        self.awaiting_catalog.contains_key(&connection.id)
+            || self.pause.is_some_and(|pause| super::classes::is_paused(pause, connection, command))
     }
 }

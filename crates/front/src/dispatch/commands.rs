@@ -6,7 +6,7 @@
 //! These are methods of [`Front`] because a command can reach any component: `EXEC` may run `INFO` or `CONFIG SET`.
 
 use keypact_data::{Command, Flags};
-use keypact_node::internal::{AbortReason, Feature};
+use keypact_node::internal::{AbortReason, CatalogCheck, CatalogVerdict, Feature};
 use keypact_node::{Node, SessionId};
 use keypact_resp::{Arguments, ErrorReply, Value};
 
@@ -200,7 +200,7 @@ impl Front {
         let mut started = None;
         if let Ok(command) = &mut parsed
             && self.classes.is_fast(command)
-            && *is_plain.get_or_insert_with(|| plain::is_plain(&self.host, id))
+            && *is_plain.get_or_insert_with(|| self.catalog_gate.is_open() && plain::is_plain(&self.host, id))
         {
             started = plain::start(&mut self.host, id, command);
         }
@@ -230,9 +230,31 @@ impl Front {
                 || (is_idle && self.own_writes.must_wait(&self.host, id, command)))
     }
 
+    /// Keeps or refuses a command that has not passed the check of the catalog.
+    #[cold]
+    fn withhold(&mut self, id: SessionId, command: Command, verdict: CatalogVerdict) {
+        let class = self.classes.of(&command);
+        let clients = &mut self.host.world.clients;
+        if verdict == CatalogVerdict::Wait {
+            clients.current(id).held = Some(command);
+            return;
+        }
+        clients.statistics.count_rejection(command.id());
+        if class == Class::Exec && clients.current(id).transaction.is_some() {
+            return transaction::abort(self, id, command, AbortReason::DeniedExec(CatalogCheck::REFUSAL));
+        }
+        self.reject(id, CatalogCheck::REFUSAL, false);
+    }
+
     /// Runs a command, or leaves it with its connection for later.
     #[inline(never)]
     fn dispatch(&mut self, id: SessionId, command: Command) {
+        if !self.catalog_gate.is_open() {
+            let verdict = self.catalog_gate.judge(&mut self.host, &self.access, id, &command);
+            if verdict != CatalogVerdict::Run {
+                return self.withhold(id, command, verdict);
+            }
+        }
         let spec = command.spec();
         let class = self.classes.of(&command);
         let pause = self.host.world.clients.pause;

@@ -17,6 +17,7 @@
 //! 4. New records go to the log, unless the node expects more at once.
 //! 5. Output to peers and clients is written.
 
+mod catalog;
 mod commands;
 mod plain;
 mod routing;
@@ -31,6 +32,7 @@ use keypact_node::internal::health::Health;
 use keypact_node::{Event, Node, SessionId};
 use keypact_protocol::Lsn;
 
+use self::catalog::CatalogGate;
 use crate::access::Access;
 use crate::commands::config::Config;
 use crate::commands::monitor::report_script_commands;
@@ -71,6 +73,7 @@ pub struct Front {
     pub tasks: Tasks,
     pub stopping: Stopping,
     classes: Classes,
+    catalog_gate: CatalogGate,
     intake: Intake,
     health: HealthMonitor,
     redirects: Redirects,
@@ -101,7 +104,7 @@ impl Front {
         options: Options,
     ) -> Front {
         let users = Users::new(options.password.as_deref(), options.operator_password.clone());
-        let access = Access::new(&users, &options.sentinel, &node);
+        let access = Access::new(&users, &options.sentinel, &node, platform.clone());
         driver.users_changed(&access.users);
         driver.reserve_for_clients(options.connections);
         let clients = Clients::new(node.id(), platform.clone());
@@ -120,6 +123,7 @@ impl Front {
             tasks: Tasks::new(platform.wall()),
             stopping: Stopping::default(),
             classes: Classes::new(options.standalone),
+            catalog_gate: CatalogGate::default(),
             intake: Intake::new(&options),
             health: HealthMonitor::default(),
             redirects: Redirects::default(),
@@ -139,13 +143,17 @@ impl Front {
         port: Port,
     ) -> SessionId {
         let input = Input::new(resp_limits(&self.host.node, false));
-        let mut connection = Connection::new(transport, addresses, input, self.host.platform.now_ns());
+        let now_ns = self.host.platform.now_ns();
+        let mut connection = Connection::new(transport, addresses, input, now_ns);
         connection.profile.sentinel = (port == Port::Sentinel).then(Box::default);
         let clients = &mut self.host.world.clients;
         let id = clients.insert(connection);
         clients.statistics.counters.connections += 1;
         let account = self.access.users_for(clients, id).anonymous();
         self.access.set_account(&mut self.host, id, account);
+        if port == Port::Client {
+            self.catalog_gate.connected(&self.host, id, now_ns);
+        }
         id
     }
 
@@ -225,9 +233,10 @@ impl Front {
         }
     }
 
-    /// Applies changes of the users. Returns whether the node may have been given work.
+    /// Applies changes of the users and of the lease on the catalog. Returns whether the node may have been given work.
     fn follow_users(&mut self) -> bool {
         let is_reviewed = self.access.follow_users(&mut self.host);
+        self.catalog_gate.follow(&mut self.host, &self.access);
         if is_reviewed {
             // The node learns of closed connections at once, so that their blocking commands take nothing.
             self.step_inbox();

@@ -1,7 +1,7 @@
 //! A node's settings.
 
 use crate::catalog::{CLUSTER_NODES_MAX, CLUSTER_VERSION, Eviction, Feature, Location, Policy};
-use crate::{Catalog, ConfigError, NodeConfig, Reads};
+use crate::{Catalog, ConfigError, NodeConfig};
 
 /// A node's settings. Start from [`NodeOptions::new`] and assign fields.
 #[derive(Clone, Debug)]
@@ -119,16 +119,6 @@ impl NodeOptions {
     #[inline]
     pub(crate) fn allows_large_values(&self, catalog: &Catalog) -> bool {
         self.large_value_bytes > 0 && catalog.supports(Feature::LargeValues)
-    }
-
-    /// Whether this node holds leases on unused databases. An edge holds none, because others would have to wait for it.
-    pub(crate) fn leases_databases(&self, catalog: &Catalog) -> bool {
-        !self.location.region().is_empty()
-            && !self.location.is_edge()
-            && !catalog.is_edge(self.config.id)
-            && self.config.reads != Reads::ReadIndex
-            && catalog.supports(Feature::RegionalWork)
-            && !catalog.region_of(self.config.id).is_empty()
     }
 
     /// The defaults, for a new data directory.

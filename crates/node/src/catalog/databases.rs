@@ -74,9 +74,6 @@ impl Swap {
 }
 
 impl Catalog {
-    /// For this long after a node has asked to confirm its catalog, no database that is [unused](Catalog::is_unused) there gets keys.
-    pub(crate) const DATABASE_LEASE_NS: u64 = 2_000_000_000;
-
     /// Whether the database has no keyspace, and is not about to get one. O(keyspaces).
     pub(crate) fn is_unused(&self, database: u8) -> bool {
         let home = self.home_of(database);

@@ -187,6 +187,8 @@ features! {
     Refusals = 5,
     /// The records in the write-ahead log that say how far a replica has applied its entries.
     LogHints = 5,
+    /// Every node holds a lease on the catalog, changes wait for those leases, and nodes compare their catalogs.
+    CatalogLeases = 5,
     /// The console's samples say what a node's memory holds.
     MemoryUses = 5,
     /// Nodes report slow syncs and stalls of their processes.

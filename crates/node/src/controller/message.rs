@@ -28,7 +28,7 @@ pub(super) enum Message {
     Leader {
         term: u64,
     },
-    /// Committed catalog entries, for a node without a vote.
+    /// Committed catalog entries, for a node without a vote or one that has asked for them.
     Entries {
         first_index: u64,
         #[serde(with = "repr")]
@@ -140,6 +140,8 @@ pub(super) enum Message {
         group: u64,
         index: u64,
     },
+    /// Between a node whose lease on the catalog is running out and its witnesses.
+    Comparison(super::renewal::Comparison),
 }
 
 impl Message {
@@ -220,6 +222,27 @@ pub(super) fn send_round_trips(cx: &mut Services<'_>, leader: NodeId) {
     if cx.catalog().supports(Feature::Distances) && (has_region || peers.farthest_ms(peers.others()) > 0) {
         Message::RoundTrips(peers.settled_round_trips_ms().collect()).send(cx, leader);
     }
+}
+
+/// Sends what a node lacks that has applied the catalog up to `known_index`, and returns the number of messages. `snapshot` keeps the
+/// encoded catalog for further receivers.
+pub(super) fn send_catalog(
+    cx: &mut Services<'_>,
+    to: NodeId,
+    known_index: u64,
+    snapshot: &mut Option<Vec<Bytes>>,
+) -> u32 {
+    if let Some(entries) = cx.catalog().entries_after(known_index) {
+        Message::Entries { first_index: known_index + 1, entries }.send(cx, to);
+        return 1;
+    }
+    let index = cx.catalog().applied_index();
+    let chunks = snapshot.get_or_insert_with(|| cx.catalog().to_chunks().collect());
+    let count = chunks.len() as u32;
+    for (chunk, bytes) in (0..).zip(chunks.iter().cloned()) {
+        Message::Snapshot { index, chunk, count, bytes }.send(cx, to);
+    }
+    count
 }
 
 /// Sends envelopes in as few messages as fit the control connection.

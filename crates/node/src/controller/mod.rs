@@ -22,6 +22,7 @@ mod placement;
 mod reconfigure;
 mod region_loss;
 mod relocation;
+mod renewal;
 mod reply;
 mod requests;
 mod stops;
@@ -53,6 +54,7 @@ use relocation::headroom::Headroom;
 use relocation::progress::Board;
 pub use relocation::status::ChangeStatus;
 pub(crate) use relocation::status::ClusterView;
+use renewal::{Comparison, Renewal};
 use requests::{Origin, Requests};
 use survey::{Query, Statuses, Surveys};
 use uplink::{CatalogLeader, Uplink};
@@ -102,6 +104,7 @@ pub(crate) struct Controller {
     former_voter: FormerVoter,
     horizon: Horizon,
     requests: Requests,
+    renewal: Renewal,
     surveys: Surveys,
     stops: stops::Stops,
     drain: swap::Drain,
@@ -125,6 +128,7 @@ impl Controller {
             former_voter: FormerVoter::default(),
             horizon: Horizon::default(),
             requests: Requests::new(seed),
+            renewal: Renewal::default(),
             surveys: Surveys::new(seed),
             stops: stops::Stops::default(),
             drain: swap::Drain::default(),
@@ -298,7 +302,12 @@ impl Controller {
         self.copier.advance(cx, self.catalog_leader());
         self.uplink.flush(cx);
         self.drain.flush(cx, self.uplink.leader());
+        let knows_leader = self.uplink.leader().is_some();
+        if knows_leader && self.renewal.poll(cx) {
+            self.requests.push(cx, Origin::Lease, Request::Confirm, true);
+        }
         self.requests.advance(cx, self.uplink.leader());
+        self.renewal.advance(cx, knows_leader);
         for (query, statuses) in self.surveys.take_finished(cx) {
             self.finish_survey(cx, query, &statuses);
         }
@@ -398,6 +407,7 @@ impl Controller {
                     leader.round_trips(from, round_trips_ms);
                 }
             }
+            (Message::Comparison(comparison), _) => self.compare_catalogs(cx, from, comparison),
             (Message::AskSnapshotHead, _) => former_voter::answer(cx, from),
             (Message::SnapshotHead(head), _) => self.former_voter.take_head(cx, from, head),
             (Message::AskLatency, _) => background::answer(cx, from),
@@ -421,6 +431,13 @@ impl Controller {
             (Message::Transfer(group, to), _) => _ = cx.ask_raft(group, Body::Transfer { to }),
             (message, _) => self.message_about_replicas(cx, from, message),
         }
+    }
+
+    fn compare_catalogs(&mut self, cx: &mut Services<'_>, from: NodeId, comparison: Comparison) {
+        if let (Comparison::Ask { .. }, Some(leader)) = (comparison, &mut self.leader) {
+            leader.grant_lease(cx, from);
+        }
+        self.renewal.receive(cx, from, comparison);
     }
 
     fn message_about_replicas(&mut self, cx: &mut Services<'_>, from: NodeId, message: Message) {

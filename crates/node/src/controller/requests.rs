@@ -6,7 +6,7 @@ use super::MILLISECOND_NS;
 use super::message::{Message, Request};
 use super::uplink::CatalogLeader;
 use crate::SessionId;
-use crate::catalog::{Catalog, DEFAULT_KEYSPACE, Feature, KeyspaceState};
+use crate::catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceState};
 use crate::inquiry::{Ids, Retry};
 use crate::services::{Module, Notice, Services};
 
@@ -25,7 +25,7 @@ pub(super) enum Origin {
     Database(u8),
     /// The router, which waits to know that a database or group does not exist.
     Confirmation,
-    /// The renewal of the lease on unused databases.
+    /// The renewal of the lease on the catalog.
     Lease,
 }
 
@@ -71,12 +71,11 @@ pub(super) struct Requests {
     pending: Vec<Pending>,
     /// They start at a random number, so that a response to an earlier process matches nothing.
     ids: Ids,
-    lease_renewal: Retry,
 }
 
 impl Requests {
     pub(super) fn new(seed: u64) -> Requests {
-        Requests { pending: Vec::new(), ids: Ids::after(seed), lease_renewal: Retry::default() }
+        Requests { pending: Vec::new(), ids: Ids::after(seed) }
     }
 
     pub(super) fn contains(&self, origin: Origin) -> bool {
@@ -128,20 +127,12 @@ impl Requests {
 
     /// Sends what can be sent, and answers what is complete or overdue.
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, leader: Option<CatalogLeader>) {
-        // Renewals overlap, so that a lost one does not end the lease.
-        if self.lease_renewal.is_due(cx.now_ns())
-            && leader.is_some()
-            && cx.options().leases_databases(cx.catalog())
-        {
-            self.lease_renewal = Retry::at(cx.now_ns() + Catalog::DATABASE_LEASE_NS / 4);
-            self.push(cx, Origin::Lease, Request::Confirm, true);
-        }
         self.pending.retain_mut(|pending| {
             let Some(value) = pending.advance(cx, leader, &mut self.ids) else { return true };
             let is_reached =
                 matches!(pending.stage, Stage::Answered { index, .. } if cx.catalog().applied_index() >= index);
-            if matches!(pending.request, Request::Confirm) && is_reached && cx.catalog_confirmed_ns() <= Some(pending.began_ns) {
-                cx.set_catalog_confirmed(pending.began_ns);
+            if matches!(pending.request, Request::Confirm) && is_reached {
+                cx.set_catalog_confirmed(pending.began_ns, pending.origin != Origin::Lease);
             }
             pending.origin.answer(cx, value);
             false

@@ -19,7 +19,7 @@ use crate::budgets::{Budgets, CHUNK_BYTES, Work, move_throttle};
 use crate::capacity::copies::SecondCopies;
 use crate::capacity::disks::Disks;
 use crate::capacity::limits::Limits;
-use crate::catalog::Feature;
+use crate::catalog::{CatalogLease, Feature};
 use crate::completion::{Completion, Resume};
 use crate::interpreters::{Interpreters, Runner};
 use crate::jobs::Jobs;
@@ -45,6 +45,7 @@ pub(crate) struct Shared {
     pub(crate) catalog: Catalog,
     /// `catalog` holds every change that was committed before this time.
     pub(crate) catalog_confirmed_ns: Option<u64>,
+    pub(crate) catalog_lease: CatalogLease,
     pub(crate) peers: Peers,
     pub(crate) outbox: Outbox,
     pub(crate) timers: Timers,
@@ -95,6 +96,7 @@ impl Shared {
             boot_id,
             catalog,
             catalog_confirmed_ns: None,
+            catalog_lease: CatalogLease::default(),
             timers: Timers::default(),
             counters: Counters::default(),
             budgets: Budgets::default(),

@@ -1,6 +1,7 @@
 //! [`Node`]: dispatches events to the modules.
 
 mod backup;
+pub(crate) mod catalog_check;
 mod direct;
 mod discovery;
 mod inspect;

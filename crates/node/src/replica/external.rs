@@ -67,10 +67,14 @@ impl ExternalCatalog {
             StoreEvent::Snapshot(bytes) => {
                 self.step_down(fx);
                 match Catalog::from_chunk(&bytes) {
-                    Ok(catalog) => fx.shared.catalog.adopt(catalog),
+                    Ok(catalog) => {
+                        // The node's catalog may be further, with entries from a peer.
+                        self.applied = self.applied.max(catalog.applied_index());
+                        fx.shared.catalog.adopt(catalog);
+                    }
                     Err(error) => fx.fatal(format!("the snapshot in the store cannot be decoded: {error}")),
                 }
-                (self.applied, self.log_bytes) = (fx.shared.catalog.applied_index(), 0);
+                self.log_bytes = 0;
             }
             StoreEvent::State { leader, term, live, confirmed } => {
                 self.live = live.into_iter().filter(|holder| is_member(fx.shared, *holder)).collect();

@@ -30,7 +30,7 @@ use crate::env::{Env, Shared};
 use crate::notices::{Call, Module};
 use crate::plant::NodeBug;
 use crate::wire::Token;
-use crate::{CATALOG, Catalog, DEFAULT, ForwardReply, SessionId, errors};
+use crate::{CATALOG, Catalog, DEFAULT, ForwardReply, Reads, SessionId, errors};
 
 /// The module that answers a command, if the router does not.
 fn module_of(command: &Command) -> Option<Module> {
@@ -173,6 +173,10 @@ impl Connection {
         let Queue { is_stalled, is_read_only, has_session, .. } = self.queue;
         (self.is_idle() || NodeBug::DirectReadPassesWrite.is_planted())
             && !(is_stalled || is_read_only || has_session)
+    }
+
+    pub(super) fn allows_stale_reads(&self) -> bool {
+        self.queue.is_read_only || self.queue.has_session
     }
 
     pub(super) fn has_uncertain_write(&self) -> bool {
@@ -499,7 +503,8 @@ impl Connection {
         {
             let drops_indexes =
                 super::fan_out::drops_indexes(&command, header.database, &scope.env.shared.catalog);
-            self.index_drop = drops_indexes.then(|| Box::new(command.clone()));
+            self.index_drop = drops_indexes
+                .then(|| Box::new(super::query::without_alias(&command, header.database, scope.env.shared)));
             let is_query = Gather::answers(&command) && !header.is_write;
             self.queue.query = is_query.then(|| Box::new(Supervision::new(scope.env)));
             return FanOut::new(command, header.database).map(Barrier::FanOut);
@@ -726,7 +731,7 @@ fn plan_by_catalog(
         return await_version(shared, needed);
     }
     if spec.place() != Place::Partition || swaps::is_swap(command) {
-        return plan_barrier(command, header.database, is_unconfirmed(), shared);
+        return plan_barrier(command, header, is_unconfirmed(), shared);
     }
     if !catalog.supports(Feature::Keyspaces) {
         return match header.database {
@@ -788,9 +793,9 @@ fn may_stage(command: &Command, database: u8, shared: &Shared) -> bool {
 }
 
 /// The plan for a command that no partition executes.
-fn plan_barrier(command: &Command, database: u8, is_unconfirmed: bool, shared: &Shared) -> Plan {
+fn plan_barrier(command: &Command, header: &Header, is_unconfirmed: bool, shared: &Shared) -> Plan {
     if Gather::answers(command) {
-        return match is_unconfirmed && super::query::needs_current_catalog(command, database, shared) {
+        return match is_unconfirmed && may_miss_keyspace(header, command, shared) {
             _ if shared.catalog.restoring().is_cluster => Plan::Refuse(errors::loading),
             true => Plan::Unconfirmed,
             false => Plan::Barrier,
@@ -811,26 +816,24 @@ fn plan_barrier(command: &Command, database: u8, is_unconfirmed: bool, shared: &
 /// Whether the command may concern a keyspace that is in use at other nodes, but has no route in the local catalog.
 #[inline]
 fn may_miss_keyspace(header: &Header, command: &Command, shared: &Shared) -> bool {
+    let covers_database = || command.covers_keyspace() || Gather::answers(command);
     if shared.catalog.database_groups(header.database).is_empty() {
         // Other writes create the database, and so learn of one that exists.
-        let is_in_doubt =
-            if header.is_write { command.covers_keyspace() } else { !is_leased(header, shared) };
+        let is_in_doubt = if header.is_write { covers_database() } else { !is_leased(header, shared) };
         if is_in_doubt {
             return true;
         }
     }
     // The creation may have ended. An edge may stay offline, so its reads do not wait.
     shared.catalog.is_creating_keyspace()
-        && (command.covers_keyspace() || transaction_covers_keyspace(command))
+        && (covers_database() || transaction_covers_keyspace(command))
         && (header.is_write || !shared.options.location.is_edge())
 }
 
 /// Whether a lease proves that the command's database is empty.
 fn is_leased(header: &Header, shared: &Shared) -> bool {
-    shared.options.leases_databases(&shared.catalog)
-        && shared
-            .catalog_confirmed_ns
-            .is_some_and(|at_ns| header.arrived_ns < at_ns + Catalog::DATABASE_LEASE_NS)
+    shared.options.config.reads != Reads::ReadIndex
+        && header.arrived_ns < shared.catalog_lease.until_ns
         && shared.catalog.is_unused(header.database)
 }
 

@@ -304,6 +304,10 @@ impl Router {
         self.connections.get(&session).is_none_or(Connection::is_plain)
     }
 
+    pub(crate) fn allows_stale_reads(&self, session: SessionId) -> bool {
+        self.connections.get(&session).is_some_and(Connection::allows_stale_reads)
+    }
+
     pub(crate) fn has_uncertain_write(&self, session: SessionId) -> bool {
         self.connections.get(&session).is_some_and(Connection::has_uncertain_write)
     }

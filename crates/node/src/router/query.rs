@@ -10,19 +10,18 @@ use keypact_search::{Gather, Next, unknown_index};
 
 use super::fan_out::Progress;
 use super::supervision::Supervision;
-use crate::catalog::{Catalog, Feature, Table, index_key};
+use crate::catalog::{Catalog, Feature};
 use crate::env::Shared;
 use crate::replica::keeps_own_state;
 
-/// Whether other nodes may know the index, or a keyspace with its documents, although no partition would tell this node so.
-pub(super) fn needs_current_catalog(
-    command: &Command,
-    database: u8,
-    Shared { catalog, options, .. }: &Shared,
-) -> bool {
-    catalog.record(Table::Indexes, &index_key(database, command.argument(1).unwrap_or_default())).is_none()
-        || catalog.database_groups(database).is_empty()
-        || (catalog.is_creating_keyspace() && !options.location.is_edge())
+/// The command that drops indexes once `command` has deleted their keys, and has checked its caller's access to them. By then, an alias
+/// may stand for another index.
+pub(super) fn without_alias(command: &Command, database: u8, shared: &mut Shared) -> Command {
+    let name = command.argument(1).filter(|_| Gather::answers(command));
+    let indexes = shared.indexes.follow(&shared.catalog);
+    name.and_then(|name| indexes.find(database, name).filter(|definition| definition.name() != name))
+        .and_then(|definition| Command::from_parts(&[b"FT.DROPINDEX", definition.name(), b"DD"]).ok())
+        .unwrap_or_else(|| command.clone())
 }
 
 #[derive(Default)]
@@ -43,7 +42,10 @@ impl Query {
         shared: &mut Shared,
     ) {
         let Shared { indexes, catalog, memory, queries, .. } = shared;
-        let definition = indexes.follow(catalog).find(database, command.argument(1).unwrap_or_default());
+        // A drop keeps to the index whose documents it has begun to delete.
+        let begun = self.gather.as_ref().filter(|_| command.spec().is_write());
+        let name = begun.map(|gather| gather.definition().name()).or(command.argument(1));
+        let definition = indexes.follow(catalog).find(database, name.unwrap_or_default());
         let account =
             supervision.map_or_else(|| queries.memory(memory.budget()).account(), Supervision::open_account);
         let allowance_bytes =

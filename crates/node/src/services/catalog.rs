@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::{Module, Notice, Services};
 use crate::Catalog;
+use crate::catalog::CatalogLease;
 use crate::notices::Call;
 
 impl Services<'_> {
@@ -52,9 +53,14 @@ impl Services<'_> {
         self.env.shared.catalog_confirmed_ns
     }
 
-    /// Sets [`Services::catalog_confirmed_ns`], and resumes the commands that wait for it.
-    pub(crate) fn set_catalog_confirmed(&mut self, at_ns: u64) {
-        self.env.shared.catalog_confirmed_ns = Some(at_ns);
-        self.env.shared.routes_changed = true;
+    /// Advances [`Services::catalog_confirmed_ns`]. If that `is_awaited`, it resumes the commands that wait for it.
+    pub(crate) fn set_catalog_confirmed(&mut self, at_ns: u64, is_awaited: bool) {
+        let shared = &mut *self.env.shared;
+        shared.catalog_confirmed_ns = shared.catalog_confirmed_ns.max(Some(at_ns));
+        shared.routes_changed |= is_awaited;
+    }
+
+    pub(crate) fn catalog_lease(&mut self) -> &mut CatalogLease {
+        &mut self.env.shared.catalog_lease
     }
 }

@@ -221,6 +221,17 @@ impl Sessions {
             .then(|| client.map_or(0, |client| client.database))
     }
 
+    /// The commands in the connection's transaction and in its backlog.
+    pub(crate) fn unexecuted_commands(&self, session: SessionId) -> impl Iterator<Item = &Command> {
+        self.clients.get(&session).into_iter().flat_map(|client| {
+            let backlog = client.backlog.iter().filter_map(|input| match input {
+                Input::Command { command, .. } => Some(command),
+                Input::Front(_) => None,
+            });
+            client.transaction.iter().flat_map(Transaction::commands).chain(backlog)
+        })
+    }
+
     fn enqueue(&mut self, cx: &mut Services<'_>, caller: Caller, command: Command) {
         let client = self.clients.entry(caller.session).or_default();
         client.backlog.push_back(Input::Command { seq: caller.seq, command });

@@ -10,6 +10,7 @@ mod client_memory;
 mod cluster;
 mod config;
 mod deadlines;
+mod definitions;
 mod delayed_writes;
 mod direct_reads;
 mod direct_writes;

@@ -16,7 +16,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::calls::Call;
-use super::database_leases::Announcement;
+use super::leases::Announcement;
 use super::version_2_splits::{is_splitting, set_range};
 use super::{RETRY_NS, STRAGGLER_NS, Shared};
 use crate::LogLevel;
@@ -190,7 +190,7 @@ impl Task {
             Step::Settle
                 if keyspace.database > 0
                     && !keyspace.is_system()
-                    && !shared.database_leases.are_revoked(cx, &shared.nodes, self.announcement) =>
+                    && !shared.leases.is_in_force(cx, self.announcement) =>
             {
                 None
             }

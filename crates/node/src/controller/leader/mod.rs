@@ -7,11 +7,11 @@ mod admin;
 mod calls;
 mod consumers;
 mod coordinators;
-mod database_leases;
 mod distances;
 mod fencing;
 mod gateways;
 mod keyspaces;
+mod leases;
 mod moves;
 mod nodes;
 mod operations;
@@ -64,7 +64,7 @@ struct Shared {
     transfers: Transfers,
     board: Board,
     headrooms: Headrooms,
-    database_leases: database_leases::DatabaseLeases,
+    leases: leases::Leases,
     /// Whether the leader of the first partition of `default` should stay where it is.
     keeps_default_leader: bool,
 }
@@ -140,7 +140,7 @@ impl Leader {
                 transfers: Transfers::default(),
                 board: Board::default(),
                 headrooms: Headrooms::default(),
-                database_leases: database_leases::DatabaseLeases::new(cx),
+                leases: leases::Leases::new(cx),
                 keeps_default_leader,
             },
             subscribers: Subscribers::default(),
@@ -162,12 +162,17 @@ impl Leader {
     }
 
     pub(super) fn heartbeat(&mut self, cx: &Services<'_>, from: NodeId, heartbeat: Heartbeat) {
+        self.shared.leases.report(from, heartbeat.catalog_index);
         if self.shared.nodes.location(from).is_none() && !cx.catalog().is_gateway(from) {
             self.mover.check_again();
         }
         if self.shared.nodes.hear(cx, from, heartbeat) {
             self.shared.transfers.node_returned(cx, from);
         }
+    }
+
+    pub(super) fn grant_lease(&mut self, cx: &Services<'_>, node: NodeId) {
+        self.shared.leases.grant(cx, node);
     }
 
     pub(super) fn reports(&mut self, cx: &mut Services<'_>, from: NodeId, reports: Vec<Envelope>) {

@@ -94,8 +94,7 @@ impl Nodes {
         self.watch_gateways(cx);
     }
 
-    /// A gateway gets one heartbeat interval to follow a change. So a script or user is normally known at all gateways when its
-    /// command returns, but a gateway that hangs delays only the first such command, and that briefly.
+    /// A gateway gets one heartbeat interval to follow a change. After that, only its lease can delay the reply.
     fn watch_gateways(&mut self, cx: &Services<'_>) {
         let (catalog, mut before) = (cx.catalog(), core::mem::take(&mut self.gateways));
         for (node, peer) in self.peers.iter().filter(|(node, _)| catalog.is_gateway(**node)) {

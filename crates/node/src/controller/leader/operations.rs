@@ -1,4 +1,4 @@
-//! The life of a request at the catalog's leader: decide, commit, wait for the effect, wait for all live nodes, respond.
+//! The stages of a request at the catalog's leader: decide, commit, wait for the effect, wait for all live nodes and all leases, respond.
 
 use std::collections::VecDeque;
 
@@ -9,16 +9,18 @@ use super::admin::{self, Decision, Goal};
 use super::calls::Call;
 use super::fencing::{self, Fencing};
 use super::keyspaces::Keyspaces;
+use super::leases::Announcement;
 use super::moves::awaits_locations;
 use super::relocations::Relocations;
 use super::relocations::assessment::{Assessment, Verdict};
 use super::transfers::current_leader;
 use super::{STRAGGLER_NS, Shared};
-use crate::catalog::{KeyspaceState, Replication, Update};
+use crate::catalog::{Feature, KeyspaceState, Replication, Update};
 use crate::controller::message::{Message, Request};
 use crate::controller::reply::{has_code, refusal};
 use crate::controller::requests::{awaited_progress_ns, uncertain};
 use crate::controller::{MILLISECOND_NS, RESUME_TIMER};
+use crate::plant::NodeBug;
 use crate::services::Services;
 
 /// The most requests in progress, and how many are remembered to recognize a duplicated message.
@@ -36,9 +38,8 @@ enum Stage {
     Committing(Vec<Call>, Goal),
     Waiting(Goal),
     Propagating {
-        index: u64,
+        announcement: Announcement,
         revision: u64,
-        until_ns: u64,
     },
     Done {
         index: u64,
@@ -160,7 +161,7 @@ impl Operation {
             Request::Swap(databases) => Ok(admin::swap(cx.catalog(), *databases)),
             Request::Fence(epoch) => Ok(fencing::decide(cx.catalog(), *epoch)),
             Request::Confirm => {
-                shared.database_leases.grant(cx, self.from);
+                shared.leases.grant(cx, self.from);
                 self.stage = Stage::Confirming(shared.calls.confirm_leadership(cx));
                 return;
             }
@@ -187,6 +188,27 @@ impl Operation {
                 goal,
             ),
         };
+    }
+
+    /// Whether the change may be acknowledged. The leases make that safe. Live nodes also get time to store it and to start its replicas.
+    fn has_propagated(
+        &self,
+        cx: &Services<'_>,
+        shared: &Shared,
+        announcement: Announcement,
+        revision: u64,
+    ) -> bool {
+        // No client sees the replies to these requests.
+        let is_in_force = matches!(self.request, Request::Database(_) | Request::System(_))
+            || !cx.catalog().supports(Feature::CatalogLeases)
+            || shared.leases.is_in_force(cx, announcement)
+            || NodeBug::ChangeIgnoresLeases.is_planted();
+        // An edge may have left without notice.
+        let is_excused = |node| {
+            matches!(self.request, Request::Records(_)) && node != self.from && cx.catalog().is_edge(node)
+        };
+        let is_stored = shared.nodes.lagging(announcement.index, revision).all(is_excused);
+        is_in_force && (is_stored || cx.now_ns() >= announcement.at_ns + STRAGGLER_NS)
     }
 
     fn next_stage(&mut self, cx: &mut Services<'_>, shared: &mut Shared, tasks: Tasks<'_>) -> Option<Stage> {
@@ -224,19 +246,11 @@ impl Operation {
                 if let Err(reason) = progress(cx, shared, tasks, goal)? {
                     self.reply = refusal(reason);
                 }
-                Some(Stage::Propagating { index, revision, until_ns: cx.now_ns() + STRAGGLER_NS })
+                Some(Stage::Propagating { announcement: Announcement::now(cx), revision })
             }
-            Stage::Propagating { index, revision, until_ns } => {
-                let is_known = match self.request {
-                    // An edge may have left without notice.
-                    Request::Records(_) => shared
-                        .nodes
-                        .lagging(*index, *revision)
-                        .all(|node| node != self.from && cx.catalog().is_edge(node)),
-                    _ => shared.nodes.have_reached(*index, *revision),
-                };
-                (is_known || cx.now_ns() >= *until_ns).then_some(Stage::Done { index: *index })
-            }
+            &mut Stage::Propagating { announcement, revision } => self
+                .has_propagated(cx, shared, announcement, revision)
+                .then_some(Stage::Done { index: announcement.index }),
             Stage::Queued | Stage::Done { .. } | Stage::Rejected => None,
         }
     }

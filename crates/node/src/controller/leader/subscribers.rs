@@ -6,7 +6,7 @@ use keypact_protocol::NodeId;
 
 use super::nodes::Nodes;
 use crate::catalog::Feature;
-use crate::controller::message::Message;
+use crate::controller::message::{Message, send_catalog};
 use crate::controller::{SECOND_NS, heartbeat_interval_ns};
 use crate::services::Services;
 
@@ -51,16 +51,7 @@ impl Subscribers {
             else {
                 continue;
             };
-            let mut count = 1;
-            if let Some(entries) = cx.catalog().entries_after(has) {
-                Message::Entries { first_index: has + 1, entries }.send(cx, node);
-            } else {
-                let chunks = snapshot.get_or_insert_with(|| cx.catalog().to_chunks().collect::<Vec<_>>());
-                count = chunks.len() as u32;
-                for (chunk, bytes) in (0..).zip(chunks.iter().cloned()) {
-                    Message::Snapshot { index, chunk, count, bytes }.send(cx, node);
-                }
-            }
+            let count = send_catalog(cx, node, has, &mut snapshot);
             self.in_flight.insert(node, InFlight { index, resend_ns: now_ns + u64::from(count) * RESEND_NS });
         }
     }

@@ -19,7 +19,7 @@ use keypact_data::{Command, entry, relocation};
 use keypact_protocol::{GroupId, NodeId};
 
 use super::calls::Call;
-use super::database_leases::Announcement;
+use super::leases::Announcement;
 use super::{RETRY_NS, Shared};
 use crate::catalog::{Catalog, Change, Feature, Swap, SwapStep};
 use crate::controller::{MILLISECOND_NS, heartbeat_interval_ns};
@@ -96,7 +96,7 @@ impl Swaps {
         let mut live = members.filter(|node| shared.nodes.is_alive(*node) || cx.is_alive(*node));
         let is_drained = live.all(|node| task.drained.contains(&node))
             && shared.nodes.have_reached(0, task.revision)
-            && task.announcement.is_none_or(|it| shared.database_leases.are_revoked(cx, &shared.nodes, it));
+            && task.announcement.is_none_or(|it| shared.leases.is_in_force(cx, it));
         if is_drained {
             task.write_entries(cx, shared);
         }

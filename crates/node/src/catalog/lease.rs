@@ -1,0 +1,46 @@
+//! What a node knows about the age of its catalog (`docs/decisions/0127-catalog-leases.md`).
+//!
+//! Invariant: while a node holds a lease, its catalog has every change that has been acknowledged to a client.
+
+use keypact_protocol::NodeId;
+
+use super::{Catalog, Feature};
+use crate::units::MS;
+
+/// It outlasts most elections of the catalog's leader.
+const LEASE_NS: u64 = 1_000 * MS;
+/// Gateways leave often, and each departure can delay a change for one lease.
+const GATEWAY_LEASE_NS: u64 = 500 * MS;
+/// Cluster versions 3 and 4 use this length too, for reads of unused databases.
+const REGIONAL_LEASE_NS: u64 = 2_000 * MS;
+
+impl Catalog {
+    /// The length of a node's leases, if it takes any. An edge takes none, because changes would have to wait for it.
+    pub(crate) fn lease_ns(&self, node: NodeId) -> Option<u64> {
+        let is_regional = self.has_regional_work();
+        let is_holder =
+            self.supports(Feature::CatalogLeases) || (is_regional && !self.region_of(node).is_empty());
+        if !is_holder || self.is_edge(node) {
+            None
+        } else if is_regional {
+            Some(REGIONAL_LEASE_NS)
+        } else if self.is_gateway(node) {
+            Some(GATEWAY_LEASE_NS)
+        } else {
+            Some(LEASE_NS)
+        }
+    }
+}
+
+/// This node's lease, and what takes its place while the catalog is out of reach. The controller keeps it up to date.
+#[derive(Debug, Default)]
+pub(crate) struct CatalogLease {
+    /// The catalog has every change that was acknowledged before this time.
+    pub(crate) until_ns: u64,
+    /// Until then, the node has tried for long enough to renew its lease, and knows of no newer catalog.
+    pub(crate) fallback_until_ns: u64,
+    /// Until then, it has tried for so long that commands no longer wait for a lease.
+    pub(crate) refusing_until_ns: u64,
+    /// The nodes that were asked how far their catalog is, and have not answered lately.
+    pub(crate) silent: Vec<NodeId>,
+}
