@@ -16,7 +16,7 @@ use crate::node::disk::NodeDisk;
 use crate::node::driver::{CLOCK_REBASED, Direct, Engine, NodeDriver, RESET};
 use crate::node::front::FrontEngine;
 use crate::node::process::{NodeReply, NodeRequest};
-use crate::node::states::{Samples, StateWatch};
+use crate::node::states::{Samples, StateWatch, catalog_hash};
 use crate::scenarios::members;
 
 pub(crate) struct ClusterProcess {
@@ -194,7 +194,11 @@ impl Process for ClusterProcess {
                 let index = if report.replication == "gossip" { 0 } else { report.applied };
                 (group, Applied { index, digest: self.node().state_hash(group).unwrap_or_default() })
             });
-        data.chain([(CATALOG, Applied { index: self.node().catalog().applied_index(), digest: 0 })]).collect()
+        data.chain([(
+            CATALOG,
+            Applied { index: self.node().catalog().applied_index(), digest: catalog_hash(self.node()) },
+        )])
+        .collect()
     }
 
     fn is_at_rest(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Invariant: the replicas of a Raft group pass through the same states.
+//! Invariant: the replicas of a Raft group, and all copies of the catalog, pass through the same states.
 //!
 //! A partition may return from one job and leave for the next within a batch. A process therefore takes its samples after each job as well
 //! as after each batch, and the observer compares them.
@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keypact_node::Node;
+use keypact_node::{CATALOG, Node};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_simulator::{Counters, TraceHash, Violation};
 
@@ -15,6 +15,13 @@ use keypact_simulator::{Counters, TraceHash, Violation};
 const COMPARED_EVERY: u64 = 8;
 /// The number of batches between two audits, which take time in proportion to the data.
 const AUDITED_EVERY: u64 = 16;
+
+/// Covers all that a checkpoint of the node's catalog would hold.
+pub(crate) fn catalog_hash(node: &Node) -> u64 {
+    let mut hash = TraceHash::default();
+    hash.add_bytes(&node.catalog().to_chunk());
+    hash.value()
+}
 
 /// The state hashes of one process.
 #[derive(Debug, Default)]
@@ -34,6 +41,10 @@ impl Samples {
     }
 
     pub(crate) fn take(&mut self, node: &Node) {
+        let index = node.catalog().applied_index();
+        if index > 0 && self.sampled.insert(CATALOG, index) != Some(index) {
+            self.fresh.push((CATALOG, index, catalog_hash(node)));
+        }
         for (group, partition) in node.partitions() {
             let index = partition.applied_index();
             let is_due = index > 0 && index.is_multiple_of(COMPARED_EVERY) && node.raft(group).is_some();

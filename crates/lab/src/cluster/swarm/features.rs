@@ -79,6 +79,7 @@ features! {
     ],
     VARIATIONS: [
         Panics "panics" Counted(&["entry-retried", "entry-refused", "panic-answered"]),
+        Definitions "definitions" Counted(&["definition-checked"]),
     ],
     OPERATIONS: [
         Create "create" Counted(&["keyspace-added"]),
@@ -120,8 +121,9 @@ features! {
 
 /// The pairs that no seed draws. A cluster with regions has so many nodes that the simulator would damage several disks.
 /// A gateway needs the newest cluster version, and a seed with one has neither damaged disks nor regions.
-/// A slow node would replace the delays between regions. Disk keyspaces and injected panics need the newest version from the start.
-const IMPOSSIBLE: [[Feature; 2]; 10] = [
+/// A slow node would replace the delays between regions. Disk keyspaces, injected panics and leases on the catalog need the newest version from the start.
+const IMPOSSIBLE: [[Feature; 2]; 11] = [
+    [Feature::Definitions, Feature::Upgrade],
     [Feature::Panics, Feature::Upgrade],
     [Feature::Storage, Feature::Upgrade],
     [Feature::LostDisk, Feature::Regions],

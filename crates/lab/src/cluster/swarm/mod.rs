@@ -37,8 +37,8 @@ use self::operations::{Backups, Changes, DelayedFrames, Resets, SlowDisks, SlowN
 use self::peers::PeerWatch;
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::workloads::{
-    Announcements, Bank, COMMAND_TIMEOUT_MS, Deadlines, Documents, Evictions, Filters, Histories, Mirrors,
-    Panics, Queues, Quotas, Resends, Revisions, Revocations, StopWatch, Users,
+    Announcements, Bank, COMMAND_TIMEOUT_MS, Deadlines, Definitions, Documents, Evictions, Filters,
+    Histories, Mirrors, Panics, Queues, Quotas, Resends, Revisions, Revocations, StopWatch, Users,
 };
 use super::caching::{CachedKeyspace, CachingWorkload};
 use super::keyspace::Replication;
@@ -305,6 +305,10 @@ fn assemble_clients(stage: Stage, random: &mut Random) -> SwarmClients {
     add(clients, (any(&[Feature::Documents]) && !any(&[Feature::Upgrade])).then(|| Revisions::new(stage())));
     add(clients, (any(&[Feature::Panics]) && !any(&[Feature::Upgrade])).then(|| Panics::new(stage())));
     add(clients, any(&[Feature::Users]).then(|| Revocations::new(stage())));
+    add(
+        clients,
+        (any(&[Feature::Definitions]) && !any(&[Feature::Upgrade])).then(|| Definitions::new(stage())),
+    );
     mix
 }
 
@@ -402,6 +406,7 @@ impl Scenario for SwarmScenario {
         stage.variations = variations;
         if !is_focused {
             stage.features.extend(variations.has_panics.then_some(Feature::Panics));
+            stage.features.extend(variations.has_definitions.then_some(Feature::Definitions));
             gateways::draw(&mut swarm, &mut stage, random);
         }
         let [has_gateway, has_storage, has_repairs] =

@@ -3,6 +3,7 @@
 mod announcements;
 mod bank;
 mod deadlines;
+mod definitions;
 mod documents;
 mod evictions;
 mod filters;
@@ -19,6 +20,7 @@ mod users;
 pub(super) use self::announcements::Announcements;
 pub(super) use self::bank::Bank;
 pub(super) use self::deadlines::Deadlines;
+pub(super) use self::definitions::Definitions;
 pub(super) use self::documents::Documents;
 pub(super) use self::evictions::Evictions;
 pub(super) use self::filters::Filters;

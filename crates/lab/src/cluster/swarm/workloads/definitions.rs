@@ -1,0 +1,197 @@
+//! One client makes a definition in the catalog, and then changes it, often while it has cut a node off. As soon as the change is
+//! acknowledged, other clients use the definition at every node.
+//!
+//! | property | must hold |
+//! |---|---|
+//! | `definition-is-current` | no reply shows the old definition |
+//!
+//! The manual has two exceptions. An edge may lag, and a node that cannot reach the catalog keeps all but its indexes and functions.
+
+use keypact_data::{Command, script};
+use keypact_protocol::NodeId;
+use keypact_resp::Value;
+use keypact_simulator::{MILLISECOND_NS, Outage, SECOND_NS, Violation};
+
+use crate::clients::{self, Answer, Workload, require};
+use crate::cluster::swarm::features::Feature;
+use crate::cluster::swarm::stage::{Shared, think_ns};
+
+type Client<'a> = clients::Client<'a, (Round, Step)>;
+
+/// Every other client probes the node whose id is its index.
+const ADMIN: usize = 0;
+/// It outlasts the pauses of a node.
+const TIMEOUT_NS: u64 = 6 * SECOND_NS;
+/// It outlasts a lease.
+const CUT_OFF_NS: u64 = 1_500 * MILLISECOND_NS;
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Function,
+    Alias,
+    Index,
+    Script,
+    User,
+    Topic,
+    Keyspace,
+}
+
+const STRICT: [Kind; 3] = [Kind::Function, Kind::Alias, Kind::Index];
+const OTHERS: [Kind; 4] = [Kind::Script, Kind::User, Kind::Topic, Kind::Keyspace];
+
+/// Each round has names of its own, because a change with an uncertain outcome may take effect later.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::cluster::swarm) struct Round {
+    kind: Kind,
+    number: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::cluster::swarm) enum Step {
+    Define,
+    Change,
+    Probe,
+}
+
+impl Round {
+    /// It occurs only in the old definition. As a rate, it is too high to delay any client.
+    fn mark(self) -> u64 {
+        987_654_000 + self.number
+    }
+
+    /// Commands are separated by `;`, and a `~` stands for a space within an argument.
+    fn text(self, step: Step) -> String {
+        let mark = self.mark();
+        let name = format!("defined{}", self.number);
+        let index = |index: &str| format!("FT.CREATE {index} PREFIX 1 default:defined SCHEMA n NUMERIC");
+        let library = |result: u64| {
+            let body = format!("redis.register_function('{name}',function()return({result})end)");
+            format!("FUNCTION LOAD REPLACE #!lua~name={name}\n{body}")
+        };
+        let source = format!("return({mark})");
+        match (self.kind, step) {
+            (Kind::Function, Step::Define) => library(mark),
+            (Kind::Function, Step::Change) => library(0),
+            (Kind::Function, Step::Probe) => format!("FUNCTION LIST WITHCODE;FCALL {name} 0"),
+            (Kind::Alias, Step::Define) => {
+                format!("{};{};FT.ALIASADD a{name} {mark}", index(&mark.to_string()), index(&name))
+            }
+            (Kind::Alias, Step::Change) => format!("FT.ALIASUPDATE a{name} {name}"),
+            (Kind::Alias, Step::Probe) => format!("READONLY;FT.INFO a{name}"),
+            (Kind::Index, Step::Define) => index(&mark.to_string()),
+            (Kind::Index, Step::Change) => format!("FT.DROPINDEX {mark}"),
+            (Kind::Index, Step::Probe) => format!("READONLY;FT.INFO {mark}"),
+            (Kind::Script, Step::Define) => format!("SCRIPT LOAD {source}"),
+            (Kind::Script, Step::Change) => "SCRIPT FLUSH".to_owned(),
+            (Kind::Script, Step::Probe) => {
+                format!("EVALSHA {} 0", script::digest(source.as_bytes()).escape_ascii())
+            }
+            (Kind::User, Step::Define) => format!("ACL SETUSER {mark} on nopass +@all"),
+            (Kind::User, Step::Change) => format!("ACL SETUSER {mark} off"),
+            (Kind::User, Step::Probe) => format!("AUTH {mark} any;ACL WHOAMI"),
+            (Kind::Topic, Step::Define) => format!("TOPIC CREATE {mark} ORDER fifo"),
+            (Kind::Topic, Step::Change) => format!("TOPIC DROP {mark}"),
+            (Kind::Topic, Step::Probe) => "TOPIC LIST".to_owned(),
+            (Kind::Keyspace, Step::Define) => format!("KEYSPACE ALTER default RATE {mark}"),
+            (Kind::Keyspace, Step::Change) => "KEYSPACE ALTER default RATE 1000000".to_owned(),
+            (Kind::Keyspace, Step::Probe) => "KEYSPACE INFO default".to_owned(),
+        }
+    }
+
+    fn send(self, client: &mut Client<'_>, step: Step) {
+        let parse = |text: &str| {
+            let words: Vec<String> = text.split(' ').map(|word| word.replace('~', " ")).collect();
+            let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+            Command::from_parts(&words).expect("the workload's commands are valid")
+        };
+        client.call_in(0, (self, step), self.text(step).split(';').map(parse).collect(), TIMEOUT_NS);
+    }
+}
+
+pub(in crate::cluster::swarm) struct Definitions {
+    stage: Shared,
+    /// It includes a gateway.
+    nodes: u64,
+    rounds: u64,
+    /// The round whose definition is acknowledged, and is to be changed next.
+    defined: Option<Round>,
+    /// The last round whose change is acknowledged.
+    changed: Option<Round>,
+}
+
+impl Definitions {
+    pub(in crate::cluster::swarm) fn new(stage: Shared) -> Definitions {
+        let nodes = stage.borrow().nodes + u64::from(stage.borrow().has(Feature::Gateways));
+        Definitions { stage, nodes, rounds: 0, defined: None, changed: None }
+    }
+
+    fn check(&self, node: NodeId, round: Round, answer: &Answer) -> Result<(), Violation> {
+        let stage = &mut *self.stage.borrow_mut();
+        let is_edge = stage.geography.as_ref().is_some_and(|geography| geography.location(node).is_edge());
+        let is_strict = matches!(round.kind, Kind::Function | Kind::Alias | Kind::Index);
+        let was_cut_off = stage.without_catalog_until_ns.get(&node) >= Some(&answer.sent_ns);
+        if is_edge || (was_cut_off && !is_strict) {
+            return Ok(());
+        }
+        stage.counters.add("definition-checked", 1);
+        let mark = round.mark().to_string();
+        answer.replies.iter().filter(|reply| !matches!(reply, Value::Error(_))).try_for_each(|reply| {
+            require(!format!("{reply:?}").contains(&mark), "definition-is-current", || {
+                format!("after {:?} was acknowledged, {node} replied {reply:?}", round.text(Step::Change))
+            })
+        })
+    }
+}
+
+impl Workload for Definitions {
+    type Purpose = (Round, Step);
+
+    fn clients(&self) -> usize {
+        1 + self.nodes as usize
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        if client.index != ADMIN {
+            client.connect(NodeId(client.index as u64));
+            self.changed.expect("a change wakes the probes").send(client, Step::Probe);
+        } else if let Some(round) = self.defined.take() {
+            // A gateway is the last node, and the one for which changes wait least.
+            let victim = NodeId(client.random.between(1, self.nodes + 2).min(self.nodes));
+            if client.node() != Some(victim) && !client.is_healed() && client.random.chance(500_000) {
+                client.controls.outage_at(client.now_ns, Outage::CutOff, vec![victim], CUT_OFF_NS);
+            }
+            round.send(client, Step::Change);
+        } else {
+            self.rounds += 1;
+            let kinds: &[Kind] = if client.random.chance(500_000) { &STRICT } else { &OTHERS };
+            client.connect_anywhere(500_000);
+            Round { kind: client.random.pick(kinds), number: self.rounds }.send(client, Step::Define);
+        }
+    }
+
+    fn answered(
+        &mut self,
+        client: &mut Client<'_>,
+        (round, step): (Round, Step),
+        answer: Answer,
+    ) -> Result<(), Violation> {
+        match step {
+            Step::Probe => return self.check(NodeId(client.index as u64), round, &answer),
+            _ if answer.error().is_some() => {}
+            Step::Define => self.defined = Some(round),
+            Step::Change => {
+                self.changed = Some(round);
+                (1..self.clients()).for_each(|index| client.wake(index, client.now_ns));
+            }
+        }
+        Ok(())
+    }
+
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        think_ns(client, 200).filter(|_| client.index == ADMIN && !client.is_healed())
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        None
+    }
+}
