@@ -65,6 +65,13 @@ fn find_alias(name: &[u8]) -> Option<&'static Spec> {
 }
 
 impl Command {
+    /// Whether it is `SESSION SET LATEST`. That needs no permission, since it only keeps the connection's own reads from being stale.
+    #[doc(hidden)]
+    pub fn asks_for_latest(&self) -> bool {
+        self.spec.name == "session|set"
+            && self.argument(2).is_some_and(|word| word.eq_ignore_ascii_case(b"latest"))
+    }
+
     /// Finds the command of these arguments. Allocates nothing unless it fails.
     ///
     /// # Errors

@@ -151,8 +151,8 @@ pub(super) fn execute_alone(context: &mut dyn Context, command: &Command) -> Val
 
 /// The same for a write that an evaluation has accepted. A feed that was turned on since then must not refuse it.
 #[inline(never)]
-pub(super) fn repeat(write: &mut Write<'_>, command: &Command) {
-    Usage { is_alone: true, ignores_feed: true, ..Usage::default() }.execute(write, command);
+pub(super) fn repeat(write: &mut Write<'_>, command: &Command) -> Value {
+    Usage { is_alone: true, ignores_feed: true, ..Usage::default() }.execute(write, command)
 }
 
 /// A [`View`] or a [`Write`].

@@ -286,12 +286,8 @@ impl<'a> Write<'a> {
 
     /// Executes a write that an evaluation has accepted.
     #[inline]
-    pub(crate) fn repeat(&mut self, command: &Command) {
-        if self.needs_allowance(command) {
-            allowance::repeat(self, command);
-        } else {
-            self.dispatch(command);
-        }
+    pub(crate) fn repeat(&mut self, command: &Command) -> Value {
+        if self.needs_allowance(command) { allowance::repeat(self, command) } else { self.dispatch(command) }
     }
 
     /// A command whose keys have moved must be routed again, and not refused for their former size.

@@ -134,7 +134,7 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(559 "session|get" 2, CONNECTION, NONE &[], Connection "0.2.0" "O(1)",
         "Returns a token for this connection's writes.", "", &[], Node),
     row!(560 "session|set" 3, CONNECTION, NONE &[], Connection "0.2.0" "O(1)",
-        "Makes later reads see the writes of a token.", "token", &[], Node),
+        "Makes later reads see the writes of a token, or all acknowledged writes.", "token | LATEST", &[], Node),
     row!(561 "session|help" 2, ALWAYS, NONE &[], Connection "0.2.0" "O(1)",
         "Lists the subcommands.", "", &[], Node),
     row!(562 "once" -2, Flags::NOSCRIPT.and(Flags::MAY_REPLICATE), NONE &[], Transactions "0.2.0" "That of the command",

@@ -4,6 +4,7 @@
 pub(crate) mod apply;
 pub(crate) mod once;
 pub(crate) mod range;
+pub(crate) mod refusals;
 #[doc(hidden)]
 pub mod relocation;
 pub(crate) mod restore;
@@ -31,6 +32,7 @@ use crate::store::watches::MAX_WATCH_BYTES;
 use crate::table::keys::Movable;
 use crate::table::{CommandId, Family, Flags, Place};
 pub use range::{export, import, import_part, set_range, split_point, trim};
+use refusals::Replay;
 
 const STALE: ErrorReply = ErrorReply::fixed("STALE", "data changed after the script was evaluated");
 
@@ -173,9 +175,11 @@ pub(crate) fn apply_unwatch(write: &mut Write<'_>, arguments: &Arguments) -> Rep
     Ok(Value::ok())
 }
 
-/// The writes of an evaluation that began at `base_index`.
-pub(crate) fn effects(base_index: u64, stamp_ms: u64, seed: u64, writes: &[Bytes]) -> Command {
-    envelope(EFFECTS, [base_index, stamp_ms, seed].map(u64::to_be_bytes).as_flattened(), &[], writes)
+/// The writes of an evaluation. `id` has the index at which it began, its stamp and its seed. See [`refusals`] for the count.
+pub(crate) fn effects(id: [u64; 3], refusals: Option<u64>, writes: &[Bytes]) -> Command {
+    let refusals = refusals.map(u64::to_be_bytes);
+    let header = join(&[id.map(u64::to_be_bytes).as_flattened(), refusals.as_slice().as_flattened()]);
+    envelope(EFFECTS, &header, &[], writes)
 }
 
 pub(crate) fn apply_effects(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
@@ -183,17 +187,20 @@ pub(crate) fn apply_effects(write: &mut Write<'_>, arguments: &Arguments) -> Rep
     if base_index >= write.index || write.store.changed_index > Some(base_index) {
         return Err(STALE);
     }
+    let mut replay = Replay::new(write, argument(arguments, 1), staged::ID_BYTES);
     if let Some(remaining) = write.store.install_outcome([base_index, stamp_ms, seed], write.index) {
         let first = Movable::Counted(2).indices(arguments).end;
         for position in remaining {
-            write.repeat(
+            replay.repeat(
+                write,
                 &Command::decode(arguments.slice(first + position)).expect("this replica encoded it"),
             );
         }
         return Ok(Value::ok());
     }
     for (command, number) in inner_commands(arguments, can_evaluate)?.iter().zip(0..) {
-        Write::new(write.store, write.index, stamp_ms, seed.wrapping_add(number)).repeat(command);
+        replay
+            .repeat(&mut Write::new(write.store, write.index, stamp_ms, seed.wrapping_add(number)), command);
     }
     Ok(Value::ok())
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! stream   for each write: length u32, the encoded command
 //! part     evaluation id, offset u64 | a piece of the stream, cut anywhere
-//! commit   evaluation id, stream length u64
+//! commit   evaluation id, stream length u64, from cluster version 5 on the number of refusals u64
 //! id       base index u64, stamp u64, seed u64
 //! ```
 //! Staging changes no key and does not advance the partition's time, so the effects find the state that they were evaluated against.
@@ -15,6 +15,7 @@ use bytes::{Buf, Bytes};
 use keypact_protocol::Bug;
 use keypact_resp::{Arguments, Value};
 
+use super::refusals::Replay;
 use super::{MALFORMED, STALE, can_evaluate};
 use crate::arguments::{Reply, argument};
 use crate::command::Command;
@@ -23,7 +24,7 @@ use crate::command::cost::{Estimate, Meter};
 use crate::commands::internal::{STAGE, STAGED_EFFECTS};
 use crate::containers::{join, u64_at};
 
-const ID_BYTES: usize = 24;
+pub(super) const ID_BYTES: usize = 24;
 const LENGTH_BYTES: usize = 4;
 
 /// The parts that a partition holds.
@@ -76,6 +77,7 @@ impl Staged {
 /// the place of the write at its position.
 pub(crate) fn split(
     id: [u64; 3],
+    refusals: Option<u64>,
     writes: Vec<Bytes>,
     unencoded: Vec<(usize, Command)>,
     part_bytes: usize,
@@ -112,7 +114,8 @@ pub(crate) fn split(
     if !piece.is_empty() {
         close(&mut piece);
     }
-    (parts, Command::internal(STAGED_EFFECTS, &[&header(offset)]))
+    let commit = join(&[&header(offset), refusals.map(u64::to_be_bytes).as_slice().as_flattened()]);
+    (parts, Command::internal(STAGED_EFFECTS, &[&commit]))
 }
 
 pub(crate) fn apply_part(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
@@ -134,11 +137,13 @@ pub(crate) fn apply_all(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     if base_index >= write.index || write.store.changed_index > Some(base_index) {
         return Err(STALE);
     }
+    let mut replay = Replay::new(write, header, ID_BYTES + size_of::<u64>());
     let mut number = 0;
     while staged.bytes > 0 {
         let command = staged.next_write().ok_or(MALFORMED)?;
         write.store.local.staged_write = Some(command.arguments().buffer.clone());
-        Write::new(write.store, write.index, stamp_ms, seed.wrapping_add(number)).repeat(&command);
+        replay
+            .repeat(&mut Write::new(write.store, write.index, stamp_ms, seed.wrapping_add(number)), &command);
         write.store.local.staged_write = None;
         number += 1;
     }
@@ -203,7 +208,7 @@ mod tests {
     #[test]
     fn nothing_is_applied_if_a_part_is_missing_repeated_or_interrupted() {
         let (_, parts, last) = evaluated(40);
-        let foreign = split([1, 10, 8], vec![command("set k 0123456789").to_bytes(); 9], Vec::new(), 40).0;
+        let foreign = split([1, 10, 8], None, vec![command("set k 0123456789").to_bytes(); 9], Vec::new(), 40).0;
         let (read, rest) = (command("del absent"), &parts[2..]);
         let cases: [&[&Command]; 4] = [
             &[&parts[0]],

@@ -31,6 +31,8 @@ pub struct Evaluation {
     keeps_outcome: bool,
     /// The positions in `writes` of the entries that store a reply.
     replies: Vec<usize>,
+    /// The number of [refusals](entry::refusals) among `writes`, if the entry is to state it.
+    refusals: Option<u64>,
 }
 
 impl Evaluation {
@@ -51,6 +53,11 @@ impl Evaluation {
     /// evaluated values, where that is possible.
     pub fn keep_outcome(&mut self) {
         self.keeps_outcome = true;
+    }
+
+    /// Declares whether the entry of the evaluation, which has just begun, states its refusals.
+    pub(crate) fn check_replay(&mut self, is_checked: bool) {
+        self.refusals = is_checked.then_some(0);
     }
 
     /// Appends an entry to the effects, without executing it.
@@ -84,6 +91,7 @@ pub struct Savepoint {
     writes: usize,
     bytes: usize,
     keys: usize,
+    refusals: Option<u64>,
 }
 
 /// A longer write is encoded only when the evaluation ends.
@@ -110,6 +118,7 @@ impl Partition {
             may_meet_deadline: self.has_unapplied_deadline(stamp_ms),
             keeps_outcome: false,
             replies: Vec::new(),
+            refusals: None,
         });
         self.store.push_frame(None);
     }
@@ -147,6 +156,9 @@ impl Partition {
         self.store.changed = false;
         let index = self.store.applied_index;
         let reply = Write::new(&mut self.store, index, stamp_ms, seed).execute_part(command, tally);
+        if let Some(refusals) = evaluation.refusals.as_mut().filter(|_| self.store.changed) {
+            *refusals += entry::refusals::count(command, &reply);
+        }
         match (self.store.changed, command.sequence) {
             (false, _) => {}
             (true, None) => evaluation.add_effect(command),
@@ -169,6 +181,7 @@ impl Partition {
             writes: evaluation.writes.len(),
             bytes: evaluation.bytes,
             keys: self.store.contents.len(),
+            refusals: evaluation.refusals,
         }
     }
 
@@ -179,6 +192,7 @@ impl Partition {
         evaluation.replies.retain(|position| *position < savepoint.writes);
         evaluation.unencoded.retain(|(position, _)| *position < savepoint.writes);
         evaluation.bytes = savepoint.bytes;
+        evaluation.refusals = savepoint.refusals;
         self.store.undo(savepoint.depth);
         assert!(self.len() == savepoint.keys, "the undo log restores every key, also after a panic");
         self.store.push_frame(None);
@@ -206,6 +220,7 @@ impl Partition {
             met_deadline,
             keeps_outcome,
             replies,
+            refusals,
             ..
         } = self.evaluation.take().expect(NOT_BEGUN);
         match keeps_outcome && writes.len() > replies.len() && bytes <= part_bytes {
@@ -215,14 +230,14 @@ impl Partition {
         assert!(self.store.tokens.trial.is_empty(), "an evaluation leaves no token behind");
         if bytes > part_bytes {
             let (parts, last) =
-                entry::staged::split([base_index, stamp_ms, seed], writes, unencoded, part_bytes);
+                entry::staged::split([base_index, stamp_ms, seed], refusals, writes, unencoded, part_bytes);
             return (parts, Some(last));
         }
         for (position, command) in &unencoded {
             writes[*position] = command.to_bytes();
         }
         let is_needed = met_deadline || !writes.is_empty();
-        (Vec::new(), is_needed.then(|| entry::effects(base_index, stamp_ms, seed, &writes)))
+        (Vec::new(), is_needed.then(|| entry::effects([base_index, stamp_ms, seed], refusals, &writes)))
     }
 }
 

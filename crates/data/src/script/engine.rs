@@ -34,6 +34,7 @@ fn begin(partition: &mut Partition, environment: &dyn Environment, stamp_ms: u64
     let end = environment.log_end();
     let stamp_ms = stamp_ms.max(partition.applied_stamp_ms()).max(end.map_or(0, |end| end.stamp_ms));
     partition.begin_evaluation(stamp_ms, seed);
+    partition.evaluation().check_replay(environment.cluster_version() >= entry::refusals::CHECKED_VERSION);
     if environment.keeps_outcome() {
         partition.evaluation().keep_outcome();
     }
@@ -79,6 +80,9 @@ pub struct Evaluation {
     pub footprint: Option<Footprint>,
     /// The `PUBLISH` and `SPUBLISH` commands of the scripts.
     pub messages: Vec<Command>,
+    /// For each request that has some of those, its place in the batch and their number.
+    #[doc(hidden)]
+    pub publishers: Vec<(usize, usize)>,
     /// The commands that the scripts ran.
     pub called: Vec<Called>,
     /// The commands that their users may not run.
@@ -171,6 +175,7 @@ impl Engine {
         (self.has_timed_out, self.has_exceeded_limit) = (false, false);
         let ends_ns = self.budget.now_ns() + BATCH_NS;
         let (mut replies, mut optional_records, mut streams) = (Vec::new(), Vec::new(), Batch::default());
+        let mut publishers = Vec::new();
         let entry_limit = environment.value_limits().max_entry_bytes();
         for request in requests {
             self.allowance = Allowance::of(&self.limits, environment, replies.is_empty());
@@ -187,6 +192,9 @@ impl Engine {
             let Some(reply) = self.run_if_fits(request, max_bytes, &mut host, &mut optional_records) else {
                 break;
             };
+            if host.messages.len() > before.1 {
+                publishers.push((replies.len(), host.messages.len() - before.1));
+            }
             replies.push(reply);
             let has_written = effects(&host) != before;
             streams.end(host.partition, request, has_written, &replies);
@@ -217,6 +225,7 @@ impl Engine {
             parts,
             footprint,
             messages: host.messages,
+            publishers,
             called: host.called,
             denials: host.denials,
             reads: host.reads,

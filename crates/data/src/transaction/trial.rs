@@ -36,6 +36,8 @@ pub struct Trial {
     preserved: BTreeSet<Bytes>,
     /// Effects that only record the commit, and so do not count as writes.
     marker: Option<Box<Command>>,
+    /// Whether its effects state their [refusals](entry::refusals).
+    is_checked: bool,
 }
 
 impl Trial {
@@ -49,6 +51,7 @@ impl Trial {
             valid_until_ms: u64::MAX,
             preserved: BTreeSet::new(),
             marker: None,
+            is_checked: false,
         };
         locks.iter().for_each(|lock| trial.depend_on(partition, &lock.key));
         trial
@@ -57,7 +60,23 @@ impl Trial {
     /// The same, but the trial stays valid when keys expire: those that it may write are copied into its writes.
     /// The caller must keep others from reading any of its keys.
     pub fn tolerating_expiry(partition: &Partition, stamp_ms: u64, locks: &[Lock]) -> Trial {
-        let (mut trial, mut copies, mut bytes) = (Trial::new(partition, stamp_ms, &[]), Vec::new(), 0);
+        Trial::new(partition, stamp_ms, &[]).preserving(partition, locks)
+    }
+
+    /// Makes a new trial state its refusals, if every member of the cluster supports that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn checked(self, is_checked: bool) -> Trial {
+        Trial { is_checked, ..self }
+    }
+
+    /// Turns a new trial without locks into one that is [`Trial::tolerating_expiry`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn preserving(mut self, partition: &Partition, locks: &[Lock]) -> Trial {
+        let stamp_ms = self.stamp_ms;
+        let mut copies = Vec::new();
+        let mut bytes = 0;
         let soon_ms = stamp_ms.saturating_add(PRESERVED_WITHIN_MS);
         for Lock { key, .. } in locks.iter().filter(|lock| lock.mode == Mode::Exclusive) {
             let Some(slot) = partition.store.find(key).filter(|slot| slot.is_visible(stamp_ms)) else {
@@ -74,20 +93,22 @@ impl Trial {
                 && let Some((copy, valid_until_ms)) =
                     crate::entry::transaction::fields::preserve(&slot, stamp_ms, soon_ms)
             {
-                trial.valid_until_ms = trial.valid_until_ms.min(valid_until_ms);
+                self.valid_until_ms = self.valid_until_ms.min(valid_until_ms);
                 copy.to_bytes()
             } else {
                 continue;
             };
             bytes += copy.len() as u64;
             copies.push(copy);
-            trial.preserved.insert(key.clone());
+            self.preserved.insert(key.clone());
         }
-        trial.close(
-            partition,
-            (bytes > 0).then(|| entry::effects(partition.store.applied_index, stamp_ms, 0, &copies)),
-        );
-        trial
+        self.close(partition, (bytes > 0).then(|| self.effects(partition.store.applied_index, &copies)));
+        self
+    }
+
+    /// The entry for writes of the trial itself, none of which may be refused.
+    fn effects(&self, base_index: u64, writes: &[Bytes]) -> Command {
+        entry::effects([base_index, self.stamp_ms, 0], self.is_checked.then_some(0), writes)
     }
 
     fn depend_on(&mut self, partition: &Partition, key: &[u8]) {
@@ -118,7 +139,7 @@ impl Trial {
     #[doc(hidden)]
     pub fn add_marker(&mut self, token: &Token) {
         let record = once::record_marker(token);
-        self.marker = Some(Box::new(entry::effects(0, self.stamp_ms, 0, &[record.to_bytes()])));
+        self.marker = Some(Box::new(self.effects(0, &[record.to_bytes()])));
     }
 
     /// Evaluates a round without scripts.
@@ -137,6 +158,7 @@ impl Trial {
     ) -> Result<Vec<Value>, keypact_resp::ErrorReply> {
         self.open(partition);
         partition.begin_evaluation(self.stamp_ms, seed);
+        partition.evaluation().check_replay(self.is_checked);
         let mut tally = Tally::default();
         let replies = undo_on_panic(partition, |partition| {
             commands.iter().map(|command| partition.evaluate_part(command, &mut tally)).collect()

@@ -189,6 +189,10 @@ features! {
     LogHints = 5,
     /// Every node holds a lease on the catalog, changes wait for those leases, and nodes compare their catalogs.
     CatalogLeases = 5,
+    /// Evaluated effects state how many of their writes were refused, and a replay checks that.
+    CheckedEffects = 5,
+    /// A script's messages return with its reply, and the client's node publishes them.
+    ScriptMessages = 5,
     /// The console's samples say what a node's memory holds.
     MemoryUses = 5,
     /// Nodes report slow syncs and stalls of their processes.

@@ -88,7 +88,13 @@ impl Reservation {
                     return Err(Response::Failed);
                 }
                 let tolerates_expiry = self.id.attempt >= TOLERANT_ATTEMPT;
-                Start::First { claim, tolerates_expiry, is_out_of_memory: cx.is_out_of_memory(group) }
+                let checks_effects = cx.catalog().supports(crate::catalog::Feature::CheckedEffects);
+                Start::First {
+                    claim,
+                    tolerates_expiry,
+                    checks_effects,
+                    is_out_of_memory: cx.is_out_of_memory(group),
+                }
             }
             None => Start::Later(self.trial.take().expect("a round follows the response to the last")),
         };

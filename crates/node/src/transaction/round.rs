@@ -16,7 +16,7 @@ const KEY_NS: u64 = 200;
 
 /// What a round builds on.
 pub(super) enum Start {
-    First { claim: Box<Claim>, tolerates_expiry: bool, is_out_of_memory: bool },
+    First { claim: Box<Claim>, tolerates_expiry: bool, is_out_of_memory: bool, checks_effects: bool },
     Later(Trial),
 }
 
@@ -67,17 +67,18 @@ pub(super) fn cost_ns(partition: &Partition, claim: Option<&Claim>, commands: &[
 impl Start {
     /// Before the first round, checks the claim.
     fn into_trial(self, partition: &Partition, stamp_ms: u64) -> Result<Trial, Response> {
-        let (claim, tolerates_expiry, is_out_of_memory) = match self {
-            Start::First { claim, tolerates_expiry, is_out_of_memory } => {
-                (claim, tolerates_expiry, is_out_of_memory)
+        let (claim, tolerates_expiry, is_out_of_memory, checks_effects) = match self {
+            Start::First { claim, tolerates_expiry, is_out_of_memory, checks_effects } => {
+                (claim, tolerates_expiry, is_out_of_memory, checks_effects)
             }
             Start::Later(trial) => return Ok(trial),
         };
         if !claim.keys.iter().all(|lock| partition.owns(&lock.key)) {
             return Err(Response::Failed);
         }
-        let new = if tolerates_expiry { Trial::tolerating_expiry } else { Trial::new };
-        let mut trial = new(partition, stamp_ms, &claim.keys);
+        let new = |locks| Trial::new(partition, stamp_ms, locks).checked(checks_effects);
+        let mut trial =
+            if tolerates_expiry { new(&[]).preserving(partition, &claim.keys) } else { new(&claim.keys) };
         match &claim.token {
             Some(marker) if marker.is_stream() => trial.add_marker(marker),
             Some(token) if let Some(reply) = trial.check_token(partition, token) => {

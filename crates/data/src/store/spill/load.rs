@@ -23,9 +23,11 @@ const READ_NS: u64 = 100_000;
 /// Once the commands of one job have read this much, their further reads leave the values on disk.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
 
+pub(crate) const UNREADABLE: ErrorReply = ErrorReply::fixed("ERR", "a value cannot be read from disk");
+
 impl From<ReadFailed> for ErrorReply {
     fn from(_: ReadFailed) -> ErrorReply {
-        ErrorReply::fixed("ERR", "a value cannot be read from disk")
+        UNREADABLE
     }
 }
 

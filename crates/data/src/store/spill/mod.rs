@@ -25,6 +25,7 @@ mod sweep;
 mod write;
 
 use self::files::Files;
+pub(crate) use self::load::UNREADABLE;
 pub use self::load::{Load, Loaded, PinnedFiles};
 pub use self::needs::Needs;
 pub(crate) use self::sweep::Arrivals;
