@@ -86,7 +86,7 @@ pub(crate) enum Notice {
         seq: u64,
         value: Value,
     },
-    /// Session: see `Client::add_milestone`.
+    /// Session: see `Client::add_milestone` and `Client::take_messages`.
     Milestone(SessionId),
     /// Session: a read was sent to a replica that may be behind, and that does not report its changes to this node.
     UnreportedRead {

@@ -102,6 +102,9 @@ bugs! {
     (TimeoutsIgnoreSyncs, "timeouts-ignore-syncs", "swarm", "timeouts stay as configured although all disks are slow"),
     (CatalogLeaseNeverEnds, "catalog-lease-never-ends", "swarm", "a node acts on its catalog although its lease has expired"),
     (ChangeIgnoresLeases, "change-ignores-leases", "swarm", "a change of the catalog is acknowledged while a node that lacks it holds a lease"),
+    (ScriptMessagesOvertake, "script-messages-overtake", "swarm", "a script's messages are published by its leader, and not by its client's node"),
+    (ToolTrustsOwnClock, "tool-trusts-own-clock", "swarm", "a tool takes the clock of its machine for that of a server"),
+    (ToolReadsStaleReplica, "tool-reads-stale-replica", "swarm", "a tool reads a keyspace with READS stale from any replica"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

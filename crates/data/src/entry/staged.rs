@@ -208,7 +208,8 @@ mod tests {
     #[test]
     fn nothing_is_applied_if_a_part_is_missing_repeated_or_interrupted() {
         let (_, parts, last) = evaluated(40);
-        let foreign = split([1, 10, 8], None, vec![command("set k 0123456789").to_bytes(); 9], Vec::new(), 40).0;
+        let foreign =
+            split([1, 10, 8], None, vec![command("set k 0123456789").to_bytes(); 9], Vec::new(), 40).0;
         let (read, rest) = (command("del absent"), &parts[2..]);
         let cases: [&[&Command]; 4] = [
             &[&parts[0]],

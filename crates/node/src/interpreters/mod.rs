@@ -18,7 +18,9 @@ pub(crate) use self::scope::{Audience, SubscriptionKind};
 use crate::catalog::{Feature, Table};
 use crate::jobs::Jobs;
 use crate::memory::Budget;
+use crate::plant::NodeBug;
 use crate::units::MS;
+use crate::wire::script_messages;
 use crate::{Catalog, NodeOptions};
 
 /// The most that one script may write, counting each command's name and lengths.
@@ -57,10 +59,18 @@ impl Runner {
         seed: u64,
         requests: &mut dyn Iterator<Item = &Command>,
     ) -> Evaluation {
-        self.engine.evaluate(partition, &self.scope, self.stamp_ms, seed, requests)
+        let mut evaluation = self.engine.evaluate(partition, &self.scope, self.stamp_ms, seed, requests);
+        if self.scope.keeps_outcome
+            && Feature::ScriptMessages.is_in(self.scope.cluster_version)
+            && !NodeBug::ScriptMessagesOvertake.is_planted()
+        {
+            script_messages::attach(&mut evaluation);
+        }
+        evaluation
     }
 
-    /// Has the partition keep the evaluated values, because the batch's entry will be proposed as it is.
+    /// Has the partition keep the evaluated values, because the batch's entry will be proposed as it is. Its replies then go
+    /// straight to the clients' nodes, and so carry the scripts' messages.
     pub(crate) fn keep_outcome(&mut self) {
         self.scope.keeps_outcome = true;
     }

@@ -7,6 +7,7 @@
 mod census;
 mod distance;
 mod notifications;
+mod scripted;
 mod subscriptions;
 mod topics;
 
@@ -19,12 +20,14 @@ use keypact_resp::{ErrorReply, Value};
 
 use self::census::Census;
 pub(crate) use self::notifications::Notifications;
+use self::scripted::Scripted;
 use self::subscriptions::{Kind, Subscriptions};
 pub(crate) use self::topics::is_totally_ordered;
 use self::topics::{Delay, Topics};
 use crate::inquiry::{Inquiry, Outstanding};
 use crate::services::{Notice, Services};
 use crate::session::{Caller, Completion, Started, require_upgrade, tag};
+use crate::wire::script_messages::Slice;
 use crate::wire::session::{Message, Tally};
 use crate::{Catalog, Member, SessionId};
 
@@ -66,6 +69,7 @@ pub(crate) struct PubSub {
     delayed: BTreeMap<SessionId, VecDeque<Delayed>>,
     subscriptions: Subscriptions,
     census: Census,
+    scripted: Scripted,
     queries: Outstanding<Query>,
     /// Nodes that missed a deadline. They still get messages, but are not awaited until they answer one.
     silent: BTreeSet<NodeId>,
@@ -80,6 +84,7 @@ impl PubSub {
             delayed: BTreeMap::new(),
             subscriptions: Subscriptions::default(),
             census: Census::default(),
+            scripted: Scripted::default(),
             queries: Outstanding::after(seed >> 1),
             silent: BTreeSet::new(),
             has_timer: false,
@@ -103,6 +108,7 @@ impl PubSub {
 
     /// Sees every notice of the session module first. Returns whether it has consumed it.
     pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: &mut Notice) -> bool {
+        self.scripted.notice(cx, &self.subscriptions, notice);
         self.census.notice(cx, &self.subscriptions, notice) || self.topics.notice(cx, notice)
     }
 
@@ -200,6 +206,7 @@ impl PubSub {
         let mut awaited = peers(cx);
         let unasked: Vec<NodeId> = awaited.extract_if(.., |node| !distance::is_awaited(cx, *node)).collect();
         if name.ends_with("publish") {
+            self.scripted.release_from(cx, &self.subscriptions, cx.id());
             Message::Ask { id: None }.send(cx, &unasked, Some(command));
         }
         Message::Ask { id: Some(id) }.send(cx, &awaited, Some(command));
@@ -224,7 +231,7 @@ impl PubSub {
     /// Publishes without counting the receivers.
     pub(crate) fn broadcast(&self, cx: &mut Services<'_>, publish: &Command) {
         Message::Ask { id: None }.send(cx, &peers(cx), Some(publish));
-        self.deliver(cx, publish);
+        self.subscriptions.deliver_command(cx, publish);
     }
 
     pub(crate) fn publish_locally(
@@ -238,7 +245,12 @@ impl PubSub {
         self.subscriptions.deliver_filtered(cx, Kind::Channel, channel, payload, accepts);
     }
 
-    pub(crate) fn asked(&self, cx: &mut Services<'_>, from: NodeId, id: Option<u64>, command: &Command) {
+    pub(crate) fn on_scripted(&mut self, cx: &mut Services<'_>, from: NodeId, session: u64, slice: Slice) {
+        self.scripted.receive(cx, &self.subscriptions, (from, session), slice);
+    }
+
+    pub(crate) fn asked(&mut self, cx: &mut Services<'_>, from: NodeId, id: Option<u64>, command: &Command) {
+        self.scripted.release_from(cx, &self.subscriptions, from);
         let tally = self.run(cx, command, &[]);
         if let Some(id) = id {
             Message::Answer { id, tally }.send(cx, &[from], None);
@@ -298,7 +310,7 @@ impl PubSub {
                     Kind::of(command),
                     command.argument(1).unwrap_or_default(),
                 );
-                tally.counts.push(self.deliver(cx, command).saturating_add(expected));
+                tally.counts.push(self.subscriptions.deliver_command(cx, command).saturating_add(expected));
             }
             "pubsub|numpat" => tally.names.extend(names(Kind::Pattern).map(<[u8]>::to_vec)),
             "pubsub|numsub" | "pubsub|shardnumsub" => {
@@ -314,11 +326,6 @@ impl PubSub {
             }
         }
         tally
-    }
-
-    fn deliver(&self, cx: &mut Services<'_>, publish: &Command) -> u32 {
-        let [channel, payload] = [1, 2].map(|index| publish.arguments().slice(index));
-        self.subscriptions.deliver(cx, Kind::of(publish), &channel, &payload)
     }
 }
 

@@ -112,6 +112,12 @@ impl Subscriptions {
         self.deliver_filtered(cx, kind, channel, payload, |_| true)
     }
 
+    /// Delivers the message of a `PUBLISH` or `SPUBLISH`.
+    pub(super) fn deliver_command(&self, cx: &mut Services<'_>, publish: &Command) -> u32 {
+        let [channel, payload] = [1, 2].map(|index| publish.arguments().slice(index));
+        self.deliver(cx, Kind::of(publish), &channel, &payload)
+    }
+
     /// Leaves out the patterns that `accepts` refuses.
     pub(super) fn deliver_filtered(
         &self,

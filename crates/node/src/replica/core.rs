@@ -377,8 +377,9 @@ impl Core {
 
     /// Whether the read touches a key whose expiry time has passed, but by no entry's stamp yet.
     pub(super) fn needs_tick(&self, command: &Command, freshness: Freshness, env: &Env<'_>) -> bool {
-        let is_strong =
-            self.read_policy != ReadPolicy::Stale && (freshness == Freshness::Policy || self.leads());
+        let is_strong = (self.read_policy != ReadPolicy::Stale
+            && (freshness == Freshness::Policy || self.leads()))
+            || freshness == Freshness::Latest;
         let meets_deadline = |partition: &Partition| {
             let wall_ms = self.context(env.context).wall_ms;
             match command.arguments().len() > LOOKED_UP_KEYS_MAX {

@@ -321,7 +321,8 @@ impl Replica {
     }
 
     /// Answers the first held request, and the reads behind it.
-    fn answer_held(&mut self, Answer { reply, read_replies }: Answer, env: &mut Env<'_>) {
+    fn answer_held(&mut self, Answer { mut reply, read_replies }: Answer, env: &mut Env<'_>) {
+        self.script_messages.number(&mut reply, self.core.view.term);
         let (id, command) = self.scripts.pop_held().expect("a batch's requests stay queued");
         // The present state cannot answer a read behind an uncertain write.
         let is_uncertain = read_replies.is_empty() && errors::has_code(&reply, "UNCERTAIN");

@@ -84,6 +84,7 @@ use crate::env::{Env, Shared};
 use crate::memory::Usage;
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::wire::readers::{ReaderFrame, ReaderMessage};
+use crate::wire::script_messages::Numbering;
 use crate::{CATALOG, DEFAULT, NodeConfig, ReplicaReport};
 use adapter::{Adapter, Effects, Recovering, Setup, Step, View};
 pub(crate) use admission::{Admission, Candidate, StreamHead};
@@ -162,6 +163,7 @@ pub(crate) struct Replica {
     pub(crate) reads: Reads,
     pub(crate) searches: Searches,
     scripts: Scripts,
+    script_messages: Numbering,
     pub(crate) locks: LockQueue,
     pub(crate) waiters: Waiters,
     pub(crate) ownership: Ownership,
@@ -200,6 +202,7 @@ impl Replica {
             reads: Reads::default(),
             searches: Searches::default(),
             scripts: Scripts::default(),
+            script_messages: Numbering::default(),
             locks: LockQueue::default(),
             waiters: Waiters::default(),
             ownership: Ownership::default(),

@@ -49,6 +49,8 @@ pub(crate) enum Freshness {
     Policy,
     /// It must see at least this write.
     After(Token),
+    /// It must see every acknowledged write, although the policy allows stale reads.
+    Latest,
     Stale,
 }
 
@@ -59,6 +61,7 @@ impl Freshness {
         match after {
             None => Freshness::Policy,
             Some(Token { index: 0, .. }) => Freshness::Stale,
+            Some(Token::LATEST) => Freshness::Latest,
             Some(token) => Freshness::After(token),
         }
     }

@@ -11,7 +11,7 @@ mod swaps;
 use std::collections::BTreeSet;
 
 use keypact_data::internal::{Owner, transaction_covers_keyspace};
-use keypact_data::{Command, Family, Partition, Place, transaction};
+use keypact_data::{Command, Family, Partition, Place, script, transaction};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_search::Gather;
@@ -30,6 +30,7 @@ use crate::env::{Env, Shared};
 use crate::notices::{Call, Module};
 use crate::plant::NodeBug;
 use crate::wire::Token;
+use crate::wire::script_messages::Slice;
 use crate::{CATALOG, Catalog, DEFAULT, ForwardReply, Reads, SessionId, errors};
 
 /// The module that answers a command, if the router does not.
@@ -204,9 +205,14 @@ impl Connection {
         self.queue.milestones.is_reached(milestone)
     }
 
+    pub(super) fn take_messages(&mut self, env: &mut Env<'_>) -> Option<(Slice, bool)> {
+        self.queue.take_messages(env)
+    }
+
     pub(super) fn reset(&mut self) {
         (self.queue.is_read_only, self.queue.has_session) = (false, false);
         self.queue.attachment = None;
+        self.queue.reads_latest = false;
         self.streams.streams.iter_mut().for_each(|stream| stream.token = None);
     }
 
@@ -268,7 +274,7 @@ impl Connection {
         if !self.routes_at_once(scope.env.shared)
             || queue.routed >= scope.env.config().session_limit
             || queue.is_read_only
-            || queue.has_session
+            || (queue.has_session && !command.spec().is_write())
         {
             scope.env.shared.run.end();
             return self.accept(seq, command, routing, Recipient::Client, scope);
@@ -295,9 +301,15 @@ impl Connection {
         recipient: Recipient,
         scope: &mut Scope<'_, '_>,
     ) {
-        let header = self.next_header(seq, &command, routing, recipient, scope.env.now_ns());
+        let mut header = self.next_header(seq, &command, routing, recipient, scope.env.now_ns());
         let is_client = recipient.is_client();
         if is_client {
+            if script::is_call(&command) {
+                self.queue.milestones.prepare(header.order - 1);
+                if recipient == Recipient::Client {
+                    header.recipient = Recipient::ScriptClient;
+                }
+            }
             self.queue.milestones.on_accepted();
         }
         let in_flight =
@@ -445,7 +457,10 @@ impl Connection {
         let must_wait = match plan {
             Plan::Group(group) => next.is_overtaken && next.rejected_by == Some(group),
             Plan::Barrier | Plan::Transaction => {
-                self.queue.routed > 0 || self.lacks_lease(scope.env) || self.fence_stray_writes(plan, scope)
+                self.queue.routed > 0
+                    || self.lacks_lease(scope.env)
+                    || self.queue.is_publishing_before(header.order)
+                    || self.fence_stray_writes(plan, scope)
             }
             Plan::NoDatabase if header.is_write => {
                 scope.env.shared.calls.push_back(Call::EnsureDatabase(header.database));

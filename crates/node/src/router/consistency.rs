@@ -27,7 +27,10 @@ pub(super) fn answer(
     catalog: &Catalog,
 ) -> Value {
     match command.spec().name {
-        "readonly" => queue.is_read_only = true,
+        "readonly" => {
+            queue.is_read_only = true;
+            queue.reads_latest = false;
+        }
         "readwrite" => queue.is_read_only = false,
         "session|get" | "session|set" if !catalog.supports(Feature::SessionTokens) => {
             return errors::needs_upgrade();
@@ -36,6 +39,11 @@ pub(super) fn answer(
             let parts =
                 tokens(streams).map(|(group, token)| format!("-{}.{}.{}", group.0, token.term, token.index));
             return Value::bulk(parts.fold(String::from(TOKEN_PREFIX), |text, part| text + &part));
+        }
+        "session|set" if command.asks_for_latest() => {
+            queue.is_read_only = false;
+            queue.has_session = true;
+            queue.reads_latest = true;
         }
         "session|set" => {
             let tokens = command.argument(2).and_then(parse_token);

@@ -16,6 +16,8 @@ pub(super) struct Milestones {
     ahead: VecDeque<(Milestone, usize)>,
     /// The unanswered commands behind the last of them.
     rest: usize,
+    /// The order of the latest milestone that is waited for. Reaching a later one is no news.
+    awaited: u64,
 }
 
 impl Milestones {
@@ -26,18 +28,27 @@ impl Milestones {
 
     /// Sets a milestone behind the latest command, which has this order.
     pub(super) fn add(&mut self, order: u64) -> Milestone {
-        let milestone = Milestone { order };
+        self.prepare(order);
+        self.await_prepared(order)
+    }
+
+    /// Sets such a milestone in case it will be needed.
+    pub(super) fn prepare(&mut self, order: u64) {
         if self.rest > 0 {
-            self.ahead.push_back((milestone, core::mem::take(&mut self.rest)));
+            self.ahead.push_back((Milestone { order }, core::mem::take(&mut self.rest)));
         }
-        milestone
+    }
+
+    pub(super) fn await_prepared(&mut self, order: u64) -> Milestone {
+        self.awaited = self.awaited.max(order);
+        Milestone { order }
     }
 
     pub(super) fn is_reached(&self, milestone: Milestone) -> bool {
         self.ahead.front().is_none_or(|(first, _)| first.order > milestone.order)
     }
 
-    /// Returns whether a milestone is reached by the answer to the command with this order.
+    /// Returns whether an awaited milestone may be reached by the answer to the command with this order.
     #[inline]
     pub(super) fn on_answered(&mut self, order: u64) -> bool {
         if self.ahead.back().is_none_or(|(last, _)| last.order < order) {
@@ -53,7 +64,7 @@ impl Milestones {
         self.ahead[at].1 -= 1;
         let before = self.ahead.len();
         while self.ahead.pop_front_if(|(_, unanswered)| *unanswered == 0).is_some() {}
-        self.ahead.len() < before
+        self.ahead.len() < before && order <= self.awaited
     }
 
     pub(super) fn are_all_answered(&self) -> bool {

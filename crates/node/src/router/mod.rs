@@ -41,6 +41,7 @@ use crate::replica::requests::Ending;
 use crate::table::Table;
 use crate::timers::TimerKey;
 use crate::units::MS;
+use crate::wire::script_messages::Slice;
 use crate::wire::{Inquiry, StreamStatus, Token};
 use crate::{ForwardReply, Resolution, SessionId};
 use connection::Connection;
@@ -331,6 +332,10 @@ impl Router {
 
     pub(crate) fn add_milestone(&mut self, session: SessionId) -> Milestone {
         self.connections.get_mut(&session).map(Connection::add_milestone).unwrap_or_default()
+    }
+
+    pub(crate) fn take_messages(&mut self, session: SessionId, env: &mut Env<'_>) -> Option<(Slice, bool)> {
+        self.connections.get_mut(&session)?.take_messages(env)
     }
 
     pub(crate) fn has_reached(&self, session: SessionId, milestone: Milestone) -> bool {

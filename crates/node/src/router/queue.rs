@@ -1,18 +1,19 @@
 //! A connection's commands that are not yet assigned to a group, and the way back for all replies.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use keypact_data::internal::sequence::{self, CarriedReads};
 use keypact_data::{Command, script};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
-use super::milestones::Milestones;
+use super::milestones::{Milestone, Milestones};
 use super::supervision::Supervision;
-use crate::catalog::Attachment;
+use crate::catalog::{Attachment, ReadPolicy};
 use crate::completion::Resume;
 use crate::env::Env;
 use crate::notices::{Module, Notice};
+use crate::wire::script_messages::{self, Slice};
 use crate::{Catalog, SessionId, errors};
 
 /// Codes that say that one attempt was not applied. They say nothing of an earlier one.
@@ -22,6 +23,8 @@ const REFUSALS: [&str; 5] = ["CLUSTERDOWN", "TRYAGAIN", "OOM", "WRONGPARTITION",
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Recipient {
     Client,
+    /// The client of a script, whose reply may carry messages.
+    ScriptClient,
     /// The session module, on behalf of the client.
     Session,
     /// A module that submitted the command itself; `seq` is its tag.
@@ -36,7 +39,7 @@ impl Recipient {
     /// Whether the command came from the client.
     #[inline]
     pub(super) fn is_client(self) -> bool {
-        matches!(self, Recipient::Client | Recipient::Session)
+        matches!(self, Recipient::Client | Recipient::ScriptClient | Recipient::Session)
     }
 }
 
@@ -123,6 +126,16 @@ pub(super) struct Queued {
     pub(super) is_overtaken: bool,
 }
 
+/// A committed script, which counts as unanswered until its messages are published.
+#[derive(Debug)]
+pub(super) struct Publishing {
+    header: Header,
+    reply: Value,
+    slices: VecDeque<Slice>,
+    /// It lies directly before the script.
+    milestone: Milestone,
+}
+
 #[derive(Debug)]
 pub(super) struct Queue {
     pub(super) session: SessionId,
@@ -138,11 +151,15 @@ pub(super) struct Queue {
     /// The partition map was found to be out of date. Nothing is routed until it changes, or until the next sweep.
     pub(super) is_stalled: bool,
     pub(super) milestones: Milestones,
+    /// By their order.
+    pub(super) publishing: BTreeMap<u64, Publishing>,
     pub(super) is_read_only: bool,
     /// `SESSION SET` was used.
     pub(super) has_session: bool,
     /// `FOLLOWER ATTACH` was used.
     pub(super) attachment: Option<Attachment>,
+    /// `SESSION SET LATEST` was used, and no `READONLY` since.
+    pub(super) reads_latest: bool,
     /// A write was answered with `UNCERTAIN`, so it may take effect at any later time.
     pub(super) has_uncertain_write: bool,
     /// When a command of the connection last showed progress. The deadlines of unrouted commands count from then.
@@ -160,9 +177,11 @@ impl Queue {
             query: None,
             is_stalled: false,
             milestones: Milestones::default(),
+            publishing: BTreeMap::new(),
             is_read_only: false,
             has_session: false,
             attachment: None,
+            reads_latest: false,
             has_uncertain_write: false,
             progress_ns: 0,
         }
@@ -172,6 +191,11 @@ impl Queue {
     #[inline]
     pub(super) fn is_fenced(&self, catalog: &Catalog) -> bool {
         self.attachment.is_some_and(|attachment| attachment.is_fenced(catalog))
+    }
+
+    #[inline]
+    pub(super) fn allows_stale_reads(&self, policy: ReadPolicy) -> bool {
+        self.is_read_only || (policy == ReadPolicy::Stale && !self.reads_latest)
     }
 
     /// Gives the clients' waiting commands the current behaviour. A new node did not know the cluster's version when they arrived.
@@ -187,7 +211,7 @@ impl Queue {
         let (session, seq) = (self.session, header.seq);
         self.has_uncertain_write |= errors::has_code(&value, "UNCERTAIN");
         match header.recipient {
-            Recipient::Client => env.io.reply(session, seq, value),
+            Recipient::Client | Recipient::ScriptClient => env.io.reply(session, seq, value),
             Recipient::Session => env.notify(Module::Session, Notice::ClientReply { session, seq, value }),
             Recipient::Module(module) => env.notify(module, Notice::Reply { tag: seq, value }),
             Recipient::FanOut => self.add_part(seq, value, env),
@@ -250,8 +274,40 @@ impl Queue {
         if !matches!(header.recipient, Recipient::Module(_)) {
             env.shared.budgets.client_latency.record(header.arrived_ns, header.is_write, env.context);
         }
-        self.reply(header, value, env);
+        match script_messages::detach(&mut value, group).filter(|_| header.recipient.is_client()) {
+            Some(slices) => {
+                let milestone = self.milestones.await_prepared(header.order - 1);
+                self.publishing
+                    .insert(header.order, Publishing { header: *header, reply: value, slices, milestone });
+                env.notify(Module::Session, Notice::Milestone(self.session));
+            }
+            None => self.reply(header, value, env),
+        }
         self.leave_stream(env);
+    }
+
+    /// The next messages of a script that follows no unanswered command, and whether it has more. A script whose messages were all taken is
+    /// answered by the next call.
+    pub(super) fn take_messages(&mut self, env: &mut Env<'_>) -> Option<(Slice, bool)> {
+        loop {
+            let mut first = self
+                .publishing
+                .first_entry()
+                .filter(|first| self.milestones.is_reached(first.get().milestone))?;
+            if let Some(slice) = first.get_mut().slices.pop_front() {
+                return Some((slice, !first.get().slices.is_empty()));
+            }
+            let Publishing { header, reply, .. } = first.remove();
+            self.reply(&header, reply, env);
+            if !self.unrouted.is_empty() {
+                env.shared.resumes.push_back(Resume::Connection(self.session));
+            }
+        }
+    }
+
+    /// Whether a script before the command with this order has yet to publish its messages.
+    pub(super) fn is_publishing_before(&self, order: u64) -> bool {
+        self.publishing.range(..order).next().is_some()
     }
 
     /// Takes back a command whose keys `group` does not own.

@@ -227,10 +227,12 @@ impl Stream {
 
     fn freshness(&self, policy: ReadPolicy, queue: &Queue) -> Freshness {
         let is_relaxed = queue.is_read_only || (queue.has_session && policy == ReadPolicy::Stale);
-        if is_relaxed {
-            self.last_write().map_or(Freshness::Stale, Freshness::After)
-        } else {
+        if !is_relaxed {
             Freshness::Policy
+        } else if queue.reads_latest {
+            Freshness::Latest
+        } else {
+            self.last_write().map_or(Freshness::Stale, Freshness::After)
         }
     }
 
@@ -397,9 +399,14 @@ impl Stream {
         else {
             return;
         };
-        let is_relaxed = descriptor
-            .is_some_and(|descriptor| self.freshness(descriptor.policy.reads, queue) != Freshness::Policy);
-        let after = self.last_write().or(nearest.map(|_| Token::default())).filter(|_| is_relaxed);
+        let freshness = descriptor.map_or(Freshness::Policy, |it| self.freshness(it.policy.reads, queue));
+        let is_relaxed = freshness != Freshness::Policy;
+        let after = match freshness {
+            Freshness::Policy => None,
+            Freshness::Latest => Some(Token::LATEST),
+            Freshness::After(token) => Some(token),
+            Freshness::Stale => nearest.map(|_| Token::default()),
+        };
         let term = descriptor.and_then(|it| scope.common.leaders.term_for(it, target, &shared.catalog));
         if !self.route.as_ref().is_some_and(|route| route.leads_to(target, term)) {
             if !self.sent.is_empty() {

@@ -10,6 +10,7 @@ use crate::catalog::Attachment;
 use crate::env::Env;
 use crate::router::{Recipient, Router};
 use crate::wire::Token;
+use crate::wire::script_messages::Slice;
 use crate::{SessionId, errors};
 
 /// One client connection.
@@ -42,6 +43,12 @@ impl Client<'_, '_> {
     /// Binds the connection to a follower's epoch. The module must be answering its command.
     pub(crate) fn attach(self, attachment: Attachment) {
         self.router.attach(self.session, attachment);
+    }
+
+    /// The next messages of a script that are due, and whether it has more. Call it after each
+    /// [`Notice::Milestone`](super::Notice::Milestone) until it returns `None`, because that also answers the scripts.
+    pub(crate) fn take_messages(self) -> Option<(Slice, bool)> {
+        self.router.take_messages(self.session, self.env)
     }
 
     /// Ends `READONLY`, and forgets the session token and the epoch.

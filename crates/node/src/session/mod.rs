@@ -62,6 +62,8 @@ pub(crate) mod tag {
     pub(crate) const EVENTS: u64 = 7;
     pub(crate) const CENSUS: u64 = 8;
     pub(crate) const ASSEMBLY: u64 = 9;
+    pub(crate) const SLICES: u64 = 10;
+    pub(crate) const HELD_MESSAGES: u64 = 11;
     pub(crate) const TRACKING: u64 = 14;
     pub(crate) const EVICTIONS: u64 = 15;
     pub(crate) const FIRST_FREE: u64 = 16;
@@ -551,6 +553,9 @@ impl Sessions {
                 _,
             )) => self.blocking.receive(cx, from, message),
             Some((Message::Ask { id }, Some(command))) => self.pubsub.asked(cx, from, id, &command),
+            Some((Message::Scripted { session, slice }, _)) => {
+                self.pubsub.on_scripted(cx, from, session, slice)
+            }
             Some((Message::Answer { id, tally }, _)) => return self.pubsub.answered(from, id, tally),
             Some((Message::Kill { id, is_function }, _)) => self.kills.ordered(cx, from, id, is_function),
             Some((Message::Killed { id, has_killed }, _)) => {

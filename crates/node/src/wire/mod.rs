@@ -12,6 +12,7 @@ pub(crate) mod overlay;
 pub(crate) mod parts;
 pub(crate) mod readers;
 pub(crate) mod resp_value;
+pub(crate) mod script_messages;
 pub(crate) mod session;
 pub(crate) mod slowness;
 pub(crate) mod tracking;
@@ -58,6 +59,11 @@ pub struct PeerFrame(pub(crate) Frame);
 pub(crate) struct Token {
     pub(crate) term: u64,
     pub(crate) index: u64,
+}
+
+impl Token {
+    /// Asks for a linearizable read. A leader of any release makes one for a position beyond the end of its log.
+    pub(crate) const LATEST: Token = Token { term: u64::MAX, index: u64::MAX };
 }
 
 /// What a node advertises during an upgrade.

@@ -146,6 +146,11 @@ pub(crate) enum Message {
         id: u64,
     },
     Report(super::tracking::Report),
+    /// Messages of a script that this connection of the sender has run. It needs `Feature::ScriptMessages`.
+    Scripted {
+        session: u64,
+        slice: super::script_messages::Slice,
+    },
 }
 
 impl Message {

@@ -74,6 +74,7 @@ impl Staleness {
     pub(crate) fn is_relaxed(&self, freshness: Freshness, core: &Core) -> bool {
         core.view.serves_stale
             && (freshness != Freshness::Policy || core.read_policy == ReadPolicy::Stale)
+            && freshness != Freshness::Latest
             && !self.is_exceeded
             && !core.awaits_import()
             && (!core.is_bypassed || core.leads())

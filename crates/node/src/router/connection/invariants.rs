@@ -9,7 +9,7 @@ impl Connection {
     pub(in crate::router) fn assert_invariants(&self, session: SessionId, last_generation: u64) {
         assert!(self.queue.session == session, "a connection is registered under its session");
         assert!(
-            !self.is_idle() || self.queue.milestones.are_all_answered(),
+            !self.is_idle() || !self.queue.publishing.is_empty() || self.queue.milestones.are_all_answered(),
             "an idle connection has reached its milestones"
         );
         let groups = &self.streams.groups;

@@ -7,7 +7,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 
 use super::{Route, Sent, Stream};
-use crate::catalog::{Feature, ReadPolicy};
+use crate::catalog::Feature;
 use crate::env::{Env, Shared};
 use crate::progress::round_ns;
 use crate::replica::{Admission, Candidate, Replica};
@@ -76,7 +76,7 @@ impl Stream {
     /// The keyspace's `MAXSTALENESS`, if the command is a read that would need no leader without it.
     fn staleness_bound_ms(&self, header: &Header, queue: &Queue, shared: &Shared) -> Option<u64> {
         let policy = &shared.catalog.group(self.group)?.policy;
-        let is_stale = queue.is_read_only || policy.reads == ReadPolicy::Stale;
+        let is_stale = queue.allows_stale_reads(policy.reads);
         policy.max_staleness_ms().filter(|_| is_stale && !header.is_write && !header.needs_leader)
     }
 

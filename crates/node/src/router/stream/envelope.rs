@@ -29,7 +29,7 @@ impl Stream {
                 && command.keys().next().is_some()
         };
         let is_resendable = (once::is_worth_resending(command) || is_lone_write())
-            && matches!(header.recipient, Recipient::Client | Recipient::Session)
+            && header.recipient.is_client()
             // The envelope repeats the keys, and must still fit an entry.
             && command.arguments().len() <= ARGUMENTS_MAX
             && command.encoded_len() <= (env.config().command_limit_bytes() / 4).min(BYTES_MAX)

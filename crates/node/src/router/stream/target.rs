@@ -19,7 +19,7 @@ impl Stream {
         scope: &Scope<'_, '_>,
     ) -> Option<NodeId> {
         let (header, shared, leaders) = (&request.header, &*scope.env.shared, &scope.common.leaders);
-        let is_stale = queue.is_read_only || group.policy.reads == ReadPolicy::Stale;
+        let is_stale = queue.allows_stale_reads(group.policy.reads);
         // If the local replica is too stale, others of its kind probably are.
         if !(is_stale || group.policy.reads == ReadPolicy::Any)
             || header.is_write

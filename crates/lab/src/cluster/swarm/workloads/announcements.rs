@@ -3,7 +3,7 @@
 //! | property | must hold |
 //! |---|---|
 //! | `message-follows-write` | a subscriber finds an item that was announced, if its addition is acknowledged |
-//! | `message-order` | at the publisher's node, no message of a connection overtakes an earlier `PUBLISH` |
+//! | `message-order` | at the publisher's node, no message of a connection overtakes an earlier one |
 //! | `pipeline-order` | a read finds the acknowledged item before it in its pipeline, and not the one after it |
 //! | `liveness` | finally a pipeline succeeds |
 
