@@ -127,7 +127,7 @@ def test_an_export_to_a_server_without_filters_names_them(node, tmp_path):
         try:
             exporter.following()
             run(node, "BF.ADD seen b", "BF.ADD later a", "EXPIRE later 900", "SET after v")
-            exporter.finish()
+            assert exporter.finish(1)["skipped"] == ["bloom"]
         finally:
             exporter.kill()
         log = exporter.errors.read_text()

@@ -582,7 +582,10 @@ def test_transactions_are_divided_only_if_one_exceeds_the_targets_limit(source, 
     assert "in parts" in exporter.errors.read_text()
     assert contents(target) == contents(source)
     run(source, ("SET", "huge", "x" * (2 << 20)))
-    exporter.fails('SET of key "huge" has an argument over the target\'s limit')
+    run(source, ("RPUSH", "list", "x" * (2 << 20)), "RPUSH list last", "APPEND huge y")
+    exporter.settle(source, target)
+    assert (exporter.finish(1)["skipped"], keys(target)) == (["too-large"], {"marker", "other"})
+    assert 'key "huge" of database 0: a value is over' in exporter.errors.read_text()
 
 
 def test_a_url_can_name_one_database(source, start_target, export):

@@ -180,6 +180,15 @@ def test_pubsub_spans_nodes(shared_cluster, connect):
         assert replies == [[b"a", b"b"], [b"a", 1, b"z", 0], 1, [b"a"]]
 
 
+def test_scripts_at_different_leaders_publish_in_the_order_of_their_connection(cluster, connect):
+    publisher, subscriber = connect(cluster.nodes[0]), connect(cluster.nodes[2])
+    assert publisher("KEYSPACE", "CREATE", "p", "PARTITIONS", 6) == "OK"
+    subscriber("SUBSCRIBE", "events")
+    script = "redis.call('incr', KEYS[1]) redis.call('publish', 'events', ARGV[1])"
+    publisher.socket.sendall(b"".join(encode("EVAL", script, 1, f"p:{n}", n) for n in range(300)))
+    assert [int(subscriber.read()[2]) for _ in range(300)] == list(range(300))
+
+
 def test_a_subscriber_gets_its_reply_before_its_own_message(shared_cluster, connect):
     message = b">3\r\n$7\r\nmessage\r\n$3\r\nown\r\n$1\r\nm\r\n"
     publish = ("PUBLISH", "own", "m")

@@ -11,6 +11,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use crate::clock::Clock;
 use crate::failure::Failure;
 use crate::files::Files;
 use crate::host::channel::{Receiver, sync_channel};
@@ -20,6 +21,7 @@ use crate::scan;
 use crate::server::Server;
 pub use crate::target::Report;
 use crate::target::Target;
+use crate::unsupported::Unsupported;
 use crate::writer::{Batch, Writer};
 
 pub(crate) const QUEUED_BATCHES: usize = 2;
@@ -35,24 +37,30 @@ enum Opened {
 }
 
 impl Source {
-    fn open(&self) -> io::Result<Opened> {
+    fn open(&self, target_clock: Option<Clock>) -> io::Result<Opened> {
         match self {
             Source::Server(server) => server.connect().map(Opened::Server),
-            Source::File(path) => Files::open(path).map(|files| Opened::Files(Box::new(files))),
+            Source::File(path) => Files::open(path, target_clock).map(|files| Opened::Files(Box::new(files))),
         }
     }
 }
 
 /// Copies every key, or those of the database that a URL names, and every function library.
 /// Unless `replace` is set, the target must hold no keys.
-pub fn copy(source: &Source, target: Server, replace: bool) -> Result<Report, Failure> {
+pub fn copy(
+    source: &Source,
+    target: Server,
+    replace: bool,
+    allowed_missing: &[Unsupported],
+) -> Result<Report, Failure> {
     let only_database =
         if let Source::Server(server) = source { server.database } else { None }.or(target.database);
     let target = Server { database: only_database, ..target };
     let unchanged = |error| Failure::cannot(format!("{error}; nothing was changed"));
     let mut transfer = Transfer::open(target, replace).map_err(unchanged)?;
-    let source = source.open().map_err(unchanged)?;
+    let source = source.open(transfer.target.clock).map_err(unchanged)?;
     transfer.target.register().map_err(unchanged)?;
+    transfer.target.allow_missing(allowed_missing);
     let copied = transfer.run(|writer| match source {
         Opened::Files(files) => files.copy(writer),
         Opened::Server(mut peer) => scan::copy(&mut peer, writer),

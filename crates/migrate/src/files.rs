@@ -11,7 +11,8 @@ use keypact_resp::Arguments;
 use super::locate::{Input, Located, about, locate, multi_part_stem};
 use super::meter::{Meter, Pace};
 use super::rdb::{self, Summary};
-use super::writer::{Writer, now_ms};
+use super::writer::Writer;
+use crate::clock::{Clock, unknown_time};
 use crate::output::{agreeing, counted, note};
 
 /// A diskless primary sends these hexadecimal digits before and after its RDB file. `redis-cli --rdb -` keeps the second copy.
@@ -43,9 +44,11 @@ impl Contents {
 }
 
 impl Files {
-    pub(super) fn open(path: &Path) -> io::Result<Files> {
+    /// A time to live in an append-only file counts from the target's time, as if the target loaded the file.
+    pub(super) fn open(path: &Path, target_clock: Option<Clock>) -> io::Result<Files> {
         let Located { inputs, has_manifest } = locate(path)?;
-        let (mut replay, mut has_commands) = (Replay::new(now_ms() as u64), false);
+        let mut replay = Replay::new(target_clock.map_or(0, Clock::now_ms).unsigned_abs());
+        let mut has_commands = false;
         for (index, input) in inputs.iter().enumerate() {
             let preview = |command| {
                 replay.preview(command);
@@ -62,6 +65,7 @@ impl Files {
             has_commands |= contents.commands > 0;
         }
         if has_commands {
+            target_clock.ok_or_else(unknown_time)?;
             inputs.iter().try_for_each(|input| load(input, &mut replay))?;
         }
         Ok(Files { inputs, replay: has_commands.then_some(replay) })

@@ -32,7 +32,10 @@ pub mod import;
 pub mod output;
 #[doc(hidden)]
 pub mod server;
+#[doc(hidden)]
+pub mod unsupported;
 
+mod clock;
 mod files;
 mod indexes;
 mod journal;

@@ -11,9 +11,12 @@ use keypact_resp::{Limits, Value, ValueParser, encode_bulk, encode_command};
 
 use super::peer::Peer;
 use super::topology::Topology;
+use crate::clock::Clock;
 use crate::server::Server;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The server's clock is read again after this long.
+const CLOCK_LIFETIME: Duration = Duration::from_secs(60);
 const TRANSIENT: [&str; 11] = [
     "UNCERTAIN",
     "TRYAGAIN",
@@ -157,6 +160,7 @@ pub(crate) struct Link {
     timeout: Duration,
     connection: Option<Connection>,
     has_absolute_deadlines: Option<bool>,
+    clock: Option<Clock>,
 }
 
 impl Link {
@@ -167,6 +171,7 @@ impl Link {
             timeout: REPLY_TIMEOUT,
             connection: None,
             has_absolute_deadlines: None,
+            clock: None,
         }
     }
 
@@ -288,6 +293,17 @@ impl Link {
             self.has_absolute_deadlines = Some(!matches!(major, Some("2" | "3" | "4" | "5" | "6")));
         }
         Ok(self.has_absolute_deadlines == Some(true))
+    }
+
+    /// The server's Unix time, if it tells it. It is read on another connection, and an earlier reading serves while that fails.
+    pub(crate) fn now_ms(&mut self) -> io::Result<Option<i64>> {
+        if self.clock.is_none_or(|clock| clock.age() >= CLOCK_LIFETIME) {
+            self.clock = match (self.dial().and_then(|mut peer| Clock::read(&mut peer)), self.clock) {
+                (Ok(None) | Err(_), Some(earlier)) => Some(earlier.renewed()),
+                (read, _) => read?,
+            };
+        }
+        Ok(self.clock.map(Clock::now_ms))
     }
 
     /// Holds until the next error.

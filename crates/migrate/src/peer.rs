@@ -9,6 +9,7 @@ use keypact_resp::encode_command;
 
 use super::link::{cluster_id_in, is_permanent, number, permanent};
 use crate::host::{self, Socket};
+use crate::output::note;
 use crate::server::{Server, trim_secret};
 
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -16,6 +17,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_LINE_BYTES: u64 = 64 << 10;
 /// Redis's limit for a key or value.
 const MAX_BULK_BYTES: u64 = 512 << 20;
+/// Makes a Keypact connection's reads linearizable, whatever a keyspace's `READS`.
+const LATEST: &[&[u8]] = &[b"SESSION", b"SET", b"LATEST"];
 const KEYPACT_DATABASES: u64 = 16;
 
 pub(super) struct Peer(BufReader<Box<dyn Socket>>);
@@ -87,6 +90,8 @@ impl Server {
                 return Err(io::Error::other("a node of another cluster answers at its address"));
             }
         }
+        // Other servers refuse it, and their primaries have no stale reads.
+        drop(peer.call(LATEST)?);
         if let Some(name) = &self.client_name {
             drop(peer.call(&[b"CLIENT", b"SETNAME", name.as_bytes()])?);
         }
@@ -202,6 +207,20 @@ impl Peer {
 
     fn is_keypact(&mut self) -> io::Result<bool> {
         Ok(self.info("server")?.contains("\nkeypact_version:"))
+    }
+
+    /// Warns if this is a node of an earlier release, and may answer reads from a replica that is behind.
+    pub(super) fn warn_of_stale_reads(&mut self) -> io::Result<()> {
+        let is_stale = |pair: &[Vec<u8>]| pair[0] == b"reads" && pair[1] == b"stale";
+        if self.call(LATEST)?.is_err_and(|error| !error.starts_with("ERR unknown command"))
+            && self.call(&[b"KEYSPACE", b"LIST"])?.is_ok_and(|fields| fields.windows(2).any(is_stale))
+        {
+            note(
+                "warning: the source is of an earlier release, so the copy of a keyspace with READS stale may lack its latest \
+                 writes; upgrade the source, or change READS during the copy",
+            );
+        }
+        Ok(())
     }
 
     /// The databases that hold keys. Changes the selected one.

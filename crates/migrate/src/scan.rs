@@ -8,7 +8,8 @@ use keypact_resp::encode_command;
 
 use super::peer::{Head, Peer, unexpected};
 use super::rdb;
-use super::writer::{Writer, now_ms};
+use super::writer::Writer;
+use crate::clock::{Clock, unknown_time};
 use crate::output::note;
 
 /// The source buffers the replies of one pipeline, whose length adapts to keep them near this size.
@@ -21,6 +22,7 @@ pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
         writer
             .omit("the keys of other nodes", "this node lists only its own; repeat for each with --replace");
     }
+    peer.warn_of_stale_reads()?;
     copy_functions(peer, writer)?;
     if peer.call(&[b"INFO", b"search"])?.is_ok_and(|info| crate::indexes::exist(&info.concat())) {
         crate::indexes::warn();
@@ -52,6 +54,7 @@ pub(super) fn copy_database(
     let options: &[&[u8]] = if pattern == b"*" { &[] } else { &[b"MATCH", pattern] };
     // Redis has `PEXPIRETIME` since 7.0. The call is incomplete, so it needs no key.
     let has_expire_time = !peer.call(&[b"PEXPIRETIME"])?.is_err_and(|error| is_unknown_command(&error));
+    let clock = if has_expire_time { None } else { Some(Clock::read(peer)?.ok_or_else(unknown_time)?) };
     peer.require(&[b"SELECT", database.to_string().as_bytes()])?;
     let (mut cursor, mut window) = (b"0".to_vec(), 1);
     loop {
@@ -62,7 +65,7 @@ pub(super) fn copy_database(
         on_page(&mut wanted)?;
         let mut keys = &wanted[..];
         while let Some(part @ [_, ..]) = keys.split_off(..window.min(keys.len())) {
-            let bytes_per_key = copy_keys(peer, part, has_expire_time, writer)? / part.len() as u64;
+            let bytes_per_key = copy_keys(peer, part, clock, writer)? / part.len() as u64;
             window =
                 ((WINDOW_BYTES / bytes_per_key.max(1)) as usize).clamp(1, MAX_WINDOW_KEYS.min(2 * window));
         }
@@ -94,15 +97,15 @@ fn is_before_functions(info: &str) -> bool {
     info.lines().find_map(major).is_some_and(|major| major < 7)
 }
 
-/// Returns the size of the keys' payloads.
+/// Returns the size of the keys' payloads. `clock` is that of a source which tells only remaining times.
 fn copy_keys(
     peer: &mut Peer,
     keys: &[Vec<u8>],
-    has_expire_time: bool,
+    clock: Option<Clock>,
     writer: &mut Writer,
 ) -> io::Result<u64> {
     let (mut commands, mut total_bytes, mut undumpable) = (BytesMut::new(), 0_u64, Vec::new());
-    let (expiry_command, base_ms) = if has_expire_time { ("PEXPIRETIME", 0) } else { ("PTTL", now_ms()) };
+    let (expiry_command, base_ms) = clock.map_or(("PEXPIRETIME", 0), |clock| ("PTTL", clock.now_ms()));
     for key in keys {
         encode_command(&[expiry_command.as_bytes(), key], &mut commands);
         encode_command(&[b"DUMP", key], &mut commands);
@@ -114,6 +117,7 @@ fn copy_keys(
         let expiry = match peer.head()? {
             Head::Integer(-1) => Ok(None),
             // A missing key gives -2, which counts as expired.
+            Head::Integer(..0) => Ok(Some(0)),
             Head::Integer(ms) => Ok(Some(base_ms.saturating_add(ms))),
             Head::Error(error) => Err(error),
             _ => return Err(unexpected()),

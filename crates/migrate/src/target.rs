@@ -1,5 +1,6 @@
 //! Sends batches, resends them across failovers, and accounts for every key.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -11,13 +12,15 @@ use serde::Serialize;
 use super::ledger::{Entry, Ledger, warn_unchecked};
 use super::meter::{Pace, lead};
 use super::peer::{Head, Peer, unexpected};
-use super::writer::{Batch, Expect, Step, now_ms};
+use super::writer::{Batch, Expect, Step};
+use crate::clock::Clock;
 use crate::host::channel::Receiver;
 use crate::host::{self, Instant, thread};
 use crate::link::is_permanent;
 use crate::output::{counted, grouped, note};
 use crate::registration::{Registration, Role};
 use crate::server::Server;
+use crate::unsupported::Unsupported;
 
 const RETRY_FOR_NS: u64 = 30 * SECOND_NS;
 const MAX_LISTED_PROBLEMS: usize = 1_000;
@@ -30,7 +33,7 @@ const FATAL: [&str; 5] = ["OOM", "READONLY", "MISCONF", "DISKFULL", "MOVED"];
 const CHECKS_PER_BATCH: usize = 8_192;
 /// A replica that serves stale reads gets this long to catch up, before a key counts as lost.
 const SETTLE_PAUSE: Duration = Duration::from_secs(1);
-/// A key that is gone this close to its expiry time may have expired by the target's clock.
+/// A key that is gone this close to its expiry time may have expired by the clock of another of the target's nodes.
 const CLOCK_SKEW_MS: i64 = 1_000;
 const LOST: &str = "the target no longer holds all of it: it was evicted, or a client changed it";
 /// Starts the error for a list or stream that is shorter or longer than what was sent.
@@ -46,6 +49,10 @@ pub struct Report {
     /// Keys that had expired, or were deleted during the scan.
     pub expired: u64,
     pub failed: u64,
+    /// Whether nothing has failed.
+    pub complete: bool,
+    /// The keys that the target cannot hold. They count as failed too, unless their type may be left out.
+    pub skipped: BTreeMap<Unsupported, u64>,
     /// The failed keys that the target acknowledged, and no longer held at the end.
     pub lost: u64,
     /// The partly evicted keys that were deleted.
@@ -70,6 +77,8 @@ pub(super) struct Target {
     error: Option<String>,
     ledger: Ledger,
     accepts_evictions: bool,
+    allowed_missing: Vec<Unsupported>,
+    pub(super) clock: Option<Clock>,
     report: Report,
 }
 
@@ -101,6 +110,8 @@ impl Target {
             )));
         }
         Ok(Target {
+            clock: Clock::read(&mut peer)?,
+            allowed_missing: Vec::new(),
             server,
             connection: Some((peer, None)),
             error: None,
@@ -120,6 +131,11 @@ impl Target {
     /// For a mirror, which no client writes to: a key that is not whole is deleted, and is no failure.
     pub(super) fn accepting_evictions(self, accepts_evictions: bool) -> Target {
         Target { accepts_evictions, ..self }
+    }
+
+    /// Keys of these types are no failure if the target cannot hold them.
+    pub(super) fn allow_missing(&mut self, types: &[Unsupported]) {
+        self.allowed_missing = types.to_vec();
     }
 
     pub(super) fn max_argument_bytes(&mut self) -> io::Result<usize> {
@@ -149,7 +165,7 @@ impl Target {
             }
         }
         self.check_copied_keys()?;
-        Ok(self.report)
+        Ok(Report { complete: self.report.failed == 0, ..self.report })
     }
 
     /// Reports the copied keys that are gone or incomplete. Except in a mirror it deletes none, since a client may have made the change.
@@ -170,7 +186,10 @@ impl Target {
                 checks.steps.push(Step::Reply(Expect::Intact(*reply)));
             }
             let mut errors = self.send(&checks)?;
-            if !has_settled && errors.iter().any(Option::is_some) {
+            let is_unexplained = |(entry, error): (&Entry, &Option<String>)| {
+                error.is_some() && !self.has_passed(entry.expires_ms)
+            };
+            if !has_settled && part.iter().zip(&errors).any(is_unexplained) {
                 thread::sleep(SETTLE_PAUSE);
                 (errors, has_settled) = (self.send(&checks)?, true);
             }
@@ -194,9 +213,14 @@ impl Target {
         Ok(())
     }
 
+    /// Whether the target is known to have reached this Unix time.
+    fn has_passed(&self, unix_ms: i64) -> bool {
+        self.clock.is_some_and(|clock| unix_ms <= clock.now_ms())
+    }
+
     fn lose(&mut self, entry: &Entry) {
         self.report.keys -= 1;
-        if entry.expires_ms <= now_ms() + CLOCK_SKEW_MS {
+        if self.has_passed(entry.expires_ms.saturating_sub(CLOCK_SKEW_MS)) {
             self.report.expired += 1;
         } else {
             self.report.lost += 1;
@@ -280,7 +304,7 @@ impl Target {
                     Some(error) if has_code(&error, &FATAL) => return Err(io::Error::other(error)),
                     error => self.error = self.error.take().or(error),
                 },
-                Step::Key { key, error, is_multipart, expires_ms, check } => {
+                Step::Key { key, error, is_multipart, expires_ms, check, unsupported } => {
                     match error.or(self.error.take()) {
                         None => {
                             self.report.keys += 1;
@@ -291,10 +315,12 @@ impl Target {
                             unlink(&key, &mut cleanup)
                         }
                         Some(reason) => {
-                            self.problem(
-                                format!("key {} of database {}", quoted(&key), batch.database),
-                                reason,
-                            );
+                            if expires_ms.is_some_and(|at_ms| self.has_passed(at_ms)) {
+                                self.report.expired += 1;
+                            } else {
+                                let what = format!("key {} of database {}", quoted(&key), batch.database);
+                                self.fail_key(what, reason, unsupported);
+                            }
                             if is_multipart {
                                 unlink(&key, &mut cleanup);
                             }
@@ -325,6 +351,25 @@ impl Target {
         let Ok(reply) = peer.call(&[b"FUNCTION", b"LIST", b"WITHCODE"]) else { return false };
         self.connection = Some((peer, selected));
         reply.is_ok_and(|fields| fields.iter().any(|field| field == code))
+    }
+
+    /// `suspected` is why the target may be unable to hold the key.
+    fn fail_key(&mut self, what: String, reason: String, suspected: Option<Unsupported>) {
+        let lacks_type = reason.starts_with("ERR unknown command") || has_code(&reason, &["UNSUPPORTED"]);
+        let unsupported = match suspected {
+            _ if reason == NO_FIELD_EXPIRY => Some(Unsupported::FieldExpiry),
+            Some(Unsupported::Json) => suspected.filter(|_| lacks_type),
+            // Redis has the command, but refuses Keypact's format.
+            Some(Unsupported::Bloom) => suspected.filter(|_| lacks_type || has_code(&reason, &["ERR"])),
+            _ => suspected,
+        };
+        if let Some(unsupported) = unsupported {
+            *self.report.skipped.entry(unsupported).or_default() += 1;
+            if self.allowed_missing.contains(&unsupported) {
+                return note(format!("left out: {what}: {}", unsupported.reason()));
+            }
+        }
+        self.problem(what, reason);
     }
 
     fn problem(&mut self, what: String, reason: String) {

@@ -2,17 +2,22 @@
 //!
 //! Invariant: a batch may be sent again after any part of it was applied. A key's first command resets it. A list
 //! that continues from the previous batch is trimmed first, and a stream continues in a transaction.
+//!
+//! Every deadline is passed on as it is, and the target decides what has expired.
 
 use std::io;
 
 use bytes::BytesMut;
 use keypact_data::internal::values::{Kind, Shape};
 use keypact_data::rdb::{Detail, MAX_PAYLOAD_BYTES};
+use keypact_node::internal::NodeBug;
 use keypact_resp::{encode_bulk, encode_command};
 
 use super::ledger::Check;
 use super::meter::Meter;
+use crate::host;
 use crate::host::channel::Sender;
+use crate::unsupported::Unsupported;
 
 const BATCH_STEPS: usize = 16_384;
 const BATCH_BYTES: usize = 2 << 20;
@@ -21,10 +26,6 @@ const CHUNK_BYTES: usize = 32 << 10;
 /// Keypact closes a connection whose command is larger than these.
 const MAX_ARGUMENTS: usize = 1 << 20;
 const COMMAND_SLACK_BYTES: usize = 64 << 10;
-
-pub(super) fn now_ms() -> i64 {
-    crate::host::wall_ms().cast_signed()
-}
 
 /// What a command's reply must be.
 #[derive(Clone, Copy)]
@@ -46,6 +47,8 @@ pub(super) enum Step {
         is_multipart: bool,
         expires_ms: Option<i64>,
         check: Check,
+        /// Why a target may be unable to hold it.
+        unsupported: Option<Unsupported>,
     },
     Library {
         code: Vec<u8>,
@@ -84,6 +87,7 @@ struct Current {
     deadlines: Vec<(u64, Vec<u8>)>,
     expiring_fields: u64,
     last_deadline_ms: u64,
+    unsupported: Option<Unsupported>,
 }
 
 #[derive(Default)]
@@ -96,7 +100,6 @@ pub(super) struct Writer {
     /// The limit for `RESTORE`, if it is higher than `max_argument_bytes`.
     max_payload_bytes: usize,
     in_transaction: bool,
-    keeps_expired: bool,
     overwrites: bool,
     meter: Meter,
     batch: Batch,
@@ -133,11 +136,6 @@ impl Writer {
     /// For checking a file.
     pub(super) fn discarding() -> Writer {
         Writer::default()
-    }
-
-    /// For a snapshot that commands will follow, which may extend a deadline that has passed by now.
-    pub(super) fn keep_expired(&mut self, keeps_expired: bool) {
-        self.keeps_expired = keeps_expired;
     }
 
     /// For a target whose keys are in use. No batch ends within a key, and a key that has vanished at the source is deleted.
@@ -204,7 +202,10 @@ impl Writer {
     }
 
     pub(super) fn begin(&mut self, key: Vec<u8>, expiry: Option<i64>) {
-        let is_expired = !self.keeps_expired && expiry.is_some_and(|at_ms| at_ms <= now_ms());
+        // A missing key has such a deadline, and `SET` would refuse it.
+        let past_ms =
+            if NodeBug::ToolTrustsOwnClock.is_planted() { host::wall_ms().cast_signed() } else { 0 };
+        let is_expired = expiry.is_some_and(|at_ms| at_ms <= past_ms);
         self.current = Current { key, expiry, is_expired, ..Current::default() };
         self.chunk.clear();
     }
@@ -224,6 +225,7 @@ impl Writer {
             sizes.clone().sum::<usize>() <= limit + COMMAND_SLACK_BYTES && sizes.all(|size| size <= limit);
         if !self.is_ignoring() && (!fits || arguments.len() + 2 > MAX_ARGUMENTS) {
             self.fail(format!("a part of it exceeds the target's limit of {limit} bytes"));
+            self.current.unsupported = Some(Unsupported::TooLarge);
         }
         !self.is_ignoring()
     }
@@ -285,6 +287,7 @@ impl Writer {
     /// Adds a chunk of a value that has Keypact's own format. Loading a chunk can be repeated, and fails if the key has vanished.
     pub(super) fn chunk(&mut self, kind: Kind, cursor: u64, bytes: &[u8]) -> io::Result<()> {
         if self.current.commands == 0 {
+            self.current.unsupported = (kind == Kind::Bloom).then_some(Unsupported::Bloom);
             self.command("UNLINK", &[], Expect::Success)?;
         }
         self.command(kind.commands().add, &[cursor.to_string().as_bytes(), bytes], Expect::Success)
@@ -292,15 +295,13 @@ impl Writer {
 
     /// Writes a whole JSON document.
     pub(super) fn document(&mut self, text: &[u8]) -> io::Result<()> {
+        self.current.unsupported = Some(Unsupported::Json);
         self.command("UNLINK", &[], Expect::Success)?;
         self.command(Kind::Json.commands().add, &[b"$", text], Expect::Success)
     }
 
-    /// Adds a hash field, unless its deadline, in Unix milliseconds, has passed.
+    /// Adds a hash field. Its deadline is in Unix milliseconds.
     pub(super) fn field(&mut self, name: &[u8], value: &[u8], deadline_ms: Option<u64>) -> io::Result<()> {
-        if !self.keeps_expired && deadline_ms.is_some_and(|at_ms| at_ms <= now_ms() as u64) {
-            return Ok(());
-        }
         self.item(Kind::Hash, name, value)?;
         self.current.deadlines.extend(deadline_ms.map(|at_ms| (at_ms, name.to_vec())));
         Ok(())
@@ -357,18 +358,20 @@ impl Writer {
             self.command("PEXPIREAT", &[at_ms.to_string().as_bytes()], Expect::Success)?;
         }
         let Current { expiring_fields, items_sent, last_deadline_ms, .. } = self.current;
-        let Current { key, expiry, check, is_expired, error, commands, .. } =
+        let Current { key, expiry, check, is_expired, error, commands, unsupported, .. } =
             std::mem::take(&mut self.current);
         // A hash also expires with its last field.
         let emptied_ms =
             (expiring_fields > 0 && expiring_fields == items_sent).then_some(last_deadline_ms as i64);
         let expires_ms = expiry.into_iter().chain(emptied_ms).min();
-        let is_multipart = commands + u64::from(error.is_some()) > 1;
+        // In place, the target may still have an earlier value of a key that it cannot hold.
+        let is_multipart =
+            commands + u64::from(error.is_some()) > 1 || (self.overwrites && unsupported.is_some());
         let is_gone = is_expired || (commands == 0 && error.is_none());
         self.batch.steps.push(if is_gone {
             Step::Expired
         } else {
-            Step::Key { key, error, is_multipart, expires_ms, check }
+            Step::Key { key, error, is_multipart, expires_ms, check, unsupported }
         });
         self.flush_if_full()
     }

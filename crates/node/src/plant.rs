@@ -103,8 +103,9 @@ bugs! {
     (CatalogLeaseNeverEnds, "catalog-lease-never-ends", "swarm", "a node acts on its catalog although its lease has expired"),
     (ChangeIgnoresLeases, "change-ignores-leases", "swarm", "a change of the catalog is acknowledged while a node that lacks it holds a lease"),
     (ScriptMessagesOvertake, "script-messages-overtake", "swarm", "a script's messages are published by its leader, and not by its client's node"),
-    (ToolTrustsOwnClock, "tool-trusts-own-clock", "swarm", "a tool takes the clock of its machine for that of a server"),
-    (ToolReadsStaleReplica, "tool-reads-stale-replica", "swarm", "a tool reads a keyspace with READS stale from any replica"),
+    (ToolTrustsOwnClock, "tool-trusts-own-clock", "swarm", "a tool leaves out the keys that have expired by the clock of its machine"),
+    (LatestReadIsStale, "latest-read-is-stale", "swarm", "a connection that asks for the latest writes, as a tool does, reads any replica"),
+    (StandbyHidesSkipped, "standby-hides-skipped", "swarm", "a standby counts as complete although it has skipped documents or Bloom filters"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -7,6 +7,7 @@ use clap::Args;
 use keypact_migrate::copy::{self, Source};
 use keypact_migrate::finish::FinishRequest;
 use keypact_migrate::server::Server;
+use keypact_migrate::unsupported::Unsupported;
 use keypact_migrate::{export, import};
 
 use super::feed_offer::FeedFlags;
@@ -44,7 +45,7 @@ Examples:
 Without --follow, stop writes to the cluster first: it is read key by key.
 
 Exit codes: 0 all copied; 1 some keys were not copied, each named on standard error; 2 stopped early.
-With --follow: 0 caught up after Ctrl-C or SIGTERM; 1 could not catch up; 2 failed; 130 stopped. Run it again to resume.
+With --follow: 0 caught up after Ctrl-C or SIGTERM; 1 could not catch up, or the target cannot hold some keys; 2 failed; 130 stopped. Run it again to resume.
 Keyspaces without a feed, such as gossip, are copied periodically and after Ctrl-C. With --json, lag_ms covers all keyspaces, feed_lag_ms and lag_bytes those with a feed, and copied_keyspaces names the others.
 With --promote: 0 done; 1 done, but the copy was incomplete; 2 failed.";
 
@@ -85,6 +86,9 @@ pub(crate) struct Export {
     /// End following for good, and let the target's keys expire; needs only the target
     #[arg(long, conflicts_with_all = ["follow", "replace", "enable_feed"])]
     promote: bool,
+    /// Count the copy as complete although the target cannot hold the keys of these types: json, bloom
+    #[arg(long, value_name = "TYPE,..", value_delimiter = ',', value_parser = Unsupported::parse_type)]
+    allow_missing: Vec<Unsupported>,
     #[command(flatten)]
     offer: FeedFlags,
     #[command(flatten)]
@@ -138,7 +142,7 @@ impl Import {
             Source::File(_) if self.follow || self.compare => Err(Failure::cannot(
                 "--follow and --compare need a running server: HOST:PORT or redis://HOST",
             )),
-            source => self.shared.copy(&source, target),
+            source => self.shared.copy(&source, target, &[]),
         }
     }
 }
@@ -192,12 +196,19 @@ impl Export {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let Shared { replace, json, .. } = self.shared;
         if self.promote {
-            return export::promote(&self.shared.redis(&self.target)?, json);
+            return export::promote(&self.shared.redis(&self.target)?, &self.allow_missing, json);
         }
         let (source, target) = (self.shared.connect.server()?, self.shared.redis(&self.target)?);
         match self.follow {
             true => export::follow(
-                &export::Options { source, target, replace, is_service: self.service, json },
+                &export::Options {
+                    source,
+                    target,
+                    replace,
+                    is_service: self.service,
+                    allowed_missing: self.allow_missing,
+                    json,
+                },
                 &self.offer.offer(),
                 |request| {
                     finish_at_signal(
@@ -208,7 +219,7 @@ impl Export {
                     )
                 },
             ),
-            false => self.shared.copy(&Source::Server(source), target),
+            false => self.shared.copy(&Source::Server(source), target, &self.allow_missing),
         }
     }
 }
@@ -265,9 +276,9 @@ impl Shared {
         Ok(Server::new(vec![format!("{host}:{port}")], credentials, database))
     }
 
-    fn copy(&self, source: &Source, target: Server) -> Result<(), Failure> {
+    fn copy(&self, source: &Source, target: Server, allowed_missing: &[Unsupported]) -> Result<(), Failure> {
         let started = Instant::now();
-        let mut report = copy::copy(source, target, self.replace)?;
+        let mut report = copy::copy(source, target, self.replace, allowed_missing)?;
         report.seconds = started.elapsed().as_secs_f64();
         let [keys, expired] = [report.keys, report.expired].map(|count| counted(count, "key"));
         let (libraries, failed) = (counted(report.libraries, "function library"), grouped(report.failed));

@@ -10,6 +10,7 @@ use keypact_node::backup::FORMAT;
 use super::layout::uses_gossip;
 use super::progress::Progress;
 use super::session::{self, Error, Session};
+use crate::clock::time_in;
 use crate::host::{Instant, thread};
 use crate::link::{field, info_field, integer, items, text};
 use crate::output::note;
@@ -26,6 +27,16 @@ fn optional(session: &mut Session, command: &[&[u8]]) -> Result<Option<Value>, E
 pub fn cluster_id(session: &mut Session) -> Result<String, Error> {
     let info = optional(session, &[b"INFO", b"server"])?.as_ref().map(text).unwrap_or_default();
     Ok(info_field(&info, "keypact_cluster_id").unwrap_or_default().to_owned())
+}
+
+/// The cluster's Unix time. `None` only from an earlier release, for a user without `+info`.
+pub fn cluster_time_ms(session: &mut Session) -> Result<Option<u64>, Error> {
+    let mut time_ms =
+        optional(session, &[b"BACKUP", b"INFO"])?.and_then(|info| integer(field(&info, "time_ms")));
+    if time_ms.is_none() {
+        time_ms = optional(session, &[b"INFO", b"server"])?.and_then(|info| time_in(&text(&info)));
+    }
+    Ok(time_ms.map(i64::unsigned_abs))
 }
 
 /// Names the nodes whose gossip writes the session's snapshots have not waited for. Call this once those have begun.
@@ -67,10 +78,15 @@ pub fn begin(
     session: &mut Session,
     writer: &mut Writer<'_>,
 ) -> Result<(Vec<Keyspace>, Option<FeedStart>), Error> {
+    let began = Instant::now();
+    let at_beginning = |now_ms: u64| now_ms.saturating_sub(began.elapsed().as_millis() as u64);
     let keyspaces = session::keyspaces(&session.call(&[b"BACKUP", b"BEGIN", FORMAT.as_bytes()])?)?;
     warn_of_skipped_nodes(session, &keyspaces)?;
     let cut = optional(session, &[b"BACKUP", b"CURSOR"])?.unwrap_or(Value::Null);
     let [cursor @ Value::Bulk(_), Value::Integer(time_ms), Value::Integer(swaps), ..] = items(&cut) else {
+        if let Some(now_ms) = cluster_time_ms(session)? {
+            writer.set_created_ms(at_beginning(now_ms));
+        }
         return Ok((keyspaces, None));
     };
     let start = FeedStart {
@@ -79,6 +95,7 @@ pub fn begin(
         time_ms: time_ms.unsigned_abs(),
         swaps: swaps.unsigned_abs(),
     };
+    writer.set_created_ms(at_beginning(start.time_ms));
     writer.set_feed(start.clone());
     Ok((keyspaces, Some(start)))
 }

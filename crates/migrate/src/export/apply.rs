@@ -9,9 +9,11 @@ use keypact_resp::{Arguments, Value};
 use super::Stop;
 use super::seen::Seen;
 use super::standby::Standby;
-use crate::link::{Link, Pipeline, items};
+use super::state::State;
+use crate::link::{Link, Pipeline, error_in, items, number, permanent};
 use crate::output::note;
 use crate::target::quoted;
+use crate::unsupported::Unsupported;
 
 const NO_FIELD_EXPIRY: &str = "the target has no expiry times of hash fields (it needs Redis 7.4 or Valkey 9), \
                                so fields expire there only while it follows";
@@ -24,43 +26,49 @@ const OPTIONAL: [(&str, &str); 4] = [
     ("xcfgset", "the target has no XCFGSET, so the idempotence settings of streams are left out"),
 ];
 
-const NO_FILTERS: &str = "only a current Keypact can load Keypact's Bloom filters, so the target gets none";
-
-/// A target gets all of these or none, because a filter that lacks its earlier items would give wrong answers.
-const FILTERS: [(&str, &str); 3] =
-    [("bf.reserve", NO_FILTERS), ("bf.madd", NO_FILTERS), ("bf.loadchunk", NO_FILTERS)];
-
-/// The optional operations that a target lacks.
+/// What a target lacks.
 #[derive(Default)]
-pub(super) struct Missing(Vec<(&'static str, &'static str)>);
+pub(super) struct Missing {
+    /// Rows of [`OPTIONAL`].
+    operations: Vec<(&'static str, &'static str)>,
+    types: Vec<Unsupported>,
+}
 
 impl Missing {
-    /// A target that refuses `COMMAND` is taken to have them all. It refuses a transaction with one that it lacks.
     pub(super) fn read(target: &mut Link) -> io::Result<Missing> {
         let mut missing = Missing::default();
-        let mut lacks = |name: &str| -> io::Result<bool> {
-            Ok(items(&target.call(&[b"COMMAND", b"INFO", name.as_bytes()])?).iter().any(Value::is_null))
-        };
         for operation in OPTIONAL {
-            if lacks(operation.0)? {
-                missing.0.push(operation);
+            if lacks(target, operation.0)? {
+                missing.operations.push(operation);
             }
         }
         // Redis has `BF.LOADCHUNK` too, for chunks of its own format.
-        if lacks("keyspace")? || lacks("bf.loadchunk")? {
-            missing.0.extend(FILTERS);
+        if lacks(target, "keyspace")? || lacks(target, "bf.loadchunk")? {
+            missing.types.push(Unsupported::Bloom);
+        }
+        if lacks(target, "json.set")? {
+            missing.types.push(Unsupported::Json);
         }
         Ok(missing)
     }
 }
 
-/// Repeats the warnings about the operations that were left out or replaced.
-pub(super) fn warn_of(operations: &BTreeSet<String>) {
-    let used = OPTIONAL.iter().chain(&FILTERS).filter(|(name, _)| operations.contains(*name));
-    used.map(|(_, warning)| warning)
-        .collect::<BTreeSet<_>>()
-        .iter()
-        .for_each(|warning| note(format!("warning: {warning}")));
+fn lacks(target: &mut Link, name: &str) -> io::Result<bool> {
+    Ok(match target.call(&[b"COMMAND", b"INFO", name.as_bytes()])? {
+        // Without its arguments, the command itself does nothing.
+        Value::Error(_) => error_in(&target.call(&[name.as_bytes()])?)
+            .is_some_and(|error| error.starts_with("ERR unknown command")),
+        info => items(&info).iter().any(Value::is_null),
+    })
+}
+
+/// Repeats the warnings about the operations and values that were left out or replaced.
+pub(super) fn warn_of(state: &State) {
+    let used = OPTIONAL.iter().filter(|(name, _)| state.missing_operations.contains(*name));
+    let skipped = state.skipped.causes().into_iter().map(Unsupported::reason);
+    for warning in used.map(|(_, warning)| *warning).chain(skipped).collect::<BTreeSet<_>>() {
+        note(format!("warning: {warning}"));
+    }
 }
 
 impl Standby {
@@ -100,7 +108,18 @@ impl Standby {
         if has_old_value && (name, change.cause) != ("set", Cause::Scan) {
             self.push(database, &[b"UNLINK", &key])?;
         }
-        if let Some((_, warning)) = missing.0.iter().find(|(lacked, _)| *lacked == name) {
+        if matches!(name, "del" | "set") {
+            self.state.skipped.remove(database, &key);
+        } else if self.state.skipped.has(database, &key) {
+            return Ok(());
+        }
+        let lacked_type = Unsupported::of_operation(name).filter(|kind| missing.types.contains(kind));
+        if let Some(cause) =
+            lacked_type.or_else(|| self.is_too_large(command).then_some(Unsupported::TooLarge))
+        {
+            return self.skip(database, &key, cause);
+        }
+        if let Some((_, warning)) = missing.operations.iter().find(|(lacked, _)| *lacked == name) {
             if self.state.missing_operations.insert(name.to_owned()) {
                 note(format!("warning: key {} of database {database}: {warning}", quoted(&key)));
             }
@@ -122,6 +141,43 @@ impl Standby {
         Ok(())
     }
 
+    fn is_too_large(&self, command: &[&[u8]]) -> bool {
+        let string_bytes = match command {
+            [b"setrange", _, offset, bytes] => number::<usize>(offset).unwrap_or(0) + bytes.len(),
+            _ => 0,
+        };
+        self.layout.max_string_bytes.is_some_and(|limit| string_bytes > limit)
+            || command.iter().any(|argument| argument.len() > self.layout.max_argument_bytes)
+    }
+
+    /// Leaves a key out, with its later changes, until the source deletes or replaces it.
+    fn skip(&mut self, database: u64, key: &[u8], cause: Unsupported) -> Result<(), Stop> {
+        if self.named.insert(database, key) {
+            note(format!("warning: key {} of database {database}: {}", quoted(key), cause.reason()));
+        }
+        let is_listed = self.state.skipped.insert(database, key, cause);
+        if cause != Unsupported::TooLarge {
+            return Ok(());
+        }
+        let limit = self.layout.max_argument_bytes;
+        // Unlike those of a type, the later changes of such a key can be recognized only by its name.
+        if !is_listed {
+            return Err(
+                permanent(format!("too many values are over the target's limit of {limit} bytes")).into()
+            );
+        }
+        self.state.skipped.limit_bytes = limit;
+        self.push(database, &[b"UNLINK", key])
+    }
+
+    /// Whether the target has since become able to hold a key that was skipped. No feed would bring that key.
+    pub(super) fn can_hold_skipped(&self, missing: &Missing) -> bool {
+        self.state.skipped.with_feed().any(|cause| match cause {
+            Unsupported::TooLarge => self.layout.max_argument_bytes > self.state.skipped.limit_bytes,
+            _ => !missing.types.contains(&cause),
+        })
+    }
+
     /// `flushes` are consecutive in one transaction.
     fn add_flushes(&mut self, flushes: &[Change]) -> Result<(), Stop> {
         let keyspaces = self.state.keyspaces.clone();
@@ -132,6 +188,7 @@ impl Standby {
             let (flushed, kept): (Vec<&str>, Vec<&str>) =
                 present.partition(|name| names.contains(name.as_bytes()));
             if kept.is_empty() {
+                self.state.skipped.flush(database, |_| true);
                 self.clear(database)?;
                 continue;
             }
@@ -139,6 +196,7 @@ impl Standby {
                 if let [name] = flushed[..] { keyspaces.prefix(name, database) } else { String::new() };
             let is_flushed =
                 |key: &[u8]| keyspaces.owner(database, key).is_some_and(|(name, _)| flushed.contains(&name));
+            self.state.skipped.flush(database, is_flushed);
             self.delete(database, &prefix, is_flushed)?;
         }
         Ok(())

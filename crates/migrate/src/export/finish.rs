@@ -10,10 +10,10 @@ use super::state::{Stage, State};
 use crate::compare::digest::{Digester, KEYS_PER_PIPELINE, hash};
 use crate::host::Instant;
 use crate::import::deadlines::Shift;
-use crate::link::permanent;
+use crate::link::{Link, permanent};
 use crate::output::{counted, note};
+use crate::server::Server;
 use crate::topology::scan_all;
-use crate::writer::now_ms;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -38,6 +38,13 @@ impl Pass {
     }
 }
 
+/// The age of a Unix time on the target's clock, if both are known.
+pub(super) fn seconds_since(time_ms: Option<u64>, target: &Server) -> Option<f64> {
+    let time_ms = time_ms?.cast_signed();
+    let now_ms = Link::new(target, None).now_ms().ok()??;
+    Some((now_ms - time_ms).max(0) as f64 / 1e3)
+}
+
 impl Standby {
     /// Stores a checksum and restores the deadlines. It can be repeated.
     pub(super) fn finish(&mut self) -> Result<(), Stop> {
@@ -57,9 +64,9 @@ impl Standby {
             ))),
             stop => stop,
         })?;
-        warn_of(&self.state.missing_operations);
-        let age = |time_ms: u64| (now_ms() - time_ms as i64).max(0) as f64 / 1e3;
-        let age = self.state.copied_ms.map(|time_ms| format!(", which began {:.1} s ago", age(time_ms)));
+        warn_of(&self.state);
+        let age = seconds_since(self.state.copied_ms, &self.server)
+            .map(|age| format!(", which began {age:.1} s ago"));
         for name in self.state.keyspaces.names(false) {
             note(format!(
                 "warning: keyspace {name} has no feed, so the target lacks its changes since the copy{}",

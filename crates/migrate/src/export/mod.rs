@@ -14,24 +14,27 @@ mod monitor;
 mod periodic;
 mod run;
 mod seen;
+mod skipped;
 mod snapshot;
 mod standby;
 pub(super) mod state;
 
 use std::io;
 
-use super::writer::now_ms;
 use crate::failure::Failure;
 use crate::feeds::{FeedOffer, Keyspace, Source, StandingOffer};
 use crate::finish::FinishRequest;
 use crate::import::progress::Phase;
 use crate::output::{say, say_json};
 use crate::server::Server;
+use crate::unsupported::Unsupported;
 use monitor::{Monitor, ReaderEnd};
 use run::Run;
 use standby::Standby;
 
 const NO_FEED: &str = "no keyspace to export has a feed, so there is nothing to follow";
+const INTERRUPTED: &str =
+    "the target is not a complete copy: the export had stopped during a copy or after an error";
 pub const UNFINISHED: &str = "No key expires at the target until you resume without --service and end it with Ctrl-C, \
                           or run the command with --promote instead of --follow";
 
@@ -43,6 +46,8 @@ pub struct Options {
     pub replace: bool,
     /// A signal only pauses the export, and leaves the deadlines postponed.
     pub is_service: bool,
+    /// The types that a complete copy may lack, if the target cannot hold them.
+    pub allowed_missing: Vec<Unsupported>,
     pub json: bool,
 }
 
@@ -76,7 +81,7 @@ pub fn follow(
     let (source, standby, standing) = prepare(options, offer, &request)?;
     on_start(request.clone())?;
     let monitor = Monitor::start(source.duplicate(), options);
-    let run = Run::new(source, standby, &monitor, request, standing, offer.copy_every);
+    let mut run = Run::new(source, standby, &monitor, request, standing, offer.copy_every);
     let obstacle = run
         .run(options.is_service)
         .inspect_err(|_| monitor.end_reader(ReaderEnd::Keep))
@@ -90,7 +95,7 @@ pub fn follow(
         )));
     }
     monitor.enter(if options.is_service { Phase::Paused } else { Phase::Done });
-    Ok(())
+    run.complaint().map_or(Ok(()), |text| Err(Failure::wrong(text)))
 }
 
 /// Checks both sides before it offers to turn feeds on.
@@ -101,6 +106,7 @@ fn prepare(
 ) -> Result<(Source, Standby, StandingOffer), Failure> {
     let unchanged = |error: io::Error| Failure::cannot(format!("{error}; nothing was changed"));
     let mut standby = Standby::open(&options.target, request.clone()).map_err(unchanged)?;
+    standby.allowed_missing.clone_from(&options.allowed_missing);
     let mut source = Source::new(&options.source);
     if let Err(error) = source.greet() {
         let is_standby = standby.stored_state().is_ok_and(|state| state.is_some());
@@ -124,29 +130,27 @@ fn prepare(
 }
 
 /// Ends following for good, without the source.
-pub fn promote(target: &Server, json: bool) -> Result<(), Failure> {
+pub fn promote(target: &Server, allowed_missing: &[Unsupported], json: bool) -> Result<(), Failure> {
     let request = FinishRequest::default();
     request.make();
     let state = Standby::open(target, request).and_then(Standby::promote).map_err(Failure::cannot)?;
-    let is_complete = state.cursor.is_some();
-    let last_change_ms = state.last_change_ms.filter(|_| is_complete);
+    let complaint = match state.cursor {
+        Some(_) => state.skipped.complaint(&[allowed_missing, &state.allowed_missing].concat()),
+        None => Some(INTERRUPTED.to_owned()),
+    };
+    let last_change_ms = state.last_change_ms.filter(|_| state.cursor.is_some());
     if json {
         say_json(&serde_json::json!({
-            "complete": is_complete, "last_change_ms": last_change_ms,
+            "complete": complaint.is_none(), "skipped": state.skipped.causes(), "last_change_ms": last_change_ms,
             "copied_once": state.keyspaces.names(false), "copied_ms": state.copied_ms,
         }))?;
     } else {
-        let age = |time_ms: u64| (now_ms() - time_ms as i64).max(0) as f64 / 1e3;
-        let last = last_change_ms.map(|time_ms| format!("; its last change is {:.1} s old", age(time_ms)));
+        let last = finish::seconds_since(last_change_ms, target)
+            .map(|age| format!("; its last change is {age:.1} s old"));
         say(format!(
             "promoted: the target follows no source, and its keys expire{}",
             last.unwrap_or_default()
         ));
     }
-    match is_complete {
-        true => Ok(()),
-        false => Err(Failure::wrong(
-            "the target is not a complete copy: the export had stopped during a copy or after an error",
-        )),
-    }
+    complaint.map_or(Ok(()), |text| Err(Failure::wrong(text)))
 }

@@ -16,6 +16,7 @@ use crate::host::{Instant, thread};
 use crate::import::progress::Phase;
 use crate::link::{field, items, text};
 use crate::output::{counted, note, say, say_json};
+use crate::unsupported::Unsupported;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An older measurement of the lag is not shown.
@@ -44,10 +45,23 @@ struct Status {
     /// Applied by the latest copy.
     copied_changes: u64,
     full_copies: u64,
+    /// Whether the target has all keys, apart from its lag and the types that may be left out.
+    complete: bool,
+    /// What the target lacks because it cannot hold it.
+    skipped: BTreeSet<Unsupported>,
 }
 
 impl Status {
     fn line(&self) -> String {
+        let lacked: Vec<&str> = self.skipped.iter().map(|cause| cause.plural()).collect();
+        if lacked.is_empty() {
+            self.progress()
+        } else {
+            format!("{}; the target lacks {}", self.progress(), lacked.join(" and "))
+        }
+    }
+
+    fn progress(&self) -> String {
         let changes = counted(self.changes, "change");
         match (self.phase, self.feed_lag_ms.zip(self.lag_bytes)) {
             (Phase::Connecting, _) => "connecting".to_owned(),
@@ -81,6 +95,8 @@ struct Position {
 struct Board {
     status: Status,
     position: Option<Position>,
+    /// Whether the target lacks nothing that it should have at its position.
+    is_whole: bool,
     /// The keyspaces for which the reader of a copy may be stored.
     copy_selections: BTreeSet<String>,
     /// Those that the target has.
@@ -110,6 +126,7 @@ impl Board {
         if !is_current || self.status.phase != Phase::Following {
             (self.status.feed_lag_ms, self.status.lag_bytes) = (None, None);
         }
+        self.status.complete = self.position.is_some() && self.is_whole;
         let copy_age_ms = match self.status.copied_keyspaces.is_empty() {
             true => Some(0),
             false => self.copied_at.map(|time| (time.elapsed().as_millis() as u64).max(1)),
@@ -213,6 +230,12 @@ impl Monitor {
             Err(Error::Refused(_)) => Ok(()),
             result => result,
         }
+    }
+
+    pub(super) fn record_skipped(&self, skipped: BTreeSet<Unsupported>, is_whole: bool) {
+        let mut board = lock(&self.board);
+        board.status.skipped = skipped;
+        board.is_whole = is_whole;
     }
 
     pub(super) fn record_copied(&self, changes: usize) {

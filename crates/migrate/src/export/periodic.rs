@@ -3,6 +3,7 @@
 //! The target may keep such keys outside transactions, so these writes do not go with the state. The copy watches that instead, and
 //! ends once the target is promoted or taken over. Deadlines stay as they are, since no change will delete the keys.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufReader};
 use std::time::Duration;
 
@@ -19,10 +20,18 @@ use crate::link::{Link, Pipeline, is_permanent, permanent};
 use crate::server::Server;
 use crate::target::is_fatal;
 use crate::topology::{Topology, scan_matching};
+use crate::unsupported::Unsupported;
 use crate::writer::Writer;
 use crate::{rdb, scan};
 
 const STATE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A copy that has every key which the target can hold.
+pub(super) struct Copied {
+    /// The source's Unix time at its beginning.
+    pub(super) began_ms: Option<u64>,
+    pub(super) skipped: BTreeSet<Unsupported>,
+}
 
 pub(super) struct PeriodicCopy {
     source: Server,
@@ -59,7 +68,8 @@ impl PeriodicCopy {
     }
 
     /// An error is permanent if a repetition would meet it again. The last copy has the writes of all gossip replicas.
-    pub(super) fn run(mut self, is_last: bool) -> io::Result<()> {
+    pub(super) fn run(mut self, is_last: bool) -> io::Result<Copied> {
+        let began_ms = Link::new(&self.source, None).now_ms().ok().flatten().map(i64::unsigned_abs);
         let (snapshot, refusal) =
             match is_last.then(|| Snapshot::begin(&self.source, &self.keyspaces)).transpose() {
                 Ok(snapshot) => (snapshot.flatten(), None),
@@ -68,11 +78,13 @@ impl PeriodicCopy {
             };
         let copied = Transfer::open(self.target.clone(), true)
             .map_err(|error| ("target", error))
-            .and_then(|transfer| transfer.run(|writer| self.overwrite(snapshot, writer)))
+            .and_then(|transfer| transfer.run(|writer| self.overwrite(snapshot, is_last, writer)))
             .and_then(|report| self.delete_unseen().map(|()| report).map_err(|error| ("target", error)))
             .and_then(|report| refusal.map_or(Ok(report), Err));
         match copied {
-            Ok(report) if report.failed == 0 => Ok(()),
+            Ok(report) if report.failed == report.skipped.values().sum::<u64>() => {
+                Ok(Copied { began_ms, skipped: report.skipped.into_keys().collect() })
+            }
             Ok(report) => Err(permanent(format!("{} not copied; see above", report.failed))),
             Err((side, error)) => {
                 let reason = format!("{side}: {error}");
@@ -107,9 +119,14 @@ impl PeriodicCopy {
         Ok(())
     }
 
-    fn overwrite(&mut self, snapshot: Option<Snapshot>, writer: &mut Writer) -> io::Result<()> {
+    fn overwrite(
+        &mut self,
+        snapshot: Option<Snapshot>,
+        is_last: bool,
+        writer: &mut Writer,
+    ) -> io::Result<()> {
         writer.overwrite_in_place();
-        let Some(snapshot) = snapshot else { return self.scan(writer) };
+        let Some(snapshot) = snapshot else { return self.scan(is_last, writer) };
         let read = rdb::read_records(&mut BufReader::new(snapshot), |file, record| match record {
             Record::Key(key) if self.is_wanted(key.database, &key.name) => {
                 self.check_state()?;
@@ -122,9 +139,12 @@ impl PeriodicCopy {
         read.map(drop)
     }
 
-    fn scan(&mut self, writer: &mut Writer) -> io::Result<()> {
+    fn scan(&mut self, is_last: bool, writer: &mut Writer) -> io::Result<()> {
         for link in Topology::discover(&self.source)?.links(&self.source) {
             let mut peer = link.dial()?;
+            if is_last {
+                peer.warn_of_stale_reads()?;
+            }
             for (database, pattern) in self.keyspaces.patterns_without_feed() {
                 writer.enter(database)?;
                 scan::copy_database(&mut peer, (database, pattern.as_bytes()), writer, |keys| {

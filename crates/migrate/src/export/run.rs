@@ -13,6 +13,7 @@ use keypact_node::internal::NodeBug;
 use super::apply::Missing;
 use super::keyspaces::Keyspaces;
 use super::monitor::Monitor;
+use super::periodic::Copied;
 use super::standby::Standby;
 use super::state::Stage;
 use super::{FinishRequest, Stop, UNFINISHED};
@@ -45,8 +46,7 @@ pub(super) struct Run<'a> {
     libraries: Option<BTreeMap<String, Vec<u8>>>,
     has_warned_of_libraries: bool,
     offer: StandingOffer,
-    /// Each copy returns the Unix time at which it began.
-    copier: Copier<u64>,
+    copier: Copier<Copied>,
 }
 
 impl<'a> Run<'a> {
@@ -73,7 +73,7 @@ impl<'a> Run<'a> {
     }
 
     /// Returns why the target had not caught up at the end, or `None` if it had. Unless it `only_pauses`, it then hands the target over.
-    pub(super) fn run(mut self, only_pauses: bool) -> io::Result<Option<String>> {
+    pub(super) fn run(&mut self, only_pauses: bool) -> io::Result<Option<String>> {
         self.claim()?;
         let mut is_last_copy = false;
         loop {
@@ -105,6 +105,15 @@ impl<'a> Run<'a> {
         }
     }
 
+    /// Why the target is no complete copy, even if it has caught up.
+    pub(super) fn complaint(&self) -> Option<String> {
+        self.standby.state.skipped.complaint(&self.standby.allowed_missing)
+    }
+
+    fn report_skipped(&self) {
+        self.monitor.record_skipped(self.standby.state.skipped.causes(), self.complaint().is_none());
+    }
+
     fn explain(&mut self, error: io::Error) -> io::Error {
         self.standby.discard();
         let state = &self.standby.state;
@@ -126,7 +135,10 @@ impl<'a> Run<'a> {
         self.copier.reset();
         let obstacle = match outcome {
             Ok(()) => None,
-            Err(Stop::Incomplete(reason)) => Some(reason),
+            Err(Stop::Incomplete(reason)) => {
+                self.monitor.record_skipped(self.standby.state.skipped.causes(), false);
+                Some(reason)
+            }
             Err(stop) => return Err(stop),
         };
         self.standby.discard();
@@ -141,6 +153,9 @@ impl<'a> Run<'a> {
     fn catch_up(&mut self) -> Result<(), Stop> {
         if !self.needs_copy {
             self.standby.resume()?;
+            if self.standby.can_hold_skipped(&self.missing) {
+                return Err(Stop::NeedsCopy("the target can now hold keys that were left out".to_owned()));
+            }
         }
         if self.needs_copy || self.standby.state.cursor.is_none() {
             self.copy()?;
@@ -149,6 +164,7 @@ impl<'a> Run<'a> {
         let (selection, mut checked_at, mut catch_up) =
             (self.selection(), Instant::now(), CatchUp::default());
         let mut cursor = self.standby.state.cursor.clone().expect("a copy has ended");
+        self.report_skipped();
         self.monitor.record_applied(0, &selection, &cursor);
         self.monitor.enter(Phase::Following);
         loop {
@@ -160,6 +176,7 @@ impl<'a> Run<'a> {
             }
             let batch = self.apply_batch(&selection, &cursor, !is_catching_up)?;
             let changes = batch.transactions.iter().map(|transaction| transaction.changes.len()).sum();
+            self.report_skipped();
             self.monitor.record_applied(changes, &selection, &batch.cursor);
             catch_up.observe(&batch);
             cursor = batch.cursor;

@@ -23,6 +23,7 @@ use crate::registration::{Registration, Role};
 use crate::server::Server;
 use crate::target::quoted;
 use crate::topology::{scan_all, scan_matching};
+use crate::unsupported::Unsupported;
 
 /// How long finishing waits for a target that does not answer.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -60,6 +61,9 @@ pub(super) struct Standby {
     pub(super) batch: Batch,
     /// Set while a copy overwrites an earlier one in place.
     pub(super) seen: Option<Seen>,
+    /// The skipped keys that this process has named.
+    pub(super) named: Seen,
+    pub(super) allowed_missing: Vec<Unsupported>,
     /// The databases that the target is known to have.
     databases: BTreeSet<u64>,
     /// The source's cluster id.
@@ -106,6 +110,8 @@ impl Standby {
             state: State::default(),
             batch: Batch::default(),
             seen: None,
+            named: Seen::default(),
+            allowed_missing: Vec::new(),
             databases: BTreeSet::from([home]),
             source: String::new(),
             replace: false,
@@ -193,6 +199,7 @@ impl Standby {
     pub(super) fn claim(&mut self) -> io::Result<()> {
         self.rewrite_state(|standby, stored| {
             let mut state = standby.admit(stored)?;
+            state.allowed_missing.clone_from(&standby.allowed_missing);
             state.owner = *standby.owner.get_or_insert((state.owner.0 + 1, host::random()? >> 1));
             Ok(state)
         })?;

@@ -7,8 +7,10 @@ use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
 use super::keyspaces::Keyspaces;
+use super::skipped::Skipped;
 use crate::import::deadlines::Postponed;
 use crate::link::permanent;
+use crate::unsupported::Unsupported;
 
 /// In database 0, or in the only one that is followed.
 pub(crate) const STATE_KEY: &str = "keypact-export-follow";
@@ -43,7 +45,7 @@ pub(super) struct State {
     pub(super) cursor: Option<String>,
     /// The commit time of the latest transaction that was applied.
     pub(super) last_change_ms: Option<u64>,
-    /// When the last copy of the keyspaces without a feed began, on the clock of the export's host.
+    /// When the last copy of the keyspaces without a feed began, on the source's clock.
     pub(super) copied_ms: Option<u64>,
     /// Empty unless the target's keys are from this source.
     pub(super) keyspaces: Keyspaces,
@@ -51,12 +53,23 @@ pub(super) struct State {
     pub(super) postponed: Postponed,
     /// The operations that were left out or replaced, since the target lacks them.
     pub(super) missing_operations: BTreeSet<String>,
+    pub(super) skipped: Skipped,
+    /// The types that the last export was allowed to leave out.
+    pub(super) allowed_missing: Vec<Unsupported>,
 }
 
 impl State {
     pub(super) fn parse(stored: &Value) -> io::Result<Option<State>> {
         let state = stored.as_bytes().map(serde_json::from_slice).transpose();
-        state.map_err(|error| permanent(format!("the target's key {STATE_KEY} is damaged: {error}")))
+        let mut state: Option<State> =
+            state.map_err(|error| permanent(format!("the target's key {STATE_KEY} is damaged: {error}")))?;
+        // An earlier release has recorded skipped Bloom filters in this way.
+        if let Some(State { skipped, missing_operations, .. }) = &mut state {
+            skipped
+                .unlisted
+                .extend(missing_operations.iter().filter_map(|name| Unsupported::of_operation(name)));
+        }
+        Ok(state)
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{simulation, system};
 
-/// The Unix time.
+/// The Unix time of this machine. Only an injected bug may use it: see [`crate::clock`].
 pub(crate) fn wall_ms() -> u64 {
     simulation().map_or_else(system::wall_ms, |simulation| simulation.wall_ms())
 }

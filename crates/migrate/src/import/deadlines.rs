@@ -10,7 +10,6 @@ use keypact_resp::{Arguments, Value};
 use serde::{Deserialize, Serialize};
 
 use crate::link::{Link, Pipeline, bytes, error_in, integer, item, items, number, permanent};
-use crate::writer::now_ms;
 
 /// The sum stays below the largest deadline of a hash field, 2^46 ms.
 const SHIFT_MS: i64 = 50_000_000_000_000;
@@ -98,6 +97,12 @@ fn find_deadline(name: &str, command: &Arguments) -> Option<(usize, Unit)> {
     None
 }
 
+/// Whether the command has a time to live instead of a deadline. Only servers before Redis 7.0 replicate such commands.
+pub(super) fn has_duration(name: &str, command: &Arguments) -> bool {
+    let is_unlimited = name == "restore" && command.get(2) == Some(b"0");
+    matches!(find_deadline(name, command), Some((_, Unit::Ex | Unit::Px))) && !is_unlimited
+}
+
 /// Which kinds of deadline the target may hold postponed.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Postponed {
@@ -113,12 +118,21 @@ impl Postponed {
     }
 
     /// The command with an absolute and postponed deadline in milliseconds, or `None` if it has no deadline.
-    ///
-    /// Only servers before Redis 7.0 send durations. They count from now, as on a replica.
+    /// It must have [no duration](has_duration).
     pub(crate) fn rewrite(&mut self, name: &str, command: &Arguments) -> Option<Arguments> {
+        self.rewrite_at(name, command, 0)
+    }
+
+    /// The same for any command. As on a replica, a duration counts from now, which is `source_ms` on the source's clock.
+    pub(super) fn rewrite_at(
+        &mut self,
+        name: &str,
+        command: &Arguments,
+        source_ms: i64,
+    ) -> Option<Arguments> {
         let (at, unit) = find_deadline(name, command)?;
         let given = number::<i64>(command.get(at)?).filter(|given| *given != 0 || name != "restore")?;
-        let start_ms = if matches!(unit, Unit::Ex | Unit::Px) { now_ms() } else { 0 };
+        let start_ms = if matches!(unit, Unit::Ex | Unit::Px) { source_ms } else { 0 };
         let unit_ms = if matches!(unit, Unit::Ex | Unit::Exat) { 1_000 } else { 1 };
         let deadline = postpone(given.checked_mul(unit_ms)?.checked_add(start_ms)?).to_string();
         *if name.starts_with('h') { &mut self.fields } else { &mut self.keys } = true;
@@ -252,17 +266,18 @@ mod tests {
     }
 
     #[test]
-    fn durations_count_from_now() {
+    fn durations_count_from_the_time_of_the_source() {
         for (command, expected) in [
             ("setex k 9 v", "SET k v PXAT #"),
             ("set k v NX px 9000", "set k v NX PXAT #"),
             ("expire k 9", "PEXPIREAT k #"),
             ("restore k 9000 payload", "restore k # payload ABSTTL"),
         ] {
-            let (words, before_ms) = (command.split(' ').collect::<Vec<_>>(), now_ms());
+            let words: Vec<_> = command.split(' ').collect();
             let parts = Arguments::from_parts(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>());
-            let found = Postponed::default().rewrite(words[0], &parts).expect("a deadline");
-            let is_deadline = |at_ms| (before_ms..=now_ms()).contains(&(at_ms - 9_000));
+            assert!(has_duration(words[0], &parts));
+            let found = Postponed::default().rewrite_at(words[0], &parts, 500).expect("a deadline");
+            let is_deadline = |at_ms| at_ms == 9_500;
             let mask =
                 |word| if number(word).and_then(original).is_some_and(is_deadline) { b"#" } else { word };
             assert_eq!(found.iter().map(mask).collect::<Vec<&[u8]>>().join(&b' '), expected.as_bytes());

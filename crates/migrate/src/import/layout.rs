@@ -26,6 +26,8 @@ pub(crate) struct Layout {
     pub(super) has_transactions: bool,
     pub(crate) is_all_transactional: bool,
     pub(crate) max_argument_bytes: usize,
+    /// The same limit, unless it is only assumed.
+    pub(crate) max_string_bytes: Option<usize>,
 }
 
 impl Layout {
@@ -49,10 +51,12 @@ impl Layout {
         let mut keyspaces: Vec<Keyspace> = items(&list).iter().map(describe).collect();
         keyspaces.sort_by_key(|keyspace| std::cmp::Reverse(keyspace.prefix.len()));
         let limit = target.call(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
+        let max_string_bytes = number(bytes(item(&limit, 1)));
         let mut layout = Layout {
             has_transactions: true,
             is_all_transactional: keyspaces.iter().all(|keyspace| keyspace.has_transactions),
-            max_argument_bytes: number(bytes(item(&limit, 1))).unwrap_or(DEFAULT_ARGUMENT_BYTES),
+            max_string_bytes,
+            max_argument_bytes: max_string_bytes.unwrap_or(DEFAULT_ARGUMENT_BYTES),
             keyspaces,
         };
         layout.has_transactions = layout.is_transactional(state_database, &state_key(0));

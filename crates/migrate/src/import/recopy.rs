@@ -12,13 +12,14 @@ use keypact_resp::{Arguments, CommandParser, Value};
 use super::deadlines::Postponed;
 use super::feed::replication_offset;
 use super::task::{Key, Task};
+use crate::clock::unknown_time;
 use crate::host::channel::sync_channel;
 use crate::host::{Instant, thread};
 use crate::ledger::Check;
 use crate::link::{LIMITS, Link, Pipeline, bytes, error_in, integer, items, permanent, text};
 use crate::rdb;
 use crate::target::quoted;
-use crate::writer::{Batch, Expect, Step, Writer, now_ms};
+use crate::writer::{Batch, Expect, Step, Writer};
 
 /// The source buffers the payloads of one pipeline.
 pub(super) const KEYS_PER_PIPELINE: usize = 512;
@@ -58,7 +59,11 @@ pub(super) fn cannot_copy(key: &Key, reason: &str) -> io::Error {
 
 /// The command that asks for a key's deadline, and the time that its reply counts from.
 fn deadline_command(source: &mut Link) -> io::Result<(&'static str, i64)> {
-    Ok(if source.has_absolute_deadlines()? { ("PEXPIRETIME", 0) } else { ("PTTL", now_ms()) })
+    Ok(if source.has_absolute_deadlines()? {
+        ("PEXPIRETIME", 0)
+    } else {
+        ("PTTL", source.now_ms()?.ok_or_else(unknown_time)?)
+    })
 }
 
 /// The key's database must be selected. A missing key has a deadline that has passed.
@@ -137,14 +142,9 @@ pub(super) fn commands(
 ) -> io::Result<Copies> {
     let (sender, batches) = sync_channel::<Batch>(1);
     let mut writer = Writer::new(sender, max_argument_bytes, true).with_stream_detail(Detail::All);
-    let keeps_expired = postponed.is_some();
-    writer.keep_expired(keeps_expired);
     let (written, batches) = thread::scope(|scope| {
         let encoder = scope.spawn(move || {
-            dumps
-                .iter()
-                .try_for_each(|dump| encode(dump, keeps_expired, &mut writer))
-                .and_then(|()| writer.flush())
+            dumps.iter().try_for_each(|dump| encode(dump, &mut writer)).and_then(|()| writer.flush())
         });
         let batches: Vec<Batch> = batches.collect();
         (encoder.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), batches)
@@ -180,14 +180,13 @@ pub(super) fn commands(
     Ok(copies)
 }
 
-fn encode(dump: &Dump, keeps_expired: bool, writer: &mut Writer) -> io::Result<()> {
-    let is_live = keeps_expired || dump.deadline_ms.is_none_or(|at| at > now_ms());
+fn encode(dump: &Dump, writer: &mut Writer) -> io::Result<()> {
     match (&dump.payload, dump.payload.as_bytes()) {
-        (Value::Array(elements), _) if is_live => {
+        (Value::Array(elements), _) => {
             writer.begin(dump.key.1.clone(), dump.deadline_ms);
             elements.iter().try_for_each(|element| writer.item(Kind::List, &[], bytes(element)))?;
         }
-        (_, Some(mut payload)) if is_live => {
+        (_, Some(mut payload)) => {
             writer.begin(dump.key.1.clone(), dump.deadline_ms);
             rdb::read_payload(&mut payload, writer).unwrap_or_else(|error| writer.fail(error));
         }

@@ -61,7 +61,6 @@ pub(super) fn load(task: &Task, file: &[Chunk], journal: &mut Journal, state: &m
         let mut writer = Writer::new(to_filter, max_argument_bytes, true)
             .restricted_to(task.options.database)
             .with_stream_detail(Detail::All);
-        writer.keep_expired(true);
         let (mut postponed, mut alive) = (Postponed::default(), Ok(()));
         let (read, sent) = thread::scope(|scope| {
             let sender = scope.spawn(move || target.run(filtered));

@@ -269,6 +269,7 @@ fn info(cx: &Services<'_>, backup: Option<&Capture>) -> Value {
         ("nodes", Value::Integer(nodes.count() as i64)),
         ("value_limit", Value::Integer(cx.options().config.value_limit_bytes as i64)),
         ("keyspaces", layout::to_value(keyspaces)),
+        ("time_ms", Value::Integer(cx.wall_ms().cast_signed())),
     ];
     let skipped = backup.map(|capture| ("skipped_nodes", capture.describe_skipped(cx)));
     Value::Map(fields.into_iter().chain(skipped).map(|(name, value)| (Value::bulk(name), value)).collect())

@@ -139,7 +139,7 @@ impl Environment for Scope {
         self.keeps_outcome
     }
 
-    /// A script runs at its partition's leader, so its messages could not keep their place among the connection's other publishes.
+    /// A topic may refuse a message, and by then the script has committed.
     fn check_publish(&self, publish: &Command) -> Result<(), ErrorReply> {
         let reason = "a script cannot publish to a topic; queue the script and the PUBLISH in one MULTI";
         let channel = publish.argument(1).filter(|_| publish.spec().name == "publish");

@@ -177,7 +177,7 @@ impl Connection {
     }
 
     pub(super) fn allows_stale_reads(&self) -> bool {
-        self.queue.is_read_only || self.queue.has_session
+        self.queue.is_read_only || (self.queue.has_session && !self.queue.reads_latest)
     }
 
     pub(super) fn has_uncertain_write(&self) -> bool {

@@ -11,6 +11,7 @@ use super::queue::Queue;
 use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
 use crate::catalog::{DEFAULT_KEYSPACE, Feature, GROUPS_MAX, KeyspaceId};
 use crate::env::Env;
+use crate::plant::NodeBug;
 use crate::replica::{keeps_own_state, monitor};
 use crate::units::MS;
 use crate::wire::{Frame, Signal, Token};
@@ -42,7 +43,7 @@ pub(super) fn answer(
         }
         "session|set" if command.asks_for_latest() => {
             queue.is_read_only = false;
-            queue.has_session = true;
+            queue.has_session = !NodeBug::LatestReadIsStale.is_planted();
             queue.reads_latest = true;
         }
         "session|set" => {

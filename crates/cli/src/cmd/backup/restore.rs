@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use keypact_backup::{Location, Reader};
 use keypact_migrate::backup::contents::{Contents, Tally};
+use keypact_migrate::backup::full::cluster_time_ms;
 use keypact_migrate::backup::keyspaces::Regions;
 use keypact_migrate::backup::load::Load;
 use keypact_migrate::backup::ranges;
@@ -45,8 +46,8 @@ pub(crate) struct Restore {
     #[arg(required_unless_present = "abort")]
     source: Option<OsString>,
     /// Restore this moment of a followed backup: a date and time, which is local unless it names a zone; Unix seconds or milliseconds; or '10m ago' [default: the latest]
-    #[arg(long, value_name = "TIME", value_parser = moment::parse, conflicts_with_all = ["check", "abort"])]
-    at: Option<u64>,
+    #[arg(long, value_name = "TIME", value_parser = moment::Moment::new, conflicts_with_all = ["check", "abort"])]
+    at: Option<moment::Moment>,
     /// Restore only this keyspace's keys, while the others keep serving
     #[arg(long, value_name = "NAME", conflicts_with_all = ["check", "abort", "allow_no_password"])]
     keyspace: Option<String>,
@@ -97,12 +98,13 @@ impl Restore {
         if self.check {
             return check::run(backups, &keys, self.json);
         }
-        let mut candidate = ranges::choose(backups, self.at)?;
+        let at_ms = self.at.as_ref().map(|moment| self.resolve(moment)).transpose()?;
+        let mut candidate = ranges::choose(backups, at_ms)?;
         check::check_format(&candidate.backup)?;
         candidate.backup.unlock(&keys)?;
         // Wrong credentials should not cost a pass over the whole backup.
         open_session(&self.connect)?.info()?;
-        let survey = Survey::plan(&candidate, self.at, self.keyspace.as_deref(), &keys)?;
+        let survey = Survey::plan(&candidate, at_ms, self.keyspace.as_deref(), &keys)?;
         let was_protected = self.requires_password();
         let open = self.verify(&candidate.backup, survey.as_ref(), was_protected)?;
         let mut summary = Summary::new(candidate.backup.manifest());
@@ -127,7 +129,7 @@ impl Restore {
                 "anyone who can reach the cluster can now log in without a password as: {open}"
             ));
         }
-        let at_ms = self.at.unwrap_or(candidate.range.to_ms);
+        let at_ms = at_ms.unwrap_or(candidate.range.to_ms);
         summary.extra =
             json!({ "at_ms": at_ms, "changes": survey.as_ref().map_or(0, |survey| survey.changes) });
         if let Some((survey, tally)) = survey.zip(tally) {
@@ -135,6 +137,22 @@ impl Restore {
             count_keys(&mut summary, &survey, &tally);
         }
         summary.print("restored", began.elapsed(), self.json)
+    }
+
+    /// A relative moment counts from the cluster's time, since the clock of this host may be wrong.
+    fn resolve(&self, moment: &moment::Moment) -> Result<u64, Failure> {
+        if let Some(unix_ms) = moment.absolute_ms() {
+            return Ok(unix_ms);
+        }
+        let mut session = open_session(&self.connect)?;
+        // This explains wrong credentials.
+        session.info()?;
+        let unknown = || {
+            Failure::cannot(
+                "the cluster does not tell its time to a user without +info; give --at a date and time",
+            )
+        };
+        moment.seen_from(cluster_time_ms(&mut session)?.ok_or_else(unknown)?).map_err(Failure::cannot)
     }
 
     /// Checks the full backup. Returns the names of the users that would open a protected cluster, if the flags allow that.

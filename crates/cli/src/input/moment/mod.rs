@@ -25,8 +25,34 @@ pub(super) struct Context {
     pub(super) local: Result<TimeZone, String>,
 }
 
+/// A valid text, whose meaning may depend on a cluster's time.
+#[derive(Clone)]
+pub(crate) struct Moment(String);
+
+impl Moment {
+    pub(crate) fn new(text: &str) -> Result<Moment, String> {
+        parse(text).map(|_| Moment(text.to_owned()))
+    }
+
+    /// Its Unix milliseconds, unless it is relative, as `10m ago` is.
+    pub(crate) fn absolute_ms(&self) -> Option<u64> {
+        parse(&self.0).ok().filter(|unix_ms| self.seen_from(0) == Ok(*unix_ms))
+    }
+
+    pub(crate) fn seen_from(&self, now_ms: u64) -> Result<u64, String> {
+        parse_at(
+            &self.0,
+            Timestamp::from_millisecond(now_ms.cast_signed()).map_err(|error| error.to_string())?,
+        )
+    }
+}
+
 /// Returns Unix milliseconds.
 pub(crate) fn parse(text: &str) -> Result<u64, String> {
+    parse_at(text, Timestamp::now())
+}
+
+fn parse_at(text: &str, now: Timestamp) -> Result<u64, String> {
     let local =
         TimeZone::try_system().or_else(|_| match std::env::var_os("TZ").filter(|name| !name.is_empty()) {
             Some(name) => Err(format!(
@@ -34,7 +60,7 @@ pub(crate) fn parse(text: &str) -> Result<u64, String> {
             )),
             None => Ok(TimeZone::UTC),
         });
-    Context { now: Timestamp::now(), local }.parse(text)
+    Context { now, local }.parse(text)
 }
 
 impl Context {

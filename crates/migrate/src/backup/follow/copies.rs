@@ -164,6 +164,7 @@ impl Attempt {
         let number = series.numbers()?.last().map_or(1, |last| last + 1);
         let location = series.location(number, true)?;
         let mut writer = Writer::encoded(&location, &copies::format(), &self.target.encoding)?;
+        writer.set_created_ms(complete_ms);
         writer.set_feed(FeedStart {
             cluster: self.target.cluster.clone(),
             cursor: String::new(),

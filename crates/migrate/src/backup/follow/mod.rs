@@ -25,8 +25,8 @@ use super::summary::Summary;
 use crate::failure::Failure;
 use crate::feeds::{FeedOffer, Source, StandingOffer};
 use crate::finish::FinishRequest;
+use crate::host::Instant;
 use crate::host::thread::{self, JoinHandle};
-use crate::host::{self, Instant};
 use crate::output::note;
 use crate::server::Server;
 
@@ -170,10 +170,8 @@ impl Follower<'_> {
                 Err(halt) => self.on_halt(halt, age)?,
             }
         }
-        let every_ms = self.options.full_every.as_millis() as u64;
-        let is_old = |current: &Followed| {
-            !must_stop && every_ms > 0 && host::wall_ms() >= current.manifest.created_ms + every_ms
-        };
+        let every = self.options.full_every;
+        let is_old = |current: &Followed| !must_stop && !every.is_zero() && current.age() >= every;
         let may_start = self.next.is_none() && (must_stop || Instant::now() >= self.not_before);
         if may_start && self.current.as_ref().is_none_or(is_old) {
             self.start_full(must_stop);
@@ -253,8 +251,12 @@ impl Follower<'_> {
         self.pause = (self.pause * 2).min(PAUSE_MAX);
     }
 
-    fn prune(&self) {
-        if let Err(error) = self.target.prune(self.options.keep) {
+    fn prune(&mut self) {
+        // The time of the slowest partition keeps the most. Without it, the old backups stay until the next call.
+        let oldest_ms = self.options.keep.and_then(|keep| {
+            Some(self.source.lag("*", "$").ok()?.complete_ms.saturating_sub(keep.as_millis() as u64))
+        });
+        if let Err(error) = self.target.prune(oldest_ms.unwrap_or(0)) {
             note(format!("warning: old files are left: {error}"));
         }
     }

@@ -12,12 +12,13 @@ use keypact_resp::ErrorReply;
 use super::copies::Copies;
 use super::tail::{StoredCursor, Tail};
 use crate::backup::layout::has_feed;
+use crate::backup::ranges::start_ms;
 use crate::backup::session::{Error, Session};
 use crate::backup::{full, time};
 use crate::failure::Failure;
 use crate::feeds::{Source, StandingOffer};
 use crate::finish::FinishRequest;
-use crate::host::{self, Instant};
+use crate::host::Instant;
 use crate::output::note;
 
 pub(super) const NO_FEED: &str = "no keyspace has a feed, so there is nothing to follow; pass --enable-feed";
@@ -44,6 +45,13 @@ pub(super) struct Followed {
 }
 
 impl Followed {
+    /// How old the full backup is at least. That of a resumed one follows from the time that its feed has reached.
+    pub(super) fn age(&self) -> Duration {
+        let reached_ms =
+            self.tail.status().filter(|_| self.is_resumed).map_or(0, |status| status.complete_ms);
+        Duration::from_millis(reached_ms.saturating_sub(start_ms(&self.manifest))).max(self.began.elapsed())
+    }
+
     /// Whether the full backup itself has every write that was acknowledged before `moment`.
     pub(super) fn was_taken_after(&self, moment: Instant) -> bool {
         !self.is_resumed && moment < self.began
@@ -161,7 +169,6 @@ impl Target {
     ) -> Result<Followed, Error> {
         let (began, location) = (Instant::now(), self.series.location(number, true)?);
         let mut writer = Writer::encoded(&location, FORMAT, &self.encoding)?;
-        writer.set_created_ms(host::wall_ms());
         let mut session = Session::open_any(source.server())?;
         let (keyspaces, start) = full::begin(&mut session, &mut writer)?;
         let Some((start, appender)) = start.zip(writer.appender()?) else {
@@ -203,9 +210,8 @@ impl Target {
         }
     }
 
-    /// Deletes unfinished full backups, and with `keep` those that no moment in that much time needs. None may be in progress.
-    pub(super) fn prune(&self, keep: Option<Duration>) -> Result<(), keypact_backup::Error> {
-        let oldest_ms = keep.map_or(0, |keep| host::wall_ms().saturating_sub(keep.as_millis() as u64));
+    /// Deletes unfinished full backups, and those that no moment from the cluster's time `oldest_ms` on needs. None may be in progress.
+    pub(super) fn prune(&self, oldest_ms: u64) -> Result<(), keypact_backup::Error> {
         let (mut has_newer, mut is_covered) = (false, false);
         for number in self.series.numbers()?.into_iter().rev().filter(|number| *number > 0) {
             match self.series.open(number) {
@@ -213,9 +219,7 @@ impl Target {
                     note(format!("deleting {}, which is older than --keep", backup.name()));
                     self.series.delete(number)?;
                 }
-                Ok(Some(backup)) => {
-                    (has_newer, is_covered) = (true, backup.manifest().created_ms < oldest_ms)
-                }
+                Ok(Some(backup)) => (has_newer, is_covered) = (true, start_ms(backup.manifest()) <= oldest_ms),
                 // An older one may only have lost its manifest.
                 Ok(None) if has_newer && !is_covered => {}
                 Ok(None) => self.series.delete(number)?,

@@ -10,8 +10,9 @@ use keypact_node::internal::NodeBug;
 
 use super::Run;
 use crate::export::keyspaces::Keyspaces;
-use crate::export::periodic::PeriodicCopy;
+use crate::export::periodic::{Copied, PeriodicCopy};
 use crate::export::seen::Seen;
+use crate::export::skipped::Skipped;
 use crate::export::state::Stage;
 use crate::export::{NO_FEED, Stop};
 use crate::feeds::copier::Cancellation;
@@ -23,7 +24,6 @@ use crate::import::deadlines::Postponed;
 use crate::import::layout::Layout;
 use crate::link::{is_permanent, permanent};
 use crate::output::note;
-use crate::writer::now_ms;
 
 const SCAN_COUNT: &[u8] = b"5000";
 /// While old keys are deleted, the feed is read this often, so that its cursor does not age.
@@ -103,6 +103,7 @@ impl Run<'_> {
         let state = &mut standby.state;
         (state.keyspaces, state.last_change_ms, state.copied_ms) = (keyspaces, None, None);
         state.missing_operations.clear();
+        state.skipped = Skipped::default();
         standby.commit()
     }
 
@@ -155,20 +156,22 @@ impl Run<'_> {
         }
     }
 
-    /// Returns a function that copies the keyspaces without a feed, and gives the Unix time at which it began. It makes the last
-    /// copy if the `request` to finish has been made by then.
+    /// Returns a function that copies the keyspaces without a feed. It makes the last copy if the `request` to finish has been made by then.
     fn periodic_copy(
         &self,
         request: FinishRequest,
-    ) -> impl FnOnce(Cancellation) -> std::io::Result<u64> + Send + use<> {
+    ) -> impl FnOnce(Cancellation) -> std::io::Result<Copied> + Send + use<> {
         let (source, target) = (self.source.server().clone(), self.standby.server.clone());
         let (keyspaces, owner) = (self.standby.state.keyspaces.clone(), self.standby.state.owner);
         move |cancellation| {
-            let began_ms = now_ms().unsigned_abs();
-            PeriodicCopy::new(source, target, keyspaces, owner, cancellation)
-                .run(request.is_made())
-                .map(|()| began_ms)
+            PeriodicCopy::new(source, target, keyspaces, owner, cancellation).run(request.is_made())
         }
+    }
+
+    fn record_copy(&mut self, copied: Copied) {
+        self.standby.state.copied_ms = copied.began_ms;
+        self.standby.state.skipped.without_feed = copied.skipped;
+        self.report_skipped();
     }
 
     fn copy_keyspaces_without_feed(&mut self) -> Result<(), Stop> {
@@ -178,7 +181,7 @@ impl Run<'_> {
         }
         note(format!("copying the keyspaces without a feed: {names}"));
         match self.periodic_copy(FinishRequest::default())(Cancellation::default()) {
-            Ok(began_ms) => self.standby.state.copied_ms = Some(began_ms),
+            Ok(copied) => self.record_copy(copied),
             Err(error) if is_permanent(&error) => return Err(error.into()),
             Err(error) => return Err(Stop::NeedsCopy(error.to_string())),
         }
@@ -195,8 +198,8 @@ impl Run<'_> {
         if names.is_empty() {
             return Ok(true);
         }
-        if let Some(began_ms) = self.copier.poll() {
-            self.standby.state.copied_ms = Some(began_ms);
+        if let Some(copied) = self.copier.poll() {
+            self.record_copy(copied);
             self.standby.commit()?;
             self.monitor.record_keyspaces(&self.standby.state.keyspaces, self.copier.schedule.covered());
         }

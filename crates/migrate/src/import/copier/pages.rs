@@ -15,7 +15,6 @@ use crate::host::{Instant, thread};
 use crate::import::recopy::{self, ATTEMPTS, Dump, EVICTED_PART, Length, cannot_copy};
 use crate::import::task::{Key, Task};
 use crate::link::{Link, Pipeline, bytes, error_in, integer, item, items};
-use crate::writer::now_ms;
 
 const PAGE_BYTES: u64 = 128 << 10;
 /// A page delays the source's other clients for about a microsecond per element. It takes as long as a round trip, within these bounds,
@@ -173,7 +172,8 @@ impl<'a> Paged<'a> {
             if !self.pass(scanned, count, &mut elements, target, max_argument_bytes)? {
                 return Ok(None);
             }
-            let expected = elements.lengths_until(now_ms() + EXPIRY_MARGIN_MS);
+            let target_ms = task.retry(|| target.now_ms())?;
+            let expected = elements.lengths_until(target_ms.map_or(i64::MAX - 1, |ms| ms + EXPIRY_MARGIN_MS));
             match task
                 .retry(|| recopy::await_length(target, key, scanned.kind.commands().length, &expected))?
             {

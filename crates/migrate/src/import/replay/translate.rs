@@ -5,6 +5,7 @@ use keypact_resp::Arguments;
 
 use super::{Replay, Stop, streams};
 use crate::import::batch::{Entry, Size, keys, written_keys};
+use crate::import::deadlines::has_duration;
 use crate::import::layout::{DATABASES, Layout};
 use crate::import::snapshot::purge;
 use crate::import::task::{End, Key};
@@ -132,8 +133,14 @@ impl Replay<'_> {
             database < DATABASES && self.task.follows(database) && self.layout.is_transactional(database, key)
         };
         let (name, size) = (command.spec().name, Size::of(database, &command, &self.layout));
+        let source_ms = if has_duration(name, command.arguments()) {
+            self.source.now_ms().ok().flatten()
+        } else {
+            Some(0)
+        };
         // The order of `SORT ALPHA` depends on the source's locale, and its patterns read keys that it does not name.
         let needs_copy = name == "sort"
+            || source_ms.is_none()
             || command.spec().foreign_format().is_some()
             || (name == "restore"
                 && command.argument(3).and_then(<[u8]>::first) >= Some(&FIRST_TYPE_WITH_DEADLINES))
@@ -146,7 +153,7 @@ impl Replay<'_> {
                 written_keys(database, &command).filter(|key| self.task.follows(key.0)).collect();
             return (!written.is_empty()).then_some(Action::Copy(written));
         }
-        let rewritten = self.state.postponed.rewrite(name, command.arguments());
+        let rewritten = self.state.postponed.rewrite_at(name, command.arguments(), source_ms?);
         let command = rewritten.and_then(|arguments| Command::parse(arguments).ok()).unwrap_or(command);
         Some(Action::Replay(database, command, size))
     }

@@ -139,8 +139,9 @@ impl Follower for FollowedBackup {
         self.witnesses.write("backup", client, stage);
     }
 
-    fn written(&mut self, answer: &Answer) {
+    fn written(&mut self, answer: &Answer, _: &Stage) -> Result<(), Violation> {
         self.witnesses.answered(answer);
+        Ok(())
     }
 
     fn reported(&mut self, status: &serde_json::Value, _: u64, _: &mut Stage) -> Result<(), Violation> {

@@ -19,6 +19,11 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    /// Whether Redis needs a module for it.
+    pub(super) fn needs_module(&self) -> bool {
+        matches!(&*self.value[0], "ReJSON-RL" | "MBbloom--")
+    }
+
     pub(super) fn earliest_deadline_ms(&self) -> Option<i64> {
         self.deadlines_ms.values().copied().min()
     }

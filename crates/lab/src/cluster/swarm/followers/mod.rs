@@ -10,6 +10,7 @@
 //! | `success-is-complete` | after exit code 0, the copy has every write that was acknowledged before the request to finish |
 //! | `lag-is-true` | a standby that reports a lag of 0 has every write that was acknowledged before the measurement |
 //! | `moment-is-exact` | if all clocks are right, a restore of a moment has the writes before it, and none that were sent later |
+//! | `tool-reads-latest` | a tool's connection reads every acknowledged write, although the keyspace has `READS stale` |
 //! | `copy-equals-store` | finally a backup or standby has exactly the cluster's keys and values |
 //! | `copy-is-usable` | a backup can be restored, a standby accepts each change, and no deadline stays postponed after the end |
 
@@ -17,6 +18,7 @@ mod backup;
 mod contents;
 mod gateway;
 mod import;
+mod latest;
 mod operator;
 mod process;
 mod redis;

@@ -50,7 +50,9 @@ pub(in crate::cluster::swarm) trait Follower {
     fn write(&mut self, client: &mut Client<'_>, stage: &Stage);
 
     /// Takes the end of a call that [`Follower::write`] has made.
-    fn written(&mut self, _: &Answer) {}
+    fn written(&mut self, _: &Answer, _: &Stage) -> Result<(), Violation> {
+        Ok(())
+    }
 
     /// Takes a line of JSON that the command has printed.
     fn reported(&mut self, _: &serde_json::Value, _now_ns: u64, _: &mut Stage) -> Result<(), Violation> {
@@ -123,7 +125,8 @@ pub(in crate::cluster::swarm) struct Operator<F> {
 
 impl<F: Follower> Operator<F> {
     pub(in crate::cluster::swarm) fn new(stage: Shared, follower: F, random: &mut Random) -> Operator<F> {
-        let error_ms = random.pick(&[0, 0, 0, 400, -400, 3 * HOUR_MS, -3 * HOUR_MS]);
+        let error_ms =
+            random.pick(&[0, 100 * HOUR_MS, 100 * HOUR_MS, 400, -400, 100 * HOUR_MS, -100 * HOUR_MS]);
         Operator {
             stage,
             follower,
@@ -411,7 +414,7 @@ impl<F: Follower> Workload for Operator<F> {
         let shared = Shared::clone(&self.stage);
         let (stage, mut result) = (&mut *shared.borrow_mut(), Ok(()));
         match client.index {
-            APPLICATION => self.follower.written(&answer),
+            APPLICATION => result = self.follower.written(&answer, stage),
             AUDITOR => result = self.take_page(client, answer.last(), stage),
             index => {
                 let is_lost = !stage.have_faults_ended && client.random.chance(self.loss_ppm);

@@ -1,11 +1,13 @@
 //! `keypact export --follow` into the modelled Redis.
 
 use keypact_migrate::export;
+use keypact_migrate::unsupported::Unsupported;
 use keypact_simulator::{Random, SECOND_NS, Violation};
 
 use super::backup::draw_offer;
 use super::contents::Contents;
 use super::gateway;
+use super::latest::LatestReads;
 use super::operator::{Client, Follower};
 use super::process::Program;
 use super::redis::Redis;
@@ -20,6 +22,8 @@ const LAG_LIFETIME_NS: u64 = 3 * SECOND_NS;
 pub(in crate::cluster::swarm) struct Standby {
     redis: Redis,
     witnesses: Witnesses,
+    latest: Option<LatestReads>,
+    lacks_modules: bool,
     /// Whether the current run only pauses at its end, and so leaves the deadlines postponed.
     is_service: bool,
     /// When the current run has started. It has no measurement from before.
@@ -28,8 +32,16 @@ pub(in crate::cluster::swarm) struct Standby {
 
 impl Standby {
     pub(in crate::cluster::swarm) fn new(random: &mut Random) -> Standby {
+        let mut redis = Redis::new(random.fork());
+        let mut own = random.clone().fork();
+        let lacks_modules = own.chance(500_000);
+        if lacks_modules {
+            redis.unload_modules();
+        }
         Standby {
-            redis: Redis::new(random.fork()),
+            redis,
+            lacks_modules,
+            latest: own.chance(500_000).then(LatestReads::default),
             witnesses: Witnesses::default(),
             is_service: false,
             started_ns: 0,
@@ -48,11 +60,18 @@ impl Follower for Standby {
         // After the end of any other run, the standby expires keys by its own clock.
         self.is_service = is_last || random.chance(600_000);
         let (source, offer) = (gateway::cluster(stage.nodes, random), draw_offer(stage, random));
+        let excuses_modules = self.lacks_modules && (is_last || random.chance(300_000));
+        self.witnesses.excuses_modules = excuses_modules;
         let options = export::Options {
             source,
             target: Redis::server(None),
             replace: true,
             is_service: self.is_service,
+            allowed_missing: if excuses_modules {
+                vec![Unsupported::Json, Unsupported::Bloom]
+            } else {
+                Vec::new()
+            },
             json: true,
         };
         Box::new(move |on_start| export::follow(&options, &offer, on_start))
@@ -67,11 +86,15 @@ impl Follower for Standby {
     }
 
     fn write(&mut self, client: &mut Client<'_>, stage: &Stage) {
-        self.witnesses.write("standby", client, stage);
+        match self.latest.as_mut().filter(|_| client.random.chance(200_000)) {
+            Some(latest) => latest.call(client, stage),
+            None => self.witnesses.write("standby", client, stage),
+        }
     }
 
-    fn written(&mut self, answer: &Answer) {
+    fn written(&mut self, answer: &Answer, stage: &Stage) -> Result<(), Violation> {
         self.witnesses.answered(answer);
+        self.latest.as_mut().map_or(Ok(()), |latest| latest.answered(answer, stage))
     }
 
     fn reported(
@@ -80,7 +103,7 @@ impl Follower for Standby {
         now_ns: u64,
         stage: &mut Stage,
     ) -> Result<(), Violation> {
-        if status["lag_ms"] == 0 {
+        if status["lag_ms"] == 0 && (status["complete"] == true || !self.lacks_modules) {
             let measured_ns = now_ns.saturating_sub(LAG_LIFETIME_NS).max(self.started_ns);
             let checked =
                 self.witnesses.check(&self.contents(), Claim::at_least("lag-is-true", measured_ns), stage)?;

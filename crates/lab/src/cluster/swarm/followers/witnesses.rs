@@ -2,12 +2,13 @@
 //!
 //! While other clients write, only *witnesses* can be checked: keys that are written once, and perhaps deleted once. At the end, all keys can.
 
-use keypact_simulator::{SECOND_NS, Violation};
+use keypact_simulator::{MILLISECOND_NS, SECOND_NS, Violation};
 
 use super::contents::{Contents, Entry};
 use crate::clients::{Answer, Client, require};
 use crate::cluster::swarm::snapshot::Snapshot;
 use crate::cluster::swarm::stage::{Class, IMPORTED_DATABASE, Site, Stage};
+use crate::node::disk::WALL_START_MS;
 
 /// Other clients still make their final calls, and keys still expire. So only a difference that lasts this long counts.
 const SETTLE_NS: u64 = 8 * SECOND_NS;
@@ -15,6 +16,11 @@ const SETTLE_NS: u64 = 8 * SECOND_NS;
 const SETTLE_ROUNDS: u32 = 3;
 /// The application writes about a hundred times in a run.
 const CREATION_PPM: u32 = 4_000;
+/// No node's clock gets further ahead than this, but that of a follower's machine does.
+const NODE_ERROR_MS: u64 = 4 * 3_600_000;
+/// The commands that create a witness. Gossip keyspaces take the first three, and Redis needs a module for the others.
+const CREATIONS: [&str; 5] = ["SET % x", "RPUSH % x", "SET % x EX 86400", "JSON.SET % $ 1", "BF.ADD % x"];
+const PLAIN_CREATIONS: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
 struct Write {
@@ -26,6 +32,7 @@ struct Write {
 struct Witness {
     site: Site,
     key: String,
+    needs_module: bool,
     creation: Write,
     deletion: Option<Write>,
 }
@@ -50,6 +57,8 @@ impl Claim {
 
 #[derive(Default)]
 pub(super) struct Witnesses {
+    /// Whether the copy may lack JSON documents and Bloom filters.
+    pub(super) excuses_modules: bool,
     all: Vec<Witness>,
     /// The index of the witness whose call is in flight.
     current: Option<usize>,
@@ -81,8 +90,11 @@ impl Witnesses {
             let site = stage.pick_site(&[Class::Linearizable, Class::Convergent], client.random);
             *index = self.all.len();
             let key = format!("{}{index}", stage.stem(site, client.random.below(4), tag));
-            let command = format!("{} {key} x", client.random.pick(&["SET", "RPUSH"]));
-            self.all.push(Witness { site, key, creation: write, deletion: None });
+            let needs_module =
+                stage.keyspace(site).class == Class::Linearizable && client.random.chance(100_000);
+            let (plain, others) = CREATIONS.split_at(PLAIN_CREATIONS);
+            let command = client.random.pick(if needs_module { others } else { plain }).replace('%', &key);
+            self.all.push(Witness { site, key, needs_module, creation: write, deletion: None });
             (site, command)
         };
         stage.call(client, stage.keyspace(site).database, (), &[command], 0);
@@ -101,6 +113,9 @@ impl Witnesses {
         let covers_gossip = covers_gossip && stage.last_unreachable_ns < from_ns && stage.geography.is_none();
         let mut checked = 0;
         for witness in self.all.iter().filter(|witness| stage.is_intact(witness.site)) {
+            if witness.needs_module && self.excuses_modules {
+                continue;
+            }
             let keyspace = stage.keyspace(witness.site);
             let is_linearizable = keyspace.class == Class::Linearizable;
             let is_included = |write: Write| {
@@ -135,9 +150,13 @@ impl Witnesses {
             let mut others = stage.keyspaces.iter().filter(|keyspace| keyspace.class != Class::Linearizable);
             others.any(|keyspace| key.starts_with(&keyspace.prefix))
         };
-        // No change reports the expiry of a key without a feed, so each side goes by its own clock.
+        // No change reports the expiry of a key without a feed, so each side decides on those that may be due.
+        let margin_ms = if stage.are_clocks_right { 0 } else { NODE_ERROR_MS };
+        let due_ms = (WALL_START_MS + now_ns / MILLISECOND_NS + margin_ms).cast_signed();
         let is_exempt = |key: &str, entry: &Entry| {
-            key == "keypact-export-follow" || (may_lack_feed(key) && entry.earliest_deadline_ms().is_some())
+            key == "keypact-export-follow"
+                || (may_lack_feed(key) && entry.earliest_deadline_ms().is_some_and(|at_ms| at_ms <= due_ms))
+                || (self.excuses_modules && entry.needs_module())
         };
         let cluster =
             Contents::of(cluster.databases().filter(|(database, _)| *database != IMPORTED_DATABASE));

@@ -16,6 +16,7 @@ use keypact_simulator::{Random, Violation};
 use crate::clients::{self, Answer, Workload, require, unexpected};
 use crate::cluster::feeds::change::parse;
 use crate::cluster::history::{SCRIPT, items};
+use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Shared, Site, Stage, think_ns};
 use crate::cluster::transactions::workload::{is_refused_script, multi};
 
@@ -58,8 +59,8 @@ struct Item {
     site: Site,
     /// The publisher's node and connection.
     origin: (Option<NodeId>, u64),
-    /// A script's message comes from a leader, over a network that may reorder frames.
-    is_announced_by_script: bool,
+    /// A script has announced it during an upgrade. Before cluster version 5, such a message comes from the leader.
+    may_come_from_leader: bool,
     is_acknowledged: bool,
     was_missed: bool,
 }
@@ -106,7 +107,12 @@ impl Announcements {
             writes.extend(matches!(place, Some(0 | 1)).then(|| publish.clone()));
             call.push(if writes.len() > 1 { multi(writes) } else { writes }, Meaning::Added(item));
             match place {
-                Some(2) => call.push([in_script(&publish)], Meaning::Nothing),
+                Some(2) => {
+                    // A script in another partition must not overtake the addition or earlier messages.
+                    let is_elsewhere = !stage.has(Feature::Upgrade) && client.random.chance(500_000);
+                    let key = if is_elsewhere { &copy } else { &set };
+                    call.push([format!("EVAL {SCRIPT} 1 {key} {publish}")], Meaning::Nothing);
+                }
                 Some(3..) => call.push([publish], Meaning::Nothing),
                 _ => {}
             }
@@ -117,7 +123,7 @@ impl Announcements {
             self.items.push(Item {
                 site,
                 origin: (client.node(), client.connection()),
-                is_announced_by_script: place == Some(2),
+                may_come_from_leader: place == Some(2) && stage.has(Feature::Upgrade),
                 is_acknowledged: false,
                 was_missed: false,
             });
@@ -190,9 +196,9 @@ impl Workload for Announcements {
         let Value::Push(parts) = &push else { return Err(unexpected(&push)) };
         let at = parts.last().and_then(parse::<usize>).filter(|at| *at < self.items.len());
         let at = at.ok_or_else(|| unexpected(&push))?;
-        let Item { site, origin: (node, connection), is_announced_by_script, .. } = self.items[at];
+        let Item { site, origin: (node, connection), may_come_from_leader, .. } = self.items[at];
         let latest = self.latest.entry(connection).or_insert(at);
-        require(*latest <= at || is_announced_by_script || node != client.node(), "message-order", || {
+        require(*latest <= at || may_come_from_leader || node != client.node(), "message-order", || {
             format!("item {at} was announced after item {latest}")
         })?;
         *latest = at.max(*latest);

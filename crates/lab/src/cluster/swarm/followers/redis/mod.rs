@@ -80,6 +80,11 @@ impl Redis {
         }
     }
 
+    /// Takes its JSON documents and Bloom filters away.
+    pub(super) fn unload_modules(&mut self) {
+        self.server.lacks_modules = true;
+    }
+
     /// How a command line names it.
     pub(super) fn server(database: Option<u64>) -> Address {
         Address::new(vec![ADDRESS.to_owned()], Credentials::default(), database)

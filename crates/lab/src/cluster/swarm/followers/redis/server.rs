@@ -35,6 +35,9 @@ pub(super) struct Server {
     calls: BTreeMap<String, u64>,
     /// `MEMORY USAGE` exaggerates by this factor, so that small keys are copied as large ones are.
     size_factor: usize,
+    pub(super) lacks_modules: bool,
+    /// The Unix time.
+    now_ms: u64,
 }
 
 fn strings(words: &[&[u8]]) -> Value {
@@ -67,6 +70,8 @@ impl Server {
             run_id: 1,
             calls: BTreeMap::new(),
             size_factor: random.pick(&[1, 1, 30_000]),
+            lacks_modules: false,
+            now_ms: 0,
         }
     }
 
@@ -93,6 +98,7 @@ impl Server {
     }
 
     pub(super) fn expire(&mut self, wall_ms: u64) {
+        self.now_ms = wall_ms;
         for (database, key) in self.databases.expired(wall_ms) {
             self.access(database, Arguments::from_parts(&[b"DEL", &key]));
             self.replicate();
@@ -142,6 +148,12 @@ impl Server {
     fn answer(&mut self, id: u64, arguments: Arguments) -> Value {
         let name = name_of(&arguments);
         *self.calls.entry(name.clone()).or_default() += 1;
+        if self.lacks(name.as_bytes()) {
+            return Value::error("ERR", format!("unknown command '{name}'"));
+        }
+        if name == "command|info" && self.lacks(arguments.get(2).unwrap_or_default()) {
+            return Value::Array(vec![Value::Null]);
+        }
         let session = self.session(id);
         let (database, argument) = (session.database, |at| arguments.get(at).unwrap_or_default());
         match &*name {
@@ -188,6 +200,10 @@ impl Server {
         Value::ok()
     }
 
+    fn lacks(&self, command: &[u8]) -> bool {
+        self.lacks_modules && (command.starts_with(b"json.") || command.starts_with(b"bf."))
+    }
+
     /// Runs a command on keys.
     fn access(&mut self, database: u8, arguments: Arguments) -> Value {
         let command = match Command::parse(arguments.clone()) {
@@ -232,6 +248,7 @@ impl Server {
     fn info(&self) -> String {
         let mut lines = vec![
             "# Server\r\nredis_version:8.8.0\r\ncluster_enabled:0\r\nrole:master".to_owned(),
+            format!("server_time_usec:{}000", self.now_ms),
             format!("run_id:{}", self.run_id),
             format!("master_replid:{}", self.replication.id()),
             format!("master_repl_offset:{}", self.replication.offset()),

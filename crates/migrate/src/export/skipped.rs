@@ -1,0 +1,109 @@
+//! The keys that a standby lacks, because the target cannot hold their values.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_node::internal::NodeBug;
+use serde::{Deserialize, Serialize};
+
+use crate::unsupported::Unsupported;
+
+/// Every commit stores the list, so it holds only this many bytes of names.
+const LISTED_BYTES_MAX: usize = 2 << 10;
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Skipped {
+    /// By database and escaped name. A key leaves the list when the source deletes or replaces it.
+    listed: BTreeMap<u64, BTreeMap<String, Unsupported>>,
+    /// What did not fit the list. Only a copy of all keys can tell that those are gone.
+    pub(super) unlisted: BTreeSet<Unsupported>,
+    /// What the latest copy of the keyspaces without a feed has skipped.
+    pub(super) without_feed: BTreeSet<Unsupported>,
+    /// The target's size limit when a key last exceeded it.
+    pub(super) limit_bytes: usize,
+}
+
+impl Skipped {
+    pub(super) fn has(&self, database: u64, key: &[u8]) -> bool {
+        self.listed.get(&database).is_some_and(|keys| keys.contains_key(&key.escape_ascii().to_string()))
+    }
+
+    /// Returns whether the key is listed.
+    pub(super) fn insert(&mut self, database: u64, key: &[u8], cause: Unsupported) -> bool {
+        let name = key.escape_ascii().to_string();
+        // Each cause has its own share, so that many documents leave space for a large value.
+        let alike = self.listed.values().flatten().filter(|(_, other)| **other == cause);
+        let fits = !self.unlisted.contains(&cause)
+            && alike.map(|(name, _)| name.len()).sum::<usize>() + name.len() <= LISTED_BYTES_MAX;
+        if fits {
+            self.listed.entry(database).or_default().insert(name, cause);
+        } else {
+            self.unlisted.insert(cause);
+        }
+        fits
+    }
+
+    pub(super) fn remove(&mut self, database: u64, key: &[u8]) {
+        if let Some(keys) = self.listed.get_mut(&database) {
+            keys.remove(&key.escape_ascii().to_string());
+        }
+    }
+
+    /// `is_flushed` gets escaped names, in which the prefix of a keyspace is unchanged.
+    pub(super) fn flush(&mut self, database: u64, is_flushed: impl Fn(&[u8]) -> bool) {
+        if let Some(keys) = self.listed.get_mut(&database) {
+            keys.retain(|name, _| !is_flushed(name.as_bytes()));
+        }
+    }
+
+    /// The causes in the keyspaces with a feed.
+    pub(super) fn with_feed(&self) -> impl Iterator<Item = Unsupported> {
+        self.listed.values().flat_map(BTreeMap::values).chain(&self.unlisted).copied()
+    }
+
+    pub(super) fn causes(&self) -> BTreeSet<Unsupported> {
+        self.with_feed().chain(self.without_feed.iter().copied()).collect()
+    }
+
+    /// Why the copy is not complete, if it lacks more than the `allowed` types.
+    pub(super) fn complaint(&self, allowed: &[Unsupported]) -> Option<String> {
+        let causes = self.causes().into_iter().filter(|cause| !allowed.contains(cause));
+        let parts: Vec<String> = causes.map(|cause| self.describe(cause)).collect();
+        (!parts.is_empty() && !NodeBug::StandbyHidesSkipped.is_planted())
+            .then(|| format!("the target is not a complete copy. {}", parts.join(". ")))
+    }
+
+    fn describe(&self, cause: Unsupported) -> String {
+        let example = self.listed.iter().find_map(|(database, keys)| {
+            let (name, _) = keys.iter().find(|(_, other)| **other == cause)?;
+            Some(format!(", such as key \"{name}\" of database {database}"))
+        });
+        format!("It lacks {}{}: {}", cause.plural(), example.unwrap_or_default(), cause.remedy())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_is_complete_again_only_if_all_skipped_keys_are_known_to_be_gone() {
+        for (count, is_complete) in [(3, true), (1_000, false)] {
+            let mut skipped = Skipped::default();
+            for number in 0..count {
+                skipped.insert(1, format!("key\n{number}").as_bytes(), Unsupported::Json);
+            }
+            let mut skipped: Skipped =
+                serde_json::from_slice(&serde_json::to_vec(&skipped).unwrap()).unwrap();
+            skipped.remove(1, b"key\n0");
+            assert_eq!(
+                [(1, b"key\n0"), (1, b"key\n1"), (0, b"key\n1")].map(|(at, key)| skipped.has(at, key)),
+                [false, true, false]
+            );
+            assert!(skipped.complaint(&[Unsupported::Bloom]).is_some());
+            assert_eq!(skipped.complaint(&[Unsupported::Json]), None);
+            skipped.flush(1, |_| true);
+            assert_eq!(skipped.complaint(&[]).is_none(), is_complete);
+        }
+    }
+}
