@@ -90,6 +90,10 @@ pub mod internal {
     pub use crate::table::owner::Owner;
     pub use crate::values::rdb::format::FileFormat;
 
+    pub mod provisional {
+        pub use crate::store::provisional::{LEAP_MS, ProvisionalTime, begin, end};
+    }
+
     pub mod feed {
         pub use crate::store::feed::*;
     }

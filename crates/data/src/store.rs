@@ -20,6 +20,7 @@ mod journal;
 pub(crate) mod listing;
 pub(crate) mod local;
 mod outcome;
+pub(crate) mod provisional;
 pub(crate) mod residency;
 pub(crate) mod scope;
 pub(crate) mod slot;
@@ -135,6 +136,7 @@ pub(crate) struct Store {
     pub(crate) watches: Watches,
     /// Stamp time minus Unix time. Deadlines are in stamp time.
     pub(crate) clock_offset_ms: u64,
+    pub(crate) provisional: Option<Box<provisional::ProvisionalTime>>,
     /// The index of the last entry that changed anything. `None` until the first version 2 entry, since version 1
     /// snapshots do not have it.
     pub(crate) changed_index: Option<u64>,
@@ -206,6 +208,7 @@ impl Store {
             scope: Scope::default(),
             watches: Watches::default(),
             clock_offset_ms: 0,
+            provisional: None,
             changed_index: None,
             changed: false,
             now_ms: 0,

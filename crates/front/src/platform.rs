@@ -35,7 +35,9 @@ pub trait Platform {
 
     /// Both clocks. Sample them only after the inputs that they apply to have arrived.
     fn context(&self) -> Context {
-        Context { now_ns: self.now_ns(), wall_ms: self.wall_ms() }
+        // In this order, a stall between the two cannot make the wall clock seem ahead.
+        let wall_ms = self.wall_ms();
+        Context { now_ns: self.now_ns(), wall_ms }
     }
 
     fn random_number(&self) -> u64 {

@@ -2,10 +2,9 @@
 //!
 //! A clock's *error* is what it shows beyond true time. The greatest error that a majority of the voters' clocks have each shown at some moment,
 //! and the bound on skew, limit all stamps: a minority of wrong clocks never moves the time by which keys expire. Where voters come and go, those
-//! of every configuration count that a leader has used.
+//! of every configuration count that a leader has used, and the members of every roster.
 
-use keypact_coordination::raft::Membership;
-use keypact_node::DEFAULT;
+use keypact_node::{DEFAULT, Member};
 use keypact_protocol::NodeId;
 use keypact_simulator::{Counters, Violation};
 
@@ -18,7 +17,7 @@ const MS_NS: u64 = 1_000_000;
 pub(crate) struct StampWatch {
     /// The greatest error that each node's wall clock has shown, milliseconds; of clocks that start right at any time.
     errors_ms: Vec<Option<i64>>,
-    /// All sets of voters by which a node has led.
+    /// All sets of voters by which a node has led, and all rosters.
     voters: Vec<Vec<NodeId>>,
     /// How much faster one clock may run than another in this world, parts per million.
     drift_ppm: u64,
@@ -45,8 +44,10 @@ impl StampWatch {
         let Some(raft) = process.node().raft(DEFAULT) else { return Ok(()) };
         let leads = raft.leader() == Some(node);
         if leads {
-            self.note_voters(raft.membership());
+            let members = raft.membership().members().iter();
+            self.note_voters(members.filter(|member| member.seat.votes()).map(|member| member.id));
         }
+        self.note_voters(process.node().roster().nodes().iter().map(Member::node_id));
         let Some(majority_ms) = self.majority_ms() else { return Ok(()) };
         let config = process.node().config();
         self.beyond += u64::from(leads && error_ms > majority_ms + signed(config.clock_skew_bound_ms));
@@ -65,12 +66,9 @@ impl StampWatch {
         Ok(())
     }
 
-    fn note_voters(&mut self, membership: &Membership) {
-        let voters = || membership.members().iter().filter(|m| m.seat.votes()).map(|m| m.id);
-        if !self.voters.last().is_some_and(|last| voters().eq(last.iter().copied())) {
-            let voters: Vec<NodeId> = voters().collect();
-            self.voters.retain(|other| *other != voters);
-            self.voters.push(voters);
+    fn note_voters(&mut self, voters: impl Iterator<Item = NodeId> + Clone) {
+        if !self.voters.iter().rev().any(|known| voters.clone().eq(known.iter().copied())) {
+            self.voters.push(voters.collect());
         }
     }
 

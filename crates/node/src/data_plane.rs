@@ -20,7 +20,6 @@ use crate::groups::{self, Groups};
 use crate::jobs::Output;
 use crate::notices::{Module, Notice};
 use crate::replica::adapter::Step;
-use crate::replica::clocks::Clocks;
 use crate::replica::{Replica, monitor};
 use crate::router::inbound::Inbound;
 use crate::router::{Input, Router};
@@ -29,8 +28,7 @@ use crate::units::MS;
 use crate::wire::overlay::OverlayFrame;
 use crate::wire::{Frame, Signal};
 use crate::{
-    CATALOG, DEFAULT, ForwardReply, LogLevel, Member, NodeConfig, PeerFrame, PeerMessage, Resolution,
-    SessionId, Traffic,
+    CATALOG, DEFAULT, ForwardReply, LogLevel, PeerFrame, PeerMessage, Resolution, SessionId, Traffic,
 };
 
 /// An extension of the failure-detection timeouts lasts this long,
@@ -55,8 +53,6 @@ pub(crate) struct DataPlane {
     pub(crate) lifecycle: Lifecycle,
     pub(crate) router: Router,
     pub(crate) inbound: Inbound,
-    /// The clocks of the catalog's voters. They bound the times that belong to no group.
-    pub(crate) clocks: Clocks,
     next_ping_ns: u64,
     /// The last extension of the failure-detection timeouts, and when it began.
     allowance: (u64, u64),
@@ -66,13 +62,12 @@ pub(crate) struct DataPlane {
 }
 
 impl DataPlane {
-    pub(crate) fn new(groups: Groups, lifecycle: Lifecycle, config: &NodeConfig) -> DataPlane {
+    pub(crate) fn new(groups: Groups, lifecycle: Lifecycle) -> DataPlane {
         DataPlane {
             groups,
             lifecycle,
             router: Router::default(),
             inbound: Inbound::default(),
-            clocks: Clocks::new(config.id, config.clock_skew_bound_ms),
             next_ping_ns: 0,
             allowance: (0, 0),
             defers_until_ns: None,
@@ -173,7 +168,7 @@ impl DataPlane {
                 self.router.on_reply((from, group), token, reply, &mut self.groups, env)
             }
             Frame::Overlay(OverlayFrame::PathChanged) => self.on_frames_lost(from, env),
-            Frame::Driver(_) | Frame::Overlay(_) => {}
+            Frame::Driver(_) | Frame::Overlay(_) | Frame::Timed(..) => {}
             Frame::Capacity(message) => groups::pressure::receive(from, message, &mut self.groups, env),
             Frame::Part(part) => env.with_large_frames(|frames, link| frames.receive_part(from, part, link)),
             Frame::EncodedBatch(batch) => self.receive_batch(from, batch.into_frames(), env),
@@ -249,7 +244,7 @@ impl DataPlane {
             }
             PeerMessage::Heartbeats { wall_ms, lines } => {
                 // First, because the votes that elect this node may come with the clocks that must bound its first stamp.
-                env.shared.peers.record_clock(from, wall_ms, env.context.now_ns);
+                env.shared.peers.record_clock(from, wall_ms, env.context);
                 for (group, message) in lines {
                     self.receive_message(from, PeerMessage::Group { group, message }, env);
                 }
@@ -354,8 +349,7 @@ impl DataPlane {
     }
 
     fn on_ping(&mut self, from: NodeId, boot_id: u64, wall_ms: u64, wants_frequent: bool, env: &mut Env<'_>) {
-        env.shared.peers.record_clock(from, wall_ms, env.context.now_ns);
-        self.clocks.refresh(&env.shared.peers);
+        env.shared.peers.record_clock(from, wall_ms, env.context);
         let previous = env.shared.peers.record_ping(from, boot_id, wants_frequent);
         if previous != Some(boot_id) {
             env.shared.peers.ping(from, env.context.wall_ms, env.io);
@@ -463,10 +457,7 @@ impl DataPlane {
             self.update_routes(silence_limit_ns, env);
         }
         env.shared.peers.ping_round(version, env.context, env.io);
-        let catalog = &env.shared.catalog;
-        self.clocks
-            .follow(catalog.nodes().iter().map(Member::node_id).filter(|node| catalog.is_voter(*node)));
-        self.clocks.refresh(&env.shared.peers);
+        self.lifecycle.record_time_if_due(&self.groups, env);
         env.shared.peers.probe_round(version, now_ns, env.io);
         if self.lifecycle.persisted_revision() == env.shared.catalog.revision() {
             env.shared.peers.follow_durable_catalog(&env.shared.catalog);

@@ -1,11 +1,12 @@
 //! What this node knows about the other nodes: membership, liveness, clocks and versions.
 
+pub(crate) mod clock;
 pub(crate) mod delays;
 mod distances;
-mod median_clock;
 mod round_trip;
 pub(crate) mod slowness;
 mod stalls;
+mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,9 +20,9 @@ use crate::units::MS;
 use crate::wire::message::HEARTBEATS_LIMIT;
 use crate::wire::parts::{Assembly, Part};
 use crate::wire::{Frame, Signal, Versions};
-use crate::{Member, NodeIo, NodeOptions, PeerFrame, PeerMessage, Roster, Traffic};
+use crate::{Catalog, Member, NodeIo, NodeOptions, PeerFrame, PeerMessage, Roster, Traffic};
+use clock::ClusterClock;
 use delays::Delays;
-pub(crate) use median_clock::MedianClock;
 use round_trip::RoundTrip;
 pub(crate) use round_trip::distance_ms;
 use slowness::{OwnSpeed, PeerSpeed};
@@ -29,8 +30,6 @@ use stalls::StallMeter;
 
 /// Peers that share no group with this node get one ping in this many rounds.
 const RARE_PING_ROUNDS: u64 = 10;
-/// A clock reading that is later than expected by at most this much is ignored.
-const CLOCK_JITTER_MS: u64 = 5;
 /// A peer may be silent for this many round trips more: a lost packet holds up its connection until it is retransmitted.
 const SILENCE_ROUND_TRIPS: u64 = 2;
 /// One for an exchange, and three for two retransmissions with backoff.
@@ -49,8 +48,6 @@ struct Peer {
     /// From its pings, so known only from cluster version 2 on.
     boot_id: Option<u64>,
     versions: Versions,
-    /// Its wall clock, and this node's monotonic clock when that arrived.
-    clock: Option<Context>,
     round_trip: RoundTrip,
     speed: PeerSpeed,
     assembly: Assembly,
@@ -77,10 +74,7 @@ pub(crate) struct Peers {
     overlay: Overlay,
     /// Frames that this node has passed on for others.
     relayed_frames: u64,
-    clock_revision: u64,
-    median_clock: MedianClock,
-    /// The latest time in this node's logs when it started, with its monotonic clock then.
-    logged_clock: Option<Context>,
+    pub(crate) clock: ClusterClock,
     ping_round: u64,
     speed: OwnSpeed,
     pub(crate) delays: Delays,
@@ -106,9 +100,7 @@ impl Peers {
             distance_revision: 0,
             overlay: Overlay::new(options.config.id, options.config.incarnation.0, boot_id),
             relayed_frames: 0,
-            clock_revision: 0,
-            median_clock: MedianClock::default(),
-            logged_clock: None,
+            clock: ClusterClock::new(&options.config),
             ping_round: 0,
             speed: OwnSpeed::new(options),
             delays: Delays::new(options),
@@ -138,7 +130,7 @@ impl Peers {
     /// Sends a frame, through relays if the direct link has failed. Every frame that starts at this node leaves here.
     #[inline]
     pub(crate) fn send(&self, to: NodeId, traffic: Traffic, frame: PeerFrame, io: &mut dyn NodeIo) {
-        let (next, frame) = self.overlay.route(to, traffic, frame);
+        let (next, frame) = self.overlay.route(to, traffic, self.clock.stamp(frame));
         io.send(next, traffic, frame);
     }
 
@@ -212,42 +204,40 @@ impl Peers {
         true
     }
 
-    /// The peer may come back as another process or release, so only its clock, distance and silence are remembered.
+    /// The peer may come back as another process or release, so only its distance and silence are remembered.
     pub(crate) fn disconnected(&mut self, id: NodeId, now_ns: u64) {
         self.forget_impairment(id);
+        self.clock.witnesses.invalidate(id);
         let is_alive = self.is_alive(id);
         let peer = self.peers.entry(id).or_default();
         let heard_ns = if is_alive { now_ns } else { peer.heard_ns };
         let round_trip = core::mem::take(&mut peer.round_trip);
-        *peer = Peer { clock: peer.clock, round_trip, heard_ns, disconnected_ns: now_ns, ..Peer::default() };
+        *peer = Peer { round_trip, heard_ns, disconnected_ns: now_ns, ..Peer::default() };
     }
 
     /// Gateways may outnumber the other nodes, and their clocks decide nothing.
-    pub(crate) fn record_clock(&mut self, id: NodeId, wall_ms: u64, now_ns: u64) {
-        if self.gateways.contains(&id) {
-            return;
-        }
-        let offset = |reading: Context| reading.wall_ms.wrapping_sub(reading.now_ns / MS);
-        let reading = Context { now_ns, wall_ms };
-        let clock = &mut self.peers.entry(id).or_default().clock;
-        // Every replica recomputes its bound after a change. Keeping a slightly earlier reading is safe, and absorbs network jitter.
-        if clock.is_none_or(|known| offset(reading).wrapping_sub(offset(known)) > CLOCK_JITTER_MS) {
-            *clock = Some(reading);
-            self.update_median_clock();
+    pub(crate) fn record_clock(&mut self, id: NodeId, wall_ms: u64, own: Context) {
+        if !self.gateways.contains(&id) && self.clock.witnesses.record(id, Context { wall_ms, ..own }) {
+            self.clock.consult_witnesses(own);
         }
     }
 
-    fn update_median_clock(&mut self) {
-        self.clock_revision += 1;
-        self.median_clock = MedianClock::of(self.peers.values().filter_map(|peer| peer.clock));
+    /// Brings the cluster's time up to date, once in each batch.
+    #[inline]
+    pub(crate) fn keep_time(&mut self, catalog: &Catalog, own: Context) {
+        if !self.clock.is_round_due(catalog, own.now_ns) {
+            return self.clock.advance(own);
+        }
+        let members = self.roster.nodes().iter().map(Member::node_id);
+        self.clock
+            .witnesses
+            .set_members(members.filter(|id| !catalog.is_edge(*id) && !catalog.is_gateway(*id)));
+        self.clock.run_round(catalog, own);
     }
 
     /// A new gateway's clock can arrive before the catalog names it.
     fn set_gateways(&mut self, gateways: BTreeSet<NodeId>) {
-        let peers = self.peers.iter_mut().filter(|(id, _)| gateways.contains(id));
-        if peers.filter_map(|(_, peer)| peer.clock.take()).count() > 0 {
-            self.update_median_clock();
-        }
+        gateways.iter().for_each(|id| self.clock.witnesses.forget(*id));
         self.gateways = gateways;
     }
 
@@ -255,31 +245,8 @@ impl Peers {
         self.edges.contains(&id) || self.gateways.contains(&id)
     }
 
-    pub(crate) fn median_clock(&self) -> MedianClock {
-        self.median_clock
-    }
-
-    /// Records the latest time in the logs that this node has recovered. A majority of clocks has reached it.
-    pub(crate) fn record_logged_time(&mut self, wall_ms: u64, now_ns: u64) {
-        self.logged_clock = Some(Context { now_ns, wall_ms });
-        self.clock_revision += 1;
-    }
-
-    pub(crate) fn logged_clock(&self) -> Option<Context> {
-        self.logged_clock
-    }
-
-    pub(crate) fn clock(&self, id: NodeId) -> Option<Context> {
-        self.peers.get(&id)?.clock
-    }
-
     pub(crate) fn with_known_clocks(&self) -> impl Iterator<Item = NodeId> {
-        self.peers.iter().filter(|(_, peer)| peer.clock.is_some()).map(|(id, _)| *id)
-    }
-
-    /// Changes whenever a peer's clock offset does.
-    pub(crate) fn clock_revision(&self) -> u64 {
-        self.clock_revision
+        self.clock.witnesses.heard()
     }
 
     /// Records a ping, and returns the peer's previous boot id.

@@ -63,7 +63,7 @@ impl<'a> Services<'a> {
 
     /// Wall time, bounded by the majority of the catalog's voters. A comparison with a key's deadline needs [`Services::group_wall_ms`].
     pub(crate) fn wall_ms(&self) -> u64 {
-        self.plane.clocks.bound(self.env.context).wall_ms
+        self.env.shared.peers.clock.base().unix_ms(self.env.context)
     }
 
     /// The node's own clocks, not bounded by any group's.

@@ -79,7 +79,7 @@ table! {
         election_timeout_ms: Milliseconds => settings.node, "Silence after which a follower starts an election. Must be equal on all nodes.";
         election_jitter_ms: Milliseconds => settings.node, "Largest random addition to the election timeout.";
         drift_bound_ppm: u64 => settings.node, "Assumed bound on the drift between monotonic clocks. Leases are shortened by it.";
-        clock_skew_bound_ms: Milliseconds => settings.node, "How far a leader's timestamps may be from the majority's wall clocks.";
+        clock_skew_bound_ms: Milliseconds => settings.node, "How far wall clocks may differ and still agree on the cluster's time.";
         disk_hang_ms: Milliseconds => settings.node, "A leader whose log write takes longer steps down, and then tolerates slower writes for a while.";
         hold_ms: Milliseconds => settings.node, "A command waits this long for a leader or for space in the log, and is then refused.";
         forward_timeout_ms: Milliseconds => settings.node, "A forwarded write without a reply or progress in this time is resent or answered with UNCERTAIN.";

@@ -16,7 +16,7 @@ pub(crate) enum Expiry {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Clock {
     seconds: bool,
-    relative: bool,
+    pub(crate) relative: bool,
 }
 
 impl Clock {
@@ -62,8 +62,12 @@ impl Write<'_> {
     }
 
     /// [`Clock::positive_deadline`] in stamp time.
-    pub(crate) fn deadline(&self, clock: Clock, text: &[u8], name: &str) -> Result<u64, ErrorReply> {
-        Ok(clock.positive_deadline(text, self.stamp_ms, name)?.saturating_add(self.offset_ms(clock)))
+    pub(crate) fn deadline(&mut self, clock: Clock, text: &[u8], name: &str) -> Result<u64, ErrorReply> {
+        let deadline = clock.positive_deadline(text, self.stamp_ms, name)?;
+        if clock.relative {
+            self.store.note_relative_deadline(deadline);
+        }
+        Ok(deadline.saturating_add(self.offset_ms(clock)))
     }
 
     /// Sets the deadline of an existing key. A past deadline deletes it.
@@ -167,6 +171,9 @@ fn change(write: &mut Write<'_>, arguments: &Arguments, clock: Clock, name: &str
     };
     if !conditions.allow(before, deadline) {
         return Ok(Value::Integer(0));
+    }
+    if clock.relative {
+        write.store.note_relative_deadline(deadline.try_into().unwrap_or(0));
     }
     write.expire_at(at, key, deadline);
     Ok(Value::Integer(1))

@@ -4,6 +4,7 @@ use super::*;
 use crate::command::cost::entries;
 use crate::convergent::commands as gossip;
 use crate::entry::{self, once, range, sequence, staged};
+use crate::store::provisional;
 use crate::table::Handler;
 
 pub(crate) const BATCH: CommandId = CommandId(1024);
@@ -16,6 +17,8 @@ pub(crate) const FENCE: CommandId = CommandId(1029);
 pub(crate) const UNFENCE: CommandId = CommandId(1030);
 pub(crate) const EVICT: CommandId = CommandId(1031);
 pub(crate) const REBASE_CLOCK: CommandId = CommandId(1032);
+pub(crate) const BEGIN_PROVISIONAL: CommandId = CommandId(3072);
+pub(crate) const END_PROVISIONAL: CommandId = CommandId(3073);
 pub(crate) const STATE_HASH: CommandId = CommandId(1033);
 pub(crate) const SET_RANGE: CommandId = CommandId(1034);
 pub(crate) const IMPORT: CommandId = CommandId(1035);
@@ -61,6 +64,10 @@ pub(crate) const ROWS: &[Spec] = &[
     internal(EVICT, "entry-evict", -3, Flags::WRITE, NONE, Mutate(entry::apply_evict),
         Elements(2.0 * KEY, entries::evict)),
     internal(REBASE_CLOCK, "entry-rebase-clock", 2, Flags::WRITE, NONE, Mutate(entry::apply_rebase_clock), CONSTANT),
+    internal(BEGIN_PROVISIONAL, "entry-begin-provisional-time", 1, Flags::WRITE, NONE, Mutate(provisional::apply_begin),
+        CONSTANT),
+    internal(END_PROVISIONAL, "entry-end-provisional-time", 1, Flags::WRITE, NONE, Mutate(provisional::apply_end),
+        Data(WORD, provisional::end_cost)),
     internal(STATE_HASH, "entry-state-hash", 1, Flags::WRITE, NONE, Mutate(entry::apply_state_hash), CONSTANT),
     internal(SET_RANGE, "entry-set-range", 4, Flags::WRITE, NONE, Mutate(range::apply_set_range),
         Data(WORD, entries::checks_watches)),

@@ -30,7 +30,7 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(263 "info" -1, ALWAYS.and(Flags::DANGEROUS), NONE &[], Server "1.0.0" "O(1)",
         "Describes the server.", "[section ...]", &[VARIES, SHARDS, "response_policy:special"], Node),
     row!(264 "time" 1, ALWAYS_FAST, NONE &[], Server "2.6.0" "O(1)",
-        "Returns this node's wall clock.", "", &[VARIES], Node),
+        "Returns the cluster's time.", "", &[VARIES], Node),
     row!(265 "role" 1, CONNECTION.and(Flags::FAST).and(Flags::DANGEROUS), NONE &[], Server "2.8.12" "O(N) in local replicas",
         "Returns the replication role.", "", &[], Node)
         .differs("`master` without replicas, because every node accepts writes, unless `replica_roles` is set."),

@@ -51,6 +51,8 @@ pub struct Settings {
     pub is_restoring: bool,
     /// How far the replica's clock may be behind. A time to live counts from that much later, so that it does not end early.
     pub clock_lag_ms: u64,
+    /// The reading of a stopwatch from which a time to live counts instead, while the replica's time is unconfirmed.
+    pub stopwatch: Option<u64>,
 }
 
 /// Who executes a command, and when.
@@ -295,7 +297,9 @@ impl<'a> Edit<'a> {
 
     /// Adds an integer, a float or both to this replica's count.
     pub(crate) fn increment(&mut self, cell: Cell<'_>, by: i64, float: Option<Decimal>) {
-        let Origin { replica, now_ms, settings, .. } = self.origin;
+        let Origin { replica, stamp, now_ms, settings, .. } = self.origin;
+        // An unconfirmed time may be long past, so a deadline that has passed elsewhere would cover the count.
+        let now_ms = if settings.stopwatch.is_some() { stamp.wall_ms } else { now_ms };
         let (mut own, mut since_ms) = (None, if settings.is_version_2 { 0 } else { now_ms });
         for item in self.items().of_cell(cell) {
             since_ms = since_ms.min(item.written_ms());
@@ -404,7 +408,7 @@ impl<'a> Edit<'a> {
         observed
     }
 
-    fn replace_deadline(&mut self, key: &[u8], deadline: Option<Deadline>) {
+    pub(super) fn replace_deadline(&mut self, key: &[u8], deadline: Option<Deadline>) {
         let cell = Cell::new(key, Section::Deadline, b"");
         self.delete_cell(cell);
         if let Some(deadline) = deadline {

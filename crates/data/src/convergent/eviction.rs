@@ -87,7 +87,7 @@ impl Items {
         let key = entry.item.key();
         let ttl_ms = match self.deadline(key) {
             Some(deadline) if !policy.is_volatile() || self.expires_at(key).is_some() => {
-                deadline.at_ms.saturating_sub(now_ms)
+                self.stopwatches.resolve(deadline.at_ms, now_ms).saturating_sub(now_ms)
             }
             _ if policy.is_volatile() => return None,
             _ => u64::MAX,

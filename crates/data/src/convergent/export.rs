@@ -98,7 +98,7 @@ impl Export {
             self.current = Some((first, end));
             return visited;
         }
-        if let Some(at_ms) = items.expires_at(key) {
+        if let Some(at_ms) = items.expiry_time_ms(key, self.now_ms) {
             put(&[b"PEXPIREAT", key, at_ms.to_string().as_bytes()], &mut self.unsent);
         }
         self.skip_key(key);

@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::delta::header;
 use super::index::Index;
 use super::item::{Cell, Count, Deadline, Item, NEVER, Section, keep_latest};
+use super::stopwatches::{self, Stopwatches};
 use super::value::Parts;
 use crate::key_log::{ChangedKeys, Extent};
 
@@ -51,6 +52,7 @@ pub(crate) struct Items {
     pub(super) changed_keys: ChangedKeys,
     /// The lists and sorted sets that may have gained elements.
     pub(crate) ready_keys: ChangedKeys,
+    pub(super) stopwatches: Stopwatches,
 }
 
 fn dot_order(dot: Dot) -> (u64, u64) {
@@ -97,7 +99,12 @@ impl Items {
     pub(super) fn emptied(&self) -> Items {
         let mut changed_keys = self.changed_keys.clone();
         changed_keys.widen(Extent::Unknown);
-        Items { removed_bytes: self.removed_bytes + self.bytes as u64, changed_keys, ..Items::new(self.seed) }
+        Items {
+            removed_bytes: self.removed_bytes + self.bytes as u64,
+            changed_keys,
+            stopwatches: self.stopwatches.clone(),
+            ..Items::new(self.seed)
+        }
     }
 
     pub(super) fn into_indexes(self) -> [Index<Entry>; 6] {
@@ -295,8 +302,24 @@ impl Items {
     }
 
     pub(crate) fn passed_deadline(&self, key: &[u8], now_ms: u64) -> Option<Deadline> {
-        self.deadlines.get(0).filter(|first| first.order.0 < now_ms)?;
-        self.deadline(key).filter(|deadline| deadline.at_ms < now_ms)
+        self.deadlines.get(0).filter(|first| first.order.0 < now_ms || stopwatches::has_any(self))?;
+        let deadline = self.deadline(key)?;
+        let at_ms = self.latest_unix_ms(key, &deadline, now_ms);
+        (at_ms < now_ms).then_some(Deadline { at_ms, ..deadline })
+    }
+
+    /// The Unix time of a key's merged deadline. A provisional one sorts last, but a concurrent one may end later.
+    fn latest_unix_ms(&self, key: &[u8], merged: &Deadline, now_ms: u64) -> u64 {
+        let resolve = |deadline: &Deadline| self.stopwatches.resolve(deadline.at_ms, now_ms);
+        if resolve(merged) == merged.at_ms {
+            return merged.at_ms;
+        }
+        self.of_key(key, Section::Deadline).map_while(|item| item.deadline()).map(resolve).fold(0, u64::max)
+    }
+
+    /// [`Items::expires_at`] as a Unix time, even if the deadline is provisional.
+    pub(crate) fn expiry_time_ms(&self, key: &[u8], now_ms: u64) -> Option<u64> {
+        self.expires_at(key).map(|deadline| self.stopwatches.resolve(deadline, now_ms))
     }
 
     fn winning_string(&self, key: &[u8]) -> Option<&Arc<Item>> {

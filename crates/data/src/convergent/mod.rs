@@ -33,6 +33,7 @@ mod observers;
 pub(crate) mod ranking;
 #[doc(hidden)]
 pub mod relocation;
+mod stopwatches;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -47,4 +48,6 @@ pub use edit::Settings;
 #[doc(hidden)]
 pub use eviction::Victims;
 pub use export::Export;
+#[doc(hidden)]
+pub use stopwatches::Stopwatches;
 pub use store::Store;

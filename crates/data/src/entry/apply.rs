@@ -23,7 +23,7 @@ impl Store {
         // Script effects must find the state that they were evaluated against, so their expiry pass comes afterwards.
         let is_effects = matches!(command.id(), EFFECTS | STAGED_EFFECTS);
         let stamp_ms = if command.id() == STAGE { self.applied_stamp_ms } else { stamp_ms };
-        self.advance(index, stamp_ms, seed);
+        let stamp_ms = self.advance(index, stamp_ms, seed);
         if !is_effects && command.id() != STAGE {
             self.staged.take_if(|_| !Bug::StagedPartsUnchecked.is_planted());
             self.remove_expired(stamp_ms, EXPIRED_PER_APPLY);
@@ -46,25 +46,30 @@ impl Store {
     }
 
     pub(crate) fn skip(&mut self, index: u64, stamp_ms: u64) {
-        self.advance(index, stamp_ms, 0);
+        let stamp_ms = self.advance(index, stamp_ms, 0);
         self.staged.take_if(|_| !Bug::StagedPartsUnchecked.is_planted());
         self.remove_expired(stamp_ms, EXPIRED_PER_SKIP);
         self.finish_entry();
     }
 
+    /// Returns the entry's time in this partition.
     #[inline(always)]
-    fn advance(&mut self, index: u64, stamp_ms: u64, seed: u64) {
+    fn advance(&mut self, index: u64, mut stamp_ms: u64, seed: u64) -> u64 {
         assert!(index > self.applied_index, "an entry is applied once: {index} after {}", self.applied_index);
         assert!(
             stamp_ms >= self.applied_stamp_ms,
             "stamps never fall: {stamp_ms} after {}",
             self.applied_stamp_ms
         );
+        self.begin_recording([index, stamp_ms, seed]);
+        if let Some(provisional) = &mut self.provisional {
+            stamp_ms = provisional.advance(stamp_ms, self.applied_stamp_ms);
+        }
         self.applied_index = index;
         self.applied_stamp_ms = stamp_ms;
         self.changed = false;
         self.tokens.expire(stamp_ms);
-        self.begin_recording([index, stamp_ms, seed]);
+        stamp_ms
     }
 
     #[inline(always)]

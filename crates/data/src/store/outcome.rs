@@ -40,6 +40,7 @@ impl Store {
     /// Whether something must learn exactly which keys a command changes, or how.
     fn has_observers(&self) -> bool {
         self.has_feed()
+            || self.provisional.is_some()
             || self.local.classes != EventClasses::default()
             || self.local.changed_keys.is_enabled()
             || !self.watches.0.is_empty()

@@ -160,6 +160,15 @@ fn feed_cases(size: usize) -> Vec<(Partition, Command)> {
     empty.chain([(recording, feed::rebase_clock(1))]).collect()
 }
 
+fn time_cases(size: usize) -> Vec<(Partition, Command)> {
+    use keypact_data::internal::provisional;
+
+    let mut partition = prepared("_ list", size);
+    apply(&mut partition, &provisional::begin());
+    apply(&mut partition, &parse("expire list 100"));
+    vec![(partition, provisional::end())]
+}
+
 /// Prepares `write`, and returns the entry that commits it.
 fn commit(mut partition: Partition, write: &Command) -> (Partition, Command) {
     let mut trial = Trial::new(&partition, 1000, &[]);
@@ -192,7 +201,7 @@ fn the_estimate_of_every_row_that_can_be_long_grows_with_the_data() {
             (partition, command)
         }));
     }
-    for cases in [special_cases, node_cases, relocation_cases, feed_cases] {
+    for cases in [special_cases, node_cases, relocation_cases, feed_cases, time_cases] {
         cases(SMALL).into_iter().zip(cases(LARGE)).for_each(|(small, large)| check([small, large]));
     }
     let long = rows().filter(|row| cost_class(row) == CostClass::Data).map(|row| row.name);

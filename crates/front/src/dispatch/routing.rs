@@ -90,7 +90,7 @@ impl Front {
             ("info", _) => Ok(verbatim(info::info(&self.sources(), id, command))),
             ("role", _) => Ok(info::role(&self.sources(), id)),
             ("module", _) => Ok(info::module_list()),
-            ("time", _) => Ok(time(host.platform.wall())),
+            ("time", _) => Ok(time(host.node.members().time(host.platform.context()))),
             ("slowlog" | "commandlog", subcommand) => {
                 host.world.clients.statistics.command_logs.execute(subcommand, command)
             }

@@ -32,7 +32,7 @@ pub(super) const METRICS: &[Metric] = &[
         &|r| r.node.counters().waits_for_room),
     counter("checkpoints", "Checkpoints begun", &|r| r.node.counters().checkpoints).info("checkpoints"),
     counter("snapshots_installed", "Snapshots of peers installed", &|r| r.node.counters().snapshots_installed),
-    gauge("clock_ahead_seconds", "How far this node's wall clock is ahead of the latest time that a majority of the members' clocks have reached",
+    gauge("clock_ahead_seconds", "How far this node's wall clock is ahead of the cluster's time",
         &|r| r.node.clock_ahead_ms(r.host.platform.context()) as f64 / 1e3),
     gauge("ready", "1 if /ready succeeds", &|r| r.full.not_ready.is_none()).info("ready"),
     gauge("cluster_version", "The cluster version in effect", &|r| r.node.cluster_version()).info("cluster_version"),

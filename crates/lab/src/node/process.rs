@@ -322,19 +322,17 @@ impl NodeProcess {
         let command = request.command.clone();
         let has_value = matches!(self.driver.engine.execute(client, request, context), Some(Value::Bulk(_)));
         let node = self.node();
-        let is_clock_trusted =
-            node.clock_ahead_ms(context).unsigned_abs() < node.config().clock_skew_bound_ms;
-        if !has_value
-            || command.spec().name != "get"
-            || !is_clock_trusted
-            || node.config().reads == Reads::Stale
+        let time_ms = node.members().time(context).as_millis() as u64;
+        let is_provisional =
+            keypact_data::internal::provisional::ProvisionalTime::of(node.partition()).is_some();
+        if !has_value || command.spec().name != "get" || is_provisional || node.config().reads == Reads::Stale
         {
             return;
         }
         let expiry = Command::from_parts(&[b"PEXPIRETIME", command.argument(1).unwrap_or_default()])
             .expect("PEXPIRETIME with one key is a valid command");
         if let Value::Integer(at_ms @ 0..) = node.partition().read(0, &expiry)
-            && let Some(late_ms @ 1..) = context.wall_ms.checked_sub(at_ms.unsigned_abs())
+            && let Some(late_ms @ 1..) = time_ms.checked_sub(at_ms.unsigned_abs())
         {
             self.expired_read = Some(format!(
                 "{} answered {command:?} with a value that expired {late_ms} ms ago",

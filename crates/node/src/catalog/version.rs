@@ -199,6 +199,8 @@ features! {
     DelayReports = 5,
     /// The replies of a leader-follower group's followers carry the commit index.
     CommitInReplies = 5,
+    /// Frames and the manifest carry the cluster's time, and deadlines are provisional until it is confirmed.
+    ClusterTime = 5,
 }
 
 impl Feature {

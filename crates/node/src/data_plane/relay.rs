@@ -25,6 +25,10 @@ impl DataPlane {
             overlay.heard_directly(from, env.context.now_ns);
         }
         match frame {
+            Frame::Timed(time, frame) => {
+                env.shared.peers.clock.observe(time, env.context);
+                self.receive_from_link(from, frame.0, env)
+            }
             Frame::Overlay(_) if !Feature::Relaying.is_in(env.shared.options.highest_version) => {}
             Frame::Overlay(OverlayFrame::Table(table)) => {
                 env.shared.peers.overlay_mut().receive_table(from, table, false, env.context.now_ns)
@@ -67,6 +71,10 @@ impl DataPlane {
         match PeerFrame::decode(bytes) {
             Ok(PeerFrame(Frame::Overlay(OverlayFrame::Table(table)))) => {
                 env.shared.peers.overlay_mut().receive_table(origin, table, true, env.context.now_ns)
+            }
+            Ok(PeerFrame(Frame::Timed(time, frame))) => {
+                env.shared.peers.clock.observe(time, env.context);
+                self.receive(origin, frame.0, env)
             }
             Ok(PeerFrame(frame)) => self.receive(origin, frame, env),
             Err(error) => env.log(

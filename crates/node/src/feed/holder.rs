@@ -288,6 +288,10 @@ impl Holder {
                 let mut window = Window { start, end, time_ms, is_moving, fences, frontier, floor: 0 };
                 choose_start(&mut window, &history, ask, *wanted, undecided.map(|(id, _)| id))?;
                 window.time_ms = history.time_at(window.start.position).or_else(|| next_time_ms(cx, ask));
+                if *max_bytes == 0 {
+                    let share_ms = earliest_share_ms(cx, ask, history.log, window.start.position);
+                    window.time_ms = window.time_ms.map(|time_ms| time_ms.min(share_ms));
+                }
                 let records = history.read(window.start.position, *max_bytes)?;
                 Ok((Answer::Window(Box::new(window)), records))
             }
@@ -340,6 +344,17 @@ fn locate(history: &History<'_>, place: Place) -> Result<Point, Obstacle> {
         }
         (checked, _) => checked.map(|()| Point { position: place.position, tag: 0 }),
     }
+}
+
+/// Bounds the times of the shares from `position` on, recorded or not. Their transactions may have been acknowledged already.
+fn earliest_share_ms(cx: &Services<'_>, ask: &Ask, log: Option<&Log>, position: u64) -> u64 {
+    let partition = cx.partition(ask.keeper).filter(|_| ask.keeper == ask.subject.log);
+    let prepared = partition.into_iter().flat_map(|partition| {
+        undecided_in(partition).filter_map(|(id, _)| partition.feed().prepared_time_ms(id))
+    });
+    let log =
+        log.filter(|log| position >= log.first().position && log.committed_transactions().ids().len() > 0);
+    prepared.chain(log.and_then(|log| log.earliest_time_from(position))).min().unwrap_or(u64::MAX)
 }
 
 /// Whether the local replica has yet to apply the option `FEED` as the catalog has it.

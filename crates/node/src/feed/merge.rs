@@ -4,7 +4,8 @@
 //! next in its log, and in each other log everything before the prepare is delivered. The locks were held from then on, so the records
 //! that it overtakes do not conflict with it. The targets of a relocation begin once the sources are delivered up to their fences.
 //!
-//! A transaction's time is raised to the last that its logs have delivered. So a log that owes a share of a committed transaction delivers
+//! A transaction has the time of its last prepare, which lies between its request and its reply. Before cluster version 5, stamps do not
+//! follow their causes, so it is raised to the last time that its logs have delivered. A log that owes a share therefore delivers
 //! nothing later meanwhile, or that time would pass to the transaction and to all that follows it in the other logs.
 //!
 //! Invariant: the merge cannot deadlock. It waits only for leaders, and for records that committed before the waiting one had all its locks.
@@ -23,6 +24,7 @@ use super::output::{Header, Output, Part};
 use super::plan::Plan;
 use super::request::{gap, lost};
 use super::shared_reads::ParkedConsumers;
+use crate::catalog::Feature;
 use crate::plant::NodeBug;
 
 /// A transaction's time is raised to that of its predecessors by at most this much, so that one wrong clock does not last.
@@ -297,7 +299,10 @@ impl Merge {
         let records: SmallVec<[&Record; 4]> = [head].into_iter().chain(others).collect();
         let own_ms = records.iter().map(|record| record.time_ms).max().unwrap_or(0);
         let earlier_ms = involved.iter().map(|lane| plan.lanes[*lane].progress.time_ms).max().unwrap_or(0);
-        let time_ms = earlier_ms.clamp(own_ms, own_ms + RAISE_MS_MAX);
+        let time_ms = match plan.catalog.supports(Feature::ClusterTime) {
+            true => own_ms,
+            false => earlier_ms.clamp(own_ms, own_ms + RAISE_MS_MAX),
+        };
         if let Some(parked_consumers) = &self.parked_consumers {
             self.concerned = parked_consumers.concerned_by(&records);
             if !self.concerned.is_empty() && !NodeBug::SharedReadOvershoots.is_planted() {

@@ -24,6 +24,8 @@ use crate::{CATALOG, MANIFEST, Member};
 
 /// Checkpoint deletions in flight at once.
 const DELETIONS_MAX: usize = 16;
+/// How often the manifest records the time while keys can expire without an entry in a log.
+const TIME_PERIOD_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum DropStep {
@@ -56,6 +58,8 @@ pub(crate) struct Lifecycle {
     /// The catalog revision that the replicas were last matched to; `None` forces another pass.
     reconciled_revision: Option<u64>,
     persisted_revision: u64,
+    /// The time at which the need to record it was last examined.
+    time_examined_ms: u64,
     dropped: BTreeMap<GroupId, Dropped>,
     purge: Purge,
     /// Stands for the partition of a group that has none here.
@@ -77,6 +81,7 @@ impl Lifecycle {
             write: None,
             reconciled_revision: None,
             persisted_revision,
+            time_examined_ms: 0,
             dropped: orphans.iter().map(orphan).collect(),
             purge: Purge::default(),
             empty: Partition::new([0; 16]),
@@ -86,6 +91,22 @@ impl Lifecycle {
     /// The catalog revision of the durable manifest.
     pub(crate) fn persisted_revision(&self) -> u64 {
         self.persisted_revision
+    }
+
+    pub(crate) fn recorded_time_ms(&self) -> u64 {
+        self.manifest.time_ms
+    }
+
+    /// Keeps the recorded time recent, or a node that restarts alone would show keys again that expired long ago.
+    pub(crate) fn record_time_if_due(&mut self, groups: &Groups, env: &Env<'_>) {
+        let time_ms = env.shared.peers.clock.passed_ms();
+        if time_ms.abs_diff(self.time_examined_ms) < TIME_PERIOD_MS || self.manifest.time_ms == 0 {
+            return;
+        }
+        self.time_examined_ms = time_ms;
+        let is_needed = groups.iter().any(|replica| replica.core.expires_without_log());
+        let was_set_back = time_ms < self.manifest.time_ms;
+        self.is_dirty |= (is_needed || was_set_back) && !env.shared.disks.is_own_exhausted();
     }
 
     pub(crate) fn empty_partition(&self) -> &Partition {
@@ -119,6 +140,9 @@ impl Lifecycle {
         if self.write.is_none()
             && (core::mem::take(&mut self.is_dirty) || revision != self.persisted_revision)
         {
+            if env.shared.catalog.supports(crate::catalog::Feature::ClusterTime) {
+                self.manifest.time_ms = env.shared.peers.clock.passed_ms();
+            }
             let chunks = env.shared.catalog.to_chunks();
             let refusals = env.shared.catalog.refusals().collect();
             self.write = Some(Write { manifest: self.manifest.clone(), revision, chunks, refusals });

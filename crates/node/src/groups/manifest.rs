@@ -32,6 +32,9 @@ pub(crate) struct Manifest {
     /// any, which needs cluster version 3.
     #[serde(skip)]
     pub(super) purged: BTreeSet<KeyspaceId>,
+    /// A Unix time that had passed when it was written. It comes last unless it is 0, which needs cluster version 5.
+    #[serde(skip)]
+    pub(super) time_ms: u64,
 }
 
 impl Manifest {
@@ -41,6 +44,7 @@ impl Manifest {
             entries: BTreeMap::from([(CATALOG.0, entry), (DEFAULT.0, entry)]),
             highest_group: DEFAULT.0,
             purged: BTreeSet::new(),
+            time_ms: 0,
         }
     }
 
@@ -69,6 +73,7 @@ impl Manifest {
 
     pub(super) fn encode(&self) -> Bytes {
         let bytes = match self.purged.is_empty() {
+            _ if self.time_ms > 0 => postcard::to_allocvec(&(VERSION, self, &self.purged, self.time_ms)),
             true => postcard::to_allocvec(&(VERSION, self)),
             false => postcard::to_allocvec(&(VERSION, self, &self.purged)),
         };
@@ -79,6 +84,9 @@ impl Manifest {
         let ((version, mut manifest), mut rest) = postcard::take_from_bytes::<(u8, Manifest)>(bytes).ok()?;
         if !rest.is_empty() {
             (manifest.purged, rest) = postcard::take_from_bytes(rest).ok()?;
+        }
+        if !rest.is_empty() {
+            (manifest.time_ms, rest) = postcard::take_from_bytes(rest).ok()?;
         }
         (version == VERSION && rest.is_empty() && manifest.entry(CATALOG).is_some()).then_some(manifest)
     }

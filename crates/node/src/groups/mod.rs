@@ -141,7 +141,7 @@ impl Groups {
             self.active.push_back(group);
             slot.replica.account.follow_budget(&mut slot.replica.core, &slot.replica.searches, shared);
         }
-        slot.replica.core.clocks.refresh(&shared.peers);
+        slot.replica.core.clock.refresh(&shared.peers);
         Some(&mut slot.replica)
     }
 

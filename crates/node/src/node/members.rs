@@ -131,6 +131,18 @@ impl<'a> Members<'a> {
             .collect()
     }
 
+    /// The cluster's time since the Unix epoch. It is only a lower bound unless [`Self::is_time_confirmed`].
+    #[must_use]
+    pub fn time(self, context: keypact_protocol::Context) -> core::time::Duration {
+        core::time::Duration::from_nanos(self.shared.peers.clock.base().unix_ns(context))
+    }
+
+    /// Whether a majority of the clocks, or a peer, has confirmed the time since this node started.
+    #[must_use]
+    pub fn is_time_confirmed(self) -> bool {
+        self.shared.peers.clock.is_confirmed()
+    }
+
     /// The peers whose wall clocks this node has heard since it started.
     pub fn peers_with_known_clocks(self) -> impl Iterator<Item = NodeId> {
         self.shared.peers.with_known_clocks()

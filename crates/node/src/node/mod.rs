@@ -44,6 +44,7 @@ use crate::session::{Caller, Sessions};
 use crate::timers::TimerKey;
 use crate::transaction::{TransactionStats, Transactions};
 use crate::units::MS;
+use crate::wire::Timestamp;
 use crate::{Event, JoinProgress, LogLevel, MANIFEST, Member, NodeIo, Order, OrderRefusal, SessionId};
 
 /// One node of a cluster. See the crate's documentation.
@@ -76,7 +77,7 @@ impl core::fmt::Debug for Node {
 impl Node {
     pub(crate) fn new(shared: Shared, groups: Groups, lifecycle: Lifecycle) -> Node {
         Node {
-            plane: DataPlane::new(groups, lifecycle, &shared.options.config),
+            plane: DataPlane::new(groups, lifecycle),
             sessions: Sessions::new(shared.boot_id),
             controller: Controller::new(&shared.options, shared.boot_id),
             transactions: Transactions::default(),
@@ -134,7 +135,7 @@ impl Node {
 
     /// Sends and writes what the events of a batch have gathered, and checks invariants.
     pub fn end_batch(&mut self, context: Context, io: &mut dyn NodeIo) {
-        self.detect_clock_jump(context, io);
+        self.keep_time(context, io);
         // A flush can release commands, whose proposals must not wait for the next batch.
         while self.shared.fatal.is_none() {
             self.plane.router.end_gathering(&mut self.shared);
@@ -222,7 +223,11 @@ impl Node {
         self.settle(context, io);
     }
 
-    fn detect_clock_jump(&mut self, context: Context, io: &mut dyn NodeIo) {
+    fn keep_time(&mut self, context: Context, io: &mut dyn NodeIo) {
+        self.shared.peers.keep_time(&self.shared.catalog, context);
+        if self.shared.peers.clock.take_step() {
+            self.plane.groups.schedule_flush(&self.shared, &Replica::leads);
+        }
         let Some(before) = self.last_context.replace(context) else { return };
         let expected_ms = before.wall_ms.saturating_add(context.now_ns.saturating_sub(before.now_ns) / MS);
         let jump_ms = context.wall_ms.abs_diff(expected_ms);
@@ -230,7 +235,6 @@ impl Node {
             let direction = if context.wall_ms > expected_ms { "forward" } else { "back" };
             let message = format!("the wall clock jumped {direction} by {jump_ms} ms");
             Env { shared: &mut self.shared, io, context }.log(LogLevel::Warn, "clock", None, message);
-            self.plane.groups.schedule_flush(&self.shared, &Replica::leads);
         }
     }
 
@@ -449,7 +453,7 @@ impl Node {
     pub fn transaction_stats(&self) -> TransactionStats {
         self.transactions.stats(
             self.plane.groups.partitions_not_led_elsewhere(),
-            self.last_context.map_or(0, |context| self.plane.clocks.bound(context).wall_ms),
+            self.last_context.map_or(0, |context| self.shared.peers.clock.base().unix_ms(context)),
         )
     }
 
@@ -466,17 +470,14 @@ impl Node {
 }
 
 fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
+    env.shared.peers.clock.advance(env.context);
     match event {
         Event::Command { .. } | Event::JobDone(_) => unreachable!("the node handles these itself"),
         Event::Peer { from, frame } => plane.receive_from_link(from, frame.0, env),
         Event::Durable(lsn) => plane.groups.on_durable(lsn, env),
         Event::Wake => fire_timers(plane, env),
         Event::Start => {
-            if let Some(wall_ms) =
-                plane.groups.iter().filter_map(|replica| replica.core.last_logged_ms()).max()
-            {
-                env.shared.peers.record_logged_time(wall_ms, env.context.now_ns);
-            }
+            start_clock(plane, env);
             plane.groups.for_each(env, &|_| true, &mut |replica, env| {
                 replica.step(Step::Start, env);
                 replica.reconfigure(env);
@@ -533,6 +534,17 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
             env.shared.peers.format_raised(version, env.io);
         }
     }
+}
+
+/// Lets the time run on from the latest that the node has stored.
+fn start_clock(plane: &DataPlane, env: &mut Env<'_>) {
+    let logged = plane.groups.iter().filter_map(|replica| replica.core.last_logged_ms());
+    let stored_ms = logged.fold(plane.lifecycle.recorded_time_ms(), u64::max);
+    if stored_ms > 0 {
+        let time = Timestamp { unix_ns: stored_ms.saturating_mul(MS), is_confirmed: false };
+        env.shared.peers.clock.observe(time, env.context);
+    }
+    env.shared.peers.keep_time(&env.shared.catalog, env.context);
 }
 
 fn fire_timers(plane: &mut DataPlane, env: &mut Env<'_>) {

@@ -4,14 +4,13 @@
 //! On a node that is not, they receive nothing, so their state says nothing about the group. The unused replica of group 2 is left
 //! out, and the catalog is reported as the node follows it without a vote.
 
-use keypact_protocol::{Context, NodeId};
+use keypact_protocol::Context;
 
 use super::Node;
 use super::replicas::Replicas;
 use crate::budgets::background::BackgroundReport;
 use crate::feed::RetentionReport;
 use crate::jobs::JobReport;
-use crate::replica::clocks::Clocks;
 use crate::replica::{Replica, monitor};
 use crate::session::TrackingStats;
 use crate::{CATALOG, DEFAULT, GroupStatus, Member, ReplicaReport, SeatStatus};
@@ -61,25 +60,10 @@ impl Node {
         self.replicas().used_replicas().map(report).collect()
     }
 
-    /// How far this node's wall clock is ahead of the latest time that a majority of the voters have reached.
+    /// How far this node's wall clock is ahead of the cluster's time.
     #[must_use]
     pub fn clock_ahead_ms(&self, context: Context) -> i64 {
-        // A replica's readings are as old as its last input. A leader that removes itself serves until that commits.
-        let is_current = self.raft(DEFAULT).is_some_and(|raft| {
-            (raft.seat().is_some() || raft.leader() == Some(self.id()))
-                && (!raft.is_quiesced() || raft.lease_holds(context.now_ns))
-        });
-        let Some(replica) = self.plane.groups.get(if is_current { DEFAULT } else { CATALOG }) else {
-            return 0;
-        };
-        if self.replicas().subscription(replica).is_none() {
-            return replica.core.clocks.ahead_ms(context);
-        }
-        let mut clocks = Clocks::new(self.id(), self.config().clock_skew_bound_ms);
-        let voters: Vec<NodeId> = self.replicas().catalog_voters().map(Member::node_id).collect();
-        clocks.follow(voters.into_iter());
-        clocks.refresh(&self.shared.peers);
-        clocks.ahead_ms(context)
+        self.shared.peers.clock.ahead_ms(context)
     }
 
     /// The figures that the node's components keep.

@@ -77,6 +77,7 @@ impl Peers {
 
     pub(crate) fn record_echo(&mut self, id: NodeId, boot_id: u64, sent_ns: u64, now_ns: u64) {
         if let Some(peer) = self.peers.get_mut(&id).filter(|_| boot_id == self.boot_id && sent_ns <= now_ns) {
+            self.clock.witnesses.record_echo(id, sent_ns);
             let before_ms = peer.round_trip.distance_ms();
             peer.round_trip.record(now_ns - sent_ns, now_ns);
             self.distance_revision += u64::from(peer.round_trip.distance_ms() != before_ms);

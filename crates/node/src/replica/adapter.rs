@@ -14,7 +14,6 @@ use keypact_protocol::{
 };
 use keypact_resp::Value;
 
-use super::clocks::Clocks;
 use super::gossip::GossipAdapter;
 use crate::api::job::JobId;
 use crate::catalog::GroupDescriptor;
@@ -348,23 +347,26 @@ impl Output {
 pub(crate) struct Effects<'a> {
     pub(super) group: GroupId,
     pub(super) context: Context,
-    /// The node's wall clock, before it was bounded by `clocks`.
+    /// The node's own wall clock.
     pub(super) own_wall_ms: u64,
-    pub(super) clocks: &'a Clocks,
     pub(super) io: &'a mut dyn NodeIo,
     pub(super) shared: &'a mut Shared,
     pub(super) output: &'a mut Output,
 }
 
 impl Effects<'_> {
-    /// The clocks, with wall time bounded by the group's majority.
+    /// The clocks, with the stamp of a new entry as the wall time.
     pub(crate) fn context(&self) -> Context {
         self.context
     }
 
-    /// See [`Clocks::lag_ms`].
-    pub(crate) fn clock_lag_ms(&self, last_write_ms: u64) -> u64 {
-        self.clocks.lag_ms(Context { wall_ms: self.own_wall_ms, ..self.context }, last_write_ms)
+    /// An earlier and a later guess at the time, which may have only a lower bound in the context.
+    pub(crate) fn guesses_ms(&self) -> [u64; 2] {
+        let clock = &self.shared.peers.clock;
+        match clock.is_confirmed() {
+            true => [self.context.wall_ms; 2],
+            false => clock.guesses_ms(Context { wall_ms: self.own_wall_ms, ..self.context }),
+        }
     }
 
     /// Answers [`OwnState::execute`].

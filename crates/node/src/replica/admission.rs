@@ -148,6 +148,8 @@ reasons! {
     ColdValue { stage: Execution, reads: PerCommand, writes: PerCommand },
     /// The change feed's setting must enter the log first.
     FeedSetting { stage: Execution, reads: Never, writes: PerRun },
+    /// The partition's time must become provisional first.
+    UnconfirmedTime { stage: Execution, reads: Never, writes: PerRun },
     /// Writes join the queue behind scripts.
     QueuedScripts { stage: Execution, reads: Never, writes: PerRun },
 }
@@ -181,6 +183,7 @@ impl Reason {
                 core.partition().is_some_and(|partition| partition.storage().needs_disk(command))
             }
             Reason::FeedSetting => replica.change_feed.owes_setting(core),
+            Reason::UnconfirmedTime => core.owes_provisional_time(shared),
             Reason::QueuedScripts => replica.scripts.is_holding(),
         }
     }
@@ -299,6 +302,7 @@ impl Replica {
             | Reason::ClaimedPrefix
             | Reason::ColdValue
             | Reason::FeedSetting
+            | Reason::UnconfirmedTime
             | Reason::QueuedScripts => unreachable!("no stream waits at the replica in this reason's stage"),
         };
         if may_start { Turn::Now } else { Turn::Later }

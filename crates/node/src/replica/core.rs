@@ -7,6 +7,8 @@ use std::borrow::Cow;
 
 use keypact_coordination::raft::Raft;
 use keypact_crdt::clock::DotContext;
+use keypact_data::convergent::Store;
+use keypact_data::internal::provisional::ProvisionalTime;
 use keypact_data::internal::sequence::{self, Obstacle};
 use keypact_data::relocation::{CopyError, CopyStatus, Format, Selector};
 use keypact_data::transaction::{conflicts, locks_of};
@@ -14,14 +16,15 @@ use keypact_data::{Command, Partition, Statistics};
 use keypact_protocol::{Bug, Context, Draft, GroupId, Incarnation, Lsn, NodeId, ReadLevel, RequestId};
 
 use super::adapter::{Adapter, Effects, Output, View};
-use super::clocks::Clocks;
+use super::clock::ReplicaClock;
 use super::gossip::HandoverState;
 use super::loan::{Holding, Terms};
 use super::{Freshness, keeps_own_state};
 use crate::NodeConfig;
 use crate::api::job::JobId;
 use crate::catalog::{DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceId, PlacementState, ReadPolicy};
-use crate::env::Env;
+use crate::env::{Env, Shared};
+use crate::plant::NodeBug;
 use crate::wire::Token;
 
 /// A read with more arguments is assumed to name an expired key if there is any, because looking them up would take long.
@@ -39,7 +42,7 @@ pub(crate) struct Core {
     /// The adapter's view after its last step.
     pub(super) view: View,
     pub(super) output: Output,
-    pub(crate) clocks: Clocks,
+    pub(crate) clock: ReplicaClock,
     /// The sum of the estimated costs of all entries applied in this boot. It wraps around.
     pub(super) applied_cost_ns: u64,
     pub(super) is_bypassed: bool,
@@ -58,7 +61,7 @@ impl Core {
         applied_cost_ns: u64,
         config: &NodeConfig,
     ) -> Core {
-        let mut core = Core {
+        Core {
             group,
             generation,
             node: config.id,
@@ -68,14 +71,12 @@ impl Core {
             descriptor: None,
             read_policy: config.reads.into(),
             output: Output::default(),
-            clocks: Clocks::new(config.id, config.clock_skew_bound_ms),
+            clock: ReplicaClock::new(),
             applied_cost_ns,
             is_bypassed: false,
             is_left_behind: false,
             refused: Vec::new(),
-        };
-        core.follow_voters();
-        core
+        }
     }
 
     /// Calls the protocol, and leaves its effects in `output`.
@@ -106,9 +107,8 @@ impl Core {
     ) -> R {
         let mut fx = Effects {
             group: self.group,
-            context: self.context(env.context),
+            context: Context { wall_ms: self.stamp_ms(self.clock.unix_ms(env.context)), ..env.context },
             own_wall_ms: env.context.wall_ms,
-            clocks: &self.clocks,
             io: env.io,
             shared: env.shared,
             output: &mut self.output,
@@ -125,16 +125,6 @@ impl Core {
     ) -> JobId {
         let keyspace = self.keyspace();
         self.partition.lend(self.group, keyspace, terms, env, work)
-    }
-
-    /// Tells `clocks` whose clocks count towards the majority.
-    pub(super) fn follow_voters(&mut self) {
-        if let Some(raft) = self.adapter.raft() {
-            let members = raft.membership().members().iter();
-            self.clocks.follow(members.filter(|member| member.seat.votes()).map(|member| member.id));
-        } else if let Some(descriptor) = &self.descriptor {
-            self.clocks.follow(descriptor.replicas.iter().map(|placement| placement.node));
-        }
     }
 }
 
@@ -232,12 +222,47 @@ impl Core {
         Some(self.adapter.tail()?.next_stamp_ms(0).saturating_sub(self.partition.clock_offset_ms()?))
     }
 
-    /// The clocks as this group uses them: wall time is bounded by its majority, and shifted by its last clock rebase.
+    /// The stamp of an entry at this time of the cluster.
+    #[inline]
+    fn stamp_ms(&self, unix_ms: u64) -> u64 {
+        unix_ms.saturating_add(self.partition.clock_offset_ms().unwrap_or(0))
+    }
+
+    /// The time that such an entry would have in the partition, and with which deadlines compare.
+    #[inline]
+    pub(crate) fn partition_time_ms(&self, unix_ms: u64) -> u64 {
+        let stamp_ms = self.stamp_ms(unix_ms);
+        self.provisional_time().map_or(stamp_ms, |time| time.time_at(stamp_ms, self.applied_stamp_ms()))
+    }
+
+    /// The clocks, with the partition's time as the wall time.
     #[inline]
     pub(crate) fn context(&self, own: Context) -> Context {
-        let bounded = self.clocks.bound(own);
-        let offset_ms = self.partition.clock_offset_ms().unwrap_or(0);
-        Context { wall_ms: bounded.wall_ms.saturating_add(offset_ms), ..bounded }
+        Context { wall_ms: self.partition_time_ms(self.clock.unix_ms(own)), ..own }
+    }
+
+    /// Returns `None` also while the partition is lent.
+    #[inline]
+    pub(super) fn provisional_time(&self) -> Option<&ProvisionalTime> {
+        ProvisionalTime::of(self.partition()?)
+    }
+
+    /// Whether this leader must make the time provisional before any write.
+    #[inline]
+    pub(super) fn owes_provisional_time(&self, shared: &Shared) -> bool {
+        shared.peers.clock.is_provisional()
+            && self.leads()
+            && self.partition.exists()
+            && self.clock.provisional_term != Some(self.view.term)
+            && !NodeBug::LogDeadlineNotProvisional.is_planted()
+    }
+
+    /// Whether the replica has keys that it may hide by its node's time alone.
+    pub(crate) fn expires_without_log(&self) -> bool {
+        match self.adapter.own_state() {
+            Some(state) => state.expires() > 0,
+            None => self.is_reader() && self.partition().is_some_and(|it| it.next_deadline_ms().is_some()),
+        }
     }
 }
 
@@ -330,6 +355,12 @@ impl Core {
         now_ms: u64,
         emit: &mut dyn FnMut(&[u8], &[u8]),
     ) -> Option<Result<CopyStatus, CopyError>> {
+        // The target would take a provisional deadline for a final one, so the copy waits for the time to be confirmed.
+        if self.provisional_time().is_some_and(ProvisionalTime::has_deadlines)
+            || self.adapter.convergent_store().is_some_and(Store::has_provisional_deadlines)
+        {
+            return None;
+        }
         match self.adapter.gossip_mut() {
             Some(gossip) => gossip.copy_step(id, max_bytes, now_ms, emit),
             None => Some(

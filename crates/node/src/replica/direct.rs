@@ -86,7 +86,7 @@ impl Replica {
         if is_declined {
             return None;
         }
-        self.core.clocks.refresh(&shared.peers);
+        self.core.clock.refresh(&shared.peers);
         self.reads.clearance(Freshness::Policy, &self.core, &self.staleness, read.context)
     }
 

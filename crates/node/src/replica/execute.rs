@@ -154,6 +154,12 @@ impl Replica {
         {
             return Some(Ending::Overloaded);
         }
+        if Reason::UnconfirmedTime.applies(self, write, env.shared)
+            && !self.begin_provisional_time(env)
+            && Reason::UnconfirmedTime.applies(self, write, env.shared)
+        {
+            return Some(Ending::Overloaded);
+        }
         if !script::is_call(command) || !self.requests.is_idle(origin) {
             return None;
         }
@@ -212,6 +218,7 @@ impl Replica {
     pub(crate) fn request_for(&mut self, module: Module, tag: u64, entry: Option<Draft>, env: &mut Env<'_>) {
         if entry.is_some() {
             self.log_feed_setting(env);
+            self.begin_provisional_time(env);
         }
         let id = self.requests.insert(Pending::Module { module, tag });
         let request = match entry {

@@ -5,6 +5,7 @@
 
 use core::ops::ControlFlow;
 
+use keypact_data::internal::provisional;
 use keypact_data::{Command, entry};
 use keypact_protocol::{Draft, Request, RequestId, SnapshotInput};
 
@@ -26,6 +27,7 @@ use crate::{LogLevel, errors};
 impl Replica {
     /// Ends a batch in which the replica had input. Returns whether it must be flushed again.
     pub(crate) fn flush(&mut self, env: &mut Env<'_>) -> bool {
+        self.core.clock.refresh(&env.shared.peers);
         // The protocol decides on a checkpoint in its flush, so it must first know the state's size, the marks and what to retain.
         self.prepare_log(env);
         // Scripts may lend the partition, so the waiters look at it before them. The scripts' entries then leave with this flush.
@@ -88,8 +90,6 @@ impl Replica {
         self.drive(env, |adapter, fx| adapter.flush(fx));
         let is_busy = self.snapshots.is_installing() || self.has_backlog();
         self.checkpoints.capture_at_last_mark(is_busy, &mut self.core, env);
-        self.core.follow_voters();
-        self.core.clocks.refresh(&env.shared.peers);
     }
 
     /// Tells the other modules, the tracking clients, the change feed and the operator what has changed since the last flush.
@@ -110,10 +110,6 @@ impl Replica {
         if self.core.leads() {
             self.monitor.begin_term(term);
             self.maintenance.begin_term(term, env.now_ns());
-            assert!(
-                self.core.raft().is_none() || self.core.clocks.knows_majority(),
-                "a Raft leader has heard a majority's clocks"
-            );
         }
         // The entries that they wait for may have been discarded.
         self.retry_queued_reads(env);
@@ -134,6 +130,9 @@ impl Replica {
     fn maintain(&mut self, env: &mut Env<'_>) -> bool {
         self.evictions.account(&self.core, &self.searches, env.shared);
         self.evictions.settle(&self.core, &self.requests, env.shared);
+        if self.begin_provisional_time(env) {
+            return true;
+        }
         let Some(partition) = self.core.partition() else { return self.evict_without_log(env) };
         assert!(self.reads.has_listings() == partition.is_listing(), "each listing has a client");
         self.maintenance.set_timers(partition, &self.core, self.tracking.is_logging(), env);
@@ -185,6 +184,9 @@ impl Replica {
         if self.log_feed_setting(env) {
             return true;
         }
+        if self.core.provisional_time().is_some() && self.advance_provisional_time(env) {
+            return true;
+        }
         if let Some(entry) = self.ownership.reconcile(&self.core, env.shared)
             && self.propose_maintenance(Some(&entry), env).is_some()
         {
@@ -209,6 +211,29 @@ impl Replica {
         let id = plan.entry.as_ref().and_then(|entry| self.propose_maintenance(Some(entry), env));
         self.evictions.on_proposed(plan, id, env);
         id.is_some()
+    }
+
+    /// Makes the partition's time provisional if that is owed. Returns whether it proposed so.
+    #[inline]
+    pub(super) fn begin_provisional_time(&mut self, env: &mut Env<'_>) -> bool {
+        let term = self.core.view.term;
+        let is_logged = self.core.owes_provisional_time(env.shared)
+            && !self.core.view.paused
+            && self.propose_maintenance(Some(&provisional::begin()), env).is_some();
+        if is_logged {
+            self.core.clock.provisional_term = Some(term);
+        }
+        is_logged
+    }
+
+    /// Ends a provisional time as soon as possible, and keeps it running until then. Returns whether it proposed an entry.
+    #[cold]
+    fn advance_provisional_time(&mut self, env: &mut Env<'_>) -> bool {
+        let needs_tick =
+            self.core.clock.take_tick(self.core.group, env) && !env.shared.disks.is_own_exhausted();
+        let may_end = env.shared.peers.clock.is_confirmed() && !self.locks.has_key_locks(&self.core);
+        (may_end || needs_tick)
+            && self.propose_maintenance(may_end.then(provisional::end).as_ref(), env).is_some()
     }
 
     /// Proposes a command, or a tick. Returns its id if the protocol accepted it.

@@ -27,7 +27,7 @@ const NOTIFYING_TICK_DELAY_NS: u64 = 100 * MS;
 const BACKLOG_GAP_NS: u64 = 10 * MS;
 /// A later expiry time is checked again after this long, because the wall clock may be set.
 const EXPIRY_HORIZON_MS: u64 = 60_000;
-/// How often a leader whose clock is behind the log checks whether a majority agrees.
+/// How often a leader whose time is behind the log checks whether it may rebase.
 const REBASE_CHECK_NS: u64 = 200 * MS;
 const SLICE_GAP_NS: u64 = 100_000;
 const FREE_GAP_NS: u64 = MS;
@@ -76,13 +76,17 @@ pub(super) fn run_slice(partition: &mut Partition, env: &Env<'_>) -> Option<(Lis
 pub(super) fn plan_rebase(core: &Core, env: &mut Env<'_>) -> Option<(Command, u64)> {
     let partition = core.partition()?;
     let time_ms = partition.applied_stamp_ms().saturating_sub(partition.clock_offset_ms());
-    let ahead_ms = time_ms.saturating_sub(env.context.wall_ms);
-    // Two successive leaders may be a bound away from the majority, in opposite directions.
+    let now_ms = core.clock.unix_ms(env.context);
+    let ahead_ms = time_ms.saturating_sub(now_ms);
+    // The cluster's time never steps back by less.
     if ahead_ms <= 2 * env.config().clock_skew_bound_ms {
         return None;
     }
     // Fenced keys may already be served by another partition, with the times that they had when they were copied.
-    if !core.clocks.majority_agrees(env.context) || partition.source().fence().is_some() {
+    if !env.shared.peers.clock.is_witnessed(env.context)
+        || core.provisional_time().is_some()
+        || partition.source().fence().is_some()
+    {
         let key = TimerKey::Replica(core.group, ReplicaTimer::Background);
         env.shared.timers.set_no_later(key, env.context.now_ns + REBASE_CHECK_NS);
         return None;
@@ -90,7 +94,7 @@ pub(super) fn plan_rebase(core: &Core, env: &mut Env<'_>) -> Option<(Command, u6
     let is_recorded =
         env.shared.catalog.supports(Feature::RecordedRebases) && !NodeBug::RebaseUnrecorded.is_planted();
     let rebase = if is_recorded { feed::rebase_clock } else { entry::rebase_clock };
-    Some((rebase(env.context.wall_ms), ahead_ms))
+    Some((rebase(now_ms), ahead_ms))
 }
 
 impl Maintenance {

@@ -29,7 +29,7 @@ mod catch_up;
 pub(crate) mod chain;
 mod change_feed;
 mod checkpoint;
-pub(crate) mod clocks;
+mod clock;
 mod core;
 mod coverage;
 mod direct;
@@ -244,7 +244,6 @@ impl Replica {
             self.shipping.follow(&descriptor, &self.core);
             self.drive(env, |adapter, fx| adapter.reconfigure(&descriptor, fx));
             self.core.descriptor = Some(descriptor);
-            self.core.follow_voters();
         }
     }
 

@@ -118,7 +118,7 @@ impl Services<'_> {
     pub(crate) fn group_wall_ms(&self, group: GroupId) -> u64 {
         let wall_ms = self
             .local(group)
-            .map_or(self.wall_ms(), |replica| replica.core.context(self.env.context).wall_ms);
+            .map_or(self.wall_ms(), |replica| replica.core.partition_time_ms(self.wall_ms()));
         wall_ms.max(self.local(group).map_or(0, |replica| replica.core.applied_stamp_ms()))
     }
 

@@ -512,7 +512,7 @@ impl Cluster {
         for (to, frame) in world.frames.drain(..) {
             if !self.options.contains_key(&id) {
                 world.sends.push((to, frame.into_message().expect("version 1 has only messages")));
-            } else if !(self.loses)(id, to.0, &frame) {
+            } else if !(self.loses)(id, to.0, without_time(&frame)) {
                 let bytes = encoded(&frame);
                 self.sent_bytes += bytes.len();
                 match &mut self.wan {
@@ -748,4 +748,8 @@ pub(super) fn is_forward(packet: &Packet) -> bool {
 /// The message as the answer to one.
 pub(super) fn is_forward_reply(packet: &Packet) -> bool {
     matches!(packet.message, PeerMessage::ForwardReply(_))
+}
+
+fn without_time(frame: &PeerFrame) -> &PeerFrame {
+    if let crate::wire::Frame::Timed(_, inner) = &frame.0 { inner } else { frame }
 }

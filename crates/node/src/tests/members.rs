@@ -552,7 +552,7 @@ fn a_leader_that_removes_itself_reports_the_clock_offset_by_which_it_serves() {
         }
     }
     assert_eq!(cluster.leader(), Some(1));
-    assert_eq!(cluster.nodes[&1].clock_ahead_ms(cluster.context()), 2_000);
+    assert_eq!(cluster.nodes[&1].clock_ahead_ms(cluster.context()), 0, "one clock of two moves no time");
 }
 
 #[test]

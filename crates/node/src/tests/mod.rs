@@ -8,6 +8,7 @@ mod change_feeds;
 mod checkpoints;
 mod client_memory;
 mod cluster;
+mod cluster_time;
 mod config;
 mod deadlines;
 mod definitions;

@@ -307,4 +307,8 @@ fn a_late_commit_does_not_postpone_the_times_of_writes_in_a_feed() {
     assert_eq!(cluster.call(1, 1, "GET b:k"), Value::bulk("new"));
     read(cluster);
     assert_eq!(["a:first", "b:second"].map(|key| times_ms[key].clone()), written_ms);
+    let (Value::Integer(transaction_ms), Value::Integer(next_ms)) = (&times_ms["b:k"], &written_ms[0]) else {
+        panic!("{times_ms:?}")
+    };
+    assert!(transaction_ms < next_ms);
 }

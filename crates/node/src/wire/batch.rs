@@ -10,7 +10,7 @@ use keypact_protocol::{DecodeError, Wire};
 
 use super::forwarding::{decode_command_frame, decode_reply_frame};
 use super::message::{PeerMessage, Resolution};
-use super::{BATCH, FORWARD, FORWARD_IN_TERM, Frame, PeerFrame, REPLY, value};
+use super::{BATCH, FORWARD, FORWARD_IN_TERM, Frame, PeerFrame, REPLY, TIMED, value};
 
 /// A larger message travels alone, which saves a copy.
 const MESSAGE_BYTES_MAX: usize = 8 << 10;
@@ -87,11 +87,11 @@ pub(super) fn append(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
     out[at..at + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
 }
 
-/// Removes the length before the next message, if that message is whole and not itself a batch.
+/// Removes the length before the next message, if that message is whole and cannot contain a batch.
 #[inline]
 fn take_length(bytes: &mut impl Buf) -> Result<usize, DecodeError> {
     let length = bytes.try_get_u32_le().map_or(0, |length| length as usize);
-    let is_valid = (1..=bytes.remaining()).contains(&length) && bytes.chunk()[0] != BATCH;
+    let is_valid = (1..=bytes.remaining()).contains(&length) && !matches!(bytes.chunk()[0], BATCH | TIMED);
     is_valid.then_some(length).ok_or(DecodeError::new("a whole message in a batch"))
 }
 

@@ -39,6 +39,8 @@ const READER: u8 = 20;
 const BATCH: u8 = 21;
 /// The term, followed by the same as [`FORWARD`].
 const FORWARD_IN_TERM: u8 = 22;
+/// A [`Timestamp`], followed by a frame of any other kind.
+const TIMED: u8 = 23;
 
 /// Why a group's commands are waiting.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -64,6 +66,14 @@ pub(crate) struct Token {
 impl Token {
     /// Asks for a linearizable read. A leader of any release makes one for a position beyond the end of its log.
     pub(crate) const LATEST: Token = Token { term: u64::MAX, index: u64::MAX };
+}
+
+/// The cluster's time at the sender of a frame.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Timestamp {
+    pub(crate) unix_ns: u64,
+    /// Otherwise it is only a lower bound.
+    pub(crate) is_confirmed: bool,
 }
 
 /// What a node advertises during an upgrade.
@@ -215,6 +225,7 @@ pub(crate) enum Frame {
         group: GroupId,
         frame: readers::ReaderFrame,
     },
+    Timed(Timestamp, Box<PeerFrame>),
     Part(parts::Part),
     Driver(Bytes),
     Overlay(overlay::OverlayFrame),
@@ -259,6 +270,7 @@ impl PeerFrame {
         match &self.0 {
             Frame::Reply { .. } | Frame::Part(_) | Frame::Message(PeerMessage::ForwardReply(_)) => true,
             Frame::Overlay(overlay::OverlayFrame::Relayed(envelope, _)) => envelope.is_reply,
+            Frame::Timed(_, frame) => frame.is_reply(),
             Frame::EncodedBatch(batch) => batch.has_reply,
             Frame::Batch(frames) => frames.iter().any(PeerFrame::is_reply),
             _ => false,
@@ -271,6 +283,7 @@ impl PeerFrame {
     #[inline]
     pub fn message_count(&self) -> usize {
         match &self.0 {
+            Frame::Timed(_, frame) => frame.message_count(),
             Frame::EncodedBatch(batch) => batch.count,
             Frame::Batch(frames) => frames.len(),
             _ => 1,
@@ -330,6 +343,10 @@ impl Wire for PeerFrame {
                 encode_head(&(READER, group.0, &frame.message), out);
                 out.extend_from_slice(&frame.payload);
             }
+            Frame::Timed(time, frame) => {
+                encode_head(&(TIMED, time), out);
+                frame.encode(out);
+            }
             Frame::Driver(payload) => {
                 out.push(DRIVER);
                 out.extend_from_slice(payload);
@@ -377,6 +394,10 @@ impl Wire for PeerFrame {
                 }
             }
             BATCH => Frame::Batch(batch::decode(bytes)?),
+            TIMED => match take_head(&mut bytes)? {
+                _ if bytes.first() == Some(&TIMED) => return Err(DecodeError::new("one time in a frame")),
+                time => Frame::Timed(time, Box::new(PeerFrame::decode(bytes)?)),
+            },
             DRIVER => Frame::Driver(bytes),
             OVERLAY => Frame::Overlay(overlay::OverlayFrame::decode(bytes)?),
             PART => {

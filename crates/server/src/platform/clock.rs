@@ -49,5 +49,7 @@ pub(crate) fn wall_ms() -> u64 {
 
 /// Both clocks. Sample them only after the inputs that they apply to have arrived.
 pub(crate) fn context() -> Context {
-    Context { now_ns: now_ns(), wall_ms: wall_ms() }
+    // In this order, a stall between the two cannot make the wall clock seem ahead.
+    let wall_ms = wall_ms();
+    Context { now_ns: now_ns(), wall_ms }
 }

@@ -65,6 +65,9 @@ pub(super) fn restore(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let slot = payload.restore(key, write.store).ok_or(failure)?;
     let base_ms = if options.absolute { write.store.clock_offset_ms } else { write.stamp_ms };
     let slot = slot.with_deadline((ttl_ms > 0).then(|| ttl_ms.saturating_add(base_ms).min(i64::MAX as u64)));
+    if let Some(deadline_ms) = slot.deadline().filter(|_| !options.absolute) {
+        write.store.note_relative_deadline(deadline_ms);
+    }
     if slot.is_visible(write.stamp_ms) {
         write.store.replace(write.store.locate(key), key, Some(slot));
         write.store.restore_access(key, options.idle_seconds, options.frequency);

@@ -46,13 +46,12 @@ pub(crate) fn kind(call: &mut Call<'_, '_>) -> Reply {
 pub(crate) fn expire(call: &mut Call<'_, '_>, clock: Clock) -> Reply {
     let conditions = Conditions::parse(call.command.arguments())?;
     let number = integer_or_error(call.argument(2))?;
-    // A time to live of zero or less deletes the key by any clock.
-    let from_ms = if number > 0 { call.latest_ms() } else { call.now_ms() };
-    let at_ms = clock.milliseconds(number, from_ms).ok_or_else(|| invalid_time(call.name()))?;
-    if !conditions.allow(call.edit.items().expires_at(call.argument(1)), at_ms) {
+    let at_ms = clock.milliseconds(number, call.now_ms()).ok_or_else(|| invalid_time(call.name()))?;
+    if !conditions.allow(call.edit.items().expiry_time_ms(call.argument(1), call.now_ms()), at_ms) {
         return count(0);
     }
-    expire_at(call, at_ms.try_into().unwrap_or(0))
+    let at_ms = at_ms.try_into().unwrap_or(0);
+    expire_at(call, if clock.relative { call.relative_deadline(at_ms) } else { at_ms })
 }
 
 pub(crate) fn expire_at(call: &mut Call<'_, '_>, at_ms: u64) -> Reply {
@@ -79,7 +78,9 @@ pub(crate) fn persist(call: &mut Call<'_, '_>) -> Reply {
 pub(crate) fn deadline(call: &Call<'_, '_>, since_ms: u64, unit_ms: u64) -> Reply {
     let (items, key) = (call.edit.items(), call.argument(1));
     let rounded = |at_ms: u64| (at_ms.saturating_sub(since_ms).saturating_add(unit_ms / 2) / unit_ms) as i64;
-    Ok(Value::Integer(items.kind(key).map_or(-2, |_| items.expires_at(key).map_or(-1, rounded))))
+    Ok(Value::Integer(
+        items.kind(key).map_or(-2, |_| items.expiry_time_ms(key, call.now_ms()).map_or(-1, rounded)),
+    ))
 }
 
 pub(crate) fn flush(call: &mut Call<'_, '_>) -> Reply {

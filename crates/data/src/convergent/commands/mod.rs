@@ -60,9 +60,13 @@ impl<'a> Call<'a, '_> {
         self.edit.origin.now_ms
     }
 
-    /// The time from which a time to live counts.
-    pub(crate) fn latest_ms(&self) -> u64 {
-        self.now_ms().saturating_add(self.edit.origin.settings.clock_lag_ms)
+    /// The deadline to store for a time that was counted from now. A time to live of zero or less has passed by any clock.
+    pub(crate) fn relative_deadline(&self, at_ms: u64) -> u64 {
+        let Some(ttl_ms @ 1..) = at_ms.checked_sub(self.now_ms()) else { return at_ms };
+        let settings = self.edit.origin.settings;
+        let provisional =
+            settings.stopwatch.and_then(|reading| super::stopwatches::deadline_after(reading, ttl_ms));
+        provisional.unwrap_or(at_ms.saturating_add(settings.clock_lag_ms).min(i64::MAX.unsigned_abs()))
     }
 
     /// The first argument, if it is absent or has this type.

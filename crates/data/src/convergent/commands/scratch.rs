@@ -38,8 +38,8 @@ fn load(call: &mut Call<'_, '_>, unread: Option<&[u8]>) -> Result<Store, ErrorRe
             apply(&mut scratch, now_ms, seed, &Command::from_parts(&parts)?)?;
         }
         // Here a key still exists at its deadline, and in a partition it does not.
-        if let Some(at_ms) = items.expires_at(key).map(|at_ms| at_ms.max(now_ms + 1).to_string()) {
-            apply(&mut scratch, now_ms, seed, &Command::from_parts(&[b"pexpireat", key, at_ms.as_bytes()])?)?;
+        if let Some(at_ms) = items.expires_at(key) {
+            scratch.set_deadline(scratch.locate(key), key, Some(at_ms.max(now_ms + 1)));
         }
     }
     Ok(scratch)
@@ -52,7 +52,7 @@ pub(crate) fn read(call: &mut Call<'_, '_>) -> Reply {
 /// Replaces each key that the command changes by its whole new value, as `DEL` and a new write would. The argument at `destination`
 /// names the key that the command writes.
 pub(crate) fn write(call: &mut Call<'_, '_>, destination: usize) -> Reply {
-    write_then(call, call.argument(destination), |_, _| Ok(()))
+    write_then(call, call.argument(destination), |_, _| ())
 }
 
 /// `RENAME` and `COPY`.
@@ -70,22 +70,21 @@ pub(crate) fn copy(call: &mut Call<'_, '_>) -> Reply {
 pub(crate) fn restore(call: &mut Call<'_, '_>) -> Reply {
     write_then(call, call.argument(1), |call, scratch| {
         let is_absolute = call.arguments(4).any(|option| option.eq_ignore_ascii_case(b"absttl"));
-        if is_absolute { Ok(()) } else { postpone_deadline(call, scratch, call.argument(1)) }
+        let key = call.argument(1);
+        if let Some(at_ms) = scratch.find(key).and_then(Slot::deadline).filter(|_| !is_absolute) {
+            scratch.set_deadline(scratch.locate(key), key, Some(call.relative_deadline(at_ms)));
+        }
     })
 }
 
 /// Like [`write`], but `adjust` may change the command's result before it is stored.
-fn write_then(
-    call: &mut Call<'_, '_>,
-    destination: &[u8],
-    adjust: fn(&Call<'_, '_>, &mut Store) -> Result<(), ErrorReply>,
-) -> Reply {
+fn write_then(call: &mut Call<'_, '_>, destination: &[u8], adjust: fn(&Call<'_, '_>, &mut Store)) -> Reply {
     let is_read = call.command.keys().filter(|key| *key == destination).count() > 1;
     let mut scratch = load(call, (!is_read).then_some(destination))?;
     scratch.local.set_notifications(call.edit.origin.settings.classes);
     scratch.local.changed_keys.set_enabled(true);
     let reply = apply(&mut scratch, call.now_ms(), 0, call.command)?;
-    adjust(call, &mut scratch)?;
+    adjust(call, &mut scratch);
     let log = scratch.local.changed_keys.take();
     let is_changed = |key: &&[u8]| log.extent != Extent::Listed || log.keys.iter().any(|(_, it)| it == key);
     let changed: BTreeSet<&[u8]> = call.command.keys().filter(is_changed).collect();
@@ -97,19 +96,6 @@ fn write_then(
     values.into_iter().for_each(|slot| put(call.edit, slot));
     call.edit.publish(scratch.local.events);
     Ok(reply)
-}
-
-/// Makes the time to live of a restored key count from [`Call::latest_ms`], as that of `SET` does.
-fn postpone_deadline(call: &Call<'_, '_>, scratch: &mut Store, key: &[u8]) -> Result<(), ErrorReply> {
-    let (now_ms, lag_ms) = (call.now_ms(), call.latest_ms() - call.now_ms());
-    let deadline = scratch.view(now_ms).peek(key).and_then(Slot::deadline);
-    if let Some(at_ms) = deadline.filter(|_| lag_ms > 0) {
-        let at_ms = at_ms.saturating_add(lag_ms).min(i64::MAX as u64).to_string();
-        // `RESTORE` announces no `expire` event.
-        scratch.local.set_notifications(crate::EventClasses::default());
-        apply(scratch, now_ms, 0, &Command::from_parts(&[b"pexpireat", key, at_ms.as_bytes()])?)?;
-    }
-    Ok(())
 }
 
 /// The budgeted size of a value; an error if a gossip keyspace cannot hold it.

@@ -180,7 +180,11 @@ fn store_encoded(write: &mut Write<'_>, token: &Token, key: &[u8], reply: &[u8])
     store.changed = true;
     let deadline_ms = match token.kind() {
         Kind::FirstSend | Kind::Resend => return store.streams.insert(token, reply),
-        Kind::Relative => write.stamp_ms.saturating_add(token.expiry_ms()),
+        Kind::Relative => {
+            let deadline_ms = write.stamp_ms.saturating_add(token.expiry_ms());
+            store.note_relative_deadline(deadline_ms);
+            deadline_ms
+        }
         Kind::Absolute => store.clock_offset_ms.saturating_add(token.expiry_ms()),
     };
     let record = Record {

@@ -97,6 +97,7 @@ fn load_value(store: &mut Store, key: &[u8], exported: &[u8]) -> Result<(), Erro
     if let unix_ms @ 1.. = u64_at(exported, 0) {
         store.set_deadline(at, key, Some(unix_ms.saturating_add(store.clock_offset_ms)));
     }
+    store.note_moved_deadlines(key);
     Ok(())
 }
 

@@ -16,6 +16,8 @@ use crate::integer::{put_number, take_number};
 const SEGMENT_BYTES_MAX: u64 = 64 << 10;
 /// A small log has about this many segments.
 const SEGMENTS_MIN: u64 = 16;
+/// Bounds the work of [`Log::earliest_time_from`].
+const SEARCHED_SEGMENTS: usize = 16;
 
 /// A position between two records, and the tag of the record before it.
 ///
@@ -250,6 +252,16 @@ impl Log {
         let index = self.index_of(position);
         self.view(index, |view| view.records_from(position).next().map(|(_, it)| record::time_of(it)))
             .unwrap_or_else(|_| Some(self.sealed[index].time_ms))
+    }
+
+    /// The earliest time in the next segments from a checked `position` on. A share has the time of its prepare, so it can be earlier
+    /// than the records before it.
+    pub fn earliest_time_from(&self, position: u64) -> Option<u64> {
+        let earliest = |index| {
+            self.view(index, |view| view.records_from(position).map(|(_, it)| record::time_of(it)).min())
+                .ok()?
+        };
+        (self.index_of(position)..=self.sealed.len()).take(SEARCHED_SEGMENTS).filter_map(earliest).min()
     }
 
     /// The share of a transaction, and its position, if that is not before the checked `position`.

@@ -129,6 +129,11 @@ impl Feed {
         self.state.as_ref().filter(|_| self.is_on()).map(|state| &state.log)
     }
 
+    /// The time of a share that is prepared but not yet recorded.
+    pub fn prepared_time_ms(&self, id: TransactionId) -> Option<u64> {
+        self.state.as_ref()?.prepared.get(&id).map(|(_, time_ms)| *time_ms)
+    }
+
     /// The end of [`Feed::log`].
     pub fn point(&self) -> Option<Point> {
         self.log().map(Log::end)

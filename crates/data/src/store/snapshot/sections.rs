@@ -10,6 +10,7 @@ use crate::disk::Block;
 use crate::entry::once::streams::Streams;
 use crate::entry::transaction::state::Transactions;
 use crate::entry::{relocation, restore, sequence};
+use crate::store::provisional::ProvisionalTime;
 use crate::store::scope::{encode_slots, order_name, parse_order, parse_slots};
 use crate::store::watches::Watches;
 use crate::store::{Store, feed};
@@ -53,7 +54,9 @@ pub(super) fn encode(store: &Store, changed_index: u64, out: &mut BytesMut) {
     let order = scope.order.map(|order| (&b"order"[..], order_name(order)));
     let fences = scope.fences.iter().map(|prefix| (&b"fence"[..], &prefix[..]));
     let parts = (!scope.import_parts.is_empty()).then_some((&b"parts"[..], &scope.import_parts[..]));
-    section(DESCRIPTOR, &mut fields.into_iter().chain(order).chain(fences).chain(parts));
+    let provisional = store.provisional.as_deref().map(ProvisionalTime::encode);
+    let provisional = provisional.as_deref().map(|value| (&b"provisional"[..], value));
+    section(DESCRIPTOR, &mut fields.into_iter().chain(provisional).chain(order).chain(fences).chain(parts));
     if let Some(header) = store.streams.header() {
         section(STREAMS, &mut [(&[][..], &header[..])].into_iter().chain(store.streams.replies.iter()));
     }
@@ -133,6 +136,7 @@ fn load_field(store: &mut Store, (name, value): Item<'_>) -> Option<()> {
     match name {
         b"changed" => store.changed_index = Some(u64_at(value, 0)),
         b"clock" => store.clock_offset_ms = u64_at(value, 0),
+        b"provisional" => store.provisional = Some(Box::new(ProvisionalTime::decode(value)?)),
         b"epoch" => scope.fence_epoch = u64_at(value, 0),
         b"slots" => scope.slots = parse_slots(value),
         b"start" => scope.start = value.to_vec(),

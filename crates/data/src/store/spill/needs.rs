@@ -123,6 +123,7 @@ impl<'a> Needs<'a> {
             STAGED_EFFECTS | IMPORT | EXPORT | backup::RESTORE_LOAD | feed::REBASE_CLOCK => {
                 self.is_incomplete = true
             }
+            crate::commands::internal::END_PROVISIONAL => self.is_incomplete = true,
             relocation::IMPORT | relocation::ACTIVATE | relocation::CHECK => self.is_incomplete = true,
             KEEP_READS => Sequence::decode(&arguments.slice(1))
                 .iter()

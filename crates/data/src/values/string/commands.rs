@@ -145,7 +145,7 @@ impl Write<'_> {
     }
 
     fn requested_deadline(
-        &self,
+        &mut self,
         expiry: Expiry,
         arguments: &Arguments,
         name: &str,

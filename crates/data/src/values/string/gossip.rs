@@ -70,7 +70,8 @@ fn put(call: &mut Call<'_, '_>, key: &[u8], value: &[u8], deadline: Option<u64>,
 
 fn requested_deadline(call: &Call<'_, '_>, expiry: Expiry) -> Result<Option<u64>, ErrorReply> {
     let Expiry::At(clock, index) = expiry else { return Ok(None) };
-    clock.positive_deadline(call.argument(index), call.latest_ms(), call.name()).map(Some)
+    let at_ms = clock.positive_deadline(call.argument(index), call.now_ms(), call.name())?;
+    Ok(Some(if clock.relative { call.relative_deadline(at_ms) } else { at_ms }))
 }
 
 pub(crate) fn set(call: &mut Call<'_, '_>) -> Reply {

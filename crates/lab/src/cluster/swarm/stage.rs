@@ -118,6 +118,8 @@ pub(super) struct Stage {
     pub(super) are_clocks_right: bool,
     /// Whether a majority of the clocks may be wrong by up to an hour.
     pub(super) clocks_jump: bool,
+    /// How far the cluster's time may be from the true time, or step, unless clocks jump.
+    pub(super) time_error_ms: u64,
     /// How far the one wrong clock is ahead.
     pub(super) clock_error_ms: i64,
     /// The first three are linearizable and in database 0.
@@ -135,8 +137,10 @@ pub(super) struct Stage {
     pub(super) may_restart_feeds: bool,
     /// Whether a partition's clock was rebased before the upgrade, so that its feed has not repeated its times.
     pub(super) has_unrecorded_rebase: bool,
-    /// When a node last ran that had heard too few clocks to overrule the wrong one.
-    pub(super) last_misled_ns: Option<u64>,
+    /// When a node last ran that did not know the cluster's time.
+    pub(super) last_unconfirmed_ns: Option<u64>,
+    /// The same before cluster version 5, where such a node has to guess.
+    pub(super) last_guess_ns: Option<u64>,
     /// When a node last ran that took another for dead.
     pub(super) last_unreachable_ns: u64,
     /// By node, until when it was running without renewals of its lease on the catalog. `u64::MAX` if it still is.

@@ -17,6 +17,7 @@ use keypact_protocol::NodeId;
 
 use super::GossipAdapter;
 use super::peers::EXPIRY_GRACE_MS;
+use crate::plant::NodeBug;
 use crate::replica::adapter::Effects;
 use crate::units::MS;
 
@@ -75,6 +76,41 @@ impl GossipAdapter {
         if has_more {
             self.resume(fx);
             fx.wake_at(fx.context().now_ns);
+        }
+    }
+
+    /// Brings the provisional deadlines up to date, and decides whether new ones are provisional.
+    pub(super) fn read_stopwatches(&mut self, fx: &Effects<'_>) {
+        let is_provisional =
+            fx.shared.peers.clock.is_provisional() && !NodeBug::GossipDeadlineNotProvisional.is_planted();
+        self.stopwatches.advance(fx.context.now_ns / MS);
+        self.settings.stopwatch = is_provisional.then(|| {
+            // Relocations bring the deadlines of several groups together.
+            let names = [fx.shared.boot_id, self.host.protocol().config().id.0, fx.group.0];
+            let seed = names
+                .iter()
+                .fold(0, |seed: u64, name| (seed ^ name).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(32));
+            self.stopwatches.read_own(seed)
+        });
+        if is_provisional || self.store().has_provisional_deadlines() {
+            self.host.protocol_mut().maintain(|state| state.0.set_stopwatches(self.stopwatches.clone()));
+        }
+    }
+
+    /// Does one step of turning provisional deadlines into Unix times.
+    pub(super) fn settle_deadlines(&mut self, fx: &mut Effects<'_>) {
+        if !self.store().has_provisional_deadlines() {
+            return;
+        }
+        self.resume(fx);
+        self.stopwatches.advance(fx.context.now_ns / MS);
+        self.stopwatches.discover(&self.host.protocol().state().0);
+        self.read_stopwatches(fx);
+        let is_confirmed = fx.shared.peers.clock.is_confirmed();
+        if self.store().needs_settling(is_confirmed) {
+            // A refused change is tried again by a later timer.
+            let settled = self.mutate(None, fx, |store, origin| ((), store.settle(origin, is_confirmed)));
+            self.continue_sweep(settled.is_ok(), fx);
         }
     }
 

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use keypact_crdt::clock::{Dot, DotContext};
 use keypact_data::Command;
 use keypact_data::convergent::relocation::{Copier, Relocation};
-use keypact_data::convergent::{CheckpointWriter, Settings, Store};
+use keypact_data::convergent::{CheckpointWriter, Settings, Stopwatches, Store};
 use keypact_protocol::{Input, Lsn, NodeId, RequestId, Wire};
 use keypact_replication::gossip::{Body, Gossip, Message};
 
@@ -82,6 +82,7 @@ pub(crate) struct GossipAdapter {
     retained: memory::Retained,
     silence: expiry::Silence,
     settings: Settings,
+    stopwatches: Stopwatches,
     evictor: eviction::Evictor,
     /// The last deadline that was examined for an `expired` event, while those are wanted.
     announced: Option<(u64, Option<Dot>)>,
@@ -115,6 +116,7 @@ impl GossipAdapter {
             retained: memory::Retained::default(),
             silence: expiry::Silence::default(),
             settings: Settings::default(),
+            stopwatches: Stopwatches::default(),
             evictor: eviction::Evictor::default(),
             announced: None,
             active_ns: 0,
@@ -199,6 +201,7 @@ impl GossipAdapter {
         }
         // Until the switch, an import may extend a deadline that has passed, or patch its key.
         if self.follow_switch(fx) {
+            self.settle_deadlines(fx);
             self.announce_expired(fx);
             self.sweep(fx);
         }

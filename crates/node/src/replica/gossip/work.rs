@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use keypact_data::Command;
 use keypact_data::convergent::relocation::Relocation;
 use keypact_data::convergent::{Delta, KeyListing, Origin, Settings, Store};
-use keypact_protocol::{NodeId, Refusal, RequestId};
+use keypact_protocol::{Context, NodeId, Refusal, RequestId};
 use keypact_replication::gossip::{Body, Detached, Gossip, Message, Writer};
 use keypact_resp::{Bulks, Value};
 
@@ -101,6 +101,12 @@ fn origin(writer: Writer, wall_ms: u64, settings: Settings) -> Origin {
     Origin::new(writer.replica, writer.stamp, wall_ms, writer.seed).with(settings)
 }
 
+/// Stamps order concurrent writes. By a mere lower bound of the time, a replica that is alone would lose against older writes.
+fn stamping_context(fx: &Effects<'_>) -> Context {
+    let [wall_ms, _] = fx.guesses_ms();
+    Context { wall_ms, ..fx.context }
+}
+
 /// Returns the job and the time at which it becomes overdue.
 fn submit<T: Send + 'static>(
     is_read: bool,
@@ -169,7 +175,13 @@ impl GossipAdapter {
         let mut settings = self.settings;
         settings.is_version_2 = !fx.shared.catalog.supports(Feature::GossipTypes);
         settings.is_restoring = fx.shared.catalog.restores(fx.group);
-        settings.clock_lag_ms = fx.clock_lag_ms(self.host.protocol().last_stamp_ms());
+        if !fx.shared.peers.clock.is_confirmed() {
+            // This serves the deadlines that cannot be provisional.
+            let [_, guess_ms] = fx.guesses_ms();
+            let is_alone = fx.shared.peers.with_known_clocks().next().is_none();
+            let written_ms = if is_alone { self.host.protocol().last_stamp_ms() } else { 0 };
+            settings.clock_lag_ms = guess_ms.max(written_ms).saturating_sub(fx.context.wall_ms);
+        }
         // Subscribers must not learn of keys that cannot be read yet.
         if settings.is_restoring {
             settings.classes = keypact_data::EventClasses::default();
@@ -217,6 +229,7 @@ impl GossipAdapter {
         if Relocation::takes(command) {
             return self.run_relocation(id, command, fx);
         }
+        self.read_stopwatches(fx);
         self.announce_expired(fx);
         if command.spec().has_keys() || command.spec().is_write() {
             self.evictor.note_use(fx.context.now_ns);
@@ -281,15 +294,16 @@ impl GossipAdapter {
     }
 
     /// Runs `change` on the store and replicates its delta. Returns its result and whether it changed anything.
-    fn mutate<R>(
+    pub(super) fn mutate<R>(
         &mut self,
         id: Option<RequestId>,
         fx: &mut Effects<'_>,
         change: impl FnOnce(&mut Store, Origin) -> (R, Delta),
     ) -> Result<(R, bool), Refusal> {
         let settings = self.settings(fx);
+        let stamping = stamping_context(fx);
         self.host.with(fx, |protocol, context, sink| {
-            protocol.execute(id, context, sink, |state, writer| {
+            protocol.execute(id, stamping, sink, |state, writer| {
                 change(&mut state.0, origin(writer, context.wall_ms, settings))
             })
         })
@@ -305,7 +319,7 @@ impl GossipAdapter {
         then: impl FnOnce(&mut GossipAdapter, (R, bool), &mut Effects<'_>) + Send + 'static,
     ) -> Result<(), Refusal> {
         let origin = origin(
-            self.host.protocol_mut().admit_command(fx.context)?,
+            self.host.protocol_mut().admit_command(stamping_context(fx))?,
             fx.context.wall_ms,
             self.settings(fx),
         );

@@ -111,7 +111,7 @@ impl Lifetime {
 
 fn hexpire(write: &mut Write<'_>, arguments: &Arguments, clock: Clock, name: &str) -> Reply {
     hash(&write.view(), arguments)?;
-    let Expire { deadline_ms, conditions, fields } = Expire::parse(&write.view(), arguments, clock, name)?;
+    let Expire { deadline_ms, conditions, fields } = Expire::parse(write, arguments, clock, name)?;
     let (lifetime, now_ms) = (Lifetime::Until(deadline_ms), write.stamp_ms);
     edit_each(write, argument(arguments, 1), lifetime.event(now_ms), fields, |hash, field| {
         Value::Integer(match hash.field(field) {
@@ -166,7 +166,7 @@ fn get_and_apply(
 
 fn hgetex(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     hash(&write.view(), arguments)?;
-    let Access { lifetime, fields, .. } = Access::parse(&write.view(), arguments, false)?;
+    let Access { lifetime, fields, .. } = Access::parse(write, arguments, false)?;
     get_and_apply(write, arguments, fields, lifetime)
 }
 
@@ -176,8 +176,7 @@ fn hgetdel(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 }
 
 fn hsetex(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let Access { lifetime, key_exists, fields_exist, fields } =
-        Access::parse(&write.view(), arguments, true)?;
+    let Access { lifetime, key_exists, fields_exist, fields } = Access::parse(write, arguments, true)?;
     let (key, now_ms) = (argument(arguments, 1), write.stamp_ms);
     write.store.remove_if_expired(key, fields.names());
     let set = |hash: &mut Collection<'_>| {

@@ -64,12 +64,17 @@ fn unknown(word: &[u8]) -> ErrorReply {
 }
 
 /// Reads a time as a deadline in stamp time.
-fn deadline(view: &View<'_>, clock: Clock, text: &[u8], name: &str) -> Result<u64, ErrorReply> {
+fn deadline(write: &mut Write<'_>, clock: Clock, text: &[u8], name: &str) -> Result<u64, ErrorReply> {
     let number = integer_or_error(text)?;
     require(number >= 0, "invalid expire time, must be >= 0")?;
+    let view = write.view();
     let unix_ms = clock.milliseconds(number, view.unix_ms(view.at_ms)).map(i64::unsigned_abs);
     let unix_ms = unix_ms.filter(|at| *at <= MAX_FIELD_DEADLINE_MS).ok_or_else(|| invalid_time(name))?;
-    Ok(unix_ms.saturating_add(view.store.clock_offset_ms))
+    let deadline_ms = unix_ms.saturating_add(view.store.clock_offset_ms);
+    if clock.relative {
+        write.store.note_relative_deadline(deadline_ms);
+    }
+    Ok(deadline_ms)
 }
 
 /// The arguments of `HEXPIRE` and its variants.
@@ -81,12 +86,12 @@ pub(super) struct Expire<'a> {
 
 impl<'a> Expire<'a> {
     pub(super) fn parse(
-        view: &View<'_>,
+        write: &mut Write<'_>,
         arguments: &'a Arguments,
         clock: Clock,
         name: &str,
     ) -> Result<Expire<'a>, ErrorReply> {
-        let deadline_ms = deadline(view, clock, argument(arguments, 2), name)?;
+        let deadline_ms = deadline(write, clock, argument(arguments, 2), name)?;
         let (mut words, mut fields, mut given) = (Words::new(arguments, 3), None, [false; 4]);
         while let Some(word) = words.next() {
             if is(word, "fields") {
@@ -126,7 +131,7 @@ pub(super) struct Access<'a> {
 
 impl<'a> Access<'a> {
     pub(super) fn parse(
-        view: &View<'_>,
+        write: &mut Write<'_>,
         arguments: &'a Arguments,
         sets: bool,
     ) -> Result<Access<'a>, ErrorReply> {
@@ -154,7 +159,7 @@ impl<'a> Access<'a> {
                     None => flagged,
                     Some(clock) => {
                         let time = words.next().ok_or(error("missing expire time"))?;
-                        Lifetime::Until(deadline(view, clock, time, name)?)
+                        Lifetime::Until(deadline(write, clock, time, name)?)
                     }
                 });
             } else if sets && let Ok(exist) = either(word, ["fnx", "fxx"]) {

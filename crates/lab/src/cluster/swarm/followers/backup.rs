@@ -88,9 +88,9 @@ impl FollowedBackup {
         Ok(Some(Contents::of(snapshot.databases().filter(|(database, _)| *database != IMPORTED_DATABASE))))
     }
 
-    /// Restores the last moment that was called complete, and an earlier one. Only the earlier one may lie between two full backups.
+    /// Restores the last moment that was called complete, and two earlier ones. Only those may lie between two full backups.
     fn check_moments(&self, last_ms: u64, stage: &mut Stage, random: &mut Random) -> Result<(), Violation> {
-        for at_ms in [last_ms, last_ms - random.below(2_000)] {
+        for at_ms in [last_ms, last_ms - random.below(2_000), last_ms - random.below(4_000)] {
             let Some(restored) = self.restore(Some(at_ms))? else {
                 if at_ms == last_ms {
                     return Err(Violation::new(
@@ -100,11 +100,15 @@ impl FollowedBackup {
                 }
                 continue;
             };
-            let from_ns = at_ms.saturating_sub(WALL_START_MS) * MILLISECOND_NS;
+            let at_ns = at_ms.saturating_sub(WALL_START_MS) * MILLISECOND_NS;
+            let error_ns = if stage.are_clocks_right { 0 } else { stage.time_error_ms * MILLISECOND_NS };
+            let from_ns = at_ns.saturating_sub(error_ns);
+            let until_ns = at_ns + error_ns + MILLISECOND_NS;
             // An earlier moment has the keyspaces without a feed as of their last copy before it, and the restore says so.
-            let (until_ns, covers_gossip) = (from_ns + MILLISECOND_NS, at_ms == last_ms);
+            let covers_gossip = at_ms == last_ms;
             let claim = Claim { property: "moment-is-exact", from_ns, until_ns, covers_gossip };
             let checked = self.witnesses.check(&restored, claim, stage)?;
+            self.witnesses.check_order(&restored, stage)?;
             stage.counters.add("moment-checked", checked);
         }
         Ok(())
@@ -164,7 +168,7 @@ impl Follower for FollowedBackup {
             stage,
         )?;
         stage.counters.add("witness-checked", checked);
-        match self.complete_ms.filter(|_| stage.are_clocks_right) {
+        match self.complete_ms.filter(|_| !stage.clocks_jump) {
             Some(complete_ms) => self.check_moments(complete_ms - 1, stage, random),
             None => Ok(()),
         }

@@ -6,6 +6,7 @@ use keypact_simulator::{MILLISECOND_NS, SECOND_NS, Violation};
 
 use super::contents::{Contents, Entry};
 use crate::clients::{Answer, Client, require};
+use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::snapshot::Snapshot;
 use crate::cluster::swarm::stage::{Class, IMPORTED_DATABASE, Site, Stage};
 use crate::node::disk::WALL_START_MS;
@@ -24,6 +25,7 @@ const PLAIN_CREATIONS: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
 struct Write {
+    connection: u64,
     sent_ns: u64,
     acknowledged_ns: Option<u64>,
 }
@@ -62,6 +64,7 @@ pub(super) struct Witnesses {
     all: Vec<Witness>,
     /// The index of the witness whose call is in flight.
     current: Option<usize>,
+    connections: u64,
     /// The last difference between the copy and the cluster, since when it was seen, and how often.
     difference: Option<(String, u64, u32)>,
 }
@@ -69,14 +72,14 @@ pub(super) struct Witnesses {
 impl Witnesses {
     /// Creates or deletes a witness, or rarely creates a keyspace. `tag` tells the followers' writes apart.
     pub(super) fn write(&mut self, tag: &str, client: &mut Client<'_, ()>, stage: &Stage) {
-        client.connect_anywhere(100_000);
+        self.connections += u64::from(client.connect_anywhere(100_000));
         if client.random.chance(CREATION_PPM) {
             // It can have no feed, and only the final comparison knows of it.
             let commands =
                 [format!("KEYSPACE CREATE {tag} REPLICATION gossip ACKS 1"), format!("SET {tag}:key x")];
             return stage.call(client, 0, (), &commands, 0);
         }
-        let write = Write { sent_ns: client.now_ns, acknowledged_ns: None };
+        let write = Write { connection: self.connections, sent_ns: client.now_ns, acknowledged_ns: None };
         let index = self.current.insert(client.random.index(3 * self.all.len() + 1));
         // A gossip replica may not have received the key yet, and would delete nothing.
         let is_deletable = |witness: &&mut Witness| {
@@ -93,7 +96,11 @@ impl Witnesses {
             let needs_module =
                 stage.keyspace(site).class == Class::Linearizable && client.random.chance(100_000);
             let (plain, others) = CREATIONS.split_at(PLAIN_CREATIONS);
-            let command = client.random.pick(if needs_module { others } else { plain }).replace('%', &key);
+            let mut command = client.random.pick(if needs_module { others } else { plain }).replace('%', &key);
+            if !needs_module && stage.keyspace(site).class == Class::Linearizable && index.is_multiple_of(4) {
+                let partner = stage.stem(site, *index as u64 / 4 % 4, &format!("{tag}-partner"));
+                command = format!("MSET {key} x {partner} x");
+            }
             self.all.push(Witness { site, key, needs_module, creation: write, deletion: None });
             (site, command)
         };
@@ -136,6 +143,32 @@ impl Witnesses {
             checked += 1;
         }
         Ok(checked)
+    }
+
+    /// Checks that a restored moment has a prefix of each connection's writes. That needs cluster version 5.
+    pub(super) fn check_order(&self, copy: &Contents, stage: &Stage) -> Result<(), Violation> {
+        if stage.has(Feature::Upgrade) {
+            return Ok(());
+        }
+        let is_checked =
+            |it: &&Witness| stage.is_intact(it.site) && stage.keyspace(it.site).class == Class::Linearizable;
+        let (present, absent): (Vec<&Witness>, Vec<&Witness>) = self
+            .all
+            .iter()
+            .filter(is_checked)
+            .partition(|it| copy.has(stage.keyspace(it.site).database, &it.key));
+        let creations = absent.iter().filter(|it| it.deletion.is_none()).map(|it| (it.creation, it));
+        let deletions = present.iter().filter_map(|it| Some((it.deletion?, it)));
+        for (missing, witness) in creations.chain(deletions) {
+            let later = present.iter().find(|it| {
+                it.creation.connection == missing.connection
+                    && missing.acknowledged_ns.is_some_and(|at_ns| at_ns <= it.creation.sent_ns)
+            });
+            require(later.is_none(), "moment-is-causal", || {
+                format!("it has {later:?}, but not the last write of {witness:?}")
+            })?;
+        }
+        Ok(())
     }
 
     /// Returns whether the copy equals the cluster.

@@ -51,10 +51,10 @@ fn draw_creation(stage: &mut Stage, random: &mut Random) -> Option<String> {
     Some(format!("CREATE n{at} {}", stage.draw_policy(at, random)))
 }
 
-/// A drain may leave two replicas, of which one lost disk or one wrong clock is no minority.
+/// A drain may leave two replicas, of which one lost disk is no minority.
 fn may_drain(stage: &Stage) -> bool {
     let may_leave_two = stage.nodes == 3 || stage.geography.is_some();
-    !(may_leave_two && (stage.loses_disks || stage.has(Feature::WrongClock)))
+    !(may_leave_two && stage.loses_disks)
 }
 
 /// Returns the words after `KEYSPACE`.

@@ -3,16 +3,15 @@
 //!
 //! | property | must hold |
 //! |---|---|
-//! | `deadline-is-kept` | the time to live is never absent, and never longer than it was set unless clocks jump or one is behind |
-//! | `expiry-is-not-early` | a long-lived key is there at every linearizable read, and finally in any keyspace |
+//! | `deadline-is-kept` | the time to live is never absent, and never longer than it was set unless clocks jump or a node's time is unconfirmed |
+//! | `expiry-is-not-early` | a long-lived key is there at every linearizable read, and finally in any keyspace; unless clocks jump, no key loses more time than has passed |
 //! | `expiry-is-final` | a key that a linearizable read found expired never returns |
 //! | `liveness` | finally the short-lived keys are gone, unless clocks jump |
 //!
-//! A restarted gossip replica cannot tell which clock is wrong until it has heard enough others (decision 0014). A deadline may be off in
-//! the direction of the wrong clock only if some node was in that state while the write was in flight.
+//! Jumps can make a majority of the clocks wrong. Before cluster version 5, a node whose time is unconfirmed may follow the wrong clock.
 
 use keypact_resp::Value;
-use keypact_simulator::Violation;
+use keypact_simulator::{MILLISECOND_NS, Violation};
 
 use crate::clients::{self, Answer, Workload, require, unexpected};
 use crate::cluster::history::items;
@@ -22,7 +21,7 @@ use crate::cluster::swarm::stage::{Class, Shared, Site, think_ns};
 /// A call's purpose is the index of its entry.
 type Client<'a> = clients::Client<'a, usize>;
 
-const ENTRIES_MAX: usize = 30;
+const ENTRIES_MAX: usize = 60;
 const LONG_MS: u64 = 90 * 60_000;
 /// Clocks that do not jump are off by up to a second each way, and a leader's stamps by half a second more.
 const SKEW_MS: u64 = 3_000;
@@ -37,8 +36,9 @@ struct Entry {
     is_answered: bool,
     is_set: bool,
     is_gone: bool,
-    /// The error of the wrong clock if a gossip replica may have counted the time to live from it, and otherwise 0.
-    error_ms: i64,
+    sent_ns: u64,
+    /// Whether a node may have counted the time to live from a guess.
+    is_guessed: bool,
     /// Whether a read after the faults has shown what must hold in the end.
     is_final: bool,
 }
@@ -74,17 +74,17 @@ impl Deadlines {
             true => format!("HSETEX {key} PX {lifetime_ms} FIELDS 1 f v"),
             false => format!("SET {key} v PX {lifetime_ms}"),
         };
-        let (is_answered, is_set, is_gone, error_ms, is_final) = Default::default();
         self.entries.push(Entry {
             site,
             key,
             is_field,
             lifetime_ms,
-            is_answered,
-            is_set,
-            is_gone,
-            error_ms,
-            is_final,
+            is_answered: false,
+            is_set: false,
+            is_gone: false,
+            sent_ns: client.now_ns,
+            is_guessed: false,
+            is_final: false,
         });
         command
     }
@@ -125,11 +125,9 @@ impl Workload for Deadlines {
         let (stage, entry) = (&mut *self.stage.borrow_mut(), &mut self.entries[at]);
         stage.screen(&[entry.site], &mut answer)?;
         let is_read = std::mem::replace(&mut entry.is_answered, true);
-        let (is_gossip, is_behind) =
-            (stage.keyspace(entry.site).class == Class::Convergent, stage.clock_error_ms < 0);
-        if !is_read && is_gossip && stage.last_misled_ns >= Some(answer.sent_ns) {
-            entry.error_ms = stage.clock_error_ms;
-        }
+        let is_gossip = stage.keyspace(entry.site).class == Class::Convergent;
+        let is_guessing = stage.last_guess_ns >= Some(answer.sent_ns);
+        entry.is_guessed |= !is_read && is_guessing;
         if !is_read || answer.error().is_some() {
             entry.is_set |= answer.error().is_none();
             return Ok(());
@@ -138,14 +136,22 @@ impl Workload for Deadlines {
         let &Value::Integer(left_ms) = reply else { return Err(unexpected(reply)) };
         let (is_gone, is_long) = (left_ms == -2, entry.lifetime_ms == LONG_MS);
         let describe = || format!("the time to live of {entry:?} is {left_ms}");
-        let late_ms = entry.error_ms.max(0);
-        // Where only two clocks are heard, the earlier one counts. A node with a corrupt disk is never heard again.
-        let may_stay = stage.clocks_jump
-            || is_behind && stage.loses_disks
-            || left_ms > SKEW_MS.cast_signed() && late_ms > 0;
+        let error_ms = if is_gossip && entry.is_guessed { stage.clock_error_ms } else { 0 };
+        let may_stay = stage.clocks_jump || left_ms > SKEW_MS.cast_signed() && error_ms > 0;
+        // A gossip replica that has restarted counts from a time that may be before the write.
         let is_bounded = stage.clocks_jump
-            || is_behind
-            || left_ms <= (entry.lifetime_ms + SKEW_MS).cast_signed() + late_ms;
+            || is_gossip && stage.last_unconfirmed_ns >= Some(answer.sent_ns)
+            || left_ms <= (entry.lifetime_ms + SKEW_MS).cast_signed() + error_ms.max(0);
+        // A gossip replica may not have received the key yet.
+        if !(stage.clocks_jump || entry.is_guessed || is_guessing || is_gossip && is_gone) {
+            let passed_ms = (answer.now_ns - entry.sent_ns) / MILLISECOND_NS;
+            let lived_ms = passed_ms + left_ms.max(0).unsigned_abs();
+            require(
+                left_ms == -1 || lived_ms + stage.time_error_ms >= entry.lifetime_ms,
+                "expiry-is-not-early",
+                describe,
+            )?;
+        }
         require(left_ms != -1 && is_bounded, "deadline-is-kept", describe)?;
         if !is_gossip {
             require(!(is_long && is_gone), "expiry-is-not-early", describe)?;
@@ -155,7 +161,7 @@ impl Workload for Deadlines {
         stage.counters.add(counter, u64::from(is_gone && !is_long));
         entry.is_gone = is_gone;
         entry.is_final =
-            client.is_healed() && if is_long { !is_gone || entry.error_ms < 0 } else { is_gone || may_stay };
+            client.is_healed() && if is_long { !is_gone || error_ms < 0 } else { is_gone || may_stay };
         Ok(())
     }
 

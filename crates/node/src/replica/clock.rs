@@ -1,0 +1,74 @@
+//! A replica's view of the cluster's time, and its part in a [provisional](keypact_data::internal::provisional) one.
+//!
+//! Invariant: a leader whose time is unconfirmed makes its partition's time provisional before it logs any write.
+
+use core::cell::Cell;
+
+use keypact_data::internal::provisional::LEAP_MS;
+use keypact_protocol::{Context, GroupId};
+
+use crate::env::Env;
+use crate::peers::Peers;
+use crate::peers::clock::TimeBase;
+use crate::timers::{ReplicaTimer, TimerKey};
+use crate::units::MS;
+
+/// A provisional time advances only with entries, so an idle leader logs a tick this often.
+const TICK_NS: u64 = LEAP_MS / 2 * MS;
+
+pub(crate) struct ReplicaClock {
+    base: TimeBase,
+    /// The revision of `base`.
+    revision: u64,
+    /// The last argument and result of [`ReplicaClock::unix_ms`]. All inputs of a batch have the same context.
+    cached: Cell<Option<(Context, u64)>>,
+    /// The last term in which this replica has proposed to make the time provisional.
+    pub(super) provisional_term: Option<u64>,
+    next_tick_ns: u64,
+}
+
+impl ReplicaClock {
+    pub(super) fn new() -> ReplicaClock {
+        ReplicaClock {
+            base: TimeBase::UNKNOWN,
+            revision: u64::MAX,
+            cached: Cell::new(None),
+            provisional_term: None,
+            next_tick_ns: 0,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn refresh(&mut self, peers: &Peers) {
+        if self.revision != peers.clock.revision() {
+            self.revision = peers.clock.revision();
+            self.base = peers.clock.base();
+            self.cached.set(None);
+        }
+    }
+
+    #[inline]
+    pub(super) fn unix_ms(&self, own: Context) -> u64 {
+        match self.cached.get() {
+            Some((context, unix_ms)) if context == own => unix_ms,
+            _ => self.convert(own),
+        }
+    }
+
+    #[inline(never)]
+    fn convert(&self, own: Context) -> u64 {
+        let unix_ms = self.base.unix_ms(own);
+        self.cached.set(Some((own, unix_ms)));
+        unix_ms
+    }
+
+    /// Whether a provisional time needs a tick now. Sets the timer for the next one.
+    pub(super) fn take_tick(&mut self, group: GroupId, env: &mut Env<'_>) -> bool {
+        let is_due = env.now_ns() >= self.next_tick_ns;
+        if is_due {
+            self.next_tick_ns = env.now_ns() + TICK_NS;
+        }
+        env.shared.timers.set_no_later(TimerKey::Replica(group, ReplicaTimer::Background), self.next_tick_ns);
+        is_due
+    }
+}
