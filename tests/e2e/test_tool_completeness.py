@@ -10,6 +10,7 @@ from changing import run
 from feeds import create
 from harness import encode, keypact
 from test_export_follow import keys, url
+from test_follow import Follower
 
 cleanup, export = test_export_follow.cleanup, test_export_follow.export
 source, start_target = test_export_follow.source, test_export_follow.start_target
@@ -96,3 +97,19 @@ def test_skipped_keys_are_copied_once_the_target_can_hold_them(source, start_tar
     run(target, "CONFIG SET proto-max-bulk-len 4mb")
     assert export(source, target).following().finish()["complete"]
     assert target("STRLEN", "sparse") == 2_000_001
+
+
+@pytest.mark.parametrize("flags", [(), ("--scan",), ("--allow-missing", "other")])
+@pytest.mark.parametrize("is_early", [True, False])
+def test_an_import_skips_a_type_that_keypact_lacks(node, start_target, tmp_path, cleanup, flags, is_early):
+    redis, writes = start_target("redis8"), ("DEL odd", "ARSET odd 0 x", "SET after 1")
+    run(redis, "SET odd old", *(writes if is_early else ()))
+    cleanup.callback((follower := Follower(tmp_path, url(redis), node, flags)).kill)
+    follower.following()
+    run(redis, *(() if is_early else writes), "SET last 1")
+    follower.wait(lambda: node("EXISTS", "last") and 'key "odd"' in follower.errors.read_text(), "the writes")
+    follower.kill()
+    follower.start()
+    is_allowed = "other" in flags
+    status = follower.following().finish(0 if is_allowed else 1)
+    assert (status["complete"], status["skipped"], keys(node)) == (is_allowed, ["other"], {"after", "last"})

@@ -48,6 +48,7 @@ mod peer;
 mod rdb;
 mod registration;
 mod scan;
+mod seen;
 mod spool;
 mod target;
 mod topology;

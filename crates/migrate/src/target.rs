@@ -358,6 +358,7 @@ impl Target {
         let lacks_type = reason.starts_with("ERR unknown command") || has_code(&reason, &["UNSUPPORTED"]);
         let unsupported = match suspected {
             _ if reason == NO_FIELD_EXPIRY => Some(Unsupported::FieldExpiry),
+            _ if Unsupported::of_refusal(&reason).is_some() => suspected,
             Some(Unsupported::Json) => suspected.filter(|_| lacks_type),
             // Redis has the command, but refuses Keypact's format.
             Some(Unsupported::Bloom) => suspected.filter(|_| lacks_type || has_code(&reason, &["ERR"])),
@@ -366,7 +367,7 @@ impl Target {
         if let Some(unsupported) = unsupported {
             *self.report.skipped.entry(unsupported).or_default() += 1;
             if self.allowed_missing.contains(&unsupported) {
-                return note(format!("left out: {what}: {}", unsupported.reason()));
+                return note(format!("left out: {what}: {reason}"));
             }
         }
         self.problem(what, reason);

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 pub enum Unsupported {
     Json,
     Bloom,
+    /// A type that Keypact lacks: an array, or a value of another module.
+    Other,
     /// A string, or an element of a collection, exceeds the target's limit.
     TooLarge,
     /// A hash has fields that expire, and no feed will delete them at the target.
@@ -20,7 +22,8 @@ impl Unsupported {
         match &*name.trim().to_ascii_lowercase() {
             "json" => Ok(Unsupported::Json),
             "bloom" => Ok(Unsupported::Bloom),
-            _ => Err("expected json or bloom".to_owned()),
+            "other" => Ok(Unsupported::Other),
+            _ => Err("expected json, bloom or other".to_owned()),
         }
     }
 
@@ -33,10 +36,19 @@ impl Unsupported {
         }
     }
 
+    /// The type for which the decoder has refused a value with this reason.
+    pub(crate) fn of_refusal(reason: &str) -> Option<Unsupported> {
+        if reason.contains("is a Bloom filter") {
+            return Some(Unsupported::Bloom);
+        }
+        (reason.starts_with("module type ") || reason.starts_with("arrays ")).then_some(Unsupported::Other)
+    }
+
     pub(crate) fn plural(self) -> &'static str {
         match self {
             Unsupported::Json => "JSON documents",
             Unsupported::Bloom => "Bloom filters",
+            Unsupported::Other => "arrays or values of other modules",
             Unsupported::TooLarge => "values over its size limit",
             Unsupported::FieldExpiry => "hashes whose fields expire",
         }
@@ -48,6 +60,7 @@ impl Unsupported {
             Unsupported::Bloom => {
                 "only a current Keypact can load Keypact's Bloom filters, so the target gets none"
             }
+            Unsupported::Other => "Keypact has no arrays and loads no modules",
             Unsupported::TooLarge => "a value is over the target's size limit, so its key is left out",
             Unsupported::FieldExpiry => {
                 "the target has no expiry times of hash fields, so it gets no such hashes from a keyspace without a feed"
@@ -60,6 +73,7 @@ impl Unsupported {
         match self {
             Unsupported::Json => "load its JSON module, or pass --allow-missing json",
             Unsupported::Bloom => "pass --allow-missing bloom to accept that",
+            Unsupported::Other => "convert them, or pass --allow-missing other",
             Unsupported::TooLarge => "raise that limit",
             Unsupported::FieldExpiry => "upgrade it, or give their keyspace a feed",
         }

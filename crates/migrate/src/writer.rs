@@ -212,7 +212,10 @@ impl Writer {
 
     /// Gives up the current key. The rest of its value is ignored.
     pub(super) fn fail(&mut self, reason: impl ToString) {
-        self.current.error.get_or_insert_with(|| reason.to_string());
+        if self.current.error.is_none() {
+            let reason = self.current.error.insert(reason.to_string());
+            self.current.unsupported = Unsupported::of_refusal(reason);
+        }
     }
 
     pub(super) fn is_ignoring(&self) -> bool {

@@ -31,7 +31,7 @@ Examples:
 Without --follow, stop writes to a running source first: it is read key by key.
 
 Exit codes: 0 all copied; 1 some keys were not copied, each named on standard error; 2 stopped early.
-With --follow: 0 caught up after Ctrl-C; 1 could not catch up, or Keypact evicted keys; 2 failed; 130 stopped. Run it again after 2 or 130.
+With --follow: 0 caught up after Ctrl-C; 1 could not catch up, or Keypact evicted or cannot hold keys; 2 failed; 130 stopped. Run it again after 2 or 130.
 With --compare: 0 equal; 1 different; 2 failed; 3 equal, except keys that kept changing.";
 
 const EXPORT_HELP: &str = "\
@@ -65,7 +65,7 @@ pub(crate) struct Import {
     #[arg(long, requires = "follow", conflicts_with_all = ["compare", "files"])]
     scan: bool,
     /// Copy nothing, and compare both sides key by key
-    #[arg(long, conflicts_with_all = ["follow", "replace", "files"])]
+    #[arg(long, conflicts_with_all = ["follow", "replace", "files", "allow_missing"])]
     compare: bool,
     #[command(flatten)]
     shared: Shared,
@@ -86,9 +86,6 @@ pub(crate) struct Export {
     /// End following for good, and let the target's keys expire; needs only the target
     #[arg(long, conflicts_with_all = ["follow", "replace", "enable_feed"])]
     promote: bool,
-    /// Count the copy as complete although the target cannot hold the keys of these types: json, bloom
-    #[arg(long, value_name = "TYPE,..", value_delimiter = ',', value_parser = Unsupported::parse_type)]
-    allow_missing: Vec<Unsupported>,
     #[command(flatten)]
     offer: FeedFlags,
     #[command(flatten)]
@@ -100,6 +97,9 @@ struct Shared {
     /// Allow a target that holds data, and overwrite keys and libraries of the same name
     #[arg(long)]
     replace: bool,
+    /// Count the copy as complete although the target cannot hold these types: json, bloom, other (arrays and other modules)
+    #[arg(long, value_name = "TYPE,..", value_delimiter = ',', value_parser = Unsupported::parse_type)]
+    allow_missing: Vec<Unsupported>,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
@@ -136,13 +136,16 @@ impl Import {
                 let (database, scan) = (source.database, self.scan);
                 let request = FinishRequest::default();
                 finish_at_signal(request.clone(), &["SIGINT"], "without catching up", import::UNFINISHED)?;
-                import::follow(import::Options { source, target, database, replace, scan, json }, request)
+                let allowed_missing = self.shared.allow_missing;
+                let options =
+                    import::Options { source, target, database, replace, scan, allowed_missing, json };
+                import::follow(options, request)
             }
             Source::Server(source) if self.compare => compare(&source, &target, json),
             Source::File(_) if self.follow || self.compare => Err(Failure::cannot(
                 "--follow and --compare need a running server: HOST:PORT or redis://HOST",
             )),
-            source => self.shared.copy(&source, target, &[]),
+            source => self.shared.copy(&source, target),
         }
     }
 }
@@ -196,7 +199,7 @@ impl Export {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let Shared { replace, json, .. } = self.shared;
         if self.promote {
-            return export::promote(&self.shared.redis(&self.target)?, &self.allow_missing, json);
+            return export::promote(&self.shared.redis(&self.target)?, &self.shared.allow_missing, json);
         }
         let (source, target) = (self.shared.connect.server()?, self.shared.redis(&self.target)?);
         match self.follow {
@@ -206,7 +209,7 @@ impl Export {
                     target,
                     replace,
                     is_service: self.service,
-                    allowed_missing: self.allow_missing,
+                    allowed_missing: self.shared.allow_missing,
                     json,
                 },
                 &self.offer.offer(),
@@ -219,7 +222,7 @@ impl Export {
                     )
                 },
             ),
-            false => self.shared.copy(&Source::Server(source), target, &self.allow_missing),
+            false => self.shared.copy(&Source::Server(source), target),
         }
     }
 }
@@ -276,9 +279,9 @@ impl Shared {
         Ok(Server::new(vec![format!("{host}:{port}")], credentials, database))
     }
 
-    fn copy(&self, source: &Source, target: Server, allowed_missing: &[Unsupported]) -> Result<(), Failure> {
+    fn copy(&self, source: &Source, target: Server) -> Result<(), Failure> {
         let started = Instant::now();
-        let mut report = copy::copy(source, target, self.replace, allowed_missing)?;
+        let mut report = copy::copy(source, target, self.replace, &self.allow_missing)?;
         report.seconds = started.elapsed().as_secs_f64();
         let [keys, expired] = [report.keys, report.expired].map(|count| counted(count, "key"));
         let (libraries, failed) = (counted(report.libraries, "function library"), grouped(report.failed));

@@ -7,11 +7,11 @@ use keypact_client::feed::{Cause, Change};
 use keypact_resp::{Arguments, Value};
 
 use super::Stop;
-use super::seen::Seen;
 use super::standby::Standby;
 use super::state::State;
 use crate::link::{Link, Pipeline, error_in, items, number, permanent};
 use crate::output::note;
+use crate::seen::Seen;
 use crate::target::quoted;
 use crate::unsupported::Unsupported;
 

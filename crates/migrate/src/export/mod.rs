@@ -13,7 +13,6 @@ mod keyspaces;
 mod monitor;
 mod periodic;
 mod run;
-mod seen;
 mod skipped;
 mod snapshot;
 mod standby;

@@ -10,13 +10,13 @@ use std::time::Duration;
 use keypact_data::rdb::decode::Record;
 
 use super::keyspaces::Keyspaces;
-use super::seen::Seen;
 use super::snapshot::Snapshot;
 use super::state::{STATE_KEY, Stage, State};
 use crate::copy::Transfer;
 use crate::feeds::copier::Cancellation;
 use crate::host::Instant;
 use crate::link::{Link, Pipeline, is_permanent, permanent};
+use crate::seen::Seen;
 use crate::server::Server;
 use crate::target::is_fatal;
 use crate::topology::{Topology, scan_matching};

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use keypact_resp::{CommandParser, Value};
 
 use super::keyspaces::Keyspaces;
-use super::seen::Seen;
 use super::state::{STATE_KEY, Stage, State};
 use super::{FinishRequest, Stop};
 use crate::host::channel::{Receiver, sync_channel};
@@ -20,6 +19,7 @@ use crate::journal::{Journal, Outcome, refused};
 use crate::link::{LIMITS, Link, Pipeline, error_in, info_field, is_permanent, permanent};
 use crate::output::note;
 use crate::registration::{Registration, Role};
+use crate::seen::Seen;
 use crate::server::Server;
 use crate::target::quoted;
 use crate::topology::{scan_all, scan_matching};

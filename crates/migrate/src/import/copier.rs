@@ -132,7 +132,7 @@ impl<'a> Copier<'a> {
             self.mirrors.remove(&dump.key);
             self.streams.remove(&dump.key);
         }
-        let copies = recopy::commands(dumps, self.max_argument_bytes, None)?;
+        let copies = recopy::commands(self.task, dumps, self.max_argument_bytes, None)?;
         recopy::write(self.task, &mut self.target, dumps, &copies)?;
         let streams = copies.commands.iter().filter(|(_, command)| command.get(0) == Some(b"XSETID"));
         self.streams.extend(streams.map(|(index, _)| dumps[*index].key.clone()));

@@ -82,8 +82,17 @@ pub fn follow(mut options: Options, request: FinishRequest) -> Result<(), Failur
             counted(evicted_keys, "key")
         )));
     }
+    let lacked = status.skipped.iter().filter(|kind| !run.options.allowed_missing.contains(kind));
+    let lacked: Vec<String> = lacked.map(|kind| format!("{}: {}", kind.plural(), kind.remedy())).collect();
     status.phase = Phase::Done;
+    status.complete = lacked.is_empty();
     run.show(&status);
+    if !status.complete {
+        return Err(Failure::wrong(format!(
+            "Keypact is not a complete copy. It lacks {}",
+            lacked.join(". It lacks ")
+        )));
+    }
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! How far each shard is behind its source, and the status made of that.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use keypact_node::internal::NodeBug;
@@ -8,6 +8,8 @@ use serde::Serialize;
 
 use crate::host::Instant;
 use crate::output::counted;
+use crate::seen::Seen;
+use crate::unsupported::Unsupported;
 
 /// After this time, a sample no longer shows that the source has no further writes.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(3);
@@ -35,6 +37,10 @@ pub(super) struct Progress {
     pub(super) writes: u64,
     pub(super) recopied_keys: u64,
     pub(super) full_copies: u64,
+    /// The types of the keys that were left out since the last full copy began.
+    pub(super) skipped: BTreeSet<Unsupported>,
+    /// The skipped keys that this process has named after a write.
+    pub(super) named: Seen,
 }
 
 impl Progress {
@@ -129,6 +135,9 @@ pub(super) struct Status {
     writes: u64,
     recopied_keys: u64,
     full_copies: u64,
+    /// Whether Keypact has all keys, apart from the types that may be left out. That is known only at the end.
+    pub(super) complete: bool,
+    pub(super) skipped: BTreeSet<Unsupported>,
 }
 
 impl Status {
@@ -150,6 +159,7 @@ impl Status {
         self.writes += shard.writes;
         self.recopied_keys += shard.recopied_keys;
         self.full_copies += shard.full_copies;
+        self.skipped.extend(&shard.skipped);
     }
 
     pub(super) fn is_replaying(&self) -> bool {

@@ -19,6 +19,7 @@ use crate::ledger::Check;
 use crate::link::{LIMITS, Link, Pipeline, bytes, error_in, integer, items, permanent, text};
 use crate::rdb;
 use crate::target::quoted;
+use crate::unsupported::Unsupported;
 use crate::writer::{Batch, Expect, Step, Writer};
 
 /// The source buffers the payloads of one pipeline.
@@ -136,6 +137,7 @@ pub(super) fn for_each_command(
 }
 
 pub(super) fn commands(
+    task: &Task,
     dumps: &[Dump],
     max_argument_bytes: usize,
     mut postponed: Option<&mut Postponed>,
@@ -156,6 +158,14 @@ pub(super) fn commands(
         for step in batch.steps {
             match step {
                 Step::Reply(_) => owners.push(index),
+                Step::Key { error: Some(reason), key, .. }
+                    if let Some(kind) = Unsupported::of_refusal(&reason) =>
+                {
+                    task.skip(&dumps[index].key, kind, &reason);
+                    // It may have had another type before.
+                    copies.commands.push((index, Arguments::from_parts(&[b"UNLINK", &key])));
+                    index += 1;
+                }
                 Step::Key { error: Some(reason), .. } => return Err(cannot_copy(&dumps[index].key, &reason)),
                 Step::Key { check, .. } => {
                     checks.push((index, check));

@@ -21,6 +21,7 @@ use crate::meter::Observed;
 use crate::output::note;
 use crate::target::{Target, is_fatal};
 use crate::topology::scan_all;
+use crate::unsupported::Unsupported;
 use crate::writer::{Batch, Step, Writer};
 use crate::{libraries, rdb};
 
@@ -56,6 +57,8 @@ pub(super) fn load(task: &Task, file: &[Chunk], journal: &mut Journal, state: &m
         libraries::mirror(&BTreeMap::new(), &mut task.target(), &mut state.libraries)?;
         let mut target =
             Target::open(task.options.target.clone(), true)?.accepting_evictions(!state.evictable.is_empty());
+        // The end of the import decides whether the user has allowed that.
+        target.allow_missing(&[Unsupported::Bloom, Unsupported::Other]);
         let max_argument_bytes = target.max_argument_bytes()?;
         let ((to_filter, decoded), (to_target, filtered)) = (sync_channel(1), sync_channel(QUEUED_BATCHES));
         let mut writer = Writer::new(to_filter, max_argument_bytes, true)
@@ -91,6 +94,7 @@ pub(super) fn load(task: &Task, file: &[Chunk], journal: &mut Journal, state: &m
         if report.failed > 0 {
             return Err(permanent(format!("{} not copied; see above", report.failed)));
         }
+        task.progress().skipped.extend(report.skipped.keys());
         (state.postponed, state.evicted) = (postponed, state.evicted.max(report.dropped));
         Ok(database)
     })

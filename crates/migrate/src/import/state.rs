@@ -13,6 +13,7 @@ use super::task::{Key, Task};
 use crate::host::{self, Instant};
 use crate::journal::{ABORTED, Journal, Outcome, refused};
 use crate::link::{Link, Pipeline, permanent};
+use crate::unsupported::Unsupported;
 
 const KEY_PREFIX: &str = "keypact-import-follow-";
 /// The nodes report an import as stopped if its state, with postponed deadlines, stays unchanged for three times as long.
@@ -58,6 +59,8 @@ pub(super) struct State {
     pub(super) evictions: Evictions,
     /// How many keys are known to have been evicted since then. The nodes forget their counts when they restart.
     pub(super) evicted: u64,
+    /// The types of the keys that were left out since then.
+    skipped: BTreeSet<Unsupported>,
     /// Whether some consumer group's `entries-read` must be copied at the end.
     pub(super) has_uncounted_reads: bool,
     /// The source's own `notify-keyspace-events`, if it was changed.
@@ -94,10 +97,11 @@ impl State {
         self.stored_at.is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL)
     }
 
-    /// Earlier evictions no longer matter.
+    /// Earlier evictions and skipped keys no longer matter.
     pub(super) fn begin_full_copy(&mut self, task: &Task) -> io::Result<()> {
         let mut target = task.target();
         self.evicted = 0;
+        task.progress().skipped.clear();
         self.evictable = task.retry(|| Evictable::read(&mut target, task.options.database))?;
         if !self.evictable.is_empty() {
             self.evictions = task.retry(|| Evictions::read(&task.options.target))?;
@@ -144,12 +148,14 @@ impl Journal {
             }
             journal.overwrite(&serde_json::to_vec(&state)?).map(|()| state)
         })?;
+        task.progress().skipped.extend(&state.skipped);
         Ok((journal, state))
     }
 
     /// Applies `batch` and stores `state`, both exactly once or neither.
     pub(super) fn commit(&mut self, task: &Task, batch: &Pipeline, state: &mut State) -> io::Result<Outcome> {
         state.count_evictions_if_due(task)?;
+        state.skipped.clone_from(&task.progress().skipped);
         state.serial += 1;
         state.stored_at = Some(Instant::now());
         let (next, mut may_recreate) = (serde_json::to_vec(state)?, !state.evictable.is_empty());

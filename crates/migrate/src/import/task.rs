@@ -12,7 +12,9 @@ use crate::host::thread;
 use crate::link::{Link, is_permanent, permanent};
 use crate::output::note;
 use crate::server::Server;
+use crate::target::quoted;
 use crate::topology::Shard;
+use crate::unsupported::Unsupported;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long finishing waits for a source that does not answer.
@@ -32,6 +34,8 @@ pub struct Options {
     pub replace: bool,
     /// Does not try `PSYNC`.
     pub scan: bool,
+    /// The types that a complete copy may lack.
+    pub allowed_missing: Vec<Unsupported>,
     pub json: bool,
 }
 
@@ -75,6 +79,15 @@ impl Task {
     /// Whether this shard decides the value of a key at the target.
     pub(super) fn owns(&self, database: u64, key: &[u8]) -> bool {
         self.shard.has_key(key) && !(is_state_key(key) && database == self.options.database.unwrap_or(0))
+    }
+
+    /// Records that Keypact cannot hold a key's type, and names the key once.
+    pub(super) fn skip(&self, key: &Key, kind: Unsupported, reason: &str) {
+        let mut progress = self.progress();
+        progress.skipped.insert(kind);
+        if progress.named.insert(key.0, &key.1) {
+            note(format!("not copied: key {} of database {}: {reason}", quoted(&key.1), key.0));
+        }
     }
 
     pub(super) fn has_caught_up(&self) -> bool {

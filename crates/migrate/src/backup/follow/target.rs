@@ -219,7 +219,9 @@ impl Target {
                     note(format!("deleting {}, which is older than --keep", backup.name()));
                     self.series.delete(number)?;
                 }
-                Ok(Some(backup)) => (has_newer, is_covered) = (true, start_ms(backup.manifest()) <= oldest_ms),
+                Ok(Some(backup)) => {
+                    (has_newer, is_covered) = (true, start_ms(backup.manifest()) <= oldest_ms)
+                }
                 // An older one may only have lost its manifest.
                 Ok(None) if has_newer && !is_covered => {}
                 Ok(None) => self.series.delete(number)?,

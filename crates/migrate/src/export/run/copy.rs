@@ -11,7 +11,6 @@ use keypact_node::internal::NodeBug;
 use super::Run;
 use crate::export::keyspaces::Keyspaces;
 use crate::export::periodic::{Copied, PeriodicCopy};
-use crate::export::seen::Seen;
 use crate::export::skipped::Skipped;
 use crate::export::state::Stage;
 use crate::export::{NO_FEED, Stop};
@@ -24,6 +23,7 @@ use crate::import::deadlines::Postponed;
 use crate::import::layout::Layout;
 use crate::link::{is_permanent, permanent};
 use crate::output::note;
+use crate::seen::Seen;
 
 const SCAN_COUNT: &[u8] = b"5000";
 /// While old keys are deleted, the feed is read this often, so that its cursor does not age.

@@ -106,8 +106,12 @@ impl Replay<'_> {
             self.commit()?;
         }
         let (mut is_confirmed, mut is_divided) = (true, false);
-        let mut copies =
-            recopy::commands(dumps, self.layout.max_argument_bytes, Some(&mut self.state.postponed))?;
+        let mut copies = recopy::commands(
+            self.task,
+            dumps,
+            self.layout.max_argument_bytes,
+            Some(&mut self.state.postponed),
+        )?;
         for (index, arguments) in std::mem::take(&mut copies.commands) {
             let key = &dumps[index].key;
             let command =

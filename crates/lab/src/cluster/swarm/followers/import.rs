@@ -152,8 +152,15 @@ impl Follower for Import {
         self.site.get_or_insert(stage.site(at.expect("an import has its keyspace")));
         let database = Some(IMPORTED_DATABASE.into());
         let (source, target) = (Redis::server(database), gateway::cluster(stage.nodes, random));
-        let options =
-            import::Options { source, target, database, replace: true, scan: self.scans, json: true };
+        let options = import::Options {
+            source,
+            target,
+            database,
+            replace: true,
+            scan: self.scans,
+            allowed_missing: Vec::new(),
+            json: true,
+        };
         Box::new(move |on_start| {
             let request = FinishRequest::default();
             on_start(request.clone())?;

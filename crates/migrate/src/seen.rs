@@ -1,4 +1,4 @@
-//! The keys that a copy in place has written. Any other key of the target is left from the earlier copy.
+//! A compact set of keys, such as those that a copy in place has written.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -15,7 +15,7 @@ impl Seen {
         self.hashers.each_ref().map(|hasher| hasher.hash_one((database, key)))
     }
 
-    /// Returns whether the key is new, so that the target may still have its old value.
+    /// Returns whether the key is new.
     pub(super) fn insert(&mut self, database: u64, key: &[u8]) -> bool {
         self.hashes.insert(self.hash(database, key))
     }
