@@ -106,8 +106,6 @@ bugs! {
     (ToolTrustsOwnClock, "tool-trusts-own-clock", "swarm", "a tool leaves out the keys that have expired by the clock of its machine"),
     (LatestReadIsStale, "latest-read-is-stale", "swarm", "a connection that asks for the latest writes, as a tool does, reads any replica"),
     (StandbyHidesSkipped, "standby-hides-skipped", "swarm", "a standby counts as complete although it has skipped documents or Bloom filters"),
-    (ToolTrustsOwnClock, "tool-trusts-own-clock", "swarm", "a tool takes the clock of its machine for that of a server"),
-    (ToolReadsStaleReplica, "tool-reads-stale-replica", "swarm", "a tool reads a keyspace with READS stale from any replica"),
     (RestartTrustsOwnClock, "restart-trusts-own-clock", "swarm", "a restarted node expires keys by its own clock until it hears another"),
     (LogDeadlineNotProvisional, "log-deadline-not-provisional", "swarm", "a leader whose time is unconfirmed sets final deadlines"),
     (GossipDeadlineNotProvisional, "gossip-deadline-not-provisional", "swarm", "a gossip replica whose time is unconfirmed sets final deadlines"),

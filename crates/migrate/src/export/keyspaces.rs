@@ -118,7 +118,7 @@ mod tests {
         let row = |word: &str| {
             let (name, database) = word.trim_start_matches('-').split_once('@').unwrap();
             let feed_bytes = u64::from(!word.starts_with('-'));
-            Keyspace { name: name.to_owned(), database: database.parse().unwrap(), feed_bytes }
+            Keyspace { name: name.to_owned(), database: database.parse().unwrap(), feed_bytes, id: None }
         };
         Keyspaces::new(text.split(' ').map(row).collect(), None)
     }

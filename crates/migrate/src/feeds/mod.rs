@@ -78,7 +78,7 @@ pub(crate) fn copy_reader_name(own_name: &str) -> String {
 pub(crate) struct Keyspace {
     pub(crate) name: String,
     /// Only `FEED INFO LATEST` has it, and not that of a release.
-    id: Option<i64>,
+    pub(crate) id: Option<i64>,
     pub(crate) database: u64,
     /// 0 without a feed.
     pub(crate) feed_bytes: u64,
