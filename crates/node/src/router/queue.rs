@@ -190,7 +190,8 @@ impl Queue {
     /// Whether the connection belongs to a follower whose epoch has ended.
     #[inline]
     pub(super) fn is_fenced(&self, catalog: &Catalog) -> bool {
-        self.attachment.is_some_and(|attachment| attachment.is_fenced(catalog))
+        self.attachment
+            .is_some_and(|attachment| self.revision != catalog.revision() && attachment.is_fenced(catalog))
     }
 
     #[inline]

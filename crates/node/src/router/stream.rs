@@ -256,6 +256,10 @@ impl Stream {
             queue.answer(self.group, &request.header, errors::loading(), scope.env);
             return *unstarted = None;
         }
+        if queue.is_fenced(&scope.env.shared.catalog) {
+            queue.answer(self.group, &request.header, errors::fenced(), scope.env);
+            return *unstarted = None;
+        }
         if !scope.env.shared.completions.is_empty() {
             // One of them may hand back an earlier command.
             return self.resume(queue, scope.env);

@@ -1,11 +1,13 @@
 //! The epochs of followers: a command of an earlier one never takes effect after a fence.
 
 use keypact_coordination::raft::Raft;
+use keypact_data::Command;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use super::deadlines::cluster;
 use crate::CATALOG;
+use crate::backup::FORMAT;
 use crate::internal::NodeBug;
 
 const OLD: u64 = 7;
@@ -49,6 +51,37 @@ fn a_frozen_node_cannot_write_for_an_earlier_epoch() {
     for policy in ["raft", "gossip"] {
         let run = || is_late_command_fenced(policy, "SET a:k old");
         assert!(!NodeBug::FencedConnectionWrites.planted_in(run), "{policy}");
+    }
+}
+
+#[test]
+fn a_frozen_node_cannot_load_keys_for_an_earlier_restore() {
+    for policy in ["raft", "gossip"] {
+        let mut cluster = cluster(3, &[&format!("a REPLICATION {policy}")]);
+        let live = cluster.nodes[&1].raft(CATALOG).and_then(Raft::leader).expect("it is elected").0;
+        let frozen = live % 3 + 1;
+        assert_eq!(reply(&mut cluster, live, 1, "SET a:k old"), "+OK");
+        cluster.call(live, 1, &format!("BACKUP BEGIN {FORMAT}"));
+        let mut stream = Vec::new();
+        while let Value::Array(page) = cluster.call(live, 1, "BACKUP READ") {
+            stream.extend_from_slice(page[1].as_bytes().expect("a page has bytes"));
+        }
+        assert!(stream.windows(3).any(|bytes| bytes == b"old"));
+        let restore = format!("BACKUP RESTORE {FORMAT} KEYSPACE a REPLACE");
+        assert_eq!(reply(&mut cluster, frozen, OLD, &restore), "+OK");
+        cluster.paused.insert(frozen);
+        for text in [restore.as_str(), "BACKUP FINISH", "SET a:k new"] {
+            assert_eq!(reply(&mut cluster, live, NEW, text), "+OK", "{policy}: {text}");
+        }
+        cluster.advance(100);
+
+        cluster.paused.clear();
+        let load = Command::from_parts(&[&b"BACKUP"[..], b"LOAD", &stream]).unwrap();
+        let late = cluster.ask_together(frozen, OLD, vec![load]);
+        cluster.until_told(&late);
+        assert_eq!(cluster.answer(late[0]), Some(&Value::error("ERR", "another restore has taken over")));
+        cluster.advance(3_000);
+        assert_eq!(reply(&mut cluster, live, NEW, "GET a:k"), "new", "{policy}");
     }
 }
 
