@@ -226,9 +226,14 @@ impl Peers {
     pub(crate) fn verdict_of_peers(&self, now_ns: u64) -> Option<Symptom> {
         let since_ns = now_ns.saturating_sub(self.speed.fresh_ns);
         let voters = || self.neighbors.difference(&self.edges);
-        let reports = || voters().filter_map(|id| self.peers.get(id)?.speed.report_since(since_ns));
+        let report = |id: &NodeId| self.peers.get(id)?.speed.report_since(since_ns);
+        let reports = || voters().filter_map(report);
         let nodes = voters().count() + 1;
-        let slow = reports().filter(|timings| timings.slowness.is_some()).count() + 1;
+        let stalled = |id: NodeId| u64::from(self.delays.of(id).stalled_percent);
+        let is_slow = |id: NodeId| {
+            report(&id).is_some_and(|timings| timings.slowness.is_some()) || stalled(id) >= THROTTLED_PERCENT
+        };
+        let slow = voters().filter(|id| is_slow(**id)).count() + 1;
         if self.speed.threshold_ms == 0 || 2 * slow >= nodes {
             return None;
         }
@@ -237,7 +242,6 @@ impl Peers {
                 && !(self.speed.is_busy && *symptom == Symptom::Responses)
         };
         // On a busy machine, all of its nodes stall.
-        let stalled = |id: NodeId| u64::from(self.delays.of(id).stalled_percent);
         let runs_freely = |id: &&NodeId| self.is_alive(**id) && FACTOR * stalled(**id) <= stalled(self.own);
         if stalled(self.own) >= THROTTLED_PERCENT && 2 * voters().filter(runs_freely).count() > nodes {
             return Some(Symptom::Responses);

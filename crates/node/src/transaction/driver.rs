@@ -291,6 +291,9 @@ impl Driver {
             State::InDoubt(attempt) => attempt.marker.as_ref().map_or(0, |marker| marker.progress_ns(cx)),
             State::Waiting { .. } | State::Planning | State::Done => 0,
         });
+        // A transaction logs several records in turn, so the time that slow disks need for them counts as progress.
+        let synced_ns = self.arrived_ns + cx.peers().delays.patience_ms() * MS;
+        self.progress_ns = self.progress_ns.max(synced_ns.min(cx.now_ns()));
         if self.progress_ns > self.arrived_ns {
             cx.client(self.caller.session).note_progress(self.progress_ns);
         }
