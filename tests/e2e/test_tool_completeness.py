@@ -8,9 +8,10 @@ import pytest
 import test_export_follow
 from changing import run
 from feeds import create
-from harness import encode, keypact
+from harness import encode, keypact, wait_for
 from test_export_follow import keys, url
 from test_follow import Follower
+from test_upgrade import release
 
 cleanup, export = test_export_follow.cleanup, test_export_follow.export
 source, start_target = test_export_follow.source, test_export_follow.start_target
@@ -66,6 +67,21 @@ def test_an_export_does_not_trust_a_replica_without_a_leader(cluster, start_targ
         other.kill()
     assert node("GET", "key") == b"1"
     assert node.cli(*command, check=False).returncode == 2
+
+
+@pytest.mark.long
+def test_an_export_avoids_the_stale_replicas_of_a_release(make_cluster, start_target):
+    leader, follower, _ = make_cluster(binary=release("cb0a1e9")).nodes
+    run(leader, "KEYSPACE ALTER default READS stale", "MSET a 1 b 2 c 3")
+    leader.lead()
+
+    def hits():
+        return [line for line in follower("INFO", "stats").split() if line.startswith(b"keyspace_hits:")]
+
+    wait_for(lambda: follower("GET", "a") and hits() != [b"keyspace_hits:0"], "a stale read")
+    before = hits()
+    done = keypact("export", url(target := start_target()), "--port", follower.port)
+    assert (keys(target), hits(), done.stderr) == ({"a", "b", "c"}, before, "")
 
 
 @pytest.mark.parametrize("prefix", ["", "copied:"])

@@ -26,14 +26,15 @@ pub(crate) fn unknown_time() -> io::Error {
 impl Clock {
     /// `None` if the server does not tell its time to this user.
     pub(crate) fn read(peer: &mut Peer) -> io::Result<Option<Clock>> {
-        let info = peer.call(&[b"INFO", b"server"])?.unwrap_or_default().concat();
-        let mut unix_ms = time_in(&String::from_utf8_lossy(&info));
-        if unix_ms.is_none()
-            && let [seconds, micros] = &peer.call(&[b"TIME"])?.unwrap_or_default()[..]
+        // In Keypact, `TIME` gives the cluster's time, and `INFO` only that of one machine.
+        let unix_ms = if let [seconds, micros] = &peer.call(&[b"TIME"])?.unwrap_or_default()[..]
             && let Some((seconds, micros)) = number::<u32>(seconds).zip(number::<u32>(micros))
         {
-            unix_ms = Some(i64::from(seconds) * 1_000 + i64::from(micros) / 1_000);
-        }
+            Some(i64::from(seconds) * 1_000 + i64::from(micros) / 1_000)
+        } else {
+            let info = peer.call(&[b"INFO", b"server"])?.unwrap_or_default().concat();
+            time_in(&String::from_utf8_lossy(&info))
+        };
         Ok(unix_ms.map(|unix_ms| Clock { unix_ms, read_at: Instant::now() }))
     }
 

@@ -5,11 +5,10 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use keypact_resp::encode_command;
+use keypact_resp::{Value, ValueParser, encode_command};
 
-use super::link::{cluster_id_in, is_permanent, number, permanent};
+use super::link::{LIMITS, bytes, cluster_id_in, field, integer, is_permanent, items, number, permanent};
 use crate::host::{self, Socket};
-use crate::output::note;
 use crate::server::{Server, trim_secret};
 
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -91,7 +90,11 @@ impl Server {
             }
         }
         // Other servers refuse it, and their primaries have no stale reads.
-        drop(peer.call(LATEST)?);
+        if let Err(error) = peer.call(LATEST)?
+            && ["TRYAGAIN", "CLUSTERDOWN"].iter().any(|code| error.starts_with(code))
+        {
+            return Err(io::Error::other(format!("SESSION failed: {error}")));
+        }
         if let Some(name) = &self.client_name {
             drop(peer.call(&[b"CLIENT", b"SETNAME", name.as_bytes()])?);
         }
@@ -209,18 +212,63 @@ impl Peer {
         Ok(self.info("server")?.contains("\nkeypact_version:"))
     }
 
-    /// Warns if this is a node of an earlier release, and may answer reads from a replica that is behind.
-    pub(super) fn warn_of_stale_reads(&mut self) -> io::Result<()> {
-        let is_stale = |pair: &[Vec<u8>]| pair[0] == b"reads" && pair[1] == b"stale";
-        if self.call(LATEST)?.is_err_and(|error| !error.starts_with("ERR unknown command"))
-            && self.call(&[b"KEYSPACE", b"LIST"])?.is_ok_and(|fields| fields.windows(2).any(is_stale))
+    /// Whether the server knows the command. Without its arguments, that does nothing.
+    pub(super) fn knows(&mut self, name: &str) -> io::Result<bool> {
+        Ok(!self.call(&[name.as_bytes()])?.is_err_and(|error| error.starts_with("ERR unknown command")))
+    }
+
+    /// Does at a node of an earlier release what [`LATEST`] does at a current one. If the user may not, the error is a warning to show.
+    pub(super) fn rule_out_stale_reads(&mut self) -> io::Result<Result<(), String>> {
+        if self.call(LATEST)?.is_ok() || !self.knows("KEYSPACE")? {
+            return Ok(Ok(()));
+        }
+        match self.set_token_beyond_logs() {
+            Err(error)
+                if ["failed: NOPERM", "failed: UNSUPPORTED"]
+                    .iter()
+                    .any(|text| error.to_string().contains(text)) =>
+            {
+                Ok(Err(format!(
+                    "warning: if a keyspace has READS stale, its copy may lack the latest writes. At a source of an earlier release, \
+                 ruling that out needs +keyspace|list +keyspace|info +session ({error})"
+                )))
+            }
+            result => result.map(Ok),
+        }
+    }
+
+    /// Only a leader answers a read with such a token, and only after it has confirmed that it leads.
+    fn set_token_beyond_logs(&mut self) -> io::Result<()> {
+        let mut token = String::from("s1");
+        let keyspaces = self.require_value(&[b"KEYSPACE", b"LIST"])?;
+        for keyspace in
+            items(&keyspaces).iter().filter(|keyspace| bytes(field(keyspace, "reads")) == b"stale")
         {
-            note(
-                "warning: the source is of an earlier release, so the copy of a keyspace with READS stale may lack its latest \
-                 writes; upgrade the source, or change READS during the copy",
-            );
+            let info = self.require_value(&[b"KEYSPACE", b"INFO", bytes(field(keyspace, "name"))])?;
+            let groups = items(field(&info, "layout")).iter().filter_map(|row| integer(field(row, "group")));
+            token.extend(groups.map(|group| format!("-{group}.{0}.{0}", i64::MAX)));
+        }
+        if token.contains('-') {
+            self.require(&[b"SESSION", b"SET", token.as_bytes()])?;
         }
         Ok(())
+    }
+
+    /// As [`Peer::require`], but the reply keeps its nesting.
+    fn require_value(&mut self, command: &[&[u8]]) -> io::Result<Value> {
+        self.send(command)?;
+        let mut input = BytesMut::new();
+        let mut parser = ValueParser::new(LIMITS);
+        loop {
+            match parser.next(&mut input).map_err(io::Error::other)? {
+                Some(Value::Error(error)) => {
+                    return Err(io::Error::other(format!("{} failed: {error}", command[0].escape_ascii())));
+                }
+                Some(value) => return Ok(value),
+                None if self.read_into(&mut input)? => {}
+                None => return Err(io::ErrorKind::TimedOut.into()),
+            }
+        }
     }
 
     /// The databases that hold keys. Changes the selected one.

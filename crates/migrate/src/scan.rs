@@ -22,7 +22,7 @@ pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
         writer
             .omit("the keys of other nodes", "this node lists only its own; repeat for each with --replace");
     }
-    peer.warn_of_stale_reads()?;
+    peer.rule_out_stale_reads()?.unwrap_or_else(note);
     copy_functions(peer, writer)?;
     if peer.call(&[b"INFO", b"search"])?.is_ok_and(|info| crate::indexes::exist(&info.concat())) {
         crate::indexes::warn();

@@ -77,6 +77,7 @@ pub(super) struct Target {
     error: Option<String>,
     ledger: Ledger,
     accepts_evictions: bool,
+    is_keypact: bool,
     allowed_missing: Vec<Unsupported>,
     pub(super) clock: Option<Clock>,
     report: Report,
@@ -111,6 +112,7 @@ impl Target {
         }
         Ok(Target {
             clock: Clock::read(&mut peer)?,
+            is_keypact: peer.knows("KEYSPACE")?,
             allowed_missing: Vec::new(),
             server,
             connection: Some((peer, None)),
@@ -315,12 +317,8 @@ impl Target {
                             unlink(&key, &mut cleanup)
                         }
                         Some(reason) => {
-                            if expires_ms.is_some_and(|at_ms| self.has_passed(at_ms)) {
-                                self.report.expired += 1;
-                            } else {
-                                let what = format!("key {} of database {}", quoted(&key), batch.database);
-                                self.fail_key(what, reason, unsupported);
-                            }
+                            let what = format!("key {} of database {}", quoted(&key), batch.database);
+                            self.fail_key(what, reason, unsupported);
                             if is_multipart {
                                 unlink(&key, &mut cleanup);
                             }
@@ -361,7 +359,9 @@ impl Target {
             _ if Unsupported::of_refusal(&reason).is_some() => suspected,
             Some(Unsupported::Json) => suspected.filter(|_| lacks_type),
             // Redis has the command, but refuses Keypact's format.
-            Some(Unsupported::Bloom) => suspected.filter(|_| lacks_type || has_code(&reason, &["ERR"])),
+            Some(Unsupported::Bloom) => {
+                suspected.filter(|_| lacks_type || (!self.is_keypact && has_code(&reason, &["ERR"])))
+            }
             _ => suspected,
         };
         if let Some(unsupported) = unsupported {

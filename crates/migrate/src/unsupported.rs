@@ -74,7 +74,9 @@ impl Unsupported {
             Unsupported::Json => "load its JSON module, or pass --allow-missing json",
             Unsupported::Bloom => "pass --allow-missing bloom to accept that",
             Unsupported::Other => "convert them, or pass --allow-missing other",
-            Unsupported::TooLarge => "raise that limit",
+            Unsupported::TooLarge => {
+                "raise its proto-max-bulk-len, and let its user read that with CONFIG GET"
+            }
             Unsupported::FieldExpiry => "upgrade it, or give their keyspace a feed",
         }
     }

@@ -12,10 +12,12 @@ use keypact_data::rdb::decode::Record;
 use super::keyspaces::Keyspaces;
 use super::snapshot::Snapshot;
 use super::state::{STATE_KEY, Stage, State};
+use crate::clock::time_in;
 use crate::copy::Transfer;
 use crate::feeds::copier::Cancellation;
 use crate::host::Instant;
 use crate::link::{Link, Pipeline, is_permanent, permanent};
+use crate::output::note;
 use crate::seen::Seen;
 use crate::server::Server;
 use crate::target::is_fatal;
@@ -69,7 +71,9 @@ impl PeriodicCopy {
 
     /// An error is permanent if a repetition would meet it again. The last copy has the writes of all gossip replicas.
     pub(super) fn run(mut self, is_last: bool) -> io::Result<Copied> {
-        let began_ms = Link::new(&self.source, None).now_ms().ok().flatten().map(i64::unsigned_abs);
+        // This time is only shown, and the source's user need not be allowed to run `TIME`.
+        let info = Link::new(&self.source, None).info("server").unwrap_or_default();
+        let began_ms = time_in(&info).map(i64::unsigned_abs);
         let (snapshot, refusal) =
             match is_last.then(|| Snapshot::begin(&self.source, &self.keyspaces)).transpose() {
                 Ok(snapshot) => (snapshot.flatten(), None),
@@ -142,8 +146,10 @@ impl PeriodicCopy {
     fn scan(&mut self, is_last: bool, writer: &mut Writer) -> io::Result<()> {
         for link in Topology::discover(&self.source)?.links(&self.source) {
             let mut peer = link.dial()?;
-            if is_last {
-                peer.warn_of_stale_reads()?;
+            if let Err(warning) = peer.rule_out_stale_reads()?
+                && is_last
+            {
+                note(warning);
             }
             for (database, pattern) in self.keyspaces.patterns_without_feed() {
                 writer.enter(database)?;

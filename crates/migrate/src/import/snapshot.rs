@@ -122,7 +122,11 @@ fn copy_file(task: &Task, file: &[Chunk], writer: &mut Writer) -> io::Result<u64
 
 /// Postpones a batch's deadlines, and records its libraries.
 fn prepare(mut batch: Batch, postponed: &mut Postponed, state: &mut State) -> Batch {
-    for step in &batch.steps {
+    for step in &mut batch.steps {
+        // Expiry cannot explain the loss of a key whose deadline is postponed.
+        if let Step::Key { expires_ms, .. } = step {
+            *expires_ms = None;
+        }
         if let Step::Library { code } = step {
             let header =
                 String::from_utf8_lossy(code.split(|byte| *byte == b'\n').next().unwrap_or_default());
