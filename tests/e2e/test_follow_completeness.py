@@ -209,6 +209,8 @@ def test_a_backup_that_has_missed_a_keyspace_is_repeated_after_a_request_to_stop
 
 def test_a_keyspace_that_is_created_as_the_last_backup_begins_gets_a_feed(source, tmp_path):
     commands, processes = ["KEYSPACE CREATE last FEED 0", "KEYSPACE CREATE late FEED 0"], []
+    # The backup would otherwise learn the node's own address, and bypass the proxy for its second attempt.
+    run(source, "ACL SETUSER default -cluster|nodes")
 
     def create_and_stop(request):
         if b"BEGIN" in request and commands:
