@@ -84,6 +84,21 @@ def test_a_single_copy_fences_earlier_ones_and_its_own_lost_connection(node, sta
     assert node("GET", "key") == b"value"
 
 
+def test_a_stalled_single_copy_stops_after_a_later_run(node, start_source):
+    source = start_source()
+    source("SET", "key", "stale")
+
+    def take_over(request):
+        if b"stale" in request:
+            assert node("FOLLOWER", "FENCE", "*", 1, 7) == "OK"
+
+    with proxy_to(node, lambda _: False, take_over) as proxy:
+        command = [BINARY, "import", f"redis://{source.address}", "--port", proxy.rsplit(":", 1)[1]]
+        done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
+    assert done.returncode == 2 and "has taken over" in done.stderr
+    assert node("GET", "key") is None
+
+
 def test_a_promotion_fences_the_export(node, make_cluster, export):
     [source] = make_cluster(1).nodes
     export(source, node, "--enable-feed").following().process.send_signal(signal.SIGSTOP)

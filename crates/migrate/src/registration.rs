@@ -21,10 +21,12 @@ use crate::server::Server;
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Part of the target's refusal of a run's number, and of the error of that run.
 const TAKEN_OVER: &str = "has taken over";
+const UNAVAILABLE: &str = "cannot fence earlier runs, which needs the catalog and every partition of the copied databases \
+                           (see `keypact status`)";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// It takes over from earlier runs, and stops once a later one has.
+    /// It takes over from earlier runs.
     Follower,
     /// Several single copies may fill a database together, so they stop no process.
     Copy,
@@ -33,8 +35,10 @@ pub(crate) enum Role {
 pub(crate) struct Registration {
     /// A database's number, or `*`.
     destination: String,
-    /// Only a follower has one.
-    run: Option<u64>,
+    role: Role,
+    /// A follower's own number, or the one that a copy found at its start. It stops once the target has a higher one.
+    run: u64,
+    may_be_registered: bool,
     ticket: u64,
     /// How often the outcome of a command was unknown, and how many of those times precede a completed fence.
     doubts: AtomicU64,
@@ -43,10 +47,19 @@ pub(crate) struct Registration {
 
 impl Registration {
     /// Fences earlier runs. `None` if the target is Redis, a cluster below version 5, or denies the commands to this user.
-    pub(crate) fn make(target: &Server, database: Option<u64>, role: Role) -> io::Result<Option<Arc<Self>>> {
+    ///
+    /// `check` fails if this run may not take over. No other run registers between its last call and the fence.
+    pub(crate) fn make(
+        target: &Server,
+        database: Option<u64>,
+        role: Role,
+        mut check: impl FnMut() -> io::Result<()>,
+    ) -> io::Result<Option<Arc<Self>>> {
         let mut registration = Registration {
             destination: database.map_or("*".to_owned(), |database| database.to_string()),
-            run: None,
+            role,
+            run: 0,
+            may_be_registered: false,
             ticket: host::random()? >> 1,
             doubts: AtomicU64::new(0),
             fenced_doubts: AtomicU64::new(0),
@@ -55,46 +68,59 @@ impl Registration {
         let mut complaints = Complaints::default();
         let began = Instant::now();
         loop {
-            match registration.try_register(&mut link, role) {
+            match registration.try_register(&mut link, &mut check) {
                 Ok(None) => return Ok(Some(Arc::new(registration))),
                 Ok(Some(refusal)) => {
-                    if refusal.starts_with("NOPERM") {
-                        note(
-                            "warning: the target's user lacks +follower, so a stalled node could apply old writes late",
-                        );
-                    }
+                    warn_of(&refusal);
                     return Ok(None);
                 }
-                Err(error) if is_permanent(&error) || began.elapsed() >= PATIENCE => return Err(error),
+                Err(error) if is_permanent(&error) => return Err(error),
+                Err(error) if began.elapsed() >= PATIENCE => {
+                    return Err(io::Error::other(format!("{UNAVAILABLE}: {error}")));
+                }
                 Err(error) => complaints.pause("target", &error),
             }
         }
     }
 
     /// Returns the target's refusal, if there is one.
-    fn try_register(&mut self, link: &mut Link, role: Role) -> io::Result<Option<String>> {
-        let current = link.call(&[b"FOLLOWER", b"ATTACH", self.destination.as_bytes()])?;
-        let Some(last) = integer(field(&current, "run")).map(i64::unsigned_abs) else {
-            return Ok(Some(error_in(&current).unwrap_or_default()));
-        };
-        if last > 0 && NodeBug::ImportOvertakesKilledRun.is_planted() {
-            return Ok(None);
+    fn try_register(
+        &mut self,
+        link: &mut Link,
+        check: &mut dyn FnMut() -> io::Result<()>,
+    ) -> io::Result<Option<String>> {
+        // With a new number, a run that is registered already could take over from its own successor.
+        let is_repeat = self.may_be_registered;
+        if !is_repeat {
+            let current = link.call(&[b"FOLLOWER", b"ATTACH", self.destination.as_bytes()])?;
+            let Some(last) = integer(field(&current, "run")).map(i64::unsigned_abs) else {
+                return Ok(Some(error_in(&current).unwrap_or_default()));
+            };
+            // Another tool's fence would make this connection refuse ours.
+            link.disconnect();
+            self.run = last + u64::from(self.role == Role::Follower);
+            if last > 0 && NodeBug::ImportOvertakesKilledRun.is_planted() {
+                return Ok(None);
+            }
+            check()?;
         }
-        self.run = (role == Role::Follower).then_some(last + 1);
+        self.may_be_registered = true;
         match error_in(&link.call(&as_bytes(&self.fence_command()))?) {
+            Some(error) if error.starts_with("NOPERM") => Ok(Some(error)),
+            Some(error) if is_repeat => Err(refused(error)),
             // The node's catalog was behind, or another run has just started.
-            Some(error) if !error.starts_with("NOPERM") => {
-                link.disconnect();
+            Some(error) => {
+                self.may_be_registered = false;
                 Err(io::Error::other(error))
             }
-            refusal => Ok(refusal),
+            None => Ok(None),
         }
     }
 
     fn fence_command(&self) -> Vec<String> {
         let mut words = ["FOLLOWER", "FENCE", &self.destination].map(str::to_owned).to_vec();
-        if let Some(run) = self.run {
-            words.extend([run.to_string(), self.ticket.to_string()]);
+        if self.role == Role::Follower {
+            words.extend([self.run.to_string(), self.ticket.to_string()]);
         }
         words
     }
@@ -117,11 +143,20 @@ impl Registration {
         let fields = peer.call(&[b"FOLLOWER", b"ATTACH", self.destination.as_bytes()])?.map_err(refused)?;
         let registered = fields.chunks_exact(2).find(|pair| pair[0] == b"run");
         let registered: u64 = registered.and_then(|pair| number(&pair[1])).ok_or_else(unexpected)?;
-        if self.run.is_some_and(|own| own < registered) && !NodeBug::SupersededRunContinues.is_planted() {
+        if self.run < registered && !NodeBug::SupersededRunContinues.is_planted() {
             return Err(superseded());
         }
         Ok(())
     }
+}
+
+fn warn_of(refusal: &str) {
+    let reason = match refusal.split(' ').next() {
+        Some("NOPERM") => "the target's user lacks +follower",
+        Some("UNSUPPORTED") => "not all of the target's nodes are upgraded",
+        _ => return,
+    };
+    note(format!("warning: {reason}, so a stalled node could apply old writes late"));
 }
 
 fn as_bytes(words: &[String]) -> Vec<&[u8]> {

@@ -125,7 +125,8 @@ impl Target {
 
     /// Fences the writes of earlier copies. The next batch gets a connection of the new epoch.
     pub(super) fn register(&mut self) -> io::Result<()> {
-        self.server.registration = Registration::make(&self.server, self.server.database, Role::Copy)?;
+        self.server.registration =
+            Registration::make(&self.server, self.server.database, Role::Copy, || Ok(()))?;
         self.connection.take_if(|_| self.server.registration.is_some());
         Ok(())
     }

@@ -209,7 +209,12 @@ impl Standby {
     /// Fences what earlier runs write outside the journal: periodic copies, deadlines and libraries. The journal fences itself.
     pub(super) fn register(&mut self) -> io::Result<()> {
         if self.server.cluster_id.is_some() && self.server.registration.is_none() {
-            let register = || Registration::make(&self.server, self.server.database, Role::Follower);
+            let mut check = || match self.journal.watch()?.as_bytes() == Some(&self.journal.stored[..]) {
+                true => Ok(()),
+                false => Err(permanent("another export has taken over the target")),
+            };
+            let register =
+                || Registration::make(&self.server, self.server.database, Role::Follower, &mut check);
             self.server.registration = retry(&self.request, register)?;
         }
         Ok(())

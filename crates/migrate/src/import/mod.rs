@@ -31,6 +31,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub use deadlines::original as original_deadline;
+use keypact_node::internal::NodeBug;
 pub use task::Options;
 
 use super::journal::Journal;
@@ -98,10 +99,16 @@ pub fn follow(mut options: Options, request: FinishRequest) -> Result<(), Failur
 
 /// Does everything that must precede the first write.
 fn prepare(options: &mut Options) -> io::Result<()> {
-    let states = check_sides(options)?;
-    let registration = Registration::make(&options.target, options.database, Role::Follower)?;
+    let mut states = check_sides(options)?;
+    let target = options.target.clone();
+    let registration = Registration::make(&target, options.database, Role::Follower, || {
+        states = check_sides(options)?;
+        Ok(())
+    })?;
     let is_fenced = |state: &State| state.is_registered && registration.is_some();
-    if states.iter().any(|state| state.may_be_copying() && !is_fenced(state)) {
+    if states.iter().any(|state| state.may_be_copying() && !is_fenced(state))
+        && !NodeBug::ImportOvertakesKilledRun.is_planted()
+    {
         earlier_runs::await_end(&options.target, options.database)?;
     }
     options.target.registration = registration;
