@@ -34,6 +34,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter("snapshots_installed", "Snapshots of peers installed", &|r| r.node.counters().snapshots_installed),
     gauge("clock_ahead_seconds", "How far this node's wall clock is ahead of the cluster's time",
         &|r| r.node.clock_ahead_ms(r.host.platform.context()) as f64 / 1e3),
+    gauge("time_confirmed", "1 once this node knows the cluster's time", &|r| r.node.members().is_time_confirmed()),
     gauge("ready", "1 if /ready succeeds", &|r| r.full.not_ready.is_none()).info("ready"),
     gauge("cluster_version", "The cluster version in effect", &|r| r.node.cluster_version()).info("cluster_version"),
     gauge("resident_bytes", "Resident memory of the process",

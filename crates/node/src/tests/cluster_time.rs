@@ -130,7 +130,7 @@ fn fields_scripts_transactions_and_tokens_get_provisional_deadlines() {
 
 #[test]
 fn a_relocation_keeps_provisional_deadlines() {
-    for policy in ["raft", "gossip"] {
+    for policy in ["raft", "chain"] {
         let cluster = &mut after_outage(policy, -HOUR_MS, &[1, 2]);
         run_all(cluster, 1, &["SET k:new v EX 1800", "KEYSPACE ALTER k REPLICATION raft PARTITIONS 2"]);
         cluster.advance(2_000);

@@ -87,7 +87,7 @@ fn a_run_ends_when_a_clock_advances() {
     assert_eq!(cluster.call(leader, 1, "SET brief 3 PX 10"), Value::ok());
     let now = cluster.context();
     assert_eq!(read(&mut cluster, leader, 1, "GET brief"), Some(Value::bulk("3")));
-    let expired = Context { wall_ms: now.wall_ms + 20, ..now };
+    let expired = Context { wall_ms: now.wall_ms + 15, ..now };
     assert_eq!(read_at(&mut cluster, leader, 1, "GET brief", expired), None, "it needs a tick");
     assert_eq!(read_at(&mut cluster, leader, 1, "GET a", expired), Some(Value::bulk("1")));
 }

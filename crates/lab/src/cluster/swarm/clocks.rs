@@ -23,7 +23,8 @@ pub(crate) struct ClockWatch {
 }
 
 impl ClockWatch {
-    pub(super) fn new(stage: Shared) -> ClockWatch {
+    pub(super) fn new(stage: Shared, disks: &[NodeDisk]) -> ClockWatch {
+        stage.borrow_mut().wrong_clock = disks.iter().position(|disk| disk.clock_error_ms != 0).unwrap_or(0);
         ClockWatch { stage, confirmed: BTreeSet::new() }
     }
 }

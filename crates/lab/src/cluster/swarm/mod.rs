@@ -197,7 +197,7 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
     }
     stage.nodes = swarm.nodes as u64;
     stage.loses_disks = swarm.faults.and(DAMAGE) != FaultSet::NONE;
-    add_clock_faults(&mut swarm, &stage, random);
+    add_clock_faults(&mut swarm, &mut stage, random);
     stage.clocks_jump = swarm.faults.has(FaultKind::Jump);
     // With skew, every clock is off by up to a second in either direction. Otherwise only the skew bound applies.
     stage.time_error_ms = if swarm.faults.has(FaultKind::Skew) { 2_000 } else { 500 };
@@ -213,13 +213,14 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
 }
 
 /// Adds the faults under which the cluster's time matters most. The generator is left as it is.
-fn add_clock_faults(swarm: &mut Swarm, stage: &Stage, random: &Random) {
-    let is_drawn = random.clone().fork().chance(400_000);
-    if is_drawn && stage.has(Feature::WrongClock) && stage.has(Feature::KeyDeadlines) && !stage.loses_disks {
-        // All nodes crash several times, and return one by one.
-        swarm.faults = FaultSet::of(&[FaultKind::CrashAll]);
-        swarm.fault_gap_ns = SECOND_NS / 2;
-        swarm.safety_ns = 12 * SECOND_NS;
+fn add_clock_faults(swarm: &mut Swarm, stage: &mut Stage, random: &Random) {
+    let is_drawn = random.clone().fork().chance(600_000);
+    if stage.has(Feature::WrongClock) {
+        stage.has_outage = is_drawn
+            && stage.has(Feature::KeyDeadlines)
+            && !stage.loses_disks
+            && !stage.has(Feature::SlowNode);
+        swarm.safety_ns += if stage.has_outage { Deadlines::OUTAGE_NS } else { 0 };
     } else if is_drawn && stage.has(Feature::FollowedBackup) {
         swarm.faults = FaultSet::of(&swarm.faults.iter().chain([FaultKind::Skew]).collect::<Vec<_>>());
     }
@@ -465,7 +466,7 @@ impl Scenario for SwarmScenario {
             draw_residency(&mut setup, random);
         }
         let Setup { swarm, configs, disks, clients, observer } = setup;
-        let clocks = ClockWatch::new(Shared::clone(clients.director().stage()));
+        let clocks = ClockWatch::new(Shared::clone(clients.director().stage()), &disks);
         let peers = PeerWatch(Shared::clone(clients.director().stage()));
         let stops = StopWatch(Shared::clone(clients.director().stage()));
         Setup { swarm, configs, disks, clients, observer: (observer, (clocks, (peers, stops))) }

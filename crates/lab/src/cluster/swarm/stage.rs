@@ -120,6 +120,10 @@ pub(super) struct Stage {
     pub(super) clocks_jump: bool,
     /// How far the cluster's time may be from the true time, or step, unless clocks jump.
     pub(super) time_error_ms: u64,
+    /// Whether all nodes crash once, and return one by one.
+    pub(super) has_outage: bool,
+    /// The index of the node with the one wrong clock.
+    pub(super) wrong_clock: usize,
     /// How far the one wrong clock is ahead.
     pub(super) clock_error_ms: i64,
     /// The first three are linearizable and in database 0.

@@ -96,7 +96,8 @@ impl Witnesses {
             let needs_module =
                 stage.keyspace(site).class == Class::Linearizable && client.random.chance(100_000);
             let (plain, others) = CREATIONS.split_at(PLAIN_CREATIONS);
-            let mut command = client.random.pick(if needs_module { others } else { plain }).replace('%', &key);
+            let mut command =
+                client.random.pick(if needs_module { others } else { plain }).replace('%', &key);
             if !needs_module && stage.keyspace(site).class == Class::Linearizable && index.is_multiple_of(4) {
                 let partner = stage.stem(site, *index as u64 / 4 % 4, &format!("{tag}-partner"));
                 command = format!("MSET {key} x {partner} x");

@@ -10,8 +10,9 @@
 //!
 //! Jumps can make a majority of the clocks wrong. Before cluster version 5, a node whose time is unconfirmed may follow the wrong clock.
 
+use keypact_protocol::NodeId;
 use keypact_resp::Value;
-use keypact_simulator::{MILLISECOND_NS, Violation};
+use keypact_simulator::{MILLISECOND_NS, Outage, SECOND_NS, Violation};
 
 use crate::clients::{self, Answer, Workload, require, unexpected};
 use crate::cluster::history::items;
@@ -22,6 +23,9 @@ use crate::cluster::swarm::stage::{Class, Shared, Site, think_ns};
 type Client<'a> = clients::Client<'a, usize>;
 
 const ENTRIES_MAX: usize = 60;
+const ENTRIES_BEFORE_OUTAGE: usize = 10;
+/// In an outage, the node with the wrong clock returns after this long, and the rest of a bare majority after twice as long.
+const FIRST_RETURN_NS: u64 = 1_500 * MILLISECOND_NS;
 const LONG_MS: u64 = 90 * 60_000;
 /// Clocks that do not jump are off by up to a second each way, and a leader's stamps by half a second more.
 const SKEW_MS: u64 = 3_000;
@@ -47,23 +51,45 @@ struct Entry {
 pub(in crate::cluster::swarm) struct Deadlines {
     stage: Shared,
     entries: Vec<Entry>,
+    /// When the outage began.
+    outage_ns: Option<u64>,
 }
 
 impl Deadlines {
     pub(in crate::cluster::swarm) const FEATURES: &[Feature] =
         &[Feature::KeyDeadlines, Feature::FieldDeadlines];
+    pub(in crate::cluster::swarm) const OUTAGE_NS: u64 = 6 * SECOND_NS;
 
     pub(in crate::cluster::swarm) fn new(stage: Shared) -> Deadlines {
-        Deadlines { stage, entries: Vec::new() }
+        Deadlines { stage, entries: Vec::new(), outage_ns: None }
     }
 
-    fn add(&mut self, client: &mut Client<'_>) -> String {
+    fn begin_outage_if_due(&mut self, client: &mut Client<'_>) {
         let stage = self.stage.borrow();
-        let is_field =
-            stage.pick_feature(Deadlines::FEATURES, client.random) == Some(Feature::FieldDeadlines);
+        let is_due =
+            stage.has_outage && !stage.have_faults_ended && self.entries.len() >= ENTRIES_BEFORE_OUTAGE;
+        if !is_due || self.outage_ns.is_some() {
+            return;
+        }
+        self.outage_ns = Some(client.now_ns);
+        for rank in 0..stage.nodes {
+            let length_ns = match rank {
+                0 => FIRST_RETURN_NS,
+                _ if rank <= stage.nodes / 2 => 2 * FIRST_RETURN_NS,
+                _ => Deadlines::OUTAGE_NS,
+            };
+            let node = NodeId((stage.wrong_clock as u64 + rank) % stage.nodes + 1);
+            client.controls.outage_at(client.now_ns, Outage::Down, vec![node], length_ns);
+        }
+    }
+
+    fn add(&mut self, client: &mut Client<'_>, needs_gossip: bool) -> String {
+        let stage = self.stage.borrow();
+        let is_field = !needs_gossip
+            && stage.pick_feature(Deadlines::FEATURES, client.random) == Some(Feature::FieldDeadlines);
         // Gossip has no deadlines of fields.
         let convergent = stage.pick(|keyspace| keyspace.class == Class::Convergent, client.random);
-        let site = match convergent.filter(|_| !is_field && client.random.chance(500_000)) {
+        let site = match convergent.filter(|_| needs_gossip || !is_field && client.random.chance(500_000)) {
             Some(at) => stage.site(at),
             None => stage.pick_site(&[Class::Linearizable], client.random),
         };
@@ -105,10 +131,20 @@ impl Workload for Deadlines {
     }
 
     fn act(&mut self, client: &mut Client<'_>) {
-        let open = self.open();
+        self.begin_outage_if_due(client);
+        let phase = self.outage_ns.map(|began_ns| (client.now_ns - began_ns) / FIRST_RETURN_NS);
+        if phase == Some(0) {
+            return;
+        }
+        // A node that is alone serves only gossip.
+        let is_alone = phase == Some(1);
+        let mut open = self.open();
+        open.retain(|at| {
+            !is_alone || self.stage.borrow().keyspace(self.entries[*at].site).class == Class::Convergent
+        });
         let (at, command) =
             if !client.is_healed() && self.entries.len() < ENTRIES_MAX && client.random.chance(400_000) {
-                (self.entries.len(), self.add(client))
+                (self.entries.len(), self.add(client, is_alone))
             } else if open.is_empty() {
                 return;
             } else {
@@ -118,7 +154,12 @@ impl Workload for Deadlines {
             };
         let stage = self.stage.borrow();
         client.connect_anywhere(300_000);
-        stage.call(client, stage.keyspace(self.entries[at].site).database, at, &[command], 0);
+        let mut commands = vec![command];
+        if is_alone && !stage.has(Feature::Upgrade) {
+            // This changes no deadline, but like any write it deletes a key that the replica takes for expired.
+            commands.insert(0, format!("PEXPIREAT {} 1 GT", self.entries[at].key));
+        }
+        stage.call(client, stage.keyspace(self.entries[at].site).database, at, &commands, 0);
     }
 
     fn answered(&mut self, client: &mut Client<'_>, at: usize, mut answer: Answer) -> Result<(), Violation> {
