@@ -276,7 +276,7 @@ impl Items {
         let mut deadlines = self.of_key(key, Section::Deadline).map_while(|item| item.deadline());
         let mut merged = deadlines.next()?.clone();
         for deadline in deadlines {
-            merged.at_ms = merged.at_ms.max(deadline.at_ms);
+            merged.at_ms = self.stopwatches.later(merged.at_ms, deadline.at_ms);
             merged.observed.merge(&deadline.observed);
             merged.covers_key |= deadline.covers_key;
             deadline.counts.iter().for_each(|count| keep_latest(&mut merged.counts, count));
@@ -308,10 +308,10 @@ impl Items {
         (at_ms < now_ms).then_some(Deadline { at_ms, ..deadline })
     }
 
-    /// The Unix time of a key's merged deadline. A provisional one sorts last, but a concurrent one may end later.
+    /// The Unix time of a key's merged deadline. The time may have stepped since the stopwatches were set, so it compares all again.
     fn latest_unix_ms(&self, key: &[u8], merged: &Deadline, now_ms: u64) -> u64 {
         let resolve = |deadline: &Deadline| self.stopwatches.resolve(deadline.at_ms, now_ms);
-        if resolve(merged) == merged.at_ms {
+        if !stopwatches::has_any(self) {
             return merged.at_ms;
         }
         self.of_key(key, Section::Deadline).map_while(|item| item.deadline()).map(resolve).fold(0, u64::max)

@@ -49,6 +49,8 @@ struct Start {
 pub struct Stopwatches {
     starts: Arc<BTreeMap<u64, Start>>,
     now_ms: u64,
+    /// The replica's time at `now_ms`.
+    unix_ms: Option<u64>,
     /// The number of stopwatches that this replica has started, and when it started the first and the last.
     own_count: u64,
     first_own_ms: u64,
@@ -56,8 +58,9 @@ pub struct Stopwatches {
 }
 
 impl Stopwatches {
-    /// Sets the monotonic time.
-    pub fn advance(&mut self, now_ms: u64) {
+    /// Sets the monotonic time and the replica's Unix time.
+    pub fn advance(&mut self, now_ms: u64, unix_ms: u64) {
+        self.unix_ms = Some(unix_ms);
         self.now_ms = now_ms;
     }
 
@@ -94,6 +97,13 @@ impl Stopwatches {
         let start = self.starts.get(&stopwatch_of(deadline));
         let elapsed_ms = start.map_or(0, |start| self.now_ms.saturating_sub(start.at_ms));
         (unix_ms + (deadline & READING_MS_MAX)).saturating_sub(elapsed_ms)
+    }
+
+    /// The deadline that ends later.
+    pub(super) fn later(&self, first: u64, second: u64) -> u64 {
+        core::cmp::max_by_key(first, second, |at| {
+            self.unix_ms.map_or(*at, |unix_ms| self.resolve(*at, unix_ms))
+        })
     }
 
     /// A deadline that has passed can be settled by any time.
@@ -159,7 +169,9 @@ impl Store {
                 at_ms if is_confirmed => at_ms,
                 _ => latest,
             };
-            let settled = items.deadline(item.key()).map(|deadline| Deadline { at_ms, ..deadline });
+            // Another replica may meanwhile have deleted the key and created it again, so this covers only what was observed.
+            let settled =
+                items.deadline(item.key()).map(|deadline| Deadline { at_ms, covers_key: false, ..deadline });
             edit.replace_deadline(item.key(), settled);
         }
         edit.finish()

@@ -118,17 +118,6 @@ impl Store {
             provisional.deadlines.insert(deadline_ms);
         }
     }
-
-    /// The same for a key from another partition, which does not say how its deadlines were set.
-    pub(crate) fn note_moved_deadlines(&mut self, key: &[u8]) {
-        let Some(slot) = self.provisional.as_ref().and_then(|_| self.find(key)) else { return };
-        let hash = slot.expiring_hash();
-        let fields = hash.iter().flat_map(|hash| hash.expiring_after(self.now_ms));
-        let deadlines: Vec<u64> = fields.map(|(_, at_ms)| at_ms).chain(slot.deadline()).collect();
-        for deadline_ms in deadlines {
-            self.note_relative_deadline(deadline_ms);
-        }
-    }
 }
 
 /// Makes the partition's time provisional, unless it is already.

@@ -26,7 +26,7 @@ impl DataPlane {
         }
         match frame {
             Frame::Timed(time, frame) => {
-                env.shared.peers.clock.observe(time, env.context);
+                env.shared.peers.clock.observe(from, time, env.context);
                 self.receive_from_link(from, frame.0, env)
             }
             Frame::Overlay(_) if !Feature::Relaying.is_in(env.shared.options.highest_version) => {}
@@ -73,7 +73,7 @@ impl DataPlane {
                 env.shared.peers.overlay_mut().receive_table(origin, table, true, env.context.now_ns)
             }
             Ok(PeerFrame(Frame::Timed(time, frame))) => {
-                env.shared.peers.clock.observe(time, env.context);
+                env.shared.peers.clock.observe(origin, time, env.context);
                 self.receive(origin, frame.0, env)
             }
             Ok(PeerFrame(frame)) => self.receive(origin, frame, env),

@@ -542,7 +542,7 @@ fn start_clock(plane: &DataPlane, env: &mut Env<'_>) {
     let stored_ms = logged.fold(plane.lifecycle.recorded_time_ms(), u64::max);
     if stored_ms > 0 {
         let time = Timestamp { unix_ns: stored_ms.saturating_mul(MS), is_confirmed: false };
-        env.shared.peers.clock.observe(time, env.context);
+        env.shared.peers.clock.observe(env.id(), time, env.context);
     }
     env.shared.peers.keep_time(&env.shared.catalog, env.context);
 }

@@ -5,7 +5,7 @@
 //!
 //! Invariant: a confirmed time falls only if a majority of the wall clocks is more than twice the skew bound behind it.
 
-use keypact_protocol::{Context, Plant, planted};
+use keypact_protocol::{Context, NodeId, Plant, planted};
 
 use super::witnesses::{Interval, Witnesses, offset_ns, wall_offset_ns};
 use crate::catalog::Feature;
@@ -96,6 +96,10 @@ pub(crate) struct ClusterClock {
     next_round_ns: u64,
     rounds_ahead: u32,
     has_stepped: bool,
+    /// The last offset of the own wall clock.
+    own_ns: i64,
+    /// That clock has jumped forward, as it does if the machine was suspended, and no other has been compared since.
+    may_have_slept: bool,
 }
 
 fn nanoseconds(ms: u64) -> i64 {
@@ -124,6 +128,11 @@ impl ClusterClock {
     #[inline]
     pub(crate) fn is_provisional(&self) -> bool {
         !self.is_confirmed() && self.carriers != Carriers::None
+    }
+
+    /// The same for gossip, which also takes writes without any peer after its monotonic clock has stood still.
+    pub(crate) fn may_be_behind(&self) -> bool {
+        self.is_provisional() || (self.may_have_slept && self.carriers != Carriers::None)
     }
 
     /// Whether a majority of the clocks is now at most the skew bound ahead of a confirmed time.
@@ -163,7 +172,7 @@ impl ClusterClock {
         if !is_carrier || self.evidence == Evidence::None {
             return frame;
         }
-        let time = Timestamp { unix_ns: self.known.floor_ns, is_confirmed: self.is_confirmed() };
+        let time = Timestamp { unix_ns: self.known.floor_ns, is_confirmed: !self.may_be_behind() };
         PeerFrame(Frame::Timed(time, Box::new(frame)))
     }
 }
@@ -185,6 +194,8 @@ impl ClusterClock {
             next_round_ns: 0,
             rounds_ahead: 0,
             has_stepped: false,
+            own_ns: i64::MAX,
+            may_have_slept: false,
         }
     }
 
@@ -196,6 +207,11 @@ impl ClusterClock {
     /// Notes the present time, which the following frames carry.
     #[inline]
     pub(crate) fn advance(&mut self, own: Context) {
+        let own_ns = wall_offset_ns(own);
+        if own_ns > core::mem::replace(&mut self.own_ns, own_ns).saturating_add(self.bound_ns) {
+            self.may_have_slept = true;
+            self.witnesses.invalidate_all();
+        }
         self.known.offset_ns = self.known.offset_at(own);
         self.known.floor_ns = self.known.unix_ns(own);
         self.base = if self.is_confirmed() { self.known } else { self.unconfirmed_base(own) };
@@ -217,9 +233,10 @@ impl ClusterClock {
     }
 
     /// Takes the time of a peer's frame, or one from this node's files.
-    pub(crate) fn observe(&mut self, time: Timestamp, own: Context) {
+    pub(crate) fn observe(&mut self, from: NodeId, time: Timestamp, own: Context) {
         let offset_ns = offset_ns(time.unix_ns, own.now_ns);
         match (self.is_confirmed(), time.is_confirmed) {
+            (false, _) if !self.witnesses.trusts(from) => {}
             (false, true) => self.confirm(offset_ns),
             (false, false) => {
                 self.evidence = self.evidence.max(Evidence::Stored);
@@ -228,7 +245,10 @@ impl ClusterClock {
             // The peer may have yet to notice that the clocks were set back. A large step needs the witnesses.
             _ if offset_ns > self.ceiling_ns.min(self.known.offset_ns.saturating_add(self.bound_ns)) => {}
             _ if NodeBug::TimeIgnoresCauses.is_planted() => {}
-            _ => self.raise(offset_ns),
+            _ => {
+                self.may_have_slept &= !time.is_confirmed;
+                self.raise(offset_ns);
+            }
         }
         self.advance(own);
     }
@@ -258,8 +278,9 @@ impl ClusterClock {
         let interval = self.witnesses.interval(own);
         self.ceiling_ns = i64::MAX;
         if let Some(Interval { earliest_ns, latest_ns, is_complete, .. }) = interval {
-            if !self.is_confirmed() && (is_complete || latest_ns.saturating_sub(earliest_ns) <= self.bound_ns)
-            {
+            let is_agreed = is_complete || latest_ns.saturating_sub(earliest_ns) <= self.bound_ns;
+            self.may_have_slept &= !is_agreed;
+            if is_agreed && !self.is_confirmed() {
                 self.confirm(earliest_ns);
             }
             self.evidence = self.evidence.max(Evidence::Disputed);

@@ -72,6 +72,15 @@ impl Witnesses {
         self.members == [self.own]
     }
 
+    /// An edge may have been away for weeks, so a witness learns the time only from other witnesses.
+    pub(super) fn trusts(&self, peer: NodeId) -> bool {
+        self.members.contains(&peer) || !self.members.contains(&self.own)
+    }
+
+    pub(super) fn invalidate_all(&mut self) {
+        self.readings.values_mut().for_each(|reading| reading.valid_until_ns = 0);
+    }
+
     pub(super) fn heard(&self) -> impl Iterator<Item = NodeId> {
         self.readings.keys().copied()
     }

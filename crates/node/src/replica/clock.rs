@@ -25,6 +25,8 @@ pub(crate) struct ReplicaClock {
     /// The last term in which this replica has proposed to make the time provisional.
     pub(super) provisional_term: Option<u64>,
     next_tick_ns: u64,
+    /// The last provisional time that a reader has applied, and when.
+    applied: Option<(u64, u64)>,
 }
 
 impl ReplicaClock {
@@ -35,6 +37,7 @@ impl ReplicaClock {
             cached: Cell::new(None),
             provisional_term: None,
             next_tick_ns: 0,
+            applied: None,
         }
     }
 
@@ -60,6 +63,15 @@ impl ReplicaClock {
         let unix_ms = self.base.unix_ms(own);
         self.cached.set(Some((own, unix_ms)));
         unix_ms
+    }
+
+    pub(super) fn note_applied(&mut self, time_ms: u64, now_ns: u64) {
+        self.applied = self.applied.filter(|(known_ms, _)| *known_ms == time_ms).or(Some((time_ms, now_ns)));
+    }
+
+    /// How far that time has run on. A reader that is cut off gets no ticks, but must still hide expired keys.
+    pub(super) fn run_on_ms(&self, now_ns: u64) -> u64 {
+        self.applied.map_or(0, |(time_ms, at_ns)| time_ms + now_ns.saturating_sub(at_ns) / MS)
     }
 
     /// Whether a provisional time needs a tick now. Sets the timer for the next one.

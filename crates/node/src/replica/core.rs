@@ -238,7 +238,11 @@ impl Core {
     /// The clocks, with the partition's time as the wall time.
     #[inline]
     pub(crate) fn context(&self, own: Context) -> Context {
-        Context { wall_ms: self.partition_time_ms(self.clock.unix_ms(own)), ..own }
+        let mut wall_ms = self.partition_time_ms(self.clock.unix_ms(own));
+        if self.provisional_time().is_some() && !self.leads() {
+            wall_ms = wall_ms.max(self.clock.run_on_ms(own.now_ns));
+        }
+        Context { wall_ms, ..own }
     }
 
     /// Returns `None` also while the partition is lent.

@@ -149,6 +149,9 @@ impl Replica {
         if self.staleness.is_measured {
             self.staleness.measure(&self.core, env);
             expire_by_clock_without_leader(&mut self.core);
+            if self.core.provisional_time().is_some() {
+                self.core.clock.note_applied(self.core.applied_stamp_ms(), env.now_ns());
+            }
         }
     }
 

@@ -118,8 +118,10 @@ fn fields_scripts_transactions_and_tokens_get_provisional_deadlines() {
     run_all(cluster, 1, &["HSETEX k:hash EX 1800 FIELDS 1 f v", once]);
     run_all(cluster, 1, &["EVAL return(redis.call('setex',KEYS[1],1800,1)) 1 script"]);
     run_all(cluster, 1, &["MULTI", "SET k:left v EX 1800", "SET right v EX 1800", "EXEC"]);
-    run_all(cluster, 1, &["SET k:moving v EX 1799", "RENAME k:moving moved"]);
+    run_all(cluster, 1, &["SET k:moving v EX 1799"]);
+    assert!(crate::errors::has_code(&cluster.call(1, 1, "RENAME k:moving moved"), "TRYAGAIN"));
     start_all(cluster);
+    run_all(cluster, 1, &["RENAME k:moving moved"]);
     for text in ["HTTL k:hash FIELDS 1 f", "TTL script", "TTL k:left", "TTL right", "TTL moved"] {
         assert!(ABOUT_HALF_AN_HOUR.contains(&number(cluster, 3, text)), "{text}");
     }
@@ -199,4 +201,30 @@ fn the_times_in_a_feed_follow_the_order_of_a_connection() {
     };
     assert!([-300, 300, HOUR_MS].into_iter().all(is_ordered));
     assert!(!NodeBug::TimeIgnoresCauses.planted_in(|| is_ordered(300)));
+}
+
+#[test]
+fn a_lone_replica_whose_machine_was_suspended_sets_no_early_deadline() {
+    let cluster = &mut after_outage("gossip", 0, &[1, 2, 3]);
+    (2..=3).for_each(|node| cluster.crash(node, true));
+    cluster.wall_ms += HOUR_MS.unsigned_abs();
+    cluster.advance(200);
+    run_all(cluster, 1, &["SET k:new v EX 1800"]);
+    start_all(cluster);
+    assert!(ABOUT_HALF_AN_HOUR.contains(&number(cluster, 3, "TTL k:new")));
+}
+
+#[test]
+fn the_later_of_two_concurrent_provisional_deadlines_wins() {
+    for (short, long) in [(1, 2), (2, 1)] {
+        let cluster = &mut after_outage("gossip", -HOUR_MS, &[1, 2]);
+        cluster.loses = Box::new(|_, _, _| true);
+        run_all(cluster, short, &["EXPIRE k:old 60"]);
+        run_all(cluster, long, &["EXPIRE k:old 1800"]);
+        cluster.loses = Box::new(|_, _, _| false);
+        cluster.advance(3_000);
+        run_all(cluster, short, &["SADD k:old b"]);
+        start_all(cluster);
+        assert!(ABOUT_HALF_AN_HOUR.contains(&number(cluster, 3, "TTL k:old")));
+    }
 }

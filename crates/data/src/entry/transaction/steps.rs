@@ -31,7 +31,15 @@ pub(crate) fn export(key: &[u8]) -> Command {
 }
 
 pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
-    view.slot(argument(arguments, 1)).map_or(Ok(Value::Null), |slot| export_value(view, slot))
+    let Some(slot) = view.slot(argument(arguments, 1)) else { return Ok(Value::Null) };
+    // The other partition's time may be hours later, so that the key would expire on arrival.
+    if view.store.provisional.is_some() && slot.deadline().or(slot.first_field_deadline()).is_some() {
+        return Err(ErrorReply::fixed(
+            "TRYAGAIN",
+            "an expiring key cannot change partitions until the cluster's time is confirmed",
+        ));
+    }
+    export_value(view, slot)
 }
 
 pub(crate) fn export_value(view: &View<'_>, slot: &Slot) -> Reply {
@@ -97,7 +105,6 @@ fn load_value(store: &mut Store, key: &[u8], exported: &[u8]) -> Result<(), Erro
     if let unix_ms @ 1.. = u64_at(exported, 0) {
         store.set_deadline(at, key, Some(unix_ms.saturating_add(store.clock_offset_ms)));
     }
-    store.note_moved_deadlines(key);
     Ok(())
 }
 

@@ -82,8 +82,8 @@ impl GossipAdapter {
     /// Brings the provisional deadlines up to date, and decides whether new ones are provisional.
     pub(super) fn read_stopwatches(&mut self, fx: &Effects<'_>) {
         let is_provisional =
-            fx.shared.peers.clock.is_provisional() && !NodeBug::GossipDeadlineNotProvisional.is_planted();
-        self.stopwatches.advance(fx.context.now_ns / MS);
+            fx.shared.peers.clock.may_be_behind() && !NodeBug::GossipDeadlineNotProvisional.is_planted();
+        self.stopwatches.advance(fx.context.now_ns / MS, fx.context.wall_ms);
         self.settings.stopwatch = is_provisional.then(|| {
             // Relocations bring the deadlines of several groups together.
             let names = [fx.shared.boot_id, self.host.protocol().config().id.0, fx.group.0];
@@ -103,10 +103,10 @@ impl GossipAdapter {
             return;
         }
         self.resume(fx);
-        self.stopwatches.advance(fx.context.now_ns / MS);
+        self.stopwatches.advance(fx.context.now_ns / MS, fx.context.wall_ms);
         self.stopwatches.discover(&self.host.protocol().state().0);
         self.read_stopwatches(fx);
-        let is_confirmed = fx.shared.peers.clock.is_confirmed();
+        let is_confirmed = fx.shared.peers.clock.is_confirmed() && !fx.shared.peers.clock.may_be_behind();
         if self.store().needs_settling(is_confirmed) {
             // A refused change is tried again by a later timer.
             let settled = self.mutate(None, fx, |store, origin| ((), store.settle(origin, is_confirmed)));
