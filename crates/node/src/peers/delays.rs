@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keypact_protocol::NodeId;
 
 use crate::NodeOptions;
+use crate::catalog::{GroupDescriptor, Replication};
 use crate::plant::NodeBug;
 use crate::units::MS;
 use crate::wire::slowness::DelayReport;
@@ -15,6 +16,8 @@ use crate::wire::slowness::DelayReport;
 const FRESH_TIMEOUTS: u64 = 5;
 /// A failover or a transaction logs this many records in turn, and each may wait for two syncs.
 const PATIENCE_RECORDS: u64 = 4;
+/// Earlier syncs say nothing about one that has run this many times as long.
+const HUNG_FACTOR: u64 = 3;
 
 #[derive(Debug)]
 pub(crate) struct Delays {
@@ -87,8 +90,18 @@ impl Delays {
         let mut reports: Vec<DelayReport> = live.map(|node| self.of(node)).collect();
         reports.sort_unstable_by_key(at_least_ms);
         let shared_ms = reports.iter().nth_back(1).map_or(0, at_least_ms);
-        let counted_ms = |report: &DelayReport| report.synced_ms.max(report.syncing_ms.min(shared_ms));
+        let counted_ms = |report: &DelayReport| {
+            let may_hang = report.syncing_ms > HUNG_FACTOR * report.synced_ms;
+            report.syncing_ms.min(shared_ms).max(if may_hang { 0 } else { report.synced_ms })
+        };
         reports.iter().take(needed).map(counted_ms).max().unwrap_or(0)
+    }
+
+    /// The longest sync that a write to this group may wait for.
+    pub(crate) fn group_sync_ms(&self, group: &GroupDescriptor) -> u64 {
+        let count = group.replicas.len();
+        let needed = if group.policy.replication == Replication::Raft { count / 2 + 1 } else { count };
+        self.sync_ms(group.replicas.iter().map(|replica| replica.node), needed)
     }
 
     /// The longest sync time in the cluster.
@@ -96,12 +109,47 @@ impl Delays {
         self.longest_ms
     }
 
-    /// What to add to a timeout for work that may involve any node's disk.
+    /// What to add to a timeout for work that may involve any node's disk. It is at most twice the commands' deadline.
     pub(crate) fn patience_ms(&self) -> u64 {
-        2 * PATIENCE_RECORDS * self.longest_ms
+        2 * (PATIENCE_RECORDS * self.longest_ms).min(self.sync_ms_max)
     }
 }
 
 fn at_least_ms(report: &DelayReport) -> u64 {
     report.synced_ms.max(report.syncing_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_running_sync_counts_only_if_a_second_disk_is_as_slow() {
+        // Each node's last and running sync, and the sync times of the fastest one, two and three.
+        let cases = [
+            ("all turn slow", [(0, 700), (0, 800), (0, 900)], [700, 800, 800]),
+            ("one hangs", [(0, 0), (0, 0), (0, 9_000)], [0, 0, 0]),
+            ("one is slow", [(0, 0), (0, 0), (900, 400)], [0, 0, 900]),
+            ("a slow one hangs", [(0, 0), (0, 0), (900, 3_000)], [0, 0, 0]),
+            ("one of three slow ones hangs", [(600, 0), (600, 0), (600, 9_000)], [600, 600, 600]),
+        ];
+        for (name, syncs, expected_ms) in cases {
+            let mut delays = Delays {
+                own: NodeId(1),
+                fresh_ns: 0,
+                sync_ms_max: 10_000,
+                reports: BTreeMap::new(),
+                absent: BTreeSet::new(),
+                longest_ms: 0,
+            };
+            for (node, (synced_ms, syncing_ms)) in (1..).zip(syncs) {
+                delays.record(NodeId(node), DelayReport { synced_ms, syncing_ms, stalled_percent: 0 }, 0);
+            }
+            assert_eq!(
+                [1, 2, 3].map(|needed| delays.sync_ms((1..=3).map(NodeId), needed)),
+                expected_ms,
+                "{name}"
+            );
+        }
+    }
 }

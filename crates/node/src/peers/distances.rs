@@ -34,7 +34,12 @@ impl Peers {
 
     /// What to add to a timeout for work that may involve any nodes but edges, such as a failover.
     pub(crate) fn cluster_patience_ms(&self) -> u64 {
-        2 * super::PATIENCE_ROUND_TRIPS * self.durable_distance_ms + self.delays.patience_ms()
+        self.distance_patience_ms() + self.delays.patience_ms()
+    }
+
+    /// The part of that which is due to distance.
+    pub(crate) fn distance_patience_ms(&self) -> u64 {
+        2 * super::PATIENCE_ROUND_TRIPS * self.durable_distance_ms
     }
 
     /// The [`Catalog::longest_distance_ms`] that this node would know after a crash.

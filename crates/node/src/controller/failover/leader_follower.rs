@@ -54,11 +54,29 @@ impl LeaderFollowerController {
         Ok(LeaderFollowerController { controller, version: None, impairments: 0, logged, transfer: None })
     }
 
+    /// The sync time of the disks that the controller's orders and their answers wait for. No disk explains the silence of a dead node.
+    fn awaited_sync_ms(&self, cx: &GroupContext<'_>) -> u64 {
+        let delays = &cx.peers.delays;
+        if delays.is_empty() {
+            return 0;
+        }
+        let group = self.controller.succession();
+        let awaits_live_node = match group.sealing() {
+            Some(sealing) => {
+                group.config().members.iter().any(|node| !sealing.has(*node) && cx.is_alive(*node))
+            }
+            None => cx.is_alive(group.current().leader),
+        };
+        if !awaits_live_node {
+            return 0;
+        }
+        let voters = || cx.peers.others().chain([cx.config.id]).filter(|node| cx.catalog.is_voter(*node));
+        delays.sync_ms(voters(), voters().count() / 2 + 1).max(delays.group_sync_ms(cx.descriptor))
+    }
+
     fn follow(&mut self, cx: &mut GroupContext<'_>) {
         let GroupDescriptor { version, policy, .. } = cx.descriptor;
-        // No disk explains the silence of a leader whose pings have stopped.
-        let is_leader_lost = self.leader().is_some_and(|leader| !cx.is_alive(leader));
-        self.controller.set_sync_time(if is_leader_lost { 0 } else { cx.peers.delays.longest_sync_ms() });
+        self.controller.set_sync_time(self.awaited_sync_ms(cx));
         let impairments = cx.peers.impairment_revision();
         let is_reordered = core::mem::replace(&mut self.impairments, impairments) != impairments;
         if self.version.replace(*version) != Some(*version) || is_reordered {

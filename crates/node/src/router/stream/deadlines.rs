@@ -20,6 +20,8 @@ use crate::{Traffic, errors};
 const ROUNDS_PER_INQUIRY: u64 = 2;
 /// A large command takes longer to forward, and again to replicate.
 const TIMEOUT_MS_PER_MIB: u64 = 300;
+/// A write may be stored by two nodes in turn, and wait for two syncs at each.
+const SYNCS_PER_WRITE: u64 = 4;
 
 impl Stream {
     /// Enforces the timeouts.
@@ -85,12 +87,15 @@ impl Stream {
         let is_given_up = route.give_up_at_ns.take_if(|at_ns| scope.env.now_ns() >= *at_ns).is_some();
         // Replies may be queued behind a large one that is still arriving.
         let progress_ns = scope.env.shared.peers.part_received_ns(route.target.node).max(self.progress_ns);
+        let Shared { peers, catalog, .. } = &*scope.env.shared;
+        let group = catalog.group(self.group);
+        let sync_ms = group.map_or(peers.delays.longest_sync_ms(), |group| peers.delays.group_sync_ms(group));
+        let patience_ms = peers.distance_patience_ms() + SYNCS_PER_WRITE * sync_ms;
         let is_late = |sent: &&Sent| {
             let progress_ns = if sent.is_overtaken { progress_ns } else { progress_ns.max(self.answered_ns) };
             let mebibytes = sent.request.command.arguments().buffer.len() as u64 >> 20;
-            let timeout_ms = scope.env.config().forward_timeout_ms
-                + mebibytes * TIMEOUT_MS_PER_MIB
-                + scope.env.shared.peers.cluster_patience_ms();
+            let timeout_ms =
+                scope.env.config().forward_timeout_ms + mebibytes * TIMEOUT_MS_PER_MIB + patience_ms;
             is_given_up
                 || scope.has_passed(sent.sent_ns.max(progress_ns), timeout_ms)
                 || scope.is_past_deadline(sent.request.header.arrived_ns.max(self.progress_ns))
