@@ -70,6 +70,15 @@ def test_permissions_and_passwords_that_changed_during_a_stall_are_enforced(clus
         assert client.read().startswith("NOPERM")
 
 
+def test_a_command_runs_although_its_client_has_left_during_a_stall(cluster):
+    leader, victim = roles(cluster)
+    with stalled(victim):
+        assert leader("SCRIPT", "FLUSH") == "OK"
+        with victim.connect() as client:
+            client.send("SET", "k", "v")
+    wait_for(lambda: leader("GET", "k") == b"v", "the write")
+
+
 def test_a_node_without_a_quorum_serves_gossip_and_refuses_functions(cluster):
     survivor, *others = cluster.nodes
     assert survivor("KEYSPACE", "CREATE", "carts", "REPLICATION", "gossip") == "OK"

@@ -17,6 +17,7 @@ enum Wait {
     Share,
     Memory,
     Queries,
+    Catalog,
 }
 
 impl Wait {
@@ -39,7 +40,7 @@ impl Wait {
     fn patience_ns(self, stall_ns: u64) -> u64 {
         match self {
             Wait::Queries => 1_000 * MS,
-            Wait::Share => stall_ns.min(5_000 * MS),
+            Wait::Share | Wait::Catalog => stall_ns.min(5_000 * MS),
             Wait::Memory => stall_ns,
         }
     }
@@ -80,8 +81,10 @@ impl Connection {
 impl Clients {
     /// Abandons a wait that has gone on for too long after its client hung up.
     pub(crate) fn expire_wait(&mut self, id: SessionId, stall_ms: u64, now_ns: u64) {
+        let for_catalog = self.awaiting_catalog.contains_key(&id).then_some(Wait::Catalog);
         let Some(connection) = self.get_mut(id).filter(|c| c.presence != Presence::Connected) else { return };
-        let patience_ns = Wait::of(connection).map(|wait| wait.patience_ns(stall_ms.saturating_mul(MS)));
+        let patience_ns =
+            Wait::of(connection).or(for_catalog).map(|wait| wait.patience_ns(stall_ms.saturating_mul(MS)));
         if patience_ns.is_some_and(|patience_ns| connection.waited_ns(now_ns) >= patience_ns) {
             connection.abandon();
             self.schedule(id);

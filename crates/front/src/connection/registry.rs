@@ -439,10 +439,14 @@ impl Clients {
         held.into_iter().for_each(|id| self.schedule(id));
     }
 
-    /// Whether `CLIENT PAUSE` or the check of the catalog holds this connection's next command.
+    /// Whether `CLIENT PAUSE` holds this connection's next command.
     pub(crate) fn is_paused(&self, connection: &Connection) -> bool {
-        let Some(command) = &connection.held else { return false };
-        self.awaiting_catalog.contains_key(&connection.id)
-            || self.pause.is_some_and(|pause| super::classes::is_paused(pause, connection, command))
+        let (Some(pause), Some(command)) = (self.pause, &connection.held) else { return false };
+        super::classes::is_paused(pause, connection, command)
+    }
+
+    /// Whether the connection is scheduled again when a pause or a wait for the catalog ends, and need not be before.
+    pub(crate) fn is_held_back(&self, connection: &Connection) -> bool {
+        self.is_paused(connection) || self.awaiting_catalog.contains_key(&connection.id)
     }
 }

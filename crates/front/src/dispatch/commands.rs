@@ -243,7 +243,7 @@ impl Front {
         if class == Class::Exec && clients.current(id).transaction.is_some() {
             return transaction::abort(self, id, command, AbortReason::DeniedExec(CatalogCheck::REFUSAL));
         }
-        self.reject(id, CatalogCheck::REFUSAL, false);
+        self.reject(id, CatalogCheck::REFUSAL, class == Class::Select);
     }
 
     /// Runs a command, or leaves it with its connection for later.

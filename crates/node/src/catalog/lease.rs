@@ -15,6 +15,9 @@ const GATEWAY_LEASE_NS: u64 = 500 * MS;
 const REGIONAL_LEASE_NS: u64 = 2_000 * MS;
 
 impl Catalog {
+    /// This long after a change was committed, every lease includes it. The margin is for drift.
+    pub(crate) const SPREAD_NS_MAX: u64 = REGIONAL_LEASE_NS + REGIONAL_LEASE_NS / 4;
+
     /// The length of a node's leases, if it takes any. An edge takes none, because changes would have to wait for it.
     pub(crate) fn lease_ns(&self, node: NodeId) -> Option<u64> {
         let is_regional = self.has_regional_work();

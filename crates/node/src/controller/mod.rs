@@ -464,7 +464,13 @@ fn module_request(bytes: Bytes) -> (Request, bool) {
         return (Request::System(system), true);
     }
     // A script is stored under its digest, so storing it twice does no harm.
-    let is_script = |change: &RecordChange| matches!(change, RecordChange::Put { table: Table::Scripts, .. });
+    let is_script = |change: &RecordChange| {
+        matches!(
+            change,
+            RecordChange::Put { table: Table::Scripts, .. }
+                | RecordChange::Expect { table: Table::Scripts, .. }
+        )
+    };
     let is_idempotent = Update::decode_records(&bytes).is_some_and(|changes| changes.iter().all(is_script));
     (Request::Records(bytes), is_idempotent)
 }

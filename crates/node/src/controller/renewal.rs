@@ -4,7 +4,7 @@
 //! that could lead, and fetches what it lacks. So neither an election nor a hung disk leaves it behind the nodes that it reaches.
 //!
 //! A node that has just started or was stalled has not yet read what others have sent. It falls back on its own catalog only after it has
-//! run without interruption for [`SETTLING_NS`].
+//! run without interruption for [`SETTLING_NS`]. While it is cut off, stalls only suspend that count, so that they cannot hold its commands for ever.
 
 use std::collections::BTreeMap;
 
@@ -69,6 +69,8 @@ pub(super) struct Renewal {
     /// If [`Renewal::advance`] is not called again before this time, the node was stalled.
     running_until_ns: u64,
     running_since_ns: u64,
+    /// Whether it had neither a lease nor answers from a majority of the witnesses at that last call.
+    is_cut_off: bool,
     /// When the lease was last extended.
     extended_ns: u64,
 }
@@ -110,7 +112,9 @@ impl Renewal {
         }
         let now_ns = cx.now_ns();
         if now_ns >= self.running_until_ns {
-            self.running_since_ns = now_ns;
+            let stalled_ns = now_ns - self.running_until_ns + lease_ns / 2;
+            self.running_since_ns =
+                if self.is_cut_off { now_ns.min(self.running_since_ns + stalled_ns) } else { now_ns };
         }
         self.running_until_ns = now_ns + lease_ns / 2;
         if cx.catalog_lease().until_ns < self.running_until_ns {
@@ -123,6 +127,7 @@ impl Renewal {
             now_ns >= self.running_since_ns + SETTLING_NS && self.furthest_ahead(cx).is_none();
         let patience_ns = (cx.options().config.hold_ms * MILLISECOND_NS).max(SETTLING_NS);
         let lease = cx.catalog_lease();
+        self.is_cut_off = now_ns >= lease.until_ns && self.positions.len() <= lease.silent.len();
         let waiting_since_ns = self.running_since_ns.max(self.extended_ns).max(lease.until_ns);
         let is_refusing = now_ns >= waiting_since_ns + patience_ns;
         lease.fallback_until_ns = if may_fall_back { self.running_until_ns } else { 0 };

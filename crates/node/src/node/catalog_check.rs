@@ -6,7 +6,7 @@
 //! | has just started, was stalled, or knows of a newer catalog | waits |
 //! | cannot reach the catalog | waits if it uses an index or a function, and otherwise runs by the last known definitions |
 //!
-//! Once the node has had no lease for `hold_ms`, commands for data fail instead of waiting. Those such as `MULTI` and `AUTH` never do,
+//! Once the node has had no lease for `hold_ms`, commands fail instead of waiting. Those such as `MULTI` and `AUTH` never do,
 //! because the commands behind them would run in the wrong state.
 
 use keypact_data::{Command, Family, Flags, Place, once};
@@ -71,7 +71,7 @@ impl CatalogCheck<'_> {
         if self.passes_all(arrived_ns) || can_fall_back() {
             CatalogVerdict::Run
         } else if arrived_ns < lease.refusing_until_ns
-            && (uses_data(command) || self.needs_lease(session, command))
+            && (!may_change_connection(command) || self.needs_lease(session, command))
         {
             CatalogVerdict::Refuse
         } else {
@@ -113,8 +113,14 @@ impl CatalogCheck<'_> {
         let is_reached =
             |node| self.0.members().is_alive(node) && !shared.catalog_lease.silent.contains(&node);
         let reached = group.replicas.iter().filter(|placement| is_reached(placement.node)).count();
-        group.policy.replication != Replication::Raft || 2 * reached <= group.replicas.len()
+        2 * reached <= group.replicas.len()
     }
+}
+
+fn may_change_connection(command: &Command) -> bool {
+    let spec = command.spec();
+    matches!(spec.family(), Family::Connection | Family::Transactions)
+        && !matches!(spec.name, "ping" | "once")
 }
 
 fn uses_data(command: &Command) -> bool {

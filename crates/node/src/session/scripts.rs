@@ -49,6 +49,8 @@ pub(super) struct Scripts {
     /// Requests whose change is on its way into the catalog, with their replies.
     saving: BTreeMap<u64, (Request, Value)>,
     tags_drawn: u64,
+    /// The revision of the stored scripts, and when this node first saw it.
+    stored: (u64, u64),
 }
 
 impl Scripts {
@@ -88,6 +90,21 @@ impl Scripts {
     pub(super) fn catalog_changed(&mut self, cx: &Services<'_>) {
         self.compiler.follow_flushes(cx.catalog().record(Table::Settings, FLUSH_MARK));
         self.functions.refresh(cx.catalog());
+        let revision = cx.catalog().table_revision(Table::Scripts);
+        if revision != self.stored.0 {
+            self.stored = (revision, cx.now_ns());
+        }
+    }
+
+    /// For a script that is stored already. Another client may have loaded it just now, so that some nodes still hold a lease without it.
+    /// A change without an effect is acknowledged only after that has ended.
+    fn await_spread(&mut self, cx: &mut Services<'_>) -> Option<RecordChange> {
+        self.catalog_changed(cx);
+        let (revision, seen_ns) = self.stored;
+        let now_ns = cx.now_ns();
+        let reaches_catalog = now_ns < cx.catalog_lease().until_ns;
+        (reaches_catalog && now_ns < seen_ns + Catalog::SPREAD_NS_MAX)
+            .then_some(RecordChange::Expect { table: Table::Scripts, revision })
     }
 
     /// Compiles a script and keeps it on this node.
@@ -243,7 +260,11 @@ impl Scripts {
             "script|load" => {
                 let digest = self.cache(cx, arguments[0])?;
                 let is_new = cx.catalog().record(Table::Scripts, &digest).is_none();
-                let change = is_new.then(|| put(Table::Scripts, &digest, arguments[0]));
+                let change = if is_new {
+                    Some(put(Table::Scripts, &digest, arguments[0]))
+                } else {
+                    self.await_spread(cx)
+                };
                 Ok((change.into_iter().collect(), Value::bulk(digest.to_vec())))
             }
             "script|exists" => {

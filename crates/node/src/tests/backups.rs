@@ -71,7 +71,7 @@ fn a_node_that_missed_the_start_of_a_restore_does_not_serve_its_keyspace() {
     assert_eq!(cluster.until_told(&[begun]), ["+OK"]);
 
     cluster.loses = Box::new(move |from, to, frame| {
-        to == absent && (from == controller || matches!(frame.0, Frame::Overlay(_)))
+        to == absent && (from == controller || matches!(frame.0, Frame::Overlay(_) | Frame::Module { .. }))
     });
     cluster.start(absent);
     cluster.advance(1_000);

@@ -280,6 +280,32 @@ fn a_node_that_is_down_delays_changes_only_for_the_rest_of_its_lease() {
 }
 
 #[test]
+fn a_repeated_load_waits_for_the_leases_as_the_first_does() {
+    let mut scene = Scene::new(&[]);
+    scene.cut_off();
+    scene.cluster.ask(scene.leader, 2, "SCRIPT LOAD return(1)");
+    scene.cluster.advance(100);
+    assert_eq!(scene.cluster.nodes[&scene.leader].catalog().records(Table::Scripts).count(), 1);
+    scene.succeed(scene.leader, &["SCRIPT LOAD return(1)"]);
+    assert!(!CatalogCheck(&scene.cluster.nodes[&scene.victim]).passes_all(scene.cluster.now_ns));
+}
+
+#[test]
+fn a_node_that_is_cut_off_answers_between_repeated_stalls() {
+    let mut scene = Scene::new(&[]);
+    scene.cut_off();
+    for _ in 0..20 {
+        scene.cluster.paused.insert(scene.victim);
+        scene.cluster.advance(700);
+        scene.cluster.paused.clear();
+        scene.cluster.advance(300);
+    }
+    let check = CatalogCheck(&scene.cluster.nodes[&scene.victim]);
+    let judge = |text| check.judge(SessionId(1), 0, &command(text), scene.cluster.now_ns);
+    assert_eq!(["GET own:k", "FCALL f 0"].map(judge), [CatalogVerdict::Run, CatalogVerdict::Refuse]);
+}
+
+#[test]
 fn an_index_is_dropped_with_its_own_documents() {
     let mut scene = Scene::new(ALIASED);
     scene.change_during_stall(&["FT.ALIASUPDATE live green"]);
