@@ -192,7 +192,8 @@ impl Server {
             "multi" => session.queued = Some(Vec::new()),
             "watch" => session.watched.extend(arguments.iter().skip(1).map(|key| (database, key.to_vec()))),
             "client|tracking" => session.is_tracking = true,
-            "client|setname" | "replconf|capa" => {}
+            // Libraries are accepted, but not kept: no check reads them.
+            "client|setname" | "replconf|capa" | "function|load" => {}
             "config|set" => self.event_flags = argument(3).escape_ascii().to_string(),
             "flushdb" | "flushall" | "swapdb" => self.replace_keys(&name, database, arguments),
             _ => return self.access(database, arguments),
