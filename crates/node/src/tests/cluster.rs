@@ -156,8 +156,17 @@ impl NodeIo for World {
     }
 
     fn send(&mut self, to: NodeId, _: Traffic, frame: PeerFrame) {
+        use crate::wire::Frame;
+
         match frame.0 {
-            crate::wire::Frame::EncodedBatch(batch) if !self.keeps_batches => {
+            Frame::Timed(time, inner) => {
+                let first = self.frames.len();
+                self.send(to, Traffic::Bulk, *inner);
+                for (_, frame) in self.frames.iter_mut().skip(first) {
+                    *frame = PeerFrame(Frame::Timed(time, Box::new(frame.clone())));
+                }
+            }
+            Frame::EncodedBatch(batch) if !self.keeps_batches => {
                 self.frames.extend(batch.into_frames().into_iter().map(|frame| (to, frame)))
             }
             _ => self.frames.push((to, frame)),
