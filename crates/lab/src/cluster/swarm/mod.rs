@@ -458,8 +458,9 @@ impl Scenario for SwarmScenario {
         draw_yielding(&mut setup, random);
         if variations.has_slow_disks {
             SlowDisks::configure(&mut setup);
+        } else {
+            draw_staging(&mut setup, random);
         }
-        draw_staging(&mut setup, random);
         draw_spooling(&mut setup, random);
         setup.disks.iter_mut().for_each(|disk| disk.is_repaired = has_repairs);
         if has_storage && !is_upgrading {

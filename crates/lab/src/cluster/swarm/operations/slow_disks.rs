@@ -9,8 +9,8 @@ use keypact_simulator::{MILLISECOND_NS, Outage, Random, SECOND_NS, Setup, Violat
 
 use crate::clients::{self, Answer, Workload, parse_command, require};
 use crate::cluster::swarm::stage::{Class, Shared};
-use crate::cluster::swarm::workloads::COMMAND_TIMEOUT_MS;
 use crate::cluster::{ClusterProcess, ClusterWatch};
+use crate::node::workers::WorkerModel;
 
 /// A call's purpose is the phase in which it was sent.
 type Client<'a> = clients::Client<'a, Phase>;
@@ -18,6 +18,8 @@ type Client<'a> = clients::Client<'a, Phase>;
 /// Every sync outlasts the nodes' `disk_hang_ms`.
 const DISK_HANG_MS: u64 = 500;
 const SYNC_MS: (u64, u64) = (600, 900);
+/// A server's default. A write behind scripts waits for several commits in turn.
+const COMMAND_TIMEOUT_MS: u64 = 10_000;
 /// The longest failover logs ten records in turn, with those of the catalog's election, and each may wait for two syncs.
 const FAILOVER_SYNCS: u64 = 20;
 const DETECTION_NS: u64 = 3 * SECOND_NS;
@@ -50,10 +52,15 @@ impl SlowDisks {
         })
     }
 
+    /// Takes out the other reasons for which a write may fail: full disks, stalled workers, and a job timeout shorter than one sync.
     pub(in crate::cluster::swarm) fn configure<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>) {
         setup.swarm.liveness_ns += outage_ns(SYNC_MS.1 * MILLISECOND_NS);
         setup.disks.iter_mut().for_each(|disk| disk.full_during_ns = 0..0);
-        setup.configs.iter_mut().for_each(|(options, _)| options.config.disk_hang_ms = DISK_HANG_MS);
+        WorkerModel::default().install(&mut setup.disks);
+        for (options, _) in &mut setup.configs {
+            options.config.disk_hang_ms = DISK_HANG_MS;
+            options.command_timeout_ms = COMMAND_TIMEOUT_MS;
+        }
     }
 
     /// Begins the next phase if it is due. Every keyspace has been served in this one.
