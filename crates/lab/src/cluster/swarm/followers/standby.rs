@@ -2,7 +2,7 @@
 
 use keypact_migrate::export;
 use keypact_migrate::unsupported::Unsupported;
-use keypact_simulator::{Random, SECOND_NS, Violation};
+use keypact_simulator::{MILLISECOND_NS, Random, SECOND_NS, Violation};
 
 use super::backup::draw_offer;
 use super::contents::Contents;
@@ -18,6 +18,8 @@ use crate::cluster::swarm::stage::{IMPORTED_DATABASE, Stage};
 
 /// The export shows no older measurement of its lag.
 const LAG_LIFETIME_NS: u64 = 3 * SECOND_NS;
+/// A lag is the difference between the times of two nodes, which may be this far apart.
+const TIME_ERROR_NS: u64 = SECOND_NS / 2;
 
 pub(in crate::cluster::swarm) struct Standby {
     redis: Redis,
@@ -103,10 +105,16 @@ impl Follower for Standby {
         now_ns: u64,
         stage: &mut Stage,
     ) -> Result<(), Violation> {
-        if status["lag_ms"] == 0 && (status["complete"] == true || !self.lacks_modules) {
+        // Only a lag of 0 does not depend on the nodes' clocks.
+        let lag_ms =
+            status["lag_ms"].as_u64().filter(|_| status["feed_lag_ms"] == 0 || stage.are_clocks_right);
+        if let Some(lag_ms) = lag_ms.filter(|_| !self.lacks_modules || self.witnesses.excuses_modules) {
             let measured_ns = now_ns.saturating_sub(LAG_LIFETIME_NS).max(self.started_ns);
-            let checked =
-                self.witnesses.check(&self.contents(), Claim::at_least("lag-is-true", measured_ns), stage)?;
+            let behind_ns = if lag_ms == 0 { 0 } else { lag_ms * MILLISECOND_NS + TIME_ERROR_NS };
+            let claim = Claim::at_least("lag-is-true", measured_ns.saturating_sub(behind_ns));
+            // A periodic copy reads only one gossip replica.
+            let claim = Claim { covers_gossip: lag_ms == 0, ..claim };
+            let checked = self.witnesses.check(&self.contents(), claim, stage)?;
             stage.counters.add("lag-checked", checked);
         }
         Ok(())
