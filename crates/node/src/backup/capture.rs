@@ -314,6 +314,13 @@ impl Capture {
             Answer::OpenedAt { keys, cut } => self.on_opened(group, keys, Some(cut)),
             Answer::Confirmed => {}
             Answer::Changed => self.open(cx),
+            Answer::AwaitsTime => {
+                let partition = layout::describe(cx.catalog(), group);
+                self.retry(
+                    cx,
+                    format!("{partition} has expiry times that wait for a majority of clocks to agree"),
+                );
+            }
             Answer::Lost => self.on_lost(cx, group, from),
             Answer::Page { keys, is_last } => {
                 self.resume_ns = cx.charge_background(Work::Page(page.len()));

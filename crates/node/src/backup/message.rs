@@ -74,6 +74,8 @@ pub(super) enum Answer {
         keys: u64,
         cut: Cut,
     },
+    /// The partition has provisional deadlines, which a restore would take for passed. They exist from cluster version 5 on.
+    AwaitsTime,
 }
 
 /// Where a snapshot ends in its partition's feed.

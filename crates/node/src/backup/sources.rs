@@ -243,6 +243,9 @@ impl Sources {
         if cx.may_have_moved_since(group, revision) {
             return Some(Answer::Lost);
         }
+        if cx.replica(group).is_some_and(|replica| replica.core.has_provisional_deadlines()) {
+            return Some(Answer::AwaitsTime);
+        }
         let (data, keys) = if let Some(store) =
             cx.replica(group).and_then(|replica| replica.core.adapter.convergent_store())
         {

@@ -243,6 +243,9 @@ impl Holder {
             Question::Read { .. } if lacks_setting(cx, ask.keeper) => return Err(Answer::NotYet.into()),
             Question::Read { start: Start::Now { .. }, .. } if is_moving => return Err(Answer::NotYet.into()),
             Question::Read { start: Start::Now { scan: Some(scan) }, .. } => {
+                if cx.replica(ask.keeper).is_some_and(|replica| replica.core.has_provisional_deadlines()) {
+                    return Err(Answer::NotYet.into());
+                }
                 Some(self.scans.open(cx, (scan, ask.keeper), ask.revision)?)
             }
             _ => None,

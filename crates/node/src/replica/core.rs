@@ -251,6 +251,12 @@ impl Core {
         ProvisionalTime::of(self.partition()?)
     }
 
+    /// Whether some deadline has no final Unix time yet.
+    pub(crate) fn has_provisional_deadlines(&self) -> bool {
+        self.provisional_time().is_some_and(ProvisionalTime::has_deadlines)
+            || self.adapter.convergent_store().is_some_and(Store::has_provisional_deadlines)
+    }
+
     /// Whether this leader must make the time provisional before any write.
     #[inline]
     pub(super) fn owes_provisional_time(&self, shared: &Shared) -> bool {
@@ -360,9 +366,7 @@ impl Core {
         emit: &mut dyn FnMut(&[u8], &[u8]),
     ) -> Option<Result<CopyStatus, CopyError>> {
         // The target would take a provisional deadline for a final one, so the copy waits for the time to be confirmed.
-        if self.provisional_time().is_some_and(ProvisionalTime::has_deadlines)
-            || self.adapter.convergent_store().is_some_and(Store::has_provisional_deadlines)
-        {
+        if self.has_provisional_deadlines() {
             return None;
         }
         match self.adapter.gossip_mut() {

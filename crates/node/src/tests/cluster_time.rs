@@ -228,3 +228,19 @@ fn the_later_of_two_concurrent_provisional_deadlines_wins() {
         assert!(ABOUT_HALF_AN_HOUR.contains(&number(cluster, 3, "TTL k:old")));
     }
 }
+
+#[test]
+fn a_backup_does_not_copy_provisional_deadlines() {
+    let begin = format!("BACKUP BEGIN {}", crate::backup::FORMAT);
+    for policy in ["raft", "gossip"] {
+        let cluster = &mut after_outage(policy, -HOUR_MS, &[1, 2]);
+        run_all(cluster, 1, &["SET k:new v EX 1800"]);
+        cluster.advance(500);
+        let asked = cluster.ask(1, 2, &begin);
+        cluster.advance(30_000);
+        let told = cluster.until_told(&[asked]);
+        assert!(format!("{:?}", cluster.answer(asked)).contains("clocks to agree"), "{policy}: {told:?}");
+        start_all(cluster);
+        run_all(cluster, 1, &[&begin]);
+    }
+}
