@@ -161,7 +161,7 @@ impl NodeIo for World {
         match frame.0 {
             Frame::Timed(time, inner) => {
                 let first = self.frames.len();
-                self.send(to, Traffic::Bulk, *inner);
+                crate::NodeIo::send(self, to, Traffic::Bulk, *inner);
                 for (_, frame) in self.frames.iter_mut().skip(first) {
                     *frame = PeerFrame(Frame::Timed(time, Box::new(frame.clone())));
                 }
