@@ -3,7 +3,7 @@
 from contextlib import contextmanager
 
 from etcd import Etcd
-from harness import Error, wait_for
+from harness import wait_for
 
 LIBRARY = "#!lua name=lib\nredis.register_function('answer', function() return 42 end)"
 
@@ -79,7 +79,7 @@ def test_a_command_runs_although_its_client_has_left_during_a_stall(cluster):
     wait_for(lambda: leader("GET", "k") == b"v", "the write")
 
 
-def test_a_node_without_a_quorum_serves_gossip_and_refuses_functions(cluster):
+def test_a_node_without_a_quorum_serves_only_what_it_reaches(cluster):
     survivor, *others = cluster.nodes
     assert survivor("KEYSPACE", "CREATE", "carts", "REPLICATION", "gossip") == "OK"
     assert survivor("FUNCTION", "LOAD", LIBRARY) == b"lib"
@@ -87,7 +87,7 @@ def test_a_node_without_a_quorum_serves_gossip_and_refuses_functions(cluster):
         assert [client("MULTI"), client("FCALL", "answer", 0)] == ["OK", "QUEUED"]
         for node in others:
             node.kill()
-        wait_for(lambda: isinstance(survivor("FUNCTION", "LIST"), Error), "the end of the lease")
+        wait_for(lambda: "cannot confirm" in survivor("FT.INFO", "none"), "the end of the lease")
         assert "cannot confirm that its catalog is current" in client("EXEC")
         assert client("SET", "carts:1", "v") == "OK"
 

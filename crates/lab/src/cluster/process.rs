@@ -22,7 +22,7 @@ use crate::scenarios::members;
 pub(crate) struct ClusterProcess {
     driver: NodeDriver<dyn Engine>,
     /// The clocks at its last step.
-    context: Context,
+    pub(super) context: Context,
     started_ns: u64,
     /// Steps after which writes had to wait for the memory budget.
     paced_steps: u64,

@@ -16,6 +16,7 @@ use super::{MILLISECOND_NS, SECOND_NS};
 use crate::Member;
 use crate::catalog::Feature;
 use crate::inquiry::Retry;
+use crate::plant::NodeBug;
 use crate::services::Services;
 
 /// Enough to open the connections to the peers again, and to hear from them.
@@ -105,6 +106,7 @@ impl Renewal {
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, knows_leader: bool) {
         let Some(lease_ns) = lease_ns(cx) else { return };
         if let Some(confirmed_ns) = cx.catalog_confirmed_ns() {
+            let lease_ns = if NodeBug::CatalogLeaseNeverEnds.is_planted() { u64::MAX / 4 } else { lease_ns };
             self.extend(cx, confirmed_ns + lease_ns);
         }
         if !cx.catalog().supports(Feature::CatalogLeases) {

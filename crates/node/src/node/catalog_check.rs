@@ -4,18 +4,22 @@
 //! |---|---|
 //! | holds a [lease](crate::catalog::CatalogLease) | runs |
 //! | has just started, was stalled, or knows of a newer catalog | waits |
-//! | cannot reach the catalog | waits if it uses an index or a function, and otherwise runs by the last known definitions |
+//! | cannot reach the catalog | runs by the last known definitions, unless it changes an index or its partitions are out of reach too |
 //!
 //! Once the node has had no lease for `hold_ms`, commands fail instead of waiting. Those such as `MULTI` and `AUTH` never do,
 //! because the commands behind them would run in the wrong state.
 
 use keypact_data::{Command, Family, Flags, Place, once};
+use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
+use keypact_search::Gather;
 
 use super::Node;
 use crate::SessionId;
-use crate::catalog::{Feature, ReadPolicy, Replication, Table};
-use crate::plant::NodeBug;
+use crate::catalog::{Feature, PlacementState, ReadPolicy, Replication, Table};
+
+/// Only so many keys of a command are looked up, because a waiting command is judged repeatedly on the main thread.
+const KEYS_MAX: usize = 256;
 
 /// What the driver must do with a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,11 +50,11 @@ impl CatalogCheck<'_> {
         arrived_ns < self.0.shared.catalog_lease.until_ns || self.is_exempt()
     }
 
-    /// Whether the node would go on without a lease, if it got no renewal.
+    /// From when the node would go on without a lease, if it got no renewal.
     #[must_use]
-    pub fn may_fall_back(self) -> bool {
+    pub fn fallback_from_ns(self) -> Option<u64> {
         let lease = &self.0.shared.catalog_lease;
-        lease.fallback_until_ns > lease.until_ns
+        (lease.fallback_until_ns > lease.until_ns).then_some(lease.until_ns)
     }
 
     /// Judges a command that had arrived by `arrived_ns`.
@@ -63,16 +67,17 @@ impl CatalogCheck<'_> {
         arrived_ns: u64,
     ) -> CatalogVerdict {
         let lease = &self.0.shared.catalog_lease;
-        let can_fall_back = || {
-            arrived_ns < lease.fallback_until_ns
-                && !self.needs_lease(session, command)
-                && !self.would_outwait_user(session, database, command)
+        if self.passes_all(arrived_ns) {
+            return CatalogVerdict::Run;
+        }
+        let needs_lease = if command.spec().name == "exec" {
+            self.0.sessions.unexecuted_commands(session).any(|it| self.needs_lease(session, database, it))
+        } else {
+            self.needs_lease(session, database, command)
         };
-        if self.passes_all(arrived_ns) || can_fall_back() {
+        if arrived_ns < lease.fallback_until_ns && !needs_lease {
             CatalogVerdict::Run
-        } else if arrived_ns < lease.refusing_until_ns
-            && (!may_change_connection(command) || self.needs_lease(session, command))
-        {
+        } else if arrived_ns < lease.refusing_until_ns && (needs_lease || !may_change_connection(command)) {
             CatalogVerdict::Refuse
         } else {
             CatalogVerdict::Wait
@@ -85,35 +90,50 @@ impl CatalogCheck<'_> {
         !shared.catalog.supports(Feature::CatalogLeases)
             || shared.options.location.is_edge()
             || shared.catalog.is_edge(self.0.id())
-            || NodeBug::CatalogLeaseNeverEnds.is_planted()
     }
 
-    fn needs_lease(self, session: SessionId, command: &Command) -> bool {
-        if command.spec().name == "exec" {
-            return self.0.sessions.unexecuted_commands(session).any(uses_replaceable_definition);
+    /// Whether the command must not run by the last known definitions. One for a partition that is out of reach would wait in the router
+    /// until the network is back, and then use an index, a function or permissions that may be gone.
+    fn needs_lease(self, session: SessionId, database: u8, command: &Command) -> bool {
+        if let Some(inner) = once::inner(command) {
+            return self.needs_lease(session, database, &inner);
         }
-        uses_replaceable_definition(command)
-    }
-
-    /// Whether the command's partition is out of reach too. It would then wait in the router until the network is back, and run with
-    /// permissions that may be gone.
-    fn would_outwait_user(self, session: SessionId, database: u8, command: &Command) -> bool {
         let shared = &self.0.shared;
         let catalog = &shared.catalog;
-        let key =
-            command.keys().next().filter(|_| uses_data(command) && catalog.table_revision(Table::Users) > 0);
-        let Some(group) = key.and_then(|key| catalog.group(catalog.resolve(database, key)?)) else {
-            return false;
-        };
+        let spec = command.spec();
+        let is_out_of_reach = |group| !self.reaches(group, session, command);
+        if spec.family() == Family::Search {
+            let name = command.argument(1).filter(|_| Gather::answers(command) && !spec.is_write());
+            let Some(index) = name.and_then(|name| shared.indexes.find(database, name)) else { return true };
+            return catalog
+                .groups_of_index(database, index)
+                .is_ok_and(|groups| groups.into_iter().any(is_out_of_reach));
+        }
+        // A script is named by its digest, so its name never gets another meaning.
+        let is_function = matches!(spec.name, "fcall" | "fcall_ro");
+        let uses_data = spec.place() == Place::Partition || spec.family() == Family::Scripting;
+        let depends_on_user = uses_data && catalog.table_revision(Table::Users) > 0;
+        let implied_key = (is_function && command.keys().next().is_none()).then_some(&b""[..]);
+        let keys = command.keys().take(KEYS_MAX).chain(implied_key);
+        (is_function || depends_on_user)
+            && keys.filter_map(|key| catalog.resolve(database, key)).any(is_out_of_reach)
+    }
+
+    /// Whether this node hears enough of the group's replicas for the command.
+    fn reaches(self, group: GroupId, session: SessionId, command: &Command) -> bool {
+        let shared = &self.0.shared;
+        let Some(group) = shared.catalog.group(group) else { return false };
+        let is_heard = |node| self.0.members().is_alive(node) && !shared.catalog_lease.silent.contains(&node);
         let is_stale_read = command.spec().flags.contains(Flags::READONLY)
             && (group.policy.reads == ReadPolicy::Stale || self.0.plane.router.allows_stale_reads(session));
-        if is_stale_read || group.policy.replication == Replication::Gossip || group.is_moving() {
-            return false;
+        if is_stale_read || group.policy.replication == Replication::Gossip {
+            return group.copies().any(|copy| is_heard(copy.node));
         }
-        let is_reached =
-            |node| self.0.members().is_alive(node) && !shared.catalog_lease.silent.contains(&node);
-        let reached = group.replicas.iter().filter(|placement| is_reached(placement.node)).count();
-        2 * reached <= group.replicas.len()
+        // During a move, the voters may be the old replicas, the new ones, or all.
+        [Some(PlacementState::Joining), Some(PlacementState::Leaving), None].into_iter().any(|excluded| {
+            let voters = || group.replicas.iter().filter(|placement| Some(placement.state) != excluded);
+            2 * voters().filter(|placement| is_heard(placement.node)).count() > voters().count()
+        })
     }
 }
 
@@ -121,20 +141,4 @@ fn may_change_connection(command: &Command) -> bool {
     let spec = command.spec();
     matches!(spec.family(), Family::Connection | Family::Transactions)
         && !matches!(spec.name, "ping" | "once")
-}
-
-fn uses_data(command: &Command) -> bool {
-    let spec = command.spec();
-    spec.place() == Place::Partition || spec.family() == Family::Scripting || spec.name == "once"
-}
-
-/// Whether the command names an index, an alias or a function. A script is named by its digest, so its name never gets another meaning.
-fn uses_replaceable_definition(command: &Command) -> bool {
-    let spec = command.spec();
-    match spec.name {
-        "fcall" | "fcall_ro" => true,
-        "function|kill" | "function|stats" | "function|help" => false,
-        "once" => once::inner(command).is_some_and(|inner| uses_replaceable_definition(&inner)),
-        _ => spec.family() == Family::Search || spec.container() == Some("function"),
-    }
 }

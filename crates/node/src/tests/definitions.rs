@@ -1,6 +1,6 @@
 //! Once a change of the catalog is acknowledged, no node acts on the old definition.
 //!
-//! [`rule_for`] does not compile until it covers every table of the catalog, and each test runs all of its cases.
+//! [`rule_for`] does not compile until it covers every table of the catalog, and each of its cases runs at a node that was stalled.
 
 use keypact_data::Command;
 use keypact_protocol::NodeId;
@@ -21,10 +21,7 @@ struct Case {
 }
 
 enum Rule {
-    /// A node that is cut off refuses the probes.
-    Strict(&'static [Case]),
-    /// A node that is cut off keeps to the definitions that it has.
-    LastKnown(&'static [Case]),
+    Cases(&'static [Case]),
     /// No command of a client acts on the local copy of the rows.
     Internal,
 }
@@ -42,7 +39,7 @@ const REPLACEMENT: &str =
     "FUNCTION LOAD REPLACE #!lua~name=l\nredis.register_function('f',function()return(2)end)";
 const EVALSHA: &str = "EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 1 own:k";
 
-const KEYSPACES: Rule = Rule::LastKnown(&[
+const KEYSPACES: Rule = Rule::Cases(&[
     Case { setup: &[], change: &["KEYSPACE CREATE new"], probe: "KEYSPACE CONTRACT new" },
     Case { setup: &[], change: &["KEYSPACE ALTER own READS stale"], probe: "KEYSPACE CONTRACT own" },
     Case { setup: &["SET own:k v"], change: &["KEYSPACE DROP own"], probe: "GET own:k" },
@@ -50,7 +47,7 @@ const KEYSPACES: Rule = Rule::LastKnown(&[
 
 fn rule_for(table: Table) -> Rule {
     match table {
-        Table::Indexes => Rule::Strict(&[
+        Table::Indexes => Rule::Cases(&[
             Case { setup: &[], change: &[BLUE], probe: "FT.SEARCH blue *" },
             Case { setup: ALIASED, change: &["FT.DROPINDEX blue"], probe: "FT.SEARCH blue *" },
             Case {
@@ -66,30 +63,28 @@ fn rule_for(table: Table) -> Rule {
                 probe: "FT.SEARCH all *",
             },
         ]),
-        Table::Functions => Rule::Strict(&[
+        Table::Functions => Rule::Cases(&[
             Case { setup: &[], change: &[LIBRARY], probe: "FUNCTION LIST" },
             Case { setup: &[LIBRARY], change: &[REPLACEMENT], probe: "FCALL f 1 own:k" },
             Case { setup: &[LIBRARY], change: &["FUNCTION DELETE l"], probe: "FCALL f 1 own:k" },
         ]),
-        Table::Scripts => Rule::LastKnown(&[
+        Table::Scripts => Rule::Cases(&[
             Case { setup: &[], change: &["SCRIPT LOAD return~1"], probe: EVALSHA },
             Case { setup: &["SCRIPT LOAD return~1"], change: &["SCRIPT FLUSH"], probe: EVALSHA },
         ]),
         // A setting tells the nodes to forget the scripts of `EVAL`.
-        Table::Settings => Rule::LastKnown(&[Case {
-            setup: &["EVAL return~1 0"],
-            change: &["SCRIPT FLUSH"],
-            probe: EVALSHA,
-        }]),
-        Table::Users => Rule::LastKnown(&[
+        Table::Settings => {
+            Rule::Cases(&[Case { setup: &["EVAL return~1 0"], change: &["SCRIPT FLUSH"], probe: EVALSHA }])
+        }
+        Table::Users => Rule::Cases(&[
             Case { setup: &["ACL SETUSER u on"], change: &["ACL SETUSER u off"], probe: "ACL LIST" },
             Case { setup: &["ACL SETUSER u on"], change: &["ACL DELUSER u"], probe: "ACL LIST" },
         ]),
-        Table::Topics => Rule::LastKnown(&[
+        Table::Topics => Rule::Cases(&[
             Case { setup: &[], change: &["TOPIC CREATE t ORDER fifo"], probe: "TOPIC LIST" },
             Case { setup: &["TOPIC CREATE t ORDER fifo"], change: &["TOPIC DROP t"], probe: "TOPIC LIST" },
         ]),
-        Table::Databases => Rule::LastKnown(&[Case {
+        Table::Databases => Rule::Cases(&[Case {
             setup: &["KEYSPACE CREATE g DATABASE 1 REPLICATION gossip", "SELECT 1", "SET k v"],
             change: &["SWAPDB 1 2"],
             probe: "GET k",
@@ -104,16 +99,12 @@ fn rule_for(table: Table) -> Rule {
     }
 }
 
-/// Each case, and whether its rule is strict. The tables are enumerated by their stored numbers.
-fn cases() -> impl Iterator<Item = (&'static Case, bool)> {
+/// The tables are enumerated by their stored numbers.
+fn cases() -> impl Iterator<Item = &'static Case> {
     let tables = (0..u8::MAX).map_while(|number| postcard::from_bytes(&[number]).ok());
-    tables.map(rule_for).chain([KEYSPACES]).flat_map(|rule| {
-        let (cases, is_strict) = match rule {
-            Rule::Strict(cases) => (cases, true),
-            Rule::LastKnown(cases) => (cases, false),
-            Rule::Internal => (&[][..], false),
-        };
-        cases.iter().map(move |case| (case, is_strict))
+    tables.map(rule_for).chain([KEYSPACES]).flat_map(|rule| match rule {
+        Rule::Cases(cases) => cases,
+        Rule::Internal => &[],
     })
 }
 
@@ -208,7 +199,7 @@ fn is_followed_after_stall(case: &Case) -> bool {
 
 #[test]
 fn a_stalled_node_catches_up_before_it_acts() {
-    for (case, _) in cases() {
+    for case in cases() {
         assert!(is_followed_after_stall(case), "{:?}", case.change);
     }
 }
@@ -222,15 +213,16 @@ fn both_halves_of_the_lease_are_needed() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_refuses_indexes_and_functions_and_serves_the_rest() {
-    for (case, is_strict) in cases() {
-        let mut scene = Scene::new(case.setup);
-        let old = scene.call(scene.victim, case.probe);
-        scene.cut_off();
-        scene.succeed(scene.leader, case.change);
-        let expected = if is_strict { CatalogCheck::REFUSAL.into() } else { old };
-        assert_eq!(scene.call(scene.victim, case.probe), expected, "{:?}", case.change);
+fn a_node_that_is_cut_off_uses_indexes_and_functions_only_on_partitions_that_it_reaches() {
+    let setup = [LIBRARY, "SCRIPT LOAD return~1", "FT.CREATE all SCHEMA n NUMERIC"];
+    let mut scene = Scene::new(&[ALIASED, &setup].concat());
+    scene.cut_off();
+    scene.succeed(scene.leader, &[REPLACEMENT]);
+    scene.succeed(scene.victim, &["FCALL f 1 own:k", "FT.SEARCH live *", "FT.AGGREGATE live *", EVALSHA]);
+    for text in ["FCALL f 0", "FCALL f 2 own:k k", "FT.SEARCH all *", "FT.DROPINDEX live DD"] {
+        assert_eq!(scene.call(scene.victim, text), CatalogCheck::REFUSAL.into(), "{text}");
     }
+    scene.succeed(scene.victim, &["READONLY", "FT.SEARCH all *"]);
 }
 
 #[test]
@@ -252,8 +244,8 @@ fn no_command_for_a_reachable_partition_waits_when_the_catalog_is_lost() {
 }
 
 #[test]
-fn a_function_that_was_queued_under_a_lease_does_not_run_without_one() {
-    let mut scene = Scene::new(&[LIBRARY, "MULTI", "FCALL f 1 own:k"]);
+fn a_function_that_was_queued_under_a_lease_is_checked_again_at_exec() {
+    let mut scene = Scene::new(&[LIBRARY, "MULTI", "FCALL f 1 k"]);
     scene.cut_off();
     scene.succeed(scene.leader, &[REPLACEMENT]);
     assert_eq!(scene.call(scene.victim, "EXEC"), CatalogCheck::REFUSAL.into());

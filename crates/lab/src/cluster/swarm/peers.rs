@@ -24,9 +24,12 @@ impl Observer<ClusterProcess> for PeerWatch {
         if !(1..=stage.nodes).all(|peer| process.node().members().is_alive(NodeId(peer))) {
             stage.last_unreachable_ns = now_ns;
         }
-        let until_ns = stage.without_catalog_until_ns.entry(node).or_default();
-        *until_ns =
-            if CatalogCheck(process.node()).may_fall_back() { u64::MAX } else { now_ns.min(*until_ns) };
+        // A batch may have run commands before it renewed the lease.
+        let after = CatalogCheck(process.node()).fallback_from_ns();
+        let before = stage.fallback_from_ns.insert(node, after).flatten();
+        if before.into_iter().chain(after).any(|from_ns| from_ns <= process.context.now_ns) {
+            stage.without_catalog_until_ns.insert(node, now_ns);
+        }
         Ok(())
     }
 }

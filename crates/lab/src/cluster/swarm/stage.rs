@@ -147,8 +147,10 @@ pub(super) struct Stage {
     pub(super) last_guess_ns: Option<u64>,
     /// When a node last ran that took another for dead.
     pub(super) last_unreachable_ns: u64,
-    /// By node, until when it was running without renewals of its lease on the catalog. `u64::MAX` if it still is.
+    /// By node, when it last ran by its last known definitions, because it could not renew its lease on the catalog.
     pub(super) without_catalog_until_ns: std::collections::BTreeMap<NodeId, u64>,
+    /// By node, from when on its own clock it will do so, as of its last batch.
+    pub(super) fallback_from_ns: std::collections::BTreeMap<NodeId, Option<u64>>,
     /// By node, the keyspace and name of each entry at which one of its replicas has stopped.
     pub(super) stops: std::collections::BTreeMap<NodeId, Vec<String>>,
     pub(super) backups: Vec<Backup>,

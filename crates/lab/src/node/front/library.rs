@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use keypact_data::Command;
+use keypact_node::internal::CatalogCheck;
 use keypact_resp::{ErrorReply, Limits, Value, ValueParser, encode_command};
 
 use crate::node::driver::PUSH;
@@ -137,6 +138,9 @@ impl Library {
         if let Value::Error(error) = reply {
             if self.expects_full_disk && error.code == "DISKFULL" {
                 error.code = "TRYAGAIN".into();
+            }
+            if error.code == "EXECABORT" && error.message.ends_with(&*CatalogCheck::REFUSAL.message) {
+                *error = CatalogCheck::REFUSAL;
             }
             let is_consequence = error.code == "EXECABORT" || error.message.starts_with("MULTI failed");
             match &self.queueing_error {

@@ -198,11 +198,13 @@ impl Operation {
         announcement: Announcement,
         revision: u64,
     ) -> bool {
+        if NodeBug::ChangeIgnoresLeases.is_planted() && matches!(self.request, Request::Records(_)) {
+            return true;
+        }
         // No client sees the replies to these requests.
         let is_in_force = matches!(self.request, Request::Database(_) | Request::System(_))
             || !cx.catalog().supports(Feature::CatalogLeases)
-            || shared.leases.is_in_force(cx, announcement)
-            || NodeBug::ChangeIgnoresLeases.is_planted();
+            || shared.leases.is_in_force(cx, announcement);
         // An edge may have left without notice.
         let is_excused = |node| {
             matches!(self.request, Request::Records(_)) && node != self.from && cx.catalog().is_edge(node)

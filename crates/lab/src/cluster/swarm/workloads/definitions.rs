@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `definition-is-current` | no reply shows the old definition |
 //!
-//! The manual has two exceptions. An edge may lag, and a node that cannot reach the catalog keeps all but its indexes and functions.
+//! The manual has two exceptions. An edge may lag, and a node that cannot reach the catalog keeps its definitions once its lease has ended.
 
 use keypact_data::{Command, script};
 use keypact_protocol::NodeId;
@@ -36,8 +36,8 @@ enum Kind {
     Keyspace,
 }
 
-const STRICT: [Kind; 3] = [Kind::Function, Kind::Alias, Kind::Index];
-const OTHERS: [Kind; 4] = [Kind::Script, Kind::User, Kind::Topic, Kind::Keyspace];
+const KINDS: [Kind; 7] =
+    [Kind::Function, Kind::Alias, Kind::Index, Kind::Script, Kind::User, Kind::Topic, Kind::Keyspace];
 
 /// Each round has names of its own, because a change with an uncertain outcome may take effect later.
 #[derive(Clone, Copy, Debug)]
@@ -128,9 +128,8 @@ impl Definitions {
     fn check(&self, node: NodeId, round: Round, answer: &Answer) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
         let is_edge = stage.geography.as_ref().is_some_and(|geography| geography.location(node).is_edge());
-        let is_strict = matches!(round.kind, Kind::Function | Kind::Alias | Kind::Index);
         let was_cut_off = stage.without_catalog_until_ns.get(&node) >= Some(&answer.sent_ns);
-        if is_edge || (was_cut_off && !is_strict) {
+        if is_edge || was_cut_off {
             return Ok(());
         }
         stage.counters.add("definition-checked", 1);
@@ -163,9 +162,8 @@ impl Workload for Definitions {
             round.send(client, Step::Change);
         } else {
             self.rounds += 1;
-            let kinds: &[Kind] = if client.random.chance(500_000) { &STRICT } else { &OTHERS };
             client.connect_anywhere(500_000);
-            Round { kind: client.random.pick(kinds), number: self.rounds }.send(client, Step::Define);
+            Round { kind: client.random.pick(&KINDS), number: self.rounds }.send(client, Step::Define);
         }
     }
 
