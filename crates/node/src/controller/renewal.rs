@@ -91,7 +91,8 @@ impl Renewal {
             }
             Comparison::Answer { boot_id, position } => {
                 let is_later = self.positions.get(&from).is_none_or(|it| it.asked_ns < position.asked_ns);
-                if boot_id == cx.boot_id() && is_later {
+                // A node that has missed a swap would nearly always learn of it here, before it needs the fence.
+                if boot_id == cx.boot_id() && is_later && !NodeBug::SwapMissed.is_planted() {
                     self.positions.insert(from, position);
                 }
             }

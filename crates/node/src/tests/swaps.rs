@@ -20,9 +20,12 @@ fn succeed(cluster: &mut Cluster, node: u64, commands: &[&str]) {
     }
 }
 
-/// Cuts these nodes off from the others, but not from each other.
+/// Cuts these nodes off from the others, but not from each other. They do not get the catalog from each other either.
 fn cut_off(cluster: &mut Cluster, nodes: Vec<u64>) {
-    cluster.loses = Box::new(move |from, to, _| nodes.contains(&from) != nodes.contains(&to));
+    cluster.loses = Box::new(move |from, to, frame| {
+        nodes.contains(&from) != nodes.contains(&to)
+            || (nodes.contains(&to) && matches!(frame.0, Frame::Module { .. }))
+    });
 }
 
 /// The replies to a read and a write of database 1 at the returning node after the swap, and then to a read with the network repaired.
@@ -105,9 +108,9 @@ fn a_notification_after_a_swap_has_the_new_number() {
             cluster.wake_next();
         }
     }
-    // The frames must not be relayed either.
+    // The frames must not be relayed either, nor the catalog fetched from the writer.
     cluster.loses = Box::new(move |from, to, frame| {
-        to == leader && (from == controller || matches!(frame.0, Frame::Overlay(_)))
+        to == leader && (from == controller || matches!(frame.0, Frame::Overlay(_) | Frame::Module { .. }))
     });
     assert_eq!(cluster.until_told(&[swap]), ["+OK"]);
     succeed(&mut cluster, writer, &["SET name new"]);
