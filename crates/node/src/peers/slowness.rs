@@ -175,8 +175,12 @@ impl Peers {
     pub(crate) fn measure_own_speed(&mut self, late_ns: u64, syncs: &Samples, now_ns: u64) {
         let own = &mut self.speed;
         own.lateness.record(late_ns / MS, now_ns);
-        // Writes that wait for a very slow disk leave long gaps between the samples, on the other disks too.
-        let fresh_ns = own.fresh_ns + 2 * self.delays.longest_sync_ms() * MS;
+        // Writes that wait for a very slow disk leave long gaps between the samples, on the other disks too. But a disk that
+        // has been idle since its slow syncs may have recovered.
+        let report = self.delays.of(self.own);
+        let may_have_recovered = report.synced_ms > 0 && report.syncing_ms == 0;
+        let gap_ms = if may_have_recovered { 0 } else { 2 * self.delays.longest_sync_ms() };
+        let fresh_ns = own.fresh_ns + gap_ms * MS;
         own.sync_ms = syncs.median_ms(now_ns.saturating_sub(fresh_ns));
         own.measure_cpu(now_ns);
         if (1..=now_ns).contains(&own.overdue_until_ns) {
