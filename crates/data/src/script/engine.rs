@@ -203,13 +203,7 @@ impl Engine {
             }
         }
         streams.finish(host.partition, &replies);
-        if host.partition.effects_bytes() > 0 {
-            for record in &optional_records {
-                if host.partition.effects_bytes() + record.encoded_len() <= entry_limit {
-                    drop(host.partition.evaluate(record));
-                }
-            }
-        }
+        add_optional_records(host.partition, &optional_records, entry_limit);
         let may_be_followed = host.partition.effects_bytes() > 0 && !streams.has_skipped_reply;
         let footprint = may_be_followed.then(|| Footprint::of(host.partition)).flatten();
         let log = self.vm.as_deref().map(Vm::take_log).unwrap_or_default();
@@ -446,4 +440,16 @@ fn run_transaction(
         }
     }
     Ok(Value::Array(replies))
+}
+
+/// Adds the records that still fit, if the batch needs an entry anyway.
+fn add_optional_records(partition: &mut Partition, records: &[Command], entry_limit: usize) {
+    if partition.effects_bytes() == 0 {
+        return;
+    }
+    for record in records {
+        if partition.effects_bytes() + record.encoded_len() <= entry_limit {
+            drop(partition.evaluate(record));
+        }
+    }
 }

@@ -238,18 +238,7 @@ impl Holder {
             return Err(Answer::NotYet.into());
         }
         let is_moving = ask.keeper == ask.subject.log && cx.may_have_moved_since(ask.keeper, ask.revision);
-        let start = match ask.question {
-            Question::Read { start: Start::At(_), .. } => None,
-            Question::Read { .. } if lacks_setting(cx, ask.keeper) => return Err(Answer::NotYet.into()),
-            Question::Read { start: Start::Now { .. }, .. } if is_moving => return Err(Answer::NotYet.into()),
-            Question::Read { start: Start::Now { scan: Some(scan) }, .. } => {
-                if cx.replica(ask.keeper).is_some_and(|replica| replica.core.has_provisional_deadlines()) {
-                    return Err(Answer::NotYet.into());
-                }
-                Some(self.scans.open(cx, (scan, ask.keeper), ask.revision)?)
-            }
-            _ => None,
-        };
+        let start = self.begin_read(cx, ask, is_moving)?;
         let chain = self.locate_chain(cx, link, ask)?;
         let chain = chain.map(|(position, end)| Chain {
             index: self.retention.index(ask.subject.log),
@@ -299,6 +288,27 @@ impl Holder {
                 Ok((Answer::Window(Box::new(window)), records))
             }
             Question::Page { .. } => unreachable!("answered above"),
+        }
+    }
+
+    /// Checks that a new reader can start now. If it wants a scan, opens that and returns its place in the log.
+    fn begin_read(
+        &mut self,
+        cx: &mut Services<'_>,
+        ask: &Ask,
+        is_moving: bool,
+    ) -> Result<Option<Point>, Answer> {
+        match ask.question {
+            Question::Read { start: Start::At(_), .. } => Ok(None),
+            Question::Read { .. } if lacks_setting(cx, ask.keeper) => Err(Answer::NotYet),
+            Question::Read { start: Start::Now { .. }, .. } if is_moving => Err(Answer::NotYet),
+            Question::Read { start: Start::Now { scan: Some(scan) }, .. } => {
+                if cx.replica(ask.keeper).is_some_and(|replica| replica.core.has_provisional_deadlines()) {
+                    return Err(Answer::NotYet);
+                }
+                self.scans.open(cx, (scan, ask.keeper), ask.revision).map(Some)
+            }
+            _ => Ok(None),
         }
     }
 
