@@ -10,6 +10,7 @@ use keypact_node::internal::{CatalogCheck, CatalogVerdict};
 
 use crate::access::Access;
 use crate::host::Host;
+use crate::users::permissions::check;
 
 /// Without a lease, the waiting commands are judged again at most this often. The node's own timers cause enough batches.
 const REVIEW_NS: u64 = 20_000_000;
@@ -83,10 +84,20 @@ impl CatalogGate {
         let arrived_ns = clients.awaiting_catalog.remove(&id).unwrap_or(host.context.now_ns);
         let database = clients.current(id).next_database();
         let verdict = CatalogCheck(&host.node).judge(id, database, command, arrived_ns);
+        if CatalogCheck(&host.node).trusts_users(arrived_ns) {
+            if self.provisional.remove(&id) {
+                access.set_account(host, id, access.users.anonymous());
+            }
+            // A command that is going to be denied has nothing to wait for.
+            let account = host.world.clients.current(id).profile.account.as_ref();
+            if verdict != CatalogVerdict::Run
+                && account.is_none_or(|account| check(&host.node, account, database, command).is_err())
+            {
+                return CatalogVerdict::Run;
+            }
+        }
         if verdict == CatalogVerdict::Wait {
-            clients.awaiting_catalog.insert(id, arrived_ns);
-        } else if verdict == CatalogVerdict::Run && self.provisional.remove(&id) {
-            access.set_account(host, id, access.users.anonymous());
+            host.world.clients.awaiting_catalog.insert(id, arrived_ns);
         }
         verdict
     }

@@ -57,6 +57,12 @@ impl CatalogCheck<'_> {
         (lease.fallback_until_ns > lease.until_ns).then_some(lease.until_ns)
     }
 
+    /// Whether the node's users decide on a command that has arrived by this time, even if it must wait for another reason.
+    #[must_use]
+    pub fn trusts_users(self, arrived_ns: u64) -> bool {
+        self.passes_all(arrived_ns) || arrived_ns < self.0.shared.catalog_lease.fallback_until_ns
+    }
+
     /// Judges a command that had arrived by `arrived_ns`.
     #[must_use]
     pub fn judge(
