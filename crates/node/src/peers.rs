@@ -282,6 +282,7 @@ impl Peers {
     pub(crate) fn ping_round(&mut self, cluster_version: u32, context: Context, io: &mut dyn NodeIo) {
         self.ping_round += 1;
         let is_full_round = self.ping_round.is_multiple_of(RARE_PING_ROUNDS);
+        self.clock.begin_ping_round(is_full_round);
         if cluster_version < self.versions.supported {
             self.repeat_advertisement(io);
         }

@@ -100,6 +100,9 @@ pub(crate) struct ClusterClock {
     own_ns: i64,
     /// That clock has jumped forward, as it does if the machine was suspended, and no other has been compared since.
     may_have_slept: bool,
+    /// Whether the current round of pings carries the time, and whether a peer has lacked it since that began.
+    stamps_round: bool,
+    is_wanted: bool,
 }
 
 fn nanoseconds(ms: u64) -> i64 {
@@ -161,6 +164,7 @@ impl ClusterClock {
     #[inline]
     pub(super) fn stamp(&self, frame: PeerFrame) -> PeerFrame {
         let is_carrier = match &frame.0 {
+            Frame::Signal(Signal::TimedPing { .. }) if !self.stamps_round => false,
             Frame::Signal(Signal::Ping { .. } | Signal::TimedPing { .. }) => self.carriers != Carriers::None,
             Frame::Message(PeerMessage::Heartbeats { .. })
             | Frame::Signal(_)
@@ -196,12 +200,20 @@ impl ClusterClock {
             has_stepped: false,
             own_ns: i64::MAX,
             may_have_slept: false,
+            stamps_round: true,
+            is_wanted: false,
         }
     }
 
     /// Whether the time was confirmed, or has stepped by more than the skew bound, since the last call.
     pub(crate) fn take_step(&mut self) -> bool {
         core::mem::take(&mut self.has_stepped)
+    }
+
+    /// Once all nodes know the time, it is enough that the rounds which reach every peer carry it.
+    pub(super) fn begin_ping_round(&mut self, is_full: bool) {
+        let is_wanted = core::mem::take(&mut self.is_wanted);
+        self.stamps_round = is_full || is_wanted || self.may_be_behind() || self.carriers == Carriers::All;
     }
 
     /// Notes the present time, which the following frames carry.
@@ -235,6 +247,7 @@ impl ClusterClock {
     /// Takes the time of a peer's frame, or one from this node's files.
     pub(crate) fn observe(&mut self, from: NodeId, time: Timestamp, own: Context) {
         let offset_ns = offset_ns(time.unix_ns, own.now_ns);
+        self.is_wanted |= !time.is_confirmed;
         match (self.is_confirmed(), time.is_confirmed) {
             (false, _) if !self.witnesses.trusts(from) => {}
             (false, true) => self.confirm(offset_ns),
