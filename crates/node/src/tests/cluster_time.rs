@@ -126,6 +126,7 @@ fn fields_scripts_transactions_and_tokens_get_provisional_deadlines() {
         assert!(ABOUT_HALF_AN_HOUR.contains(&number(cluster, 3, text)), "{text}");
     }
     assert_eq!(number(cluster, 3, once), 1);
+    cluster.advance(1_000);
     let hashes = [1, 2, 3].map(|node| cluster.nodes[&node].partition().state_hash());
     assert_eq!(hashes, [hashes[0]; 3]);
 }
