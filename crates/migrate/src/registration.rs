@@ -127,7 +127,9 @@ impl Registration {
 
     /// Records that a command may still take effect, so that the next connection fences it first.
     pub(crate) fn doubt(&self) {
-        if !NodeBug::ImportResendsUnfenced.is_planted() {
+        // A later fence would make up for the one that this injected bug omits at the start.
+        let never_fences = self.run > 1 && NodeBug::ImportOvertakesKilledRun.is_planted();
+        if !never_fences && !NodeBug::ImportResendsUnfenced.is_planted() {
             self.doubts.fetch_add(1, SeqCst);
         }
     }
