@@ -6,6 +6,8 @@
 //! | `quota-is-kept` | the second half of a pipeline takes at least half of the time that the rate prescribes, whatever the clocks do |
 //! | `liveness` | finally a whole pipeline succeeds, if the cluster's version has allowed the user |
 
+use keypact_node::internal::CatalogCheck;
+use keypact_resp::Value;
 use keypact_simulator::{SECOND_NS, Violation};
 
 use crate::clients::{self, Answer, Workload, require};
@@ -60,10 +62,11 @@ impl Workload for Quotas {
             (Step::LogIn, None) => self.next = Step::Pipeline,
             (Step::Pipeline, error) if !answer.is_broken => {
                 let elapsed_ns = answer.now_ns - answer.sent_ns;
-                require(elapsed_ns >= SECOND_NS / 2, "quota-is-kept", || {
+                let least_ns = least_duration_ns(&answer.replies);
+                require(elapsed_ns >= least_ns, "quota-is-kept", || {
                     format!("{} commands took {elapsed_ns} ns at a rate of {RATE}", 2 * RATE)
                 })?;
-                self.stage.borrow_mut().counters.add("pipeline-throttled", 1);
+                self.stage.borrow_mut().counters.add("pipeline-throttled", u64::from(least_ns > 0));
                 self.is_served = client.is_healed() && error.is_none();
             }
             // The cluster may be below the rule's version, or the node may not know the user yet.
@@ -80,5 +83,25 @@ impl Workload for Quotas {
     fn unfinished(&self) -> Option<String> {
         (self.next != Step::Create && !self.is_served)
             .then(|| "a pipeline of the user with a quota".to_owned())
+    }
+}
+
+/// Half of the time that the rate prescribes. A node that cannot confirm its users refuses commands before any quota counts them.
+fn least_duration_ns(replies: &[Value]) -> u64 {
+    let is_refused = |reply: &Value| matches!(reply, Value::Error(error) if *error == CatalogCheck::REFUSAL);
+    let counted = replies.iter().filter(|reply| !is_refused(reply)).count();
+    counted.saturating_sub(RATE) as u64 * SECOND_NS / RATE as u64 / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_commands_that_fail_the_catalog_check_use_no_quota() {
+        let mut replies = vec![Value::error("CLUSTERDOWN", "no leader"); 2 * RATE];
+        assert_eq!(least_duration_ns(&replies), SECOND_NS / 2);
+        replies[0] = Value::Error(CatalogCheck::REFUSAL);
+        assert_eq!(least_duration_ns(&replies), SECOND_NS * 2 / 5);
     }
 }
