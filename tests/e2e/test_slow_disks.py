@@ -1,7 +1,6 @@
 """Clusters in which every disk takes long to sync."""
 
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness import wait_for
@@ -69,10 +68,5 @@ def test_syncs_that_outlast_the_limit_for_a_hung_disk_fail_no_write(make_slow_cl
     node = make_slow_cluster(3, 2500).nodes[0]
     create_keyspaces(node)
     slow.touch()
-
-    def write(name):
-        with node.connect() as connection:
-            return connection("INCR", f"{name}:k")
-
-    with ThreadPoolExecutor() as pool:
-        assert list(pool.map(write, REPLICATIONS)) == [2, 2, 2]
+    # Writes that queue behind each other's syncs can reach the command timeout, which does not grow.
+    assert [node("INCR", f"{name}:k") for name in REPLICATIONS] == [2, 2, 2]
