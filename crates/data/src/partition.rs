@@ -6,6 +6,7 @@ pub(crate) mod defragment;
 pub(crate) mod detach;
 pub(crate) mod evaluation;
 pub(crate) mod loader;
+mod provisional;
 pub(crate) mod retired;
 pub(crate) mod services;
 

@@ -12,6 +12,7 @@ use keypact_resp::{Arguments, Value};
 
 use super::Store;
 use super::slot::Slot;
+use crate::Command;
 use crate::arguments::Reply;
 use crate::command::context::Write;
 use crate::command::cost::weights::{KEY, LOADED_BYTE};
@@ -21,7 +22,6 @@ use crate::containers::u64_at;
 use crate::entry::once::table::records;
 use crate::values::Kind;
 use crate::values::collection::Collection;
-use crate::{Command, Partition};
 
 /// The most that one entry advances a provisional time. The leader must log entries more often than this.
 pub const LEAP_MS: u64 = 400;
@@ -64,13 +64,6 @@ pub struct ProvisionalTime {
 }
 
 impl ProvisionalTime {
-    /// `None` unless the partition's time is provisional.
-    #[inline]
-    #[must_use]
-    pub fn of(partition: &Partition) -> Option<&ProvisionalTime> {
-        partition.store.provisional.as_deref()
-    }
-
     /// The time that the partition would have after an entry with this stamp, if it has `applied_ms` now.
     #[cold]
     #[must_use]
