@@ -15,6 +15,7 @@ mod operations;
 mod peers;
 mod snapshot;
 mod stage;
+mod themes;
 mod variations;
 mod workloads;
 
@@ -36,6 +37,7 @@ use self::followers::{FollowedBackup, Import, Operator, Standby};
 use self::operations::{Backups, Changes, DelayedFrames, Resets, SlowDisks, SlowNode, Stops};
 use self::peers::PeerWatch;
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
+use self::themes::Theme;
 use self::workloads::{
     Announcements, Bank, COMMAND_TIMEOUT_MS, Deadlines, Definitions, Documents, Evictions, Filters,
     Histories, Mirrors, Panics, Queues, Quotas, Resends, Revisions, Revocations, StopWatch, Users,
@@ -87,6 +89,7 @@ static SOMETIMES: LazyLock<Vec<&'static str>> = LazyLock::new(|| {
         .chain(CHECKED.iter().copied())
         .chain(followers::COUNTERS)
         .chain(front::COUNTERS)
+        .chain(themes::counter_names())
         .collect()
 });
 
@@ -250,6 +253,35 @@ fn draw_keyspaces(stage: &Stage, random: &mut Random) -> Vec<Keyspace> {
     keyspaces
 }
 
+/// Draws the features, faults and keyspaces.
+fn draw_stage(theme: Option<&dyn Theme>, random: &mut Random) -> (Swarm, Stage) {
+    let mut variations = variations::Variations::draw(random);
+    variations.has_slow_disks &= theme.is_none();
+    let is_focused = random.chance(FOCUSED_PPM) || variations.has_slow_disks || theme.is_some();
+    let features = match theme {
+        Some(theme) => theme.draw_features(random),
+        None if is_focused => draw_focus(variations.has_slow_disks, random),
+        None => draw_features(random),
+    };
+    let (mut swarm, mut stage) = draw_faults(features, is_focused, random);
+    stage.variations = variations;
+    if !is_focused {
+        stage.features.extend(variations.has_panics.then_some(Feature::Panics));
+        stage.features.extend(variations.has_definitions.then_some(Feature::Definitions));
+        gateways::draw(&mut swarm, &mut stage, random);
+    }
+    stage.has_small_feeds = stage.has(Feature::Feeds) && random.clone().fork().chance(SMALL_FEEDS_PPM);
+    if stage.has_small_feeds && !stage.has(Feature::Alter) {
+        stage.features.push(Feature::Alter);
+    }
+    stage.keyspaces = draw_keyspaces(&stage, random);
+    if let Some(theme) = theme {
+        theme.prepare(&mut swarm, &mut stage, random);
+        stage.nodes = swarm.nodes as u64;
+    }
+    (swarm, stage)
+}
+
 /// Clients that cache the keys of one database.
 fn draw_caching(stage: &Stage, random: &mut Random) -> CachingWorkload {
     let at = stage.pick(|keyspace| keyspace.class != Class::Imported, random).expect("`default` is one");
@@ -268,12 +300,12 @@ fn draw_caching(stage: &Stage, random: &mut Random) -> CachingWorkload {
     CachingWorkload::new(database, keyspaces, 1, 2)
 }
 
-/// Adds the clients of each feature that the seed has drawn.
-fn assemble_clients(stage: Stage, random: &mut Random) -> SwarmClients {
-    fn add<W: Workload + 'static>(clients: &mut SwarmClients, workload: Option<W>) {
-        workload.into_iter().for_each(|workload| clients.add(Driver::new(workload).closing_connections()));
-    }
+fn add<W: Workload + 'static>(clients: &mut SwarmClients, workload: Option<W>) {
+    workload.into_iter().for_each(|workload| clients.add(Driver::new(workload).closing_connections()));
+}
 
+/// Adds the clients of each feature that the seed has drawn.
+fn assemble_clients(stage: Stage, theme: Option<&dyn Theme>, random: &mut Random) -> SwarmClients {
     keypact_data::containment::injected::allow();
     let (features, loses_disks) = (stage.features.clone(), stage.loses_disks);
     let any = |wanted: &[Feature]| wanted.iter().any(|feature| features.contains(feature));
@@ -326,6 +358,9 @@ fn assemble_clients(stage: Stage, random: &mut Random) -> SwarmClients {
         clients,
         (any(&[Feature::Definitions]) && !any(&[Feature::Upgrade])).then(|| Definitions::new(stage())),
     );
+    if let Some(theme) = theme {
+        theme.add_clients(clients, &shared, random);
+    }
     mix
 }
 
@@ -415,27 +450,14 @@ impl Scenario for SwarmScenario {
     }
 
     fn setup(&self, random: &mut Random) -> SwarmSetup {
-        let variations = variations::Variations::draw(random);
-        let is_focused = random.chance(FOCUSED_PPM) || variations.has_slow_disks;
-        let features =
-            if is_focused { draw_focus(variations.has_slow_disks, random) } else { draw_features(random) };
-        let (mut swarm, mut stage) = draw_faults(features, is_focused, random);
-        stage.variations = variations;
-        if !is_focused {
-            stage.features.extend(variations.has_panics.then_some(Feature::Panics));
-            stage.features.extend(variations.has_definitions.then_some(Feature::Definitions));
-            gateways::draw(&mut swarm, &mut stage, random);
-        }
+        let theme = themes::draw(random);
+        let (swarm, stage) = draw_stage(theme, random);
+        let variations = stage.variations;
         let [has_gateway, has_storage, has_repairs] =
             [Feature::Gateways, Feature::Storage, Feature::Repairs].map(|feature| stage.has(feature));
-        stage.has_small_feeds = stage.has(Feature::Feeds) && random.clone().fork().chance(SMALL_FEEDS_PPM);
-        if stage.has_small_feeds && !stage.has(Feature::Alter) {
-            stage.features.push(Feature::Alter);
-        }
-        stage.keyspaces = draw_keyspaces(&stage, random);
         let (geography, loses_disks) = (stage.geography.clone(), stage.loses_disks);
         let (is_upgrading, clock_error_ms) = (stage.has(Feature::Upgrade), stage.clock_error_ms);
-        let mut setup = assemble(swarm, assemble_clients(stage, random));
+        let mut setup = assemble(swarm, assemble_clients(stage, theme, random));
         if has_gateway {
             setup.configs.iter_mut().for_each(|(options, _)| gateways::configure(options));
             setup.disks.iter_mut().for_each(|disk| disk.admits_gateways = true);
@@ -470,7 +492,12 @@ impl Scenario for SwarmScenario {
         let clocks = ClockWatch::new(Shared::clone(clients.director().stage()), &disks);
         let peers = PeerWatch(Shared::clone(clients.director().stage()));
         let stops = StopWatch(Shared::clone(clients.director().stage()));
-        Setup { swarm, configs, disks, clients, observer: (observer, (clocks, (peers, stops))) }
+        let mut setup =
+            Setup { swarm, configs, disks, clients, observer: (observer, (clocks, (peers, stops))) };
+        if let Some(theme) = theme {
+            theme.configure(&mut setup, random);
+        }
+        setup
     }
 
     /// The workloads have judged their histories by now.

@@ -1,0 +1,7 @@
+//! The theme of aimed.
+
+use super::Theme;
+
+pub(super) struct Aimed;
+
+impl Theme for Aimed {}

@@ -1,0 +1,7 @@
+//! The theme of commands.
+
+use super::Theme;
+
+pub(super) struct EveryCommand;
+
+impl Theme for EveryCommand {}
