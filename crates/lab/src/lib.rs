@@ -15,6 +15,7 @@ pub mod claims;
 mod clients;
 mod cluster;
 pub mod comparison;
+mod exemptions;
 mod node;
 mod plants;
 pub mod report;
@@ -49,5 +50,6 @@ pub mod internal {
     pub use crate::advice::regions::{Geography, Region, RegionalAdvice};
     pub use crate::advice::subject::Subject;
     pub use crate::cluster::swarm::PAIR_PREFIX;
+    pub use crate::exemptions::{ExemptionInfo, exemptions};
     pub use crate::report::rate_caveat;
 }

@@ -5,9 +5,10 @@ use std::fmt;
 use std::ops::{ControlFlow, Range};
 use std::time::Instant;
 
-use keypact_simulator::{Printer, Report, Scenario, Tally, run_seed, run_seeds};
+use keypact_simulator::{Counters, Printer, Report, Scenario, Tally, run_seed, run_seeds};
 use serde::Serialize;
 
+use crate::exemptions;
 use crate::plants::{PLANTS_BUILT_IN, PlantInfo, Switched, plants};
 use crate::scenarios::{ENTRIES, scenarios};
 
@@ -194,7 +195,12 @@ pub(crate) fn run_scenario<S: Scenario>(scenario: &S, seeds: Range<u64>, options
         violations.collect()
     };
     let (mut done, mut simulated_ns) = (0, 0);
+    let mut exempted = Counters::default();
+    // A traced seed runs on this thread, where other work may have left counts.
+    exemptions::take_uses();
     let mut each = |report: &Report| {
+        // This runs on the seed's thread.
+        exempted.merge(&exemptions::take_uses());
         done += 1;
         simulated_ns += report.simulated_ns;
         let violations = violations(report);
@@ -202,7 +208,7 @@ pub(crate) fn run_scenario<S: Scenario>(scenario: &S, seeds: Range<u64>, options
         let stop = stop_at_violation && !violations.is_empty();
         if stop { ControlFlow::Break(()) } else { told }
     };
-    let report = match trace {
+    let mut report = match trace {
         Some(printer) => {
             let report = run_seed(scenario, seeds.start, Some(printer));
             let _: ControlFlow<()> = each(&report);
@@ -210,6 +216,7 @@ pub(crate) fn run_scenario<S: Scenario>(scenario: &S, seeds: Range<u64>, options
         }
         None => run_seeds(scenario, seeds.start, count, threads, each),
     };
+    report.sometimes.merge(&exempted);
     let wall_seconds = begun.elapsed().as_secs_f64().max(1e-9);
     let violations = violations(&report);
     assert!(violations.len() == report.failures.len(), "every failed seed has one violation");
