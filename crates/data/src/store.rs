@@ -435,7 +435,9 @@ impl Store {
             return;
         }
         self.abort_copy();
-        self.trackers.note_flush();
+        if !Bug::IndexMissesFlush.is_planted() {
+            self.trackers.note_flush();
+        }
         self.local.leftover_count.set(0);
         self.local.all_ready = self.local.tracks_ready;
         self.local.changes += flushed.len() as u64;
@@ -477,7 +479,7 @@ impl Store {
         if self.local.changed_keys.is_enabled() && !self.is_evaluating() {
             self.local.changed_keys.record(key);
         }
-        if !self.watches.0.is_empty() {
+        if !self.watches.0.is_empty() && (kind.is_some() || !Bug::DeleteKeepsWatch.is_planted()) {
             self.watches.invalidate(key);
         }
         if self.local.tracks_ready
@@ -568,7 +570,7 @@ impl Store {
             let key = crate::containers::join(&[self.contents.expiring(deadline, at).key()]);
             if self.scope.is_leftover(&key) {
                 self.discard(at, &key);
-            } else if self.transactions.pins(&key) {
+            } else if self.transactions.pins(&key) && !Bug::ExpiryIgnoresLocks.is_planted() {
                 return;
             } else {
                 self.replace(at, &key, None);

@@ -193,6 +193,13 @@ plants! {
     (QueryOmitsPartition, "query-omits-partition", "swarm", "a query leaves out a partition that has refused or failed"),
     (QueryDuringBuild, "query-during-build", "swarm", "a query is answered from an index that is still being built"),
     (QueryIgnoresLocks, "query-ignores-locks", "swarm", "a query does not wait for the outcome of prepared transactions"),
+    (DeleteKeepsWatch, "delete-keeps-watch", "swarm", "the removal of a key does not break the watches on it"),
+    (AclChecksFirstKey, "acl-checks-first-key", "swarm", "a user needs permission only for the first key of a command"),
+    (IndexMissesFlush, "index-misses-flush", "swarm", "an index keeps the documents that a flush has removed"),
+    (LeaseKeptAfterTransfer, "lease-kept-after-transfer", "swarm", "a leader keeps its lease after it has told another member to campaign"),
+    (NewTailReadsEarly, "new-tail-reads-early", "swarm", "a new tail reads from its own commit index, although the previous tail was ahead"),
+    (ExpiryIgnoresLocks, "expiry-ignores-locks", "swarm", "an expired key is removed although a prepared transaction has locked it"),
+    (RenameDropsDeadline, "rename-drops-deadline", "swarm", "a key loses its deadline when it is renamed within a partition"),
 }
 
 impl Bug {

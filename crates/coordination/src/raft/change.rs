@@ -283,7 +283,7 @@ impl Raft {
     /// Asks `to` to campaign immediately, and gives up the lease for the rest of the term.
     fn send_timeout_now(&mut self, to: NodeId, out: &mut impl Sink<Raft>) {
         let State::Leader(leader) = &mut self.state else { unreachable!("only a leader transfers") };
-        leader.lease_void = true;
+        leader.lease_void = !keypact_protocol::Bug::LeaseKeptAfterTransfer.is_planted();
         self.counters.transfers_told += 1;
         let message = self.message(Body::TimeoutNow);
         // Early: it only triggers an election, which needs a quorum like any other.

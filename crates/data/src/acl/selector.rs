@@ -135,6 +135,9 @@ impl Selector {
             if !flags.contains(&"not_key") && !self.keys.iter().any(grants) {
                 return Err(Denial::new(Reason::Key, key));
             }
+            if keypact_protocol::Bug::AclChecksFirstKey.is_planted() {
+                break;
+            }
         }
         match command.spec().name {
             "keyrange" | "keyspace|losses" if !self.reads_all_under(range_prefix) => {

@@ -214,6 +214,9 @@ fn rename(write: &mut Write<'_>, arguments: &Arguments, overwrite: bool) -> Repl
     let moves = source != destination && (overwrite || !write.exists(destination));
     if moves {
         duplicate(write, source, destination);
+        if keypact_protocol::Bug::RenameDropsDeadline.is_planted() {
+            write.store.set_deadline(write.store.locate(destination), destination, None);
+        }
         write.store.replace(write.store.locate(source), source, None);
         write.store.notify(Class::Generic, "rename_from", source);
         write.store.notify(Class::Generic, "rename_to", destination);

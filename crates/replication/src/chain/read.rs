@@ -7,7 +7,7 @@
 
 use alloc::vec::Vec;
 
-use keypact_protocol::{NodeId, Plant, ReadLevel, Refusal, Reply, RequestId, Sink, planted};
+use keypact_protocol::{Bug, NodeId, Plant, ReadLevel, Refusal, Reply, RequestId, Sink, planted};
 
 use super::{Body, Chain, MemberState};
 
@@ -105,7 +105,7 @@ impl Chain {
     /// ahead of this member's commit index, but not of its log.
     pub(super) fn read_index(&self) -> u64 {
         assert!(self.is_tail(), "only the tail calls this");
-        self.commit.max(self.epoch_start)
+        if Bug::NewTailReadsEarly.is_planted() { self.commit } else { self.commit.max(self.epoch_start) }
     }
 
     /// Sends the tail one query for all queued reads, unless a query is already in flight.
