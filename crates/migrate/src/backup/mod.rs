@@ -16,6 +16,8 @@ pub mod load;
 pub mod progress;
 pub mod ranges;
 mod records;
+pub mod recover;
+pub mod restore;
 pub mod session;
 pub mod summary;
 pub mod survey;

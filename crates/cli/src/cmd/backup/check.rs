@@ -9,37 +9,13 @@ use keypact_migrate::backup::entries;
 use keypact_migrate::backup::layout::names_without_feed;
 use keypact_migrate::backup::progress::Progress;
 use keypact_migrate::backup::ranges::{self, Candidate, Range};
+use keypact_migrate::backup::restore::{check_format, verify};
 use keypact_migrate::backup::summary::Summary;
 use keypact_migrate::backup::survey::describe_copy;
-use keypact_node::backup::FORMAT;
 use serde_json::json;
 
 use crate::failure::Failure;
 use crate::output::{note, say};
-
-pub(super) fn check_format(backup: &Reader) -> Result<(), Failure> {
-    match &backup.manifest().format {
-        format if format == FORMAT => Ok(()),
-        format => {
-            Err(Failure::cannot(format!("the backup has format {format:?}; this release reads {FORMAT}")))
-        }
-    }
-}
-
-/// Checks and decodes the files of the full backup, and passes each to `each`.
-pub(super) fn verify(
-    backup: &Reader,
-    each: &mut dyn FnMut(&[u8]) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    let (mut progress, mut done) = (Progress::bytes("verifying", backup.manifest().bytes), 0);
-    for file in backup.files() {
-        let file = file?;
-        each(&file)?;
-        done += file.len() as u64;
-        progress.set(done);
-    }
-    Ok(())
-}
 
 fn verify_changes(backup: &Reader, files: u64) -> Result<(), Failure> {
     let mut progress = (files > 0).then(|| Progress::files("verifying changes", files));

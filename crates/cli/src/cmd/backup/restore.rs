@@ -3,17 +3,11 @@
 use std::ffi::OsString;
 use std::time::Instant;
 
-use keypact_backup::{Location, Reader};
-use keypact_migrate::backup::contents::{Contents, Tally};
+use keypact_backup::Location;
 use keypact_migrate::backup::full::cluster_time_ms;
 use keypact_migrate::backup::keyspaces::Regions;
-use keypact_migrate::backup::load::Load;
 use keypact_migrate::backup::ranges;
-use keypact_migrate::backup::session::Error;
-use keypact_migrate::backup::summary::Summary;
-use keypact_migrate::backup::survey::Survey;
-use keypact_migrate::backup::time;
-use keypact_migrate::backup::users::UserFilter;
+use keypact_migrate::backup::restore::{self, Login};
 use serde_json::json;
 
 use super::secrets::DecryptFlags;
@@ -21,7 +15,7 @@ use super::{S3Flags, check, open_session};
 use crate::connect::Connect;
 use crate::failure::Failure;
 use crate::input::{moment, size};
-use crate::output::{agreeing, counted, note, say, say_json};
+use crate::output::{say, say_json};
 
 const AFTER: &str = "\
 Examples:
@@ -35,8 +29,6 @@ The cluster may have any number of nodes, and must hold no keys. Every checksum 
 With --keyspace, all this holds for that keyspace alone, and the others keep serving.
 To find the time of a mistake for --at, use `keypact changes`.
 Exit codes: 0 done; 1 the backup is damaged or incomplete; 2 any other failure.";
-
-const RERUN: &str = "The restore did not finish: run it again, or end it with `keypact restore --abort`.";
 
 /// Load a backup into a running cluster that holds no keys, or one keyspace into any cluster
 #[derive(clap::Args)]
@@ -99,43 +91,20 @@ impl Restore {
             return check::run(backups, &keys, self.json);
         }
         let at_ms = self.at.as_ref().map(|moment| self.resolve(moment)).transpose()?;
-        let mut candidate = ranges::choose(backups, at_ms)?;
-        check::check_format(&candidate.backup)?;
-        candidate.backup.unlock(&keys)?;
-        // Wrong credentials should not cost a pass over the whole backup.
-        open_session(&self.connect)?.info()?;
-        let survey = Survey::plan(&candidate, at_ms, self.keyspace.as_deref(), &keys)?;
-        let was_protected = self.requires_password();
-        let open = self.verify(&candidate.backup, survey.as_ref(), was_protected)?;
-        let mut summary = Summary::new(candidate.backup.manifest());
-        survey.iter().flat_map(|survey| &survey.warnings).for_each(|warning| summary.warn(warning.clone()));
-        let load = Load {
-            contents: Contents {
-                backup: &candidate.backup,
-                survey: survey.as_ref(),
-                memory_bytes: self.memory,
-            },
-            skip_users: self.skip_users,
+        let command = restore::Restore {
+            at_ms,
+            keyspace: self.keyspace.as_deref(),
             replaces: self.replace,
+            memory_bytes: self.memory,
+            allow_no_password: self.allow_no_password,
+            skip_users: self.skip_users,
             regions: if self.ignore_regions { Regions::Ignore } else { Regions::Keep },
-            advice: RERUN,
+            connect: &|login| match login {
+                Login::Operator => open_session(&self.connect),
+                Login::Anonymous => open_session(&self.connect.anonymous()),
+            },
         };
-        let (warnings, tally) = load.run(&mut open_session(&self.connect)?)?;
-        summary.warnings.extend(warnings);
-        // A node without a configured password is also opened by a default user that relies on one.
-        let is_opened = || was_protected && !self.requires_password();
-        if let Some(open) = if open.is_empty() { is_opened().then_some("default") } else { Some(&*open) } {
-            summary.warn(format!(
-                "anyone who can reach the cluster can now log in without a password as: {open}"
-            ));
-        }
-        let at_ms = at_ms.unwrap_or(candidate.range.to_ms);
-        summary.extra =
-            json!({ "at_ms": at_ms, "changes": survey.as_ref().map_or(0, |survey| survey.changes) });
-        if let Some((survey, tally)) = survey.zip(tally) {
-            note(format!("applied {}, up to {}", counted(survey.changes, "change"), time::show(at_ms)));
-            count_keys(&mut summary, &survey, &tally);
-        }
+        let summary = command.run(backups, &keys)?;
         summary.print("restored", began.elapsed(), self.json)
     }
 
@@ -155,39 +124,6 @@ impl Restore {
         moment.seen_from(cluster_time_ms(&mut session)?.ok_or_else(unknown)?).map_err(Failure::cannot)
     }
 
-    /// Checks the full backup. Returns the names of the users that would open a protected cluster, if the flags allow that.
-    fn verify(
-        &self,
-        backup: &Reader,
-        survey: Option<&Survey>,
-        is_protected: bool,
-    ) -> Result<String, Failure> {
-        let checks_users = is_protected && !self.skip_users && self.keyspace.is_none();
-        let (rows, mut users) = (survey.and_then(|survey| survey.rows.as_ref()), UserFilter::default());
-        let mut inspect = |bytes: &[u8]| {
-            checks_users
-                .then(|| users.pass(bytes))
-                .transpose()
-                .map(drop)
-                .map_err(|error| Error::Refused(error).into())
-        };
-        check::verify(backup, &mut |file| if rows.is_none() { inspect(file) } else { Ok(()) })?;
-        rows.map_or(Ok(()), |rows| inspect(rows))?;
-        let open = users.open_users().join(", ");
-        if !open.is_empty() && !self.allow_no_password {
-            return Err(Failure::cannot(format!(
-                "this cluster requires a password, and the backup has users that need none: {open}. Nothing was restored. \
-                 Pass --skip-users to keep the cluster's users, or --allow-no-password"
-            )));
-        }
-        Ok(open)
-    }
-
-    /// Whether a client without credentials is kept from restoring, and so from taking over the cluster.
-    fn requires_password(&self) -> bool {
-        !open_session(&self.connect.anonymous()).is_ok_and(|mut session| session.info().is_ok())
-    }
-
     fn abort(&self) -> Result<(), Failure> {
         open_session(&self.connect)?.call(&[b"BACKUP", b"ABORT"])?;
         if self.json {
@@ -195,23 +131,5 @@ impl Restore {
         }
         say("aborted the restore; the cluster serves again");
         Ok(())
-    }
-}
-
-/// Replaces the figures of the full backup by those of what was loaded.
-fn count_keys(summary: &mut Summary, survey: &Survey, tally: &Tally) {
-    let manifest = &mut summary.manifest;
-    manifest.keyspaces =
-        survey.keyspaces.iter().filter(|each| survey.includes(&each.name)).cloned().collect();
-    manifest
-        .keyspaces
-        .iter_mut()
-        .for_each(|each| each.keys = tally.keys.get(&each.name).copied().unwrap_or(0));
-    (manifest.keys, manifest.bytes) = (tally.keys.values().sum(), tally.bytes);
-    if tally.foreign_keys > 0 {
-        let keys = counted(tally.foreign_keys, "key");
-        let [were, their] =
-            [("was", "were"), ("its", "their")].map(|(one, many)| agreeing(tally.foreign_keys, one, many));
-        summary.warn(format!("{keys} {were} left out, because another keyspace now owns {their} prefix"));
     }
 }

@@ -12,13 +12,14 @@ use keypact_backup::internal::Keys;
 use keypact_migrate::backup::entries;
 use keypact_migrate::backup::progress::Progress;
 use keypact_migrate::backup::ranges::{self, Candidate, Range};
+use keypact_migrate::backup::restore::check_format;
 use keypact_migrate::backup::survey::COMMIT_DELAY_MS_MAX;
 use keypact_migrate::backup::time;
 
 use self::listing::{Filter, Listing};
 use self::row::Row;
+use super::S3Flags;
 use super::secrets::DecryptFlags;
-use super::{S3Flags, check};
 use crate::failure::Failure;
 use crate::input::{duration, moment};
 use crate::output::{counted, note};
@@ -154,7 +155,7 @@ impl Scan {
         let Some(last_ms) = self.listing.begin(range, next_ms, &backup.manifest().keyspaces) else {
             return self.print_rest().map(|()| range);
         };
-        check::check_format(&backup)?;
+        check_format(&backup)?;
         backup.unlock(&self.keys)?;
         let count = files.as_ref().ok().copied();
         let mut progress = count

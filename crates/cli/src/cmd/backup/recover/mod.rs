@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use keypact_client::{Connection, Timeouts, Value};
+use keypact_migrate::backup::recover::check_is_advisable;
 use keypact_node::Member;
 use keypact_node::backup::{Salvage, Salvaged};
 use keypact_server::Identity;
@@ -88,12 +89,7 @@ impl Recover {
             return Ok(());
         }
         if !self.force {
-            if salvaged.has_unfinished_restore {
-                return Err(Failure::cannot(
-                    "a restore was unfinished, so nothing was changed. Restore the backup into a new cluster, or pass --force to keep the partial data.",
-                ));
-            }
-            check_majority_is_lost(&salvaged, &identities)?;
+            check_is_advisable(&salvaged, identities[0].uses_etcd())?;
             salvaged
                 .members
                 .iter()
@@ -156,19 +152,6 @@ fn check_catalog(survivor: &Survivor, identity: &Identity) -> Result<Option<Stri
         Failure::cannot(format!("{error}; to recover without etcd, remove the `catalog` settings"))
     })?;
     Ok((!identity.uses_etcd()).then(|| String::from("The catalog moves to etcd, because `catalog` is set.")))
-}
-
-fn check_majority_is_lost(salvaged: &Salvaged, identities: &[Identity]) -> Result<(), Failure> {
-    let has_majorities =
-        salvaged.partitions.iter().all(|partition| 2 * partition.survivors.len() > partition.replicas);
-    // Whether etcd is lost cannot be seen here.
-    if has_majorities && salvaged.has_catalog_majority && !identities[0].uses_etcd() {
-        return Err(Failure::cannot(
-            "these nodes still hold every majority, so nothing was changed. Start them, and use `keypact node remove` for lost ones. \
-             To recover anyway, name fewer --survivors or pass --force.",
-        ));
-    }
-    Ok(())
 }
 
 fn check_stopped(member: &Member) -> Result<(), Failure> {

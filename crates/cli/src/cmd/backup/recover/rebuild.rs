@@ -4,15 +4,12 @@ use std::os::unix::fs::DirBuilderExt;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use keypact_backup::{Keyspace, Location, Reader, S3Options, Writer};
+use keypact_backup::{Location, S3Options};
 use keypact_client::Timeouts;
-use keypact_migrate::backup::contents::Contents;
-use keypact_migrate::backup::keyspaces::{DEFAULT, Regions, fit};
-use keypact_migrate::backup::load::Load;
-use keypact_migrate::backup::progress::Progress;
+use keypact_migrate::backup::recover::{founding_policy, load, save};
 use keypact_migrate::backup::session::{REPLY_TIMEOUT, Session};
-use keypact_node::backup::{FORMAT, Salvaged};
-use keypact_node::{Member, Partitioning, Policy, Replication};
+use keypact_node::backup::Salvaged;
+use keypact_node::{Member, Policy};
 use keypact_server::{Identity, Listeners, ServeError, Served, Shutdown};
 
 use super::cluster_id;
@@ -23,13 +20,6 @@ use crate::failure::Failure;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Applications must not reach these nodes, so only the peers of a larger cluster use their real ports.
 const PRIVATE: &str = "127.0.0.1:0";
-
-pub(super) fn keyspaces(salvaged: &Salvaged) -> Vec<Keyspace> {
-    let found = salvaged.keyspaces.iter();
-    found
-        .map(|found| Keyspace::new(found.name.clone(), found.database, found.policy.to_string(), found.keys))
-        .collect()
-}
 
 /// Returns the new cluster's ID. The survivors' own files are not touched.
 pub(super) fn stage(survivors: &[Survivor], old: &[Identity], salvaged: Salvaged) -> Result<String, Failure> {
@@ -50,47 +40,12 @@ pub(super) fn stage(survivors: &[Survivor], old: &[Identity], salvaged: Salvaged
         let identity = Identity { node: old.node, incarnation: old.incarnation, ..model.clone() };
         keypact_server::init(&survivor.directory.staging(), &identity).map_err(Failure::cannot)?;
     }
-    let backup = save(salvaged, &survivors[0])?;
+    let path = survivors[0].directory.workspace().join("backup");
+    let backup = save(salvaged, Location::open(path.as_os_str(), &S3Options::default(), true)?)?;
     let mut nodes = Nodes::default();
-    let load = Load {
-        contents: Contents::whole(&backup),
-        skip_users: false,
-        replaces: false,
-        regions: Regions::Ignore,
-        advice: "The survivors' data is unchanged; run the same command again.",
-    };
     let started = nodes.start(survivors, listeners, founding_policy(&backup, survivors.len())?);
-    let loaded = started.and_then(|mut session| load.run(&mut session));
-    nodes.stop().and(loaded).map(|_| cluster_id(&model))
-}
-
-/// Going through the disk frees the old data's memory before the new nodes need it.
-fn save(mut salvaged: Salvaged, survivor: &Survivor) -> Result<Reader, Failure> {
-    let path = survivor.directory.workspace().join("backup");
-    let location = Location::open(path.as_os_str(), &S3Options::default(), true)?;
-    let (mut writer, keyspaces, mut keys) = (Writer::create(&location, FORMAT)?, keyspaces(&salvaged), 0);
-    let mut progress = Progress::keys("saving", keyspaces.iter().map(|keyspace| keyspace.keys).sum());
-    loop {
-        if let Some(failure) = salvaged.failure() {
-            return Err(Failure::cannot(format!("{failure}; the survivors' data is unchanged")));
-        }
-        let Some((count, bytes)) = salvaged.read() else { break };
-        writer.write(&bytes)?;
-        keys = count;
-        progress.set(keys);
-    }
-    writer.finish(keyspaces, keys)?;
-    Ok(Reader::open(location)?)
-}
-
-/// `None` if a cluster founded without a policy has the right kind of `default`.
-fn founding_policy(backup: &Reader, nodes: usize) -> Result<Option<Policy>, Failure> {
-    let default = backup.manifest().keyspaces.iter().find(|keyspace| keyspace.name == DEFAULT);
-    let policy = default.map(|default| fit(default, nodes, Regions::Ignore, &mut Vec::new())).transpose()?;
-    let plain = (Replication::Raft, Partitioning::Hash, 1);
-    Ok(policy.filter(|policy| {
-        (policy.replication, policy.partitioning, policy.partitions) != plain || policy.replicas.is_some()
-    }))
+    let loaded = started.and_then(|mut session| load(&backup, &mut session));
+    nodes.stop().and(loaded).map(|()| cluster_id(&model))
 }
 
 fn listen(survivor: &Survivor, member: &Member, nodes: usize) -> Result<Listeners, Failure> {

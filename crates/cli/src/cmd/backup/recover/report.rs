@@ -4,11 +4,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use indicatif::HumanDuration;
 use keypact_migrate::backup::keyspaces::{Regions, fit};
+use keypact_migrate::backup::recover;
 use keypact_node::backup::{Loss, PartitionReport, Salvaged, TransactionReport};
 use keypact_server::Identity;
 use serde::Serialize;
 
-use super::{cluster_id, rebuild};
+use super::cluster_id;
 use crate::failure::Failure;
 use crate::output::{agreeing, counted, grouped, table};
 
@@ -61,7 +62,7 @@ impl Report {
     pub(super) fn new(salvaged: &Salvaged, members: &[Identity]) -> Result<Report, Failure> {
         let survivors: Vec<u64> = members.iter().map(|identity| identity.node).collect();
         let mut warnings = Vec::new();
-        for keyspace in rebuild::keyspaces(salvaged) {
+        for keyspace in recover::keyspaces(salvaged) {
             fit(&keyspace, members.len(), Regions::Ignore, &mut warnings)?;
         }
         if salvaged.has_unfinished_restore {
