@@ -191,6 +191,8 @@ plants! {
     (JsonDeletionsDescribedForwards, "json-deletions-described-forwards", "swarm", "a feed lists the elements that left a JSON array from the first to the last"),
     (QuerySkipsNotedKeys, "query-skips-noted-keys", "swarm", "a query does not first index the keys that have changed"),
     (QueryOmitsPartition, "query-omits-partition", "swarm", "a query leaves out a partition that has refused or failed"),
+    (ScrubAcceptsShortLog, "scrub-accepts-short-log", "swarm", "a scrub takes a damaged record for the end of its log file"),
+    (WitnessComparesOnlyBoots, "witness-compares-only-boots", "swarm", "an older copy of a directory is admitted if it was taken after the node's last start"),
     (QueryDuringBuild, "query-during-build", "swarm", "a query is answered from an index that is still being built"),
     (QueryIgnoresLocks, "query-ignores-locks", "swarm", "a query does not wait for the outcome of prepared transactions"),
     (DeleteKeepsWatch, "delete-keeps-watch", "swarm", "the removal of a key does not break the watches on it"),

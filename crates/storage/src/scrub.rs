@@ -1,9 +1,13 @@
 //! Verifies the files of a directory that is in use, so that damage is found while memory still has the data.
 //!
-//! Files come and go meanwhile, and one that is being deleted can look damaged. A caller must therefore ignore an error unless the file
-//! is still [needed](needed_files) afterwards.
+//! Files come and go meanwhile, and one that is being deleted can look damaged. A [`Scrub`] therefore ignores an error unless the
+//! file is still [needed](needed_files) afterwards.
 
-use keypact_protocol::{GroupId, Lsn};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use keypact_protocol::{Bug, GroupId, Lsn};
 
 use crate::checkpoint::checkpoint_name;
 use crate::checkpoint_layout::read_layout;
@@ -18,6 +22,91 @@ use crate::{StorageError, Wal, extent, feed_files, folder, inventory, witness};
 
 /// The pages that a scrub has read leave the cache after so many chunks.
 const CACHED_CHUNKS: usize = 64;
+/// A file that is being replaced is no longer listed after this long.
+pub const CONFIRMATION_DELAY: Duration = Duration::from_millis(500);
+
+/// What the scrubs have found since the start.
+#[derive(Clone, Debug, Default)]
+pub struct Findings {
+    pub passes: u64,
+    pub bytes: u64,
+    pub damaged: BTreeSet<NeededFile>,
+    pub repaired: u64,
+}
+
+/// Decides which files are damaged, and which have been replaced. The server's thread and the simulator decide only when each step runs.
+#[derive(Debug)]
+pub struct Scrub<D> {
+    disk: D,
+    log: Arc<Mutex<LogExtent>>,
+    feeds: FeedExtents,
+    findings: Mutex<Findings>,
+}
+
+impl<D: Disk> Scrub<D> {
+    /// The writers of the log and the feeds keep their extents up to date.
+    pub fn new(disk: D, log: Arc<Mutex<LogExtent>>, feeds: FeedExtents) -> Scrub<D> {
+        Scrub { disk, log, feeds, findings: Mutex::default() }
+    }
+
+    /// The main thread reads them, so they are never locked while the disk is read.
+    pub fn findings(&self) -> MutexGuard<'_, Findings> {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Visits each file that the node needs.
+    pub fn pass(&self, mut visit: impl FnMut(NeededFile)) {
+        // These come first, because one of them lists the checkpoints.
+        SmallFile::ALL.into_iter().for_each(|file| visit(NeededFile::Small(file)));
+        self.needed().into_iter().flatten().for_each(visit);
+        self.findings().passes += 1;
+    }
+
+    /// Whether a file newly looks damaged. If so, [confirm](Scrub::confirm) that after [`CONFIRMATION_DELAY`].
+    pub fn suspects(&self, file: NeededFile, pace: &mut dyn FnMut(u64) -> bool) -> bool {
+        let is_known = self.findings().damaged.contains(&file);
+        !is_known && self.damage(file, pace).is_some()
+    }
+
+    /// Reads a suspected file again. If it is damaged, records that and returns the reason.
+    pub fn confirm(&self, file: NeededFile, pace: &mut dyn FnMut(u64) -> bool) -> Option<StorageError> {
+        let error = self.damage(file, pace)?;
+        self.findings().damaged.insert(file);
+        Some(error)
+    }
+
+    /// Notices which damaged files were replaced, and passes each to `on_replaced`.
+    pub fn review(&self, mut on_replaced: impl FnMut(NeededFile)) {
+        let needed = self.needed();
+        let is_replaced = |file: &NeededFile| match file {
+            NeededFile::Small(_) => file.verify(&self.disk, &self.extents(), &mut |_| true).is_ok(),
+            _ => needed.as_ref().is_some_and(|needed| !needed.contains(file)),
+        };
+        let damaged = self.findings().damaged.clone();
+        for file in damaged.into_iter().filter(is_replaced) {
+            on_replaced(file);
+            let mut findings = self.findings();
+            findings.damaged.remove(&file);
+            findings.repaired += 1;
+        }
+    }
+
+    fn damage(&self, file: NeededFile, pace: &mut dyn FnMut(u64) -> bool) -> Option<StorageError> {
+        let error = file.verify(&self.disk, &self.extents(), pace).err()?;
+        let is_needed =
+            matches!(file, NeededFile::Small(_)) || self.needed().is_some_and(|files| files.contains(&file));
+        is_needed.then_some(error)
+    }
+
+    fn extents(&self) -> Extents {
+        let log = self.log.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        Extents { log, feeds: self.feeds.clone() }
+    }
+
+    fn needed(&self) -> Option<Vec<NeededFile>> {
+        needed_files(&self.disk, &self.extents())
+    }
+}
 
 /// The log's segments, oldest first, each with its last durable record.
 #[derive(Clone, Debug, Default)]
@@ -201,7 +290,9 @@ pub(crate) fn read_segment(
     let end = scan_segment(&segment, &mut tail, &mut visit);
     segment.file.evict();
     match end.map_err(unreadable)? {
-        end if tail.last() < log.0[at].1 => Err(StorageError::damaged(name, tail.offset, end.to_string())),
+        end if tail.last() < log.0[at].1 && !Bug::ScrubAcceptsShortLog.is_planted() => {
+            Err(StorageError::damaged(name, tail.offset, end.to_string()))
+        }
         _ => Ok(()),
     }
 }

@@ -4,6 +4,8 @@
 //! that its peers remember. So a position is qualified by the boot in which it was announced, and a directory
 //! lists where each of its boots began.
 
+use keypact_protocol::Bug;
+
 use crate::layout::{decode_words, encode_words};
 
 /// The number of recent boots that a directory remembers.
@@ -69,7 +71,8 @@ impl History {
             Some(boot) => boot.id == mark.boot_id,
             None => next.is_some(),
         };
-        is_ancestor && mark.lsn <= next.map_or(synced, |boot| boot.start_lsn)
+        let end_lsn = next.map_or(synced, |boot| boot.start_lsn);
+        is_ancestor && (mark.lsn <= end_lsn || Bug::WitnessComparesOnlyBoots.is_planted())
     }
 
     pub(super) fn words(&self) -> impl Iterator<Item = u64> {
