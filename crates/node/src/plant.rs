@@ -56,6 +56,8 @@ bugs! {
     (BackupCutUnchecked, "backup-cut-unchecked", "swarm", "a backup keeps a partition's snapshot although a transaction was prepared there afterwards"),
     (GatewayGetsReplicas, "gateway-gets-replicas", "swarm", "placement takes a gateway for a node that can hold data"),
     (RestoreDropsDeadlines, "restore-drops-deadlines", "swarm", "a restore loads keys without their deadlines"),
+    (AbortKeepsKeys, "abort-keeps-keys", "swarm", "an aborted restore resumes service without deleting the keys that it has loaded"),
+    (RecoveryTakesFirstLog, "recovery-takes-first-log", "swarm", "a recovery takes each partition from the first survivor that has it, although another is ahead"),
     (QueuedScriptUnrestricted, "queued-script-unrestricted", "swarm", "a script inside MULTI runs without its user's permissions"),
     (FeedIgnoresKeyPatterns, "feed-ignores-key-patterns", "swarm", "a change feed shows keys that its reader's user may not read"),
     (ResumedWithoutQuota, "resumed-without-quota", "swarm", "a connection that has waited for its quota runs the rest of its pipeline without it"),

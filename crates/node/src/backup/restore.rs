@@ -30,6 +30,7 @@ use super::routing::{Router, batches};
 use super::{SECOND_NS, layout, wake_at};
 use crate::catalog::{Feature, RecordChange, System, Table, Update};
 use crate::inquiry::Ids;
+use crate::plant::NodeBug;
 use crate::services::Services;
 use crate::{CATALOG, Catalog};
 
@@ -172,7 +173,7 @@ impl Restore {
         let scope =
             Scope::unfinished(cx.catalog()).ok_or(ErrorReply::err("there is no unfinished restore"))?;
         let mut steps = Vec::new();
-        if scope.state(cx.catalog()) == Some(LOADING) {
+        if scope.state(cx.catalog()) == Some(LOADING) && !NodeBug::AbortKeepsKeys.is_planted() {
             steps.extend(start_over().into_iter().chain([Step::Survey, Step::Replicate]));
         }
         steps.push(mark(None));

@@ -20,6 +20,7 @@ use serde::Serialize;
 pub use self::transactions::TransactionReport;
 use super::{KeyspaceSummary, PAGE_BYTES, layout};
 use crate::catalog::{Change, EntryId, Feature, GroupDescriptor, PlacementState, Update};
+use crate::plant::NodeBug;
 use crate::{CATALOG, Catalog, Durability, Member, Replication};
 
 /// What a partition may have lost.
@@ -136,7 +137,9 @@ impl Salvage {
 
     /// Whether a log that ends at this term and index is the group's most advanced so far.
     pub(crate) fn prefers(&self, group: GroupId, last: (u64, u64)) -> bool {
-        self.logs.get(&group).is_none_or(|best| best.last < last)
+        self.logs
+            .get(&group)
+            .is_none_or(|best| best.last < last && !NodeBug::RecoveryTakesFirstLog.is_planted())
     }
 
     pub(crate) fn set_log(
