@@ -13,7 +13,7 @@
 //! table happens to keep things.
 
 // Clippy accepts this exception only for a whole crate. Other lints still forbid printing, and the type of any other thread-local.
-#![allow(clippy::disallowed_macros, reason = "`containment` keeps a flag for each thread")]
+#![allow(clippy::disallowed_macros, reason = "`containment` keeps flags for each thread")]
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod acl;

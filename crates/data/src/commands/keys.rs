@@ -197,6 +197,7 @@ fn flush(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     words.next().map(|mode| either(mode, ["async", "sync"])).transpose()?;
     words.finish()?;
     write.store.clear();
+    crate::containment::injected::note_flush();
     Ok(Value::ok())
 }
 

@@ -1,5 +1,8 @@
 //! Panics that tests cause on purpose. Only the test binary and the simulator have an input that leads to one.
+//!
+//! The simulator also learns here when a flush has run, even one whose reply was lost. No node reads that.
 
+use core::cell::Cell;
 use core::sync::atomic::{AtomicBool, Ordering};
 
 /// The text on which [`panic_on`] panics.
@@ -8,6 +11,20 @@ pub const WORD: &str = "keypactinjectedpanic";
 pub(crate) const MESSAGE: &str = "an injected panic";
 
 pub(crate) static ARE_ALLOWED: AtomicBool = AtomicBool::new(cfg!(any(test, feature = "plant")));
+
+thread_local! {
+    static HAS_FLUSHED: Cell<bool> = const { Cell::new(false) };
+}
+
+pub(crate) fn note_flush() {
+    HAS_FLUSHED.set(true);
+}
+
+/// Whether any partition has executed `FLUSHDB` or `FLUSHALL` on this thread since the last call.
+#[must_use]
+pub fn take_flush() -> bool {
+    HAS_FLUSHED.take()
+}
 
 /// Gives this process the injected panics, whatever its build. The simulator calls it, and a server never does.
 pub fn allow() {

@@ -89,6 +89,7 @@ pub(crate) fn flush(call: &mut Call<'_, '_>) -> Reply {
         return Err(SYNTAX);
     }
     call.edit.delete_all();
+    crate::containment::injected::note_flush();
     Ok(Value::ok())
 }
 
