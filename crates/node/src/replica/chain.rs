@@ -12,6 +12,7 @@ use super::leader_follower::quiescence::{Leased, Quiescence};
 use crate::Traffic;
 use crate::catalog::{GroupDescriptor, ReadPolicy};
 use crate::peers::delays::Delays;
+use crate::plant::NodeBug;
 
 /// A chain keeps this many members, however slow they are.
 pub(crate) const CHAIN_LENGTH_MIN: usize = 2;
@@ -23,7 +24,7 @@ pub(crate) fn begin(setup: &Setup<'_>, checkpoint: Option<Bytes>) -> Result<Box<
     let member = Config {
         renew_ms: RENEW_MS,
         drift_bound_ppm: node.drift_bound_ppm,
-        disk_hang_ms: node.disk_hang_ms,
+        disk_hang_ms: node.disk_hang_ms * if NodeBug::ChainKeepsHungDisk.is_planted() { 1_000 } else { 1 },
         max_pending_reads: PENDING_READS_MAX,
         tail_limit_bytes: node.tail_limit_bytes,
         checkpoint_after_bytes: node.checkpoint_after_bytes,

@@ -327,6 +327,9 @@ impl Queue {
         if request.header.is_pinned {
             return self.answer(group, &request.header, errors::wrong_partition(), env);
         }
+        if crate::plant::NodeBug::SwitchRefusesCommands.is_planted() {
+            return self.answer(group, &request.header, errors::repartitioning(), env);
+        }
         let at = self.unrouted.partition_point(|queued| queued.request.header.order < request.header.order);
         self.unrouted.insert(at, Queued { request, pinned_to: None, rejected_by: Some(group), is_overtaken });
         self.is_stalled = true;

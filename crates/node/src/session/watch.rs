@@ -13,6 +13,7 @@ use keypact_resp::{ErrorReply, Value};
 use super::{Caller, Started, route, tag};
 use crate::SessionId;
 use crate::catalog::{Catalog, Feature};
+use crate::plant::NodeBug;
 use crate::services::{Routing, Services};
 
 const TTL_MS: u64 = 120_000;
@@ -173,7 +174,7 @@ impl Watches {
             watcher.submit(cx, |id| entry::watch(id, false, TTL_MS, &[]));
         }
         self.has_timer = !self.by_session.is_empty();
-        if self.has_timer {
+        if self.has_timer && !NodeBug::WatchRenewedOnce.is_planted() {
             cx.set_timer(tag::WATCHES, cx.now_ns() + RENEW_NS);
         }
     }
