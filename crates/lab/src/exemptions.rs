@@ -45,6 +45,8 @@ exemptions! {
         "After `UNCERTAIN`, or a connection that closed without a reply, a write may have been applied.";
 
     // Commands and connections.
+    FullPartition, "full-partition", "build/transactions.md",
+        "A partition that would grow is full.";
 
     // Availability and recovery.
 }

@@ -37,7 +37,7 @@ use self::followers::{FollowedBackup, Import, Operator, Standby};
 use self::operations::{Backups, Changes, DelayedFrames, Resets, SlowDisks, SlowNode, Stops};
 use self::peers::PeerWatch;
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
-use self::themes::Theme;
+use self::themes::{CueWatch, Theme};
 use self::workloads::{
     Announcements, Bank, COMMAND_TIMEOUT_MS, Deadlines, Definitions, Documents, Evictions, Filters,
     Histories, Mirrors, Panics, Queues, Quotas, Resends, Revisions, Revocations, StopWatch, Users,
@@ -53,7 +53,7 @@ use crate::node::front::{self, FrontModel};
 use crate::node::workers::WorkerModel;
 
 type SwarmClients = Mix<SwarmDirector, ClusterProcess>;
-type SwarmObserver = (ClusterWatch, (ClockWatch, (PeerWatch, StopWatch)));
+type SwarmObserver = (ClusterWatch, (ClockWatch, (PeerWatch, (StopWatch, CueWatch))));
 type SwarmSetup = Setup<ClusterProcess, SwarmClients, SwarmObserver>;
 type SwarmWorld = World<ClusterProcess, SwarmClients, SwarmObserver>;
 
@@ -491,9 +491,10 @@ impl Scenario for SwarmScenario {
         let Setup { swarm, configs, disks, clients, observer } = setup;
         let clocks = ClockWatch::new(Shared::clone(clients.director().stage()), &disks);
         let peers = PeerWatch(Shared::clone(clients.director().stage()));
+        let cues = CueWatch::new(Shared::clone(clients.director().stage()));
         let stops = StopWatch(Shared::clone(clients.director().stage()));
         let mut setup =
-            Setup { swarm, configs, disks, clients, observer: (observer, (clocks, (peers, stops))) };
+            Setup { swarm, configs, disks, clients, observer: (observer, (clocks, (peers, (stops, cues)))) };
         if let Some(theme) = theme {
             theme.configure(&mut setup, random);
         }

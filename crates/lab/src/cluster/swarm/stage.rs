@@ -130,6 +130,8 @@ pub(super) struct Stage {
     pub(super) keyspaces: Vec<Keyspace>,
     /// The keyspace of the latest operation. Clients prefer it, so that they meet the operation.
     pub(super) focus: usize,
+    /// What has changed in the nodes so far, if the seed has clients that aim at it.
+    pub(super) cues: Option<Vec<super::themes::Cue>>,
     /// No operation begins once the faults have ended, and the final checks wait for those that are running.
     pub(super) have_faults_ended: bool,
     pub(super) running_operations: u32,

@@ -12,6 +12,7 @@ mod sessions;
 
 use keypact_simulator::{Random, Swarm};
 
+pub(super) use self::aimed::{Cue, CueWatch};
 use super::features::Feature;
 use super::stage::{Shared, Stage};
 use super::{SwarmClients, SwarmSetup};
