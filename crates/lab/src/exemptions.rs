@@ -43,6 +43,96 @@ exemptions! {
         "After `TRYAGAIN` or `CLUSTERDOWN`, nothing has changed.";
     Uncertain, "uncertain", "reference/errors.md",
         "After `UNCERTAIN`, or a connection that closed without a reply, a write may have been applied.";
+    Restoring, "restoring", "operate/backup.md",
+        "Until the end, commands that touch the keyspace get `LOADING`";
+    FullCache, "full-cache", "build/caching.md",
+        "Above a limit, a command that adds data gets `OOM` unless eviction can make room for it.";
+    FullDisk, "full-disk", "operate/capacity.md",
+        "Other partitions answer writes with `DISKFULL`, and apply nothing.";
+    StoppedNode, "stopped-node", "operate/nodes.md",
+        "It answers commands in flight within `drain_ms`, with `UNCERTAIN` if it has no result by then.";
+    ReplacedPartition, "replaced-partition", "build/clients.md",
+        "a keyspace change replaces its partition while the client's node is cut off from the catalog's leader";
+    MovedTransaction, "moved-transaction", "build/clients.md",
+        "it is a transaction across partitions, and a keyspace change moves or drops its keys before the outcome is known.";
+
+    // Changes of keyspaces and definitions.
+    OverlapsReset, "overlaps-reset", "build/clients.md",
+        "`FLUSHDB` and `FLUSHALL` flush each partition separately";
+    DroppedReplica, "dropped-replica", "reference/options.md",
+        "Until it hears, such a node serves its gossip replicas and single-replica Raft partitions of the keyspace, and those writes are discarded.";
+    BlockedMove, "blocked-move", "operate/changing-keyspaces.md",
+        "A failed node keeps its replicas until you [remove it](nodes.md#remove-a-node)";
+    LaggingEdge, "lagging-edge", "reference/options.md",
+        "The exceptions are edges, which learn of a change after its reply";
+    WithoutCatalog, "without-catalog", "reference/options.md",
+        "once its lease has ended, it serves the partitions that it reaches by the newest definitions that it or a reachable voter has.";
+
+    // Upgrades.
+    OldCommands, "old-commands", "operate/upgrades.md",
+        "A command that needs a later version returns `UNSUPPORTED`.";
+    OldResends, "old-resends", "operate/upgrades.md",
+        "Other writes in flight get `UNCERTAIN`.";
+    OldWriteOrder, "old-write-order", "operate/upgrades.md",
+        "A delayed write keeps its connection's order across changes of leader.";
+    OldSwap, "old-swap", "operate/upgrades.md",
+        "Except in gossip, a partition refuses a node that missed a `SWAPDB` or the start of a restore.";
+    OldFeedTimes, "old-feed-times", "operate/upgrades.md",
+        "A feed does not repeat expiry times after clocks were set back, so a copy's are too late.";
+    OldClock, "old-clock", "operate/upgrades.md",
+        "One wrong clock can shift expiry at a restarted node that has heard no majority";
+    OldMoment, "old-moment", "operate/upgrades.md",
+        "a restored moment can lack an earlier write.";
+    OldMessageOrder, "old-message-order", "operate/upgrades.md",
+        "a script's messages can overtake earlier ones of its connection.";
+
+    // Clocks.
+    MostClocksWrong, "most-clocks-wrong", "operate/deploying.md",
+        "Keys expire by the [cluster's time](#clocks), which follows the majority.";
+    ClockSkew, "clock-skew", "operate/deploying.md",
+        "A minority of wrong clocks neither stops it nor expires a key early, apart from `clock_skew_bound_ms` and the delay of a message.";
+    UnconfirmedTime, "unconfirmed-time", "operate/deploying.md",
+        "Its time runs on from where it stopped, so older keys and absolute expiry times end late.";
+    ClocksSetBack, "clocks-set-back", "build/messages.md",
+        "If a majority's clocks are [set back](../decisions/0014-stamps-within-a-majority.md), keys keep their remaining time.";
+
+    // Caches, queues, topics and feeds.
+    GossipRead, "gossip-read", "start/concepts.md",
+        "In return, reads can be old";
+    CacheSurplus, "cache-surplus", "build/caching.md",
+        "A keyspace can exceed its limit by what is written meanwhile.";
+    InvalidationInFlight, "invalidation-in-flight", "build/caching.md",
+        "it is stale while its invalidation is on the way";
+    LostPop, "lost-pop", "build/clients.md",
+        "A queue that fetches with `BRPOP`, such as Celery or Sidekiq, can then lose the job being fetched.";
+    LateTimeout, "late-timeout", "build/clients.md",
+        "A client that has been waiting gets its timeout, and no error, if the partition is unavailable then.";
+    TopicGap, "topic-gap", "build/messages.md",
+        "it closes every subscriber to a topic of that order with `TOPICGAP`.";
+    TopicOnLostDisk, "topic-on-lost-disk", "build/messages.md",
+        "| Lost with one disk | messages that no other node had | the same | nothing |";
+    InterruptedScan, "interrupted-scan", "build/messages.md",
+        "It ends with `FEEDGAP` if a node that it reads from fails";
+    FeedOverflow, "feed-overflow", "build/messages.md",
+        "The cursor is behind the retained changes";
+    RestartedFeed, "restarted-feed", "build/messages.md",
+        "A keyspace's feed starts again when it is turned off and on, or the keyspace is restored.";
+    AsynchronousFeed, "asynchronous-feed", "build/messages.md",
+        "An asynchronous or forced failover lost changes that the reader has seen, or part of a transaction.";
+    ExpiryNotInFeed, "expiry-not-in-feed", "build/messages.md",
+        "A key or field that expires gets its own `del` or `hdel` within about a second.";
+
+    // Backups, standbys and imports.
+    UnreachableGossip, "unreachable-gossip", "operate/backup.md",
+        "A gossip partition includes the writes of every reachable replica, except those that an edge node has not delivered.";
+    PeriodicCopy, "periodic-copy", "operate/backup.md",
+        "Keyspaces without a feed are copied periodically, and once more at the end.";
+    MomentInGap, "moment-in-gap", "operate/backup.md",
+        "The moments between a gap and the next full backup cannot be restored.";
+    MissingModule, "missing-module", "operate/backup.md",
+        "A key that the target cannot hold is named and skipped";
+    ExpiredAfterImport, "expired-after-import", "start/coming-from-redis.md",
+        "The command catches up, restores the [expiry times](#expiry-while-following) and exits with 0.";
 
     // Commands and connections.
     FullPartition, "full-partition", "build/transactions.md",

@@ -46,6 +46,12 @@ pub trait Observer<P: Process> {
         Ok(())
     }
 
+    /// Called when the network drops a message as it is sent.
+    #[doc(hidden)]
+    fn lost(&mut self, now_ns: u64, from: NodeId, to: NodeId) {
+        let _ = (now_ns, from, to);
+    }
+
     /// Called when a process sends `message`, whether or not it will arrive.
     fn sent(&mut self, now_ns: u64, from: NodeId, to: NodeId, message: &P::Message) -> Result<(), Violation> {
         let _ = (now_ns, from, to, message);
@@ -102,6 +108,11 @@ impl<P: Process, A: Observer<P>, B: Observer<P>> Observer<P> for (A, B) {
     fn stepped(&mut self, now_ns: u64, node: NodeId, process: &P, disk: &P::Disk) -> Result<(), Violation> {
         self.0.stepped(now_ns, node, process, disk)?;
         self.1.stepped(now_ns, node, process, disk)
+    }
+
+    fn lost(&mut self, now_ns: u64, from: NodeId, to: NodeId) {
+        self.0.lost(now_ns, from, to);
+        self.1.lost(now_ns, from, to);
     }
 
     fn sent(&mut self, now_ns: u64, from: NodeId, to: NodeId, message: &P::Message) -> Result<(), Violation> {

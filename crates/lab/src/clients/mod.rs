@@ -20,7 +20,7 @@ mod tests;
 
 use keypact_node::Node;
 use keypact_resp::Value;
-use keypact_simulator::{Counters, Process, Violation};
+use keypact_simulator::{Counters, Judged, Process, Violation};
 
 pub(crate) use self::client::{Client, Controls, parse_command};
 pub(crate) use self::connection::{Answer, NO_REPLY};
@@ -81,9 +81,22 @@ pub(crate) trait Workload {
     fn count(&self, _: &mut Counters) {}
 }
 
+/// The counter of the histories that workloads judge.
+pub(crate) const HISTORY_CHECKED: &str = "history-checked";
+
+/// The histories of a run in which the workloads found no violation. Their checks need no search, so none is undecided.
+pub(crate) fn judged(counters: &Counters) -> Judged {
+    Judged::all_right(counters.of(HISTORY_CHECKED))
+}
+
 /// The violation for a reply that its command must never get.
 pub(crate) fn unexpected(reply: &Value) -> Violation {
     Violation::new("expected-reply", format!("unexpected reply {reply:?}"))
+}
+
+/// Whether a planned stop has given up on the command. The model of the front end asserts that the node is stopping.
+pub(crate) fn is_cut_short(reply: &Value) -> bool {
+    matches!(reply, Value::Error(error) if error.message.starts_with("the node stopped before"))
 }
 
 /// Turns a condition into the result of a check.

@@ -279,6 +279,8 @@ impl Workload for ClusterWorkload {
     fn count(&self, counters: &mut Counters) {
         counters.merge(&self.admin.counters);
         for keyspace in &self.keyspaces {
+            let used = keyspace.keys.iter().filter(|key| !key.operations.is_empty());
+            counters.add(crate::clients::HISTORY_CHECKED, used.count() as u64);
             let operations = keyspace.keys.iter().flat_map(|key| &key.operations);
             counters.add(
                 keyspace.replication.counter(),

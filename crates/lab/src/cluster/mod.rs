@@ -287,7 +287,7 @@ impl Scenario for ClusterScenario {
         &self,
         world: &World<ClusterProcess, ClusterClients, ClusterWatch>,
     ) -> Result<Judged, Violation> {
-        Ok(Judged::all_right(world.clients().workload.keyspaces.len() as u64))
+        Ok(crate::clients::judged(world.counters()))
     }
 
     fn sometimes(&self) -> &'static [&'static str] {

@@ -75,11 +75,14 @@ impl Samples {
 /// Compares the samples of all processes, and counts the crashes that lose jobs.
 #[derive(Debug, Default)]
 pub(crate) struct StateWatch {
-    /// The first hash seen for each group and index.
+    /// The hash for each group and index.
     states: BTreeMap<(GroupId, u64), u64>,
     /// The nodes that had jobs running after their last batch.
     busy: BTreeSet<NodeId>,
     crashes_during_jobs: u64,
+    /// The samples that had an earlier one to be compared with, and those of the catalog among them.
+    comparisons: u64,
+    catalog_comparisons: u64,
 }
 
 impl StateWatch {
@@ -91,7 +94,10 @@ impl StateWatch {
     ) -> Result<(), Violation> {
         _ = if has_jobs { self.busy.insert(node) } else { self.busy.remove(&node) };
         for &(group, index, state) in &samples.fresh {
-            if *self.states.entry((group, index)).or_insert(state) != state {
+            let Some(earlier) = self.states.insert((group, index), state) else { continue };
+            self.comparisons += 1;
+            self.catalog_comparisons += u64::from(group == CATALOG);
+            if earlier != state {
                 let detail =
                     format!("{node}'s state of {group} differs from another replica's at index {index}");
                 return Err(Violation::new("equal-states", detail));
@@ -105,7 +111,8 @@ impl StateWatch {
     }
 
     pub(crate) fn count(&self, counters: &mut Counters) {
-        counters.add("states-compared", self.states.len() as u64);
+        counters.add("states-compared", self.comparisons);
+        counters.add("catalog-compared", self.catalog_comparisons);
         counters.add("crash-during-job", self.crashes_during_jobs);
     }
 }

@@ -344,6 +344,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         let (from, to) = (from as u16, target as u16);
         match route {
             Route::Lost => {
+                self.observer.lost(self.now_ns, id, self.nodes[target].id);
                 if self.printer.is_some() {
                     self.print(format_args!("{id} x n{}  {message:?}", to + 1));
                 }

@@ -6,6 +6,7 @@ use keypact_resp::Value;
 use keypact_simulator::{Counters, SECOND_NS};
 
 use crate::clients::Answer;
+use crate::exemptions::Exemption;
 
 /// Longer than it takes a node to notice that a leader's reports have stopped.
 const STALE_MAX_NS: u64 = 5 * SECOND_NS;
@@ -127,6 +128,7 @@ impl Connection {
                     (entry.confirmed_ns, entry.differs) = (self.sent_ns[0], None);
                     counters.add("cached-value-confirmed", 1);
                 } else {
+                    Exemption::InvalidationInFlight.applies(entry.differs.is_none());
                     entry.differs =
                         Some((entry.differs.take().map_or(now_ns, |(since_ns, _)| since_ns), value));
                 }

@@ -29,6 +29,7 @@ use self::writer::Writer;
 use super::keyspace::{Keyspace, Replication};
 use super::{Admin, ClusterProcess, ClusterWatch, DAMAGE, assemble};
 use crate::clients::Driver;
+use crate::exemptions::Exemption;
 use crate::node::driver::CLOCK_REBASED;
 use crate::node::workers::WorkerModel;
 
@@ -184,8 +185,14 @@ impl Scenario for FeedsScenario {
     /// The clients have judged everything but the order of the changes' times, which holds only if no clock has jumped or been rebased.
     fn judge(&self, world: &World<ClusterProcess, FeedClients, Self::Observer>) -> Result<Judged, Violation> {
         let is_excused = world.faults().of(FaultKind::Jump) > 0 || world.counters().of(CLOCK_REBASED) > 0;
-        let violation = world.clients().workload.facts.time_violation.clone().filter(|_| !is_excused);
-        violation.map_or(Ok(Judged::all_right(READERS as u64)), Err)
+        let violation = world
+            .clients()
+            .workload
+            .facts
+            .time_violation
+            .clone()
+            .filter(|_| !Exemption::MostClocksWrong.applies(is_excused));
+        violation.map_or(Ok(crate::clients::judged(world.counters())), Err)
     }
 
     fn sometimes(&self) -> &'static [&'static str] {

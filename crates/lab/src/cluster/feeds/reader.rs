@@ -214,6 +214,7 @@ impl Reader {
             }
             facts.counters.add("mirror-compared", 1);
         }
+        facts.counters.add(crate::clients::HISTORY_CHECKED, 1);
         self.is_finished = true;
         Ok(())
     }

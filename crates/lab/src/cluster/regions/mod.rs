@@ -135,8 +135,11 @@ impl Scenario for RegionsScenario {
     }
 
     /// The clients have judged the history by now.
-    fn judge(&self, _: &World<ClusterProcess, RegionClients, Self::Observer>) -> Result<Judged, Violation> {
-        Ok(Judged::all_right(1))
+    fn judge(
+        &self,
+        world: &World<ClusterProcess, RegionClients, Self::Observer>,
+    ) -> Result<Judged, Violation> {
+        Ok(crate::clients::judged(world.counters()))
     }
 
     fn sometimes(&self) -> &'static [&'static str] {

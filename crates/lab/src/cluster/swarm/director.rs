@@ -4,15 +4,17 @@
 
 use std::collections::BTreeMap;
 
+use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_simulator::{Counters, MILLISECOND_NS, Random, SECOND_NS, Violation};
 
 use super::features::Feature;
-use super::stage::{Class, Shared};
+use super::stage::{Class, Keyspace, Shared};
 use crate::clients::{Answer, Client, Controls, Director, Phase, Workload};
 use crate::cluster::admin::{awaits_node, has_state};
 use crate::cluster::history::{field, items};
 use crate::cluster::regions::outages::Schedule;
+use crate::exemptions::Exemption;
 
 pub(crate) struct SwarmDirector {
     stage: Shared,
@@ -93,17 +95,26 @@ impl SwarmDirector {
     }
 
     /// Ends what could not end by itself, and asks what still runs.
-    fn settle(&self) -> Vec<String> {
+    fn settle(&self, now_ns: u64) -> Vec<String> {
         let stage = self.stage.borrow();
         // A change out of gossip would wait for ever for a node whose disk is corrupt.
+        let has_failed_node = !stage.conditions.failed_nodes(now_ns).is_empty();
         let blocked =
-            stage.keyspaces.iter().filter(|each| stage.loses_disks && each.class != Class::Linearizable);
+            stage.keyspaces.iter().filter(|each| has_failed_node && each.class != Class::Linearizable);
         let mut commands: Vec<String> =
             blocked.map(|each| format!("KEYSPACE ALTER {} CANCEL", each.name)).collect();
         commands.extend(self.is_restoring.then(|| "BACKUP ABORT".to_owned()));
         commands.extend(["BACKUP INFO", "KEYSPACE MOVES"].map(str::to_owned));
         commands
     }
+}
+
+/// Whether a row of `KEYSPACE MOVES` names one of these nodes as its obstacle.
+fn awaits_one_of(nodes: &[NodeId], row: &Value) -> bool {
+    let obstacle =
+        String::from_utf8_lossy(field(row, "obstacle").and_then(Value::as_bytes).unwrap_or_default());
+    let mut named = obstacle.split([' ', ',']).filter_map(|word| word.parse().ok());
+    awaits_node(row) && named.any(|id| nodes.contains(&NodeId(id)))
 }
 
 impl Workload for SwarmDirector {
@@ -119,7 +130,7 @@ impl Workload for SwarmDirector {
             Phase::Waiting if self.missing.is_empty() => return self.begin_running(client),
             Phase::Waiting => return,
             _ if client.now_ns <= self.outages_end_ns || self.stage.borrow().running_operations > 0 => return,
-            _ => self.settle(),
+            _ => self.settle(client.now_ns),
         };
         client.connect_anywhere(500_000);
         client.call((), &commands, self.stage.borrow().timeout_ns());
@@ -130,8 +141,12 @@ impl Workload for SwarmDirector {
             self.take_set_up(client.index, &answer.replies, client.random);
         } else if let [.., info @ Value::Map(_), moves] = &answer.replies[..] {
             self.is_restoring = field(info, "restoring") != Some(&Value::Integer(0));
-            let have_moves_ended = items(moves).is_some_and(|rows| rows.iter().all(awaits_node));
-            if have_moves_ended && !self.is_restoring {
+            let stage = self.stage.borrow();
+            let failed = stage.conditions.failed_nodes(client.now_ns);
+            let is_blocked = |row| Exemption::BlockedMove.applies(awaits_one_of(&failed, row));
+            let have_moves_ended = items(moves).is_some_and(|rows| rows.iter().all(is_blocked));
+            if have_moves_ended && !self.is_restoring && !stage.keyspaces.iter().any(Keyspace::is_being_reset)
+            {
                 self.phase = Phase::Healed;
             }
         }
@@ -164,7 +179,10 @@ impl Workload for SwarmDirector {
     }
 
     fn count(&self, counters: &mut Counters) {
-        counters.merge(&self.stage.borrow().counters);
+        let stage = self.stage.borrow();
+        counters.merge(&stage.counters);
+        counters.add("reply-screened", stage.screened_replies.get());
+        counters.add("ended-during-reset", stage.keyspaces.iter().any(Keyspace::is_being_reset).into());
     }
 }
 

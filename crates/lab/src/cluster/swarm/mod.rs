@@ -7,10 +7,12 @@
 //! To add a feature, give it a row in [`features`], write its workload or operation, and add its clients in [`assemble_clients`].
 
 mod clocks;
+mod conditions;
 mod director;
 mod features;
 mod followers;
 pub(super) mod gateways;
+mod open_resets;
 mod operations;
 mod peers;
 mod snapshot;
@@ -34,6 +36,7 @@ use self::director::SwarmDirector;
 pub use self::features::PAIR_PREFIX;
 use self::features::{CLOCK_FAULTS, Feature};
 use self::followers::{FollowedBackup, Import, Operator, Standby};
+use self::open_resets::ResetWatch;
 use self::operations::{Backups, Changes, DelayedFrames, Resets, SlowDisks, SlowNode, Stops};
 use self::peers::PeerWatch;
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
@@ -53,7 +56,7 @@ use crate::node::front::{self, FrontModel};
 use crate::node::workers::WorkerModel;
 
 type SwarmClients = Mix<SwarmDirector, ClusterProcess>;
-type SwarmObserver = (ClusterWatch, (ClockWatch, (PeerWatch, (StopWatch, CueWatch))));
+type SwarmObserver = (ClusterWatch, (ClockWatch, ((PeerWatch, ResetWatch), (StopWatch, CueWatch))));
 type SwarmSetup = Setup<ClusterProcess, SwarmClients, SwarmObserver>;
 type SwarmWorld = World<ClusterProcess, SwarmClients, SwarmObserver>;
 
@@ -70,6 +73,8 @@ const CHECKED: &[&str] = &[
     "backup-read-checked",
     "backup-total-checked",
     "reset-checked",
+    "catalog-compared",
+    "query-after-reset-checked",
     "revision-queried",
     "poisoned-query-answered",
     "query-timed-out",
@@ -279,6 +284,7 @@ fn draw_stage(theme: Option<&dyn Theme>, random: &mut Random) -> (Swarm, Stage) 
         theme.prepare(&mut swarm, &mut stage, random);
         stage.nodes = swarm.nodes as u64;
     }
+    stage.are_links_ordered = swarm.ordered && swarm.reorder_ppm == 0 && swarm.duplicate_ppm == 0;
     (swarm, stage)
 }
 
@@ -491,10 +497,11 @@ impl Scenario for SwarmScenario {
         let Setup { swarm, configs, disks, clients, observer } = setup;
         let clocks = ClockWatch::new(Shared::clone(clients.director().stage()), &disks);
         let peers = PeerWatch(Shared::clone(clients.director().stage()));
+        let resets = ResetWatch::new(Shared::clone(clients.director().stage()));
         let cues = CueWatch::new(Shared::clone(clients.director().stage()));
         let stops = StopWatch(Shared::clone(clients.director().stage()));
-        let mut setup =
-            Setup { swarm, configs, disks, clients, observer: (observer, (clocks, (peers, (stops, cues)))) };
+        let observer = (observer, (clocks, ((peers, resets), (stops, cues))));
+        let mut setup = Setup { swarm, configs, disks, clients, observer };
         if let Some(theme) = theme {
             theme.configure(&mut setup, random);
         }
@@ -502,8 +509,8 @@ impl Scenario for SwarmScenario {
     }
 
     /// The workloads have judged their histories by now.
-    fn judge(&self, _: &SwarmWorld) -> Result<Judged, Violation> {
-        Ok(Judged::all_right(1))
+    fn judge(&self, world: &SwarmWorld) -> Result<Judged, Violation> {
+        Ok(crate::clients::judged(world.counters()))
     }
 
     fn count_run(&self, world: &SwarmWorld, counters: &mut Counters) {

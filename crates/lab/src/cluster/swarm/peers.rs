@@ -1,5 +1,5 @@
 //! Tells the followers' checks when a node last took another for dead. A backup does not wait for the gossip writes of such a node.
-//! It also records when each node was out of the catalog's reach.
+//! It also records when each node was out of the catalog's reach, and the nodes' other [conditions](super::conditions).
 
 use keypact_node::internal::CatalogCheck;
 use keypact_protocol::NodeId;
@@ -13,6 +13,21 @@ use crate::node::disk::NodeDisk;
 pub(crate) struct PeerWatch(pub(super) Shared);
 
 impl Observer<ClusterProcess> for PeerWatch {
+    fn started(
+        &mut self,
+        now_ns: u64,
+        _: NodeId,
+        process: &ClusterProcess,
+        _: &NodeDisk,
+    ) -> Result<(), Violation> {
+        self.0.borrow_mut().conditions.observe(process.node(), now_ns);
+        Ok(())
+    }
+
+    fn lost(&mut self, now_ns: u64, from: NodeId, to: NodeId) {
+        self.0.borrow_mut().conditions.cut_off_ns.extend([(from, now_ns), (to, now_ns)]);
+    }
+
     fn stepped(
         &mut self,
         now_ns: u64,
@@ -21,6 +36,7 @@ impl Observer<ClusterProcess> for PeerWatch {
         _: &NodeDisk,
     ) -> Result<(), Violation> {
         let stage = &mut *self.0.borrow_mut();
+        stage.conditions.observe(process.node(), now_ns);
         if !(1..=stage.nodes).all(|peer| process.node().members().is_alive(NodeId(peer))) {
             stage.last_unreachable_ns = now_ns;
         }

@@ -5,25 +5,28 @@
 //! it is *intact* while nothing but its clients can have changed its keys:
 //!
 //! ```text
-//!            SWAPDB is sent        its reply arrives
-//! epoch 0 ────────┼──── epoch 1 ────────┼──── epoch 2
-//! intact          │     not intact      │     intact, unless the reply was UNCERTAIN
+//!       SWAPDB is sent    a node has swapped     all have, or the reply is OK
+//! epoch 0 ────┴───────────────────┼──── epoch 1 ────────┼──── epoch 2
+//! intact                          │     not intact      │     intact
 //! ```
-//! Clients keep working during a reset. [`Stage::screen`] hides the replies of a site that is not intact, so no check needs to know of resets.
+//! [`super::open_resets`] finds those moments. Clients keep working meanwhile. [`Stage::screen`] hides the results from a site that is not
+//! intact, so no check needs to know of resets.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use keypact_protocol::NodeId;
-use keypact_resp::Value;
+use keypact_resp::{ErrorReply, Value};
 use keypact_simulator::{Counters, MILLISECOND_NS, Random, Violation};
 
+use super::conditions::Conditions;
 use super::features::Feature;
 use super::operations::Backup;
 use crate::clients::{Answer, Client, parse_command, unexpected};
 use crate::cluster::feeds::change::received;
 use crate::cluster::keyspace::Replication;
 use crate::cluster::regions::geography::Geography;
+use crate::exemptions::Exemption;
 
 pub(super) type Shared = Rc<RefCell<Stage>>;
 
@@ -60,8 +63,12 @@ pub(super) struct Keyspace {
     /// Whether `default` may ever have held its keys, as it does until a creation has ended.
     pub(super) may_have_left: bool,
     epoch: u32,
-    /// The resets that are running, or whose outcome is unknown.
-    open_resets: u32,
+    /// The resets that may still take effect, in the order of their requests.
+    pub(super) open_resets: Vec<Feature>,
+    /// Whether a restore of it was ever requested.
+    pub(super) may_be_restored: bool,
+    /// The resets that are changing its keys now.
+    running_resets: u32,
 }
 
 impl Keyspace {
@@ -75,7 +82,9 @@ impl Keyspace {
             is_in_default: false,
             may_have_left: false,
             epoch: 0,
-            open_resets: 0,
+            open_resets: Vec::new(),
+            may_be_restored: false,
+            running_resets: 0,
         }
     }
 
@@ -90,7 +99,15 @@ impl Keyspace {
     }
 
     pub(super) fn is_being_reset(&self) -> bool {
-        self.open_resets > 0
+        self.running_resets > 0
+    }
+
+    pub(super) fn may_be_rerouted(&self) -> bool {
+        self.open_resets.iter().any(|reset| matches!(reset, Feature::Drop | Feature::Swap))
+    }
+
+    pub(super) fn end_epoch(&mut self) {
+        self.epoch += 1;
     }
 
     pub(super) fn leave(&mut self) {
@@ -114,10 +131,19 @@ pub(super) struct Stage {
     /// The linearizable replications that survive the seed's faults.
     pub(super) replications: Vec<Replication>,
     pub(super) loses_disks: bool,
+    /// Whether each link keeps the order of its frames, as TCP does.
+    pub(super) are_links_ordered: bool,
     /// Whether all wall clocks show the true time.
     pub(super) are_clocks_right: bool,
     /// Whether a majority of the clocks may be wrong by up to an hour.
     pub(super) clocks_jump: bool,
+    /// Whether that has happened by now.
+    pub(super) were_most_clocks_wrong: bool,
+    /// Whether a partition's clock was rebased.
+    pub(super) has_rebased: bool,
+    pub(super) conditions: Conditions,
+    /// The number of replies that [`Stage::screen`] has seen.
+    pub(super) screened_replies: Cell<u64>,
     /// How far the cluster's time may be from the true time, or step, unless clocks jump.
     pub(super) time_error_ms: u64,
     /// Whether all nodes crash once, and return one by one.
@@ -176,9 +202,9 @@ impl Stage {
         (!fitting.is_empty()).then(|| random.pick(&fitting))
     }
 
-    /// Adds a linearizable keyspace with a prefix. A flush that is open may delete its keys, at a time that nobody learns.
+    /// Adds a linearizable keyspace with a prefix. A flush that is open may delete its keys too.
     pub(super) fn add_keyspace(&mut self, name: &str) {
-        let open_resets = self.keyspaces[0].open_resets;
+        let open_resets = self.keyspaces[0].open_resets.clone();
         self.keyspaces.push(Keyspace {
             open_resets,
             may_have_left: true,
@@ -212,11 +238,11 @@ impl Stage {
         format!("{}:k{position}{{{tag}.{}}}", self.keyspace(site).prefix, site.epoch)
     }
 
-    /// Call before a reset of these keyspaces is sent.
+    /// Call before any reply can show a reset of these keyspaces.
     pub(super) fn begin_reset(&mut self, keyspaces: &[usize]) {
         for &at in keyspaces {
             self.keyspaces[at].epoch += 1;
-            self.keyspaces[at].open_resets += 1;
+            self.keyspaces[at].running_resets += 1;
         }
     }
 
@@ -224,7 +250,7 @@ impl Stage {
     pub(super) fn end_reset(&mut self, keyspaces: &[usize]) {
         for &at in keyspaces {
             self.keyspaces[at].epoch += 1;
-            self.keyspaces[at].open_resets -= 1;
+            self.keyspaces[at].running_resets -= 1;
         }
     }
 
@@ -246,30 +272,65 @@ impl Stage {
         if self.have_faults_ended { 3 * TIMEOUT_NS } else { TIMEOUT_NS }
     }
 
-    /// Prepares an answer for the checks of these sites. Refusals that other features explain become `TRYAGAIN`, and all replies become
+    /// Whether, in a seed with an upgrade, a node has run below this cluster version at or after that time.
+    pub(super) fn was_below(&self, version: u32, since_ns: u64) -> bool {
+        self.has(Feature::Upgrade) && self.conditions.was_below(version, since_ns)
+    }
+
+    /// Whether a command of this cluster version was refused before the upgrade to it.
+    pub(super) fn awaits_version(&self, version: u32, answer: &Answer) -> bool {
+        let is_unsupported =
+            |reply: &Value| matches!(reply, Value::Error(error) if error.code == "UNSUPPORTED");
+        Exemption::OldCommands
+            .applies(answer.replies.iter().any(is_unsupported) && self.was_below(version, answer.sent_ns))
+    }
+
+    /// Whether faults or other features explain this error, for a command that was sent to these sites at that time.
+    pub(super) fn explains(&self, error: &ErrorReply, sites: &[Site], sent_ns: u64) -> bool {
+        let mut keyspaces = sites.iter().map(|site| self.keyspace(*site));
+        match &*error.code {
+            "TRYAGAIN" | "CLUSTERDOWN" => Exemption::Refused.applies(true),
+            "UNCERTAIN" => Exemption::Uncertain.applies(true),
+            "LOADING" => Exemption::Restoring.applies(
+                self.conditions.restoring_ns >= Some(sent_ns) && keyspaces.any(|each| each.may_be_restored),
+            ),
+            "OOM" => Exemption::FullCache
+                .applies(self.has(Feature::Eviction) && keyspaces.any(|each| each.class == Class::Cache)),
+            _ => false,
+        }
+    }
+
+    /// Prepares an answer for the checks of these sites. Refusals that other features explain become `TRYAGAIN`, and results become
     /// `UNCERTAIN` if a site is not intact. Returns whether the call succeeded, or the violation for an error that nothing explains.
     pub(super) fn screen(&self, sites: &[Site], answer: &mut Answer) -> Result<bool, Violation> {
-        let (is_intact, has_succeeded) =
-            (sites.iter().all(|site| self.is_intact(*site)), answer.error().is_none());
+        self.screen_expecting(sites, answer, |_| false)
+    }
+
+    /// The same for a call that can have errors among its results.
+    pub(super) fn screen_expecting(
+        &self,
+        sites: &[Site],
+        answer: &mut Answer,
+        is_result: impl Fn(&ErrorReply) -> bool,
+    ) -> Result<bool, Violation> {
+        let is_intact = sites.iter().all(|site| self.is_intact(*site));
+        let has_succeeded = answer.error().is_none();
+        self.screened_replies.update(|count| count + answer.replies.len() as u64);
         for reply in &mut answer.replies {
-            if let Value::Error(error) = reply {
-                match &*error.code {
-                    "UNCERTAIN" | "TRYAGAIN" | "CLUSTERDOWN" => {}
-                    "LOADING" if self.has(Feature::Restore) => error.code = "TRYAGAIN".into(),
-                    "OOM" if sites.iter().any(|site| self.keyspace(*site).class == Class::Cache) => {
-                        error.code = "TRYAGAIN".into();
-                    }
-                    // The workloads provoke these themselves.
-                    "BUSYGROUP" | "NOGROUP" => {}
-                    _ if error.message == "no such key" => {}
-                    _ => return Err(unexpected(reply)),
+            if let Value::Error(error) = reply
+                && !is_result(error)
+            {
+                if !self.explains(error, sites, answer.sent_ns) {
+                    return Err(unexpected(reply));
                 }
-            }
-            *reply = if is_intact {
-                received(reply)
+                if matches!(&*error.code, "LOADING" | "OOM") {
+                    error.code = "TRYAGAIN".into();
+                }
+            } else if Exemption::OverlapsReset.applies(!is_intact) {
+                *reply = Value::error("UNCERTAIN", "the keys may have been reset");
             } else {
-                Value::error("UNCERTAIN", "the keys may have been reset")
-            };
+                *reply = received(reply);
+            }
         }
         Ok(has_succeeded)
     }
@@ -339,6 +400,17 @@ pub(super) fn think_ns<T>(client: &mut Client<'_, T>, longest_ms: u64) -> Option
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn loading_needs_a_restore_of_that_keyspace_during_the_call() {
+        let keyspaces = ["default", "s1"].map(|name| Keyspace::new(name, 0, Class::Linearizable));
+        let mut stage = Stage { keyspaces: keyspaces.into(), ..Stage::default() };
+        stage.keyspaces[1].may_be_restored = true;
+        stage.conditions.restoring_ns = Some(10);
+        let error = ErrorReply::fixed("LOADING", "a restore is unfinished");
+        let is_explained = |(at, sent_ns)| stage.explains(&error, &[stage.site(at)], sent_ns);
+        assert_eq!([(1, 10), (1, 11), (0, 10)].map(is_explained), [true, false, false]);
+    }
 
     #[test]
     fn replies_are_hidden_from_the_start_of_a_reset_until_its_known_end() {

@@ -10,6 +10,7 @@ use keypact_simulator::{Counters, SECOND_NS, Violation};
 use super::history::{Message, Outcome, Subscription, Topic};
 use super::{DISCONNECTED, RECEIVED};
 use crate::clients::{self, Answer, Workload, unexpected};
+use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, Vec<Awaited>>;
 type Causes = Vec<(NodeId, usize)>;
@@ -50,7 +51,7 @@ struct Connection {
 #[derive(Debug)]
 pub(crate) struct TopicWorkload {
     settings: Settings,
-    pub(super) topics: Vec<Topic>,
+    topics: Vec<Topic>,
     /// Even clients publish.
     connections: Vec<Connection>,
     token: Option<(String, Causes)>,
@@ -124,7 +125,8 @@ impl TopicWorkload {
             Awaited::Info => connection.knows_topic = matches!(value, Value::Map(_)),
             Awaited::Confirmation(_) | Awaited::Token(_) if answer.is_broken => {}
             // A planned stop gives up on the commands that outlast `drain_ms`, and closes the connection.
-            Awaited::Confirmation(_) | Awaited::Token(_) if matches!(value, Value::Error(error) if error.message.starts_with("the node stopped before")) =>
+            Awaited::Confirmation(_) | Awaited::Token(_)
+                if Exemption::StoppedNode.applies(clients::is_cut_short(value)) =>
             {
                 return Some(false);
             }
@@ -167,7 +169,7 @@ impl TopicWorkload {
             (*connection, subscription.is_disconnected) = (Connection::default(), true);
             // A node that started without a quorum does not know where the total order was.
             let is_unplaced = topic.order == DeliveryOrder::Total && subscription.received.is_empty();
-            return (!retains_all || is_unplaced).then_some(());
+            return Exemption::TopicGap.applies(!retains_all || is_unplaced).then_some(());
         };
         let index: usize = str::from_utf8(parts.last()?.as_bytes()?).ok()?.parse().ok()?;
         let message = topic.messages.get_mut(index)?;
@@ -265,11 +267,17 @@ impl Workload for TopicWorkload {
         let configs = nodes.iter().map(|node| node.config());
         let replaced: Vec<NodeId> =
             configs.filter(|config| config.incarnation.0 > 1).map(|config| config.id).collect();
+        for (index, connection) in self.connections.iter().enumerate().filter(|_| self.settings.loses_disks) {
+            let topic = &self.topics[index / self.settings.clients_per_topic];
+            let lost = connection.subscription.and_then(|at| topic.missing(&topic.subscriptions[at], 0));
+            Exemption::TopicOnLostDisk.applies(lost.is_some());
+        }
         self.topics.iter().try_for_each(|topic| topic.check(&replaced))
     }
 
     fn count(&self, counters: &mut Counters) {
         for topic in &self.topics {
+            counters.add(clients::HISTORY_CHECKED, topic.messages.iter().any(|each| each.is_received).into());
             for subscription in &topic.subscriptions {
                 counters.add(RECEIVED[topic.order as usize], subscription.received.len() as u64);
                 counters.add(DISCONNECTED[topic.order as usize], subscription.is_disconnected.into());

@@ -9,6 +9,8 @@ use keypact_checker::DeliveryOrder;
 use keypact_protocol::NodeId;
 use keypact_simulator::Violation;
 
+use crate::exemptions::Exemption;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Outcome {
     Unknown,
@@ -101,8 +103,11 @@ impl Topic {
             }
             let mut stack = vec![id];
             while let Some(message) = stack.pop().map(|id| &self.messages[id]) {
-                let causes =
-                    message.causes.iter().filter(|(node, _)| !replaced.contains(node)).map(|cause| cause.1);
+                let causes = message
+                    .causes
+                    .iter()
+                    .filter(|(node, _)| !Exemption::TopicOnLostDisk.applies(replaced.contains(node)))
+                    .map(|cause| cause.1);
                 for earlier in causes.chain(message.previous).filter(|earlier| past.insert(*earlier)) {
                     if self.is_owed(subscription, earlier) {
                         return wrong(format!("{id} without its predecessor {earlier}"));

@@ -98,7 +98,7 @@ impl Scenario for TopicsScenario {
 
     /// The clients have judged each topic by now.
     fn judge(&self, world: &World<ClusterProcess, TopicClients, ClusterWatch>) -> Result<Judged, Violation> {
-        Ok(Judged::all_right(world.clients().workload.topics.len() as u64))
+        Ok(crate::clients::judged(world.counters()))
     }
 
     fn sometimes(&self) -> &'static [&'static str] {

@@ -105,9 +105,9 @@ impl Scenario for TransactionsScenario {
     /// The clients have judged the history by now.
     fn judge(
         &self,
-        _: &World<ClusterProcess, TransactionClients, ClusterWatch>,
+        world: &World<ClusterProcess, TransactionClients, ClusterWatch>,
     ) -> Result<Judged, Violation> {
-        Ok(Judged::all_right(1))
+        Ok(crate::clients::judged(world.counters()))
     }
 
     fn sometimes(&self) -> &'static [&'static str] {

@@ -14,6 +14,7 @@ use keypact_simulator::{Counters, Random, Violation};
 use crate::clients::{Answer, Client};
 use crate::cluster::history::{SCRIPT, items};
 use crate::cluster::keyspace::{Keyspace, State};
+use crate::exemptions::Exemption;
 
 /// The index of the keyspace that may be dropped. Transactions write to it, but it is not judged.
 pub(in crate::cluster) const SCRATCH: usize = 3;
@@ -223,6 +224,7 @@ impl Transactions {
             }
         };
         let ((commands, operations), index) = (wanted.into_iter().map(describe).unzip(), self.history.len());
+        self.counters.add(crate::clients::HISTORY_CHECKED, self.history.is_empty().into());
         let invoked = self.moment();
         self.history.push(ListTransaction {
             process: index as u64,
@@ -253,13 +255,17 @@ impl Transactions {
             Value::Error(error) if error.code == "UNCERTAIN" => (ListOutcome::Unknown, true),
             Value::Error(error) => {
                 let is_refusal = matches!(&*error.code, "TRYAGAIN" | "CLUSTERDOWN");
-                (ListOutcome::Aborted, is_refusal || error.message == "no such key")
+                let lacks_source = commands[0].starts_with("RENAMENX") && error.message == "no such key";
+                (ListOutcome::Aborted, is_refusal || lacks_source)
             }
             _ if has_watch_failed => (ListOutcome::Aborted, true),
             Value::Array(items) => {
                 let has_script = commands.iter().any(|command| command.starts_with("EVAL"));
                 let mut errors = items.iter().filter(|item| matches!(item, Value::Error(_)));
-                (ListOutcome::Committed, errors.all(|error| has_script && is_refused_script(error)))
+                (
+                    ListOutcome::Committed,
+                    errors.all(|error| Exemption::FullDisk.applies(has_script && is_refused_script(error))),
+                )
             }
             _ => (ListOutcome::Committed, true),
         };

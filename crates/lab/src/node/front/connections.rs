@@ -127,6 +127,10 @@ impl Connections {
             while !stream.replies.is_empty()
                 && let Some((place, value)) = library.receive(&mut stream.replies)
             {
+                assert!(
+                    front.stopping.is_requested || !crate::clients::is_cut_short(&value),
+                    "only a node that stops says so"
+                );
                 out.reply(*name, place, value);
             }
             let is_idle = library.answered == library.sent;

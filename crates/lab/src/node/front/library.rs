@@ -7,6 +7,7 @@ use keypact_data::Command;
 use keypact_node::internal::CatalogCheck;
 use keypact_resp::{ErrorReply, Limits, Value, ValueParser, encode_command};
 
+use crate::exemptions::Exemption;
 use crate::node::driver::PUSH;
 
 /// Wraps the bytes of a real client's command, which may be invalid. The simulator's requests hold only valid commands.
@@ -136,7 +137,7 @@ impl Library {
     fn explain(&mut self, name: &str, reply: &mut Value) {
         self.is_in_transaction |= name == "multi";
         if let Value::Error(error) = reply {
-            if self.expects_full_disk && error.code == "DISKFULL" {
+            if Exemption::FullDisk.applies(self.expects_full_disk && error.code == "DISKFULL") {
                 error.code = "TRYAGAIN".into();
             }
             if error.code == "EXECABORT" && error.message.ends_with(&*CatalogCheck::REFUSAL.message) {

@@ -24,6 +24,7 @@ use crate::clients::Answer;
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::snapshot::Snapshot;
 use crate::cluster::swarm::stage::{IMPORTED_DATABASE, Stage};
+use crate::exemptions::Exemption;
 use crate::node::disk::WALL_START_MS;
 
 /// The flags `--enable-feed` and `--copy-every`. A small feed makes the follower miss changes.
@@ -92,7 +93,7 @@ impl FollowedBackup {
     fn check_moments(&self, last_ms: u64, stage: &mut Stage, random: &mut Random) -> Result<(), Violation> {
         for at_ms in [last_ms, last_ms - random.below(2_000), last_ms - random.below(4_000)] {
             let Some(restored) = self.restore(Some(at_ms))? else {
-                if at_ms == last_ms {
+                if !Exemption::MomentInGap.applies(at_ms < last_ms) {
                     return Err(Violation::new(
                         "moment-is-exact",
                         format!("{at_ms} is complete, but not restorable"),
@@ -101,7 +102,8 @@ impl FollowedBackup {
                 continue;
             };
             let at_ns = at_ms.saturating_sub(WALL_START_MS) * MILLISECOND_NS;
-            let error_ns = if stage.are_clocks_right { 0 } else { stage.time_error_ms * MILLISECOND_NS };
+            let has_skew = Exemption::ClockSkew.applies(!stage.are_clocks_right);
+            let error_ns = if has_skew { stage.time_error_ms * MILLISECOND_NS } else { 0 };
             let from_ns = at_ns.saturating_sub(error_ns);
             let until_ns = at_ns + error_ns + MILLISECOND_NS;
             // An earlier moment has the keyspaces without a feed as of their last copy before it, and the restore says so.
@@ -168,7 +170,7 @@ impl Follower for FollowedBackup {
             stage,
         )?;
         stage.counters.add("witness-checked", checked);
-        match self.complete_ms.filter(|_| !stage.clocks_jump) {
+        match self.complete_ms.filter(|_| !Exemption::MostClocksWrong.applies(stage.were_most_clocks_wrong)) {
             Some(complete_ms) => self.check_moments(complete_ms - 1, stage, random),
             None => Ok(()),
         }

@@ -133,24 +133,22 @@ impl Contents {
         self.deadlines_ms().for_each(|at_ms| *at_ms = original_deadline(*at_ms).unwrap_or(*at_ms));
     }
 
-    /// Describes the first key in which this copy differs from its source. A key is skipped if `is_exempt` holds for it on either side.
-    /// Without `compares_times`, it matters only whether there is a deadline.
+    /// Describes the first key in which this copy differs from its source. A key is skipped if `is_exempt` holds on each side that has it.
+    /// If `may_shift` holds, it matters only whether there is a deadline.
     pub(super) fn difference(
         &self,
         source: &Contents,
-        compares_times: bool,
+        may_shift: impl Fn() -> bool,
         is_exempt: impl Fn(&str, &Entry) -> bool,
     ) -> Option<String> {
         self.0.keys().chain(source.0.keys()).find_map(|name| {
             let (copied, original) = (self.0.get(name), source.0.get(name));
             let is_equal = copied.zip(original).is_some_and(|(a, b)| {
                 a == b
-                    || (!compares_times
-                        && a.value == b.value
-                        && a.deadlines_ms.keys().eq(b.deadlines_ms.keys()))
+                    || (a.value == b.value && a.deadlines_ms.keys().eq(b.deadlines_ms.keys()) && may_shift())
             });
-            let is_skipped = copied.into_iter().chain(original).any(|entry| is_exempt(&name.1, entry));
-            (!is_equal && !is_skipped)
+            let is_skipped = || copied.into_iter().chain(original).all(|entry| is_exempt(&name.1, entry));
+            (!is_equal && !is_skipped())
                 .then(|| format!("{name:?} is {copied:?} in the copy, but {original:?} at the source"))
         })
     }

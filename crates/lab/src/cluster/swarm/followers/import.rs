@@ -14,6 +14,7 @@ use super::redis::Redis;
 use crate::clients::require;
 use crate::cluster::swarm::snapshot::Snapshot;
 use crate::cluster::swarm::stage::{Class, IMPORTED_DATABASE, Site, Stage};
+use crate::exemptions::Exemption;
 use crate::node::disk::WALL_START_MS;
 
 /// No clock reaches a deadline that is this far away.
@@ -187,8 +188,8 @@ impl Follower for Import {
     fn audit(&mut self, cluster: &Snapshot, _: u64, stage: &mut Stage) -> Result<bool, Violation> {
         let site = self.site.take().expect("a run precedes the audit");
         if !stage.is_intact(site) {
-            // Unless a flush may still be on its way, the next import can be checked.
-            return Ok(stage.keyspace(site).is_being_reset());
+            // The next import can be checked.
+            return Ok(false);
         }
         let source =
             Contents::of(self.redis.databases().filter(|(database, _)| *database == IMPORTED_DATABASE));
@@ -197,9 +198,12 @@ impl Follower for Import {
         require(postponed.is_none(), "copy-is-usable", || format!("{postponed:?} will not expire"))?;
         // From now on, each side expires keys by its own clock.
         let horizon_ms = (WALL_START_MS + LATER_MS / 2).cast_signed();
-        let expires_soon =
-            |_: &str, entry: &Entry| entry.earliest_deadline_ms().is_some_and(|at_ms| at_ms < horizon_ms);
-        let difference = copy.difference(&source, stage.are_clocks_right, expires_soon);
+        let expires_soon = |_: &str, entry: &Entry| {
+            Exemption::ExpiredAfterImport
+                .applies(entry.earliest_deadline_ms().is_some_and(|at_ms| at_ms < horizon_ms))
+        };
+        let difference =
+            copy.difference(&source, || Exemption::ClocksSetBack.applies(stage.has_rebased), expires_soon);
         stage.counters.add("import-compared", 1);
         difference.map_or(Ok(true), |difference| Err(Violation::new("success-is-complete", difference)))
     }

@@ -15,11 +15,12 @@ use super::witnesses::{Claim, Witnesses};
 use crate::clients::{Answer, require};
 use crate::cluster::swarm::snapshot::Snapshot;
 use crate::cluster::swarm::stage::{IMPORTED_DATABASE, Stage};
+use crate::exemptions::Exemption;
 
 /// The export shows no older measurement of its lag.
 const LAG_LIFETIME_NS: u64 = 3 * SECOND_NS;
-/// A lag is the difference between the times of two nodes, which may be this far apart.
-const TIME_ERROR_NS: u64 = SECOND_NS / 2;
+/// The nodes' `clock_skew_bound_ms`.
+const SKEW_BOUND_MS: u64 = 500;
 
 pub(in crate::cluster::swarm) struct Standby {
     redis: Redis,
@@ -106,11 +107,17 @@ impl Follower for Standby {
         stage: &mut Stage,
     ) -> Result<(), Violation> {
         // Only a lag of 0 does not depend on the nodes' clocks.
-        let lag_ms =
-            status["lag_ms"].as_u64().filter(|_| status["feed_lag_ms"] == 0 || stage.are_clocks_right);
-        if let Some(lag_ms) = lag_ms.filter(|_| !self.lacks_modules || self.witnesses.excuses_modules) {
+        let is_distorted = || {
+            Exemption::MostClocksWrong.applies(stage.were_most_clocks_wrong)
+                || Exemption::OldClock.applies(!stage.are_clocks_right && stage.was_below(5, 0))
+        };
+        let lag_ms = status["lag_ms"].as_u64().filter(|_| status["feed_lag_ms"] == 0 || !is_distorted());
+        let is_incomplete = self.lacks_modules && !self.witnesses.excuses_modules;
+        if let Some(lag_ms) = lag_ms.filter(|_| !Exemption::MissingModule.applies(is_incomplete)) {
             let measured_ns = now_ns.saturating_sub(LAG_LIFETIME_NS).max(self.started_ns);
-            let behind_ns = if lag_ms == 0 { 0 } else { lag_ms * MILLISECOND_NS + TIME_ERROR_NS };
+            // A lag is the difference between the times of two nodes.
+            let error_ms = if status["feed_lag_ms"] == 0 { SKEW_BOUND_MS } else { stage.time_error_ms };
+            let behind_ns = if lag_ms == 0 { 0 } else { (lag_ms + error_ms) * MILLISECOND_NS };
             let claim = Claim::at_least("lag-is-true", measured_ns.saturating_sub(behind_ns));
             // A periodic copy reads only one gossip replica.
             let claim = Claim { covers_gossip: lag_ms == 0, ..claim };

@@ -6,9 +6,9 @@ use keypact_simulator::{MILLISECOND_NS, SECOND_NS, Violation};
 
 use super::contents::{Contents, Entry};
 use crate::clients::{Answer, Client, require};
-use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::snapshot::Snapshot;
 use crate::cluster::swarm::stage::{Class, IMPORTED_DATABASE, Site, Stage};
+use crate::exemptions::Exemption;
 use crate::node::disk::WALL_START_MS;
 
 /// Other clients still make their final calls, and keys still expire. So only a difference that lasts this long counts.
@@ -117,27 +117,25 @@ impl Witnesses {
     /// Returns the number of witnesses that it could check.
     pub(super) fn check(&self, copy: &Contents, claim: Claim, stage: &Stage) -> Result<u64, Violation> {
         let Claim { property, from_ns, until_ns, covers_gossip } = claim;
-        // A copy lacks the gossip writes that only an unreachable node or an edge has.
-        let covers_gossip = covers_gossip && stage.last_unreachable_ns < from_ns && stage.geography.is_none();
+        let may_miss_replica = stage.last_unreachable_ns >= from_ns || stage.geography.is_some();
         let mut checked = 0;
         for witness in self.all.iter().filter(|witness| stage.is_intact(witness.site)) {
-            if witness.needs_module && self.excuses_modules {
-                continue;
-            }
             let keyspace = stage.keyspace(witness.site);
             let is_linearizable = keyspace.class == Class::Linearizable;
-            let is_included = |write: Write| {
-                (is_linearizable || covers_gossip)
-                    && write.acknowledged_ns.is_some_and(|at_ns| at_ns < from_ns)
-            };
-            // A periodic copy may have the writes that were made while it began.
-            let is_excluded = |write: Write| is_linearizable && write.sent_ns > until_ns;
+            let is_included = |write: Write| write.acknowledged_ns.is_some_and(|at_ns| at_ns < from_ns);
+            let is_excluded = |write: Write| write.sent_ns > until_ns;
             let must_exist = match (witness.creation, witness.deletion) {
                 (creation, deletion) if is_included(creation) && deletion.is_none_or(is_excluded) => true,
                 (creation, deletion) if is_excluded(creation) || deletion.is_some_and(is_included) => false,
                 _ => continue,
             };
-            require(copy.has(keyspace.database, &witness.key) == must_exist, property, || {
+            // A periodic copy may also have the writes that were made while it began.
+            let is_right = copy.has(keyspace.database, &witness.key) == must_exist
+                || Exemption::MissingModule
+                    .applies(must_exist && witness.needs_module && self.excuses_modules)
+                || Exemption::PeriodicCopy.applies(!(is_linearizable || covers_gossip && must_exist))
+                || Exemption::UnreachableGossip.applies(!is_linearizable && may_miss_replica);
+            require(is_right, property, || {
                 let verb = if must_exist { "lacks" } else { "has" };
                 format!("the copy of {from_ns} ns {verb} {witness:?}")
             })?;
@@ -148,9 +146,6 @@ impl Witnesses {
 
     /// Checks that a restored moment has a prefix of each connection's writes. That needs cluster version 5.
     pub(super) fn check_order(&self, copy: &Contents, stage: &Stage) -> Result<(), Violation> {
-        if stage.has(Feature::Upgrade) {
-            return Ok(());
-        }
         let is_checked =
             |it: &&Witness| stage.is_intact(it.site) && stage.keyspace(it.site).class == Class::Linearizable;
         let (present, absent): (Vec<&Witness>, Vec<&Witness>) = self
@@ -165,7 +160,9 @@ impl Witnesses {
                 it.creation.connection == missing.connection
                     && missing.acknowledged_ns.is_some_and(|at_ns| at_ns <= it.creation.sent_ns)
             });
-            require(later.is_none(), "moment-is-causal", || {
+            let is_causal =
+                later.is_none() || Exemption::OldMoment.applies(stage.was_below(5, missing.sent_ns));
+            require(is_causal, "moment-is-causal", || {
                 format!("it has {later:?}, but not the last write of {witness:?}")
             })?;
         }
@@ -185,16 +182,25 @@ impl Witnesses {
             others.any(|keyspace| key.starts_with(&keyspace.prefix))
         };
         // No change reports the expiry of a key without a feed, so each side decides on those that may be due.
-        let margin_ms = if stage.are_clocks_right { 0 } else { NODE_ERROR_MS };
+        let margin_ms = if stage.are_clocks_right {
+            0
+        } else if stage.were_most_clocks_wrong || stage.was_below(5, 0) {
+            NODE_ERROR_MS
+        } else {
+            stage.time_error_ms
+        };
         let due_ms = (WALL_START_MS + now_ns / MILLISECOND_NS + margin_ms).cast_signed();
         let is_exempt = |key: &str, entry: &Entry| {
             key == "keypact-export-follow"
-                || (may_lack_feed(key) && entry.earliest_deadline_ms().is_some_and(|at_ms| at_ms <= due_ms))
-                || (self.excuses_modules && entry.needs_module())
+                || Exemption::PeriodicCopy.applies(
+                    may_lack_feed(key) && entry.earliest_deadline_ms().is_some_and(|at_ms| at_ms <= due_ms),
+                )
+                || Exemption::MissingModule.applies(self.excuses_modules && entry.needs_module())
         };
         let cluster =
             Contents::of(cluster.databases().filter(|(database, _)| *database != IMPORTED_DATABASE));
-        let Some(difference) = copy.difference(&cluster, !stage.has_unrecorded_rebase, is_exempt) else {
+        let may_shift = || Exemption::OldFeedTimes.applies(stage.has_unrecorded_rebase);
+        let Some(difference) = copy.difference(&cluster, may_shift, is_exempt) else {
             stage.counters.add("copy-compared", 1);
             return Ok(true);
         };

@@ -29,8 +29,10 @@ pub(in crate::cluster::swarm) struct Changes {
 /// Gives a keyspace's keys to `default`, or takes them back.
 fn draw_adoption(stage: &mut Stage, random: &mut Random) -> Option<String> {
     let adoptable = stage.pick(|keyspace| keyspace.is_in_default, random).filter(|_| random.chance(800_000));
-    // A `KEEP` that overtook a `DROP` would save the keys.
-    let may_keep = |keyspace: &Keyspace| keyspace.owns_prefix() && !keyspace.is_being_reset();
+    // A `KEEP` that overtook a `DROP` or a restore would save the keys.
+    let may_keep = |keyspace: &Keyspace| {
+        keyspace.owns_prefix() && keyspace.open_resets.iter().all(|reset| *reset == Feature::Flush)
+    };
     stage.focus = adoptable.or_else(|| stage.pick(may_keep, random))?;
     stage.may_restart_feeds = true;
     let keyspace = &mut stage.keyspaces[stage.focus];

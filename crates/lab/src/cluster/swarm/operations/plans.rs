@@ -36,6 +36,8 @@ pub(super) struct Plan {
     pub(super) preparations: Vec<Preparation>,
     /// The command and its database. A restore has several commands instead.
     pub(super) request: (u8, String),
+    /// Whether the command is sent in a transaction, where a flush keeps the indexes.
+    pub(super) is_queued: bool,
     /// In reverse order.
     pub(super) checks: Vec<Check>,
     /// The counter of its successes.
@@ -43,13 +45,19 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Adds the other keyspaces that a flush covers. Call it just before the request, since one may have been created meanwhile.
+    /// Adds the other keyspaces that it may affect. Call it just before the request, since one may have been created meanwhile.
     pub(super) fn widen(&mut self, stage: &Stage) {
         let (database, command) = &self.request;
-        let is_covered = |at: &usize| {
-            command == "FLUSHALL" || command == "FLUSHDB" && stage.keyspaces[*at].database == *database
-        };
         let own = self.keyspaces[0];
+        // After a swap that is still open, the request may reach the other database.
+        let may_swap =
+            stage.keyspaces[own].open_resets.contains(&Feature::Swap) && self.feature != Feature::Swap;
+        let is_covered = |at: &usize| {
+            let other = &stage.keyspaces[*at];
+            command == "FLUSHALL"
+                || command == "FLUSHDB" && other.database == *database
+                || may_swap && other.is_swapped()
+        };
         self.keyspaces.extend((0..stage.keyspaces.len()).filter(is_covered).filter(|at| *at != own));
     }
 
@@ -77,6 +85,7 @@ impl Plan {
             keyspaces: vec![at],
             preparations: vec![Preparation::Write(database, format!("SET {key} x EX {WITNESS_SECONDS}"))],
             request: (database, String::new()),
+            is_queued: false,
             checks: vec![check(database, format!("STRLEN {key}"), 0, 1)],
             counter: "",
         };
@@ -87,6 +96,7 @@ impl Plan {
             Feature::Flush => {
                 (plan.request.1, plan.counter) =
                     (random.pick(&["FLUSHDB", "FLUSHDB", "FLUSHALL"]).to_owned(), "database-flushed");
+                plan.is_queued = random.chance(if stage.has(Feature::Documents) { 700_000 } else { 200_000 });
             }
             Feature::Swap => {
                 (plan.request.1, plan.counter) = ("SWAPDB 1 2".to_owned(), "databases-swapped");

@@ -2,7 +2,7 @@
 //!
 //! | property | must hold |
 //! |---|---|
-//! | `reset-is-complete` | after `OK`, linearizable reads at any node show the reset; after a refused swap or drop, they show the old keys |
+//! | `reset-is-complete` | after `OK`, linearizable reads at any node show the reset; after a refusal, they show the old keys |
 
 use keypact_data::Command;
 use keypact_node::backup::FORMAT;
@@ -16,6 +16,8 @@ use crate::cluster::feeds::change::{each, parse};
 use crate::cluster::history::{field, items};
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Class, Shared, Stage, is_uncertain, think_ns};
+use crate::cluster::transactions::workload::multi;
+use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, ()>;
 
@@ -49,6 +51,8 @@ enum State {
 struct Reset {
     plan: Plan,
     state: State,
+    /// When the request was sent.
+    sent_ns: u64,
     /// When the last preparation ended.
     prepared_ns: u64,
     records: Vec<u8>,
@@ -72,11 +76,13 @@ fn first_partition(info: &Value) -> Option<(NodeId, Vec<NodeId>)> {
 impl Reset {
     fn new(plan: Plan, stage: &Stage) -> Reset {
         let is_checked = stage.keyspaces[plan.keyspaces[0]].class == Class::Linearizable
-            && plan.keyspaces.iter().all(|at| stage.is_intact(stage.site(*at)));
+            && !Exemption::Uncertain
+                .applies(plan.keyspaces.iter().any(|at| !stage.keyspaces[*at].open_resets.is_empty()));
         let (prepared_ns, records, absence, attempts, is_in_doubt) = Default::default();
         Reset {
             plan,
             state: State::Preparing,
+            sent_ns: 0,
             prepared_ns,
             records,
             absence,
@@ -97,7 +103,11 @@ impl Reset {
 
     fn begin(&mut self, client: &mut Client<'_>, stage: &mut Stage) {
         self.plan.widen(stage);
-        stage.begin_reset(&self.plan.keyspaces);
+        self.sent_ns = client.now_ns;
+        for &at in &self.plan.keyspaces {
+            stage.keyspaces[at].open_resets.push(self.plan.feature);
+            stage.keyspaces[at].may_be_restored |= self.plan.feature == Feature::Restore;
+        }
         stage.focus = self.plan.keyspaces[0];
         stage.may_restart_feeds |= matches!(self.plan.feature, Feature::Drop | Feature::Restore);
         client.connect_anywhere(1_000_000);
@@ -119,11 +129,8 @@ impl Reset {
             // Keys that are still in `default`, or there again, survive the drop.
             self.is_checked &= !keyspace.may_have_left;
             keyspace.leave();
-            // A gossip replica that is cut off serves a dropped keyspace until it returns.
-            self.is_in_doubt = keyspace.class != Class::Linearizable;
+            self.is_in_doubt = Exemption::DroppedReplica.applies(keyspace.class != Class::Linearizable);
         }
-        // The previous cluster version lets a node that missed a swap use the old numbers.
-        self.is_in_doubt |= self.plan.feature == Feature::Swap && stage.has(Feature::Upgrade);
     }
 
     /// Makes the next call, unless it has to wait.
@@ -167,6 +174,9 @@ impl Reset {
                 client.connect_anywhere(0);
                 return client.call_in(0, (), vec![command], 2 * stage.timeout_ns());
             }
+            (State::Requested, _) if self.plan.is_queued => {
+                (self.plan.request.0, multi([self.plan.request.1.clone()]))
+            }
             (State::Requested, _) => (self.plan.request.0, vec![self.plan.request.1.clone()]),
             (State::Aborting, _) => (0, vec!["BACKUP ABORT".to_owned()]),
             (State::Checking(_), _) => {
@@ -195,12 +205,11 @@ impl Reset {
     /// Takes the outcome of the reset. Returns whether there is something to check.
     fn end(&mut self, is_applied: bool, stage: &mut Stage) -> bool {
         stage.counters.add(self.plan.counter, is_applied.into());
-        if let (true, Feature::Swap, &[a, b]) = (is_applied, self.plan.feature, &self.plan.keyspaces[..]) {
-            let [a, b] = stage.keyspaces.get_disjoint_mut([a, b]).expect("a swap has two keyspaces");
-            std::mem::swap(&mut a.name, &mut b.name);
-        }
+        let is_swapped = is_applied && self.plan.feature == Feature::Swap;
+        self.is_in_doubt |= Exemption::OldSwap.applies(is_swapped && stage.was_below(4, self.sent_ns));
         if !self.is_in_doubt {
-            stage.end_reset(&self.plan.keyspaces);
+            // A keyspace that was added meanwhile has taken over an open flush, and keeps it.
+            self.plan.keyspaces.iter().for_each(|at| _ = stage.keyspaces[*at].open_resets.pop());
         }
         self.state = State::Checking(is_applied);
         self.is_checked && !self.is_in_doubt

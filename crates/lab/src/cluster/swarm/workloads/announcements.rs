@@ -3,7 +3,7 @@
 //! | property | must hold |
 //! |---|---|
 //! | `message-follows-write` | a subscriber finds an item that was announced, if its addition is acknowledged |
-//! | `message-order` | at the publisher's node, no message of a connection overtakes an earlier one |
+//! | `message-order` | no message of a connection overtakes an earlier one |
 //! | `pipeline-order` | a read finds the acknowledged item before it in its pipeline, and not the one after it |
 //! | `liveness` | finally a pipeline succeeds |
 
@@ -19,6 +19,7 @@ use crate::cluster::history::{SCRIPT, items};
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Shared, Site, Stage, think_ns};
 use crate::cluster::transactions::workload::{is_refused_script, multi};
+use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, Call>;
 
@@ -58,9 +59,10 @@ impl Call {
 struct Item {
     site: Site,
     /// The publisher's node and connection.
-    origin: (Option<NodeId>, u64),
-    /// A script has announced it during an upgrade. Before cluster version 5, such a message comes from the leader.
-    may_come_from_leader: bool,
+    node: Option<NodeId>,
+    connection: u64,
+    sent_ns: u64,
+    is_from_script: bool,
     is_acknowledged: bool,
     was_missed: bool,
 }
@@ -68,8 +70,8 @@ struct Item {
 pub(in crate::cluster::swarm) struct Announcements {
     stage: Shared,
     items: Vec<Item>,
-    /// The latest item that was received from each connection of the publisher.
-    latest: BTreeMap<u64, usize>,
+    /// The latest item that was received by each connection of the subscriber, from each of the publisher.
+    latest: BTreeMap<(u64, u64), usize>,
     is_finished: bool,
 }
 
@@ -122,8 +124,10 @@ impl Announcements {
             }
             self.items.push(Item {
                 site,
-                origin: (client.node(), client.connection()),
-                may_come_from_leader: place == Some(2) && stage.has(Feature::Upgrade),
+                node: client.node(),
+                connection: client.connection(),
+                sent_ns: client.now_ns,
+                is_from_script: place == Some(2),
                 is_acknowledged: false,
                 was_missed: false,
             });
@@ -196,11 +200,18 @@ impl Workload for Announcements {
         let Value::Push(parts) = &push else { return Err(unexpected(&push)) };
         let at = parts.last().and_then(parse::<usize>).filter(|at| *at < self.items.len());
         let at = at.ok_or_else(|| unexpected(&push))?;
-        let Item { site, origin: (node, connection), may_come_from_leader, .. } = self.items[at];
-        let latest = self.latest.entry(connection).or_insert(at);
-        require(*latest <= at || may_come_from_leader || node != client.node(), "message-order", || {
-            format!("item {at} was announced after item {latest}")
-        })?;
+        let Item { site, node, connection, sent_ns, is_from_script, .. } = self.items[at];
+        let latest = self.latest.entry((client.connection(), connection)).or_insert(at);
+        // Such a message comes from the partition's leader.
+        let has_other_path = (is_from_script || self.items[*latest].is_from_script)
+            && self.stage.borrow().was_below(5, sent_ns);
+        // Between nodes, the order of plain messages is that of TCP, which only some seeds simulate.
+        let is_ordered = node == client.node() || self.stage.borrow().are_links_ordered;
+        require(
+            *latest <= at || !is_ordered || Exemption::OldMessageOrder.applies(has_other_path),
+            "message-order",
+            || format!("item {at} was announced after item {latest}"),
+        )?;
         *latest = at.max(*latest);
         let (stage, mut call) = (&*self.stage.borrow(), Call { sites: vec![site], ..Call::default() });
         call.push([format!("SISMEMBER {} {at}", set_of(stage, site))], Meaning::HasAnnounced(at));

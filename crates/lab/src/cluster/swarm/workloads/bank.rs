@@ -78,8 +78,11 @@ impl Workload for Bank {
         (sites, order): (Sites, Order),
         mut answer: Answer,
     ) -> Result<(), Violation> {
-        let (has_succeeded, progress) =
-            (self.stage.borrow().screen(&sites, &mut answer)?, &mut self.clients[client.index]);
+        let has_succeeded = self
+            .stage
+            .borrow()
+            .screen_expecting(&sites, &mut answer, |error| error.message == "no such key")?;
+        let progress = &mut self.clients[client.index];
         let history = self.histories.get_mut(&sites).expect("the order came from this history");
         progress.next = history.answered(order, &answer, client.random)?.map(|order| (sites, order));
         if has_succeeded {

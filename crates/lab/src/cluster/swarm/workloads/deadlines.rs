@@ -3,10 +3,10 @@
 //!
 //! | property | must hold |
 //! |---|---|
-//! | `deadline-is-kept` | the time to live is never absent, and never longer than it was set unless clocks jump or a node's time is unconfirmed |
-//! | `expiry-is-not-early` | a long-lived key is there at every linearizable read, and finally in any keyspace; unless clocks jump, no key loses more time than has passed |
+//! | `deadline-is-kept` | the time to live is never absent, and never longer than it was set unless most clocks are wrong or a node's time is unconfirmed |
+//! | `expiry-is-not-early` | a long-lived key is there at every linearizable read, and finally in any keyspace; unless most clocks are wrong, no key loses more time than has passed |
 //! | `expiry-is-final` | a key that a linearizable read found expired never returns |
-//! | `liveness` | finally the short-lived keys are gone, unless clocks jump |
+//! | `liveness` | finally the short-lived keys are gone, unless most clocks are wrong |
 //!
 //! Jumps can make a majority of the clocks wrong. Before cluster version 5, a node whose time is unconfirmed may follow the wrong clock.
 
@@ -18,6 +18,7 @@ use crate::clients::{self, Answer, Workload, require, unexpected};
 use crate::cluster::history::items;
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Class, Shared, Site, think_ns};
+use crate::exemptions::Exemption;
 
 /// A call's purpose is the index of its entry.
 type Client<'a> = clients::Client<'a, usize>;
@@ -178,22 +179,27 @@ impl Workload for Deadlines {
         let (is_gone, is_long) = (left_ms == -2, entry.lifetime_ms == LONG_MS);
         let describe = || format!("the time to live of {entry:?} is {left_ms}");
         let error_ms = if is_gossip && entry.is_guessed { stage.clock_error_ms } else { 0 };
-        let may_stay = stage.clocks_jump || left_ms > SKEW_MS.cast_signed() && error_ms > 0;
+        let are_clocks_wrong = || Exemption::MostClocksWrong.applies(stage.were_most_clocks_wrong);
+        let excess_ms = left_ms - entry.lifetime_ms.cast_signed();
         // A gossip replica that has restarted counts from a time that may be before the write.
-        let is_bounded = stage.clocks_jump
-            || is_gossip && stage.last_unconfirmed_ns >= Some(answer.sent_ns)
-            || left_ms <= (entry.lifetime_ms + SKEW_MS).cast_signed() + error_ms.max(0);
-        // A gossip replica may not have received the key yet.
-        if !(stage.clocks_jump || entry.is_guessed || is_guessing || is_gossip && is_gone) {
-            let passed_ms = (answer.now_ns - entry.sent_ns) / MILLISECOND_NS;
-            let lived_ms = passed_ms + left_ms.max(0).unsigned_abs();
-            require(
-                left_ms == -1 || lived_ms + stage.time_error_ms >= entry.lifetime_ms,
-                "expiry-is-not-early",
-                describe,
-            )?;
-        }
+        let is_bounded = excess_ms <= 0
+            || Exemption::ClockSkew.applies(excess_ms <= SKEW_MS.cast_signed())
+            || Exemption::UnconfirmedTime
+                .applies(is_gossip && stage.last_unconfirmed_ns >= Some(answer.sent_ns))
+            || Exemption::OldClock.applies(excess_ms <= SKEW_MS.cast_signed() + error_ms)
+            || are_clocks_wrong();
         require(left_ms != -1 && is_bounded, "deadline-is-kept", describe)?;
+        let lived_ms = (answer.now_ns - entry.sent_ns) / MILLISECOND_NS + left_ms.max(0).unsigned_abs();
+        // Both times are rounded down.
+        let has_lasted = lived_ms + 1 >= entry.lifetime_ms
+            || Exemption::GossipRead.applies(is_gossip && is_gone)
+            || Exemption::ClockSkew.applies(lived_ms + stage.time_error_ms >= entry.lifetime_ms)
+            || Exemption::OldClock.applies(entry.is_guessed || is_guessing)
+            || are_clocks_wrong();
+        require(has_lasted, "expiry-is-not-early", describe)?;
+        let may_stay = || {
+            Exemption::OldClock.applies(left_ms > SKEW_MS.cast_signed() && error_ms > 0) || are_clocks_wrong()
+        };
         if !is_gossip {
             require(!(is_long && is_gone), "expiry-is-not-early", describe)?;
             require(is_gone || !entry.is_gone, "expiry-is-final", describe)?;
@@ -201,8 +207,12 @@ impl Workload for Deadlines {
         let counter = if entry.is_field { "field-seen-expired" } else { "key-seen-expired" };
         stage.counters.add(counter, u64::from(is_gone && !is_long));
         entry.is_gone = is_gone;
-        entry.is_final =
-            client.is_healed() && if is_long { !is_gone || error_ms < 0 } else { is_gone || may_stay };
+        entry.is_final = client.is_healed()
+            && if is_long {
+                !is_gone || Exemption::OldClock.applies(error_ms < 0)
+            } else {
+                is_gone || may_stay()
+            };
         Ok(())
     }
 

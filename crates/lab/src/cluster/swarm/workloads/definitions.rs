@@ -7,6 +7,8 @@
 //!
 //! The manual has two exceptions. An edge may lag, and a node that cannot reach the catalog keeps its definitions once its lease has ended.
 
+use std::collections::BTreeMap;
+
 use keypact_data::{Command, script};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
@@ -15,6 +17,7 @@ use keypact_simulator::{MILLISECOND_NS, Outage, SECOND_NS, Violation};
 use crate::clients::{self, Answer, Workload, require};
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Shared, think_ns};
+use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, (Round, Step)>;
 
@@ -24,6 +27,8 @@ const ADMIN: usize = 0;
 const TIMEOUT_NS: u64 = 6 * SECOND_NS;
 /// It outlasts a lease.
 const CUT_OFF_NS: u64 = 1_500 * MILLISECOND_NS;
+/// A node notices within this time that its links work again.
+const RECOVERY_NS: u64 = SECOND_NS;
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
@@ -117,25 +122,30 @@ pub(in crate::cluster::swarm) struct Definitions {
     defined: Option<Round>,
     /// The last round whose change is acknowledged.
     changed: Option<Round>,
+    /// By round, when its acknowledged change was sent.
+    change_sent_ns: BTreeMap<u64, u64>,
 }
 
 impl Definitions {
     pub(in crate::cluster::swarm) fn new(stage: Shared) -> Definitions {
         let nodes = stage.borrow().nodes + u64::from(stage.borrow().has(Feature::Gateways));
-        Definitions { stage, nodes, rounds: 0, defined: None, changed: None }
+        Definitions { stage, nodes, rounds: 0, defined: None, changed: None, change_sent_ns: BTreeMap::new() }
     }
 
     fn check(&self, node: NodeId, round: Round, answer: &Answer) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
         let is_edge = stage.geography.as_ref().is_some_and(|geography| geography.location(node).is_edge());
-        let was_cut_off = stage.without_catalog_until_ns.get(&node) >= Some(&answer.sent_ns);
-        if is_edge || was_cut_off {
-            return Ok(());
-        }
-        stage.counters.add("definition-checked", 1);
+        // The node's own word is not enough. The simulator must have kept it from a peer.
+        let since_ns = self.change_sent_ns[&round.number].saturating_sub(RECOVERY_NS);
+        let was_cut_off = stage.without_catalog_until_ns.get(&node) >= Some(&answer.sent_ns)
+            && stage.conditions.cut_off_ns.get(&node) >= Some(&since_ns);
+        stage.counters.add("definition-checked", u64::from(!is_edge && !was_cut_off));
         let mark = round.mark().to_string();
         answer.replies.iter().filter(|reply| !matches!(reply, Value::Error(_))).try_for_each(|reply| {
-            require(!format!("{reply:?}").contains(&mark), "definition-is-current", || {
+            let is_allowed = !format!("{reply:?}").contains(&mark)
+                || Exemption::LaggingEdge.applies(is_edge)
+                || Exemption::WithoutCatalog.applies(was_cut_off);
+            require(is_allowed, "definition-is-current", || {
                 format!("after {:?} was acknowledged, {node} replied {reply:?}", round.text(Step::Change))
             })
         })
@@ -179,6 +189,7 @@ impl Workload for Definitions {
             Step::Define => self.defined = Some(round),
             Step::Change => {
                 self.changed = Some(round);
+                self.change_sent_ns.insert(round.number, answer.sent_ns);
                 (1..self.clients()).for_each(|index| client.wake(index, client.now_ns));
             }
         }

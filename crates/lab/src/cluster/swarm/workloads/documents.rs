@@ -7,7 +7,7 @@
 //! | `liveness` | finally a query is answered, unless the cluster may still have an earlier version |
 //!
 //! A key whose write had no certain outcome is not used again. One that may expire is also read before the query, which may agree with
-//! either reading.
+//! either reading. The keys stay in use after a reset, so a query must not return those that it has deleted.
 //!
 //! Some other documents panic while they are indexed, and some queries run out of time. Neither may affect any other result.
 
@@ -20,7 +20,6 @@ use keypact_simulator::{Random, Violation};
 
 use crate::clients::{self, Answer, Workload, require};
 use crate::cluster::history::{field, items};
-use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Class, Shared, Site, Stage, think_ns};
 use crate::cluster::transactions::workload::multi;
 
@@ -47,19 +46,21 @@ pub(in crate::cluster::swarm) struct Query {
     least: u64,
     /// Its page begins after the match with the lowest number, so the fields are fetched in a second round.
     skips_first: bool,
+    has_timeout: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::cluster::swarm) struct Key {
-    exists: bool,
+    /// The epoch in which it is known to exist.
+    exists_in: Option<u32>,
     may_expire: bool,
 }
 
 pub(in crate::cluster::swarm) struct Documents {
     stage: Shared,
     is_json: bool,
-    /// The keys that have no write in flight.
-    keys: BTreeMap<Site, BTreeMap<String, Key>>,
+    /// By keyspace, the keys that have no write in flight.
+    keys: BTreeMap<usize, BTreeMap<String, Key>>,
     last_number: u64,
     /// The site that was just written or indexed, and so is queried next.
     changed: Option<Site>,
@@ -117,11 +118,11 @@ impl Documents {
         )
     }
 
-    fn draw_write(&self, name: &str, key: &mut Key, random: &mut Random) -> String {
+    fn draw_write(&self, name: &str, key: &mut Key, epoch: u32, random: &mut Random) -> String {
         let (number, tags) = (random.below(100), [(); 3].map(|()| random.pick(&TAGS)));
-        let choice = if key.exists && !key.may_expire { random.below(9) } else { 0 };
-        (key.exists, key.may_expire) =
-            (choice != 1, key.may_expire || choice == 2 || (choice == 3 && !self.is_json));
+        let choice = if key.exists_in == Some(epoch) && !key.may_expire { random.below(9) } else { 0 };
+        key.exists_in = (choice != 1).then_some(epoch);
+        key.may_expire |= choice == 2 || (choice == 3 && !self.is_json);
         match (choice, self.is_json) {
             (0, true) => {
                 format!(r#"JSON.SET {name} $ {{"a":{number},"b":["{}","other"]}}"#, tags.join(r#"",""#))
@@ -144,13 +145,13 @@ impl Documents {
         let (mut written, mut commands) = (Vec::new(), Vec::new());
         for _ in 0..random.pick(&[1, 2, 4]) {
             self.last_number += 1;
-            let keys = self.keys.entry(site).or_default();
+            let keys = self.keys.entry(site.at).or_default();
             let known = keys.keys().nth(random.below((KEYS - written.len()) as u64) as usize).cloned();
             let name = known.unwrap_or_else(|| {
                 stage.stem(site, random.below(4), &format!("document{}", self.last_number))
             });
             let mut key = keys.remove(&name).unwrap_or_default();
-            commands.push(self.draw_write(&name, &mut key, random));
+            commands.push(self.draw_write(&name, &mut key, site.epoch, random));
             written.push((name, key));
         }
         (Step::Write(written), if commands.len() > 1 { multi(commands) } else { commands })
@@ -175,8 +176,8 @@ impl Documents {
 
     /// The path deletes the tags. It is charged for the size of its regular expression, although that fails at the first character.
     fn exceed(&mut self, site: Site) -> Option<(Step, Vec<String>)> {
-        let keys = self.keys.get_mut(&site).filter(|_| self.is_json)?;
-        let (name, key) = keys.extract_if(.., |_, key| key.exists).next()?;
+        let keys = self.keys.get_mut(&site.at).filter(|_| self.is_json)?;
+        let (name, key) = keys.extract_if(.., |_, key| key.exists_in == Some(site.epoch)).next()?;
         let path = format!(r#"$[{}][?(!("{}"=~"^b{{1100}}"))]"#, [r#""b""#; 8].join(","), "a".repeat(1000));
         let command = format!("JSON.DEL {name} {path}");
         Some((Step::Exceed(name, key), vec![command]))
@@ -193,24 +194,25 @@ impl Documents {
             1 => format!("FT.SEARCH {index} @words:{tag}@a>={least} RETURN 1 a LIMIT 0 10000"),
             _ => format!("FT.AGGREGATE {index} @b:{{{tag}}} LOAD 2 @__key @a FILTER @a>={least}"),
         };
-        if stage.variations.strains_search && random.chance(150_000) {
+        let has_timeout = stage.variations.strains_search && random.chance(150_000);
+        if has_timeout {
             query += &format!(" TIMEOUT {}", 1 + random.below(10));
         }
-        let keys = self.keys.entry(site).or_default();
+        let keys = self.keys.entry(site.at).or_default();
         let read = |(name, _): (&String, &Key)| {
             if self.is_json { format!("JSON.GET {name}") } else { format!("HMGET {name} e0 e1") }
         };
         let before = keys.iter().filter(|(_, key)| key.may_expire).map(read);
         (
-            Step::Query(Query { tag, least, skips_first }),
+            Step::Query(Query { tag, least, skips_first, has_timeout }),
             before.chain([query]).chain(keys.iter().map(read)).collect(),
         )
     }
 
     /// Returns the number of keys that were rightly found.
     fn check(&self, site: Site, replies: &[Value], query: Query) -> Result<u64, Violation> {
-        let Query { tag, least, mut skips_first } = query;
-        let (keys, mut count) = (&self.keys[&site], 0);
+        let Query { tag, least, mut skips_first, .. } = query;
+        let (keys, mut count) = (&self.keys[&site.at], 0);
         let (earlier, after) = replies.split_at(replies.len() - keys.len());
         let mut earlier = earlier.iter().rev();
         let result = result_strings(earlier.next().expect("the call has a query"));
@@ -247,6 +249,7 @@ impl Workload for Documents {
         let stage = shared.borrow();
         let site =
             unindexed.or(changed).unwrap_or_else(|| stage.pick_site(&[Class::Linearizable], client.random));
+        let site = stage.site(site.at);
         let (step, commands) = match client.random.below(12) {
             _ if unindexed.is_some() => (Step::Define, vec![self.create(&stage, site)]),
             choice if choice > 8 || changed.is_some() || client.is_healed() => {
@@ -276,24 +279,24 @@ impl Workload for Documents {
         let has_error = |code: &str| {
             answer.replies.iter().any(|reply| matches!(reply, Value::Error(error) if error.code == code))
         };
-        if stage.has(Feature::Upgrade) && has_error("UNSUPPORTED") {
+        if stage.awaits_version(4, &answer) {
             self.is_finished = client.is_healed();
             return Ok(());
         }
         if let (Step::Exceed(name, key), true) = (&step, has_error("ERR")) {
-            self.keys.entry(site).or_default().insert(name.clone(), *key);
+            self.keys.entry(site.at).or_default().insert(name.clone(), *key);
             self.changed = Some(site);
             return Ok(());
         }
         // The index is unknown or exists already, or a reset has deleted the document of an edit.
         self.unindexed = has_error("Unknown").then_some(site);
         if has_error("Unknown")
-            || has_error("Index")
+            || (has_error("Index") && matches!(step, Step::Define))
             || (has_error("ERR") && matches!(step, Step::Write(_)) && !stage.is_intact(site))
         {
             return Ok(());
         }
-        if has_error("Timeout") && matches!(step, Step::Query(_)) {
+        if has_error("Timeout") && matches!(step, Step::Query(Query { has_timeout: true, .. })) {
             stage.counters.add("query-timed-out", 1);
             return Ok(());
         } else if matches!(step, Step::PoisonedQuery) && answer.replies.contains(&Panic::REPLY.into()) {
@@ -314,13 +317,17 @@ impl Workload for Documents {
                 require(!has_failed, "query-equals-scan", || {
                     format!("an edit of {keys:?} gave {:?}", answer.last())
                 })?;
-                self.keys.entry(site).or_default().extend(keys);
+                self.keys.entry(site.at).or_default().extend(keys);
             }
             Step::PoisonedQuery => {
                 return Err(Violation::new("panic-fails-query", format!("the reply is {:?}", answer.last())));
             }
             Step::Query(query) => {
-                stage.counters.add("document-found", self.check(site, &answer.replies, query)?)
+                let is_older = |key: &Key| key.exists_in.is_some_and(|epoch| epoch < site.epoch);
+                stage
+                    .counters
+                    .add("query-after-reset-checked", self.keys[&site.at].values().any(is_older).into());
+                stage.counters.add("document-found", self.check(site, &answer.replies, query)?);
             }
         }
         Ok(())

@@ -12,6 +12,7 @@ use crate::clients::{self, Answer, Workload, unexpected};
 use crate::cluster::feeds::change::received;
 use crate::cluster::history::items;
 use crate::cluster::swarm::stage::{CACHE_BYTES, Class, Shared, Site};
+use crate::exemptions::Exemption;
 
 /// A call's purpose is its site, and the number of the key that it reads. The final call lists the keys instead.
 type Client<'a> = clients::Client<'a, (Site, Option<u64>)>;
@@ -78,7 +79,10 @@ impl Workload for Evictions {
             (None, _) if let Some(keys) = items(&reply) => {
                 // `default` has no limit.
                 let is_limited = !stage.keyspace(site).may_have_left;
-                let fits = !is_limited || keys.len() * VALUE_BYTES <= 2 * CACHE_BYTES;
+                let bytes = keys.len() * VALUE_BYTES;
+                let fits = !is_limited
+                    || bytes <= CACHE_BYTES
+                    || Exemption::CacheSurplus.applies(bytes <= 2 * CACHE_BYTES);
                 self.excess = (!fits || !has_succeeded).then_some(keys.len());
                 stage.counters.add("cache-size-checked", is_limited.into());
             }

@@ -12,7 +12,6 @@ use keypact_simulator::Violation;
 
 use crate::clients::{self, Answer, Workload, require};
 use crate::cluster::history::items;
-use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Class, Shared, Site, think_ns};
 use crate::cluster::transactions::workload::multi;
 
@@ -81,9 +80,7 @@ impl Workload for Filters {
         mut answer: Answer,
     ) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
-        let needs_upgrade =
-            |reply: &Value| matches!(reply, Value::Error(error) if error.code == "UNSUPPORTED");
-        if stage.has(Feature::Upgrade) && answer.replies.iter().any(needs_upgrade) {
+        if stage.awaits_version(4, &answer) {
             self.is_finished = client.is_healed();
             return Ok(());
         }

@@ -17,6 +17,7 @@ use crate::cluster::history::{Key, Kind, Operation, Outcome, SCRIPT, items};
 use crate::cluster::judge::{check_integrity, check_linearizable, check_write_order};
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Class, Shared, Site, Stage, is_uncertain, think_ns};
+use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, Call>;
 /// The indices of a key and of an operation on it.
@@ -304,15 +305,17 @@ impl Workload for Histories {
     fn judge(&self, _: &[&Node]) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
         for history in &self.histories {
-            let key = Histories::with_backups(stage, history)?;
+            let mut key = Histories::with_backups(stage, history)?;
             check_integrity(&key)?;
+            stage.counters.add(clients::HISTORY_CHECKED, u64::from(!history.key.operations.is_empty()));
             if stage.keyspace(history.site).class == Class::Linearizable {
                 check_linearizable(&key)?;
                 stage
                     .counters
                     .add("backup-read-checked", (key.operations.len() - history.key.operations.len()) as u64);
-                // The previous cluster version lets a delayed write through.
-                if !stage.has(Feature::Upgrade) {
+                if Exemption::OldWriteOrder.applies(check_write_order(&key).is_err()) {
+                    key.operations
+                        .retain(|each| each.element.is_none() || !stage.was_below(4, each.invoked_ns));
                     check_write_order(&key)?;
                 }
             }

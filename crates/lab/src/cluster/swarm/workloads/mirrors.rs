@@ -6,7 +6,7 @@
 //! | property | must hold |
 //! |---|---|
 //! | `mirror-accepts` | Redis would accept each change |
-//! | `gap-has-cause` | `FEEDGAP` and `FEEDLOST` need a scan, the cache, or a request that starts a feed again; small feeds explain only `FEEDGAP` |
+//! | `gap-has-cause` | `FEEDLOST` needs the cache; `FEEDGAP` needs that, a scan, small feeds, or a request that starts one of its feeds again |
 //! | `mirror-equals-store` | finally the mirror equals a fresh scan; so do its times, unless a clock was rebased before the upgrade |
 
 use keypact_checker::internal::Mirror;
@@ -18,8 +18,8 @@ use crate::clients::{self, Answer, Workload, require, unexpected};
 use crate::cluster::feeds::change::{Change, each, parse, received};
 use crate::cluster::feeds::commands::{BLOCK_MS, Generation};
 use crate::cluster::history::items;
-use crate::cluster::swarm::features::Feature;
-use crate::cluster::swarm::stage::{Class, Shared, Stage, think_ns};
+use crate::cluster::swarm::stage::{Class, Keyspace, Shared, Site, Stage, think_ns};
+use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, ()>;
 
@@ -40,7 +40,7 @@ struct Scan {
 struct Reader {
     /// The names of its keyspaces, separated by commas. Empty before it starts.
     keyspaces: String,
-    has_cache: bool,
+    sites: Vec<Site>,
     is_named: bool,
     /// It falls behind what the feeds hold in memory. A name of its own makes the nodes keep the rest on disk.
     slow_name: Option<String>,
@@ -68,8 +68,9 @@ fn apply(mirror: &mut Mirror, changes: &[Change]) -> Result<(), Violation> {
 
 impl Reader {
     fn start(stage: &Stage, index: usize, is_watcher: bool, random: &mut Random) -> Reader {
-        let mut keyspaces: Vec<_> =
-            stage.keyspaces.iter().filter(|each| each.class != Class::Convergent).collect();
+        let all = (0..stage.keyspaces.len()).map(|at| stage.site(at));
+        let mut keyspaces: Vec<Site> =
+            all.filter(|site| stage.keyspace(*site).class != Class::Convergent).collect();
         if is_watcher {
             // Watchers often have the same keyspaces, and of those only `default` is sure to exist.
             keyspaces.truncate(random.pick(&[1, 3, 3]));
@@ -78,8 +79,12 @@ impl Reader {
             keyspaces.truncate(random.pick(&[1, 2, 3, 8]));
         }
         let mut reader = Reader {
-            keyspaces: keyspaces.iter().map(|each| &*each.name).collect::<Vec<_>>().join(","),
-            has_cache: keyspaces.iter().any(|each| each.class == Class::Cache),
+            keyspaces: keyspaces
+                .iter()
+                .map(|site| &*stage.keyspace(*site).name)
+                .collect::<Vec<_>>()
+                .join(","),
+            sites: keyspaces,
             is_named: random.chance(150_000),
             slow_name: (stage.has_small_feeds && !is_watcher).then(|| format!("slow{index}")),
             is_paused: stage.has_small_feeds && !is_watcher && random.chance(600_000),
@@ -126,20 +131,33 @@ impl Reader {
         }
     }
 
-    fn failed(&mut self, error: &ErrorReply, stage: &Stage) -> Result<(), Violation> {
-        match &*error.code {
-            "CLUSTERDOWN" | "TRYAGAIN" | "UNCERTAIN" => return Ok(()),
-            "LOADING" if stage.has(Feature::Restore) => return Ok(()),
-            // The keyspace may be in `default`, or the node may not know it yet.
-            "NOFEED" => {}
-            "FEEDGAP" | "FEEDLOST" => {
-                let may_overflow = stage.has_small_feeds && error.code == "FEEDGAP";
-                let has_cause =
-                    self.scan.is_some() || self.has_cache || may_overflow || stage.may_restart_feeds;
-                require(has_cause, "gap-has-cause", || format!("{error:?} for {}", self.keyspaces))?;
-            }
-            _ => return Err(unexpected(&Value::Error(error.clone()))),
+    fn failed(&mut self, error: &ErrorReply, sent_ns: u64, stage: &Stage) -> Result<(), Violation> {
+        let any = |fits: fn(&Keyspace) -> bool| self.sites.iter().any(|site| fits(stage.keyspace(*site)));
+        // The reader keeps its names through a swap.
+        let swapped = (0..stage.keyspaces.len())
+            .filter(|at| stage.keyspaces[*at].is_swapped() && any(Keyspace::is_swapped));
+        let sites: Vec<Site> = swapped.map(|at| stage.site(at)).chain(self.sites.iter().copied()).collect();
+        if stage.explains(error, &sites, sent_ns) {
+            return Ok(());
         }
+        let is_asynchronous = || Exemption::AsynchronousFeed.applies(any(|each| each.class == Class::Cache));
+        let may_restart = any(|each| each.name == "default" || each.may_have_left)
+            || sites.iter().any(|site| stage.keyspace(*site).may_be_restored);
+        let has_cause = match &*error.code {
+            "NOFEED" => {
+                any(|each| each.may_have_left)
+                    || Exemption::WithoutCatalog.applies(stage.conditions.lagging_ns >= Some(sent_ns))
+            }
+            "FEEDGAP" => {
+                Exemption::RestartedFeed.applies(stage.may_restart_feeds && may_restart)
+                    || Exemption::FeedOverflow.applies(stage.has_small_feeds)
+                    || Exemption::InterruptedScan.applies(self.scan.is_some())
+                    || is_asynchronous()
+            }
+            "FEEDLOST" => is_asynchronous(),
+            _ => return Err(unexpected(&Value::Error(error.clone()))),
+        };
+        require(has_cause, "gap-has-cause", || format!("{error:?} for {}", self.keyspaces))?;
         *self = Reader::default();
         Ok(())
     }
@@ -174,13 +192,18 @@ impl Reader {
         }
         if let Some(audit) = audit {
             let is_early = client.now_ns < *self.differs_since_ns.get_or_insert(client.now_ns) + SETTLE_NS;
-            let difference = match stage.has_unrecorded_rebase {
-                true => mirror.without_times().difference(&audit.without_times()),
-                false => mirror.difference(&audit),
-            };
+            let mut difference = mirror.difference(&audit);
+            if Exemption::OldFeedTimes.applies(difference.is_some() && stage.has_unrecorded_rebase) {
+                difference = mirror.without_times().difference(&audit.without_times());
+            }
             self.is_finished = difference.is_none();
+            stage.counters.add(clients::HISTORY_CHECKED, self.is_finished.into());
             stage.counters.add("mirror-compared", self.is_finished.into());
-            require(self.is_finished || is_early, "mirror-equals-store", || difference.unwrap_or_default())?;
+            require(
+                self.is_finished || Exemption::ExpiryNotInFeed.applies(is_early),
+                "mirror-equals-store",
+                || difference.unwrap_or_default(),
+            )?;
         }
         self.begin_scan();
         Ok(())
@@ -240,7 +263,7 @@ impl Workload for Mirrors {
         let Some(reader) = client.index.checked_sub(1).map(|at| &mut self.readers[at]) else { return Ok(()) };
         let (stage, reply) = (&mut *self.stage.borrow_mut(), received(answer.last()));
         if let Value::Error(error) = &reply {
-            return reader.failed(error, stage);
+            return reader.failed(error, answer.sent_ns, stage);
         }
         match reader.scan.take() {
             Some(scan) => reader.scanned(scan, &reply),

@@ -17,6 +17,7 @@ use keypact_simulator::{MILLISECOND_NS, Violation};
 use crate::clients::{self, Answer, Workload, require};
 use crate::cluster::history::parse_element;
 use crate::cluster::swarm::stage::{Class, Shared, Site, is_uncertain, think_ns};
+use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, (Site, Step)>;
 
@@ -96,7 +97,9 @@ impl Queue {
                 self.key, self.open_moves
             )
         })?;
-        require(!self.is_drained || lost.len() <= self.open_pops, "job-is-kept", || {
+        let is_kept =
+            !self.is_drained || lost.is_empty() || Exemption::LostPop.applies(lost.len() <= self.open_pops);
+        require(is_kept, "job-is-kept", || {
             format!("{} has lost the jobs {lost:?}, after {} uncertain pops", self.key, self.open_pops)
         })
     }
@@ -231,7 +234,12 @@ impl Workload for Queues {
     ) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
         let has_succeeded = !matches!(answer.last(), Value::Error(_));
-        stage.screen(&[site], &mut answer)?;
+        // Each call to a stream begins by creating the group.
+        let may_lack_group = !stage.is_intact(site)
+            || matches!(&answer.replies[0], Value::Error(error) if error.code != "BUSYGROUP");
+        stage.screen_expecting(&[site], &mut answer, |error| {
+            self.uses_streams && (error.code == "BUSYGROUP" || error.code == "NOGROUP" && may_lack_group)
+        })?;
         let queue = self.queues.get_mut(&site).expect("the site has a queue");
         let (reply, is_error) = (answer.last(), matches!(answer.last(), Value::Error(_)));
         if !answer.replies.iter().any(is_uncertain) {
@@ -249,11 +257,10 @@ impl Workload for Queues {
             Step::Pop(_) => {
                 let counter = if self.uses_streams { "entry-consumed" } else { "blocked-client-served" };
                 stage.counters.add(counter, queue.take_jobs(reply, answer.sent_ns)? as u64);
-                // A late timeout may stand for a partition that was unavailable.
-                let is_punctual = answer.now_ns < answer.sent_ns + (BLOCK_MS + 100) * MILLISECOND_NS;
-                queue
-                    .timeouts_ns
-                    .extend((reply.is_null() && is_punctual).then_some(answer.sent_ns..answer.now_ns));
+                let is_late = answer.now_ns >= answer.sent_ns + (BLOCK_MS + 100) * MILLISECOND_NS;
+                if reply.is_null() && !Exemption::LateTimeout.applies(is_late) {
+                    queue.timeouts_ns.push(answer.sent_ns..answer.now_ns);
+                }
             }
             Step::Drain => {
                 let popped = &answer.replies[answer.replies.len() - 2];
@@ -278,6 +285,8 @@ impl Workload for Queues {
     }
 
     fn judge(&self, _: &[&Node]) -> Result<(), Violation> {
+        let used = self.queues.values().filter(|queue| !queue.pushed.is_empty());
+        self.stage.borrow_mut().counters.add(clients::HISTORY_CHECKED, used.count() as u64);
         self.queues.values().try_for_each(Queue::judge)
     }
 }

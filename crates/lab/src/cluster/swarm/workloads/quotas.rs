@@ -12,6 +12,7 @@ use keypact_simulator::{SECOND_NS, Violation};
 
 use crate::clients::{self, Answer, Workload, require};
 use crate::cluster::swarm::stage::{Shared, think_ns};
+use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, Step>;
 
@@ -69,7 +70,17 @@ impl Workload for Quotas {
                 self.stage.borrow_mut().counters.add("pipeline-throttled", u64::from(least_ns > 0));
                 self.is_served = client.is_healed() && error.is_none();
             }
-            // The cluster may be below the rule's version, or the node may not know the user yet.
+            // Only an earlier version may refuse the rule itself.
+            (Step::Create, Some(reply @ Value::Error(error))) => {
+                let stage = self.stage.borrow();
+                let is_explained = stage.explains(error, &[], answer.sent_ns)
+                    || Exemption::OldCommands.applies(stage.conditions.was_below(4, answer.sent_ns));
+                if !is_explained {
+                    return Err(clients::unexpected(reply));
+                }
+                client.disconnect();
+            }
+            // The node may not know the user yet.
             _ => client.disconnect(),
         }
         Ok(())

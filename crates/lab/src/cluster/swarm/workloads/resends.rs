@@ -9,11 +9,11 @@
 use keypact_resp::Value;
 use keypact_simulator::{MILLISECOND_NS, Violation};
 
-use crate::clients::{self, Answer, Workload, require};
+use crate::clients::{self, Answer, NO_REPLY, Workload, is_cut_short, require};
 use crate::cluster::history::items;
-use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Class, Shared, Site, is_uncertain, think_ns};
 use crate::cluster::transactions::workload::multi;
+use crate::exemptions::Exemption;
 
 /// A call's purpose is its site, and the count that each reply must show, if it has one.
 type Purpose = (Site, Vec<Option<i64>>);
@@ -23,8 +23,6 @@ type Client<'a> = clients::Client<'a, Purpose>;
 pub(in crate::cluster::swarm) const COMMAND_TIMEOUT_MS: u64 = 4_000;
 /// A node's clock may run fast, but its deadline does not pass earlier than this.
 const EARLIEST_DEADLINE_NS: u64 = COMMAND_TIMEOUT_MS * 3 / 4 * MILLISECOND_NS;
-const RELOCATIONS: [Feature; 6] =
-    [Feature::Create, Feature::Drop, Feature::Adopt, Feature::Alter, Feature::Split, Feature::Merge];
 
 pub(in crate::cluster::swarm) struct Resends {
     stage: Shared,
@@ -41,19 +39,19 @@ impl Resends {
     /// Checks the errors that a node has sent for an intact site.
     fn check_errors(&self, answer: &Answer) -> Result<(), Violation> {
         let stage = self.stage.borrow();
-        let may_relocate = RELOCATIONS.iter().any(|feature| stage.has(*feature));
+        let may_relocate = stage.conditions.relocating_ns >= Some(answer.sent_ns);
         let is_explained = |reply: &Value| {
             let says = |text: &str| matches!(reply, Value::Error(error) if error.message.contains(text));
-            says("this node was removed")
-                || (stage.has(Feature::PlannedStop) && says("the node stopped before"))
-                || (may_relocate
-                    && (says("the partition was replaced") || says("the commit was not confirmed")))
+            answer.is_broken && says(NO_REPLY)
+                || Exemption::StoppedNode.applies(is_cut_short(reply))
+                || Exemption::ReplacedPartition.applies(may_relocate && says("the partition was replaced"))
+                || Exemption::MovedTransaction.applies(may_relocate && says("the commit was not confirmed"))
+                || Exemption::OldResends.applies(stage.was_below(4, answer.sent_ns))
         };
         let early = answer.replies.iter().zip(&answer.returned_ns).find(|(reply, at_ns)| {
-            is_uncertain(reply) && !is_explained(reply) && **at_ns < answer.sent_ns + EARLIEST_DEADLINE_NS
+            is_uncertain(reply) && **at_ns < answer.sent_ns + EARLIEST_DEADLINE_NS && !is_explained(reply)
         });
-        let is_exempt = answer.is_broken || stage.has(Feature::Upgrade);
-        require(is_exempt || early.is_none(), "no-early-uncertain", || format!("{answer:?}"))
+        require(early.is_none(), "no-early-uncertain", || format!("{answer:?}"))
     }
 }
 

@@ -104,7 +104,10 @@ impl Workload for Revisions {
             return Ok(());
         }
         // An earlier definition with an uncertain outcome may have created the index.
-        if has_error("Index") || !stage.screen(&[site], &mut answer)? || !stage.is_intact(site) {
+        if (has_error("Index") && matches!(step, Step::Define))
+            || !stage.screen(&[site], &mut answer)?
+            || !stage.is_intact(site)
+        {
             return Ok(());
         }
         match step {

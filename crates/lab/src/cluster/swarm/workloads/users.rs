@@ -93,7 +93,15 @@ impl Workload for Users {
     }
 
     fn answered(&mut self, client: &mut Client<'_>, step: Step, answer: Answer) -> Result<(), Violation> {
-        let (reply, counters) = (received(answer.last()), &mut self.stage.borrow_mut().counters);
+        let stage = &mut *self.stage.borrow_mut();
+        let reply = received(answer.last());
+        if let (Step::Allowed | Step::Audit, Value::Error(error)) = (step, &reply) {
+            let sites: Vec<_> = (0..stage.keyspaces.len()).map(|at| stage.site(at)).collect();
+            require(stage.explains(error, &sites, answer.sent_ns), "expected-reply", || {
+                format!("{step:?} got {error}")
+            })?;
+        }
+        let counters = &mut stage.counters;
         let (error, describe) = (first_error(&reply), || format!("{step:?} got {reply:?}"));
         match (step, error) {
             (Step::Forbidden, error) => {
