@@ -134,7 +134,8 @@ impl<T> Client<'_, T> {
         self.connection.node = None;
     }
 
-    fn send(&mut self, command: Command) {
+    /// Sends a request that belongs to no call, so that only pushes may answer it.
+    pub(crate) fn send(&mut self, command: Command) {
         let (id, node) = (self.id(), self.node().expect("a client connects before it sends"));
         let Connection { next_place: place, number: connection, .. } = *self.connection;
         self.controls.request(id, node, NodeRequest { place, connection, command });

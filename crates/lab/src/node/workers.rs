@@ -77,6 +77,11 @@ impl WorkerModel {
         WorkerModel { inline_budget_ns: Some(0), spread_ns: 2_000 * MICROSECOND_NS, ..self }
     }
 
+    /// The same, but no job takes much longer than a millisecond beyond its estimate.
+    pub(crate) fn punctual(self) -> WorkerModel {
+        WorkerModel { straggler_ppm: 0, stall_max_ns: 0, ..self }
+    }
+
     pub(crate) fn install(self, disks: &mut [NodeDisk]) {
         disks.iter_mut().for_each(|disk| disk.workers = self);
     }

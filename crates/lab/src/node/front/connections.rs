@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use keypact_data::Command;
 use keypact_front::dispatch::{Front, Port};
 use keypact_node::{NodeIo, SessionId};
 use keypact_resp::Value;
 use keypact_simulator::{Counters, Random};
 
 use super::FrontModel;
-use super::library::{Handover, Library, is_verbatim};
+use super::library::{Handover, Library, Mode, is_verbatim, terminal_port};
 use super::socket::{Socket, State, Stream};
 use crate::node::driver::RESET;
 use crate::node::process::NodeRequest;
@@ -64,7 +65,7 @@ impl Connections {
             return Some(reset.clone());
         }
         if request.place == 0 && self.is_listening {
-            self.connect(front, name, is_verbatim(&request.command));
+            self.connect(front, name, &request.command);
         }
         if let Some(Connection { stream, library, .. }) = self.open.get_mut(&name) {
             if library.sent == request.place {
@@ -78,16 +79,17 @@ impl Connections {
         Some(Value::Null)
     }
 
-    fn connect(&mut self, front: &mut Front, name: SessionId, has_own_client: bool) {
+    fn connect(&mut self, front: &mut Front, name: SessionId, first: &Command) {
         let mut stream = Stream::new(self.random.fork());
         let mut library = Library::new(self.model.expects_full_disk);
-        if !has_own_client {
+        if !is_verbatim(first) {
             library.greet(self.random.chance(HANDOVER_PPM), &mut stream.requests);
         }
         let stream = Rc::new(RefCell::new(stream));
         let client = SocketAddr::from(([192, 0, 2, 2], 50_000));
         let local = SocketAddr::from(([192, 0, 2, 1], 7_001));
-        let id = front.connect(Box::new(Socket(stream.clone())), (client, local), Port::Client);
+        let port = terminal_port(first).unwrap_or(Port::Client);
+        let id = front.connect(Box::new(Socket(stream.clone())), (client, local), port);
         self.open.insert(name, Connection { id, stream, library });
     }
 
@@ -149,8 +151,10 @@ impl Connections {
                 // A node that stops answers all that it has run. So the workloads' checks may count the rest as refused.
                 let reset = if is_drained { first_unanswered() } else { Value::Null };
                 self.coverage.add("connection-drained", is_drained.into());
-                // An idle client notices the end only with its next request.
-                if !is_idle {
+                if library.mode == Mode::Terminal {
+                    out.reply(*name, library.next_push(), Value::Null);
+                } else if !is_idle {
+                    // An idle client notices the end only with its next request.
                     out.reply(*name, RESET, reset.clone());
                 }
                 self.ended.insert(*name, reset);

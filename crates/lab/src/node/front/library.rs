@@ -4,11 +4,15 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use keypact_data::Command;
+use keypact_front::dispatch::Port;
 use keypact_node::internal::CatalogCheck;
 use keypact_resp::{ErrorReply, Limits, Value, ValueParser, encode_command};
 
 use crate::exemptions::Exemption;
 use crate::node::driver::PUSH;
+
+const CLIENT_TERMINAL: &[u8] = b"a terminal on the client port";
+const SENTINEL_TERMINAL: &[u8] = b"a terminal on the Sentinel port";
 
 /// Wraps the bytes of a real client's command, which may be invalid. The simulator's requests hold only valid commands.
 pub(crate) fn verbatim(bytes: &[u8]) -> Command {
@@ -17,6 +21,24 @@ pub(crate) fn verbatim(bytes: &[u8]) -> Command {
 
 pub(super) fn is_verbatim(command: &Command) -> bool {
     command.spec().name == "echo"
+}
+
+/// The first request of a *terminal*, a connection whose workload parses the replies itself. Its further requests are [`verbatim`]. It
+/// receives only pushes: the node's bytes as they come, and a null when the node closes the connection.
+pub(crate) fn open_terminal(port: Port) -> Command {
+    verbatim(match port {
+        Port::Client => CLIENT_TERMINAL,
+        Port::Sentinel => SENTINEL_TERMINAL,
+    })
+}
+
+/// The port that a request from [`open_terminal`] names.
+pub(super) fn terminal_port(command: &Command) -> Option<Port> {
+    match command.argument(1)? {
+        CLIENT_TERMINAL => Some(Port::Client),
+        SENTINEL_TERMINAL => Some(Port::Sentinel),
+        _ => None,
+    }
 }
 
 /// How far a connection is on its way to another node.
@@ -29,6 +51,16 @@ pub(super) enum Handover {
     Due,
     /// `MOVING` has arrived.
     Notified,
+}
+
+/// How much of a client library's work the workload leaves to this one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Full,
+    /// The workload has a real client of its own, whose commands are [`verbatim`] and which gets errors as they are.
+    Verbatim,
+    /// See [`open_terminal`].
+    Terminal,
 }
 
 /// What the next reply belongs to.
@@ -47,8 +79,7 @@ pub(super) struct Library {
     pub(super) answered: u64,
     pushes: u64,
     pub(super) handover: Handover,
-    /// Whether the workload has a real client of its own, whose commands are [`verbatim`] and which gets errors as they are.
-    is_raw: bool,
+    pub(super) mode: Mode,
     /// Whether some node's disk is full during this run.
     expects_full_disk: bool,
     is_in_transaction: bool,
@@ -65,7 +96,7 @@ impl Library {
             answered: 0,
             pushes: 0,
             handover: Handover::NotRequested,
-            is_raw: true,
+            mode: Mode::Verbatim,
             expects_full_disk,
             is_in_transaction: false,
             queueing_error: None,
@@ -74,7 +105,7 @@ impl Library {
 
     /// Sets the connection up for a workload that has no client of its own.
     pub(super) fn greet(&mut self, wants_handover: bool, requests: &mut BytesMut) {
-        self.is_raw = false;
+        self.mode = Mode::Full;
         requests.extend_from_slice(b"HELLO 3\r\n");
         self.awaited.push_back(Awaited::Hello);
         if wants_handover {
@@ -84,17 +115,28 @@ impl Library {
     }
 
     pub(super) fn send(&mut self, command: &Command, requests: &mut BytesMut) {
-        if self.is_raw {
-            requests.extend_from_slice(command.argument(1).expect("it wraps a command"));
-        } else {
+        if self.mode == Mode::Full {
             encode_command(&command.arguments().iter().collect::<Vec<_>>(), requests);
+        } else if terminal_port(command).is_some() {
+            self.mode = Mode::Terminal;
+        } else {
+            requests.extend_from_slice(command.argument(1).expect("it wraps a command"));
         }
         self.awaited.push_back(Awaited::Command(command.spec().name));
         self.sent += 1;
     }
 
+    /// Takes the place of the next push.
+    pub(super) fn next_push(&mut self) -> u64 {
+        self.pushes += 1;
+        PUSH + self.pushes - 1
+    }
+
     /// The next reply or push for the workload, with its place.
     pub(super) fn receive(&mut self, replies: &mut BytesMut) -> Option<(u64, Value)> {
+        if self.mode == Mode::Terminal {
+            return Some((self.next_push(), Value::bulk(replies.split())));
+        }
         loop {
             let mut value = self.parser.next(replies).expect("a node sends valid RESP")?;
             let is_push = match &mut value {
@@ -115,14 +157,13 @@ impl Library {
                 _ => false,
             };
             if is_push {
-                self.pushes += 1;
-                return Some((PUSH + self.pushes - 1, value));
+                return Some((self.next_push(), value));
             }
             match self.awaited.pop_front() {
                 Some(Awaited::Hello) if matches!(value, Value::Map(_)) => {}
                 Some(Awaited::Notifications) if value.is_ok() => self.handover = Handover::Requested,
                 Some(Awaited::Command(name)) => {
-                    if !self.is_raw {
+                    if self.mode == Mode::Full {
                         self.explain(name, &mut value);
                     }
                     self.answered += 1;

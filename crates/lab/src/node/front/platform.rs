@@ -53,7 +53,7 @@ pub(super) fn draw_options(node: &Node, random: &mut Random) -> Options {
         me: me.expect("a node's configuration lists it").clone(),
         cluster_id: [1; 16],
         password: None,
-        operator_password: None,
+        operator_password: Some("operator-secret".to_owned()),
         joining: None,
         limits: Limits {
             in_flight: if random.chance(100_000) { 4 } else { 1_024 },
@@ -74,7 +74,11 @@ pub(super) fn draw_options(node: &Node, random: &mut Random) -> Options {
         standalone: false,
         cluster_clients: false,
         replica_roles: false,
-        sentinel: SentinelOptions::default(),
+        sentinel: SentinelOptions {
+            names: vec!["mymaster".to_owned()],
+            password: Some("sentinel-secret".to_owned()),
+            ..SentinelOptions::default()
+        },
         segment_bytes: node.options().log_segment_bytes,
         disk_reserve_bytes: None,
         parameters: BTreeMap::new(),

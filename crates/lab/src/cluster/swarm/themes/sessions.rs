@@ -1,7 +1,0 @@
-//! The theme of sessions.
-
-use super::Theme;
-
-pub(super) struct Sessions;
-
-impl Theme for Sessions {}
