@@ -81,7 +81,7 @@ pub(super) fn rewrite(
     plants.retain(|plant| names.is_empty() || names.contains(&plant.name) || names.contains(&plant.scenario));
     let mut missed = Vec::new();
     for plant in plants {
-        match simulator.catch(&plant.name, seeds.first(&plant.name)) {
+        match simulator.catch(&plant, seeds.first(&plant.name)) {
             Ok(violation) => {
                 println!("{}: {violation}", plant.name);
                 seeds.0.insert(plant.name, violation.seed);

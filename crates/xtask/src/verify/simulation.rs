@@ -66,7 +66,7 @@ fn fresh_seeds(scenario: &Scenario) -> Vec<Unit> {
     units
 }
 
-/// Each injected bug is caught by a checker or an invariant.
+/// Each injected bug is caught by a checker or an invariant, at a seed that passes without it.
 pub(super) fn plants(context: &Context) -> Result<Vec<Unit>, Failure> {
     let (scenarios, recorded) = (scenarios(context)?, PlantSeeds::read(context.repository)?);
     let units = context.simulator()?.plants()?.into_iter().map(|plant| {
@@ -74,7 +74,7 @@ pub(super) fn plants(context: &Context) -> Result<Vec<Unit>, Failure> {
         let gate_seed = recorded.first(&plant.name);
         Unit::seeded(format!("plants/{}/{}", plant.scenario, plant.name), move |context, fresh| {
             let first = if context.long { fresh } else { gate_seed };
-            let violation = context.simulator()?.catch(&plant.name, first)?;
+            let violation = context.simulator()?.catch(&plant, first)?;
             Ok(format!("attempt {}, {violation}", violation.seed - first + 1))
         })
         .depending_on(inputs(context, is_library))

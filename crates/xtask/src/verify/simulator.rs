@@ -90,11 +90,14 @@ impl<'a> Simulator<'a> {
         Ok(self.report("--scenario", scenario, seeds)?.trace_hash)
     }
 
-    /// Returns the violation of the lowest seed from `first` on that catches an injected bug.
-    pub(super) fn catch(&self, plant: &str, first: u64) -> Result<Violation, Failure> {
+    /// Returns the violation of the lowest seed from `first` on that catches an injected bug. Fails if that seed also fails
+    /// without the bug, because it has then found a real fault, and shows nothing about the injected one.
+    pub(super) fn catch(&self, plant: &Listed, first: u64) -> Result<Violation, Failure> {
         for seeds in batches(first..first + PLANT_SEEDS, PLANT_BATCH) {
-            let violations = self.report("--plant", plant, &seeds)?.violations;
+            let violations = self.report("--plant", &plant.name, &seeds)?.violations;
             if let Some(violation) = violations.into_iter().min_by_key(|violation| violation.seed) {
+                let control = self.sweep(&plant.scenario, violation.seed..violation.seed + 1);
+                control.map_err(|failure| Failure::found(format!("fails without the bug too: {failure}")))?;
                 return Ok(violation);
             }
         }
@@ -148,6 +151,10 @@ mod tests {
     use super::*;
     use crate::verify::scratch::Scratch;
 
+    fn bug() -> Listed {
+        Listed { name: "bug".to_string(), scenario: "swarm".to_string() }
+    }
+
     #[test]
     fn a_plant_is_caught_by_a_violation_and_by_nothing_else() {
         let print = |violations: &str, count: u8, code: u8| {
@@ -162,6 +169,7 @@ mod tests {
                 format!("if [ \"$*\" = '{call}' ]; then {}; fi; {}", print(two, 1, 1), print("", 1, 0)),
                 "seed 107: p; c",
             ),
+            (print(two, 1, 1), "fails without the bug too"),
             (print("", 1, 0), "not caught in 2000 seeds from 5"),
             (print("", 0, 1), "not caught in 2000 seeds from 5"),
             (print("", 1, 1), "exit 1 without a violation"),
@@ -174,11 +182,11 @@ mod tests {
         ];
         let scratch = Scratch::new();
         for (body, expected) in rows {
-            let said = match Simulator::optimized(&scratch.repository, &scratch.script(&body)).catch("bug", 5)
-            {
-                Ok(violation) => violation.to_string(),
-                Err(failure) => failure.to_string(),
-            };
+            let said =
+                match Simulator::optimized(&scratch.repository, &scratch.script(&body)).catch(&bug(), 5) {
+                    Ok(violation) => violation.to_string(),
+                    Err(failure) => failure.to_string(),
+                };
             assert!(said.contains(expected), "{body}: {said}");
         }
     }
@@ -189,7 +197,7 @@ mod tests {
         let (repository, binary) = (&scratch.repository, &scratch.script("exec sleep 1000"));
         let simulator =
             Simulator { repository, binary, hang: Duration::from_millis(200), hang_per_seed: Duration::ZERO };
-        let failure = simulator.catch("bug", 1).unwrap_err();
+        let failure = simulator.catch(&bug(), 1).unwrap_err();
         assert!(matches!(failure, Failure::TooLong { .. }), "{failure}");
     }
 

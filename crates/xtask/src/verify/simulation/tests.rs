@@ -5,6 +5,9 @@ use crate::verify::ledger::Ledger;
 use crate::verify::scratch::Scratch;
 use crate::verify::seeds::{PLANTS_FILE, SCENARIOS_FILE};
 
+/// A body with which only the runs with an injected bug fail.
+const CATCHES: &str = "[ $2 != --plant ] || violate";
+
 /// A script whose `body` may set the coverage counters `rare` and `pair`, `undecided`, `hash` and `violations`.
 fn context<'a>(scratch: &'a Scratch, long: bool, body: &str) -> Context<'a> {
     let script = r#"case "$2 $3" in
@@ -118,13 +121,16 @@ fn every_scenario_needs_a_valid_row() {
 #[test]
 fn the_search_for_a_bug_starts_at_its_recorded_seed() {
     let scratch = scratch();
-    let gate = context(&scratch, false, "violate");
+    let gate = context(&scratch, false, CATCHES);
     let (summary, calls) = run(&gate, &plants(&gate).unwrap(), "");
     assert_eq!(summary, "attempt 3, seed 3: p; c");
-    assert_eq!(calls, ["old 40..140", "new 1..101"]);
-    let long = context(&scratch, true, "violate");
+    assert_eq!(calls, ["old 40..140", "raft 42..43", "new 1..101", "swarm 3..4"]);
+    let long = context(&scratch, true, CATCHES);
     let first = long.sources.fresh_seed();
-    assert_eq!(run(&long, &plants(&long).unwrap(), "old").1, [format!("old {first}..{}", first + 100)]);
+    assert_eq!(
+        run(&long, &plants(&long).unwrap(), "old").1,
+        [format!("old {first}..{}", first + 100), format!("raft {}..{}", first + 2, first + 3)]
+    );
 }
 
 #[test]
@@ -136,9 +142,9 @@ fn rewriting_records_the_catching_seeds() {
         let text = std::fs::read_to_string(scratch.repository.root.join(PLANTS_FILE)).unwrap();
         (result.is_ok(), text.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join(", "))
     };
-    assert_eq!(rewrite("violate", &["typo".into()]), (false, "gone 9, old 40".into()));
-    assert_eq!(rewrite("violate", &["swarm".into()]), (true, "new 3, old 40".into()));
-    assert_eq!(rewrite("[ $3 = new ] || violate", &[]), (false, "new 3, old 42".into()));
+    assert_eq!(rewrite(CATCHES, &["typo".into()]), (false, "gone 9, old 40".into()));
+    assert_eq!(rewrite(CATCHES, &["swarm".into()]), (true, "new 3, old 40".into()));
+    assert_eq!(rewrite("[ $3 != old ] || violate", &[]), (false, "new 3, old 42".into()));
 }
 
 #[test]
