@@ -1,16 +1,17 @@
 //! `keypact sim`: the node's own code in a simulator that breaks networks, disks and clocks.
 
+mod report;
+
 use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 use std::process;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use keypact_lab::internal::PAIR_PREFIX;
 use keypact_lab::{Options, PLANTS_BUILT_IN, Progress, SimReport};
 
 use crate::failure::Failure;
-use crate::output::{counted, grouped, note, say, say_json, table};
+use crate::output::{counted, note, say, say_json, table};
 use crate::random;
 
 const AFTER: &str = "\
@@ -24,18 +25,14 @@ Examples:
   keypact sim --plant list
 
 A seed determines the whole run. A failure prints the command that reproduces it on the same commit.
-Exit codes: 0 all properties held; 1 a violation, or a coverage counter stayed at 0 over 100 seeds or more; 2 invalid arguments.";
+Exit codes: 0 all properties held; 1 a violation, or a coverage counter stayed at 0 over 100 seeds or more (swarm: 1,000); 2 invalid arguments.";
 
 /// Seeds unless told otherwise.
 const SEEDS: u64 = 100;
 /// Random first seeds are below this, so that they stay short enough to type.
 const SEED_SPACE: u64 = 1 << 32;
-/// Fewer seeds may well miss what should happen sometimes.
-const SEEDS_FOR_SOMETIMES: u64 = 100;
-/// Fewer seeds may well miss a pair of rare features.
-const SEEDS_FOR_PAIRS: u64 = 5_000;
 /// How often progress is shown.
-const PROGRESS_EVERY: Duration = Duration::from_millis(500);
+const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
 /// Run whole clusters in a simulator that breaks networks, disks and clocks
 #[derive(Args)]
@@ -56,6 +53,9 @@ pub(crate) struct Sim {
     /// Print every event; needs --seed
     #[arg(long, requires = "seed", conflicts_with = "json")]
     trace: bool,
+    /// Also print the counts of faults, coverage and exemptions; --json always has them
+    #[arg(long)]
+    counters: bool,
     /// Threads [default: one per core]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
@@ -104,11 +104,20 @@ impl Sim {
         }
         let seeds = self.seeds()?;
         let report = self.simulate(seeds)?;
-        match self.json {
-            true => say_json(&report)?,
-            false => say_report(&report),
-        }
-        judge(&report, self.json)
+        let verdict = if self.json {
+            say_json(&report)?;
+            report::verdict(&report, None)
+        } else {
+            if self.counters {
+                report::say_counters(&report);
+            }
+            report::say_summary(&report);
+            let verdict = report::verdict(&report, run_control(&report)?.as_ref());
+            let (Ok(line) | Err(line)) = &verdict;
+            say(line);
+            verdict
+        };
+        verdict.map(drop).map_err(|_| Failure { code: 1, text: String::new() })
     }
 
     fn list(&self, field: &str, rows: &[(&str, &str, &str)]) -> Result<(), Failure> {
@@ -177,6 +186,20 @@ impl Sim {
     }
 }
 
+/// Runs the first seed that failed with an injected bug again, without the bug.
+fn run_control(report: &SimReport) -> Result<Option<SimReport>, Failure> {
+    let (Some(_), Some(violation)) = (&report.plant, report.violations.first()) else { return Ok(None) };
+    let options = Options {
+        plant: None,
+        trace: None,
+        threads: 1,
+        stop_at_violation: false,
+        progress: &mut |_| ControlFlow::Continue(()),
+    };
+    let seeds = violation.seed..violation.seed + 1;
+    keypact_lab::run(Some(report.scenario), seeds, options).map(Some).map_err(Failure::cannot)
+}
+
 pub(super) fn known_plant(name: &str) -> Result<keypact_lab::PlantInfo, Failure> {
     keypact_lab::plants().find(|info| info.name == name).ok_or_else(|| {
         Failure::cannot(format!("no injected bug {name:?}: `keypact sim --plant list` shows all"))
@@ -208,108 +231,6 @@ pub(super) fn run_planted() -> Result<(), Failure> {
 /// Writes each event of a trace.
 fn printer() -> Box<dyn FnMut(std::fmt::Arguments<'_>)> {
     Box::new(|event| say(event.to_string()))
-}
-
-/// The coverage counters that stayed at 0 in a long run.
-fn never(report: &SimReport) -> Vec<&str> {
-    let is_due = |name: &str| {
-        let seeds = if name.starts_with(PAIR_PREFIX) { SEEDS_FOR_PAIRS } else { SEEDS_FOR_SOMETIMES };
-        report.seeds >= seeds && report.plant.is_none()
-    };
-    report
-        .sometimes
-        .iter()
-        .filter(|(name, count)| **count == 0 && is_due(name))
-        .map(|(name, _)| *name)
-        .collect()
-}
-
-/// Sums up the pairs of features, which are too many for a table. `--json` has the count of each.
-fn say_pairs(report: &SimReport) {
-    const NAMED_MAX: usize = 20;
-    let pairs =
-        report.sometimes.iter().filter_map(|(name, count)| Some((*count, name.strip_prefix(PAIR_PREFIX)?)));
-    let (missing, occurred): (Vec<_>, Vec<_>) = pairs.partition(|(count, _)| *count == 0);
-    let Some((seeds, rarest)) = occurred.iter().min() else { return };
-    let possible = occurred.len() + missing.len();
-    say(format!("\npairs of features that occurred: {} of {possible}", occurred.len()));
-    say(format!("  the rarest, {rarest}, occurred in {seeds} of the seeds"));
-    if !missing.is_empty() {
-        let names: Vec<&str> = missing.iter().take(NAMED_MAX).map(|(_, name)| *name).collect();
-        let rest = if missing.len() > NAMED_MAX { ", and more that --json lists" } else { "" };
-        say(format!("  never: {}{rest}", names.join(", ")));
-    }
-}
-
-fn judge(report: &SimReport, json: bool) -> Result<(), Failure> {
-    let never = never(report);
-    let text = match (report.violations.len(), never.is_empty()) {
-        (0, true) => return Ok(()),
-        (0, false) => {
-            format!(
-                "coverage counters still at 0 after {}: {}",
-                counted(report.seeds, "seed"),
-                never.join(", ")
-            )
-        }
-        (count, _) => counted(count, "violation"),
-    };
-    Err(Failure { code: 1, text: if json { String::new() } else { text } })
-}
-
-fn say_report(report: &SimReport) {
-    let last = report.first_seed + report.seeds.saturating_sub(1);
-    let mut rows = vec![
-        ("scenario", report.scenario.to_owned()),
-        ("seeds", format!("{} ({}..={last})", grouped(report.seeds), report.first_seed)),
-        ("simulated time", format!("{:.1} s", report.simulated_seconds)),
-        ("speed", format!("{:.1} simulated seconds per second", report.speed)),
-        (
-            "messages per second",
-            format!(
-                "{} (the simulator's own speed, not a cluster's)",
-                grouped(report.messages_per_second as u64)
-            ),
-        ),
-        ("operations", grouped(report.operations)),
-        (
-            "  ok, failed, unknown",
-            [report.outcomes.ok, report.outcomes.failed, report.outcomes.unknown].map(grouped).join(", "),
-        ),
-        ("histories checked", grouped(report.histories_checked)),
-        ("violations", report.violations.len().to_string()),
-        ("trace hash", report.trace_hash.clone()),
-    ];
-    if report.histories_undecided > 0 {
-        rows.push(("histories undecided", grouped(report.histories_undecided)));
-    }
-    let rows: Vec<_> = rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect();
-    say(table(&["result", "value"], &[], &rows));
-    for (title, counts) in [("fault", &report.faults), ("coverage", &report.sometimes)] {
-        let rows: Vec<Vec<String>> = counts
-            .iter()
-            .filter(|(name, _)| !name.starts_with(PAIR_PREFIX))
-            .map(|(name, count)| vec![(*name).to_owned(), grouped(*count)])
-            .collect();
-        say("");
-        say(table(&[title, "count"], &["count"], &rows));
-    }
-    say_pairs(report);
-    for violation in &report.violations {
-        say(format!("\nseed {}, commit {}: {}", violation.seed, commit(), violation.property));
-        say(format!("  {}", violation.detail));
-        say(format!("  repeat: {}", violation.command));
-    }
-}
-
-/// The commit that a seed is valid for, where git can tell.
-fn commit() -> String {
-    let output = process::Command::new("git").args(["describe", "--always", "--dirty"]).output();
-    let told = output.ok().filter(|output| output.status.success());
-    told.map_or_else(
-        || "unknown".to_owned(),
-        |output| String::from_utf8_lossy(&output.stdout).trim().to_owned(),
-    )
 }
 
 #[cfg(test)]

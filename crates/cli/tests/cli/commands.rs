@@ -226,6 +226,17 @@ fn sim_runs_seeds_and_lists_what_it_has() {
     }
 }
 
+#[test]
+fn sim_ends_with_its_verdict_and_prints_counters_only_on_request() {
+    let short = run(&["sim", "--scenario", "raft", "--seed", "7"]).stdout;
+    let long = run(&["sim", "--scenario", "raft", "--seed", "7", "--counters"]).stdout;
+    for output in [&short, &long] {
+        assert_eq!(text(output).lines().last(), Some("passed: no violation in 1 seed"));
+    }
+    assert!(text(&short).lines().count() < 20, "{}", text(&short));
+    assert!(!text(&short).contains("coverage") && text(&long).contains("coverage"));
+}
+
 /// Copies a file and makes the copy executable.
 ///
 /// Another process writes it. A file written here would stay open in any process that another test is starting, and
