@@ -139,6 +139,14 @@ exemptions! {
         "A partition that would grow is full.";
 
     // Availability and recovery.
+    BeyondSurvivingLogs, "beyond-surviving-logs", "operate/backup.md",
+        "Each partition takes the most advanced surviving log, including entries that are not known to be committed.";
+    NoSurvivingCopy, "no-surviving-copy", "operate/backup.md",
+        "Gossip copies are merged, and a partition without a surviving copy is empty.";
+    LogTruncated, "log-truncated", "operate/backup.md",
+        "A commit that another survivor lacks is undone by truncating at most the last second of the log.";
+    PartialTransaction, "partial-transaction", "operate/backup.md",
+        "If that is not enough, the transaction is listed as `partial`, provided that it is still in a log.";
 }
 
 thread_local! {

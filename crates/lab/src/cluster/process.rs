@@ -115,8 +115,14 @@ impl Process for ClusterProcess {
                 None => Direct::start(node, world, context),
             }
         };
-        let mut driver = NodeDriver::start(options.clone(), *wal, disk, seed, context, start_engine)
-            .map_err(|why| StartRefused { why })?;
+        let start = |wal, disk: &mut NodeDisk| {
+            NodeDriver::start(options.clone(), wal, disk, seed, context, start_engine)
+        };
+        let started = match disk.guards.clone() {
+            Some(guards) => guards.start(*wal, disk, seed, start).map_err(|error| error.to_string()),
+            None => start(*wal, disk),
+        };
+        let mut driver = started.map_err(|why| StartRefused { why })?;
         driver.end_batch(context, |frame| frame, out);
         Ok(ClusterProcess {
             injector: Injector::new(driver.node(), seed),
@@ -145,6 +151,8 @@ impl Process for ClusterProcess {
         for input in batch.drain(..) {
             match input {
                 ProcessInput::Peer { .. } if self.injector.drops_messages() => {}
+                ProcessInput::Peer { from, .. }
+                    if disk.guards.as_ref().is_some_and(|guards| !guards.accepts_frame(from)) => {}
                 ProcessInput::Peer { from, message } => match self.driver.receive(from, message, context) {
                     Some(_) if disk.admits_gateways => self.admit_gateway(from),
                     Some(_) => self.admit(from),
@@ -160,7 +168,11 @@ impl Process for ClusterProcess {
                 }
             }
         }
+        if let Some(guards) = &disk.guards {
+            guards.step(&mut self.driver, context);
+        }
         self.driver.end_batch(context, |frame| frame, out);
+        disk.guards.iter().for_each(|guards| guards.note_synced(self.driver.wal().durable()));
         self.samples.take(self.driver.node());
         self.samples.end_batch(self.driver.node());
         self.paced_steps += u64::from(self.node().memory_report().is_pacing);

@@ -5,6 +5,7 @@ use keypact_simulator::{Disk, DiskDamage, Loss, Random};
 use keypact_storage::MemoryDisk;
 
 use crate::cluster::AimedFaults;
+use crate::node::driver::guards::Guards;
 use crate::node::front::FrontModel;
 use crate::node::workers::WorkerModel;
 
@@ -43,6 +44,10 @@ pub struct NodeDisk {
     pub(crate) admits_gateways: bool,
     /// Whether the node is told now and then to replace one of its files.
     pub(crate) is_repaired: bool,
+    /// Whether the node takes its small segments for those of a server, and so does not compact its log after each.
+    pub(crate) keeps_log: bool,
+    /// Set if the node scrubs its files and has a witness.
+    pub(crate) guards: Option<Guards>,
     /// Set if the node runs behind its front end.
     pub(crate) front: Option<FrontModel>,
 }
@@ -68,6 +73,8 @@ impl NodeDisk {
             must_upgrade: false,
             admits_gateways: false,
             is_repaired: false,
+            keeps_log: false,
+            guards: None,
             front: None,
         }
     }
@@ -137,27 +144,45 @@ impl NodeDisk {
         self.damaged
     }
 
-    /// Turns a bit of the log where damage can be told from a torn tail for certain.
-    fn rot(&mut self, random: &mut Random) -> bool {
-        let Ok(names) = keypact_storage::Disk::list(&self.disk) else { return false };
-        let (last, end) = &self.provable_end;
-        let is_provable = |name: &String| name.starts_with("wal-") && name.ends_with(".log") && name <= last;
-        let logs: Vec<String> = names.into_iter().filter(is_provable).collect();
-        if logs.is_empty() {
-            return false;
-        }
-        let name = &logs[random.index(logs.len())];
-        let Some(content) = self.disk.content(name) else { return false };
-        let whole = content.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1);
-        let end = if name == last { *end } else { whole };
-        if end == 0 {
-            return false;
-        }
-        // Most of the log is padding, so prefer a byte that is not zero.
-        let offsets = [(); 32].map(|()| random.below(end));
-        let in_use = offsets.iter().find(|at| content.get(**at as usize).is_some_and(|byte| *byte != 0));
-        self.disk.rot(name, *in_use.unwrap_or(&offsets[0]), 1 << random.below(8))
+    /// Puts other files in place of the directory's own. Nothing is known to be durable there.
+    pub(crate) fn replace_files(&mut self, files: MemoryDisk) {
+        self.disk = files;
+        self.durable = Lsn::ZERO;
+        self.provable_end = (String::new(), 0);
+        self.damaged = false;
     }
+
+    /// Empties the directory, so that the node returns as a new incarnation.
+    pub(crate) fn lose(&mut self) {
+        self.replace_files(MemoryDisk::with_torn_pages());
+        self.losses += 1;
+    }
+}
+
+/// Flips a bit of the log where damage can be told from a torn tail for certain. Returns the file's name.
+pub(crate) fn rot_log(
+    files: &mut MemoryDisk,
+    provable_end: &(String, u64),
+    random: &mut Random,
+) -> Option<String> {
+    let names = keypact_storage::Disk::list(files).ok()?;
+    let (last, end) = provable_end;
+    let is_provable = |name: &String| name.starts_with("wal-") && name.ends_with(".log") && name <= last;
+    let logs: Vec<String> = names.into_iter().filter(is_provable).collect();
+    if logs.is_empty() {
+        return None;
+    }
+    let name = &logs[random.index(logs.len())];
+    let content = files.content(name)?;
+    let whole = content.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1);
+    let end = if name == last { *end } else { whole };
+    if end == 0 {
+        return None;
+    }
+    // Most of the log is padding, so prefer a byte that is not zero.
+    let offsets = [(); 32].map(|()| random.below(end));
+    let in_use = offsets.iter().find(|at| content.get(**at as usize).is_some_and(|byte| *byte != 0));
+    files.rot(name, *in_use.unwrap_or(&offsets[0]), 1 << random.below(8)).then(|| name.clone())
 }
 
 impl Default for NodeDisk {
@@ -168,6 +193,7 @@ impl Default for NodeDisk {
 
 impl Disk for NodeDisk {
     fn crash(&mut self, loss: Loss, random: &mut Random) {
+        self.guards.iter().for_each(Guards::crashed);
         match loss {
             Loss::Nothing => self.disk.kill(),
             Loss::Unsynced => self.disk.lose_unsynced(),
@@ -178,15 +204,12 @@ impl Disk for NodeDisk {
     fn damage(&mut self, damage: DiskDamage, random: &mut Random) -> bool {
         match damage {
             DiskDamage::BitRot => {
-                let done = self.rot(random);
+                let done = rot_log(&mut self.disk, &self.provable_end, random).is_some();
                 self.damaged |= done;
                 done
             }
             DiskDamage::Lost => {
-                let NodeDisk { disk, durable, provable_end, damaged, .. } = NodeDisk::new();
-                (self.disk, self.durable, self.provable_end, self.damaged) =
-                    (disk, durable, provable_end, damaged);
-                self.losses += 1;
+                self.lose();
                 true
             }
             // A full disk stops the node, as a failed sync does; giving up leadership and reading on comes with a later version.

@@ -5,6 +5,7 @@
 mod direct;
 mod disk_queue;
 mod feed_files;
+pub(crate) mod guards;
 mod jobs;
 mod repairs;
 mod spill;
@@ -148,13 +149,33 @@ fn read_files(
     Ok(recovered)
 }
 
-fn recover(
+/// Recovers a node from a directory of the current release, and returns it unstarted.
+pub(crate) fn read_stopped(
     options: NodeOptions,
+    wal: WalOptions,
+    files: MemoryDisk,
+    seed: u64,
+) -> Result<Node, String> {
+    let mut disk = NodeDisk::current();
+    disk.replace_files(files);
+    recover(options, wal, &mut disk, seed, 0).map(|(node, _)| node)
+}
+
+fn recover(
+    mut options: NodeOptions,
     wal: WalOptions,
     disk: &mut NodeDisk,
     seed: u64,
     now_ns: u64,
 ) -> Result<(Node, World), String> {
+    disk.boot(&mut options);
+    let spills = options.resident_value_bytes.is_some()
+        || options.resident_buffer_bytes.is_some()
+        || options.spooled_part_bytes.is_some();
+    options.spill_area = spills.then(|| spill::area(seed));
+    if !disk.keeps_log {
+        options.log_segment_bytes = wal.segment_bytes;
+    }
     let said = |error: &dyn std::fmt::Display| error.to_string();
     let mut recovery = NodeRecovery::begin_with(options, seed).map_err(|e| said(&e))?;
     let checkpoints = Checkpoints::open(disk.memory().clone()).map_err(|e| said(&e))?;
@@ -196,19 +217,13 @@ fn recover(
 impl<E: Engine + ?Sized> NodeDriver<E> {
     /// Recovers and starts a node. The caller ends the batch.
     pub(crate) fn start(
-        mut options: NodeOptions,
+        options: NodeOptions,
         wal: WalOptions,
         disk: &mut NodeDisk,
         seed: u64,
         context: Context,
         start_engine: impl FnOnce(Node, World, Context) -> Box<E>,
     ) -> Result<Self, String> {
-        disk.boot(&mut options);
-        let spills = options.resident_value_bytes.is_some()
-            || options.resident_buffer_bytes.is_some()
-            || options.spooled_part_bytes.is_some();
-        options.spill_area = spills.then(|| spill::area(seed));
-        options.log_segment_bytes = wal.segment_bytes;
         let (node, world) = recover(options, wal, disk, seed, context.now_ns)?;
         let mut driver =
             NodeDriver { engine: start_engine(node, world, context), repairs: repairs::Repairs::default() };

@@ -1,6 +1,7 @@
 //! Tells a node now and then that one of its files is damaged, as a scrub would, so that repairs meet all other features and faults.
 //!
-//! The file is intact, because a crash may come before the repair ends, and the node must then be able to start.
+//! The file is intact, because a crash may come before the repair ends, and the node must then be able to start. Real damage
+//! needs the [guards](super::guards).
 
 use keypact_node::Event;
 use keypact_node::internal::FeedFileEvent;
@@ -41,12 +42,17 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
             Some(NeededFile::Feed(_)) => repairs.feed_files += 1,
             Some(NeededFile::Small(_)) | None => {}
         }
-        let event = match *repairs.file.get_or_insert(needed[world.wal.durable().0 as usize % needed.len()]) {
-            NeededFile::Checkpoint(group, _) => Event::CheckpointDamaged(group),
-            NeededFile::Segment(_) => Event::LogDamaged,
-            NeededFile::Feed(file) => Event::FeedFiles(FeedFileEvent::Damaged { file }),
-            NeededFile::Small(_) => unreachable!("small files are not listed"),
-        };
-        self.step(event, context);
+        let file = *repairs.file.get_or_insert(needed[world.wal.durable().0 as usize % needed.len()]);
+        self.step(repair_event(file), context);
+    }
+}
+
+/// The event that has a node replace this file.
+pub(super) fn repair_event(file: NeededFile) -> Event {
+    match file {
+        NeededFile::Checkpoint(group, _) => Event::CheckpointDamaged(group),
+        NeededFile::Segment(_) => Event::LogDamaged,
+        NeededFile::Feed(file) => Event::FeedFiles(FeedFileEvent::Damaged { file }),
+        NeededFile::Small(_) => unreachable!("the driver writes the small files itself"),
     }
 }

@@ -15,11 +15,13 @@
 //! | `copy-equals-store` | finally a backup or standby has exactly the cluster's keys and values |
 //! | `copy-is-usable` | a backup can be restored, a standby accepts each change, and no deadline stays postponed after the end |
 
+mod archive;
 mod backup;
 mod contents;
 mod gateway;
 mod import;
 mod latest;
+mod new_cluster;
 mod operator;
 mod process;
 mod redis;
@@ -27,8 +29,10 @@ mod socket;
 mod standby;
 mod witnesses;
 
+pub(super) use self::archive::Archive;
 pub(super) use self::backup::FollowedBackup;
 pub(super) use self::import::Import;
+pub(super) use self::new_cluster::NewCluster;
 pub(super) use self::operator::Operator;
 pub(super) use self::standby::Standby;
 

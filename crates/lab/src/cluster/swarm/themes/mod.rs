@@ -39,14 +39,15 @@ pub(super) trait Theme {
 }
 
 /// Each theme, with its percentage of the seeds.
-const THEMES: [(&dyn Theme, u64); 7] = [
+const THEMES: [(&dyn Theme, u64); 8] = [
     (&commands::EveryCommand, 6),
     (&model::ExactReplies, 5),
     (&sessions::Sessions, 3),
     (&aimed::Aimed, 6),
     (&availability::Availability, 3),
     (&lasting::LastingFaults, 3),
-    (&last_resort::LastResort, 4),
+    (&last_resort::LostMajority, 2),
+    (&last_resort::DamagedFiles, 2),
 ];
 
 /// Any salt would do. This one spares the recorded seeds of the injected bugs that are rarely caught.

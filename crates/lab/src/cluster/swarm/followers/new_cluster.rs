@@ -1,0 +1,221 @@
+//! A further cluster for a restore to fill. It is a simulation of its own, whose time passes only while its caller waits for something.
+
+use std::sync::{Arc, mpsc};
+
+use keypact_data::Command;
+use keypact_migrate::failure::Failure;
+use keypact_migrate::server::Server;
+use keypact_node::Policy;
+use keypact_protocol::NodeId;
+use keypact_resp::Value;
+use keypact_simulator::{ClientId, Loss, MILLISECOND_NS, Random, SECOND_NS, Swarm, Violation, World};
+
+use super::gateway::{self, Gateway};
+use super::operator::Client;
+use super::process::{Process, Program};
+use super::socket::Pipe;
+use crate::clients::{ACT, Answer, Driver, Workload, require};
+use crate::cluster::swarm::{HOUR_MS, draw_settings};
+use crate::cluster::{ClusterProcess, ClusterWatch, assemble};
+use crate::node::disk::WALL_START_MS;
+use crate::node::front::FrontModel;
+
+/// The client for single commands follows the gateway's connections.
+const OWN_CLIENT: usize = gateway::CONNECTIONS;
+/// All that is done with one cluster must end within this time.
+const LIMIT_NS: u64 = 200 * SECOND_NS;
+
+/// The connections of the operator's machine.
+#[derive(Default)]
+struct Terminal {
+    gateway: Gateway,
+    request: Option<(NodeId, u8, Command)>,
+    reply: Option<Value>,
+}
+
+impl Workload for Terminal {
+    type Purpose = ();
+
+    fn clients(&self) -> usize {
+        OWN_CLIENT + 1
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        if client.index < OWN_CLIENT {
+            self.gateway.act(client.index, client, LIMIT_NS);
+        } else if let Some((node, database, command)) = self.request.take() {
+            client.connect(node);
+            client.call_in(database, (), vec![command], LIMIT_NS);
+        }
+    }
+
+    fn answered(&mut self, client: &mut Client<'_>, (): (), mut answer: Answer) -> Result<(), Violation> {
+        if client.index < OWN_CLIENT {
+            self.gateway.answered(client.index, client, answer, false);
+        } else {
+            self.reply = answer.replies.pop();
+        }
+        Ok(())
+    }
+
+    fn pause_ns(&mut self, _: &mut Client<'_>) -> Option<u64> {
+        None
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        None
+    }
+}
+
+/// A command of `keypact` that has started.
+pub(in crate::cluster::swarm) struct Tool<T> {
+    process: Process,
+    pipes: Vec<Arc<Pipe>>,
+    result: mpsc::Receiver<Result<T, Failure>>,
+}
+
+impl<T> Tool<T> {
+    /// Kills it before its next request has left.
+    pub(in crate::cluster::swarm) fn kill(self) {
+        self.pipes.iter().for_each(|pipe| drop(pipe.take_requests()));
+    }
+}
+
+pub(in crate::cluster::swarm) struct NewCluster {
+    world: World<ClusterProcess, Driver<Terminal>, ClusterWatch>,
+    pub(in crate::cluster::swarm) nodes: u64,
+    pub(in crate::cluster::swarm) random: Random,
+    /// The faults and the tools' output so far.
+    journal: Vec<String>,
+}
+
+impl NewCluster {
+    /// Founds a cluster an hour after the seed's own, and runs `script` with it. A violation gets the cluster's journal.
+    pub(in crate::cluster::swarm) fn with<T>(
+        nodes: usize,
+        default_policy: Option<&Policy>,
+        mut random: Random,
+        script: impl FnOnce(&mut NewCluster) -> Result<T, Violation>,
+    ) -> Result<T, Violation> {
+        let mut setup = assemble(Swarm::calm(nodes), Driver::new(Terminal::default()).closing_connections());
+        draw_settings(&mut setup, None, &mut random);
+        for ((options, _), disk) in setup.configs.iter_mut().zip(&mut setup.disks) {
+            options.default_policy = default_policy.cloned();
+            options.memory_budget_bytes = None;
+            options.resident_value_bytes = Some(random.pick(&[0, 1 << 20]));
+            disk.front = Some(FrontModel { expects_full_disk: false });
+            disk.clock_error_ms = HOUR_MS.cast_signed();
+        }
+        let mut world = World::new(setup, random.bits());
+        world.begin()?;
+        let mut cluster = NewCluster { world, nodes: nodes as u64, random, journal: Vec::new() };
+        script(&mut cluster).map_err(|Violation { property, detail }| {
+            Violation::new(
+                property,
+                format!("in a new cluster of {nodes}: {detail}{}", cluster.journal.concat()),
+            )
+        })
+    }
+
+    pub(in crate::cluster::swarm) fn log(&mut self, line: &str) {
+        self.journal.push(format!("\n    {} ms: {line}", self.world.now_ns() / MILLISECOND_NS));
+    }
+
+    fn terminal(&mut self) -> &mut Terminal {
+        &mut self.world.clients_mut().workload
+    }
+
+    pub(in crate::cluster::swarm) fn wait(&mut self, time_ms: u64) -> Result<(), Violation> {
+        for slot in self.terminal().gateway.take_ready().collect::<Vec<_>>() {
+            self.world.wake_client(0, ClientId(slot as u32), ACT);
+        }
+        let end_ns = self.world.now_ns() + time_ms * MILLISECOND_NS;
+        require(end_ns < LIMIT_NS, "liveness", || "the operator is still waiting".to_owned())?;
+        self.world.run_until(end_ns)
+    }
+
+    pub(in crate::cluster::swarm) fn any_node(&mut self) -> NodeId {
+        NodeId(self.random.between(1, self.nodes))
+    }
+
+    /// Sends a command on a new connection, and waits for its reply.
+    pub(in crate::cluster::swarm) fn call(
+        &mut self,
+        node: NodeId,
+        database: u8,
+        command: Command,
+    ) -> Result<Value, Violation> {
+        self.terminal().request = Some((node, database, command));
+        self.world.wake_client(0, ClientId(OWN_CLIENT as u32), ACT);
+        loop {
+            self.wait(1)?;
+            if let Some(reply) = self.terminal().reply.take() {
+                return Ok(reply);
+            }
+        }
+    }
+
+    /// Cuts a node's power. No call may be in flight there.
+    pub(in crate::cluster::swarm) fn crash(&mut self, node: NodeId) -> Result<(), Violation> {
+        self.log(&format!("({node} crashes)"));
+        self.world.kill(node, Loss::Part)
+    }
+
+    pub(in crate::cluster::swarm) fn restart(&mut self, node: NodeId) -> Result<(), Violation> {
+        self.log(&format!("({node} restarts)"));
+        self.world.revive(node)
+    }
+
+    pub(in crate::cluster::swarm) fn start<T: Send + 'static>(
+        &mut self,
+        main: impl FnOnce(&Server) -> Result<T, Failure> + Send + 'static,
+    ) -> Tool<T> {
+        let server = gateway::cluster(self.nodes, &mut self.random);
+        let (sender, result) = mpsc::channel();
+        let program: Program = Box::new(move |_| sender.send(main(&server)).map_err(Failure::cannot));
+        let process = Process::start(program, self.world.now_ns(), WALL_START_MS, self.random.fork());
+        Tool { process, pipes: Vec::new(), result }
+    }
+
+    /// Runs a tool until it ends, or until it is about to send a request with `word`.
+    pub(in crate::cluster::swarm) fn advance<T>(
+        &mut self,
+        tool: &mut Tool<T>,
+        word: Option<&str>,
+    ) -> Result<Option<Result<T, Failure>>, Violation> {
+        let nodes = self.nodes;
+        loop {
+            self.wait(1)?;
+            let activity = tool.process.run(self.world.now_ns())?;
+            activity.lines.iter().for_each(|(_, line)| self.log(line));
+            for pipe in activity.opened {
+                tool.pipes.push(Arc::clone(&pipe));
+                self.terminal().gateway.accept(pipe, nodes);
+            }
+            if let Ok(result) = tool.result.try_recv() {
+                self.log(result.as_ref().err().map_or("(exit code 0)", |failure| &failure.text));
+                return Ok(Some(result));
+            }
+            if word.is_some_and(|word| tool.pipes.iter().any(|pipe| pipe.requests_contain(word.as_bytes()))) {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Runs a tool until it ends.
+    pub(in crate::cluster::swarm) fn finish<T>(
+        &mut self,
+        mut tool: Tool<T>,
+    ) -> Result<Result<T, Failure>, Violation> {
+        Ok(self.advance(&mut tool, None)?.expect("nothing else ends the wait"))
+    }
+
+    /// Runs a tool that must succeed.
+    pub(in crate::cluster::swarm) fn run<T: Send + 'static>(
+        &mut self,
+        main: impl FnOnce(&Server) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Violation> {
+        let tool = self.start(main);
+        self.finish(tool)?.map_err(|failure| Violation::new("tool-succeeds", failure.text))
+    }
+}

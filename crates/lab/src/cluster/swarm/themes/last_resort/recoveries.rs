@@ -1,0 +1,282 @@
+//! Runs `keypact recover` on copies of one or two directories, as if all other nodes were lost at that moment. The cluster goes on, so
+//! a seed has many recoveries. During the later ones, a node is cut off and falls behind. The last one continues in [`restores`].
+//!
+//! | property | must hold |
+//! |---|---|
+//! | `recovery-keeps-writes` | an acknowledged write is kept with its deadline, unless the report warns of its loss and no survivor had it |
+//! | `recovery-is-atomic` | a transaction is kept whole or not at all, apart from the manual's exceptions; a refused one is absent |
+//! | `recovery-runs` | it can read the directories, accepts a single survivor, and refuses two of three |
+
+use keypact_migrate::backup::recover::check_is_advisable;
+use keypact_node::backup::{Loss, PartitionReport, Salvage, Salvaged};
+use keypact_node::{Node, NodeOptions};
+use keypact_protocol::NodeId;
+use keypact_resp::Value;
+use keypact_simulator::{MILLISECOND_NS, Outage, Random, SECOND_NS, Violation};
+use keypact_storage::WalOptions;
+
+use super::restores::{self, Recovered};
+use super::samples::{DEFINITIONS, command};
+use crate::clients::{self, Answer, Workload, require};
+use crate::cluster::swarm::features::Feature;
+use crate::cluster::swarm::followers::Archive;
+use crate::cluster::swarm::snapshot::Snapshot;
+use crate::cluster::swarm::stage::{Class, Shared, Site, Stage, is_uncertain, think_ns};
+use crate::exemptions::Exemption;
+use crate::node::disk::WALL_START_MS;
+use crate::node::driver::guards::Machines;
+use crate::node::driver::read_stopped;
+
+/// A writer's call has the index of its write.
+type Client<'a> = clients::Client<'a, Option<usize>>;
+
+pub(super) const COUNTERS: &[&str] =
+    &["recovery-checked", "recovered-write-checked", "recovered-transaction-in-doubt"];
+
+/// The other clients write.
+const OPERATOR: usize = 0;
+const CLIENTS: usize = 4;
+const RECOVERIES: u32 = 10;
+/// A node is cut off after this many of them.
+const CALM_RECOVERIES: u32 = 4;
+const CUT_NS: u64 = 1_500 * MILLISECOND_NS;
+/// Without faults, every replica has synced a write this long after its acknowledgement.
+const SPREAD_NS: u64 = 300 * MILLISECOND_NS;
+const DEADLINE_MS: u64 = WALL_START_MS + 100_000_000;
+
+/// Sets one fresh key, or two in a transaction.
+#[derive(Debug)]
+struct Write {
+    keys: Vec<(Site, String)>,
+    acknowledged_ns: Option<u64>,
+    is_refused: bool,
+}
+
+/// What a recovery has kept, and what it has told the operator.
+struct Outcome {
+    snapshot: Snapshot,
+    partitions: Vec<PartitionReport>,
+    lists_partial: bool,
+    /// Until then, all nodes were connected.
+    calm_until_ns: u64,
+}
+
+pub(super) struct Recoveries {
+    stage: Shared,
+    machines: Machines,
+    configs: Vec<(NodeOptions, WalOptions)>,
+    /// Whether no checkpoint removes a transaction from the logs.
+    keeps_logs: bool,
+    /// The replies that show the [`DEFINITIONS`] so far.
+    definitions: Vec<Value>,
+    writes: Vec<Write>,
+    /// The node that was cut off, and when.
+    cut: Option<(NodeId, u64)>,
+    done: u32,
+    last: Option<Recovered>,
+}
+
+fn failed(detail: String) -> Violation {
+    Violation::new("recovery-runs", detail)
+}
+
+impl Recoveries {
+    pub(super) fn new(
+        stage: Shared,
+        machines: Machines,
+        configs: Vec<(NodeOptions, WalOptions)>,
+        keeps_logs: bool,
+    ) -> Recoveries {
+        stage.borrow_mut().running_operations += 1;
+        Recoveries {
+            stage,
+            machines,
+            configs,
+            keeps_logs,
+            definitions: Vec::new(),
+            writes: Vec::new(),
+            cut: None,
+            done: 0,
+            last: None,
+        }
+    }
+
+    fn write(&mut self, client: &mut Client<'_>) {
+        let stage = self.stage.borrow();
+        let number = self.writes.len();
+        let first = stage.site(client.random.index(stage.keyspaces.len()));
+        let keyspace = stage.keyspace(first);
+        let mut sites = vec![first];
+        if keyspace.class == Class::Linearizable && keyspace.database == 0 && client.random.chance(700_000) {
+            sites.push(stage.site(client.random.index(3)));
+        }
+        let name = |(share, site)| {
+            (site, stage.stem(site, client.random.below(4), &format!("kept{number}-{share}")))
+        };
+        let keys: Vec<_> = sites.into_iter().enumerate().map(name).collect();
+        let mut commands: Vec<_> =
+            keys.iter().map(|(_, key)| format!("SET {key} x PXAT {DEADLINE_MS}")).collect();
+        if keys.len() > 1 {
+            commands.insert(0, "MULTI".to_owned());
+            commands.push("EXEC".to_owned());
+        }
+        self.writes.push(Write { keys, acknowledged_ns: None, is_refused: false });
+        // Each side of the cut keeps a writer.
+        if client.node().is_none() {
+            client.connect(NodeId(client.index as u64));
+        }
+        stage.call(client, keyspace.database, Some(number), &commands, 0);
+    }
+
+    fn draw_survivors(&self, random: &mut Random) -> Vec<NodeId> {
+        let mut survivors: Vec<NodeId> = self.machines.lock().keys().copied().collect();
+        random.shuffle(&mut survivors);
+        if let Some((behind, _)) = self.cut.filter(|_| random.chance(500_000)) {
+            survivors.sort_by_key(|id| *id != behind);
+        }
+        survivors.truncate(random.pick(&[1, 2, 2]));
+        random.shuffle(&mut survivors);
+        survivors
+    }
+
+    fn salvage(&self, survivors: &[NodeId], client: &mut Client<'_>) -> Result<Salvaged, String> {
+        let mut salvage = Salvage::default();
+        for id in survivors {
+            let mut files = self.machines.with(*id, |machine| machine.files.fork());
+            files.crash(|bound| client.random.below(bound));
+            let (options, wal) = self.configs[id.0 as usize - 1].clone();
+            salvage.add(read_stopped(options, wal, files, client.random.bits())?);
+        }
+        salvage.finish(WALL_START_MS + client.now_ns / MILLISECOND_NS)
+    }
+
+    fn recover(&mut self, survivors: &[NodeId], client: &mut Client<'_>) -> Result<(), Violation> {
+        let stage = &mut *self.stage.borrow_mut();
+        let salvaged = self.salvage(survivors, client).map_err(failed)?;
+        match (check_is_advisable(&salvaged, false), survivors.len(), stage.nodes) {
+            (Err(refusal), 1, _) => return Err(failed(refusal.text)),
+            (Ok(()), 2, 3) if self.cut.is_none() && !stage.has(Feature::Alter) => {
+                return Err(failed("a majority needs no --force".to_owned()));
+            }
+            _ => {}
+        }
+        stage.counters.add("recovered-transaction-in-doubt", salvaged.transactions.len() as u64);
+        let partitions = salvaged.partitions.clone();
+        let lists_partial = salvaged.transactions.iter().any(|each| each.outcome == "partial");
+        let archive = Archive::of_survivors(salvaged).map_err(|failure| failed(failure.text))?;
+        let calm_until_ns = self.cut.map_or(client.now_ns, |(_, since_ns)| since_ns);
+        // A node that returns may need snapshots.
+        self.keeps_logs &= client.now_ns < calm_until_ns + CUT_NS && !stage.have_faults_ended;
+        let outcome = Outcome { snapshot: archive.snapshot()?, partitions, lists_partial, calm_until_ns };
+        self.writes.iter().try_for_each(|write| self.check(write, &outcome, stage))?;
+        stage.counters.add("recovered-write-checked", self.writes.len() as u64);
+        stage.counters.add("recovery-checked", 1);
+        stage.counters.add(clients::HISTORY_CHECKED, 1);
+        self.last = Some(Recovered { archive, nodes: survivors.len(), random: client.random.fork() });
+        Ok(())
+    }
+
+    fn check(&self, write: &Write, outcome: &Outcome, stage: &Stage) -> Result<(), Violation> {
+        let is_kept = |(site, key): &&(Site, String)| {
+            let deadline =
+                outcome.snapshot.read(stage.keyspace(*site).database, &format!("PEXPIRETIME {key}"));
+            deadline == Value::Integer(DEADLINE_MS.cast_signed())
+        };
+        let kept = write.keys.iter().filter(is_kept).count();
+        let is_concerned = |report: &&PartitionReport| {
+            write.keys.iter().any(|(site, _)| stage.keyspace(*site).name == report.keyspace)
+        };
+        let reports: Vec<_> = outcome.partitions.iter().filter(is_concerned).collect();
+        let describe = || format!("{kept} keys are left of {write:?}, and the report is {reports:?}");
+        require(kept == 0 || !write.is_refused, "recovery-is-atomic", describe)?;
+        if kept == write.keys.len()
+            || (kept == 0 && write.acknowledged_ns.is_none())
+            || Exemption::NoSurvivingCopy.applies(reports.iter().any(|report| report.survivors.is_empty()))
+        {
+            return Ok(());
+        }
+        let is_warned = reports.iter().any(|report| report.loss != Loss::Nothing);
+        let has_spread = write.acknowledged_ns.is_some_and(|at_ns| at_ns + SPREAD_NS < outcome.calm_until_ns);
+        let may_be_lost = is_warned
+            && (Exemption::BeyondSurvivingLogs.applies(!has_spread)
+                || Exemption::LogTruncated
+                    .applies(reports.iter().any(|report| report.discarded_entries > 0)));
+        require(may_be_lost, "recovery-keeps-writes", describe)?;
+        let may_be_partial = outcome.lists_partial || !self.keeps_logs;
+        require(
+            kept == 0 || Exemption::PartialTransaction.applies(may_be_partial),
+            "recovery-is-atomic",
+            describe,
+        )
+    }
+
+    fn operate(&mut self, client: &mut Client<'_>) {
+        if let Some((write, read)) = DEFINITIONS.get(self.definitions.len()) {
+            client.connect_anywhere(0);
+            return client.call_in(0, None, vec![command(write), command(read)], 5 * SECOND_NS);
+        }
+        let survivors = self.draw_survivors(client.random);
+        if let Err(Violation { property, detail }) = self.recover(&survivors, client) {
+            client.report(Violation::new(
+                property,
+                format!("a recovery from {survivors:?}, with the cut {:?}: {detail}", self.cut),
+            ));
+        }
+        self.done += 1;
+        if self.done == CALM_RECOVERIES {
+            client.controls.outage_at(client.now_ns, Outage::CutOff, vec![survivors[0]], CUT_NS);
+            self.cut = Some((survivors[0], client.now_ns));
+        }
+        self.stage.borrow_mut().running_operations -= u32::from(self.done == RECOVERIES);
+    }
+}
+
+impl Workload for Recoveries {
+    type Purpose = Option<usize>;
+
+    fn clients(&self) -> usize {
+        CLIENTS
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        if client.index == OPERATOR { self.operate(client) } else { self.write(client) }
+    }
+
+    fn answered(
+        &mut self,
+        _: &mut Client<'_>,
+        number: Option<usize>,
+        mut answer: Answer,
+    ) -> Result<(), Violation> {
+        let Some(number) = number else {
+            self.definitions.push(answer.last().clone());
+            return answer.error().map_or(Ok(()), |error| Err(clients::unexpected(error)));
+        };
+        let write = &mut self.writes[number];
+        let sites: Vec<Site> = write.keys.iter().map(|(site, _)| *site).collect();
+        if self.stage.borrow().screen(&sites, &mut answer)? {
+            write.acknowledged_ns = Some(answer.now_ns);
+        } else {
+            write.is_refused = !answer.replies.iter().any(is_uncertain);
+        }
+        Ok(())
+    }
+
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        match client.index {
+            _ if self.done == RECOVERIES => None,
+            OPERATOR if self.definitions.len() < DEFINITIONS.len() => Some(0),
+            OPERATOR => Some(client.random.between(150 * MILLISECOND_NS, 400 * MILLISECOND_NS)),
+            _ => think_ns(client, 50),
+        }
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        (self.done < RECOVERIES).then(|| "the recoveries".to_owned())
+    }
+
+    fn judge(&self, _: &[&Node]) -> Result<(), Violation> {
+        let counters = &mut self.stage.borrow_mut().counters;
+        self.last.iter().try_for_each(|last| restores::run(last, &self.definitions, counters))
+    }
+}
