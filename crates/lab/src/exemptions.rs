@@ -137,6 +137,10 @@ exemptions! {
     // Commands and connections.
     FullPartition, "full-partition", "build/transactions.md",
         "A partition that would grow is full.";
+    OldDumpFormat, "old-dump-format", "reference/formats.md",
+        "| Any other value | Redis 7.0 and later, and Valkey |";
+    RepeatedByScan, "repeated-by-scan", "build/clients.md",
+        "It can repeat keys during a keyspace change";
 
     // Availability and recovery.
     BeyondSurvivingLogs, "beyond-surviving-logs", "operate/backup.md",
