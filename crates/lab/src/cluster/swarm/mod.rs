@@ -74,6 +74,7 @@ const CHECKED: &[&str] = &[
     "backup-total-checked",
     "reset-checked",
     "catalog-compared",
+    "query-after-flush-checked",
     "query-after-reset-checked",
     "revision-queried",
     "poisoned-query-answered",

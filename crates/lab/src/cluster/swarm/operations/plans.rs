@@ -18,7 +18,7 @@ pub(super) enum Preparation {
     LoseFollower,
 }
 
-/// A read of a witness key, and the integer that it must give if the reset was applied and if it was refused.
+/// A read of a witness key, and the integer or number of matches that it must give if the reset was applied and if it was refused.
 #[derive(Clone, Debug)]
 pub(super) struct Check {
     pub(super) database: u8,
@@ -61,6 +61,25 @@ impl Plan {
         self.keyspaces.extend((0..stage.keyspaces.len()).filter(is_covered).filter(|at| *at != own));
     }
 
+    /// Sometimes puts a flush into a transaction. It then keeps the indexes, which must lose their documents.
+    fn draw_transaction(&mut self, key: &str, stage: &Stage, random: &mut Random) {
+        // The transaction is mostly refused if it covers a weaker keyspace.
+        let has_weaker =
+            stage.keyspaces.iter().any(|each| matches!(each.class, Class::Convergent | Class::Cache));
+        self.is_queued = random.chance(if has_weaker { 200_000 } else { 700_000 });
+        if self.is_queued && !stage.has(Feature::Upgrade) {
+            let database = self.request.0;
+            let query = format!("FT.SEARCH {key} *");
+            let commands = [
+                format!("HSET {key}-hash n 1"),
+                format!("FT.CREATE {key} PREFIX 1 {key}-hash SCHEMA n NUMERIC"),
+                query.clone(),
+            ];
+            self.preparations.extend(commands.map(|command| Preparation::Write(database, command)));
+            self.checks.push(Check { database, command: query, if_applied: 0, if_refused: 1 });
+        }
+    }
+
     /// `number` makes the witness keys unique. Returns `None` if no keyspace fits.
     pub(super) fn draw(feature: Feature, stage: &Stage, number: u32, random: &mut Random) -> Option<Plan> {
         let at = match feature {
@@ -96,7 +115,7 @@ impl Plan {
             Feature::Flush => {
                 (plan.request.1, plan.counter) =
                     (random.pick(&["FLUSHDB", "FLUSHDB", "FLUSHALL"]).to_owned(), "database-flushed");
-                plan.is_queued = random.chance(if stage.has(Feature::Documents) { 700_000 } else { 200_000 });
+                plan.draw_transaction(&key, stage, random);
             }
             Feature::Swap => {
                 (plan.request.1, plan.counter) = ("SWAPDB 1 2".to_owned(), "databases-swapped");

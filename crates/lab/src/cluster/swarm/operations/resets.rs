@@ -2,7 +2,7 @@
 //!
 //! | property | must hold |
 //! |---|---|
-//! | `reset-is-complete` | after `OK`, linearizable reads at any node show the reset; after a refusal, they show the old keys |
+//! | `reset-is-complete` | after `OK`, linearizable reads and queries at any node show the reset; after a refusal, they show the old keys |
 
 use keypact_data::Command;
 use keypact_node::backup::FORMAT;
@@ -253,7 +253,9 @@ impl Reset {
             State::Checking(is_applied) => {
                 let check = self.plan.checks.pop().expect("the call was a check");
                 let expected = Value::Integer(if *is_applied { check.if_applied } else { check.if_refused });
-                require(is_error || *reply == expected, "reset-is-complete", || {
+                let matches = field(reply, "total_results");
+                stage.counters.add("query-after-flush-checked", u64::from(*is_applied && matches.is_some()));
+                require(is_error || *matches.unwrap_or(reply) == expected, "reset-is-complete", || {
                     format!("{:?} was applied: {is_applied}, but {check:?} gave {reply:?}", self.plan.request)
                 })?;
                 stage.counters.add("reset-checked", u64::from(!is_error));
