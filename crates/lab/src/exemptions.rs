@@ -141,6 +141,8 @@ exemptions! {
         "| Any other value | Redis 7.0 and later, and Valkey |";
     RepeatedByScan, "repeated-by-scan", "build/clients.md",
         "It can repeat keys during a keyspace change";
+    WatchedKeyMoved, "watched-key-moved", "build/transactions.md",
+        "`EXEC` also aborts if `WATCH` returned an error, a [keyspace change](../operate/changing-keyspaces.md) paused or moved a watched key";
 
     // Availability and recovery.
     BeyondSurvivingLogs, "beyond-surviving-logs", "operate/backup.md",

@@ -38,14 +38,15 @@ impl Audit {
             return Some(reads?.concat());
         };
         for (key, kind) in keys.iter().zip(types) {
-            let stored = (content(kind, &mut replies)?, expiry(&replies.next()?)?);
+            let stored = stored(kind, &mut replies)?;
             self.store.keys.insert((NAMES[owner(key)].to_owned(), key.clone()), stored);
         }
         Some(Vec::new())
     }
 }
 
-fn reads(key: &str, kind: &str) -> Option<Vec<String>> {
+/// The commands that read a key of this type. The fields of a hash must be among the [`ELEMENTS`].
+pub(in crate::cluster) fn reads(key: &str, kind: &str) -> Option<Vec<String>> {
     let mut commands = vec![match kind {
         "string" => format!("GET {key}"),
         "hash" => format!("HGETALL {key}"),
@@ -53,6 +54,7 @@ fn reads(key: &str, kind: &str) -> Option<Vec<String>> {
         "set" => format!("SMEMBERS {key}"),
         "zset" => format!("ZRANGE {key} 0 -1 WITHSCORES"),
         "ReJSON-RL" => format!("JSON.GET {key}"),
+        "MBbloom--" => format!("BF.SCANDUMP {key} 0"),
         "stream" => format!("XINFO STREAM {key} FULL COUNT 0"),
         _ => return None,
     }];
@@ -63,15 +65,26 @@ fn reads(key: &str, kind: &str) -> Option<Vec<String>> {
     Some(commands)
 }
 
+/// Takes the replies to [`reads`], and returns the value and its deadline.
+pub(in crate::cluster) fn stored(
+    kind: &str,
+    replies: &mut impl Iterator<Item = Value>,
+) -> Option<(Content, Option<u64>)> {
+    Some((content(kind, replies)?, expiry(&replies.next()?)?))
+}
+
 /// `None` if the key or field is gone.
 fn expiry(reply: &Value) -> Option<Option<u64>> {
     if *reply == Value::Integer(-1) { Some(None) } else { parse(reply).map(Some) }
 }
 
-/// A map, or an array in which names and values alternate.
+/// A map, an array of pairs, or an array in which names and values alternate.
 fn pairs(reply: &Value) -> Option<Vec<(Text, Text)>> {
     match reply {
         Value::Map(pairs) => pairs.iter().map(|(name, value)| text(name).zip(text(value))).collect(),
+        Value::Array(rows) if matches!(rows.first(), Some(Value::Array(_))) => {
+            each(reply, |row| pairs(row)?.pop())
+        }
         _ => items(reply)?.chunks_exact(2).map(|pair| text(&pair[0]).zip(text(&pair[1]))).collect(),
     }
 }
@@ -81,6 +94,11 @@ fn content(kind: &str, replies: &mut impl Iterator<Item = Value>) -> Option<Cont
     Some(match kind {
         "string" => Content::String(text(&reply)?),
         "ReJSON-RL" => Content::Document(text(&reply)?.parse()?),
+        "MBbloom--" => {
+            let mut copy = Mirror::default();
+            copy.apply("", Some(""), "bf.loadchunk", &each::<_, Vec<_>>(&reply, text)?).ok()?;
+            copy.keys.into_values().next()?.0
+        }
         "list" => Content::List(each(&reply, text)?),
         "set" => Content::Set(each(&reply, text)?),
         "zset" => {

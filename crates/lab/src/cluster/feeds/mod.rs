@@ -4,7 +4,7 @@
 //! asynchronous, evict keys, or be dropped. [`delivered`] checks each transaction that a reader gets, and [`reader`] its errors and its
 //! final mirror.
 
-mod audit;
+pub(super) mod audit;
 pub(super) mod change;
 mod clients;
 pub(super) mod commands;

@@ -1,0 +1,154 @@
+//! What the cluster reports of changes: invalidations, keyspace notifications and the feed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keypact_checker::internal::Mirror;
+use keypact_resp::Value;
+use keypact_simulator::Violation;
+
+use super::keys::Key;
+use super::link::{Link, Stop};
+use super::run::Run;
+use crate::clients::{require, unexpected};
+use crate::cluster::feeds::change::{Change, each, parse};
+use crate::cluster::history::items;
+use crate::exemptions::Exemption;
+
+/// What one connection has been pushed.
+#[derive(Default)]
+pub(super) struct Pushes {
+    /// The keys that it has read, and that were not invalidated since.
+    pub(super) cached: BTreeSet<String>,
+    /// By database and key.
+    events: BTreeMap<(u8, String), Vec<String>>,
+}
+
+impl Pushes {
+    pub(super) fn receive(&mut self, link: &Link) -> Result<(), Violation> {
+        link.take_pushes().iter().try_for_each(|push| self.take(push).ok_or_else(|| unexpected(push)))
+    }
+
+    fn take(&mut self, push: &Value) -> Option<()> {
+        let Value::Push(parts) = push else { return None };
+        match &parts[..] {
+            [_, Value::Null] => self.cached.clear(),
+            [_, names] => {
+                for name in items(names)? {
+                    self.cached.remove(&parse::<String>(name)?);
+                }
+            }
+            [_, _, channel, message] => {
+                let channel: String = parse(channel)?;
+                let (kind, rest) = channel.split_once('@')?;
+                let (database, subject) = rest.split_once("__:")?;
+                let (key, event) = match kind {
+                    "__keyspace" => (subject.to_owned(), parse(message)?),
+                    _ => (parse(message)?, subject.to_owned()),
+                };
+                self.events.entry((database.parse().ok()?, key)).or_default().push(event);
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// A key's events after those of its fixture.
+    fn events(&self, key: &Key) -> Option<&[String]> {
+        let all = self.events.get(&(key.database, key.name.clone())).map_or(&[][..], Vec::as_slice);
+        let Some(fixture) = &key.fixture else { return Some(all) };
+        Some(&all[all.iter().position(|event| event == fixture.last_event)? + 1..])
+    }
+
+    pub(super) fn check_invalidations(&self, run: &Run) -> Result<(), Violation> {
+        run.keys.iter().enumerate().try_for_each(|(index, key)| {
+            let is_stale = run.has_changed(index) && self.cached.contains(&key.name);
+            require(!is_stale, "change-invalidates", || format!("key {index} stays cached: {run}"))
+        })
+    }
+
+    pub(super) fn check_events(&self, run: &Run) -> Result<(), Violation> {
+        run.keys.iter().enumerate().try_for_each(|(index, key)| {
+            let events = self.events(key);
+            let holds = events.is_some_and(|events| {
+                let has = |names: &str| names.split('|').any(|name| events.iter().any(|event| event == name));
+                match (&run.before[index], &run.after[index]) {
+                    _ if run.is_untouched(index) => events.is_empty(),
+                    _ if !run.has_changed(index) || run.case.has_trait("silent") => true,
+                    (_, None) => has("del|json.del|rename_from|move_from"),
+                    (before, Some(_)) => has(run.case.events(index)) && (before.is_some() || has("new")),
+                }
+            });
+            require(holds, "change-is-notified", || format!("key {index} has the events {events:?}: {run}"))
+        })
+    }
+}
+
+/// A copy of some keys, built from the feeds. It has the numbers of databases in place of keyspaces.
+pub(super) struct Feed {
+    keyspaces: String,
+    pattern: String,
+    cursor: String,
+    mirror: Mirror,
+    /// The number of the transaction that last wrote each key.
+    written_by: BTreeMap<(String, String), usize>,
+    transactions: usize,
+}
+
+impl Feed {
+    /// It begins with its first read.
+    pub(super) fn new(keyspaces: String, pattern: String) -> Feed {
+        Feed {
+            keyspaces,
+            pattern,
+            cursor: "$".to_owned(),
+            mirror: Mirror::default(),
+            written_by: BTreeMap::new(),
+            transactions: 0,
+        }
+    }
+
+    /// Reads every change that has been acknowledged.
+    pub(super) async fn catch_up(&mut self, link: &Link) -> Result<(), Stop> {
+        loop {
+            let Feed { keyspaces, pattern, cursor, .. } = self;
+            let reply = &link.run(vec![format!("FEED READ {keyspaces} {cursor} MATCH {pattern}")]).await?[0];
+            let Some([next, transactions]) = items(reply) else { return Err(unexpected(reply).into()) };
+            let transactions: Vec<Vec<Change>> = each(transactions, |changes| each(changes, Change::decode))
+                .ok_or_else(|| unexpected(reply))?;
+            *cursor = parse(next).ok_or_else(|| unexpected(reply))?;
+            if transactions.is_empty() {
+                return Ok(());
+            }
+            transactions.iter().try_for_each(|changes| self.apply(changes))?;
+        }
+    }
+
+    fn apply(&mut self, changes: &[Change]) -> Result<(), Violation> {
+        self.transactions += 1;
+        for change in changes {
+            let database = change.database.to_string();
+            let result =
+                self.mirror.apply(&database, change.key.as_deref(), &change.operation, &change.values);
+            require(result.is_ok(), "mirror-accepts", || format!("{change:?} gives {result:?}"))?;
+            if change.cause == "write" {
+                self.written_by.insert((database, change.key.clone().unwrap_or_default()), self.transactions);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn check(&self, run: &Run) -> Result<(), Violation> {
+        let mut transactions = BTreeSet::new();
+        for (index, key) in run.keys.iter().enumerate() {
+            let name = (key.database.to_string(), key.name.clone());
+            let copy = self.mirror.keys.get(&name);
+            let awaits_removal =
+                key.has_expired && run.after[index].is_none() && matches!(copy, Some((_, Some(_))));
+            let holds =
+                copy == run.after[index].as_ref() || Exemption::ExpiryNotInFeed.applies(awaits_removal);
+            run.require(holds, "change-is-in-feed", || format!("the feed makes key {index} {copy:?}"))?;
+            transactions.extend(self.written_by.get(&name).filter(|_| run.has_changed(index)).copied());
+        }
+        run.require(transactions.len() <= 1, "feed-whole", || "it is several transactions".to_owned())
+    }
+}

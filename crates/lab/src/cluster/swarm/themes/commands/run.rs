@@ -1,0 +1,129 @@
+//! What was seen of one run of a command, and the checks that need nothing else.
+
+use std::fmt;
+use std::rc::Rc;
+
+use keypact_checker::internal::Content;
+use keypact_resp::Value;
+use keypact_simulator::Violation;
+
+use super::forms::Case;
+use super::keys::{Key, State};
+use super::ways::Way;
+use crate::clients::require;
+use crate::node::disk::WALL_START_MS;
+
+/// Every duration in the forms is a multiple of this, and a seed takes less than half of it.
+const TIME_UNIT_MS: u64 = 1_000_000;
+/// The times that the forms give as such begin here, after all that they give as durations.
+const ABSOLUTE_FROM_MS: u64 = 1_800_000_000_000;
+
+pub(super) struct Run {
+    pub(super) case: Rc<Case>,
+    pub(super) way: Way,
+    pub(super) keys: Vec<Key>,
+    pub(super) before: Vec<State>,
+    /// Those to all commands of the way.
+    pub(super) replies: Vec<Value>,
+    pub(super) after: Vec<State>,
+}
+
+impl fmt::Display for Run {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Run { case, way, keys, before, replies, after } = self;
+        write!(f, "{:?} got {replies:?}, and turned {before:?} into {after:?}", way.commands(case, keys))
+    }
+}
+
+/// Removes the moment of the run from the times that count from it.
+fn timeless(mut state: State) -> State {
+    let round = |time_ms: &mut u64| {
+        if (WALL_START_MS..ABSOLUTE_FROM_MS).contains(time_ms) {
+            *time_ms -= (*time_ms - WALL_START_MS) % TIME_UNIT_MS;
+        }
+    };
+    let (content, deadline_ms) = state.as_mut()?;
+    deadline_ms.iter_mut().for_each(round);
+    match content {
+        Content::Hash(fields) => fields.values_mut().flat_map(|(_, deadline_ms)| deadline_ms).for_each(round),
+        Content::Stream(stream) => {
+            let pending = stream.groups.values_mut().flat_map(|group| group.pending.values_mut());
+            pending.for_each(|entry| round(&mut entry.delivered_ms));
+        }
+        _ => {}
+    }
+    state
+}
+
+impl Run {
+    pub(super) fn require(
+        &self,
+        holds: bool,
+        property: &'static str,
+        detail: impl FnOnce() -> String,
+    ) -> Result<(), Violation> {
+        require(holds, property, || format!("{}: {self}", detail()))
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        matches!(self.way.reply(&self.replies), Value::Error(_))
+    }
+
+    pub(super) fn has_changed(&self, index: usize) -> bool {
+        self.before[index] != self.after[index]
+    }
+
+    fn may_write(&self, index: usize) -> bool {
+        self.keys[index].role.may_change() && !self.has_failed()
+    }
+
+    /// Whether nothing can have written to the key, not even the value that it had.
+    pub(super) fn is_untouched(&self, index: usize) -> bool {
+        let was_renamed = self.way.waits && index == 0;
+        !(self.may_write(index) || self.keys[index].has_expired || was_renamed)
+    }
+
+    pub(super) fn check_sources(&self) -> Result<(), Violation> {
+        (0..self.keys.len()).try_for_each(|index| {
+            let holds = self.may_write(index) || !self.has_changed(index);
+            self.require(holds, "only-writes-change", || format!("key {index} has changed"))
+        })
+    }
+
+    /// A reply without the names of the keys, and without what the form leaves open.
+    fn describe(&self, reply: &Value, is_from_script: bool) -> String {
+        let describe = |part| self.describe(part, is_from_script);
+        let mut parts: Vec<String> = match reply {
+            // A Lua table ends at its first nil.
+            Value::Array(parts) | Value::Set(parts) => {
+                parts.iter().take_while(|part| !is_from_script || !part.is_null()).map(describe).collect()
+            }
+            Value::Map(pairs) => {
+                pairs.iter().map(|(name, value)| describe(name) + &describe(value)).collect()
+            }
+            Value::Integer(0..) if self.case.has_trait("timed") => return "a number".to_owned(),
+            Value::Bulk(_) | Value::Double(_) if self.case.has_trait("random") => {
+                return "a value".to_owned();
+            }
+            _ => {
+                let rename = |text: String, key: &Key| text.replace(&key.name, &format!("@{}", key.position));
+                return self.keys.iter().fold(format!("{reply:?}"), rename);
+            }
+        };
+        let is_array = matches!(reply, Value::Array(_));
+        if !is_array || self.case.has_trait("unordered") {
+            parts.sort();
+        }
+        if is_array { format!("[{}]", parts.join(", ")) } else { format!("{{{}}}", parts.join(", ")) }
+    }
+
+    /// Compares it with the plain run of the same case.
+    pub(super) fn check_twin(&self, twin: &Run) -> Result<(), Violation> {
+        let [own, other] =
+            [self, twin].map(|run| run.describe(run.way.reply(&run.replies), self.way.call.is_some()));
+        self.require(own == other, "same-in-every-way", || format!("{twin}, but the reply differs here"))?;
+        let [own, other] = [self, twin].map(|run| run.after.iter().cloned().map(timeless));
+        let holds = self.case.has_trait("random") || own.eq(other);
+        self.require(holds, "same-in-every-way", || format!("{twin}, but the effect differs here"))
+    }
+}

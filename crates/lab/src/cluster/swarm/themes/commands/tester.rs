@@ -1,0 +1,368 @@
+//! A pair of clients: the *actor* sends commands, and the *observer* looks at their keys.
+//!
+//! They work in *rounds* of a few commands, each round with fresh keys and connections. A fault ends only the current round.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use keypact_resp::Value;
+use keypact_simulator::{Random, Violation};
+
+use super::forms::{Case, FORMS, Role};
+use super::keys::{Key, read_states};
+use super::link::{Conversation, Link, Stop, hex};
+use super::reports::{Feed, Pushes};
+use super::run::Run;
+use super::ways::{self, Way};
+use super::{COUNTER_OF, Plan};
+use crate::clients::{HISTORY_CHECKED, require};
+use crate::cluster::swarm::stage::Shared;
+use crate::cluster::transactions::workload::multi;
+use crate::exemptions::Exemption;
+
+const COMMANDS_PER_ROUND: usize = 5;
+/// The pauses between the looks for a push. Together they outlast the 2 s after which a silent leader invalidates a whole cache.
+const PUSH_PAUSES_MS: [u64; 8] = [1, 4, 20, 100, 400, 1_000, 1_500, 2_000];
+
+/// The work that the testers of a seed share.
+#[derive(Default)]
+pub(super) struct Agenda {
+    pub(super) is_set_up: bool,
+    /// The commands that are still to be run.
+    pub(super) names: Vec<&'static str>,
+    pub(super) rounds: u32,
+}
+
+#[derive(Default)]
+struct Round {
+    /// It is in the names of all its keys.
+    tag: String,
+    runs: Vec<Run>,
+    observed: Pushes,
+    /// The actor's pushes, if it tracks its reads too.
+    acted: Option<Pushes>,
+}
+
+pub(super) struct Tester {
+    stage: Shared,
+    plan: Plan,
+    agenda: Rc<RefCell<Agenda>>,
+    random: Random,
+    actor: Link,
+    observer: Link,
+    round: Round,
+    /// The runs whose keys stay until the end.
+    kept: Vec<Run>,
+}
+
+impl Tester {
+    /// The final checks of the other workloads wait until the agenda is done.
+    pub(super) fn start(
+        stage: &Shared,
+        plan: Plan,
+        agenda: Rc<RefCell<Agenda>>,
+        sets_up: bool,
+        random: Random,
+    ) -> Conversation {
+        stage.borrow_mut().running_operations += 1;
+        let mut tester = Tester {
+            stage: Shared::clone(stage),
+            plan,
+            agenda,
+            random,
+            actor: Link::default(),
+            observer: Link::default(),
+            round: Round::default(),
+            kept: Vec::new(),
+        };
+        let links = vec![tester.actor.clone(), tester.observer.clone()];
+        let task = async move {
+            if sets_up {
+                tester.retry(Tester::set_up).await?;
+            }
+            tester.retry(Tester::run_rounds).await?;
+            tester.stage.borrow_mut().running_operations -= 1;
+            tester.retry(Tester::audit).await
+        };
+        Conversation::new(Shared::clone(stage), links, Box::pin(task))
+    }
+
+    fn count(&self, counter: &'static str, has_occurred: bool) {
+        self.stage.borrow_mut().counters.add(counter, has_occurred.into());
+    }
+
+    async fn retry(&mut self, step: impl AsyncFn(&mut Tester) -> Result<(), Stop>) -> Result<(), Violation> {
+        loop {
+            match step(self).await {
+                Ok(()) => return Ok(()),
+                Err(Stop::Violated(violation)) => return Err(violation),
+                Err(Stop::Interrupted) => _ = self.actor.sleep(30).await,
+            }
+        }
+    }
+
+    fn keyspaces(&self) -> Vec<String> {
+        self.stage.borrow().keyspaces.iter().map(|keyspace| keyspace.name.clone()).collect()
+    }
+
+    async fn set_up(&mut self) -> Result<(), Stop> {
+        let mut commands = ways::definitions();
+        commands.extend(self.plan.has_events.then(|| "CONFIG SET notify-keyspace-events KEAn".to_owned()));
+        self.actor.reconnect().await?;
+        // Only `OBJECT FREQ` needs this, so it may be refused because another change is running.
+        self.actor.call(vec!["KEYSPACE ALTER s5 EVICTION allkeys-lfu".to_owned()]).await?;
+        self.actor.run(commands).await?;
+        self.agenda.borrow_mut().is_set_up = true;
+        Ok(())
+    }
+
+    async fn run_rounds(&mut self) -> Result<(), Stop> {
+        while !self.agenda.borrow().is_set_up {
+            self.actor.sleep(10).await?;
+        }
+        while !self.agenda.borrow().names.is_empty() {
+            let feed = self.begin_round().await?;
+            for _ in 0..COMMANDS_PER_ROUND {
+                let Some(name) = self.agenda.borrow_mut().names.pop() else { break };
+                self.run_twins(name).await?;
+            }
+            self.check_reports(feed).await?;
+            self.end_round().await?;
+        }
+        Ok(())
+    }
+
+    async fn begin_round(&mut self) -> Result<Option<Feed>, Stop> {
+        self.agenda.borrow_mut().rounds += 1;
+        self.round = Round { tag: format!("round{}-", self.agenda.borrow().rounds), ..Round::default() };
+        let pattern = format!("*{}*", self.round.tag);
+        self.actor.reconnect().await?;
+        self.observer.reconnect().await?;
+        if self.plan.has_tracking {
+            self.observer.run(vec!["CLIENT TRACKING ON".to_owned()]).await?;
+            if self.random.chance(500_000) {
+                self.actor.run(vec!["CLIENT TRACKING ON".to_owned()]).await?;
+                self.round.acted = Some(Pushes::default());
+            }
+        }
+        if self.plan.has_events {
+            let channels = if self.random.chance(200_000) {
+                "__keyevent@*".to_owned()
+            } else {
+                format!("__keyspace@{pattern}")
+            };
+            self.observer.run(vec![format!("PSUBSCRIBE {channels}")]).await?;
+        }
+        if !self.plan.has_feeds {
+            return Ok(None);
+        }
+        let mut feed = Feed::new(self.keyspaces().join(","), pattern);
+        feed.catch_up(&self.observer).await?;
+        Ok(Some(feed))
+    }
+
+    /// Runs one case twice: as it is in one partition, and in a random way.
+    async fn run_twins(&mut self, name: &'static str) -> Result<(), Stop> {
+        let mut case = FORMS.draw(name, &mut self.random);
+        // `default` may have gained partitions.
+        while case.has_pattern() && self.plan.has_changes {
+            case = FORMS.draw(name, &mut self.random);
+        }
+        let case = Rc::new(case);
+        let way = Way::draw(&case, &mut self.random);
+        for (way, tries_refusals) in [(Way::default(), false), (way, !case.is_spoiled)] {
+            let mut run = self.create_keys(Rc::clone(&case), way).await?;
+            self.observe(&mut run, tries_refusals).await?;
+            for name in run.way.call.into_iter().chain([name]) {
+                self.count(COUNTER_OF[name], !run.has_failed());
+            }
+            self.round.runs.push(run);
+        }
+        let [plain, other] = self.round.runs.last_chunk().expect("both have run");
+        other.check_twin(plain)?;
+        self.count("twins-compared", true);
+        Ok(())
+    }
+
+    async fn create_keys(&mut self, case: Rc<Case>, way: Way) -> Result<Run, Stop> {
+        let tag = format!("{}{}", self.round.tag, self.round.runs.len());
+        let keys = Key::draw_all(&case, way.is_spread, &tag, &self.stage.borrow(), &mut self.random);
+        let creations = keys.iter().filter_map(|key| Some(key.commands(&key.fixture.as_ref()?.commands)));
+        self.actor.run(creations.flatten().collect()).await?;
+        for key in keys.iter().filter(|key| key.has_expired) {
+            while self.observer.run(key.commands(&["EXISTS @"])).await? != [Value::Integer(0)] {
+                self.observer.sleep(2).await?;
+            }
+        }
+        Ok(Run { case, way, keys, before: Vec::new(), replies: Vec::new(), after: Vec::new() })
+    }
+
+    /// Runs the command under a watch, and reads its keys before and after.
+    async fn observe(&mut self, run: &mut Run, tries_refusals: bool) -> Result<(), Stop> {
+        // One key at a time, since the change of any key would hide that another was missed.
+        let is_watched = !run.case.is_read_only || self.random.chance(100_000);
+        let watched = is_watched.then(|| self.random.index(run.keys.len()));
+        if let Some(index) = watched {
+            self.observer.run(run.keys[index].commands(&["WATCH @"])).await?;
+            self.count(COUNTER_OF["watch"], true);
+        }
+        self.round.observed.receive(&self.observer)?;
+        self.round.observed.cached.extend(run.keys.iter().map(|key| key.name.clone()));
+        run.before = read_states(&self.observer, &run.keys).await?;
+        if tries_refusals {
+            self.try_refusals(run).await?;
+        }
+        self.send(run).await?;
+        let mut has_aborted = false;
+        if is_watched {
+            has_aborted = self.observer.run(multi([])).await?[1].is_null();
+        }
+        run.after = read_states(&self.observer, &run.keys).await?;
+        run.check_sources()?;
+        if let Some(index) = watched {
+            let holds = match has_aborted {
+                true => !run.is_untouched(index) || Exemption::WatchedKeyMoved.applies(self.plan.has_changes),
+                false => !run.has_changed(index),
+            };
+            let verb = if has_aborted { "aborted" } else { "committed" };
+            run.require(holds, "change-breaks-watch", || format!("EXEC {verb} with a watch on key {index}"))?;
+            self.count("watch-broken-by-command", has_aborted);
+        }
+        if run.way.token.is_some() {
+            self.check_again(run).await?;
+        }
+        Ok(())
+    }
+
+    async fn try_refusals(&mut self, run: &Run) -> Result<(), Stop> {
+        for (way, reasons) in run.way.refusals(&run.case, &run.keys, &mut self.random) {
+            let commands = way.commands(&run.case, &run.keys);
+            let replies = self.actor.call(commands.clone()).await?;
+            let is_refused = matches!(way.reply(&replies), Value::Error(error) if reasons.iter().any(|reason| error.to_string().contains(reason)));
+            run.require(is_refused, "command-is-refused", || format!("{commands:?} got {replies:?}"))?;
+            self.count("refusal-checked", true);
+        }
+        if !run.case.is_read_only {
+            let states = read_states(&self.observer, &run.keys).await?;
+            run.require(states == run.before, "only-writes-change", || format!("refusals left {states:?}"))?;
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, run: &mut Run) -> Result<(), Stop> {
+        if let Some(pushes) = &mut self.round.acted {
+            pushes.receive(&self.actor)?;
+        }
+        let commands = run.way.commands(&run.case, &run.keys);
+        run.replies = if run.way.waits {
+            self.actor.run(run.keys[0].commands(&["RENAME @ @-hidden"])).await?;
+            let call = self.actor.call(commands);
+            self.observer.sleep(15).await?;
+            let renamed = self.observer.run(run.keys[0].commands(&["RENAME @-hidden @"])).await;
+            renamed.and(call.await)?
+        } else {
+            self.actor.call(commands).await?
+        };
+        // `ONCE` is not a read-only command, so no client caches its reply.
+        let is_cached = run.case.is_read_only && !run.has_failed() && run.way.token.is_none();
+        if let Some(pushes) = self.round.acted.as_mut().filter(|_| is_cached) {
+            let named = run.keys.iter().filter(|key| key.role != Role::Pattern);
+            pushes.cached.extend(named.map(|key| key.name.clone()));
+        }
+        Ok(())
+    }
+
+    /// Repeats the command if it has a token, and checks that its keys are still as it left them.
+    async fn check_again(&self, run: &Run) -> Result<(), Stop> {
+        if run.way.token.is_some() {
+            let replies = self.actor.call(run.way.commands(&run.case, &run.keys)).await?;
+            run.require(replies == run.replies, "once-is-once", || format!("a repeat got {replies:?}"))?;
+            self.count("command-repeated", true);
+        }
+        let states = read_states(&self.observer, &run.keys).await?;
+        Ok(run.require(states == run.after, "effect-lasts", || format!("the keys are now {states:?}"))?)
+    }
+
+    /// Waits until the pushes satisfy `check`.
+    async fn await_pushes(
+        &mut self,
+        check: impl Fn(&Round, &Run) -> Result<(), Violation>,
+    ) -> Result<(), Stop> {
+        let mut pauses_ms = PUSH_PAUSES_MS.into_iter();
+        loop {
+            let round = &mut self.round;
+            round.observed.receive(&self.observer)?;
+            round.acted.iter_mut().try_for_each(|pushes| pushes.receive(&self.actor))?;
+            let Err(violation) = round.runs.iter().try_for_each(|run| check(round, run)) else {
+                return Ok(());
+            };
+            self.observer.sleep(pauses_ms.next().ok_or(violation)?).await?;
+            // Only a call shows that a connection has broken.
+            for link in [&self.actor, &self.observer] {
+                link.run(vec!["PING".to_owned()]).await?;
+            }
+        }
+    }
+
+    async fn check_reports(&mut self, feed: Option<Feed>) -> Result<(), Stop> {
+        if let Some(mut feed) = feed {
+            feed.catch_up(&self.observer).await?;
+            self.round.runs.iter().try_for_each(|run| feed.check(run))?;
+            self.count("round-found-in-feed", true);
+        }
+        if self.plan.has_tracking {
+            self.await_pushes(|round, run| round.observed.check_invalidations(run)).await?;
+            self.count("round-invalidated", true);
+        }
+        if self.plan.has_events {
+            self.await_pushes(|round, run| round.observed.check_events(run)).await?;
+            self.count("round-notified", true);
+        }
+        Ok(())
+    }
+
+    /// Checks that `DUMP` and `RESTORE` make an equal copy of the run's first key.
+    async fn check_dump(&self, run: &Run) -> Result<(), Stop> {
+        let Some((_, deadline_ms)) = &run.after[0] else { return Ok(()) };
+        let payload = self.actor.run(run.keys[0].commands(&["DUMP @"])).await?;
+        let payload = hex(payload[0].as_bytes().unwrap_or_default());
+        let restore = format!("RESTORE @ {} {payload} REPLACE ABSTTL", deadline_ms.unwrap_or(0));
+        self.actor.run(run.keys[0].commands(&[restore])).await?;
+        let states = read_states(&self.observer, &run.keys).await?;
+        Ok(run.require(states == run.after, "dump-is-complete", || format!("RESTORE gave {states:?}"))?)
+    }
+
+    /// Keeps some of the keys and deletes the others, which must invalidate those that the actor has read.
+    async fn end_round(&mut self) -> Result<(), Stop> {
+        let is_kept = |run: &mut Run| run.before != run.after && self.random.chance(self.plan.kept_ppm);
+        self.kept.extend(self.round.runs.extract_if(.., is_kept));
+        if let Some(run) = self.round.runs.iter().find(|run| !run.case.is_read_only) {
+            self.check_dump(run).await?;
+        }
+        let keys = self.round.runs.iter().flat_map(|run| &run.keys);
+        self.observer.run(keys.flat_map(|key| key.commands(&["DEL @"])).collect()).await?;
+        self.await_pushes(|round, run| {
+            let is_cached =
+                |key: &Key| round.acted.as_ref().is_some_and(|pushes| pushes.cached.contains(&key.name));
+            let is_stale =
+                run.keys.iter().zip(&run.after).any(|(key, state)| state.is_some() && is_cached(key));
+            require(!is_stale, "read-is-tracked", || format!("a deleted key stays cached: {run}"))
+        })
+        .await
+    }
+
+    async fn audit(&mut self) -> Result<(), Stop> {
+        while !self.stage.borrow().have_faults_ended {
+            self.actor.sleep(100).await?;
+        }
+        self.actor.reconnect().await?;
+        self.observer.reconnect().await?;
+        while let Some(run) = self.kept.last() {
+            self.check_again(run).await?;
+            self.count("effect-audited", true);
+            self.kept.pop();
+        }
+        self.count(HISTORY_CHECKED, true);
+        Ok(())
+    }
+}
