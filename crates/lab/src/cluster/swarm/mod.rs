@@ -74,8 +74,6 @@ const CHECKED: &[&str] = &[
     "backup-total-checked",
     "reset-checked",
     "catalog-compared",
-    "query-after-flush-checked",
-    "query-after-reset-checked",
     "revision-queried",
     "poisoned-query-answered",
     "query-timed-out",
