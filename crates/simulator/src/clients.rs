@@ -124,6 +124,7 @@ pub struct ClientEffects<P: Process> {
     pub(crate) wakes: Vec<(u64, ClientId, u64)>,
     pub(crate) cut_links: Option<Vec<(NodeId, NodeId)>>,
     pub(crate) outages: Vec<(u64, Outage, Vec<NodeId>, u64)>,
+    pub(crate) ends_outages: bool,
     pub(crate) link_delays: Vec<(NodeId, NodeId, (u64, u64))>,
     pub(crate) stalls: Vec<(NodeId, NodeId, u64)>,
     pub(crate) sync_delays: Vec<(NodeId, u64)>,
@@ -137,6 +138,7 @@ impl<P: Process> Default for ClientEffects<P> {
             wakes: Vec::new(),
             cut_links: None,
             outages: Vec::new(),
+            ends_outages: false,
             link_delays: Vec::new(),
             stalls: Vec::new(),
             sync_delays: Vec::new(),
@@ -168,6 +170,12 @@ impl<P: Process> ClientEffects<P> {
     #[doc(hidden)]
     pub fn outage_at(&mut self, at_ns: u64, outage: Outage, nodes: Vec<NodeId>, length_ns: u64) {
         self.outages.push((at_ns, outage, nodes, length_ns));
+    }
+
+    /// Ends the outages that have begun. Only for the liveness phase, in which there are no other faults.
+    #[doc(hidden)]
+    pub fn end_outages(&mut self) {
+        self.ends_outages = true;
     }
 
     /// Adds a random delay within these bounds to every later message in one direction.

@@ -194,7 +194,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         self.begin()?;
         self.run_until(self.swarm.safety_ns)?;
         self.end_faults()?;
-        let deadline_ns = self.now_ns + self.swarm.liveness_ns;
+        let mut deadline_ns = self.now_ns + self.swarm.liveness_ns;
         self.with_clients(|clients, now_ns, random, out| clients.liveness_begins(now_ns, random, out));
         while !self.clients.satisfied() {
             if self.now_ns > deadline_ns && self.swarm.beyond {
@@ -209,7 +209,9 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
                 );
                 return Err(Violation::new("liveness", detail));
             }
-            self.run_until(self.now_ns + POLL_NS)?;
+            let standstill_ns = self.standstill_ns();
+            deadline_ns += standstill_ns;
+            self.run_until(self.now_ns + standstill_ns + POLL_NS)?;
         }
         while !self.has_converged() {
             if self.now_ns > deadline_ns {
@@ -373,6 +375,11 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         }
         for (at_ns, client, token) in wanted.wakes.drain(..) {
             self.queue.push(at_ns.max(self.now_ns), Event::ClientWake { client, token });
+        }
+        if std::mem::take(&mut wanted.ends_outages) {
+            for slot in (0..self.active.len()).filter(|slot| self.active[*slot].is_some()) {
+                self.queue.push(self.now_ns, Event::FaultEnd { slot: slot as u32 });
+            }
         }
         for (at_ns, outage, nodes, length_ns) in wanted.outages.drain(..) {
             self.queue.push(at_ns.max(self.now_ns), Event::Outage { outage, nodes, length_ns });

@@ -5,7 +5,10 @@ use keypact_protocol::NodeId;
 use super::faults::Active;
 use super::{Event, World};
 use crate::network::Cut;
-use crate::{Clients, Observer, Process, Traffic, Violation};
+use crate::{Clients, Disk, DiskDamage, Observer, Process, SECOND_NS, Traffic, Violation};
+
+/// This is longer than any crashed process takes to restart.
+const STANDSTILL_MIN_NS: u64 = 5 * SECOND_NS;
 
 /// What happens to a set of nodes for a while.
 #[doc(hidden)]
@@ -18,6 +21,23 @@ pub enum Outage {
     Congested,
     /// They crash and stay down.
     Down,
+    /// Their processes stop, while their inputs queue up.
+    Paused,
+    /// Their machines sleep, so that messages to them are lost.
+    Suspended,
+    /// Their connections to the rest are reset once, as a server does after a long silence.
+    Reset,
+    /// Their disks complete no job.
+    HungDisk,
+    /// They crash and stay down, and their disks lose all data.
+    Wiped,
+    /// They crash and never start again, whatever the length of the outage.
+    Lost,
+}
+
+impl Outage {
+    /// The length of an outage that lasts until [`crate::ClientEffects::end_outages`].
+    pub const ENDLESS_NS: u64 = 1 << 60;
 }
 
 impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
@@ -32,24 +52,54 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             (0..self.nodes.len()).partition(|index| nodes.contains(&self.nodes[*index].id));
         let cut: Cut =
             inside.iter().flat_map(|&a| outside.iter().flat_map(move |&b| [(a, b), (b, a)])).collect();
-        let active = match outage {
+        let mut faults = Vec::new();
+        match outage {
             Outage::CutOff => {
                 self.network.cut(&cut);
-                Active::Cut(cut)
+                faults.push(Active::Cut(cut));
             }
             Outage::Congested => {
                 self.network.cut_class(&cut, Traffic::Bulk, 1);
-                Active::ClassCut(cut, Traffic::Bulk)
+                faults.push(Active::ClassCut(cut, Traffic::Bulk));
             }
-            Outage::Down => {
-                inside.iter().try_for_each(|node| self.crash_node(*node))?;
-                Active::Down(inside)
+            Outage::Down | Outage::Wiped | Outage::Lost => {
+                for &node in &inside {
+                    self.crash_node(node)?;
+                    self.nodes[node].refused |= outage == Outage::Lost;
+                    if outage == Outage::Wiped {
+                        self.nodes[node].disk.damage(DiskDamage::Lost, &mut self.random);
+                    }
+                }
+                faults.push(Active::Down(inside));
             }
-        };
-        // A free slot may still have its end in the queue, if the safety phase ended first.
-        self.queue.push(self.now_ns + length_ns, Event::FaultEnd { slot: self.active.len() as u32 });
-        self.active.push(Some(active));
+            Outage::Paused | Outage::Suspended => {
+                let asleep = outage == Outage::Suspended;
+                for node in inside {
+                    self.change_stopped(node, 1, asleep)?;
+                    faults.push(Active::Stopped { node, asleep });
+                }
+            }
+            Outage::Reset => cut.into_iter().for_each(|(node, peer)| self.hint(node, peer)),
+            Outage::HungDisk => {
+                for node in inside {
+                    self.nodes[node].disk_hangs = true;
+                    faults.push(Active::HungDisk { node, boot: self.nodes[node].boot });
+                }
+            }
+        }
+        for fault in faults {
+            // A free slot may still have its end in the queue, if the safety phase ended first.
+            self.queue.push(self.now_ns + length_ns, Event::FaultEnd { slot: self.active.len() as u32 });
+            self.active.push(Some(fault));
+        }
         Ok(())
+    }
+
+    /// The time until the next event, if that is long and no process runs. It does not count towards the limit of the liveness phase.
+    pub(super) fn standstill_ns(&self) -> u64 {
+        let gap_ns = self.queue.next_at().map_or(0, |at_ns| at_ns.saturating_sub(self.now_ns));
+        let is_still = self.nodes.iter().all(|node| node.process.is_none() || node.stopped > 0);
+        if is_still && gap_ns > STANDSTILL_MIN_NS { gap_ns } else { 0 }
     }
 
     pub(super) fn is_kept_down(&self, node: usize) -> bool {
