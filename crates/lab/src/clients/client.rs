@@ -1,9 +1,13 @@
 //! What a workload can do with one of its clients.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+
 use keypact_data::Command;
 use keypact_protocol::NodeId;
 use keypact_simulator::{ClientEffects, ClientId, Outage, Random, Violation};
 
+use super::conditions::{CALM_PATIENCE_NS, Conditions};
 use super::connection::{Call, Connection};
 use super::{ACT, WholeNode};
 use crate::node::process::NodeRequest;
@@ -14,6 +18,7 @@ pub(crate) trait Controls {
     fn wake_at(&mut self, at_ns: u64, client: ClientId, token: u64);
     fn set_cut_links(&mut self, links: Vec<(NodeId, NodeId)>);
     fn outage_at(&mut self, at_ns: u64, outage: Outage, nodes: Vec<NodeId>, length_ns: u64);
+    fn end_outages(&mut self);
     fn set_link_delay(&mut self, from: NodeId, to: NodeId, delay_ns: (u64, u64));
     fn stall_link(&mut self, from: NodeId, to: NodeId, until_ns: u64);
     fn set_sync_delay(&mut self, node: NodeId, delay_ns: u64);
@@ -35,6 +40,10 @@ impl<P: WholeNode> Controls for ClientEffects<P> {
 
     fn outage_at(&mut self, at_ns: u64, outage: Outage, nodes: Vec<NodeId>, length_ns: u64) {
         ClientEffects::outage_at(self, at_ns, outage, nodes, length_ns);
+    }
+
+    fn end_outages(&mut self) {
+        ClientEffects::end_outages(self);
     }
 
     fn set_link_delay(&mut self, from: NodeId, to: NodeId, delay_ns: (u64, u64)) {
@@ -72,6 +81,7 @@ pub(super) struct Common {
     pub(super) is_healed: bool,
     pub(super) last_token: u64,
     pub(super) violation: Option<Violation>,
+    pub(super) conditions: Rc<RefCell<Conditions>>,
 }
 
 /// One client, during one callback of its workload.
@@ -155,6 +165,10 @@ impl<T> Client<'_, T> {
     /// Sends a pipeline, after a `SELECT` if the connection uses another database.
     pub(crate) fn call_in(&mut self, database: u8, purpose: T, mut commands: Vec<Command>, timeout_ns: u64) {
         assert!(!commands.is_empty(), "a call has a command");
+        let is_calm = self.common.conditions.borrow().is_calm;
+        self.common.conditions.borrow_mut().calm_calls_in_flight += u64::from(is_calm);
+        let calm_names = is_calm.then(|| commands.iter().map(|command| command.spec().name).collect());
+        let timeout_ns = timeout_ns + if is_calm { CALM_PATIENCE_NS } else { 0 };
         let selects = std::mem::replace(&mut self.connection.database, database) != database;
         if selects {
             commands.insert(0, parse_command(&format!("SELECT {database}")));
@@ -165,6 +179,7 @@ impl<T> Client<'_, T> {
             token: self.common.last_token,
             sent_ns: self.now_ns,
             first_place: self.connection.next_place,
+            calm_names,
             prelude: selects.into(),
             replies: vec![None; commands.len()],
         });
@@ -176,6 +191,24 @@ impl<T> Client<'_, T> {
     /// Lets this or another client of the workload act at `at_ns`, unless its window is full then.
     pub(crate) fn wake(&mut self, index: usize, at_ns: u64) {
         self.controls.wake_at(at_ns, ClientId(self.common.first_id + index as u32), ACT);
+    }
+
+    /// Announces faults. Returns whether they may begin, because all calls from before the first announcement have ended.
+    pub(crate) fn end_calm(&mut self) -> bool {
+        let mut conditions = self.common.conditions.borrow_mut();
+        conditions.is_calm = false;
+        conditions.calm_calls_in_flight == 0
+    }
+
+    /// Keeps the other workloads of the mix from acting. Their calls in flight still end.
+    pub(crate) fn hold_others(&mut self) {
+        self.common.conditions.borrow_mut().holder = Some(self.common.first_id);
+    }
+
+    pub(crate) fn release_others(&mut self) {
+        let mut conditions = self.common.conditions.borrow_mut();
+        conditions.holder = None;
+        conditions.held.drain(..).for_each(|(id, token)| self.controls.wake_at(self.now_ns, id, token));
     }
 
     /// Ends the run with a violation.

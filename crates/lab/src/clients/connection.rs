@@ -42,6 +42,8 @@ pub(super) struct Call<T> {
     pub(super) token: u64,
     pub(super) sent_ns: u64,
     pub(super) first_place: u64,
+    /// The names of the workload's commands, if they were sent while the cluster was calm.
+    pub(super) calm_names: Option<Vec<&'static str>>,
     /// The number of leading commands that the driver added. The workload does not see their replies.
     pub(super) prelude: usize,
     /// Each reply that has arrived, with its time.

@@ -29,7 +29,7 @@ struct Slot<T> {
 pub(crate) struct Driver<W: Workload> {
     pub(crate) workload: W,
     slots: Vec<Slot<W::Purpose>>,
-    common: Common,
+    pub(super) common: Common,
     /// Counts calls. One that is in flight is unknown.
     tally: Tally,
 }
@@ -102,10 +102,13 @@ impl<W: Workload> Driver<W> {
         }
     }
 
-    fn finish(&mut self, event: &mut Event<'_>, call: Call<W::Purpose>, refused_place: u64) {
+    fn finish(&mut self, event: &mut Event<'_>, mut call: Call<W::Purpose>, refused_place: u64) {
         let failed_prelude = call.replies[..call.prelude].iter().flatten().find(|(reply, _)| !reply.is_ok());
         let prelude = failed_prelude.map_or(Ok(()), |(reply, _)| Err(super::unexpected(reply)));
+        let calm_names = call.calm_names.take();
         let (purpose, answer) = call.into_answer(refused_place, event.now_ns);
+        let calm = calm_names
+            .map_or(Ok(()), |names| self.common.conditions.borrow_mut().check_calm_call(&names, &answer));
         *match answer.error() {
             None => &mut self.tally.ok,
             Some(Value::Error(error)) if error.code != "UNCERTAIN" => &mut self.tally.failed,
@@ -115,7 +118,9 @@ impl<W: Workload> Driver<W> {
             self.slots[event.index].last_error = Some(error.clone());
         }
         self.with_client(event, |workload, client| {
-            if let Err(violation) = prelude.and_then(|()| workload.answered(client, purpose, answer)) {
+            if let Err(violation) =
+                prelude.and(calm).and_then(|()| workload.answered(client, purpose, answer))
+            {
                 client.report(violation);
             }
         });
@@ -168,6 +173,9 @@ impl<W: Workload, P: WholeNode> Clients<P> for Driver<W> {
         if connection.calls.iter().any(|call| call.token == token) {
             self.fail(event, u64::MAX);
         } else if (token == ACT || token == *pause_token) && connection.calls.len() < self.workload.window() {
+            if self.common.conditions.borrow().holder.is_some_and(|holder| holder != self.common.first_id) {
+                return self.common.conditions.borrow_mut().held.push((id, token));
+            }
             self.with_client(event, |workload, client| workload.act(client));
             self.pause(event, 0);
         }

@@ -12,6 +12,7 @@
 //! it, because a node executes nothing after a gap in a connection. Workloads thus handle a broken connection like any other error.
 
 mod client;
+mod conditions;
 mod connection;
 mod driver;
 mod mix;
@@ -23,6 +24,7 @@ use keypact_resp::Value;
 use keypact_simulator::{Counters, Judged, Process, Violation};
 
 pub(crate) use self::client::{Client, Controls, parse_command};
+pub(crate) use self::conditions::is_unavailable;
 pub(crate) use self::connection::{Answer, NO_REPLY};
 pub(crate) use self::driver::{ACT, Driver};
 pub(crate) use self::mix::{Director, Mix, Phase};

@@ -82,6 +82,11 @@ impl WorkerModel {
         WorkerModel { straggler_ppm: 0, stall_max_ns: 0, ..self }
     }
 
+    /// The same, but no job stalls or becomes overdue.
+    pub(crate) fn without_stalls(self) -> WorkerModel {
+        WorkerModel { stall_max_ns: 0, job_timeout_ms: None, ..self }
+    }
+
     pub(crate) fn install(self, disks: &mut [NodeDisk]) {
         disks.iter_mut().for_each(|disk| disk.workers = self);
     }

@@ -5,7 +5,7 @@
 //! keyspaces must be served within three seconds.
 
 mod clients;
-mod topology;
+pub(super) mod topology;
 
 use keypact_simulator::{
     Judged, MICROSECOND_NS, MILLISECOND_NS, Random, SECOND_NS, Scenario, Setup, Swarm, Violation, World,

@@ -4,7 +4,7 @@ use keypact_protocol::NodeId;
 use keypact_simulator::{Counters, Random};
 
 #[derive(Clone, Debug)]
-pub(super) struct Topology {
+pub(in crate::cluster) struct Topology {
     nodes: u64,
     /// Each pair drops the frames from its first node to its second.
     cuts: Vec<(u64, u64)>,
@@ -16,7 +16,7 @@ impl Topology {
     }
 
     /// Some links are cut, and at most one node is disconnected, so that every group of three replicas keeps a majority.
-    pub(super) fn draw(nodes: u64, random: &mut Random) -> Topology {
+    pub(in crate::cluster) fn draw(nodes: u64, random: &mut Random) -> Topology {
         loop {
             let mut order: Vec<u64> = (1..=nodes).collect();
             random.shuffle(&mut order);
@@ -47,7 +47,7 @@ impl Topology {
         }
     }
 
-    pub(super) fn cuts(&self) -> Vec<(NodeId, NodeId)> {
+    pub(in crate::cluster) fn cuts(&self) -> Vec<(NodeId, NodeId)> {
         self.cuts.iter().map(|&(from, to)| (NodeId(from), NodeId(to))).collect()
     }
 
@@ -68,7 +68,7 @@ impl Topology {
     }
 
     /// Whether this node is connected to all others but one.
-    pub(super) fn serves(&self, node: u64) -> bool {
+    pub(in crate::cluster) fn serves(&self, node: u64) -> bool {
         self.component(node).0.len() as u64 + 1 >= self.nodes
     }
 

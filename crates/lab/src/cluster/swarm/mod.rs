@@ -12,6 +12,7 @@ mod director;
 mod features;
 mod followers;
 pub(super) mod gateways;
+mod layouts;
 mod open_resets;
 mod operations;
 mod peers;
@@ -37,7 +38,7 @@ pub use self::features::PAIR_PREFIX;
 use self::features::{CLOCK_FAULTS, Feature};
 use self::followers::{FollowedBackup, Import, Operator, Standby};
 use self::open_resets::ResetWatch;
-use self::operations::{Backups, Changes, DelayedFrames, Resets, SlowDisks, SlowNode, Stops};
+use self::operations::{Backups, Changes, DelayedFrames, Probes, Resets, SlowNode, StandingFault, Stops};
 use self::peers::PeerWatch;
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::themes::{CueWatch, Theme};
@@ -278,6 +279,11 @@ fn draw_stage(theme: Option<&dyn Theme>, random: &mut Random) -> (Swarm, Stage) 
     if stage.has_small_feeds && !stage.has(Feature::Alter) {
         stage.features.push(Feature::Alter);
     }
+    stage.variations.ends_with_probes &= !is_focused && StandingFault::can_follow(&stage);
+    if variations.has_slow_disks {
+        // With `default`, every linearizable replication then meets the slow disks.
+        stage.first_replications = [(1, Replication::Chain), (2, Replication::Synchronous)].into();
+    }
     stage.keyspaces = draw_keyspaces(&stage, random);
     if let Some(theme) = theme {
         theme.prepare(&mut swarm, &mut stage, random);
@@ -343,7 +349,8 @@ fn assemble_clients(stage: Stage, theme: Option<&dyn Theme>, random: &mut Random
     add(clients, any(&[Feature::Backup, Feature::Restore]).then(|| Backups::new(stage())));
     add(clients, any(&[Feature::PlannedStop, Feature::Upgrade]).then(|| Stops::new(stage(), random)));
     add(clients, any(&[Feature::DelayedFrames]).then(|| DelayedFrames::new(stage())));
-    add(clients, SlowDisks::draw(&shared, random));
+    let standing_faults = StandingFault::of_variations(&shared.borrow(), random);
+    add(clients, Probes::new(stage(), standing_faults));
     add(clients, any(&[Feature::SlowNode]).then(|| SlowNode::new(stage())));
     add(
         clients,
@@ -483,9 +490,8 @@ impl Scenario for SwarmScenario {
         }
         super::draw_feed_disks(&mut setup, random);
         draw_yielding(&mut setup, random);
-        if variations.has_slow_disks {
-            SlowDisks::configure(&mut setup);
-        } else {
+        // A write in parts takes dozens of slow syncs, and its progress extends every deadline.
+        if !variations.has_slow_disks {
             draw_staging(&mut setup, random);
         }
         draw_spooling(&mut setup, random);
@@ -503,6 +509,8 @@ impl Scenario for SwarmScenario {
         let mut setup = Setup { swarm, configs, disks, clients, observer };
         if let Some(theme) = theme {
             theme.configure(&mut setup, random);
+        } else if variations.has_slow_disks || variations.ends_with_probes {
+            StandingFault::configure(&mut setup);
         }
         setup
     }

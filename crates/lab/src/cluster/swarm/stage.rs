@@ -130,6 +130,8 @@ pub(super) struct Stage {
     pub(super) geography: Option<Geography>,
     /// The linearizable replications that survive the seed's faults.
     pub(super) replications: Vec<Replication>,
+    /// By index, the replications with which keyspaces are created, unless they are left to chance.
+    pub(super) first_replications: std::collections::BTreeMap<usize, Replication>,
     pub(super) loses_disks: bool,
     /// Whether each link keeps the order of its frames, as TCP does.
     pub(super) are_links_ordered: bool,
@@ -342,9 +344,7 @@ impl Stage {
     /// Draws the options of a policy that fits the keyspace's class.
     pub(super) fn draw_policy(&mut self, at: usize, random: &mut Random) -> String {
         let replication = match self.keyspaces[at].class {
-            // With `default`, every linearizable replication then meets the slow disks.
-            _ if self.variations.has_slow_disks && at == 1 => Replication::Chain,
-            _ if self.variations.has_slow_disks && at == 2 => Replication::Synchronous,
+            _ if let Some(replication) = self.first_replications.remove(&at) => replication,
             Class::Convergent if random.chance(700_000) => Replication::Gossip,
             Class::Cache if random.chance(400_000) => Replication::Asynchronous,
             Class::Cache if !self.has(Feature::Feeds) && random.chance(300_000) => Replication::Gossip,

@@ -8,6 +8,8 @@ pub(super) struct Variations {
     pub(super) has_panics: bool,
     /// The seed is focused on disks that stay slow.
     pub(super) has_slow_disks: bool,
+    /// After its mixed faults, the cluster must serve during one that stays.
+    pub(super) ends_with_probes: bool,
     /// Whether it has the workload of definitions.
     pub(super) has_definitions: bool,
     /// Small feeds, copies and recoveries take the path of those that do not fit in memory.
@@ -25,6 +27,7 @@ impl Variations {
         Variations {
             has_panics: chance(166, 200_000),
             has_slow_disks: chance(1775, 80_000),
+            ends_with_probes: chance(2207, 500_000),
             has_definitions: chance(127, 300_000),
             spills_buffers: chance(901, 200_000),
             released_version: if chance(930, 500_000) { 4 } else { 3 },

@@ -1,0 +1,86 @@
+//! Where the keyspaces have their replicas, as an operator would look it up before taking nodes away.
+
+use keypact_protocol::NodeId;
+use keypact_resp::Value;
+
+use super::stage::Stage;
+use crate::cluster::feeds::change::{each, parse};
+use crate::cluster::history::{field, items};
+use crate::cluster::keyspace::Replication;
+
+/// The roles of replicas that do not count towards a quorum.
+const UNREADY_ROLES: [&str; 6] = ["unreachable", "joining", "syncing", "waiting", "learner", "candidate"];
+/// The number of replicas with `REPLICAS auto`.
+const REPLICAS: usize = 3;
+
+/// One keyspace whose replicas all serve.
+#[derive(Clone, Debug)]
+pub(super) struct Layout {
+    pub(super) name: String,
+    pub(super) database: u8,
+    pub(super) replication: Replication,
+    pub(super) has_memory_limit: bool,
+    acks: usize,
+    /// The nodes of each partition.
+    partitions: Vec<Vec<NodeId>>,
+}
+
+/// The commands whose replies [`read_redundant`] takes.
+pub(super) fn questions(stage: &Stage) -> Vec<String> {
+    let infos = stage.keyspaces.iter().map(|keyspace| format!("KEYSPACE INFO {}", keyspace.name));
+    ["KEYSPACE MOVES".to_owned()].into_iter().chain(infos).collect()
+}
+
+/// Returns the layouts if nothing moves and every partition has at least three serving replicas, or else the reply that says otherwise.
+pub(super) fn read_redundant(replies: &[Value]) -> Result<Vec<Layout>, &Value> {
+    let (moves, infos) = replies.split_first().expect("a call has a command");
+    if items(moves).is_none_or(|rows| !rows.is_empty()) {
+        return Err(moves);
+    }
+    let exists =
+        |info: &&Value| !matches!(info, Value::Error(it) if it.message.starts_with("no such keyspace"));
+    infos.iter().filter(exists).map(|info| Layout::decode(info).ok_or(info)).collect()
+}
+
+fn serving_node(replica: &Value) -> Option<NodeId> {
+    let role: String = parse(field(replica, "role")?)?;
+    parse(field(replica, "node")?).map(NodeId).filter(|_| !UNREADY_ROLES.contains(&&*role))
+}
+
+impl Layout {
+    fn decode(info: &Value) -> Option<Layout> {
+        let acks = field(info, "acks").and_then(parse).unwrap_or(0);
+        let replication = match field(info, "replication")?.as_bytes()? {
+            b"raft" => Replication::Raft,
+            b"chain" => Replication::Chain,
+            b"gossip" => Replication::Gossip,
+            _ if acks == 0 => Replication::Asynchronous,
+            _ => Replication::Synchronous,
+        };
+        let partitions = each(field(info, "layout")?, |partition| {
+            let nodes: Vec<NodeId> = each(field(partition, "replicas")?, serving_node)?;
+            (nodes.len() >= REPLICAS).then_some(nodes)
+        })?;
+        Some(Layout {
+            name: parse(field(info, "name")?)?,
+            database: parse(field(info, "database")?)?,
+            replication,
+            has_memory_limit: *field(info, "maxmemory")? != Value::Integer(0),
+            acks,
+            partitions,
+        })
+    }
+
+    /// Whether the keyspace's contract promises service without these nodes, as long as the catalog has its quorum.
+    pub(super) fn survives(&self, absent: &[NodeId]) -> bool {
+        self.partitions.iter().all(|nodes| {
+            let needed = match self.replication {
+                Replication::Raft => nodes.len() / 2 + 1,
+                Replication::Chain | Replication::Asynchronous => 1,
+                Replication::Synchronous => (nodes.len() - self.acks).max(self.acks + 1),
+                Replication::Gossip => self.acks + 1,
+            };
+            nodes.iter().filter(|node| !absent.contains(node)).count() >= needed
+        })
+    }
+}

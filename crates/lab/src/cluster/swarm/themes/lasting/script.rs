@@ -1,0 +1,218 @@
+//! Executes a list of faults and calls, each after the one before it has ended.
+
+use std::collections::VecDeque;
+
+use keypact_protocol::NodeId;
+use keypact_resp::Value;
+use keypact_simulator::{MILLISECOND_NS, Outage, SECOND_NS, Violation};
+
+use crate::clients::{self, Answer, Workload, is_unavailable, require};
+use crate::cluster::history::items;
+use crate::cluster::swarm::layouts;
+use crate::cluster::swarm::stage::Shared;
+use crate::exemptions::Exemption;
+
+type Client<'a> = clients::Client<'a, ()>;
+
+/// How long a step may be repeated. A node that has counted as slow stays out of its chains for 10 s, and the next time for 20 s.
+const PATIENCE_NS: u64 = 40 * SECOND_NS;
+const RETRY_NS: u64 = 200 * MILLISECOND_NS;
+const TIMEOUT_NS: u64 = 5 * SECOND_NS;
+/// Stands for a null reply among the allowed integers.
+pub(super) const NULL: i64 = i64::MIN;
+
+/// A command, and what it may answer.
+#[derive(Clone, Debug)]
+pub(super) struct Check {
+    property: &'static str,
+    command: String,
+    /// If this is empty, any success is allowed. An array counts as its last item.
+    allowed: &'static [i64],
+    /// Whether another reply only means that the command must be repeated.
+    is_eventual: bool,
+    /// Whether the node may fail to serve it.
+    is_optional: bool,
+}
+
+impl Check {
+    pub(super) fn new(property: &'static str, command: impl Into<String>, allowed: &'static [i64]) -> Check {
+        Check { property, command: command.into(), allowed, is_eventual: false, is_optional: false }
+    }
+
+    pub(super) fn succeeds(command: impl Into<String>) -> Check {
+        Check::new("served-despite-lasting-fault", command, &[])
+    }
+
+    pub(super) fn eventual(self, is_eventual: bool) -> Check {
+        Check { is_eventual, ..self }
+    }
+
+    pub(super) fn optional(self) -> Check {
+        Check { is_optional: true, ..self }
+    }
+
+    fn accepts(&self, reply: &Value) -> bool {
+        match items(reply).and_then(<[Value]>::last).unwrap_or(reply) {
+            Value::Error(_) => Exemption::Refused.applies(self.is_optional && is_unavailable(reply)),
+            _ if self.allowed.is_empty() => true,
+            Value::Integer(number) => self.allowed.contains(number),
+            other => other.is_null() && self.allowed.contains(&NULL),
+        }
+    }
+}
+
+/// The clients. All but the first keep their connection from one step to the next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Role {
+    Operator,
+    PresentWatcher,
+    AbsentWatcher,
+    Writer,
+    Transaction,
+    Backup,
+}
+
+#[derive(Debug)]
+pub(super) enum Step {
+    /// Sends a pipeline to the node, and repeats the commands that were not served.
+    Call(Role, NodeId, Vec<Check>),
+    /// Sends a pipeline, and goes on at once. Later steps check its effects.
+    Send(Role, NodeId, Vec<String>),
+    /// Sends a command to these nodes until one accepts it.
+    Order(Vec<NodeId>, String),
+    /// Asks the node until all partitions have their replicas, and nothing moves.
+    AwaitRedundancy(NodeId),
+    /// Begins an outage of this length.
+    Begin(Outage, Vec<NodeId>, u64),
+    EndOutages,
+    Wait(u64),
+    HoldOthers,
+    ReleaseOthers,
+    Count(&'static str),
+}
+
+pub(super) struct Script {
+    stage: Shared,
+    steps: VecDeque<Step>,
+    /// When the current step began, once the script runs.
+    began_ns: Option<u64>,
+    /// The clients of [`Step::Send`].
+    unawaited: Vec<usize>,
+}
+
+impl Script {
+    pub(super) fn new(stage: Shared, steps: Vec<Step>) -> Script {
+        stage.borrow_mut().running_operations += 1;
+        Script { stage, steps: steps.into(), began_ns: None, unawaited: Vec::new() }
+    }
+
+    /// Ends the current step, and wakes the client of the next one.
+    fn advance(&mut self, client: &mut Client<'_>, pause_ns: u64) {
+        self.steps.pop_front();
+        let role = match self.steps.front() {
+            Some(Step::Call(role, ..) | Step::Send(role, ..)) => *role,
+            Some(_) => Role::Operator,
+            None => return self.stage.borrow_mut().running_operations -= 1,
+        };
+        // An outage begins only after this callback, so the next step must come later.
+        client.wake(role as usize, *self.began_ns.insert(client.now_ns + pause_ns.max(1)));
+    }
+
+    /// Returns why the current step must be repeated, if it must.
+    fn take_replies(&mut self, replies: &[Value]) -> Result<Option<Violation>, Violation> {
+        let mut obstacle = None;
+        match &mut self.steps[0] {
+            Step::Call(_, _, checks) => {
+                for (check, reply) in std::mem::take(checks).into_iter().zip(replies) {
+                    if !check.accepts(reply) {
+                        let detail = format!("{} got {reply:?}; allowed: {:?}", check.command, check.allowed);
+                        require(check.is_eventual || is_unavailable(reply), check.property, || {
+                            detail.clone()
+                        })?;
+                        obstacle = Some(Violation::new(check.property, detail));
+                        checks.push(check);
+                    }
+                }
+            }
+            Step::Order(_, command) if !replies[0].is_ok() => {
+                obstacle = Some(Violation::new("order-is-accepted", format!("{command} got {replies:?}")));
+            }
+            Step::AwaitRedundancy(_) if let Err(reply) = layouts::read_redundant(replies) => {
+                obstacle = Some(Violation::new("redundancy-is-restored", format!("{reply:?}")));
+            }
+            _ => {}
+        }
+        Ok(obstacle)
+    }
+}
+
+fn call(client: &mut Client<'_>, node: NodeId, commands: &[impl AsRef<str>], timeout_ns: u64) {
+    if client.index == Role::Operator as usize || client.node().is_none() {
+        client.connect(node);
+    }
+    client.call((), commands, timeout_ns);
+}
+
+impl Workload for Script {
+    type Purpose = ();
+
+    fn clients(&self) -> usize {
+        Role::Backup as usize + 1
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        // The end of the simulator's faults would end the outages too.
+        if !self.stage.borrow().have_faults_ended {
+            return;
+        }
+        self.began_ns.get_or_insert(client.now_ns);
+        match &mut self.steps[0] {
+            Step::Call(_, node, checks) => {
+                let commands: Vec<&str> = checks.iter().map(|check| &*check.command).collect();
+                return call(client, *node, &commands, TIMEOUT_NS);
+            }
+            Step::Order(nodes, command) => {
+                nodes.rotate_left(1);
+                return call(client, nodes[0], &[command], TIMEOUT_NS);
+            }
+            Step::AwaitRedundancy(node) => {
+                return call(client, *node, &layouts::questions(&self.stage.borrow()), TIMEOUT_NS);
+            }
+            &mut Step::Wait(length_ns) => return self.advance(client, length_ns),
+            Step::Send(_, node, commands) => {
+                self.unawaited.push(client.index);
+                call(client, *node, commands, Outage::ENDLESS_NS);
+            }
+            Step::Begin(outage, nodes, length_ns) => {
+                client.controls.outage_at(client.now_ns, *outage, nodes.clone(), *length_ns);
+            }
+            Step::EndOutages => client.controls.end_outages(),
+            Step::HoldOthers => client.hold_others(),
+            Step::ReleaseOthers => client.release_others(),
+            Step::Count(counter) => self.stage.borrow_mut().counters.add(counter, 1),
+        }
+        self.advance(client, 0);
+    }
+
+    fn answered(&mut self, client: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
+        if self.unawaited.contains(&client.index) {
+            return Ok(());
+        }
+        match self.take_replies(&answer.replies)? {
+            Some(obstacle) if self.began_ns.is_some_and(|at_ns| client.now_ns > at_ns + PATIENCE_NS) => {
+                return Err(obstacle);
+            }
+            Some(_) => client.wake(client.index, client.now_ns + RETRY_NS),
+            None => self.advance(client, 0),
+        }
+        Ok(())
+    }
+
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        (client.index == Role::Operator as usize && self.began_ns.is_none()).then_some(RETRY_NS)
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        None
+    }
+}
