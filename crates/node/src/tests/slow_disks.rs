@@ -129,6 +129,13 @@ fn a_cluster_restarts_on_slow_disks() {
 }
 
 #[test]
+fn the_first_transaction_has_time_to_create_its_coordinator() {
+    for replication in &LED[..3] {
+        assert_eq!(SlowCluster::new(replication, 1_000).call(1, "MSET k:a 1 b 1"), "+OK", "{replication}");
+    }
+}
+
+#[test]
 fn transactions_and_manual_failovers_end_on_slow_disks() {
     for replication in &LED[..3] {
         let mut slow = SlowCluster::new(replication, 2_500);

@@ -30,6 +30,9 @@ const FAILURES_MAX: u16 = 5;
 /// Waiting for a relocation's fence extends the deadline for this long, like that of a held command.
 const FENCE_PATIENCE_NS: u64 = 10_000 * MS;
 
+/// Creating or electing the coordinator logs up to twice as many records in turn as the transaction itself.
+const COORDINATOR_PATIENCE_FACTOR: u64 = 3;
+
 /// How an attempt ends.
 pub(super) enum Ending {
     Committed(Value),
@@ -292,7 +295,9 @@ impl Driver {
             State::Waiting { .. } | State::Planning | State::Done => 0,
         });
         // A transaction logs several records in turn, so the time that slow disks need for them counts as progress.
-        let synced_ns = self.arrived_ns + cx.peers().delays.patience_ms() * MS;
+        let factor = if self.needs_coordinator { COORDINATOR_PATIENCE_FACTOR } else { 1 };
+        let patience_ms = (factor * cx.peers().delays.patience_ms()).min(2 * cx.options().command_timeout_ms);
+        let synced_ns = self.arrived_ns + patience_ms * MS;
         self.progress_ns = self.progress_ns.max(synced_ns.min(cx.now_ns()));
         if self.progress_ns > self.arrived_ns {
             cx.client(self.caller.session).note_progress(self.progress_ns);
