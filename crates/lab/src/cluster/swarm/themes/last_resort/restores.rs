@@ -1,4 +1,4 @@
-//! Loads a recovery into its new cluster, and backs that up. `keypact restore` then fills another cluster, and later one keyspace of it.
+//! Loads a recovery into its new cluster, and backs that up. `keypact restore` then fills another cluster, and later single keyspaces.
 //!
 //! | property | must hold |
 //! |---|---|
@@ -111,9 +111,19 @@ pub(super) fn run(
     with_cluster(&archive, 3, random, |cluster| {
         let mut drill =
             Drill { cluster, archive: &archive, replies, only: None, is_dropped: false, counters };
-        drill.restore_cluster()?;
-        drill.restore_keyspace()
+        let mut faults = [Fault::Kill, Fault::KillAndAbort, Fault::Crash];
+        drill.cluster.random.shuffle(&mut faults);
+        drill.restore_cluster(faults[0])?;
+        faults[1..].iter().try_for_each(|fault| drill.restore_keyspace(*fault))
     })
+}
+
+/// What happens to a restore. A kill ends the command, and a crash one node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    Kill,
+    KillAndAbort,
+    Crash,
 }
 
 /// The restores of one backup into one cluster.
@@ -156,14 +166,14 @@ impl Drill<'_> {
             .map_or((0, "stray".to_owned()), |only| (only.database, format!("{}:stray", only.name)))
     }
 
-    fn restore_cluster(&mut self) -> Result<(), Violation> {
+    fn restore_cluster(&mut self, fault: Fault) -> Result<(), Violation> {
         self.check_refusal()?;
         self.remove_spared("stray")?;
-        self.restore_with_fault(None)?;
+        self.restore_with_fault(fault, None)?;
         self.compare()
     }
 
-    fn restore_keyspace(&mut self) -> Result<(), Violation> {
+    fn restore_keyspace(&mut self, fault: Fault) -> Result<(), Violation> {
         let mut keyspaces = self.archive.keyspaces();
         let only = keyspaces.swap_remove(self.cluster.random.index(keyspaces.len()));
         let name = self.only.insert(only).name.clone();
@@ -176,7 +186,7 @@ impl Drill<'_> {
             self.cluster.log("(it is dropped)");
             execute(self.cluster, 0, &format!("KEYSPACE DROP {name}"))?;
         }
-        self.restore_with_fault(Some(bystander))?;
+        self.restore_with_fault(fault, Some(bystander))?;
         self.remove_spared(bystander)?;
         self.compare()
     }
@@ -195,7 +205,7 @@ impl Drill<'_> {
     }
 
     /// Kills the command or crashes a node, before or after the keys are loaded. It then repeats the command if that is needed.
-    fn restore_with_fault(&mut self, bystander: Option<&str>) -> Result<(), Violation> {
+    fn restore_with_fault(&mut self, fault: Fault, bystander: Option<&str>) -> Result<(), Violation> {
         let replaces = self.only.is_some();
         let word = self.cluster.random.pick(&[
             "LOAD",
@@ -208,7 +218,7 @@ impl Drill<'_> {
         require(exit.is_none(), "tool-succeeds", || format!("the restore has ended before {word}"))?;
         self.cluster.log(&format!("(the next request has {word})"));
         let node = self.cluster.any_node();
-        if self.cluster.random.chance(350_000) {
+        if fault == Fault::Crash {
             self.counters.add("crash-during-restore", 1);
             self.cluster.crash(node)?;
             let exit = self.cluster.finish(tool)?;
@@ -227,7 +237,7 @@ impl Drill<'_> {
             if word == "FINISH" || !self.is_dropped {
                 self.check_closed(bystander)?;
             }
-            if self.cluster.random.chance(600_000) {
+            if fault == Fault::KillAndAbort {
                 self.abort()?;
             }
         }
