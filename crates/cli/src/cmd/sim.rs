@@ -53,7 +53,7 @@ pub(crate) struct Sim {
     /// Print every event; needs --seed
     #[arg(long, requires = "seed", conflicts_with = "json")]
     trace: bool,
-    /// Also print the counts of faults, coverage and exemptions; --json always has them
+    /// Also print the counts of faults, coverage and exemptions
     #[arg(long)]
     counters: bool,
     /// Threads [default: one per core]
