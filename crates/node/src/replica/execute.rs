@@ -228,15 +228,15 @@ impl Replica {
         self.step(Step::Request(request), env);
     }
 
-    /// Answers a write that has no entry of its own.
-    pub(super) fn finish(&mut self, id: RequestId, value: Value, env: &mut Env<'_>) {
+    /// Answers a write that has no entry of its own, and took effect by `index`.
+    pub(super) fn finish(&mut self, id: RequestId, index: u64, value: Value, env: &mut Env<'_>) {
         if errors::has_code(&value, "UNCERTAIN")
             && self.core.partition.exists()
             && !sequence::is_reply_lost(&value)
         {
             return self.fail(id, Some(Ending::Uncertain), env);
         }
-        self.end_request(id, Applied::without_command(self.core.applied_index(), value), env);
+        self.end_request(id, Applied::without_command(index, value), env);
     }
 
     /// Returns a write that was not applied to its router.
@@ -346,7 +346,7 @@ impl Replica {
     /// Takes the confirmation of a client's read, or of a read barrier.
     pub(super) fn confirm_read(&mut self, id: RequestId, env: &mut Env<'_>) {
         let Some(&mut Pending::Read { ticket: Ticket { origin, .. }, .. }) = self.requests.at(id) else {
-            return self.finish(id, Value::ok(), env);
+            return self.finish(id, self.core.applied_index(), Value::ok(), env);
         };
         // This also confirms the earlier reads of its stream.
         while let Some((first, read, admitted)) = self.requests.pop_admitted(origin, id) {

@@ -336,7 +336,9 @@ impl Replica {
         match due {
             Due::Nothing => {}
             Due::Stage => self.stage_effects(env),
-            Due::Answer(answers) => answers.into_iter().for_each(|answer| self.answer_held(answer, env)),
+            Due::Answer { answers, index } => {
+                answers.into_iter().for_each(|answer| self.answer_held(answer, index, env));
+            }
             Due::GiveBack => {
                 while let Some((id, command)) = self.scripts.pop_held() {
                     // The later writes of their stream are given back too, so they can be retried.
@@ -349,7 +351,7 @@ impl Replica {
     }
 
     /// Answers the first held request, and the reads behind it.
-    fn answer_held(&mut self, Answer { mut reply, read_replies }: Answer, env: &mut Env<'_>) {
+    fn answer_held(&mut self, Answer { mut reply, read_replies }: Answer, index: u64, env: &mut Env<'_>) {
         self.script_messages.number(&mut reply, self.core.view.term);
         let (id, command) = self.scripts.pop_held().expect("a batch's requests stay queued");
         // The present state cannot answer a read behind an uncertain write.
@@ -358,7 +360,7 @@ impl Replica {
         match entry::is_wrong_partition(&reply) {
             // Later writes of its stream may have been applied.
             true => self.fail(id, Some(Ending::WrongPartition(Box::new(command))), env),
-            false => self.finish(id, reply, env),
+            false => self.finish(id, index, reply, env),
         }
         let mut read_replies = read_replies.into_iter();
         for (ticket, read) in reads {

@@ -414,7 +414,7 @@ impl Replica {
         replies.drain(..).for_each(|reply| self.on_reply(reply, env));
         self.core.output.replies = replies;
         let mut answers = mem::take(&mut self.core.output.answers);
-        answers.drain(..).for_each(|(id, value)| self.finish(id, value, env));
+        answers.drain(..).for_each(|(id, value)| self.finish(id, self.core.applied_index(), value, env));
         self.core.output.answers = answers;
         for request in mem::take(&mut self.core.output.storage) {
             self.on_storage_request(request, env);

@@ -75,8 +75,11 @@ pub(super) enum Due {
     Nothing,
     /// It must log the next part, or the last entry.
     Stage,
-    /// It must answer the first held requests.
-    Answer(Vec<Answer>),
+    /// It must answer the first held requests. Their session tokens get this index, which is from the term in which they ran.
+    Answer {
+        answers: Vec<Answer>,
+        index: u64,
+    },
     /// It must return all held requests to their routers.
     GiveBack,
 }
@@ -414,6 +417,7 @@ impl Scripts {
     /// The protocol has received that request, while its log ended at `last_before`.
     pub(super) fn on_proposed(&mut self, last_before: u64, core: &Core) {
         let commit = self.commits.back_mut().expect("a batch was just proposed");
+        commit.log_end = core.view.last;
         let follows_base = last_before == self.base_index && core.view.last == last_before + 1;
         commit.index = (follows_base && commit.batch.evaluation.entry.is_some()).then_some(core.view.last);
     }
@@ -460,7 +464,9 @@ impl Scripts {
             self.publish_messages(core.group, env);
             return Due::Nothing;
         }
-        let Some(Commit { mut batch, outcome: Some(outcome), is_void, .. }) = self.commits.pop_front() else {
+        let Some(Commit { mut batch, outcome: Some(outcome), is_void, log_end, .. }) =
+            self.commits.pop_front()
+        else {
             unreachable!("it has ended");
         };
         self.is_overlap_refused = false;
@@ -487,7 +493,7 @@ impl Scripts {
         if error.is_none() {
             env.shared.interpreters.record_called(&mut batch.evaluation.called);
         }
-        Due::Answer(batch.divide(error, &self.held))
+        Due::Answer { answers: batch.divide(error, &self.held), index: log_end.min(core.applied_index()) }
     }
 }
 

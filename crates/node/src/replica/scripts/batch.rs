@@ -69,6 +69,8 @@ pub(super) struct Commit {
     pub(super) id: Option<RequestId>,
     /// The index of its only entry, if that directly follows the log that it was evaluated for. Such an entry cannot be stale.
     pub(super) index: Option<u64>,
+    /// The end of the log after that request. Later entries may be from another term.
+    pub(super) log_end: u64,
     pub(super) outcome: Option<Outcome>,
     /// It must be evaluated again, whatever its outcome.
     pub(super) is_void: bool,
@@ -76,12 +78,19 @@ pub(super) struct Commit {
 
 impl Commit {
     pub(super) fn new(batch: Batch, id: RequestId) -> Commit {
-        Commit { batch, id: Some(id), index: None, outcome: None, is_void: false }
+        Commit { batch, id: Some(id), index: None, log_end: u64::MAX, outcome: None, is_void: false }
     }
 
     /// For a batch whose parts the log did not take.
     pub(super) fn refused(batch: Batch) -> Commit {
-        Commit { batch, id: None, index: None, outcome: Some(Outcome::Applied(refused())), is_void: false }
+        Commit {
+            batch,
+            id: None,
+            index: None,
+            log_end: u64::MAX,
+            outcome: Some(Outcome::Applied(refused())),
+            is_void: false,
+        }
     }
 
     pub(super) fn is_committed(&self) -> bool {
