@@ -135,8 +135,6 @@ exemptions! {
         "The command catches up, restores the [expiry times](#expiry-while-following) and exits with 0.";
 
     // Commands and connections.
-    FullPartition, "full-partition", "build/transactions.md",
-        "A partition that would grow is full.";
     OldDumpFormat, "old-dump-format", "reference/formats.md",
         "| Any other value | Redis 7.0 and later, and Valkey |";
     RepeatedByScan, "repeated-by-scan", "build/clients.md",

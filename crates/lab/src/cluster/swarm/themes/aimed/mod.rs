@@ -49,7 +49,7 @@ impl Theme for Aimed {
         // A fourth node takes moved replicas, and keeps transactions from committing early.
         swarm.nodes = if stage.has(Feature::Move) { 4 } else { 3 };
         swarm.faults = FaultSet::of(&[FaultKind::UnsyncedLost, FaultKind::Torn]);
-        swarm.safety_ns = 7 * SECOND_NS;
+        swarm.safety_ns = 6 * SECOND_NS;
         // Each step of a commit then lasts for about one poll.
         swarm.delay_spread_ns = 400 * MICROSECOND_NS;
         swarm.sync_ns = random.pick(&[500, 1_500]) * MICROSECOND_NS;

@@ -234,7 +234,7 @@ impl Workload for Races {
         let is_full = run.race.rival == EVICTION.rival
             && matches!(answer.last(), Value::Error(error) if error.code == "OOM");
         run.has_failed |=
-            Exemption::FullPartition.applies(is_full) || !self.stage.borrow().screen(&[], &mut answer)?;
+            Exemption::FullCache.applies(is_full) || !self.stage.borrow().screen(&[], &mut answer)?;
         let result = words(&answer.replies).join(" ");
         let next = match step {
             Step::Transaction | Step::Rival => {

@@ -142,6 +142,7 @@ impl Strikes {
             0 => (Outage::Down, self.nodes.clone(), 5),
             1..4 => (Outage::Down, vec![node], random.between(1, 100)),
             4 => (Outage::Congested, vec![node], random.between(100, 600)),
+            5 => (Outage::Paused, vec![node], random.between(500, 1_800)),
             _ => (Outage::CutOff, vec![node], random.between(500, 1_800)),
         };
         let at_ns = client.now_ns + random.below(4 * MILLISECOND_NS);
