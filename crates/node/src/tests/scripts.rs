@@ -6,6 +6,7 @@ use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use super::resend::ENVELOPE_VERSION;
+use super::slow_nodes::{cluster_with, leadership};
 use crate::NodeOptions;
 use crate::catalog::Feature;
 
@@ -249,4 +250,30 @@ fn a_listing_ends_while_slow_scripts_follow_each_other() {
     assert_eq!(cluster.keys_told(keys), None);
     cluster.run_job(1, 0);
     assert_eq!((cluster.keys_told(keys), cluster.told(scripts[2]).as_str()), (Some(100), "nothing"));
+}
+
+/// The old leader answers only after it has also applied the entries of its successor. With this small budget, jobs apply the script.
+#[test]
+fn a_script_that_is_answered_after_a_failover_is_not_reported_as_lost() {
+    for finished_jobs in 0..3 {
+        let (mut cluster, group) =
+            cluster_with(3, "leader-follower ACKS 1", |options| options.inline_budget_ns = 1_000);
+        let (_, old) = leadership(&cluster, group);
+        cluster.hold_jobs(old);
+        let script = cluster.ask(old, 2, "EVAL return(redis.call('incr',KEYS[1])) 1 k:n");
+        cluster.advance(20);
+        for _ in 0..finished_jobs {
+            if cluster.held_jobs(old) > 0 {
+                cluster.run_job(old, 0);
+            }
+            cluster.advance(20);
+        }
+        cluster.call(old % 3 + 1, 3, "KEYSPACE FAILOVER k");
+        cluster.until(|cluster| leadership(cluster, group).1 != old);
+        cluster.advance(100);
+        cluster.release_jobs(old);
+        assert_eq!(cluster.until_told(&[script]), [":1"], "{finished_jobs}");
+        assert!(cluster.call(old, 2, "READONLY").is_ok());
+        assert_eq!(cluster.call(old, 2, "GET k:n"), Value::bulk("1"), "{finished_jobs}");
+    }
 }
