@@ -192,6 +192,18 @@ def test_an_invalidation_follows_the_replies_in_flight_except_a_blocked_one(calm
     assert client.read_any() == [b"nothing", b"1"]
 
 
+def test_a_read_under_once_is_not_left_in_the_cache(calm_cluster, connect):
+    client = connect(calm_cluster.nodes[0], "ON")
+    for value in ("first", "second"):
+        client("SET", "repeated", value)
+        client.cache("repeated")
+        assert client("ONCE", "read", "GET", "repeated") == b"first"
+        assert client.invalidated() == ["repeated"]
+        replies = [client(*command.split()) for command in ("MULTI", "ONCE queued-read", "GET repeated", "EXEC")]
+        assert replies[-1] == ["OK", b"first"]
+        assert client.invalidated() == ["repeated"]
+
+
 def test_the_table_is_bounded_and_reported(calm_cluster, connect):
     node = calm_cluster.followers()[1]
     client, broadcast = connect(node, "ON"), connect(node, "ON", "BCAST", "PREFIX", "none:", "NOLOOP")

@@ -383,7 +383,7 @@ impl Sessions {
             return Err(reason.into_error());
         }
         let tracks_script =
-            self.tracking.observe_transaction(cx, caller.session, client.database, transaction.commands());
+            self.tracking.observe_transaction(cx, caller.session, client.database, &transaction);
         let watches = self.watches.of(caller.session, cx.catalog());
         let is_large = transaction.is_large;
         let plan = transaction.plan(cx, &mut self.scripts, client.database, watches);

@@ -175,6 +175,10 @@ impl Transaction {
         })
     }
 
+    pub(super) fn has_token(&self) -> bool {
+        self.token.is_some()
+    }
+
     pub(super) fn queue_front_step(&mut self, step: Box<FrontStep>) {
         self.front_steps += 1;
         self.queue.push(Queued::Front(step));

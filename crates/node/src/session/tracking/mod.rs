@@ -5,7 +5,7 @@
 //!
 //! 1. A key enters the table before it is read, and the driver holds an invalidation until the replies before it are sent.
 //! 2. The replica that answers a read either knows that it is up to date, or itself reports to this node. Any other read is
-//!    invalidated at once, as is a read of a group that nobody reports.
+//!    invalidated at once, as is a read of a group that nobody reports, and one under `ONCE`, whose reply may be an old one.
 //! 3. Wherever a report may have been missed, the clients that have read from the group lose their whole cache. They get a null, and
 //!    then the [names](naming) of their keys.
 
@@ -17,7 +17,7 @@ mod table;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use keypact_data::{Command, Flags, blocking};
+use keypact_data::{Command, Flags, blocking, once};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
 
@@ -25,6 +25,7 @@ use self::naming::Naming;
 pub use self::options::{NO_SUCH_TARGET, TrackingOptions};
 use self::subscription::{Losses, Subscription};
 use self::table::{KeyTable, PrefixTable};
+use super::transaction::Transaction;
 use super::{Caller, Completion, Started, require_upgrade, scripts, tag};
 use crate::api::invalidation::{Cause, Invalidation};
 use crate::catalog::Feature;
@@ -98,7 +99,12 @@ impl Client {
         if !is_listed || scripts::is_invocation(command) {
             self.send(cx, session, None, Cause::UnnamedLoss);
         }
-        if is_listed && command.keys().next().is_some() {
+        self.invalidate_keys_of(cx, session, command);
+    }
+
+    /// Invalidates the keys that a command names, unless they are too many.
+    fn invalidate_keys_of(&self, cx: &mut Services<'_>, session: SessionId, command: &Command) {
+        if command.keys().next().is_some() && command.keys().nth(COMMAND_KEYS_MAX).is_none() {
             self.invalidate(cx, session, Some(command.keys().map(Bytes::copy_from_slice).collect()));
         }
     }
@@ -267,22 +273,28 @@ impl Tracking {
             "xread" if matches!(blocking::timeout_ms(command), Ok(Some(_))) => {
                 client.blocked_read = Some(command.clone()).filter(|_| !client.options.is_broadcast)
             }
+            "once" => {
+                if let Some(read) = once::inner(command).filter(is_read) {
+                    client.invalidate_keys_of(cx, caller.session, &read);
+                    self.record(cx, caller.session, database, &read);
+                }
+            }
             _ => self.record(cx, caller.session, database, command),
         }
     }
 
     /// Called before `EXEC` runs the queued commands. Returns whether the keys that a script reads must be reported.
-    pub(super) fn observe_transaction<'a>(
+    pub(super) fn observe_transaction(
         &mut self,
         cx: &mut Services<'_>,
         session: SessionId,
         mut database: u8,
-        commands: impl Iterator<Item = &'a Command>,
+        transaction: &Transaction,
     ) -> bool {
         let Some(client) = self.clients.get(&session) else { return false };
         let (is_broadcast, mut has_script) = (client.options.is_broadcast, false);
         let (mut is_tracked, mut budget) = (client.tracks_transaction, COMMAND_KEYS_MAX);
-        for command in commands {
+        for command in transaction.commands() {
             let options = &self.clients[&session].options;
             match command.spec().name {
                 "select" => database = command.selected_database().unwrap_or(database),
@@ -294,6 +306,9 @@ impl Tracking {
                     };
                     budget = left;
                     has_script |= scripts::is_invocation(command);
+                    if transaction.has_token() {
+                        self.clients[&session].invalidate_keys_of(cx, session, command);
+                    }
                     self.record(cx, session, database, command);
                 }
                 _ => {}
