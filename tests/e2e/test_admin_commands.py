@@ -90,6 +90,13 @@ def test_the_version_is_the_same_everywhere(shared_cluster):
     assert (info(node, "server")["redis_version"], node("HELLO")[3]) == ("7.4.0", b"7.4.0")
 
 
+def test_memory_stats_counts_no_keys_of_topics(node):
+    assert node("TOPIC", "CREATE", "news", "ORDER", "total") == "OK"
+    assert (node("PUBLISH", "news", "hello"), node("SET", "k", "v")) == (0, "OK")
+    stats = node("MEMORY", "STATS")
+    assert stats[stats.index(b"keys.count") + 1] == 1
+
+
 def test_large_requests_and_replies_are_logged(node):
     with node.connect() as client:
         assert run(client, "CONFIG SET commandlog-request-larger-than 1000 commandlog-reply-larger-than 1000") == "OK"

@@ -96,7 +96,9 @@ pub(super) fn keyspace(r: &Readings<'_>, info: &mut InfoText) {
         database.ttl_sum_ms += u128::from(replica.expires) * u128::from(figures.average_ttl_ms);
         database.expiring_hashes += figures.expiring_hashes;
     }
-    for (number, &Database { keys, expires, ttl_sum_ms, expiring_hashes }) in databases.range(..16) {
+    for (number, &Database { keys, expires, ttl_sum_ms, expiring_hashes }) in
+        databases.range(..super::DATABASES)
+    {
         let average = ttl_sum_ms / u128::from(expires.max(1));
         let line = format!("keys={keys},expires={expires},avg_ttl={average},subexpiry={expiring_hashes}");
         info.put(&format!("db{number}"), &line);

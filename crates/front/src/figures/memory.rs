@@ -5,6 +5,7 @@ use keypact_node::internal::MemoryReport;
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
+use super::DATABASES;
 use crate::host::Host;
 use crate::platform::ProcessUsage;
 use crate::setup::Options;
@@ -138,8 +139,8 @@ fn stats(host: &Host) -> Value {
     let total = data + overhead;
     let peak = host.world.clients.statistics.counters.peak_memory_bytes.max(data) + overhead;
     let replicas = host.node.replica_reports(host.context);
-    let keys: u64 =
-        replicas.iter().filter(|replica| replica.copy.is_none()).map(|replica| replica.keys).sum();
+    let counted = replicas.iter().filter(|replica| replica.copy.is_none() && replica.database < DATABASES);
+    let keys: u64 = counted.map(|replica| replica.keys).sum();
     let ratio = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
     let mut fields = vec![
         ("peak.allocated", integer(peak)),

@@ -31,3 +31,6 @@ pub struct Sources<'a> {
     pub(crate) vitals: Vitals,
     pub(crate) driver: DriverFigures,
 }
+
+/// The number of databases for clients. The next one holds the cluster's own keys, such as the messages of topics.
+const DATABASES: u8 = 16;
