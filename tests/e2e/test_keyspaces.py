@@ -161,6 +161,7 @@ def test_replicas_can_be_added_and_removed(shared_cluster):
         assert node("KEYSPACE", "CREATE", name, "REPLICATION", name, "REPLICAS", 1) == "OK"
     (holder,) = holders(node, "raft")
     assert "drain it" in node.cli("node", "remove", holder, check=False).stderr
+    assert any("drain it" in str(each("KEYPACT", "NODE", "REMOVE", holder)) for each in shared_cluster.nodes)
     with counting(node, [f"{name}:n" for name in REPLICATIONS]):
         for replicas in (3, 2):
             for name in REPLICATIONS:

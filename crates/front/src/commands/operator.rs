@@ -48,7 +48,7 @@ pub(crate) fn execute(host: &mut Host, setup: &Setup, command: &Command) -> Repl
             let order = order(command)?;
             let result = host.node.execute_order(&order, host.context, &mut host.world);
             tracing::info!(?order, ?result, "operator command");
-            result.map(|()| Value::ok()).map_err(|why| refusal(&why))
+            result.map(|()| Value::ok()).map_err(|why| refusal(&order, &why))
         }
         "help" => Ok(Value::Array(HELP.map(Value::Simple).into())),
         _ => Err(ErrorReply::err("unknown subcommand. Try KEYPACT STATUS, VERIFY, NODE or HELP.")),
@@ -86,11 +86,15 @@ fn order(command: &Command) -> Result<Order, ErrorReply> {
 }
 
 /// A refusal as a reply: `NOTLEADER` names the leader first, `TRYAGAIN` will pass, `REFUSED` will not by itself.
-fn refusal(refusal: &OrderRefusal) -> ErrorReply {
+fn refusal(order: &Order, refusal: &OrderRefusal) -> ErrorReply {
     let text = refusal.to_string();
     match refusal {
         OrderRefusal::Group(ChangeRefusal::NotLeader { leader }) => {
             ErrorReply::new("NOTLEADER", format!("{leader} {text}"))
+        }
+        OrderRefusal::Group(ChangeRefusal::WrongSeat { node }) if matches!(order, Order::Remove(_)) => {
+            let advice = "drain it first, or see its removal_obstacle in KEYSPACE NODES";
+            ErrorReply::new("REFUSED", format!("node {node} may have the only copy of some data; {advice}"))
         }
         // A node that is unreachable is reported with no missing entries.
         OrderRefusal::Group(
