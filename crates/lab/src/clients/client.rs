@@ -1,7 +1,6 @@
 //! What a workload can do with one of its clients.
 
-use std::cell::RefCell;
-use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use keypact_data::Command;
 use keypact_protocol::NodeId;
@@ -81,7 +80,14 @@ pub(super) struct Common {
     pub(super) is_healed: bool,
     pub(super) last_token: u64,
     pub(super) violation: Option<Violation>,
-    pub(super) conditions: Rc<RefCell<Conditions>>,
+    pub(super) conditions: Arc<Mutex<Conditions>>,
+}
+
+impl Common {
+    /// A seed has one thread. The mutex only keeps the released `NodeClients` `Send` and `Sync`.
+    pub(super) fn conditions(&self) -> MutexGuard<'_, Conditions> {
+        self.conditions.try_lock().expect("the conditions are not in use")
+    }
 }
 
 /// One client, during one callback of its workload.
@@ -165,8 +171,8 @@ impl<T> Client<'_, T> {
     /// Sends a pipeline, after a `SELECT` if the connection uses another database.
     pub(crate) fn call_in(&mut self, database: u8, purpose: T, mut commands: Vec<Command>, timeout_ns: u64) {
         assert!(!commands.is_empty(), "a call has a command");
-        let is_calm = self.common.conditions.borrow().is_calm;
-        self.common.conditions.borrow_mut().calm_calls_in_flight += u64::from(is_calm);
+        let is_calm = self.common.conditions().is_calm;
+        self.common.conditions().calm_calls_in_flight += u64::from(is_calm);
         let calm_names = is_calm.then(|| commands.iter().map(|command| command.spec().name).collect());
         let timeout_ns = timeout_ns + if is_calm { CALM_PATIENCE_NS } else { 0 };
         let selects = std::mem::replace(&mut self.connection.database, database) != database;
@@ -195,18 +201,18 @@ impl<T> Client<'_, T> {
 
     /// Announces faults. Returns whether they may begin, because all calls from before the first announcement have ended.
     pub(crate) fn end_calm(&mut self) -> bool {
-        let mut conditions = self.common.conditions.borrow_mut();
+        let mut conditions = self.common.conditions();
         conditions.is_calm = false;
         conditions.calm_calls_in_flight == 0
     }
 
     /// Keeps the other workloads of the mix from acting. Their calls in flight still end.
     pub(crate) fn hold_others(&mut self) {
-        self.common.conditions.borrow_mut().holder = Some(self.common.first_id);
+        self.common.conditions().holder = Some(self.common.first_id);
     }
 
     pub(crate) fn release_others(&mut self) {
-        let mut conditions = self.common.conditions.borrow_mut();
+        let mut conditions = self.common.conditions();
         conditions.holder = None;
         conditions.held.drain(..).for_each(|(id, token)| self.controls.wake_at(self.now_ns, id, token));
     }

@@ -107,8 +107,8 @@ impl<W: Workload> Driver<W> {
         let prelude = failed_prelude.map_or(Ok(()), |(reply, _)| Err(super::unexpected(reply)));
         let calm_names = call.calm_names.take();
         let (purpose, answer) = call.into_answer(refused_place, event.now_ns);
-        let calm = calm_names
-            .map_or(Ok(()), |names| self.common.conditions.borrow_mut().check_calm_call(&names, &answer));
+        let calm =
+            calm_names.map_or(Ok(()), |names| self.common.conditions().check_calm_call(&names, &answer));
         *match answer.error() {
             None => &mut self.tally.ok,
             Some(Value::Error(error)) if error.code != "UNCERTAIN" => &mut self.tally.failed,
@@ -173,8 +173,8 @@ impl<W: Workload, P: WholeNode> Clients<P> for Driver<W> {
         if connection.calls.iter().any(|call| call.token == token) {
             self.fail(event, u64::MAX);
         } else if (token == ACT || token == *pause_token) && connection.calls.len() < self.workload.window() {
-            if self.common.conditions.borrow().holder.is_some_and(|holder| holder != self.common.first_id) {
-                return self.common.conditions.borrow_mut().held.push((id, token));
+            if self.common.conditions().holder.is_some_and(|holder| holder != self.common.first_id) {
+                return self.common.conditions().held.push((id, token));
             }
             self.with_client(event, |workload, client| workload.act(client));
             self.pause(event, 0);

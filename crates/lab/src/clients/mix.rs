@@ -1,6 +1,6 @@
 //! Several workloads against one cluster. The first one directs the others: it decides when they start, and when the faults are over.
 
-use std::rc::Rc;
+use std::sync::Arc;
 
 use keypact_protocol::NodeId;
 use keypact_simulator::{ClientEffects, ClientId, Clients, Counters, Random, Tally, Violation};
@@ -43,13 +43,13 @@ impl<D: Director, P: WholeNode> Mix<D, P> {
     }
 
     pub(crate) fn add<W: Workload + 'static>(&mut self, mut driver: Driver<W>) {
-        driver.common.conditions = Rc::clone(&self.director.common.conditions);
+        driver.common.conditions = Arc::clone(&self.director.common.conditions);
         self.others.push(Box::new(driver.numbered_from(self.len())));
     }
 
     /// Declares that the run has no fault until [`super::Client::end_calm`], so that every call must be served.
     pub(crate) fn begin_calm(&mut self) {
-        self.director.common.conditions.borrow_mut().is_calm = true;
+        self.director.common.conditions().is_calm = true;
     }
 
     fn parts(&self) -> impl Iterator<Item = &dyn Clients<P>> {
@@ -163,6 +163,6 @@ impl<D: Director, P: WholeNode> Clients<P> for Mix<D, P> {
 
     fn count_reached(&self, counters: &mut Counters) {
         self.parts().for_each(|part| part.count_reached(counters));
-        counters.add("calm-call-checked", self.director.common.conditions.borrow().calm_calls_checked);
+        counters.add("calm-call-checked", self.director.common.conditions().calm_calls_checked);
     }
 }
