@@ -24,6 +24,8 @@ use crate::node::front::FrontModel;
 const OWN_CLIENT: usize = gateway::CONNECTIONS;
 /// All that is done with one cluster must end within this time.
 const LIMIT_NS: u64 = 200 * SECOND_NS;
+/// The elections and failovers after a node's start end within this time.
+const SETTLING_NS: u64 = 5 * SECOND_NS;
 
 /// The connections of the operator's machine.
 #[derive(Default)]
@@ -87,6 +89,8 @@ pub(in crate::cluster::swarm) struct NewCluster {
     pub(in crate::cluster::swarm) random: Random,
     /// The faults and the tools' output so far.
     journal: Vec<String>,
+    /// When a node last started.
+    started_ns: u64,
 }
 
 impl NewCluster {
@@ -108,7 +112,8 @@ impl NewCluster {
         }
         let mut world = World::new(setup, random.bits());
         world.begin()?;
-        let mut cluster = NewCluster { world, nodes: nodes as u64, random, journal: Vec::new() };
+        let mut cluster =
+            NewCluster { world, nodes: nodes as u64, random, journal: Vec::new(), started_ns: 0 };
         script(&mut cluster).map_err(|Violation { property, detail }| {
             Violation::new(
                 property,
@@ -163,7 +168,13 @@ impl NewCluster {
 
     pub(in crate::cluster::swarm) fn restart(&mut self, node: NodeId) -> Result<(), Violation> {
         self.log(&format!("({node} restarts)"));
+        self.started_ns = self.world.now_ns();
         self.world.revive(node)
+    }
+
+    /// Whether the founding or a restart may still leave a partition without a leader.
+    pub(in crate::cluster::swarm) fn is_settling(&self) -> bool {
+        self.world.now_ns() < self.started_ns + SETTLING_NS
     }
 
     pub(in crate::cluster::swarm) fn start<T: Send + 'static>(

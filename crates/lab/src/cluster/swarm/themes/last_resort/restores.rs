@@ -6,6 +6,7 @@
 //! | `restore-spares-keys` | without `--replace`, it refuses a target that holds a key; other keyspaces keep their keys and serve |
 //! | `restore-hides-keys` | after an interruption, all nodes answer `LOADING`, also after a restart; an abort leaves no key |
 //! | `tool-succeeds` | a run that nothing disturbs succeeds, whatever an earlier one has left |
+//! | `no-error-without-fault` | a command is refused only shortly after the founding or a restart |
 
 use keypact_backup::Keyspace;
 use keypact_backup::internal::Keys;
@@ -34,13 +35,17 @@ pub(super) struct Recovered {
     pub(super) random: Random,
 }
 
-/// Sends a command until the node does not refuse it.
+/// Sends a command until the node does not refuse it. All nodes must be running.
 fn ask(cluster: &mut NewCluster, node: NodeId, database: u8, text: &str) -> Result<Value, Violation> {
     loop {
+        let is_settling = cluster.is_settling();
         let reply = cluster.call(node, database, command(text))?;
-        if !Exemption::Refused.applies(has_code(&reply, "TRYAGAIN") || has_code(&reply, "CLUSTERDOWN")) {
+        if !has_code(&reply, "TRYAGAIN") && !has_code(&reply, "CLUSTERDOWN") {
             return Ok(reply);
         }
+        require(Exemption::Refused.applies(is_settling), "no-error-without-fault", || {
+            format!("{node} answers {text} with {reply:?}")
+        })?;
         cluster.wait(100)?;
     }
 }
