@@ -6,6 +6,7 @@
 //! ```
 
 mod damage;
+mod outcome;
 mod recoveries;
 mod restores;
 mod samples;
@@ -71,11 +72,10 @@ impl Theme for LostMajority {
     fn configure(&self, setup: &mut SwarmSetup, random: &mut Random) {
         let stage = Shared::clone(setup.clients.director().stage());
         let machines = install_machines(setup);
-        let keeps_logs = !stage.borrow().has(Feature::Alter) && random.chance(600_000);
-        if keeps_logs {
+        if !stage.borrow().has(Feature::Alter) && random.chance(600_000) {
             keep_logs(setup);
         }
-        let recoveries = Recoveries::new(stage, machines, setup.configs.clone(), keeps_logs);
+        let recoveries = Recoveries::new(stage, machines, setup.configs.clone());
         add(&mut setup.clients, Some(recoveries));
     }
 

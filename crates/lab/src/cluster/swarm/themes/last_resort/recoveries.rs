@@ -7,22 +7,23 @@
 //! | `recovery-is-atomic` | a transaction is kept whole or not at all, apart from the manual's exceptions; a refused one is absent |
 //! | `recovery-runs` | it can read the directories, accepts a single survivor, and refuses two of three |
 
+use std::collections::BTreeSet;
+
 use keypact_migrate::backup::recover::check_is_advisable;
-use keypact_node::backup::{Loss, PartitionReport, Salvage, Salvaged};
+use keypact_node::backup::{Salvage, Salvaged};
 use keypact_node::{Node, NodeOptions};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_simulator::{MILLISECOND_NS, Outage, Random, SECOND_NS, Violation};
 use keypact_storage::WalOptions;
 
+use super::outcome::{DEADLINE_MS, Outcome, Write};
 use super::restores::{self, Recovered};
 use super::samples::{DEFINITIONS, command};
-use crate::clients::{self, Answer, Workload, require};
+use crate::clients::{self, Answer, Workload};
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::followers::Archive;
-use crate::cluster::swarm::snapshot::Snapshot;
-use crate::cluster::swarm::stage::{Class, Shared, Site, Stage, is_uncertain, think_ns};
-use crate::exemptions::Exemption;
+use crate::cluster::swarm::stage::{Class, Shared, Site, is_uncertain, think_ns};
 use crate::node::disk::WALL_START_MS;
 use crate::node::driver::guards::Machines;
 use crate::node::driver::read_stopped;
@@ -40,33 +41,11 @@ const RECOVERIES: u32 = 10;
 /// A node is cut off after this many of them.
 const CALM_RECOVERIES: u32 = 4;
 const CUT_NS: u64 = 1_500 * MILLISECOND_NS;
-/// Without faults, every replica has synced a write this long after its acknowledgement.
-const SPREAD_NS: u64 = 300 * MILLISECOND_NS;
-const DEADLINE_MS: u64 = WALL_START_MS + 100_000_000;
-
-/// Sets one fresh key, or two in a transaction.
-#[derive(Debug)]
-struct Write {
-    keys: Vec<(Site, String)>,
-    acknowledged_ns: Option<u64>,
-    is_refused: bool,
-}
-
-/// What a recovery has kept, and what it has told the operator.
-struct Outcome {
-    snapshot: Snapshot,
-    partitions: Vec<PartitionReport>,
-    lists_partial: bool,
-    /// Until then, all nodes were connected.
-    calm_until_ns: u64,
-}
 
 pub(super) struct Recoveries {
     stage: Shared,
     machines: Machines,
     configs: Vec<(NodeOptions, WalOptions)>,
-    /// Whether no checkpoint removes a transaction from the logs.
-    keeps_logs: bool,
     /// The replies that show the [`DEFINITIONS`] so far.
     definitions: Vec<Value>,
     writes: Vec<Write>,
@@ -85,14 +64,12 @@ impl Recoveries {
         stage: Shared,
         machines: Machines,
         configs: Vec<(NodeOptions, WalOptions)>,
-        keeps_logs: bool,
     ) -> Recoveries {
         stage.borrow_mut().running_operations += 1;
         Recoveries {
             stage,
             machines,
             configs,
-            keeps_logs,
             definitions: Vec::new(),
             writes: Vec::new(),
             cut: None,
@@ -120,7 +97,7 @@ impl Recoveries {
             commands.insert(0, "MULTI".to_owned());
             commands.push("EXEC".to_owned());
         }
-        self.writes.push(Write { keys, acknowledged_ns: None, is_refused: false });
+        self.writes.push(Write { keys, sent_ns: client.now_ns, acknowledged_ns: None, is_refused: false });
         // Each side of the cut keeps a writer.
         if client.node().is_none() {
             client.connect(NodeId(client.index as u64));
@@ -139,20 +116,33 @@ impl Recoveries {
         survivors
     }
 
-    fn salvage(&self, survivors: &[NodeId], client: &mut Client<'_>) -> Result<Salvaged, String> {
+    /// Also returns the keys that a survivor has in a checkpoint.
+    fn salvage(
+        &self,
+        survivors: &[NodeId],
+        client: &mut Client<'_>,
+    ) -> Result<(Salvaged, BTreeSet<String>), String> {
         let mut salvage = Salvage::default();
+        let mut checkpointed = BTreeSet::new();
         for id in survivors {
             let mut files = self.machines.with(*id, |machine| machine.files.fork());
             files.crash(|bound| client.random.below(bound));
             let (options, wal) = self.configs[id.0 as usize - 1].clone();
-            salvage.add(read_stopped(options, wal, files, client.random.bits())?);
+            let node = read_stopped(options, wal, files, client.random.bits())?;
+            for (_, key) in self.writes.iter().flat_map(|write| &write.keys) {
+                let exists = clients::parse_command(&format!("EXISTS {key}"));
+                if node.partitions().any(|(_, partition)| partition.read(0, &exists) == Value::Integer(1)) {
+                    checkpointed.insert(key.clone());
+                }
+            }
+            salvage.add(node);
         }
-        salvage.finish(WALL_START_MS + client.now_ns / MILLISECOND_NS)
+        Ok((salvage.finish(WALL_START_MS + client.now_ns / MILLISECOND_NS)?, checkpointed))
     }
 
     fn recover(&mut self, survivors: &[NodeId], client: &mut Client<'_>) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
-        let salvaged = self.salvage(survivors, client).map_err(failed)?;
+        let (salvaged, checkpointed) = self.salvage(survivors, client).map_err(failed)?;
         match (check_is_advisable(&salvaged, false), survivors.len(), stage.nodes) {
             (Err(refusal), 1, _) => return Err(failed(refusal.text)),
             (Ok(()), 2, 3) if self.cut.is_none() && !stage.has(Feature::Alter) => {
@@ -161,53 +151,15 @@ impl Recoveries {
             _ => {}
         }
         stage.counters.add("recovered-transaction-in-doubt", salvaged.transactions.len() as u64);
-        let partitions = salvaged.partitions.clone();
-        let lists_partial = salvaged.transactions.iter().any(|each| each.outcome == "partial");
-        let archive = Archive::of_survivors(salvaged).map_err(|failure| failed(failure.text))?;
         let calm_until_ns = self.cut.map_or(client.now_ns, |(_, since_ns)| since_ns);
-        // A node that returns may need snapshots.
-        self.keeps_logs &= client.now_ns < calm_until_ns + CUT_NS && !stage.have_faults_ended;
-        let outcome = Outcome { snapshot: archive.snapshot()?, partitions, lists_partial, calm_until_ns };
-        self.writes.iter().try_for_each(|write| self.check(write, &outcome, stage))?;
+        let outcome = Outcome::new(&salvaged, checkpointed, calm_until_ns, &self.writes, stage);
+        let archive = Archive::of_survivors(salvaged).map_err(|failure| failed(failure.text))?;
+        outcome.check(&archive.snapshot()?)?;
         stage.counters.add("recovered-write-checked", self.writes.len() as u64);
         stage.counters.add("recovery-checked", 1);
         stage.counters.add(clients::HISTORY_CHECKED, 1);
         self.last = Some(Recovered { archive, nodes: survivors.len(), random: client.random.fork() });
         Ok(())
-    }
-
-    fn check(&self, write: &Write, outcome: &Outcome, stage: &Stage) -> Result<(), Violation> {
-        let is_kept = |(site, key): &&(Site, String)| {
-            let deadline =
-                outcome.snapshot.read(stage.keyspace(*site).database, &format!("PEXPIRETIME {key}"));
-            deadline == Value::Integer(DEADLINE_MS.cast_signed())
-        };
-        let kept = write.keys.iter().filter(is_kept).count();
-        let is_concerned = |report: &&PartitionReport| {
-            write.keys.iter().any(|(site, _)| stage.keyspace(*site).name == report.keyspace)
-        };
-        let reports: Vec<_> = outcome.partitions.iter().filter(is_concerned).collect();
-        let describe = || format!("{kept} keys are left of {write:?}, and the report is {reports:?}");
-        require(kept == 0 || !write.is_refused, "recovery-is-atomic", describe)?;
-        if kept == write.keys.len()
-            || (kept == 0 && write.acknowledged_ns.is_none())
-            || Exemption::NoSurvivingCopy.applies(reports.iter().any(|report| report.survivors.is_empty()))
-        {
-            return Ok(());
-        }
-        let is_warned = reports.iter().any(|report| report.loss != Loss::Nothing);
-        let has_spread = write.acknowledged_ns.is_some_and(|at_ns| at_ns + SPREAD_NS < outcome.calm_until_ns);
-        let may_be_lost = is_warned
-            && (Exemption::BeyondSurvivingLogs.applies(!has_spread)
-                || Exemption::LogTruncated
-                    .applies(reports.iter().any(|report| report.discarded_entries > 0)));
-        require(may_be_lost, "recovery-keeps-writes", describe)?;
-        let may_be_partial = outcome.lists_partial || !self.keeps_logs;
-        require(
-            kept == 0 || Exemption::PartialTransaction.applies(may_be_partial),
-            "recovery-is-atomic",
-            describe,
-        )
     }
 
     fn operate(&mut self, client: &mut Client<'_>) {
