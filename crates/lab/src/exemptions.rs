@@ -151,8 +151,6 @@ exemptions! {
         "A commit that another survivor lacks is undone by truncating at most the last second of the log.";
     PartialTransaction, "partial-transaction", "operate/backup.md",
         "If that is not enough, the transaction is listed as `partial`, provided that it is still in a log.";
-    ConcurrentChange, "concurrent-change", "reference/errors.md",
-        "a concurrent change of the catalog came first";
     DrainedBackup, "drained-backup", "operate/backup.md",
         "A repair or a drain does not wait, and the backup starts over if it loses a replica to one.";
 }

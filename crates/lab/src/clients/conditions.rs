@@ -30,13 +30,11 @@ pub(crate) fn is_unavailable(reply: &Value) -> bool {
     matches!(reply, Value::Error(error) if matches!(&*error.code, "TRYAGAIN" | "CLUSTERDOWN" | "UNCERTAIN"))
 }
 
-/// Only an operator's commands may fail because of another operation.
+/// Only a backup may fail because of another operation.
 fn is_excused(name: &str, reply: &Value) -> bool {
     let Value::Error(error) = reply else { return false };
-    let is_change = name.starts_with("keyspace") || name == "swapdb";
     let is_drained = name.starts_with("backup") && error.message.ends_with("during a drain");
-    error.code == "TRYAGAIN"
-        && (Exemption::ConcurrentChange.applies(is_change) || Exemption::DrainedBackup.applies(is_drained))
+    error.code == "TRYAGAIN" && Exemption::DrainedBackup.applies(is_drained)
 }
 
 impl Conditions {
