@@ -21,6 +21,17 @@ pub(super) fn use_every_replication(stage: &mut Stage) {
     stage.replications = Replication::LINEARIZABLE.to_vec();
 }
 
+/// Takes away the full disks, stalled workers and short timeouts, with which a call could fail in a calm cluster.
+pub(super) fn configure_calm(setup: &mut SwarmSetup) {
+    StandingFault::configure(setup);
+    for (options, _) in &mut setup.configs {
+        let defaults = NodeOptions::new(NodeConfig::new(options.config.id, options.config.members.clone()));
+        options.config.hold_ms = defaults.config.hold_ms;
+        options.config.forward_timeout_ms = defaults.config.forward_timeout_ms;
+        options.command_timeout_ms = defaults.command_timeout_ms;
+    }
+}
+
 impl Theme for Availability {
     fn draw_features(&self, random: &mut Random) -> Vec<Feature> {
         let workloads = [Feature::WORKLOADS, Feature::LATER_WORKLOADS].concat();
@@ -51,14 +62,7 @@ impl Theme for Availability {
     }
 
     fn configure(&self, setup: &mut SwarmSetup, _: &mut Random) {
-        StandingFault::configure(setup);
-        for (options, _) in &mut setup.configs {
-            let defaults =
-                NodeOptions::new(NodeConfig::new(options.config.id, options.config.members.clone()));
-            options.config.hold_ms = defaults.config.hold_ms;
-            options.config.forward_timeout_ms = defaults.config.forward_timeout_ms;
-            options.command_timeout_ms = defaults.command_timeout_ms;
-        }
+        configure_calm(setup);
     }
 
     fn counters(&self) -> Vec<&'static str> {

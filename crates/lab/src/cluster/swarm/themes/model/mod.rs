@@ -6,6 +6,7 @@
 //! | property | must hold |
 //! |---|---|
 //! | `reply-equals-model` | each reply is the model's, also for the contents and deadlines of all keys after a restart and at the end |
+//! | `no-error-without-fault` | until the restart, no call is refused or left uncertain |
 //! | `liveness` | each client finally has all its commands answered, and a key or field with a short lifetime expires |
 
 mod draw;
@@ -23,6 +24,7 @@ use keypact_simulator::{MICROSECOND_NS, Random, SECOND_NS, Swarm};
 use self::owners::Owners;
 use self::restart::Restart;
 use super::Theme;
+use super::availability::configure_calm;
 use crate::cluster::keyspace::Replication;
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Class, Keyspace, Shared, Stage};
@@ -55,6 +57,7 @@ impl Theme for ExactReplies {
     }
 
     fn add_clients(&self, clients: &mut SwarmClients, stage: &Shared, _: &mut Random) {
+        clients.begin_calm();
         let phase = Rc::default();
         add(clients, Some(Owners::new(Shared::clone(stage), Rc::clone(&phase))));
         add(clients, Some(Restart::new(Shared::clone(stage), phase)));
@@ -62,6 +65,7 @@ impl Theme for ExactReplies {
 
     /// The other seeds' limits are sized for far less data.
     fn configure(&self, setup: &mut SwarmSetup, random: &mut Random) {
+        configure_calm(setup);
         WorkerModel::default().install(&mut setup.disks);
         let inline_budget_ns = random.pick(&[None, None, Some(16_000), Some(4_000)]);
         for (options, _) in &mut setup.configs {

@@ -69,7 +69,7 @@ impl Workload for Restart {
                     client.call("model-keys-saved", &["SAVE"], stage.timeout_ns());
                 }
             }
-            Phase::Idle => {
+            Phase::Idle if client.end_calm() => {
                 client.controls.outage_at(
                     client.now_ns,
                     Outage::Down,
