@@ -39,7 +39,8 @@ impl Seen {
 #[derive(Default)]
 pub(super) struct Conditions {
     nodes: BTreeMap<NodeId, Seen>,
-    newest_index: u64,
+    /// The highest index of the catalog that a node has applied.
+    pub(super) newest_index: u64,
     /// By cluster version, when a node last ran with it.
     version_ns: BTreeMap<u32, u64>,
     /// When a node last knew of an unfinished restore.

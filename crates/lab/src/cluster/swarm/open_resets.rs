@@ -1,7 +1,8 @@
 //! Finds the moments at which resets take effect, so that the workloads' checks hold at all other times.
 //!
 //! A reset is *open* from its request until a definite reply, and for ever without one. Only an open reset can end an epoch. So an effect
-//! after a refusal, or a second one after `OK`, fails the workloads' checks.
+//! after a refusal, or a second one after `OK`, fails the workloads' checks. The drop of a keyspace that is not linearizable also
+//! counts as open at each node whose catalog lacks it, as it may again after a restart.
 //!
 //! | reset | the epoch ends | the keyspace is not intact |
 //! |---|---|---|
@@ -50,13 +51,13 @@ impl ResetWatch {
         if view.index == catalog.applied_index() && view.routes.len() == stage.keyspaces.len() {
             return;
         }
-        view.index = catalog.applied_index();
+        let previous_index = std::mem::replace(&mut view.index, catalog.applied_index());
         view.is_restoring = process.node().is_restoring();
         view.routes.resize(stage.keyspaces.len(), None);
         self.newest_index = self.newest_index.max(view.index);
         for (keyspace, known) in stage.keyspaces.iter_mut().zip(&mut view.routes) {
             let route = catalog.resolve(keyspace.database, format!("{}:", keyspace.prefix).as_bytes());
-            if std::mem::replace(known, route) != route && keyspace.may_be_rerouted() {
+            if std::mem::replace(known, route) != route && keyspace.may_be_rerouted(previous_index) {
                 keyspace.end_epoch();
             }
             if view.index == self.newest_index
@@ -72,7 +73,8 @@ impl ResetWatch {
         let keyspace = &stage.keyspaces[at];
         let routes = || self.views.values().map(|view| view.routes.get(at));
         let is_restoring = || self.views.values().any(|view| view.is_restoring);
-        keyspace.may_be_rerouted() && routes().min() != routes().max()
+        routes().min() != routes().max()
+            && self.views.values().any(|view| keyspace.may_be_rerouted(view.index))
             || keyspace.open_resets.contains(&Feature::Restore) && is_restoring()
     }
 }
@@ -92,7 +94,7 @@ impl Observer<ClusterProcess> for ResetWatch {
         let has_flushed = take_flush();
         for at in 0..stage.keyspaces.len() {
             let keyspace = &mut stage.keyspaces[at];
-            if keyspace.open_resets.is_empty() && !keyspace.is_being_reset() {
+            if keyspace.open_resets.is_empty() && keyspace.dropped_index == 0 && !keyspace.is_being_reset() {
                 continue;
             }
             if has_flushed && keyspace.open_resets.contains(&Feature::Flush) {

@@ -65,6 +65,8 @@ pub(super) struct Keyspace {
     epoch: u32,
     /// The resets that may still take effect, in the order of their requests.
     pub(super) open_resets: Vec<Feature>,
+    /// A node whose catalog is below this index may still serve a replica that was dropped. It is 0 for a linearizable keyspace.
+    pub(super) dropped_index: u64,
     /// Whether a restore of it was ever requested.
     pub(super) may_be_restored: bool,
     /// The resets that are changing its keys now.
@@ -83,6 +85,7 @@ impl Keyspace {
             may_have_left: false,
             epoch: 0,
             open_resets: Vec::new(),
+            dropped_index: 0,
             may_be_restored: false,
             running_resets: 0,
         }
@@ -102,8 +105,10 @@ impl Keyspace {
         self.running_resets > 0
     }
 
-    pub(super) fn may_be_rerouted(&self) -> bool {
+    /// Whether a reset may yet change its route at a node whose catalog is at this index.
+    pub(super) fn may_be_rerouted(&self, index: u64) -> bool {
         self.open_resets.iter().any(|reset| matches!(reset, Feature::Drop | Feature::Swap))
+            || Exemption::DroppedReplica.applies(index < self.dropped_index)
     }
 
     pub(super) fn end_epoch(&mut self) {

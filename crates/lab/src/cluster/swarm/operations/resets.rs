@@ -129,7 +129,6 @@ impl Reset {
             // Keys that are still in `default`, or there again, survive the drop.
             self.is_checked &= !keyspace.may_have_left;
             keyspace.leave();
-            self.is_in_doubt = Exemption::DroppedReplica.applies(keyspace.class != Class::Linearizable);
         }
     }
 
@@ -205,6 +204,10 @@ impl Reset {
     /// Takes the outcome of the reset. Returns whether there is something to check.
     fn end(&mut self, is_applied: bool, stage: &mut Stage) -> bool {
         stage.counters.add(self.plan.counter, is_applied.into());
+        let keyspace = &mut stage.keyspaces[self.plan.keyspaces[0]];
+        if is_applied && self.plan.feature == Feature::Drop && keyspace.class != Class::Linearizable {
+            keyspace.dropped_index = stage.conditions.newest_index;
+        }
         let is_swapped = is_applied && self.plan.feature == Feature::Swap;
         self.is_in_doubt |= Exemption::OldSwap.applies(is_swapped && stage.was_below(4, self.sent_ns));
         if !self.is_in_doubt {
