@@ -47,6 +47,8 @@ pub(super) struct Conditions {
     pub(super) restoring_ns: Option<u64>,
     /// When a node last knew of a relocation, or learned that partitions were added or dropped.
     pub(super) relocating_ns: Option<u64>,
+    /// When a node last started, or applied a change of the catalog.
+    pub(super) changed_ns: u64,
     /// When a node last ran with an older catalog than another has had.
     pub(super) lagging_ns: Option<u64>,
     /// By node, when the network last dropped a frame of its links, or it ran while a peer did not.
@@ -61,6 +63,9 @@ impl Conditions {
             seen.index != node.catalog().applied_index() || seen.version != node.cluster_version();
         let before = has_changed.then(|| std::mem::replace(seen, Seen::of(node, now_ns)));
         seen.at_ns = now_ns;
+        if has_changed {
+            self.changed_ns = now_ns;
+        }
         self.newest_index = self.newest_index.max(seen.index);
         for each in before.iter().chain([&*seen]) {
             self.version_ns.insert(each.version, now_ns);

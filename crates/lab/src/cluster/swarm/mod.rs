@@ -441,7 +441,7 @@ fn draw_settings<C>(
         options.config.checkpoint_after_bytes = checkpoint_after_bytes;
         options.memory_budget_bytes = memory_budget_bytes;
         // An abandoned scan delays the end of a relocation for this long.
-        options.scan_lease_ns = 2 * SECOND_NS;
+        options.scan_lease_ns = stage::SCAN_LEASE_NS;
         (options.quiesce_after_ms, options.command_timeout_ms) = (100, COMMAND_TIMEOUT_MS);
         if !has_default_timers {
             (options.config.heartbeat_ms, options.quiesce_all_above_groups) = (100, 0);

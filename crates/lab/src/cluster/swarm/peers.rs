@@ -20,7 +20,9 @@ impl Observer<ClusterProcess> for PeerWatch {
         process: &ClusterProcess,
         _: &NodeDisk,
     ) -> Result<(), Violation> {
-        self.0.borrow_mut().conditions.observe(process.node(), now_ns);
+        let conditions = &mut self.0.borrow_mut().conditions;
+        conditions.changed_ns = now_ns;
+        conditions.observe(process.node(), now_ns);
         Ok(())
     }
 

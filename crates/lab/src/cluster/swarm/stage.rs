@@ -37,6 +37,9 @@ pub(super) const CACHE_BYTES: usize = 4_000;
 /// The database of an import, and the last that is used.
 pub(super) const IMPORTED_DATABASE: u8 = 3;
 
+/// How long the nodes keep a `FEED SCAN` without a call.
+pub(super) const SCAN_LEASE_NS: u64 = 2_000 * MILLISECOND_NS;
+
 /// What a keyspace guarantees, whichever of its policies is in force.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Class {

@@ -6,7 +6,7 @@
 //! | property | must hold |
 //! |---|---|
 //! | `mirror-accepts` | Redis would accept each change |
-//! | `gap-has-cause` | `FEEDLOST` needs the cache; `FEEDGAP` needs that, a scan, small feeds, or a request that starts one of its feeds again |
+//! | `gap-has-cause` | `FEEDLOST` needs the cache; `FEEDGAP` needs that, an interrupted scan, small feeds, or a request that starts one of its feeds again |
 //! | `mirror-equals-store` | finally the mirror equals a fresh scan; so do its times, unless a clock was rebased before the upgrade |
 
 use keypact_checker::internal::Mirror;
@@ -18,7 +18,7 @@ use crate::clients::{self, Answer, Workload, require, unexpected};
 use crate::cluster::feeds::change::{Change, each, parse, received};
 use crate::cluster::feeds::commands::{BLOCK_MS, Generation};
 use crate::cluster::history::items;
-use crate::cluster::swarm::stage::{Class, Keyspace, Shared, Site, Stage, think_ns};
+use crate::cluster::swarm::stage::{Class, Keyspace, SCAN_LEASE_NS, Shared, Site, Stage, think_ns};
 use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, ()>;
@@ -34,6 +34,16 @@ const PATTERNS: [&str; 3] = ["*[0-3]", "*[a-m4-6]", "*[^0-3a-m]"];
 struct Scan {
     cursor: String,
     mirror: Mirror,
+    /// When its first page was last asked for.
+    began_ns: u64,
+}
+
+impl Scan {
+    /// Whether a node may have failed, a replica moved or the lease ended since it began.
+    fn may_be_interrupted(&self, stage: &Stage, now_ns: u64) -> bool {
+        stage.conditions.changed_ns.max(stage.last_unreachable_ns) >= self.began_ns
+            || now_ns >= self.began_ns + SCAN_LEASE_NS
+    }
 }
 
 #[derive(Default)]
@@ -96,7 +106,7 @@ impl Reader {
     }
 
     fn begin_scan(&mut self) {
-        self.scan = Some(Scan { cursor: "0".to_owned(), mirror: Mirror::default() });
+        self.scan = Some(Scan { cursor: "0".to_owned(), mirror: Mirror::default(), began_ns: 0 });
     }
 
     /// Only the reply to the last command counts.
@@ -131,7 +141,13 @@ impl Reader {
         }
     }
 
-    fn failed(&mut self, error: &ErrorReply, sent_ns: u64, stage: &Stage) -> Result<(), Violation> {
+    fn failed(
+        &mut self,
+        error: &ErrorReply,
+        sent_ns: u64,
+        now_ns: u64,
+        stage: &Stage,
+    ) -> Result<(), Violation> {
         let any = |fits: fn(&Keyspace) -> bool| self.sites.iter().any(|site| fits(stage.keyspace(*site)));
         // The reader keeps its names through a swap.
         let swapped = (0..stage.keyspaces.len())
@@ -145,13 +161,15 @@ impl Reader {
             || sites.iter().any(|site| stage.keyspace(*site).may_be_restored);
         let has_cause = match &*error.code {
             "NOFEED" => {
-                any(|each| each.may_have_left)
+                Exemption::MissingFeed.applies(any(|each| each.may_have_left))
                     || Exemption::WithoutCatalog.applies(stage.conditions.lagging_ns >= Some(sent_ns))
             }
             "FEEDGAP" => {
+                let is_interrupted =
+                    self.scan.as_ref().is_some_and(|scan| scan.may_be_interrupted(stage, now_ns));
                 Exemption::RestartedFeed.applies(stage.may_restart_feeds && may_restart)
                     || Exemption::FeedOverflow.applies(stage.has_small_feeds)
-                    || Exemption::InterruptedScan.applies(self.scan.is_some())
+                    || Exemption::InterruptedScan.applies(is_interrupted)
                     || is_asynchronous()
             }
             "FEEDLOST" => is_asynchronous(),
@@ -245,6 +263,9 @@ impl Workload for Mirrors {
                 if reader.keyspaces.is_empty() {
                     *reader = Reader::start(&stage, client.index, self.has_watchers, client.random);
                 }
+                if let Some(scan) = reader.scan.as_mut().filter(|scan| scan.cursor == "0") {
+                    scan.began_ns = client.now_ns;
+                }
                 reader.commands(client.random)
             }
         };
@@ -263,7 +284,7 @@ impl Workload for Mirrors {
         let Some(reader) = client.index.checked_sub(1).map(|at| &mut self.readers[at]) else { return Ok(()) };
         let (stage, reply) = (&mut *self.stage.borrow_mut(), received(answer.last()));
         if let Value::Error(error) = &reply {
-            return reader.failed(error, answer.sent_ns, stage);
+            return reader.failed(error, answer.sent_ns, client.now_ns, stage);
         }
         match reader.scan.take() {
             Some(scan) => reader.scanned(scan, &reply),

@@ -127,7 +127,9 @@ impl Tester {
                 self.run_twins(name).await?;
             }
             self.check_reports(feed).await?;
+            let has_runs = !self.round.runs.is_empty();
             self.end_round().await?;
+            self.count(HISTORY_CHECKED, has_runs);
         }
         Ok(())
     }
@@ -202,6 +204,7 @@ impl Tester {
         // One key at a time, since the change of any key would hide that another was missed.
         let is_watched = !run.case.is_read_only || self.random.chance(100_000);
         let watched = is_watched.then(|| self.random.index(run.keys.len()));
+        let relocating_ns = self.stage.borrow().conditions.relocating_ns;
         if let Some(index) = watched {
             self.observer.run(run.keys[index].commands(&["WATCH @"])).await?;
             self.count(COUNTER_OF["watch"], true);
@@ -220,8 +223,12 @@ impl Tester {
         run.after = read_states(&self.observer, &run.keys).await?;
         run.check_sources()?;
         if let Some(index) = watched {
+            let overlaps_change = self.stage.borrow().conditions.relocating_ns > relocating_ns;
             let holds = match has_aborted {
-                true => !run.is_untouched(index) || Exemption::WatchedKeyMoved.applies(self.plan.has_changes),
+                true => {
+                    !run.is_untouched(index)
+                        || Exemption::WatchedKeyMoved.applies(self.plan.has_changes && overlaps_change)
+                }
                 false => !run.has_changed(index),
             };
             let verb = if has_aborted { "aborted" } else { "committed" };
@@ -362,7 +369,6 @@ impl Tester {
             self.count("effect-audited", true);
             self.kept.pop();
         }
-        self.count(HISTORY_CHECKED, true);
         Ok(())
     }
 }

@@ -64,11 +64,11 @@ const ORDINARY_PER_SEED: usize = 8;
 /// These move leaders or stop nodes, so each seed ends with one of them.
 const LAST: &[Dialogue<'_>] = dialogues!["administration.txt", "outages.txt"];
 
-/// The counter of each command without keys. A container such as `CLIENT` runs only as its subcommands.
+/// The counter of each command without keys. A shard channel is no key, and a container such as `CLIENT` runs only as its subcommands.
 static COUNTERS: LazyLock<BTreeMap<&'static str, String>> = LazyLock::new(|| {
     let runnable = TABLE.iter().filter(|spec| !spec.flags.contains(Flags::CONTAINER) || spec.takes(1));
     runnable
-        .filter(|spec| !spec.has_keys())
+        .filter(|spec| !spec.has_keys() || spec.flags.contains(Flags::PUBSUB))
         .map(|spec| (spec.name, format!("command:{}", spec.name)))
         .collect()
 });
