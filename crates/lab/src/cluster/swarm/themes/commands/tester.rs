@@ -270,8 +270,7 @@ impl Tester {
         } else {
             self.actor.call(commands).await?
         };
-        // `ONCE` is not a read-only command, so no client caches its reply.
-        let is_cached = run.case.is_read_only && !run.has_failed() && run.way.token.is_none();
+        let is_cached = run.case.is_read_only && !run.has_failed();
         if let Some(pushes) = self.round.acted.as_mut().filter(|_| is_cached) {
             let named = run.keys.iter().filter(|key| key.role != Role::Pattern);
             pushes.cached.extend(named.map(|key| key.name.clone()));
