@@ -18,6 +18,7 @@ use crate::clients::{self, Answer, Workload, is_unavailable, parse_command, requ
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::layouts::{self, Layout};
 use crate::cluster::swarm::stage::{Shared, think_ns};
+use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, ()>;
 
@@ -30,6 +31,8 @@ const SCRIPTED: [Feature; 4] = [Feature::Scripts, Feature::Transactions, Feature
 const RECOVERY_NS: u64 = 40 * SECOND_NS;
 /// Every fault stays for this long and four syncs, so that the nodes have noticed it before the last calls.
 const SHORTEST_FAULT_NS: u64 = 1_500 * MILLISECOND_NS;
+/// Once a partition has resumed, a router waits up to this long for the old leader before it resends a command.
+const RESEND_NS: u64 = 250 * MILLISECOND_NS;
 
 #[derive(Debug)]
 struct Probe {
@@ -77,7 +80,10 @@ impl Trial {
             client.now_ns + self.fault.bound_ns(replication)
         });
         let commands = vec![parse_command(&probe.command(client))];
-        client.call_in(probe.keyspaces[0].database, (), commands, deadline_ns.saturating_sub(client.now_ns));
+        let may_be_resent = matches!(self.fault, StandingFault::Links) && client.now_ns < deadline_ns;
+        let timeout_ns =
+            deadline_ns.saturating_sub(client.now_ns) + if may_be_resent { RESEND_NS } else { 0 };
+        client.call_in(probe.keyspaces[0].database, (), commands, timeout_ns);
     }
 
     fn answered(&mut self, index: usize, answer: &Answer) -> Result<(), Violation> {
@@ -91,6 +97,7 @@ impl Trial {
                 format!("{fault:?} began at {began_ms} ms and spared {spared:?}, but {probe:?} got {error:?}")
             });
         }
+        Exemption::InFlightOnFailedLink.applies(probe.deadline_ns < Some(answer.now_ns));
         probe.deadline_ns = None;
         probe.writes_next = !probe.writes_next;
         probe.successes += 1;
