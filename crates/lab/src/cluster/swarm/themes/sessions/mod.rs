@@ -51,6 +51,7 @@ const ORDINARY: &[Dialogue<'_>] = dialogues![
     "messages.txt",
     "notifications.txt",
     "permissions.txt",
+    "races.txt",
     "scripts.txt",
     "search.txt",
     "server.txt",
