@@ -19,6 +19,7 @@ use super::gateway;
 use super::operator::{Client, Follower};
 use super::process::{Program, run_silently};
 use super::redis::Redis;
+use super::rehearsal;
 use super::witnesses::{Claim, Witnesses};
 use crate::clients::Answer;
 use crate::cluster::swarm::features::Feature;
@@ -45,7 +46,7 @@ fn await_store() {
 }
 
 pub(in crate::cluster::swarm) struct FollowedBackup {
-    files: Arc<Series>,
+    pub(super) files: Arc<Series>,
     witnesses: Witnesses,
     /// The Unix time up to which the current run has called the backup complete.
     complete_ms: Option<u64>,
@@ -78,7 +79,7 @@ impl FollowedBackup {
     }
 
     /// `None` if the backup cannot restore this moment.
-    fn restore(&self, at_ms: Option<u64>) -> Result<Option<Contents>, Violation> {
+    pub(super) fn restore(&self, at_ms: Option<u64>) -> Result<Option<Contents>, Violation> {
         let stream = match run_silently(|| self.read(at_ms)) {
             Err(failure) if failure.text.starts_with("the backup cannot restore") => return Ok(None),
             stream => stream.map_err(|failure| Violation::new("copy-is-usable", failure.text))?,
@@ -119,6 +120,7 @@ impl FollowedBackup {
 
 impl Follower for FollowedBackup {
     const COMPLETED: &'static str = "backup-completed";
+    const REHEARSAL: rehearsal::Script = rehearsal::backup;
 
     fn program(&mut self, _: bool, stage: &mut Stage, random: &mut Random) -> Program {
         let options = follow::Options {

@@ -118,6 +118,20 @@ impl Contents {
         self.0.contains_key(&(database, key.to_owned()))
     }
 
+    /// Takes the keys of all databases but `only` from `others`.
+    pub(super) fn within(mut self, only: Option<u64>, others: &Contents) -> Contents {
+        let is_other = |database: u8| only.is_some_and(|only| only != u64::from(database));
+        self.0.retain(|name, _| !is_other(name.0));
+        let kept = others.0.iter().filter(|(name, _)| is_other(name.0));
+        self.0.extend(kept.map(|(name, entry)| (name.clone(), entry.clone())));
+        self
+    }
+
+    pub(super) fn count_differences(&self, other: &Contents) -> usize {
+        let changed = self.0.iter().filter(|(name, entry)| other.0.get(name) != Some(entry));
+        changed.count() + other.0.keys().filter(|name| !self.0.contains_key(name)).count()
+    }
+
     fn deadlines_ms(&mut self) -> impl Iterator<Item = &mut i64> {
         self.0.values_mut().flat_map(|entry| entry.deadlines_ms.values_mut())
     }

@@ -4,89 +4,20 @@
 
 use keypact_migrate::finish::FinishRequest;
 use keypact_migrate::import;
-use keypact_simulator::{MILLISECOND_NS, Random, Violation};
+use keypact_simulator::{Random, Violation};
 
+use super::application::{ANY_TYPE, Application, LATER_MS, WRITES};
 use super::contents::{Contents, Entry};
 use super::gateway;
 use super::operator::{Client, Follower};
 use super::process::Program;
 use super::redis::Redis;
+use super::rehearsal;
 use crate::clients::require;
 use crate::cluster::swarm::snapshot::Snapshot;
 use crate::cluster::swarm::stage::{Class, IMPORTED_DATABASE, Site, Stage};
 use crate::exemptions::Exemption;
 use crate::node::disk::WALL_START_MS;
-
-/// No clock reaches a deadline that is this far away.
-const LATER_MS: u64 = 100_000_000;
-
-/// The types of the keys, each with pipelines that Redis replicates as they are. [`Import::expand`] replaces the words that begin with `%`.
-const WRITES: [(&str, &[&str]); 6] = [
-    (
-        "string",
-        &[
-            "SET %key %serial",
-            "SET %key %serial PXAT %soon",
-            "SET %key %serial PXAT %later",
-            "MSET %key %serial %other %serial",
-            "INCR %key",
-            "INCR %key",
-            "APPEND %key 7",
-            "MULTI; DECRBY %key 5; INCRBY %other 5; EXEC",
-        ],
-    ),
-    (
-        "list",
-        &[
-            "RPUSH %key %serial %element %serial",
-            "LPUSH %key %serial %serial",
-            "LMOVE %key %other RIGHT LEFT",
-            "LMOVE %key %other LEFT RIGHT; LREM %other 1 %element",
-            "RPOPLPUSH %key %other; RPOPLPUSH %other %key",
-            "LPOP %key",
-            "LSET %key 0 %serial",
-            "SORT %key ALPHA STORE %other",
-        ],
-    ),
-    (
-        "hash",
-        &[
-            "HSET %key %element %serial %serial %serial",
-            "HINCRBY %key %element 1",
-            "HDEL %key %element",
-            "HPEXPIREAT %key %later FIELDS 1 %element",
-        ],
-    ),
-    (
-        "set",
-        &[
-            "SADD %key %element %serial",
-            "SREM %key %element",
-            "SMOVE %key %other %element",
-            "SUNIONSTORE %key %key %other",
-        ],
-    ),
-    (
-        "zset",
-        &[
-            "ZADD %key %serial %element 1 %serial",
-            "ZINCRBY %key 1 %element",
-            "ZPOPMIN %key",
-            "ZUNIONSTORE %other 1 %key",
-        ],
-    ),
-    ("stream", &["XADD %key %serial f %element", "XTRIM %key MAXLEN 2", "XGROUP CREATE %key %element 0"]),
-];
-
-const ANY_TYPE: &[&str] = &[
-    "DEL %key",
-    "PEXPIREAT %key %soon",
-    "PEXPIREAT %key %later",
-    "PERSIST %key",
-    "RENAME %key %other",
-    "COPY %key %other REPLACE",
-    "SELECT 4; SET %key %serial",
-];
 
 /// What an operator does to the source.
 const DISTURBANCES: &[&str] =
@@ -99,27 +30,18 @@ const UNANNOUNCED_WRITE: &str =
 pub(in crate::cluster::swarm) struct Import {
     redis: Redis,
     scans: bool,
-    serial: u64,
+    application: Application,
     /// The target as it was at the first start after the last audit. A flush of it is nothing that the import could make good.
     site: Option<Site>,
 }
 
 impl Import {
     pub(in crate::cluster::swarm) fn new(random: &mut Random) -> Import {
-        Import { redis: Redis::new(random.fork()), scans: random.chance(300_000), serial: 0, site: None }
-    }
-
-    fn expand(&mut self, word: &str, keys: &[String; 2], client: &mut Client<'_>) -> String {
-        let wall_ms = WALL_START_MS + client.now_ns / MILLISECOND_NS;
-        self.serial += 1;
-        match word {
-            "%key" => keys[0].clone(),
-            "%other" => keys[1].clone(),
-            "%element" => format!("e{}", client.random.below(4)),
-            "%serial" => self.serial.to_string(),
-            "%soon" => (wall_ms + client.random.between(1, 600)).to_string(),
-            "%later" => (wall_ms + LATER_MS + client.random.below(LATER_MS)).to_string(),
-            _ => word.to_owned(),
+        Import {
+            redis: Redis::new(random.fork()),
+            scans: random.chance(300_000),
+            application: Application::default(),
+            site: None,
         }
     }
 
@@ -133,19 +55,13 @@ impl Import {
         };
         let keys = [(); 2].map(|()| format!("s7:k{}{kind}", client.random.below(4)));
         let template = format!("SELECT {IMPORTED_DATABASE}; {}", client.random.pick(templates));
-        let mut expand = |command: &str| {
-            command
-                .split_whitespace()
-                .map(|word| self.expand(word, &keys, client))
-                .collect::<Vec<_>>()
-                .join(" ")
-        };
-        template.split(';').map(&mut expand).collect()
+        self.application.expand(&template, &keys, client.now_ns, client.random)
     }
 }
 
 impl Follower for Import {
     const COMPLETED: &'static str = "import-completed";
+    const REHEARSAL: rehearsal::Script = rehearsal::import;
     const AUDITS_EACH_RUN: bool = true;
 
     fn program(&mut self, _: bool, stage: &mut Stage, random: &mut Random) -> Program {

@@ -14,7 +14,9 @@
 //! | `moment-is-causal` | it has no write without those that were acknowledged before on the same connection |
 //! | `copy-equals-store` | finally a backup or standby has exactly the cluster's keys and values |
 //! | `copy-is-usable` | a backup can be restored, a standby accepts each change, and no deadline stays postponed after the end |
+//! | `rehearsal-is-exact` | with a cluster to itself, a tool copies exactly the chosen databases, and leaves the others alone |
 
+mod application;
 mod archive;
 mod backup;
 mod contents;
@@ -25,6 +27,7 @@ mod new_cluster;
 mod operator;
 mod process;
 mod redis;
+mod rehearsal;
 mod socket;
 mod standby;
 mod witnesses;
@@ -37,11 +40,12 @@ pub(super) use self::operator::Operator;
 pub(super) use self::standby::Standby;
 
 /// The counters of the situations and checks that the followers must reach.
-pub(super) const COUNTERS: [&str; 10] = [
+pub(super) const COUNTERS: [&str; 11] = [
     "follower-killed",
     "follower-killed-during-copy",
     "follower-stall-released",
     "follower-failed",
+    "follower-rehearsed",
     "witness-checked",
     "lag-checked",
     "moment-checked",

@@ -1,4 +1,4 @@
-//! A further cluster for a restore to fill. It is a simulation of its own, whose time passes only while its caller waits for something.
+//! A further cluster for a restore or a rehearsal. It is a simulation of its own, whose time passes only while its caller waits for something.
 
 use std::sync::{Arc, mpsc};
 
@@ -12,7 +12,8 @@ use keypact_simulator::{ClientId, Loss, MILLISECOND_NS, Random, SECOND_NS, Swarm
 
 use super::gateway::{self, Gateway};
 use super::operator::Client;
-use super::process::{Process, Program};
+use super::process::{OnStart, Process, Program};
+use super::redis::{self, Redis};
 use super::socket::Pipe;
 use crate::clients::{ACT, Answer, Driver, Workload, require};
 use crate::cluster::swarm::{HOUR_MS, draw_settings};
@@ -31,7 +32,7 @@ const SETTLING_NS: u64 = 5 * SECOND_NS;
 #[derive(Default)]
 struct Terminal {
     gateway: Gateway,
-    request: Option<(NodeId, u8, Command)>,
+    request: Option<(NodeId, u8, Vec<Command>)>,
     reply: Option<Value>,
 }
 
@@ -45,9 +46,9 @@ impl Workload for Terminal {
     fn act(&mut self, client: &mut Client<'_>) {
         if client.index < OWN_CLIENT {
             self.gateway.act(client.index, client, LIMIT_NS);
-        } else if let Some((node, database, command)) = self.request.take() {
+        } else if let Some((node, database, commands)) = self.request.take() {
             client.connect(node);
-            client.call_in(database, (), vec![command], LIMIT_NS);
+            client.call_in(database, (), commands, LIMIT_NS);
         }
     }
 
@@ -77,6 +78,11 @@ pub(in crate::cluster::swarm) struct Tool<T> {
 }
 
 impl<T> Tool<T> {
+    /// Sends Ctrl-C, unless the tool does not handle that yet.
+    pub(super) fn interrupt(&self) -> bool {
+        self.process.interrupt()
+    }
+
     /// Kills it before its next request has left.
     pub(in crate::cluster::swarm) fn kill(self) {
         self.pipes.iter().for_each(|pipe| drop(pipe.take_requests()));
@@ -87,6 +93,8 @@ pub(in crate::cluster::swarm) struct NewCluster {
     world: World<ClusterProcess, Driver<Terminal>, ClusterWatch>,
     pub(in crate::cluster::swarm) nodes: u64,
     pub(in crate::cluster::swarm) random: Random,
+    /// The other server that the tools can reach.
+    pub(super) redis: Redis,
     /// The faults and the tools' output so far.
     journal: Vec<String>,
     /// When a node last started.
@@ -112,8 +120,9 @@ impl NewCluster {
         }
         let mut world = World::new(setup, random.bits());
         world.begin()?;
+        let redis = Redis::new(random.clone().fork()).without_keyspaces();
         let mut cluster =
-            NewCluster { world, nodes: nodes as u64, random, journal: Vec::new(), started_ns: 0 };
+            NewCluster { world, redis, nodes: nodes as u64, random, journal: Vec::new(), started_ns: 0 };
         script(&mut cluster).map_err(|Violation { property, detail }| {
             Violation::new(
                 property,
@@ -126,6 +135,10 @@ impl NewCluster {
         self.journal.push(format!("\n    {} ms: {line}", self.world.now_ns() / MILLISECOND_NS));
     }
 
+    pub(super) fn now_ns(&self) -> u64 {
+        self.world.now_ns()
+    }
+
     fn terminal(&mut self) -> &mut Terminal {
         &mut self.world.clients_mut().workload
     }
@@ -136,6 +149,8 @@ impl NewCluster {
         }
         let end_ns = self.world.now_ns() + time_ms * MILLISECOND_NS;
         require(end_ns < LIMIT_NS, "liveness", || "the operator is still waiting".to_owned())?;
+        self.redis.receive(self.world.now_ns());
+        self.redis.advance(end_ns, false);
         self.world.run_until(end_ns)
     }
 
@@ -150,7 +165,17 @@ impl NewCluster {
         database: u8,
         command: Command,
     ) -> Result<Value, Violation> {
-        self.terminal().request = Some((node, database, command));
+        self.pipeline(node, database, vec![command])
+    }
+
+    /// The same for several commands. Returns the last reply.
+    pub(super) fn pipeline(
+        &mut self,
+        node: NodeId,
+        database: u8,
+        commands: Vec<Command>,
+    ) -> Result<Value, Violation> {
+        self.terminal().request = Some((node, database, commands));
         self.world.wake_client(0, ClientId(OWN_CLIENT as u32), ACT);
         loop {
             self.wait(1)?;
@@ -181,11 +206,39 @@ impl NewCluster {
         &mut self,
         main: impl FnOnce(&Server) -> Result<T, Failure> + Send + 'static,
     ) -> Tool<T> {
+        self.start_follower(|server, _| main(server))
+    }
+
+    /// Starts a tool that handles Ctrl-C.
+    pub(super) fn start_follower<T: Send + 'static>(
+        &mut self,
+        main: impl FnOnce(&Server, OnStart) -> Result<T, Failure> + Send + 'static,
+    ) -> Tool<T> {
         let server = gateway::cluster(self.nodes, &mut self.random);
         let (sender, result) = mpsc::channel();
-        let program: Program = Box::new(move |_| sender.send(main(&server)).map_err(Failure::cannot));
+        let program: Program =
+            Box::new(move |on_start| sender.send(main(&server, on_start)).map_err(Failure::cannot));
         let process = Process::start(program, self.world.now_ns(), WALL_START_MS, self.random.fork());
         Tool { process, pipes: Vec::new(), result }
+    }
+
+    /// Runs a tool for a millisecond. Returns its result if it has ended.
+    pub(super) fn step<T>(&mut self, tool: &mut Tool<T>) -> Result<Option<Result<T, Failure>>, Violation> {
+        let nodes = self.nodes;
+        self.wait(1)?;
+        let activity = tool.process.run(self.world.now_ns())?;
+        activity.lines.iter().for_each(|(_, line)| self.log(line));
+        for pipe in activity.opened {
+            tool.pipes.push(Arc::clone(&pipe));
+            if pipe.address == redis::ADDRESS {
+                self.redis.accept(pipe);
+            } else {
+                self.terminal().gateway.accept(pipe, nodes);
+            }
+        }
+        let Ok(result) = tool.result.try_recv() else { return Ok(None) };
+        self.log(result.as_ref().err().map_or("(exit code 0)", |failure| &failure.text));
+        Ok(Some(result))
     }
 
     /// Runs a tool until it ends, or until it is about to send a request with `word`.
@@ -194,17 +247,8 @@ impl NewCluster {
         tool: &mut Tool<T>,
         word: Option<&str>,
     ) -> Result<Option<Result<T, Failure>>, Violation> {
-        let nodes = self.nodes;
         loop {
-            self.wait(1)?;
-            let activity = tool.process.run(self.world.now_ns())?;
-            activity.lines.iter().for_each(|(_, line)| self.log(line));
-            for pipe in activity.opened {
-                tool.pipes.push(Arc::clone(&pipe));
-                self.terminal().gateway.accept(pipe, nodes);
-            }
-            if let Ok(result) = tool.result.try_recv() {
-                self.log(result.as_ref().err().map_or("(exit code 0)", |failure| &failure.text));
+            if let Some(result) = self.step(tool)? {
                 return Ok(Some(result));
             }
             if word.is_some_and(|word| tool.pipes.iter().any(|pipe| pipe.requests_contain(word.as_bytes()))) {

@@ -11,6 +11,7 @@ use keypact_simulator::{MILLISECOND_NS, Random, SECOND_NS, Violation};
 use super::gateway::{self, Gateway};
 use super::process::{Process, Program};
 use super::redis::{self, Redis};
+use super::rehearsal;
 use crate::clients::{self, Answer, Workload};
 use crate::cluster::swarm::snapshot::Snapshot;
 use crate::cluster::swarm::stage::{Shared, Stage, think_ns};
@@ -33,6 +34,8 @@ const LOG_LINES: usize = 25;
 pub(in crate::cluster::swarm) trait Follower {
     /// The counter of the runs that have succeeded.
     const COMPLETED: &'static str;
+    /// What follows the last audit.
+    const REHEARSAL: rehearsal::Script;
     /// Whether each copy is compared with a snapshot of the cluster, and not only the last. The application then stops writing at the
     /// request to finish.
     const AUDITS_EACH_RUN: bool = false;
@@ -374,6 +377,8 @@ impl<F: Follower> Operator<F> {
                 self.stop(client);
                 if self.follower.audit(&snapshot, client.now_ns, stage)? && is_last {
                     self.state = State::Done;
+                    rehearsal::run(F::REHEARSAL, client.random.clone().fork())?;
+                    stage.counters.add("follower-rehearsed", 1);
                 }
             }
             (page, Some(snapshot)) => self.snapshot.insert(snapshot).add_page(page)?,

@@ -11,6 +11,7 @@ use super::latest::LatestReads;
 use super::operator::{Client, Follower};
 use super::process::Program;
 use super::redis::Redis;
+use super::rehearsal;
 use super::witnesses::{Claim, Witnesses};
 use crate::clients::{Answer, require};
 use crate::cluster::swarm::snapshot::Snapshot;
@@ -58,6 +59,7 @@ impl Standby {
 
 impl Follower for Standby {
     const COMPLETED: &'static str = "standby-completed";
+    const REHEARSAL: rehearsal::Script = rehearsal::export;
 
     fn program(&mut self, is_last: bool, stage: &mut Stage, random: &mut Random) -> Program {
         // After the end of any other run, the standby expires keys by its own clock.

@@ -84,13 +84,19 @@ impl Databases {
             .collect()
     }
 
-    /// All keys as an RDB file.
-    pub(super) fn save(&self) -> Vec<u8> {
+    /// All keys and these function libraries as an RDB file.
+    pub(super) fn save<'a>(&self, libraries: impl Iterator<Item = &'a Vec<u8>>) -> Vec<u8> {
         const LONG_LENGTH: u8 = 0x80;
+        const LIBRARY: u8 = 0xf5;
         const EXPIRY_MS: u8 = 0xfc;
         const SELECT: u8 = 0xfe;
         const END: u8 = 0xff;
         let mut file = b"REDIS0012".to_vec();
+        for code in libraries {
+            file.extend([LIBRARY, LONG_LENGTH]);
+            file.extend((code.len() as u32).to_be_bytes());
+            file.extend(code);
+        }
         for (number, database) in &self.0 {
             file.extend([SELECT, *number]);
             for key in keys(&database.partition) {

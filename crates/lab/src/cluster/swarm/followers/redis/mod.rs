@@ -12,10 +12,11 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use keypact_data::Partition;
 use keypact_migrate::server::{Credentials, Server as Address};
-use keypact_resp::{Arguments, CommandParser, Limits};
+use keypact_resp::{CommandParser, Limits};
 use keypact_simulator::{MILLISECOND_NS, Random, SECOND_NS};
 
 use self::server::Server;
+use super::application::arguments;
 use super::socket::Pipe;
 use crate::node::disk::WALL_START_MS;
 
@@ -85,6 +86,12 @@ impl Redis {
         self.server.lacks_modules = true;
     }
 
+    /// Makes `KEYSPACE` an unknown command. Otherwise the tools take it for a server with Keypact's Bloom filters.
+    pub(super) fn without_keyspaces(mut self) -> Redis {
+        self.server.lacks_keyspaces = true;
+        self
+    }
+
     /// How a command line names it.
     pub(super) fn server(database: Option<u64>) -> Address {
         Address::new(vec![ADDRESS.to_owned()], Credentials::default(), database)
@@ -92,6 +99,11 @@ impl Redis {
 
     pub(super) fn databases(&self) -> impl Iterator<Item = (u8, &Partition)> {
         self.server.databases()
+    }
+
+    /// The code of each function library.
+    pub(super) fn libraries(&self) -> impl Iterator<Item = &[u8]> {
+        self.server.libraries.values().map(Vec::as_slice)
     }
 
     pub(super) fn accept(&mut self, pipe: Arc<Pipe>) {
@@ -105,8 +117,7 @@ impl Redis {
     pub(super) fn run(&mut self, commands: &[String], now_ns: u64) {
         self.server.expire(wall_ms(now_ns));
         for command in commands {
-            let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-            self.server.execute(APPLICATION, Arguments::from_parts(&words));
+            self.server.execute(APPLICATION, arguments(command));
         }
     }
 

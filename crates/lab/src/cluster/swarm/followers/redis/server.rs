@@ -9,6 +9,7 @@ use keypact_simulator::Random;
 
 use super::databases::Databases;
 use super::replication::Replication;
+use crate::cluster::feeds::change::parse;
 
 #[derive(Default)]
 struct Session {
@@ -25,6 +26,8 @@ struct Session {
 
 pub(super) struct Server {
     databases: Databases,
+    /// Their code, by name.
+    pub(super) libraries: BTreeMap<Vec<u8>, Vec<u8>>,
     replication: Replication,
     sessions: BTreeMap<u64, Session>,
     /// The writes of the command in progress, each with its database.
@@ -36,6 +39,7 @@ pub(super) struct Server {
     /// `MEMORY USAGE` exaggerates by this factor, so that small keys are copied as large ones are.
     size_factor: usize,
     pub(super) lacks_modules: bool,
+    pub(super) lacks_keyspaces: bool,
     /// The Unix time.
     now_ms: u64,
 }
@@ -64,6 +68,7 @@ impl Server {
         Server {
             databases: Databases::default(),
             replication: Replication::new(random.pick(&[1_000, usize::MAX, usize::MAX])),
+            libraries: BTreeMap::new(),
             sessions: BTreeMap::new(),
             writes: Vec::new(),
             event_flags: String::new(),
@@ -71,6 +76,7 @@ impl Server {
             calls: BTreeMap::new(),
             size_factor: random.pick(&[1, 1, 30_000]),
             lacks_modules: false,
+            lacks_keyspaces: false,
             now_ms: 0,
         }
     }
@@ -124,7 +130,8 @@ impl Server {
 
     fn add_replica(&mut self, id: u64, arguments: &Arguments) {
         let (history, next) = (arguments.get(1).unwrap_or_default(), number(arguments, 2).unwrap_or(-1));
-        let bytes = self.replication.synchronize(history, next, || self.databases.save());
+        let bytes =
+            self.replication.synchronize(history, next, || self.databases.save(self.libraries.values()));
         self.session(id).is_replica = true;
         self.session(id).output.extend_from_slice(&bytes);
     }
@@ -162,7 +169,11 @@ impl Server {
             "info" => return Value::bulk(self.info()),
             "client|id" => return Value::Integer(id.cast_signed()),
             "command|info" => return Value::Array(vec![strings(&[argument(2)])]),
-            "function|list" => return strings(&[]),
+            "function|list" | "function|load" | "function|delete" => {
+                return self.function(&name, database, arguments);
+            }
+            "move" => return self.transfer(database, arguments, true),
+            "copy" if argument(3) == b"DB" => return self.transfer(database, arguments, false),
             "pubsub|numsub" => {
                 return Value::Array(vec![Value::bulk(argument(2).to_vec()), Value::Integer(0)]);
             }
@@ -192,8 +203,7 @@ impl Server {
             "multi" => session.queued = Some(Vec::new()),
             "watch" => session.watched.extend(arguments.iter().skip(1).map(|key| (database, key.to_vec()))),
             "client|tracking" => session.is_tracking = true,
-            // Libraries are accepted, but not kept: no check reads them.
-            "client|setname" | "replconf|capa" | "function|load" => {}
+            "client|setname" | "replconf|capa" => {}
             "config|set" => self.event_flags = argument(3).escape_ascii().to_string(),
             "flushdb" | "flushall" | "swapdb" => self.replace_keys(&name, database, arguments),
             _ => return self.access(database, arguments),
@@ -201,8 +211,53 @@ impl Server {
         Value::ok()
     }
 
+    fn function(&mut self, name: &str, database: u8, arguments: Arguments) -> Value {
+        let last = arguments.iter().next_back().unwrap_or_default();
+        match name {
+            "function|load" => {
+                let library =
+                    last.split(u8::is_ascii_whitespace).find_map(|word| word.strip_prefix(b"name="));
+                self.libraries.insert(library.unwrap_or_default().to_vec(), last.to_vec());
+            }
+            "function|delete" => _ = self.libraries.remove(last),
+            _ => {
+                let all = self.libraries.iter();
+                return Value::Array(
+                    all.map(|(name, code)| strings(&[b"library_name", name, b"library_code", code]))
+                        .collect(),
+                );
+            }
+        }
+        self.writes.push((database, arguments));
+        Value::ok()
+    }
+
+    /// Runs `MOVE key database` or `COPY key other DB database REPLACE`.
+    fn transfer(&mut self, database: u8, arguments: Arguments, is_move: bool) -> Value {
+        let key = arguments.get(1).unwrap_or_default();
+        let other = if is_move { key } else { arguments.get(2).unwrap_or_default() };
+        let destination = number(&arguments, if is_move { 2 } else { 4 }).unwrap_or(database);
+        let earlier_writes = self.writes.len();
+        let mut call = |database, words: &[&[u8]]| self.access(database, Arguments::from_parts(words));
+        let payload = call(database, &[b"DUMP", key]);
+        let is_taken = is_move && call(destination, &[b"EXISTS", key]) == Value::Integer(1);
+        let Some(payload) = payload.as_bytes().filter(|_| !is_taken) else { return Value::Integer(0) };
+        let deadline_ms: u64 = parse(&call(database, &[b"PEXPIRETIME", key])).unwrap_or(0);
+        call(
+            destination,
+            &[b"RESTORE", other, deadline_ms.to_string().as_bytes(), payload, b"ABSTTL", b"REPLACE"],
+        );
+        if is_move {
+            call(database, &[b"DEL", key]);
+        }
+        self.writes.truncate(earlier_writes);
+        self.writes.push((database, arguments));
+        Value::Integer(1)
+    }
+
     fn lacks(&self, command: &[u8]) -> bool {
-        self.lacks_modules && (command.starts_with(b"json.") || command.starts_with(b"bf."))
+        let needs_module = command.starts_with(b"json.") || command.starts_with(b"bf.");
+        (self.lacks_modules && needs_module) || (self.lacks_keyspaces && command == b"keyspace")
     }
 
     /// Runs a command on keys.

@@ -1,0 +1,304 @@
+//! Runs a follower again, with a calm cluster of one node to itself.
+//!
+//! The seed's own cluster has the faults, but other workloads share it. Here the application can flush, swap and write to all
+//! databases, and every key is compared after each round, before a later write or a new copy can hide a difference.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use keypact_backup::internal::Protection;
+use keypact_migrate::backup::follow;
+use keypact_migrate::compare::compare;
+use keypact_migrate::copy::{Source, copy};
+use keypact_migrate::failure::Failure;
+use keypact_migrate::feeds::FeedOffer;
+use keypact_migrate::finish::FinishRequest;
+use keypact_migrate::{export, import};
+use keypact_resp::{Value, encode_command};
+use keypact_simulator::{MILLISECOND_NS, Random, Violation};
+
+use super::application::{Application, DATABASES, SOON_MS, arguments};
+use super::contents::Contents;
+use super::new_cluster::Tool;
+use super::redis::Redis;
+use super::{Archive, FollowedBackup, NewCluster};
+use crate::clients::require;
+use crate::cluster::history::items;
+use crate::cluster::swarm::HOUR_MS;
+use crate::exemptions::Exemption;
+use crate::node::disk::WALL_START_MS;
+use crate::node::front::verbatim;
+
+const PROPERTY: &str = "rehearsal-is-exact";
+const ROUNDS: usize = 4;
+const BURSTS_PER_ROUND: usize = 4;
+/// A follower runs this long before each comparison, until one finds no difference.
+const PAUSES_MS: [u64; 5] = [200, 400, 1_200, 4_000, 20_000];
+
+pub(in crate::cluster::swarm) type Script = fn(&mut Rehearsal<'_>) -> Result<(), Violation>;
+
+#[derive(Clone, Copy)]
+enum Side {
+    Redis,
+    Cluster,
+}
+
+pub(in crate::cluster::swarm) struct Rehearsal<'a> {
+    cluster: &'a mut NewCluster,
+    application: Application,
+    /// The database that an import or export follows, unless it follows all.
+    only: Option<u64>,
+}
+
+pub(super) fn run(script: Script, random: Random) -> Result<(), Violation> {
+    NewCluster::with(1, None, random, |cluster| {
+        let only = cluster.random.pick(&[None, None, None, Some(0), Some(1)]);
+        cluster.log(&format!("(a rehearsal, limited to database {only:?})"));
+        let mut rehearsal = Rehearsal { cluster, application: Application::default(), only };
+        rehearsal.prepare()?;
+        script(&mut rehearsal)
+    })
+}
+
+fn require_equal(copy: &Contents, source: &Contents) -> Result<(), Violation> {
+    // An export leaves this key, so that it can resume.
+    let difference = copy.difference(source, || false, |key, _| key == "keypact-export-follow");
+    difference.map_or(Ok(()), |text| Err(Violation::new(PROPERTY, text)))
+}
+
+fn offer() -> FeedOffer {
+    FeedOffer { size: Some("8mb".to_owned()), copy_every: Duration::from_millis(300) }
+}
+
+impl Rehearsal<'_> {
+    fn call(&mut self, commands: &[impl AsRef<str>]) -> Result<Value, Violation> {
+        let node = self.cluster.any_node();
+        let commands = commands.iter().map(|command| {
+            let mut bytes = BytesMut::new();
+            encode_command(&arguments(command.as_ref()).iter().collect::<Vec<_>>(), &mut bytes);
+            verbatim(&bytes)
+        });
+        self.cluster.pipeline(node, 0, commands.collect())
+    }
+
+    fn create_keyspace(&mut self, definition: &str) -> Result<(), Violation> {
+        let reply = self.call(&[format!("KEYSPACE CREATE {definition}")])?;
+        require(!matches!(reply, Value::Error(_)), "tool-succeeds", || format!("{reply:?}"))
+    }
+
+    /// Creates the keyspaces, and fills them with `keypact import`.
+    fn prepare(&mut self) -> Result<(), Violation> {
+        while matches!(self.call(&["DBSIZE"])?, Value::Error(_)) {
+            self.cluster.wait(100)?;
+        }
+        self.create_keyspace("s7 PARTITIONS 2")?;
+        (0..BURSTS_PER_ROUND).try_for_each(|_| self.write(Side::Redis))?;
+        for database in 0..DATABASES {
+            let commands = [format!("SELECT {database}"), "INCR count".to_owned()];
+            self.cluster.redis.run(&commands, self.cluster.now_ns());
+        }
+        self.cluster.wait(SOON_MS + 1)?;
+        let source = Source::Server(Redis::server(None));
+        let report = self.cluster.run(move |target| copy(&source, target.clone(), false, &[]))?;
+        require(report.complete, PROPERTY, || "the first copy is incomplete".to_owned())?;
+        require_equal(&self.contents(Side::Cluster)?, &self.contents(Side::Redis)?)?;
+        self.compare_libraries()
+    }
+
+    fn write(&mut self, side: Side) -> Result<(), Violation> {
+        let now_ns = self.cluster.now_ns();
+        let commands = self.application.draw_burst(now_ns, &mut self.cluster.random);
+        let shown: Vec<String> = commands.iter().map(|command| format!("{command:.60}")).collect();
+        self.cluster.log(&shown.join("; "));
+        match side {
+            Side::Redis => self.cluster.redis.run(&commands, now_ns),
+            Side::Cluster => _ = self.call(&commands)?,
+        }
+        Ok(())
+    }
+
+    fn contents(&mut self, side: Side) -> Result<Contents, Violation> {
+        Ok(match side {
+            Side::Redis => Contents::of(self.cluster.redis.databases()),
+            Side::Cluster => Contents::of(self.cluster.run(Archive::of_cluster)?.snapshot()?.databases()),
+        })
+    }
+
+    fn compare_libraries(&mut self) -> Result<(), Violation> {
+        let reply = self.call(&["FUNCTION LIST WITHCODE"])?;
+        let listed = items(&reply).unwrap_or_default().iter();
+        let codes = listed.filter_map(|library| items(library)?.last()?.as_bytes());
+        require(codes.eq(self.cluster.redis.libraries()), PROPERTY, || {
+            format!("Redis has other libraries than {reply:?}")
+        })
+    }
+
+    fn keep_running(&mut self, tool: &mut Tool<()>, time_ms: u64) -> Result<(), Violation> {
+        (0..time_ms).try_for_each(|_| {
+            require(self.cluster.step(tool)?.is_none(), "tool-succeeds", || "it has ended unasked".to_owned())
+        })
+    }
+
+    /// Writes while the follower runs, and sometimes replaces its process.
+    fn play_round(
+        &mut self,
+        source: Side,
+        tool: &mut Tool<()>,
+        start: &impl Fn(&mut NewCluster) -> Tool<()>,
+    ) -> Result<(), Violation> {
+        for _ in 0..BURSTS_PER_ROUND {
+            self.write(source)?;
+            let pause_ms = self.cluster.random.below(40);
+            self.keep_running(tool, pause_ms)?;
+            if self.cluster.random.chance(50_000) {
+                self.cluster.log("(killed)");
+                std::mem::replace(tool, start(self.cluster)).kill();
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, mut tool: Tool<()>) -> Result<(), Violation> {
+        while !tool.interrupt() {
+            self.keep_running(&mut tool, 1)?;
+        }
+        self.cluster.finish(tool)?.map_err(|failure| Violation::new("tool-succeeds", failure.text))
+    }
+
+    /// Runs an import or export, which must catch up after each round.
+    fn mirror(
+        &mut self,
+        source: Side,
+        target: Side,
+        start: impl Fn(&mut NewCluster) -> Tool<()>,
+    ) -> Result<(), Violation> {
+        if self.cluster.random.chance(400_000) {
+            // It has neither transactions nor a feed, so its keys are copied, and a flush goes key by key.
+            self.create_keyspace("s8 REPLICATION gossip ACKS 0 PARTITIONS 1")?;
+            self.application.has_gossip = true;
+        }
+        let before = self.contents(target)?;
+        let mut tool = start(self.cluster);
+        for _ in 0..ROUNDS {
+            self.play_round(source, &mut tool, &start)?;
+            let mut difference = None;
+            for pause_ms in PAUSES_MS {
+                self.keep_running(&mut tool, pause_ms)?;
+                let expected = self.contents(source)?.within(self.only, &before);
+                let mut copy = self.contents(target)?;
+                copy.restore_deadlines();
+                // The follower keeps its position in such a key.
+                difference = copy.difference(&expected, || false, |key, _| key.starts_with("keypact-"));
+                if difference.is_none() {
+                    break;
+                }
+            }
+            difference.map_or(Ok(()), |text| Err(Violation::new(PROPERTY, text)))?;
+        }
+        // The two sides' clocks differ, so the near deadlines must pass first.
+        self.cluster.wait(SOON_MS + 1)?;
+        self.finish(tool)?;
+        require_equal(&self.contents(target)?, &self.contents(source)?.within(self.only, &before))?;
+        self.compare_libraries()
+    }
+
+    /// `keypact import --compare` must find each differing key. It also sees details that [`Contents`] omits.
+    fn check_comparison(&mut self) -> Result<(), Violation> {
+        let only = self.only;
+        let is_changed = self.cluster.random.chance(500_000);
+        if is_changed {
+            self.write(Side::Cluster)?;
+        }
+        let target = self.contents(Side::Cluster)?;
+        let expected = self.contents(Side::Redis)?.within(only, &target).count_differences(&target) as u64;
+        let found = self
+            .cluster
+            .run(move |target| compare(&Redis::server(None), target, only).map_err(Failure::cannot))?
+            .different;
+        require(found == expected || (is_changed && found > expected), PROPERTY, || {
+            format!("{expected} keys differ, but the comparison reports {found}")
+        })
+    }
+}
+
+pub(super) fn import(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
+    let database = rehearsal.only;
+    let scan = rehearsal.cluster.random.chance(250_000);
+    rehearsal.mirror(Side::Redis, Side::Cluster, |cluster| {
+        cluster.start_follower(move |target, on_start| {
+            let options = import::Options {
+                source: Redis::server(database),
+                target: target.clone(),
+                database,
+                replace: true,
+                scan,
+                allowed_missing: Vec::new(),
+                json: false,
+            };
+            let request = FinishRequest::default();
+            on_start(request.clone())?;
+            import::follow(options, request)
+        })
+    })?;
+    rehearsal.check_comparison()
+}
+
+pub(super) fn export(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
+    let database = rehearsal.only;
+    rehearsal.mirror(Side::Cluster, Side::Redis, |cluster| {
+        cluster.start_follower(move |source, on_start| {
+            let options = export::Options {
+                source: source.clone(),
+                target: Redis::server(database),
+                replace: true,
+                is_service: false,
+                allowed_missing: Vec::new(),
+                json: false,
+            };
+            export::follow(&options, &offer(), on_start)
+        })
+    })
+}
+
+/// The moment after each round must be restored exactly.
+pub(super) fn backup(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
+    let backup = FollowedBackup::new();
+    let start = |cluster: &mut NewCluster| {
+        let files = Arc::clone(&backup.files);
+        let compresses = cluster.random.chance(500_000);
+        cluster.start_follower(move |source, on_start| {
+            let options = follow::Options {
+                source: source.clone(),
+                target: "memory://backup".into(),
+                protection: Protection::None,
+                compresses,
+                rate: 0,
+                offer: offer(),
+                full_every: Duration::ZERO,
+                keep: None,
+                json: false,
+            };
+            follow::run(&options, || files.location(0, true), on_start)
+        })
+    };
+    let mut tool = start(rehearsal.cluster);
+    let mut moments = Vec::new();
+    for _ in 0..ROUNDS {
+        rehearsal.play_round(Side::Cluster, &mut tool, &start)?;
+        rehearsal.keep_running(&mut tool, PAUSES_MS[0])?;
+        let at_ms = WALL_START_MS + HOUR_MS + rehearsal.cluster.now_ns() / MILLISECOND_NS;
+        moments.push((Some(at_ms), rehearsal.contents(Side::Cluster)?));
+    }
+    rehearsal.write(Side::Cluster)?;
+    rehearsal.finish(tool)?;
+    moments.push((None, rehearsal.contents(Side::Cluster)?));
+    for (at_ms, expected) in moments {
+        rehearsal.cluster.log(&format!("(restoring the moment {at_ms:?})"));
+        let restored = backup.restore(at_ms)?;
+        if !Exemption::MomentInGap.applies(restored.is_none() && at_ms.is_some()) {
+            require_equal(&restored.unwrap_or_default(), &expected)?;
+        }
+    }
+    Ok(())
+}
