@@ -8,7 +8,8 @@
 //! - A range partition takes care of its splits.
 //! - `default` takes care of new keyspaces, because it is part of every command that can miss one.
 //!
-//! A node that knows of a creation but not of its end passes this check, so it confirms its catalog first (`router/connection.rs`).
+//! A node that knows of a creation but not of its end passes this check, so it confirms its catalog first (`router/connection.rs`,
+//! `transaction/driver.rs`).
 
 use keypact_data::Partition;
 

@@ -2,7 +2,7 @@
 
 use keypact_resp::Value;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, command};
 use crate::catalog::KeyspaceState;
 use crate::{CATALOG, DEFAULT};
 
@@ -107,4 +107,23 @@ fn a_node_that_has_missed_the_end_of_a_creation_does_not_answer_for_the_whole_da
     );
     setup.assert_refused(&["FLUSHDB", "DBSIZE"]);
     setup.assert_flushed(0, "FLUSHDB");
+}
+
+/// With a second keyspace, `EXEC` goes straight to a transaction's driver. It arrives before the follower has caught up.
+#[test]
+fn a_transaction_does_not_miss_a_keyspace_whose_creation_has_ended() {
+    let mut setup = Setup::new();
+    let Setup { controller, leader, follower, .. } = setup;
+    assert_eq!(setup.cluster.call(controller, 1, "KEYSPACE CREATE old"), Value::ok());
+    setup.cluster.ask(controller, 1, "KEYSPACE CREATE new");
+    setup.step_until(|setup| !setup.cluster.nodes[&leader].partition().owns(b"new:key"));
+    setup.cut_off(vec![follower]);
+    setup.step_until(|setup| setup.state_at(controller) == Some(KeyspaceState::Active));
+    assert_eq!(setup.cluster.call(controller, 2, "SET new:key v"), Value::ok());
+    assert_eq!(setup.state_at(follower), Some(KeyspaceState::Creating));
+
+    setup.cut_off(Vec::new());
+    let asked = setup.cluster.ask_together(follower, 1, ["MULTI", "DBSIZE", "EXEC"].map(command).into());
+    setup.cluster.until_told(&asked);
+    assert_eq!(setup.cluster.answer(asked[2]), Some(&Value::Array(vec![Value::Integer(1)])));
 }

@@ -12,7 +12,7 @@ use super::computation::Computed;
 use super::link::live_leader;
 use super::marker::{Finding, Marker};
 use super::message::{AttemptId, Response};
-use super::plan::Obstacle;
+use super::plan::{Obstacle, covers_keyspace};
 use super::planning::{self, Planned};
 use super::shares::Shares;
 use super::{Common, tag};
@@ -180,8 +180,22 @@ impl Driver {
         is_late.then(|| Ending::Aborted(cx.no_leader_error(group)))
     }
 
+    /// Whether it covers a database in which a new keyspace may be in use already, although the local catalog has no route to it.
+    fn may_miss_keyspace(&self, cx: &Services<'_>) -> bool {
+        let is_write = || self.request.commands.iter().any(|(_, command)| command.spec().is_write());
+        // An edge may stay offline, so its reads do not wait.
+        cx.catalog().is_creating_keyspace()
+            && cx.catalog_confirmed_ns() < Some(self.arrived_ns)
+            && covers_keyspace(&self.request)
+            && (!cx.options().location.is_edge() || is_write())
+    }
+
     /// The error is a group that must have a leader first.
     fn start(&mut self, cx: &mut Services<'_>, common: &mut Common) -> Result<Option<Ending>, GroupId> {
+        if self.may_miss_keyspace(cx) {
+            cx.confirm_catalog();
+            return Err(CATALOG);
+        }
         let Some(plan) = planning::obtain(cx, self.id.driver, &self.request, self.planned.take()) else {
             self.state = State::Planning;
             return Ok(None);
