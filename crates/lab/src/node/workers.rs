@@ -87,6 +87,11 @@ impl WorkerModel {
         WorkerModel { stall_max_ns: 0, job_timeout_ms: None, ..self }
     }
 
+    /// The same, but short writes fit one entry, as they do on a server.
+    pub(crate) fn with_whole_entries(self) -> WorkerModel {
+        WorkerModel { entry_part_bytes: None, ..self }
+    }
+
     pub(crate) fn install(self, disks: &mut [NodeDisk]) {
         disks.iter_mut().for_each(|disk| disk.workers = self);
     }

@@ -83,6 +83,8 @@ impl StandingFault {
         }
         if setup.clients.director().stage().borrow().variations.has_slow_disks {
             setup.swarm.safety_ns = SECOND_NS;
+            // In parts of 16 bytes, a short script would need as many syncs as one that writes many megabytes.
+            setup.disks.iter_mut().for_each(|disk| disk.workers = disk.workers.with_whole_entries());
             for (options, _) in &mut setup.configs {
                 options.config.disk_hang_ms = SLOW_DISK_HANG_MS;
                 // A write behind scripts waits for several commits in turn.
