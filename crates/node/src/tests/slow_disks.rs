@@ -136,6 +136,33 @@ fn the_first_transaction_has_time_to_create_its_coordinator() {
 }
 
 #[test]
+fn slow_disks_extend_the_retries_of_a_transaction_that_meets_a_full_log() {
+    let (mut cluster, group) = cluster_with(3, "raft", |options| {
+        options.command_timeout_ms = 10_000;
+        options.config.value_limit_bytes = 1_000;
+        options.config.checkpoint_after_bytes = 100_000;
+        options.config.tail_limit_bytes = 262_144;
+    });
+    cluster.worlds.values_mut().for_each(|world| world.checkpoints_hang = true);
+    let leader = leadership(&cluster, group).1;
+    for _ in 0..40 {
+        cluster.ask(leader, 3, &format!("SET k:filler {}", "v".repeat(10_000)));
+        cluster.advance(STEP_MS);
+    }
+    let mut slow =
+        SlowCluster { cluster, group, slow: vec![1, 2, 3], sync_ms: 1_000, running: BTreeMap::new() };
+    let asked_ns = slow.cluster.now_ns;
+    let asked = slow.cluster.ask(1, 2, "MSET k:a 1 b 1");
+    while slow.cluster.answer(asked).is_none() {
+        assert!(slow.cluster.now_ns < asked_ns + 30_000 * MS, "the retries never end");
+        // Idle disks would soon count as fast again.
+        assert_eq!(slow.call(1, "SET c 1"), "+OK");
+    }
+    assert_eq!(slow.cluster.told(asked), "-TRYAGAIN");
+    assert!(slow.cluster.now_ns > asked_ns + 15_000 * MS, "the retries ended early");
+}
+
+#[test]
 fn transactions_and_manual_failovers_end_on_slow_disks() {
     for replication in &LED[..3] {
         let mut slow = SlowCluster::new(replication, 2_500);

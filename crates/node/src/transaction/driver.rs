@@ -24,7 +24,7 @@ use crate::{CATALOG, errors};
 
 /// The pause before a retry doubles up to 2 to this power, in milliseconds.
 const BACKOFF_DOUBLINGS: u16 = 5;
-/// From this many failed attempts on, progress no longer extends the deadline, which then counts from the first failure.
+/// From this many failed attempts on, only slow disks extend the deadline, which otherwise counts from the first failure.
 const FAILURES_MAX: u16 = 5;
 
 /// Waiting for a relocation's fence extends the deadline for this long, like that of a held command.
@@ -300,6 +300,13 @@ impl Driver {
         cx.now_ns() > self.progress_ns + cx.options().command_timeout_ms * MS
     }
 
+    /// A transaction logs several records in turn. Slow disks may need until this time for them, which counts as progress.
+    fn synced_ns(&self, cx: &Services<'_>) -> u64 {
+        let factor = if self.needs_coordinator { COORDINATOR_PATIENCE_FACTOR } else { 1 };
+        let patience_ms = (factor * cx.peers().delays.patience_ms()).min(2 * cx.options().command_timeout_ms);
+        self.arrived_ns + patience_ms * MS
+    }
+
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, common: &mut Common) {
         self.progress_ns = self.progress_ns.max(match &self.state {
             State::Locked(attempt) => attempt.progress_ns(cx, |times| times.leader_ns),
@@ -308,11 +315,7 @@ impl Driver {
             State::InDoubt(attempt) => attempt.marker.as_ref().map_or(0, |marker| marker.progress_ns(cx)),
             State::Waiting { .. } | State::Planning | State::Done => 0,
         });
-        // A transaction logs several records in turn, so the time that slow disks need for them counts as progress.
-        let factor = if self.needs_coordinator { COORDINATOR_PATIENCE_FACTOR } else { 1 };
-        let patience_ms = (factor * cx.peers().delays.patience_ms()).min(2 * cx.options().command_timeout_ms);
-        let synced_ns = self.arrived_ns + patience_ms * MS;
-        self.progress_ns = self.progress_ns.max(synced_ns.min(cx.now_ns()));
+        self.progress_ns = self.progress_ns.max(self.synced_ns(cx).min(cx.now_ns()));
         if self.progress_ns > self.arrived_ns {
             cx.client(self.caller.session).note_progress(self.progress_ns);
         }
@@ -347,9 +350,11 @@ impl Driver {
 
     /// Counts a failed attempt. Returns whether to stop retrying.
     fn note_failure(&mut self, cx: &Services<'_>) -> bool {
+        let synced_ns = self.synced_ns(cx);
         let (count, first_ns) = self.failures.get_or_insert((0, cx.now_ns()));
         *count = count.saturating_add(1);
-        *count >= FAILURES_MAX && cx.now_ns() > *first_ns + cx.options().command_timeout_ms * MS
+        *count >= FAILURES_MAX
+            && cx.now_ns() > synced_ns.max(*first_ns) + cx.options().command_timeout_ms * MS
     }
 
     fn time_out(&self, cx: &mut Services<'_>) -> Ending {
