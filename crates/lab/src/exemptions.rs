@@ -145,6 +145,8 @@ exemptions! {
         "`EXEC` also aborts if `WATCH` returned an error, a [keyspace change](../operate/changing-keyspaces.md) paused or moved a watched key";
 
     // Availability and recovery.
+    Overloaded, "overloaded", "reference/errors.md",
+        "The partition or [node](../operate/capacity.md#overload) is overloaded";
     InFlightOnFailedLink, "in-flight-on-failed-link", "build/clients.md",
         "Writes in flight on the failed link are treated as in a failover";
     BeyondSurvivingLogs, "beyond-surviving-logs", "operate/backup.md",

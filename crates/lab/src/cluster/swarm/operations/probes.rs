@@ -11,6 +11,7 @@
 use std::collections::VecDeque;
 
 use keypact_protocol::NodeId;
+use keypact_resp::Value;
 use keypact_simulator::{MILLISECOND_NS, SECOND_NS, Violation};
 
 use super::standing_faults::StandingFault;
@@ -86,10 +87,16 @@ impl Trial {
         client.call_in(probe.keyspaces[0].database, (), commands, timeout_ns);
     }
 
-    fn answered(&mut self, index: usize, answer: &Answer) -> Result<(), Violation> {
+    fn answered(&mut self, index: usize, answer: &Answer, is_overloaded: bool) -> Result<(), Violation> {
         let Trial { fault, began_ns, spared, probes } = self;
         let probe = &mut probes[index];
         if let Some(error) = answer.error() {
+            // A plain write queues for memory, but a transaction needs room in all its partitions at once.
+            let is_refused = matches!(error, Value::Error(error) if error.code == "TRYAGAIN");
+            if Exemption::Overloaded.applies(is_overloaded && is_refused && probe.keyspaces.len() > 1) {
+                probe.is_done = true;
+                return Ok(());
+            }
             // The connection breaks at the deadline.
             let may_retry = !answer.is_broken && !matches!(fault, StandingFault::SlowDisks { .. });
             return require(may_retry && is_unavailable(error), "served-during-fault", || {
@@ -187,7 +194,7 @@ impl Workload for Probes {
 
     fn answered(&mut self, client: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
         if let Some(trial) = &mut self.trial {
-            return trial.answered(client.index, &answer);
+            return trial.answered(client.index, &answer, self.stage.borrow().is_overloaded);
         }
         let deadline_ns = *self.recovering_since_ns.get_or_insert(answer.sent_ns) + RECOVERY_NS;
         match layouts::read_redundant(&answer.replies) {

@@ -83,6 +83,9 @@ impl StandingFault {
         }
         if setup.clients.director().stage().borrow().variations.has_slow_disks {
             setup.swarm.safety_ns = SECOND_NS;
+            let has_tiny_budget =
+                setup.configs.iter().any(|(options, _)| options.memory_budget_bytes.is_some());
+            setup.clients.director().stage().borrow_mut().is_overloaded = has_tiny_budget;
             // In parts of 16 bytes, a short script would need as many syncs as one that writes many megabytes.
             setup.disks.iter_mut().for_each(|disk| disk.workers = disk.workers.with_whole_entries());
             for (options, _) in &mut setup.configs {
