@@ -193,6 +193,10 @@ pub(super) struct Stage {
     pub(super) fallback_from_ns: std::collections::BTreeMap<NodeId, Option<u64>>,
     /// By node, the keyspace and name of each entry at which one of its replicas has stopped.
     pub(super) stops: std::collections::BTreeMap<NodeId, Vec<String>>,
+    /// By keyspace name, when a node last ran with such a replica.
+    pub(super) last_stop_ns: std::collections::BTreeMap<String, u64>,
+    /// The node that has such a replica and a damaged disk, from which it may be unable to reload.
+    pub(super) stopped_on_damaged_disk: Option<NodeId>,
     pub(super) backups: Vec<Backup>,
     pub(super) counters: Counters,
 }
@@ -243,6 +247,13 @@ impl Stage {
 
     pub(super) fn is_intact(&self, site: Site) -> bool {
         self.site(site.at) == site && !self.keyspace(site).is_being_reset()
+    }
+
+    /// Whether a bug kept a replica of the site's keyspace stopped at or after that time.
+    pub(super) fn was_stopped(&self, site: Site, since_ns: u64) -> bool {
+        let keyspace = self.keyspace(site);
+        let was_stopped = |name: &str| self.last_stop_ns.get(name) >= Some(&since_ns);
+        was_stopped(&keyspace.name) || (keyspace.may_have_left && was_stopped("default"))
     }
 
     /// The beginning of keys that stay in one partition. `position` is 0 to 3, and decides their side of a split.

@@ -14,7 +14,7 @@ use keypact_data::containment::Panic;
 use keypact_node::internal::health::stopped_entries;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
-use keypact_simulator::{Observer, Violation};
+use keypact_simulator::{MILLISECOND_NS, Observer, Outage, Violation};
 
 use crate::clients::{self, Answer, WholeNode, Workload, require, unexpected};
 use crate::cluster::ClusterProcess;
@@ -27,6 +27,7 @@ type Client<'a> = clients::Client<'a, Purpose>;
 const OPERATOR: usize = 1;
 /// Each of these writes stops a partition for a while, so more would leave the other workloads little to check.
 const LASTING_PANICS_MAX: u32 = 2;
+const RESTART_NS: u64 = 100 * MILLISECOND_NS;
 const SCRIPT: &str = "redis.call('sadd',KEYS[1],'undone');redis.call('panic.write',KEYS[1],'failed')";
 
 pub(in crate::cluster::swarm) enum Purpose {
@@ -127,13 +128,22 @@ impl Workload for Panics {
 
     fn answered(
         &mut self,
-        _: &mut Client<'_>,
+        client: &mut Client<'_>,
         purpose: Purpose,
         mut answer: Answer,
     ) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
         match purpose {
-            Purpose::Refusal => stage.counters.add("entry-refused", answer.last().is_ok().into()),
+            Purpose::Refusal => {
+                stage.counters.add("entry-refused", answer.last().is_ok().into());
+                // Only a damaged disk explains why one replica stays behind the others, so no other node is restarted.
+                if let Value::Error(error) = answer.last()
+                    && error.message.contains("restart or replace the nodes")
+                    && let Some(node) = stage.stopped_on_damaged_disk.take()
+                {
+                    client.controls.outage_at(client.now_ns, Outage::Down, vec![node], RESTART_NS);
+                }
+            }
             Purpose::Failing(_) if *answer.last() == Value::Error(Panic::REPLY) => {
                 stage.counters.add("panic-answered", 1)
             }
@@ -183,16 +193,21 @@ pub(crate) struct StopWatch(pub(in crate::cluster::swarm) Shared);
 impl Observer<ClusterProcess> for StopWatch {
     fn stepped(
         &mut self,
-        _: u64,
+        now_ns: u64,
         id: NodeId,
         process: &ClusterProcess,
-        _: &NodeDisk,
+        disk: &NodeDisk,
     ) -> Result<(), Violation> {
+        let stage = &mut *self.0.borrow_mut();
         let names = stopped_entries(process.node()).into_iter().filter_map(|entry| {
             let replica = process.data_replicas().find(|replica| replica.group == entry.group)?;
+            stage.last_stop_ns.insert(replica.keyspace.clone(), now_ns);
             Some(format!("{} {}", replica.keyspace, entry.name()))
         });
-        self.0.borrow_mut().stops.insert(id, names.collect());
+        stage.stops.insert(id, names.collect());
+        if disk.is_damaged() {
+            stage.stopped_on_damaged_disk = (!stage.stops[&id].is_empty()).then_some(id);
+        }
         Ok(())
     }
 

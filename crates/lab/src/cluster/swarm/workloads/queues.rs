@@ -258,7 +258,9 @@ impl Workload for Queues {
                 let counter = if self.uses_streams { "entry-consumed" } else { "blocked-client-served" };
                 stage.counters.add(counter, queue.take_jobs(reply, answer.sent_ns)? as u64);
                 let is_late = answer.now_ns >= answer.sent_ns + (BLOCK_MS + 100) * MILLISECOND_NS;
-                if reply.is_null() && !Exemption::LateTimeout.applies(is_late) {
+                // A stopped partition refuses the last attempt at once, so that timeout is punctual.
+                let is_stopped = stage.was_stopped(site, answer.sent_ns + BLOCK_MS * MILLISECOND_NS);
+                if reply.is_null() && !Exemption::LateTimeout.applies(is_late || is_stopped) {
                     queue.timeouts_ns.push(answer.sent_ns..answer.now_ns);
                 }
             }
