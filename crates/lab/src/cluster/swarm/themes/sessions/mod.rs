@@ -129,7 +129,8 @@ mod tests {
     #[test]
     fn every_command_without_keys_is_in_a_dialogue() {
         let mut missing = Sessions.counters();
-        for dialogue in [FIRST, ORDINARY, LAST].concat() {
+        let rules = permissions::draw_dialogue(&mut Random::new(1));
+        for dialogue in [FIRST, ORDINARY, LAST, &[("random rules", &rules)]].concat() {
             for line in script::expand(dialogue, &mut Random::new(1)) {
                 let sent = script::Exchange::parse(&line.text)
                     .map(|exchange| exchange.encode().1)
