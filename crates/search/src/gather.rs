@@ -10,7 +10,7 @@ use keypact_data::internal::handlers::*;
 use crate::definition::Definition;
 use crate::hits::{FIELDS, Search};
 use crate::page::Page;
-use crate::part::{self, KEYS_PER_ROUND, Purpose, Request};
+use crate::part::{self, Format, KEYS_PER_ROUND, Purpose, Request};
 use crate::words::Fallible;
 use crate::{Account, QueryMemory, info, rows};
 
@@ -155,10 +155,11 @@ impl Gather {
     }
 
     fn begin(&mut self, command: &Command, partitions: usize) -> Fallible<Awaited> {
+        let format = Format::of_allowance(self.allowance_bytes);
         let request = match command.spec().name {
             "ft.info" => return Ok(Awaited::Info),
             "ft.dropindex" => return self.definition.check_access(command, true).map(|()| Awaited::Keys),
-            _ => Request::parse(command, &self.definition, &self.account)?,
+            _ => Request::parse(command, &self.definition, format, &self.account)?,
         };
         self.timeout_ms = request.query().timeout_ms;
         Ok(if partitions > 1 && request.needs_statistics() {

@@ -9,6 +9,7 @@ use keypact_data::Command;
 use keypact_data::internal::handlers::*;
 
 use crate::definition::Definition;
+use crate::part::Format;
 use crate::query::options::Options;
 use crate::query::{Query, parse};
 use crate::reader::{DOCUMENT_NS, Reader};
@@ -54,9 +55,14 @@ pub(crate) struct Search {
 }
 
 impl Search {
-    pub(crate) fn parse(command: &Command, definition: &Definition, account: &Account) -> Fallible<Search> {
+    pub(crate) fn parse(
+        command: &Command,
+        definition: &Definition,
+        format: Format,
+        account: &Account,
+    ) -> Fallible<Search> {
         let words = &mut Words::new(command.arguments(), 3);
-        let mut options = Options::new(definition, account);
+        let mut options = Options::new(definition, format, account);
         let mut offset = 0;
         let mut limit = 10;
         let mut has_scores = false;

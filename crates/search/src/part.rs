@@ -39,6 +39,29 @@ pub(crate) enum Purpose {
     Fetch,
 }
 
+/// What the nodes of a cluster can exchange. The client's node and the partitions each parse a query, and must agree on its statistics and rows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// Any other node may be of the release that has only cluster version 4.
+    Version4,
+    Version5,
+}
+
+impl Format {
+    /// Only the parts of version 5 have an allowance.
+    pub(crate) fn of_allowance(allowance_bytes: Option<usize>) -> Format {
+        if allowance_bytes.is_some() { Format::Version5 } else { Format::Version4 }
+    }
+
+    /// Refuses a feature that the nodes of version 4 do not know.
+    pub(crate) fn require_version_5(self, feature: &str) -> Fallible<()> {
+        match self {
+            Format::Version4 => Err(ErrorReply::err(format!("{feature} needs cluster version 5"))),
+            Format::Version5 => Ok(()),
+        }
+    }
+}
+
 /// A parsed `FT.SEARCH` or `FT.AGGREGATE`.
 pub(crate) enum Request {
     Search(Search),
@@ -46,12 +69,19 @@ pub(crate) enum Request {
 }
 
 impl Request {
-    pub(crate) fn parse(command: &Command, definition: &Definition, account: &Account) -> Fallible<Request> {
+    pub(crate) fn parse(
+        command: &Command,
+        definition: &Definition,
+        format: Format,
+        account: &Account,
+    ) -> Fallible<Request> {
         // This covers copies and lists of the arguments. The parsers charge for what can be much larger than its text.
         account.add(2 * command.encoded_len() + 96 * command.arguments().len())?;
         match command.spec().name {
-            "ft.search" => Search::parse(command, definition, account).map(Request::Search),
-            "ft.aggregate" => Aggregation::parse(command, definition, account).map(Request::Aggregation),
+            "ft.search" => Search::parse(command, definition, format, account).map(Request::Search),
+            "ft.aggregate" => {
+                Aggregation::parse(command, definition, format, account).map(Request::Aggregation)
+            }
             _ => Err(MALFORMED),
         }
     }
@@ -215,7 +245,8 @@ impl Question {
         reader.charge(Request::parse_ns(&command, reader.definition))?;
         let input = argument(arguments, 2);
         let statistics = || input.chunks(8).map(|number| u64_at(number, 0)).collect::<Vec<_>>();
-        match (Request::parse(&command, reader.definition, reader.account)?, purpose) {
+        let format = Format::of_allowance(self.allowance_bytes());
+        match (Request::parse(&command, reader.definition, format, reader.account)?, purpose) {
             (request, Purpose::Statistics) => {
                 Ok(array(request.query().statistics(reader)?.into_iter().map(unsigned)))
             }

@@ -9,6 +9,7 @@ use super::group::{Grouping, Reducer};
 use super::{Aggregation, Column, Input, Stage};
 use crate::Account;
 use crate::definition::Definition;
+use crate::part::Format;
 use crate::query::options::Options;
 use crate::query::{Query, parse};
 use crate::request::{Property, aliased, unknown_property, without_at};
@@ -37,11 +38,12 @@ impl Aggregation {
     pub(crate) fn parse(
         command: &Command,
         definition: &Definition,
+        format: Format,
         account: &Account,
     ) -> Fallible<Aggregation> {
         require(command.arguments().len() <= ARGUMENTS_MAX, "FT.AGGREGATE can have 8192 arguments")?;
         let words = &mut Words::new(command.arguments(), 3);
-        let mut options = Options::new(definition, account);
+        let mut options = Options::new(definition, format, account);
         let mut steps = Vec::new();
         let mut has_cursor = false;
         let mut has_scores = false;

@@ -7,12 +7,14 @@ use keypact_data::internal::handlers::*;
 
 use crate::account::Account;
 use crate::definition::Definition;
+use crate::part::Format;
 use crate::query::score::{SCORERS, Scorer};
 use crate::text::Analyzer;
 use crate::words::{Fallible, count, counted, lookup, unsupported};
 
 /// How a query's text is read, and the conditions that are given beside it.
 pub(crate) struct Options<'a> {
+    pub(crate) format: Format,
     pub(crate) account: &'a Account,
     /// It is 0 without a limit.
     pub(crate) timeout_ms: u64,
@@ -31,8 +33,9 @@ pub(crate) struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    pub(crate) fn new(definition: &Definition, account: &'a Account) -> Options<'a> {
+    pub(crate) fn new(definition: &Definition, format: Format, account: &'a Account) -> Options<'a> {
         Options {
+            format,
             account,
             timeout_ms: 0,
             dialect: 1,

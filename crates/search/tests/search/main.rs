@@ -1,0 +1,4 @@
+//! Tests of indexes and queries, without a node.
+
+mod harness;
+mod queries;
