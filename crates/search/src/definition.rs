@@ -74,6 +74,7 @@ pub struct Definition {
     command: Command,
     id: u64,
     paths_bytes: usize,
+    needs_version_5: bool,
     pub(crate) kind: Kind,
     prefixes: Vec<Vec<u8>>,
     pub(crate) hints: Vec<&'static str>,
@@ -138,6 +139,7 @@ impl Definition {
             id: xxhash_rust::xxh3::xxh3_64(&command.to_bytes()),
             command: command.clone(),
             paths_bytes: 0,
+            needs_version_5: false,
             kind: Kind::Hash,
             prefixes: Vec::new(),
             hints: Vec::new(),
@@ -202,6 +204,11 @@ impl Definition {
     /// A hash of the whole definition. Equal definitions give equal indexes, so it identifies one.
     pub fn id(&self) -> u64 {
         self.id
+    }
+
+    /// Whether it has an option that a node of cluster version 4 cannot parse. Such a node would not know the index.
+    pub fn needs_version_5(&self) -> bool {
+        self.needs_version_5
     }
 
     /// About the memory that it takes at each node, together with its row in the catalog.

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use keypact_data::acl::User;
 use keypact_data::backup::{Reader, Sink, needs_upgrade};
+use keypact_data::containment::contain;
 use keypact_data::internal::PLAIN_VALUE_BYTES;
 use keypact_data::{Command, Family};
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
+use keypact_search::Row;
 
 use super::layout::{self, TABLES};
 use super::marker::Scope;
@@ -128,6 +130,12 @@ impl Sink for Dividing<'_> {
         }
         if table == Table::Indexes && !self.catalog.supports(crate::catalog::Feature::Indexes) {
             return Err(ErrorReply::err("the backup has search indexes; upgrade all nodes first"));
+        }
+        if table == Table::Indexes
+            && !self.catalog.supports(Feature::IndexOptions)
+            && let Ok(Some(Row::Index(definition))) = contain(|| Row::decode(&value.to_vec().into()))
+        {
+            self.catalog.check_index(&definition)?;
         }
         let size = key.len() + value.len() + ROW_BYTES;
         self.state.rows_bytes += size;

@@ -9,7 +9,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 use keypact_search::{Definition, Row};
 
-use super::{Catalog, Replication, Table};
+use super::{Catalog, Feature, Replication, Table};
 
 pub(crate) fn index_key(database: u8, name: &[u8]) -> Bytes {
     [&[database], name].concat().into()
@@ -116,6 +116,18 @@ impl Catalog {
     pub(crate) fn has_indexes(&self, database: Option<u8>) -> bool {
         self.records(Table::Indexes)
             .any(|(key, _)| database.is_none_or(|database| key.starts_with(&[database])))
+    }
+
+    /// Refuses a definition that some member could not parse.
+    pub(crate) fn check_index(&self, definition: &Definition) -> Result<(), ErrorReply> {
+        if definition.needs_version_5() && !self.supports(Feature::IndexOptions) {
+            let name = super::quoted(definition.name());
+            return Err(ErrorReply::new(
+                "UNSUPPORTED",
+                format!("an option of index {name} needs cluster version 5: upgrade all nodes first"),
+            ));
+        }
+        Ok(())
     }
 
     /// The groups that can hold keys of an index. It fails if one of them can hold hashes that no replica indexes.

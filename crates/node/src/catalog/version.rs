@@ -179,6 +179,8 @@ features! {
     Indexes = 4,
     /// A search fetches only its page's fields, partitions state the sizes of their answers, and a node says when it abandons a query.
     BoundedQueries = 5,
+    /// Definitions of indexes with options that version 4 cannot parse.
+    IndexOptions = 5,
     /// Commands with the version 5 mark, which also carries their headroom.
     Version5Commands = 5,
     /// A node that is short of memory pauses its peers' large replies, and servers take turns with large writes.

@@ -142,6 +142,7 @@ impl<'a> Plan<'a> {
 
     fn define(&mut self, definition: Definition) -> Result<(), ErrorReply> {
         definition.check_access(self.command, false)?;
+        self.catalog.check_index(&definition)?;
         self.catalog.groups_of_index(self.database, &definition)?;
         if !self.indexes.fit_with((self.database, &definition), self.catalog, self.limit_bytes) {
             return Err(ErrorReply::fixed(
