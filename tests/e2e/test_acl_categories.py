@@ -11,6 +11,7 @@ MODULES = {
     "search read": "ft.search ft.aggregate",
     "search slow admin": "ft._list",
     "search write slow dangerous": "ft.dropindex",
+    "search read slow dangerous": "ft.tagvals",
     "bloom write fast": "bf.reserve",
     "bloom write": "bf.add bf.madd bf.insert bf.loadchunk",
     "bloom read fast": "bf.info bf.card",

@@ -1,5 +1,6 @@
 //! What `FT.CREATE` says about an index. The catalog stores the encoded command itself, and for an alias its `FT.ALIASADD`.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -7,7 +8,9 @@ use keypact_data::Command;
 use keypact_data::internal::handlers::*;
 use keypact_data::internal::values::Kind;
 
-use crate::source::Locator;
+use crate::chinese;
+use crate::shape::{self, Coordinates};
+use crate::source::{Locator, Source};
 use crate::text::Analyzer;
 use crate::vector::Space;
 use crate::words::{Fallible, counted, lookup, real, unsupported};
@@ -82,6 +85,9 @@ pub struct Definition {
     pub(crate) score: f64,
     pub(crate) score_field: Option<Locator>,
     pub(crate) analyzer: Analyzer,
+    pub(crate) language_field: Option<Locator>,
+    /// The field of a hash that `WITHPAYLOADS` returns.
+    pub(crate) payload_field: Option<Locator>,
     pub(crate) fields: Vec<Field>,
 }
 
@@ -98,6 +104,7 @@ pub(crate) enum FieldKind {
     Text { weight: f64 },
     Numeric,
     Geo,
+    Shape(Coordinates),
     Vector(Space),
 }
 
@@ -108,6 +115,7 @@ impl FieldKind {
             FieldKind::Text { .. } => "TEXT",
             FieldKind::Numeric => "NUMERIC",
             FieldKind::Geo => "GEO",
+            FieldKind::Shape(_) => "GEOSHAPE",
             FieldKind::Vector(_) => "VECTOR",
         }
     }
@@ -146,6 +154,8 @@ impl Definition {
             score: 1.0,
             score_field: None,
             analyzer: Analyzer::default(),
+            language_field: None,
+            payload_field: None,
             fields: Vec::new(),
         };
         let words = &mut Words::new(command.arguments(), 2);
@@ -158,6 +168,7 @@ impl Definition {
             if definition.field(&field.name).is_some() {
                 return Err(ErrorReply::err(format!("Duplicate field in schema - {}", quoted(&field.name))));
             }
+            definition.needs_version_5 |= matches!(field.kind, FieldKind::Shape(_));
             definition.fields.push(field);
         }
         Ok(definition)
@@ -174,6 +185,7 @@ impl Definition {
 
     fn parse_options(&mut self, words: &mut Words<'_>, paths_bytes_max: usize) -> Fallible<()> {
         let mut score_field = None;
+        let mut language_field = None;
         while !words.flag("schema") {
             let word = words.next().ok_or(error("No schema found"))?;
             match &word.to_ascii_lowercase()[..] {
@@ -184,6 +196,8 @@ impl Definition {
                 b"prefix" => self.prefixes.extend(counted(words)?.into_iter().map(<[u8]>::to_vec)),
                 b"score" => self.score = real(words.value()?)?,
                 b"score_field" => score_field = Some(words.value()?),
+                b"payload_field" => self.payload_field = Some(Locator::of_hash(words.value()?)),
+                b"language_field" => language_field = Some(words.value()?),
                 b"language" => self.analyzer.set_language(words.value()?)?,
                 b"stopwords" => self.analyzer.set_stop_words(&counted(words)?),
                 _ => self.hints.push(
@@ -197,6 +211,9 @@ impl Definition {
         if self.prefixes.is_empty() {
             self.prefixes.push(Vec::new());
         }
+        self.language_field = language_field.map(|name| self.locator(name, paths_bytes_max)).transpose()?;
+        self.needs_version_5 |=
+            self.analyzer.needs_version_5() || language_field.is_some() || self.payload_field.is_some();
         self.score_field = score_field.map(|name| self.locator(name, paths_bytes_max)).transpose()?;
         require((0.0..=1.0).contains(&self.score), "SCORE must be between 0 and 1")
     }
@@ -245,6 +262,39 @@ impl Definition {
         }
     }
 
+    /// Whether its documents can be in Chinese.
+    pub fn needs_dictionary(&self) -> bool {
+        self.analyzer.is_chinese() || self.language_field.is_some()
+    }
+
+    /// The estimated time of [`Definition::load_dictionary`].
+    pub(crate) fn dictionary_ns(&self) -> u64 {
+        if self.needs_dictionary() { chinese::load_ns() } else { 0 }
+    }
+
+    pub(crate) fn load_dictionary(&self) {
+        if self.needs_dictionary() {
+            chinese::load();
+        }
+    }
+
+    /// The analyzer for a document's own language. As in Redis, an unknown one stands for that of the index.
+    pub(crate) fn analyzer_of(&self, source: &Source<'_>) -> Cow<'_, Analyzer> {
+        let own = self.language_field.as_ref().and_then(|locator| {
+            let mut analyzer = self.analyzer.clone();
+            analyzer.set_language(source.string(locator)?).ok().map(|()| analyzer)
+        });
+        own.map_or(Cow::Borrowed(&self.analyzer), Cow::Owned)
+    }
+
+    /// Whether replies leave out the field of this name, because it has the document's score, language or payload.
+    pub(crate) fn hides(&self, name: &[u8]) -> bool {
+        [&self.score_field, &self.language_field, &self.payload_field]
+            .into_iter()
+            .flatten()
+            .any(|locator| locator.text == name)
+    }
+
     /// The position of the field that queries call `name`.
     pub(crate) fn field(&self, name: &[u8]) -> Option<usize> {
         self.fields.iter().position(|field| field.name == name)
@@ -262,6 +312,11 @@ impl Field {
             b"text" => FieldKind::Text { weight: 1.0 },
             b"numeric" => FieldKind::Numeric,
             b"geo" => FieldKind::Geo,
+            b"geoshape" if words.flag("flat") => FieldKind::Shape(Coordinates::Flat),
+            b"geoshape" => {
+                words.flag("spherical");
+                FieldKind::Shape(Coordinates::Spherical)
+            }
             b"vector" => FieldKind::Vector(Space::parse(words)?),
             _ => return Err(unsupported("field type", type_name)),
         };
@@ -285,6 +340,12 @@ impl Field {
                 _ => return Ok(Field { locator, name, kind, flags }),
             }
         }
+    }
+
+    /// The estimated time to find and check its values in a document of so many bytes.
+    pub(crate) fn cost_ns(&self, bytes: u64) -> u64 {
+        let shape_ns = if matches!(self.kind, FieldKind::Shape(_)) { shape::parse_ns(bytes) } else { 0 };
+        self.locator.cost_ns(bytes) + shape_ns
     }
 
     pub(crate) fn has(&self, flag: &str) -> bool {

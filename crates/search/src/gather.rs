@@ -12,7 +12,7 @@ use crate::hits::{FIELDS, Search};
 use crate::page::Page;
 use crate::part::{self, Format, KEYS_PER_ROUND, Purpose, Request};
 use crate::words::Fallible;
-use crate::{Account, QueryMemory, info, rows};
+use crate::{Account, QueryMemory, info, rows, tag_values};
 
 /// How often the matches are ranked again, because documents of the page changed before they were fetched.
 const RETRIES_MAX: u8 = 3;
@@ -32,6 +32,7 @@ enum Awaited {
     Rows(Request),
     Fields(Search, Page),
     Info,
+    TagValues,
     Keys,
     Deletions { are_last: bool },
 }
@@ -55,7 +56,7 @@ impl Gather {
     pub fn answers(command: &Command) -> bool {
         match command.spec().name {
             "ft.dropindex" => command.arguments().len() == 3 && is(argument(command.arguments(), 2), "dd"),
-            name => matches!(name, "ft.search" | "ft.aggregate" | "ft.info"),
+            name => matches!(name, "ft.search" | "ft.aggregate" | "ft.info" | "ft.tagvals"),
         }
     }
 
@@ -137,6 +138,7 @@ impl Gather {
                 return aggregation.merge(answers, resp3, &self.account).map(Next::Done);
             }
             Some(Awaited::Info) => return info::merge(&self.definition, answers, resp3).map(Next::Done),
+            Some(Awaited::TagValues) => return tag_values::merge(answers, &self.account).map(Next::Done),
             Some(Awaited::Keys) => {
                 let keys: Vec<Bytes> = rows::decode(answers, 1)?
                     .1
@@ -157,6 +159,10 @@ impl Gather {
     fn begin(&mut self, command: &Command, partitions: usize) -> Fallible<Awaited> {
         let format = Format::of_allowance(self.allowance_bytes);
         let request = match command.spec().name {
+            "ft.tagvals" => {
+                format.require_version_5("FT.TAGVALS")?;
+                return tag_values::field(command, &self.definition).map(|_| Awaited::TagValues);
+            }
             "ft.info" => return Ok(Awaited::Info),
             "ft.dropindex" => return self.definition.check_access(command, true).map(|()| Awaited::Keys),
             _ => Request::parse(command, &self.definition, format, &self.account)?,
@@ -182,6 +188,7 @@ impl Gather {
             Awaited::Rows(_) => encode(Purpose::Rows, &self.statistics),
             // Every partition gets all keys, so a key is found even if it has moved since it was ranked.
             Awaited::Fields(_, page) => encode(Purpose::Fetch, &page.missing_keys()),
+            Awaited::TagValues => encode(Purpose::TagValues, &[]),
             Awaited::Info => encode(Purpose::Info, &[]),
             Awaited::Keys | Awaited::Deletions { .. } => encode(Purpose::Keys, &[]),
         }

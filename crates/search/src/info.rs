@@ -112,10 +112,13 @@ fn describe(definition: &Definition, resp3: bool) -> Value {
             .filter(|name| *name != "english")
             .map(|name| ("default_language", Value::bulk(name))),
     );
+    fields
+        .extend(definition.language_field.as_ref().map(|locator| ("language_field", copied(&locator.text))));
     fields.push(("default_score", double(definition.score, resp3)));
     fields.extend(
         definition.score_field.as_ref().map(|locator| ("score_field", Value::Bulk(locator.text.clone()))),
     );
+    fields.extend(definition.payload_field.as_ref().map(|locator| ("payload_field", copied(&locator.text))));
     named(fields)
 }
 
@@ -129,6 +132,7 @@ fn describe_field(field: &Field, resp3: bool) -> Value {
         FieldKind::Tag { separator } => fields.push(("SEPARATOR", copied(separator.as_slice()))),
         FieldKind::Text { weight } => fields.push(("WEIGHT", double(*weight, resp3))),
         FieldKind::Vector(space) => fields.extend(space.describe()),
+        FieldKind::Shape(coordinates) => fields.push(("coord_system", Value::bulk(coordinates.name()))),
         FieldKind::Numeric | FieldKind::Geo => {}
     }
     let flags = field.flags.iter().map(|flag| Value::bulk(*flag));

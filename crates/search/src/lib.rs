@@ -17,6 +17,7 @@
 
 mod account;
 mod aggregate;
+mod chinese;
 mod definition;
 mod gather;
 mod hits;
@@ -28,7 +29,9 @@ mod query;
 mod reader;
 mod request;
 mod rows;
+mod shape;
 mod source;
+mod tag_values;
 mod text;
 mod vector;
 mod words;
@@ -36,6 +39,7 @@ mod words;
 pub use keypact_data::internal::indexing::{Update, is_part};
 
 pub use self::account::{Account, CancelGuard, QueryMemory, TIMED_OUT};
+pub use self::chinese::dictionary_bytes;
 pub use self::definition::{Definition, Row, unknown_index};
 pub use self::gather::{Gather, Next};
 pub use self::index::Index;

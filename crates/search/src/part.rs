@@ -19,7 +19,7 @@ use crate::index::Index;
 use crate::query::Query;
 use crate::reader::{DOCUMENT_NS, OUT_OF_TIME, Reader};
 use crate::words::Fallible;
-use crate::{Account, QueryMemory, info, rows};
+use crate::{Account, QueryMemory, info, rows, tag_values};
 
 /// `FT.DROPINDEX DD` deletes so many keys of each partition in one round.
 pub(crate) const KEYS_PER_ROUND: usize = 2_048;
@@ -37,6 +37,8 @@ pub(crate) enum Purpose {
     Keys,
     /// The rows of given keys. It needs cluster version 5.
     Fetch,
+    /// The distinct tags of a field. It needs cluster version 5.
+    TagValues = 6,
 }
 
 /// What the nodes of a cluster can exchange. The client's node and the partitions each parse a query, and must agree on its statistics and rows.
@@ -75,6 +77,7 @@ impl Request {
         format: Format,
         account: &Account,
     ) -> Fallible<Request> {
+        definition.load_dictionary();
         // This covers copies and lists of the arguments. The parsers charge for what can be much larger than its text.
         account.add(2 * command.encoded_len() + 96 * command.arguments().len())?;
         match command.spec().name {
@@ -89,6 +92,7 @@ impl Request {
     /// The estimated time of [`Request::parse`]. Each word is looked up in each text field.
     pub(crate) fn parse_ns(command: &Command, definition: &Definition) -> usize {
         10 * command.encoded_len()
+            + definition.dictionary_ns() as usize
             + 10 * (4 + definition.fields.len()) * command.argument(2).map_or(0, <[u8]>::len)
     }
 
@@ -128,8 +132,15 @@ pub(crate) fn encode(
 }
 
 fn purpose_of(part: &Command) -> Option<Purpose> {
-    let all =
-        [Purpose::Statistics, Purpose::Rows, Purpose::AllRows, Purpose::Info, Purpose::Keys, Purpose::Fetch];
+    let all = [
+        Purpose::Statistics,
+        Purpose::Rows,
+        Purpose::AllRows,
+        Purpose::Info,
+        Purpose::Keys,
+        Purpose::Fetch,
+        Purpose::TagValues,
+    ];
     all.into_iter().find(|purpose| argument(part.arguments(), 1).get(8) == Some(&(*purpose as u8)))
 }
 
@@ -242,6 +253,9 @@ impl Question {
         }
         reader.charge(argument(arguments, 4).len())?;
         let command = Command::decode(arguments.slice(4)).map_err(|_| MALFORMED)?;
+        if purpose == Purpose::TagValues {
+            return tag_values::answer(reader, &command);
+        }
         reader.charge(Request::parse_ns(&command, reader.definition))?;
         let input = argument(arguments, 2);
         let statistics = || input.chunks(8).map(|number| u64_at(number, 0)).collect::<Vec<_>>();

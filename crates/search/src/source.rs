@@ -66,15 +66,22 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// The first match, if that is a number or the text of one.
+    /// The first match, if that is a string.
+    pub(crate) fn string(&self, locator: &Locator) -> Option<&[u8]> {
+        match self {
+            Source::Hash(hash) => hash.field(&locator.text),
+            Source::Json(root) => match locator.select(*root).ok()?.first()?.value() {
+                Json::String(text) => Some(text),
+                _ => None,
+            },
+        }
+    }
+
+    /// The first match, if that is a number, or in a hash the text of one.
     pub(crate) fn number(&self, locator: &Locator) -> Option<f64> {
         match self {
             Source::Hash(hash) => float::parse(hash.field(&locator.text)?),
-            Source::Json(root) => match locator.select(*root).ok()?.first()?.value() {
-                Json::Boolean(value) => Some(value.into()),
-                Json::String(text) => float::parse(text),
-                other => other.number(),
-            },
+            Source::Json(root) => locator.select(*root).ok()?.first()?.value().number(),
         }
     }
 

@@ -1,14 +1,16 @@
 //! Turns text into terms, in the same way for documents and for queries.
 //!
-//! As in Redis, words end at white space and at ASCII punctuation other than `_`, unless a backslash comes before that.
+//! As in Redis, words end at spaces, tabs and ASCII punctuation other than `_`, unless a backslash comes before that. Other control
+//! characters, even line breaks, are dropped and end no word.
 
+use core::ops::Range;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use frostem::{Algorithm, Stemmer};
 use keypact_data::containment::injected;
-use keypact_data::internal::handlers::{Scanner, unescape};
 
+use crate::chinese;
 use crate::words::{Fallible, lookup};
 
 /// Redis's default, in ascending order.
@@ -17,20 +19,60 @@ const STOP_WORDS: [&str; 33] = [
     "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these", "they", "this", "to",
     "was", "will", "with",
 ];
-const STEMMED_BYTES: core::ops::RangeInclusive<usize> = 4..=128;
+const STEMMED_BYTES_MAX: usize = 128;
+/// A zero byte ends a term in the index, so one in a tag gets the two bytes of modified UTF-8.
+pub(crate) const ZERO: &[u8] = &[0xc0, 0x80];
 
-#[rustfmt::skip]
-const LANGUAGES: &[(&str, Algorithm)] = &[
-    ("english", Algorithm::English), ("arabic", Algorithm::Arabic), ("danish", Algorithm::Danish), ("dutch", Algorithm::DutchPorter),
-    ("finnish", Algorithm::Finnish), ("french", Algorithm::French), ("german", Algorithm::German), ("greek", Algorithm::Greek),
-    ("hungarian", Algorithm::Hungarian), ("italian", Algorithm::Italian), ("norwegian", Algorithm::Norwegian),
-    ("portuguese", Algorithm::Portuguese), ("romanian", Algorithm::Romanian), ("russian", Algorithm::Russian),
-    ("spanish", Algorithm::Spanish), ("swedish", Algorithm::Swedish), ("tamil", Algorithm::Tamil), ("turkish", Algorithm::Turkish),
+/// A name, and the stemmer if it has one.
+type Language = (&'static str, Option<Algorithm>);
+
+const CHINESE: Language = ("chinese", None);
+/// Cluster version 4 knows the first so many.
+const VERSION_4_LANGUAGES: usize = 18;
+const LANGUAGES: &[Language] = &[
+    ("english", Some(Algorithm::English)),
+    ("arabic", Some(Algorithm::Arabic)),
+    ("danish", Some(Algorithm::Danish)),
+    ("dutch", Some(Algorithm::DutchPorter)),
+    ("finnish", Some(Algorithm::Finnish)),
+    ("french", Some(Algorithm::French)),
+    ("german", Some(Algorithm::German)),
+    ("greek", Some(Algorithm::Greek)),
+    ("hungarian", Some(Algorithm::Hungarian)),
+    ("italian", Some(Algorithm::Italian)),
+    ("norwegian", Some(Algorithm::Norwegian)),
+    ("portuguese", Some(Algorithm::Portuguese)),
+    ("romanian", Some(Algorithm::Romanian)),
+    ("russian", Some(Algorithm::Russian)),
+    ("spanish", Some(Algorithm::Spanish)),
+    ("swedish", Some(Algorithm::Swedish)),
+    ("tamil", Some(Algorithm::Tamil)),
+    ("turkish", Some(Algorithm::Turkish)),
+    ("armenian", Some(Algorithm::Armenian)),
+    ("basque", Some(Algorithm::Basque)),
+    ("catalan", Some(Algorithm::Catalan)),
+    ("hindi", Some(Algorithm::Hindi)),
+    ("indonesian", Some(Algorithm::Indonesian)),
+    ("irish", Some(Algorithm::Irish)),
+    ("lithuanian", Some(Algorithm::Lithuanian)),
+    ("nepali", Some(Algorithm::Nepali)),
+    ("serbian", Some(Algorithm::Serbian)),
+    ("yiddish", Some(Algorithm::Yiddish)),
+    CHINESE,
 ];
+
+/// A word of a text.
+pub(crate) struct Token<'a> {
+    /// Its indexed form.
+    pub(crate) word: &'a [u8],
+    pub(crate) span: Range<usize>,
+    /// Whether it lies inside the last whole word, and shares its position. Only Chinese has such words.
+    pub(crate) is_part: bool,
+}
 
 #[derive(Clone)]
 pub(crate) struct Analyzer {
-    pub(crate) language: (&'static str, Algorithm),
+    pub(crate) language: Language,
     /// `None` stands for the default.
     pub(crate) stop_words: Option<Arc<BTreeSet<Vec<u8>>>>,
 }
@@ -46,6 +88,14 @@ impl Analyzer {
         lookup("language", name, LANGUAGES).map(|language| self.language = language)
     }
 
+    pub(crate) fn is_chinese(&self) -> bool {
+        self.language.0 == CHINESE.0
+    }
+
+    pub(crate) fn needs_version_5(&self) -> bool {
+        LANGUAGES[VERSION_4_LANGUAGES..].contains(&self.language)
+    }
+
     pub(crate) fn set_stop_words(&mut self, words: &[&[u8]]) {
         self.stop_words = Some(Arc::new(words.iter().map(|word| term(word.to_vec(), false)).collect()));
     }
@@ -59,14 +109,45 @@ impl Analyzer {
         }
     }
 
+    /// Visits the words other than stop words. Each is built in `word`, so a caller that keeps it allocates nothing.
+    pub(crate) fn scan(
+        &self,
+        text: &[u8],
+        word: &mut Vec<u8>,
+        mut visit: impl FnMut(Token<'_>) -> Fallible<()>,
+    ) -> Fallible<()> {
+        let is_chinese = self.is_chinese();
+        let mut emit = |raw: &[u8], span, is_part| {
+            normalize(raw, word);
+            if word.is_empty() || self.is_stop_word(word) {
+                Ok(())
+            } else {
+                visit(Token { word, span, is_part })
+            }
+        };
+        let mut narrowed = String::new();
+        for span in spans(text) {
+            let raw = &text[span.clone()];
+            if is_chinese && let Ok(run) = str::from_utf8(raw) {
+                chinese::divide(run, |own, is_part| {
+                    narrowed.clear();
+                    narrowed.extend(run[own.clone()].chars().map(chinese::narrow));
+                    emit(narrowed.as_bytes(), span.start + own.start..span.start + own.end, is_part)
+                })?;
+            } else {
+                emit(raw, span, false)?;
+            }
+        }
+        Ok(())
+    }
+
     /// The words in lower case, without the stop words.
     pub(crate) fn words<'a>(&'a self, text: &'a [u8]) -> impl Iterator<Item = Vec<u8>> + 'a {
-        let mut input = Scanner::new(text);
-        let all = core::iter::from_fn(move || {
-            input.take_while(|byte| !is_word_byte(byte) && byte != b'\\');
-            Some(input.take_escaped(is_word_byte)).filter(|word| !word.is_empty())
-        });
-        all.map(|word| term(unescape(word), false)).filter(|word| !self.is_stop_word(word))
+        spans(text).filter_map(|span| {
+            let mut word = Vec::new();
+            normalize(&text[span], &mut word);
+            (!word.is_empty() && !self.is_stop_word(&word)).then_some(word)
+        })
     }
 
     /// The stem, if it differs from the word.
@@ -74,8 +155,8 @@ impl Analyzer {
         injected::panic_on(word);
         // Numbers and identifiers are common, and have no suffix to remove.
         word.last().filter(|last| !last.is_ascii_digit())?;
-        let text = str::from_utf8(word).ok().filter(|text| STEMMED_BYTES.contains(&text.len()))?;
-        Some(Stemmer::new(self.language.1).stem(text))
+        let text = str::from_utf8(word).ok().filter(|text| text.len() <= STEMMED_BYTES_MAX)?;
+        Some(Stemmer::new(self.language.1?).stem(text))
             .filter(|stem| stem != text)
             .map(|stem| stem.into_owned().into_bytes())
     }
@@ -85,20 +166,75 @@ pub(crate) fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
-/// The indexed form of a word or a tag. A zero byte ends a term in the index, so it gets the two bytes of modified UTF-8.
-pub(crate) fn term(mut text: Vec<u8>, keeps_case: bool) -> Vec<u8> {
-    if !keeps_case {
-        text.make_ascii_lowercase();
-        if !text.is_ascii()
-            && let Ok(unicode) = str::from_utf8(&text)
+#[inline]
+pub(crate) fn is_separator(byte: u8) -> bool {
+    matches!(byte, b'\t' | b' '..=b'/' | b':'..=b'@' | b'[' | b']' | b'^' | b'`' | b'{'..=b'~')
+}
+
+/// White space as C defines it, which includes the vertical tab.
+pub(crate) fn is_space(byte: u8) -> bool {
+    matches!(byte, b' ' | b'\t'..=b'\r')
+}
+
+pub(crate) fn trim(text: &[u8]) -> &[u8] {
+    let text = &text[text.iter().take_while(|byte| is_space(**byte)).count()..];
+    &text[..text.iter().rposition(|byte| !is_space(*byte)).map_or(0, |last| last + 1)]
+}
+
+/// The runs of bytes between separators. As in Redis, a zero byte ends the text.
+fn spans(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    let mut at = 0;
+    core::iter::from_fn(move || {
+        let start = at + text[at..].iter().position(|byte| !is_separator(*byte))?;
+        let mut is_escaped = false;
+        at = start;
+        while let Some(&byte) = text.get(at)
+            && byte != 0
+            && (is_escaped || !is_separator(byte))
         {
-            text = unicode.chars().flat_map(char::to_lowercase).collect::<String>().into_bytes();
+            is_escaped = !is_escaped && byte == b'\\';
+            at += 1;
         }
-    }
-    if text.contains(&0) {
-        text.split(|byte| *byte == 0).collect::<Vec<_>>().join(&[0xc0, 0x80][..])
+        (at > start).then_some(start..at)
+    })
+}
+
+fn normalize(raw: &[u8], word: &mut Vec<u8>) {
+    word.clear();
+    push_lowercase(raw, word);
+    let mut is_escape = false;
+    word.retain(|byte| {
+        is_escape = !is_escape && *byte == b'\\';
+        !is_escape && !byte.is_ascii_control()
+    });
+}
+
+/// Each letter is mapped without regard to its neighbours. In binary data, only ASCII letters are.
+fn push_lowercase(text: &[u8], out: &mut Vec<u8>) {
+    if !text.is_ascii()
+        && let Ok(unicode) = str::from_utf8(text)
+    {
+        for letter in unicode.chars().flat_map(char::to_lowercase) {
+            out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+        }
     } else {
-        text
+        out.extend(text.iter().map(u8::to_ascii_lowercase));
+    }
+}
+
+/// The indexed form of a word or a tag.
+pub(crate) fn term(text: Vec<u8>, keeps_case: bool) -> Vec<u8> {
+    let mut out = Vec::with_capacity(text.len());
+    push_term(&text, keeps_case, &mut out);
+    out
+}
+
+pub(crate) fn push_term(text: &[u8], keeps_case: bool, out: &mut Vec<u8>) {
+    for (at, piece) in text.split(|byte| *byte == 0).enumerate() {
+        if at > 0 {
+            out.extend_from_slice(ZERO);
+        }
+        if keeps_case { out.extend_from_slice(piece) } else { push_lowercase(piece, out) }
     }
 }
 

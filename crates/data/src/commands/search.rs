@@ -7,7 +7,7 @@ use crate::table::prelude::*;
 const PART: CommandId = CommandId(2379);
 const QUERY: Flags = Flags::READONLY.and(Flags::NOSCRIPT);
 const DEFINE: Flags = Flags::WRITE.and(Flags::NOSCRIPT);
-const SUBSET: &str = "See [documents and search](../build/documents.md) for the options that are served.";
+const SUBSET: &str = "See [search](../build/search.md) for the options that are served.";
 
 /// Whether this is one partition's part of a query.
 #[inline]
@@ -34,6 +34,8 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(2346 "ft._list" 1, QUERY, NONE &[], Search "8.0.0" "O(N) in the indexes", "Lists the indexes of the database.", "", &[], Node),
     row!(2347 "ft.info" 2, QUERY, NONE &[], Search "8.0.0" "O(1) per partition", "Returns the definition and the size of an index.",
         "index", &[], Node).differs("It has fewer statistics."),
+    row!(3352 "ft.tagvals" 3, QUERY.and(Flags::DANGEROUS), NONE &[], Search "8.0.0" "O(N) in the tags", "Returns the distinct values of a tag field.",
+        "index field", &[], Node),
     row!(2348 "ft.search" -3, QUERY, NONE &[], Search "8.0.0" "O(N) in the matches", "Returns the documents that match a query.",
         "index query [option [option ...]]", &[], Node).differs(SUBSET),
     row!(2349 "ft.aggregate" -3, QUERY, NONE &[], Search "8.0.0" "O(N) in the matches", "Groups and reduces the matches of a query.",

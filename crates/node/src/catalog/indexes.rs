@@ -41,6 +41,8 @@ impl Indexes {
                 self.rows.extend(row.map(|row| (Bytes::copy_from_slice(key), row)));
             }
             self.definitions_bytes = self.all().map(|(_, definition)| definition.memory_bytes()).sum();
+            let needs_dictionary = self.all().any(|(_, definition)| definition.needs_dictionary());
+            self.definitions_bytes += keypact_search::dictionary_bytes(needs_dictionary);
         }
         self
     }

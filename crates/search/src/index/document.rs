@@ -9,13 +9,18 @@ use keypact_data::internal::values::Slot;
 
 use crate::account::Reservation;
 use crate::definition::{Definition, Field, FieldKind};
+use crate::shape::{Coordinates, Shape};
 use crate::source::Source;
-use crate::text;
+use crate::text::{self, Analyzer};
 use crate::vector::Space;
 use crate::words::{Fallible, real};
 
-/// The distance between the strings of one field, which keeps a phrase from spanning two.
-const VALUE_GAP: u32 = 100;
+/// The positions that are skipped between the strings of one field, which keeps a phrase from spanning two.
+const VALUE_GAP: u32 = 99;
+/// As in Redis, a document's shorter words get no stem, although a query's do.
+const STEMMED_BYTES_MIN: usize = 4;
+/// Redis's places end where the Mercator projection does.
+const LATITUDE_MAX: f64 = 85.051_128_78;
 
 /// A sorted list of terms. Each field has three: for its values, for the stems of its words, and for an empty term if it is missing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,7 +67,7 @@ pub(crate) struct Term<'a> {
 }
 
 impl Term<'_> {
-    /// Where a word occurs in its field.
+    /// Where a word occurs. Positions begin at 1, and run through all text fields in the order of the schema.
     pub(crate) fn positions(mut self) -> impl Iterator<Item = u64> {
         core::iter::from_fn(move || take_number(&mut self.positions))
     }
@@ -74,7 +79,9 @@ pub(crate) struct Document {
     pub(crate) slot: Slot,
     /// Packed items in ascending order: a list and a term, and the term's positions.
     pub(crate) packed_terms: Box<[u8]>,
-    /// The number of its words, each counted with its field's weight.
+    /// By field. Few documents have any, so this takes one word.
+    shapes: Option<Arc<Vec<(usize, Shape)>>>,
+    /// The number of its words, each counted with the whole part of its field's weight, but at least once.
     pub(crate) length: u32,
     pub(crate) score: f32,
     /// It is set once the index has replaced the document, and only the clones of running queries keep it.
@@ -92,20 +99,26 @@ impl Document {
         source: &Source<'_>,
         bytes_max: usize,
     ) -> Fallible<(Document, Vectors)> {
+        definition.load_dictionary();
+        let analyzer = definition.analyzer_of(source);
         let mut found = Found {
-            definition,
+            analyzer: &analyzer,
+            word: Vec::new(),
+            shapes: Vec::new(),
             texts: Vec::with_capacity(128),
             terms: Vec::with_capacity(16),
             vectors: Vec::new(),
             left_bytes: bytes_max,
             position: 0,
-            length: 0.0,
+            length: 0,
         };
-        for (at, field) in definition.fields.iter().enumerate().filter(|(_, field)| !field.has("NOINDEX")) {
+        for (at, field) in definition.fields.iter().enumerate() {
             let named = |error: ErrorReply| {
                 ErrorReply::err(format!("field `{}`: {}", quoted(&field.name), error.message))
             };
-            if !found.field(at, field, source).map_err(named)? && field.has("INDEXMISSING") {
+            if field.has("NOINDEX") {
+                found.check(at, field, source).map_err(named)?;
+            } else if !found.field(at, field, source).map_err(named)? && field.has("INDEXMISSING") {
                 found.add(List::missing(at), &[])?;
             }
         }
@@ -115,7 +128,8 @@ impl Document {
             Document {
                 slot,
                 packed_terms: found.pack(),
-                length: found.length.ceil() as u32,
+                shapes: (!found.shapes.is_empty()).then(|| Arc::new(found.shapes)),
+                length: found.length,
                 score,
                 retained: OnceLock::new(),
             },
@@ -131,22 +145,33 @@ impl Document {
         })
     }
 
+    pub(crate) fn shape(&self, field: usize) -> Option<&Shape> {
+        self.shapes.as_ref()?.iter().find(|(own, _)| *own == field).map(|(_, shape)| shape)
+    }
+
+    fn shapes_bytes(&self) -> usize {
+        self.shapes.as_ref().map_or(0, |all| all.iter().map(|(_, shape)| 64 + shape.memory_bytes()).sum())
+    }
+
     /// A large entry is shared with the partition, which counts it.
     pub(super) fn memory_bytes(&self) -> usize {
         let copied = if self.slot.is_small() { self.slot.key().len() + self.slot.stub_bytes() } else { 0 };
-        size_of::<Document>() + 32 + self.packed_terms.len() + copied
+        size_of::<Document>() + 32 + self.packed_terms.len() + copied + self.shapes_bytes()
     }
 }
 
 struct Found<'a> {
-    definition: &'a Definition,
+    analyzer: &'a Analyzer,
+    /// A buffer for the current word or tag.
+    word: Vec<u8>,
+    shapes: Vec<(usize, Shape)>,
     texts: Vec<u8>,
     /// Each occurrence, with its bytes in `texts`, and its position if it is a word.
     terms: Vec<(List, core::ops::Range<u32>, u32)>,
     vectors: Vectors,
     left_bytes: usize,
     position: u32,
-    length: f64,
+    length: u32,
 }
 
 impl Found<'_> {
@@ -159,17 +184,30 @@ impl Found<'_> {
     }
 
     fn add(&mut self, list: List, term: &[u8]) -> Fallible<()> {
+        self.add_at(list, term, 0)
+    }
+
+    fn add_at(&mut self, list: List, term: &[u8], position: u32) -> Fallible<()> {
         // An occurrence is listed, sorted and packed.
         self.charge(32 + 3 * term.len())?;
         let start = self.texts.len() as u32;
         self.texts.extend_from_slice(term);
-        self.terms.push((list, start..self.texts.len() as u32, self.position));
+        self.terms.push((list, start..self.texts.len() as u32, position));
+        Ok(())
+    }
+
+    /// As in Redis, a number or a place must be valid even if it is not indexed.
+    fn check(&mut self, at: usize, field: &Field, source: &Source<'_>) -> Fallible<()> {
+        if matches!(field.kind, FieldKind::Numeric | FieldKind::Geo) {
+            let term_count = self.terms.len();
+            self.field(at, field, source)?;
+            self.terms.truncate(term_count);
+        }
         Ok(())
     }
 
     /// Returns whether the field exists.
     fn field(&mut self, at: usize, field: &Field, source: &Source<'_>) -> Fallible<bool> {
-        self.position = 0;
         let nodes = match source {
             Source::Hash(hash) => {
                 return hash
@@ -181,13 +219,11 @@ impl Found<'_> {
         if let FieldKind::Vector(space) = &field.kind {
             self.json_vectors(at, space, &nodes)?;
         } else {
-            for node in &nodes {
-                match node.is_array() {
-                    true => {
-                        node.children().try_for_each(|element| self.scalar(at, field, element.value()))?
-                    }
-                    false => self.scalar(at, field, node.value())?,
-                }
+            match &nodes[..] {
+                [] => {}
+                [only] if only.is_array() => self.several(at, field, only.children())?,
+                [only] => self.scalar(at, field, only.value())?,
+                _ => self.several(at, field, nodes.iter().copied())?,
             }
         }
         Ok(!nodes.is_empty())
@@ -203,6 +239,28 @@ impl Found<'_> {
             )?);
         }
         self.vectors.extend((!all.is_empty()).then(|| (at, all.into())));
+        Ok(())
+    }
+
+    /// As in Redis, neither an array nor a boolean can be one of several values.
+    fn several<'a>(
+        &mut self,
+        at: usize,
+        field: &Field,
+        nodes: impl Iterator<Item = Node<'a>>,
+    ) -> Fallible<()> {
+        require(!matches!(field.kind, FieldKind::Shape(_)), "a GEOSHAPE field can have only one value")?;
+        let values = nodes.map(|node| node.value()).filter(|value| *value != Json::Null);
+        for (number, value) in values.enumerate() {
+            require(
+                !matches!(value, Json::Boolean(_) | Json::Array),
+                "an array or a boolean cannot be one of several values",
+            )?;
+            if number > 0 && matches!(field.kind, FieldKind::Text { .. }) {
+                self.position = self.position.saturating_add(VALUE_GAP);
+            }
+            self.scalar(at, field, value)?;
+        }
         Ok(())
     }
 
@@ -229,35 +287,22 @@ impl Found<'_> {
             "a document can have 128 MiB of indexed text",
         )?;
         let list = List::values(at);
-        let analyzer = &self.definition.analyzer;
         match &field.kind {
-            FieldKind::Tag { separator } => {
-                let tags = value.split(|byte| Some(*byte) == *separator).map(<[u8]>::trim_ascii);
-                for tag in tags.filter(|tag| !tag.is_empty() || field.has("INDEXEMPTY")) {
-                    self.add(list, &text::term(tag.to_vec(), field.has("CASESENSITIVE")))?;
-                }
+            FieldKind::Tag { separator: None } => self.tags(list, field, [value].into_iter())?,
+            FieldKind::Tag { separator: Some(separator) } => {
+                self.tags(list, field, value.split(|byte| byte == separator).map(text::trim))?
             }
-            FieldKind::Text { .. } if value.is_empty() && field.has("INDEXEMPTY") => self.add(list, &[])?,
-            FieldKind::Text { weight } => {
-                for word in analyzer.words(value) {
-                    (self.position, self.length) = (self.position.saturating_add(1), self.length + weight);
-                    self.add(list, &word)?;
-                    if !field.has("NOSTEM")
-                        && let Some(stem) = analyzer.stem(&word)
-                    {
-                        self.add(List::stems(at), &stem)?;
-                    }
-                }
-                self.position = self.position.saturating_add(VALUE_GAP);
-            }
+            FieldKind::Text { weight } => self.text(at, field, (*weight as u32).max(1), value)?,
+            FieldKind::Shape(coordinates) => self.shape(at, *coordinates, value)?,
             FieldKind::Numeric => self.add(list, &number_term(real(value)?))?,
             FieldKind::Geo => {
                 let parts = value.split(|byte| b", ".contains(byte)).filter(|part| !part.is_empty());
-                let [longitude @ -180.0..=180.0, latitude @ -90.0..=90.0] =
+                let [longitude @ -180.0..=180.0, latitude] =
                     parts.take(3).map(real).collect::<Fallible<Vec<_>>>()?[..]
                 else {
                     return Err(error("a place must be a longitude and a latitude"));
                 };
+                require(latitude.abs() <= LATITUDE_MAX, "a latitude can be 85.05112878 degrees")?;
                 self.add(list, [latitude, longitude].map(number_term).as_flattened())?;
             }
             FieldKind::Vector(space) => {
@@ -265,6 +310,56 @@ impl Found<'_> {
                 self.vectors.push((at, space.decode(value)?.into()));
             }
         }
+        Ok(())
+    }
+
+    fn tags<'a>(&mut self, list: List, field: &Field, tags: impl Iterator<Item = &'a [u8]>) -> Fallible<()> {
+        let keeps_case = field.has("CASESENSITIVE");
+        let keeps_empty = field.has("INDEXEMPTY");
+        let mut term = core::mem::take(&mut self.word);
+        for tag in tags.filter(|tag| keeps_empty || !tag.is_empty()) {
+            term.clear();
+            text::push_term(tag, keeps_case, &mut term);
+            self.add(list, &term)?;
+        }
+        self.word = term;
+        Ok(())
+    }
+
+    fn text(&mut self, at: usize, field: &Field, weight: u32, value: &[u8]) -> Fallible<()> {
+        if value.is_empty() {
+            self.position = self.position.saturating_add(1);
+            if field.has("INDEXEMPTY") {
+                self.length = self.length.saturating_add(weight);
+                self.add_at(List::values(at), &[], self.position)?;
+            }
+            return Ok(());
+        }
+        let analyzer = self.analyzer;
+        let has_stems = !field.has("NOSTEM");
+        let mut word = core::mem::take(&mut self.word);
+        analyzer.scan(value, &mut word, |token| {
+            if !token.is_part {
+                self.position = self.position.saturating_add(1);
+                self.length = self.length.saturating_add(weight);
+            }
+            if has_stems
+                && token.word.len() >= STEMMED_BYTES_MIN
+                && let Some(stem) = analyzer.stem(token.word)
+            {
+                self.add_at(List::stems(at), &stem, self.position)?;
+            }
+            self.add_at(List::values(at), token.word, self.position)
+        })?;
+        self.word = word;
+        Ok(())
+    }
+
+    fn shape(&mut self, at: usize, coordinates: Coordinates, value: &[u8]) -> Fallible<()> {
+        let shape = Shape::parse(value, coordinates, &mut |_, bytes| self.charge(bytes))?;
+        self.add(List::values(at), shape.term().map(number_term).as_flattened())?;
+        self.shapes.reserve_exact(1);
+        self.shapes.push((at, shape));
         Ok(())
     }
 

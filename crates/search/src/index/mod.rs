@@ -50,7 +50,7 @@ impl Schema for Definition {
         const TEXT_BYTE_NS: u64 = 40;
         const DISK_NS: u64 = 100_000;
         let Change::Written(slot) = change else { return KEY_NS };
-        let paths_ns: u64 = self.fields.iter().map(|field| field.locator.cost_ns(slot.value_bytes())).sum();
+        let paths_ns: u64 = self.fields.iter().map(|field| field.cost_ns(slot.value_bytes())).sum();
         KEY_NS + paths_ns + TEXT_BYTE_NS * slot.value_bytes() + DISK_NS * u64::from(slot.is_cold())
     }
 }
@@ -108,7 +108,7 @@ impl Index {
         };
         let copied =
             if Arc::strong_count(&self.contents) > 1 { self.contents.documents.capacity() } else { 0 };
-        update.cost_ns.saturating_add(50 * removed_bytes + copied as u64)
+        update.cost_ns.saturating_add(50 * removed_bytes + copied as u64 + self.definition.dictionary_ns())
     }
 
     /// It blocks if the update has values on disk.

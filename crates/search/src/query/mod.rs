@@ -5,6 +5,7 @@ mod filters;
 pub(crate) mod options;
 pub(crate) mod parse;
 pub(crate) mod score;
+mod shapes;
 
 use core::ops::Range;
 

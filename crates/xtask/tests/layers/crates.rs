@@ -25,9 +25,9 @@ const DATA: Crate = Crate {
 const SEARCH: Crate = Crate {
     name: "search",
     layers: &[
-        Layer::new("base", "account rows source text vector words"),
+        Layer::new("base", "account chinese rows shape source text vector words"),
         Layer::new("index", "definition index reader"),
-        Layer::new("queries", "aggregate hits info query request"),
+        Layer::new("queries", "aggregate hits info query request tag_values"),
         Layer::new("partitions", "gather page part"),
     ],
     includes_tests: true,
