@@ -129,6 +129,14 @@ impl Command {
     #[doc(hidden)]
     pub fn set_no_touch(&mut self) {
         self.last_mark |= matches!(self.spec.handler, table::Handler::Read(_)) && self.spec.name != "touch";
+        // A monitor should not keep a temporary index alive either.
+        self.last_mark |= self.spec.name == "ft.info";
+    }
+
+    /// Whether [`Command::set_no_touch`] has marked it.
+    #[doc(hidden)]
+    pub fn is_no_touch(&self) -> bool {
+        self.last_mark && !self.spec.is_write()
     }
 
     /// Notes the name of the next command, which the client has sent without waiting for this one's reply.

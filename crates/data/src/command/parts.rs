@@ -58,7 +58,8 @@ impl Command {
     }
 
     /// Gives a new command the caller of the one that it was taken from.
-    pub(crate) fn inherit_caller(&mut self, original: &Command) {
+    #[doc(hidden)]
+    pub fn inherit_caller(&mut self, original: &Command) {
         if let Some(caller) = original.caller() {
             self.attachments.get_or_insert_default().caller = Some(Arc::clone(caller));
         }
