@@ -9,6 +9,7 @@ from test_upgrade import release, restart, wait_for_newest
 MODULES = {
     "search": "ft.create ft.alter ft.aliasadd ft.aliasupdate ft.aliasdel ft.info",
     "search read": "ft.search ft.aggregate",
+    "search read slow": "ft.cursor|read ft.cursor|del ft.cursor|gc",
     "search slow admin": "ft._list",
     "search write slow dangerous": "ft.dropindex",
     "search read slow dangerous": "ft.tagvals",
@@ -43,7 +44,7 @@ def test_every_command_has_the_categories_of_redis(node, tmp_path):
 def test_every_command_of_a_module_has_its_categories_and_those_of_its_flags(node):
     theirs = {name: set(listed.split()) for listed, names in MODULES.items() for name in names.split()}
     ours = {name: found for name, found in categories(node).items() if "." in name}
-    assert ours.keys() - theirs.keys() == {"json.debug", "json.debug|help"}
+    assert ours.keys() - theirs.keys() == {"json.debug", "json.debug|help", "ft.cursor", "ft.cursor|help"}
     for name in ours.keys() & theirs.keys():
         flags = node("COMMAND", "INFO", name)[0][2]
         implied = {"write" if "write" in flags else "read", "fast" if "fast" in flags else "slow"}

@@ -40,6 +40,14 @@ pub(crate) const ROWS: &[Spec] = &[
         "index query [option [option ...]]", &[], Node).differs(SUBSET),
     row!(2349 "ft.aggregate" -3, QUERY, NONE &[], Search "8.0.0" "O(N) in the matches", "Groups and reduces the matches of a query.",
         "index query [step [step ...]]", &[], Node).differs(SUBSET),
+    row!(3356 "ft.cursor" -2, Flags::CONTAINER, NONE &[], Search "8.0.0" "Depends on the subcommand",
+        "Manages the cursors of aggregates.", "", &[], Node),
+    row!(3357 "ft.cursor|read" -4, QUERY, NONE &[], Search "8.0.0" "O(N) in the page", "Returns the next rows of a cursor.",
+        "index cursor [COUNT count]", &[], Node).differs("Only the node that opened the cursor has it."),
+    row!(3358 "ft.cursor|del" 4, QUERY, NONE &[], Search "8.0.0" "O(1)", "Closes a cursor.", "index cursor", &[], Node),
+    row!(3359 "ft.cursor|gc" -3, QUERY, NONE &[], Search "8.0.0" "O(N) in the cursors", "Frees the node's expired cursors.",
+        "index [cursor]", &[], Node),
+    row!(3360 "ft.cursor|help" 2, QUERY, NONE &[], Search "8.0.0" "O(1)", "Lists the subcommands.", "", &[], Node),
     // A replica passes it to its indexes.
     internal(PART, "search-part", 5, Flags::READONLY.and(WHOLE), NONE, Read(|_, _| Err(error("a query needs an index"))), CONSTANT),
 ];
