@@ -5,7 +5,7 @@ use keypact_partitioning::range::KeyOrder;
 use crate::entry::relocation::Selection;
 use crate::store::slot::Slot;
 use crate::store::spill::PinnedFiles;
-use crate::store::trackers::Tracker;
+use crate::store::trackers::Note;
 use crate::values::Kind;
 use crate::{Command, Partition};
 
@@ -28,7 +28,7 @@ pub trait Schema {
 pub enum Change {
     /// It has this value now.
     Written(Slot),
-    /// The value is the same, but has left memory, returned, or moved to another file.
+    /// The value is the same, but has another place in memory or on disk.
     Moved(Slot),
     /// It is gone, or has another type.
     Removed(Box<[u8]>),
@@ -48,6 +48,8 @@ pub struct Update {
     pub cost_ns: u64,
     /// Whether only a job may apply it.
     pub reads_disk: bool,
+    /// How many removals it and all earlier updates have taken from the backlog.
+    pub removals: u64,
 }
 
 impl Update {
@@ -62,15 +64,15 @@ impl Update {
         let store = &mut partition.store;
         assert!(!store.is_evaluating(), "an index must not see evaluated writes");
         let kind = schema.kind();
-        let known = store.trackers.0.remove(&schema.id());
-        let mut tracker = known.unwrap_or_else(|| Tracker::new(schema.prefixes().to_vec()));
+        let tracker = store.trackers.of(schema.id(), schema.prefixes());
         let mut update = Update { is_reset: core::mem::take(&mut tracker.is_reset), ..Update::default() };
         while update.cost_ns < limit_ns
-            && let Some((key, is_written)) = tracker.noted.pop_first()
+            && let Some((key, note)) = tracker.pop()
         {
-            let change = match store.find(&key).filter(|slot| slot.kind() == kind).cloned() {
-                Some(slot) if is_written => Change::Written(slot),
-                Some(slot) => Change::Moved(slot),
+            let slot = store.contents.find(store.hasher.locate(&key), &key);
+            let change = match slot.filter(|slot| slot.kind() == kind).cloned() {
+                Some(slot) if note == Note::Moved => Change::Moved(slot),
+                Some(slot) => Change::Written(slot),
                 None => Change::Removed(key),
             };
             update.push(schema, change);
@@ -87,7 +89,8 @@ impl Update {
                 update.push(schema, Change::Written(slot.clone()));
             }
         }
-        store.trackers.0.insert(schema.id(), tracker);
+        update.removals = tracker.taken_removals;
+        tracker.copied_bytes = 0;
         if update.reads_disk {
             update.files = store.pin_files();
         }

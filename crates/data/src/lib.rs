@@ -20,6 +20,7 @@ pub mod acl;
 mod arguments;
 pub mod backup;
 pub mod blocking;
+mod case;
 mod command;
 mod commands;
 mod containers;
@@ -71,6 +72,7 @@ pub use table::{CommandId, Family, Flags, Group, Place, Spec, Support};
 /// Plumbing for Keypact's own crates, outside the compatibility promise.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::case::fold_case;
     pub use crate::command::cost::{CostClass, cost_class};
     pub use crate::command::large::takes_large_values;
     pub use crate::demand::{Changes, Demand, Supplier, Supply, Wanted};
@@ -100,7 +102,7 @@ pub mod internal {
 
     /// The data structures that the crate `search` builds its indexes from.
     pub mod containers {
-        pub use crate::containers::tree::Tree;
+        pub use crate::containers::tree::{Edits, Tree};
         pub use crate::containers::{Item, Joined, join, u64_at};
         pub use crate::integer::{put_number, take_number};
 

@@ -124,7 +124,7 @@ impl core::fmt::Debug for EmptyTable {
 pub(crate) struct Store {
     pub(crate) hash_key: [u8; 16],
     pub(crate) limits: Limits,
-    hasher: KeyHasher,
+    pub(crate) hasher: KeyHasher,
     pub(crate) applied_index: u64,
     pub(crate) applied_stamp_ms: u64,
     pub(crate) contents: Contents,
@@ -363,7 +363,7 @@ impl Store {
         };
         let new = new.in_place_of(current);
         let old = self.contents.swap(at, &key, Some(new), None).expect("the entry was just found");
-        self.trackers.note(&key, false);
+        self.trackers.note(&key, trackers::Note::Moved);
         if !is_load && let Some(copy) = &mut self.walks.copy {
             copy.forget_sent(&key, &mut self.garbage);
         }
@@ -381,7 +381,7 @@ impl Store {
         let Some(old) = self.contents.swap(at, key, None, self.scope.order) else { return };
         self.local.leftover_count.set(self.local.leftover_count.get().saturating_sub(1));
         self.local.changes += 1;
-        self.trackers.note(key, true);
+        self.trackers.note(key, trackers::Note::Removed);
         self.changed = true;
         self.save(at, key, Some(old));
     }
@@ -475,7 +475,7 @@ impl Store {
 
     #[inline(never)]
     fn report_change(&mut self, key: &[u8], kind: Option<Kind>) {
-        self.trackers.note(key, true);
+        self.trackers.note(key, kind.map_or(trackers::Note::Removed, |_| trackers::Note::Written));
         if self.local.changed_keys.is_enabled() && !self.is_evaluating() {
             self.local.changed_keys.record(key);
         }

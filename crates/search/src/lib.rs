@@ -42,6 +42,6 @@ pub use self::account::{Account, CancelGuard, QueryMemory, TIMED_OUT};
 pub use self::chinese::dictionary_bytes;
 pub use self::definition::{Definition, Row, unknown_index};
 pub use self::gather::{Gather, Next};
-pub use self::index::Index;
+pub use self::index::{Footprint, Index};
 pub use self::part::{Question, index_of_part};
 pub use self::rows::answer_bytes;

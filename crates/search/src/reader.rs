@@ -90,6 +90,17 @@ impl<'a> Reader<'a> {
         Ok([ids.len() as u64, ids.iter().map(|id| u64::from(self.document(*id).length)).sum()])
     }
 
+    /// The value that the index keeps of a field, or `None` unless that is `SORTABLE`. Of several values, it is the first, or with `as_list`
+    /// a JSON array of all.
+    pub(crate) fn sortable(&self, id: u32, field: usize, as_list: bool) -> Fallible<Option<Value>> {
+        if !self.definition.fields[field].has("SORTABLE") {
+            return Ok(None);
+        }
+        self.charge(DOCUMENT_NS + 2 * field)?;
+        let charge = |bytes| self.charge(DOCUMENT_NS + bytes / 2).and_then(|()| self.account.add(bytes));
+        self.document(id).sortables.get(field, as_list, charge).map(Some)
+    }
+
     /// A document's entry with its value.
     pub(crate) fn load(&self, id: u32) -> Fallible<Cow<'a, Slot>> {
         let slot = &self.document(id).slot;

@@ -6,6 +6,7 @@
 
 mod bulk;
 mod difference;
+mod edits;
 mod leaf;
 
 use core::cmp::Ordering;
@@ -16,6 +17,7 @@ use super::packed::{self, Reader};
 use super::{Item, Joined, compare};
 pub(crate) use bulk::{Cursor, MIN_BULK_ITEMS, Pages};
 pub(crate) use difference::{Difference, Splice};
+pub use edits::Edits;
 use leaf::Leaf;
 
 /// A leaf holds at most this many bytes, or exactly one larger item.
@@ -72,18 +74,23 @@ impl Tree {
         self.largest_bytes
     }
 
-    /// Copies the leaf at `rank` into new allocations, unless it is shared or large. Returns the rank after it, and the bytes copied.
-    pub(crate) fn reallocate_leaf(&mut self, rank: usize) -> Option<(usize, usize)> {
+    /// Copies the leaf at `rank` into new allocations, unless it is large. Returns the rank after it, and the bytes copied.
+    pub(crate) fn reallocate_leaf(&mut self, rank: usize, copies_shared: bool) -> Option<(usize, usize)> {
         let (mut subtree, mut within) = (self.root.as_mut().filter(|root| rank < root.len)?, rank);
         loop {
             let (len, end) = (subtree.len, rank - within + subtree.len);
-            if matches!(Arc::get_mut(&mut subtree.node), Some(Node::Leaf(_)))
-                && subtree.bytes <= 128 * PAGE_BYTES
-            {
-                subtree.node = Arc::new(Node::clone(&subtree.node));
-                return Some((end, subtree.bytes));
+            let is_leaf = matches!(*subtree.node, Node::Leaf(_));
+            let is_shared = Arc::strong_count(&subtree.node) > 1;
+            if (is_shared && !copies_shared) || (is_leaf && subtree.bytes > 128 * PAGE_BYTES) {
+                return Some((end, 0));
             }
-            let Some(Node::Branch(children)) = Arc::get_mut(&mut subtree.node) else { return Some((end, 0)) };
+            if is_leaf || is_shared {
+                subtree.node = Arc::new(Node::clone(&subtree.node));
+            }
+            let bytes = subtree.bytes;
+            let Some(Node::Branch(children)) = Arc::get_mut(&mut subtree.node) else {
+                return Some((end, bytes));
+            };
             let (index, rest) = child_at(children, len, within);
             (subtree, within) = (&mut children[index], rest);
         }
@@ -217,11 +224,7 @@ impl Tree {
             Some(_) if ranks.is_empty() => {}
             Some(root) if ranks.len() < root.len => {
                 root.remove(ranks);
-                while let Node::Branch(children) = &*root.node
-                    && let [only] = &children[..]
-                {
-                    *root = only.clone();
-                }
+                root.skip_single_children();
             }
             _ => *self = Tree::default(),
         }
@@ -246,6 +249,16 @@ impl Subtree {
         let mut leaf = Leaf::default();
         leaf.push(item);
         Subtree::new(Node::Leaf(leaf))
+    }
+
+    /// Lowers a root whose children have merged into one.
+    #[inline(always)]
+    fn skip_single_children(&mut self) {
+        while let Node::Branch(children) = &*self.node
+            && let [only] = &children[..]
+        {
+            *self = only.clone();
+        }
     }
 
     fn memory_bytes(&self) -> usize {
@@ -476,7 +489,7 @@ fn merge_around(children: &mut Vec<Subtree>, index: usize) {
 
 /// The first 16 bytes of a key, padded with zeros, as a big-endian number.
 #[inline]
-fn prefix(key: &[u8]) -> u128 {
+pub(crate) fn prefix(key: &[u8]) -> u128 {
     if let Some(prefix) = key.first_chunk() {
         return u128::from_be_bytes(*prefix);
     }

@@ -37,12 +37,15 @@ impl DefragmentationPass {
         DefragmentationPass { groups: groups.collect(), position: Defragmentation::default() }
     }
 
-    /// Copies about `bytes` of data into new allocations, which changes nothing else. Returns whether the pass has more to do.
+    /// Copies about `bytes` of data into new allocations, which changes nothing else. Returns whether the pass has more to do. The
+    /// node must be flushed afterwards.
     pub fn step(&mut self, node: &mut Node, bytes: usize) -> bool {
         let Some(&group) = self.groups.last() else { return false };
         if !node.replicas().is_lent(group) {
             let partition = node.plane.groups.get_mut(group).and_then(|replica| replica.core.partition_mut());
             let next = partition.and_then(|partition| self.position.step(partition, bytes));
+            // Its indexes take the moved entries at its next flush.
+            node.plane.groups.activate_if(group, &node.shared, |replica| replica.searches.has_indexes());
             self.groups.pop_if(|_| next.is_none());
             self.position = next.unwrap_or_default();
         }

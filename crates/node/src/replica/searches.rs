@@ -123,7 +123,7 @@ pub(crate) struct Searches {
 
 impl Searches {
     #[inline]
-    pub(super) fn has_indexes(&self) -> bool {
+    pub(crate) fn has_indexes(&self) -> bool {
         !self.indexers.is_empty()
     }
 

@@ -7,6 +7,7 @@ use keypact_data::internal::handlers::*;
 use keypact_data::internal::json::{Json, Node};
 use keypact_data::internal::values::Slot;
 
+use super::sortable::Sortables;
 use crate::account::Reservation;
 use crate::definition::{Definition, Field, FieldKind};
 use crate::shape::{Coordinates, Shape};
@@ -84,6 +85,7 @@ pub(crate) struct Document {
     /// The number of its words, each counted with the whole part of its field's weight, but at least once.
     pub(crate) length: u32,
     pub(crate) score: f32,
+    pub(crate) sortables: Sortables,
     /// It is set once the index has replaced the document, and only the clones of running queries keep it.
     pub(super) retained: OnceLock<Arc<Reservation>>,
 }
@@ -131,6 +133,7 @@ impl Document {
                 shapes: (!found.shapes.is_empty()).then(|| Arc::new(found.shapes)),
                 length: found.length,
                 score,
+                sortables: Sortables::extract(definition, source, found.left_bytes)?,
                 retained: OnceLock::new(),
             },
             found.vectors,
@@ -156,7 +159,12 @@ impl Document {
     /// A large entry is shared with the partition, which counts it.
     pub(super) fn memory_bytes(&self) -> usize {
         let copied = if self.slot.is_small() { self.slot.key().len() + self.slot.stub_bytes() } else { 0 };
-        size_of::<Document>() + 32 + self.packed_terms.len() + copied + self.shapes_bytes()
+        size_of::<Document>()
+            + 32
+            + self.packed_terms.len()
+            + self.sortables.memory_bytes()
+            + copied
+            + self.shapes_bytes()
     }
 }
 

@@ -5,11 +5,14 @@
 
 mod column;
 pub(crate) mod document;
+mod footprint;
+mod postings;
+pub(crate) mod sortable;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keypact_data::containment::{contain, injected};
+use keypact_data::containment::contain;
 use keypact_data::internal::containers::{Item, Joined, Tree, join};
 use keypact_data::internal::handlers::{error, require};
 use keypact_data::internal::indexing::{Change, Schema, Update};
@@ -18,6 +21,8 @@ use keypact_data::internal::values::{Kind, Slot};
 
 use self::column::Column;
 use self::document::{Document, List, Term, Vectors};
+pub use self::footprint::Footprint;
+use self::postings::Postings;
 use crate::definition::Definition;
 use crate::source::Source;
 use crate::words::Fallible;
@@ -66,6 +71,8 @@ pub struct Index {
     /// The keys whose insertion has panicked, each with the hash of its terms.
     excluded: Arc<BTreeMap<Box<[u8]>, u64>>,
     is_in_doubt: bool,
+    /// As the last update has counted them.
+    removals: u64,
 }
 
 impl Index {
@@ -78,6 +85,7 @@ impl Index {
             document_bytes_max: usize::MAX,
             excluded: Arc::default(),
             is_in_doubt: false,
+            removals: 0,
         }
     }
 
@@ -116,6 +124,7 @@ impl Index {
         if update.is_reset {
             self.contents = Arc::new(Contents::new());
         }
+        self.removals = update.removals;
         for change in update.changes {
             let mut inserted = None;
             if contain(|| self.change(change, &update.files, &mut inserted)).is_err() {
@@ -124,6 +133,13 @@ impl Index {
                 self.is_in_doubt = true;
                 return;
             }
+        }
+        self.is_in_doubt |= contain(|| self.write_postings()).is_err();
+    }
+
+    fn write_postings(&mut self) {
+        if self.contents.postings.has_staged() {
+            Arc::make_mut(&mut self.contents).postings.write_staged();
         }
     }
 
@@ -183,7 +199,17 @@ impl Index {
             let extracted = self.extract(&document.slot, at_ms, files);
             Arc::make_mut(&mut self.contents).put(document.slot.key(), extracted);
         }
+        self.write_postings();
         Ok(())
+    }
+
+    /// Its present size.
+    pub fn footprint(&self) -> Footprint {
+        Footprint {
+            bytes: self.memory_bytes(),
+            documents: self.contents.len() as u64,
+            removals: self.removals,
+        }
     }
 
     /// About the memory that it takes besides the partition's.
@@ -198,9 +224,7 @@ pub(crate) struct Contents {
     ids: Tree,
     unused_ids: Tree,
     pub(crate) documents: Column<Arc<Document>>,
-    /// For each [`List`], its [postings](Posting). The lists after the last one in use are left out, and `no_postings` stands for them.
-    postings: Vec<Tree>,
-    no_postings: Tree,
+    postings: Postings,
     /// By field, up to the last one that has had a vector.
     pub(crate) vectors: Vec<Column<Arc<[f32]>>>,
     /// The keys that could not be indexed, with the reasons.
@@ -240,8 +264,7 @@ impl Contents {
             ids: Tree::default(),
             unused_ids: Tree::default(),
             documents: Column::new(),
-            postings: Vec::new(),
-            no_postings: Tree::default(),
+            postings: Postings::default(),
             vectors: Vec::new(),
             failures: Tree::default(),
             length: 0,
@@ -264,21 +287,17 @@ impl Contents {
     }
 
     pub(crate) fn postings(&self, list: List) -> &Tree {
-        self.postings.get(usize::from(list.0)).unwrap_or(&self.no_postings)
+        self.postings.list(list)
     }
 
     pub(crate) fn posting_count(&self) -> usize {
-        self.postings.iter().map(Tree::len).sum()
+        self.postings.count()
     }
 
     /// The bytes of the postings, the vectors, the documents and the keys.
     pub(crate) fn sizes(&self) -> [usize; 4] {
-        /// The allocations of a list's first leaf.
-        const LIST_BYTES: usize = 128;
-        let lists = self.postings.iter().filter(|list| !list.is_empty());
         [
-            self.postings.capacity() * size_of::<Tree>()
-                + lists.map(|list| LIST_BYTES + list.memory_bytes()).sum::<usize>(),
+            self.postings.memory_bytes(),
             self.vector_bytes
                 + size_of_val(&self.vectors[..])
                 + self.vectors.iter().map(Column::memory_bytes).sum::<usize>(),
@@ -297,7 +316,7 @@ impl Contents {
                 .filter_map(|column| column.get(id))
                 .map(|vector| size_of_val(&**vector))
                 .sum(),
-            size_of::<Document>() + document.packed_terms.len(),
+            size_of::<Document>() + document.packed_terms.len() + document.sortables.memory_bytes(),
             ITEM_BYTES + document.slot.key().len(),
         ]
     }
@@ -338,16 +357,15 @@ impl Contents {
         self.replace(id, None, Vec::new())
     }
 
-    /// It returns the old document only if a clone of the index shares that.
+    /// The rest of the document gets new allocations too, so that defragmentation also moves the index together.
     fn replace_slot(&mut self, slot: Slot) -> Option<Arc<Document>> {
         let id = self.id_of(slot.key())?;
-        let mut document = self.documents.replace(id, None).expect("each id has a document");
-        self.document_bytes -= document.memory_bytes();
-        let shared = (Arc::strong_count(&document) > 1).then(|| Arc::clone(&document));
-        Arc::make_mut(&mut document).slot = slot;
-        self.document_bytes += document.memory_bytes();
-        self.documents.replace(id, Some(document));
-        shared
+        let old = self.documents.replace(id, None).expect("each id has a document");
+        let mut new = Document::clone(&old);
+        new.slot = slot;
+        self.document_bytes = self.document_bytes + new.memory_bytes() - old.memory_bytes();
+        self.documents.replace(id, Some(Arc::new(new)));
+        Some(old)
     }
 
     fn replace(
@@ -357,7 +375,7 @@ impl Contents {
         mut vectors: Vectors,
     ) -> Option<Arc<Document>> {
         let old = self.documents.replace(id, None);
-        self.replace_postings(id, old.as_deref(), new.as_deref());
+        self.postings.replace(id, old.as_deref(), new.as_deref());
         if let Some(old) = &old {
             self.length -= u64::from(old.length);
             self.document_bytes -= old.memory_bytes();
@@ -377,30 +395,5 @@ impl Contents {
             self.vector_bytes -= bytes(&column.replace(id, vector));
         }
         old
-    }
-
-    /// Touches only the postings that differ.
-    fn replace_postings(&mut self, id: u32, old: Option<&Document>, new: Option<&Document>) {
-        let mut old = old.into_iter().flat_map(Document::terms).peekable();
-        for next in new.into_iter().flat_map(Document::terms).map(Some).chain([None]) {
-            while let Some(gone) =
-                old.next_if(|old| next.is_none_or(|new| (old.list, old.text) < (new.list, new.text)))
-            {
-                assert!(
-                    self.postings[usize::from(gone.list.0)].delete(&Posting::key(gone, id)),
-                    "each term has a posting"
-                );
-            }
-            let Some(term) = next else { return };
-            let same = old.next_if(|old| (old.list, old.text) == (term.list, term.text));
-            let frequency = term.positions().count();
-            if same.is_none_or(|same| same.positions().count() != frequency) {
-                let value = if frequency > 1 { &(frequency as u32).to_be_bytes()[..] } else { &[] };
-                injected::panic_on(term.text);
-                let list = usize::from(term.list.0);
-                self.postings.resize_with(self.postings.len().max(list + 1), Tree::default);
-                self.postings[list].put(&Posting::key(term, id), value);
-            }
-        }
     }
 }

@@ -67,6 +67,7 @@ impl Engine {
                 if !pass.step(&mut self.core.borrow_mut().front.host.node, STEP_BYTES) {
                     break;
                 }
+                self.touch();
                 tokio::time::sleep(Duration::from_nanos(PAUSE_FACTOR * (clock::now_ns() - began_ns))).await;
             }
             tokio::time::sleep(SETTLING).await;

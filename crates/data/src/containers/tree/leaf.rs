@@ -54,6 +54,15 @@ impl Leaf {
         core::hint::black_box(lines.fold(0, |sum, line| sum ^ window[line * CACHE_LINE_BYTES]));
     }
 
+    /// Loads the whole leaf into the processor's cache.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        let starts =
+            self.starts.iter().step_by(CACHE_LINE_BYTES / 2).fold(0, |sum, start| sum ^ *start as u8);
+        let lines = self.data.iter().take(PAGE_BYTES).step_by(CACHE_LINE_BYTES);
+        core::hint::black_box(lines.fold(starts, |sum, byte| sum ^ byte));
+    }
+
     #[inline]
     pub(super) fn read(&self, start: u16) -> Item<'_> {
         Reader(&self.data[usize::from(start)..]).next().expect("an item starts at every offset")

@@ -148,3 +148,29 @@ fn the_splices_of_a_difference_turn_the_old_tree_into_the_new() {
         assert!(sent <= 2 * edits, "{len} items, {edits} edits: {sent} sent");
     }
 }
+
+#[test]
+fn batched_edits_match_a_map_and_leave_a_clone_unchanged() {
+    let random = Counter::default();
+    let mut tree = Tree::default();
+    let mut model = std::collections::BTreeMap::new();
+    for round in 0..90 {
+        let before = (tree.clone(), model.clone());
+        let mut edits = Edits::default();
+        for _ in 0..1 << random.draw(12) {
+            let key = format!("{:01$}", random.draw(1000), random.draw(2) * 24).into_bytes();
+            let value = vec![round; if random.draw(200) == 0 { 3000 } else { random.draw(200) }];
+            // The last rounds only delete.
+            let value = (round < 50 && random.draw(3) > 0).then_some(value);
+            edits.push(&key, value.as_deref());
+            model.remove(&key);
+            model.extend(value.map(|value| (key, value)));
+        }
+        edits.apply(&mut tree);
+        for (tree, model) in [(&before.0, &before.1), (&tree, &model)] {
+            assert!(tree.iter().eq(model.iter().map(|(key, value)| (&key[..], &value[..]))));
+            let leaves = tree.root.as_ref().map_or(0, |root| check(root).1);
+            assert!(leaves <= 8 + 4 * tree.memory_bytes() / PAGE_BYTES, "{leaves} leaves in round {round}");
+        }
+    }
+}

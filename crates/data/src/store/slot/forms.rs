@@ -131,15 +131,16 @@ impl Slot {
         }
     }
 
-    /// Copies the entry into new allocations, unless it is shared. Returns the bytes that it has copied. Pages stay where they are.
-    pub(crate) fn reallocate(&mut self) -> usize {
+    /// Copies the entry into new allocations, unless more than `clones_max` clones share it. Returns the bytes that it has copied. Pages
+    /// stay where they are.
+    pub(crate) fn reallocate(&mut self, clones_max: usize) -> usize {
         match &mut self.payload {
             Payload::Small(data) => {
                 *data = Box::from(&**data);
                 data.len()
             }
             Payload::Large(Some(large))
-                if Arc::strong_count(large) == 1 && large.data.len() <= MOVED_BYTES_MAX =>
+                if Arc::strong_count(large) <= 1 + clones_max && large.data.len() <= MOVED_BYTES_MAX =>
             {
                 let paged = large.paged.as_ref().map(|paged| match &**paged {
                     Paged::Collection(collection) => Arc::new(Paged::Collection(collection.clone())),
