@@ -13,6 +13,8 @@ MODULES = {
     "search slow admin": "ft._list",
     "search write slow dangerous": "ft.dropindex",
     "search read slow dangerous": "ft.tagvals",
+    "search write": "ft.sugadd ft.sugdel",
+    "read search": "ft.sugget ft.suglen",
     "bloom write fast": "bf.reserve",
     "bloom write": "bf.add bf.madd bf.insert bf.loadchunk",
     "bloom read fast": "bf.info bf.card",

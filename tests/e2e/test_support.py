@@ -31,6 +31,7 @@ DOCUMENTED |= {"JSON.TOGGLE": [0], "JSON.NUMINCRBY": b"[5]", "JSON.NUMMULTBY": b
 DOCUMENTED |= {"JSON.STRAPPEND": 2, "JSON.STRLEN": 1, "JSON.ARRAPPEND": [2], "JSON.ARRINSERT": [2]}
 DOCUMENTED |= {"JSON.ARRINDEX": [0], "JSON.ARRLEN": 1, "JSON.ARRPOP": b"1", "JSON.ARRTRIM": [1]}
 DOCUMENTED |= {"JSON.OBJKEYS": [b"a"], "JSON.OBJLEN": 0}
+DOCUMENTED |= {"FT.SUGADD": 1, "FT.SUGGET": [b"tea"], "FT.SUGDEL": 1, "FT.SUGLEN": 1}
 # These commands are newer than the reference servers.
 DOCUMENTED |= {"LMOVEM": [b"2", b"1"], "SDIFFCARD": 1, "ZMOVE": [[b"m", b"1"]]}
 LIBRARY = """#!lua name=support

@@ -8,6 +8,7 @@ import { read } from "./store.js";
 const TYPES = new Map([
   ["hash", ["field", ["Field", "Value"]]], ["set", ["member", ["Member"]]], ["list", ["element", ["Index", "Element"]]],
   ["zset", ["member", ["Rank", "Member", "Score"]]], ["stream", ["entry", ["ID", "Fields"]]],
+  ["trietype0", ["suggestion", ["Best suggestions", "Payload"]]],
 ]);
 
 const DOCUMENT = "ReJSON-RL";

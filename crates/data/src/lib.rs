@@ -165,6 +165,7 @@ pub mod internal {
         pub use crate::values::json::rdb::normalize_json;
         pub use crate::values::sorted_set::geohash::Point;
         pub use crate::values::spec::{Chunks, Commands, Named, Shape};
+        pub use crate::values::suggestions::Suggestion;
     }
 
     pub mod usage {

@@ -93,6 +93,7 @@ fn write_part(part: Part<'_>, entries: &mut Entries, writer: &mut Writer) -> io:
         Part::StreamState(state) => write_stream(state, std::mem::take(entries), writer)?,
         Part::Chunk { kind, cursor, bytes } => writer.chunk(kind, cursor, bytes)?,
         Part::Document(text) => writer.document(text)?,
+        Part::Suggestion(suggestion) => writer.suggestion(suggestion)?,
         Part::Unsupported(reason) => writer.fail(reason),
     }
     Ok(())

@@ -358,7 +358,7 @@ impl Target {
         let unsupported = match suspected {
             _ if reason == NO_FIELD_EXPIRY => Some(Unsupported::FieldExpiry),
             _ if Unsupported::of_refusal(&reason).is_some() => suspected,
-            Some(Unsupported::Json) => suspected.filter(|_| lacks_type),
+            Some(Unsupported::Json | Unsupported::Suggestions) => suspected.filter(|_| lacks_type),
             // Redis has the command, but refuses Keypact's format.
             Some(Unsupported::Bloom) => {
                 suspected.filter(|_| lacks_type || (!self.is_keypact && has_code(&reason, &["ERR"])))

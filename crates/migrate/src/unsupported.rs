@@ -14,6 +14,7 @@ pub enum Unsupported {
     TooLarge,
     /// A hash has fields that expire, and no feed will delete them at the target.
     FieldExpiry,
+    Suggestions,
 }
 
 impl Unsupported {
@@ -22,8 +23,9 @@ impl Unsupported {
         match &*name.trim().to_ascii_lowercase() {
             "json" => Ok(Unsupported::Json),
             "bloom" => Ok(Unsupported::Bloom),
+            "suggestions" => Ok(Unsupported::Suggestions),
             "other" => Ok(Unsupported::Other),
-            _ => Err("expected json, bloom or other".to_owned()),
+            _ => Err("expected json, bloom, suggestions or other".to_owned()),
         }
     }
 
@@ -32,6 +34,7 @@ impl Unsupported {
         match name.split_once('.')?.0 {
             "json" => Some(Unsupported::Json),
             "bf" => Some(Unsupported::Bloom),
+            "ft" if name.starts_with("ft.sug") => Some(Unsupported::Suggestions),
             _ => None,
         }
     }
@@ -48,6 +51,7 @@ impl Unsupported {
         match self {
             Unsupported::Json => "JSON documents",
             Unsupported::Bloom => "Bloom filters",
+            Unsupported::Suggestions => "dictionaries of suggestions",
             Unsupported::Other => "arrays or values of other modules",
             Unsupported::TooLarge => "values over its size limit",
             Unsupported::FieldExpiry => "hashes whose fields expire",
@@ -57,6 +61,7 @@ impl Unsupported {
     pub(crate) fn reason(self) -> &'static str {
         match self {
             Unsupported::Json => "the target has no JSON commands, so it gets no documents",
+            Unsupported::Suggestions => "the target has no FT.SUGADD, so it gets no suggestions",
             Unsupported::Bloom => {
                 "only a current Keypact can load Keypact's Bloom filters, so the target gets none"
             }
@@ -72,6 +77,7 @@ impl Unsupported {
     pub(crate) fn remedy(self) -> &'static str {
         match self {
             Unsupported::Json => "load its JSON module, or pass --allow-missing json",
+            Unsupported::Suggestions => "load its search module, or pass --allow-missing suggestions",
             Unsupported::Bloom => "pass --allow-missing bloom to accept that",
             Unsupported::Other => "convert them, or pass --allow-missing other",
             Unsupported::TooLarge => {

@@ -8,7 +8,7 @@
 use std::io;
 
 use bytes::BytesMut;
-use keypact_data::internal::values::{Kind, Shape};
+use keypact_data::internal::values::{Kind, Shape, Suggestion};
 use keypact_data::rdb::{Detail, MAX_PAYLOAD_BYTES};
 use keypact_node::internal::NodeBug;
 use keypact_resp::{encode_bulk, encode_command};
@@ -301,6 +301,18 @@ impl Writer {
         self.current.unsupported = Some(Unsupported::Json);
         self.command("UNLINK", &[], Expect::Success)?;
         self.command(Kind::Json.commands().add, &[b"$", text], Expect::Success)
+    }
+
+    /// Adds an entry of a dictionary of suggestions.
+    pub(super) fn suggestion(&mut self, suggestion: Suggestion<'_>) -> io::Result<()> {
+        let commands = Kind::Suggestions.commands();
+        if self.current.commands == 0 {
+            self.current.unsupported = Some(Unsupported::Suggestions);
+            self.command("UNLINK", &[], Expect::Success)?;
+        }
+        self.current.items_sent += 1;
+        self.expect_length(commands.length, self.current.items_sent);
+        suggestion.additions(|words| self.command(commands.add, words, Expect::Success))
     }
 
     /// Adds a hash field. Its deadline is in Unix milliseconds.

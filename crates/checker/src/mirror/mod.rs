@@ -39,6 +39,8 @@ pub enum Content {
     Filter(Filter),
     /// A JSON document.
     Document(Document),
+    /// Each suggestion's score as a completion of the empty prefix, and its payload, which may be empty.
+    Suggestions(BTreeMap<Text, (f32, Text)>),
 }
 
 impl Content {
@@ -53,6 +55,7 @@ impl Content {
             "sadd" | "srem" => Content::Set(BTreeSet::new()),
             "zadd" | "zrem" => Content::SortedSet(BTreeMap::new()),
             "json.set" => Content::Document(Document::default()),
+            "ft.sugadd" => Content::Suggestions(BTreeMap::new()),
             "xadd" | "xgroup create" => Content::Stream(Stream::default()),
             _ => return Err(ChangeError::NoSuchKey),
         })
@@ -65,6 +68,7 @@ impl Content {
             Content::List(elements) => elements.is_empty(),
             Content::Set(members) => members.is_empty(),
             Content::SortedSet(scores) => scores.is_empty(),
+            Content::Suggestions(entries) => entries.is_empty(),
         }
     }
 
@@ -101,6 +105,8 @@ impl Content {
             (Content::SortedSet(scores), "zrem") => {
                 values.rest()?.iter().for_each(|member| _ = scores.remove(member));
             }
+            (Content::Suggestions(entries), "ft.sugadd") => add_suggestion(entries, values)?,
+            (Content::Suggestions(entries), "ft.sugdel") => _ = entries.remove(&values.text()?),
             (Content::Stream(stream), _) => stream.apply(operation, values)?,
             (Content::Document(document), _) => document.apply(operation, values)?,
             (Content::Filter(filter), _) => filter.apply(operation, values)?,
@@ -108,6 +114,25 @@ impl Content {
         }
         Ok(())
     }
+}
+
+fn add_suggestion(
+    entries: &mut BTreeMap<Text, (f32, Text)>,
+    values: &mut Values<'_>,
+) -> Result<(), ChangeError> {
+    let text = values.text()?;
+    let weight: f64 = values.parse()?;
+    let characters = String::from_utf8_lossy(&text.0).chars().count();
+    let score = (weight / (1.0 + characters as f64).sqrt()) as f32;
+    let entry = entries.entry(text).or_default();
+    match core::mem::take(&mut values.0) {
+        _ if weight == 0.0 => return Err(ChangeError::Syntax),
+        [] => entry.0 = score,
+        [Text(option)] if option == b"INCR" => entry.0 += score,
+        [Text(option), payload] if option == b"PAYLOAD" => *entry = (score, payload.clone()),
+        _ => return Err(ChangeError::Syntax),
+    }
+    Ok(())
 }
 
 /// A key's value, and its expiry time in Unix milliseconds.

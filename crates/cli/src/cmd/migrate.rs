@@ -97,7 +97,7 @@ struct Shared {
     /// Allow a target that holds data, and overwrite keys and libraries of the same name
     #[arg(long)]
     replace: bool,
-    /// Count the copy as complete although the target cannot hold these types: json, bloom, other (arrays and other modules)
+    /// Count the copy as complete although the target cannot hold these types: json, bloom, suggestions, other (arrays and other modules)
     #[arg(long, value_name = "TYPE,..", value_delimiter = ',', value_parser = Unsupported::parse_type)]
     allow_missing: Vec<Unsupported>,
     /// Print the result as JSON

@@ -248,13 +248,13 @@ impl Reader {
         Ok(Page { rows, next })
     }
 
-    /// The properties of a value whose contents cannot be listed.
-    async fn summary_page(&self, command: &str, key: &[u8]) -> Result<Page, Failure> {
+    /// The pairs that a command returns about a value whose contents cannot be listed in pages.
+    async fn summary_page(&self, command: &[&[u8]]) -> Result<Page, Failure> {
         let text = |value: &Value| match (integer(value), value.as_bytes()) {
             (Some(number), _) => number.to_string(),
             (None, bytes) => element(bytes.unwrap_or(b"none")),
         };
-        let properties = json::items(self.read(&[command.as_bytes(), key]).await?);
+        let properties = json::items(self.read(command).await?);
         Ok(Page {
             rows: properties.chunks(2).map(|pair| pair.iter().map(text).collect()).collect(),
             next: None,
@@ -326,7 +326,11 @@ pub(super) async fn inspect(
         Shape::Named(_) => reader.scanned_page(kind, key, &cursor, count).await,
         Shape::Document => reader.document_page(key, &cursor).await,
         Shape::Entries => reader.stream_page(key, &cursor, count).await,
-        Shape::Chunks(chunks) => reader.summary_page(chunks.summary, key).await,
+        Shape::Chunks(chunks) => reader.summary_page(&[chunks.summary.as_bytes(), key]).await,
+        Shape::Suggestions => {
+            let count = count.to_string();
+            reader.summary_page(&[b"FT.SUGGET", key, b"", b"WITHPAYLOADS", b"MAX", count.as_bytes()]).await
+        }
         _ => reader.string_page(key, &cursor).await,
     };
     let error = page.as_ref().err().map(|(_, message)| message.trim().to_owned());

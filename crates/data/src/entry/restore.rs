@@ -118,10 +118,20 @@ pub(crate) fn apply_clear(write: &mut Write<'_>, arguments: &Arguments) -> Reply
 pub(crate) fn apply_load(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     in_sequence(write, arguments, |write, bytes| {
         let mut reader = core::mem::take(&mut write.store.restore.reader);
-        reader.visit(bytes, &mut |record, _| load(write, record))?;
+        reader.visit(bytes, &mut |record, _| {
+            // Only an entry with the version 5 mark may load the types of that version.
+            let is_refused = version_of(record) > EXTENDED_VERSION && !write.view().is_version_5();
+            if is_refused { Err(MALFORMED) } else { load(write, record) }
+        })?;
         write.store.restore.reader = reader;
         Ok(())
     })
+}
+
+/// The cluster version that has introduced the type of the value which a record begins.
+fn version_of(record: Record<'_>) -> u32 {
+    let newer = record.paged_kind().and_then(|kind| (kind.spec().newer_record)(record));
+    newer.map_or(1, |newer| newer.cluster_version)
 }
 
 pub(crate) fn load(write: &mut Write<'_>, mut record: Record<'_>) -> Result<(), ErrorReply> {
@@ -139,11 +149,7 @@ pub(crate) fn load(write: &mut Write<'_>, mut record: Record<'_>) -> Result<(), 
         write.check_length(record.value.len())?;
     }
     // An earlier release may have logged the record, and has then refused it.
-    if !write.extended
-        && record.paged_kind().is_some_and(|kind| {
-            (kind.spec().newer_record)(record).is_some_and(|newer| newer.cluster_version >= EXTENDED_VERSION)
-        })
-    {
+    if !write.extended && version_of(record) >= EXTENDED_VERSION {
         return Err(MALFORMED);
     }
     let has_expired = if record.is_continuation() {

@@ -46,6 +46,8 @@ pub enum Family {
     Json,
     /// Indexes and queries.
     Search,
+    /// Dictionaries of completions.
+    Suggestion,
 }
 
 impl Family {
@@ -72,6 +74,7 @@ impl Family {
             Family::Bloom => "bf",
             Family::Json => "json",
             Family::Search => "search",
+            Family::Suggestion => "suggestion",
         }
     }
 
@@ -90,7 +93,7 @@ impl Family {
             Family::Geo => "@geo",
             Family::Bloom => "@bloom",
             Family::Json => "@json",
-            Family::Search => "@search",
+            Family::Search | Family::Suggestion => "@search",
             Family::Generic
             | Family::Server
             | Family::Connection

@@ -16,6 +16,7 @@ pub(crate) mod sorted_set;
 pub(crate) mod spec;
 pub(crate) mod stream;
 pub(crate) mod string;
+pub(crate) mod suggestions;
 
 use crate::Spec;
 use crate::store::slot::INLINE_KINDS;
@@ -36,6 +37,7 @@ pub(crate) const ROWS: &[&[Spec]] = &[
     sorted_set::geo::ROWS,
     bloom::commands::ROWS,
     json::commands::ROWS,
+    suggestions::commands::ROWS,
 ];
 
 /// The type of a value. The numbers appear in snapshots, which have four bits for them.
@@ -58,11 +60,13 @@ pub enum Kind {
     Bloom = 6,
     /// A JSON document.
     Json = 7,
+    /// A dictionary of suggestions.
+    Suggestions = 8,
 }
 
 impl Kind {
     /// All types, by number.
-    pub(crate) const ALL: [Kind; 8] = [
+    pub(crate) const ALL: [Kind; 9] = [
         Kind::String,
         Kind::List,
         Kind::Set,
@@ -71,6 +75,7 @@ impl Kind {
         Kind::Stream,
         Kind::Bloom,
         Kind::Json,
+        Kind::Suggestions,
     ];
 
     #[inline]
@@ -84,6 +89,7 @@ impl Kind {
             Kind::Stream => &stream::TYPE,
             Kind::Bloom => &bloom::TYPE,
             Kind::Json => &json::TYPE,
+            Kind::Suggestions => &suggestions::TYPE,
         }
     }
 

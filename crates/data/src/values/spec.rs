@@ -173,6 +173,8 @@ pub enum Shape {
     Chunks(Chunks),
     /// The value is a JSON document. [`Commands::add`] takes the path `$` and its text.
     Document,
+    /// The elements are suggestions. [`Commands::add`] takes one at a time, and only `DUMP` returns them as they were added.
+    Suggestions,
 }
 
 /// The commands of a type that is copied in chunks.

@@ -333,7 +333,8 @@ fn every_read_of_named_keys_gives_the_same_reply_when_detached() {
         hexists hash m1,llen list,lindex list 3,scard set,sismember set m1,zcard zset,zscore zset m1,zmscore zset m1,\
         zrank zset m1,zrevrank zset m1,zcount zset 1 9,zlexcount lex - +,xlen stream,getbit phrase 3,\
         bitfield_ro phrase get u8 0,pfcount none,geopos geo m1,geodist geo m1 m2,geohash geo m1,sort_ro list,\
-        smembers list,digest phrase,get moved:a,bf.card filter,bf.info filter,bf.scandump filter 1";
+        smembers list,digest phrase,get moved:a,bf.card filter,bf.info filter,bf.scandump filter 1,\
+        ft.suglen suggestions";
     let mut covered = BTreeSet::new();
     for case in CASES.iter().copied().chain(short.split(',')) {
         if table::find(case.split(' ').next().unwrap().as_bytes()).unwrap().is_write() {

@@ -12,7 +12,7 @@ use keypact_data::{Family, Flags, Spec, Support, convergent, table};
 const START: &str = "<!-- table -->\n";
 const END: &str = "<!-- end -->\n";
 
-const FAMILIES: [(Family, &str); 19] = [
+const FAMILIES: [(Family, &str); 20] = [
     (Family::String, "Strings"),
     (Family::Generic, "Keys"),
     (Family::Hash, "Hashes"),
@@ -26,6 +26,7 @@ const FAMILIES: [(Family, &str); 19] = [
     (Family::Bloom, "Bloom filters"),
     (Family::Json, "JSON"),
     (Family::Search, "Search"),
+    (Family::Suggestion, "Suggestions"),
     (Family::Transactions, "Transactions"),
     (Family::Scripting, "Scripting"),
     (Family::PubSub, "Publish/subscribe"),

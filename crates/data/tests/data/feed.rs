@@ -78,6 +78,7 @@ pub(crate) fn contents(partition: &Partition) -> BTreeSet<String> {
             b"set" => items(read(&[b"SMEMBERS", key])).chunks(1).for_each(add),
             b"zset" => add(&[read(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"])]),
             b"ReJSON-RL" => add(&[read(&[b"JSON.GET", key])]),
+            b"trietype0" => add(&[read(&[b"DUMP", key])]),
             b"MBbloom--" => {
                 let mut cursor = "0".to_owned();
                 while let [Value::Integer(next @ 1..), chunk] =

@@ -68,6 +68,8 @@ pub(crate) const CASES: &[&str] = &[
     "bf.loadchunk filter 2 @CHUNK",
     "dump filter",
     "dump document",
+    "ft.sugget suggestions m",
+    "ft.sugget suggestions n1 fuzzy max @N withscores",
     "json.set document $[*] 1",
     "json.mset document $[0] 1",
     "json.merge document $[0] 1",
@@ -228,6 +230,7 @@ fn create(word: &str, size: usize) -> Vec<Line> {
         "zset2" => chunks("zadd zset2", size, |index| format!("{index} m{}", index + size / 2)),
         "lex" => chunks("zadd lex", size, |index| format!("0 m{index}")),
         "filter" => chunks("bf.madd filter", size, |index| format!("m{index}")),
+        "suggestions" => each(size, &|index| format!("ft.sugadd suggestions m{index} {}", index + 1)),
         "document" => each(1, &|_| format!("json.set document $ [{}0]", "0.25,".repeat(size))),
         "hash" => chunks("hset hash", size, |index| format!("m{index} {index}")),
         "expiring" => each(size, &|index| {

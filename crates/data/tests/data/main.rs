@@ -25,5 +25,6 @@ mod replicas;
 mod spill;
 mod stored_users;
 mod story;
+mod suggestions;
 mod typed_replicas;
 mod workload;

@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::io;
 
 use keypact_data::internal::values::{Kind, Shape, normalize_json};
+use keypact_data::rdb::decode::{self, Part};
 use keypact_resp::Value;
 
 use crate::import::deadlines::original;
@@ -54,6 +55,7 @@ impl Summary {
 enum Next {
     String,
     Document,
+    Suggestions,
     List { start: usize },
     Scan { cursor: Vec<u8> },
     FieldDeadlines { names: Vec<Vec<u8>>, cursor: Vec<u8> },
@@ -145,6 +147,7 @@ impl Digester {
                 None => self.add(&mut summary.value, bytes(reply)),
             },
             Next::Document => self.add(&mut summary.value, normalize_json(bytes(reply))),
+            Next::Suggestions => self.absorb_suggestions(bytes(reply), summary),
             Next::List { start } => {
                 (start..)
                     .zip(items(reply))
@@ -199,6 +202,16 @@ impl Digester {
         }
     }
 
+    fn absorb_suggestions(&self, dump: &[u8], summary: &mut Summary) {
+        let decoded = decode::read_payload(&mut &*dump, &mut |part| {
+            if let Part::Suggestion(entry) = part {
+                self.add(&mut summary.value, (entry.text, entry.weight.to_bits(), entry.payload));
+            }
+            Ok(())
+        });
+        self.add(&mut summary.value, decoded.is_err().then_some(dump));
+    }
+
     fn absorb_scan(&self, reply: &Value, summary: &mut Summary, then: &mut impl FnMut(Next)) {
         let (cursor, elements) = (bytes(item(reply, 0)).to_vec(), items(item(reply, 1)));
         for element in elements.chunks_exact(if summary.kind == "set" { 1 } else { 2 }) {
@@ -223,6 +236,7 @@ fn first_requests(kind: &str) -> Vec<Next> {
     match Kind::from_name(kind.as_bytes()).map(|kind| kind.commands().shape) {
         Some(Shape::String) => vec![Next::String],
         Some(Shape::Document) => vec![Next::Document],
+        Some(Shape::Suggestions) => vec![Next::Suggestions],
         Some(Shape::Sequence) => vec![Next::List { start: 0 }],
         Some(Shape::Named(_)) => vec![Next::Scan { cursor: b"0".to_vec() }],
         Some(Shape::Entries) => vec![Next::Entries { after: None }, Next::Header, Next::Groups],
@@ -237,6 +251,7 @@ impl Next {
             |after: &Option<Vec<u8>>| after.as_ref().map_or(b"-".to_vec(), |id| [b"(", &id[..]].concat());
         match self {
             Next::Document => out.push(&[b"JSON.GET", key]),
+            Next::Suggestions => out.push(&[b"DUMP", key]),
             Next::String => out.push(&[b"GET", key]),
             Next::List { start } => out.push(&[
                 b"LRANGE",

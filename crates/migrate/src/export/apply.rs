@@ -46,20 +46,30 @@ impl Missing {
         if lacks(target, "keyspace")? || lacks(target, "bf.loadchunk")? {
             missing.types.push(Unsupported::Bloom);
         }
-        if lacks(target, "json.set")? {
-            missing.types.push(Unsupported::Json);
-        }
+        let [lacks_json, lacks_suggestions] = lacks_each(target, ["json.set", "ft.sugadd"])?;
+        missing.types.extend(lacks_json.then_some(Unsupported::Json));
+        missing.types.extend(lacks_suggestions.then_some(Unsupported::Suggestions));
         Ok(missing)
     }
 }
 
 fn lacks(target: &mut Link, name: &str) -> io::Result<bool> {
-    Ok(match target.call(&[b"COMMAND", b"INFO", name.as_bytes()])? {
-        // Without its arguments, the command itself does nothing.
-        Value::Error(_) => error_in(&target.call(&[name.as_bytes()])?)
-            .is_some_and(|error| error.starts_with("ERR unknown command")),
-        info => items(&info).iter().any(Value::is_null),
-    })
+    lacks_each(target, [name]).map(|[is_lacked]| is_lacked)
+}
+
+fn lacks_each<const N: usize>(target: &mut Link, names: [&str; N]) -> io::Result<[bool; N]> {
+    let words: Vec<&[u8]> = ["COMMAND", "INFO"].into_iter().chain(names).map(str::as_bytes).collect();
+    let reply = target.call(&words)?;
+    let mut lacked = [false; N];
+    for (at, name) in names.into_iter().enumerate() {
+        lacked[at] = match &reply {
+            // Without its arguments, the command itself does nothing.
+            Value::Error(_) => error_in(&target.call(&[name.as_bytes()])?)
+                .is_some_and(|error| error.starts_with("ERR unknown command")),
+            info => items(info).get(at).is_some_and(Value::is_null),
+        };
+    }
+    Ok(lacked)
 }
 
 /// Repeats the warnings about the operations and values that were left out or replaced.

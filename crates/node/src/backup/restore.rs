@@ -268,6 +268,7 @@ impl Restore {
         if self.router.needs_extension() {
             command.extend();
         }
+        command.mark_version_5(self.router.needs_version_5().then_some(usize::MAX));
         lane.next_entry += 1;
         self.push(group, Call::Data(command));
     }

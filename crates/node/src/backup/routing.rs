@@ -37,6 +37,7 @@ struct State {
     rows: Vec<(usize, RecordChange)>,
     rows_bytes: usize,
     needs_extension: bool,
+    needs_version_5: bool,
 }
 
 /// Each partition's share of some bytes of the stream.
@@ -86,6 +87,11 @@ impl Router {
     /// Whether a record so far can be loaded only by an extended write. The cluster then supports those.
     pub(super) fn needs_extension(&self) -> bool {
         self.state.needs_extension
+    }
+
+    /// The same for the version 5 mark.
+    pub(super) fn needs_version_5(&self) -> bool {
+        self.state.needs_version_5
     }
 
     /// The catalog rows with their sizes, after the last bytes.
@@ -158,6 +164,8 @@ impl Sink for Dividing<'_> {
             return Err(ErrorReply::err(format!("{before}{}{after}; upgrade all nodes first", quoted(key))));
         }
         self.state.needs_extension |= needs_upgrade(record, Feature::ExtendedWrites.version() - 1).is_some();
+        self.state.needs_version_5 |=
+            needs_upgrade(record, Feature::Version5Commands.version() - 1).is_some();
         if record.len() > PLAIN_VALUE_BYTES && command.is_none() {
             // Without the mark, the partition refuses a string of this size.
             self.state.needs_extension |= self.catalog.supports(Feature::LargeValues);

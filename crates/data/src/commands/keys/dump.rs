@@ -62,7 +62,9 @@ pub(super) fn restore(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         false => error("Bad data format"),
     };
     payload.max_bytes = payload.max_bytes.min(spare_bytes);
-    let slot = payload.restore(key, write.store).ok_or(failure)?;
+    // Earlier releases have logged payloads of suggestions, and refused them.
+    let is_known = |slot: &Slot| slot.kind() != Kind::Suggestions || write.view().is_version_5();
+    let slot = payload.restore(key, write.store).filter(is_known).ok_or(failure)?;
     let base_ms = if options.absolute { write.store.clock_offset_ms } else { write.stamp_ms };
     let slot = slot.with_deadline((ttl_ms > 0).then(|| ttl_ms.saturating_add(base_ms).min(i64::MAX as u64)));
     if let Some(deadline_ms) = slot.deadline().filter(|_| !options.absolute) {

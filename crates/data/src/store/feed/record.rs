@@ -87,6 +87,8 @@ operations! {
     AppendJsonElements = "json.arrappend",
     InsertJsonElements = "json.arrinsert",
     TrimJsonArray = "json.arrtrim",
+    AddSuggestion = "ft.sugadd",
+    DeleteSuggestion = "ft.sugdel",
 }
 
 /// Why a key changed. Variants are stored by position, in two bits.

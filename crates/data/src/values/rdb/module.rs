@@ -11,12 +11,13 @@ use super::codec::Reader;
 use super::tag::MODULE;
 use super::{VERSION, put_length, put_string, seal};
 use crate::values::spec::Module;
-use crate::values::{Kind, json};
+use crate::values::{Kind, json, suggestions};
 
 /// These numbers precede the fields of a module's value.
 pub(super) const END: u64 = 0;
-pub(super) const UNSIGNED: u64 = 2;
-pub(super) const STRING: u64 = 5;
+pub(crate) const UNSIGNED: u64 = 2;
+pub(crate) const DOUBLE: u64 = 4;
+pub(crate) const STRING: u64 = 5;
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const VERSION_BITS: u32 = 10;
@@ -54,6 +55,12 @@ pub(super) fn json_version(id: u64) -> Option<u64> {
     Some(id ^ id_of(json::rdb::MODULE_NAME)).filter(|version| json::rdb::VERSIONS.contains(version))
 }
 
+/// The same for a dictionary of suggestions.
+pub(super) fn suggestions_version(id: u64) -> Option<u64> {
+    Some(id ^ id_of(suggestions::rdb::MODULE_NAME))
+        .filter(|version| *version <= suggestions::rdb::LAST_VERSION)
+}
+
 /// Whether a `DUMP` payload claims to hold a module's type that Keypact has.
 pub(crate) fn is_own_payload(payload: &[u8]) -> bool {
     let mut reader = Reader::new(payload, 0);
@@ -75,9 +82,17 @@ pub(crate) fn dump(module: &Module, chunks: impl Iterator<Item = (u64, Vec<u8>)>
 
 /// The payload of a value whose only field is a string.
 pub(crate) fn dump_string(name: &str, version: u64, string: &[u8]) -> Vec<u8> {
+    dump_fields(name, version, |out| {
+        put_length(out, STRING);
+        put_string(out, string);
+    })
+}
+
+/// The payload of a value with any fields.
+pub(crate) fn dump_fields(name: &str, version: u64, put_fields: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut out = vec![MODULE];
-    [id_of(name) | version, STRING].into_iter().for_each(|number| put_length(&mut out, number));
-    put_string(&mut out, string);
+    put_length(&mut out, id_of(name) | version);
+    put_fields(&mut out);
     put_length(&mut out, END);
     seal(out, VERSION)
 }

@@ -141,6 +141,12 @@ fn filters() -> Vec<Row> {
             format!(r#"JSON.SET k $ [{}"x"]"#, "1e300,".repeat(20_000)),
             r#"JSON.STRAPPEND k $[-1] "y";JSON.ARRAPPEND k $ 1;JSON.ARRTRIM k $ 1 -1"#,
         ),
+        (
+            "suggestions",
+            "raw",
+            "FT.SUGADD k tea 0.1 PAYLOAD green;FT.SUGADD k Thé 2;FT.SUGADD k toast 1".into(),
+            "FT.SUGADD k Thé -2 INCR;FT.SUGADD k tea 1 INCR;FT.SUGDEL k toast",
+        ),
     ]
 }
 

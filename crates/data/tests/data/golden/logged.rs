@@ -38,6 +38,7 @@ pub(super) fn backup_of(partition: &mut Partition) -> Vec<u8> {
 pub(super) fn load_entry(bytes: &[u8]) -> Command {
     let mut entry = backup::entry(1, 0, Operation::Load(bytes));
     entry.extend();
+    entry.mark_version_5(backup::needs_upgrade(bytes, 4).map(|_| usize::MAX));
     entry
 }
 
@@ -120,6 +121,8 @@ fn from_dump(payload: &[u8], case: &Case) -> Partition {
     let mut restore =
         Command::from_parts(&[b"RESTORE", b"k", deadline.as_bytes(), payload, b"ABSTTL"]).expect("a command");
     restore.revise();
+    let is_new = case.commands().any(|command| command.required_version() == 5);
+    restore.mark_version_5(is_new.then_some(usize::MAX));
     let mut target = Replica::new();
     run(&mut target, [&restore]);
     target.partition

@@ -55,6 +55,8 @@ pub(in crate::cluster) fn reads(key: &str, kind: &str) -> Option<Vec<String>> {
         "zset" => format!("ZRANGE {key} 0 -1 WITHSCORES"),
         "ReJSON-RL" => format!("JSON.GET {key}"),
         "MBbloom--" => format!("BF.SCANDUMP {key} 0"),
+        // The two spaces enclose the empty prefix.
+        "trietype0" => format!("FT.SUGGET {key}  MAX 1000 WITHSCORES WITHPAYLOADS"),
         "stream" => format!("XINFO STREAM {key} FULL COUNT 0"),
         _ => return None,
     }];
@@ -98,6 +100,12 @@ fn content(kind: &str, replies: &mut impl Iterator<Item = Value>) -> Option<Cont
             let mut copy = Mirror::default();
             copy.apply("", Some(""), "bf.loadchunk", &each::<_, Vec<_>>(&reply, text)?).ok()?;
             copy.keys.into_values().next()?.0
+        }
+        "trietype0" => {
+            let entry = |row: &[Value]| {
+                Some((text(&row[0])?, (text(&row[1])?.parse()?, text(&row[2]).unwrap_or_default())))
+            };
+            Content::Suggestions(items(&reply)?.chunks_exact(3).map(entry).collect::<Option<_>>()?)
         }
         "list" => Content::List(each(&reply, text)?),
         "set" => Content::Set(each(&reply, text)?),

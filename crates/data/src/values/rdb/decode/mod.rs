@@ -56,6 +56,8 @@ pub enum Part<'a> {
     },
     /// The text of a whole JSON document, which has not been checked.
     Document(&'a [u8]),
+    /// Of a dictionary of suggestions. It has not been checked.
+    Suggestion(crate::values::suggestions::Suggestion<'a>),
     /// The value cannot be represented, for this reason. Other parts may follow, and the input remains usable.
     Unsupported(&'a str),
 }

@@ -105,6 +105,10 @@ impl Decoder<'_, '_, '_> {
         if let Some(version) = module::json_version(id) {
             return self.document(version);
         }
+        if let Some(version) = module::suggestions_version(id) {
+            self.module_field(module::UNSIGNED)?.repeat(|this| this.suggestion(version))?;
+            return self.module_field(module::END).map(drop);
+        }
         let Some(kind) = module::own_kind(id) else {
             skip_module_fields(self.input)?;
             return (self.sink)(Part::Unsupported(&module::refusal(id)));
@@ -120,6 +124,27 @@ impl Decoder<'_, '_, '_> {
             }
             self.with_string(|this, bytes| (this.sink)(Part::Chunk { kind, cursor, bytes }))?;
         }
+    }
+
+    /// Reads the type of a module's next field, which must be this one.
+    fn module_field(&mut self, expected: u64) -> io::Result<&mut Self> {
+        if self.input.length()? == expected { Ok(self) } else { Err(damaged()) }
+    }
+
+    fn suggestion(&mut self, version: u64) -> io::Result<()> {
+        use crate::values::suggestions::{Suggestion, rdb};
+        let text = self.module_field(module::STRING)?.string()?;
+        let weight = f64::from_le_bytes(self.module_field(module::DOUBLE)?.input.array()?) as f32;
+        let payload = match version >= rdb::PAYLOAD_VERSION {
+            true => self.module_field(module::STRING)?.string()?,
+            false => Some(Vec::new()),
+        };
+        if version == rdb::LAST_VERSION {
+            self.module_field(module::UNSIGNED)?.input.length()?;
+        }
+        let Some((text, payload)) = text.zip(payload) else { return Ok(()) };
+        let [text, payload] = [&text, &payload].map(|string| &string[..string.len().saturating_sub(1)]);
+        (self.sink)(Part::Suggestion(Suggestion { text, weight, payload }))
     }
 
     /// A count, and then that many items.

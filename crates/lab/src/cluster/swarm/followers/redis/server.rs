@@ -158,8 +158,9 @@ impl Server {
         if self.lacks(name.as_bytes()) {
             return Value::error("ERR", format!("unknown command '{name}'"));
         }
-        if name == "command|info" && self.lacks(arguments.get(2).unwrap_or_default()) {
-            return Value::Array(vec![Value::Null]);
+        if name == "command|info" {
+            let info = |name: &[u8]| if self.lacks(name) { Value::Null } else { strings(&[name]) };
+            return Value::Array(arguments.iter().skip(2).map(info).collect());
         }
         let session = self.session(id);
         let (database, argument) = (session.database, |at| arguments.get(at).unwrap_or_default());
@@ -168,7 +169,6 @@ impl Server {
             "ping" => return Value::Simple("PONG"),
             "info" => return Value::bulk(self.info()),
             "client|id" => return Value::Integer(id.cast_signed()),
-            "command|info" => return Value::Array(vec![strings(&[argument(2)])]),
             "function|list" | "function|load" | "function|delete" => {
                 return self.function(&name, database, arguments);
             }
