@@ -1,5 +1,6 @@
 //! What this node knows about the other nodes: membership, liveness, clocks and versions.
 
+pub(crate) mod builds;
 pub(crate) mod clock;
 pub(crate) mod delays;
 mod distances;
@@ -14,13 +15,14 @@ use bytes::Bytes;
 use keypact_coordination::raft;
 use keypact_protocol::{Context, GroupId, NodeId};
 
-use crate::catalog::Feature;
+use crate::catalog::{Feature, GroupDescriptor};
 use crate::overlay::{Change, Overlay};
 use crate::units::MS;
 use crate::wire::message::HEARTBEATS_LIMIT;
 use crate::wire::parts::{Assembly, Part};
 use crate::wire::{Frame, Signal, Versions};
 use crate::{Catalog, Member, NodeIo, NodeOptions, PeerFrame, PeerMessage, Roster, Traffic};
+use builds::Builds;
 use clock::ClusterClock;
 use delays::Delays;
 use round_trip::RoundTrip;
@@ -78,6 +80,7 @@ pub(crate) struct Peers {
     ping_round: u64,
     speed: OwnSpeed,
     pub(crate) delays: Delays,
+    pub(crate) builds: Builds,
     pub(crate) stalls: StallMeter,
     /// Raft heartbeats and votes of the current batch, sent as one message per peer.
     heartbeats: BTreeMap<NodeId, Vec<(GroupId, raft::Message)>>,
@@ -104,6 +107,7 @@ impl Peers {
             ping_round: 0,
             speed: OwnSpeed::new(options),
             delays: Delays::new(options),
+            builds: Builds::default(),
             stalls: StallMeter::new(options),
             heartbeats: BTreeMap::new(),
         }
@@ -171,6 +175,11 @@ impl Peers {
         self.peers.get(&id).is_some_and(|peer| peer.is_reachable && !peer.is_silent)
     }
 
+    /// See [`Builds::holds_move`].
+    pub(crate) fn move_awaits_build(&self, group: &GroupDescriptor) -> bool {
+        self.builds.holds_move(group, |node| node == self.own || self.is_alive(node))
+    }
+
     /// When the last message of a peer that is no longer alive arrived, or its connections closed if it was alive until then.
     pub(crate) fn silent_since_ns(&self, id: NodeId) -> Option<u64> {
         let peer = self.peers.get(&id).filter(|_| id != self.own && !self.is_alive(id))?;
@@ -207,6 +216,7 @@ impl Peers {
     /// The peer may come back as another process or release, so only its distance and silence are remembered.
     pub(crate) fn disconnected(&mut self, id: NodeId, now_ns: u64) {
         self.forget_impairment(id);
+        self.builds.forget(id);
         self.clock.witnesses.invalidate(id);
         let is_alive = self.is_alive(id);
         let peer = self.peers.entry(id).or_default();

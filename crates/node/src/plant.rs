@@ -115,6 +115,12 @@ bugs! {
     (LogDeadlineNotProvisional, "log-deadline-not-provisional", "swarm", "a leader whose time is unconfirmed sets final deadlines"),
     (GossipDeadlineNotProvisional, "gossip-deadline-not-provisional", "swarm", "a gossip replica whose time is unconfirmed sets final deadlines"),
     (TimeIgnoresCauses, "time-ignores-causes", "swarm", "a node follows its own clock within the skew bound, and ignores the times that frames carry"),
+    (ReadyWhileBuilding, "ready-while-building", "swarm", "a restarted node is ready before it has built its indexes"),
+    (MoveIgnoresBuild, "move-ignores-build", "swarm", "a move drops the old replica before the new one has built its indexes"),
+    (LeaderIgnoresBuild, "leader-ignores-build", "swarm", "a replica gets and keeps the leadership although it has not built its indexes"),
+    (QueryStaysAtFollower, "query-stays-at-follower", "swarm", "a query waits at a replica that does not lead, for its build or for a pause in the transactions"),
+    (AlterEmptiesIndex, "alter-empties-index", "swarm", "FT.ALTER builds its index from the start, and all queries wait for that"),
+    (AddedFieldServedEarly, "added-field-served-early", "swarm", "a query of an added field is answered before all documents have that field"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -295,6 +295,16 @@ impl Definition {
             .any(|locator| locator.text == name)
     }
 
+    /// Whether it differs from `earlier` only by further fields.
+    pub fn extends(&self, earlier: &Definition) -> bool {
+        let mut words = self.command.arguments().iter();
+        earlier.command.arguments().iter().all(|word| words.next() == Some(word))
+            && self
+                .fields
+                .get(earlier.fields.len())
+                .is_some_and(|added| words.next() == Some(&added.locator.text[..]))
+    }
+
     /// The position of the field that queries call `name`.
     pub(crate) fn field(&self, name: &[u8]) -> Option<usize> {
         self.fields.iter().position(|field| field.name == name)

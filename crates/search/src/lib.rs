@@ -17,6 +17,7 @@
 
 mod account;
 mod aggregate;
+mod alteration;
 mod chinese;
 mod definition;
 mod gather;
@@ -39,6 +40,7 @@ mod words;
 pub use keypact_data::internal::indexing::{Update, is_part};
 
 pub use self::account::{Account, CancelGuard, QueryMemory, TIMED_OUT};
+pub use self::alteration::needs_added_field;
 pub use self::chinese::dictionary_bytes;
 pub use self::definition::{Definition, Row, unknown_index};
 pub use self::gather::{Gather, Next};

@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use keypact_node::Node;
 use keypact_node::internal::Feature;
 use keypact_node::internal::health::Layout;
-use keypact_node::internal::health::{Health, Kind, NodeState, Observation, Observer, Snapshot};
+use keypact_node::internal::health::{
+    Health, Kind, NodeState, Observation, Observer, Snapshot, awaited_build,
+};
 use keypact_protocol::NodeId;
 
 use crate::disk::Level;
@@ -50,8 +52,9 @@ impl HealthMonitor {
 
     /// Whether clients should be sent here.
     ///
-    /// After a start, the node is not ready until its replicas have caught up, so a rollout waits before it stops the next node. Later
-    /// rebuilds do not count, because they can affect all nodes at once. Nor does an unavailable partition, where waiting would not help.
+    /// After a start, the node is not ready until its replicas have caught up and built their indexes, so a rollout waits before it stops the
+    /// next node. Later rebuilds do not count, because they can affect all nodes at once. Nor does an unavailable partition, where waiting
+    /// would not help.
     pub(super) fn readiness(&self, node: &Node, vitals: &Vitals) -> Result<(), String> {
         if vitals.is_stopping {
             return Err("the node is stopping".to_owned());
@@ -68,8 +71,9 @@ impl HealthMonitor {
                 matches!(condition.kind, Kind::ReplicaRebuilding | Kind::ReplicaLagging)
                     && condition.node == Some(node.id().0)
             });
+        let behind = behind.map(|condition| condition.message).or_else(|| awaited_build(node));
         self.has_caught_up.set(behind.is_none());
-        behind.map_or(Ok(()), |condition| Err(format!("the node is catching up: {}", condition.message)))
+        behind.map_or(Ok(()), |reason| Err(format!("the node is catching up: {reason}")))
     }
 
     /// Observes this node. O(local replicas).
@@ -127,14 +131,21 @@ fn snapshot(node: &Node, own: Observation, peers: &BTreeMap<u64, (u64, Observati
 }
 
 fn broadcast(host: &mut Host, observation: &Observation) {
-    let has_later_lists =
-        !observation.slow.is_empty() || !observation.damaged.is_empty() || !observation.stopped.is_empty();
+    let has_later_lists = !observation.slow.is_empty()
+        || !observation.damaged.is_empty()
+        || !observation.stopped.is_empty()
+        || !observation.indexes.is_empty();
     if has_later_lists && host.node.supports(Feature::Repairs) {
         let named = serde_json::to_string(observation).expect("it has no map");
         host.broadcast(MessageKind::NamedObservation, &named);
     } else {
-        let positional =
-            Observation { slow: Vec::new(), damaged: Vec::new(), stopped: Vec::new(), ..observation.clone() };
+        let positional = Observation {
+            slow: Vec::new(),
+            damaged: Vec::new(),
+            stopped: Vec::new(),
+            indexes: Vec::new(),
+            ..observation.clone()
+        };
         host.broadcast(MessageKind::Observation, &positional);
     }
 }

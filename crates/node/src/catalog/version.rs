@@ -203,6 +203,8 @@ features! {
     CommitInReplies = 5,
     /// Frames and the manifest carry the cluster's time, and deadlines are provisional until it is confirmed.
     ClusterTime = 5,
+    /// Nodes report how far their replicas have built their indexes.
+    BuildReports = 5,
 }
 
 impl Feature {

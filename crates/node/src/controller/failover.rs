@@ -5,6 +5,8 @@ mod leader_follower;
 mod losses;
 mod monitor;
 
+use core::cmp::Reverse;
+
 use bytes::Bytes;
 use keypact_protocol::{DecodeError, NodeId, Wire};
 use keypact_replication::control::{Decisions, Lease, Phase, Placement};
@@ -66,7 +68,7 @@ fn all_stay(mut members: impl Iterator<Item = NodeId>, descriptor: &GroupDescrip
     members.all(|member| descriptor.staying().any(|placement| placement.node == member))
 }
 
-/// In order of preference as a successor: those in `HOME` come first, and impaired nodes last.
+/// In order of preference as a successor: those in `HOME` come first, and impaired nodes last. Built indexes break ties.
 fn placements(cx: &GroupContext<'_>) -> Vec<Placement> {
     let phase = |state| match state {
         PlacementState::Joining => Phase::Joining,
@@ -75,7 +77,8 @@ fn placements(cx: &GroupContext<'_>) -> Vec<Placement> {
     };
     let mut replicas: Vec<_> = cx.descriptor.replicas.iter().collect();
     replicas.sort_by_key(|replica| {
-        (cx.peers.is_impaired(replica.node), cx.catalog.is_outside_home(cx.descriptor, replica.node))
+        let build = Reverse(cx.peers.builds.state(cx.descriptor, replica.node));
+        (cx.peers.is_impaired(replica.node), cx.catalog.is_outside_home(cx.descriptor, replica.node), build)
     });
     replicas
         .into_iter()

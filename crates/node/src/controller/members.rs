@@ -136,8 +136,14 @@ impl Members {
                         _ => OrderRefusal::NoGroup,
                     });
                 };
+                let lacks_indexes = cx
+                    .catalog()
+                    .group(group)
+                    .is_some_and(|group| cx.peers().builds.refuses_transfer(group, *to, cx.id()));
                 // Raft would count a disconnected peer as alive for another election timeout, and pause writes for it.
-                if raft.peers().any(|peer| peer.id == *to && peer.seat.votes()) && !cx.is_reachable(*to) {
+                if raft.peers().any(|peer| peer.id == *to && peer.seat.votes())
+                    && (!cx.is_reachable(*to) || lacks_indexes)
+                {
                     return Err(ChangeRefusal::NotCaughtUp { node: to.0, missing: 0 }.into());
                 }
                 return Ok(cx.ask_raft(group, Body::Transfer { to: *to })?);

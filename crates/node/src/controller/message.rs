@@ -142,6 +142,8 @@ pub(super) enum Message {
     },
     /// Between a node whose lease on the catalog is running out and its witnesses.
     Comparison(super::renewal::Comparison),
+    /// From a node with search indexes to all nodes.
+    Builds(crate::peers::builds::BuildReport),
 }
 
 impl Message {

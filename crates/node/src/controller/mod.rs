@@ -4,6 +4,7 @@
 //! reconfigures the Raft groups that the node leads (`reconfigure`). All decisions are made at the catalog's leader (`leader`).
 
 mod background;
+mod builds;
 mod cluster;
 mod contract;
 pub(crate) mod failover;
@@ -107,6 +108,7 @@ pub(crate) struct Controller {
     renewal: Renewal,
     surveys: Surveys,
     stops: stops::Stops,
+    builds: builds::BuildReporter,
     drain: swap::Drain,
     copier: Copier,
     leader: Option<Box<Leader>>,
@@ -131,6 +133,7 @@ impl Controller {
             renewal: Renewal::default(),
             surveys: Surveys::new(seed),
             stops: stops::Stops::default(),
+            builds: builds::BuildReporter::default(),
             drain: swap::Drain::default(),
             copier: Copier::default(),
             leader: None,
@@ -296,6 +299,7 @@ impl Controller {
             self.reconfiguration.tick(cx).into_iter().for_each(|group| self.uplink.group_changed(group));
             self.horizon.tick(cx);
             self.stops.tick(cx);
+            self.builds.tick(cx);
             self.tick_leader(cx);
         }
         self.leader.iter_mut().for_each(|leader| leader.advance(cx));
@@ -451,6 +455,7 @@ impl Controller {
                 self.surveys.take_reply(from, id, replicas, &residency);
                 self.surveys.take_stops(from, id, stops);
             }
+            Message::Builds(report) => builds::take_report(cx, from, report),
             Message::StoppedAt { group, entry } => stops::answer(cx, from, GroupId(group), entry),
             Message::Applied { group, index } => cx.yield_stopped_role(GroupId(group), index, from),
             other => unreachable!("{other:?} is handled by the caller"),

@@ -163,15 +163,19 @@ fn steps_to_descriptor(
         }
     };
     let mut steps = Vec::new();
+    let awaits_build = cx.peers().move_awaits_build(descriptor);
     let replaced =
         membership.members().iter().find(|member| is_leaving(member) && member.seat == Seat::Voter);
     for placement in
         descriptor.staying().filter(|placement| !is_over(cx, placement.node, placement.incarnation))
     {
         let Some(step) = membership.step_towards(placement.node, placement.generation) else { continue };
-        steps.extend(alone_or_swapped(step, replaced));
+        // The replica builds as a learner, so that the quorum is not larger meanwhile.
+        if !awaits_build || step.promoted().next().is_none() {
+            steps.extend(alone_or_swapped(step, replaced));
+        }
     }
-    let is_replaced = all_staying_vote(membership, descriptor);
+    let is_replaced = all_staying_vote(membership, descriptor) && !awaits_build;
     let removable = membership.members().iter().filter(|member| {
         is_obsolete(member) || (is_leaving(member) && (is_replaced || member.seat == Seat::Learner))
     });

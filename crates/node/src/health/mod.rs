@@ -5,6 +5,7 @@
 //! observations from their peers, and the command line from each node. Neither needs a leader or a quorum.
 
 mod assess;
+mod builds;
 mod causes;
 mod condition;
 mod imports;
@@ -18,6 +19,7 @@ mod tests;
 mod tools;
 
 pub use assess::{NodeState, Snapshot};
+pub use builds::awaited_build;
 pub use causes::Cause;
 pub use condition::{Condition, Health, Kind, Severity, Summary};
 pub use layout::{KeyspaceLayout, Layout, PartitionLayout, Quorum, Site};
@@ -27,5 +29,6 @@ pub use stop::Obstacle;
 pub use tools::ToolFault;
 
 pub use crate::catalog::partition_name;
+pub use crate::peers::builds::BuildState;
 pub use crate::replica::quarantine::StoppedEntry;
 pub use crate::wire::slowness::Symptom;

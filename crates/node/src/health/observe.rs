@@ -70,6 +70,9 @@ pub struct Observation {
     /// The entries at which its replicas have stopped.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
     pub stopped: Vec<super::StoppedEntry>,
+    /// The groups whose replicas have not built their search indexes, in ascending order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
+    pub indexes: Vec<(u64, super::BuildState)>,
 }
 
 /// An encoding by position ends before a last field that is empty.
@@ -149,6 +152,7 @@ impl Observer {
             tools,
             findings: pass.findings,
             stopped: super::stopped_entries(node),
+            indexes: super::builds::unbuilt(shared.peers.builds.local()),
             ..Observation::default()
         }
     }

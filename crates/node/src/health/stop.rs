@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::{PartitionLayout, Snapshot};
+use super::{PartitionLayout, Snapshot, builds};
 use crate::wording::counted;
 
 /// A partition that cannot do without the node.
@@ -16,7 +16,7 @@ pub struct Obstacle {
 }
 
 impl Snapshot {
-    /// The partitions that would lack a quorum of current, connected replicas without `node`. O(replicas).
+    /// The partitions that would lack a quorum of current, connected replicas without `node`, or their search indexes. O(replicas).
     pub fn obstacles_to_stopping(&self, node: u64) -> Vec<Obstacle> {
         let is_stopped = !self.is_up(node)
             && self.observations().all(|(_, observation)| observation.unreachable.contains(&node));
@@ -67,7 +67,7 @@ impl Snapshot {
         let connected_to = |a: &u64| current.iter().filter(|b| self.are_linked(*a, **b, node)).count();
         let remaining = current.iter().map(connected_to).max().unwrap_or(0);
         if remaining >= needed {
-            return None;
+            return builds::obstacle(self, partition, node).map(|text| (false, text));
         }
         let others = || placed().chain(partition.leaving.iter().copied()).filter(|id| *id != node);
         let mut causes: Vec<String> =

@@ -7,9 +7,11 @@
 
 use keypact_data::Command;
 use keypact_protocol::Context;
+use keypact_search::is_part;
 
 use super::eviction::awaits_growth;
 use super::requests::Origin;
+use super::searches::can_ask_leader;
 use super::waiters::{Client, Turn};
 use super::{Freshness, Replica};
 use crate::SessionId;
@@ -216,7 +218,8 @@ impl Replica {
         if Reason::NotLeader.applies(self, candidate, env.shared) {
             let serves = (!Reason::ReadsElsewhere.applies(self, candidate, env.shared)
                 || self.staleness.is_relaxed(freshness, &self.core))
-                && !self.staleness.may_miss_outcome(command, &self.core);
+                && !self.staleness.may_miss_outcome(command, &self.core)
+                && !(is_part(command) && self.leaves_query_to_leader(command, freshness, env));
             return if serves && !needs_entry() { Admission::Now } else { Admission::Elsewhere };
         }
         // Clients' writes are admitted because the other members have space, so they must wait for one of those to lead.
@@ -229,6 +232,14 @@ impl Replica {
         } else {
             Admission::Now
         }
+    }
+
+    /// Whether the part of a query would wait here for a build, or for a moment without transactions. Only the leader can bring about such a
+    /// moment, by holding back new ones.
+    #[inline(never)]
+    fn leaves_query_to_leader(&self, part: &Command, freshness: Freshness, env: &Env<'_>) -> bool {
+        let meets_locks = !self.staleness.is_relaxed(freshness, &self.core) && self.core.meets_prepared(part);
+        (meets_locks || self.searches.awaits_build(part)) && can_ask_leader(&self.core, env.shared)
     }
 
     /// Whether an admitted command starts now. After [`Turn::Later`], the component that holds it back resumes its stream.

@@ -10,6 +10,7 @@ use keypact_data::internal::sequence;
 use keypact_data::{Command, Flags, Partition, once, script};
 use keypact_protocol::{Draft, DraftArena, Refusal, Reply, Request, RequestId};
 use keypact_resp::Value;
+use keypact_search::is_part;
 
 use super::adapter::Step;
 use super::admission::{Candidate, Reason};
@@ -205,7 +206,9 @@ impl Replica {
             }
             return;
         }
+        let is_unlocked = is_part(&command) && self.core.leads() && !self.locks.is_recovering();
         let admitted = Admitted {
+            unlocked_in: is_unlocked.then_some(self.core.view.term),
             is_relaxed: self.staleness.is_relaxed(freshness, &self.core),
             routed_since: self.ownership.routed_since(&self.core),
         };
@@ -353,7 +356,9 @@ impl Replica {
             if let Some(reads) = self.requests.reads_behind_write(origin) {
                 env.shared.counters.reads_after_own_write += 1;
                 reads.push(read);
-            } else if (!admitted.is_relaxed && self.core.meets_prepared(&read.1))
+            } else if (!admitted.is_relaxed
+                && self.core.meets_prepared(&read.1)
+                && admitted.unlocked_in != Some(self.core.view.term))
                 || admitted.routed_since < self.ownership.routed_since(&self.core)
             {
                 // A prepare or a swap's entry was applied after the read began. Routed again, the read waits for the outcome.

@@ -16,6 +16,7 @@ use super::readers::staleness::expire_by_clock_without_leader;
 use super::reads::ending_of;
 use super::requests::{Ending, Pending};
 use super::scripts::{Answer, Due, Front, can_evaluate, is_ready};
+use super::searches::Circumstances;
 use super::{Replica, draft, entries, maintenance, monitor};
 use crate::catalog::Feature;
 use crate::env::Env;
@@ -40,8 +41,7 @@ impl Replica {
         let has_resumed = self.resume_waiting(env);
         // The indexes take the keys that were changed above. Their memory is accounted for with the maintenance.
         if self.searches.has_indexes() {
-            let refuses_writes = self.evictions.is_out_of_memory(env.shared);
-            self.searches.flush(refuses_writes, &mut self.core, &mut self.requests, env);
+            self.flush_indexes(env);
         }
 
         // Maintenance spares the locks that were just granted, and waits until a new leader has recovered those of its predecessor.
@@ -124,6 +124,17 @@ impl Replica {
         self.waiters.serve(&mut self.core, env);
         self.locks.advance(&self.core, self.scripts.held_writes(), env)
             | self.ownership.advance(&self.core, self.reads.has_listings(), env)
+    }
+
+    #[inline(never)]
+    fn flush_indexes(&mut self, env: &mut Env<'_>) {
+        let circumstances = Circumstances {
+            refuses_writes: self.evictions.is_out_of_memory(env.shared),
+            is_stopped: self.quarantine.lasting().is_some() || self.core.is_bypassed,
+            is_installing: self.snapshots.is_installing(),
+            is_filling: self.ownership.is_filling(),
+        };
+        self.searches.flush(circumstances, &mut self.core, &mut self.requests, env);
     }
 
     /// Sets the timers that the state calls for, and proposes the most urgent maintenance entry. Returns whether it proposed one.

@@ -252,6 +252,7 @@ impl Replica {
         use ReplicaTimer::{Adapter, Background, Expiry, Hold, Loan, Protocol, Readers, Waiters};
         let group = self.core.group;
         env.shared.stopped.remove(&group);
+        env.shared.peers.builds.set_local(group, None);
         self.scripts.cancel_batch(group, env);
         self.tracking.stop(&self.core, env);
         self.change_feed.pass_on_all(&mut self.core, env);

@@ -2,6 +2,8 @@
 
 mod distances;
 
+use core::cmp::Reverse;
+
 use bytes::Bytes;
 use keypact_coordination::raft::{self, Body, ChangeRefusal, Message, Raft, Role, Seat};
 use keypact_protocol::{
@@ -348,7 +350,12 @@ impl Adapter for RaftAdapter {
             let first = fx.group.0 as usize % successors.len();
             successors.rotate_left(first);
             if let Some(group) = fx.shared.catalog.group(fx.group) {
-                successors.sort_by_key(|node| fx.shared.catalog.is_outside_home(group, *node));
+                successors.sort_by_key(|node| {
+                    (
+                        fx.shared.catalog.is_outside_home(group, *node),
+                        Reverse(fx.shared.peers.builds.state(group, *node)),
+                    )
+                });
             }
             let _ = successors.into_iter().any(|to| self.ask(Body::Transfer { to }, fx).is_ok());
         }

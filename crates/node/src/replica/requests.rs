@@ -25,6 +25,8 @@ pub(super) type Read = (Ticket, Command);
 pub(super) struct Admitted {
     /// Otherwise it must not see a key that a prepared transaction writes.
     pub(super) is_relaxed: bool,
+    /// For a query, the term in which this replica led and knew of no transaction. Any that is prepared in that term began later.
+    pub(super) unlocked_in: Option<u64>,
     /// It was routed by this catalog revision or a later one.
     pub(super) routed_since: u64,
 }

@@ -3,41 +3,30 @@
 //! Each index has a queue. A query adds an update with all keys that have changed, and then itself, so it sees exactly the state at which
 //! it was confirmed. Updates run one at a time. A query that is not short runs in a job, on a clone of the index.
 //!
-//! A query waits for an index that is being built. It is then routed again, because the partition may have given keys away meanwhile.
+//! A query that needs a build goes to the leader, and waits only there. It is then routed again, because the partition may have given keys
+//! away meanwhile. The replica [reports](crate::peers::builds) its builds, so that one with complete indexes leads.
 //!
 //! Invariant: the log takes no entries while many keys or bytes wait for an index. So a follower, or the target of a relocation, is never far behind.
 
-use std::collections::{BTreeMap, VecDeque};
+mod indexer;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keypact_data::Partition;
+use keypact_data::Command;
 use keypact_data::internal::spill::Occupancy;
-use keypact_protocol::Bug;
 use keypact_resp::Value;
-use keypact_search::{Account, CancelGuard, Definition, Index, Question, Update, index_of_part};
+use keypact_search::{Account, CancelGuard, Definition, Question, index_of_part};
 
+use self::indexer::Indexer;
 use super::Core;
-use super::loan::overdue_ns;
 use super::requests::{Ending, Origin, Read, Requests, Ticket};
-use crate::LogLevel;
 use crate::api::job::JobId;
-use crate::catalog::Indexes;
 use crate::env::{Env, Shared};
-use crate::jobs::{Lane, Output, Owner};
+use crate::jobs::Output;
+use crate::peers::builds::{BuildState, ReplicaBuild};
 use crate::plant::NodeBug;
 use crate::table::Table;
-use crate::timers::{ReplicaTimer, TimerKey};
-use crate::units::MS;
-
-/// The estimated time of one update in the background.
-const UPDATE_NS: u64 = 20 * MS;
-/// The lowest estimate for a step of a build. The simulator takes it as the step's duration, so that its small builds overlap queries.
-const BUILD_STEP_NS: u64 = 8 * MS;
-/// A few changed keys wait this long for others, with which they then share a job.
-const GATHER_NS: u64 = 10 * MS;
-const RETRY_NS: u64 = 100 * MS;
-/// A query's job becomes overdue as if it had this estimate.
-const QUERY_NS: u64 = 15_000 * MS;
 
 /// The keys that the main thread may collect in one step. Writes are paced at twice as many, and a query waits at four times as many.
 fn step_keys(shared: &Shared) -> usize {
@@ -71,35 +60,48 @@ pub struct SearchFigures {
     pub bytes: u64,
     /// How many are being built. Each replica counts by itself.
     pub building: u64,
+    /// About how many keys those builds have yet to visit.
+    pub unscanned_keys: u64,
+    /// The parts of queries that wait for a build, or for a long backlog.
+    pub waiting_queries: u64,
     /// The memory that queries hold.
     pub query_bytes: u64,
     /// Their share of the budget.
     pub query_limit_bytes: u64,
 }
 
-enum Task {
-    Update(Update),
-    Question(Ticket, Box<Question>),
+/// What the other components know about the replica.
+#[derive(Clone, Copy)]
+pub(super) struct Circumstances {
+    pub(super) refuses_writes: bool,
+    /// It applies no entries until an operator acts.
+    pub(super) is_stopped: bool,
+    pub(super) is_installing: bool,
+    /// It is the target of a relocation before the switch.
+    pub(super) is_filling: bool,
 }
 
-enum IndexState {
-    Here(Index),
-    /// This job is applying an update to it.
-    Lent(JobId),
+/// A new or restarted replica builds only once it has its keys. Otherwise its whole log would become a backlog, and hold up writes.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Startup {
+    #[default]
+    Loading,
+    /// It has yet to apply the entries up to this index.
+    Applying(u64),
+    Done,
 }
 
-struct Indexer {
-    definition: Arc<Definition>,
-    index: IndexState,
-    queue: VecDeque<Task>,
-    /// The queries that wait for the build, or for a long backlog.
-    waiting: Vec<Read>,
-    /// When the changed keys are taken, however few they are.
-    due_ns: Option<u64>,
-    is_building: bool,
-    /// The size of the partition when no key last waited for an update.
-    indexed_data_bytes: u64,
-    bytes: u64,
+impl Startup {
+    fn advance(self, core: &Core) -> Startup {
+        match self {
+            Startup::Loading if core.view.serves_stale => Startup::Applying(core.view.commit).advance(core),
+            Startup::Applying(index) => {
+                let reachable = if core.view.leader.is_some() { core.view.commit } else { core.view.last };
+                if core.view().applied >= index.min(reachable) { Startup::Done } else { self }
+            }
+            Startup::Loading | Startup::Done => self,
+        }
+    }
 }
 
 /// A job in progress.
@@ -119,6 +121,9 @@ pub(crate) struct Searches {
     /// The memory of the indexes, as of the last flush.
     bytes: u64,
     is_behind: bool,
+    startup: Startup,
+    /// What the node reports about this replica.
+    state: Option<BuildState>,
 }
 
 impl Searches {
@@ -143,10 +148,12 @@ impl Searches {
     }
 
     pub(crate) fn add_figures(&self, figures: &mut SearchFigures) {
-        for indexer in self.indexers.values() {
-            figures.bytes += indexer.bytes;
-            figures.building += u64::from(indexer.is_building);
-        }
+        self.indexers.values().for_each(|indexer| indexer.add_figures(figures));
+    }
+
+    /// Whether the part of a query needs an index or a field that is being built.
+    pub(super) fn awaits_build(&self, part: &Command) -> bool {
+        self.indexers.get(&index_of_part(part).0).is_some_and(|indexer| indexer.awaits_build(part))
     }
 
     pub(crate) fn tickets(&self) -> impl Iterator<Item = Ticket> {
@@ -177,22 +184,45 @@ impl Searches {
         let overlaps = |definition: &&Arc<Definition>| {
             definition.prefixes().iter().any(|it| it.starts_with(&own) || own.starts_with(it))
         };
+        // A replica without indexes does not follow its startup.
+        if self.indexers.is_empty() && core.descriptor.is_some() && core.view.serves_stale {
+            self.startup = Startup::Done;
+        }
         let mut dropped = core::mem::take(&mut self.indexers);
+        let mut added = Vec::new();
         for definition in indexes.follow(catalog).definitions(catalog.database_of(keyspace)).filter(overlaps)
         {
-            self.indexers.entry(definition.id()).or_insert_with(|| {
-                dropped.remove(&definition.id()).unwrap_or_else(|| Indexer::new(definition))
-            });
-        }
-        for (id, mut indexer) in dropped {
-            core.partition.adjust(move |partition| partition.trackers().forget(id));
-            self.bytes = self.indexers.values().map(|indexer| indexer.bytes).sum();
-            self.is_behind = false;
-            indexer.clear_queue();
-            for (ticket, part) in indexer.waiting.drain(..) {
-                requests.complete(ticket, Ending::WrongPartition(Box::new(part)), env);
+            match dropped.remove(&definition.id()) {
+                Some(indexer) => _ = self.indexers.insert(definition.id(), indexer),
+                None => added.push(Arc::clone(definition)),
             }
-            env.shared.jobs.discard(indexer);
+        }
+        for definition in added {
+            let earlier =
+                dropped.extract_if(.., |_, indexer| definition.extends(indexer.definition())).next();
+            let indexer = match earlier {
+                Some((_, mut indexer)) => {
+                    indexer.alter(&definition, requests, env);
+                    indexer
+                }
+                None => Indexer::new(&definition, self.startup != Startup::Done),
+            };
+            self.indexers.insert(definition.id(), indexer);
+        }
+        if !dropped.is_empty() {
+            self.bytes = self.indexers.values().map(Indexer::bytes).sum();
+            self.is_behind = false;
+        }
+        dropped.into_values().for_each(|indexer| indexer.remove(core, requests, env));
+        if self.indexers.is_empty() {
+            self.publish(None, core, env.shared);
+        }
+    }
+
+    fn publish(&mut self, state: Option<BuildState>, core: &Core, shared: &mut Shared) {
+        if core::mem::replace(&mut self.state, state) != state {
+            let generation = core.generation().0;
+            shared.peers.builds.set_local(core.group, state.map(|state| ReplicaBuild { generation, state }));
         }
     }
 
@@ -204,35 +234,27 @@ impl Searches {
         requests: &mut Requests,
         env: &mut Env<'_>,
     ) {
-        let ((id, needs_all), wall_ms, step) =
-            (index_of_part(&part), core.context(env.context).wall_ms, step_keys(env.shared));
+        let (id, _) = index_of_part(&part);
+        let wall_ms = core.context(env.context).wall_ms;
         let (Some(indexer), Some(partition)) = (self.indexers.get_mut(&id), core.partition_mut()) else {
             return requests.complete(ticket, Ending::WrongPartition(Box::new(part)), env);
         };
-        let backlog = partition.trackers().backlog(id);
-        let is_small = partition.len() <= step && !lacks_memory(env.shared);
-        let awaits_build =
-            needs_all && backlog.scanned.is_some() && !is_small && !Bug::QueryDuringBuild.is_planted();
-        if awaits_build || backlog.noted > 4 * step {
+        self.startup = Startup::Done;
+        if !indexer.catch_up(&part, partition, env.shared) {
             watch(core, env);
-            return indexer.waiting.push((ticket, part));
-        }
-        if backlog.scanned.is_some() || (backlog.noted > 0 && !Bug::QuerySkipsNotedKeys.is_planted()) {
-            indexer.take_backlog(partition, if is_small { step } else { 0 });
+            return indexer.hold((ticket, part));
         }
         // Each forwarded part is a copy of the command.
         let account = env.shared.queries.memory(env.shared.memory.budget()).account();
         let charged =
             account.add(if matches!(ticket.origin, Origin::Remote(_)) { part.encoded_len() } else { 0 });
         match (Question::new(partition, wall_ms, &part), charged) {
-            (Some(question), Ok(())) => {
-                indexer.queue.push_back(Task::Question(ticket, Box::new(question.charged_to(account))))
-            }
+            (Some(question), Ok(())) => indexer.ask(ticket, question.charged_to(account)),
             (Some(_), Err(error)) => reply(ticket, error.into(), requests, env),
             (None, _) => requests.complete(ticket, Ending::WrongPartition(Box::new(part)), env),
         }
         indexer.run_queue(&mut self.running, core, requests, env);
-        if !(self.running.is_empty() && indexer.waiting.is_empty()) {
+        if !self.running.is_empty() || indexer.tickets().next().is_some() {
             watch(core, env);
         }
     }
@@ -242,10 +264,7 @@ impl Searches {
         let cancelled: Table<_, ()> =
             tickets.iter().map(|ticket| ((ticket.origin, ticket.number), ())).collect();
         let is_cancelled = |ticket: &Ticket| cancelled.contains_key(&(ticket.origin, ticket.number));
-        for indexer in self.indexers.values_mut() {
-            indexer.queue.retain(|task| !matches!(task, Task::Question(ticket, _) if is_cancelled(ticket)));
-            indexer.waiting.retain(|(ticket, _)| !is_cancelled(ticket));
-        }
+        self.indexers.values_mut().for_each(|indexer| indexer.cancel(is_cancelled));
         for job in self.running.values_mut() {
             job.query.take_if(|(ticket, _)| is_cancelled(ticket));
         }
@@ -260,49 +279,35 @@ impl Searches {
     /// Starts the work that is due.
     pub(super) fn flush(
         &mut self,
-        refuses_writes: bool,
+        circumstances: Circumstances,
         core: &mut Core,
         requests: &mut Requests,
         env: &mut Env<'_>,
     ) {
-        let group = core.group;
-        let step = step_keys(env.shared);
-        let mut is_behind = false;
-        let unindexed_bytes_max = unindexed_bytes_max(env.shared) / self.indexers.len().max(1) as u64;
-        for (id, indexer) in &mut self.indexers {
-            indexer.run_queue(&mut self.running, core, requests, env);
-            let Some(partition) = core.partition_mut() else { continue };
-            let wake_ns = indexer.take_update(partition, env);
-            let backlog = partition.trackers().backlog(*id);
-            wake_ns.inspect(|at_ns| {
-                env.shared.timers.set_no_later(TimerKey::Replica(group, ReplicaTimer::Background), *at_ns)
-            });
-            indexer.is_building = backlog.scanned.is_some();
-            indexer.run_queue(&mut self.running, core, requests, env);
-            let unindexed_keys = backlog.noted + indexer.queued_keys();
-            if unindexed_keys == 0 {
-                indexer.indexed_data_bytes = core.memory_bytes();
-            }
-            is_behind |= unindexed_keys > 2 * step
-                || core.memory_bytes() > indexer.indexed_data_bytes + unindexed_bytes_max;
-            if !indexer.is_building && backlog.noted <= 3 * step {
-                indexer
-                    .waiting
-                    .drain(..)
-                    .for_each(|(ticket, part)| requests.complete(ticket, Ending::Retry(Box::new(part)), env));
-            } else if indexer.is_building && refuses_writes && lacks_memory(env.shared) {
-                let error = Value::error(
-                    "OOM",
-                    "the index cannot be built within 'maxmemory'; raise that, or drop the index",
-                );
-                indexer.waiting.drain(..).for_each(|(ticket, _)| {
-                    requests.complete(ticket, Ending::Reply(error.clone(), None), env)
-                });
-            }
+        self.startup = self.startup.advance(core);
+        let mut state = match self.startup {
+            _ if circumstances.is_stopped => BuildState::Stalled,
+            _ if circumstances.is_installing => BuildState::Loading,
+            Startup::Loading => BuildState::Loading,
+            Startup::Applying(_) => BuildState::Rebuilding,
+            Startup::Done => BuildState::Built,
+        };
+        if self.startup != Startup::Done {
+            return self.publish(Some(state), core, env.shared);
         }
+        let mut is_behind = false;
+        let unindexed_keys_max = 2 * step_keys(env.shared);
+        let unindexed_bytes_max = unindexed_bytes_max(env.shared) / self.indexers.len().max(1) as u64;
+        for indexer in self.indexers.values_mut() {
+            if let Some(keys) = indexer.flush(circumstances, &mut self.running, core, requests, env) {
+                is_behind |= keys > unindexed_keys_max || indexer.unindexed_bytes(core) > unindexed_bytes_max;
+            }
+            state = state.min(indexer.state(circumstances.is_filling, env.shared));
+        }
+        self.publish(Some(state), core, env.shared);
         // Paced writes would otherwise wait for the router's next sweep.
         env.shared.routes_changed |= core::mem::replace(&mut self.is_behind, is_behind) && !is_behind;
-        self.bytes = self.indexers.values().map(|indexer| indexer.bytes).sum();
+        self.bytes = self.indexers.values().map(Indexer::bytes).sum();
     }
 
     /// Takes the result of one of its jobs. The flush that follows continues the queue.
@@ -326,18 +331,17 @@ impl Searches {
             }
             return reply(ticket, answer, requests, env);
         }
-        match self
-            .indexers
-            .values_mut()
-            .find(|indexer| matches!(indexer.index, IndexState::Lent(to) if to == job))
-        {
-            Some(indexer) => {
-                indexer.index = IndexState::Here(output.take());
-                indexer.on_updated(core, env);
-            }
+        match self.indexers.values_mut().find(|indexer| indexer.is_lent_to(job)) {
+            Some(indexer) => indexer.on_returned(output.take(), core, env),
             None => env.shared.jobs.discard(output),
         }
     }
+}
+
+/// Whether another node leads the group, so that a query need not wait here.
+pub(super) fn can_ask_leader(core: &Core, shared: &Shared) -> bool {
+    core.view.leader.is_some_and(|leader| shared.peers.is_alive(leader))
+        && !NodeBug::QueryStaysAtFollower.is_planted()
 }
 
 /// Has the node check from time to time whether the replica's queries are still awaited.
@@ -348,180 +352,4 @@ fn watch(core: &Core, env: &mut Env<'_>) {
 fn reply(ticket: Ticket, value: Value, requests: &mut Requests, env: &mut Env<'_>) {
     env.shared.counters.reads_answered += 1;
     requests.complete(ticket, Ending::Reply(value, None), env);
-}
-
-impl Indexer {
-    fn new(definition: &Arc<Definition>) -> Indexer {
-        Indexer {
-            definition: Arc::clone(definition),
-            index: IndexState::Here(Index::new(Arc::clone(definition))),
-            queue: VecDeque::new(),
-            waiting: Vec::new(),
-            due_ns: None,
-            is_building: true,
-            indexed_data_bytes: 0,
-            bytes: Indexes::EMPTY_BYTES,
-        }
-    }
-
-    fn tickets(&self) -> impl Iterator<Item = Ticket> {
-        let queued = self
-            .queue
-            .iter()
-            .filter_map(|task| if let Task::Question(ticket, _) = task { Some(*ticket) } else { None });
-        queued.chain(self.waiting.iter().map(|(ticket, _)| *ticket))
-    }
-
-    /// Drops the queued updates, and lets the queries among them wait.
-    fn clear_queue(&mut self) {
-        for task in core::mem::take(&mut self.queue) {
-            if let Task::Question(ticket, question) = task {
-                self.waiting.push((ticket, question.into_part()));
-            }
-        }
-    }
-
-    /// Accounts for an update, and starts over if it has panicked or taken too much memory.
-    fn on_updated(&mut self, core: &mut Core, env: &mut Env<'_>) {
-        let IndexState::Here(index) = &self.index else { return };
-        if index.is_in_doubt() {
-            return self.rebuild(
-                "after an internal error; FT.INFO names a document that is left out",
-                core,
-                env,
-            );
-        }
-        let bytes = Indexes::EMPTY_BYTES + index.memory_bytes();
-        let has_grown = bytes > self.bytes;
-        // Writes that were applied cannot be refused any more, but a build can wait for memory.
-        if self.resize(bytes, env.shared) > env.shared.memory.budget().indexed_document_bytes() as u64
-            && has_grown
-        {
-            self.rebuild("because it has outgrown 'maxmemory'", core, env);
-        }
-    }
-
-    /// Returns how much the node's indexes have grown while it lacked memory.
-    fn resize(&mut self, bytes: u64, shared: &mut Shared) -> u64 {
-        let lacks_memory = lacks_memory(shared);
-        shared.queries.note_index_size(core::mem::replace(&mut self.bytes, bytes), bytes, lacks_memory)
-    }
-
-    fn rebuild(&mut self, reason: &str, core: &mut Core, env: &mut Env<'_>) {
-        if let IndexState::Here(index) = &mut self.index {
-            env.shared.jobs.discard(index.take());
-        }
-        self.resize(Indexes::EMPTY_BYTES, env.shared);
-        let message = format!("rebuilding index '{}' {reason}", self.definition.name().escape_ascii());
-        env.log(LogLevel::Warn, "index", Some(core.group), message);
-        if !NodeBug::IndexNotRebuilt.is_planted() {
-            let id = self.definition.id();
-            core.partition.adjust(move |partition| partition.trackers().forget(id));
-        }
-        self.clear_queue();
-        self.is_building = true;
-        env.shared
-            .timers
-            .set_no_later(TimerKey::Replica(core.group, ReplicaTimer::Background), env.context.now_ns + MS);
-    }
-
-    fn queued_keys(&self) -> usize {
-        self.queue
-            .iter()
-            .map(|task| if let Task::Update(update) = task { update.changes.len() } else { 0 })
-            .sum()
-    }
-
-    /// Queues all noted keys, and with `scanned_keys` the rest of the scan. It makes several updates, so that memory is checked between them.
-    fn take_backlog(&mut self, partition: &mut Partition, scanned_keys: usize) {
-        loop {
-            self.queue.push_back(Task::Update(Update::take(
-                partition,
-                self.definition.as_ref(),
-                scanned_keys,
-                UPDATE_NS,
-            )));
-            let backlog = partition.trackers().backlog(self.definition.id());
-            if backlog.noted == 0 && (scanned_keys == 0 || backlog.scanned.is_none()) {
-                return;
-            }
-        }
-    }
-
-    /// Queues an update if the index is idle and one is due. Returns when it must be called again, if no job will cause that.
-    fn take_update(&mut self, partition: &mut Partition, env: &Env<'_>) -> Option<u64> {
-        let backlog = partition.trackers().backlog(self.definition.id());
-        let step = step_keys(env.shared);
-        let now_ns = env.now_ns();
-        let may_scan = backlog.scanned.is_some() && !lacks_memory(env.shared);
-        self.due_ns = (backlog.noted > 0).then(|| self.due_ns.unwrap_or(now_ns + GATHER_NS));
-        if let IndexState::Lent(_) = self.index {
-            return None;
-        } else if !may_scan && backlog.noted < step / 2 && self.due_ns.is_none_or(|at_ns| now_ns < at_ns) {
-            return self.due_ns.or(backlog.scanned.map(|_| now_ns + RETRY_NS));
-        }
-        self.queue.push_back(Task::Update(Update::take(
-            partition,
-            self.definition.as_ref(),
-            if may_scan { step } else { 0 },
-            UPDATE_NS,
-        )));
-        self.due_ns.take_if(|_| partition.trackers().backlog(self.definition.id()).noted == 0);
-        self.due_ns
-    }
-
-    fn run_queue(
-        &mut self,
-        running: &mut Running,
-        core: &mut Core,
-        requests: &mut Requests,
-        env: &mut Env<'_>,
-    ) {
-        let owner = Owner::Replica(core.group);
-        let keyspace = core.keyspace();
-        while let IndexState::Here(index) = &mut self.index
-            && let Some(task) = self.queue.pop_front()
-        {
-            let budget = env.shared.memory.budget();
-            index.set_limits(env.shared.queries.memory(budget), budget.indexed_document_bytes());
-            let jobs = &mut env.shared.jobs;
-            match task {
-                // The steps of a build are always jobs, because the end of a job is what tells waiting queries of progress.
-                Task::Update(update)
-                    if !self.is_building && !update.reads_disk && jobs.is_trivial(index.cost_ns(&update)) =>
-                {
-                    index.apply(update);
-                    self.on_updated(core, env);
-                }
-                Task::Update(update) => {
-                    let least_ns = if self.is_building { BUILD_STEP_NS } else { 0 };
-                    let cost_ns = index.cost_ns(&update).clamp(least_ns, QUERY_NS);
-                    let mut index = index.clone();
-                    // The job starts after this batch, and by then it has the only reference.
-                    let job = jobs.submit(owner, Lane::Indexes(keyspace), cost_ns, move || {
-                        index.apply(update);
-                        index
-                    });
-                    self.index = IndexState::Lent(job);
-                    running.insert(job, Job { query: None, overdue_ns: overdue_ns(cost_ns, env) });
-                }
-                Task::Question(ticket, question) => {
-                    let budget_ns =
-                        if jobs.has_time_left() { env.shared.options.inline_budget_ns / 4 } else { 0 };
-                    let (answer, spent_ns) = question.try_answer(index, budget_ns);
-                    jobs.charge(spent_ns);
-                    if let Some(value) = answer {
-                        reply(ticket, value, requests, env);
-                        continue;
-                    }
-                    let index = index.clone();
-                    let query = Some((ticket, question.account().cancel_guard()));
-                    let job = jobs.submit(owner, Lane::Queries(keyspace), MS, move || {
-                        (question.answer(index), question.into_account())
-                    });
-                    running.insert(job, Job { query, overdue_ns: overdue_ns(QUERY_NS, env) });
-                }
-            }
-        }
-    }
 }

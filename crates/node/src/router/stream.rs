@@ -296,7 +296,8 @@ impl Stream {
         let reader = replica
             .view()
             .reader
-            .filter(|reader| *reader != scope.env.id() && !header.is_write && !header.needs_leader);
+            .filter(|reader| *reader != scope.env.id() && !header.is_write && !header.needs_leader)
+            .filter(|reader| !target::would_refuse_query(*reader, self.group, request, scope.env.shared));
         match admission {
             Admission::Now
                 if reader.is_none()

@@ -6,12 +6,17 @@ use keypact_protocol::NodeId;
 use super::{Notice, Services};
 use crate::catalog::Feature;
 use crate::peers::Peers;
+use crate::peers::builds::Builds;
 use crate::wire::Frame;
 use crate::{Roster, Traffic};
 
 impl Services<'_> {
     pub(crate) fn peers(&self) -> &Peers {
         &self.env.shared.peers
+    }
+
+    pub(crate) fn builds_mut(&mut self) -> &mut Builds {
+        &mut self.env.shared.peers.builds
     }
 
     /// Whether the peer is reachable and its pings are not overdue. It is false for this node itself.

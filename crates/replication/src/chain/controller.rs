@@ -50,6 +50,7 @@ pub struct Controller {
     contacts: BTreeMap<NodeId, Contact>,
     /// The head that a manual failover asked for, and the deadline.
     next_head: Option<(NodeId, u64)>,
+    holds_removals: bool,
 }
 
 impl Controller {
@@ -59,12 +60,18 @@ impl Controller {
         let contact =
             Contact { granted_ns: now_ns, inherited_until_ns: Some(u64::MAX), ..Contact::default() };
         let contacts = layout.members.iter().map(|member| (member.node, contact)).collect();
-        Controller { group, layout, lease, target: None, contacts, next_head: None }
+        Controller { group, layout, lease, target: None, contacts, next_head: None, holds_removals: false }
     }
 
     /// Sets the desired membership of a chain of [`Managed`](super::Managed) members.
     pub fn set_target(&mut self, replicas: Vec<Placement>) {
         self.target = Some(replicas);
+    }
+
+    /// While this is set, leaving replicas stay members although those that replace them have caught up.
+    #[doc(hidden)]
+    pub fn hold_removals(&mut self, holds: bool) {
+        self.holds_removals = holds;
     }
 
     /// The durable state.
@@ -331,7 +338,8 @@ impl Controller {
         });
         let stops = |node: NodeId| now_ns < self.contacts[&node].stopping_until_ns;
         let linked = || self.layout.members.iter().filter(|member| member.state <= MemberState::Syncing);
-        let leaves = |node: &NodeId| stops(*node) || (!self.stays(*node) && self.joiners_serve());
+        let may_remove = self.joiners_serve() && !self.holds_removals;
+        let leaves = |node: &NodeId| stops(*node) || (!self.stays(*node) && may_remove);
         let rotates = self.next_head.is_some() && linked().all(|member| member.state == MemberState::Serving);
         if let Some(node) = linked().map(|member| member.node).find(leaves).or(head.filter(|_| rotates))
             && self

@@ -82,6 +82,7 @@ pub struct Controller {
     /// A planned change, from the drain to the promotion.
     plan: Option<Plan>,
     drain_until_ns: u64,
+    holds_removals: bool,
     counters: ControllerCounters,
 }
 
@@ -107,6 +108,7 @@ impl Controller {
             synced: Vec::new(),
             plan: None,
             drain_until_ns: 0,
+            holds_removals: false,
             counters: ControllerCounters::default(),
         }
     }
@@ -131,6 +133,12 @@ impl Controller {
         self.target = Some(Target { replicas, acks: acks.min(staying.saturating_sub(1)) });
         self.register_generations(now_ns, &mut out);
         out
+    }
+
+    /// While this is set, leaving replicas stay members although those that replace them have caught up.
+    #[doc(hidden)]
+    pub fn hold_removals(&mut self, holds: bool) {
+        self.holds_removals = holds;
     }
 
     /// The durable state.
@@ -485,7 +493,7 @@ impl Controller {
         let members: Vec<NodeId> = self.staying().filter(|node| config.members.contains(node)).collect();
         let differs = members.len() < config.members.len() || target.acks > config.acks;
         let copies = members.iter().filter(|node| self.synced.contains(node)).count();
-        if !differs || copies <= target.acks || !self.joiners_are_synced() {
+        if !differs || copies <= target.acks || !self.joiners_are_synced() || self.holds_removals {
             return None;
         }
         let leader = if members.contains(&leader) { leader } else { self.candidates().next()? };

@@ -100,6 +100,11 @@ impl Index {
         self.is_in_doubt
     }
 
+    /// Takes a definition that [extends](Definition::extends) its own. A document gets the added fields when it is next written.
+    pub fn redefine(&mut self, definition: Arc<Definition>) {
+        self.definition = definition;
+    }
+
     /// Empties it, and returns the old one to be freed.
     pub fn take(&mut self) -> Index {
         let empty = Index { contents: Arc::new(Contents::new()), is_in_doubt: false, ..self.clone() };

@@ -34,6 +34,7 @@ impl ChainController {
     }
 
     fn follow(&mut self, cx: &GroupContext<'_>) {
+        self.controller.hold_removals(cx.peers.move_awaits_build(cx.descriptor));
         if self.version.replace(cx.descriptor.version) != Some(cx.descriptor.version) {
             self.controller.set_target(placements(cx));
         }

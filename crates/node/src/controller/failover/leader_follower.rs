@@ -20,8 +20,8 @@ pub(super) struct LeaderFollowerController {
     controller: Controller,
     /// The version of the descriptor that the controller follows.
     version: Option<u64>,
-    /// The revision of the impaired nodes by which it ranks successors.
-    impairments: u64,
+    /// The revision of the impaired nodes and the builds, by which it ranks successors.
+    ranking: u64,
     /// The epoch and leader last logged.
     logged: (u64, Option<NodeId>),
     transfer: Option<Transfer>,
@@ -51,7 +51,7 @@ impl LeaderFollowerController {
         let granted_ns = if group.sealing().is_some() { cx.now_ns } else { granted_ns };
         let controller = Controller::new(group, lease, granted_ns);
         let logged = (controller.succession().current().epoch, controller.leader());
-        Ok(LeaderFollowerController { controller, version: None, impairments: 0, logged, transfer: None })
+        Ok(LeaderFollowerController { controller, version: None, ranking: 0, logged, transfer: None })
     }
 
     /// The sync time of the disks that the controller's orders and their answers wait for. No disk explains the silence of a dead node.
@@ -77,8 +77,9 @@ impl LeaderFollowerController {
     fn follow(&mut self, cx: &mut GroupContext<'_>) {
         let GroupDescriptor { version, policy, .. } = cx.descriptor;
         self.controller.set_sync_time(self.awaited_sync_ms(cx));
-        let impairments = cx.peers.impairment_revision();
-        let is_reordered = core::mem::replace(&mut self.impairments, impairments) != impairments;
+        self.controller.hold_removals(cx.peers.move_awaits_build(cx.descriptor));
+        let ranking = cx.peers.impairment_revision() + cx.peers.builds.revision();
+        let is_reordered = core::mem::replace(&mut self.ranking, ranking) != ranking;
         if self.version.replace(*version) != Some(*version) || is_reordered {
             let (acks, durability) = (usize::from(policy.acks), durability(policy.durability));
             let decisions = self.controller.set_target(placements(cx), acks, durability, cx.now_ns);

@@ -358,8 +358,6 @@ fn failover(
     groups.retain(|group| to.is_none() || current_leader(&shared.nodes, group) != to);
     let mut goals = Vec::new();
     for group in groups {
-        let mut eligible =
-            group.staying().map(|placement| placement.node).filter(|node| shared.nodes.is_alive(*node));
         let unreported = unreported_leader(cx, &shared.nodes, group.id);
         if let Some(to) = to.filter(|_| to == unreported) {
             // Replaces a transfer that waits for the report.
@@ -367,22 +365,16 @@ fn failover(
             continue;
         }
         let leader = current_leader(&shared.nodes, group).or(unreported).filter(|_| !force);
-        let Some(successor) = eligible.find(|node| to.map_or(Some(*node) != leader, |to| *node == to)) else {
-            return Err(match to {
-                Some(to) => format!("node {} is down or lacks a replica of a chosen partition", to.0),
-                None => "no other replica is running".to_owned(),
-            });
-        };
-        goals.push((group.id, is_raft.then_some(successor)));
+        goals.push((group.id, choose_successor(cx, shared, group, leader, to)?));
     }
     for (begun, &(group, successor)) in goals.iter().enumerate() {
-        if let Some(successor) = successor {
+        if let Some(successor) = successor.filter(|_| is_raft) {
             shared.transfers.begin(cx, group, successor);
             if let Some(leader) = unreported_leader(cx, &shared.nodes, group) {
                 Message::Transfer(group, successor).send(cx, leader);
             }
         } else if let Some(Err(reason)) =
-            shared.roles.with(cx, group, |controller, cx| controller.failover(to, force, cx))
+            shared.roles.with(cx, group, |controller, cx| controller.failover(successor, force, cx))
         {
             return Err(if begun == 0 {
                 reason
@@ -392,7 +384,32 @@ fn failover(
             });
         }
     }
+    let goals = goals.into_iter().map(|(group, successor)| (group, successor.filter(|_| is_raft))).collect();
     Ok(Decision { goal: Goal::Failover(goals), ..Decision::reply(Value::ok()) })
+}
+
+/// Returns `None` if the choice is left to the group's controller, which knows the replicas that have caught up.
+fn choose_successor(
+    cx: &Services<'_>,
+    shared: &Shared,
+    group: &GroupDescriptor,
+    leader: Option<NodeId>,
+    to: Option<NodeId>,
+) -> Result<Option<NodeId>, String> {
+    let running = group.staying().map(|placement| placement.node).filter(|node| shared.nodes.is_alive(*node));
+    let (unbuilt, eligible): (Vec<NodeId>, Vec<NodeId>) =
+        running.filter(|node| to.map_or(Some(*node) != leader, |to| *node == to)).partition(|node| {
+            leader.is_some_and(|leader| cx.peers().builds.refuses_transfer(group, *node, leader))
+        });
+    match (eligible.first(), unbuilt.first(), to) {
+        (Some(_), None, None) if group.policy.replication != Replication::Raft => Ok(None),
+        (Some(node), ..) => Ok(Some(*node)),
+        (None, Some(node), _) => Err(format!("node {} has not built its search indexes yet", node.0)),
+        (None, None, Some(to)) => {
+            Err(format!("node {} is down or lacks a replica of a chosen partition", to.0))
+        }
+        (None, None, None) => Err("no other replica is running".to_owned()),
+    }
 }
 
 fn check_home(catalog: &Catalog, policy: &Policy, leader: NodeId) -> Result<(), String> {

@@ -1,7 +1,9 @@
 //! Moves the leadership of groups to chosen nodes. Best effort: each attempt has a deadline, and none outlives this catalog leader.
 //!
 //! Leaders outside their `HOME` and chains out of order are found by comparison with the catalog, so those attempts are repeated.
+//! So are leaders that must [build indexes](crate::peers::builds) which another replica has. A transfer waits for the build of its target.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use keypact_protocol::{GroupId, NodeId};
@@ -23,6 +25,8 @@ const AT_ONCE: u64 = 0;
 const RECONCILE_NS: u64 = SECOND_NS / 4;
 /// A leader or chain stays out of place for this long, so that a manual failover can report its result and a flapping node gets no role.
 const GRACE_NS: u64 = 2 * SECOND_NS;
+/// A failed transfer may pause writes, so one for the sake of an index is not repeated sooner.
+const REPLACE_AGAIN_NS: u64 = 30 * SECOND_NS;
 /// The most transfers requested per tick.
 const BATCH: usize = 256;
 
@@ -43,6 +47,8 @@ pub(super) struct Transfers {
     slow: BTreeSet<NodeId>,
     tenures: BTreeMap<GroupId, Tenure>,
     reconcile_due_ns: u64,
+    /// When each leader without its indexes was last to be replaced.
+    replaced_ns: BTreeMap<(GroupId, NodeId), u64>,
 }
 
 /// A chain's head, or a leader outside its `HOME`.
@@ -82,10 +88,26 @@ fn refuses_roles(cx: &Services<'_>, node: NodeId) -> bool {
     cx.has_full_disk(node) || cx.peers().is_impaired(node)
 }
 
+fn deadline_ns(cx: &Services<'_>) -> u64 {
+    cx.now_ns() + TRANSFER_NS + cx.peers().delays.patience_ms() * MILLISECOND_NS
+}
+
+impl Transfer {
+    /// Whether the target lacks indexes that the leader has. The deadline does not run while it builds them.
+    fn awaits_build(&mut self, cx: &Services<'_>, nodes: &Nodes, group: GroupId) -> bool {
+        let Some(group) = cx.catalog().group(group) else { return false };
+        let builds = &cx.peers().builds;
+        let waits = current_leader(nodes, group).is_some_and(|leader| builds.trails(group, self.to, leader));
+        if waits && builds.state(group, self.to).is_advancing() {
+            self.deadline_ns = deadline_ns(cx);
+        }
+        waits
+    }
+}
+
 impl Transfers {
     pub(super) fn begin(&mut self, cx: &Services<'_>, group: GroupId, to: NodeId) {
-        let deadline_ns = cx.now_ns() + TRANSFER_NS + cx.peers().delays.patience_ms() * MILLISECOND_NS;
-        self.running.insert(group, Transfer { to, deadline_ns, is_delegated: false });
+        self.running.insert(group, Transfer { to, deadline_ns: deadline_ns(cx), is_delegated: false });
     }
 
     /// Moves a group's leadership to its preferred leader.
@@ -150,6 +172,7 @@ impl Transfers {
             } else if let Some(head) = members.iter().position(|node| !is_away(node))
                 && members.iter().all(is_stable)
                 && !group.is_moving()
+                && !members.iter().any(|node| cx.peers().builds.trails(group, *node, leader))
             {
                 members[..=head].rotate_right(1);
                 chains.push((group.id, members));
@@ -157,6 +180,30 @@ impl Transfers {
         }
         for (group, order) in chains {
             roles.with(cx, group, |controller, context| controller.reorder(&order, context));
+        }
+    }
+
+    /// An election ignores indexes, so that writes resume as early as possible. This corrects its choice afterwards.
+    fn replace_unbuilt_leaders(&mut self, cx: &Services<'_>, nodes: &Nodes) {
+        let catalog = cx.catalog();
+        self.replaced_ns.retain(|_, at_ns| cx.now_ns() < *at_ns + REPLACE_AGAIN_NS);
+        if !catalog.has_indexes(None) {
+            return;
+        }
+        for group in catalog.groups() {
+            let Some(leader) = current_leader(nodes, group) else { continue };
+            let is_better = |node: &NodeId| {
+                cx.peers().builds.should_replace(group, *node, leader)
+                    && nodes.is_alive(*node)
+                    && !refuses_roles(cx, *node)
+                    && (!catalog.is_outside_home(group, *node) || catalog.is_outside_home(group, leader))
+            };
+            if let Some(to) = group.staying().map(|replica| replica.node).find(is_better)
+                && let Entry::Vacant(attempt) = self.replaced_ns.entry((group.id, leader))
+            {
+                attempt.insert(cx.now_ns());
+                self.begin(cx, group.id, to);
+            }
         }
     }
 
@@ -194,6 +241,7 @@ impl Transfers {
             self.reconcile_due_ns = now_ns + RECONCILE_NS;
             self.reconcile(cx, nodes, roles);
         }
+        self.replace_unbuilt_leaders(cx, nodes);
         self.running.retain(|group, transfer| {
             let is_pending = |group| current_leader(nodes, group) != Some(transfer.to);
             now_ns < transfer.deadline_ns
@@ -201,9 +249,12 @@ impl Transfers {
                 && !refuses_roles(cx, transfer.to)
                 && cx.catalog().group(*group).is_some_and(is_pending)
         });
-        for (&group, transfer) in
-            self.running.iter_mut().filter(|(_, transfer)| !transfer.is_delegated).take(BATCH)
-        {
+        let mut requested = 0;
+        for (&group, transfer) in &mut self.running {
+            if transfer.is_delegated || transfer.awaits_build(cx, nodes, group) || requested == BATCH {
+                continue;
+            }
+            requested += 1;
             let to = transfer.to;
             match roles.with(cx, group, |controller, context| controller.failover(Some(to), false, context)) {
                 Some(result) => transfer.is_delegated = result.is_ok(),

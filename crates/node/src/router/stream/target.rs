@@ -1,12 +1,23 @@
 //! Chooses the node that a command is forwarded to.
 
-use keypact_protocol::NodeId;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_search::is_part;
 
 use super::Stream;
 use crate::catalog::{GroupDescriptor, ReadPolicy, Replication};
+use crate::env::Shared;
+use crate::plant::NodeBug;
 use crate::router::Scope;
 use crate::router::leaders::Target;
 use crate::router::queue::{Queue, Recipient, Request};
+
+/// Whether a chain's tail would only send this request back, because it is building an index.
+#[inline]
+pub(super) fn would_refuse_query(tail: NodeId, group: GroupId, request: &Request, shared: &Shared) -> bool {
+    is_part(&request.command)
+        && shared.peers.builds.is_unbuilt(group, tail)
+        && !NodeBug::QueryStaysAtFollower.is_planted()
+}
 
 impl Stream {
     /// The replica that is nearer than the leader, for a read that any replica may answer.

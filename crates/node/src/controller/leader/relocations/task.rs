@@ -22,6 +22,7 @@ use crate::controller::relocation::is_lossy;
 use crate::controller::relocation::report::Finding;
 use crate::controller::reply::has_code;
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
+use crate::peers::builds::BuildState;
 use crate::replica::keeps_own_state;
 use crate::services::Services;
 
@@ -42,6 +43,10 @@ const SENDER_NS: u64 = 3 * SECOND_NS;
 const STALL_NS: u64 = 15 * SECOND_NS;
 /// A fence waits this long at most for the coordinator that transactions will need after the switch.
 const COORDINATOR_NS: u64 = 5 * SECOND_NS;
+/// A fence waits this long for the targets to report on the keys that they have yet to index,
+const BUILD_REPORT_NS: u64 = 150 * MILLISECOND_NS;
+/// and this long at most for those to be indexed, since constant writes may never let that happen.
+const INDEXING_NS: u64 = 30 * SECOND_NS;
 /// The pause before a restart, for each earlier one, and at most.
 const RESTART_NS: u64 = 100 * MILLISECOND_NS;
 const RESTART_NS_MAX: u64 = 2 * SECOND_NS;
@@ -63,6 +68,8 @@ struct Stage {
     feeds: Option<FeedCopies>,
     /// When the targets were found ready, or a sender silent.
     noticed_ns: Option<u64>,
+    /// When the copy first caught up.
+    caught_up_ns: Option<u64>,
     must_restart: bool,
     /// Since when an edge is missing that the switch needs.
     edge_missing_ns: Option<u64>,
@@ -276,10 +283,25 @@ impl Task {
         let may_fence =
             total.is_caught_up && has_senders && is_writable && !is_held && now_ns >= self.next_fence_ns;
         (may_fence
+            && !self.awaits_indexes(cx, shared, relocation)
             && !(is_creating_coordinator(cx.catalog()) && now_ns < self.stage.since_ns + COORDINATOR_NS)
             && obstacle(cx, shared, relocation).is_none()
             && cx.catalog().topology().may_fence(relocation))
         .then_some(Transition::Fence)
+    }
+
+    /// Whether queries would wait after the switch. Only the targets' leaders matter, since the other replicas pass queries on to those.
+    fn awaits_indexes(&mut self, cx: &Services<'_>, shared: &Shared, relocation: &Relocation) -> bool {
+        let waited_ns = cx.now_ns() - *self.stage.caught_up_ns.get_or_insert(cx.now_ns());
+        groups(cx.catalog(), &relocation.targets).any(|target| {
+            match current_leader(&shared.nodes, target).map(|leader| cx.peers().builds.state(target, leader))
+            {
+                Some(BuildState::Rebuilding) => true,
+                Some(BuildState::Building) => waited_ns < INDEXING_NS,
+                Some(BuildState::Built) => waited_ns < BUILD_REPORT_NS,
+                Some(BuildState::Stalled | BuildState::Loading) | None => false,
+            }
+        })
     }
 
     fn fence(

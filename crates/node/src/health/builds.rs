@@ -1,0 +1,51 @@
+//! What unbuilt search indexes mean for readiness, and for stopping a node.
+
+use keypact_protocol::{GroupId, NodeId};
+
+use super::{BuildState, PartitionLayout, Snapshot};
+use crate::Node;
+use crate::peers::builds::BuildReport;
+use crate::plant::NodeBug;
+
+fn first_rebuilding(report: &BuildReport) -> Option<GroupId> {
+    report.iter().find(|(_, build)| build.state == BuildState::Rebuilding).map(|(group, _)| GroupId(*group))
+}
+
+/// Why a node that has just started should wait for its indexes before it is ready. It does not wait unless another node can take its
+/// clients, whose writes need no index.
+pub fn awaited_build(node: &Node) -> Option<String> {
+    let shared = &node.shared;
+    let builds = &shared.peers.builds;
+    let reported = |id: NodeId| builds.report_of(id).and_then(first_rebuilding);
+    // Until the node has reported the end of its builds, the others would refuse to hand it a leadership.
+    let group = first_rebuilding(builds.local()).or_else(|| reported(node.id()))?;
+    let can_take_clients =
+        |id| shared.peers.is_alive(id) && !shared.catalog.may_be_absent(id) && reported(id).is_none();
+    (shared.peers.others().any(can_take_clients) && !NodeBug::ReadyWhileBuilding.is_planted())
+        .then(|| format!("the replica of {} is building its search indexes", shared.partition_name(group)))
+}
+
+pub(super) fn unbuilt(report: &BuildReport) -> Vec<(u64, BuildState)> {
+    report
+        .iter()
+        .map(|(group, build)| (*group, build.state))
+        .filter(|(_, state)| *state < BuildState::Built)
+        .collect()
+}
+
+/// Why the partition's queries could have to wait for a build without `node`.
+pub(super) fn obstacle(snapshot: &Snapshot, partition: &PartitionLayout, node: u64) -> Option<String> {
+    let state = |id| {
+        let listed = snapshot.observation(id).map_or(&[][..], |observation| &observation.indexes);
+        listed
+            .binary_search_by_key(&partition.group, |(group, _)| *group)
+            .map_or(BuildState::Built, |at| listed[at].1)
+    };
+    let others = || partition.holders().filter(|id| *id != node && snapshot.defect(partition, *id).is_none());
+    let trails = |id: &u64| state(*id) < state(node);
+    if let Some(id) = others().filter(trails).find(|id| state(*id) != BuildState::Stalled) {
+        return Some(format!("is still building its search indexes on node {id}"));
+    }
+    let stalled = others().next().filter(|_| others().all(|id| trails(&id)))?;
+    Some(format!("has its search indexes only on node {node}; the build on node {stalled} has stalled"))
+}
