@@ -11,6 +11,7 @@ use crate::definition::Definition;
 use crate::hits::{FIELDS, Search};
 use crate::page::Page;
 use crate::part::{self, Format, KEYS_PER_ROUND, Purpose, Request};
+use crate::query::{explain, statistics};
 use crate::words::Fallible;
 use crate::{Account, QueryMemory, info, rows, tag_values};
 
@@ -55,6 +56,7 @@ impl Gather {
     /// Whether the command needs the partitions.
     pub fn answers(command: &Command) -> bool {
         match command.spec().name {
+            _ if explain::is_asked_by(command) => true,
             "ft.dropindex" => command.arguments().len() == 3 && is(argument(command.arguments(), 2), "dd"),
             name => matches!(name, "ft.search" | "ft.aggregate" | "ft.info" | "ft.tagvals"),
         }
@@ -110,10 +112,17 @@ impl Gather {
     fn step(&mut self, command: &Command, answers: Vec<Value>, partitions: usize) -> Fallible<Next> {
         let resp3 = command.is_resp3();
         let awaited = match self.awaited.take() {
+            None if explain::is_asked_by(command) => {
+                let format = Format::of_allowance(self.allowance_bytes);
+                return explain::reply(command, &self.definition, format, &self.account).map(Next::Done);
+            }
             None => self.begin(command, partitions)?,
             Some(Awaited::Statistics(request)) => {
-                self.statistics = sum_statistics(answers);
-                Awaited::Rows(request)
+                let is_complete = !self.statistics.is_empty() || !request.query().needs_highest_score();
+                let merged = statistics::merge(answers);
+                self.account.add(2 * merged.len())?;
+                self.statistics.extend(merged);
+                if is_complete { Awaited::Rows(request) } else { Awaited::Statistics(request) }
             }
             Some(Awaited::Rows(Request::Search(search))) => {
                 let (total, rows) = search.merge(answers)?;
@@ -183,7 +192,7 @@ impl Gather {
         let encode =
             |purpose, input: &[u8]| part::encode(command, &self.definition, purpose, input, allowance_bytes);
         match awaited {
-            Awaited::Statistics(_) => encode(Purpose::Statistics, &[]),
+            Awaited::Statistics(_) => encode(Purpose::Statistics, &self.statistics),
             Awaited::Rows(_) if partitions == 1 => encode(Purpose::AllRows, &[]),
             Awaited::Rows(_) => encode(Purpose::Rows, &self.statistics),
             // Every partition gets all keys, so a key is found even if it has moved since it was ranked.
@@ -193,15 +202,4 @@ impl Gather {
             Awaited::Keys | Awaited::Deletions { .. } => encode(Purpose::Keys, &[]),
         }
     }
-}
-
-fn sum_statistics(answers: Vec<Value>) -> Vec<u8> {
-    let mut sums: Vec<u64> = Vec::new();
-    for figures in answers.into_iter().map(rows::items) {
-        sums.resize(figures.len(), 0);
-        for (sum, figure) in sums.iter_mut().zip(figures.iter().filter_map(rows::as_number)) {
-            *sum += figure as u64;
-        }
-    }
-    sums.into_iter().flat_map(u64::to_be_bytes).collect()
 }

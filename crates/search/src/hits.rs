@@ -86,7 +86,7 @@ impl Search {
                 property => (Order::By(property), is_descending),
             },
             None if query.nearest.is_some() => (Order::By(Property::Distance(query.probes.len() - 1)), false),
-            None if query.has_words() || definition.score_field.is_some() => (Order::Score, true),
+            None if query.is_ranked() || definition.score_field.is_some() => (Order::Score, true),
             None => (Order::Key, false),
         };
         let returns_whole = names.is_none();
@@ -120,7 +120,7 @@ impl Search {
     }
 
     /// One partition's answer.
-    pub(crate) fn answer(&self, reader: &Reader<'_>, statistics: &[u64], shown: Shown) -> Reply {
+    pub(crate) fn answer(&self, reader: &Reader<'_>, statistics: &[u8], shown: Shown) -> Reply {
         let ids = self.query.matches(reader)?;
         let scores =
             if self.needs_scores() { self.query.scores(reader, &ids, statistics)? } else { Vec::new() };

@@ -3,7 +3,7 @@
 //! ```text
 //! search-part   definition id u64, purpose u8, [allowance u64]   input   packed key patterns   the client's command
 //! ```
-//! The input is the statistics, each a u64, or the packed keys to fetch. The allowance needs cluster version 5. It limits the bytes of
+//! The input is the merged [statistics](crate::query::statistics), or the packed keys to fetch. The allowance needs cluster version 5. It limits the bytes of
 //! fields that come with ranked rows, and asks for the size of the answer.
 
 use keypact_data::containment::contain;
@@ -81,7 +81,9 @@ impl Request {
         // This covers copies and lists of the arguments. The parsers charge for what can be much larger than its text.
         account.add(2 * command.encoded_len() + 96 * command.arguments().len())?;
         match command.spec().name {
-            "ft.search" => Search::parse(command, definition, format, account).map(Request::Search),
+            "ft.search" | "ft.explain" | "ft.explaincli" => {
+                Search::parse(command, definition, format, account).map(Request::Search)
+            }
             "ft.aggregate" => {
                 Aggregation::parse(command, definition, format, account).map(Request::Aggregation)
             }
@@ -102,7 +104,7 @@ impl Request {
     }
 
     pub(crate) fn needs_statistics(&self) -> bool {
-        self.query().has_words()
+        self.query().is_ranked()
             && match self {
                 Request::Search(search) => search.needs_scores(),
                 Request::Aggregation(aggregation) => aggregation.needs_scores(),
@@ -258,22 +260,18 @@ impl Question {
         }
         reader.charge(Request::parse_ns(&command, reader.definition))?;
         let input = argument(arguments, 2);
-        let statistics = || input.chunks(8).map(|number| u64_at(number, 0)).collect::<Vec<_>>();
         let format = Format::of_allowance(self.allowance_bytes());
         match (Request::parse(&command, reader.definition, format, reader.account)?, purpose) {
-            (request, Purpose::Statistics) => {
-                Ok(array(request.query().statistics(reader)?.into_iter().map(unsigned)))
-            }
+            (request, Purpose::Statistics) if input.is_empty() => request.query().statistics(reader),
+            (request, Purpose::Statistics) => request.query().highest_score(reader, input),
             (Request::Search(search), Purpose::Fetch) => {
                 search.fetch(reader, packed::Reader(input).map(|(key, _)| key))
             }
-            (Request::Search(search), Purpose::AllRows) => search.answer(reader, &statistics(), Shown::Page),
-            (Request::Search(search), _) => search.answer(
-                reader,
-                &statistics(),
-                Shown::Within(self.allowance_bytes().unwrap_or(usize::MAX)),
-            ),
-            (Request::Aggregation(aggregation), _) => aggregation.answer(reader, &statistics()),
+            (Request::Search(search), Purpose::AllRows) => search.answer(reader, input, Shown::Page),
+            (Request::Search(search), _) => {
+                search.answer(reader, input, Shown::Within(self.allowance_bytes().unwrap_or(usize::MAX)))
+            }
+            (Request::Aggregation(aggregation), _) => aggregation.answer(reader, input),
         }
     }
 }

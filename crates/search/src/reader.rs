@@ -57,7 +57,7 @@ impl<'a> Reader<'a> {
         Ok(self.contents.documents.ids())
     }
 
-    fn hides_keys(&self) -> bool {
+    pub(crate) fn hides_keys(&self) -> bool {
         self.moment.hides_keys() || self.patterns.is_some()
     }
 

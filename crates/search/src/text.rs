@@ -141,15 +141,6 @@ impl Analyzer {
         Ok(())
     }
 
-    /// The words in lower case, without the stop words.
-    pub(crate) fn words<'a>(&'a self, text: &'a [u8]) -> impl Iterator<Item = Vec<u8>> + 'a {
-        spans(text).filter_map(|span| {
-            let mut word = Vec::new();
-            normalize(&text[span], &mut word);
-            (!word.is_empty() && !self.is_stop_word(&word)).then_some(word)
-        })
-    }
-
     /// The stem, if it differs from the word.
     pub(crate) fn stem(&self, word: &[u8]) -> Option<Vec<u8>> {
         injected::panic_on(word);

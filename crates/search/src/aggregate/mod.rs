@@ -100,7 +100,7 @@ impl Aggregation {
     }
 
     /// One partition's answer.
-    pub(crate) fn answer(&self, reader: &Reader<'_>, statistics: &[u64]) -> Reply {
+    pub(crate) fn answer(&self, reader: &Reader<'_>, statistics: &[u8]) -> Reply {
         let (order, wanted) = match self.split().1 {
             [Stage::Group(grouping), ..] => {
                 let mut groups = Groups::new(grouping);
@@ -128,7 +128,7 @@ impl Aggregation {
     fn each_row(
         &self,
         reader: &Reader<'_>,
-        statistics: &[u64],
+        statistics: &[u8],
         mut visit: impl FnMut(Row) -> Fallible<usize>,
     ) -> Fallible<()> {
         let ids = self.query.matches(reader)?;

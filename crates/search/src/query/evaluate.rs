@@ -3,25 +3,15 @@
 //! The trees count their items, so the size of each condition is known beforehand. An intersection starts with its smallest condition. Each
 //! further one either reads its own postings or looks at the remaining documents, whichever is less work.
 
-use core::ops::Range;
-use std::collections::btree_map::{BTreeMap, Entry};
-use std::rc::Rc;
-
-use keypact_data::internal::containers::{Tree, join};
-
-use super::{Node, Pattern, Probe, Query, Terms};
+use super::positions::Tracer;
+use super::terms::{POSTING_NS, SEARCH_NS, Terms};
+use super::{Kind, Nearness, Node, Probe, Query};
 use crate::definition::FieldKind;
-use crate::index::Posting;
 use crate::index::document::Document;
 use crate::reader::{DOCUMENT_NS, Reader};
 use crate::rows::Best;
 use crate::vector::GROUP;
 use crate::words::Fallible;
-
-const POSTING_NS: usize = 12;
-const SEARCH_NS: usize = 1_000;
-/// After so many postings of a rejected term, a search for the next term is quicker.
-const SKIPPED_POSTINGS: usize = 32;
 
 /// The documents that are still in question. `None` stands for all.
 type Candidates<'a> = Option<&'a [u32]>;
@@ -29,7 +19,12 @@ type Candidates<'a> = Option<&'a [u32]>;
 impl Query {
     /// Those of these ascending ids that are visible and meet the conditions. `KNN` is not applied.
     pub(crate) fn matches_among(&self, reader: &Reader<'_>, ids: &[u32]) -> Fallible<Vec<u32>> {
-        reader.visible(Evaluator { reader, query: self }.find(&self.root, Some(ids))?)
+        reader.visible(self.find_among(reader, &self.root, ids)?)
+    }
+
+    /// Those of these ascending ids that meet one of its conditions.
+    pub(super) fn find_among(&self, reader: &Reader<'_>, node: &Node, ids: &[u32]) -> Fallible<Vec<u32>> {
+        Evaluator { reader, query: self }.find(node, Some(ids))
     }
 
     /// The visible matches.
@@ -76,42 +71,6 @@ impl Probe {
     }
 }
 
-impl Pattern {
-    /// Visits the accepted postings.
-    pub(super) fn scan(
-        &self,
-        reader: &Reader<'_>,
-        postings: &Tree,
-        mut visit: impl FnMut(Posting<'_>),
-    ) -> Fallible<()> {
-        reader.charge(SEARCH_NS)?;
-        let Range { start, end } = self.ranks(postings);
-        let mut items = postings.range(start..end);
-        if matches!(self, Pattern::Exact(_) | Pattern::Prefix(_) | Pattern::Between(..)) {
-            return reader
-                .charge((start..end).len() * POSTING_NS)
-                .map(|()| items.map(Posting::of).for_each(visit));
-        }
-        let mut term = None;
-        let mut is_accepted = false;
-        let mut run = 0;
-        while let Some(posting) = items.next().map(Posting::of) {
-            if term.replace(posting.term) != Some(posting.term) {
-                reader.charge(self.test_ns() * (1 + posting.term.len() / 8))?;
-                (is_accepted, run) = (self.accepts(posting.term), 0);
-            }
-            reader.charge(2 * POSTING_NS)?;
-            run += 1;
-            if is_accepted {
-                visit(posting);
-            } else if run == SKIPPED_POSTINGS {
-                items = postings.range(postings.prefix_end(&join(&[posting.term, &[0]]))..end);
-            }
-        }
-        Ok(())
-    }
-}
-
 struct Evaluator<'a> {
     reader: &'a Reader<'a>,
     query: &'a Query,
@@ -120,24 +79,26 @@ struct Evaluator<'a> {
 impl Evaluator<'_> {
     /// An upper bound on the number of matches. Conditions that must look at each candidate get the highest.
     fn size(&self, node: &Node) -> Fallible<usize> {
-        match node {
-            Node::And(nodes) => {
+        match &node.kind {
+            Kind::Empty => Ok(0),
+            Kind::And(nodes) | Kind::Phrase(nodes) => {
                 nodes.iter().try_fold(usize::MAX, |least, node| Ok(least.min(self.size(node)?)))
             }
-            Node::Or(nodes) => nodes.iter().try_fold(0, |sum, node| Ok(self.size(node)?.saturating_add(sum))),
-            Node::Terms(terms) => self.posting_count(terms),
-            Node::Near { words, .. } => self.posting_count(&words[0]),
-            Node::Not(_) | Node::Keys(_) => Ok(usize::MAX - 1),
-            Node::Optional(_) | Node::Within { .. } => Ok(usize::MAX),
+            Kind::Or(nodes) | Kind::Forms(nodes) | Kind::Tags(_, nodes) => {
+                nodes.iter().try_fold(0, |sum, node| Ok(self.size(node)?.saturating_add(sum)))
+            }
+            Kind::Terms(terms) => self.posting_count(terms),
+            Kind::Not(_) | Kind::Keys(_) => Ok(usize::MAX - 1),
+            Kind::All | Kind::Optional(_) | Kind::Within { .. } => Ok(usize::MAX),
         }
     }
 
     fn posting_count(&self, terms: &Terms) -> Fallible<usize> {
-        self.reader.charge(terms.alternatives.len() * SEARCH_NS)?;
+        self.reader.charge(terms.lists.len() * SEARCH_NS)?;
         Ok(terms
-            .alternatives
+            .lists
             .iter()
-            .map(|(list, pattern)| pattern.ranks(self.reader.contents.postings(*list)).len())
+            .map(|list| terms.pattern.ranks(self.reader.contents.postings(*list)).len())
             .sum())
     }
 
@@ -160,36 +121,32 @@ impl Evaluator<'_> {
     }
 
     fn evaluate(&self, node: &Node, among: Candidates<'_>) -> Fallible<Vec<u32>> {
-        match node {
+        match &node.kind {
             _ if among.is_some_and(<[u32]>::is_empty) => Ok(Vec::new()),
-            Node::And(nodes) => self.intersect(nodes, among, Self::size, Self::find),
-            Node::Or(nodes) => {
-                let mut ids = Vec::new();
+            Kind::Empty => Ok(Vec::new()),
+            Kind::And(nodes) | Kind::Phrase(nodes) => self.keep_near(node, self.intersect(nodes, among)?),
+            Kind::Or(nodes) | Kind::Forms(nodes) | Kind::Tags(_, nodes) => {
                 let before = self.reader.account.bytes();
-                for node in nodes {
+                let leaves: Vec<&Terms> = nodes.iter().filter_map(Node::terms).collect();
+                let mut ids = self.find_terms(&leaves, among)?;
+                for node in nodes.iter().filter(|node| node.terms().is_none()) {
+                    self.hold(before, ids.capacity())?;
                     ids.append(&mut self.find(node, among)?);
                     self.bound(&mut ids);
-                    self.hold(before, ids.capacity())?;
                 }
-                Ok(into_set(ids))
+                Ok(if leaves.len() == nodes.len() { ids } else { into_set(ids) })
             }
-            Node::Not(node) => Ok(retain_by_presence(self.all(among)?, &self.find(node, among)?, false)),
-            Node::Optional(_) => self.all(among),
-            Node::Terms(terms) => self.find_terms(terms, among),
-            Node::Near { words, slop, is_ordered } => {
-                let ids = self.intersect(words, among, Self::posting_count, Self::find_terms)?;
-                self.inspect(&ids, 8 * words.iter().map(Terms::test_ns).sum::<usize>(), |document| {
-                    are_near(self.reader, document, words, *slop, *is_ordered)
-                })
-            }
-            Node::Within { probe, radius } => {
+            Kind::Not(node) => Ok(retain_by_presence(self.all(among)?, &self.find(node, among)?, false)),
+            Kind::All | Kind::Optional(_) => self.all(among),
+            Kind::Terms(terms) => self.find_terms(&[terms], among),
+            Kind::Within { probe, radius } => {
                 let mut ids = Vec::new();
                 self.query.probes[*probe].measure(self.reader, &self.all(among)?, |id, distance| {
                     ids.extend((distance <= *radius as f32).then_some(id))
                 })?;
                 Ok(into_set(ids))
             }
-            Node::Keys(keys) => self.inspect(&self.all(among)?, 0, |document| {
+            Kind::Keys(keys) => self.inspect(&self.all(among)?, 0, |document| {
                 Ok(keys.binary_search_by(|key| key[..].cmp(document.slot.key())).is_ok())
             }),
         }
@@ -202,49 +159,64 @@ impl Evaluator<'_> {
         }
     }
 
-    fn intersect<T>(
-        &self,
-        conditions: &[T],
-        among: Candidates<'_>,
-        size: impl Fn(&Self, &T) -> Fallible<usize>,
-        find: impl Fn(&Self, &T, Candidates<'_>) -> Fallible<Vec<u32>>,
-    ) -> Fallible<Vec<u32>> {
+    /// Keeps the documents in which the operands of an intersection stand as it requires.
+    fn keep_near(&self, intersection: &Node, ids: Vec<u32>) -> Fallible<Vec<u32>> {
+        if self.query.nearness_of(intersection) == Nearness::default() || intersection.children().len() < 2 {
+            return Ok(ids);
+        }
+        let before = self.reader.account.bytes();
+        let mut kept = Vec::new();
+        for id in ids {
+            if Tracer::for_matching(self.reader, self.query, id)?.words(intersection)?.is_some() {
+                kept.push(id);
+            }
+            self.hold(before, kept.capacity())?;
+        }
+        Ok(kept)
+    }
+
+    fn intersect(&self, conditions: &[Node], among: Candidates<'_>) -> Fallible<Vec<u32>> {
         if let [only] = conditions {
-            return find(self, only, among);
+            return self.find(only, among);
         }
         let mut ordered: Vec<_> = conditions
             .iter()
-            .map(|condition| Ok((size(self, condition)?, condition)))
+            .map(|condition| Ok((self.size(condition)?, condition)))
             .collect::<Fallible<_>>()?;
         ordered.sort_by_key(|(size, _)| *size);
         let mut ids: Option<Vec<u32>> = None;
         let before = self.reader.account.bytes();
         for (_, condition) in ordered {
-            let found = find(self, condition, ids.as_deref().or(among))?;
+            let found = self.find(condition, ids.as_deref().or(among))?;
             self.hold(before, found.capacity())?;
             ids = Some(found);
         }
         ids.map_or_else(|| self.all(among), Ok)
     }
 
-    fn find_terms(&self, terms: &Terms, among: Candidates<'_>) -> Fallible<Vec<u32>> {
+    /// The documents that match any of the leaves.
+    fn find_terms(&self, leaves: &[&Terms], among: Candidates<'_>) -> Fallible<Vec<u32>> {
         let contents = self.reader.contents;
         if let Some(ids) = among {
-            let each_ns = DOCUMENT_NS + terms.test_ns() * contents.posting_count() / contents.len().max(1);
-            if ids.len() * each_ns < self.posting_count(terms)? * POSTING_NS {
-                return self.inspect(ids, terms.test_ns(), |document| {
-                    Ok(document.terms().any(|term| terms.accepts(&term)))
+            let test_ns: usize = leaves.iter().map(|leaf| leaf.pattern.test_ns()).sum();
+            let each_ns = DOCUMENT_NS + test_ns * contents.posting_count() / contents.len().max(1);
+            let postings = leaves.iter().map(|leaf| self.posting_count(leaf)).sum::<Fallible<usize>>()?;
+            if ids.len() * each_ns < postings * POSTING_NS {
+                return self.inspect(ids, test_ns, |document| {
+                    Ok(document.terms().any(|term| leaves.iter().any(|leaf| leaf.accepts(&term))))
                 });
             }
         }
         let mut found = Vec::new();
-        for (list, pattern) in &terms.alternatives {
-            pattern.scan(self.reader, contents.postings(*list), |posting| {
-                if found.len() == found.capacity() {
-                    self.bound(&mut found);
-                }
-                found.push(posting.id);
-            })?;
+        for leaf in leaves {
+            for list in leaf.lists.iter() {
+                leaf.pattern.scan(self.reader, *list, |posting| {
+                    if found.len() == found.capacity() {
+                        self.bound(&mut found);
+                    }
+                    found.push(posting.id);
+                })?;
+            }
         }
         let Some(ids) = among else { return Ok(into_set(found)) };
         self.reader.charge(ids.len()).map(|()| retain_by_presence(into_set(found), ids, true))
@@ -275,7 +247,7 @@ impl Evaluator<'_> {
 }
 
 /// Sorts ids, and removes repeated ones.
-fn into_set(mut ids: Vec<u32>) -> Vec<u32> {
+pub(super) fn into_set(mut ids: Vec<u32>) -> Vec<u32> {
     let words = ids.iter().max().map_or(0, |highest| *highest as usize / 64 + 1);
     if ids.is_sorted() || words > 8 * ids.len() {
         ids.sort_unstable();
@@ -300,59 +272,4 @@ fn retain_by_presence(mut ids: Vec<u32>, mut others: &[u32], is_present: bool) -
         (others.first() == Some(id)) == is_present
     });
     ids
-}
-
-/// The fields and positions at which a word stands in a document, in order.
-type Places = Rc<Vec<(usize, u64)>>;
-
-fn are_near(
-    reader: &Reader<'_>,
-    document: &Document,
-    words: &[Terms],
-    slop: u64,
-    is_ordered: bool,
-) -> Fallible<bool> {
-    let before = reader.account.bytes();
-    // Words that accept the same terms share their places, so that a repeated word costs no more than another.
-    let mut by_terms: BTreeMap<Vec<usize>, Places> = BTreeMap::new();
-    let mut places: Vec<Places> = Vec::new();
-    for word in words {
-        let terms = || document.terms().enumerate().filter(|(_, term)| word.accepts(term));
-        let shared = match by_terms.entry(terms().map(|(number, _)| number).collect()) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => {
-                let mut own: Vec<_> = terms()
-                    .flat_map(|(_, term)| term.positions().map(move |position| (term.list.field(), position)))
-                    .collect();
-                own.sort_unstable();
-                reader
-                    .account
-                    .add(own.capacity() * size_of::<(usize, u64)>() + size_of_val(&entry.key()[..]))?;
-                entry.insert(Rc::new(own))
-            }
-        };
-        places.push(Rc::clone(shared));
-    }
-    if !is_ordered {
-        places = by_terms.into_values().collect();
-    }
-    // A window that begins at a given place is shortest if each word takes its earliest place in it.
-    let mut is_found = false;
-    let first_words = places.iter().take(if is_ordered { 1 } else { places.len() });
-    for &(field, start) in first_words.flat_map(|own| own.iter()) {
-        reader.charge(words.len())?;
-        let mut earliest = start;
-        is_found = places.iter().all(|own| {
-            own.get(own.partition_point(|place| *place < (field, earliest))).is_some_and(
-                |&(other, position)| {
-                    earliest = if is_ordered { position + 1 } else { start };
-                    other == field && position - start < slop.saturating_add(words.len() as u64)
-                },
-            )
-        });
-        if is_found {
-            break;
-        }
-    }
-    reader.account.set(before).map(|()| is_found)
 }

@@ -1,14 +1,19 @@
-//! Parses the conditions on tags, numbers and places, and the patterns that tags share with words.
+//! Parses the conditions on numbers, places and missing fields.
 
 use bytes::Bytes;
 use keypact_data::internal::handlers::*;
 
-use super::{Node, Pattern};
+use super::lexer::{Lexer, Text};
+use super::terms::{Pattern, Role, Terms};
+use super::{Kind, Node};
 use crate::definition::{Definition, FieldKind};
 use crate::index::document::List;
 use crate::query::options::Options;
-use crate::text::{is_word_byte, term};
+use crate::text::is_word_byte;
 use crate::words::{Fallible, lookup, real};
+
+const MALFORMED_RANGE: ErrorReply =
+    error("Syntax error: a range is [low high], and a circle is [longitude latitude radius unit]");
 
 fn any_field(definition: &Definition, name: &[u8]) -> Fallible<usize> {
     definition.field(name).ok_or_else(|| ErrorReply::err(format!("Unknown field `{}`", quoted(name))))
@@ -34,7 +39,8 @@ pub(super) fn missing(definition: &Definition, name: &[u8]) -> Fallible<Node> {
     let at = any_field(definition, name)?;
     let is_indexed = definition.fields[at].has("INDEXMISSING") && !definition.fields[at].has("NOINDEX");
     require(is_indexed, "'ismissing' requires the field to be defined with 'INDEXMISSING'")?;
-    Ok(Node::filter(List::missing(at), [Pattern::Exact(Bytes::new())]))
+    let label = [b"ISMISSING{", name, b"}"].concat();
+    Ok(Terms::new(Role::Missing, Pattern::Exact(Bytes::new()), label).in_list(List::missing(at)).into())
 }
 
 pub(super) fn require_empty_values(definition: &Definition, fields: &[usize]) -> Fallible<()> {
@@ -53,153 +59,142 @@ pub(super) fn operand<'a>(input: &mut Scanner<'a>, options: &Options<'a>) -> Fal
     if text.is_empty() { Err(input.fail("expected a value")) } else { Ok(text) }
 }
 
-/// Escapes the given characters for a glob pattern.
-fn escaped(text: &[u8], special: &[u8]) -> Vec<u8> {
-    text.iter().flat_map(|byte| special.contains(byte).then_some(b'\\').into_iter().chain([*byte])).collect()
-}
-
-/// The pattern for a term that may have had a `*` before it, after it, or both.
-pub(super) fn affixed(term: Vec<u8>, is_suffix: bool, is_prefix: bool) -> Pattern {
-    match (is_suffix, is_prefix) {
-        (false, false) => Pattern::Exact(term.into()),
-        (false, true) => Pattern::Prefix(term.into()),
-        (true, _) => Pattern::Glob(
-            [&b"*"[..], &escaped(&term, b"*?[\\"), if is_prefix { b"*" } else { b"" }].concat().into(),
-        ),
+/// Takes a number or a parameter, with its signs. They are read as in dialect 2, which has more forms of numbers.
+pub(super) fn number<'a>(lexer: &mut Lexer<'a>, options: &Options<'a>) -> Fallible<f64> {
+    let mut ahead = Lexer::new(lexer.input.rest, 2);
+    let mut sign = 1.0;
+    while ahead.take(b'-') {
+        sign = -sign;
     }
-}
-
-/// Takes a `w'pattern'`, if one is next.
-pub(super) fn glob(
-    input: &mut Scanner<'_>,
-    options: &Options<'_>,
-    keeps_case: bool,
-) -> Fallible<Option<Pattern>> {
-    if !(input.peek().is_some() && input.rest.starts_with(b"w'") && input.take("w")) {
-        return Ok(None);
-    }
-    let text = input.take_quoted().ok_or_else(|| input.fail("the quote is not closed"))?;
-    let (mut text, mut pattern) =
-        (Scanner::new(text.strip_prefix(b"$").map_or(Ok(text), |name| options.parameter(name))?), Vec::new());
-    while !text.rest.is_empty() {
-        pattern.extend_from_slice(text.take_escaped(|byte| byte != b'['));
-        pattern.extend(escaped(text.take_while(|byte| byte == b'['), b"["));
-    }
-    Ok(Some(Pattern::Glob(term(pattern, keeps_case).into())))
-}
-
-/// Takes the tags after a `{`.
-pub(super) fn tags<'a>(
-    input: &mut Scanner<'a>,
-    definition: &Definition,
-    name: &[u8],
-    options: &Options<'a>,
-) -> Fallible<Node> {
-    let (at, mut patterns) = (field(definition, name, "TAG")?, Vec::new());
-    while patterns.is_empty() || input.take("|") {
-        let pattern = tag(input, options, definition.fields[at].has("CASESENSITIVE"))?;
-        if matches!(&pattern, Pattern::Exact(tag) if tag.is_empty()) {
-            require_empty_values(definition, &[at])?;
+    let text = match ahead.take_text() {
+        // As in Redis, a parameter cannot exclude its bound.
+        Some(Text::Parameter(name)) => {
+            let value = options.parameter(name)?;
+            value.strip_prefix(b"(").unwrap_or(value)
         }
-        options.account.add(3 * size_of::<(List, Pattern)>())?;
-        patterns.push(pattern);
-    }
-    input.require("}").map(|()| Node::filter(List::values(at), patterns))
+        Some(Text::Number(text) | Text::Word(text)) => text,
+        _ => return Err(lexer.input.fail("expected a number")),
+    };
+    lexer.input.rest = ahead.input.rest;
+    Ok(sign * real(text)?)
 }
 
-fn tag<'a>(input: &mut Scanner<'a>, options: &Options<'a>, keeps_case: bool) -> Fallible<Pattern> {
-    if let Some(pattern) = glob(input, options, keeps_case)? {
-        return Ok(pattern);
+/// One end of a numeric range.
+#[derive(Clone, Copy)]
+struct Bound {
+    number: f64,
+    is_excluded: bool,
+}
+
+impl Bound {
+    fn included(number: f64) -> Bound {
+        Bound { number, is_excluded: false }
     }
-    let is_suffix = input.take("*");
-    let text = match input.take_quoted() {
-        Some(text) => unescape(text),
-        None if input.peek() == Some(b'$') => operand(input, options)?.to_vec(),
-        None => match input.take_escaped(|byte| !b"|{}*".contains(&byte)) {
-            [] => return Err(input.fail("expected a tag")),
-            text => unescape(text),
-        },
+
+    fn excluded(number: f64) -> Bound {
+        Bound { number, is_excluded: true }
+    }
+
+    fn take<'a>(lexer: &mut Lexer<'a>, options: &Options<'a>) -> Fallible<Bound> {
+        lexer.input.take(",");
+        let is_excluded = lexer.input.take("(");
+        Ok(Bound { number: number(lexer, options)?, is_excluded })
+    }
+
+    fn parse(text: &[u8]) -> Fallible<Bound> {
+        match text.strip_prefix(b"(") {
+            Some(text) => real(text).map(Bound::excluded),
+            None => real(text).map(Bound::included),
+        }
+    }
+
+    fn operator(self) -> &'static str {
+        if self.is_excluded { "<" } else { "<=" }
+    }
+}
+
+fn between(definition: &Definition, name: &[u8], low: Bound, high: Bound) -> Fallible<Node> {
+    let list = List::values(field(definition, name, "NUMERIC")?);
+    // An infinity has no neighbour beyond it.
+    let pattern = if low.number == high.number && (low.is_excluded || high.is_excluded) {
+        Pattern::Nothing
+    } else {
+        Pattern::Between(
+            if low.is_excluded { low.number.next_up() } else { low.number },
+            if high.is_excluded { high.number.next_down() } else { high.number },
+        )
     };
-    // Stored tags have no white space at their ends.
-    let is_prefix = input.take("*");
-    let text = if is_prefix { &text[..] } else { text.trim_ascii_end() };
-    Ok(affixed(
-        term(if is_suffix { text } else { text.trim_ascii_start() }.to_vec(), keeps_case),
-        is_suffix,
-        is_prefix,
-    ))
+    let name = String::from_utf8_lossy(name);
+    let label = format!(
+        "NUMERIC {{{:.6} {} @{name} {} {:.6}}}",
+        low.number,
+        low.operator(),
+        high.operator(),
+        high.number
+    );
+    Ok(Terms::new(Role::Number, pattern, label).in_list(list).into())
+}
+
+fn circle(definition: &Definition, name: &[u8], numbers: [f64; 3], unit: &[u8]) -> Fallible<Node> {
+    let list = List::values(field(definition, name, "GEO")?);
+    let [longitude, latitude, radius] = numbers;
+    let (unit, meters) =
+        lookup("unit", unit, &[("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)])?;
+    require(longitude.abs() <= 180.0 && latitude.abs() <= 90.0 && radius >= 0.0, "invalid place or radius")?;
+    let name = String::from_utf8_lossy(name);
+    let label = format!("GEO {name}:{{{longitude:.6},{latitude:.6} --> {radius:.6} {unit}}}");
+    let pattern = Pattern::Circle { longitude, latitude, meters: radius * meters };
+    Ok(Terms::new(Role::Number, pattern, label).in_list(list).into())
 }
 
 pub(super) fn comparison(
     definition: &Definition,
     name: &[u8],
     comparison: Comparison,
-    number: &[u8],
+    number: f64,
 ) -> Fallible<Node> {
-    let (list, number) = (List::values(field(definition, name, "NUMERIC")?), real(number)?);
-    let between = |low, high| Node::filter(list, [Pattern::Between(low, high)]);
-    Ok(match comparison {
-        Comparison::Equal => between(number, number),
-        Comparison::Unequal => Node::Not(Box::new(between(number, number))),
-        Comparison::AtMost => between(f64::NEG_INFINITY, number),
-        Comparison::Less => between(f64::NEG_INFINITY, number.next_down()),
-        Comparison::AtLeast => between(number, f64::INFINITY),
-        Comparison::Greater => between(number.next_up(), f64::INFINITY),
-    })
+    let (low, high) = match comparison {
+        Comparison::Equal | Comparison::Unequal => (Bound::included(number), Bound::included(number)),
+        Comparison::AtMost => (Bound::included(f64::NEG_INFINITY), Bound::included(number)),
+        Comparison::Less => (Bound::included(f64::NEG_INFINITY), Bound::excluded(number)),
+        Comparison::AtLeast => (Bound::included(number), Bound::included(f64::INFINITY)),
+        Comparison::Greater => (Bound::excluded(number), Bound::included(f64::INFINITY)),
+    };
+    let node = between(definition, name, low, high)?;
+    Ok(if comparison == Comparison::Unequal { node.negated() } else { node })
 }
 
 /// Takes the numeric range or the circle after a `[`.
 pub(super) fn range<'a>(
-    input: &mut Scanner<'a>,
+    lexer: &mut Lexer<'a>,
     definition: &Definition,
     name: &[u8],
     options: &Options<'a>,
 ) -> Fallible<Node> {
-    let mut values = Vec::new();
-    while values.len() < 4 && input.peek() != Some(b']') {
-        let open: &[u8] = if input.take("(") { b"(" } else { b"" };
-        values.push([open, operand(input, options)?].concat());
-        input.take(",");
-    }
-    input.require("]")?;
-    range_of(definition, name, &values.iter().map(Vec::as_slice).collect::<Vec<_>>())
-}
-
-fn range_of(definition: &Definition, name: &[u8], values: &[&[u8]]) -> Fallible<Node> {
-    let is_geo = matches!(definition.fields[any_field(definition, name)?].kind, FieldKind::Geo);
-    let at = field(definition, name, if is_geo { "GEO" } else { "NUMERIC" })?;
-    let bound = |text: &[u8], inwards: fn(f64) -> f64| {
-        text.strip_prefix(b"(").map_or_else(|| real(text), |text| real(text).map(inwards))
+    let node = if matches!(definition.fields[any_field(definition, name)?].kind, FieldKind::Geo) {
+        let numbers = [number(lexer, options)?, number(lexer, options)?, number(lexer, options)?];
+        circle(definition, name, numbers, options.resolve(lexer.take_text().ok_or(MALFORMED_RANGE)?)?)?
+    } else {
+        let low = Bound::take(lexer, options)?;
+        let is_single = !low.is_excluded && lexer.input.peek() == Some(b']');
+        between(definition, name, low, if is_single { low } else { Bound::take(lexer, options)? })?
     };
-    let pattern = match (is_geo, values) {
-        (false, [only]) => Pattern::Between(real(only)?, real(only)?),
-        (false, [low, high]) => Pattern::Between(bound(low, f64::next_up)?, bound(high, f64::next_down)?),
-        (true, [longitude, latitude, radius, unit]) => {
-            let meters = real(radius)?
-                * lookup("unit", unit, &[("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)])?.1;
-            let longitude = real(longitude)?;
-            let latitude = real(latitude)?;
-            require(
-                longitude.abs() <= 180.0 && latitude.abs() <= 90.0 && meters >= 0.0,
-                "invalid place or radius",
-            )?;
-            Pattern::Circle { longitude, latitude, meters }
-        }
-        _ => {
-            return Err(error(
-                "Syntax error: a range is [low high], and a circle is [longitude latitude radius unit]",
-            ));
-        }
-    };
-    Ok(Node::filter(List::values(at), [pattern]))
+    if lexer.take(b']') { Ok(node) } else { Err(MALFORMED_RANGE) }
 }
 
 /// The conditions of `FILTER`, `GEOFILTER` and `INKEYS`.
 pub(super) fn of_options(definition: &Definition, options: &Options<'_>) -> Fallible<Vec<Node>> {
+    let ranges = options.ranges.iter().map(|(name, values)| match values[..] {
+        [low, high] => between(definition, name, Bound::parse(low)?, Bound::parse(high)?),
+        [longitude, latitude, radius, unit] => {
+            circle(definition, name, [real(longitude)?, real(latitude)?, real(radius)?], unit)
+        }
+        _ => Err(MALFORMED_RANGE),
+    });
     let keys = options.keys.as_ref().map(|keys| {
         let mut keys: Vec<_> = keys.iter().map(|key| key.to_vec()).collect();
         keys.sort_unstable();
-        Ok(Node::Keys(keys))
+        Ok(Node::new(Kind::Keys(keys)))
     });
-    options.ranges.iter().map(|(name, values)| range_of(definition, name, values)).chain(keys).collect()
+    ranges.chain(keys).collect()
 }

@@ -8,8 +8,9 @@ use keypact_data::internal::handlers::*;
 use crate::account::Account;
 use crate::definition::Definition;
 use crate::part::Format;
+use crate::query::lexer::{Text, without_escapes};
 use crate::query::score::{SCORERS, Scorer};
-use crate::text::Analyzer;
+use crate::text::{Analyzer, term};
 use crate::words::{Fallible, count, counted, lookup, unsupported};
 
 /// How a query's text is read, and the conditions that are given beside it.
@@ -22,6 +23,9 @@ pub(crate) struct Options<'a> {
     pub(crate) analyzer: Analyzer,
     pub(crate) is_verbatim: bool,
     pub(crate) scorer: Scorer,
+    pub(crate) scores_tags: bool,
+    /// `BM25STD.TANH` first divides a score by this.
+    pub(crate) tanh_factor: usize,
     pub(crate) slop: i64,
     pub(crate) is_ordered: bool,
     pub(crate) fields: Option<BTreeSet<&'a [u8]>>,
@@ -40,6 +44,8 @@ impl<'a> Options<'a> {
             timeout_ms: 0,
             dialect: 1,
             scorer: Scorer::Bm25,
+            scores_tags: true,
+            tanh_factor: 4,
             analyzer: definition.analyzer.clone(),
             is_verbatim: false,
             slop: -1,
@@ -71,6 +77,14 @@ impl<'a> Options<'a> {
             b"filter" => self.ranges.push((words.value()?, words.take(2).collect())),
             b"geofilter" => self.ranges.push((words.value()?, words.take(4).collect())),
             b"scorer" => self.scorer = lookup("scorer", words.value()?, SCORERS)?.1,
+            b"bm25std_tanh_factor" => {
+                self.format.require_version_5("BM25STD_TANH_FACTOR")?;
+                self.tanh_factor = count(words.value()?)?;
+                require(
+                    (1..=10_000).contains(&self.tanh_factor),
+                    "BM25STD_TANH_FACTOR must be between 1 and 10000",
+                )?;
+            }
             b"timeout" => self.timeout_ms = count(words.value()?)? as u64,
             // A count is always exact.
             b"withcount" | b"withoutcount" => {}
@@ -83,6 +97,25 @@ impl<'a> Options<'a> {
             _ => return Err(unsupported("option", name)),
         }
         Ok(())
+    }
+
+    /// The text itself, or the value of the parameter that it names.
+    pub(super) fn resolve(&self, text: Text<'a>) -> Fallible<&'a [u8]> {
+        if let Text::Parameter(name) = text { self.parameter(name) } else { Ok(text.written()) }
+    }
+
+    /// The term that a text stands for in a text field.
+    pub(super) fn word(&self, text: Text<'a>) -> Fallible<Vec<u8>> {
+        Ok(term(without_escapes(self.resolve(text)?), false))
+    }
+
+    /// As in Redis, a number or a parameter is never a stop word.
+    pub(super) fn is_stop_word(&self, text: Text<'_>) -> bool {
+        matches!(text, Text::Word(word) if self.analyzer.is_stop_word(&term(word.to_vec(), false)))
+    }
+
+    pub(super) fn has_parameter(&self, name: &[u8]) -> bool {
+        self.parameters.contains_key(name)
     }
 
     pub(crate) fn parameter(&self, name: &[u8]) -> Fallible<&'a [u8]> {

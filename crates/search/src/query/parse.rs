@@ -1,342 +1,419 @@
-//! Parses the structure and the words of a query.
+//! Parses the structure and the words of a query, by precedence climbing.
 //!
 //! ```text
-//! query   expression [=>[KNN k @field $vector [AS name]]]
-//! atom    *   (expression)   -atom   ~atom   @field:atom   @field:{tags}   @field:[range]   ismissing(@field)
-//!         word   "a phrase"   pre*   *fix   %similar%   w'g?o*'   $parameter   atom=>{$weight: 2}
+//! query        expression [=>[KNN k @field $vector [AS name]]]
+//! expression   operand   expression expression   expression | expression   expression=>{$weight: 2}
+//! operand      *   (expression)   -expression   ~expression   @field:expression   @field:{tags}   @field:[range]
+//!              word   "a phrase"   pre*   *fix   %similar%   w'g?o*'   $parameter   ismissing(@field)
 //! ```
-//! From dialect 2 on, `a b | c` means `(a b) | c`. In dialect 1, `|` binds more tightly than a space, but a run of plain words is one atom.
+//! How far an operator reaches depends on the dialect and on the next token: see [`Parser::continues`]. Where Redis reports a syntax error
+//! although the meaning is clear, such as a parameter in dialect 1, the query is accepted.
 
-use bytes::Bytes;
+use keypact_data::internal::float;
 use keypact_data::internal::handlers::*;
 
-use super::filters::{self, affixed, glob, operand};
-use super::{Node, Pattern, Probe, Query, Terms};
-use crate::definition::{Definition, FieldKind};
-use crate::index::document::List;
+use super::lexer::{Lexer, Text, Token, without_escapes};
+use super::probes::Probes;
+use super::score::Scoring;
+use super::terms::{Pattern, Role, Terms, without_backslashes};
+use super::{Kind, Nearness, Node, Query, expand, filters, tags};
+use crate::definition::Definition;
+use crate::part::Format;
 use crate::query::options::Options;
 use crate::text::{is_word_byte, term};
-use crate::words::{Fallible, count, real, unsupported};
+use crate::words::{Fallible, lookup, real, unsupported};
 
 const BYTES_MAX: usize = 4 << 20;
-/// Each word counts once for each field that it is looked up in.
-const WORDS_MAX: usize = 1 << 18;
-const PROBES_MAX: usize = 64;
-/// These tune an approximate search.
-const TUNING: [&str; 5] = ["ef_runtime", "epsilon", "hybrid_policy", "batch_size", "shard_k_ratio"];
+const BOOLEANS: &[(&str, bool)] = &[("true", true), ("1", true), ("false", false), ("0", false)];
 
 /// `None` stands for stop words, which are left out of the query.
 type Parsed = Fallible<Option<Node>>;
 
 pub(crate) fn parse(text: &[u8], definition: &Definition, options: &Options<'_>) -> Fallible<Query> {
     require(text.len() <= BYTES_MAX, "a query can have 4 MiB")?;
-    let mut parser = Parser { input: Scanner::new(text), definition, options, probes: Vec::new(), words: 0 };
-    let fields: Vec<usize> = match &options.fields {
-        Some(names) => {
-            names.iter().map(|name| filters::field(definition, name, "TEXT")).collect::<Fallible<_>>()?
-        }
-        None => {
-            (0..definition.fields.len()).filter(|at| definition.fields[*at].kind.name() == "TEXT").collect()
-        }
-    };
-    let mut root =
-        if parser.input.peek().is_some() { parser.expression(&fields)? } else { None }.unwrap_or(Node::NONE);
-    parser.require_nearness(&mut root, options.slop, options.is_ordered)?;
-    let nearest = parser.input.take("=>").then(|| parser.nearest()).transpose()?;
-    parser.input.finish()?;
-    let mut conditions = filters::of_options(definition, options)?;
-    conditions.push(root);
+    let lexer = Lexer::new(text, options.dialect);
+    let mut parser = Parser { lexer, definition, options, probes: Probes::new(definition, options) };
+    let root = if parser.lexer.peek() == Token::End { None } else { parser.expression(After::Start)? };
+    let nearest = parser.lexer.input.take("=>").then(|| parser.nearest()).transpose()?;
+    parser.lexer.peek();
+    parser.lexer.input.finish()?;
+
+    let root = root.unwrap_or(Node::new(if nearest.is_some() { Kind::All } else { Kind::Empty }));
+    let mut root = with_filters(root, filters::of_options(definition, options)?);
+    expand::expand(&mut root, definition, options)?;
     Ok(Query {
-        root: Node::And(conditions),
-        scorer: options.scorer,
-        probes: parser.probes,
+        root,
+        format: options.format,
+        scoring: Scoring::new(definition, options)?,
+        nearness: Nearness { slop: options.slop.try_into().ok(), is_ordered: options.is_ordered },
+        probes: parser.probes.finish(),
         nearest,
         timeout_ms: options.timeout_ms,
     })
 }
 
-fn combine(mut nodes: Vec<Node>, operator: fn(Vec<Node>) -> Node) -> Option<Node> {
-    if nodes.len() > 1 { Some(operator(nodes)) } else { nodes.pop() }
+fn with_filters(mut root: Node, mut filters: Vec<Node>) -> Node {
+    filters.reverse();
+    match &mut root.kind {
+        _ if filters.is_empty() => root,
+        Kind::And(nodes) | Kind::Phrase(nodes) => {
+            nodes.splice(..0, filters);
+            root
+        }
+        _ => {
+            filters.push(root);
+            Node::new(Kind::And(filters))
+        }
+    }
+}
+
+/// What an expression is the right operand of.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum After {
+    /// The beginning of the query, or an opening parenthesis.
+    Start,
+    Tilde,
+    Minus,
+    Field,
+    Space,
+    Bar,
+}
+
+#[derive(Clone, Copy)]
+enum Operator {
+    And,
+    Or,
+}
+
+impl Operator {
+    /// The operands of a node of this operator, if more can join them.
+    fn operands(self, node: &mut Node) -> Option<&mut Vec<Node>> {
+        match (self, &mut node.kind, &node.fields) {
+            (Operator::And, Kind::And(nodes), None) | (Operator::Or, Kind::Or(nodes), None) => Some(nodes),
+            _ => None,
+        }
+    }
+}
+
+/// From dialect 2 on, these tokens stay with the operand before them. So `-red sh*` means `-(red sh*)`.
+fn binds_tightly(token: Token<'_>) -> bool {
+    matches!(
+        token,
+        Token::Text(Text::Number(_) | Text::Parameter(_))
+            | Token::Affix(..)
+            | Token::Wildcard(_)
+            | Token::Symbol(b'%')
+    )
 }
 
 struct Parser<'a> {
-    input: Scanner<'a>,
+    lexer: Lexer<'a>,
     definition: &'a Definition,
     options: &'a Options<'a>,
-    probes: Vec<Probe>,
-    words: usize,
+    probes: Probes<'a>,
 }
 
 impl<'a> Parser<'a> {
-    /// A negative slop means no limit.
-    fn require_nearness(&self, node: &mut Node, slop: i64, is_ordered: bool) -> Fallible<()> {
-        if slop < 0 && !is_ordered {
-            return Ok(());
+    fn require(&mut self, symbol: &str) -> Fallible<()> {
+        self.lexer.peek();
+        self.lexer.input.require(symbol)
+    }
+
+    /// Whether the next token extends the expression, rather than one around it.
+    fn continues(&mut self, after: After) -> bool {
+        let token = self.lexer.peek();
+        if matches!(token, Token::End | Token::Arrow | Token::Symbol(b')')) {
+            return false;
         }
-        node.require_nearness(slop.cast_unsigned(), is_ordered, self.options.account)
-    }
-
-    /// Skips the punctuation that only separates words, and returns whether an atom can follow.
-    fn has_atom(&mut self) -> bool {
-        // Single quotes enclose a phrase only from dialect 2 on.
-        let separators: &[u8] = if self.options.dialect == 1 { b",.!?/&#^+`'" } else { b",.!?/&#^+`" };
-        self.input.take_while(|byte| byte.is_ascii_whitespace() || separators.contains(&byte));
-        !matches!(self.input.peek(), None | Some(b')' | b'|' | b'='))
-    }
-
-    fn union(&mut self, operand: impl Fn(&mut Self) -> Parsed) -> Parsed {
-        let mut nodes = Vec::from_iter(operand(self)?);
-        while !self.has_atom() && self.input.take("|") {
-            nodes.extend(operand(self)?);
+        let is_bar = token == Token::Symbol(b'|');
+        if self.lexer.is_dialect_1 {
+            return match after {
+                After::Start => true,
+                After::Tilde => token != Token::Symbol(b'~'),
+                After::Minus => !matches!(token, Token::Symbol(b'~' | b'-' | b'"')),
+                After::Field | After::Space => is_bar,
+                After::Bar => false,
+            };
         }
-        Ok(combine(nodes, Node::Or))
-    }
-
-    fn intersection(&mut self, operand: impl Fn(&mut Self) -> Parsed) -> Parsed {
-        let mut nodes = Vec::from_iter(operand(self)?);
-        while self.has_atom() {
-            nodes.extend(operand(self)?);
-        }
-        Ok(combine(nodes, Node::And))
-    }
-
-    fn expression(&mut self, fields: &[usize]) -> Parsed {
-        match self.options.dialect {
-            1 => self.intersection(|this| this.union(|this| this.atom(fields))),
-            _ => self.union(|this| this.intersection(|this| this.atom(fields))),
+        match after {
+            After::Start => true,
+            After::Bar => !is_bar,
+            After::Tilde | After::Minus | After::Field => binds_tightly(token),
+            After::Space => false,
         }
     }
 
-    fn atom(&mut self, fields: &[usize]) -> Parsed {
-        self.input.enter()?;
-        self.options.account.add(4 * size_of::<Node>())?;
-        let mut node = if !self.has_atom() {
-            return Err(self.input.fail("expected a condition"));
-        } else if self.input.take("-") {
-            self.atom(fields)?.map(|node| Node::Not(Box::new(node)))
-        } else if self.input.take("~") {
-            self.atom(fields)?.map(|node| Node::Optional(Box::new(node)))
-        } else if self.input.take("(") {
-            self.expression(fields).and_then(|node| self.input.require(")").map(|()| node))?
-        } else if self.input.take("ismissing(") {
-            let name = self.input.require("@").map(|()| self.name())?;
-            self.input.require(")")?;
-            Some(filters::missing(self.definition, &name)?)
-        } else if self.input.take("@") {
-            self.on_field()?
-        } else {
-            self.text(fields)?
+    fn expression(&mut self, after: After) -> Parsed {
+        let mut left = self.operand()?;
+        self.attributes(left.as_mut().unwrap_or(&mut Node::new(Kind::Empty)))?;
+        while self.continues(after) {
+            let (operator, right) = match self.lexer.take(b'|') {
+                true => (Operator::Or, self.expression(After::Bar)?),
+                false => (Operator::And, self.tight_run()?),
+            };
+            left = self.join(operator, left, right);
+        }
+        Ok(left)
+    }
+
+    /// An operand, with those that bind tightly to it. They group from the right, and a loop keeps their number off the stack.
+    fn tight_run(&mut self) -> Parsed {
+        let mut run = vec![self.expression(After::Space)?];
+        while !self.lexer.is_dialect_1 && binds_tightly(self.lexer.peek()) {
+            run.push(self.expression(After::Space)?);
+        }
+        Ok(run.into_iter().rfold(None, |right, left| self.join(Operator::And, left, right)))
+    }
+
+    /// As in Redis, an operand joins a neighbour that has the same operator, even across parentheses and attributes.
+    fn join(&self, operator: Operator, left: Option<Node>, right: Option<Node>) -> Option<Node> {
+        let (mut left, mut right) = match (left, right) {
+            (Some(left), Some(right)) => (left, right),
+            (left, right) => return left.or(right),
         };
-        self.attributes(node.as_mut().unwrap_or(&mut Node::Or(Vec::new())))?;
-        self.input.leave();
+        if let Some(nodes) = operator.operands(&mut left) {
+            nodes.push(right);
+            return Some(left);
+        }
+        if !self.lexer.is_dialect_1
+            && let Some(nodes) = operator.operands(&mut right)
+        {
+            nodes.push(left);
+            return Some(right);
+        }
+        Some(Node::new(match operator {
+            Operator::And => Kind::And(vec![left, right]),
+            Operator::Or => Kind::Or(vec![left, right]),
+        }))
+    }
+
+    fn operand(&mut self) -> Parsed {
+        self.lexer.input.enter()?;
+        self.options.account.add(Node::BYTES)?;
+        let node = if self.lexer.take(b'-') {
+            self.expression(After::Minus)?.map(Node::negated)
+        } else if self.lexer.take(b'~') {
+            self.expression(After::Tilde)?.map(|node| Node::new(Kind::Optional(Box::new(node))))
+        } else if self.lexer.take(b'(') {
+            let node = self.expression(After::Start)?;
+            self.require(")")?;
+            node
+        } else if let Token::Field(name) = self.lexer.peek() {
+            self.lexer.advance();
+            self.on_field(&unescape(name))?
+        } else if let Some((name, after)) = self.missing_field() {
+            self.lexer = after;
+            Some(filters::missing(self.definition, &unescape(name))?)
+        } else {
+            self.text()?
+        };
+        self.lexer.input.leave();
         Ok(node)
     }
 
-    fn name(&mut self) -> Vec<u8> {
-        unescape(self.input.take_escaped(is_word_byte))
+    /// If an `ismissing(@field)` is next, the field and the state of the lexer after it.
+    fn missing_field(&self) -> Option<(&'a [u8], Lexer<'a>)> {
+        let mut lexer = self.lexer;
+        let is_keyword = matches!(lexer.advance(), Token::Text(Text::Word(word)) if is(word, "ismissing"));
+        if is_keyword
+            && lexer.take(b'(')
+            && let Token::Field(name) = lexer.advance()
+            && lexer.take(b')')
+        {
+            return Some((name, lexer));
+        }
+        None
     }
 
-    fn on_field(&mut self) -> Parsed {
-        let (name, Parser { definition, options, .. }) = (self.name(), &*self);
-        let definition = *definition;
-        let options = *options;
-        if let Some(comparison) = self.input.take_any(Comparison::TOKENS) {
-            return filters::comparison(definition, &name, comparison, operand(&mut self.input, options)?)
-                .map(Some);
+    fn on_field(&mut self, name: &[u8]) -> Parsed {
+        let Parser { definition, options, .. } = *self;
+        if let Some(comparison) = self.lexer.input.take_any(Comparison::TOKENS) {
+            let number = filters::number(&mut self.lexer, options)?;
+            return filters::comparison(definition, name, comparison, number).map(Some);
         }
-        let mut names = vec![name];
-        while self.input.take("|") {
-            options.account.add(4 * size_of::<Vec<u8>>())?;
-            names.push(self.name());
+        let mut fields = Vec::new();
+        while self.lexer.take(b'|') {
+            let Token::Text(Text::Word(other) | Text::Number(other)) = self.lexer.advance() else {
+                return Err(self.lexer.input.fail("expected the name of a field"));
+            };
+            options.account.add(4 * size_of::<usize>())?;
+            fields.push(filters::field(definition, &unescape(other), "TEXT")?);
         }
-        self.input.require(":")?;
-        match &names[..] {
-            [name] if self.input.take("{") => {
-                filters::tags(&mut self.input, definition, name, options).map(Some)
-            }
-            [name] if self.input.take("[") => match self.input.take("vector_range") {
-                true => self.vector_range(name).map(Some),
-                false => filters::range(&mut self.input, definition, name, options).map(Some),
-            },
-            _ => {
-                let mut fields: Vec<usize> = names
-                    .iter()
-                    .map(|name| filters::field(definition, name, "TEXT"))
-                    .collect::<Fallible<_>>()?;
-                fields.sort_unstable();
-                fields.dedup();
-                fields.retain(|at| {
-                    options
-                        .fields
-                        .as_ref()
-                        .is_none_or(|names| names.contains(&definition.fields[*at].name[..]))
-                });
-                if options.dialect == 1 { self.union(|this| this.atom(&fields)) } else { self.atom(&fields) }
-            }
+        self.require(":")?;
+        if fields.is_empty() && self.lexer.take(b'{') {
+            return tags::parse(&mut self.lexer, definition, name, options).map(Some);
+        } else if fields.is_empty() && self.lexer.take(b'[') {
+            return self.bracket(name).map(Some);
         }
+        fields.push(filters::field(definition, name, "TEXT")?);
+        fields.sort_unstable();
+        fields.dedup();
+        let Some(mut node) = self.expression(After::Field)? else { return Ok(None) };
+        node.fields = expand::common_fields(node.fields.take(), Some(&fields.into()));
+        Ok(Some(node))
     }
 
-    fn terms(&mut self, fields: &[usize], pattern: &Pattern) -> Fallible<Terms> {
-        self.words += fields.len() + 1;
-        require(self.words <= WORDS_MAX, "the query has too many words")?;
-        let terms = Terms {
-            alternatives: fields.iter().map(|field| (List::values(*field), pattern.clone())).collect(),
-            weight: 1.0,
+    /// Takes the condition after `@name:[`.
+    fn bracket(&mut self, name: &[u8]) -> Fallible<Node> {
+        if self.lexer.input.take("vector_range") {
+            return self.probes.range(&mut self.lexer.input, name).map(Node::new);
+        }
+        filters::range(&mut self.lexer, self.definition, name, self.options)
+    }
+
+    fn leaf(&self, terms: Terms) -> Node {
+        Terms { offset: self.lexer.input.offset(), ..terms }.into()
+    }
+
+    fn text(&mut self) -> Parsed {
+        let before = self.lexer.input;
+        let terms = match self.lexer.advance() {
+            Token::Symbol(b'*') => return Ok(Some(Node::new(Kind::All))),
+            Token::Symbol(b'%') => self.fuzzy()?,
+            Token::Symbol(b'"') if self.lexer.is_dialect_1 => return self.quoted_words(),
+            Token::Text(Text::Quoted(text)) if !text.is_empty() => return self.phrase(text).map(Some),
+            Token::Text(text) if self.options.is_stop_word(text) => return Ok(None),
+            Token::Text(text) if self.lexer.is_dialect_1 => return self.run_of_words(text),
+            Token::Text(text) => self.word(text)?,
+            Token::Affix(text, affix) => {
+                let written = without_escapes(self.options.resolve(text)?);
+                Terms::affixed(
+                    Role::Verbatim,
+                    term(written.clone(), false),
+                    affix,
+                    &written,
+                    self.options.format,
+                )
+            }
+            Token::Wildcard(text) => {
+                let written = without_backslashes(self.options.resolve(text)?);
+                let label = [b"WILDCARD{", &written[..], b"}"].concat();
+                Terms::new(Role::Verbatim, Pattern::Wildcard(term(written, false).into()), label)
+            }
+            _ => return Err(before.fail("expected a condition")),
         };
-        self.options.account.add(terms.memory_bytes()).map(|()| terms)
+        Ok(Some(self.leaf(terms)))
     }
 
-    fn text(&mut self, fields: &[usize]) -> Parsed {
-        if let Some(text) = self.input.take_quoted() {
-            return self.phrase(fields, text);
-        }
-        let mut nodes = Vec::from_iter(self.word(fields)?);
-        // An apostrophe inside a word divides it, as in a document.
-        while self.input.take_adjacent("'") || (self.options.dialect == 1 && self.has_atom()) {
-            if !self.input.rest.first().copied().is_some_and(is_word_byte)
-                || self.input.clone().take("ismissing(")
-            {
-                break;
-            }
-            nodes.extend(self.word(fields)?);
-        }
-        Ok(combine(nodes, Node::And))
-    }
-
-    fn phrase(&mut self, fields: &[usize], text: &[u8]) -> Parsed {
-        if text.is_empty() {
-            filters::require_empty_values(self.definition, fields)?;
-            return Ok(Some(Node::Terms(self.terms(fields, &Pattern::Exact(Bytes::new()))?)));
-        }
-        let words =
-            self.options.analyzer.words(text).map(|word| self.terms(fields, &Pattern::Exact(word.into())));
-        let mut words: Vec<Terms> = words.collect::<Fallible<_>>()?;
-        if self.input.take_adjacent("*") {
-            return Err(self.input.fail("a phrase as a prefix is not supported"));
-        }
-        Ok(if words.len() > 1 {
-            Some(Node::Near { words, slop: 0, is_ordered: true })
-        } else {
-            words.pop().map(Node::Terms)
-        })
-    }
-
-    fn word(&mut self, fields: &[usize]) -> Parsed {
-        if let Some(pattern) = glob(&mut self.input, self.options, false)? {
-            return Ok(Some(Node::Terms(self.terms(fields, &pattern)?)));
-        }
-        let (distance, is_suffix) =
-            (self.input.take_while(|byte| byte == b'%').len(), self.input.take_adjacent("*"));
-        let word = match (self.input.take_adjacent("$"), self.name()) {
-            (true, name) => term(unescape(self.options.parameter(&name)?), false),
-            (false, word) if !word.is_empty() => term(word, false),
-            _ if is_suffix && distance == 0 => return Ok(Some(Node::ALL)),
-            _ => return Err(self.input.fail("expected a word")),
+    fn word(&self, text: Text<'a>) -> Fallible<Terms> {
+        let word = self.options.word(text)?;
+        let is_number = match text {
+            Text::Number(_) => !self.lexer.is_dialect_1,
+            Text::Parameter(_) => float::parse(&word).is_some(),
+            Text::Word(_) | Text::Quoted(_) => false,
         };
-        let pattern = match distance {
-            0 => affixed(word, is_suffix, self.input.take_adjacent("*")),
-            1..=3 if !is_suffix && self.input.take_adjacent(&"%".repeat(distance)) => {
-                Pattern::Similar(word.into(), distance)
-            }
-            _ => return Err(self.input.fail("a fuzzy word has one to three `%` on each side")),
-        };
-        let mut terms = self.terms(fields, &pattern)?;
-        let analyzer = &self.options.analyzer;
-        let unstemmed_bytes = terms.memory_bytes();
-        match pattern {
-            Pattern::Exact(word) if analyzer.is_stop_word(&word) => return Ok(None),
-            Pattern::Exact(word) if !self.options.is_verbatim => {
-                let stem = analyzer.stem(&word).map(Bytes::from);
-                for &field in fields.iter().filter(|field| !self.definition.fields[**field].has("NOSTEM")) {
-                    terms.alternatives.push((
-                        List::stems(field),
-                        Pattern::Exact(stem.clone().unwrap_or_else(|| word.clone())),
-                    ));
-                    terms
-                        .alternatives
-                        .extend(stem.clone().map(|stem| (List::values(field), Pattern::Exact(stem))));
-                    // The list of stems has each occurrence of the word too, which must count only once.
-                    if stem.is_some() && analyzer.language == self.definition.analyzer.language {
-                        let own =
-                            terms.alternatives.iter().position(|(list, _)| *list == List::values(field));
-                        terms.alternatives.remove(own.expect("each field has the word"));
-                    }
-                }
-            }
-            _ => {}
-        }
-        self.options.account.add(terms.memory_bytes() - unstemmed_bytes)?;
-        Ok(Some(Node::Terms(terms)))
+        Ok(Terms::exact(if is_number || word.is_empty() { Role::Verbatim } else { Role::Word }, word))
     }
 
-    /// Applies an `=>{...}`, if one follows.
+    /// In dialect 1, adjacent words are one operand. A stop word ends them, and so does a number after the second.
+    fn run_of_words(&mut self, first: Text<'a>) -> Parsed {
+        let mut words = vec![self.leaf(self.word(first)?)];
+        while let Token::Text(text) = self.lexer.peek()
+            && (words.len() == 1 || !matches!(text, Text::Number(_)))
+            && !self.options.is_stop_word(text)
+            && self.missing_field().is_none()
+        {
+            self.lexer.advance();
+            self.options.account.add(Node::BYTES)?;
+            words.push(self.leaf(self.word(text)?));
+        }
+        Ok(if words.len() > 1 { Some(Node::new(Kind::And(words))) } else { words.pop() })
+    }
+
+    /// A phrase of dialect 1, after its opening quote. It consists of tokens.
+    fn quoted_words(&mut self) -> Parsed {
+        if self.lexer.input.take_adjacent("\"") {
+            return Ok(Some(self.leaf(Terms::exact(Role::Verbatim, ""))));
+        }
+        let mut words = Vec::new();
+        while !self.lexer.take(b'"') {
+            let word = match self.lexer.advance() {
+                Token::End => return Err(self.lexer.input.fail("the quote is not closed")),
+                Token::Text(text) | Token::Affix(text, _) => Text::Word(text.written()),
+                Token::Field(name) => Text::Word(name),
+                _ => continue,
+            };
+            if !self.options.is_stop_word(word) {
+                self.options.account.add(Node::BYTES)?;
+                words.push(self.leaf(Terms::exact(Role::Verbatim, self.options.word(word)?)));
+            }
+        }
+        if self.lexer.peek() == Token::Symbol(b'*') {
+            return Err(self.lexer.input.fail("a quoted prefix needs dialect 2"));
+        }
+        Ok(if words.len() > 1 { Some(Node::new(Kind::Phrase(words))) } else { words.pop() })
+    }
+
+    /// A phrase of a later dialect. As in Redis, it keeps its stop words.
+    fn phrase(&self, text: &'a [u8]) -> Fallible<Node> {
+        let is_kept = |byte| is_word_byte(byte) || b"$\\".contains(&byte);
+        let mut input = Scanner::new(text);
+        let mut words = Vec::new();
+        loop {
+            input.take_while(|byte| !is_kept(byte));
+            if input.rest.is_empty() {
+                return Ok(Node::new(if words.is_empty() { Kind::Empty } else { Kind::Phrase(words) }));
+            }
+            let word = Text::Word(input.take_escaped(is_kept));
+            if self.options.format == Format::Version5 || !self.options.is_stop_word(word) {
+                self.options.account.add(Node::BYTES)?;
+                words.push(self.leaf(Terms::exact(Role::Verbatim, self.options.word(word)?)));
+            }
+        }
+    }
+
+    /// Takes what follows the first `%`.
+    fn fuzzy(&mut self) -> Fallible<Terms> {
+        let mut distance = 1;
+        while distance < 3 && self.lexer.take(b'%') {
+            distance += 1;
+        }
+        match self.lexer.advance() {
+            Token::Text(text) if (0..distance).all(|_| self.lexer.take(b'%')) => {
+                let word = self.options.word(text)?;
+                let label = [b"FUZZY{", &word[..], b"}"].concat();
+                Ok(Terms::new(Role::Verbatim, Pattern::Similar(word.into(), distance), label))
+            }
+            _ => Err(self.lexer.input.fail("a fuzzy word has one to three `%` on each side")),
+        }
+    }
+
+    /// Applies each `=>{...}` that follows.
     fn attributes(&mut self, node: &mut Node) -> Fallible<()> {
-        let mut input = self.input;
-        let mut slop = -1;
-        let mut is_ordered = false;
-        if !(input.take("=>") && input.take("{")) {
-            return Ok(());
-        }
-        while !input.take("}") {
-            let name = input.require("$").map(|()| input.take_while(is_word_byte))?;
-            let value = input.require(":").and_then(|()| operand(&mut input, self.options))?;
-            match (&name.to_ascii_lowercase()[..], &*node) {
-                (b"weight", _) => node.scale(
-                    Some(real(value)?)
-                        .filter(|weight| (0.0..1e9).contains(weight))
-                        .ok_or(error("invalid $weight"))?,
-                ),
-                (b"slop", _) => slop = integer_or_error(value)?,
-                (b"inorder", _) => is_ordered = either(value, ["false", "true"])?,
-                (b"yield_distance_as", Node::Within { probe, .. }) => {
-                    self.probes[*probe].alias = Some(Bytes::copy_from_slice(value))
+        while self.lexer.peek() == Token::Arrow && self.lexer.second() == Token::Symbol(b'{') {
+            self.require("=>")?;
+            self.require("{")?;
+            while !self.lexer.take(b'}') {
+                if self.lexer.take(b';') {
+                    continue;
                 }
-                _ if TUNING.iter().any(|known| is(name, known)) => {}
-                _ => return Err(unsupported("attribute", name)),
+                let [Token::Text(Text::Parameter(name)), Token::Symbol(b':'), Token::Text(value)] =
+                    core::array::from_fn(|_| self.lexer.advance())
+                else {
+                    return Err(self.lexer.input.fail("an attribute has the form `$name: value`"));
+                };
+                self.set_attribute(node, name, self.options.resolve(value)?)?;
             }
-            input.take(";");
         }
-        self.input = input;
-        self.require_nearness(node, slop, is_ordered)
+        Ok(())
     }
 
-    /// Takes the parameter with a vector, and returns the position of its probe.
-    fn probe(&mut self, name: &[u8]) -> Fallible<usize> {
-        require(self.probes.len() < PROBES_MAX, "a query can have 64 vectors")?;
-        let field = filters::field(self.definition, name, "VECTOR")?;
-        let FieldKind::Vector(space) = &self.definition.fields[field].kind else {
-            unreachable!("its type was checked")
-        };
-        let parameter = self.input.require("$").map(|()| self.name())?;
-        self.options.account.add(space.dimensions * size_of::<f32>())?;
-        self.probes.push(Probe {
-            field,
-            vector: space.decode(self.options.parameter(&parameter)?)?,
-            alias: None,
-        });
-        Ok(self.probes.len() - 1)
-    }
-
-    fn vector_range(&mut self, name: &[u8]) -> Fallible<Node> {
-        let radius = real(operand(&mut self.input, self.options)?)?;
-        let probe = self.probe(name)?;
-        require(radius >= 0.0, "the radius of VECTOR_RANGE must be at least 0")?;
-        self.input.require("]").map(|()| Node::Within { probe, radius })
+    fn set_attribute(&mut self, node: &mut Node, name: &[u8], value: &[u8]) -> Fallible<()> {
+        match (&name.to_ascii_lowercase()[..], &node.kind) {
+            (b"weight", _) => {
+                node.weight = real(value)?;
+                require((0.0..1e9).contains(&node.weight), "invalid $weight")?;
+            }
+            (b"slop", _) => node.nearness.slop = integer_or_error(value)?.try_into().ok(),
+            (b"inorder", _) => node.nearness.is_ordered = lookup("value of $inorder", value, BOOLEANS)?.1,
+            (_, Kind::Within { probe, .. }) => self.probes.set_attribute(*probe, name, value)?,
+            _ => return Err(unsupported("attribute", name)),
+        }
+        Ok(())
     }
 
     fn nearest(&mut self) -> Fallible<usize> {
-        ["[", "KNN"].into_iter().try_for_each(|token| self.input.require(token))?;
-        let k = count(operand(&mut self.input, self.options)?)?;
-        let field = self.input.require("@").map(|()| self.name())?;
-        let probe = self.probe(&field)?;
-        self.probes[probe].alias = Some([b"__", &field[..], b"_score"].concat().into());
-        while !self.input.take("]") {
-            match (operand(&mut self.input, self.options)?, operand(&mut self.input, self.options)?) {
-                (name, alias) if is(name, "as") => self.probes[probe].alias = Some(unescape(alias).into()),
-                (name, _) if TUNING.iter().any(|known| is(name, known)) => {}
-                (name, _) => return Err(unsupported("option of KNN", name)),
-            }
-        }
-        self.attributes(&mut Node::Within { probe, radius: f64::INFINITY }).map(|()| k)
+        let (k, probe) = self.probes.nearest(&mut self.lexer.input)?;
+        self.attributes(&mut Node::new(Kind::Within { probe, radius: f64::INFINITY })).map(|()| k)
     }
 }
