@@ -30,6 +30,7 @@ mod catalog;
 mod compat;
 mod completion;
 mod controller;
+mod cursors;
 mod data_plane;
 mod env;
 mod errors;

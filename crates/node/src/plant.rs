@@ -121,6 +121,7 @@ bugs! {
     (QueryStaysAtFollower, "query-stays-at-follower", "swarm", "a query waits at a replica that does not lead, for its build or for a pause in the transactions"),
     (AlterEmptiesIndex, "alter-empties-index", "swarm", "FT.ALTER builds its index from the start, and all queries wait for that"),
     (AddedFieldServedEarly, "added-field-served-early", "swarm", "a query of an added field is answered before all documents have that field"),
+    (CursorSkipsFailover, "cursor-skips-failover", "swarm", "a cursor does not wait for a partition that has lost a replica, and takes its documents for deleted"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -133,6 +133,12 @@ impl Account {
         }
     }
 
+    /// Takes memory from the share for something that outlives the query.
+    pub(crate) fn reserve(&self, bytes: usize) -> Fallible<Reservation> {
+        let mut reservation = self.reservation.borrow().memory.occupy(0);
+        reservation.resize(bytes).map(|()| reservation)
+    }
+
     /// Opens an empty account that is cancelled together with this one.
     pub fn sibling(&self) -> Account {
         let reservation = self.reservation.borrow().memory.occupy(0).into();

@@ -7,6 +7,9 @@ use keypact_data::Command;
 use keypact_data::containment::contain;
 use keypact_data::internal::handlers::*;
 
+use crate::aggregate::cursor::{Cursor, Reading};
+use crate::aggregate::ranking::Ranking;
+use crate::aggregate::{self, Aggregation};
 use crate::definition::Definition;
 use crate::hits::{FIELDS, Search};
 use crate::page::Page;
@@ -32,10 +35,15 @@ enum Awaited {
     Statistics(Request),
     Rows(Request),
     Fields(Search, Page),
+    /// The read of a cursor has yet to ask anything.
+    Resumption(Reading),
+    CursorRows(Reading),
     Info,
     TagValues,
     Keys,
-    Deletions { are_last: bool },
+    Deletions {
+        are_last: bool,
+    },
 }
 
 /// An `FT.SEARCH`, `FT.AGGREGATE`, `FT.INFO` or `FT.DROPINDEX DD` in progress.
@@ -50,6 +58,7 @@ pub struct Gather {
     statistics: Vec<u8>,
     timeout_ms: u64,
     retries: u8,
+    cursor: Option<Cursor>,
 }
 
 impl Gather {
@@ -58,8 +67,14 @@ impl Gather {
         match command.spec().name {
             _ if explain::is_asked_by(command) => true,
             "ft.dropindex" => command.arguments().len() == 3 && is(argument(command.arguments(), 2), "dd"),
+            "ft.cursor|read" => true,
             name => matches!(name, "ft.search" | "ft.aggregate" | "ft.info" | "ft.tagvals"),
         }
+    }
+
+    /// The index or alias that such a command names.
+    pub fn index_name(command: &Command) -> Option<&[u8]> {
+        command.argument(if command.spec().container().is_some() { 2 } else { 1 })
     }
 
     /// The estimated time of the first step.
@@ -77,6 +92,7 @@ impl Gather {
             statistics: Vec::new(),
             timeout_ms: 0,
             retries: 0,
+            cursor: None,
         }
     }
 
@@ -89,6 +105,29 @@ impl Gather {
     /// The rest of the page is fetched afterwards. With `None`, as cluster version 4 requires, they send the fields of all candidates.
     pub fn fetching_beyond(self, allowance_bytes: Option<usize>) -> Gather {
         Gather { allowance_bytes, ..self }
+    }
+
+    /// Makes it the `FT.CURSOR READ` of this cursor.
+    pub fn resuming(self, cursor: &Cursor, command: &Command) -> Fallible<Gather> {
+        let reading = Reading::resume(cursor.clone(), command)?;
+        Ok(Gather { timeout_ms: reading.timeout_ms(), awaited: Some(Awaited::Resumption(reading)), ..self })
+    }
+
+    /// The cursor after the page in the reply, unless that is the last. The caller keeps it, and puts its id in place of the reply's 0.
+    pub fn take_cursor(&mut self) -> Option<Cursor> {
+        self.cursor.take()
+    }
+
+    /// The estimated time of the next step, beyond what the sizes of the command and the answers suggest.
+    pub fn extra_cost_ns(&self) -> u64 {
+        const LONG_NS: u64 = 5_000_000;
+        match &self.awaited {
+            Some(Awaited::Rows(Request::Aggregation(aggregation))) if aggregation.may_merge_for_long() => {
+                LONG_NS
+            }
+            Some(Awaited::Resumption(reading) | Awaited::CursorRows(reading)) => reading.cost_ns() as u64,
+            _ => 0,
+        }
     }
 
     /// The query's `TIMEOUT`, which is known after the first step.
@@ -144,7 +183,12 @@ impl Gather {
                 Awaited::Rows(Request::Search(search))
             }
             Some(Awaited::Rows(Request::Aggregation(aggregation))) => {
-                return aggregation.merge(answers, resp3, &self.account).map(Next::Done);
+                return self.merge_aggregate(&aggregation, command, answers);
+            }
+            Some(Awaited::Resumption(reading)) => return self.fill_page(reading, resp3),
+            Some(Awaited::CursorRows(mut reading)) => {
+                reading.add(answers, &self.account)?;
+                return self.fill_page(reading, resp3);
             }
             Some(Awaited::Info) => return info::merge(&self.definition, answers, resp3).map(Next::Done),
             Some(Awaited::TagValues) => return tag_values::merge(answers, &self.account).map(Next::Done),
@@ -162,6 +206,39 @@ impl Gather {
         };
         let part = self.part_for(&awaited, command, partitions);
         self.awaited = Some(awaited);
+        Ok(Next::Ask(part))
+    }
+
+    fn merge_aggregate(
+        &mut self,
+        aggregation: &Aggregation,
+        command: &Command,
+        answers: Vec<Value>,
+    ) -> Fallible<Next> {
+        let Some(paging) = aggregation.paging else {
+            let (total, results) = aggregation.merge(answers, &self.account)?;
+            return aggregate::reply(total, results, command.is_resp3(), &self.account).map(Next::Done);
+        };
+        let reading =
+            Reading::open((aggregation, paging), answers, command, &self.definition, &self.account)?;
+        self.fill_page(reading, command.is_resp3())
+    }
+
+    fn fill_page(&mut self, reading: Reading, resp3: bool) -> Fallible<Next> {
+        let keys = reading.wanted_keys();
+        if keys.is_empty() {
+            let (page, cursor) = reading.finish(resp3, &self.account)?;
+            self.cursor = cursor;
+            return Ok(Next::Done(array([page, Value::Integer(0)])));
+        }
+        let part = part::encode(
+            reading.command(),
+            &self.definition,
+            Purpose::CursorRows,
+            keys,
+            self.allowance_bytes,
+        );
+        self.awaited = Some(Awaited::CursorRows(reading));
         Ok(Next::Ask(part))
     }
 
@@ -193,6 +270,10 @@ impl Gather {
             |purpose, input: &[u8]| part::encode(command, &self.definition, purpose, input, allowance_bytes);
         match awaited {
             Awaited::Statistics(_) => encode(Purpose::Statistics, &self.statistics),
+            Awaited::Rows(Request::Aggregation(aggregation)) if Ranking::of(aggregation).is_some() => {
+                encode(Purpose::Ranking, &self.statistics)
+            }
+            Awaited::Resumption(_) | Awaited::CursorRows(_) => unreachable!("a page makes its own parts"),
             Awaited::Rows(_) if partitions == 1 => encode(Purpose::AllRows, &[]),
             Awaited::Rows(_) => encode(Purpose::Rows, &self.statistics),
             // Every partition gets all keys, so a key is found even if it has moved since it was ranked.

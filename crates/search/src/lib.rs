@@ -20,6 +20,7 @@ mod aggregate;
 mod alteration;
 mod chinese;
 mod definition;
+mod expression;
 mod gather;
 mod hits;
 mod index;
@@ -40,6 +41,7 @@ mod words;
 pub use keypact_data::internal::indexing::{Update, is_part};
 
 pub use self::account::{Account, CancelGuard, QueryMemory, TIMED_OUT};
+pub use self::aggregate::cursor::Cursor;
 pub use self::alteration::needs_added_field;
 pub use self::chinese::dictionary_bytes;
 pub use self::definition::{Definition, Row, unknown_index};

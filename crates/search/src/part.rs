@@ -13,6 +13,7 @@ use keypact_data::internal::indexing::{self, Moment};
 use keypact_data::{Command, Partition};
 
 use crate::aggregate::Aggregation;
+use crate::aggregate::ranking::Ranking;
 use crate::definition::Definition;
 use crate::hits::{Search, Shown};
 use crate::index::Index;
@@ -39,6 +40,10 @@ pub(crate) enum Purpose {
     Fetch,
     /// The distinct tags of a field. It needs cluster version 5.
     TagValues = 6,
+    /// The ordered keys for a new cursor. It needs cluster version 5.
+    Ranking = 7,
+    /// The rows for some of those keys.
+    CursorRows = 8,
 }
 
 /// What the nodes of a cluster can exchange. The client's node and the partitions each parse a query, and must agree on its statistics and rows.
@@ -142,6 +147,8 @@ fn purpose_of(part: &Command) -> Option<Purpose> {
         Purpose::Keys,
         Purpose::Fetch,
         Purpose::TagValues,
+        Purpose::Ranking,
+        Purpose::CursorRows,
     ];
     all.into_iter().find(|purpose| argument(part.arguments(), 1).get(8) == Some(&(*purpose as u8)))
 }
@@ -270,6 +277,12 @@ impl Question {
             (Request::Search(search), Purpose::AllRows) => search.answer(reader, input, Shown::Page),
             (Request::Search(search), _) => {
                 search.answer(reader, input, Shown::Within(self.allowance_bytes().unwrap_or(usize::MAX)))
+            }
+            (Request::Aggregation(aggregation), Purpose::Ranking) => {
+                Ranking::of(&aggregation).ok_or(MALFORMED)?.answer(reader, input)
+            }
+            (Request::Aggregation(aggregation), Purpose::CursorRows) => {
+                Ranking::of(&aggregation).ok_or(MALFORMED)?.fetch(reader, input)
             }
             (Request::Aggregation(aggregation), _) => aggregation.answer(reader, input),
         }

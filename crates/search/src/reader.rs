@@ -113,13 +113,23 @@ impl<'a> Reader<'a> {
 
     /// See [`Source::value`].
     pub(crate) fn value(&self, slot: &Slot, locator: &Locator, as_list: bool) -> Fallible<Option<Value>> {
+        self.charge_lookup(slot, locator)?;
+        Source::of(slot, self.moment.at_ms).value(locator, as_list, self.account)
+    }
+
+    /// See [`Source::cell`].
+    pub(crate) fn cell(&self, slot: &Slot, locator: &Locator, as_list: bool) -> Reply {
+        self.charge_lookup(slot, locator)?;
+        Source::of(slot, self.moment.at_ms).cell(locator, as_list, self.account)
+    }
+
+    fn charge_lookup(&self, slot: &Slot, locator: &Locator) -> Fallible<()> {
         // The worst case decides whether it may run on the main thread. It would end a long query far too early.
         self.charge(if self.may_block {
             DOCUMENT_NS
         } else {
             (locator.cost_ns(slot.value_bytes()) + slot.value_bytes()) as usize
-        })?;
-        Source::of(slot, self.moment.at_ms).value(locator, as_list, self.account)
+        })
     }
 
     /// See [`Source::whole`].

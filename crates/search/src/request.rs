@@ -9,6 +9,7 @@ use keypact_data::internal::values::Slot;
 use crate::account::Account;
 use crate::definition::{Definition, FieldKind};
 use crate::index::document::{List, number_in};
+use crate::index::sortable;
 use crate::query::Query;
 use crate::reader::{DOCUMENT_NS, Reader};
 use crate::rows;
@@ -111,21 +112,88 @@ impl<'a> Hit<'a> {
         }
     }
 
-    /// The value for comparisons. A numeric field is a double, which the index supplies if there is only one.
-    pub(crate) fn cell(&mut self, property: &Property) -> Fallible<Value> {
-        let numeric = match property {
-            Property::Field(at) if matches!(self.reader.definition.fields[*at].kind, FieldKind::Numeric) => {
-                List::values(*at)
+    /// The stored text, or a double for a numeric field. The nodes of version 4 compare and send this.
+    pub(crate) fn cell(&mut self, property: &Property) -> Reply {
+        match property {
+            Property::Field(at) if self.is_numeric(*at) => match self.only_number(*at)? {
+                Some(number) => Ok(number),
+                None => Ok(self.stored(property, false)?.map_or(Value::Null, rows::numeric)),
+            },
+            _ => Ok(self.stored(property, false)?.unwrap_or(Value::Null)),
+        }
+    }
+
+    /// The cell that `LOAD` gives. As in Redis, a `SORTABLE` value serves if it has lost nothing.
+    pub(crate) fn loaded(&mut self, property: &Property, as_list: bool) -> Reply {
+        let reader = self.reader;
+        let definition = reader.definition;
+        if let Property::Field(at) = property
+            && (definition.is_on_hashes() || as_list)
+            && !sortable::is_normalized(definition, &definition.fields[*at])
+            && let Some(cell) = self.sortable(*at, as_list)?
+        {
+            return Ok(cell);
+        }
+        match (property, definition.is_on_hashes()) {
+            (Property::Field(at), false) => {
+                reader.cell(self.slot()?, &definition.fields[*at].locator, as_list)
             }
-            _ => return Ok(self.stored(property, false)?.unwrap_or(Value::Null)),
+            (Property::Unindexed(locator), false) => reader.cell(self.slot()?, locator, as_list),
+            _ => self.cell(property),
+        }
+    }
+
+    /// The cell of a field that is used without a `LOAD`. It comes from the index if possible.
+    pub(crate) fn implied(&mut self, field: usize, as_list: bool) -> Reply {
+        let indexed = match self.sortable(field, as_list)? {
+            None if !as_list => self.only_number(field)?,
+            cell => cell,
         };
+        indexed.map_or_else(|| self.loaded(&Property::Field(field), as_list), Ok)
+    }
+
+    /// The value by which a search orders it.
+    pub(crate) fn sort_value(&mut self, property: &Property, as_list: bool) -> Reply {
+        if let Property::Field(at) = property {
+            let sortable = self.sortable(*at, false)?;
+            if let Some(cell) = if sortable.is_some() { sortable } else { self.only_number(*at)? } {
+                return Ok(cell);
+            }
+        }
+        self.loaded(property, as_list).map(rows::into_first)
+    }
+
+    /// The words by which it matches, as a list. As in Redis, a stem begins with `+`.
+    pub(crate) fn matched_terms(&self) -> Reply {
+        let words = self.query.matched_words(self.reader, self.id)?;
+        let mark = |is_stem| if is_stem { &b"+"[..] } else { b"" };
+        Ok(array(words.iter().map(|word| Value::bulk([mark(word.is_stem), &word.text[..]].concat()))))
+    }
+
+    fn sortable(&self, field: usize, as_list: bool) -> Fallible<Option<Value>> {
+        let Some(first) = self.reader.sortable(self.id, field, false)? else { return Ok(None) };
+        let text = if as_list { self.reader.sortable(self.id, field, true)? } else { None };
+        Ok(Some(match text {
+            Some(text) if text != first => rows::several(first, text),
+            _ => first,
+        }))
+    }
+
+    fn is_numeric(&self, field: usize) -> bool {
+        matches!(self.reader.definition.fields[field].kind, FieldKind::Numeric)
+    }
+
+    /// The number that the index has for a field, if it has exactly one.
+    fn only_number(&self, field: usize) -> Fallible<Option<Value>> {
+        if !self.is_numeric(field) {
+            return Ok(None);
+        }
+        let list = List::values(field);
         let document = self.reader.document(self.id);
         self.reader.charge(DOCUMENT_NS + document.packed_terms.len() / 2)?;
         let mut terms =
-            document.terms().take_while(|term| term.list <= numeric).filter(|term| term.list == numeric);
-        match (terms.next(), terms.next()) {
-            (Some(only), None) => Ok(Value::Double(number_in(only.text, 0))),
-            _ => Ok(self.stored(property, false)?.map_or(Value::Null, rows::numeric)),
-        }
+            document.terms().take_while(|term| term.list <= list).filter(|term| term.list == list);
+        let only = terms.next().filter(|_| terms.next().is_none());
+        Ok(only.map(|term| Value::Double(number_in(term.text, 0))))
     }
 }

@@ -1,4 +1,4 @@
-//! The rows that partitions return. A cell is null, a double, a string or a list.
+//! The rows that partitions return. A cell is a double, a string, a list, [`NULL`], [`several`] values, or `Value::Null` if it is missing.
 
 use core::cmp::Ordering;
 
@@ -9,31 +9,61 @@ pub(crate) type Row = Vec<Value>;
 
 pub(crate) const CELL_BYTES: usize = size_of::<Value>();
 
+/// A null that is a value: that of JSON, of a function, or the key of a group. Unlike a missing cell, it exists and sorts as the least.
+pub(crate) const NULL: Value = Value::NullArray;
+
+/// The matches of a JSON path in dialect 3. The cell counts as its first value, and is shown as the text of all.
+pub(crate) fn several(first: Value, text: Value) -> Value {
+    Value::Set(vec![first, text])
+}
+
+/// The value that a cell counts as.
+#[inline]
+pub(crate) fn first(cell: &Value) -> &Value {
+    if let Value::Set(parts) = cell { parts.first().unwrap_or(cell) } else { cell }
+}
+
+pub(crate) fn into_first(cell: Value) -> Value {
+    if let Value::Set(_) = cell { first(&cell).clone() } else { cell }
+}
+
 pub(crate) fn items(value: Value) -> Vec<Value> {
     if let Value::Array(items) = value { items } else { Vec::new() }
 }
 
 pub(crate) fn as_number(cell: &Value) -> Option<f64> {
-    match cell {
+    match first(cell) {
         Value::Double(number) => Some(*number),
         Value::Integer(number) => Some(*number as f64),
-        _ => float::parse(cell.as_bytes()?),
+        other => str::from_utf8(other.as_bytes()?).ok()?.parse().ok(),
     }
 }
 
 /// Turns text into a double if it is a number.
 pub(crate) fn numeric(cell: Value) -> Value {
-    as_number(&cell).map_or(cell, Value::Double)
+    cell.as_bytes().and_then(float::parse).map_or(cell, Value::Double)
 }
 
-/// A total order in which numbers come before strings. Null comes last in both directions.
+/// A total order: null, numbers, lists and strings. A missing cell comes last in both directions, after NaN.
 pub(crate) fn order(a: &Value, b: &Value, is_descending: bool) -> Ordering {
-    let ascending = match (a, b) {
-        (Value::Null, _) | (_, Value::Null) => return a.is_null().cmp(&b.is_null()),
-        (Value::Double(a), Value::Double(b)) => (a + 0.0).total_cmp(&(b + 0.0)),
-        (Value::Double(_), _) => Ordering::Less,
-        (_, Value::Double(_)) => Ordering::Greater,
-        _ => a.as_bytes().cmp(&b.as_bytes()),
+    const UNORDERED: u8 = 4;
+    let class = |cell: &Value| match cell {
+        Value::Null => UNORDERED + 1,
+        Value::Double(number) if number.is_nan() => UNORDERED,
+        Value::NullArray => 0,
+        Value::Double(_) => 1,
+        Value::Array(_) => 2,
+        _ => 3,
+    };
+    let ascending = match (first(a), first(b)) {
+        (Value::Double(a), Value::Double(b)) if let Some(order) = a.partial_cmp(b) => order,
+        (Value::Bulk(a), Value::Bulk(b)) => a.cmp(b),
+        (Value::Array(a), Value::Array(b)) => {
+            let mut orders = a.iter().zip(b).map(|(a, b)| order(a, b, false));
+            orders.find(|order| order.is_ne()).unwrap_or(a.len().cmp(&b.len()))
+        }
+        (a, b) if class(a).max(class(b)) >= UNORDERED => return class(a).cmp(&class(b)),
+        (a, b) => class(a).cmp(&class(b)),
     };
     if is_descending { ascending.reverse() } else { ascending }
 }
@@ -45,25 +75,36 @@ pub(crate) fn order_by(columns: &[(usize, bool)], a: &Row, b: &Row) -> Ordering 
     orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
 }
 
-/// A cell in a reply. As in Redis, a computed fraction has 12 digits.
-pub(crate) fn show(cell: Value, is_computed: bool) -> Value {
+/// A cell in a reply. Redis rounds most fractions to 12 digits.
+pub(crate) fn show(cell: Value, is_rounded: bool) -> Value {
+    let is_integer = |number: f64| number == number as i64 as f64 && number < i64::MAX as f64;
     Value::bulk(match cell {
         Value::Double(number) if number.is_nan() => "nan".to_owned(),
-        Value::Double(number) if number == number as i64 as f64 => (number as i64).to_string(),
-        Value::Double(number) if is_computed => {
-            float::format_shortest(format!("{number:.11e}").parse().unwrap_or(number))
-        }
+        Value::Double(number) if is_integer(number) => (number as i64).to_string(),
+        Value::Double(number) if is_rounded => twelve_digits(number),
         Value::Double(number) => float::format_shortest(number),
-        Value::Array(items) => return array(items.into_iter().map(|item| show(item, is_computed))),
+        Value::Array(items) => return array(items.into_iter().map(|item| show(item, is_rounded))),
+        Value::Set(mut parts) => return parts.pop().unwrap_or(Value::Null),
+        Value::NullArray => return Value::Null,
         other => return other,
     })
+}
+
+/// C's `%.12g`.
+fn twelve_digits(number: f64) -> String {
+    let scientific = format!("{number:.11e}");
+    let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };
+    match exponent.parse::<i32>().expect("an exponent is a number") {
+        -4..12 => scientific.parse().unwrap_or(number).to_string(),
+        exponent => format!("{}e{exponent:+03}", digits.trim_end_matches('0').trim_end_matches('.')),
+    }
 }
 
 /// About the memory of a cell, with all that it refers to. A shared string counts each time, as it will in the reply.
 pub(crate) fn cell_bytes(cell: &Value) -> usize {
     const ALLOCATION_BYTES: usize = 16;
     let content = match cell {
-        Value::Array(items) => memory_bytes(items),
+        Value::Array(items) | Value::Set(items) => memory_bytes(items),
         Value::Map(pairs) => pairs.iter().map(|(name, value)| cell_bytes(name) + cell_bytes(value)).sum(),
         _ => cell.as_bytes().map_or(0, |text| ALLOCATION_BYTES + text.len()),
     };

@@ -7,7 +7,7 @@ use keypact_data::internal::json::{self, Json, Node, Path};
 use keypact_data::internal::values::{Collection, Kind, Slot};
 
 use crate::account::Account;
-use crate::rows::CELL_BYTES;
+use crate::rows::{self, CELL_BYTES};
 use crate::words::Fallible;
 
 /// The name of a hash's field, or a path in a document.
@@ -108,6 +108,27 @@ impl<'a> Source<'a> {
             Json::String(text) => copy(text, account)?,
             Json::Integer(_) | Json::Array | Json::Object => printed(&[*first], false, account)?,
         }))
+    }
+
+    /// The first match as a cell of its own type. With `as_list`, an array counts as its first element, and the cell shows all matches.
+    pub(crate) fn cell(&self, locator: &Locator, as_list: bool, account: &Account) -> Reply {
+        let Source::Json(root) = self else {
+            return Ok(self.value(locator, false, account)?.unwrap_or(Value::Null));
+        };
+        account.check()?;
+        let nodes = locator.select(*root)?;
+        let element =
+            |node: Node<'a>| if as_list && node.is_array() { node.children().next() } else { Some(node) };
+        let Some(first) = nodes.first().copied().and_then(element) else { return Ok(Value::Null) };
+        let cell = match first.value() {
+            Json::Null => rows::NULL,
+            Json::Boolean(value) => Value::Double(value.into()),
+            Json::String(text) => copy(text, account)?,
+            other => other
+                .number()
+                .map_or_else(|| printed(&[first], false, account), |it| Ok(Value::Double(it)))?,
+        };
+        Ok(if as_list { rows::several(cell, printed(&nodes, true, account)?) } else { cell })
     }
 
     /// All fields of a hash, or a document as the field `$`.

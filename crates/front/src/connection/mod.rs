@@ -355,8 +355,10 @@ impl Connection {
 
     /// Whether closing it would lose only the results of queries, which the node then cancels.
     pub(super) fn awaits_only_queries(&self) -> bool {
-        let is_query =
-            |id| table::by_id(id).is_some_and(|spec| matches!(spec.name, "ft.search" | "ft.aggregate"));
+        let is_query = |id| {
+            table::by_id(id)
+                .is_some_and(|spec| matches!(spec.name, "ft.search" | "ft.aggregate" | "ft.cursor|read"))
+        };
         let is_awaited =
             |slot: &Slot| matches!(&slot.state, SlotState::Running(request) if !is_query(request.id));
         !self.slots.is_empty() && !self.has_output() && !self.slots.iter().any(is_awaited)

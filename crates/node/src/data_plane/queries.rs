@@ -24,6 +24,7 @@ impl DataPlane {
                 });
             }
         }
+        env.shared.cursors.sweep(&mut env.shared.timers, now_ns);
         let Shared { queries, large_frames, timers, .. } = &mut *env.shared;
         let is_sending = |stream| {
             self.inbound

@@ -69,6 +69,7 @@ pub(crate) struct Shared {
     pub(crate) spills: crate::capacity::spills::Spills,
     pub(crate) indexes: crate::catalog::Indexes,
     pub(crate) queries: crate::queries::Queries,
+    pub(crate) cursors: crate::cursors::Cursors,
     pub(crate) limits: Limits,
     pub(crate) disks: Disks,
     pub(crate) completions: VecDeque<Completion>,
@@ -86,6 +87,7 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(options: NodeOptions, boot_id: u64, catalog: Catalog, roster: Roster) -> Shared {
         Shared {
+            cursors: crate::cursors::Cursors::new(options.config.id, boot_id),
             peers: Peers::new(&options, boot_id, roster),
             outbox: Outbox::default(),
             memory: Memory::new(&options),

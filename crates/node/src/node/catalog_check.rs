@@ -109,7 +109,7 @@ impl CatalogCheck<'_> {
         let spec = command.spec();
         let is_out_of_reach = |group| !self.reaches(group, session, command);
         if spec.family() == Family::Search {
-            let name = command.argument(1).filter(|_| Gather::answers(command) && !spec.is_write());
+            let name = Gather::index_name(command).filter(|_| Gather::answers(command) && !spec.is_write());
             let Some(index) = name.and_then(|name| shared.indexes.find(database, name)) else { return true };
             return catalog
                 .groups_of_index(database, index)

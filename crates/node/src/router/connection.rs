@@ -524,6 +524,11 @@ impl Connection {
             self.queue.query = is_query.then(|| Box::new(Supervision::new(scope.env)));
             return FanOut::new(command, header.database).map(Barrier::FanOut);
         }
+        if command.spec().container() == Some("ft.cursor") {
+            return Err(
+                super::cursor::answer(&command, header.database, scope.env).unwrap_or_else(Value::Error)
+            );
+        }
         if let Some(module) = module_of(&command) {
             return Ok(self.hand_to(module, Request { header, command }, scope));
         }
@@ -596,6 +601,10 @@ impl Connection {
                 let Some((command, has_written)) = rest else { return self.end_barrier(reply, scope.env) };
                 self.hand_to(Module::Transactions, Request { header, command }, scope);
                 self.barrier = Some(Box::new((header, Barrier::Transaction { has_written })));
+            }
+            Progress::Page(page) => {
+                let reply = super::cursor::commit(*page, header.database, scope.env);
+                self.end_barrier(reply, scope.env);
             }
             Progress::Stalled => (self.queue.is_stalled, self.has_stalled) = (true, true),
             Progress::Send(parts) => {

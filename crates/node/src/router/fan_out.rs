@@ -13,6 +13,7 @@ use super::slot_keys::SlotScan;
 use super::supervision::Supervision;
 use super::{Scope, pattern, scan_cursor};
 use crate::catalog::{DATABASES, KeyspaceState, Partitioning, Span};
+use crate::cursors::Page;
 use crate::env::Shared;
 use crate::units::MS;
 use crate::wire::value;
@@ -40,6 +41,8 @@ pub(super) enum Progress {
     /// The partition map is changing; continue later.
     Stalled,
     Done(Value),
+    /// It is done once the main thread has moved a cursor.
+    Page(Box<Page>),
 }
 
 enum Kind {

@@ -11,6 +11,7 @@
 
 mod connection;
 mod consistency;
+mod cursor;
 mod fan_out;
 pub(crate) mod inbound;
 mod leaders;

@@ -8,9 +8,11 @@ use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::{Gather, Next, unknown_index};
 
+use super::cursor;
 use super::fan_out::Progress;
 use super::supervision::Supervision;
 use crate::catalog::{Catalog, Feature};
+use crate::cursors::{Bookmark, Page};
 use crate::env::Shared;
 use crate::replica::keeps_own_state;
 
@@ -28,6 +30,9 @@ pub(super) fn without_alias(command: &Command, database: u8, shared: &mut Shared
 pub(super) struct Query {
     /// `None` if the index does not exist.
     gather: Option<Gather>,
+    /// Where an `FT.CURSOR READ` begins, or why it cannot.
+    bookmark: Option<Result<Bookmark, ErrorReply>>,
+    skipped_groups: Vec<GroupId>,
     /// Whether it has begun to delete further keys since this was last reset.
     pub(super) has_progressed: bool,
 }
@@ -41,18 +46,35 @@ impl Query {
         supervision: Option<&Supervision>,
         shared: &mut Shared,
     ) {
-        let Shared { indexes, catalog, memory, queries, .. } = shared;
-        // A drop keeps to the index whose documents it has begun to delete.
-        let begun = self.gather.as_ref().filter(|_| command.spec().is_write());
-        let name = begun.map(|gather| gather.definition().name()).or(command.argument(1));
-        let definition = indexes.follow(catalog).find(database, name.unwrap_or_default());
+        let gather = if command.spec().name == "ft.cursor|read" {
+            self.resume(command, database, shared)
+        } else {
+            // A drop keeps to the index whose documents it has begun to delete.
+            let begun = self.gather.as_ref().filter(|_| command.spec().is_write());
+            let name = begun.map(|gather| gather.definition().name()).or(command.argument(1));
+            shared
+                .indexes
+                .follow(&shared.catalog)
+                .find(database, name.unwrap_or_default())
+                .cloned()
+                .map(Gather::new)
+        };
+        let Shared { catalog, memory, queries, .. } = shared;
         let account =
             supervision.map_or_else(|| queries.memory(memory.budget()).account(), Supervision::open_account);
         let allowance_bytes =
             catalog.supports(Feature::BoundedQueries).then(|| memory.budget().candidate_bytes());
-        self.gather = definition
-            .cloned()
-            .map(|it| Gather::new(it).charged_to(account).fetching_beyond(allowance_bytes));
+        self.gather = gather.map(|gather| gather.charged_to(account).fetching_beyond(allowance_bytes));
+    }
+
+    fn resume(&mut self, command: &Command, database: u8, shared: &mut Shared) -> Option<Gather> {
+        let (bookmark, gather) = match cursor::resume(command, database, shared) {
+            Ok((bookmark, gather)) => (Ok(bookmark), Some(gather)),
+            Err(error) => (Err(error), None),
+        };
+        self.bookmark = Some(bookmark);
+        self.skipped_groups = cursor::skipped_groups(database, shared);
+        gather
     }
 
     pub(super) fn timeout_ms(&self) -> Option<u64> {
@@ -60,7 +82,9 @@ impl Query {
     }
 
     pub(super) fn cost_ns(&self, command: &Command) -> u64 {
-        self.gather.as_ref().map_or(0, |gather| Gather::cost_ns(command, gather.definition()))
+        self.gather
+            .as_ref()
+            .map_or(0, |gather| Gather::cost_ns(command, gather.definition()) + gather.extra_cost_ns())
     }
 
     pub(super) fn advance(
@@ -70,15 +94,24 @@ impl Query {
         database: u8,
         catalog: &Catalog,
     ) -> Result<Progress, ErrorReply> {
+        if let Some(Err(error)) = &self.bookmark {
+            return Err(error.clone());
+        }
         let gather = self.gather.as_mut().ok_or_else(|| unknown_index(command))?;
         let groups = catalog.groups_of_index(database, gather.definition())?;
         // These are the replies to deletions, and those of gossip groups.
         replies.retain(|reply| !matches!(reply, Value::Integer(_)));
         loop {
             let parts: Vec<_> = match gather.advance(command, core::mem::take(&mut replies), groups.len())? {
-                Next::Done(reply) => return Ok(Progress::Done(reply)),
+                Next::Done(reply) => {
+                    return Ok(match (self.bookmark.take().transpose()?, gather.take_cursor()) {
+                        (None, None) => Progress::Done(reply),
+                        (from, to) => Progress::Page(Box::new(Page { reply, from, to })),
+                    });
+                }
                 Next::Ask(part) => groups
                     .iter()
+                    .filter(|group| !self.skipped_groups.contains(group))
                     .map(|group| Ok((*group, part_for(*group, &part, catalog)?)))
                     .collect::<Result<_, ErrorReply>>()?,
                 Next::Delete(keys) => {

@@ -10,6 +10,7 @@ mod client_memory;
 mod cluster;
 mod cluster_time;
 mod config;
+mod cursors;
 mod deadlines;
 mod definitions;
 mod delayed_writes;

@@ -1,111 +1,114 @@
 //! `FT.AGGREGATE`: a pipeline of stages over rows.
 //!
 //! Each partition loads its rows and runs the leading stages that look at one row at a time. If the next stage groups the rows or keeps only
-//! some, the partition does that for its own rows. The client's node merges the results, and runs the rest.
+//! some, the partition does that for its own rows, and loads the other fields only for those that remain. The client's node merges the
+//! results, and runs the rest.
 
-mod expression;
+pub(crate) mod cursor;
+mod distinct;
 mod group;
+mod pipeline;
 mod plan;
+pub(crate) mod ranking;
+mod reducer;
+mod steps;
 
-use bytes::Bytes;
-use keypact_data::containment::injected;
+use keypact_data::Command;
 use keypact_data::internal::handlers::*;
 
-use self::expression::Expression;
-use self::group::{Grouping, Groups};
+use self::cursor::Paging;
+use self::group::Groups;
+pub(crate) use self::pipeline::Pipeline;
+use self::pipeline::{Input, Origin, Stage};
+use self::plan::Planner;
+pub(crate) use self::steps::Steps;
 use crate::Account;
-use crate::query::Query;
+use crate::definition::Definition;
+use crate::expression::Meter;
+use crate::part::Format;
+use crate::query::options::Options;
+use crate::query::{Query, parse};
 use crate::reader::{DOCUMENT_NS, Reader};
-use crate::request::{Hit, Property};
+use crate::request::Hit;
 use crate::rows::{self, Best, CELL_BYTES, Row};
 use crate::words::Fallible;
 
+const ARGUMENTS_MAX: usize = 8_192;
+
 pub(crate) struct Aggregation {
     pub(crate) query: Query,
-    /// What each cell of a new row has. The first is the key, which orders rows that are otherwise equal.
-    inputs: Vec<Input>,
-    stages: Vec<Stage>,
-    /// The columns after the last stage.
-    columns: Vec<Column>,
-    has_cursor: bool,
-    as_lists: bool,
-    /// The estimated time to take one row through the stages.
+    pipeline: Pipeline,
+    score_column: Option<usize>,
+    /// The options of `WITHCURSOR`.
+    pub(crate) paging: Option<Paging>,
+    /// The estimated time to take one row through the stages, apart from their expressions.
     row_ns: usize,
 }
 
-enum Input {
-    Property(Property),
-    Score,
-    /// All fields, as a map.
-    Whole,
-    /// A stage fills it.
-    Nothing,
-}
-
-#[derive(Clone, Default)]
-struct Column {
-    /// A column without a name is not shown.
-    name: Option<Bytes>,
-    is_computed: bool,
-}
-
-enum Stage {
-    Apply(usize, Expression),
-    Filter(Expression),
-    Group(Grouping),
-    /// Each column with whether it descends.
-    Sort(Vec<(usize, bool)>),
-    Limit {
-        offset: usize,
-        count: usize,
-    },
-}
-
-impl Stage {
-    /// Runs a stage that looks at one row. Returns whether the row stays.
-    fn process(&self, row: &mut Row, account: &Account) -> Fallible<bool> {
-        let before = account.bytes();
-        match self {
-            Stage::Apply(column, expression) => {
-                let value = expression.evaluate(row, account)?;
-                account
-                    .set(before + rows::cell_bytes(&value).saturating_sub(rows::cell_bytes(&row[*column])))?;
-                row[*column] = value;
-            }
-            Stage::Filter(expression) => {
-                let stays = expression::is_true(&expression.evaluate(row, account)?);
-                return account.set(before).map(|()| stays);
-            }
-            Stage::Group(_) | Stage::Sort(_) | Stage::Limit { .. } => {
-                unreachable!("the stage needs all rows")
-            }
-        }
-        Ok(true)
-    }
+/// A match that has passed the leading stages.
+struct Candidate {
+    id: u32,
+    score: Option<f64>,
+    /// It has only the cells that those stages and the next one use.
+    row: Row,
 }
 
 impl Aggregation {
+    pub(crate) fn parse(
+        command: &Command,
+        definition: &Definition,
+        format: Format,
+        account: &Account,
+    ) -> Fallible<Aggregation> {
+        require(command.arguments().len() <= ARGUMENTS_MAX, "FT.AGGREGATE can have 8192 arguments")?;
+        let words = &mut Words::new(command.arguments(), 3);
+        let mut options = Options::new(definition, format, account);
+        let mut steps = Steps::new(format);
+        let mut paging: Option<Paging> = None;
+        let mut has_scores = false;
+        while let Some(word) = words.next() {
+            match (&word.to_ascii_lowercase()[..], &mut paging) {
+                (b"addscores", _) => has_scores = true,
+                (b"withcursor", paging) => _ = paging.get_or_insert(Paging::new(format)),
+                (b"count", Some(paging)) => paging.set_count(words.value()?)?,
+                (b"maxidle", Some(paging)) => paging.set_idle_ms(words.value()?)?,
+                _ if steps.take(word, words)? => {}
+                _ => options.parse(word, words)?,
+            }
+        }
+        let query = parse::parse(argument(command.arguments(), 2), definition, &options)?;
+        let mut planner = Planner::new(definition, &query, &options);
+        planner.add_distances();
+        let score_column = has_scores.then(|| planner.push(b"__score", Origin::Query, Input::Nothing));
+        let pipeline = planner.finish(steps)?;
+        let row_ns = DOCUMENT_NS + 30 * (command.arguments().len() + pipeline.width());
+        Ok(Aggregation { query, pipeline, score_column, paging, row_ns })
+    }
+
     pub(crate) fn needs_scores(&self) -> bool {
-        self.inputs.iter().any(|input| matches!(input, Input::Score))
+        self.score_column.is_some()
     }
 
     /// The stages that look at one row in the partitions, and the others.
     fn split(&self) -> (&[Stage], &[Stage]) {
-        self.stages.split_at(
-            self.stages
-                .iter()
-                .take_while(|stage| matches!(stage, Stage::Apply(..) | Stage::Filter(_)))
-                .count(),
-        )
+        let stages = &self.pipeline.stages;
+        stages.split_at(stages.iter().take_while(|stage| stage.takes_single_rows()).count())
+    }
+
+    /// Whether merging can take far longer than the size of the answers suggests.
+    pub(crate) fn may_merge_for_long(&self) -> bool {
+        let only_arranges = |stage: &Stage| matches!(stage, Stage::Sort(_) | Stage::Limit { .. });
+        self.paging.is_some() || !self.split().1.iter().skip(1).all(only_arranges)
     }
 
     /// One partition's answer.
     pub(crate) fn answer(&self, reader: &Reader<'_>, statistics: &[u8]) -> Reply {
-        let (order, wanted) = match self.split().1 {
+        let (leading, rest) = self.split();
+        let (order, wanted) = match rest {
             [Stage::Group(grouping), ..] => {
                 let mut groups = Groups::new(grouping);
-                self.each_row(reader, statistics, |row| {
-                    groups.add(grouping.state_of(&row, reader.account)?)
+                self.each_candidate(reader, statistics, |candidate, meter| {
+                    groups.add_row(&candidate.row, meter).map(|()| groups.memory_bytes())
                 })?;
                 return Ok(rows::encode(0, groups.into_states()));
             }
@@ -113,119 +116,86 @@ impl Aggregation {
             [Stage::Limit { offset, count }, ..] => (&[][..], offset + count),
             _ => (&[][..], usize::MAX),
         };
-        let mut best = Best::new(wanted, |a: &Row, b: &Row| rows::order_by(order, a, b));
-        let mut total = 0;
-        self.each_row(reader, statistics, |row| {
-            total += 1;
+        let mut best = Best::new(wanted, |a: &(Row, u32), b: &(Row, u32)| rows::order_by(order, &a.0, &b.0));
+        let total = self.each_candidate(reader, statistics, |Candidate { id, row, .. }, _| {
             let bytes = rows::memory_bytes(&row);
-            best.push(row, bytes);
+            best.push((row, id), bytes);
             Ok(best.memory_bytes())
         })?;
-        Ok(rows::encode(total, best.finish()))
+        let mut kept = best.finish();
+        for (row, id) in &mut kept {
+            let others_bytes = reader.account.bytes() - rows::memory_bytes(row);
+            self.pipeline.fill(row, &mut Hit::new(reader, &self.query, *id), leading.len() + 1..)?;
+            reader.account.set(others_bytes + rows::memory_bytes(row))?;
+        }
+        Ok(rows::encode(total, kept.into_iter().map(|(row, _)| row)))
     }
 
-    /// `visit` returns the memory of all that it has kept so far.
-    fn each_row(
+    /// Returns their number. `visit` returns the memory of all that it has kept so far.
+    fn each_candidate(
         &self,
         reader: &Reader<'_>,
         statistics: &[u8],
-        mut visit: impl FnMut(Row) -> Fallible<usize>,
-    ) -> Fallible<()> {
+        mut visit: impl FnMut(Candidate, Meter<'_>) -> Fallible<usize>,
+    ) -> Fallible<usize> {
         let ids = self.query.matches(reader)?;
-        let stages = self.split().0;
+        let leading = self.split().0;
         let scores =
             if self.needs_scores() { self.query.scores(reader, &ids, statistics)? } else { Vec::new() };
-        reader.charge(ids.len() * (DOCUMENT_NS + self.row_ns))?;
+        reader.charge(ids.len() * self.row_ns)?;
+        let meter = Meter { account: reader.account, spend: &|ns| reader.charge(ns) };
         let before = reader.account.bytes();
         let mut kept_bytes = 0;
+        let mut count = 0;
         for (at, id) in ids.into_iter().enumerate() {
-            let mut hit = Hit::new(reader, &self.query, id);
-            let mut row = Vec::with_capacity(self.inputs.len());
-            for input in &self.inputs {
-                row.push(match input {
-                    Input::Property(property) => hit.cell(property)?,
-                    Input::Score => Value::Double(scores[at]),
-                    Input::Whole => Value::Map(hit.whole(self.as_lists)?),
-                    Input::Nothing => Value::Null,
-                });
-            }
-            let process =
-                |stays, stage: &Stage| Fallible::Ok(stays && stage.process(&mut row, reader.account)?);
-            if stages.iter().try_fold(true, process)? {
-                kept_bytes = visit(row)?;
+            let score = scores.get(at).copied();
+            let mut row = self.new_row(score);
+            self.pipeline.fill(&mut row, &mut Hit::new(reader, &self.query, id), ..=leading.len())?;
+            if pipeline::process(leading, &mut row, meter)? {
+                kept_bytes = visit(Candidate { id, score, row }, meter)?;
+                count += 1;
             }
             reader.account.set(before + kept_bytes)?;
         }
-        Ok(())
+        Ok(count)
     }
 
-    /// The caller accounts for the answers, so only what is added to them is charged.
-    pub(crate) fn merge(&self, answers: Vec<Value>, resp3: bool, account: &Account) -> Reply {
-        let (mut total, mut rows, stages) = match self.split().1 {
+    fn new_row(&self, score: Option<f64>) -> Row {
+        let mut row = vec![Value::Null; self.pipeline.width()];
+        if let Some((column, score)) = self.score_column.zip(score) {
+            row[column] = Value::Double(score);
+        }
+        row
+    }
+
+    /// Returns the total, and the fields of each result. The caller accounts for the answers.
+    pub(crate) fn merge(&self, answers: Vec<Value>, account: &Account) -> Fallible<(usize, Vec<Value>)> {
+        match self.split().1 {
             [Stage::Group(grouping), rest @ ..] => {
-                let (_, states) = rows::decode(answers, grouping.state_width())?;
-                let rows = grouping.finish(states.into_iter().map(Ok), account)?;
-                (rows.len(), rows, rest)
+                let before = account.bytes();
+                let mut groups = Groups::new(grouping);
+                for state in rows::decode(answers, grouping.state_width())?.1 {
+                    groups.add_state(state)?;
+                    account.set(before + groups.memory_bytes())?;
+                }
+                let rows = groups.finish(account)?;
+                self.pipeline.run_stages(rest, rows.len(), rows, account)
             }
             stages => {
-                let (total, mut rows) = rows::decode(answers, self.inputs.len())?;
+                let (total, mut rows) = rows::decode(answers, self.pipeline.width())?;
                 rows.sort_by(|a, b| rows::order_by(&[], a, b));
-                (self.query.nearest.map_or(total, |k| total.min(k)), rows, stages)
-            }
-        };
-        for stage in stages {
-            account.check()?;
-            match stage {
-                Stage::Sort(order) => rows.sort_by(|a, b| rows::order_by(order, a, b)),
-                Stage::Limit { offset, count } => {
-                    rows = rows.into_iter().skip(*offset).take(*count).collect()
-                }
-                Stage::Group(grouping) => {
-                    // From here on, the first cell keeps the order that the earlier stages have made.
-                    rows.iter_mut().enumerate().for_each(|(rank, row)| row[0] = Value::Double(rank as f64));
-                    rows = grouping
-                        .finish(rows.into_iter().map(|row| grouping.state_of(&row, account)), account)?;
-                }
-                Stage::Apply(..) | Stage::Filter(_) => {
-                    let processed =
-                        rows.into_iter().map(|mut row| Ok(stage.process(&mut row, account)?.then_some(row)));
-                    rows = processed.filter_map(Result::transpose).collect::<Fallible<_>>()?;
-                }
-            }
-            if matches!(stage, Stage::Group(_) | Stage::Filter(_)) {
-                total = rows.len();
+                let total = self.query.nearest.map_or(total, |k| total.min(k));
+                self.pipeline.run_stages(stages, total, rows, account)
             }
         }
-        // The reply repeats the names in each row.
-        let names = self.columns.iter().filter_map(|column| column.name.as_ref());
-        let names_bytes: usize = names.map(|name| CELL_BYTES + name.len()).sum();
-        account.add(rows.len() * (names_bytes + if resp3 { 4 * CELL_BYTES } else { 0 }))?;
-        let results = rows.into_iter().map(|row| self.fields(row));
-        let reply = match resp3 {
-            true => rows::resp3_reply(total, results.map(|fields| vec![("extra_attributes", fields)])),
-            false => array([number(total)].into_iter().chain(results)),
-        };
-        // The first page of a cursor has all rows.
-        Ok(if self.has_cursor { array([reply, Value::Integer(0)]) } else { reply })
     }
+}
 
-    fn fields(&self, row: Row) -> Value {
-        let is_new = |(name, _): &(Value, Value)| {
-            self.columns.iter().all(|column| column.name.as_deref() != name.as_bytes())
-        };
-        let is_grouped = self.stages.iter().any(|stage| matches!(stage, Stage::Group(_)));
-        let mut fields = Vec::new();
-        for (column, cell) in self.columns.iter().zip(row) {
-            match (&column.name, cell) {
-                (_, Value::Map(whole)) => fields.extend(whole.into_iter().filter(is_new)),
-                (Some(name), cell) if is_grouped || column.is_computed || !cell.is_null() => {
-                    injected::panic_on(name);
-                    fields.push((Value::Bulk(name.clone()), rows::show(cell, column.is_computed)));
-                }
-                _ => {}
-            }
-        }
-        fields.shrink_to_fit();
-        Value::Map(fields)
+/// The reply with these results, or one page of a cursor.
+pub(crate) fn reply(total: usize, results: Vec<Value>, resp3: bool, account: &Account) -> Reply {
+    if !resp3 {
+        return Ok(array([number(total)].into_iter().chain(results)));
     }
+    account.add(4 * CELL_BYTES * results.len())?;
+    Ok(rows::resp3_reply(total, results.into_iter().map(|fields| vec![("extra_attributes", fields)])))
 }

@@ -1,244 +1,243 @@
-//! Reads the steps of an `FT.AGGREGATE`, and resolves their names to columns. A field of the schema is loaded when a step first names it.
+//! Resolves the names in the steps to columns. A field of the schema is read when a step first names it.
+//!
+//! Such a field has its `SORTABLE` value, whose case may be folded, until a `LOAD` replaces that with the stored one.
 
 use bytes::Bytes;
-use keypact_data::Command;
 use keypact_data::internal::handlers::*;
 
-use super::expression::Expression;
-use super::group::{Grouping, Reducer};
-use super::{Aggregation, Column, Input, Stage};
-use crate::Account;
+use super::group::Grouping;
+use super::pipeline::{Column, Input, Origin, Pipeline, Stage};
+use super::reducer::Reducer;
+use super::steps::{Arrange, Reduce, Step, Steps};
 use crate::definition::Definition;
+use crate::expression::{Expression, MATCHED_TERMS};
+use crate::index::sortable;
 use crate::part::Format;
+use crate::query::Query;
 use crate::query::options::Options;
-use crate::query::{Query, parse};
 use crate::request::{Property, aliased, unknown_property, without_at};
-use crate::words::{Fallible, count, counted};
+use crate::words::Fallible;
 
-const ARGUMENTS_MAX: usize = 8_192;
+const COLUMNS_MAX: usize = 8_192;
 
-/// A step as it was given. Names are resolved later, because the query's parameters can come last.
-enum Step<'a> {
-    Load(Vec<&'a [u8]>),
-    LoadAll,
-    Apply(&'a [u8], Option<&'a [u8]>),
-    Filter(&'a [u8]),
-    Group(Vec<&'a [u8]>, Vec<Reduce<'a>>),
-    Sort(Vec<&'a [u8]>),
-    Limit(usize, usize),
-}
-
-struct Reduce<'a> {
-    function: &'a [u8],
-    arguments: Vec<&'a [u8]>,
-    alias: Option<&'a [u8]>,
-}
-
-impl Aggregation {
-    pub(crate) fn parse(
-        command: &Command,
-        definition: &Definition,
-        format: Format,
-        account: &Account,
-    ) -> Fallible<Aggregation> {
-        require(command.arguments().len() <= ARGUMENTS_MAX, "FT.AGGREGATE can have 8192 arguments")?;
-        let words = &mut Words::new(command.arguments(), 3);
-        let mut options = Options::new(definition, format, account);
-        let mut steps = Vec::new();
-        let mut has_cursor = false;
-        let mut has_scores = false;
-        while let Some(word) = words.next() {
-            match (&word.to_ascii_lowercase()[..], steps.last_mut()) {
-                (b"load", _) => {
-                    steps.push(if words.flag("*") { Step::LoadAll } else { Step::Load(counted(words)?) })
-                }
-                (b"apply", _) => steps.push(Step::Apply(words.value()?, words.option("as"))),
-                (b"filter", _) => steps.push(Step::Filter(words.value()?)),
-                (b"groupby", _) => steps.push(Step::Group(counted(words)?, Vec::new())),
-                (b"reduce", Some(Step::Group(_, reducers))) => {
-                    reducers.push(Reduce {
-                        function: words.value()?,
-                        arguments: counted(words)?,
-                        alias: words.option("as"),
-                    });
-                }
-                (b"sortby", _) => {
-                    steps.push(Step::Sort(counted(words)?));
-                    steps.extend(
-                        words
-                            .option("max")
-                            .map(count)
-                            .transpose()?
-                            .filter(|most| *most > 0)
-                            .map(|most| Step::Limit(0, most)),
-                    );
-                }
-                (b"limit", _) => steps.push(Step::Limit(count(words.value()?)?, count(words.value()?)?)),
-                (b"addscores", _) => has_scores = true,
-                (b"withcursor", _) => has_cursor = true,
-                (b"count" | b"maxidle", _) if has_cursor => _ = count(words.value()?)?,
-                _ => options.parse(word, words)?,
-            }
-        }
-        let query = parse::parse(argument(command.arguments(), 2), definition, &options)?;
-        let mut planner = Planner::new(definition, &query, has_scores, account);
-        steps.into_iter().try_for_each(|step| planner.add(step))?;
-        let Planner { inputs, stages, columns, expression_bytes, .. } = planner;
-        let row_ns = 30 * command.arguments().len() + 10 * expression_bytes;
-        Ok(Aggregation { query, inputs, stages, columns, has_cursor, as_lists: options.dialect >= 3, row_ns })
-    }
-}
-
-struct Planner<'a> {
+pub(super) struct Planner<'a> {
     definition: &'a Definition,
     query: &'a Query,
-    account: &'a Account,
-    inputs: Vec<Input>,
-    stages: Vec<Stage>,
-    columns: Vec<Column>,
+    options: &'a Options<'a>,
+    pipeline: Pipeline,
+    /// The position of the last grouping among the stages.
+    grouping: Option<usize>,
+    loads_all: bool,
     expression_bytes: usize,
 }
 
 impl<'a> Planner<'a> {
-    fn new(
-        definition: &'a Definition,
-        query: &'a Query,
-        has_scores: bool,
-        account: &'a Account,
-    ) -> Planner<'a> {
+    pub(super) fn new(definition: &'a Definition, query: &'a Query, options: &'a Options<'a>) -> Planner<'a> {
         let mut planner = Planner {
             definition,
             query,
-            account,
-            inputs: Vec::new(),
-            stages: Vec::new(),
-            columns: Vec::new(),
+            options,
+            pipeline: Pipeline::new(options),
+            grouping: None,
+            loads_all: false,
             expression_bytes: 0,
         };
-        planner.push(None, Input::Property(Property::Key));
-        for (at, probe) in query.probes.iter().enumerate().filter(|(_, probe)| probe.alias.is_some()) {
-            planner.push(probe.alias.as_deref(), Input::Property(Property::Distance(at)));
-        }
-        // The nearest matches of all partitions must be chosen before any other step.
-        if let Some(count) = query.nearest {
-            planner.stages = vec![
-                Stage::Sort(vec![(planner.columns.len() - 1, false)]),
-                Stage::Limit { offset: 0, count },
-            ];
-        }
-        if has_scores {
-            planner.push(Some(b"__score"), Input::Score);
-        }
+        let key = planner.push_unnamed(Input::Loaded(Property::Key));
+        planner.mark_used(key);
         planner
     }
 
-    fn last_grouping(&mut self) -> Option<&mut Grouping> {
-        self.stages
-            .iter_mut()
-            .rev()
-            .find_map(|stage| if let Stage::Group(grouping) = stage { Some(grouping) } else { None })
+    /// Adds the distances that the query names. The nearest matches of all partitions are chosen before any step.
+    pub(super) fn add_distances(&mut self) {
+        for (at, probe) in self.query.probes.iter().enumerate() {
+            if let Some(alias) = &probe.alias {
+                self.push(alias, Origin::Query, Input::Loaded(Property::Distance(at)));
+            }
+        }
+        if let Some(count) = self.query.nearest {
+            let distance = self.mark_used(self.pipeline.columns.len() - 1);
+            self.pipeline.stages =
+                vec![Stage::Sort(vec![(distance, false)]), Stage::Limit { offset: 0, count }];
+        }
+    }
+
+    pub(super) fn finish(mut self, steps: Steps<'_>) -> Fallible<Pipeline> {
+        steps.list.into_iter().try_for_each(|step| self.add(step))?;
+        for column in self.pipeline.columns.iter_mut().filter(|column| self.definition.hides(&column.name)) {
+            column.origin = Origin::Hidden;
+        }
+        Ok(self.pipeline)
     }
 
     /// Adds a column to the rows that the partitions or the last grouping make.
-    fn push(&mut self, name: Option<&[u8]>, input: Input) -> usize {
-        let is_computed = matches!(input, Input::Score | Input::Property(Property::Distance(_)));
-        self.columns.push(Column { name: name.map(Bytes::copy_from_slice), is_computed });
-        match self.last_grouping() {
-            Some(grouping) => grouping.spare_columns += 1,
-            None => self.inputs.push(input),
-        }
-        self.columns.len() - 1
+    pub(super) fn push(&mut self, name: &[u8], origin: Origin, input: Input) -> usize {
+        let column = self.push_unnamed(input);
+        let name = Bytes::copy_from_slice(name);
+        self.pipeline.names.insert(name.clone(), column);
+        self.pipeline.columns[column] = Column { name, origin };
+        column
     }
 
-    fn find(&self, name: &[u8]) -> Option<usize> {
-        self.columns.iter().rposition(|column| column.name.as_deref() == Some(name))
+    fn push_unnamed(&mut self, input: Input) -> usize {
+        let Pipeline { inputs, stages, columns, .. } = &mut self.pipeline;
+        match self.grouping.map(|at| &mut stages[at]) {
+            Some(Stage::Group(grouping)) => grouping.spare_columns += 1,
+            _ => inputs.push((input, usize::MAX)),
+        }
+        columns.push(Column::UNNAMED);
+        columns.len() - 1
+    }
+
+    /// Notes that the next stage reads or writes a column.
+    fn mark_used(&mut self, column: usize) -> usize {
+        if self.grouping.is_none() {
+            let (_, first_use) = &mut self.pipeline.inputs[column];
+            *first_use = self.pipeline.stages.len().min(*first_use);
+        }
+        column
+    }
+
+    fn property(&self, name: &[u8]) -> Fallible<Property> {
+        Property::named(name, self.definition, self.query, self.options.account)
+    }
+
+    /// Whether `LOAD *` has this field under its name in the schema.
+    fn is_in_whole(&self, field: usize) -> bool {
+        let field = &self.definition.fields[field];
+        self.loads_all && self.definition.is_on_hashes() && field.name == field.locator.text
     }
 
     fn column(&mut self, name: &[u8]) -> Fallible<usize> {
         let name = without_at(name);
-        if let Some(column) = self.find(name) {
-            return Ok(column);
+        if let Some(&column) = self.pipeline.names.get(name) {
+            return Ok(self.mark_used(column));
         }
-        require(self.columns.len() < ARGUMENTS_MAX, "FT.AGGREGATE can use 8192 properties")?;
-        let loads_all = self.inputs.iter().any(|input| matches!(input, Input::Whole));
-        match Property::named(name, self.definition, self.query, self.account)? {
-            Property::Unindexed(_) if !loads_all => Err(unknown_property(name)),
-            _ if self.last_grouping().is_some() => Err(unknown_property(name)),
-            property => Ok(self.push(Some(name), Input::Property(property))),
-        }
+        require(self.pipeline.columns.len() < COLUMNS_MAX, "FT.AGGREGATE can use 8192 properties")?;
+        let (origin, input) = match self.property(name)? {
+            _ if name == MATCHED_TERMS => (Origin::Hidden, Input::Terms),
+            _ if self.grouping.is_some() => return Err(unknown_property(name)),
+            Property::Unindexed(_) if !self.loads_all => return Err(unknown_property(name)),
+            Property::Field(field) if !self.is_in_whole(field) => (Origin::Implied, Input::Implied(field)),
+            property => (Origin::Whole, Input::Loaded(property)),
+        };
+        let column = self.push(name, origin, input);
+        Ok(self.mark_used(column))
     }
 
     fn expression(&mut self, text: &[u8]) -> Fallible<Expression> {
         self.expression_bytes += text.len();
         require(self.expression_bytes <= 1 << 20, "the expressions of a query can have 1 MiB")?;
-        self.account.add(2 * size_of::<Expression>() * text.len())?;
+        self.options.account.add(2 * size_of::<Expression>() * text.len())?;
         Expression::parse(text, &mut |name| self.column(name))
     }
 
     fn add(&mut self, step: Step<'_>) -> Fallible<()> {
-        let stage = match step {
-            Step::Load(_) | Step::LoadAll if self.last_grouping().is_some() => {
-                return Err(error("LOAD must come before GROUPBY"));
+        match step {
+            Step::Load(_) | Step::LoadAll if self.grouping.is_some() => {
+                return Err(error("LOAD cannot be applied after projectors or reducers"));
             }
-            Step::Load(words) => return self.load(&words),
-            Step::LoadAll => {
-                self.push(None, Input::Whole);
-                return Ok(());
-            }
+            Step::Load(words) => self.load(&words)?,
+            Step::LoadAll => self.load_all(),
             Step::Apply(text, alias) => {
                 let expression = self.expression(text)?;
                 let name = alias.unwrap_or(text);
-                let column = self.find(name).unwrap_or_else(|| self.push(Some(name), Input::Nothing));
-                self.columns[column].is_computed = true;
-                Stage::Apply(column, expression)
+                let known = self.pipeline.names.get(name).copied();
+                let column = known.unwrap_or_else(|| self.push(name, Origin::Computed, Input::Nothing));
+                self.assign(column, Origin::Computed, expression);
             }
-            Step::Filter(text) => Stage::Filter(self.expression(text)?),
-            Step::Group(names, reducers) => Stage::Group(self.grouping(&names, &reducers)?),
-            Step::Sort(words) => {
-                let mut order: Vec<(usize, bool)> = Vec::new();
-                for word in words {
-                    match (either(word, ["asc", "desc"]), order.last_mut()) {
-                        (Ok(is_descending), Some(last)) => last.1 = is_descending,
-                        _ => order.push((self.column(word)?, false)),
-                    }
+            Step::Filter(text) => {
+                let expression = self.expression(text)?;
+                self.pipeline.stages.push(Stage::Filter(expression));
+            }
+            Step::Group(names, reducers) => self.group(&names, &reducers)?,
+            Step::Arrange(step) => self.arrange(&step)?,
+        }
+        Ok(())
+    }
+
+    fn assign(&mut self, column: usize, origin: Origin, expression: Expression) {
+        self.mark_used(column);
+        self.pipeline.columns[column].origin = origin;
+        self.pipeline.stages.push(Stage::Apply(column, expression));
+    }
+
+    fn arrange(&mut self, step: &Arrange<'_>) -> Fallible<()> {
+        if let Some(words) = &step.order {
+            let mut order: Vec<(usize, bool)> = Vec::new();
+            for word in words {
+                match (either(word, ["asc", "desc"]), order.last_mut()) {
+                    (Ok(is_descending), Some(last)) => last.1 = is_descending,
+                    _ => order.push((self.column(word)?, false)),
                 }
-                Stage::Sort(order)
             }
-            Step::Limit(offset, count) => Stage::Limit { offset, count },
-        };
-        self.stages.push(stage);
+            self.pipeline.stages.push(Stage::Sort(order));
+        }
+        self.pipeline.stages.extend(step.count().map(|count| Stage::Limit { offset: step.offset, count }));
         Ok(())
     }
 
     fn load(&mut self, words: &[&[u8]]) -> Fallible<()> {
         for (name, alias) in aliased(words)? {
-            if self.find(&alias).is_none() {
-                self.push(
-                    Some(&alias),
-                    Input::Property(Property::named(name, self.definition, self.query, self.account)?),
-                );
+            let property = self.property(name)?;
+            let Some(&column) = self.pipeline.names.get(&alias) else {
+                self.push(&alias, Origin::Loaded, Input::Loaded(property));
+                continue;
+            };
+            match &mut self.pipeline.columns[column].origin {
+                Origin::Implied => self.reload(column, property),
+                origin @ Origin::Hidden => *origin = Origin::Query,
+                _ => {}
             }
         }
         Ok(())
     }
 
-    fn grouping(&mut self, names: &[&[u8]], steps: &[Reduce<'_>]) -> Fallible<Grouping> {
-        let keys: Vec<usize> = names.iter().map(|name| self.column(name)).collect::<Fallible<_>>()?;
-        let mut columns = vec![Column::default()];
-        let mut reducers = Vec::new();
-        columns.extend(keys.iter().map(|key| self.columns[*key].clone()));
-        for Reduce { function, arguments, alias } in steps {
-            let reducer = Reducer::parse(function, arguments, &mut |name| self.column(name))?;
-            let arguments = arguments.iter().map(|word| without_at(word)).collect::<Vec<_>>().join(&b',');
-            let name = alias.map_or_else(
-                || [b"__generated_alias", *function, &arguments].concat().to_ascii_lowercase(),
-                <[u8]>::to_vec,
-            );
-            let is_computed = reducer.copied_column().is_none_or(|column| self.columns[column].is_computed);
-            columns.push(Column { name: Some(name.into()), is_computed });
-            reducers.push(reducer);
+    fn load_all(&mut self) {
+        // A repeated step still has a column, as in the rows of version 4.
+        if core::mem::replace(&mut self.loads_all, true) {
+            self.push_unnamed(Input::Nothing);
+            return;
         }
-        self.columns = columns;
-        Ok(Grouping { keys, reducers, spare_columns: 0 })
+        for column in 0..self.push_unnamed(Input::Whole) {
+            if let (Input::Implied(field), _) = self.pipeline.inputs[column]
+                && self.pipeline.columns[column].origin == Origin::Implied
+                && self.is_in_whole(field)
+                && sortable::is_normalized(self.definition, &self.definition.fields[field])
+            {
+                self.reload(column, Property::Field(field));
+            }
+            if let origin @ (Origin::Implied | Origin::Loaded) = &mut self.pipeline.columns[column].origin {
+                *origin = Origin::Whole;
+            }
+        }
+    }
+
+    /// From here on, the column has the stored value. In version 4, it has had no other.
+    fn reload(&mut self, column: usize, property: Property) {
+        if self.options.format == Format::Version5 {
+            let stored = self.push_unnamed(Input::Loaded(property));
+            self.mark_used(stored);
+            self.assign(column, Origin::Loaded, Expression::column(stored));
+        }
+    }
+
+    fn group(&mut self, keys: &[&[u8]], steps: &[Reduce<'_>]) -> Fallible<()> {
+        let keys: Vec<usize> = keys.iter().map(|name| self.column(name)).collect::<Fallible<_>>()?;
+        let mut names: Vec<Bytes> = keys.iter().map(|key| self.pipeline.columns[*key].name.clone()).collect();
+        let mut reducers = Vec::new();
+        for Reduce { function, arguments, alias } in steps {
+            reducers.push(Reducer::parse(function, arguments, self.options.format, &mut |name| {
+                self.column(name)
+            })?);
+            let arguments = arguments.iter().map(|word| without_at(word)).collect::<Vec<_>>().join(&b',');
+            let generated = || [b"__generated_alias", *function, &arguments].concat().to_ascii_lowercase();
+            names.push(alias.map_or_else(generated, <[u8]>::to_vec).into());
+        }
+        self.pipeline.names = names.iter().cloned().zip(1..).collect();
+        self.pipeline.columns = vec![Column::UNNAMED];
+        self.pipeline.columns.extend(names.into_iter().map(|name| Column { name, origin: Origin::Computed }));
+        self.grouping = Some(self.pipeline.stages.len());
+        self.pipeline.stages.push(Stage::Group(Grouping { keys, reducers, spare_columns: 0 }));
+        Ok(())
     }
 }

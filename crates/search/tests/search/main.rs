@@ -1,4 +1,5 @@
 //! Tests of indexes and queries, without a node.
 
+mod aggregates;
 mod harness;
 mod queries;

@@ -25,7 +25,7 @@ const DATA: Crate = Crate {
 const SEARCH: Crate = Crate {
     name: "search",
     layers: &[
-        Layer::new("base", "account chinese rows shape source text vector words"),
+        Layer::new("base", "account expression chinese rows shape source text vector words"),
         Layer::new("index", "definition index reader"),
         Layer::new("queries", "aggregate hits info query request tag_values"),
         Layer::new("partitions", "gather page part"),
@@ -38,7 +38,7 @@ pub(crate) const NODE: Crate = Crate {
     layers: &[
         Layer::new(
             "base",
-            "api budgets capacity catalog completion env errors ids input inquiry interpreters jobs large_frames memory notices outbox overlay peers plant progress queries roster scheduler table timers tracking units wire wording",
+            "api budgets capacity catalog completion cursors env errors ids input inquiry interpreters jobs large_frames memory notices outbox overlay peers plant progress queries roster scheduler table timers tracking units wire wording",
         ),
         Layer::new("replica", "replica"),
         Layer::new("groups", "groups"),

@@ -43,7 +43,7 @@ use self::peers::PeerWatch;
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::themes::{CueWatch, Theme};
 use self::workloads::{
-    Announcements, Bank, COMMAND_TIMEOUT_MS, Deadlines, Definitions, Documents, Evictions, Filters,
+    Announcements, Bank, COMMAND_TIMEOUT_MS, Cursors, Deadlines, Definitions, Documents, Evictions, Filters,
     Histories, Mirrors, Panics, Queues, Quotas, Resends, Revisions, Revocations, StopWatch, Users,
 };
 use super::caching::{CachedKeyspace, CachingWorkload};
@@ -78,6 +78,7 @@ const CHECKED: &[&str] = &[
     "revision-queried",
     "poisoned-query-answered",
     "query-timed-out",
+    "cursor-read-to-end",
     "queue-drained",
     "mirror-compared",
     "cached-value-confirmed",
@@ -370,6 +371,7 @@ fn assemble_clients(stage: Stage, theme: Option<&dyn Theme>, random: &mut Random
         clients,
         (any(&[Feature::Definitions]) && !any(&[Feature::Upgrade])).then(|| Definitions::new(stage())),
     );
+    add(clients, (any(&[Feature::Documents]) && !any(&[Feature::Upgrade])).then(|| Cursors::new(stage())));
     if let Some(theme) = theme {
         theme.add_clients(clients, &shared, random);
     }

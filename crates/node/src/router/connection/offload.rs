@@ -65,7 +65,8 @@ impl Connection {
         self.submit(cost_ns, scope, move || {
             let progress = fan_out.advance(replies, &round, &catalog);
             // A finished fan-out may be large, and is freed here unless a transaction has yet to follow it.
-            let is_needed = !matches!(progress, Progress::Done(_)) || fan_out.atomic_rest().is_some();
+            let is_needed =
+                !matches!(progress, Progress::Done(_) | Progress::Page(_)) || fan_out.atomic_rest().is_some();
             Outcome::Advanced(is_needed.then_some(fan_out), progress)
         });
         None
@@ -93,7 +94,7 @@ impl Connection {
         let is_retry = match &outcome {
             Outcome::Advanced(_, Progress::Stalled) => true,
             Outcome::Advanced(_, Progress::Send(_)) => self.has_stalled,
-            Outcome::Advanced(_, Progress::Done(_)) | Outcome::Planned(_) => false,
+            Outcome::Advanced(_, Progress::Done(_) | Progress::Page(_)) | Outcome::Planned(_) => false,
         };
         if !is_retry {
             self.queue.progress_ns = scope.env.now_ns();

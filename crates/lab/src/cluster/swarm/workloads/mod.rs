@@ -2,6 +2,7 @@
 
 mod announcements;
 mod bank;
+mod cursors;
 mod deadlines;
 mod definitions;
 mod documents;
@@ -19,6 +20,7 @@ mod users;
 
 pub(super) use self::announcements::Announcements;
 pub(super) use self::bank::Bank;
+pub(super) use self::cursors::Cursors;
 pub(super) use self::deadlines::Deadlines;
 pub(super) use self::definitions::Definitions;
 pub(super) use self::documents::Documents;

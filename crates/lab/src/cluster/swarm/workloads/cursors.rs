@@ -1,0 +1,184 @@
+//! Reads a batch of documents through a cursor, slowly enough for faults and changes of keyspaces to fall between its pages.
+//!
+//! | property | must hold |
+//! |---|---|
+//! | `cursor-is-complete` | the pages have each document once and in order, except those that were deleted before their page |
+//!
+//! A read that fails is repeated, and must then give the same page. A cursor is given up with its connection, since its node may have
+//! restarted, or a reply may be lost.
+
+use std::collections::VecDeque;
+
+use keypact_resp::Value;
+use keypact_simulator::{Random, SECOND_NS, Violation};
+
+use super::documents::result_strings;
+use crate::clients::{self, Answer, Workload, require};
+use crate::cluster::history::items;
+use crate::cluster::swarm::stage::{Class, Shared, Site, Stage, think_ns};
+
+type Client<'a> = clients::Client<'a, Step>;
+
+const DOCUMENTS: u64 = 8;
+const IDLE_NS: u64 = 300 * SECOND_NS;
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::cluster::swarm) enum Step {
+    Fill,
+    Delete(u64),
+    Read,
+}
+
+/// Documents that no uncertain write concerns. Their keys sort as their ranks do.
+struct Batch {
+    site: Site,
+    number: u64,
+    ranks: Vec<u64>,
+    export: Option<Export>,
+}
+
+struct Export {
+    /// It is 0 before the first page.
+    id: i64,
+    connection: u64,
+    last_read_ns: u64,
+    count: usize,
+    /// Groups are computed at once, so later deletions do not affect them.
+    is_grouped: bool,
+    expected: VecDeque<u64>,
+}
+
+pub(in crate::cluster::swarm) struct Cursors {
+    stage: Shared,
+    batch: Option<Batch>,
+    last_number: u64,
+}
+
+impl Batch {
+    fn index(&self, stage: &Stage) -> String {
+        format!("{}-export", stage.keyspace(self.site).prefix)
+    }
+
+    fn key(&self, stage: &Stage, rank: u64) -> String {
+        stage.stem(self.site, rank * 4 / DOCUMENTS, &format!("export{}-{rank}", self.number))
+    }
+
+    fn fill(&self, stage: &Stage) -> Vec<String> {
+        let prefix = &stage.keyspace(self.site).prefix;
+        let create =
+            format!("FT.CREATE {} PREFIX 1 {prefix}: SCHEMA batch TAG rank NUMERIC", self.index(stage));
+        let write =
+            |rank: &u64| format!("HSET {} batch b{} rank {rank}", self.key(stage, *rank), self.number);
+        [create].into_iter().chain(self.ranks.iter().map(write)).collect()
+    }
+
+    fn open(&mut self, stage: &Stage, connection: u64, random: &mut Random) -> String {
+        let steps = random.pick(&["LOAD 1 @rank", "SORTBY 1 @rank", "GROUPBY 1 @rank"]);
+        let count = random.pick(&[1, 2, 3]);
+        let is_grouped = steps.starts_with("GROUPBY");
+        let expected = self.ranks.clone().into();
+        self.export = Some(Export { id: 0, connection, last_read_ns: 0, count, is_grouped, expected });
+        format!(
+            "FT.AGGREGATE {} @batch:{{b{}}} {steps} WITHCURSOR COUNT {count}",
+            self.index(stage),
+            self.number
+        )
+    }
+}
+
+impl Export {
+    fn check_page(&mut self, answer: &Answer) -> Result<(), Violation> {
+        let Some([page, Value::Integer(id)]) = items(answer.last()) else {
+            return Err(Violation::new("cursor-is-complete", format!("the reply is {:?}", answer.last())));
+        };
+        let found: Vec<u64> = result_strings(page).iter().filter_map(|text| text.parse().ok()).collect();
+        let wanted: Vec<u64> = self.expected.drain(..self.count.min(self.expected.len())).collect();
+        self.id = *id;
+        self.last_read_ns = answer.sent_ns;
+        require(found == wanted && (*id == 0) == (wanted.len() < self.count), "cursor-is-complete", || {
+            format!(
+                "a page of {} rows has {found:?} and the cursor {id}, but should have {wanted:?}",
+                self.count
+            )
+        })
+    }
+}
+
+impl Cursors {
+    pub(in crate::cluster::swarm) fn new(stage: Shared) -> Cursors {
+        Cursors { stage, batch: None, last_number: 0 }
+    }
+}
+
+impl Workload for Cursors {
+    type Purpose = Step;
+
+    fn clients(&self) -> usize {
+        1
+    }
+
+    fn act(&mut self, client: &mut Client<'_>) {
+        let stage = self.stage.borrow();
+        let is_new = self.batch.is_none();
+        let batch = self.batch.get_or_insert_with(|| {
+            self.last_number += 1;
+            let site = stage.pick_site(&[Class::Linearizable], client.random);
+            Batch { site, number: self.last_number, ranks: (0..DOCUMENTS).collect(), export: None }
+        });
+        batch.export.take_if(|export| export.id == 0);
+        client.connect_anywhere(if batch.export.is_some() { 0 } else { 500_000 });
+        batch.export.take_if(|export| export.connection != client.connection());
+        let (step, commands) = match &batch.export {
+            _ if is_new => (Step::Fill, batch.fill(&stage)),
+            None => (Step::Read, vec![batch.open(&stage, client.connection(), client.random)]),
+            Some(_) if batch.ranks.len() > 5 && client.random.chance(100_000) => {
+                let rank = client.random.pick(&batch.ranks);
+                (Step::Delete(rank), vec![format!("DEL {}", batch.key(&stage, rank))])
+            }
+            Some(export) => {
+                (Step::Read, vec![format!("FT.CURSOR READ {} {}", batch.index(&stage), export.id)])
+            }
+        };
+        stage.call(client, stage.keyspace(batch.site).database, step, &commands, 0);
+    }
+
+    fn answered(&mut self, _: &mut Client<'_>, step: Step, mut answer: Answer) -> Result<(), Violation> {
+        let stage = &mut *self.stage.borrow_mut();
+        let mut batch = self.batch.take().expect("each call has a batch");
+        let may_have_expired =
+            batch.export.as_ref().is_some_and(|it| it.last_read_ns + IDLE_NS <= answer.now_ns);
+        if let Value::Error(error) = &answer.replies[0] {
+            match (&*error.code, step) {
+                ("Index", Step::Fill) => answer.replies[0] = Value::ok(),
+                // A reset has dropped the index.
+                ("Unknown", Step::Read) => return Ok(()),
+                ("Cursor", Step::Read) if may_have_expired => return Ok(()),
+                _ => {}
+            }
+        }
+        let has_succeeded = stage.screen(&[batch.site], &mut answer)?;
+        match (step, &mut batch.export) {
+            _ if !stage.is_intact(batch.site) => return Ok(()),
+            (Step::Fill | Step::Delete(_), _) if !has_succeeded => return Ok(()),
+            (Step::Delete(rank), Some(export)) => {
+                batch.ranks.retain(|other| *other != rank);
+                export.expected.retain(|other| export.is_grouped || *other != rank);
+            }
+            (Step::Read, Some(export)) if has_succeeded => {
+                export.check_page(&answer)?;
+                stage.counters.add("cursor-read-to-end", (export.id == 0).into());
+            }
+            _ => {}
+        }
+        self.batch = Some(batch);
+        Ok(())
+    }
+
+    fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        think_ns(client, 150).filter(|_| !client.is_healed())
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        None
+    }
+}

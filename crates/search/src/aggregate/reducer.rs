@@ -1,0 +1,185 @@
+//! The reducers of `GROUPBY`. The state of each is a list, and two states combine into one.
+
+use keypact_data::internal::handlers::*;
+
+use super::distinct;
+use crate::part::Format;
+use crate::rows::{self, NULL, Row, as_number, memory_bytes};
+use crate::words::{Fallible, count, lookup, real};
+
+/// Redis's sketch for quantiles keeps all values while it has fewer than this.
+const SKETCH_VALUES: usize = 500;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Function {
+    Count,
+    Sum,
+    Average,
+    Min,
+    Max,
+    First,
+    Deviation,
+    Quantile,
+    CountDistinct,
+    EstimateDistinct,
+    List,
+    Sample,
+}
+
+#[rustfmt::skip]
+const FUNCTIONS: &[(&str, Function)] = &[
+    ("COUNT", Function::Count), ("SUM", Function::Sum), ("AVG", Function::Average), ("MIN", Function::Min), ("MAX", Function::Max),
+    ("FIRST_VALUE", Function::First), ("STDDEV", Function::Deviation), ("QUANTILE", Function::Quantile), ("TOLIST", Function::List),
+    ("COUNT_DISTINCT", Function::CountDistinct), ("COUNT_DISTINCTISH", Function::EstimateDistinct), ("RANDOM_SAMPLE", Function::Sample),
+];
+
+pub(super) struct Reducer {
+    function: Function,
+    column: usize,
+    /// The quantile, or the size of the sample.
+    parameter: f64,
+    /// The column that decides which value is the first, and whether it descends.
+    order: (usize, bool),
+}
+
+impl Reducer {
+    pub(super) fn parse(
+        name: &[u8],
+        arguments: &[&[u8]],
+        format: Format,
+        resolve: &mut dyn FnMut(&[u8]) -> Fallible<usize>,
+    ) -> Fallible<Reducer> {
+        let (name, function) = match (lookup("reducer", name, FUNCTIONS)?, format) {
+            // The nodes of version 4 send the values themselves.
+            ((name, Function::EstimateDistinct), Format::Version4) => (name, Function::CountDistinct),
+            (found, _) => found,
+        };
+        let column = arguments.first().map_or(Ok(0), |name| resolve(name))?;
+        let mut reducer = Reducer { function, column, parameter: 0.0, order: (0, false) };
+        match (function, arguments) {
+            (Function::Count, []) => {}
+            (Function::Quantile, [_, share]) if (0.0..=1.0).contains(&real(share)?) => {
+                reducer.parameter = real(share)?
+            }
+            (Function::Sample, [_, size]) => reducer.parameter = count(size)? as f64,
+            (Function::First, [_, by, other]) if is(by, "by") => reducer.order.0 = resolve(other)?,
+            (Function::First, [_, by, other, direction]) if is(by, "by") => {
+                reducer.order = (resolve(other)?, either(direction, ["asc", "desc"])?)
+            }
+            (_, [_]) if !matches!(function, Function::Count | Function::Quantile | Function::Sample) => {}
+            _ => return Err(ErrorReply::err(format!("Bad arguments for {name}"))),
+        }
+        Ok(reducer)
+    }
+
+    fn keeps_distinct_values(&self) -> bool {
+        matches!(self.function, Function::CountDistinct | Function::EstimateDistinct | Function::List)
+    }
+
+    /// The state of one row. It is empty for a value that the reducer ignores.
+    pub(super) fn state_of(&self, row: &Row) -> Fallible<Row> {
+        let cell = &row[self.column];
+        let number = || as_number(cell).map(Value::Double);
+        let elements = if let Value::Array(items) = cell { items } else { core::slice::from_ref(cell) };
+        Ok(match self.function {
+            Function::Count => vec![Value::Double(1.0)],
+            Function::First => {
+                let rank = Some(rows::first(&row[self.order.0])).filter(|rank| !rank.is_null());
+                vec![row[0].clone(), rank.cloned().unwrap_or(Value::Null), cell.clone()]
+            }
+            _ if matches!(cell, Value::Null) => Vec::new(),
+            Function::Average => number().map_or_else(Vec::new, |number| vec![number, Value::Double(1.0)]),
+            Function::Sum | Function::Min | Function::Max => {
+                number().map_or_else(Vec::new, |number| vec![number])
+            }
+            Function::Deviation | Function::Quantile => {
+                elements.iter().filter_map(as_number).map(Value::Double).collect()
+            }
+            Function::CountDistinct | Function::EstimateDistinct if cell.is_null() => Vec::new(),
+            Function::CountDistinct => vec![rows::first(cell).clone()],
+            Function::EstimateDistinct => vec![distinct::observe(cell)],
+            Function::List => elements.to_vec(),
+            // Only this reducer nests lists, so the check bounds the depth of all cells.
+            Function::Sample if elements.iter().any(|element| matches!(element, Value::Array(_))) => {
+                return Err(error("RANDOM_SAMPLE cannot take lists of lists"));
+            }
+            Function::Sample => vec![cell.clone()],
+        })
+    }
+
+    /// `bytes` includes the memory of `state`, and follows its change.
+    pub(super) fn combine(&self, state: &mut Row, other: Row, bytes: &mut usize) {
+        match self.function {
+            Function::Count | Function::Sum | Function::Average if !state.is_empty() => {
+                state.iter_mut().zip(&other).for_each(|(sum, more)| {
+                    *sum = Value::Double([&*sum, more].into_iter().filter_map(as_number).sum())
+                });
+            }
+            Function::Min | Function::Max | Function::First if !state.is_empty() => {
+                let order = if self.function == Function::First {
+                    (1, self.order.1)
+                } else {
+                    (0, self.function == Function::Max)
+                };
+                if other.len() == state.len() && rows::order_by(&[order], &other, state).is_lt() {
+                    *bytes = *bytes + memory_bytes(&other) - memory_bytes(state);
+                    *state = other;
+                }
+            }
+            _ => {
+                // Repeated values are dropped whenever the list would be reallocated.
+                if self.keeps_distinct_values() && state.len() + other.len() > state.capacity().max(64) {
+                    *bytes -= memory_bytes(state);
+                    self.compact(state);
+                    *bytes += memory_bytes(state);
+                    state.reserve(state.len());
+                }
+                *bytes += memory_bytes(&other);
+                state.extend(other);
+            }
+        }
+    }
+
+    pub(super) fn compact(&self, state: &mut Row) {
+        if self.keeps_distinct_values() || matches!(self.function, Function::Quantile | Function::Deviation) {
+            state.sort_by(|a, b| rows::order(a, b, false));
+        }
+        if self.keeps_distinct_values() {
+            state.dedup_by(|a, b| rows::order(a, b, false).is_eq());
+        }
+    }
+
+    pub(super) fn finish(&self, mut state: Row) -> Value {
+        let count = state.len() as f64;
+        let nth = |at: usize| state.get(at).and_then(as_number);
+        Value::Double(match self.function {
+            Function::First => return state.pop().filter(|value| !value.is_null()).unwrap_or(NULL),
+            Function::List => return Value::Array(state),
+            Function::Sample => {
+                let mut drawn: Vec<_> =
+                    (0u64..).map(|at| xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes())).zip(state).collect();
+                drawn.sort_by_key(|(draw, _)| *draw);
+                return array(drawn.into_iter().take(self.parameter as usize).map(|(_, value)| value));
+            }
+            Function::Count | Function::Sum => nth(0).unwrap_or(f64::NAN),
+            Function::Min => nth(0).unwrap_or(f64::INFINITY),
+            Function::Max => nth(0).unwrap_or(f64::NEG_INFINITY),
+            Function::Average => nth(0).zip(nth(1)).map_or(f64::NAN, |(sum, count)| sum / count),
+            Function::CountDistinct => count,
+            Function::EstimateDistinct => distinct::estimate(&state),
+            Function::Quantile => {
+                let rank = (self.parameter * count).ceil() as usize;
+                // Redis adds its tolerance to the rank. With more values its answer depends on their order, so this one is exact.
+                let tolerance = if state.len() < SKETCH_VALUES { rank / 100 } else { 0 };
+                nth((rank + tolerance).min(state.len()).saturating_sub(1)).unwrap_or(f64::NAN)
+            }
+            Function::Deviation if state.len() < 2 => 0.0,
+            Function::Deviation => {
+                let numbers = || state.iter().filter_map(as_number);
+                let mean = numbers().sum::<f64>() / count;
+                (numbers().map(|number| (number - mean) * (number - mean)).sum::<f64>() / (count - 1.0))
+                    .sqrt()
+            }
+        })
+    }
+}

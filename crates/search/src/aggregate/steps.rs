@@ -1,0 +1,127 @@
+//! The steps of an aggregate as they were given. Their names are resolved later, because the query's parameters can come last.
+
+use keypact_data::internal::handlers::*;
+
+use crate::part::Format;
+use crate::words::{Fallible, count, counted};
+
+/// As in Redis, a `SORTBY` keeps so many rows unless it has a `MAX` or a `LIMIT`.
+const SORTED_ROWS: usize = 10;
+
+pub(super) enum Step<'a> {
+    Load(Vec<&'a [u8]>),
+    LoadAll,
+    Apply(&'a [u8], Option<&'a [u8]>),
+    Filter(&'a [u8]),
+    Group(Vec<&'a [u8]>, Vec<Reduce<'a>>),
+    Arrange(Arrange<'a>),
+}
+
+pub(super) struct Reduce<'a> {
+    pub(super) function: &'a [u8],
+    pub(super) arguments: Vec<&'a [u8]>,
+    pub(super) alias: Option<&'a [u8]>,
+}
+
+/// A `SORTBY` and a `LIMIT` without a `GROUPBY` between them are one step, at the place of the earlier one.
+#[derive(Default)]
+pub(super) struct Arrange<'a> {
+    pub(super) order: Option<Vec<&'a [u8]>>,
+    pub(super) offset: usize,
+    count: Option<usize>,
+    default_count: Option<usize>,
+}
+
+impl Arrange<'_> {
+    pub(super) fn count(&self) -> Option<usize> {
+        self.count.or(self.default_count)
+    }
+}
+
+pub(crate) struct Steps<'a> {
+    pub(super) list: Vec<Step<'a>>,
+    /// The step that a further `SORTBY` or `LIMIT` joins.
+    open: Option<usize>,
+    /// In version 4, each of them is a step of its own, and partitions must return the rows that such a plan needs.
+    format: Format,
+}
+
+impl<'a> Steps<'a> {
+    pub(crate) fn new(format: Format) -> Steps<'a> {
+        Steps { list: Vec::new(), open: None, format }
+    }
+
+    /// Takes the arguments of `word`, and returns whether it begins a step.
+    pub(crate) fn take(&mut self, word: &[u8], words: &mut Words<'a>) -> Fallible<bool> {
+        match (&word.to_ascii_lowercase()[..], self.list.last_mut()) {
+            (b"load", _) if words.flag("*") => self.list.push(Step::LoadAll),
+            (b"load", _) => self.list.push(Step::Load(counted(words)?)),
+            (b"apply", _) => self.list.push(Step::Apply(words.value()?, words.option("as"))),
+            (b"filter", _) => self.list.push(Step::Filter(words.value()?)),
+            (b"groupby", _) => {
+                self.open = None;
+                self.list.push(Step::Group(counted(words)?, Vec::new()));
+            }
+            (b"reduce", Some(Step::Group(_, reducers))) => reducers.push(Reduce {
+                function: words.value()?,
+                arguments: counted(words)?,
+                alias: words.option("as"),
+            }),
+            (b"sortby", _) => self.sort(counted(words)?, words.option("max").map(count).transpose()?),
+            (b"limit", _) => {
+                let step = self.arrange();
+                step.offset = count(words.value()?)?;
+                step.count = Some(count(words.value()?)?);
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn sort(&mut self, order: Vec<&'a [u8]>, most: Option<usize>) {
+        if self.format == Format::Version4 {
+            let count = most.filter(|most| *most > 0);
+            return self.list.push(Step::Arrange(Arrange {
+                order: Some(order),
+                count,
+                ..Arrange::default()
+            }));
+        }
+        if !order.is_empty() {
+            // Redis refuses a second order. Here it sorts all rows of the first one.
+            if self.arrange().order.is_some() {
+                self.arrange().default_count = None;
+                self.open = None;
+            }
+            let step = self.arrange();
+            step.order = Some(order);
+            step.default_count = Some(SORTED_ROWS);
+        }
+        if let Some(most) = most {
+            self.arrange().count = (most > 0).then_some(most);
+        }
+    }
+
+    fn arrange(&mut self) -> &mut Arrange<'a> {
+        let at = self.open.filter(|_| self.format == Format::Version5).unwrap_or_else(|| {
+            self.list.push(Step::Arrange(Arrange::default()));
+            self.list.len() - 1
+        });
+        self.open = Some(at);
+        let Step::Arrange(step) = &mut self.list[at] else { unreachable!("only such a step is open") };
+        step
+    }
+
+    /// Keeps so many of the final rows, unless a `LIMIT` or a `MAX` says otherwise.
+    pub(crate) fn limit_by_default(&mut self, count: usize) {
+        self.arrange().default_count = Some(count);
+    }
+
+    pub(crate) fn has_load(&self) -> bool {
+        self.list.iter().any(|step| matches!(step, Step::Load(_) | Step::LoadAll))
+    }
+
+    pub(crate) fn has_sort(&self) -> bool {
+        self.list.iter().any(|step| matches!(step, Step::Arrange(Arrange { order: Some(_), .. })))
+    }
+}
