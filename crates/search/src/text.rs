@@ -141,12 +141,15 @@ impl Analyzer {
         Ok(())
     }
 
+    /// Numbers and identifiers are common, and have no suffix to remove.
+    pub(crate) fn may_have_stem(word: &[u8]) -> bool {
+        word.len() <= STEMMED_BYTES_MAX && word.last().is_some_and(|last| !last.is_ascii_digit())
+    }
+
     /// The stem, if it differs from the word.
     pub(crate) fn stem(&self, word: &[u8]) -> Option<Vec<u8>> {
         injected::panic_on(word);
-        // Numbers and identifiers are common, and have no suffix to remove.
-        word.last().filter(|last| !last.is_ascii_digit())?;
-        let text = str::from_utf8(word).ok().filter(|text| text.len() <= STEMMED_BYTES_MAX)?;
+        let text = str::from_utf8(word).ok().filter(|_| Analyzer::may_have_stem(word))?;
         Some(Stemmer::new(self.language.1?).stem(text))
             .filter(|stem| stem != text)
             .map(|stem| stem.into_owned().into_bytes())

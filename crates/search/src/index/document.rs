@@ -7,6 +7,7 @@ use keypact_data::internal::handlers::*;
 use keypact_data::internal::json::{Json, Node};
 use keypact_data::internal::values::Slot;
 
+use super::scratch::{Scratch, Stems};
 use super::sortable::Sortables;
 use crate::account::Reservation;
 use crate::definition::{Definition, Field, FieldKind};
@@ -100,15 +101,19 @@ impl Document {
         slot: Slot,
         source: &Source<'_>,
         bytes_max: usize,
+        scratch: &mut Scratch,
     ) -> Fallible<(Document, Vectors)> {
         definition.load_dictionary();
         let analyzer = definition.analyzer_of(source);
+        scratch.texts.clear();
+        scratch.terms.clear();
         let mut found = Found {
             analyzer: &analyzer,
-            word: Vec::new(),
+            stems: &mut scratch.stems,
+            word: &mut scratch.word,
             shapes: Vec::new(),
-            texts: Vec::with_capacity(128),
-            terms: Vec::with_capacity(16),
+            texts: &mut scratch.texts,
+            terms: &mut scratch.terms,
             vectors: Vec::new(),
             left_bytes: bytes_max,
             position: 0,
@@ -129,7 +134,7 @@ impl Document {
         Ok((
             Document {
                 slot,
-                packed_terms: found.pack(),
+                packed_terms: found.pack(&mut scratch.packed),
                 shapes: (!found.shapes.is_empty()).then(|| Arc::new(found.shapes)),
                 length: found.length,
                 score,
@@ -170,12 +175,13 @@ impl Document {
 
 struct Found<'a> {
     analyzer: &'a Analyzer,
+    stems: &'a mut Stems,
     /// A buffer for the current word or tag.
-    word: Vec<u8>,
+    word: &'a mut Vec<u8>,
     shapes: Vec<(usize, Shape)>,
-    texts: Vec<u8>,
+    texts: &'a mut Vec<u8>,
     /// Each occurrence, with its bytes in `texts`, and its position if it is a word.
-    terms: Vec<(List, core::ops::Range<u32>, u32)>,
+    terms: &'a mut Vec<(List, core::ops::Range<u32>, u32)>,
     vectors: Vectors,
     left_bytes: usize,
     position: u32,
@@ -324,13 +330,13 @@ impl Found<'_> {
     fn tags<'a>(&mut self, list: List, field: &Field, tags: impl Iterator<Item = &'a [u8]>) -> Fallible<()> {
         let keeps_case = field.has("CASESENSITIVE");
         let keeps_empty = field.has("INDEXEMPTY");
-        let mut term = core::mem::take(&mut self.word);
+        let mut term = core::mem::take(self.word);
         for tag in tags.filter(|tag| keeps_empty || !tag.is_empty()) {
             term.clear();
             text::push_term(tag, keeps_case, &mut term);
             self.add(list, &term)?;
         }
-        self.word = term;
+        *self.word = term;
         Ok(())
     }
 
@@ -345,7 +351,8 @@ impl Found<'_> {
         }
         let analyzer = self.analyzer;
         let has_stems = !field.has("NOSTEM");
-        let mut word = core::mem::take(&mut self.word);
+        let mut stems = core::mem::take(self.stems);
+        let mut word = core::mem::take(self.word);
         analyzer.scan(value, &mut word, |token| {
             if !token.is_part {
                 self.position = self.position.saturating_add(1);
@@ -353,13 +360,14 @@ impl Found<'_> {
             }
             if has_stems
                 && token.word.len() >= STEMMED_BYTES_MIN
-                && let Some(stem) = analyzer.stem(token.word)
+                && let Some(stem) = stems.of(token.word, analyzer)
             {
-                self.add_at(List::stems(at), &stem, self.position)?;
+                self.add_at(List::stems(at), stem, self.position)?;
             }
             self.add_at(List::values(at), token.word, self.position)
         })?;
-        self.word = word;
+        *self.word = word;
+        *self.stems = stems;
         Ok(())
     }
 
@@ -371,18 +379,19 @@ impl Found<'_> {
         Ok(())
     }
 
-    fn pack(&mut self) -> Box<[u8]> {
+    fn pack(&mut self, out: &mut Vec<u8>) -> Box<[u8]> {
         let key = |(list, bytes, _): &(List, core::ops::Range<u32>, u32)| {
             (*list, &self.texts[bytes.start as usize..bytes.end as usize])
         };
         self.terms.sort_by_key(key);
-        let mut out = Vec::with_capacity(self.texts.len() + 6 * self.terms.len());
-        let mut positions = Vec::new();
+        out.clear();
+        out.reserve(self.texts.len() + 6 * self.terms.len());
+        let positions = &mut *self.word;
         for equal in self.terms.chunk_by(|a, b| key(a) == key(b)) {
             let (list, text) = key(&equal[0]);
             positions.clear();
-            equal.iter().filter(|term| term.2 > 0).for_each(|term| put_number(&mut positions, term.2.into()));
-            packed::push(&mut out, (&join(&[&list.0.to_be_bytes(), text]), &positions));
+            equal.iter().filter(|term| term.2 > 0).for_each(|term| put_number(positions, term.2.into()));
+            packed::push(out, (&join(&[&list.0.to_be_bytes(), text]), positions));
         }
         out[..].into()
     }

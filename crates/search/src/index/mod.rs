@@ -7,6 +7,7 @@ mod column;
 pub(crate) mod document;
 mod footprint;
 mod postings;
+mod scratch;
 pub(crate) mod sortable;
 
 use std::collections::BTreeMap;
@@ -23,12 +24,16 @@ use self::column::Column;
 use self::document::{Document, List, Term, Vectors};
 pub use self::footprint::Footprint;
 use self::postings::Postings;
+use self::scratch::Scratch;
 use crate::definition::Definition;
 use crate::source::Source;
 use crate::words::Fallible;
 use crate::{Account, QueryMemory};
 
 const PANICKED: &str = "an internal error occurred while the document was indexed; see the node's log";
+
+/// The old documents of so many changes are loaded together.
+const PREFETCHED_CHANGES: usize = 16;
 
 /// A document, or the reason why its key is left out.
 type Extracted = Fallible<(Arc<Document>, Vectors)>;
@@ -130,13 +135,21 @@ impl Index {
             self.contents = Arc::new(Contents::new());
         }
         self.removals = update.removals;
-        for change in update.changes {
-            let mut inserted = None;
-            if contain(|| self.change(change, &update.files, &mut inserted)).is_err() {
-                let exclusion = inserted.map(|document| (document.slot.key().into(), hash_of(&document)));
-                Arc::make_mut(&mut self.excluded).extend(exclusion);
-                self.is_in_doubt = true;
-                return;
+        let mut scratch = Scratch::default();
+        let mut changes = update.changes.into_iter();
+        while changes.len() > 0 {
+            for (likely_id, change) in
+                self.contents.prefetch(changes.as_slice()).into_iter().zip(&mut changes)
+            {
+                let mut inserted = None;
+                if contain(|| self.change(change, likely_id, &update.files, &mut scratch, &mut inserted))
+                    .is_err()
+                {
+                    let exclusion = inserted.map(|document| (document.slot.key().into(), hash_of(&document)));
+                    Arc::make_mut(&mut self.excluded).extend(exclusion);
+                    self.is_in_doubt = true;
+                    return;
+                }
             }
         }
         self.is_in_doubt |= contain(|| self.write_postings()).is_err();
@@ -149,12 +162,19 @@ impl Index {
     }
 
     /// A document is put into `inserted` before the index is touched for it.
-    fn change(&mut self, change: Change, files: &PinnedFiles, inserted: &mut Option<Arc<Document>>) {
+    fn change(
+        &mut self,
+        change: Change,
+        likely_id: Option<u32>,
+        files: &PinnedFiles,
+        scratch: &mut Scratch,
+        inserted: &mut Option<Arc<Document>>,
+    ) {
         let old = match change {
             Change::Written(slot) => {
-                let extracted = self.extract(&slot, 0, files);
+                let extracted = self.extract(&slot, 0, files, scratch);
                 *inserted = extracted.as_ref().ok().map(|(document, _)| Arc::clone(document));
-                Arc::make_mut(&mut self.contents).put(slot.key(), extracted)
+                Arc::make_mut(&mut self.contents).put(slot.key(), likely_id, extracted)
             }
             Change::Moved(slot) => Arc::make_mut(&mut self.contents).replace_slot(slot),
             Change::Removed(key) => {
@@ -173,7 +193,7 @@ impl Index {
     }
 
     /// Reads an entry, without the fields that have expired at `at_ms`.
-    fn extract(&self, slot: &Slot, at_ms: u64, files: &PinnedFiles) -> Extracted {
+    fn extract(&self, slot: &Slot, at_ms: u64, files: &PinnedFiles, scratch: &mut Scratch) -> Extracted {
         let (document, vectors) = contain(|| {
             let loaded = files.read(slot)?;
             Document::extract(
@@ -181,6 +201,7 @@ impl Index {
                 slot.clone(),
                 &Source::of(&loaded, at_ms),
                 self.document_bytes_max,
+                scratch,
             )
         })
         .unwrap_or(Err(error(PANICKED)))?;
@@ -195,14 +216,15 @@ impl Index {
         files: &PinnedFiles,
         account: &Account,
     ) -> Fallible<()> {
+        let mut scratch = Scratch::default();
         for id in self.contents.documents.ids() {
             let expired = self.contents.documents.get(id).filter(|document| {
                 document.slot.first_field_deadline().is_some_and(|first_ms| first_ms <= at_ms)
             });
             let Some(document) = expired.cloned() else { continue };
             account.add(document.memory_bytes() + document.packed_terms.len())?;
-            let extracted = self.extract(&document.slot, at_ms, files);
-            Arc::make_mut(&mut self.contents).put(document.slot.key(), extracted);
+            let extracted = self.extract(&document.slot, at_ms, files, &mut scratch);
+            Arc::make_mut(&mut self.contents).put(document.slot.key(), Some(id), extracted);
         }
         self.write_postings();
         Ok(())
@@ -326,12 +348,27 @@ impl Contents {
         ]
     }
 
+    /// Loads the documents that the first changes will overwrite into the processor's cache, so that the misses overlap. Returns their ids.
+    fn prefetch(&self, changes: &[Change]) -> [Option<u32>; PREFETCHED_CHANGES] {
+        let ids = core::array::from_fn(|at| match changes.get(at)? {
+            Change::Written(slot) => self.id_of(slot.key()),
+            Change::Moved(_) | Change::Removed(_) => None,
+        });
+        let documents = ids.map(|id| self.documents.get(id?).map(|old| (old, Arc::strong_count(old))));
+        for (old, _) in core::hint::black_box(documents).into_iter().flatten() {
+            let ends = [old.packed_terms.first(), old.packed_terms.last(), old.slot.key().first()];
+            core::hint::black_box(ends.map(|byte| byte.copied()));
+        }
+        ids
+    }
+
     /// Like the other changes, it returns the document that the key had.
-    fn put(&mut self, key: &[u8], extracted: Extracted) -> Option<Arc<Document>> {
+    fn put(&mut self, key: &[u8], likely_id: Option<u32>, extracted: Extracted) -> Option<Arc<Document>> {
         match extracted {
             Ok((document, vectors)) => {
                 self.failures.delete(key);
-                let id = self.find_or_add(key);
+                let has_key = |id: &u32| self.documents.get(*id).is_some_and(|old| old.slot.key() == key);
+                let id = likely_id.filter(has_key).unwrap_or_else(|| self.find_or_add(key));
                 self.replace(id, Some(document), vectors)
             }
             Err(error) => {

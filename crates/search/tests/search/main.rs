@@ -2,4 +2,5 @@
 
 mod aggregates;
 mod harness;
+mod memory;
 mod queries;

@@ -124,13 +124,30 @@ impl<'a> Walk<'a> {
                 self.left.push(*edit);
                 continue;
             }
-            let key_at = |start: &u16| packed::key_at(&leaf.data, usize::from(*start));
-            rank += leaf.starts[rank..].partition_point(|start| {
-                let key = key_at(start);
-                if prefix(key) == edit.prefix { key < item.0 } else { prefix(key) < edit.prefix }
-            });
-            let exists = leaf.starts.get(rank).is_some_and(|start| key_at(start) == item.0);
+            let (found, exists) = search(leaf, rank, edit.prefix, item.0);
+            rank = found;
             leaf.splice(rank..rank + usize::from(exists), (!edit.is_deletion).then_some(item));
         }
     }
+}
+
+/// The rank that a key has or would have, which is at least `low`, and whether it exists. It bisects by prefixes, which needs no branches.
+#[inline]
+fn search(leaf: &Leaf, mut low: usize, wanted: u128, key: &[u8]) -> (usize, bool) {
+    let mut high = leaf.starts.len();
+    while low < high {
+        let middle = (low + high) / 2;
+        let other = packed::key_at(&leaf.data, leaf.starts[middle].into());
+        let found = prefix(other);
+        let mut is_below = found < wanted;
+        if found == wanted {
+            match other.cmp(key) {
+                Ordering::Equal => return (middle, true),
+                order => is_below = order.is_lt(),
+            }
+        }
+        low = core::hint::select_unpredictable(is_below, middle + 1, low);
+        high = core::hint::select_unpredictable(is_below, high, middle);
+    }
+    (low, false)
 }
