@@ -35,6 +35,8 @@ pub(crate) struct Evictions {
     accounted_bytes: u64,
     /// This replica's part of the node's totals.
     occupancy: Occupancy,
+    /// What its indexes were about to free. Plans count on that estimate, so its end calls for a new one.
+    releasing_bytes: u64,
     is_on_disk: bool,
     second_copy: Option<SecondCopy>,
     /// The keyspace whose usage includes `accounted_bytes`.
@@ -106,6 +108,10 @@ impl Evictions {
             occupancy.spillable_bytes = 0;
         }
         self.replace_sizes(core.memory_bytes(), occupancy, shared);
+        let releasing_bytes = searches.memory().releasing_bytes;
+        if core::mem::replace(&mut self.releasing_bytes, releasing_bytes) > releasing_bytes {
+            shared.limits.request_plan();
+        }
         if !shared.limits.growth.is_empty() {
             shared
                 .limits

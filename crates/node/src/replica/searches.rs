@@ -8,6 +8,7 @@
 //!
 //! Invariant: the log takes no entries while many keys or bytes wait for an index. So a follower, or the target of a relocation, is never far behind.
 
+mod activity;
 mod indexer;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use keypact_data::internal::spill::Occupancy;
 use keypact_resp::Value;
 use keypact_search::{Account, CancelGuard, Definition, Question, index_of_part};
 
+use self::activity::{Activity, IndexMemory};
 use self::indexer::Indexer;
 use super::Core;
 use super::requests::{Ending, Origin, Read, Requests, Ticket};
@@ -119,7 +121,8 @@ pub(crate) struct Searches {
     indexers: BTreeMap<u64, Indexer>,
     running: Running,
     /// The memory of the indexes, as of the last flush.
-    bytes: u64,
+    memory: IndexMemory,
+    activity: Activity,
     is_behind: bool,
     startup: Startup,
     /// What the node reports about this replica.
@@ -142,9 +145,14 @@ impl Searches {
     #[inline]
     pub(super) fn occupancy_with(&self, core: &Core) -> Occupancy {
         match core.partition.occupancy() {
-            Some(own) => Occupancy { resident_bytes: own.resident_bytes + self.bytes, ..own },
+            Some(own) => Occupancy { resident_bytes: own.resident_bytes + self.memory.bytes, ..own },
             None => Occupancy { resident_bytes: core.memory_bytes(), ..Occupancy::default() },
         }
+    }
+
+    #[inline]
+    pub(crate) fn memory(&self) -> IndexMemory {
+        self.memory
     }
 
     pub(crate) fn add_figures(&self, figures: &mut SearchFigures) {
@@ -157,9 +165,10 @@ impl Searches {
     }
 
     pub(crate) fn tickets(&self) -> impl Iterator<Item = Ticket> {
-        self.indexers
-            .values()
-            .flat_map(Indexer::tickets)
+        self.activity
+            .busy()
+            .iter()
+            .flat_map(|id| self.indexers[id].tickets())
             .chain(self.running.values().filter_map(|job| Some(job.query.as_ref()?.0)))
     }
 
@@ -209,8 +218,9 @@ impl Searches {
             };
             self.indexers.insert(definition.id(), indexer);
         }
+        self.activity.wake_all(&mut self.indexers);
         if !dropped.is_empty() {
-            self.bytes = self.indexers.values().map(Indexer::bytes).sum();
+            self.memory = self.activity.memory(&self.indexers);
             self.is_behind = false;
         }
         dropped.into_values().for_each(|indexer| indexer.remove(core, requests, env));
@@ -235,6 +245,7 @@ impl Searches {
         env: &mut Env<'_>,
     ) {
         let (id, _) = index_of_part(&part);
+        self.activity.wake(id, &mut self.indexers);
         let wall_ms = core.context(env.context).wall_ms;
         let (Some(indexer), Some(partition)) = (self.indexers.get_mut(&id), core.partition_mut()) else {
             return requests.complete(ticket, Ending::WrongPartition(Box::new(part)), env);
@@ -295,19 +306,24 @@ impl Searches {
         if self.startup != Startup::Done {
             return self.publish(Some(state), core, env.shared);
         }
+        if let Some(partition) = core.partition_mut() {
+            self.activity.follow(partition, &mut self.indexers);
+        }
         let mut is_behind = false;
         let unindexed_keys_max = 2 * step_keys(env.shared);
-        let unindexed_bytes_max = unindexed_bytes_max(env.shared) / self.indexers.len().max(1) as u64;
-        for indexer in self.indexers.values_mut() {
-            if let Some(keys) = indexer.flush(circumstances, &mut self.running, core, requests, env) {
+        let unindexed_bytes_max = unindexed_bytes_max(env.shared) / self.activity.busy().len().max(1) as u64;
+        self.activity.run(&mut self.indexers, |indexer| {
+            let unindexed_keys = indexer.flush(circumstances, &mut self.running, core, requests, env);
+            if let Some(keys) = unindexed_keys {
                 is_behind |= keys > unindexed_keys_max || indexer.unindexed_bytes(core) > unindexed_bytes_max;
             }
             state = state.min(indexer.state(circumstances.is_filling, env.shared));
-        }
+            unindexed_keys == Some(0) && indexer.is_idle()
+        });
         self.publish(Some(state), core, env.shared);
         // Paced writes would otherwise wait for the router's next sweep.
         env.shared.routes_changed |= core::mem::replace(&mut self.is_behind, is_behind) && !is_behind;
-        self.bytes = self.indexers.values().map(Indexer::bytes).sum();
+        self.memory = self.activity.memory(&self.indexers);
     }
 
     /// Takes the result of one of its jobs. The flush that follows continues the queue.
@@ -331,7 +347,8 @@ impl Searches {
             }
             return reply(ticket, answer, requests, env);
         }
-        match self.indexers.values_mut().find(|indexer| indexer.is_lent_to(job)) {
+        let lender = self.activity.busy().iter().find(|id| self.indexers[id].is_lent_to(job));
+        match lender.and_then(|id| self.indexers.get_mut(id)) {
             Some(indexer) => indexer.on_returned(output.take(), core, env),
             None => env.shared.jobs.discard(output),
         }

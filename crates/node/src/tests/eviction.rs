@@ -239,3 +239,25 @@ fn a_gossip_replica_that_is_behind_and_has_no_clients_evicts_nothing() {
     };
     assert_eq!([1, 2, 3].map(has_evicted), [false, true, false]);
 }
+
+#[test]
+fn eviction_counts_on_the_memory_that_an_index_will_free() {
+    for nodes in [1, 3] {
+        let mut cluster = Cluster::current(nodes, |options| options.maxmemory_bytes = 200 * KB);
+        create(&mut cluster, "cache EVICTION lru");
+        assert!(cluster.call(1, 1, "FT.CREATE i PREFIX 1 cache: SCHEMA tags TAG").is_ok());
+        for key in 0..150 {
+            let tags: Vec<String> = (0..80).map(|tag| (key + tag).to_string()).collect();
+            assert_eq!(
+                cluster.call(1, 1, &format!("HSET cache:{key} tags {}", tags.join(","))),
+                Value::Integer(1)
+            );
+            // The index takes five keys at once, and is several times as large as they are.
+            if key % 5 == 4 {
+                cluster.advance(200);
+                let used = cluster.nodes[&1].used_memory();
+                assert!(key < 100 || (175 * KB..=190 * KB).contains(&used), "{used} after key {key}");
+            }
+        }
+    }
+}

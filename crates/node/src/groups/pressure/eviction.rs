@@ -2,6 +2,8 @@
 //!
 //! Each partition describes its keys as a few cohorts of similar age. The surplus is taken from the oldest cohorts of all partitions.
 //! A partition's leader then chooses the keys by its own policy.
+//!
+//! The node's limit also counts search indexes. An evicted key then frees its share of them too, but only with their next update.
 
 use core::cmp::Reverse;
 
@@ -39,6 +41,24 @@ struct Candidate {
     leader: Option<NodeId>,
     /// What it is evicting already.
     pending_bytes: u64,
+    /// The memory of its indexes, if the limit counts that.
+    index_bytes: u64,
+}
+
+impl Candidate {
+    /// About how much evicting so much of its data frees.
+    fn freed_by(&self, data_bytes: u64) -> u64 {
+        scale(data_bytes, self.bytes + self.index_bytes, self.bytes)
+    }
+
+    /// The inverse of [`Candidate::freed_by`].
+    fn data_to_free(&self, freed_bytes: u64) -> u64 {
+        scale(freed_bytes, self.bytes, self.bytes + self.index_bytes)
+    }
+}
+
+fn scale(bytes: u64, numerator: u64, denominator: u64) -> u64 {
+    (u128::from(bytes) * u128::from(numerator)).div_ceil(denominator.into()).try_into().unwrap_or(u64::MAX)
 }
 
 /// The partitions under one limit.
@@ -49,6 +69,8 @@ struct Survey {
     evictable_bytes: u64,
     /// The size of the evicting partitions whose leaders have sent no sample.
     unknown_bytes: u64,
+    /// What indexes are about to free for keys that are already gone.
+    releasing_bytes: u64,
     awaits_sample: bool,
 }
 
@@ -71,7 +93,7 @@ pub(super) fn plan_if_due(groups: &mut Groups, env: &mut Env<'_>) {
     for (scope, surplus_bytes) in exceeded {
         let members = members(scope, groups, env);
         surveyed += members.len();
-        plan(scope, surplus_bytes, survey(&members, groups, env), groups, env);
+        plan(scope, surplus_bytes, survey(scope, &members, groups, env), groups, env);
     }
     env.shared.limits.next_plan_ns =
         env.now_ns() + surveyed.saturating_sub(EVICTING_MAX) as u64 * PLAN_NS_PER_GROUP;
@@ -96,10 +118,13 @@ fn members(scope: Scope, groups: &Groups, env: &Env<'_>) -> Vec<(GroupId, u64)> 
     limits::counted_groups(keyspace, env.shared).map(|group| (group, bytes(group))).collect()
 }
 
-fn survey(members: &[(GroupId, u64)], groups: &mut Groups, env: &mut Env<'_>) -> Survey {
+fn survey(scope: Scope, members: &[(GroupId, u64)], groups: &mut Groups, env: &mut Env<'_>) -> Survey {
     let (mut survey, now_ns) = (Survey::default(), env.now_ns());
     for &(group, bytes) in members {
         let policy = env.shared.eviction_of_group(group);
+        let local = groups.get(group).filter(|_| scope == Scope::Node && policy != Eviction::NoEviction);
+        let indexes = local.map(|replica| replica.searches.memory()).unwrap_or_default();
+        survey.releasing_bytes += indexes.releasing_bytes;
         if policy == Eviction::NoEviction || bytes == 0 {
             continue;
         }
@@ -119,20 +144,24 @@ fn survey(members: &[(GroupId, u64)], groups: &mut Groups, env: &mut Env<'_>) ->
                     capacity::is_supported(&env.shared.catalog) && groups.usage.awaits_sample(group, now_ns);
                 continue;
             };
-        survey.evictable_bytes = survey.evictable_bytes.saturating_add(total(&sample));
+        let index_bytes = indexes.evictable_bytes;
+        let candidate = Candidate { group, policy, bytes, sample, leader, pending_bytes, index_bytes };
+        survey.evictable_bytes =
+            survey.evictable_bytes.saturating_add(candidate.freed_by(total(&candidate.sample)));
         if is_ready {
-            survey.candidates.push(Candidate { group, policy, bytes, sample, leader, pending_bytes });
+            survey.candidates.push(candidate);
         }
     }
     survey
 }
 
 fn plan(scope: Scope, mut surplus_bytes: u64, survey: Survey, groups: &mut Groups, env: &mut Env<'_>) {
-    let Survey { candidates, evictable_bytes, unknown_bytes, awaits_sample } = survey;
+    let Survey { candidates, evictable_bytes, unknown_bytes, releasing_bytes, awaits_sample } = survey;
+    surplus_bytes = surplus_bytes.saturating_sub(releasing_bytes);
     let has_reports = capacity::is_supported(&env.shared.catalog);
     if let Some(limit) = env.shared.limits.get_mut(scope) {
         let expected_bytes = if awaits_sample { unknown_bytes } else { 0 };
-        limit.set_evictable(evictable_bytes.saturating_add(expected_bytes));
+        limit.set_evictable(evictable_bytes.saturating_add(expected_bytes).saturating_add(releasing_bytes));
     }
     if awaits_sample || candidates.is_empty() {
         return;
@@ -179,7 +208,7 @@ fn rank(candidates: &[Candidate], now_ns: u64) -> Vec<Ranked> {
         let is_lfu = matches!(policy, Eviction::AllKeysLfu | Eviction::VolatileLfu);
         ranked.extend(sample.cohorts.iter().map(|cohort| Ranked {
             candidate: index,
-            bytes: cohort.bytes,
+            bytes: candidates[index].freed_by(cohort.bytes),
             age_ms: cohort.age_ms.saturating_add(if is_lfu { 0 } else { elapsed_ms + for_size_ms }),
             ttl_ms: cohort.ttl_ms.saturating_sub(elapsed_ms),
         }));
@@ -199,8 +228,9 @@ fn rank(candidates: &[Candidate], now_ns: u64) -> Vec<Ranked> {
 
 /// The candidates that are to start evicting, with their amounts. One that is still evicting keeps its share for later.
 fn divide(surplus_bytes: u64, candidates: &[Candidate], now_ns: u64) -> Vec<(usize, u64)> {
-    let mut left =
-        candidates.iter().fold(surplus_bytes, |left, each| left.saturating_sub(each.pending_bytes));
+    let mut left = candidates
+        .iter()
+        .fold(surplus_bytes, |left, each| left.saturating_sub(each.freed_by(each.pending_bytes)));
     let (mut shares, mut order) = (vec![0_u64; candidates.len()], Vec::new());
     for cohort in rank(candidates, now_ns) {
         let bytes = cohort.bytes.min(left);
@@ -218,6 +248,8 @@ fn divide(surplus_bytes: u64, candidates: &[Candidate], now_ns: u64) -> Vec<(usi
         free -= usize::from(starts && leader.is_none());
         starts
     });
-    let step = |index: usize| shares[index].min(STEP_BYTES_MIN.max(candidates[index].bytes / 16));
+    let step = |index: usize| {
+        candidates[index].data_to_free(shares[index]).min(STEP_BYTES_MIN.max(candidates[index].bytes / 16))
+    };
     order.into_iter().map(|index| (index, step(index))).collect()
 }

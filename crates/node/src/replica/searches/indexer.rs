@@ -8,8 +8,9 @@ use std::sync::Arc;
 use keypact_data::{Command, Partition};
 use keypact_protocol::Bug;
 use keypact_resp::Value;
-use keypact_search::{Definition, Index, Question, Update, index_of_part, needs_added_field};
+use keypact_search::{Definition, Footprint, Index, Question, Update, index_of_part, needs_added_field};
 
+use super::activity::IndexMemory;
 use super::{Circumstances, Job, Running, SearchFigures, can_ask_leader, lacks_memory, reply, step_keys};
 use crate::LogLevel;
 use crate::api::job::JobId;
@@ -72,6 +73,9 @@ pub(super) struct Indexer {
     unscanned_keys: u64,
     /// The size of the partition when no key last waited for an update.
     indexed_data_bytes: u64,
+    /// The index after its last update, and the removals that its backlog had counted at the last flush.
+    footprint: Footprint,
+    removals: u64,
     bytes: u64,
 }
 
@@ -91,6 +95,8 @@ impl Indexer {
             has_backlog: false,
             unscanned_keys: 0,
             indexed_data_bytes: 0,
+            footprint: Footprint::default(),
+            removals: 0,
             bytes: Indexes::EMPTY_BYTES,
         }
     }
@@ -99,8 +105,23 @@ impl Indexer {
         &self.definition
     }
 
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+    pub(super) fn memory(&self) -> IndexMemory {
+        let releasing_bytes = self.footprint.releasing_bytes(self.removals);
+        let evictable_bytes = self.footprint.document_bytes() - releasing_bytes;
+        IndexMemory { bytes: self.bytes, evictable_bytes, releasing_bytes }
+    }
+
+    /// Whether only a changed key or a query can give it work.
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.index, IndexState::Here(_))
+            && !self.is_building
+            && self.queue.is_empty()
+            && self.waiting.is_empty()
+    }
+
+    /// Ends an idle period, in which the partition has reached this size.
+    pub(super) fn resume(&mut self, data_bytes: u64) {
+        self.indexed_data_bytes = data_bytes;
     }
 
     pub(super) fn add_figures(&self, figures: &mut SearchFigures) {
@@ -242,6 +263,7 @@ impl Indexer {
             env.shared.timers.set_no_later(timer, at_ns);
         }
         let backlog = partition.trackers().backlog(self.definition.id());
+        self.removals = backlog.removals;
         self.is_building = backlog.scanned.is_some();
         self.unscanned_keys = (partition.len() as f64 * (1.0 - backlog.scanned.unwrap_or(1.0))) as u64;
         if !self.is_building {
@@ -309,6 +331,7 @@ impl Indexer {
             );
         }
         let bytes = Indexes::EMPTY_BYTES + index.memory_bytes();
+        self.footprint = index.footprint();
         let has_grown = bytes > self.bytes;
         // Writes that were applied cannot be refused any more, but a build can wait for memory.
         if self.resize(bytes, env.shared) > env.shared.memory.budget().indexed_document_bytes() as u64
@@ -330,6 +353,7 @@ impl Indexer {
             index.redefine(Arc::clone(&self.definition));
         }
         self.resize(Indexes::EMPTY_BYTES, env.shared);
+        self.footprint = Footprint::default();
         let message = format!("rebuilding index '{}' {reason}", self.definition.name().escape_ascii());
         env.log(LogLevel::Warn, "index", Some(core.group), message);
         if !NodeBug::IndexNotRebuilt.is_planted() {
