@@ -53,3 +53,37 @@ fn mentions(text: &[u8], name: &[u8]) -> bool {
             && rest.next().is_none_or(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_')
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn command(text: &str) -> Command {
+        Command::from_parts(&text.split(' ').map(str::as_bytes).collect::<Vec<_>>()).unwrap()
+    }
+
+    #[test]
+    fn a_query_needs_the_fields_that_it_searches_or_sorts_by() {
+        let definition =
+            Definition::parse(&command("FT.CREATE i SCHEMA year TEXT a-b TAG SORTABLE")).unwrap();
+        for (text, expected) in [
+            ("FT.SEARCH year year", false),
+            ("FT.SEARCH i month|year", false),
+            ("FT.SEARCH i @years:x RETURN 1 year", false),
+            ("FT.AGGREGATE i * LOAD 1 @year", false),
+            ("FT.SEARCH i -@title|year:x", true),
+            ("FT.SEARCH i ismissing(@year)", true),
+            (r"FT.SEARCH i @a\-b:{x}", true),
+            ("FT.SEARCH i * RETURN 1 title SORTBY year", true),
+            ("FT.SEARCH i * RETURN 1 a-b", true),
+            ("FT.AGGREGATE i * APPLY upper(@year) AS y", true),
+            ("FT.TAGVALS i a-b", true),
+        ] {
+            assert_eq!(
+                definition.fields.iter().any(|field| needs_field(&command(text), field)),
+                expected,
+                "{text}"
+            );
+        }
+    }
+}

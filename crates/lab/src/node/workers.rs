@@ -10,6 +10,8 @@ use crate::node::disk::NodeDisk;
 
 /// One job in fifty of an uneven seed takes up to this long, so that later jobs overtake it.
 const STRAGGLER_NS: u64 = 20 * MILLISECOND_NS;
+/// The steps of an index's build are estimated to take this long.
+const LONG_NS: u64 = 8 * MILLISECOND_NS;
 
 /// How a machine's jobs are scheduled, and how long they take. The default leaves the options alone and adds no delay.
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,6 +23,8 @@ pub(crate) struct WorkerModel {
     /// The longest delay of an ordinary job, beyond its estimate.
     spread_ns: u64,
     straggler_ppm: u32,
+    /// The further delay of a job whose estimate is at least [`LONG_NS`].
+    long_delay_ns: u64,
     /// The longest stall, and the longest time between two. A stall delays one job.
     stall_max_ns: u64,
     stall_gap_ns: u64,
@@ -41,10 +45,21 @@ impl WorkerModel {
             entry_part_bytes: random.pick(&[None, Some(16), Some(48)]),
             spread_ns: random.pick(&[10, 10, 100, 1_000]) * MICROSECOND_NS,
             straggler_ppm: random.pick(&[0, 20_000]),
+            long_delay_ns: 0,
             // The longest exceeds every election timeout and lease.
             stall_max_ns: random.pick(&[0, 100, 600, 3_000]) * MILLISECOND_NS,
             stall_gap_ns: random.pick(&[1, 4]) * SECOND_NS,
             stalls_left_ns: swarm.safety_ns,
+        }
+    }
+
+    /// An index is built in steps of 4 keys, each of which takes `step_ns`. Other jobs are punctual.
+    pub(crate) fn with_slow_builds(step_ns: u64) -> WorkerModel {
+        WorkerModel {
+            inline_budget_ns: Some(1_000),
+            workers: Some(4),
+            long_delay_ns: step_ns - LONG_NS,
+            ..WorkerModel::default()
         }
     }
 
@@ -141,7 +156,8 @@ impl Workers {
     }
 
     pub(super) fn start(&mut self, job: Job, now_ns: u64) {
-        let done_ns = now_ns + job.cost_ns() + self.draw_delay_ns(now_ns);
+        let long_delay_ns = if job.cost_ns() >= LONG_NS { self.model.long_delay_ns } else { 0 };
+        let done_ns = now_ns + job.cost_ns() + long_delay_ns + self.draw_delay_ns(now_ns);
         self.started += 1;
         self.running.insert((done_ns, self.started), job);
     }

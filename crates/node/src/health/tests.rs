@@ -250,3 +250,26 @@ fn a_thousand_partitions_are_one_summary() {
     assert!(keyspace.message.starts_with("k/0 is under-replicated"), "{}", keyspace.message);
     assert!(keyspace.message.ends_with("(also 998 more partitions: 1-4, 6-999)"), "{}", keyspace.message);
 }
+
+#[test]
+fn a_node_cannot_stop_while_others_lack_its_indexes() {
+    use BuildState::{Building, Built, Rebuilding, Stalled};
+    let rows = [
+        ([Built, Built, Rebuilding], false),
+        ([Built, Building, Building], false),
+        ([Rebuilding, Built, Built], true),
+        ([Building, Building, Building], true),
+        ([Built, Built, Stalled], true),
+        ([Built, Stalled, Stalled], false),
+        ([Stalled, Stalled, Stalled], true),
+    ];
+    for quorum in [RAFT, Quorum::Chain, Quorum::Leased(2)] {
+        for (states, can_stop) in rows {
+            let observe = |cluster: Cluster, (node, state)| {
+                cluster.observing(node, |seen| seen.indexes.push((GROUP, state)))
+            };
+            let snapshot = (1..).zip(states).fold(cluster(quorum), observe).snapshot();
+            assert_eq!(snapshot.obstacles_to_stopping(1).is_empty(), can_stop, "{states:?}");
+        }
+    }
+}

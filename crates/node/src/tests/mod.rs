@@ -29,6 +29,7 @@ mod gateways;
 mod gossip_edges;
 mod gossip_jobs;
 mod groups;
+mod index_builds;
 mod injected_bugs;
 mod job_lanes;
 mod large_clusters;

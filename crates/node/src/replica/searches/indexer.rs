@@ -68,7 +68,7 @@ pub(super) struct Indexer {
     is_building: bool,
     /// Whether the other replicas can be expected to have what a build here lacks.
     is_rebuild: bool,
-    /// Whether the last update has left changed keys behind.
+    /// Whether changed keys have waited for an update for longer than they are gathered.
     has_backlog: bool,
     unscanned_keys: u64,
     /// The size of the partition when no key last waited for an update.
@@ -265,6 +265,7 @@ impl Indexer {
         let backlog = partition.trackers().backlog(self.definition.id());
         self.removals = backlog.removals;
         self.is_building = backlog.scanned.is_some();
+        self.has_backlog = self.due_ns.is_some_and(|at_ns| env.now_ns() >= at_ns);
         self.unscanned_keys = (partition.len() as f64 * (1.0 - backlog.scanned.unwrap_or(1.0))) as u64;
         if !self.is_building {
             self.complete = None;
@@ -407,7 +408,6 @@ impl Indexer {
         let now_ns = env.now_ns();
         let may_scan = backlog.scanned.is_some() && !lacks_memory(env.shared);
         self.due_ns = (backlog.noted > 0).then(|| self.due_ns.unwrap_or(now_ns + GATHER_NS));
-        self.has_backlog &= backlog.noted > 0;
         if matches!(self.index, IndexState::Lent(_))
             || self.queue.iter().any(|task| matches!(task, Task::Step(_)))
         {
@@ -419,7 +419,6 @@ impl Indexer {
         let update = self.take(partition, &definition, if may_scan { step } else { 0 });
         self.queue.push_back(if may_scan { Task::Step(update) } else { Task::Update(update) });
         self.due_ns.take_if(|_| partition.trackers().backlog(definition.id()).noted == 0);
-        self.has_backlog = self.due_ns.is_some();
         self.due_ns
     }
 

@@ -4,6 +4,7 @@
 
 mod aimed;
 mod availability;
+mod builds;
 mod commands;
 mod last_resort;
 mod lasting;
@@ -52,6 +53,9 @@ const THEMES: [(&dyn Theme, u64); 8] = [
 
 /// Any salt would do. This one spares the recorded seeds of the injected bugs that are rarely caught.
 const SALT: u64 = 375_902;
+/// One more theme has a share of the remaining seeds. It has its own salt, for the same reason.
+const BUILDS_PPM: u32 = 40_000;
+const BUILDS_SALT: u64 = 3_168;
 
 /// Draws the seed's theme, if it has one. The generator is left as it is.
 pub(super) fn draw(random: &Random) -> Option<&'static dyn Theme> {
@@ -62,9 +66,9 @@ pub(super) fn draw(random: &Random) -> Option<&'static dyn Theme> {
         }
         point -= percentage;
     }
-    None
+    Random::new(random.clone().bits() ^ BUILDS_SALT).chance(BUILDS_PPM).then_some(&builds::SlowBuilds)
 }
 
 pub(super) fn counter_names() -> impl Iterator<Item = &'static str> {
-    THEMES.iter().flat_map(|(theme, _)| theme.counters())
+    THEMES.iter().flat_map(|(theme, _)| theme.counters()).chain(builds::SlowBuilds.counters())
 }

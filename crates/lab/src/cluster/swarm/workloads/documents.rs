@@ -118,6 +118,17 @@ impl Documents {
         )
     }
 
+    /// No query names the added field, so queries and writes meet the scan that follows.
+    fn alter(&mut self, stage: &Stage, site: Site) -> String {
+        self.last_number += 1;
+        let source = if self.is_json { "$.a" } else { "e0" };
+        format!(
+            "FT.ALTER {} SCHEMA ADD {source} AS added{} NUMERIC",
+            stage.keyspace(site).prefix,
+            self.last_number
+        )
+    }
+
     fn draw_write(&self, name: &str, key: &mut Key, epoch: u32, random: &mut Random) -> String {
         let (number, tags) = (random.below(100), [(); 3].map(|()| random.pick(&TAGS)));
         let choice = if key.exists_in == Some(epoch) && !key.may_expire { random.below(9) } else { 0 };
@@ -255,6 +266,7 @@ impl Workload for Documents {
             choice if choice > 8 || changed.is_some() || client.is_healed() => {
                 self.query(&stage, site, client.random)
             }
+            1 if stage.variations.strains_search => (Step::Define, vec![self.alter(&stage, site)]),
             0 | 1 => (Step::Define, vec![format!("FT.DROPINDEX {}", stage.keyspace(site).prefix)]),
             2 | 3 if stage.variations.strains_search => self.poison(&stage, site, client.random),
             4 | 5
